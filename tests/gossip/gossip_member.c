@@ -98,5 +98,13 @@ int main(int argc, char **argv)
     (void)uv_signal_init(&loop, &signal);
     (void)uv_signal_start(&signal, on_signal, SIGTERM);
     (void)uv_run(&loop, UV_RUN_DEFAULT);
+
+    pool_free(pool);
+    uv_close((uv_handle_t *)&signal, NULL);
+    (void)uv_run(&loop, UV_RUN_DEFAULT);
+    if (uv_loop_close(&loop) != 0) {
+        fprintf(stderr, "the pool has left a handle open\n");
+        return 1;
+    }
     return 0;
 }

@@ -22,7 +22,7 @@ install)
     install_packages build/install.log $(build_packages) file libcmocka-dev python3-pytest \
         python3-pytest-xdist python3-consul python3-dnspython python3-psycopg2 bind9-dnsutils \
         dnsmasq-base patroni pgbouncer postgresql procps python3-aiodns unbound mkdocs-material \
-        python3-markdown-it
+        python3-markdown-it iproute2
     ;;
 build)
     sh tests/build.sh release proconsul $unit_tests

@@ -102,6 +102,7 @@ LIMITS = {
 
 
 @pytest.mark.deep
+@pytest.mark.unsanitized  # Under ASan, thousands of registrations exceed the time for saving one.
 @pytest.mark.parametrize("limit", LIMITS)
 def test_a_cluster_keeps_its_lock_and_its_name_and_fails_over(limit):
     warning, settings, exhaust = LIMITS[limit]

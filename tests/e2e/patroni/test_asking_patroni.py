@@ -19,7 +19,9 @@ def cluster(request):
 
 @pytest.fixture(scope="module")
 def app(cluster):
-    return cluster.site.start_agent()
+    agent = cluster.site.start_agent()
+    cluster.site.wait_members()
+    return agent
 
 
 @pytest.fixture

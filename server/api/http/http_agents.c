@@ -572,6 +572,7 @@ static void agents_on_timer(uv_timer_t *timer)
     LIST_FOREACH(agent, &http->agents, entry)
     {
         /* An agent that has not sent its hello yet gets the report in reply to it. */
+        /* NOLINTNEXTLINE(clang-analyzer-unix.Malloc): agent_end unlinks before it frees. */
         if (agent->adapter == NULL && agent->node[0] != '\0') {
             agent_report_fitness(agent, fitness);
         }

@@ -435,7 +435,8 @@ def run_state(template, seed):
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(databases(template, 1 + len(plan["replicas"]), config, size))
         rows = build(cluster, plan)
-        if "busy" in plan:
+        # A standby cluster that has lost its source has no server that could write.
+        if "busy" in plan and plan.get("standby") != "lost":
             stack.enter_context(cluster.writing())
         status, records = cluster.settle()
         committed = commits(cluster.primary, "INSERT INTO t VALUES (2)")

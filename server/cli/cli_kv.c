@@ -92,11 +92,10 @@ static void kv_put_detailed(struct buffer *out, const json_t *entry, bool base64
 
 static int kv_print(struct buffer *text)
 {
-    const struct slice bytes = buffer_slice(text);
-    const bool good = !text->failed && fwrite(bytes.data, 1, bytes.size, stdout) == bytes.size;
-
-    buffer_deinit(text);
-    return good ? 0 : cli_fail("Error! %s", "cannot write the output");
+    if (!cli_flush(text)) {
+        return cli_fail("Error! %s", "cannot write the output");
+    }
+    return 0;
 }
 
 int cli_kv_get(const struct cli_call *call)

@@ -129,8 +129,9 @@ size_t cli_put_paragraph(struct buffer *out, const char *label, int indent, stru
 /* Appends a finding's severity, `summary`, and the finding's advice with its lines of
  * configuration. Returns the number of lines. */
 size_t cli_put_finding(struct buffer *out, const json_t *finding, struct slice summary);
-/* Prints the text to stdout, and frees it. */
-void cli_flush(struct buffer *text);
+/* Prints the text to stdout, and frees it. Returns false if the buffer ran out of memory or the
+ * write failed. */
+bool cli_flush(struct buffer *text);
 /* Prints indented JSON to stdout. */
 void cli_print_json(const json_t *value);
 

@@ -41,10 +41,13 @@ static void put_coloured(struct buffer *out, struct slice text)
     put_harmless(out, text);
 }
 
-void cli_flush(struct buffer *text)
+bool cli_flush(struct buffer *text)
 {
-    (void)fwrite(buffer_slice(text).data, 1, text->size, stdout);
+    const struct slice bytes = buffer_slice(text);
+    const bool written = !text->failed && fwrite(bytes.data, 1, bytes.size, stdout) == bytes.size;
+
     buffer_deinit(text);
+    return written;
 }
 
 void cli_print_harmless(struct slice text)

@@ -85,7 +85,7 @@ enum {
     /* The interval between heartbeats while nothing is read or written and all followers respond
      * promptly. */
     CONSENSUS_IDLE_HEARTBEAT_MS = 250,
-    /* how long to wait for the leader before resending a read or renewal */
+    /* how long to wait for the leader before resending a read, a renewal or a declined write */
     CONSENSUS_RESEND_MS = 1000,
     CONSENSUS_SWEEP_MS = 100, /* how often timeouts are checked and periodic work runs */
     /* delay before retrying when a committed entry cannot be read or applied */

@@ -472,6 +472,21 @@ static void write_tick_leader(struct consensus *consensus)
 
 /* --- followers --- */
 
+/* Returns whether writes may be forwarded now. A leader that declines writes has usually handed
+ * over, and may be about to exit. The outcome of a write that is then on its way there is unknown,
+ * so the writes wait for the next leader, or for CONSENSUS_RESEND_MS. */
+static bool write_can_forward(const struct consensus *consensus)
+{
+    const struct consensus_writes *writes = &consensus->writes;
+
+    if (consensus->leader == 0 || !peers_is_up(consensus->peers, consensus->leader)) {
+        return false;
+    }
+    return writes->declined_term != consensus->term ||
+           duration_since_ms(writes->declined_ms, consensus_now_ms(consensus)) >=
+               CONSENSUS_RESEND_MS;
+}
+
 /* Forwards the first `count` queued commands to the leader in one message. Returns false if the
  * message cannot be sent. The commands then stay queued until the link is up again or they time
  * out. */
@@ -582,6 +597,10 @@ void consensus_on_proposed(struct consensus *consensus, struct slice payload)
             }
             break;
         case MESSAGE_NOT_LEADER:
+            if (proposal->sent_to == consensus->leader) {
+                consensus->writes.declined_term = consensus->term;
+                consensus->writes.declined_ms = consensus_now_ms(consensus);
+            }
             write_enqueue(consensus, proposal);
             break;
         case MESSAGE_FAILED:
@@ -634,8 +653,7 @@ void consensus_write_tick(struct consensus *consensus)
     write_take_refused(consensus, &refused);
     if (consensus->role == RAFT_LEADER) {
         write_tick_leader(consensus);
-    } else if (!TAILQ_EMPTY(&consensus->writes.queued) && consensus->leader != 0 &&
-               peers_is_up(consensus->peers, consensus->leader)) {
+    } else if (!TAILQ_EMPTY(&consensus->writes.queued) && write_can_forward(consensus)) {
         write_tick_follower(consensus);
     }
     /* Report the refusals last. A callback may queue another write, such as a client's next

@@ -94,6 +94,9 @@ struct consensus_writes {
     size_t queued_count;
     size_t logged_count;
     uint64_t leader_changed_ms;
+    /* The last term whose leader has responded to a write with MESSAGE_NOT_LEADER, and when. */
+    raft_term declined_term;
+    uint64_t declined_ms;
 
     /* Commands that other servers have forwarded to this leader. */
     struct consensus_remote_batch *remote;

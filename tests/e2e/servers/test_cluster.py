@@ -111,16 +111,47 @@ def test_two_clients_never_hold_a_lock_at_the_same_time():
         assert len(assert_never_held_twice(lockers)) > 20
 
 
+def wait_no_relaying(cluster):
+    """Waits until no server relays its requests, as it does just after a start. A relayed write
+    can fail when the server that receives it stops."""
+
+    def relays(server):
+        log = server.log()
+        return log.rfind("so it relays requests") > log.rfind("from its own data again")
+
+    for server in cluster.servers:
+        server.store("ready", "yes")
+    wait_for("all servers to use their own data", lambda: not any(map(relays, cluster.servers)))
+
+
 def test_a_graceful_stop_of_the_leader_fails_no_request_on_other_servers():
     with Site(extra=PATIENT) as cluster:
         for _ in range(3):
+            wait_no_relaying(cluster)
             leader = cluster.wait_leader()
             with writes_never_fail(cluster.others(leader)) as wait_writes:
                 wait_writes(20)
                 leader.stop()
                 wait_writes(3)
             leader.start()
-            cluster.wait_leader()
+
+
+def test_a_server_that_learns_late_of_a_handover_fails_no_write():
+    """The followers cannot reach each other until the leader has exited. One of them takes over,
+    and the other keeps forwarding its writes to the former leader."""
+    with Site(size=3, extra=PATIENT, namespaces=True) as cluster:
+        for _ in range(3):
+            wait_no_relaying(cluster)
+            leader = cluster.wait_leader()
+            first, second = cluster.others(leader)
+            with writes_never_fail([first, second]) as wait_writes:
+                wait_writes(20)
+                first.host.block(second.host)
+                second.host.block(first.host)
+                leader.stop()
+                cluster.heal()
+                wait_writes(3)
+            leader.start()
 
 
 def test_a_graceful_restart_loses_nothing():

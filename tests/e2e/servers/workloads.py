@@ -185,7 +185,7 @@ def writes_never_fail(servers):
     finally:
         ending.set()
     join_all(threads)
-    assert not failures
+    assert not failures, failures[0]
 
 
 # Clients switch to new keys this often, because short histories are fast to check.

@@ -63,7 +63,7 @@ add_executable(site_sim)
 target_link_libraries(site_sim PRIVATE site)
 
 # gossip_sim tests the gossip protocol by running many members in one process.
-add_executable(gossip_sim gossip/gossip_sim.c)
+add_executable(gossip_sim gossip/gossip_sim.c gossip/gossip_pool.c)
 target_link_libraries(gossip_sim PRIVATE module::server_gossip_core)
 add_executable(gossip_member gossip/gossip_member.c) # for tests/e2e/gossip/test_gossip.py
 target_link_libraries(gossip_member PRIVATE module::server_gossip)

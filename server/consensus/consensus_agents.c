@@ -11,12 +11,14 @@
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/membership/consensus_peer_status.h"
 #include "server/net/address.h"
 
 enum {
     AGENTS_MAX = 65536,               /* The heartbeats of further agents are ignored. */
     AGENTS_FORGET_MS = 5 * 60 * 1000, /* longer than the lock of a silent agent's Patroni lasts */
     AGENTS_STEADY_MS = 3000,          /* more than the interval between two heartbeats */
+    AGENTS_REPORT_MS = 1000,          /* the interval of MESSAGE_SILENT_AGENTS */
 };
 
 struct consensus_agent {
@@ -51,7 +53,9 @@ static struct consensus_agent *agents_find(const struct consensus_agents *agents
     return NULL;
 }
 
-static void agents_record(struct consensus *consensus, const struct message_heartbeat *heartbeat)
+/* Returns the updated agent, or NULL if there is no space for it. */
+static struct consensus_agent *agents_record(struct consensus *consensus,
+                                             const struct message_heartbeat *heartbeat)
 {
     struct consensus_agents *agents = &consensus->agents;
     struct consensus_agent *agent = agents_find(agents, heartbeat->node);
@@ -63,7 +67,7 @@ static void agents_record(struct consensus *consensus, const struct message_hear
                (agent = calloc(1, sizeof(*agent))) != NULL) {
         hash_table_insert(&agents->by_name, &agent->link, (uint32_t)heartbeat->node);
     } else {
-        return;
+        return NULL;
     }
     TAILQ_INSERT_TAIL(&agents->by_age, agent, entry);
     if (agent->last.state != heartbeat->state ||
@@ -73,6 +77,7 @@ static void agents_record(struct consensus *consensus, const struct message_hear
     agent->last = *heartbeat;
     agent->heard_ms = now_ms;
     agent_set_silent(agents, agent, false);
+    return agent;
 }
 
 void consensus_hear_agent(struct consensus *consensus, struct slice node, const struct uuid *id,
@@ -93,6 +98,26 @@ void consensus_on_agent_heartbeats(struct consensus *consensus, struct slice pay
 
     for (struct reader it = reader_from(payload); message_next_heartbeat(&it, &heartbeat);) {
         agents_record(consensus, &heartbeat);
+    }
+}
+
+void consensus_on_silent_agents(struct consensus *consensus, struct slice payload)
+{
+    for (struct reader it = reader_from(payload); it.at < it.end;) {
+        /* This is no evidence that the agent is live, so it is recorded like one that leaves. */
+        const struct message_heartbeat heartbeat = {.node = reader_u64(&it),
+                                                    .state = CONSENSUS_AGENT_LEAVING};
+
+        if (it.failed) {
+            return;
+        }
+        if (agents_find(&consensus->agents, heartbeat.node) != NULL) {
+            continue; /* The sender may merely have missed the agent's heartbeats. */
+        }
+        struct consensus_agent *agent = agents_record(consensus, &heartbeat);
+        if (agent != NULL) {
+            agent_set_silent(&consensus->agents, agent, true);
+        }
     }
 }
 
@@ -206,6 +231,25 @@ static void agents_list_services(struct consensus *consensus, struct buffer *ser
     store_read_end(&txn);
 }
 
+/* Tells the other servers which agents are silent. A server that has started since could otherwise
+ * not tell them from agents that send no heartbeats. What others have reported is not passed on,
+ * because the servers would then never forget an agent. */
+static void agents_report_silent(struct consensus *consensus)
+{
+    struct buffer *out = &consensus->scratch;
+
+    buffer_clear(out);
+    for (const struct consensus_agent *agent = TAILQ_FIRST(&consensus->agents.by_age);
+         agent != NULL && agent->silent; agent = TAILQ_NEXT(agent, entry)) {
+        if (agent->last.state != CONSENSUS_AGENT_LEAVING) {
+            buffer_put_u64(out, agent->last.node);
+        }
+    }
+    if (out->size > 0) {
+        consensus_send_scratch(consensus, 0, MESSAGE_SILENT_AGENTS);
+    }
+}
+
 void consensus_agents_sweep(struct consensus *consensus, uint64_t now_ms)
 {
     struct consensus_agents *agents = &consensus->agents;
@@ -215,6 +259,10 @@ void consensus_agents_sweep(struct consensus *consensus, uint64_t now_ms)
          agent != NULL && duration_since_ms(agent->heard_ms, now_ms) >= CONSENSUS_AGENT_LIVE_MS;
          agent = TAILQ_NEXT(agent, entry)) {
         agent_set_silent(agents, agent, true);
+    }
+    if (duration_since_ms(agents->reported_ms, now_ms) >= AGENTS_REPORT_MS) {
+        agents->reported_ms = now_ms;
+        agents_report_silent(consensus);
     }
     if (agents->changed.size > 0) {
         agents_list_services(consensus, &services);

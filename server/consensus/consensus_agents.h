@@ -12,9 +12,11 @@ struct consensus_agents {
     struct buffer unsent;                 /* the next MESSAGE_AGENT_HEARTBEATS */
     /* The hashes (u64) of the nodes whose silence has begun or ended since the last sweep. */
     struct buffer changed;
+    uint64_t reported_ms; /* when the silent agents were last reported to the other servers */
 };
 
 void consensus_on_agent_heartbeats(struct consensus *consensus, struct slice payload);
+void consensus_on_silent_agents(struct consensus *consensus, struct slice payload);
 void consensus_agents_announce(struct consensus *consensus);
 /* Finds the agents that have fallen silent, and announces the changes of consensus_agent_is_silent.
  */

@@ -144,6 +144,9 @@ static void consensus_on_frame(void *context, raft_id from, uint8_t type, struct
     case MESSAGE_AGENT_HEARTBEATS:
         consensus_on_agent_heartbeats(consensus, payload);
         break;
+    case MESSAGE_SILENT_AGENTS:
+        consensus_on_silent_agents(consensus, payload);
+        break;
     case MESSAGE_FAILURE_REPORT:
         consensus_on_failure_report(consensus, from, payload);
         break;

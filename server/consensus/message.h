@@ -75,6 +75,9 @@ enum message_type {
     /* The leader's timers that expire next, encoded as in MESSAGE_TIMERS (consensus_deadlines.c).
      */
     MESSAGE_DEADLINES,
+    /* The `node` (u64) of each agent whose heartbeats have stopped. It is sent every second while
+     * there is one. */
+    MESSAGE_SILENT_AGENTS,
 };
 
 enum {

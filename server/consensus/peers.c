@@ -184,7 +184,7 @@ static bool peers_is_announcement(uint8_t type)
     return type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS || type == MESSAGE_PRIMARY ||
            type == MESSAGE_ACL || type == MESSAGE_SPACE || type == MESSAGE_FEATURE_LEVEL ||
            type == MESSAGE_UNREACHED || type == MESSAGE_AGENT_HEARTBEATS ||
-           type == MESSAGE_DEADLINES;
+           type == MESSAGE_DEADLINES || type == MESSAGE_SILENT_AGENTS;
 }
 
 static void peers_on_frame(void *context, struct link *link, uint8_t type, struct slice payload)

@@ -73,3 +73,28 @@ def test_a_primary_in_failsafe_mode_keeps_its_name_without_its_agent(cluster, ap
     expect(app, primary)
     assert primary.is_primary() and app.get_json("/v1/agent/corrections")[0]["Named"]
     primary.agent.start()
+
+
+def test_a_server_that_starts_later_omits_a_holder_that_has_demoted_itself():
+    """That server has never received a heartbeat from the holder's agent. Gossip still works, so
+    the holder's node does not fail."""
+    with Site(3, namespaces=True) as site:
+        cluster = site.start_patroni(2)
+        cluster.configure(ttl=240)
+        wait_for(
+            "sessions with the longer TTL",
+            lambda: [one["TTL"] for one in site.servers[0].get_json("/v1/session/list")]
+            == ["120.0s"] * 2,
+        )
+        primary = require("a healthy cluster", cluster.healthy)
+        primary.agent.host.filter("th sport 8300 drop", "th dport 8300 drop")
+        for server in site.servers:
+            expect(server)
+        restarted, replaced = site.others(site.wait_leader())
+        restarted.stop()
+        restarted.start()
+        replaced.replace()
+        site.wait_equal()
+        for server in (restarted, replaced):
+            expect(server)
+        assert cluster.holder() is primary and not primary.is_primary()

@@ -58,7 +58,10 @@ static void consensus_on_raft(struct consensus *consensus, raft_id from, struct 
     }
     consensus_metrics_message(consensus, &message, start_ns);
     if (rc == RAFT_EINVAL) {
-        log_write(LOG_WARN, CONSENSUS_LOG, "rejected an invalid Raft message: type=%d term=%llu",
+        log_write(LOG_WARN, CONSENSUS_LOG,
+                  "rejected an invalid Raft message, which can follow the restore of a server's "
+                  "machine: type=%d term=%llu "
+                  "see=docs/how-to/recovery.md#restore-a-servers-machine",
                   (int)message.type, (unsigned long long)message.term);
     } else if (rc == RAFT_OK) {
         consensus_catch_up_heard(consensus, &message);

@@ -103,14 +103,11 @@ void consensus_on_agent_heartbeats(struct consensus *consensus, struct slice pay
 
 void consensus_on_silent_agents(struct consensus *consensus, struct slice payload)
 {
-    for (struct reader it = reader_from(payload); it.at < it.end;) {
-        /* This is no evidence that the agent is live, so it is recorded like one that leaves. */
-        const struct message_heartbeat heartbeat = {.node = reader_u64(&it),
-                                                    .state = CONSENSUS_AGENT_LEAVING};
+    /* A report is no evidence that an agent is live, so the agent is recorded as leaving. */
+    struct message_heartbeat heartbeat = {.state = CONSENSUS_AGENT_LEAVING};
+    struct reader it = reader_from(payload);
 
-        if (it.failed) {
-            return;
-        }
+    while (message_next_silent_agent(&it, &heartbeat.node)) {
         if (agents_find(&consensus->agents, heartbeat.node) != NULL) {
             continue; /* The sender may merely have missed the agent's heartbeats. */
         }

@@ -320,6 +320,12 @@ bool message_next_heartbeat(struct reader *it, struct message_heartbeat *out)
     return !it->failed;
 }
 
+bool message_next_silent_agent(struct reader *it, uint64_t *node)
+{
+    *node = reader_u64(it);
+    return !it->failed;
+}
+
 bool message_failure_report_valid(struct slice payload)
 {
     if (payload.size % UUID_BYTES != 0) {

@@ -203,6 +203,8 @@ struct message_heartbeat {
 void message_put_heartbeat(struct buffer *out, const struct message_heartbeat *heartbeat);
 /* Decodes the next item. Returns false if no complete one is left. */
 bool message_next_heartbeat(struct reader *it, struct message_heartbeat *out);
+/* Decodes the next item of a MESSAGE_SILENT_AGENTS. Returns false if no complete one is left. */
+bool message_next_silent_agent(struct reader *it, uint64_t *node);
 
 /* Returns whether `payload` is a valid MESSAGE_FAILURE_REPORT, which consists of 16-byte node IDs
  * in strictly ascending order. */

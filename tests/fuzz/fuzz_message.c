@@ -101,6 +101,9 @@ static void check_rpc(struct slice payload)
 
     while (message_next_heartbeat(&it, &(struct message_heartbeat){0})) {
     }
+    it = reader_from(payload);
+    while (message_next_silent_agent(&it, &(uint64_t){0})) {
+    }
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)

@@ -60,29 +60,26 @@ static void cluster_put_node(const struct patroni_cluster *cluster, const char *
 static int cluster_read_holder(struct patroni_cluster *cluster)
 {
     const char *slash = memrchr(cluster->prefix.data, '/', cluster->prefix.size);
-    struct kv_entry entry;
-    struct session session;
-    struct slice scope;
-    int rc = kv_get(cluster->txn, cluster->leader_key, &entry);
+    struct patroni_lock lock;
+    const int rc = patroni_lock_get(cluster->txn, cluster->leader_key, &lock);
 
     cluster->scope = cluster->prefix;
     if (slash != NULL) {
         cluster->scope.data = slash + 1;
         cluster->scope.size -= (size_t)(cluster->scope.data - cluster->prefix.data);
     }
-    if (rc != STORE_OK || uuid_is_zero(&entry.session) ||
-        (rc = session_get(cluster->txn, &entry.session, &session)) != STORE_OK) {
+    if (rc != STORE_OK) {
         return store_ignore_missing(rc);
     }
     cluster->held = true;
-    cluster->holder = entry.value;
+    cluster->holder = lock.holder;
     if (cluster->holder.size > PRIMARY_ID_BYTES_MAX) {
         cluster->holder.size = PRIMARY_ID_BYTES_MAX;
     }
-    cluster->holder_node = session.node;
+    cluster->holder_node = lock.session.node;
     /* Only the session's name tells a Citus group from a scope. */
-    if (patroni_session_matches(session.name, cluster->prefix, cluster->holder, &scope)) {
-        cluster->scope = scope;
+    if (lock.own_session) {
+        cluster->scope = lock.scope;
     }
     return STORE_OK;
 }

@@ -4,7 +4,6 @@
 
 #include "kv/util/macros.h"
 #include "server/state/patroni/patroni_json.h"
-#include "session/session.h"
 
 enum { SESSION_KEYS_MAX = 2 }; /* Patroni's session holds its member key and the leader key. */
 
@@ -72,26 +71,60 @@ int patroni_get(struct store_txn *txn, struct slice prefix, struct slice suffix,
     return rc;
 }
 
-int patroni_member_get(struct store_txn *txn, struct slice prefix, struct slice member,
-                       struct patroni_member *out)
+int patroni_locked_get(struct store_txn *txn, struct slice key, struct slice *value,
+                       struct session *session)
 {
     struct kv_entry entry;
-    struct session session;
-    struct slice scope;
-    int rc = patroni_get(txn, prefix, PATRONI_MEMBERS, member, &entry);
+    const int rc = kv_get(txn, key, &entry);
 
     if (rc != STORE_OK) {
         return rc;
     }
-    rc =
-        uuid_is_zero(&entry.session) ? STORE_ENOTFOUND : session_get(txn, &entry.session, &session);
+    if (uuid_is_zero(&entry.session)) {
+        return STORE_ENOTFOUND;
+    }
+    *value = entry.value;
+    return session_get(txn, &entry.session, session);
+}
+
+int patroni_lock_get(struct store_txn *txn, struct slice leader_key, struct patroni_lock *out)
+{
+    struct patroni_lock lock = {.scope = SLICE_EMPTY};
+    struct slice prefix, scope;
+    const int rc = patroni_locked_get(txn, leader_key, &lock.holder, &lock.session);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (patroni_leader_key(leader_key, &prefix) &&
+        patroni_session_matches(lock.session.name, prefix, lock.holder, &scope)) {
+        lock.own_session = true;
+        lock.scope = scope;
+    }
+    *out = lock;
+    return STORE_OK;
+}
+
+int patroni_member_get(struct store_txn *txn, struct slice prefix, struct slice member,
+                       struct patroni_member *out)
+{
+    struct patroni_key bytes;
+    struct session session;
+    struct slice value, scope;
+    const struct slice key = patroni_key(&bytes, prefix, PATRONI_MEMBERS, member);
+
+    if (key.size == 0) {
+        return STORE_ENOTFOUND;
+    }
+    const int rc = patroni_locked_get(txn, key, &value, &session);
+
     if (rc != STORE_OK) {
         return rc;
     }
     if (!patroni_session_matches(session.name, prefix, member, &scope)) {
         return STORE_ENOTFOUND;
     }
-    *out = (struct patroni_member){.value = entry.value, .node = session.node};
+    *out = (struct patroni_member){.value = value, .node = session.node};
     return STORE_OK;
 }
 

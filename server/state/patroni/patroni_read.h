@@ -7,6 +7,7 @@
 #include "kv/catalog/primary.h"
 #include "kv/kv.h"
 #include "server/state/patroni/patroni.h"
+#include "session/session.h"
 
 /* Further keys of a cluster, as suffixes of its prefix. */
 #define PATRONI_INITIALIZE SLICE_LITERAL("/initialize")
@@ -36,6 +37,24 @@ struct slice patroni_key(struct patroni_key *key, struct slice prefix, struct sl
  * STORE_ENOTFOUND if there is none, or if the key is too long to be Patroni's. */
 int patroni_get(struct store_txn *txn, struct slice prefix, struct slice suffix, struct slice name,
                 struct kv_entry *out);
+
+/* Reads the value of `key` and the session that holds it. Returns STORE_ENOTFOUND if the key is
+ * missing or not locked. */
+int patroni_locked_get(struct store_txn *txn, struct slice key, struct slice *value,
+                       struct session *session);
+
+/* A leader key that some session holds. */
+struct patroni_lock {
+    struct slice holder; /* The key's value, which Patroni sets to the member's name. */
+    struct session session;
+    /* The session is named SCOPE-HOLDER, as Patroni names it. Any lock keeps the other members from
+     * leading, but only such a lock shows who the primary is. */
+    bool own_session;
+    struct slice scope; /* The cluster's name, or empty unless `own_session` is set. */
+};
+/* Reads the lock on `leader_key`. That may be any key, because service metadata can name any.
+ * Returns STORE_ENOTFOUND if the key is missing or not locked. */
+int patroni_lock_get(struct store_txn *txn, struct slice leader_key, struct patroni_lock *out);
 
 /* What a running member reports. */
 struct patroni_member {

@@ -196,16 +196,22 @@ static int member_get_claim(const struct cluster *cluster, struct slice member, 
     return store_ignore_missing(rc);
 }
 
-/* Gets the member that holds the leader lock, which borrows from the store, or an empty slice. */
+/* Gets the member that holds the leader lock, which borrows from the store, or an empty slice. Any
+ * session counts, because Patroni's members give way to any lock. */
 static int cluster_get_holder(const struct cluster *cluster, struct slice *holder)
 {
-    struct kv_entry entry;
-    const int rc =
-        patroni_get(cluster->write->txn, cluster->prefix, PATRONI_LEADER, SLICE_EMPTY, &entry);
+    struct patroni_key key;
+    struct patroni_lock lock;
+    const struct slice leader_key = patroni_key(&key, cluster->prefix, PATRONI_LEADER, SLICE_EMPTY);
 
     *holder = SLICE_EMPTY;
-    if (rc == STORE_OK && !uuid_is_zero(&entry.session)) {
-        *holder = entry.value;
+    if (leader_key.size == 0) {
+        return STORE_OK;
+    }
+    const int rc = patroni_lock_get(cluster->write->txn, leader_key, &lock);
+
+    if (rc == STORE_OK) {
+        *holder = lock.holder;
     }
     return store_ignore_missing(rc);
 }

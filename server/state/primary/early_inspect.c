@@ -238,19 +238,17 @@ static enum early_reason inspect_target(struct keys *keys, struct slice member,
 
 static enum early_reason inspect_primary(struct keys *keys, struct early_plan *plan)
 {
-    const struct slice name = keys->leader.value;
+    struct patroni_lock lock;
     struct patroni_member member;
-    struct session session;
-    struct slice scope, before = keys->prefix;
+    struct slice before = keys->prefix;
 
-    if (uuid_is_zero(&keys->leader.session) ||
-        !found(keys, session_get(keys->txn, &keys->leader.session, &session)) ||
-        session.ttl_ms == 0 || !patroni_session_matches(session.name, keys->prefix, name, &scope) ||
-        !found(keys, patroni_member_get(keys->txn, keys->prefix, name, &member)) ||
+    if (!found(keys, patroni_lock_get(keys->txn, keys->leader_key, &lock)) || !lock.own_session ||
+        lock.session.ttl_ms == 0 ||
+        !found(keys, patroni_member_get(keys->txn, keys->prefix, lock.holder, &member)) ||
         !patroni_json_is_object(member.value) || !patroni_member_leads(member.value)) {
         return EARLY_NO_PRIMARY;
     }
-    if (!slice_take_suffix(&before, scope) ||
+    if (!slice_take_suffix(&before, lock.scope) ||
         (before.size > 0 && !slice_take_suffix(&before, SLICE_LITERAL("/")))) {
         return EARLY_CITUS;
     }
@@ -263,11 +261,11 @@ static enum early_reason inspect_primary(struct keys *keys, struct early_plan *p
     }
     const enum early_reason reason = inspect_target(keys, member.value, plan);
 
-    keys->session = session;
-    plan->session = session.id;
-    plan->session_ttl_ms = session.ttl_ms;
+    keys->session = lock.session;
+    plan->session = lock.session.id;
+    plan->session_ttl_ms = lock.session.ttl_ms;
     plan->lock_index = keys->leader.create_index;
-    plan->target.id = target_id(&plan->target, &session.id);
+    plan->target.id = target_id(&plan->target, &lock.session.id);
     return reason;
 }
 

@@ -6,7 +6,7 @@
 #include <assert.h>
 #include <stdlib.h>
 
-#include "server/state/patroni/patroni.h"
+#include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/primary_rule.h"
 
 /* Maximum number of copies whose checks are read to decide whether they replace a moved one. */
@@ -145,26 +145,24 @@ static int cluster_read_ties(struct cluster *cluster, struct slice leader_key)
 
 static int cluster_read_holder(struct cluster *cluster, struct slice leader_key)
 {
-    struct session session;
-    struct slice name, scope;
+    struct patroni_lock lock;
 
     /* Service metadata can name any key. A key that does not end with "/leader" has no holder. */
     if (!patroni_leader_key(leader_key, &cluster->prefix)) {
         return STORE_OK;
     }
-    const int rc = primary_lock_get(cluster->txn, leader_key, &name, &session);
+    const int rc = patroni_lock_get(cluster->txn, leader_key, &lock);
 
     if (rc != STORE_OK) {
         return store_ignore_missing(rc);
     }
     /* Only a member's own session makes that member the holder. */
-    if (name.size > CATALOG_NAME_BYTES_MAX ||
-        !patroni_session_matches(session.name, cluster->prefix, name, &scope)) {
+    if (!lock.own_session || lock.holder.size > CATALOG_NAME_BYTES_MAX) {
         return STORE_OK;
     }
-    catalog_name_copy(&cluster->holder, name);
-    cluster->lock_session = session.id;
-    cluster->lock_node = session.node;
+    catalog_name_copy(&cluster->holder, lock.holder);
+    cluster->lock_session = lock.session.id;
+    cluster->lock_node = lock.session.node;
     return STORE_OK;
 }
 

@@ -64,9 +64,6 @@ int primary_tie_remove(struct primary_update *update, struct primary_tie tie);
  * it. */
 struct slice primary_member_service_id(const struct primary_member *member,
                                        char out[PRIMARY_ID_BYTES_MAX]);
-/* Reads a key and the session that holds it. Returns STORE_ENOTFOUND if the key is not locked. */
-int primary_lock_get(struct store_txn *txn, struct slice key, struct slice *value,
-                     struct session *session);
 /* Reads the Patroni member key `key` into `*out`. Returns STORE_ENOTFOUND unless the key is locked
  * by that member's own session. */
 int primary_member_get(const struct primary_update *update, struct slice key,

@@ -5,7 +5,7 @@
 #include <assert.h>
 
 #include "kv/kv.h"
-#include "server/state/patroni/patroni.h"
+#include "server/state/patroni/patroni_read.h"
 
 enum {
     /* Only this much of a member key's value is read. Patroni writes conn_url, state and role
@@ -49,28 +49,12 @@ struct slice primary_member_service_id(const struct primary_member *member,
     return slice_from(out, member->scope.size + 1 + member->name.size);
 }
 
-int primary_lock_get(struct store_txn *txn, struct slice key, struct slice *value,
-                     struct session *session)
-{
-    struct kv_entry entry;
-    const int rc = kv_get(txn, key, &entry);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    *value = entry.value;
-    if (uuid_is_zero(&entry.session)) {
-        return STORE_ENOTFOUND;
-    }
-    return session_get(txn, &entry.session, session);
-}
-
 int primary_member_get(const struct primary_update *update, struct slice key,
                        struct primary_member *out)
 {
     struct session session;
     struct slice value;
-    const int rc = primary_lock_get(update->txn, key, &value, &session);
+    const int rc = patroni_locked_get(update->txn, key, &value, &session);
 
     if (rc != STORE_OK) {
         return rc;
@@ -395,7 +379,7 @@ int primary_member_update(const struct primary_update *update, struct slice key)
 {
     struct session session;
     struct slice value;
-    int rc = primary_lock_get(update->txn, key, &value, &session);
+    int rc = patroni_locked_get(update->txn, key, &value, &session);
 
     /* The marks describe the client that locked the key, so they end with the lock. */
     if (rc == STORE_ENOTFOUND) {

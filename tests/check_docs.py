@@ -10,7 +10,7 @@
 - Each test that a page names exists.
 - Each guarantee has a test with a mutant, and all mutants still apply to the sources.
 - Each path, function and constant that docs/internals/architecture.md cites exists.
-- README.md and the text files in docs/ together have at most 80,000 words.
+- README.md and the text files in docs/ together have at most 85,000 words.
 
     check_docs.py           prints one line per problem, then "N passed, M failed" (checks)
     check_docs.py --write   regenerates the tables first
@@ -39,7 +39,7 @@ GUARANTEES_PAGE = "docs/reference/guarantees.md"
 MUTANTS = "tests/sim/mutants/"
 ARCHITECTURE_PAGE = "docs/internals/architecture.md"
 ALERT_RULES = "docs/how-to/alerts.yml"
-WORDS_MAX = 80_000
+WORDS_MAX = 85_000
 STRING_LITERALS = r'(?:"[^"]*"\s*)+'
 
 

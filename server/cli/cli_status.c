@@ -77,46 +77,16 @@ static void put_replicas(struct buffer *table, const json_t *replicas, size_t wi
     buffer_append_char(table, '\0');
 }
 
-/* Returns the text `name` of `object`, or `otherwise`. Servers of version 0.7.0 send no texts. */
-static struct slice text_or(const json_t *object, const char *name, struct slice otherwise)
-{
-    return json_object_get(object, name) != NULL ? json_get_slice(object, name) : otherwise;
-}
-
-/* Returns the owned array of the replicas' texts, or of their names if the server sends no texts.
- */
-static json_t *replicas_of(const json_t *cluster)
-{
-    const json_t *members = json_object_get(cluster, "Members");
-    json_t *replicas = json_object_get(json_object_get(cluster, "Row"), "Replicas");
-
-    if (replicas != NULL) {
-        return json_incref(replicas);
-    }
-    replicas = json_array();
-    for (size_t i = 0; i < json_array_size(members); i++) {
-        json_t *name = json_object_get(json_array_get(members, i), "Name");
-
-        if (!json_equal(name, json_object_get(cluster, "Holder"))) {
-            (void)json_array_append(replicas, name);
-        }
-    }
-    return replicas;
-}
-
 static void put_row(struct buffer *table, const json_t *cluster, size_t replica_columns)
 {
     const json_t *row = json_object_get(cluster, "Row");
-    const json_t *change = json_object_get(cluster, "LastChange");
-    json_t *replicas = replicas_of(cluster);
 
     put_cell(table, json_get_slice(cluster, "Name"), NAME_COLUMNS);
-    cli_put_cell(table, text_or(row, "Status", json_get_slice(cluster, "Severity")).data);
-    put_cell(table, text_or(row, "Primary", json_get_slice(cluster, "Holder")), NAME_COLUMNS);
+    cli_put_cell(table, json_get_text(row, "Status"));
+    put_cell(table, json_get_slice(row, "Primary"), NAME_COLUMNS);
     cli_put_cell(table, json_get_text(row, "Since"));
-    put_replicas(table, replicas, replica_columns);
-    cli_put_cell(table, text_or(row, "LastChange", json_get_slice(change, "Kind")).data);
-    json_decref(replicas);
+    put_replicas(table, json_object_get(row, "Replicas"), replica_columns);
+    cli_put_cell(table, json_get_text(row, "LastChange"));
 }
 
 static size_t column_width(const json_t *clusters, const char *name)
@@ -158,9 +128,14 @@ static void print_clusters(const struct cli_call *call, const json_t *site, size
 /* Appends a blank line and the problem. Returns the number of lines. */
 static size_t put_problem(struct buffer *out, const json_t *problem)
 {
+    struct slice text = json_get_slice(problem, "Text");
+
+    /* Only the problems in the site's list have a Text. */
+    if (text.size == 0) {
+        text = json_get_slice(problem, "Summary");
+    }
     buffer_append_char(out, '\n');
-    return 1 + cli_put_finding(out, problem,
-                               text_or(problem, "Text", json_get_slice(problem, "Summary")));
+    return 1 + cli_put_finding(out, problem, text);
 }
 
 /* Appends the most severe problems that fit into `lines_max`. Returns their number of lines. */
@@ -221,22 +196,6 @@ static void print_field(const char *label, struct buffer *text)
     buffer_deinit(text);
 }
 
-/* Stands in for the Details, which a server of version 0.7.0 does not send. */
-static void print_bare_members(const json_t *cluster)
-{
-    const json_t *member;
-    struct buffer text = {0};
-    size_t i;
-
-    cli_print_paragraph("Primary: ", LABEL_COLUMNS, json_get_slice(cluster, "Holder"));
-    json_array_foreach(json_object_get(cluster, "Members"), i, member)
-    {
-        buffer_printf(&text, "%s: %s, %s", json_get_text(member, "Name"),
-                      json_get_text(member, "Role"), json_get_text(member, "State"));
-        print_field("Member: ", &text);
-    }
-}
-
 static void print_cluster(const json_t *cluster)
 {
     static const char *const questions[][2] = {{"Commits", "Commits: "},
@@ -250,9 +209,6 @@ static void print_cluster(const json_t *cluster)
     buffer_printf(&text, "%s (%s)", json_get_text(cluster, "Name"),
                   json_get_text(cluster, "Status"));
     print_field("Cluster: ", &text);
-    if (details == NULL) {
-        print_bare_members(cluster);
-    }
     json_array_foreach(details, i, item)
     {
         char label[LABEL_COLUMNS + 1];

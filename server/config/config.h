@@ -98,7 +98,7 @@ struct config_gossip {
 };
 
 /* If bind_addr begins with this comment, the agent chooses its own address. A template follows as
- * a last resort. Version 0.7.0 skips the comment, so it can use the same files. */
+ * a last resort. */
 #define CONFIG_AUTOMATIC_ADDRESS "{{/* automatic */}}"
 
 /* The addresses that a node publishes for each IP version. A member is NULL if it is not set. The

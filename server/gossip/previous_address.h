@@ -29,8 +29,8 @@ enum previous_address {
     PREVIOUS_ADDRESS_UNKNOWN, /* The node has joined before, but no server has responded. */
 };
 
-/* Reads the address from serf/local.snapshot. Version 0.7.0 and Consul do not record it there, so
- * after one of them the servers are asked. That blocks, so call this function only before the event
+/* Reads the address from serf/local.snapshot. Consul does not record it there, so
+ * after a migration the servers are asked. That blocks, so call this function only before the event
  * loop runs. Writes `out` only if the result is PREVIOUS_ADDRESS_FOUND. */
 enum previous_address previous_address_find(const struct previous_address_options *options,
                                             char out[INET6_ADDRSTRLEN]);

@@ -11,7 +11,7 @@ from .agent import Agent
 from .sources import ROOT
 
 LAST_RELEASE = pathlib.Path(ROOT, "tests", "last-release").read_text().strip()  # a commit id
-OLD_LEVEL, NEW_LEVEL = 6, 7
+OLD_LEVEL, NEW_LEVEL = 7, 8
 
 
 @functools.cache

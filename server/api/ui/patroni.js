@@ -138,9 +138,6 @@ function dnsOf(cluster, instance) {
   );
 }
 
-// A server of version 0.7.0 sends only the number.
-const lagOf = ({ Lag, LagBytes }) => Lag ?? (LagBytes === undefined ? "" : `${LagBytes} B`);
-
 function memberRows({ Holder, Members, Instances, FormerPrimaries }, dns) {
   const instances = groupBy(
     Instances.filter((one) => !isStandby(one)),
@@ -168,7 +165,7 @@ function memberRows({ Holder, Members, Instances, FormerPrimaries }, dns) {
           : formers.has(name) || own[0].Member
             ? state("critical", "not reporting")
             : state("warning", "not a member"),
-        member ? lagOf(member) : "",
+        member?.Lag ?? "",
         own.map(dns),
       ];
     });

@@ -9,25 +9,20 @@ const ROWS = 10; // More clusters would push the problems off the first screen.
 
 const severity = (name, text = name) => state(name === "ok" ? "passing" : name, text);
 
-const replicaNames = ({ Members, Holder }) =>
-  Members.map((member) => member.Name).filter((name) => name !== Holder);
-
-// The server words the texts in Row. One of version 0.7.0 does not, and only names are then shown.
-function row(cluster) {
-  const { LeaderKey, Name, Severity, Holder, LastChange, Row = {} } = cluster;
+function row({ LeaderKey, Name, Severity, Row }) {
   return [
     link("locks", LeaderKey, Name),
     severity(Severity, Row.Status),
-    Row.Primary ?? Holder ?? "none",
-    Row.Since ?? "",
-    (Row.Replicas ?? replicaNames(cluster)).join(", "),
-    Row.LastChange ?? LastChange?.Kind ?? "",
+    Row.Primary,
+    Row.Since,
+    Row.Replicas.join(", "),
+    Row.LastChange,
   ];
 }
 
 /** Returns [severity, description, advice] for each problem of the site. */
 export const siteProblems = (site) =>
-  site.Problems.map((one) => [one.Severity, one.Text ?? one.Summary, one.Advice]);
+  site.Problems.map((one) => [one.Severity, one.Text, one.Advice]);
 
 /** Draws the response for STATUS. */
 export function statusCard(site) {

@@ -96,13 +96,6 @@ bool site_load(struct site *site)
     if (!site_open(site)) {
         return false;
     }
-    if (!site_has_file(site, SITE_DESCRIPTION) && !site_has_file(site, SITE_CHECKSUMS) &&
-        site_has_file(site, "site.hcl")) {
-        return site_error(site,
-                          "%s has no " SITE_DESCRIPTION ". If version 0.6.0 or earlier wrote it, "
-                          "first convert it with `proconsul site generate` of version 0.7.0",
-                          site->dir);
-    }
     if (!site_has_file(site, SITE_DESCRIPTION) || !site_has_file(site, SITE_SECRETS)) {
         return site_error(site,
                           "%s needs both " SITE_DESCRIPTION " and " SITE_SECRETS ". Restore the "

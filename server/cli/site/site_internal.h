@@ -132,7 +132,7 @@ bool site_is_former_server(const struct site *site, const char *address);
 
 /* --- site_revision.c --- */
 
-/* Checks the list of revisions in site->secrets. A directory of version 0.7.0 has none. */
+/* Checks the list of revisions in site->secrets. The list may be missing. */
 bool site_revisions_check(struct site *site);
 /* Adds the revisions of -restore to the list, and then a new one if site->files are not those of
  * the latest. Fails if a revision of -installed is still missing. */

@@ -207,7 +207,7 @@ static bool agents_check(struct site *site, json_t *ids)
     if (good && used == NULL) {
         return site_error(site,
                           "Cannot find out which tokens the agents use. That needs the management "
-                          "token, and servers of version 0.7.0 or later. -force skips this check");
+                          "token. -force skips this check");
     }
     for (size_t i = 0; good && i < json_array_size(members); i++) {
         const json_t *member = json_array_get(members, i);

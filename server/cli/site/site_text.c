@@ -65,6 +65,8 @@ static void put_common(struct buffer *out, struct site *site)
                   "  negative_ns = true\n"
                   "  # Without this one, PgBouncer behind systemd-resolved misses a failover.\n"
                   "  soa { use_query_name = true }\n"
+                  "  # Patroni's connect_address may be a host name.\n"
+                  "  resolve_host_names = true\n"
                   "}\n\n"
                   "telemetry {\n"
                   "  prometheus_retention_time = \"1m\"\n"
@@ -72,13 +74,6 @@ static void put_common(struct buffer *out, struct site *site)
                   "}\n",
                   site_setting(site, "config_dir"));
 }
-
-/* The settings that version 0.7.0 rejects have a file of their own. That version must accept all
- * other files, so that an upgrade can be rolled back. */
-static const char since_0_8_settings[] =
-    GENERATED "# Delete this file before you go back to version 0.7.0.\n\n"
-              "# Patroni's connect_address may be a host name.\n"
-              "dns_config { resolve_host_names = true }\n";
 
 /* New servers must not found a second cluster beside the running one. A cluster is therefore
  * founded only if all servers are empty, and they also contact the former servers. */
@@ -149,8 +144,8 @@ static void put_server(struct buffer *out, struct site *site)
     "{{ GetAllInterfaces | include `flags` `up` | include `network` `" network                     \
     "` | attr `address` }}"
 
-/* A host without a given address chooses its own. The templates must stay those of version 0.7.0,
- * because they show which address that version has chosen. */
+/* A host without a given address chooses its own. The template is the last resort. A change
+ * to it would need a restart of every agent. */
 static const char *host_address(const struct site *site, const json_t *host)
 {
     const char *server = json_object_iter_key(json_object_iter(site->servers));
@@ -410,7 +405,6 @@ static bool add_host(struct site *site, const char *name, const json_t *host,
 {
     add_token_files(site, name);
     add_file(site, name, "site.hcl", json_object_get(site->files, "site.hcl"));
-    add_file(site, name, "since-0.8.hcl", site_keep(site, json_string(since_0_8_settings)));
     if (site_item(host, "uses", 0) != NULL) {
         struct buffer text = {0};
 

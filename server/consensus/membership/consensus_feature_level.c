@@ -323,10 +323,11 @@ int consensus_feature_level_guard(const struct consensus *consensus, struct stor
         command_needs_old_rules(txn, slice_from(entry->data, entry->size), &needs_old_rules);
 
     if (rc == STORE_OK && needs_old_rules) {
-        consensus_fatal("entry %llu of the Raft log was written below feature level 6, and this "
-                        "version cannot apply it: let version 0.7.0 replace it with a snapshot "
-                        "first, as in docs/how-to/upgrade.md#entries-from-below-level-6",
-                        (unsigned long long)entry->index);
+        consensus_fatal(
+            "entry %llu of the Raft log was written below feature level 6, and this "
+            "version cannot apply it: let the other servers replace it with a snapshot, "
+            "as in docs/how-to/upgrade.md#entries-from-below-level-6",
+            (unsigned long long)entry->index);
     }
     return rc;
 }

@@ -12,7 +12,7 @@ enum {
     /* The pause between two requests for the node's Patroni members. They are polled, because every
      * write of a member key would wake a blocking query. */
     MEMBERS_POLL_MS = 1500,
-    MEMBERS_RETRY_MS = 10 * 1000, /* Servers of version 0.7.0 reject the request. */
+    MEMBERS_RETRY_MS = 10 * 1000, /* The pause after a request has failed. */
 };
 
 static struct slice ties_prepare(void *context, struct buffer *target)

@@ -336,8 +336,8 @@ static int tiers_load(struct store_txn *txn, struct tier tiers[JOURNAL_RANKS])
     return rc;
 }
 
-/* Writes only the counters that have changed. Below FEATURE_LEVEL_0_8, the state thus has none that
- * version 0.7.0 lacks. */
+/* Writes only the counters that have changed. Below FEATURE_LEVEL_0_8, the state thus has none of
+ * the higher ranks. */
 static int tiers_save(struct store_txn *txn, const struct tier loaded[JOURNAL_RANKS],
                       const struct tier tiers[JOURNAL_RANKS])
 {

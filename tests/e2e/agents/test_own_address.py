@@ -44,7 +44,7 @@ def join_and_stop(agent, address):
 
 
 def run_as_version_0_7(agent, address):
-    """Runs the agent with the plain template, and leaves the data_dir that 0.7.0 would."""
+    """Runs the agent with the plain template, and leaves the data_dir without a saved address."""
     agent.extra["bind_addr"] = "{{ GetPrivateIP }}"
     assert start(agent) == address
     join_and_stop(agent, address)

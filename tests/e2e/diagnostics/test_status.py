@@ -1,13 +1,11 @@
 """Tests `proconsul status`, the summary of `proconsul explain`, and the metrics of each cluster."""
 import concurrent.futures
-import http.server
 import json
 import os
 import pathlib
 import pty
 import re
 import subprocess
-import threading
 import time
 
 import pytest
@@ -143,30 +141,6 @@ def test_the_replicas_are_shortened_between_members(one):
     replica.start("replica")
     rows = {line.split()[0]: line for line in one.cli("status").stdout.splitlines() if line}
     assert "  pg10 0 B, pg11 0 B, pg2 0 B, +7  " in rows["shop"] and "  1 replica  " in rows["long"]
-
-
-@pytest.mark.default
-def test_a_server_that_sends_no_texts_still_gives_a_display(one):
-    """A server of version 0.7.0 sends neither Row nor Details."""
-    healthy(one, "shop")
-    site = one.get_json("/v1/operator/status?cluster=shop")
-    del site["Clusters"][0]["Row"], site["Clusters"][0]["Details"]
-
-    class OldServer(http.server.BaseHTTPRequestHandler):
-        def do_GET(self):
-            body = json.dumps(site).encode()
-            self.send_response(200)
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
-
-    with http.server.HTTPServer(("127.0.0.1", 0), OldServer) as old:
-        threading.Thread(target=old.serve_forever, args=(0.01,), daemon=True).start()
-        address = "-http-addr=127.0.0.1:%d" % old.server_port
-        table, details = (one.cli("status", address, *name).stdout for name in ([], ["shop"]))
-        old.shutdown()
-    assert "LAST CHANGE shop ok pg1 pg2 Servers:" in " ".join(table.split())
-    assert "Member: pg2: replica, running" in " ".join(details.split())
 
 
 @pytest.mark.system

@@ -48,10 +48,10 @@ def use_package(path):
     return " -e proconsul_package=%s" % path
 
 
-def versions(site):
-    """Returns the versions of the programs that the agents run."""
-    script = "/proc/$(systemctl show --value -p MainPID proconsul.service)/exe version"
-    return {re.search(r"Proconsul v(\S+)", host.run(script))[1] for host in site.running}
+def programs(site):
+    """Returns the checksums of the programs that the agents run."""
+    script = "sha256sum </proc/$(systemctl show --value -p MainPID proconsul.service)/exe"
+    return {host.run(script) for host in site.running}
 
 
 def levels(site):
@@ -64,7 +64,7 @@ def test_upgrade_a_site_of_the_last_release_and_go_back():
         site.app.run(
             f"""dpkg-deb -R proconsul_*.deb former
             install -s {site.program(former())} former/usr/bin/proconsul
-            sed -i 's/^Version: .*/Version: 0.7.0/' former/DEBIAN/control
+            sed -i 's/^Version: .*/Version: 0.8.0~former/' former/DEBIAN/control
             dpkg-deb -Znone -b former {old}"""
         )
         for host in site.running:
@@ -74,24 +74,30 @@ def test_upgrade_a_site_of_the_last_release_and_go_back():
         for host in site.running:
             site.install(host)
         site.wait_servers()
+        old_programs = programs(site)
+        assert all((host.config_dir / "since-0.8.hcl").exists() for host in site.running)
         with site.writing(pooled=False):
+            site.app.run("dpkg -i proconsul_*.deb")
             site.play()
-            assert versions(site) == {"0.8.0"} and levels(site) == {OLD_LEVEL}
-            assert all((host.config_dir / "since-0.8.hcl").exists() for host in site.running)
+            new_programs = programs(site)
+            assert len(new_programs - old_programs) == len(new_programs) == 1
+            assert levels(site) == {OLD_LEVEL}
+            assert not any((host.config_dir / "since-0.8.hcl").exists() for host in site.running)
 
-            site.app.configure("own.hcl", "primary_asks_patroni = false\n")
-            assert "0.7.0 rejects this host's files" in refusal(site, use_package(old))
+            site.app.configure("own.hcl", "a_later_setting = true\n")
+            assert "0.8.0~former rejects this host's files" in refusal(site, use_package(old))
             (site.app.config_dir / "own.hcl").unlink()
             site.play(use_package(old))
-            assert versions(site) == {"0.7.0"}
+            assert programs(site) == old_programs
             assert not changed_hosts(site.play(FILES_ONLY))
 
             (site.path / "local/servers.hcl").write_text(SERVERS)
             site.play()
             wait_for("the feature level", lambda: levels(site) == {NEW_LEVEL}, 120)
-            assert "which has feature level 7" in refusal(site, use_package(old))
-            for host in site.running:
-                assert "v0.8.0" in host.run("proconsul version")
+            assert "which has feature level %d" % NEW_LEVEL in refusal(site, use_package(old))
+            assert {
+                host.run("sha256sum </usr/bin/proconsul") for host in site.running
+            } == new_programs
 
 
 @pytest.fixture(name="site", scope="module")

@@ -218,9 +218,9 @@ def test_the_last_old_server_can_return_after_autopilot_has_removed_it():
         wait_raised(cluster.servers)
 
 
-@pytest.mark.parametrize("first_level", [5, OLD_LEVEL])
+@pytest.mark.parametrize("first_level", [6, OLD_LEVEL])
 def test_a_young_cluster_is_upgraded_and_replayed_without_a_snapshot(first_level):
-    """The last release starts at level 5 if a server is late. The last server returns empty, and
+    """The last release starts at level 6 if a server is late. The last server returns empty, and
     receives that log."""
     with Site(3, {**CALM, "feature_level_max": first_level}, binary=former()) as cluster:
         cluster.wait_members()
@@ -254,38 +254,6 @@ def test_an_older_release_can_join_a_cluster_that_this_version_has_started():
         erase(last)
         restart(last, former())
         cluster.wait_equal()
-
-
-def test_locks_from_level_5_are_refused_until_a_snapshot_replaces_them():
-    with Site(1, {"feature_level_max": 5}, binary=former()) as cluster:
-        cluster.wait_members()
-        cluster.extra = {}
-        server = cluster.servers[0]
-        session = lock(server)
-        # These entries make a snapshot due later.
-        for number in range(30):
-            server.store("filler", str(number))
-        server.stop()
-        assert "has not reached feature level 6" in refusal(server, BINARY)
-
-        restart(server, former())
-        wait_for("level 6", lambda: data_format(server) == OLD_LEVEL, 60)
-        server.stop()
-        assert "was written below feature level 6" in refusal(server, BINARY)
-
-        # That start has elected the server, and must have left a log that the last release applies.
-        restart(server, former())
-        joiner = cluster.add_server({"bootstrap_expect": 0})
-        assert "was written below feature level 6" in refusal(joiner, BINARY)
-
-        restart(server, former(), **SHORT_LOG)
-        wait_for("a snapshot", lambda: "snapshot taken" in recent_log(server), 60)
-        erase(joiner)
-        restart(joiner, BINARY, bootstrap_expect=0)
-        restart(server, BINARY)
-        wait_raised(cluster.servers)
-        cluster.wait_equal()
-        assert joiner.get_json("/v1/kv/leader?stale")[0]["Session"] == session
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ def test_each_host_gets_only_its_own_secrets(tmp_path):
     for path in tmp_path.rglob("*"):
         assert stat.S_IMODE(path.stat().st_mode) == (0o700 if path.is_dir() else 0o600), path
     hosts = tmp_path / "site" / "hosts"
-    common = {"site.hcl", "since-0.8.hcl", "host.hcl", "ca.pem", "token-ids"}
+    common = {"site.hcl", "host.hcl", "ca.pem", "token-ids"}
     assert set(tree(hosts / "app1")) == common | {"pgbouncer.ini", "dnsmasq.conf", "primary-names"}
     assert (hosts / "app1" / "primary-names").read_text() == "master.main.service.consul\n"
     assert set(tree(hosts / "db1")) == common | {"patroni-main.yml"}

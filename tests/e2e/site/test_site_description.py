@@ -1,5 +1,6 @@
 """Tests that all files of a site follow from its description. No test here starts an agent."""
 import concurrent.futures
+import hashlib
 import json
 import re
 import shutil
@@ -257,11 +258,22 @@ def test_concurrent_commands_lose_no_host(example):
     assert example.read("description.hcl").count("new-") == 8
 
 
-def test_a_directory_without_a_description_must_be_converted_by_the_last_release(example):
+def test_a_directory_without_a_description_is_refused(example):
     for name in ("description.hcl", "secrets.json", "checksums.json"):
         (example.path / name).unlink()
-    assert "`proconsul site generate` of version 0.7.0" in example.refuse("generate")
+    assert "Restore the missing file" in example.refuse("generate")
     assert example.refuse("create -server s1=10.0.0.1")
+
+
+def test_a_file_that_only_the_last_release_generates_is_deleted(example):
+    name, text = "hosts/db-12/since-0.8.hcl", "dns_config { resolve_host_names = true }\n"
+    checksums = json.loads(example.read("checksums.json"))
+    checksums[name] = hashlib.sha256(text.encode()).hexdigest()
+    example.write("checksums.json", json.dumps(checksums))
+    example.write(name, text)
+    example.run("generate")
+    assert not (example.path / name).exists()
+    assert "resolve_host_names = true" in example.read("hosts/db-12/site.hcl")
 
 
 def test_a_copy_that_is_older_or_has_diverged_is_refused(example):
@@ -288,7 +300,7 @@ def test_a_change_that_was_taken_back_does_not_return_with_an_older_copy(example
 
 
 def test_copies_that_make_the_same_edit_agree(example):
-    """Both began as directories of 0.7.0, which have no revisions."""
+    """Both begin without any revisions."""
     example.edit('"revisions"', '"other"', "secrets.json")
     other = example.copy("other")
     for port in ("5434", "5435"):

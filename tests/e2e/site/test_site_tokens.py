@@ -309,7 +309,6 @@ def test_a_primary_survives_an_upgrade_a_downgrade_and_new_tokens():
             group.wait_replicas(1)
         session, name = holder(), primary.agent.name
 
-        # The last release rejects the files that this version generates, so those come last.
         for binary in (BINARY, releases.former(), BINARY):
             for host in site.servers + site.agents:
                 restart(host, binary)

@@ -140,7 +140,7 @@ static void no_entry_displaces_one_of_a_higher_rank(void **state)
     fixture_close(&fixture);
 }
 
-/* Servers of version 0.7.0 must reach the same state. */
+/* A log can begin at level 6, and must give the same state as in every earlier version. */
 static void entries_have_no_rank_below_level_7(void **state)
 {
     struct fixture fixture;
@@ -183,7 +183,7 @@ static void a_restore_adds_old_incidents_to_a_full_journal(void **state)
     fixture_close(&fixture);
 }
 
-/* A server of version 0.7.0 would reject the record, and so reach another state. */
+/* A state at level 6 cannot have this record. */
 static void a_backup_with_blocked_commits_needs_level_7(void **state)
 {
     struct buffer old = {0}, blocked = {0};

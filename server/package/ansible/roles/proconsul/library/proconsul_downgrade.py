@@ -1,16 +1,16 @@
 #!/usr/bin/python
-"""Reports whether the copy of the package is older than the installed one. Fails if it is,
-and its program could not use this host's data or files. Changes nothing."""
+"""Fails if the copy of the package is older than the installed one, and its program could not use
+this host's data or files. Changes nothing."""
 import pathlib
 import re
 import tempfile
 
 from ansible.module_utils import proconsul, proconsul_package
 from ansible.module_utils.basic import AnsibleModule
-from ansible.module_utils.proconsul import CONFIG_DIR, NEW_SETTINGS_FILE
+from ansible.module_utils.proconsul import CONFIG_DIR
 
-# The highest feature level of each release. Earlier releases lack the lowest level of this one.
-LEVELS = {"0.7": 6, "0.8": 7}
+# The highest feature level of each release. A site cannot go back to a release before these.
+LEVELS = {"0.8": 7, "0.9": 8}
 
 
 def feature_level():
@@ -34,11 +34,10 @@ def check_level(module, version):
 def check_files(module, package, version):
     """An agent can start at any time after the installation, with the files that it has now."""
     paths = sorted([*CONFIG_DIR.glob("*.hcl"), *CONFIG_DIR.glob("*.json")])
-    kept = [str(path) for path in paths if path.name != NEW_SETTINGS_FILE]
     # Programs in /tmp may not be executable.
     with tempfile.TemporaryDirectory(dir="/var/cache") as root:
         program = package.extract_program(root)
-        status, output, errors = module.run_command([program, "validate", *kept])
+        status, output, errors = module.run_command([program, "validate", *map(str, paths)])
     if status != 0:
         module.fail_json(
             msg="Version %s rejects this host's files: %s. Remove the setting, and deploy that "
@@ -56,7 +55,7 @@ def main():
     if older and (CONFIG_DIR / "site.hcl").exists():
         check_level(module, version)
         check_files(module, package, version)
-    module.exit_json(older=older)
+    module.exit_json()
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ from ansible.module_utils.basic import AnsibleModule
 
 
 def installed_revision():
-    """Returns "" for a new host, and for one that was set up by hand or by version 0.7.0."""
+    """Returns "" for a new host, and for one that was set up by hand."""
     if not proconsul_site.REVISION_FILE.exists():
         return ""
     found = re.match(rb"\d{1,9}-[0-9a-f]{12}", proconsul_site.REVISION_FILE.read_bytes())

@@ -10,7 +10,6 @@ import tempfile
 SERVICE, SOCKET = "proconsul.service", "proconsul.socket"
 CONFIG_DIR = pathlib.Path("/etc/proconsul.d")
 ROTATION_FILE = "key-rotation.hcl"
-NEW_SETTINGS_FILE = "since-0.8.hcl"  # Version 0.7.0 rejects this file.
 TIMED_OUT = 124  # the exit status of timeout(1)
 
 

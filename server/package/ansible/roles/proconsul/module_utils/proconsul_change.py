@@ -13,8 +13,9 @@ from ansible.module_utils.proconsul import CONFIG_DIR, SERVICE, Failure, NotRead
 LOCK = "/run/proconsul-role.lock"
 # This file exists while the agent has not applied its files. systemd deletes it at a restart.
 UNAPPLIED = pathlib.Path("/run/proconsul/unapplied")
-# These generated files are deleted if the site directory no longer has them.
-OPTIONAL_FILES = ("server.hcl", "ca-key.pem", "user-[123]-*.hcl")
+# These generated files are deleted if the site directory no longer has them. Only version 0.8.0
+# generates the last one.
+OPTIONAL_FILES = ("server.hcl", "ca-key.pem", "user-[123]-*.hcl", "since-0.8.hcl")
 
 
 def lock():
@@ -67,8 +68,6 @@ def plan(files):
     for pattern in OPTIONAL_FILES:
         wanted.update({path.name: None for path in CONFIG_DIR.glob(pattern)})
     wanted.update(files)
-    if proconsul_program.is_last_release():
-        wanted[proconsul.NEW_SETTINGS_FILE] = None
     return {name: text for name, text in wanted.items() if text != proconsul.read_file(name)}
 
 
@@ -99,14 +98,10 @@ def run_validate(module, program, *options):
 def validate(module):
     """Returns the drop-in that the socket unit needs for the files. Raises Failure if the newest
     program cannot use them."""
-    program = proconsul_program.newest()
-    status, listing = run_validate(module, program, "-addresses")
-    if status == 0:
-        return proconsul_socket.drop_in_for(listing)
-    status, errors = run_validate(module, program)
+    status, output = run_validate(module, proconsul_program.newest(), "-addresses")
     if status != 0:
-        raise Failure("The new files are invalid, and were not kept: " + errors)
-    return proconsul_socket.read()  # Version 0.7.0 cannot list its addresses.
+        raise Failure("The new files are invalid, and were not kept: " + output)
+    return proconsul_socket.drop_in_for(output)
 
 
 # --- the agent ---

@@ -6,7 +6,6 @@ program that is known to work. The installation of a package replaces the link."
 import os
 import pathlib
 import shutil
-import subprocess
 
 from ansible.module_utils.proconsul import Failure
 
@@ -29,14 +28,6 @@ def newest():
     if is_held_back():
         return installed().with_name(PENDING)
     return installed()
-
-
-def is_last_release():
-    """Returns whether the newest program is version 0.7."""
-    if not shutil.which("proconsul"):
-        return False
-    done = subprocess.run([str(newest()), "version"], stdout=subprocess.PIPE, check=False)
-    return b"Proconsul v0.7." in done.stdout
 
 
 def is_outdated(pid):

@@ -9,14 +9,7 @@
 # This task ends on all hosts before any of them installs the package.
 - name: Check that the host can use an older package
   proconsul_downgrade:
-  register: proconsul_downgrade
   when: not (ansible_check_mode and proconsul_copied is changed)
-
-- name: Delete the settings that the older package may reject
-  ansible.builtin.file:
-    path: /etc/proconsul.d/since-0.8.hcl
-    state: absent
-  when: proconsul_downgrade.older | default(false)
 
 - name: Install the copy
   when: not (ansible_check_mode and proconsul_copied is changed)

@@ -87,6 +87,7 @@ int consensus_open(const struct consensus_options *options, struct consensus **o
         return rc;
     }
     consensus_session_replaced(consensus);
+    consensus_agents_load(consensus);
     store_before_read(consensus->store, consensus_on_store_read, consensus);
     *out = consensus;
     return 0;

@@ -1,8 +1,13 @@
 /* Remembers the last heartbeat of each agent. Every server passes those that it receives to all the
- * others, so that a new leader knows at once which agents are live. */
+ * others, so that a new leader knows at once which agents are live. Each server also saves which
+ * agents send heartbeats, because after a restart of all servers a silent agent would otherwise
+ * look like one of Consul's, which sends none. */
 
 #include "server/consensus/consensus_agents.h"
 
+#include <errno.h>
+#include <limits.h>
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "kv/catalog/catalog_key.h"
@@ -10,6 +15,9 @@
 #include "kv/util/hash.h"
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
+#include "server/base/file.h"
+#include "server/base/file_queue.h"
+#include "server/base/log.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/membership/consensus_peer_status.h"
 #include "server/net/address.h"
@@ -19,7 +27,11 @@ enum {
     AGENTS_FORGET_MS = 5 * 60 * 1000, /* longer than the lock of a silent agent's Patroni lasts */
     AGENTS_STEADY_MS = 3000,          /* more than the interval between two heartbeats */
     AGENTS_REPORT_MS = 1000,          /* the interval of MESSAGE_SILENT_AGENTS */
+    AGENTS_SAVE_MS = 1000,            /* the shortest time between two writes of AGENTS_FILE */
 };
+
+/* The file in data_dir. It has the format of MESSAGE_SILENT_AGENTS. */
+#define AGENTS_FILE "heartbeats"
 
 struct consensus_agent {
     struct hash_link link;
@@ -66,6 +78,7 @@ static struct consensus_agent *agents_record(struct consensus *consensus,
     } else if (agents->by_name.count < AGENTS_MAX && hash_table_reserve(&agents->by_name) &&
                (agent = calloc(1, sizeof(*agent))) != NULL) {
         hash_table_insert(&agents->by_name, &agent->link, (uint32_t)heartbeat->node);
+        agents->unsaved = true;
     } else {
         return NULL;
     }
@@ -177,6 +190,7 @@ static void agents_forget(struct consensus_agents *agents, uint64_t at_ms)
         TAILQ_REMOVE(&agents->by_age, agent, entry);
         hash_table_remove(&agents->by_name, &agent->link);
         free(agent);
+        agents->unsaved = true;
         agent = next;
     }
 }
@@ -247,11 +261,77 @@ static void agents_report_silent(struct consensus *consensus)
     }
 }
 
+void consensus_agents_load(struct consensus *consensus)
+{
+    struct buffer *expected = &consensus->agents.expected;
+    char path[PATH_MAX];
+
+    if (consensus->options.data_dir == NULL) {
+        return;
+    }
+    (void)snprintf(path, sizeof(path), "%s/" AGENTS_FILE, consensus->options.data_dir);
+    const int error = file_read(path, AGENTS_MAX * sizeof(uint64_t), expected);
+
+    if (error != 0) {
+        buffer_deinit(expected);
+    }
+    if (error != 0 && error != ENOENT) {
+        log_write(LOG_WARN, CONSENSUS_LOG,
+                  "failed to read which agents send heartbeats; the file will be replaced: "
+                  "path=%s error=\"%s\"",
+                  path, strerror(error));
+    }
+}
+
+/* Marks the expected agents that have not been heard as silent. Their time begins only when this
+ * server is fit, because they may be unable to use it before. */
+static void agents_expect(struct consensus *consensus, uint64_t now_ms)
+{
+    struct consensus_agents *agents = &consensus->agents;
+
+    if (consensus_fitness(consensus) != CONSENSUS_FIT) {
+        agents->fit_ms = 0;
+    } else if (agents->fit_ms == 0) {
+        agents->fit_ms = now_ms;
+    } else if (duration_since_ms(agents->fit_ms, now_ms) >= CONSENSUS_AGENT_LIVE_MS) {
+        consensus_on_silent_agents(consensus, buffer_slice(&agents->expected));
+        buffer_deinit(&agents->expected);
+    }
+}
+
+static void agents_save(struct consensus *consensus, uint64_t now_ms)
+{
+    struct consensus_agents *agents = &consensus->agents;
+    const struct consensus_agent *agent;
+    struct buffer nodes = {0};
+
+    if (!agents->unsaved || consensus->options.data_dir == NULL ||
+        duration_since_ms(agents->saved_ms, now_ms) < AGENTS_SAVE_MS) {
+        return;
+    }
+    TAILQ_FOREACH(agent, &agents->by_age, entry)
+    {
+        buffer_put_u64(&nodes, agent->last.node);
+    }
+    if (!nodes.failed) {
+        file_queue_replace(consensus->files, consensus->options.data_dir, AGENTS_FILE,
+                           buffer_slice(&nodes));
+        agents->unsaved = false;
+        agents->saved_ms = now_ms;
+    }
+    buffer_deinit(&nodes);
+}
+
 void consensus_agents_sweep(struct consensus *consensus, uint64_t now_ms)
 {
     struct consensus_agents *agents = &consensus->agents;
     struct buffer services = {0};
 
+    if (agents->expected.size > 0) {
+        agents_expect(consensus, now_ms);
+    } else {
+        agents_save(consensus, now_ms);
+    }
     for (struct consensus_agent *agent = TAILQ_FIRST(&agents->by_age);
          agent != NULL && duration_since_ms(agent->heard_ms, now_ms) >= CONSENSUS_AGENT_LIVE_MS;
          agent = TAILQ_NEXT(agent, entry)) {
@@ -279,4 +359,5 @@ void consensus_agents_deinit(struct consensus *consensus)
     hash_table_deinit(&consensus->agents.by_name);
     buffer_deinit(&consensus->agents.unsent);
     buffer_deinit(&consensus->agents.changed);
+    buffer_deinit(&consensus->agents.expected);
 }

@@ -13,8 +13,17 @@ struct consensus_agents {
     /* The hashes (u64) of the nodes whose silence has begun or ended since the last sweep. */
     struct buffer changed;
     uint64_t reported_ms; /* when the silent agents were last reported to the other servers */
+    /* The hashes (u64) of the nodes that sent heartbeats before this server's start. The list is
+     * cleared when those that have sent none since count as silent. */
+    struct buffer expected;
+    uint64_t fit_ms;   /* since when this server has been fit while it expects them, or 0 */
+    bool unsaved;      /* An agent has been added or forgotten since the last save. */
+    uint64_t saved_ms; /* when the agents were last saved */
 };
 
+/* Reads the agents that the previous run saved in data_dir. A missing file counts as empty. Any
+ * other failure is logged, and has the same effect. */
+void consensus_agents_load(struct consensus *consensus);
 void consensus_on_agent_heartbeats(struct consensus *consensus, struct slice payload);
 void consensus_on_silent_agents(struct consensus *consensus, struct slice payload);
 void consensus_agents_announce(struct consensus *consensus);

@@ -269,13 +269,16 @@ static int dns_start_doubt(struct daemon_dns *dns, struct errmsg *err)
     if (!daemon->config->primary_asks_patroni) {
         return 0;
     }
-    daemon->doubt = doubt_new(&(struct doubt_options){.loop = daemon->loop,
-                                                      .metrics = daemon->metrics,
-                                                      .context = dns,
-                                                      .source = dns_describe,
-                                                      .count_agents = dns_count_agents,
-                                                      .tls = dns_check_tls,
-                                                      .publish = dns_publish});
+    daemon->doubt =
+        doubt_new(&(struct doubt_options){.loop = daemon->loop,
+                                          .metrics = daemon->metrics,
+                                          .node_name = daemon->config->node_name,
+                                          .advertise_address = daemon->config->advertise_addr,
+                                          .context = dns,
+                                          .source = dns_describe,
+                                          .count_agents = dns_count_agents,
+                                          .tls = dns_check_tls,
+                                          .publish = dns_publish});
     if (daemon->doubt == NULL) {
         return errmsg_set(err, -1, "cannot start DNS: failed to create an event loop handle");
     }

@@ -2,17 +2,19 @@
 
 #include "server/agent/patroni/doubt.h"
 
+#include <arpa/inet.h>
 #include <stdlib.h>
 #include <sys/queue.h>
 
 #include "server/agent/mirror/mirror.h"
 #include "server/agent/mirror/mirror_queue.h"
+#include "server/agent/patroni/doubt_poll.h"
 #include "server/agent/patroni/doubt_rule.h"
 #include "server/base/duration.h"
 #include "server/base/handle.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
-#include "server/net/check/probe.h"
+#include "server/net/address.h"
 
 enum {
     /* A shorter loss of contact, as in a change of server, causes no doubt. */
@@ -25,32 +27,16 @@ enum {
     DOUBT_FAILURE_MS = 10 * 60 * 1000, /* A failed request is reported for this long. */
 };
 
-/* A member's REST API. All instances of the member share it, so that it gets one request in each
- * interval, however many names lead to it. The slices point into `text`. */
-struct endpoint {
-    LIST_ENTRY(endpoint) entry;
-    struct doubt *doubt;
-    size_t references;
-    bool wanted;         /* An instance is in doubt. */
-    struct probe *probe; /* the request in progress, or NULL */
-    uint64_t probe_ms;   /* when the last request began */
-    /* The last valid response, and when it was requested and received. */
-    struct patroni_report report;
-    uint64_t requested_ms, received_ms;
-    struct errmsg failure; /* why the last request had no valid response, or empty */
-    struct slice url, leader_key, member;
-    char text[];
-};
-
 /* A tied instance. The slices point into `text`. */
 struct instance {
-    struct endpoint *endpoint; /* NULL if the REST API is unknown or must not be asked */
+    struct doubt_endpoint *endpoint; /* NULL if the REST API is unknown or must not be asked */
     unsigned facts;
     bool primary_tag, standby_tag;
     bool in_doubt;
-    uint64_t changed_ms; /* A response counts only if it was requested at this time or later. */
-    uint64_t timeline;   /* doubt_cluster.timeline */
-    struct slice node, id, address, leader_key;
+    uint64_t changed_ms;   /* A response counts only if it was requested at this time or later. */
+    uint64_t key_timeline; /* tie_facts.timeline */
+    struct doubt_memory memory;
+    struct slice node, id, address, leader_key, member;
     char text[];
 };
 
@@ -59,6 +45,8 @@ struct service {
     LIST_ENTRY(service) entry;
     uint64_t asked_ms, read_ms;
     bool in_doubt;
+    bool
+        readable; /* The last read has succeeded. Otherwise the instances only keep their memory. */
     struct instance **instances;
     size_t count;
     struct slice name; /* in lower case; points to `text` */
@@ -70,8 +58,9 @@ struct doubt {
     struct mirror_queue *lookups;
     uv_timer_t timer;
     LIST_HEAD(, service) services;
-    LIST_HEAD(, endpoint) endpoints;
-    size_t service_count, request_count;
+    size_t service_count;
+    struct doubt_poller poller;
+    bool on_loopback; /* The site runs on loopback addresses. */
     uint64_t lost_ms; /* since when the agent has been out of contact, or 0 */
     bool in_contact;  /* It is in contact, or has only just lost it. */
     bool in_doubt;
@@ -82,112 +71,22 @@ struct doubt {
     struct buffer corrections; /* what DNS uses */
 };
 
-static struct slice copy_to(char **to, struct slice text)
-{
-    const struct slice copy = slice_from(*to, text.size);
-
-    if (text.size > 0) {
-        memcpy(*to, text.data, text.size);
-    }
-    *to += text.size;
-    return copy;
-}
-
 /* --- asking Patroni --- */
 
-static bool endpoint_uses_tls(const struct endpoint *endpoint)
+/* Looks up the host names of the instances that are to be asked. With `sends`, it also asks them,
+ * at the addresses that earlier lookups have found. */
+static void service_poll(const struct doubt *doubt, const struct service *service, bool sends)
 {
-    return slice_starts_with(endpoint->url, SLICE_LITERAL("https:"));
-}
+    for (size_t i = 0; service->readable && i < service->count; i++) {
+        const struct instance *instance = service->instances[i];
 
-/* Returns a reference to the endpoint, or NULL if memory runs out. */
-static struct endpoint *endpoint_obtain(struct doubt *doubt, struct slice url,
-                                        const struct tie_facts *facts)
-{
-    struct endpoint *endpoint;
-
-    LIST_FOREACH(endpoint, &doubt->endpoints, entry)
-    {
-        if (slice_equal(endpoint->url, url) && slice_equal(endpoint->member, facts->member) &&
-            slice_equal(endpoint->leader_key, facts->leader_key)) {
-            endpoint->references++;
-            return endpoint;
+        if (instance->endpoint == NULL || !(instance->in_doubt || doubt->asks_all)) {
+            continue;
         }
-    }
-    endpoint =
-        calloc(1, sizeof(*endpoint) + url.size + facts->leader_key.size + facts->member.size);
-    if (endpoint == NULL) {
-        return NULL;
-    }
-    char *to = endpoint->text;
-
-    endpoint->doubt = doubt;
-    endpoint->references = 1;
-    endpoint->url = copy_to(&to, url);
-    endpoint->leader_key = copy_to(&to, facts->leader_key);
-    endpoint->member = copy_to(&to, facts->member);
-    LIST_INSERT_HEAD(&doubt->endpoints, endpoint, entry);
-    if (endpoint_uses_tls(endpoint)) {
-        /* The first call only starts to load the CAs. */
-        (void)doubt->options.tls(doubt->options.context);
-    }
-    return endpoint;
-}
-
-/* Drops a reference. Accepts NULL. */
-static void endpoint_release(struct endpoint *endpoint)
-{
-    if (endpoint == NULL || --endpoint->references > 0) {
-        return;
-    }
-    if (endpoint->probe != NULL) {
-        probe_cancel(endpoint->probe);
-        endpoint->doubt->request_count--;
-    }
-    LIST_REMOVE(endpoint, entry);
-    free(endpoint);
-}
-
-static void endpoint_on_response(void *context, enum probe_status status, struct slice output)
-{
-    struct endpoint *endpoint = context;
-    struct doubt *doubt = endpoint->doubt;
-    const struct slice body = probe_output_body(output);
-
-    endpoint->probe = NULL;
-    endpoint->failure.text[0] = '\0';
-    doubt->request_count--;
-    if (patroni_api_report(status == PROBE_PASSING, body, endpoint->leader_key, endpoint->member,
-                           &endpoint->report)) {
-        endpoint->requested_ms = endpoint->probe_ms;
-        endpoint->received_ms = uv_now(doubt->options.loop);
-    } else if (body.size > 0) {
-        (void)errmsg_set(&endpoint->failure, 0, "the response of %.*s is not that member's",
-                         (int)endpoint->url.size, endpoint->url.data);
-    } else {
-        (void)errmsg_set(&endpoint->failure, 0, "%.*s", (int)output.size, output.data);
-    }
-}
-
-static void endpoint_poll(struct endpoint *endpoint)
-{
-    struct doubt *doubt = endpoint->doubt;
-    struct probe_spec spec = {.http = endpoint->url,
-                              .timeout_ms = DOUBT_TIMEOUT_MS,
-                              .output_bytes_max = PROBE_OUTPUT_BYTES_MAX,
-                              .disable_redirects = true};
-
-    if (endpoint->probe != NULL || doubt->request_count == DOUBT_REQUESTS_MAX) {
-        return;
-    }
-    if (endpoint_uses_tls(endpoint)) {
-        spec.tls = doubt->options.tls(doubt->options.context);
-    }
-    endpoint->probe = probe_start(doubt->options.loop, &spec, endpoint_on_response, endpoint);
-    if (endpoint->probe != NULL) {
-        endpoint->probe_ms = uv_now(doubt->options.loop);
-        doubt->request_count++;
-        metrics_count(doubt->options.metrics, METRIC_PRIMARY_POLLS, 1);
+        if (sends) {
+            doubt_endpoint_poll(instance->endpoint, service, i);
+        }
+        doubt_endpoint_resolve(instance->endpoint, i);
     }
 }
 
@@ -196,17 +95,15 @@ static void endpoint_poll(struct endpoint *endpoint)
 static void doubt_poll(struct doubt *doubt, uint64_t now_ms)
 {
     const bool due = doubt->poll_ms != 0;
-    struct endpoint *endpoint;
+    const struct service *service;
     size_t rank;
 
     if (now_ms < doubt->poll_ms) {
         return;
     }
-    LIST_FOREACH(endpoint, &doubt->endpoints, entry)
+    LIST_FOREACH(service, &doubt->services, entry)
     {
-        if (due && (endpoint->wanted || doubt->asks_all)) {
-            endpoint_poll(endpoint);
-        }
+        service_poll(doubt, service, due);
     }
     if (due) {
         doubt->asks_all = false;
@@ -234,52 +131,57 @@ struct doubt_source doubt_source_of_mirror(const struct dns_feed *feed)
 }
 
 /* Returns a reference to the instance's REST API, or NULL. */
-static struct endpoint *instance_endpoint(struct doubt *doubt, const struct catalog_node *node,
-                                          const struct catalog_service *record,
-                                          const struct tie_facts *facts,
-                                          const struct instance *before)
+static struct doubt_endpoint *instance_endpoint(struct doubt *doubt,
+                                                const struct catalog_node *node,
+                                                const struct catalog_service *record,
+                                                const struct tie_facts *facts,
+                                                const struct instance *before)
 {
-    const struct slice host =
-        (facts->flags & TIE_API_ON_NODE) != 0 ? node->address : record->address;
-    struct endpoint *known = before != NULL ? before->endpoint : NULL;
-    struct endpoint *endpoint = NULL;
-    struct buffer url = {0};
+    const bool own_node = slice_equal_nocase(node->name, slice_from_text(doubt->options.node_name));
+    struct doubt_target target = {.host = record->address,
+                                  .port = facts->api_port,
+                                  .tls = (facts->flags & TIE_API_TLS) != 0,
+                                  .allows_loopback = own_node || doubt->on_loopback,
+                                  .leader_key = facts->leader_key,
+                                  .member = facts->member};
+    struct doubt_endpoint *known = NULL;
 
+    if (before != NULL) {
+        known = before->endpoint;
+    }
+    if ((facts->flags & TIE_API_ON_NODE) != 0) {
+        target.host = node->address;
+    }
     /* The member key expires with the lock, which is when its api_url is needed most. */
     if ((facts->flags & TIE_LIVE) == 0 && known != NULL) {
-        known->references++;
-        return known;
+        target = known->target;
     }
-    if (facts->api_port == 0 || host.size == 0) {
+    if (target.port == 0 || target.host.size == 0) {
         return NULL;
     }
-    const bool ipv6 = memchr(host.data, ':', host.size) != NULL;
-
-    /* /leader is /primary in an ordinary cluster, and /standby-leader in a standby cluster. */
-    buffer_printf(&url, ipv6 ? "%s://[%.*s]:%u/leader" : "%s://%.*s:%u/leader",
-                  (facts->flags & TIE_API_TLS) != 0 ? "https" : "http", (int)host.size, host.data,
-                  facts->api_port);
-    if (known != NULL && slice_equal(known->url, buffer_slice(&url)) &&
-        slice_equal(known->member, facts->member)) {
-        known->references++; /* This saves the search. */
-        endpoint = known;
-    } else if (!url.failed) {
-        endpoint = endpoint_obtain(doubt, buffer_slice(&url), facts);
-    }
-    buffer_deinit(&url);
-    return endpoint;
+    return doubt_endpoint_obtain(&doubt->poller, &target, known);
 }
 
-/* Returns the earlier version of `instance`, or NULL. */
-static const struct instance *service_find(const struct service *service,
-                                           const struct instance *instance)
+/* Returns true if both instances lead to the same member at the same address. */
+static bool instance_is_copy(const struct instance *a, const struct instance *b)
+{
+    return slice_equal(a->member, b->member) && slice_equal(a->address, b->address) &&
+           slice_equal(a->leader_key, b->leader_key);
+}
+
+/* Returns the earlier version of `instance`, or NULL. Gives the instance its member's memory, which
+ * outlasts a move to another node. */
+static const struct instance *service_inherit(const struct service *service,
+                                              struct instance *instance)
 {
     for (size_t i = 0; i < service->count; i++) {
         const struct instance *other = service->instances[i];
 
-        if (slice_equal(other->id, instance->id) && slice_equal(other->node, instance->node) &&
-            slice_equal(other->address, instance->address) &&
-            slice_equal(other->leader_key, instance->leader_key)) {
+        if (!instance_is_copy(other, instance)) {
+            continue;
+        }
+        instance->memory = other->memory;
+        if (slice_equal(other->id, instance->id) && slice_equal(other->node, instance->node)) {
             return other;
         }
     }
@@ -293,29 +195,31 @@ static struct instance *instance_new(struct doubt *doubt, const struct service *
                                      const struct tie_facts *facts)
 {
     const struct slice address = record->address.size > 0 ? record->address : node->address;
-    struct instance *instance = calloc(1, sizeof(*instance) + node->name.size + record->id.size +
-                                              address.size + facts->leader_key.size);
+    struct instance *instance =
+        calloc(1, sizeof(*instance) + node->name.size + record->id.size + address.size +
+                      facts->leader_key.size + facts->member.size);
 
     if (instance == NULL) {
         return NULL;
     }
     char *to = instance->text;
 
-    instance->node = copy_to(&to, node->name);
-    instance->id = copy_to(&to, record->id);
-    instance->address = copy_to(&to, address);
-    instance->leader_key = copy_to(&to, facts->leader_key);
+    instance->node = doubt_copy_to(&to, node->name);
+    instance->id = doubt_copy_to(&to, record->id);
+    instance->address = doubt_copy_to(&to, address);
+    instance->leader_key = doubt_copy_to(&to, facts->leader_key);
+    instance->member = doubt_copy_to(&to, facts->member);
     instance->facts = facts->flags;
+    instance->key_timeline = facts->timeline;
     instance->primary_tag = strings_contain_nocase(record->tags, SLICE_LITERAL("primary")) ||
                             strings_contain_nocase(record->tags, SLICE_LITERAL("master"));
     instance->standby_tag = strings_contain_nocase(record->tags, SLICE_LITERAL("standby-leader"));
     instance->changed_ms = uv_now(doubt->options.loop);
-    const struct instance *before = service_find(service, instance);
+    const struct instance *before = service_inherit(service, instance);
 
     instance->endpoint = instance_endpoint(doubt, node, record, facts, before);
     if (before != NULL) {
         instance->in_doubt = before->in_doubt;
-        instance->timeline = before->timeline;
         if (!doubt_outdates(before->facts, instance->facts)) {
             instance->changed_ms = before->changed_ms;
         }
@@ -326,7 +230,7 @@ static struct instance *instance_new(struct doubt *doubt, const struct service *
 static void instances_free(struct instance **instances, size_t count)
 {
     for (size_t i = 0; i < count; i++) {
-        endpoint_release(instances[i]->endpoint);
+        doubt_endpoint_release(instances[i]->endpoint);
         free(instances[i]);
     }
     free(instances);
@@ -374,8 +278,8 @@ static int service_scan(struct doubt *doubt, const struct service *service,
     return rc;
 }
 
-/* Replaces the service's instances with those in the store. After an error it has none, because a
- * partial list may lack the holder or a rival. */
+/* Replaces the service's instances with those in the store. After an error the service is not
+ * corrected, because a partial list may lack the holder or a rival. */
 static void service_read(struct doubt *doubt, struct service *service,
                          const struct doubt_source *source)
 {
@@ -387,15 +291,18 @@ static void service_read(struct doubt *doubt, struct service *service,
         complete = service_scan(doubt, service, source, &txn, &list) == STORE_ENOTFOUND;
         store_read_end(&txn);
     }
-    instances_free(service->instances, service->count);
-    service->instances = (struct instance **)(void *)list.data;
-    service->count = list.size / sizeof(struct instance *);
+    struct instance **instances = (struct instance **)(void *)list.data;
+    const size_t count = list.size / sizeof(struct instance *);
+
     service->read_ms = uv_now(doubt->options.loop);
+    service->readable = complete;
     if (!complete) {
-        instances_free(service->instances, service->count);
-        service->instances = NULL;
-        service->count = 0;
+        instances_free(instances, count);
+        return;
     }
+    instances_free(service->instances, service->count);
+    service->instances = instances;
+    service->count = count;
 }
 
 /* --- correcting the answers --- */
@@ -404,7 +311,7 @@ static void service_read(struct doubt *doubt, struct service *service,
 static struct patroni_report instance_report(const struct doubt *doubt,
                                              const struct instance *instance)
 {
-    const struct endpoint *endpoint = instance->endpoint;
+    const struct doubt_endpoint *endpoint = instance->endpoint;
 
     if (!instance->in_doubt || endpoint == NULL || endpoint->requested_ms < instance->changed_ms ||
         duration_since_ms(endpoint->received_ms, uv_now(doubt->options.loop)) >
@@ -458,27 +365,26 @@ static void cluster_revise(struct doubt *doubt, struct service *service,
     for (size_t i = 0; i < count; i++) {
         inputs[i] = (struct doubt_instance){.facts = instances[i]->facts,
                                             .member = (size_t)(uintptr_t)instances[i]->endpoint,
-                                            .report = instance_report(doubt, instances[i])};
-        if (instances[i]->timeline > cluster.timeline) {
-            cluster.timeline = instances[i]->timeline;
-        }
-        if (inputs[i].report.timeline > cluster.timeline) {
-            cluster.timeline = inputs[i].report.timeline;
-        }
+                                            .key_timeline = instances[i]->key_timeline,
+                                            .report = instance_report(doubt, instances[i]),
+                                            .memory = instances[i]->memory};
     }
+    doubt_remember(&cluster);
     const bool in_doubt = doubt_exists(&cluster);
 
     service->in_doubt |= in_doubt;
     for (size_t i = 0; i < count; i++) {
-        /* Nothing that Patroni has said outlasts a doubt. A restore can lower the timeline. */
+        /* No response outlasts a doubt. */
         if (!instances[i]->in_doubt) {
             instances[i]->changed_ms = now_ms;
         }
-        instances[i]->in_doubt = in_doubt;
-        instances[i]->timeline = in_doubt ? cluster.timeline : 0;
-        if (in_doubt && instances[i]->endpoint != NULL) {
-            instances[i]->endpoint->wanted = true;
+        /* The address is then known by the next slot. */
+        if (in_doubt && !instances[i]->in_doubt && instances[i]->endpoint != NULL) {
+            doubt_endpoint_resolve(instances[i]->endpoint,
+                                   (size_t)(instances - service->instances) + i);
         }
+        instances[i]->in_doubt = in_doubt;
+        instances[i]->memory = inputs[i].memory;
     }
     for (size_t role = 0; role < ARRAY_COUNT(roles); role++) {
         doubt_decide(&cluster, roles[role], decisions);
@@ -496,15 +402,29 @@ static int instance_compare(const void *left, const void *right)
     return slice_compare(a->leader_key, b->leader_key);
 }
 
+/* Also puts a cluster's running members first, so that the limits on requests affect them last. */
+static int instance_compare_for_polling(const void *left, const void *right)
+{
+    const struct instance *a = *(struct instance *const *)left;
+    const struct instance *b = *(struct instance *const *)right;
+    const int order = instance_compare(left, right);
+
+    if (order != 0) {
+        return order;
+    }
+    return (int)(b->facts & TIE_LIVE) - (int)(a->facts & TIE_LIVE);
+}
+
 /* Several clusters, such as the groups of Citus, can share a service. */
 static void service_revise(struct doubt *doubt, struct service *service, struct buffer *corrections)
 {
     struct instance **instances = service->instances;
 
     service->in_doubt = false;
-    if (service->count > 0) {
-        qsort(instances, service->count, sizeof(struct instance *), instance_compare);
+    if (!service->readable || service->count == 0) {
+        return;
     }
+    qsort(instances, service->count, sizeof(struct instance *), instance_compare_for_polling);
     for (size_t first = 0, end = 0; first < service->count; first = end) {
         while (end < service->count && instance_compare(&instances[first], &instances[end]) == 0) {
             end++;
@@ -580,7 +500,6 @@ static void doubt_on_timer(uv_timer_t *timer)
     const struct doubt_source source = doubt->options.source(doubt->options.context);
     const uint64_t now_ms = uv_now(doubt->options.loop);
     struct buffer corrections = {0};
-    struct endpoint *endpoint;
 
     if (source.in_contact) {
         doubt->lost_ms = 0;
@@ -589,10 +508,6 @@ static void doubt_on_timer(uv_timer_t *timer)
     }
     doubt->in_contact =
         doubt->lost_ms == 0 || duration_since_ms(doubt->lost_ms, now_ms) < DOUBT_GRACE_MS;
-    LIST_FOREACH(endpoint, &doubt->endpoints, entry)
-    {
-        endpoint->wanted = false;
-    }
     doubt->in_doubt = false;
     for (struct service *service = LIST_FIRST(&doubt->services), *next; service != NULL;
          service = next) {
@@ -602,7 +517,8 @@ static void doubt_on_timer(uv_timer_t *timer)
             service_free(doubt, service);
             continue;
         }
-        if (service->in_doubt || duration_since_ms(service->read_ms, now_ms) >= DOUBT_READ_MS) {
+        if (service->in_doubt || !source.in_contact ||
+            duration_since_ms(service->read_ms, now_ms) >= DOUBT_READ_MS) {
             service_read(doubt, service, &source);
         }
         service_revise(doubt, service, &corrections);
@@ -648,7 +564,7 @@ struct slice doubt_corrections(const struct doubt *doubt)
 
 void doubt_ask_for_doctor(struct doubt *doubt)
 {
-    if (doubt != NULL && !LIST_EMPTY(&doubt->endpoints)) {
+    if (doubt != NULL && !LIST_EMPTY(&doubt->poller.endpoints)) {
         doubt->asks_all = true;
         doubt->doctor_until_ms = uv_now(doubt->options.loop) + DOUBT_DOCTOR_WAIT_MS;
         (void)uv_timer_start(&doubt->timer, doubt_on_timer, 0, 0); /* Cannot fail. */
@@ -658,20 +574,24 @@ void doubt_ask_for_doctor(struct doubt *doubt)
 bool doubt_doctor_is_waiting(const struct doubt *doubt)
 {
     return doubt != NULL && uv_now(doubt->options.loop) < doubt->doctor_until_ms &&
-           (doubt->asks_all || doubt->request_count > 0);
+           (doubt->asks_all || doubt->poller.request_count > 0);
 }
 
 /* Returns why the agent cannot ask the instance's member, or NULL. */
 static const char *instance_failure(const struct instance *instance, uint64_t now_ms)
 {
-    const struct endpoint *endpoint = instance->endpoint;
+    const struct doubt_endpoint *endpoint = instance->endpoint;
 
     if ((instance->facts & TIE_API_ELSEWHERE) != 0) {
         return "its api_url has the address of neither the instance nor its node";
     }
     if ((instance->facts & TIE_LIVE) == 0 || endpoint == NULL ||
-        endpoint->failure.text[0] == '\0' ||
-        duration_since_ms(endpoint->probe_ms, now_ms) > DOUBT_FAILURE_MS) {
+        endpoint->failure.text[0] == '\0') {
+        return NULL;
+    }
+    /* Without an address there is no further request, so the reason stays true. */
+    if (endpoint->ip[0] != '\0' &&
+        duration_since_ms(endpoint->failed_ms, now_ms) > DOUBT_FAILURE_MS) {
         return NULL;
     }
     return endpoint->failure.text;
@@ -687,7 +607,7 @@ bool doubt_first_unreachable(const struct doubt *doubt, struct slice *node, stru
     }
     LIST_FOREACH(at, &doubt->services, entry)
     {
-        for (size_t i = 0; i < at->count; i++) {
+        for (size_t i = 0; at->readable && i < at->count; i++) {
             const struct instance *instance = at->instances[i];
             const char *failure = instance_failure(instance, uv_now(doubt->options.loop));
 
@@ -723,7 +643,7 @@ static struct service *service_obtain(struct doubt *doubt, struct slice name)
     char *to = service->text;
     const struct doubt_source source = doubt->options.source(doubt->options.context);
 
-    service->name = copy_to(&to, name);
+    service->name = doubt_copy_to(&to, name);
     LIST_INSERT_HEAD(&doubt->services, service, entry);
     doubt->service_count++;
     service_read(doubt, service, &source);
@@ -750,6 +670,16 @@ void doubt_note_lookup(struct doubt *doubt, struct slice service)
                      &(struct mirror_request){.datacenter = SLICE_EMPTY, .name = service});
 }
 
+static bool ip_is_loopback(const char *text)
+{
+    uint8_t ip[sizeof(struct in6_addr)];
+
+    if (inet_pton(AF_INET, text, ip) == 1) {
+        return address_is_loopback(ip, sizeof(struct in_addr));
+    }
+    return inet_pton(AF_INET6, text, ip) == 1 && address_is_loopback(ip, sizeof(ip));
+}
+
 struct doubt *doubt_new(const struct doubt_options *options)
 {
     struct doubt *doubt = calloc(1, sizeof(*doubt));
@@ -760,6 +690,8 @@ struct doubt *doubt_new(const struct doubt_options *options)
         return NULL;
     }
     doubt->options = *options;
+    doubt->poller.options = &doubt->options;
+    doubt->on_loopback = ip_is_loopback(options->advertise_address);
     (void)uv_timer_init(options->loop, &doubt->timer); /* Cannot fail. */
     doubt->timer.data = doubt;
     uv_unref((uv_handle_t *)&doubt->timer);
@@ -776,7 +708,7 @@ void doubt_free(struct doubt *doubt)
         next = LIST_NEXT(service, entry);
         service_free(doubt, service);
     }
-    assert(doubt->request_count == 0);
+    assert(doubt->poller.request_count == 0);
     buffer_deinit(&doubt->corrections);
     mirror_queue_free(doubt->lookups);
     uv_close((uv_handle_t *)&doubt->timer, handle_free_data);

@@ -22,7 +22,9 @@ enum {
     DOUBT_INSTANCES_MAX = 256,
     /* Maximum number of requests to Patroni's REST API that an agent in doubt has in progress. */
     DOUBT_REQUESTS_MAX = 512,
-    /* Timeout for such a request. */
+    /* The instances of a service beyond this number may use only half of those requests. */
+    DOUBT_RESERVED_INSTANCES = 16,
+    /* Timeout for a request to Patroni's REST API. */
     DOUBT_TIMEOUT_MS = 2000,
 };
 
@@ -43,6 +45,9 @@ struct doubt_source doubt_source_of_mirror(const struct dns_feed *feed);
 struct doubt_options {
     uv_loop_t *loop;
     struct metrics *metrics;
+    const char *node_name; /* this agent's */
+    const char
+        *advertise_address; /* The site runs on loopback if this address is a loopback one. */
     void *context;
     struct doubt_source (*source)(void *context);
     /* Returns the number of agents in the site, and sets `*rank` to this one's position. */

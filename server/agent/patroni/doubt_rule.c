@@ -20,6 +20,27 @@ bool doubt_exists(const struct doubt_cluster *cluster)
            cluster_has(cluster, TIE_UNHEARD);
 }
 
+/* Returns true if the instance's responses may affect the name of any other than itself. An agent
+ * that has never seen a holder can only go by the member keys. */
+static bool instance_is_eligible(const struct doubt_cluster *cluster,
+                                 const struct doubt_instance *instance)
+{
+    if (!cluster->saw_holder) {
+        return (instance->facts & TIE_LIVE) != 0;
+    }
+    return instance->memory.standing == DOUBT_MEMBER || instance->memory.standing == DOUBT_HOLDER;
+}
+
+/* Returns true if the instance reports that it runs in `role` on the highest timeline. */
+static bool instance_claims(const struct doubt_cluster *cluster,
+                            const struct doubt_instance *instance, enum patroni_role role)
+{
+    const struct patroni_report *report = &instance->report;
+
+    return instance_is_eligible(cluster, instance) && report->role == role && report->running &&
+           report->timeline == cluster->timeline;
+}
+
 /* Returns the member that Patroni's responses show to have `role`, or NULL. */
 static const struct doubt_instance *cluster_leader(const struct doubt_cluster *cluster,
                                                    enum patroni_role role)
@@ -28,10 +49,8 @@ static const struct doubt_instance *cluster_leader(const struct doubt_cluster *c
 
     for (size_t i = 0; i < cluster->count; i++) {
         const struct doubt_instance *instance = &cluster->instances[i];
-        const struct patroni_report *report = &instance->report;
 
-        assert(report->timeline <= cluster->timeline);
-        if (report->role != role || !report->running || report->timeline < cluster->timeline) {
+        if (!instance_claims(cluster, instance, role)) {
             continue;
         }
         /* A rival counts even with status 503, which Patroni also sends if its loop is late. */
@@ -50,6 +69,91 @@ static const struct doubt_instance *cluster_leader(const struct doubt_cluster *c
     return lock_decides && (leader->facts & TIE_HOLDER) == 0 ? NULL : leader;
 }
 
+/* Takes note of a held lock. Out of contact, it is only the last thing that the servers said, so it
+ * does not undo what Patroni has said since. */
+static void instance_see_lock(struct doubt_instance *instance, bool in_contact)
+{
+    struct doubt_memory *memory = &instance->memory;
+
+    if (in_contact) {
+        *memory = (struct doubt_memory){.superseded = false};
+    }
+    if ((instance->facts & TIE_HOLDER) != 0) {
+        memory->standing = DOUBT_HOLDER;
+        if (instance->key_timeline > memory->timeline) {
+            memory->timeline = instance->key_timeline;
+        }
+    } else if ((instance->facts & TIE_LIVE) != 0) {
+        memory->standing = DOUBT_MEMBER;
+    } else {
+        memory->standing = DOUBT_ABSENT;
+    }
+}
+
+static uint64_t cluster_timeline(const struct doubt_cluster *cluster)
+{
+    uint64_t highest = 0;
+
+    for (size_t i = 0; i < cluster->count; i++) {
+        const struct doubt_instance *instance = &cluster->instances[i];
+
+        if (instance->memory.timeline > highest) {
+            highest = instance->memory.timeline;
+        }
+        if (instance_is_eligible(cluster, instance) && instance->report.timeline > highest) {
+            highest = instance->report.timeline;
+        }
+    }
+    return highest;
+}
+
+/* `leader` is the member that the responses show to be the leader, or NULL. */
+static bool instance_is_superseded(const struct doubt_cluster *cluster,
+                                   const struct doubt_instance *instance,
+                                   const struct doubt_instance *leader)
+{
+    const struct patroni_report *report = &instance->report;
+
+    if (report->has_lock && (instance_claims(cluster, instance, PATRONI_ROLE_PRIMARY) ||
+                             instance_claims(cluster, instance, PATRONI_ROLE_STANDBY_LEADER))) {
+        return false;
+    }
+    if (leader != NULL) {
+        return instance->member != leader->member || !instance_is_eligible(cluster, instance);
+    }
+    /* A timeline alone never supersedes the holder, because a replica that has diverged, or that
+     * was promoted by hand in a pause, is on a higher one too. */
+    const bool behind = cluster->saw_holder && instance->memory.standing != DOUBT_HOLDER &&
+                        report->timeline > 0 && report->timeline < cluster->timeline;
+
+    return instance->memory.superseded || behind;
+}
+
+void doubt_remember(struct doubt_cluster *cluster)
+{
+    const bool locked = cluster_has(cluster, TIE_LOCKED);
+
+    cluster->saw_holder = false;
+    for (size_t i = 0; i < cluster->count; i++) {
+        if (locked) {
+            instance_see_lock(&cluster->instances[i], cluster->in_contact);
+        }
+        cluster->saw_holder |= cluster->instances[i].memory.standing != DOUBT_UNSEEN;
+    }
+    cluster->timeline = cluster_timeline(cluster);
+    const struct doubt_instance *leader = cluster_leader(cluster, PATRONI_ROLE_PRIMARY);
+
+    if (leader == NULL) {
+        leader = cluster_leader(cluster, PATRONI_ROLE_STANDBY_LEADER);
+    }
+    for (size_t i = 0; i < cluster->count; i++) {
+        struct doubt_instance *instance = &cluster->instances[i];
+
+        instance->memory.superseded = instance_is_superseded(cluster, instance, leader);
+        instance->memory.timeline = cluster->timeline;
+    }
+}
+
 void doubt_decide(const struct doubt_cluster *cluster, enum patroni_role role,
                   enum doubt_decision *out)
 {
@@ -64,7 +168,7 @@ void doubt_decide(const struct doubt_cluster *cluster, enum patroni_role role,
         if (!doubts) {
             continue;
         }
-        if (instance->report.role == PATRONI_ROLE_REPLICA ||
+        if (instance->report.role == PATRONI_ROLE_REPLICA || instance->memory.superseded ||
             (leader != NULL && instance->member != leader->member)) {
             out[i] = DOUBT_OMITTED;
         } else if (leader != NULL && (instance->facts & TIE_BLOCKED) == 0) {

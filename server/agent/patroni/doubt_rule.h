@@ -15,27 +15,51 @@ enum {
     DOUBT_SLOT_MS = 55,
 };
 
+/* What a member was when the agent last saw the lock held. */
+enum doubt_standing {
+    DOUBT_UNSEEN, /* The agent has not seen the instance together with a held lock. */
+    DOUBT_ABSENT, /* Its member key was not held. Its address may now belong to a copy. */
+    DOUBT_MEMBER,
+    DOUBT_HOLDER,
+};
+
+/* What an agent remembers about an instance. It is zero for a new one. */
+struct doubt_memory {
+    enum doubt_standing standing;
+    bool superseded;   /* Another member has become the leader after this one. */
+    uint64_t timeline; /* doubt_cluster.timeline */
+};
+
 /* An instance that is tied to the cluster. */
 struct doubt_instance {
     unsigned facts;               /* enum tie_fact bits */
     size_t member;                /* The copies of one member's instance have the same number. */
+    uint64_t key_timeline;        /* tie_facts.timeline */
     struct patroni_report report; /* zero if no response counts */
+    struct doubt_memory memory;
 };
 
 /* The instances of one service that are tied to one leader key. */
 struct doubt_cluster {
     bool in_contact;
-    uint64_t timeline; /* the highest that any member has reported during this doubt */
-    const struct doubt_instance *instances;
+    struct doubt_instance *instances;
     size_t count;
+    /* doubt_remember sets the rest. */
+    bool saw_holder; /* The agent has seen the lock held. */
+    /* The highest timeline of the last holder and of the responses since the servers reported it.
+     */
+    uint64_t timeline;
 };
 
 enum doubt_decision { DOUBT_UNCHANGED, DOUBT_OMITTED, DOUBT_NAMED };
 
 /* Returns true if the lock cannot tell who the primary is. Ignores the reports. */
 bool doubt_exists(const struct doubt_cluster *cluster);
-/* Decides about each instance, for a lookup of the member with `role`. `out` must hold
- * cluster->count decisions. */
+/* Updates each instance's memory from its facts and its report. The caller keeps the memory for the
+ * next call. */
+void doubt_remember(struct doubt_cluster *cluster);
+/* Decides about each instance, for a lookup of the member with `role`. Call doubt_remember first.
+ * `out` must hold cluster->count decisions. */
 void doubt_decide(const struct doubt_cluster *cluster, enum patroni_role role,
                   enum doubt_decision *out);
 /* Returns true if an instance's facts have changed in a way that may be newer than its member's

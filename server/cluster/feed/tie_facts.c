@@ -36,20 +36,20 @@ static struct endpoint endpoint_of(struct slice url)
     return endpoint;
 }
 
-/* Reads the api_url in the member key. Its port is 0 if there is no such key. */
-static int api_read(struct store_txn *txn, const struct primary_tie *tie, struct endpoint *out)
+/* Reads the value of the member key. It is empty if there is no such key. */
+static int member_read(struct store_txn *txn, const struct primary_tie *tie, struct slice *value)
 {
     struct patroni_member member;
     struct slice prefix;
 
-    *out = (struct endpoint){.port = 0};
+    *value = SLICE_EMPTY;
     if ((tie->flags & PRIMARY_LIVE) == 0 || !patroni_leader_key(tie->leader_key, &prefix)) {
         return STORE_OK;
     }
     const int rc = patroni_member_get(txn, prefix, tie->member, &member);
 
     if (rc == STORE_OK) {
-        *out = endpoint_of(patroni_json_text(patroni_json_get(member.value, "api_url")));
+        *value = member.value;
     }
     return store_ignore_missing(rc);
 }
@@ -159,19 +159,24 @@ int tie_facts_derive(struct store_txn *txn, struct catalog_health *health,
 {
     const struct catalog_check *check;
     struct primary_tie tie;
-    struct endpoint api;
+    struct slice member;
 
     if (!primary_concerns(service)) {
         return STORE_ENOTFOUND;
     }
     int rc = primary_tie_get(txn, node->name, service->id, &tie);
 
-    if (rc != STORE_OK || (rc = api_read(txn, &tie, &api)) != STORE_OK ||
+    if (rc != STORE_OK || (rc = member_read(txn, &tie, &member)) != STORE_OK ||
         (rc = catalog_health_begin(health, txn, node->name, service->id)) != STORE_OK) {
         return rc;
     }
+    const struct endpoint api = endpoint_of(patroni_json_text(patroni_json_get(member, "api_url")));
+
     *out = (struct tie_facts){
         .flags = flag_facts(&tie), .leader_key = tie.leader_key, .member = tie.member};
+    if ((tie.flags & PRIMARY_HOLDER) != 0) {
+        out->timeline = patroni_json_number(patroni_json_get(member, "timeline"));
+    }
     while ((check = catalog_health_next(health)) != NULL) {
         out->flags |= check_facts(check, &tie, &api);
     }
@@ -215,6 +220,7 @@ void tie_facts_put_check(struct buffer *checks, const struct catalog_service *se
     buffer_put_u16(&name, facts->api_port);
     buffer_put_string(&name, facts->leader_key);
     buffer_put_string(&name, facts->member);
+    buffer_put_u64(&name, facts->timeline);
     catalog_check_encode(&record, &(struct catalog_check){.id = check_id(&id, service),
                                                           .name = buffer_slice(&name),
                                                           .status = SLICE_LITERAL("passing"),
@@ -245,6 +251,10 @@ int tie_facts_read_mirror(struct store_txn *txn, const struct catalog_service *s
     out->api_port = reader_u16(&it);
     out->leader_key = reader_string(&it);
     out->member = reader_string(&it);
-    /* A later version may append fields. */
+    /* The facts of 0.8.0 end here, and a later version may append further fields. */
+    out->timeline = 0;
+    if (it.at < it.end) {
+        out->timeline = reader_u64(&it);
+    }
     return it.failed ? STORE_ENOTFOUND : STORE_OK;
 }

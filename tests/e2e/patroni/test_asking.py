@@ -2,6 +2,7 @@
 are stand-ins that give any response. test_asking_patroni.py has the real program."""
 import http.server
 import json
+import pathlib
 import ssl
 import subprocess
 import threading
@@ -12,6 +13,7 @@ from harness import Site, wait_for
 from harness.acl import grant
 from harness.doctor import findings, finds
 from harness.simulated_members import large_cluster
+from harness.two_clusters import add_billing_member, listener, two_clusters
 
 LEADS = {"status": 200, "role": "primary"}
 REPLICA = {"status": 503, "role": "replica"}
@@ -43,7 +45,8 @@ class FakeMember:
     def __init__(self, site, scope, number, tag, response, **options):
         self.server, self.scope, self.name = site.servers[0], scope, "pg%d" % number
         self.node = options.get("node", "%s-%d" % (scope, number))
-        self.address, self.id = site.address_of(100 + number), "%s/%s" % (scope, self.name)
+        self.address = options.get("address", site.address_of(100 + number))
+        self.id = "%s/%s" % (scope, self.name)
         self.response, self.requests, self.headers, self.paths = response, [], set(), set()
         host = options.get("api_host", self.address)
         self.api = http.server.ThreadingHTTPServer((host, 0), Handler)
@@ -65,12 +68,16 @@ class FakeMember:
         session = {"Name": "%s-%s" % (scope, self.name), "Node": self.node, "Checks": []}
         session |= {"Behavior": "delete", "LockDelay": "0s"}
         self.session = self.write("session/create", session)["ID"]
+        self.publish()
+
+    def publish(self, **fields):
+        """Writes the member key, with these further fields."""
         value = {
             "conn_url": "postgres://%s:5432/postgres" % self.address,
             "api_url": self.url.replace("//", "//user:secret@") + "/patroni",
         }
-        key = "kv/service/%s/members/%s?acquire=%s" % (scope, self.name, self.session)
-        assert self.write(key, value)
+        key = "kv/service/%s/members/%s?acquire=%s" % (self.scope, self.name, self.session)
+        assert self.write(key, value | fields)
 
     def write(self, path, body=None):
         return self.server.call("PUT", "/v1/" + path, body)
@@ -256,6 +263,119 @@ def test_a_doubt_begins_and_ends():
         expect([app], "master.pg", [2])
         wait_for("the correction", lambda: "It names pg/pg2" in app.cli("status").stdout)
         assert named(off, "master.pg") == []
+
+
+def test_an_agent_in_doubt_does_not_forget_what_it_knew():
+    with Site(1) as site:
+        server, app = site.servers[0], site.start_agent()
+        site.wait_members()
+        # The third member of one cluster dies, and a copy of it responds at its address.
+        holder, _ = pair(site, "copied", LEADS, REPLICA)
+        copy = FakeMember(site, "copied", 3, "replica", LEADS | {"timeline": 2})
+        holder.lead()
+        # In another, a former primary resumes while the holder is silent.
+        silent, resumed = pair(site, "resumed", None, LEADS)
+        silent.publish(timeline=2)
+        silent.lead()
+        old, new = pair(site, "paused", LEADS, REPLICA)
+        old.lead()
+        for scope in ("copied", "resumed", "paused"):
+            expect([app], "master." + scope, [1])
+        wait_for("doctor's request", lambda: findings(app) is not None and copy.requests)
+        copy.write("session/destroy/" + copy.session)
+        copy.register(Service={"Service": "copied", "ID": "marker", "Tags": ["marker"]})
+        expect([app], "marker.copied", [3])
+
+        server.kill()
+        old.response, new.response = None, LEADS | {"timeline": 2}
+        expect([app], "master.paused", [2])
+        new.response |= {"pause": True}
+        expect([app], "master.paused", [])
+        new.response = None
+        new.wait_requests(4)
+        assert named(app, "master.paused") == []
+        assert named(app, "master.copied") == named(app, "master.resumed") == [1]
+        assert len(copy.requests) >= 4 and len(resumed.requests) >= 4
+
+        old.response = LEADS | {"timeline": 3}
+        expect([app], "master.paused", [1])
+
+
+@pytest.mark.deep
+def test_a_holder_that_stays_silent_after_a_restart_of_all_servers_is_in_doubt():
+    """Gossip still works, so the holder's node does not fail."""
+    with Site(1, namespaces=True) as site:
+        server, healthy, cut = site.servers[0], site.start_agent(), site.start_agent()
+        site.wait_members()
+
+        def holder(scope, host, **options):
+            with host.inside():
+                member = FakeMember(
+                    site, scope, 1, "master", LEADS, address=host.address, **options
+                )
+            member.lead()
+            wait_for("the name", lambda: addresses(scope))
+            return member
+
+        def addresses(scope):
+            return server.addresses("master.%s.service.consul" % scope)
+
+        # Nobody sends heartbeats for the node of the first cluster, as with Consul's agents.
+        calm = holder("calm", healthy.host)
+        heard = holder("heard", healthy.host, agent=healthy)
+        demoted = holder("pg", cut.host, agent=cut)
+        saved = pathlib.Path(server.data_dir, "heartbeats")
+        wait_for("two saved agents", lambda: saved.exists() and saved.stat().st_size == 16)
+        server.stop()
+        cut.host.filter("th sport 8300 drop")
+        demoted.response = REPLICA
+        server.start()
+        site.wait_leader()
+        wait_for("the healthy names", lambda: addresses("calm") and addresses("heard"))
+        wait_for("the correction", lambda: not addresses("pg") and len(demoted.requests) >= 3)
+        before = len(calm.requests), len(heard.requests)
+        demoted.wait_requests(3)
+        assert (len(calm.requests), len(heard.requests)) == before and not addresses("pg")
+        cut.host.filter()
+
+
+def test_one_clusters_token_cannot_multiply_or_spoil_the_requests_to_another():
+    """billing's token registers members at the REST API of shop's replica, in several spellings and
+    with both schemes. shop is in doubt too, and still gets its responses."""
+    with two_clusters() as (site, app, token):
+        server = site.servers[0]
+        _, shop = pair(site, "shop", REPLICA, LEADS | {"timeline": 2})
+        port = shop.api.server_port
+        with listener(site.address_of(12)) as clock:
+            add_billing_member(server, token, "a", shop.address, port, "https")
+            for number in range(20):
+                add_billing_member(server, token, "m%d" % number, shop.address, port)
+                add_billing_member(server, token, "n%d" % number, "::ffff:" + shop.address, port)
+            add_billing_member(server, token, "z", *clock.server_address)
+            wait_for("billing's doubt", lambda: app.query("master.billing.service.consul").answer)
+            wait_for("a request", lambda: clock.requests)
+            expect([app], "master.shop", [2])
+            rounds, requests = len(clock.requests), len(shop.requests)
+            wait_for("three more rounds", lambda: len(clock.requests) >= rounds + 3)
+            assert len(shop.requests) - requests <= len(clock.requests) - rounds + 2
+
+
+def test_a_loopback_address_is_asked_only_by_the_agent_of_its_node():
+    with Site(1, namespaces=True) as site:
+        app = site.start_agent()
+        site.wait_members()
+        members = []
+        for address in ("127.0.0.1", "127.1.2.3", "localhost"):
+            with app.host.inside():
+                number = len(members) + 1
+                members.append(FakeMember(site, "pg", number, "master", LEADS, address=address))
+        with app.host.inside():
+            own = FakeMember(site, "pg", 9, "master", LEADS, address="localhost", agent=app)
+        wait_for("a request", lambda: app.query("master.pg.service.consul") and own.requests)
+        own.wait_requests(2)
+        assert not [member.address for member in members if member.requests]
+        finding = finds(app, "dns-cannot-ask-patroni", exactly=False)["dns-cannot-ask-patroni"]
+        assert "loopback address" in finding["Summary"]
 
 
 def test_doctor_says_when_a_host_cannot_ask():

@@ -17,6 +17,8 @@ static struct corrections {
     unsigned added, omitted;
     uint64_t unfounded_since;
 } corrections[HOSTS_MAX];
+/* The members that each host's agent may omit because another has been promoted after them. */
+static unsigned superseded[HOSTS_MAX];
 
 /* When each member last had either role. */
 static uint64_t primary_at[HOSTS_MAX], replica_at[HOSTS_MAX];
@@ -79,6 +81,24 @@ int doubt_respond(const struct node *node, struct buffer *body)
     return primary ? 200 : 503;
 }
 
+/* Returns the set of the members that are not on the highest timeline. */
+static unsigned members_behind(void)
+{
+    unsigned highest = 0, behind = 0;
+
+    for (const struct node *node = site.databases; node < site.applications; node++) {
+        if (node->patroni->timeline > highest) {
+            highest = node->patroni->timeline;
+        }
+    }
+    for (const struct node *node = site.databases; node < site.applications; node++) {
+        if (node->patroni->timeline < highest) {
+            behind |= node_bit(node);
+        }
+    }
+    return behind;
+}
+
 void doubt_check(void)
 {
     unsigned primaries = 0, replicas = 0; /* the members that have had the role lately */
@@ -93,12 +113,18 @@ void doubt_check(void)
         primaries |= now - primary_at[index] < RESPONSE_TIME ? node_bit(node) : 0;
         replicas |= now - replica_at[index] < RESPONSE_TIME ? node_bit(node) : 0;
     }
+    const unsigned behind = members_behind();
+
     for (const struct node *node = site.nodes; node < site.nodes + site.node_count; node++) {
         struct corrections *own = &corrections[node->host->index];
+        unsigned *excused = &superseded[node->host->index];
+
+        /* The agent may be unable to learn that such a member has been promoted again. */
+        *excused = (*excused | behind) & own->omitted;
         /* A primary is omitted only in favor of another one. */
         const bool has_rival = (primaries & ~own->omitted) != 0;
         const unsigned unfounded =
-            (own->added & ~primaries) | (has_rival ? 0 : own->omitted & ~replicas);
+            (own->added & ~primaries) | (has_rival ? 0 : own->omitted & ~replicas & ~*excused);
         const bool wrong = doubt_corrects(node) && node_responds(node) && unfounded != 0;
 
         if (check_exceeds(CHECK_CORRECTED, check_lasting(wrong, &own->unfounded_since))) {

@@ -219,9 +219,10 @@ static void patroni_touch_member(const struct node *node, struct buffer *respons
     (void)snprintf(key, sizeof(key), "service/" SCOPE "/members/%s", node->host->name);
     (void)snprintf(value, sizeof(value),
                    "{\"conn_url\":\"postgres://%s:5432/postgres\",\"state\":\"running\","
-                   "\"api_url\":\"http://%s:%d/patroni\",\"role\":\"%s\",\"version\":\"4.0.6\"}",
+                   "\"api_url\":\"http://%s:%d/patroni\",\"role\":\"%s\",\"timeline\":%u,"
+                   "\"version\":\"4.0.6\"}",
                    node->host->address, node->host->address, PORT_REST,
-                   node->patroni->role == ROLE_PRIMARY ? "primary" : "replica");
+                   node->patroni->role == ROLE_PRIMARY ? "primary" : "replica", patroni->timeline);
     if (!patroni_read_owner(node, key, &owner, response)) {
         return;
     }

@@ -12,6 +12,7 @@ struct scene {
     struct doubt_cluster cluster;
     enum lock lock;
     bool unheard;
+    uint64_t timeline;      /* the highest in the holder's key and in the responses */
     enum patroni_role role; /* that of the lookup */
 };
 
@@ -27,12 +28,14 @@ static unsigned take(uint64_t *number, unsigned base)
 /* Builds the scene with this number. Returns false if the number is beyond the last. */
 static bool scene_make(uint64_t number, struct scene *scene)
 {
+    scene->timeline = 0;
     scene->lock = (enum lock)take(&number, LOCKS);
     scene->unheard = take(&number, 2) != 0 && scene->lock <= LOCK_B;
     scene->role = take(&number, 2) != 0 ? PATRONI_ROLE_PRIMARY : PATRONI_ROLE_STANDBY_LEADER;
     scene->cluster = (struct doubt_cluster){.instances = scene->instances, .count = INSTANCES};
     scene->cluster.in_contact = take(&number, 2) != 0;
-    scene->cluster.timeline = 2 * take(&number, 2); /* what earlier responses have reported */
+    const uint64_t key_timeline = 2 * take(&number, 2);
+
     for (unsigned i = 0; i < MEMBERS; i++) {
         struct doubt_instance *instance = &scene->instances[i];
 
@@ -42,12 +45,16 @@ static bool scene_make(uint64_t number, struct scene *scene)
         instance->report.running = take(&number, 2) != 0;
         instance->report.paused = take(&number, 2) != 0;
         instance->report.timeline = take(&number, 3);
-        instance->facts = scene->lock != LOCK_FREE ? TIE_LOCKED : 0;
+        instance->facts = TIE_LIVE | (scene->lock != LOCK_FREE ? TIE_LOCKED : 0);
         if (scene->lock == (enum lock)i) {
             instance->facts |= TIE_HOLDER | (scene->unheard ? TIE_UNHEARD : 0);
+            instance->key_timeline = key_timeline;
         }
-        if (instance->report.timeline > scene->cluster.timeline) {
-            scene->cluster.timeline = instance->report.timeline;
+        if (instance->key_timeline > scene->timeline) {
+            scene->timeline = instance->key_timeline;
+        }
+        if (instance->report.timeline > scene->timeline) {
+            scene->timeline = instance->report.timeline;
         }
     }
     scene->instances[COPY] = scene->instances[A];
@@ -55,23 +62,38 @@ static bool scene_make(uint64_t number, struct scene *scene)
     return number == 0;
 }
 
-static bool scene_claims(const struct scene *scene, size_t member)
+static bool scene_claims(const struct scene *scene, size_t member, enum patroni_role role)
 {
     const struct patroni_report *report = &scene->instances[member].report;
 
-    return report->role == scene->role && report->running &&
-           report->timeline == scene->cluster.timeline;
+    return report->role == role && report->running && report->timeline == scene->timeline;
 }
 
 /* The conditions of the manual, for two members. */
-static bool scene_chooses(const struct scene *scene, size_t member)
+static bool scene_chooses(const struct scene *scene, size_t member, enum patroni_role role)
 {
     const struct patroni_report *report = &scene->instances[member].report;
     const bool lock_allows =
         !scene->cluster.in_contact || scene->lock == LOCK_FREE || scene->lock == (enum lock)member;
 
-    return scene_claims(scene, member) && !scene_claims(scene, 1 - member) && report->has_lock &&
-           !report->paused && lock_allows;
+    return scene_claims(scene, member, role) && !scene_claims(scene, 1 - member, role) &&
+           report->has_lock && !report->paused && lock_allows;
+}
+
+static bool scene_supersedes(const struct scene *scene, size_t member)
+{
+    const struct patroni_report *report = &scene->instances[member].report;
+
+    if (report->has_lock && (scene_claims(scene, member, PATRONI_ROLE_PRIMARY) ||
+                             scene_claims(scene, member, PATRONI_ROLE_STANDBY_LEADER))) {
+        return false;
+    }
+    if (scene_chooses(scene, 1 - member, PATRONI_ROLE_PRIMARY) ||
+        scene_chooses(scene, 1 - member, PATRONI_ROLE_STANDBY_LEADER)) {
+        return true;
+    }
+    return scene->lock != LOCK_FREE && scene->lock != (enum lock)member && report->timeline > 0 &&
+           report->timeline < scene->timeline;
 }
 
 static enum doubt_decision scene_expects(const struct scene *scene, size_t index)
@@ -81,10 +103,11 @@ static enum doubt_decision scene_expects(const struct scene *scene, size_t index
     if (scene->cluster.in_contact && scene->lock != LOCK_FREE && !scene->unheard) {
         return DOUBT_UNCHANGED;
     }
-    if (scene_chooses(scene, instance->member)) {
+    if (scene_chooses(scene, instance->member, scene->role)) {
         return (instance->facts & TIE_BLOCKED) != 0 ? DOUBT_UNCHANGED : DOUBT_NAMED;
     }
-    if (scene_chooses(scene, 1 - instance->member) ||
+    if (scene_chooses(scene, 1 - instance->member, scene->role) ||
+        scene_supersedes(scene, instance->member) ||
         instance->report.role == PATRONI_ROLE_REPLICA) {
         return DOUBT_OMITTED;
     }
@@ -99,6 +122,7 @@ static void every_combination_follows_the_rule(void **state)
 
     (void)state;
     for (uint64_t number = 0; scene_make(number, &scene); number++) {
+        doubt_remember(&scene.cluster);
         doubt_decide(&scene.cluster, scene.role, decisions);
         for (size_t i = 0; i < INSTANCES; i++) {
             const size_t member = scene.instances[i].member;
@@ -116,6 +140,137 @@ static void every_combination_follows_the_rule(void **state)
     }
     assert_true(counts[DOUBT_UNCHANGED] > 0 && counts[DOUBT_OMITTED] > 0 &&
                 counts[DOUBT_NAMED] > 0);
+}
+
+/* One step in the story of three members. Each text has one word for each member. */
+struct step {
+    const char *story; /* Begins a story, in which the agent remembers nothing. */
+    bool in_contact;
+    /* "h2": holds the lock, with timeline 2 in its key. "u2": the same, and its agent is silent.
+     * "m": has a member key. "-": has none. */
+    const char *keys;
+    /* "p2": the primary on timeline 2, with status 200. "z2": the same in a pause. "n2": the same
+     * with status 503. "r2": a replica. "-": no response. */
+    const char *responses;
+    const char *expected; /* One character each. '+': named. 'x': omitted. '.': unchanged. */
+};
+enum { STORY_MEMBERS = 3 };
+
+/* Returns the first letter of the next word, and sets `*timeline` to the number after it. */
+static char take_word(const char **text, uint64_t *timeline)
+{
+    const char letter = **text;
+
+    *timeline = 0;
+    for ((*text)++; **text >= '0' && **text <= '9'; (*text)++) {
+        *timeline = *timeline * 10 + (uint64_t)(**text - '0');
+    }
+    *text += strspn(*text, " ");
+    return letter;
+}
+
+/* Replaces everything but the instances' memory. */
+static void step_apply(struct step step, struct doubt_instance *instances)
+{
+    const bool locked = strpbrk(step.keys, "hu") != NULL;
+
+    for (size_t i = 0; i < STORY_MEMBERS; i++) {
+        struct doubt_instance *instance = &instances[i];
+        struct patroni_report *report = &instance->report;
+
+        *instance = (struct doubt_instance){.member = i, .memory = instance->memory};
+        const char key = take_word(&step.keys, &instance->key_timeline);
+        const char response = take_word(&step.responses, &report->timeline);
+
+        instance->facts |= locked ? TIE_LOCKED : 0;
+        instance->facts |= key != '-' ? TIE_LIVE : 0;
+        instance->facts |= key == 'h' || key == 'u' ? TIE_HOLDER : 0;
+        instance->facts |= key == 'u' ? TIE_UNHEARD : 0;
+        if (response != '-') {
+            report->role = response == 'r' ? PATRONI_ROLE_REPLICA : PATRONI_ROLE_PRIMARY;
+            report->running = true;
+            report->has_lock = response == 'p' || response == 'z';
+            report->paused = response == 'z';
+        }
+    }
+}
+
+static const struct step stories[] = {
+    {"a copy at a dead member's address", false, "h1 m -", "p1 r1 p2", "+xx"},
+    {NULL, false, "h1 m -", "- - p2", ".xx"},
+
+    {"a copy, and the holder is silent", false, "h1 m -", "- - p2", "..."},
+    {NULL, false, "h1 m -", "- p2 p9", "x+x"},
+
+    {"a copy while the lock is free", true, "h1 m -", "- - -", "..."},
+    {NULL, true, "- m -", "p1 - p2", "+xx"},
+
+    {"a member returns after the lock has expired", true, "h1 m -", "- - -", "..."},
+    {NULL, true, "- m m", "- - p2", "..."},
+    {NULL, true, "- m u2", "- - p2", "xx+"},
+
+    {"all keys expire together", true, "h1 m m", "- - -", "..."},
+    {NULL, true, "- - -", "- p2 -", "x+x"},
+
+    {"the agent has never seen a holder", true, "m m -", "- p2 p3", "x+x"},
+
+    {"a former primary resumes", false, "m h2 m", "p1 - -", "x.."},
+    {NULL, false, "m h2 m", "- - -", "x.."},
+
+    {"a free lock resets nothing", true, "- h2 m", "- - -", "..."},
+    {NULL, true, "- - m", "p1 - p1", "x.x"},
+
+    {"a superseded primary stays omitted", false, "h1 m m", "- p2 -", "x+x"},
+    {NULL, false, "h1 m m", "- z2 -", "x.x"},
+    {NULL, false, "h1 m m", "- - -", "x.x"},
+    {NULL, false, "h1 m m", "p1 - -", "x.x"},
+    {NULL, true, "- - m", "p1 - -", "x.x"},
+    {NULL, true, "- - m", "n3 - -", "x.x"},
+    {NULL, true, "- - m", "p3 - -", "+xx"},
+    {NULL, true, "- - m", "- - -", ".xx"},
+
+    {"the servers' report ends that", false, "h4 m m", "- p5 -", "x+x"},
+    {NULL, true, "u1 m m", "- - -", "..."},
+    {NULL, true, "u1 m m", "p1 - -", "+xx"},
+
+    {"the servers' report lowers the timeline", true, "h7 m m", "- - -", "..."},
+    {NULL, true, "h1 m m", "- - -", "..."},
+    {NULL, false, "h1 m m", "- p2 -", "x+x"},
+
+    {"a promotion by hand does not omit the holder", false, "h1 m m", "z1 n2 -", "..."},
+    {"neither does a replica that has diverged", false, "h1 m m", "p1 r2 -", ".x."},
+    {"a server of 0.8.0 sends no timeline", false, "h m m", "p3 r3 -", "+xx"},
+};
+
+static void an_agent_in_doubt_does_not_forget_what_it_knew(void **state)
+{
+    static const char signs[] = {
+        [DOUBT_UNCHANGED] = '.', [DOUBT_OMITTED] = 'x', [DOUBT_NAMED] = '+'};
+    struct doubt_instance instances[STORY_MEMBERS] = {{0}};
+    enum doubt_decision decisions[STORY_MEMBERS];
+    const char *story = "";
+
+    (void)state;
+    for (const struct step *step = stories; step < stories + ARRAY_COUNT(stories); step++) {
+        struct doubt_cluster cluster = {
+            .in_contact = step->in_contact, .instances = instances, .count = STORY_MEMBERS};
+        char actual[STORY_MEMBERS + 1] = "";
+
+        if (step->story != NULL) {
+            story = step->story;
+            memset(instances, 0, sizeof(instances));
+        }
+        step_apply(*step, instances);
+        doubt_remember(&cluster);
+        doubt_decide(&cluster, PATRONI_ROLE_PRIMARY, decisions);
+        for (size_t i = 0; i < STORY_MEMBERS; i++) {
+            actual[i] = signs[decisions[i]];
+        }
+        if (strcmp(actual, step->expected) != 0) {
+            fail_msg("%s: keys \"%s\" and responses \"%s\" give %s instead of %s", story,
+                     step->keys, step->responses, actual, step->expected);
+        }
+    }
 }
 
 static void only_a_change_of_role_outdates_a_response(void **state)
@@ -215,6 +370,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(every_combination_follows_the_rule),
+        cmocka_unit_test(an_agent_in_doubt_does_not_forget_what_it_knew),
         cmocka_unit_test(only_a_change_of_role_outdates_a_response),
         cmocka_unit_test(a_member_gets_at_most_twenty_requests_a_second),
         cmocka_unit_test(a_response_must_be_that_of_the_member),

@@ -9,6 +9,7 @@ import checks
 import downtime
 import failovers
 import history
+import identities
 import names
 import picture
 import schedules
@@ -48,6 +49,8 @@ def all_figures(record):
     figures = history.figures(record)
     wrong, missing = names.name_seconds(record)
     figures.update({"seconds with a wrong name": wrong, "seconds without a name": missing})
+    if schedules.has_changes(record["schedule"]):
+        figures.update(identities.figures(record))
     overlaps = [times for _, _, times in failovers.overlaps(record)]
     figures["seconds with two primaries"] = history.STEP * sum(map(len, overlaps))
     figures["skipped events"] = len(record["skipped"])
@@ -199,10 +202,12 @@ def comparisons(seeds, products):
 
 def totals(seeds, products):
     """Yields tables in Markdown, for seeds that have a conclusive run of each product. The seeds
-    that cut agents off have a table of their own, because their faults are not a random sample."""
+    that cut agents off or change the site have tables of their own, because their events are not
+    a random sample."""
     cut_off = [seed for seed in seeds if seed.number in schedules.CUT_OFF]
-    seeds = [seed for seed in seeds if seed not in cut_off]
-    groups = {"Random schedules": seeds, "Agents are cut off": cut_off}
+    changes = [seed for seed in seeds if seed.number in schedules.CHANGES]
+    seeds = [seed for seed in seeds if seed not in cut_off + changes]
+    groups = {"Random schedules": seeds, "Agents are cut off": cut_off, "Changes": changes}
     if "early" in products:
         groups["Early failover applies"] = [seed for seed in seeds if "early" in seed.products]
     if "etcd" in products:

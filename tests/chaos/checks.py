@@ -4,7 +4,9 @@ import itertools
 import contact
 import downtime
 import failovers
+import identities
 import names
+import schedules
 import statuses
 from history import (
     DNS_PERIOD,
@@ -169,6 +171,8 @@ def evaluate(history):
     complaints = list(certain)
     if not history.get("streaming_agent"):  # The other checks assume Proconsul's agents.
         complaints += [text for check in TIMED_CHECKS for text in check(history)]
+        if schedules.has_changes(history["schedule"]):
+            complaints += identities.check_other_database(history)
     if stall and not certain:
         return "inconclusive", [stall] + complaints
     return "failed" if complaints else "passed", complaints

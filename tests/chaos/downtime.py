@@ -20,6 +20,7 @@ from history import (
     was_refused,
     worst_pauses,
 )
+from schedules import HOST_CHANGES
 
 # All times are in seconds.
 RECONNECTION = 7  # the writers' tcp_user_timeout and connect_timeout
@@ -72,6 +73,9 @@ def bounds(history, event, primary):
     if strength(event) == HARMLESS:
         used = any(delays(event, host, primary) for host in ("app", *standbys))
         return (0, RETRANSMISSION) if used else None
+    if kind in HOST_CHANGES and primary in hosts:
+        # In failsafe_mode, the replicas take any primary at the former address for their own.
+        return math.inf, recovery + RECONNECTION
     if silences(history, event, primary):
         return timer.early_failover or timer.ttl, recovery + RECONNECTION
     if isolates(history, event, primary):

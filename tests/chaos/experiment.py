@@ -12,6 +12,7 @@ import checks
 import clocks
 import history
 import schedules
+from changes import LOCAL_CLIENTS, ChangeInjector
 from etcd_site import EtcdDeployment
 from harness import deployment, site_config
 from harness.database import EXPECTED, PGBOUNCER, RECOMMENDED, start_dnsmasq, start_pgbouncer
@@ -21,7 +22,9 @@ from injector import NEED_VOLUMES, EtcdInjector, Injector
 from observer import SECOND_NAME, EtcdObserver, Observer
 
 RECOVERY_MIN, RECOVERY_MAX = 12, 100  # seconds after the last event
+CHANGES_RECOVERY_MAX = 45  # seconds; these schedules have a short ttl
 RUN_MAX = 900  # seconds
+DEDICATED_SERVERS = {"combined": 0, "small": 3, "dedicated": 5}
 
 
 def patroni_settings(job):
@@ -34,6 +37,8 @@ def patroni_settings(job):
     }
     if job["patroni"] == "recommended":
         result.update(RECOMMENDED)
+    if schedules.has_changes(job["schedule"]):
+        result.update(schedules.CHANGE_TIMING)
     if job["product"] == "early":
         result["proconsul"] = {"early_failover": 5}
     return result
@@ -46,8 +51,11 @@ def start_site(job):
     if settings["installed_patroni"]:
         del os.environ["PYTHONPATH"]
     site_class = EtcdDeployment if job["product"] == "etcd" else Deployment
-    site = site_class(job, patroni_settings(job), 5 if settings["layout"] == "dedicated" else 0)
-    if settings["second_cluster"] and job["product"] not in history.PEERS:
+    site = site_class(job, patroni_settings(job), DEDICATED_SERVERS[settings["layout"]])
+    if schedules.has_changes(schedule) and settings["second_cluster"]:
+        site.add_second_cluster()
+        site.second.postgresql_settings["pg_hba"] = LOCAL_CLIENTS
+    elif settings["second_cluster"] and job["product"] not in history.PEERS:
         site.add_second_cluster()
     for host in site.hosts:
         if schedules.has(schedule, "clock"):
@@ -133,6 +141,9 @@ def run(job):
     observer_class, injector_class = Observer, Injector
     if job["product"] == "etcd":
         observer_class, injector_class = EtcdObserver, EtcdInjector
+    delay_max, recovery_max = 12, RECOVERY_MAX
+    if schedules.has_changes(schedule):
+        injector_class, delay_max, recovery_max = ChangeInjector, 5, CHANGES_RECOVERY_MAX
     site, name = start_site(job)
     observer = observer_class(site, name)
     record = observer.history
@@ -143,7 +154,7 @@ def run(job):
         record[group] = [host.name for host in getattr(site, group)]
     require("the first writes", lambda: not observer.failing_paths())
     # Patroni takes over its final timing, and the seed selects the phase of its loop.
-    time.sleep(random.Random(schedule["seed"]).uniform(2, 12))
+    time.sleep(random.Random(schedule["seed"]).uniform(2, delay_max))
     injector = injector_class(site, observer, site.install(job["new_binary"]))
     observer.start()
     spawn_thread(injector.supervise)
@@ -153,7 +164,7 @@ def run(job):
         spawn_thread(observer.watch_sync)
     with concurrent.futures.ThreadPoolExecutor(len(schedule["events"])) as pool:
         list(pool.map(injector.perform, schedule["events"]))
-    deadline = observer.now() + RECOVERY_MAX
+    deadline = observer.now() + recovery_max
     time.sleep(RECOVERY_MIN)
     inspect(site, observer, has_doctor)
     while observer.now() < deadline and not checks.has_recovered(record):

@@ -8,10 +8,12 @@ Proconsul's entries about the lock. Each entry of the other lists begins with it
 commits    writer, row, database host, and whether PostgreSQL was set to wait for a standby
 refusals   the writer whose insert has reached a read-only server
 names      for each agent and for "dnsmasq", if it has responded, the hosts in its response
+replica_names  the same for the replicas' name, if the schedule has changes
+identities a host, and which database its PostgreSQL is: a scope, "copy", or null while it is down
 lock       the holder of the leader lock, or null
 sync       the standbys in Patroni's sync key
 leaders    the Raft leader
-roles      a database host, and "primary", "standby" or "down"
+roles      a database host, and "primary", "standby" or "down"; another database counts as down
 second     the state of the second cluster, which should be "ok"
 statuses   the time at which `proconsul status` was started, the status of the site, that of the
            cluster, and the summaries of the critical problems
@@ -27,7 +29,7 @@ import math
 import os
 
 LISTS = "events commits refusals names lock leaders roles second audits exits".split()
-LISTS += ["sync", "skipped", "cpu_waits", "journal", "statuses"]
+LISTS += ["sync", "skipped", "cpu_waits", "journal", "statuses", "replica_names", "identities"]
 PEERS = ("consul", "etcd")
 # "early" is Proconsul with early failover, and "previous" is its previous release.
 PRODUCTS = ("proconsul", "early", "previous", *PEERS)

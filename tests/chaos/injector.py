@@ -93,17 +93,21 @@ class Injector:
         self.databases = [member.host for member in site.databases]
         self.busy, self.mutex = set(), threading.Lock()
         self.filled = set()  # the hosts whose volume has been full
+        self.absent = set()  # the hosts that a change has taken out of their cluster
 
     def resolve(self, role, pick, other_than=()):
         """Returns the hosts that have a role now."""
         site, seen = self.site, self.observer
         backend = [host for host in site.hosts if host in self.servers + self.databases]
         groups = {"everyone": site.hosts, "backend": backend, "servers": self.servers}
+        if role == "second":
+            return [site.second.host]
         if role in groups:
             return [host for host in groups[role] if host not in other_than]
         primary, leader = self.named[seen.last_holder], seen.raft_leader().host
         replicas = [host for host in self.databases if host is not primary]
         replicas.sort(key=lambda host: (host.name not in seen.standby_names, host is leader))
+        replicas.sort(key=lambda host: host in self.absent)
         followers = [host for host in self.servers if host not in (leader, primary, *other_than)]
         followers = followers or [
             host for host in self.servers if host not in (primary, *other_than)
@@ -135,6 +139,8 @@ class Injector:
         for delay in range(max(1, int(planned["seconds"]))):
             spared = self.resolve("primary", 0) if planned["kind"] == "replace" else ()
             hosts = self.resolve(planned["role"], planned["pick"], spared)
+            if "partner" in planned:
+                hosts += self.resolve(planned["partner"], planned["pick"])
             if self.attempt(planned | {"seconds": planned["seconds"] - delay}, hosts):
                 return
             time.sleep(1)
@@ -347,6 +353,8 @@ class Injector:
 
     def set_pause(self, value):
         for member in self.site.databases:
+            if member.host in self.absent:
+                continue
             with contextlib.suppress(*EXPECTED):
                 return member.request("PATCH", "/config", {"pause": value})
         return None
@@ -361,7 +369,11 @@ class Injector:
         if event["program"] == "postgres":
             self.post(event, host, "/restart", {})
             return
-        process = host.programs[event["program"]]
+        self.terminate(host, event["program"])
+        self.site.start_again(host, event["program"])
+
+    def terminate(self, host, program):
+        process = host.programs[program]
         process.may_stall = schedules.has(self.observer.history["schedule"], *BLOCK_DISKS)
         # A program that has only just started dies of the signal.
         process.expect_exit(*process.stop_statuses, -signal.SIGTERM)
@@ -369,7 +381,6 @@ class Injector:
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.popen.wait(STOP_TIMEOUT)
         process.send_signal(signal.SIGKILL)
-        self.site.start_again(host, event["program"])
 
     def reload(self, event, hosts):
         if event["program"] == "postgres":

@@ -15,14 +15,20 @@ import time
 import psycopg2
 
 import etcd_site
+import schedules
 from harness import run_program
 from harness.database import EXPECTED, INSERT, TIMEOUTS, Inserter, connect
 from harness.deployment import PREFIX, dns_query, poll, spawn_thread
 from harness.patroni import require
 from history import DNS_PERIOD, LISTS, RECONNECTING_WRITER, STATUS_PERIOD, WRITE_PERIOD
+from identities import OWN
 
+REPLICA_NAME = "replica.db.service.consul"
 SECOND_NAME = "primary.second.service.consul"
 BULK_WRITE = "SELECT pg_logical_emit_message(true, 'load', repeat('x', 256 * 1024))"
+# Patroni sets cluster_name to its scope. A copy has a setting of its own in its data directory.
+ROLE_AND_IDENTITY = """SELECT pg_is_in_recovery(),
+coalesce(current_setting('chaos.origin', true), current_setting('cluster_name'))"""
 
 
 def until_next(period):
@@ -42,6 +48,8 @@ class RecordingInserter(Inserter):
         self.observer = observer
 
     def insert(self):
+        # Hosts can exchange their addresses.
+        self.members = {member.address: member for member in self.observer.site.databases}
         super().insert()
         observer, commit = self.observer, self.commits[-1]
         observer.standby_names = commit.standbys
@@ -91,7 +99,9 @@ class Observer:
             require("the writer " + path, lambda writer=writer: writer.commits)
         self.origin, self.history["began"] = time.monotonic(), time.time()
         self.last_commit = 0
-        spawn_thread(self.watch_names)
+        spawn_thread(self.watch_names, "names", self.name)
+        if schedules.has_changes(self.history["schedule"]):
+            spawn_thread(self.watch_names, "replica_names", REPLICA_NAME)
         spawn_thread(self.watch_scheduler)
         for server in self.site.servers:
             spawn_thread(self.watch_lock, server)
@@ -102,6 +112,7 @@ class Observer:
             spawn_thread(self.keep_primary_busy)
         if self.site.second:
             spawn_thread(self.watch_second_cluster)
+            spawn_thread(self.watch_role, self.site.second)
 
     # --- writers ---
 
@@ -159,16 +170,16 @@ class Observer:
 
     # --- observers ---
 
-    def watch_names(self):
+    def watch_names(self, key, name):
         """The ID of a query is the number of its round, so a late response is recorded too."""
-        sockets, rounds = {}, self.history["names"]
+        sockets, rounds = {}, self.history[key]
         resolvers = [(host.name, host, 8600) for host in self.site.hosts]
         for label, host, port in [*resolvers, ("dnsmasq", self.site.app.host, 53)]:
             with host.inside():
                 sockets[label, port] = socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         while True:
-            query = dns_query(self.name, len(rounds))
-            self.record("names", {})
+            query = dns_query(name, len(rounds))
+            self.record(key, {})
             for (label, port), sock in sockets.items():
                 with contextlib.suppress(BlockingIOError):
                     while response := sock.recv(4096):
@@ -223,14 +234,20 @@ class Observer:
         return self.last_leader
 
     def watch_role(self, member):
-        cursor = None
+        cursor = last_identity = None
         while True:
+            role, identity = "down", None
             try:
                 cursor = cursor or member.connect().cursor()
-                cursor.execute("SELECT pg_is_in_recovery()")
-                role = "standby" if cursor.fetchone()[0] else "primary"
+                cursor.execute(ROLE_AND_IDENTITY)
+                in_recovery, identity = cursor.fetchone()
             except psycopg2.Error:
-                cursor, role = None, "down"
+                cursor = None
+            if identity == OWN:
+                role = "standby" if in_recovery else "primary"
+            if identity != last_identity:
+                self.record("identities", member.name, identity)
+                last_identity = identity
             if role != self.roles.get(member):
                 self.record("roles", member.name, role)
                 self.roles[member] = role
@@ -292,13 +309,13 @@ class Observer:
 class EtcdObserver(Observer):
     term = 0
 
-    def watch_names(self):
+    def watch_names(self, key, name):
         """HAProxy's choice takes the place of the application's DNS."""
         while True:
             responses = {}
             with contextlib.suppress(OSError):
                 responses["app"] = self.site.routed()
-            self.record("names", responses)
+            self.record(key, responses)
             sleep_to_next(DNS_PERIOD)
 
     def watch_lock(self, server):

@@ -3,6 +3,7 @@ import html
 
 import schedules
 from history import WRITE_PERIOD, Span, commits, lock_spans, lost_commits, role_spans, spans
+from identities import OWN, identity_spans
 from statuses import samples
 
 LEFT, WIDTH, ROW = 400, 900, 18  # pixels
@@ -39,6 +40,9 @@ def rows(history):
         values = {"primary": host, "standby": "standby", "down": None}
         roles = [span._replace(value=values[span.value]) for span in role_spans(history, host)]
         yield "PostgreSQL on " + host, roles
+    if schedules.has_changes(history["schedule"]):
+        for host, timeline in identity_spans(history).items():
+            yield "another database on " + host, [span for span in timeline if span.value != OWN]
     for host in [*history["hosts"], "dnsmasq"]:
         named = [(time, summarize(responses.get(host))) for time, responses in history["names"]]
         yield "name on " + host, spans(named, end)

@@ -39,6 +39,11 @@ SUPERVISED = 2000
 RESTART_DELAY = 0.5  # seconds; RestartSec in server/package/proconsul.service
 # These seeds cut an agent off from the servers, and disturb the primary meanwhile.
 CUT_OFF = range(3000, 4000)
+# These seeds change the site. They use Patroni's shortest ttl, so that keys expire within a run.
+CHANGES = range(4000, 5000)
+CHANGE_TIMING = {"ttl": 20, "loop_wait": 3, "retry_timeout": 8}
+HOST_CHANGES = ("rescope", "copy", "exchange")
+CHANGES_END = 36  # seconds
 
 # A schedule that is written by hand changes some of these settings.
 PLAIN_SETTINGS = {
@@ -156,7 +161,73 @@ def draw_cut_off(rng):
     return [event | {"pick": rng.randrange(60)} for event in (cut, disturbance)]
 
 
+def draw_host_change(rng, kind):
+    """The hosts are off for `down` seconds, in which gossip can notice. With `clean`, Patroni shuts
+    down first."""
+    event = {"kind": kind, "at": 1, "seconds": CHANGES_END - 1, "program": "host"}
+    event.update(down=rng.randint(6, 9), clean=rng.random() < 0.5)
+    if kind == "rescope":
+        role = rng.choice(["primary", "primary", "replica"])
+        return event | {"role": role, "returns_as": role}
+    if kind == "copy":
+        return event | {"role": rng.choice(["primary", "replica", "replica"])}
+    partner = rng.choice(["second", "second", "replica"])
+    return event | {"role": "primary", "partner": partner, "seconds": rng.randint(28, 34)}
+
+
+def draw_program_change(rng, number, at, role):
+    if number < 2:
+        event = {"kind": "recreate", "program": "agent", "leaves": number == 0}
+        return [event | {"at": at, "seconds": rng.randint(1, 2), "role": role}]
+    restart = {"kind": "restart_paused", "program": "patroni", "role": role}
+    return [
+        {"kind": "maintenance", "at": at, "seconds": 12, "role": "everyone"},
+        restart | {"at": at, "seconds": rng.randint(3, 5)},
+    ]
+
+
+def draw_doubt(rng, at, has_primary):
+    """Either the application's agent loses the servers, or the lock is free for some seconds."""
+    if has_primary and rng.random() < 0.5:
+        return [
+            {"kind": "pause", "program": "patroni", "role": "standby", "at": at, "seconds": 6},
+            {"kind": "restart", "program": "patroni", "role": "primary", "at": at, "seconds": 0},
+        ]
+    cut = {"role": "app", "peer_role": "servers", "direction": "both", "port": 8300}
+    return [cut | {"kind": rng.choice(["cut", "refuse"]), "at": at, "seconds": 8}]
+
+
+def generate_changes(seed):
+    """While a host is changed, a program is changed too, and the agents get into doubt. Any nine
+    consecutive seeds have all pairs of changes."""
+    rng = random.Random(seed)
+    change = draw_host_change(rng, HOST_CHANGES[seed % 3])
+    settings = PLAIN_SETTINGS | {
+        "layout": "small",
+        "replication": rng.choice(["async", "sync"]),
+        "failsafe_mode": rng.random() < 0.3,
+        "services": rng.choice(["registered"] * 3 + ["declared"]),
+        "installed_patroni": rng.random() < 0.2,
+        "second_cluster": change.get("partner") == "second",
+    }
+    # The later event begins after the changed member's key has expired.
+    times = [round(rng.uniform(9, 12), 1), round(rng.uniform(26, 28), 1)]
+    if change["kind"] != "copy" and seed // 3 % 3 < 2:
+        rng.shuffle(times)
+    has_primary = change["clean"] or change["role"] != "primary"
+    role = "primary"
+    if not has_primary:
+        role = "standby"
+    events = [change, *draw_program_change(rng, seed // 3 % 3, times[0], role)]
+    events += draw_doubt(rng, times[1], has_primary)
+    events.append({"kind": "repair", "at": CHANGES_END + 2, "seconds": 0, "role": "everyone"})
+    events = [event | {"pick": 0} for event in sorted(events, key=lambda event: event["at"])]
+    return {"seed": seed, "settings": settings, "events": events}
+
+
 def generate(seed):
+    if seed in CHANGES:
+        return generate_changes(seed)
     rng = random.Random(seed)
     settings, weights, events = draw_settings(rng), dict(WEIGHTS), []
     durations, long_fault = DURATIONS, False
@@ -186,11 +257,17 @@ def generate(seed):
 
 def allows_early_failover(schedule):
     settings = schedule["settings"]
+    if has_changes(schedule):
+        return False
     return settings["replication"] in ("sync", "strict") and not settings["installed_patroni"]
 
 
 def has(schedule, *kinds):
     return any(event["kind"] in kinds for event in schedule["events"])
+
+
+def has_changes(schedule):
+    return has(schedule, *HOST_CHANGES)
 
 
 def describe(event):
@@ -201,7 +278,8 @@ def describe(event):
         words.append({"both": "<->", "in": "<-", "out": "->"}[event["direction"]])
         peers = event.get("peers", [])
         words.append(peers[0] if len(peers) == 1 else event["peer_role"])
-    for key in ("port", "round_trip", "drops", "down", "up", "sync_seconds", "step", "supervised"):
+    details = "port round_trip drops down up sync_seconds step supervised partner clean leaves"
+    for key in details.split():
         if event.get(key):
             words.append("%s=%s" % (key, event[key]))
     return " ".join(filter(None, words))

@@ -15,6 +15,7 @@ from history import (
     runs_new_release,
     value_at,
 )
+from schedules import HOST_CHANGES
 
 # All times are in seconds.
 LONG_GAP = 15
@@ -98,6 +99,14 @@ def servers_have_problem(history, start, end):
     return False
 
 
+def host_is_changed(history, start, end):
+    """The status also covers the other cluster of such a host, which may have no primary."""
+    return any(
+        event["kind"] in HOST_CHANGES and event["start"] < end and start < event["end"]
+        for event in history["events"]
+    )
+
+
 def check_false_alarms(history):
     gaps = [gap for writer in (*WRITERS, RECONNECTING_WRITER) for gap in pauses(history, writer)]
     for sample in judged_samples(history):
@@ -109,6 +118,8 @@ def check_false_alarms(history):
         if cluster_has_problem(history, start, end):
             continue
         if sample.cluster != "critical" and servers_have_problem(history, start, end):
+            continue
+        if sample.cluster != "critical" and host_is_changed(history, start, end):
             continue
         yield "the status was critical at %.1f s without a reason: %s" % (end, sample.summary)
         return

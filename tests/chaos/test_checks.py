@@ -8,9 +8,11 @@ import campaign
 import checks
 import downtime
 import history
+import identities
 import names
 import schedules
 import statuses
+from changes import ChangeInjector
 from harness import BINARY, run_program
 from harness.database import DNSMASQ, PGBOUNCER, RECOMMENDED
 from harness.deployment import TIMING
@@ -504,6 +506,68 @@ def test_the_journal_identifies_an_early_failover():
     assert history.moves(record) == {"switchovers": 0, "early failovers": 1, "other failovers": 0}
 
 
+def changed(kind, identity, *events, key="names", named=(50, 60)):
+    """Returns a history in which pg3 is another database from 20 s on. The application's resolvers
+    add it to a name for the period `named`."""
+    change = event(kind, "pg3", 10, 100, program="host", stopped=10)
+    record = steady(change, *events) | {"leaders": [[0, "pg2"]]}
+    record["schedule"]["events"] = [PLANNED | {"kind": kind}]
+    record["identities"] = [[0, host, "db"] for host in DATABASES]
+    record["identities"] += [[10, "pg3", None], [20, "pg3", identity], [100, "pg3", "db"]]
+    record["replica_names"] = [
+        [time, dict.fromkeys(responses, ["pg2"])] for time, responses in record["names"]
+    ]
+    for time, responses in record[key]:
+        if named[0] <= time < named[1]:
+            responses["app"] = responses["dnsmasq"] = [*responses["app"], "pg3"]
+    return record
+
+
+def other_seconds(record):
+    """Returns the seconds and the excused seconds of the primary's name and of the replicas'."""
+    return list(identities.figures(record).values())
+
+
+def test_any_second_with_another_database_fails():
+    assert_passes(changed("rescope", "staging", named=(0, 0)))
+    record = changed("rescope", "staging", key="replica_names", named=(50, 50.25))
+    result, (complaint, _) = checks.evaluate(record)
+    assert result == "failed"
+    assert "the replicas' name on app led to the database staging on pg3 from 50.0" in complaint
+    assert other_seconds(record) == [0, 0, 0.25, 0]
+
+
+def test_a_free_lock_does_not_excuse_another_database():
+    record = changed("exchange", "second") | {"lock": [[0, "pg1"], [45, None], [65, "pg1"]]}
+    assert not list(names.check_wrong_name(record))
+    assert "the primary's name on app" in next(identities.check_other_database(record))
+    assert campaign.all_figures(record)["seconds with another database"] == 10
+
+
+def test_only_a_running_postgresql_is_another_database():
+    assert other_seconds(changed("rescope", "staging", named=(0, 22))) == [2, 0, 0, 0]
+    assert other_seconds(changed("rescope", "staging", named=(99, END))) == [1, 0, 0, 0]
+
+
+def test_an_agent_without_contact_may_keep_an_address_but_not_add_one():
+    cut = link("cut", "app", "pg1 pg2 pg3", port=8300, start=5, end=70)
+    kept = changed("rescope", "staging", cut, key="replica_names", named=(0, 60))
+    assert not list(identities.check_other_database(kept))
+    assert other_seconds(kept) == [0, 0, 0, 40]
+    assert other_seconds(changed("rescope", "staging", cut)) == [10, 0, 0, 0]
+    late_cut = cut | {"start": 55}
+    assert other_seconds(changed("rescope", "staging", late_cut)) == [10, 0, 0, 0]
+
+
+def test_a_copy_is_excused_only_if_the_agent_has_not_seen_its_key_expire():
+    def cut_at(start):
+        return link("cut", "app", "pg1 pg2 pg3", port=8300, start=start, end=70)
+
+    assert other_seconds(changed("copy", "copy", cut_at(35))) == [0, 10, 0, 0]
+    assert other_seconds(changed("copy", "copy", cut_at(45))) == [10, 0, 0, 0]
+    assert other_seconds(changed("copy", "copy", named=(40, 50))) == [7, 3, 0, 0]
+
+
 def add_run(seed, record):
     directory = seed.directory / ("%s-%d" % (record["product"], len(seed.runs)))
     directory.mkdir(parents=True)
@@ -603,6 +667,17 @@ def test_the_schedules_are_repeatable_and_use_every_kind_of_event():
         one["kind"] for seed in range(1000, 1060) for one in schedules.generate(seed)["events"]
     }
     assert kinds == {*schedules.WEIGHTS, *schedules.MORE_WEIGHTS} <= set(vars(Injector))
+
+
+def test_nine_seeds_have_every_pair_of_changes():
+    pairs, kinds = set(), set()
+    for seed in range(4001, 4010):
+        first, *events = schedules.generate(seed)["events"]
+        (second,) = [one for one in events if one["kind"] in ("recreate", "restart_paused")]
+        pairs.add((first["kind"], second["kind"], second.get("leaves")))
+        kinds |= {one["kind"] for one in (first, *events)}
+    assert len(pairs) == 9
+    assert kinds <= set(dir(ChangeInjector))
 
 
 def test_the_site_has_the_generated_settings(tmp_path):

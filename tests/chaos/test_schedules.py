@@ -31,6 +31,11 @@ def test_failsafe_mode_with_an_early_failover_and_an_agent_that_is_cut_off():
     run_campaign("failsafe", "--seeds 2005,3001 --products early --patroni recommended")
 
 
+def test_no_name_leads_to_another_database_after_changes():
+    # A replica returns with another scope, another as a copy, and a primary gets another address.
+    run_campaign("changes", "--seeds 4005,4006,4013 --products proconsul --patroni recommended")
+
+
 @needs_consul
 def test_proconsul_does_no_worse_than_consul():
     run_campaign("compared", "--seeds 21,113 --products proconsul consul")

@@ -24,8 +24,8 @@ service_prefix "" { policy = "read" }
 """
 PATRONI_POLICY = """
 session "%s" { policy = "write" }
-key_prefix "service/db/" { policy = "write" }
-service "db" { policy = "write" }
+key_prefix "service/%s/" { policy = "write" }
+service "%s" { policy = "write" }
 """
 
 
@@ -91,9 +91,9 @@ def secured_consul(deployment: Deployment) -> None:
     for server in site.servers:
         server.extra["acl"]["tokens"]["master"] = site.token
         server.extra.update(verify_incoming_rpc=True, autopilot={"min_quorum": len(site.servers)})
-    for member in deployment.databases:
+    for member in deployment.members.values():
         token = str(uuid.uuid4())
-        policies[token] = PATRONI_POLICY % member.name
+        policies[token] = PATRONI_POLICY % (member.name, member.scope, member.scope)
         member.consul_settings.update(token=token, service_check_interval="2s")
     deployment.start_agents(site.servers)
     for token, rules in policies.items():

@@ -4,7 +4,7 @@
 #include "server/agent/primary/declare_rule.h"
 
 #include "server/state/patroni/patroni.h"
-#include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_api.h"
 #include "server/state/primary/node_members.h"
 
 enum { HTTP_PORT = 80, HTTPS_PORT = 443 };
@@ -12,12 +12,6 @@ enum { HTTP_PORT = 80, HTTPS_PORT = 443 };
 struct endpoint {
     struct slice host;
     uint32_t port;
-};
-
-/* What Patroni's response says about its sender. Patroni reports its name since version 3.2. */
-struct identity {
-    struct slice scope;
-    struct slice name;
 };
 
 /* --- addresses --- */
@@ -69,36 +63,31 @@ static bool endpoint_may_reach(const struct endpoint *asked, const struct endpoi
 
 /* --- the decision --- */
 
-static struct identity identity_parse(struct slice body)
-{
-    const struct slice patroni = patroni_json_get(body, "patroni");
-
-    return (struct identity){.scope = patroni_json_text(patroni_json_get(patroni, "scope")),
-                             .name = patroni_json_text(patroni_json_get(patroni, "name"))};
-}
-
-static bool identity_fits(const struct identity *identity, const struct declaration *declaration)
+static bool identity_fits(const struct patroni_identity *identity,
+                          const struct declaration *declaration)
 {
     struct slice prefix;
 
     return patroni_leader_key(declaration->leader_key, &prefix) &&
-           patroni_prefix_has_scope(prefix, identity->scope) &&
-           (identity->name.size == 0 || slice_equal(identity->name, declaration->member));
+           patroni_identity_compare(identity, prefix, declaration->member) == PATRONI_MATCH_SAME;
 }
 
 /* Returns true if the response has come from `member`, which is the only one that the check may
  * reach. */
-static bool member_has_responded(const struct declare_facts *facts, const struct identity *identity,
+static bool member_has_responded(const struct declare_facts *facts,
+                                 const struct patroni_identity *identity,
                                  const struct node_member *member)
 {
     struct endpoint asked, api;
 
-    /* The permission of the member's token was checked for exactly this scope. */
-    if (!slice_equal(member->scope, identity->scope)) {
+    /* A part of the scope is not enough, because the permission of the member's token was checked
+     * for exactly this scope. */
+    if (identity->scope.size != member->scope.size ||
+        patroni_identity_compare(identity, member->scope, member->name) != PATRONI_MATCH_SAME) {
         return false;
     }
-    if (identity->name.size > 0) {
-        return slice_equal(member->name, identity->name);
+    if (identity->states_name) {
+        return true;
     }
     /* A member on another host can use this agent, and have the same port as the local one. */
     return endpoint_parse(facts->url, &asked) && endpoint_parse(member->api_url, &api) &&
@@ -129,7 +118,7 @@ static size_t members_reached(const struct declare_facts *facts, struct node_mem
 struct declaration declare_decide(const struct declare_facts *facts)
 {
     const struct declaration none = {.leader_key = SLICE_EMPTY, .member = SLICE_EMPTY};
-    const struct identity identity = identity_parse(facts->body);
+    const struct patroni_identity identity = patroni_api_identity(facts->body);
     struct node_member member = {.eligible = false};
 
     /* A Patroni that is stopped or frozen keeps its tie. The tie removes a former primary. */

@@ -38,16 +38,54 @@ static enum patroni_role role_of(struct slice value)
     return PATRONI_ROLE_UNKNOWN;
 }
 
+struct patroni_identity patroni_api_identity(struct slice text)
+{
+    const struct slice mark = SLICE_LITERAL("\"patroni\":");
+    struct slice object = SLICE_EMPTY;
+
+    /* The last one counts, because Patroni puts the operator's tags before its own object. */
+    while (text.size > 0) {
+        const char *found = memmem(text.data, text.size, mark.data, mark.size);
+
+        if (found == NULL) {
+            break;
+        }
+        text = slice_from(found + mark.size, text.size - (size_t)(found - text.data) - mark.size);
+        object = text;
+    }
+    const struct slice name = patroni_json_get(object, "name");
+
+    return (struct patroni_identity){.scope = patroni_json_text(patroni_json_get(object, "scope")),
+                                     .name = patroni_json_text(name),
+                                     .states_name = name.size > 0};
+}
+
+enum patroni_match patroni_identity_compare(const struct patroni_identity *sender,
+                                            struct slice prefix, struct slice member)
+{
+    if (sender->scope.size == 0) {
+        return PATRONI_MATCH_UNKNOWN;
+    }
+    if (!patroni_prefix_has_scope(prefix, sender->scope)) {
+        return PATRONI_MATCH_DIFFERENT;
+    }
+    if (member.size == 0 || !sender->states_name || slice_equal(sender->name, member)) {
+        return PATRONI_MATCH_SAME;
+    }
+    if (sender->name.size == 0) {
+        return PATRONI_MATCH_UNKNOWN;
+    }
+    return PATRONI_MATCH_DIFFERENT;
+}
+
 bool patroni_api_report(bool passed, struct slice body, struct slice leader_key,
                         struct slice member, struct patroni_report *out)
 {
-    const struct slice identity = patroni_json_get(body, "patroni");
-    const struct slice name = patroni_json_get(identity, "name");
-    const struct slice scope = patroni_json_text(patroni_json_get(identity, "scope"));
+    const struct patroni_identity sender = patroni_api_identity(body);
     struct slice prefix;
 
-    if (!patroni_leader_key(leader_key, &prefix) || !patroni_prefix_has_scope(prefix, scope) ||
-        (name.size > 0 && !slice_equal(patroni_json_text(name), member))) {
+    if (!patroni_leader_key(leader_key, &prefix) ||
+        patroni_identity_compare(&sender, prefix, member) != PATRONI_MATCH_SAME) {
         return false;
     }
     *out = (struct patroni_report){

@@ -19,6 +19,27 @@ bool patroni_api_is_replica(struct slice body);
  * must not be paused, because it does not maintain synchronous_standby_names then. */
 bool patroni_api_is_fenced(struct slice body, struct slice standbys);
 
+/* Who has sent a response. A text is empty if it is not stated, or has an escape sequence. Patroni
+ * states its name only since version 3.2. */
+struct patroni_identity {
+    struct slice scope;
+    struct slice name;
+    bool states_name;
+};
+/* Reads the object "patroni" in `text`, which is a body or the output of a check. The start of the
+ * body may be missing, because a check keeps only the end of a long response. */
+struct patroni_identity patroni_api_identity(struct slice text);
+
+enum patroni_match {
+    PATRONI_MATCH_UNKNOWN,   /* The response is not Patroni's, or its sender cannot be read. */
+    PATRONI_MATCH_SAME,      /* The scope agrees, and so does the name if it is stated. */
+    PATRONI_MATCH_DIFFERENT, /* The response states another scope or another name. */
+};
+/* Compares the sender of a response with `member` of the cluster whose keys start with `prefix`.
+ * The scope alone is a valid prefix. If `member` is empty, only the scope is compared. */
+enum patroni_match patroni_identity_compare(const struct patroni_identity *sender,
+                                            struct slice prefix, struct slice member);
+
 enum patroni_role {
     PATRONI_ROLE_UNKNOWN, /* any other, such as "promoted" or "uninitialized" */
     PATRONI_ROLE_REPLICA, /* "replica" or "demoted" */
@@ -33,8 +54,8 @@ struct patroni_report {
     uint64_t timeline; /* 0 if it is not reported */
 };
 /* Reads the response of `member` in the cluster of `leader_key`. `passed` says whether its status
- * was a success. Returns false and leaves `out` unchanged if the body is not Patroni's, or has
- * another scope or another name. Patroni reports its name only since version 3.2. */
+ * was a success. Returns false and leaves `out` unchanged unless the sender is the same member
+ * (PATRONI_MATCH_SAME). */
 bool patroni_api_report(bool passed, struct slice body, struct slice leader_key,
                         struct slice member, struct patroni_report *out);
 

@@ -94,7 +94,7 @@ groups:
           summary: "Cluster {{ $labels.scope }} would lose commits in a failover. Run proconsul status {{ $labels.scope }}."
           page: docs/how-to/troubleshooting.md#the-next-failover-is-at-risk
       - alert: ProconsulPatroniDegraded
-        expr: max by (job, scope) (consul_patroni_status{status=~"degraded|bare-cname"})
+        expr: max by (job, scope) (consul_patroni_status{status=~"degraded|bare-cname|other-cluster"})
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -88,19 +88,20 @@ bool agent_check_next(const struct agent *agent, size_t *position, struct catalo
 
 /* --- changes --- */
 
-/* Removes the files in data_dir that hold the check's definition and, for a TTL check, its last
- * status. */
-static void agent_check_forget(struct agent *agent, const struct agent_check *check)
+/* Removes the files in data_dir that hold the check's definition and its state. */
+static void agent_check_forget(struct agent *agent, struct agent_check *check)
 {
     const struct slice id = slice_from_text(check->id);
+    const bool has_state = check->type == AGENT_CHECK_TTL || check->matched.size > 0;
 
+    buffer_clear(&check->matched);
     if (agent->store == NULL) {
         return;
     }
     if (!check->from_config) {
         agent_store_remove(agent->store, AGENT_STORE_CHECKS, id);
     }
-    if (check->type == AGENT_CHECK_TTL) {
+    if (has_state) {
         agent_store_remove(agent->store, AGENT_STORE_STATES, id);
     }
 }

@@ -147,6 +147,11 @@ static void agent_check_apply_result(struct agent_check *check, enum probe_statu
                                      struct slice output)
 {
     agent_declare_follow(check, status, output);
+    /* No threshold applies, because such a response is no passing fault. */
+    if (agent_sender_is_other(check, output)) {
+        agent_sender_fail(check, output);
+        return;
+    }
     if (agent_promotion_replaces(check) ||
         (status == PROBE_PASSING && agent_primary_is_early(check, output))) {
         return;

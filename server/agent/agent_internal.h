@@ -215,6 +215,9 @@ struct agent_check {
     bool alias_runs; /* This is a running alias check, which is counted in agent->alias_count. */
     /* an alias check's pending read of another node's checks, or NULL */
     struct agent_alias_fetch *alias_fetch;
+    /* The service ID or declared leader key that Patroni's response has last agreed with, or empty.
+     * It is saved in data_dir (agent_sender.c). */
+    struct buffer matched;
 };
 
 /* A catalog write in progress. It may outlive the agent. */
@@ -421,7 +424,8 @@ int agent_load_config(struct agent *agent, const struct config *config, struct e
  * agent. */
 void agent_load_service(void *context, const json_t *document);
 void agent_load_check(void *context, const json_t *document);
-/* Restores the last status that a client sent for a TTL check, unless the TTL has expired. */
+/* Restores the last status that a client sent for a TTL check, unless the TTL has expired. For
+ * another check, restores `matched`. */
 void agent_load_state(void *context, const json_t *document);
 /* Saves the status and output of a TTL check to disk, together with its expiry time. */
 void agent_check_keep_state(const struct agent_check *check, struct slice output);
@@ -517,6 +521,9 @@ void agent_primary_registered(struct agent *agent, struct agent_service *service
 /* Returns whether the service belongs to a Patroni member that is still running, that is, whose
  * member key is locked. Such a service is not deregistered for being critical. */
 bool agent_primary_keeps(const struct agent *agent, struct slice service_id);
+/* Returns whether the servers have tied the service through a member key, and not through its
+ * metadata. */
+bool agent_primary_is_registered(const struct agent *agent, struct slice service_id);
 /* Takes an instance in the catalog that is not registered with this agent. If its member key
  * confirms it, records it as `inherited` and returns true. */
 bool agent_primary_inherit(struct agent *agent, const struct catalog_service *theirs);
@@ -525,6 +532,15 @@ bool agent_primary_keeps_check(const struct agent *agent, const struct catalog_c
 /* Returns whether a run of `check` that has passed with this output must leave its status as it is,
  * because it would name a PostgreSQL server as the primary that may still be read-only. */
 bool agent_primary_is_early(const struct agent_check *check, struct slice output);
+
+/* --- agent_sender.c --- */
+
+/* Returns whether `output`, the result of a request with the check's settings, comes from another
+ * Patroni member than the one that the check's service stands for. Remembers a response of the
+ * right member (docs/reference/primary-name.md#ties). Borrows `output`. */
+bool agent_sender_is_other(struct agent_check *check, struct slice output);
+/* Makes the check critical at once, with an output that names the sender of `output`. */
+void agent_sender_fail(struct agent_check *check, struct slice output);
 
 /* --- agent_declare.c --- */
 

@@ -161,6 +161,7 @@ static void agent_check_on_closed(uv_handle_t *handle)
     assert(check->magic == AGENT_CHECK_MAGIC);
     check->magic = 0;
     buffer_deinit(&check->output);
+    buffer_deinit(&check->matched);
     agent_token_reset(&check->sync);
     json_decref(check->definition);
     free(check->id);

@@ -173,6 +173,7 @@ void agent_load_state(void *context, const json_t *document)
     const char *id = json_string_value(json_object_get(document, "CheckID"));
     const char *status = json_string_value(json_object_get(document, "Status"));
     const char *output = json_string_value(json_object_get(document, "Output"));
+    const char *matched = json_string_value(json_object_get(document, "Matched"));
     const json_int_t expires = json_integer_value(json_object_get(document, "Expires"));
     struct agent_check *check = id == NULL ? NULL : agent_check_find(agent, slice_from_text(id));
 
@@ -180,6 +181,10 @@ void agent_load_state(void *context, const json_t *document)
         log_write(
             LOG_ERROR, "agent",
             "skipping a TTL check state saved in data_dir: CheckID, Status or Output is missing");
+        return;
+    }
+    if (check != NULL && matched != NULL) {
+        buffer_append_text(&check->matched, matched);
         return;
     }
     if (check == NULL || check->type != AGENT_CHECK_TTL || time(NULL) >= expires) {

@@ -3,8 +3,9 @@
 
 /* Saves the services and checks that clients register, so that they survive a restart. Each object
  * is one JSON file in data_dir/services or data_dir/checks. The file is written under a temporary
- * name, synced and renamed. The last status of each TTL check goes to data_dir/check-states. Those
- * files are not synced, because they are rewritten often and losing one is acceptable. */
+ * name, synced and renamed. The last status of each TTL check goes to data_dir/check-states, and so
+ * does the Patroni cluster that has responded to a check. Those files are not synced, because they
+ * are rewritten often and losing one is acceptable. */
 
 #include <jansson.h>
 #include <uv.h>

@@ -86,6 +86,9 @@ static void fuzz_predict(struct slice input)
                      .contact = patroni_check_contact(input)}}};
     struct prediction prediction;
 
+    const struct patroni_identity sender = patroni_api_identity(input);
+
+    (void)patroni_identity_compare(&sender, input, input);
     (void)patroni_check_digest(input);
     (void)patroni_check_is_blocked(input, input, false);
     (void)patroni_api_report(true, input, SLICE_LITERAL("pg/leader"), SLICE_LITERAL("a"),

@@ -139,6 +139,14 @@ bool agent_primary_keeps(const struct agent *agent, struct slice service_id)
     return (tie_flags(agent, service_id) & (PRIMARY_LIVE | PRIMARY_OUTDATED)) == PRIMARY_LIVE;
 }
 
+bool agent_primary_is_registered(const struct agent *agent, struct slice service_id)
+{
+    unsigned flags = 0;
+
+    return ties_find(buffer_slice(&agent->ties), service_id, &flags) &&
+           (flags & PRIMARY_DECLARED) == 0;
+}
+
 bool agent_primary_inherit(struct agent *agent, const struct catalog_service *theirs)
 {
     struct buffer encoded = {0};

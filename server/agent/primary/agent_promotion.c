@@ -116,8 +116,9 @@ static void promotion_on_response(void *context, enum probe_status status, struc
     struct agent_promotion *promotion = context;
     struct agent_check *check = promotion_check(promotion);
     const uint64_t now_ms = uv_now(promotion->agent->loop);
-    const bool promoted =
-        status == PROBE_PASSING && patroni_api_is_promoted(probe_output_body(output));
+    const bool promoted = check != NULL && status == PROBE_PASSING &&
+                          patroni_api_is_promoted(probe_output_body(output)) &&
+                          !agent_sender_is_other(check, output);
     const bool slow = promoted || now_ms >= promotion->slow_from_ms;
 
     promotion->probe = NULL;
@@ -126,7 +127,7 @@ static void promotion_on_response(void *context, enum probe_status status, struc
                          slow ? PROMOTION_SLOW_POLL_MS : PROMOTION_POLL_MS, 0);
     /* A request that fails removes the name, as it would if Patroni's check of the primary had made
      * it. The next response or Patroni's registration brings the name back. */
-    if (!promoted || check == NULL) {
+    if (!promoted) {
         promotion_restore_tags(promotion);
     } else if (promotion->declared) {
         agent_check_hurry(check, now_ms + AGENT_HURRY_MS_MAX);

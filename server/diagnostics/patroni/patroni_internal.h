@@ -41,7 +41,8 @@ struct patroni_cluster {
     struct slice holder_failure; /* The output of a check that the holder's instance fails. */
     size_t members;              /* The number of members that hold their member key. */
     enum patroni_reason reason;
-    struct slice undeclared_node; /* For REASON_NOT_DECLARED, the node of the instance. */
+    struct slice undeclared_node;         /* For REASON_NOT_DECLARED, the node of the instance. */
+    struct slice other_node, other_scope; /* For PATRONI_OTHER_CLUSTER: where, and who responds. */
     /* For each problem, the member, instance or cluster that its description names. */
     struct slice subject[PATRONI_PROBLEMS];
     struct patroni_key former; /* The storage of subject[PATRONI_FORMER_PRIMARY]. */

@@ -132,6 +132,32 @@ static bool instance_is_near(const struct instance *instance, struct slice node,
            patroni_member_is_at(value, instance->address, instance->service.port);
 }
 
+/* Returns true if a member of another cluster has responded to a check of one of this cluster's
+ * instances, and records that problem. */
+static bool instance_report_other(struct patroni_cluster *cluster, const struct instance *instance,
+                                  const struct catalog_check *check)
+{
+    const struct patroni_identity sender = patroni_api_identity(check->output);
+
+    if (instance->foreign || instance->tie.member.size == 0 || check->service_id.size == 0 ||
+        patroni_identity_compare(&sender, cluster->prefix, SLICE_EMPTY) !=
+            PATRONI_MATCH_DIFFERENT) {
+        return false;
+    }
+    /* Only the agent can tell a declaration that is outdated from one that has a typing error. It
+     * then replaces Patroni's response. */
+    if ((instance->tie.flags & PRIMARY_DECLARED) != 0 &&
+        patroni_check_body(check->output).size > 0) {
+        return false;
+    }
+    if (!cluster->health->has[PATRONI_OTHER_CLUSTER]) {
+        cluster->other_node = instance->service.node;
+        cluster->other_scope = journal_cut(sender.scope);
+    }
+    patroni_flag(cluster, PATRONI_OTHER_CLUSTER, instance->service.id);
+    return true;
+}
+
 /* Adds what a check shows about the instance's member to the facts for the prediction. */
 static void instance_report_check(struct patroni_cluster *cluster, const struct instance *instance,
                                   const struct catalog_check *check)
@@ -188,7 +214,9 @@ static int instance_check_health(struct patroni_cluster *cluster, const struct i
             primary_ignores_check(instance->tie.flags, &check)) {
             continue;
         }
-        instance_report_check(cluster, instance, &check);
+        if (!instance_report_other(cluster, instance, &check)) {
+            instance_report_check(cluster, instance, &check);
+        }
         if (only_passing ? catalog_check_is_passing(&check) : !catalog_check_is_critical(&check)) {
             continue;
         }

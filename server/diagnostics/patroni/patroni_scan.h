@@ -41,6 +41,7 @@ enum patroni_problem {
     PATRONI_NO_COMMITS,  /* The holder of the leader lock cannot commit. */
     /* A healthy member without the leader lock still claims to be the primary, and DNS omits it. */
     PATRONI_STALE_CLAIM,
+    PATRONI_OTHER_CLUSTER,  /* A member of another cluster responds to an instance's check. */
     PATRONI_BARE_CNAME,     /* DNS gives the primary's host name without an address. */
     PATRONI_HIDDEN,         /* The caller may not read all of the cluster's records. */
     PATRONI_UNPROTECTED,    /* DNS would not omit a former primary. */

@@ -1,6 +1,7 @@
 /* Describes the problems of a Patroni cluster in English, for the web UI and the command line. The
  * texts have the placeholders (placeholder.h) {Cluster}, {Key} for its leader key, {Holder} for the
- * holder of its lock, and {Subject} for what the problem is about. */
+ * holder of its lock, and {Subject} for what the problem is about. {Node} and {Scope} belong to
+ * PATRONI_OTHER_CLUSTER. */
 
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
@@ -49,6 +50,11 @@ static const struct words problems[PATRONI_PROBLEMS] = {
          "Patroni cluster {Cluster}: the catalog still lists {Subject} as primary.",
          "DNS omits that member, because {Holder} holds the lock. Check that it is read-only and "
          "that its agent can reach the servers."},
+    [PATRONI_OTHER_CLUSTER] =
+        {"other-cluster", "has an instance that another cluster answers for",
+         "Patroni cluster {Cluster}: the cluster {Scope} answers for instance {Subject}.",
+         "That host or address has passed to another cluster. On {Node}, run proconsul services "
+         "deregister -id {Subject}, or correct the file that defines the service."},
     [PATRONI_BARE_CNAME] =
         {"bare-cname", "has a primary without an address in DNS",
          "Patroni cluster {Cluster}: DNS gives no address for its primary.",
@@ -171,7 +177,9 @@ void patroni_put_text(const struct patroni_cluster *cluster, const char *name, c
     const struct placeholder values[] = {{"Cluster", patroni_name_of(cluster->leader_key)},
                                          {"Key", cluster->leader_key},
                                          {"Holder", cluster->holder},
-                                         {"Subject", subject}};
+                                         {"Subject", subject},
+                                         {"Node", cluster->other_node},
+                                         {"Scope", cluster->other_scope}};
     struct buffer text = {0};
 
     placeholder_expand(&text, template, values, ARRAY_COUNT(values));

@@ -271,9 +271,14 @@ enum patroni_contact patroni_check_contact(struct slice output)
 uint64_t patroni_check_digest(struct slice output)
 {
     const struct slice body = patroni_check_body(output);
+    const struct patroni_identity other = patroni_api_identity(output);
     struct patroni_sender sender;
     uint64_t position;
 
+    /* The agent has replaced the response of another member with that member's identity. */
+    if (body.size == 0 && other.scope.size > 0) {
+        return hash_slice(HASH_INITIAL, other.scope);
+    }
     /* The first failure of a replica's check may be a reset connection, which proves nothing. */
     if (body.size == 0) {
         return search(output, "/replica\"") != NULL ? patroni_check_contact(output) : 0;

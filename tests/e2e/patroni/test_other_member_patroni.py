@@ -1,0 +1,46 @@
+"""Tests with real Patroni that the names of one cluster never lead to another."""
+import pytest
+
+from harness import wait_for
+from harness.names import named, real_cluster, record
+from harness.patroni import Member, require
+
+pytestmark = [pytest.mark.deep, pytest.mark.parametrize("recent", [False, True])]
+
+
+def wait_own_name(server, member):
+    name = "master.%s.service.consul" % member.scope
+    require(name, lambda: server.addresses(name) == [member.address])
+
+
+def test_a_former_primary_returns_with_another_scope(recent):
+    """The old instance remains, because a killed Patroni does not deregister it."""
+    with real_cluster(2, recent, synchronous_mode=False) as cluster:
+        old, new = cluster.members
+        server = cluster.site.servers[0]
+        old.die()
+        require("the failover", lambda: named(cluster, server) == [new.name])
+        old.scope = "staging"
+        old.start()
+        wait_own_name(server, old)
+        wait_for("the warning", lambda: "staging answers" in server.cli("status", "patroni").stdout)
+
+        new.stop()  # The lock is now free, as in every failover.
+        seen = record(8, lambda: named(cluster, server))
+        assert all(old.name not in names for _, names in seen), seen
+
+
+def test_a_dead_primarys_address_passes_to_another_cluster(recent):
+    with real_cluster(1, recent, synchronous_mode=False) as cluster:
+        dead, server = cluster.members[0], cluster.site.servers[0]
+        dead.die()
+        wait_for("the end of the name", lambda: not named(cluster, server), 60)
+        successor = Member("crm1", dead.agent)
+        successor.scope = "crm"
+        successor.start()
+        wait_own_name(server, successor)
+
+        seen = record(5, lambda: named(cluster, server))
+        wait_for("a free lock", lambda: not cluster.key("leader"), 90)
+        seen += record(5, lambda: named(cluster, server))
+        assert all(not names for _, names in seen), seen

@@ -113,8 +113,10 @@ struct dns_host_names {
     void *context;
     /* Returns true and fills in `out` if `host`, which is borrowed, has been looked up recently.
      * A failed lookup gives no addresses. Otherwise it requests a lookup, after which the agent
-     * must call dns_server_wake. It runs on the DNS threads, and must not block. */
-    bool (*find)(void *context, struct slice host, struct dns_host_addresses *out);
+     * must call dns_server_wake. `owner` stands for the service or node that the client has
+     * queried, and no owner may use up the lookups. It runs on the DNS threads, and must not block.
+     */
+    bool (*find)(void *context, uint64_t owner, struct slice host, struct dns_host_addresses *out);
 };
 
 /* --- corrections: what Patroni has said about a primary, where the catalog says otherwise --- */

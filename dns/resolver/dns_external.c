@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "dns/resolver/dns_resolver.h"
+#include "kv/util/hash.h"
 
 enum { TYPE_SIG = 24, TYPE_NXT = 30, TYPE_NAPTR = 35, TYPE_KX = 36 };
 
@@ -128,6 +129,20 @@ bool dns_external_uses_host(const struct dns_resolver *r)
     return config->resolve_host_names && config->recursor_count == 0 && r->host_names.find != NULL;
 }
 
+uint64_t dns_external_owner(const struct dns_resolver *r)
+{
+    const struct dns_target *target = &r->target;
+    const uint64_t hash = hash_step(HASH_INITIAL, (uint64_t)target->kind);
+
+    if (target->kind == DNS_TARGET_NODE) {
+        return hash_slice_nocase(hash, target->node);
+    }
+    if (target->kind == DNS_TARGET_SERVICE || target->kind == DNS_TARGET_PREPARED) {
+        return hash_slice_nocase(hash, target->service);
+    }
+    return hash;
+}
+
 /* Makes records of the addresses that suit the query's type, and returns their number. */
 static size_t host_records(struct dns_resolver *r, const struct dns_name_text *name,
                            const struct dns_host_addresses *addresses, struct dns_record *records,
@@ -155,7 +170,8 @@ size_t dns_external_add(struct dns_resolver *r, struct slice text, const struct 
 {
     struct dns_host_addresses addresses;
 
-    if (dns_external_uses_host(r) && r->host_names.find(r->host_names.context, text, &addresses)) {
+    if (dns_external_uses_host(r) &&
+        r->host_names.find(r->host_names.context, dns_external_owner(r), text, &addresses)) {
         return host_records(r, name, &addresses, records, records_max);
     }
     for (size_t i = 0; i < r->external_count; i++) {

@@ -766,6 +766,9 @@ size_t dns_external_add(struct dns_resolver *r, struct slice text, const struct 
                         bool addresses_only, struct dns_record *records, size_t records_max);
 /* Returns true if the host's resolver, instead of a recursor, looks up the names in r->wanted. */
 bool dns_external_uses_host(const struct dns_resolver *r);
+/* Returns a hash of the service or node that the current query is for, whatever its tag and type.
+ * The lookups of external names count against the share of this owner. */
+uint64_t dns_external_owner(const struct dns_resolver *r);
 
 /* --- dns_message.c --- */
 

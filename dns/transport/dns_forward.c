@@ -62,6 +62,7 @@ struct job {
  * forwarding loops. It is stored apart from the large struct job, so that scanning all jobs is
  * fast. */
 struct job_key {
+    uint64_t owner; /* See dns_external_owner. */
     uint32_t question_hash;
     uint32_t client_hash;
     uint16_t id; /* The DNS message ID that was last sent to a recursor for this job. */
@@ -258,7 +259,8 @@ static struct job_key job_key(const struct dns_resolver *resolver, const struct 
     const struct slice name = slice_from((const char *)query->name.wire, query->name.size);
     const uint64_t hash = hash_step(hash_step(HASH_INITIAL, query->type), query->class);
 
-    return (struct job_key){.question_hash = (uint32_t)hash_slice_nocase(hash, name),
+    return (struct job_key){.owner = dns_external_owner(resolver),
+                            .question_hash = (uint32_t)hash_slice_nocase(hash, name),
                             .client_hash = dns_client_hash(sender),
                             .busy = true};
 }
@@ -288,6 +290,34 @@ static bool job_is_welcome(const struct dns_forwarder *forwarder, const struct j
         }
     }
     return of_client < DNS_JOBS_PER_CLIENT_MAX && same < DNS_JOBS_SAME_MAX;
+}
+
+/* Returns true if the owner of a new query holds less of each limited resource than remains free.
+ * A service whose host names resolve slowly thus leaves some of each to the other services. */
+static bool job_is_within_share(const struct dns_forwarder *forwarder, const struct job_key *key)
+{
+    size_t jobs_free = DNS_JOBS_MAX, jobs_held = 0;
+    size_t client_free = DNS_JOBS_PER_CLIENT_MAX, client_held = 0;
+    size_t forwards_free = DNS_FORWARDS_MAX, forwards_held = 0;
+
+    for (size_t i = 0; i < forwarder->job_count; i++) {
+        const struct job_key *other = &forwarder->keys[i];
+
+        if (!other->busy) {
+            continue;
+        }
+        const bool same_client = other->client_hash == key->client_hash;
+
+        jobs_free--;
+        client_free -= same_client;
+        forwards_free -= forwarder->jobs[i].forward_count;
+        if (other->owner == key->owner) {
+            jobs_held++;
+            client_held += same_client;
+            forwards_held += forwarder->jobs[i].forward_count;
+        }
+    }
+    return jobs_held < jobs_free && client_held < client_free && forwards_held < forwards_free;
 }
 
 static struct job *job_take(struct dns_forwarder *forwarder)
@@ -389,8 +419,9 @@ bool dns_forward_begin(struct dns_worker *worker, const struct dns_sender *sende
     if (worker->zone->recursor_count == 0 && !dns_external_uses_host(resolver)) {
         return false;
     }
-    const bool welcome =
-        size <= DNS_UDP_QUERY_BYTES_MAX && job_is_welcome(forwarder, &key, resolver->query.id);
+    const bool welcome = size <= DNS_UDP_QUERY_BYTES_MAX &&
+                         job_is_welcome(forwarder, &key, resolver->query.id) &&
+                         (resolver->forward || job_is_within_share(forwarder, &key));
     struct job *job = welcome ? job_take(forwarder) : NULL;
 
     if (job == NULL) {

@@ -3,6 +3,7 @@
 #include "server/daemon/daemon_host_names.h"
 
 #include <arpa/inet.h>
+#include <assert.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
@@ -15,7 +16,9 @@
 enum {
     /* Maximum number of host names that are being looked up, or whose result is still in use. */
     HOST_NAMES_MAX = 1024,
-    HOST_LOOKUPS_MAX = 64, /* Each lookup needs a socket, so further names wait for their turn. */
+    HOST_LOOKUPS_MAX = 64, /* Each lookup needs a socket, so further queries wait. */
+    /* An owner gets another lookup only while more than this many are free for each one it has. */
+    HOST_LOOKUPS_SPARE = 4,
     HOST_RESULT_MS = 2000, /* How long the result of a lookup is used. */
     HOST_WARN_MS = 60 * 1000,
     HOST_NAME_BYTES = 256,
@@ -25,6 +28,7 @@ enum host_state { HOST_WANTED, HOST_RESOLVING, HOST_RESOLVED };
 
 struct host_name {
     struct daemon_host_names *names;
+    uint64_t owner; /* The service or node whose query has requested the lookup. */
     enum host_state state;
     struct resolve *lookup; /* Only the event loop uses it. */
     uint64_t expires_ms;    /* It applies to HOST_RESOLVED. */
@@ -35,8 +39,7 @@ struct host_name {
 struct daemon_host_names {
     uv_async_t async; /* A DNS thread signals that it wants a name. */
     struct dns_server *const *server;
-    struct dns_ip own; /* Its size is 0 if the agent's own address is a loopback address. */
-    size_t lookup_count;
+    struct dns_ip own;    /* Its size is 0 if the agent's own address is a loopback address. */
     uint64_t warn_ms;     /* the earliest time of the next warning */
     pthread_mutex_t lock; /* It protects the remaining members. */
     size_t count;
@@ -51,33 +54,50 @@ static uint64_t clock_ms(void)
 /* --- on the DNS threads --- */
 
 /* Returns the element for `text`, which is requested unless it has a recent result or a lookup.
- * Returns NULL if the table is full. The caller holds the lock. */
-static struct host_name *names_request(struct daemon_host_names *names, const char *text)
+ * Returns NULL if `owner` has used up its share of the table or of the lookups. The shares shrink
+ * with what is free, so that slow names leave room for those of other owners. The caller holds the
+ * lock. */
+static struct host_name *names_request(struct daemon_host_names *names, uint64_t owner,
+                                       const char *text)
 {
     const uint64_t now_ms = clock_ms();
+    size_t names_free = HOST_NAMES_MAX, names_held = 0;
+    size_t lookups_free = HOST_LOOKUPS_MAX, lookups_held = 0;
     struct host_name *unused = NULL;
 
     for (size_t i = 0; i < names->count; i++) {
         struct host_name *name = &names->list[i];
+        const bool pending = name->state != HOST_RESOLVED;
 
-        if (name->state == HOST_RESOLVED && name->expires_ms <= now_ms) {
+        if (!pending && name->expires_ms <= now_ms) {
             unused = name;
-        } else if (strcmp(name->text, text) == 0) {
+            continue;
+        }
+        if (strcmp(name->text, text) == 0) {
             return name;
         }
+        names_free--;
+        lookups_free -= pending;
+        if (name->owner == owner) {
+            names_held++;
+            lookups_held += pending;
+        }
     }
-    if (unused == NULL && names->count < HOST_NAMES_MAX) {
+    if (names_held >= names_free || lookups_held * HOST_LOOKUPS_SPARE >= lookups_free) {
+        return NULL;
+    }
+    if (unused == NULL) {
+        assert(names->count < HOST_NAMES_MAX);
         unused = &names->list[names->count++];
     }
-    if (unused != NULL) {
-        *unused = (struct host_name){.names = names, .state = HOST_WANTED};
-        memcpy(unused->text, text, strlen(text) + 1);
-        (void)uv_async_send(&names->async); /* It fails only on a closed handle. */
-    }
+    *unused = (struct host_name){.names = names, .owner = owner, .state = HOST_WANTED};
+    memcpy(unused->text, text, strlen(text) + 1);
+    (void)uv_async_send(&names->async); /* It fails only on a closed handle. */
     return unused;
 }
 
-static bool names_find(void *context, struct slice host, struct dns_host_addresses *out)
+static bool names_find(void *context, uint64_t owner, struct slice host,
+                       struct dns_host_addresses *out)
 {
     struct daemon_host_names *names = context;
     char text[HOST_NAME_BYTES];
@@ -87,7 +107,7 @@ static bool names_find(void *context, struct slice host, struct dns_host_address
         return true;
     }
     pthread_mutex_lock(&names->lock);
-    const struct host_name *name = names_request(names, text);
+    const struct host_name *name = names_request(names, owner, text);
     const bool resolved = name != NULL && name->state == HOST_RESOLVED;
 
     if (resolved) {
@@ -159,9 +179,7 @@ static void host_on_resolved(void *context, int status, const struct resolve_res
     name->expires_ms = now_ms + HOST_RESULT_MS;
     name->state = HOST_RESOLVED;
     pthread_mutex_unlock(&names->lock);
-    names->lookup_count--;
-    dns_server_wake(*names->server);
-    (void)uv_async_send(&names->async); /* Another name may be waiting for its turn. */
+    dns_server_wake(*names->server); /* The waiting queries also repeat their refused requests. */
 }
 
 static void names_on_wanted(uv_async_t *async)
@@ -169,7 +187,7 @@ static void names_on_wanted(uv_async_t *async)
     struct daemon_host_names *names = async->data;
 
     pthread_mutex_lock(&names->lock);
-    for (size_t i = 0; i < names->count && names->lookup_count < HOST_LOOKUPS_MAX; i++) {
+    for (size_t i = 0; i < names->count; i++) {
         struct host_name *name = &names->list[i];
 
         if (name->state != HOST_WANTED) {
@@ -180,7 +198,6 @@ static void names_on_wanted(uv_async_t *async)
             name->state = HOST_RESOLVED; /* It has expired, so the next query tries again. */
         } else {
             name->state = HOST_RESOLVING;
-            names->lookup_count++;
         }
     }
     pthread_mutex_unlock(&names->lock);

@@ -18,7 +18,7 @@ from .site import Site
 @contextlib.contextmanager
 def name_server(cluster: Site, zone: dict[str, str] | None) -> Iterator[set[str]]:
     """Serves the A records in the dictionary `zone` to the cluster, or nothing if it is None.
-    Yields the set of names that have been queried so far."""
+    Names with the label "silent" get no response. Yields the set of names queried so far."""
     address, done = cluster.network + "53", threading.Event()
     queries: set[str] = set()
     pathlib.Path(cluster.dir, "resolv.conf").write_text(
@@ -35,7 +35,7 @@ def name_server(cluster: Site, zone: dict[str, str] | None) -> Iterator[set[str]
             question = response.question[0]
             name = question.name.to_text(omit_final_dot=True)
             queries.add(name)
-            if zone is None:
+            if zone is None or "silent" in name.split("."):
                 continue
             if name not in zone:
                 response.set_rcode(dns.rcode.NXDOMAIN)

@@ -201,6 +201,43 @@ def test_dns_gives_the_address_of_a_primary_that_has_a_host_name():
         assert not [query for query in queries if "www" in query or "consul" in query]
 
 
+@pytest.mark.parametrize("resolver", ["host", "recursor"])
+@pytest.mark.parametrize("kinds", ["SRV", "A AAAA ANY"])
+def test_one_services_slow_host_names_leave_another_its_address(resolver, kinds):
+    """The queries for billing could use up the lookups, the sockets for recursors, or the slots for
+    waiting queries. One socket sends all queries, so that one DNS thread gets them in order."""
+    cluster = Site(1, prepare=use_resolv_conf)
+    cluster.extra["dns_config"] = {"resolve_host_names": True, "recursor_timeout": "5s"}
+    if resolver == "recursor":
+        cluster.extra["recursors"] = [cluster.network + "53"]
+    zone = {"db1.example": "192.0.2.1"}
+    with name_server(cluster, zone), cluster, socket.socket(type=socket.SOCK_DGRAM) as client:
+        server = cluster.servers[0]
+        MemberRecords(server, "shop", 1, register=False).register("primary", Address="db1.example")
+        billing = MemberRecords(server, "billing", 2, register=False)
+        for number in range(80):
+            billing.register("primary", ID="m%d" % number, Address="m%d.silent.example" % number)
+        client.connect(server.endpoint("dns"))
+        client.settimeout(30)
+
+        def send(name, kind):
+            query = dns.message.make_query(name + ".service.consul", kind, payload=4096)
+            client.send(query.to_wire())
+            return query
+
+        def records_of(query):
+            while not query.is_response(response := dns.message.from_wire(client.recv(65536))):
+                pass
+            return [str(record) for records in response.answer for record in records]
+
+        for _ in range(64):
+            for kind in kinds.split():
+                send("master.billing", kind)
+                send("primary.billing", kind)
+            records_of(send("consul", "A"))  # The socket's buffer must not overflow.
+        assert "192.0.2.1" in records_of(send("master.shop", "A"))
+
+
 @pytest.mark.deep
 def test_a_host_name_does_not_loop_through_a_name_server_that_forwards_to_the_agent():
     """With the search domain, the lookup of "db" is a query for the service itself."""

@@ -72,14 +72,23 @@ static bool client_is_true(const char *value)
     return value != NULL && cli_is_bool(value) && strchr("1tT", value[0]) != NULL;
 }
 
+static int client_certificate(const struct cli_call *call, struct tls_options *options,
+                              struct errmsg *err)
+{
+    options->certificate_file = client_setting(call, "client-cert", "CONSUL_CLIENT_CERT");
+    options->key_file = client_setting(call, "client-key", "CONSUL_CLIENT_KEY");
+    if ((options->certificate_file == NULL) != (options->key_file == NULL)) {
+        return errmsg_set(err, -1, "both client cert and client key must be provided");
+    }
+    return 0;
+}
+
 static int client_secure(const struct cli_call *call, bool secure, struct cli_endpoint *out,
                          struct errmsg *err)
 {
     struct tls_options options = {
         .ca_file = client_setting(call, "ca-file", "CONSUL_CACERT"),
         .ca_directory = client_setting(call, "ca-path", "CONSUL_CAPATH"),
-        .certificate_file = client_setting(call, "client-cert", "CONSUL_CLIENT_CERT"),
-        .key_file = client_setting(call, "client-key", "CONSUL_CLIENT_KEY"),
     };
     const char *name = client_setting(call, "tls-server-name", "CONSUL_TLS_SERVER_NAME");
     const char *verify = getenv("CONSUL_HTTP_SSL_VERIFY");
@@ -89,8 +98,8 @@ static int client_secure(const struct cli_call *call, bool secure, struct cli_en
         options.ca_file = cli_option_text(call, "ca-file");
         options.ca_directory = cli_option_text(call, "ca-path");
     }
-    if ((options.certificate_file == NULL) != (options.key_file == NULL)) {
-        return errmsg_set(err, -1, "both client cert and client key must be provided");
+    if (client_certificate(call, &options, err) != 0) {
+        return -1;
     }
     out->server_name = name == NULL ? out->host : name;
     out->skip_verify =
@@ -168,6 +177,23 @@ static int client_find(const struct cli_call *call, struct cli_endpoint *out, st
     return client_secure(call, secure, out, err);
 }
 
+static int client_find_server(const struct cli_call *call, const struct cli_server *server,
+                              struct cli_endpoint *out, struct errmsg *err)
+{
+    struct tls_options options = {.ca_file = server->ca_file, .own_authorities = true};
+
+    assert(server->ca_file != NULL && server->name != NULL);
+    if (client_check_default(call, "namespace", err) != 0 ||
+        client_check_default(call, "partition", err) != 0 ||
+        client_split(server->address, "443", out, err) != 0 ||
+        client_certificate(call, &options, err) != 0) {
+        return -1;
+    }
+    (void)snprintf(out->text, sizeof(out->text), "%s", server->address);
+    out->server_name = server->name;
+    return tls_context_new(&options, &out->tls, err);
+}
+
 /* Copies the ACL token to `out`, or an empty string if there is none. As in Consul 1.15, the order
  * is -token-file, -token, CONSUL_HTTP_TOKEN_FILE and CONSUL_HTTP_TOKEN. */
 static int client_token(const struct cli_call *call, char *out, struct errmsg *err)
@@ -237,7 +263,7 @@ static const char *client_token_for(const struct cli_request *request)
     const struct slice path = slice_from_text(request->path);
     const bool reads = strcmp(request->method, "GET") == 0;
 
-    if (request->management_token != NULL || slice_starts_with(path, SLICE_LITERAL("/v1/acl/")) ||
+    if (request->needs_management || slice_starts_with(path, SLICE_LITERAL("/v1/acl/")) ||
         slice_starts_with(path, SLICE_LITERAL("/v1/event/")) ||
         slice_starts_with(path, SLICE_LITERAL("/v1/snapshot"))) {
         return "management.token";
@@ -287,7 +313,7 @@ bool cli_has_token(const struct cli_call *call)
 {
     char token[CLI_TOKEN_BYTES_MAX] = "";
 
-    return client_token(call, token, NULL) == 0 && token[0] != 0;
+    return client_token(call, token, NULL) != 0 || token[0] != 0;
 }
 
 /* --- requests --- */
@@ -432,6 +458,26 @@ bool cli_client_check(const struct cli_call *call, struct errmsg *err)
     return good;
 }
 
+/* Chooses where the request goes, and copies its token to `token`. */
+static int client_route(const struct cli_call *call, const struct cli_request *request,
+                        struct cli_endpoint *endpoint, char *token, struct errmsg *err)
+{
+    if (request->server != NULL) {
+        (void)snprintf(token, CLI_TOKEN_BYTES_MAX, "%s", request->server->token);
+        return client_find_server(call, request->server, endpoint, err);
+    }
+    if (client_find(call, endpoint, err) != 0) {
+        return -1;
+    }
+    if (!request->tokenless && client_token(call, token, err) != 0) {
+        return -1;
+    }
+    if (token[0] == 0 && call->command->everyday && client_stays_local(call, endpoint)) {
+        client_host_token(token);
+    }
+    return 0;
+}
+
 int cli_send(const struct cli_call *call, const struct cli_request *request,
              struct cli_response *out, struct errmsg *err)
 {
@@ -443,15 +489,11 @@ int cli_send(const struct cli_call *call, const struct cli_request *request,
     assert(request->path[0] == '/');
     out = out != NULL ? out : &unused;
     memset(out, 0, sizeof(*out));
-    if (client_find(call, &endpoint, err) == 0 &&
-        (request->tokenless || client_token(call, token, err) == 0)) {
-        if (token[0] == 0 && request->management_token != NULL) {
-            (void)snprintf(token, sizeof(token), "%s", request->management_token);
-        }
-        if (token[0] == 0 && call->command->everyday && client_stays_local(call, &endpoint)) {
-            client_host_token(token);
-        }
+    if (client_route(call, request, &endpoint, token, err) == 0) {
         rc = client_send(call, &endpoint, request, token, out, err);
+    }
+    if (request->server != NULL) {
+        client_tls_advice = NULL; /* It names options that do not apply. */
     }
     client_needed_token = out->status == 403 ? client_token_for(request) : NULL;
     tls_context_free(endpoint.tls);

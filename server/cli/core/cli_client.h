@@ -29,6 +29,15 @@ extern const struct cli_option cli_client_options[];
 /* Returns true if `text` is a valid boolean for Go's strconv.ParseBool. */
 bool cli_is_bool(const char *text);
 
+/* A server that must prove its identity over HTTPS before it receives `token`. No option and no
+ * environment variable weakens that check. All members are borrowed. */
+struct cli_server {
+    const char *address; /* "host:port" */
+    const char *ca_file; /* the only CAs that are trusted */
+    const char *name;    /* the name that the certificate must have */
+    const char *token;
+};
+
 struct cli_request {
     const char *method;
     /* The request path. It starts with a slash and may include a query. ?dc and ?stale are added
@@ -39,10 +48,11 @@ struct cli_request {
     int response_fd; /* file that receives the body of a 200 response, or -1 to keep it in memory */
     /* label for cli_progress() while a file is transferred, or NULL to show no progress */
     const char *progress;
-    unsigned silence_s; /* inactivity timeout in seconds; 0 means CLI_TIMEOUT_S */
-    bool tokenless;     /* Send no ACL token, even if the command has one. */
-    /* A site's management token, to send if the command has no token, or NULL. */
-    const char *management_token;
+    unsigned silence_s;    /* inactivity timeout in seconds; 0 means CLI_TIMEOUT_S */
+    bool tokenless;        /* Send no ACL token, even if the command has one. */
+    bool needs_management; /* If the request is denied, suggest the site's management token. */
+    /* If it is not NULL, it replaces the command's address, CAs and token. */
+    const struct cli_server *server;
 };
 
 struct cli_response {
@@ -63,7 +73,8 @@ json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned s
 /* Validates the agent address and TLS settings from the options and the environment, without
  * connecting. Returns false with a message in `err` if they are invalid. */
 bool cli_client_check(const struct cli_call *call, struct errmsg *err);
-/* Returns true if the options or the environment give the command an ACL token. */
+/* Returns true if the options or the environment give the command an ACL token, or name a token
+ * file that cannot be read. */
 bool cli_has_token(const struct cli_call *call);
 /* If the last request failed because of its token or its TLS settings, prints to stderr what to
  * change. */

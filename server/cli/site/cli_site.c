@@ -309,6 +309,9 @@ static int run(const struct cli_call *call)
     {"dir", CLI_TEXT, "path", "Directory of the site. Default: site."}, \
     {"dry-run", CLI_SWITCH, NULL, "Show what would change, and change nothing."}, \
     {"overwrite", CLI_SWITCH, NULL, "Replace generated files that were edited, and save copies of them."}
+#define ABOUT_CONNECTION \
+    "Without a token, it sends the directory's management token to a server of the\n" \
+    "description, over verified HTTPS, and ignores CONSUL_HTTP_ADDR."
 #define REVOKE_OPTIONS \
     COMMON_OPTIONS, \
     {"force", CLI_SWITCH, NULL, "Revoke tokens that are in use, even if that demotes a Patroni primary."}, \
@@ -379,7 +382,7 @@ const struct cli_command cli_site_commands[] = {
     {.name = "reissue",
      .synopsis = "Replaces the operator's or the monitoring token",
      .arguments = "[options] operator|monitoring",
-     .about = "The command revokes the old token. It uses the directory's management token.",
+     .about = "The command revokes the old token.\n" ABOUT_CONNECTION,
      .examples = "site reissue operator",
      .options = remove_options,
      .arguments_max = 1,
@@ -388,7 +391,7 @@ const struct cli_command cli_site_commands[] = {
      .synopsis = "Removes a host from a site permanently",
      .arguments = "[options] NAME",
      .about = "The command revokes the host's tokens, and removes it from the voters, the\n"
-              "catalog and the description. It uses the directory's management token.",
+              "catalog and the description.\n" ABOUT_CONNECTION,
      .examples = "site remove db3",
      .options = remove_options,
      .arguments_max = 1,
@@ -397,7 +400,7 @@ const struct cli_command cli_site_commands[] = {
      .synopsis = "Revokes a token or a site key permanently",
      .arguments = "[options] NAME|ACCESSOR_ID",
      .about = "With the name of a host, the command revokes its old tokens. It refuses a token\n"
-              "that is still in use. It uses the directory's management token.",
+              "that is still in use.\n" ABOUT_CONNECTION,
      .examples = "site revoke db3",
      .options = revoke_options,
      .arguments_max = 1,

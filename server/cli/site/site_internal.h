@@ -11,11 +11,13 @@
 
 #include "server/base/json.h"
 #include "server/cli/core/cli_call.h"
+#include "server/cli/core/cli_client.h"
 #include "server/state/tables/site_token.h"
 
 #define SITE_DESCRIPTION "description.hcl"
 #define SITE_SECRETS "secrets.json"
 #define SITE_CHECKSUMS "checksums.json"
+#define SITE_HTTPS_PORT "8501"
 
 enum { SITE_DEFAULT_PORT = 5432 }; /* PostgreSQL's default port */
 
@@ -44,6 +46,8 @@ struct site {
     json_t *extras;    /* file name -> content, for files that are written but not tracked */
     json_t *changes;   /* file name -> present content or null, for files that will change */
     json_t *edited;    /* the members of `changes` that differ from their checksums */
+
+    struct cli_server server; /* Its address is NULL until site_choose_server has succeeded. */
 };
 
 /* --- site_values.c --- */
@@ -129,6 +133,13 @@ void site_retire_tokens(struct site *site, const char *host);
 const char *site_accessor(struct site *site, const char *secret);
 /* Returns true if no server of the description has this address. */
 bool site_is_former_server(const struct site *site, const char *address);
+
+/* --- site_server.c --- */
+
+/* Sets site->server to a server that has a leader and a server's certificate from the site's CA, so
+ * that it may receive the management token. It tries -http-addr if that is given, and otherwise the
+ * servers of the description. Does nothing if a server is already chosen. */
+bool site_choose_server(struct site *site);
 
 /* --- site_revision.c --- */
 

@@ -22,13 +22,13 @@ enum {
 static bool request(struct site *site, const char *method, const char *path, const char *body,
                     int tolerated, json_t **result)
 {
-    const struct cli_request sent = {
+    struct cli_request sent = {
         .method = method,
         .path = path,
         .body = slice_from_text(body),
         .body_fd = -1,
         .response_fd = -1,
-        .management_token = json_get_text(site->secrets, "management_token"),
+        .needs_management = true,
     };
     struct cli_response response = {0};
     struct errmsg err;
@@ -36,14 +36,21 @@ static bool request(struct site *site, const char *method, const char *path, con
     if (result == NULL && cli_option_on(site->call, "dry-run")) {
         return true;
     }
+    if (!cli_has_token(site->call)) {
+        if (!site_choose_server(site)) {
+            return false;
+        }
+        sent.server = &site->server;
+    }
     const int rc = cli_send(site->call, &sent, &response, &err);
     const char *text = json_string_value(site_keep_buffer(site, &response.body));
 
     if (rc != 0 && response.status == 0) {
-        return site_error(site,
-                          "%s %s has failed: %s. Give the address of an agent, or run the command "
-                          "with Ansible (docs/how-to/ansible.md)",
-                          method, path, err.text);
+        return site_error(
+            site,
+            "%s %s has failed: %s. Check the address and repeat the command, or run it "
+            "with Ansible (docs/how-to/ansible.md)",
+            method, path, err.text);
     }
     if (rc != 0 && response.status != tolerated) {
         return site_error(site, "%s %s has failed: %s", method, path, err.text);

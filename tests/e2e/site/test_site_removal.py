@@ -153,7 +153,7 @@ def test_a_token_in_use_blocks_a_revocation_but_not_a_removal():
         denied = site.server.cli("site", "revoke", "db1", token="unknown")
         assert denied.returncode == 1 and "-token-file with management.token" in denied.stderr
         # A command without a token takes the management token from the directory.
-        address = "-http-addr=%s:%d" % site.server.endpoint()
+        address = "-http-addr=https://%s:8501" % site.server.address
         with site.server.as_client():
             succeed(site.path.parent, "revoke db1 " + address)
         assert known(site.server, old) and not known(site.server, patroni)

@@ -64,6 +64,8 @@ def run_site(directory, words, forward):
     environment = {key: value for key, value in os.environ.items() if not key.startswith("CONSUL_")}
     with tempfile.TemporaryDirectory() as private, tempfile.TemporaryFile("w+") as output:
         environment["CONSUL_HTTP_ADDR"] = "unix://%s/agent" % private
+        # Unless the token is named, the command connects to the servers by itself.
+        environment["CONSUL_HTTP_TOKEN_FILE"] = str(directory / "management.token")
         with socketserver.UnixStreamServer(private + "/agent", RelayHandler) as relay:
             relay.forward, relay.timeout = forward, 0.02
             process = subprocess.Popen(

@@ -12,6 +12,9 @@
  * check. */
 #define MIRROR_KEPT SLICE_LITERAL("{\"HoldsLeaderLock\":true}")
 #define CHECK_ID_PREFIX "_patroni_leader_lock:"
+/* This output does not name the member that holds the lock. That name is the leader key's value,
+ * which the client may not be allowed to read. */
+#define OMITTED_OUTPUT SLICE_LITERAL("Another member holds the Patroni leader lock")
 
 /* --- keys and records --- */
 
@@ -255,14 +258,12 @@ void primary_check_make(struct primary_check *out, const struct catalog_service 
     assert(head + service->id.size <= sizeof(out->id));
     memcpy(out->id, CHECK_ID_PREFIX, head);
     memcpy(out->id + head, service->id.data, service->id.size);
-    /* The check's output does not name the member that holds the lock. That name is the leader
-     * key's value, which the client may not be allowed to read. */
     out->check = (struct catalog_check){
         .node = service->node,
         .id = slice_from(out->id, head + service->id.size),
         .name = SLICE_LITERAL("Patroni Leader Lock"),
         .status = SLICE_LITERAL("critical"),
-        .output = SLICE_LITERAL("Another member holds the Patroni leader lock"),
+        .output = OMITTED_OUTPUT,
         .service_id = service->id,
         .service_name = service->name,
         .service_tags = service->tags,
@@ -285,6 +286,10 @@ struct catalog_check primary_check_shown(unsigned flags, const struct catalog_ch
         shown.status = SLICE_LITERAL("passing");
         shown.output = SLICE_LITERAL("Agent not reachable, but this instance still renews the "
                                      "session of its Patroni member");
+    } else if (primary_adds_check(flags) && check->service_id.size > 0 &&
+               !catalog_check_is_critical(check)) {
+        shown.status = SLICE_LITERAL("critical");
+        shown.output = OMITTED_OUTPUT;
     }
     return shown;
 }
@@ -308,6 +313,29 @@ void primary_hide_tags(unsigned flags, struct catalog_service *service, struct b
     service->tags = strings_from_packed(buffer_slice(tags), tags->failed ? 0 : count);
 }
 
+/* Replaces the encoded checks of the instance itself with what primary_check_shown makes of them.
+ * The node's checks stay, because all instances of a node share them in the mirror. `record` is
+ * scratch space. */
+static void mirror_show_checks(unsigned flags, struct buffer *checks, struct buffer *record)
+{
+    struct reader it = reader_from(buffer_slice(checks));
+    struct buffer shown = {0};
+    struct catalog_check check;
+
+    while (it.at < it.end && catalog_check_decode(reader_string(&it), &check)) {
+        if (check.service_id.size > 0) {
+            check = primary_check_shown(flags, &check);
+        }
+        buffer_clear(record);
+        catalog_check_encode(record, &check);
+        buffer_put_string(&shown, buffer_slice(record));
+        shown.failed |= record->failed;
+    }
+    shown.failed |= checks->failed;
+    buffer_deinit(checks);
+    *checks = shown;
+}
+
 int primary_mirror_adapt(struct store_txn *txn, struct catalog_registration *registration,
                          struct buffer *checks, struct buffer *tags)
 {
@@ -315,6 +343,9 @@ int primary_mirror_adapt(struct store_txn *txn, struct catalog_registration *reg
     unsigned flags;
     const int rc = primary_flags(txn, service, &flags);
 
+    if (primary_adds_check(flags)) {
+        mirror_show_checks(flags, checks, tags);
+    }
     buffer_clear(tags);
     if (primary_adds_check(flags)) {
         struct primary_check added;

@@ -142,7 +142,8 @@ void primary_check_make(struct primary_check *out, const struct catalog_service 
 bool primary_ignores_check(unsigned flags, const struct catalog_check *check);
 /* Returns `check` as it is shown for an instance with these flags. A check that must be ignored
  * appears as passing, because Consul's agents and many clients compute an instance's health from
- * the checks themselves. The result borrows from `check`. */
+ * the checks themselves. If primary_adds_check is true, the instance's own checks appear as
+ * critical, because some clients read only those. The result borrows from `check`. */
 struct catalog_check primary_check_shown(unsigned flags, const struct catalog_check *check);
 /* Removes the leader tags from an instance that lookups of the primary must omit, unless it gets a
  * critical check instead. This is for readers that filter by tag themselves. `tags` is scratch
@@ -151,11 +152,11 @@ void primary_hide_tags(unsigned flags, struct catalog_service *service, struct b
 
 /* Rewrites an instance's registration before it is sent to a client agent's DNS mirror. The mirror
  * knows nothing about Patroni leader locks, so their effect is written into the registration. An
- * instance with PRIMARY_OMITTED loses its leader tags or gains a critical check, which agents of
+ * instance with PRIMARY_OMITTED loses its leader tags or gets critical checks, which agents of
  * every version understand. An instance with PRIMARY_KEPT gets a marker that primary_flags
  * recognizes.
  *
- * `checks` holds the registration's encoded checks and may be appended to; the caller sets
+ * `checks` holds the registration's encoded checks and may be rewritten; the caller sets
  * registration->checks afterwards. `tags` is scratch space from which the registration borrows. */
 int primary_mirror_adapt(struct store_txn *txn, struct catalog_registration *registration,
                          struct buffer *checks, struct buffer *tags);

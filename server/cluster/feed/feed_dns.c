@@ -54,10 +54,10 @@ static int encode_instance(struct feed_reading *reading, const struct catalog_no
         rc = record->failed ? STORE_ENOMEM : STORE_OK;
     }
     if (rc == STORE_OK) {
-        rc = add_tie_facts(reading, node, service, checks, &registration.check_count);
+        rc = primary_mirror_adapt(reading->txn, &registration, checks, record);
     }
     if (rc == STORE_OK) {
-        rc = primary_mirror_adapt(reading->txn, &registration, checks, record);
+        rc = add_tie_facts(reading, node, service, checks, &registration.check_count);
     }
     if (rc == STORE_OK) {
         registration.checks = buffer_slice(checks);

@@ -630,9 +630,7 @@ bool session_names_check(const struct session *session, struct slice check_id)
     return session_depends_on(session, &lost, &position);
 }
 
-/* Returns true if the session has a TTL and no health checks, like the sessions of Patroni. Such a
- * session depends only on being renewed, so it outlives the server through which it was created. */
-static bool session_lives_by_ttl(const struct session *session)
+bool session_lives_by_ttl(const struct session *session)
 {
     return session->ttl_ms > 0 && session->node_checks.count == 0 && session->checks.count == 0 &&
            session->service_checks.count == 0;

@@ -144,6 +144,9 @@ bool session_names_check(const struct session *session, struct slice check_id);
 int session_invalidate_checks(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                               struct slice node, const struct slice *check_ids, size_t count,
                               struct buffer *ended);
+/* Returns true if the session has a TTL and no health checks, like the sessions of Patroni. Such a
+ * session depends only on being renewed, so it outlives the server through which it was created. */
+bool session_lives_by_ttl(const struct session *session);
 /* Ends all sessions of `node`. If `spare_ttl` is set, keeps those for which session_lives_by_ttl is
  * true. `node` is compared ignoring case and must not point into this transaction. For each ended
  * session, appends its id (16 bytes) and a zero (u32) to `ended`. */

@@ -18,10 +18,11 @@ int catalog_write_node(struct catalog_change *change, const struct catalog_node 
  * have ended. Call this function before making any other change in `change`. */
 int catalog_retire_node(struct catalog_change *change, struct slice node);
 /* Must be called before `node` loses its services because its agent is gone. Copies the instances
- * that primary_node_departs selects to a substitute node. Sets `*moved` if there are any; the
- * caller must then remove the node's services. Sessions that end as a result are appended to
- * change->ended. `node` must not borrow from the store. Returns 0 or a store error. */
-int catalog_node_departs(const struct catalog_change *change, struct slice node, bool *moved);
+ * that primary_node_departs selects, given `retires`, to a substitute node. Sets `*moved` if there
+ * are any; the caller must then remove the node's services. Sessions that end as a result are
+ * appended to change->ended. `node` must not borrow from the store. Returns 0 or a store error. */
+int catalog_node_departs(const struct catalog_change *change, struct slice node, bool retires,
+                         bool *moved);
 
 /* Checks a valid registration against the limits on the work that it causes (catalog_cost.c).
  * `service` is its service with the defaults filled in, or NULL. Returns 0, CATALOG_EINVAL with a

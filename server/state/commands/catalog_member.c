@@ -112,10 +112,11 @@ static int member_copy_service(const struct catalog_change *change, struct slice
     return rc == CATALOG_EINVAL ? 0 : rc;
 }
 
-int catalog_node_departs(const struct catalog_change *change, struct slice node, bool *moved)
+int catalog_node_departs(const struct catalog_change *change, struct slice node, bool retires,
+                         bool *moved)
 {
     struct buffer substitute = {0}, moving = {0};
-    int rc = primary_node_departs(change->txn, change->index, node, &substitute, &moving);
+    int rc = primary_node_departs(change->txn, change->index, node, retires, &substitute, &moving);
 
     *moved = moving.size > 0;
     for (struct reader it = reader_from(buffer_slice(&moving)); rc == 0 && !reader_done(&it);) {
@@ -149,7 +150,7 @@ int catalog_retire_node(struct catalog_change *change, struct slice node)
     if (rc != 0 || stays) {
         return rc;
     }
-    rc = catalog_node_departs(change, node, &moved);
+    rc = catalog_node_departs(change, node, true, &moved);
     if (rc == 0) {
         rc = catalog_change_end_sessions(change, node, true);
     }
@@ -192,8 +193,8 @@ static int member_retire(struct store_txn *txn, uint64_t index, struct session_s
     bool moved;
 
     catalog_change_init(&change, txn, index, stamp, ended);
-    int rc =
-        remove ? catalog_node_departs(&change, name, &moved) : catalog_retire_node(&change, name);
+    int rc = remove ? catalog_node_departs(&change, name, false, &moved)
+                    : catalog_retire_node(&change, name);
     if (rc == 0 && remove) {
         rc = catalog_remove_node(&change, name);
     }

@@ -673,7 +673,7 @@ static int registration_write(struct catalog_change *change, const struct regist
         node.create_index = plan->renamed_create_index;
     }
     if (rc == 0 && plan->replaced) {
-        rc = catalog_node_departs(change, node.name, &moved);
+        rc = catalog_node_departs(change, node.name, false, &moved);
     }
     if (rc == 0 && (plan->taken_over || moved)) {
         /* A new gossip member takes over this node name, so remove the previous member's services

@@ -3,19 +3,21 @@
  * The tie of such an instance is remembered, so that a former primary on a frozen host is still
  * omitted when its agent registers it again.
  *
- * Behind a load balancer, Patroni's instance is on whichever server took the registration. Patroni
- * does not notice that server's removal and does not register again. The instance is therefore
- * moved to a substitute node, which has no agent and a critical serfHealth check. It cannot stay
- * under the server's name, because a new server with that name would deregister it. */
+ * Patroni does not notice that the node with its instance has gone, as long as its session lasts,
+ * and does not register again. That node is its own agent, or behind a load balancer whichever
+ * server took the registration. The instance is therefore moved to a substitute node, which has no
+ * agent and a critical serfHealth check. It cannot stay under the node's name, because a new agent
+ * with that name would deregister it. */
 
 #include "server/state/primary/primary_internal.h"
 
 #include <assert.h>
 #include <stdlib.h>
 
+#include "server/state/patroni/patroni_read.h"
 #include "server/state/tables/catalog_change.h"
+#include "server/state/tables/feature_level.h"
 
-#define SUBSTITUTE_SUFFIX SLICE_LITERAL("-removed")
 #define MAINTENANCE_PREFIX SLICE_LITERAL("_service_maintenance:")
 #define REMEMBERED_MS (UINT64_C(24) * 3600 * 1000 * PRIMARY_REMEMBERED_DAYS)
 
@@ -196,7 +198,7 @@ int primary_node_is_substitute(struct store_txn *txn, struct slice node, bool *i
     struct catalog_node found;
 
     *is = false;
-    if (!slice_take_suffix(&stem, SUBSTITUTE_SUFFIX)) {
+    if (!slice_take_suffix(&stem, PRIMARY_SUBSTITUTE_SUFFIX)) {
         return STORE_OK;
     }
     const int rc = catalog_node_get(txn, node, &found);
@@ -248,28 +250,103 @@ int primary_node_review(struct store_txn *txn, struct slice node, bool *needed,
     return store_ignore_missing(rc);
 }
 
-/* Sets `*moves` if the instance must be moved to the node `substitute`. It loses its checks there,
+/* The removal of a node's services. */
+struct departure {
+    struct store_txn *txn;
+    uint64_t index;
+    struct slice substitute;
+    bool moves_local; /* The instances of the members whose sessions are on the node move too. */
+    struct buffer *moving;
+};
+
+/* Sets `*survives` if the session of the tie's member outlasts the retirement of its node. */
+static int member_survives(struct store_txn *txn, const struct primary_tie *tie, bool *survives)
+{
+    struct patroni_key key;
+    struct session session;
+    struct slice prefix, value;
+    int rc = STORE_ENOTFOUND;
+
+    if (patroni_leader_key(tie->leader_key, &prefix)) {
+        rc = patroni_locked_get(txn, patroni_key(&key, prefix, PATRONI_MEMBERS, tie->member),
+                                &value, &session);
+    }
+    *survives = rc == STORE_OK && session_lives_by_ttl(&session);
+    return store_ignore_missing(rc);
+}
+
+/* Sets `*blocked` if the instance or its node has a critical check other than serfHealth and the
+ * check that Patroni registers. Maintenance mode is such a check. */
+static int instance_is_blocked(struct store_txn *txn, const struct primary_tie *tie, bool *blocked)
+{
+    struct catalog_scan scan;
+    struct catalog_check check;
+    int rc = catalog_checks_begin(&scan, txn, tie->node);
+
+    *blocked = false;
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while (!*blocked && (rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
+        struct slice id = check.id;
+
+        if (!catalog_check_is_critical(&check)) {
+            continue;
+        }
+        if (check.service_id.size == 0) {
+            *blocked = !slice_equal_nocase(id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID));
+        } else if (slice_equal_nocase(check.service_id, tie->service_id)) {
+            *blocked = !slice_take_prefix(&id, SLICE_LITERAL("service:")) ||
+                       !slice_equal(id, tie->service_id);
+        }
+    }
+    catalog_scan_end(&scan);
+    return store_ignore_missing(rc);
+}
+
+/* Sets `*needed` if the tie's member keeps running, and will not register the instance again. */
+static int instance_is_needed(const struct departure *departure, const struct primary_tie *tie,
+                              bool *needed)
+{
+    const unsigned local = tie->flags & (PRIMARY_LIVE | PRIMARY_REMOTE | PRIMARY_OUTDATED);
+    bool blocked;
+
+    *needed = tie_outlives_node(tie->flags);
+    if (!departure->moves_local || local != PRIMARY_LIVE) {
+        return STORE_OK;
+    }
+    const int rc = instance_is_blocked(departure->txn, tie, &blocked);
+
+    if (rc != STORE_OK || blocked) {
+        return rc;
+    }
+    return member_survives(departure->txn, tie, needed);
+}
+
+/* Sets `*moves` if the instance must be moved to the substitute node. It loses its checks there,
  * so an instance that they keep out of DNS is not moved. The holder's own check does not count,
  * because the node may have failed before that check first passed. */
-static int instance_moves(struct store_txn *txn, const struct primary_tie *tie,
-                          struct slice substitute, bool *moves)
+static int instance_moves(const struct departure *departure, const struct primary_tie *tie,
+                          bool *moves)
 {
+    struct store_txn *txn = departure->txn;
+    const struct slice substitute = departure->substitute;
     char id[CATALOG_NAME_BYTES_MAX];
     const struct slice prefix = MAINTENANCE_PREFIX;
     struct catalog_check check;
     struct catalog_node node;
-    bool critical = false;
+    bool needed, critical = false;
+    int rc = instance_is_needed(departure, tie, &needed);
 
     *moves = false;
-    if (!tie_outlives_node(tie->flags) || !catalog_name_valid(substitute)) {
-        return STORE_OK;
+    if (rc != STORE_OK || !needed || !catalog_name_valid(substitute)) {
+        return rc;
     }
     assert(prefix.size + tie->service_id.size <= sizeof(id));
     memcpy(id, prefix.data, prefix.size);
     memcpy(id + prefix.size, tie->service_id.data, tie->service_id.size);
-    int rc = catalog_check_get(txn, tie->node, slice_from(id, prefix.size + tie->service_id.size),
-                               &check);
-
+    rc = catalog_check_get(txn, tie->node, slice_from(id, prefix.size + tie->service_id.size),
+                           &check);
     if (rc != STORE_ENOTFOUND) {
         return rc;
     }
@@ -290,11 +367,11 @@ static int instance_moves(struct store_txn *txn, const struct primary_tie *tie,
 }
 
 /* Remembers a tie, which must not borrow from the store. If its instance must be moved, appends its
- * ID to `moving`. */
-static int instance_departs(struct store_txn *txn, uint64_t index, struct primary_tie tie,
-                            struct slice substitute, struct buffer *moving)
+ * ID to departure->moving. */
+static int instance_departs(const struct departure *departure, struct primary_tie tie)
 {
-    struct remembered record = {.index = index, .tie = tie};
+    struct store_txn *txn = departure->txn;
+    struct remembered record = {.index = departure->index, .tie = tie};
     bool moves = false;
 
     record.tie.flags = 0;
@@ -303,15 +380,15 @@ static int instance_departs(struct store_txn *txn, uint64_t index, struct primar
     if (rc != STORE_OK) {
         return rc;
     }
-    rc = instance_moves(txn, &tie, substitute, &moves);
+    rc = instance_moves(departure, &tie, &moves);
     if (rc != STORE_OK || !moves) {
         return rc;
     }
-    buffer_put_string(moving, tie.service_id);
+    buffer_put_string(departure->moving, tie.service_id);
     /* The moved instance recalls this record, so that it does not wait for another renewal. */
     record.tie.flags = tie.flags & PRIMARY_KEPT;
-    record.tie.node = substitute;
-    if (moving->failed) {
+    record.tie.node = departure->substitute;
+    if (departure->moving->failed) {
         return STORE_ENOMEM;
     }
     return remembered_put(txn, &record);
@@ -341,37 +418,46 @@ static int node_copy_ties(struct store_txn *txn, struct slice node, struct buffe
 }
 
 /* Calls instance_departs for each of `ties`, which come from node_copy_ties. */
-static int instances_depart(struct store_txn *txn, uint64_t index, struct slice ties,
-                            struct slice substitute, struct buffer *moving)
+static int instances_depart(const struct departure *departure, struct slice ties)
 {
     for (struct reader it = reader_from(ties); !reader_done(&it);) {
         struct primary_tie tie;
         const bool decoded = primary_tie_decode(reader_string(&it), &tie);
 
         assert(decoded); /* The scan has decoded the same ties. */
-        const int rc = instance_departs(txn, index, tie, substitute, moving);
+        const int rc = instance_departs(departure, tie);
 
         if (rc != STORE_OK) {
             return rc;
         }
     }
-    return remembered_trim(txn);
+    return remembered_trim(departure->txn);
 }
 
-int primary_node_departs(struct store_txn *txn, uint64_t index, struct slice node,
+int primary_node_departs(struct store_txn *txn, uint64_t index, struct slice node, bool retires,
                          struct buffer *substitute, struct buffer *moving)
 {
     struct buffer ties = {0};
+    enum feature_level level;
+    int rc = feature_level_get(txn, &level);
 
+    if (rc != STORE_OK) {
+        return rc;
+    }
     buffer_append_slice(substitute, node);
-    buffer_append_slice(substitute, SUBSTITUTE_SUFFIX);
+    buffer_append_slice(substitute, PRIMARY_SUBSTITUTE_SUFFIX);
     if (substitute->failed) {
         return STORE_ENOMEM;
     }
-    int rc = node_copy_ties(txn, node, &ties);
+    const struct departure departure = {.txn = txn,
+                                        .index = index,
+                                        .substitute = buffer_slice(substitute),
+                                        .moves_local = retires && level >= FEATURE_LEVEL_0_9,
+                                        .moving = moving};
 
+    rc = node_copy_ties(txn, node, &ties);
     if (rc == STORE_OK && ties.size > 0) {
-        rc = instances_depart(txn, index, buffer_slice(&ties), buffer_slice(substitute), moving);
+        rc = instances_depart(&departure, buffer_slice(&ties));
     }
     buffer_deinit(&ties);
     return rc;

@@ -41,12 +41,16 @@ bool primary_record_valid(struct slice key, struct slice value);
 
 /* --- removed nodes --- */
 
+/* The name of a substitute node is that of the removed node, followed by this suffix. */
+#define PRIMARY_SUBSTITUTE_SUFFIX SLICE_LITERAL("-removed")
+
 /* Must be called before `node` loses its services because its agent is gone. Remembers the ties on
  * the node, so that they apply again if the agent returns. Appends to `moving`, as packed strings,
  * the service IDs of the members that are still running without that agent. The caller must copy
  * those instances to the node whose name is appended to `substitute`, because Patroni will not
- * register them again. `node` must not borrow from the store. */
-int primary_node_departs(struct store_txn *txn, uint64_t index, struct slice node,
+ * register them again. `retires` means that no agent takes the node over, and that it keeps the
+ * sessions that depend only on their TTL. `node` must not borrow from the store. */
+int primary_node_departs(struct store_txn *txn, uint64_t index, struct slice node, bool retires,
                          struct buffer *substitute, struct buffer *moving);
 /* Sets `*needed` if `node` is a substitute node with an instance that its member still needs, and
  * appends the IDs of its other instances to `obsolete` as packed strings. For any other node,

@@ -21,6 +21,7 @@
  *   day N                           the leader ages the remembered ties
  *   noport                          from now on, connect_address has no port
  *   upgrade                         raise the feature level; every script starts with this step
+ *   old                             as the first step instead, raise the level to that of 0.8.0
  *   save, restore                   take a backup, and restore it
  *   times N STEP                    repeat a step, with each "%" replaced by a counter
  *   ask TAG HOSTS                   expect these hosts; "-" is no tag or no host
@@ -51,6 +52,9 @@
 /* Script for a cluster of two members: "a" is the primary and holds the leader lock, and "b" is its
  * replica. */
 #define PAIR JOIN(P, "a", "1", "primary,master") JOIN(P, "b", "2", "replica") LEAD(P, "a")
+/* Like PAIR, after the member key of "a" has reported a running primary. */
+#define RUNNING PAIR "member " P "/members/a pg-a 1 primary; "
+#define A_LEFT "on;" RUNNING "gone n1; keep n1-removed pg/a pg-a 1; "
 #define PROMOTE_B "reg n2 pg/b 2 primary,master; "
 /* Script for a failover from member "a" to member "b". Afterwards "b" holds the lock and is tagged
  * as the primary, but the catalog still has the old primary tags and the passing check of "a". */
@@ -245,8 +249,33 @@ static struct script {
      "on; agent s2-removed 9;" BALANCED S2_FAILS "gone s2; ask - -; flags s2-removed pg/a untied"},
     {"balancer: a backup keeps a moved instance",
      S2_GONE "save; dereg s2-removed; restore; keep s2-removed pg/a pg-a 1; ask master 1"},
-    {"an instance on its member's own agent is not moved",
-     "on;" PAIR "gone n1; flags n1-removed pg/a untied"},
+
+    /* The member's own agent leaves. */
+    {"leave: members keep their names once they have renewed",
+     "on;" RUNNING "gone n1; gone n2; ask - -; keep n1-removed pg/a pg-a 1; ask - 1;"
+     "keep n2-removed pg/b pg-b 1; ask master 1; ask replica 2; pruned n1-removed 1"},
+    {"leave: a new agent changes nothing until Patroni registers",
+     A_LEFT "agent n1 7; check n1 serfHealth passing; ask master 1; pruned n1-removed 1;"
+            "reg n1 pg/a 1 master; check n1 pg/a passing; ask master 1; pruned n1-removed 0;"
+            "gone n1-removed; ask master 1"},
+    {"leave: a switchover ends the moved instance",
+     A_LEFT "del " P "/leader; ask master -;" LEAD(P, "b") PROMOTE_B
+     "keep n1-removed pg/a pg-a 1; ask master 2; member " P "/members/a pg-a 1; ask - 2;"
+     "pruned n1-removed 0"},
+    {"leave: the moved instance ends with the session",
+     A_LEFT "end pg-a; ask master -; pruned n1-removed 0"},
+    {"leave: the moved instance ends with its node",
+     A_LEFT "left n1-removed; ask master -; flags n1-removed pg/a untied"},
+    {"leave: a node in maintenance mode loses its instances",
+     "on;" RUNNING "check n1 _node_maintenance critical; gone n1; flags n1-removed pg/a untied"},
+    {"leave: a failing replica is not moved",
+     "on;" RUNNING "check n2 pg/b critical; gone n2; flags n2-removed pg/b untied"},
+    {"leave: nothing is moved if the sessions end",
+     "on;" RUNNING "left n1; flags n1-removed pg/a untied"},
+    {"leave: nothing is moved if another agent takes the node",
+     "on; agent n1 1;" RUNNING A_FAILS "agent n1 7; flags n1-removed pg/a untied"},
+    {"leave: nothing is moved at the level of 0.8.0",
+     "old; on;" RUNNING "gone n1; flags n1-removed pg/a untied"},
 
     {"connect_address has no port", "on; noport;" FAILOVER "ask master 2"},
 
@@ -692,6 +721,8 @@ static void run_encode(struct run *run)
         command_encode_primary_expire(&run->command, strtoull(run->words[1], NULL, 10) * 86400000);
     } else if (is(run, "upgrade")) {
         command_encode_feature_level(&run->command, FEATURE_LEVEL_MAX);
+    } else if (is(run, "old")) {
+        command_encode_feature_level(&run->command, FEATURE_LEVEL_0_8);
     } else if (is(run, "lock")) {
         command_encode_kv(&run->command, COMMAND_KV_LOCK, word(run, 1), word(run, 3), 0, 0, &id);
     } else if (is(run, "put") || is(run, "del")) {
@@ -802,7 +833,9 @@ static void run_script(void **state)
     run.cached->cache = dns_cache_new();
     run.cached_zone = dns_zone_new(&run.config);
     run.plain_zone = dns_zone_new(&run.config);
-    run_step(&run, (char[]){"upgrade"});
+    if (strncmp(text, "old;", strlen("old;")) != 0) {
+        run_step(&run, (char[]){"upgrade"});
+    }
     for (char *step; (step = strtok_r(rest, ";", &rest)) != NULL;) {
         run_step(&run, step);
     }

@@ -209,8 +209,7 @@ static bool bad_checks_grow(struct dns_resolver *r)
 /* Returns the worst state among a node's own health checks. The node's service checks that are not
  * passing are stored in r->bad_checks. Sets r->failed if memory runs out.
  *
- * `flags` is the result of primary_flags for a Patroni instance, and 0 otherwise. The flags can
- * exempt an instance from some checks (kv/catalog/primary.h). */
+ * `flags` is PRIMARY_KEPT if serfHealth must be ignored, and 0 otherwise. */
 static enum dns_check_state node_read_checks(struct dns_resolver *r, struct slice node,
                                              unsigned flags)
 {
@@ -272,12 +271,14 @@ static size_t bad_checks_find(const struct dns_bad_check *checks, size_t count, 
     return low;
 }
 
-/* Returns the worst of `node_state` and the states of the instance's own checks.
+/* Returns the worst of `node_state` and the states of the instance's own checks. Its critical
+ * checks do not count if `flags` has PRIMARY_EXCUSED.
  *
  * Most nodes have one instance of a service, and one pass over the checks is then fastest. A pass
  * for each of many instances would take quadratic time, so the second instance sorts the checks. */
 static enum dns_check_state instance_state(struct dns_resolver *r, struct slice service_id,
-                                           enum dns_check_state node_state, bool first_on_node)
+                                           unsigned flags, enum dns_check_state node_state,
+                                           bool first_on_node)
 {
     struct dns_bad_check *checks = r->bad_checks;
     const size_t count = r->bad_check_count;
@@ -296,6 +297,9 @@ static enum dns_check_state instance_state(struct dns_resolver *r, struct slice 
 
         if (!own && r->bad_checks_sorted) {
             break;
+        }
+        if ((flags & PRIMARY_EXCUSED) != 0 && checks[at].state == DNS_CHECK_CRITICAL) {
+            continue;
         }
         if (own && checks[at].state > worst) {
             worst = checks[at].state;
@@ -365,9 +369,10 @@ static int reading_evaluate(struct dns_reading *reading, struct dns_resolver *r,
         reading->node_state = node_read_checks(r, node->name, 0);
         reading->node_count++;
     }
-    const enum dns_check_state node_state =
-        (flags & PRIMARY_KEPT) != 0 ? node_read_checks(r, node->name, flags) : reading->node_state;
-    enum dns_check_state state = instance_state(r, service->id, node_state, first_on_node);
+    const enum dns_check_state node_state = (flags & PRIMARY_KEPT) != 0
+                                                ? node_read_checks(r, node->name, PRIMARY_KEPT)
+                                                : reading->node_state;
+    enum dns_check_state state = instance_state(r, service->id, flags, node_state, first_on_node);
 
     if (primary_adds_check(flags)) {
         state = DNS_CHECK_CRITICAL;

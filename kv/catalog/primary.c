@@ -274,7 +274,10 @@ void primary_check_make(struct primary_check *out, const struct catalog_service 
 
 bool primary_ignores_check(unsigned flags, const struct catalog_check *check)
 {
-    return (flags & PRIMARY_KEPT) != 0 && check->service_id.size == 0 &&
+    if (check->service_id.size > 0) {
+        return (flags & PRIMARY_EXCUSED) != 0 && catalog_check_is_critical(check);
+    }
+    return (flags & PRIMARY_KEPT) != 0 &&
            slice_equal_nocase(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID));
 }
 
@@ -282,7 +285,11 @@ struct catalog_check primary_check_shown(unsigned flags, const struct catalog_ch
 {
     struct catalog_check shown = *check;
 
-    if (primary_ignores_check(flags, check)) {
+    if (primary_ignores_check(flags, check) && check->service_id.size > 0) {
+        shown.status = SLICE_LITERAL("passing");
+        shown.output = SLICE_LITERAL("No response from Patroni, but this instance still holds the "
+                                     "Patroni leader lock");
+    } else if (primary_ignores_check(flags, check)) {
         shown.status = SLICE_LITERAL("passing");
         shown.output = SLICE_LITERAL("Agent not reachable, but this instance still renews the "
                                      "session of its Patroni member");
@@ -343,7 +350,7 @@ int primary_mirror_adapt(struct store_txn *txn, struct catalog_registration *reg
     unsigned flags;
     const int rc = primary_flags(txn, service, &flags);
 
-    if (primary_adds_check(flags)) {
+    if (primary_adds_check(flags) || (flags & PRIMARY_EXCUSED) != 0) {
         mirror_show_checks(flags, checks, tags);
     }
     buffer_clear(tags);
@@ -382,6 +389,16 @@ void primary_note_check(struct store_txn *txn, struct slice node, const struct c
     struct catalog_key key;
 
     if ((serf || tied) && catalog_key_begin(&key, node) && (serf || catalog_key_add(&key, id))) {
+        store_note(txn, STORE_TOPIC_TIE_HEALTH, catalog_key_slice(&key));
+    }
+}
+
+void primary_note_failure(struct store_txn *txn, struct slice node,
+                          const struct catalog_check *check)
+{
+    struct catalog_key key;
+
+    if (catalog_key_begin(&key, node) && catalog_key_add(&key, check->service_id)) {
         store_note(txn, STORE_TOPIC_TIE_HEALTH, catalog_key_slice(&key));
     }
 }

@@ -68,6 +68,17 @@ enum primary_flag {
     /* The Raft leader sets this flag. The instance's node has failed in gossip, but its member
      * still renews the tie's session. Lookups therefore ignore the critical serfHealth check. */
     PRIMARY_KEPT = 16,
+
+    /* These flags follow from the checks of a leading instance. They need FEATURE_LEVEL_0_9. */
+    /* A check has failed with a response, and the checks have not all recovered since. */
+    PRIMARY_REFUSED = 1 << 16,
+    /* All critical checks of the instance ask Patroni's REST API, and have got no response. */
+    PRIMARY_UNANSWERED = 1 << 17,
+    /* The Raft leader sets this flag. The member has renewed the tie's session since then. */
+    PRIMARY_RENEWED = 1 << 18,
+    /* The checks are unanswered, and the member has renewed or its cluster is paused. Lookups
+     * therefore ignore the instance's own critical checks. */
+    PRIMARY_EXCUSED = 1 << 19,
 };
 
 /* What /v1/internal/ties/ tells a node's agent in addition to a tie's flags, in the same number.
@@ -137,8 +148,8 @@ struct primary_check {
  * true. */
 void primary_check_make(struct primary_check *out, const struct catalog_service *service);
 /* Returns true if `check` must be ignored when computing the health of an instance with these
- * flags. That applies only to serfHealth, while the instance's member still renews its
- * session (PRIMARY_KEPT). */
+ * flags. `check` must belong to the instance or its node. That applies to serfHealth with
+ * PRIMARY_KEPT, and to the instance's own critical checks with PRIMARY_EXCUSED. */
 bool primary_ignores_check(unsigned flags, const struct catalog_check *check);
 /* Returns `check` as it is shown for an instance with these flags. A check that must be ignored
  * appears as passing, because Consul's agents and many clients compute an instance's health from
@@ -153,7 +164,8 @@ void primary_hide_tags(unsigned flags, struct catalog_service *service, struct b
 /* Rewrites an instance's registration before it is sent to a client agent's DNS mirror. The mirror
  * knows nothing about Patroni leader locks, so their effect is written into the registration. An
  * instance with PRIMARY_OMITTED loses its leader tags or gets critical checks, which agents of
- * every version understand. An instance with PRIMARY_KEPT gets a marker that primary_flags
+ * every version understand. So do the passing checks of an instance with PRIMARY_EXCUSED. An
+ * instance with PRIMARY_KEPT gets a marker that primary_flags
  * recognizes.
  *
  * `checks` holds the registration's encoded checks and may be rewritten; the caller sets
@@ -261,5 +273,8 @@ void primary_note_instance(struct store_txn *txn, const struct catalog_service *
  * another status. */
 void primary_note_check(struct store_txn *txn, struct slice node,
                         const struct catalog_check *check);
+/* Like primary_note_check, for any change of a critical check of any instance. */
+void primary_note_failure(struct store_txn *txn, struct slice node,
+                          const struct catalog_check *check);
 
 #endif

@@ -8,6 +8,7 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/state/patroni/patroni_api.h"
+#include "server/state/primary/primary_check.h"
 
 static uint64_t agent_ms_from_ns(int64_t ns)
 {
@@ -87,7 +88,10 @@ static void agent_check_set(struct agent_check *check, enum probe_status status,
     const bool was_blocked = check->replay_blocked;
 
     check->replay_blocked = patroni_check_is_blocked(previous, output, was_blocked);
-    const bool urgent = first_reason || was_blocked || check->replay_blocked ||
+    /* The servers may be ignoring a check that has got no response, and must stop at once. */
+    const bool contact_changed = check->essential && primary_output_is_unanswered(output) !=
+                                                         primary_output_is_unanswered(previous);
+    const bool urgent = first_reason || contact_changed || was_blocked || check->replay_blocked ||
                         patroni_check_digest(output) != patroni_check_digest(previous);
 
     buffer_clear(&check->output);

@@ -12,6 +12,7 @@
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/node_members.h"
+#include "server/state/primary/primary_check.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -90,6 +91,7 @@ static void fuzz_predict(struct slice input)
 
     (void)patroni_identity_compare(&sender, input, input);
     (void)patroni_check_digest(input);
+    (void)primary_output_is_unanswered(input);
     (void)patroni_check_is_blocked(input, input, false);
     (void)patroni_api_report(true, input, SLICE_LITERAL("pg/leader"), SLICE_LITERAL("a"),
                              &(struct patroni_report){0});

@@ -14,6 +14,7 @@ const inDNS = (instance) =>
   instance.Checks.every(
     (check) =>
       (instance.tie?.Kept && check.CheckID === "serfHealth") ||
+      (instance.tie?.Excused && check.ServiceID && check.Status === "critical") ||
       (check.Status !== "critical" && !(settings.OnlyPassing && check.Status === "warning")),
   );
 const hasTag = (instance, tag) =>

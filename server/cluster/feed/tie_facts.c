@@ -2,105 +2,17 @@
 
 #include "server/cluster/feed/tie_facts.h"
 
-#include "server/state/patroni/patroni_api.h"
+#include "kv/util/macros.h"
 #include "server/state/patroni/patroni_json.h"
-#include "server/state/patroni/patroni_read.h"
+#include "server/state/primary/primary_check.h"
 
 #define CHECK_ID_PREFIX "_patroni_tie:"
 
-enum { HTTP_PORT = 80, HTTPS_PORT = 443 };
-
-struct endpoint {
-    struct slice host;
-    uint16_t port; /* 0 if the endpoint is unknown */
-    bool tls;
-};
-
-/* --- the REST API --- */
-
-static struct endpoint endpoint_of(struct slice url)
-{
-    struct endpoint endpoint = {.tls = slice_starts_with(url, SLICE_LITERAL("https://"))};
-    uint32_t port;
-
-    if ((!endpoint.tls && !slice_starts_with(url, SLICE_LITERAL("http://"))) ||
-        !patroni_url_endpoint(url, &endpoint.host, &port)) {
-        return endpoint;
-    }
-    if (port == PATRONI_NO_PORT) {
-        port = endpoint.tls ? HTTPS_PORT : HTTP_PORT;
-    }
-    if (port <= UINT16_MAX) {
-        endpoint.port = (uint16_t)port;
-    }
-    return endpoint;
-}
-
-/* Reads the value of the member key. It is empty if there is no such key. */
-static int member_read(struct store_txn *txn, const struct primary_tie *tie, struct slice *value)
-{
-    struct patroni_member member;
-    struct slice prefix;
-
-    *value = SLICE_EMPTY;
-    if ((tie->flags & PRIMARY_LIVE) == 0 || !patroni_leader_key(tie->leader_key, &prefix)) {
-        return STORE_OK;
-    }
-    const int rc = patroni_member_get(txn, prefix, tie->member, &member);
-
-    if (rc == STORE_OK) {
-        *value = member.value;
-    }
-    return store_ignore_missing(rc);
-}
-
 /* --- checks --- */
-
-/* Returns the URL in the output of an HTTP check, which begins with `HTTP GET URL: ` or with
- * `Get "URL": `. The catalog does not have the definitions of an agent's checks. */
-static struct slice output_url(struct slice output)
-{
-    while (output.size > 0 && !slice_starts_with(output, SLICE_LITERAL("http"))) {
-        output = slice_from(output.data + 1, output.size - 1);
-    }
-    return output;
-}
-
-static bool host_is_loopback(struct slice host)
-{
-    return slice_equal(host, SLICE_LITERAL("127.0.0.1")) ||
-           slice_equal(host, SLICE_LITERAL("::1")) ||
-           slice_equal_nocase(host, SLICE_LITERAL("localhost"));
-}
-
-/* Returns true if `check` asks the member's own REST API. */
-static bool check_is_of_api(const struct catalog_check *check, const struct primary_tie *tie,
-                            const struct endpoint *api)
-{
-    const bool http = slice_equal(check->type, SLICE_LITERAL("http"));
-    struct slice id = check->id;
-
-    /* Patroni registers exactly one check, which gets this ID. So does the only check of an
-     * operator's registration, which can have any type. The catalog need not know the type. */
-    if ((tie->flags & PRIMARY_DECLARED) == 0 && slice_take_prefix(&id, SLICE_LITERAL("service:")) &&
-        slice_equal(id, tie->service_id)) {
-        return http || check->type.size == 0;
-    }
-    if (!http) {
-        return false;
-    }
-    if (api->port == 0) {
-        return check->service_id.size > 0 && patroni_check_body(check->output).size > 0;
-    }
-    const struct endpoint asked = endpoint_of(output_url(check->output));
-
-    return asked.port == api->port &&
-           (slice_equal_nocase(asked.host, api->host) || host_is_loopback(asked.host));
-}
 
 /* Returns the flags that follow from one check of the instance or its node. */
 static unsigned check_facts(const struct catalog_check *check, const struct primary_tie *tie,
-                            const struct endpoint *api)
+                            const struct primary_endpoint *api)
 {
     const bool critical = catalog_check_is_critical(check);
     const unsigned hidden = critical ? TIE_HIDDEN : 0;
@@ -111,7 +23,7 @@ static unsigned check_facts(const struct catalog_check *check, const struct prim
     if (slice_equal_nocase(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) {
         return hidden | TIE_UNHEARD;
     }
-    if (check_is_of_api(check, tie, api)) {
+    if (primary_check_is_of_api(check, tie, api)) {
         return hidden | TIE_API_FAILING;
     }
     return critical ? TIE_HIDDEN | TIE_BLOCKED : TIE_WARNING;
@@ -136,7 +48,7 @@ static unsigned flag_facts(const struct primary_tie *tie)
     return facts;
 }
 
-static void facts_set_api(struct tie_facts *facts, const struct endpoint *api,
+static void facts_set_api(struct tie_facts *facts, const struct primary_endpoint *api,
                           const struct catalog_node *node, const struct catalog_service *service)
 {
     if (api->port == 0) {
@@ -166,11 +78,11 @@ int tie_facts_derive(struct store_txn *txn, struct catalog_health *health,
     }
     int rc = primary_tie_get(txn, node->name, service->id, &tie);
 
-    if (rc != STORE_OK || (rc = member_read(txn, &tie, &member)) != STORE_OK ||
+    if (rc != STORE_OK || (rc = primary_member_value(txn, &tie, &member)) != STORE_OK ||
         (rc = catalog_health_begin(health, txn, node->name, service->id)) != STORE_OK) {
         return rc;
     }
-    const struct endpoint api = endpoint_of(patroni_json_text(patroni_json_get(member, "api_url")));
+    const struct primary_endpoint api = primary_api_endpoint(member);
 
     *out = (struct tie_facts){
         .flags = flag_facts(&tie), .leader_key = tie.leader_key, .member = tie.member};

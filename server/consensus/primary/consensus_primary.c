@@ -1,9 +1,9 @@
 /* The option primary_follows_lock makes the DNS name of a database's primary follow the holder of
  * its leader lock (docs/reference/primary-name.md). This file has the parts of that feature that
  * cannot be computed from the replicated state alone. The leader turns the feature on once every
- * server has the option set. It also decides whether a lock holder whose node has failed stays in
- * DNS, which it does while it still renews its session. Every server logs
- * the outcomes and exports them as metrics. */
+ * server has the option set. It also decides whether a lock holder whose node or check has failed
+ * stays in DNS, which it does while it still renews its session. Every server logs the outcomes and
+ * exports them as metrics. */
 
 #include "server/consensus/primary/consensus_primary.h"
 
@@ -16,6 +16,7 @@
 #include "server/base/wall.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/membership/consensus_peer_status.h"
+#include "server/state/primary/primary_check.h"
 
 #define PRIMARY_LOG "agent.server.primary"
 
@@ -80,17 +81,16 @@ void consensus_primary_start(struct consensus *consensus)
     watch_table_observe(consensus->options.watches, &consensus->primary.observer);
 }
 
-/* Returns whether a lock holder whose node gossip reports as failed is evidently still alive. It
- * must have renewed its session within the TTL, and after its node's health check turned critical
- * at state index `failed_index`. A new leader has seen no renewals yet, so at first the result is
- * false, except for a remote instance that is already kept. */
+/* Returns whether a lock holder with a critical check is evidently still alive. It must have
+ * renewed its session within the TTL, and after the check turned critical at state index
+ * `failed_index`. `kept` is the previous result. A new leader has seen no renewals yet, so at first
+ * the result is false, except for a remote instance that is already kept. */
 static bool primary_holder_lives(struct consensus *consensus, struct store_txn *txn,
-                                 const struct primary_tie *tie, uint64_t failed_index,
+                                 const struct primary_tie *tie, uint64_t failed_index, bool kept,
                                  uint64_t now_ms)
 {
     const struct session_renewal *last =
         session_timers_last_renewal(consensus->sessions.timers, &tie->session);
-    const bool kept = (tie->flags & PRIMARY_KEPT) != 0;
     struct session session;
     uint64_t offset;
 
@@ -108,8 +108,8 @@ static bool primary_holder_lives(struct consensus *consensus, struct store_txn *
         return kept && (tie->flags & PRIMARY_REMOTE) != 0 && timer != NULL &&
                timer->ending_index == 0 && timer->due_ms > now_ms + session.ttl_ms;
     }
-    /* A holder that is already marked PRIMARY_KEPT need not have renewed after `failed_index`. That
-     * index advances whenever the node's check is rewritten, but the check has been critical all
+    /* A holder that is already kept need not have renewed after `failed_index`. That
+     * index advances whenever the check is rewritten, but the check has been critical all
      * along, so the earlier renewal still counts. */
     return duration_since_ms(last->at_ms, now_ms) <= session.ttl_ms &&
            (kept || last->index + offset >= failed_index);
@@ -123,9 +123,32 @@ void consensus_primary_stop(struct consensus *consensus)
     }
 }
 
-/* Finds the lock holders whose nodes have failed. Such a holder should have the flag PRIMARY_KEPT,
- * which keeps it in DNS, exactly while it still renews its session. Appends a command to
- * `commands` for each holder whose flags must change. */
+/* Appends a command to `commands` if the tie's `flag`, which is PRIMARY_KEPT or PRIMARY_RENEWED,
+ * must change. `failed_index` is 0 if the check that the flag is about has not failed. */
+static void primary_review_keep(struct consensus *consensus, struct store_txn *txn,
+                                const struct primary_tie *tie, enum primary_flag flag,
+                                uint64_t failed_index, uint64_t now_ms, struct buffer *commands)
+{
+    const bool was_kept = (tie->flags & flag) != 0;
+    const struct primary_keep keep = {
+        .node = tie->node,
+        .service_id = tie->service_id,
+        .session = tie->session,
+        .check_index = failed_index,
+        .kept = primary_holder_lives(consensus, txn, tie, failed_index, was_kept, now_ms),
+        .of_checks = flag == PRIMARY_RENEWED};
+
+    if (keep.kept != was_kept) {
+        buffer_clear(&consensus->command);
+        command_encode_primary_keep(&consensus->command, &keep);
+        buffer_put_string(commands, buffer_slice(&consensus->command));
+        commands->failed |= consensus->command.failed;
+    }
+}
+
+/* Finds the lock holders whose nodes have failed, or whose checks get no response. Such a holder
+ * should have PRIMARY_KEPT or PRIMARY_RENEWED, which keep it in DNS, exactly while it still renews
+ * its session. Appends a command to `commands` for each flag that must change. */
 static void primary_find_keeps(struct consensus *consensus, struct store_txn *txn, uint64_t now_ms,
                                struct buffer *commands)
 {
@@ -148,20 +171,15 @@ static void primary_find_keeps(struct consensus *consensus, struct store_txn *tx
         const bool failed = catalog_check_get(txn, tie.node, SLICE_LITERAL(CATALOG_SERF_CHECK_ID),
                                               &check) == STORE_OK &&
                             catalog_check_is_critical(&check);
-        const uint64_t index = failed ? check.modify_index : 0;
-        const struct primary_keep keep = {
-            .node = tie.node,
-            .service_id = tie.service_id,
-            .session = tie.session,
-            .check_index = index,
-            .kept = primary_holder_lives(consensus, txn, &tie, index, now_ms)};
+        const bool unanswered = (tie.flags & PRIMARY_UNANSWERED) != 0;
+        struct primary_failures failures;
 
-        troubled |= failed;
-        if (keep.kept != ((tie.flags & PRIMARY_KEPT) != 0)) {
-            buffer_clear(&consensus->command);
-            command_encode_primary_keep(&consensus->command, &keep);
-            buffer_put_string(commands, buffer_slice(&consensus->command));
-            commands->failed |= consensus->command.failed;
+        troubled |= failed || unanswered;
+        primary_review_keep(consensus, txn, &tie, PRIMARY_KEPT, failed ? check.modify_index : 0,
+                            now_ms, commands);
+        if (unanswered && primary_failures_get(txn, &tie, &failures) == STORE_OK) {
+            primary_review_keep(consensus, txn, &tie, PRIMARY_RENEWED, failures.index, now_ms,
+                                commands);
         }
     }
     primary_scan_end(&scan);
@@ -252,6 +270,9 @@ void consensus_primary_report(enum journal_kind kind, const struct primary_tie *
         [JOURNAL_PRIMARY_KEPT] = {LOG_WARN,
                                   "keeping an instance in DNS although its node "
                                   "has failed, because its member still renews its session"},
+        [JOURNAL_PRIMARY_EXCUSED] = {LOG_WARN,
+                                     "keeping the lock's holder in DNS although its check gets no "
+                                     "response; check Patroni's REST API and its certificate"},
         [JOURNAL_PRIMARY_REMOVED] = {LOG_INFO, "an instance that was omitted from the primary's "
                                                "name has been deregistered"},
         [JOURNAL_FORMER_SILENT] = {LOG_WARN, "a former primary has not reported its demotion; "

@@ -16,8 +16,8 @@ struct consensus_primary {
     uint64_t next_ms; /* when the leader next checks whether primary_follows_lock needs a command */
     uint64_t next_expiry_ms; /* when it next looks for expired ties of removed nodes */
     size_t proposals; /* commands proposed for primary_follows_lock that have not completed yet */
-    /* No tie with a session was on a failed node at the last search, and neither a tie nor a node's
-     * health has changed since. `observer` clears it. */
+    /* No tie with a session had a failed node or an unanswered check at the last search, and
+     * neither a tie nor a node's health has changed since. `observer` clears it. */
     bool none_failed;
     struct watch_observer observer;
     struct {

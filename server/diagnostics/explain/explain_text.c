@@ -51,6 +51,8 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_PRIMARY_ADMITTED] = "Instance {Check} on {Node} is no longer omitted",
     [JOURNAL_PRIMARY_KEPT] = ("Instance {Check} stays in DNS although {Node} was marked as failed, "
                               "because its member still renews its session"),
+    [JOURNAL_PRIMARY_EXCUSED] = ("Instance {Check} on {Node} stays in DNS although Patroni does "
+                                 "not respond to its check, because its member holds the lock"),
     [JOURNAL_PRIMARY_REMOVED] = ("Instance {Check} on {Node} was deregistered while it was omitted "
                                  "from the primary's name"),
     [JOURNAL_FORMER_SILENT] = ("The former primary {Status} on {Node} has NOT reported its "

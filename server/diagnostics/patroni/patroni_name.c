@@ -195,7 +195,7 @@ static void instance_report_check(struct patroni_cluster *cluster, const struct 
     }
 }
 
-/* Sets `*healthy` unless a check keeps the instance out of DNS, and appends all such checks. */
+/* Sets `*healthy` unless a check counts against the instance, and appends all such checks. */
 static int instance_check_health(struct patroni_cluster *cluster, const struct instance *instance,
                                  struct buffer *out, bool *healthy)
 {
@@ -210,8 +210,9 @@ static int instance_check_health(struct patroni_cluster *cluster, const struct i
     }
     while ((rc = catalog_checks_next(&cursor, &check)) == STORE_OK) {
         cluster->health->records++;
+        /* An excused check is reported, because its failure needs attention. */
         if (!catalog_check_concerns(&check, &instance->service) ||
-            primary_ignores_check(instance->tie.flags, &check)) {
+            primary_ignores_check(instance->tie.flags & PRIMARY_KEPT, &check)) {
             continue;
         }
         if (!instance_report_other(cluster, instance, &check)) {
@@ -256,6 +257,7 @@ static void instance_put(struct buffer *out, const struct instance *instance)
     json_member_bool(out, "Omitted", (flags & PRIMARY_OMITTED) != 0);
     json_member_bool(out, "StaleClaim", primary_is_stale_claim(flags));
     json_member_bool(out, "Kept", (flags & PRIMARY_KEPT) != 0);
+    json_member_bool(out, "Excused", (flags & PRIMARY_EXCUSED) != 0);
     json_member_open(out, "Checks", '[');
 }
 
@@ -296,6 +298,7 @@ static int instance_evaluate(struct naming *naming, const struct instance *insta
     } else if (healthy && primary_is_stale_claim(tie->flags)) {
         patroni_flag(cluster, PATRONI_STALE_CLAIM, who);
     }
+    cluster->facts.excused |= instance->of_holder && (tie->flags & PRIMARY_EXCUSED) != 0;
     naming->holder_named |= named && instance->of_holder;
     return rc;
 }

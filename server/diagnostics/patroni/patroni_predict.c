@@ -627,6 +627,9 @@ static void predict_warnings(const struct model *model)
         !competes(replica_find(model, model->candidate))) {
         note(model, PREDICT_CANDIDATE_GONE, NULL);
     }
+    if (model->facts->excused) {
+        note(model, PREDICT_API_SILENT, NULL);
+    }
     if (leader->nofailover && patroni_json_truthy(setting(model, "slots"))) {
         note(model, PREDICT_SLOTS_DROPPED, NULL);
     }

@@ -25,6 +25,7 @@ struct predict_facts {
     struct slice config, sync, status, failover;
     struct slice holder; /* Empty if the lock is free. */
     bool replicated;     /* The cluster has had a replica, and its loss has not been dismissed. */
+    bool excused;        /* DNS ignores a check of the holder that gets no response. */
     bool hidden;         /* The caller may not read some of the facts. */
     bool outdated;       /* The server has had no current data for PATRONI_OUTDATED_MS. */
     bool too_large;      /* Some of the facts were omitted. */

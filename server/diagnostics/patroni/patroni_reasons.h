@@ -112,6 +112,9 @@ REASON(ASYNCHRONOUS, "asynchronous", LOSES_COMMITS, MAYBE, NONE,
 REASON(SYNCHRONOUS, "synchronous", LOSES_COMMITS, NO, NONE,
        "The new primary would have every acknowledged commit.", "")
 
+REASON(API_SILENT, "api-silent", NONE, UNKNOWN, DEGRADED,
+       "The check of {Holder} gets no response, and only the lock keeps that member in DNS.",
+       "Check that its Patroni runs, and that the certificate of its REST API is valid.")
 REASON(NOT_REPLICATING, "not-replicating", NONE, UNKNOWN, DEGRADED,
        "{Subject} does not receive the current WAL of {Holder}.", "Check its PostgreSQL log.")
 REASON(MEMBER_DOWN, "member-down", NONE, UNKNOWN, DEGRADED,

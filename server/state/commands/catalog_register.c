@@ -619,9 +619,15 @@ int catalog_write_check(struct catalog_change *change, struct catalog_check *che
             journal_see_check(change->txn, check);
             primary_note_check(change->txn, check->node, check);
         }
+        rc = catalog_change_note_failure(change, check->node, check);
+        if (rc == 0) {
+            rc = catalog_change_note_failure(change, check->node, &old);
+        }
         /* Also advance the indexes for the old version of the check, which may have belonged to
          * another service or to the node itself. */
-        rc = exists ? catalog_change_touch_check(change, check->node, &old) : 0;
+        if (rc == 0 && exists) {
+            rc = catalog_change_touch_check(change, check->node, &old);
+        }
         if (rc == 0) {
             rc = store_put(change->txn, STORE_CHECK, catalog_key_slice(&key),
                            buffer_slice(&change->record));

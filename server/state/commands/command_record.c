@@ -192,7 +192,11 @@ void command_encode_primary_switch(struct buffer *out, bool on)
 
 void command_encode_primary_keep(struct buffer *out, const struct primary_keep *keep)
 {
-    encode_header(out, COMMAND_PRIMARY_KEEP);
+    if (keep->of_checks) {
+        encode_header_at(out, COMMAND_PRIMARY_KEEP, FEATURE_LEVEL_0_9);
+    } else {
+        encode_header(out, COMMAND_PRIMARY_KEEP);
+    }
     buffer_put_string(out, keep->node);
     buffer_put_string(out, keep->service_id);
     put_uuid(out, &keep->session);
@@ -499,8 +503,9 @@ static bool decode_last_flag(struct reader *reader, bool *flag)
     return value <= 1 && reader_done(reader);
 }
 
-static bool decode_keep(struct reader *reader, struct primary_keep *out)
+static bool decode_keep(struct reader *reader, uint8_t version, struct primary_keep *out)
 {
+    out->of_checks = version >= FEATURE_LEVEL_0_9;
     out->node = reader_string(reader);
     out->service_id = reader_string(reader);
     out->session = reader_uuid(reader);
@@ -605,7 +610,7 @@ static bool decode_plain(struct slice bytes, struct command *out)
     case COMMAND_PRIMARY_SWITCH:
         return decode_last_flag(&reader, &out->primary_on);
     case COMMAND_PRIMARY_KEEP:
-        return decode_keep(&reader, &out->keep);
+        return decode_keep(&reader, version, &out->keep);
     case COMMAND_DISMISS:
         out->dismissal.leader_key = reader_string(&reader);
         out->dismissal.member = reader_string(&reader);

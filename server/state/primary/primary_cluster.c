@@ -7,7 +7,9 @@
 #include <stdlib.h>
 
 #include "server/state/patroni/patroni_read.h"
+#include "server/state/primary/primary_check.h"
 #include "server/state/primary/primary_rule.h"
+#include "server/state/tables/feature_level.h"
 
 /* Maximum number of copies whose checks are read to decide whether they replace a moved one. */
 enum { COPIES_TRIED = 8 };
@@ -346,9 +348,50 @@ static int cluster_read(struct cluster *cluster, struct slice leader_key)
     return cluster_compare_instances(cluster);
 }
 
-/* Returns the instance's tie as the rule decides it. The result borrows from `cluster`. */
-static struct primary_tie instance_decide(const struct cluster *cluster,
-                                          const struct instance *instance)
+/* Sets `*paused` if the cluster's configuration says so. */
+static int cluster_is_paused(const struct cluster *cluster, bool *paused)
+{
+    struct kv_entry config;
+    const int rc = patroni_get(cluster->txn, cluster->prefix, PATRONI_CONFIG, SLICE_EMPTY, &config);
+
+    *paused = rc == STORE_OK && patroni_is_paused(config.value);
+    return store_ignore_missing(rc);
+}
+
+/* Adds the flags that follow from the instance's checks to `tie`, which is the successor of `old`.
+ */
+static int instance_decide_checks(const struct cluster *cluster, const struct primary_tie *old,
+                                  struct primary_tie *tie)
+{
+    struct primary_failures failures;
+    enum feature_level level;
+    int rc = feature_level_get(cluster->txn, &level);
+
+    if (rc != STORE_OK || level < FEATURE_LEVEL_0_9) {
+        return rc;
+    }
+    rc = primary_failures_get(cluster->txn, tie, &failures);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    struct primary_check_facts facts = {
+        .unanswered = failures.unanswered,
+        .other = failures.other,
+        .refused = failures.refused,
+        .was_refused = (old->flags & PRIMARY_REFUSED) != 0,
+        .was_renewed =
+            (old->flags & PRIMARY_RENEWED) != 0 && uuid_equal(&old->session, &tie->session),
+    };
+
+    if (facts.unanswered) {
+        rc = cluster_is_paused(cluster, &facts.paused);
+    }
+    tie->flags |= primary_decide_checks(&facts);
+    return rc;
+}
+
+/* Stores the instance's tie as the rule decides it. */
+static int instance_decide(const struct cluster *cluster, const struct instance *instance)
 {
     const struct primary_decision decision = primary_decide(&instance->facts);
     struct primary_tie tie = instance->tie;
@@ -369,7 +412,14 @@ static struct primary_tie instance_decide(const struct cluster *cluster,
         tie.session = instance->member_session;
         break;
     }
-    return tie;
+    if (primary_may_be_excused(&decision)) {
+        const int rc = instance_decide_checks(cluster, &instance->tie, &tie);
+
+        if (rc != STORE_OK) {
+            return rc;
+        }
+    }
+    return primary_tie_put(cluster->update, tie);
 }
 
 static int cluster_update(const struct primary_update *update, struct slice leader_key)
@@ -378,7 +428,7 @@ static int cluster_update(const struct primary_update *update, struct slice lead
     int rc = cluster_read(&cluster, leader_key);
 
     for (size_t i = 0; rc == STORE_OK && i < cluster.count; i++) {
-        rc = primary_tie_put(update, instance_decide(&cluster, &cluster.instances[i]));
+        rc = instance_decide(&cluster, &cluster.instances[i]);
     }
     free(cluster.instances);
     buffer_deinit(&cluster.records);
@@ -440,6 +490,26 @@ int primary_update_finish(struct primary_update *update, int rc)
 
 /* --- keeping --- */
 
+/* Applies a finding about the unanswered checks of the instance that has `tie`. */
+static int keep_apply_to_checks(const struct primary_write *write, const struct primary_keep *keep,
+                                struct primary_tie tie)
+{
+    struct primary_update update = {.write = write, .txn = write->txn};
+    struct primary_failures failures;
+    const int rc = primary_failures_get(write->txn, &tie, &failures);
+
+    if (rc != STORE_OK || (tie.flags & PRIMARY_UNANSWERED) == 0) {
+        return rc;
+    }
+    if (!keep->kept) {
+        tie.flags &= ~(unsigned)PRIMARY_RENEWED;
+    } else if (failures.index == keep->check_index) {
+        tie.flags |= PRIMARY_RENEWED;
+    }
+    primary_update_cluster_later(&update, tie.leader_key, SLICE_EMPTY);
+    return primary_update_finish(&update, primary_tie_put(&update, tie));
+}
+
 int primary_keep_apply(const struct primary_write *write, const struct primary_keep *keep)
 {
     const struct primary_update update = {.write = write, .txn = write->txn};
@@ -453,6 +523,9 @@ int primary_keep_apply(const struct primary_write *write, const struct primary_k
     /* The finding is about another session. */
     if (uuid_is_zero(&tie.session) || !uuid_equal(&tie.session, &keep->session)) {
         return STORE_OK;
+    }
+    if (keep->of_checks) {
+        return keep_apply_to_checks(write, keep, tie);
     }
     if (!keep->kept) {
         tie.flags &= ~(unsigned)PRIMARY_KEPT;

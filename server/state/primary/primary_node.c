@@ -15,10 +15,10 @@
 #include <stdlib.h>
 
 #include "server/state/patroni/patroni_read.h"
+#include "server/state/primary/primary_check.h"
 #include "server/state/tables/catalog_change.h"
 #include "server/state/tables/feature_level.h"
 
-#define MAINTENANCE_PREFIX SLICE_LITERAL("_service_maintenance:")
 #define REMEMBERED_MS (UINT64_C(24) * 3600 * 1000 * PRIMARY_REMEMBERED_DAYS)
 
 static const char remembered_prefix = PRIMARY_RECORD_REMEMBERED;
@@ -312,7 +312,7 @@ static int instance_is_needed(const struct departure *departure, const struct pr
     bool blocked;
 
     *needed = tie_outlives_node(tie->flags);
-    if (!departure->moves_local || local != PRIMARY_LIVE) {
+    if (!departure->moves_local || local != PRIMARY_LIVE || (tie->flags & PRIMARY_REFUSED) != 0) {
         return STORE_OK;
     }
     const int rc = instance_is_blocked(departure->txn, tie, &blocked);
@@ -332,7 +332,7 @@ static int instance_moves(const struct departure *departure, const struct primar
     struct store_txn *txn = departure->txn;
     const struct slice substitute = departure->substitute;
     char id[CATALOG_NAME_BYTES_MAX];
-    const struct slice prefix = MAINTENANCE_PREFIX;
+    const struct slice prefix = PRIMARY_MAINTENANCE_PREFIX;
     struct catalog_check check;
     struct catalog_node node;
     bool needed, critical = false;

@@ -211,3 +211,31 @@ struct primary_decision primary_decide(const struct primary_facts *facts)
     decision_check(facts, &decision);
     return decision;
 }
+
+/* --- a check without a response --- */
+
+bool primary_may_be_excused(const struct primary_decision *decision)
+{
+    const unsigned flags = decision->flags;
+
+    if ((flags & PRIMARY_LEADING) == 0 || decision->keeper != PRIMARY_KEEPER_LOCK) {
+        return false;
+    }
+    /* The lock says nothing in favor of an instance that is still registered as a replica. */
+    return (flags & PRIMARY_DECLARED) != 0 ||
+           (flags & (PRIMARY_TAGGED | PRIMARY_REPLICA)) == PRIMARY_TAGGED;
+}
+
+unsigned primary_decide_checks(const struct primary_check_facts *facts)
+{
+    /* Silence does not take back a response that the member is not the primary. */
+    if (facts->refused || (facts->was_refused && (facts->unanswered || facts->other))) {
+        return PRIMARY_REFUSED;
+    }
+    if (!facts->unanswered || facts->other) {
+        return 0;
+    }
+    /* Outside a pause, a Patroni that has stopped renewing is about to be replaced. */
+    return PRIMARY_UNANSWERED | flag_if(facts->was_renewed, PRIMARY_RENEWED) |
+           flag_if(facts->was_renewed || facts->paused, PRIMARY_EXCUSED);
+}

@@ -66,4 +66,24 @@ bool primary_is_current_copy(const struct primary_facts *facts);
 /* Decides the state of a tie. It accepts every combination of facts. */
 struct primary_decision primary_decide(const struct primary_facts *facts);
 
+/* What the state says about the checks of one tied instance. */
+struct primary_check_facts {
+    /* The instance's critical checks; see struct primary_failures. */
+    bool unanswered;
+    bool other;
+    bool refused;
+
+    bool paused; /* The cluster's configuration turns on "pause". */
+
+    /* The previous decision. */
+    bool was_refused;
+    bool was_renewed; /* It had PRIMARY_RENEWED for the session that now holds the leader key. */
+};
+
+/* Returns true if the instance is registered as the primary, holds the lock, and is a running
+ * leader according to its member key. Only such an instance can have a check excused. */
+bool primary_may_be_excused(const struct primary_decision *decision);
+/* Returns the flags that follow from the checks of such an instance. */
+unsigned primary_decide_checks(const struct primary_check_facts *facts);
+
 #endif

@@ -9,7 +9,7 @@
 #include "server/state/tables/catalog_change.h"
 
 /* The flags of a tie that change how its instance appears in catalog and DNS responses. */
-enum { VISIBLE_FLAGS = PRIMARY_OMITTED | PRIMARY_KEPT };
+enum { VISIBLE_FLAGS = PRIMARY_OMITTED | PRIMARY_KEPT | PRIMARY_EXCUSED };
 
 int primary_tie_detach(struct primary_tie *tie, struct buffer *bytes)
 {
@@ -119,6 +119,9 @@ static int tie_report_changes(const struct primary_update *update, const struct 
     }
     if ((tie->flags & PRIMARY_KEPT) != 0 && (before & PRIMARY_KEPT) == 0) {
         tie_report(update, JOURNAL_PRIMARY_KEPT, JOURNAL_NO_CAUSE, tie);
+    }
+    if ((tie->flags & PRIMARY_EXCUSED) != 0 && (before & PRIMARY_EXCUSED) == 0) {
+        tie_report(update, JOURNAL_PRIMARY_EXCUSED, JOURNAL_NO_CAUSE, tie);
     }
     return STORE_OK;
 }

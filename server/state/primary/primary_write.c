@@ -9,8 +9,9 @@
 #include "server/state/primary/primary_write.h"
 
 #include "kv/util/macros.h"
-#include "server/state/patroni/patroni.h"
+#include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/primary_internal.h"
+#include "server/state/tables/feature_level.h"
 
 /* --- following a command --- */
 
@@ -118,6 +119,18 @@ static int follow_health(struct primary_update *update, struct slice key)
     return store_ignore_missing(rc);
 }
 
+/* Follows a change of a cluster's configuration, which can begin or end a pause. */
+static int follow_config(struct primary_update *update, struct slice prefix)
+{
+    enum feature_level level;
+    const int rc = feature_level_get(update->txn, &level);
+
+    if (rc == STORE_OK && level >= FEATURE_LEVEL_0_9) {
+        primary_update_cluster_later(update, prefix, PATRONI_LEADER);
+    }
+    return rc;
+}
+
 static int follow_change(struct primary_update *update, enum store_topic topic, struct slice key)
 {
     struct slice prefix;
@@ -135,7 +148,14 @@ static int follow_change(struct primary_update *update, enum store_topic topic, 
         primary_update_cluster_later(update, key, SLICE_EMPTY);
     }
     if (primary_is_member_key(key)) {
-        return follow_member_key(update, key);
+        const int rc = follow_member_key(update, key);
+
+        if (rc != STORE_OK) {
+            return rc;
+        }
+    }
+    if (slice_take_suffix(&key, PATRONI_CONFIG)) {
+        return follow_config(update, key);
     }
     return STORE_OK;
 }
@@ -146,7 +166,8 @@ static bool change_matters(enum store_topic topic, struct slice key)
 
     if (topic == STORE_TOPIC_KV) {
         return key.size <= PRIMARY_KEY_BYTES_MAX &&
-               (patroni_leader_key(key, &prefix) || primary_is_member_key(key));
+               (patroni_leader_key(key, &prefix) || primary_is_member_key(key) ||
+                slice_take_suffix(&key, PATRONI_CONFIG));
     }
     return topic == STORE_TOPIC_TIE || topic == STORE_TOPIC_NODE || topic == STORE_TOPIC_TIE_HEALTH;
 }
@@ -267,9 +288,9 @@ static int visit_tie(struct store_txn *txn, struct slice key, struct slice value
     if (!primary_tie_decode(value, &tie)) {
         return STORE_ECORRUPT;
     }
-    /* In a backup, PRIMARY_KEPT means that the session was still being renewed when the backup was
+    /* In a backup, these flags mean that the session was still being renewed when the backup was
      * taken, which says nothing about the present. */
-    tie.flags &= ~(unsigned)PRIMARY_KEPT;
+    tie.flags &= ~(unsigned)(PRIMARY_KEPT | PRIMARY_RENEWED);
     int rc = primary_instance_fits(txn, &tie, &fits);
 
     if (rc != STORE_OK) {

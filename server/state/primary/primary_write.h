@@ -65,7 +65,7 @@ int primary_expiry_is_due(struct store_txn *txn, uint64_t wall_ms, bool *due);
  * in a command. */
 int primary_expire(struct store_txn *txn, uint64_t wall_ms);
 
-/* --- keeping an instance whose node has failed --- */
+/* --- keeping an instance whose node or check has failed --- */
 
 /* The Raft leader's finding about a tied instance whose node has failed in gossip: `kept` is true
  * if its member still renews the tie's session. */
@@ -77,6 +77,10 @@ struct primary_keep {
      * finding. */
     uint64_t check_index;
     bool kept;
+    /* The finding is about the instance's unanswered checks instead, and sets or clears
+     * PRIMARY_RENEWED. `check_index` is then that of struct primary_failures. This needs
+     * FEATURE_LEVEL_0_9. */
+    bool of_checks;
 };
 /* Sets or clears the instance's flag PRIMARY_KEPT, which makes the instance
  * count as healthy despite a critical serfHealth check. Changes nothing if `keep` is out of date,

@@ -64,6 +64,10 @@ int catalog_change_lose_check(struct catalog_change *change, struct slice check_
 /* Invalidates all sessions of the node. With `spare_ttl`, sessions that depend only on their TTL
  * survive. */
 int catalog_change_end_sessions(struct catalog_change *change, struct slice node, bool spare_ttl);
+/* Must be called for both versions of a check of `node` that is written or removed. The ties depend
+ * on the outputs of their instances' critical checks. Returns 0 or a store error. */
+int catalog_change_note_failure(const struct catalog_change *change, struct slice node,
+                                const struct catalog_check *check);
 /* Appends the IDs of a service's checks to `ids`, with buffer_put_string. Returns 0 or a store
  * error. */
 int catalog_collect_checks(struct catalog_change *change, struct slice node,

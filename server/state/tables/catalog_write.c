@@ -8,6 +8,7 @@
 #include "kv/catalog/primary.h"
 #include "server/state/tables/catalog_change.h"
 #include "server/state/tables/coordinate.h"
+#include "server/state/tables/feature_level.h"
 #include "server/state/tables/journal.h"
 
 /* Maximum length of the cause recorded for an invalidated session: one name and some fixed text. */
@@ -206,6 +207,22 @@ int catalog_change_end_sessions(struct catalog_change *change, struct slice node
     return rc;
 }
 
+int catalog_change_note_failure(const struct catalog_change *change, struct slice node,
+                                const struct catalog_check *check)
+{
+    enum feature_level level;
+
+    if (check->service_id.size == 0 || !catalog_check_is_critical(check)) {
+        return 0;
+    }
+    const int rc = feature_level_get(change->txn, &level);
+
+    if (rc == 0 && level >= FEATURE_LEVEL_0_9) {
+        primary_note_failure(change->txn, node, check);
+    }
+    return rc;
+}
+
 /* --- finishing a write --- */
 
 static int change_table(struct catalog_change *change, bool changed, struct slice index_name,
@@ -323,6 +340,10 @@ static int catalog_remove_check(struct catalog_change *change, struct slice node
     }
     catalog_name_copy(&id, check.id);
     primary_note_check(change->txn, node, &check);
+    rc = catalog_change_note_failure(change, node, &check);
+    if (rc != 0) {
+        return rc;
+    }
     if (check.service_id.size == 0) {
         /* Consul advances the services index when a node-level check is removed, but not when one
          * is added. */

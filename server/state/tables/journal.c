@@ -56,6 +56,7 @@ const char *const journal_kind_names[JOURNAL_KINDS] = {
     "former-primary-dismissed",
     "commits-blocked",
     "commits-unblocked",
+    "primary-excused",
 };
 const char *const journal_cause_names[JOURNAL_CAUSES] = {
     "",

@@ -71,6 +71,8 @@ enum journal_kind {
      * a Patroni leader lock could not commit. */
     JOURNAL_COMMITS_BLOCKED,
     JOURNAL_COMMITS_UNBLOCKED,
+    /* A holder stays in DNS although its check gets no response. This needs FEATURE_LEVEL_0_9. */
+    JOURNAL_PRIMARY_EXCUSED,
     JOURNAL_KINDS
 };
 

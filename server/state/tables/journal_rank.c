@@ -98,6 +98,7 @@ int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
     case JOURNAL_PRIMARY_OMITTED:
     case JOURNAL_PRIMARY_ADMITTED:
     case JOURNAL_PRIMARY_KEPT:
+    case JOURNAL_PRIMARY_EXCUSED:
     case JOURNAL_PRIMARY_REMOVED:
         rank = JOURNAL_RANK_CLUE;
         break;

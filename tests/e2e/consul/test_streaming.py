@@ -223,9 +223,13 @@ def test_unsupported_requests_get_an_error(agent):
 @pytest.mark.parametrize("declared", [False, True])
 def test_only_the_holder_of_the_lock_is_the_primary(cluster, agent, declared):
     pg = Patroni(cluster, "streamed%d" % declared, declared)
+    own = {"Name": "own", "ServiceID": "leader" if declared else pg.scope + "/m2"}
+    pg.register(2, Check=own | {"Status": "passing"})
     pg.lead(1)
     view = agent.subscribe(Key=pg.scope).snapshot()
     assert view.primaries() == [1] and len(view.instances) == 2
+    statuses = {check.Status for one in view.instances.values() for check in one.Checks}
+    assert statuses == {"critical" if declared else "passing"}
     for change, expected in ((lambda: pg.expire(1), [1, 2]), (lambda: pg.lead(2), [2])):
         before = view.index
         change()

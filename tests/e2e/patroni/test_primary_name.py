@@ -109,6 +109,28 @@ def test_a_declared_instance_without_the_lock_shows_a_critical_check(cluster):
     pg.expect([1, 2], tag="")
 
 
+def test_a_reader_of_the_services_own_check_sees_one_primary(cluster):
+    """A former primary whose agent cannot reach the servers keeps its passing check. Some watch
+    handlers read only that check."""
+    pg = Patroni(cluster, "watched", declared=True)
+    for member in (1, 2):
+        pg.register(member, Check={"Name": "own", "ServiceID": "leader", "Status": "passing"})
+
+    def statuses(instances):
+        return [one["Status"] for each in instances for one in each if one["CheckID"] == "own"]
+
+    def listed():
+        return statuses(one["Checks"] for one in pg.server.get_json("/v1/health/service/watched"))
+
+    assert listed() == ["passing", "passing"]
+    pg.lead(2)
+    assert listed() == ["critical", "passing"]
+    assert statuses([pg.server.get_json("/v1/health/checks/watched")]) == ["passing", "passing"]
+    pg.expect([2], tag="")
+    pg.expire(2)
+    assert listed() == ["passing", "passing"]
+
+
 def test_a_failed_holder_is_named_only_while_it_renews(cluster):
     pg = Patroni(cluster, "gossip", ttl="5s")
 

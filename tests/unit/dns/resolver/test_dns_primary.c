@@ -8,6 +8,9 @@
  *   reg NODE ID HOST TAGS [KEY NAME]  register an instance of "pg" at 10.0.0.HOST, maybe declared
  *   dereg NODE [ID]                 remove an instance or a node
  *   check NODE ID STATUS            set an instance's check; with the ID serfHealth, the node's
+ *   silent NODE ID [PORT]           an instance's HTTP check gets no response, by default at 8008
+ *   denies NODE ID                  it gets the status 503
+ *   renewed NODE ID SESSION 0|1     like `keep`, for an instance whose check gets no response
  *   session NAME NODE, end NAME     create or destroy a session; "#2" is not part of the name
  *   member KEY SESSION HOST [ROLE]  lock a member key; `rogue` does so without permission, and
  *                                   `local` with permission only for the session's node
@@ -55,6 +58,8 @@
 /* Like PAIR, after the member key of "a" has reported a running primary. */
 #define RUNNING PAIR "member " P "/members/a pg-a 1 primary; "
 #define A_LEFT "on;" RUNNING "gone n1; keep n1-removed pg/a pg-a 1; "
+#define PAUSE "put " P "/config {\"pause\":true}; "
+#define A_SILENT "silent n1 pg/a; renewed n1 pg/a pg-a 1; "
 #define PROMOTE_B "reg n2 pg/b 2 primary,master; "
 /* Script for a failover from member "a" to member "b". Afterwards "b" holds the lock and is tagged
  * as the primary, but the catalog still has the old primary tags and the passing check of "a". */
@@ -174,6 +179,42 @@ static struct script {
     {"a restore ends keeping",
      "on;" PAIR A_FAILS "keep n1 pg/a pg-a 1; save; restore; ask master -"},
 
+    /* When the holder stays in DNS ("is excused") although its check gets no response. */
+    {"silent: the holder needs a renewal",
+     "on;" RUNNING "silent n1 pg/a; ask master -; renewed n1 pg/a pg-a 1; ask master 1;"
+     "silent n1 pg/a 8009; ask master 1; renewed n1 pg/a pg-a 0; ask master -"},
+    {"silent: each failure needs its own renewal",
+     "on;" RUNNING A_SILENT "check n1 pg/a passing; silent n1 pg/a; ask master -"},
+    {"silent: a pause replaces the renewal",
+     "on;" RUNNING PAUSE "silent n1 pg/a; ask master 1; renewed n1 pg/a pg-a 0; ask master 1;"
+     "put " P "/config {}; ask master -;" PAUSE "ask master 1; end pg-a; ask master -"},
+    {"silent: the name ends with the lock",
+     "on;" RUNNING PAUSE A_SILENT "del " P "/leader; ask - 2"},
+    {"silent: the member key must report a leader",
+     "on;" RUNNING PAUSE A_SILENT "member " P "/members/a pg-a 1; ask master -"},
+    {"silent: a replica's registration is not excused",
+     "on;" RUNNING PAUSE "reg n1 pg/a 1 replica;" A_SILENT "silent n2 pg/b; ask - -"},
+    {"silent: a response counts until the check passes",
+     "on;" RUNNING PAUSE A_SILENT "denies n1 pg/a; ask master -;" A_SILENT "ask master -;"
+     "check n1 pg/a passing; silent n1 pg/a; ask master 1"},
+    {"silent: a check that has not run is not excused",
+     "on;" RUNNING PAUSE "check n1 pg/a critical; ask master -"},
+    {"silent: a dead host is not named in a pause",
+     "on;" RUNNING PAUSE "silent n1 pg/a;" A_FAILS "ask master -"},
+    {"silent: maintenance mode counts",
+     "on;" RUNNING PAUSE A_SILENT "check n1 _service_maintenance:pg/a critical; ask master -;"
+     "check n1 _service_maintenance:pg/a passing; ask master 1;"
+     "check n1 _node_maintenance critical; ask master -"},
+    {"silent: other instances on the node are not excused",
+     "on;" RUNNING PAUSE "reg n1 pg/x 9 master; silent n1 pg/x;" A_SILENT A_FAILS
+     "keep n1 pg/a pg-a 1; ask master 1; check n1 serfHealth passing; ask master 1"},
+    {"silent: a restore needs a new renewal", "on;" RUNNING A_SILENT "save; restore; ask master -"},
+    {"silent: only a check of the member's API is excused", "on;" FILES LEAD(P, "a") PAUSE
+     "member " P "/members/a pg-a 1 primary; silent n1 lead;"
+     "ask - 1; silent n1 lead 6432; ask - -; silent n1 lead; ask - 1; denies n1 lead; ask - -"},
+    {"silent: nothing is excused at the level of 0.8.0",
+     "old; on;" RUNNING PAUSE "silent n1 pg/a; ask master -"},
+
     /* Services from configuration files, which declare their leader key and member in their
      * metadata. */
     {"declared: the holder alone",
@@ -268,6 +309,8 @@ static struct script {
      A_LEFT "left n1-removed; ask master -; flags n1-removed pg/a untied"},
     {"leave: a node in maintenance mode loses its instances",
      "on;" RUNNING "check n1 _node_maintenance critical; gone n1; flags n1-removed pg/a untied"},
+    {"leave: a holder that has denied its role is not moved",
+     "on;" RUNNING "denies n1 pg/a; gone n1; flags n1-removed pg/a untied"},
     {"leave: a failing replica is not moved",
      "on;" RUNNING "check n2 pg/b critical; gone n2; flags n2-removed pg/b untied"},
     {"leave: nothing is moved if the sessions end",
@@ -295,8 +338,9 @@ static struct script {
                                       "reg n1 pg/a 1 master; ask master 12"},
     {"the oldest remembered tie gives way",
      "on;" FAILOVER "gone n1; times 4096 reg n3 pg/% 3 x; "
-     "times 4096 session pg-% n3; times 4096 member ns%/pg/members/% pg-% 3; gone n3;"
-     "times 4096 end pg-%; reg n3 pg/7 3 x; flags n3 pg/7 -; reg n1 pg/a 1 master; ask master 12"},
+     "times 4096 session pg-% n3; times 4096 member ns%/pg/members/% pg-% 3;"
+     "times 4096 end pg-%; gone n3; reg n3 pg/7 3 x; flags n3 pg/7 -; reg n1 pg/a 1 master; ask "
+     "master 12"},
 
     /* Limits. */
     {"declared ties are limited, and leave room for Patroni's own",
@@ -338,6 +382,11 @@ static struct store *store_in_memory(void)
 static struct slice word(const struct run *run, size_t at)
 {
     return dns_fixture_slice(run->words[at]);
+}
+
+static bool is(const struct run *run, const char *verb)
+{
+    return strcmp(run->words[0], verb) == 0;
 }
 
 static void apply_in(struct store_txn *txn, uint64_t index, struct slice command)
@@ -422,21 +471,45 @@ static void add_check(struct buffer *checks, const struct catalog_check *check)
     buffer_deinit(&record);
 }
 
-static void encode_check(struct run *run)
+static void encode_one_check(struct run *run, const struct catalog_check *check)
 {
-    const bool of_service = strncmp(run->words[2], "pg/", 3) == 0;
     struct buffer checks = {0};
-    char id[64];
 
-    (void)snprintf(id, sizeof(id), "%s%s", of_service ? "service:" : "", run->words[2]);
-    add_check(&checks,
-              &(struct catalog_check){.id = slice_from_text(id),
-                                      .status = word(run, 3),
-                                      .service_id = of_service ? word(run, 2) : SLICE_EMPTY});
+    add_check(&checks, check);
     encode_node(run,
                 &(struct catalog_registration){.check_count = 1, .checks = buffer_slice(&checks)},
                 word(run, 1));
     buffer_deinit(&checks);
+}
+
+static void encode_check(struct run *run)
+{
+    const bool of_service = strncmp(run->words[2], "pg/", 3) == 0;
+    char id[64];
+
+    (void)snprintf(id, sizeof(id), "%s%s", of_service ? "service:" : "", run->words[2]);
+    struct catalog_check check = {.id = slice_from_text(id), .status = word(run, 3)};
+
+    if (strstr(id, "pg/") != NULL) {
+        check.service_id = slice_from_text(strstr(id, "pg/"));
+    }
+    encode_one_check(run, &check);
+}
+
+static void encode_failure(struct run *run)
+{
+    char id[64], output[128] = "HTTP GET http://127.0.0.1:8008/primary: 503  Output: ";
+
+    (void)snprintf(id, sizeof(id), "service:%s", run->words[2]);
+    if (is(run, "silent")) {
+        (void)snprintf(output, sizeof(output), "Get \"http://127.0.0.1:%s/primary\": EOF",
+                       run->words[3] == NULL ? "8008" : run->words[3]);
+    }
+    encode_one_check(run, &(struct catalog_check){.id = slice_from_text(id),
+                                                  .status = SLICE_LITERAL("critical"),
+                                                  .type = SLICE_LITERAL("http"),
+                                                  .output = slice_from_text(output),
+                                                  .service_id = word(run, 2)});
 }
 
 /* Encodes the arrival of a server through gossip, or the registration of a node by its agent. */
@@ -517,7 +590,7 @@ static void encode_member(struct run *run, enum lock_trust trust)
 
     (void)snprintf(value, sizeof(value),
                    "{\"conn_url\":\"postgres://10.0.0.%s%s/postgres\",\"state\":\"running\","
-                   "\"role\":\"%s\"}",
+                   "\"api_url\":\"http://127.0.0.1:8008/patroni\",\"role\":\"%s\"}",
                    run->words[3], run->no_port ? "" : ":5432",
                    run->words[4] == NULL ? "replica" : run->words[4]);
     command_encode_lock(&run->command, word(run, 1), slice_from_text(value), 0, &id, trust);
@@ -527,16 +600,20 @@ static void encode_keep(struct run *run)
 {
     struct catalog_check check;
     struct store_txn txn;
+    char id[64] = CATALOG_SERF_CHECK_ID;
 
+    if (is(run, "renewed")) {
+        (void)snprintf(id, sizeof(id), "service:%s", run->words[2]);
+    }
     assert_int_equal(store_read_begin(run->store, &txn), 0);
-    assert_int_equal(
-        catalog_check_get(&txn, word(run, 1), SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check), 0);
+    assert_int_equal(catalog_check_get(&txn, word(run, 1), slice_from_text(id), &check), 0);
     command_encode_primary_keep(&run->command,
                                 &(struct primary_keep){.node = word(run, 1),
                                                        .service_id = word(run, 2),
                                                        .session = session_id(word(run, 3)),
                                                        .check_index = check.modify_index,
-                                                       .kept = run->words[4][0] == '1'});
+                                                       .kept = run->words[4][0] == '1',
+                                                       .of_checks = is(run, "renewed")});
     store_read_end(&txn);
 }
 
@@ -686,11 +763,6 @@ static void run_flags(struct run *run)
 
 /* --- scripts --- */
 
-static bool is(const struct run *run, const char *verb)
-{
-    return strcmp(run->words[0], verb) == 0;
-}
-
 static void run_encode(struct run *run)
 {
     const struct uuid id = session_id(word(run, is(run, "end") ? 1 : 2));
@@ -728,7 +800,9 @@ static void run_encode(struct run *run)
     } else if (is(run, "put") || is(run, "del")) {
         command_encode_kv(&run->command, is(run, "put") ? COMMAND_KV_SET : COMMAND_KV_DELETE,
                           word(run, 1), word(run, 2), 0, 0, NULL);
-    } else if (is(run, "keep")) {
+    } else if (is(run, "silent") || is(run, "denies")) {
+        encode_failure(run);
+    } else if (is(run, "keep") || is(run, "renewed")) {
         encode_keep(run);
     } else {
         assert_string_equal(run->words[0], "restore");

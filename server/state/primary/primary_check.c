@@ -1,0 +1,154 @@
+/* Finds out what the checks of a tied instance ask, and why they fail. */
+
+#include "server/state/primary/primary_check.h"
+
+#include "server/state/patroni/patroni_api.h"
+#include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_read.h"
+
+enum { HTTP_PORT = 80, HTTPS_PORT = 443 };
+
+/* --- the REST API --- */
+
+static struct primary_endpoint endpoint_of(struct slice url)
+{
+    struct primary_endpoint endpoint = {.tls = slice_starts_with(url, SLICE_LITERAL("https://"))};
+    uint32_t port;
+
+    if ((!endpoint.tls && !slice_starts_with(url, SLICE_LITERAL("http://"))) ||
+        !patroni_url_endpoint(url, &endpoint.host, &port)) {
+        return endpoint;
+    }
+    if (port == PATRONI_NO_PORT) {
+        port = endpoint.tls ? HTTPS_PORT : HTTP_PORT;
+    }
+    if (port <= UINT16_MAX) {
+        endpoint.port = (uint16_t)port;
+    }
+    return endpoint;
+}
+
+int primary_member_value(struct store_txn *txn, const struct primary_tie *tie, struct slice *value)
+{
+    struct patroni_member member;
+    struct slice prefix;
+
+    *value = SLICE_EMPTY;
+    if ((tie->flags & PRIMARY_LIVE) == 0 || !patroni_leader_key(tie->leader_key, &prefix)) {
+        return STORE_OK;
+    }
+    const int rc = patroni_member_get(txn, prefix, tie->member, &member);
+
+    if (rc == STORE_OK) {
+        *value = member.value;
+    }
+    return store_ignore_missing(rc);
+}
+
+struct primary_endpoint primary_api_endpoint(struct slice value)
+{
+    return endpoint_of(patroni_json_text(patroni_json_get(value, "api_url")));
+}
+
+/* Returns the URL in the output of an HTTP check, which begins with `HTTP GET URL: ` or with
+ * `Get "URL": `. The catalog does not have the definitions of an agent's checks. */
+static struct slice output_url(struct slice output)
+{
+    while (output.size > 0 && !slice_starts_with(output, SLICE_LITERAL("http"))) {
+        output = slice_from(output.data + 1, output.size - 1);
+    }
+    return output;
+}
+
+static bool host_is_loopback(struct slice host)
+{
+    return slice_equal(host, SLICE_LITERAL("127.0.0.1")) ||
+           slice_equal(host, SLICE_LITERAL("::1")) ||
+           slice_equal_nocase(host, SLICE_LITERAL("localhost"));
+}
+
+bool primary_check_is_of_api(const struct catalog_check *check, const struct primary_tie *tie,
+                             const struct primary_endpoint *api)
+{
+    const bool http = slice_equal(check->type, SLICE_LITERAL("http"));
+    struct slice id = check->id;
+
+    /* Patroni registers exactly one check, which gets this ID. So does the only check of an
+     * operator's registration, which can have any type. The catalog need not know the type. */
+    if ((tie->flags & PRIMARY_DECLARED) == 0 && slice_take_prefix(&id, SLICE_LITERAL("service:")) &&
+        slice_equal(id, tie->service_id)) {
+        return http || check->type.size == 0;
+    }
+    if (!http) {
+        return false;
+    }
+    if (api->port == 0) {
+        return check->service_id.size > 0 && patroni_check_body(check->output).size > 0;
+    }
+    const struct primary_endpoint asked = endpoint_of(output_url(check->output));
+
+    return asked.port == api->port &&
+           (slice_equal_nocase(asked.host, api->host) || host_is_loopback(asked.host));
+}
+
+/* --- failures --- */
+
+bool primary_output_is_unanswered(struct slice output)
+{
+    /* Go's HTTP client starts its errors in this way, so Consul's agents do too. The output for a
+     * response starts with "HTTP". */
+    if (!slice_take_prefix(&output, SLICE_LITERAL("Get ")) &&
+        !slice_take_prefix(&output, SLICE_LITERAL("Head ")) &&
+        !slice_take_prefix(&output, SLICE_LITERAL("Options "))) {
+        return false;
+    }
+    (void)slice_take_prefix(&output, SLICE_LITERAL("\"")); /* Go quotes the URL since 1.14. */
+    return slice_starts_with(output, SLICE_LITERAL("http"));
+}
+
+/* Adds a critical check of the tie's instance to `failures`. */
+static void failures_add(struct primary_failures *failures, const struct catalog_check *check,
+                         const struct primary_tie *tie, const struct primary_endpoint *api)
+{
+    const bool unanswered = primary_output_is_unanswered(check->output);
+
+    if (check->modify_index > failures->index) {
+        failures->index = check->modify_index;
+    }
+    if (unanswered && primary_check_is_of_api(check, tie, api)) {
+        failures->unanswered = true;
+        return;
+    }
+    failures->other = true;
+    /* A check has no output until it has run. */
+    if (!unanswered && check->output.size > 0 &&
+        !slice_starts_with(check->id, PRIMARY_MAINTENANCE_PREFIX)) {
+        failures->refused = true;
+    }
+}
+
+int primary_failures_get(struct store_txn *txn, const struct primary_tie *tie,
+                         struct primary_failures *out)
+{
+    struct catalog_scan scan;
+    struct catalog_check check;
+    struct slice member;
+    int rc = primary_member_value(txn, tie, &member);
+    const struct primary_endpoint api = primary_api_endpoint(member);
+
+    *out = (struct primary_failures){.index = 0};
+    if (rc == STORE_OK) {
+        rc = catalog_checks_begin(&scan, txn, tie->node);
+    }
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
+        if (catalog_check_is_critical(&check) &&
+            slice_equal_nocase(check.service_id, tie->service_id)) {
+            failures_add(out, &check, tie, &api);
+        }
+    }
+    catalog_scan_end(&scan);
+    return store_ignore_missing(rc);
+}

@@ -1,0 +1,46 @@
+#ifndef SERVER_STATE_PRIMARY_PRIMARY_CHECK_H
+#define SERVER_STATE_PRIMARY_PRIMARY_CHECK_H
+
+/* Classifies the checks of a tied instance. The functions accept any bytes, and their results
+ * borrow from their arguments. They are part of the state machine, so a change of their results
+ * needs a new feature level. */
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "kv/catalog/primary.h"
+
+/* The ID of the check that puts an instance in maintenance mode starts with this text. */
+#define PRIMARY_MAINTENANCE_PREFIX SLICE_LITERAL("_service_maintenance:")
+
+/* The address of a REST API. */
+struct primary_endpoint {
+    struct slice host;
+    uint16_t port; /* 0 if the endpoint is unknown */
+    bool tls;
+};
+
+/* Reads the JSON in the tie's member key. It is empty after an error, and unless the tie has
+ * PRIMARY_LIVE. Returns an enum store_error. */
+int primary_member_value(struct store_txn *txn, const struct primary_tie *tie, struct slice *value);
+/* Returns the endpoint of the api_url in `value`, the JSON in a member key. */
+struct primary_endpoint primary_api_endpoint(struct slice value);
+/* Returns true if `check` asks the REST API of the tie's member, which is at `api`. */
+bool primary_check_is_of_api(const struct catalog_check *check, const struct primary_tie *tie,
+                             const struct primary_endpoint *api);
+/* Returns true if `output` is that of an HTTP check that has got no response, for example because
+ * of a refused connection, a timeout or an invalid certificate. */
+bool primary_output_is_unanswered(struct slice output);
+
+/* The critical checks of an instance, without those of its node. */
+struct primary_failures {
+    bool unanswered; /* A check of the member's REST API has got no response. */
+    bool other;      /* Any other check is critical, */
+    bool refused;    /* and has a result that is neither a lack of response nor maintenance mode. */
+    uint64_t index;  /* The highest ModifyIndex of these checks, or 0 if there are none. */
+};
+/* Reads the critical checks of the tie's instance. Returns an enum store_error. */
+int primary_failures_get(struct store_txn *txn, const struct primary_tie *tie,
+                         struct primary_failures *out);
+
+#endif

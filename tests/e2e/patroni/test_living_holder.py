@@ -1,0 +1,137 @@
+"""Tests that a holder keeps its name when its agent leaves, or when its check gets no response. The
+tests write what Patroni writes. test_living_holder_patroni.py uses the real program."""
+import json
+import shutil
+import socket
+
+import pytest
+from patroni_api import Port
+
+from harness import PATIENT, Site, setting_up, wait_for
+from harness.patroni_records import clusters
+from harness.primary_name import wait_rule
+
+pytestmark = pytest.mark.default
+
+SETTINGS = {
+    **PATIENT,
+    "session_ttl_min": "1s",
+    "telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True},
+}
+
+
+@pytest.fixture(name="site", scope="module")
+def start_site():
+    with Site(1, SETTINGS) as site:
+        with setting_up():
+            wait_rule(site, 1)
+        yield site
+
+
+class Holder:
+    """The only member of the cluster `scope`, beside a new agent that checks its REST API."""
+
+    def __init__(self, site, scope):
+        self.server, self.agent, self.scope = site.servers[0], site.start_agent(), scope
+        self.address, self.status = self.agent.address, 200
+        self.api = Port(self.address, self.respond)
+        site.cleanup.callback(self.api.close)
+        url = "http://%s:%d" % (self.address, self.api.number)
+        wait_for("the node", lambda: self.server.get_json("/v1/health/node/" + self.agent.name), 60)
+        self.session = self.agent.create_session(
+            Name=scope + "-m", TTL="600s", Checks=[], Behavior="delete"
+        )
+        self.service = {"Name": scope, "ID": scope + "/m", "Address": self.address, "Port": 5432}
+        self.service |= {"Tags": ["master"], "Check": {"HTTP": url + "/master", "Interval": "1s"}}
+        self.agent.call("PUT", "/v1/agent/service/register", self.service)
+        member = {"conn_url": "postgres://%s:5432/postgres" % self.address}
+        member |= {"api_url": url + "/patroni", "role": "primary", "state": "running"}
+        for key, value in (("members/m", json.dumps(member)), ("leader", "m")):
+            assert self.agent.put("service/%s/%s" % (scope, key), value, "?acquire=" + self.session)
+        self.configure()
+        wait_for("the name", self.is_named, 60)
+
+    def respond(self, _):
+        if self.status is None:
+            raise socket.timeout  # The port closes the connection.
+        return self.status, {}
+
+    def configure(self, **config):
+        assert self.server.put("service/%s/config" % self.scope, json.dumps(config))
+
+    def renew(self):
+        self.server.call("PUT", "/v1/session/renew/" + self.session)
+        return True
+
+    def is_named(self, agent=None):
+        found = (agent or self.server).addresses("master.%s.service.consul" % self.scope)
+        assert found in ([], [self.address])
+        return bool(found)
+
+    def set_response(self, status):
+        """Changes the response, and waits until the catalog has the check's result."""
+        self.status = status
+        text = 'Get "' if status is None else ": %d " % status
+        path = "/v1/health/checks/" + self.scope
+        wait_for("the result", lambda: text in self.server.get_json(path)[0]["Output"], 60)
+
+    def nodes(self):
+        return [one["Node"] for one in self.server.get_json("/v1/catalog/service/" + self.scope)]
+
+    def leave(self):
+        self.agent.leave()
+        wait_for("the move", lambda: self.nodes() == [self.agent.name + "-removed"], 60)
+        assert not self.is_named()  # Patroni may have stopped together with its agent.
+        wait_for("the name", lambda: self.renew() and self.is_named(), 60)
+
+
+def test_a_check_without_a_response_is_excused_by_a_renewal_or_a_pause(site):
+    holder = Holder(site, "silent")
+    server, agent = holder.server, holder.agent
+    holder.renew()
+    holder.set_response(None)
+    assert not holder.is_named()  # The last renewal came before the failure.
+    wait_for("the agent to drop the name", lambda: not holder.is_named(agent))
+    wait_for("the name", lambda: holder.renew() and holder.is_named() and holder.is_named(agent))
+    assert server.get_json("/v1/health/service/silent?passing&tag=master")
+
+    report = clusters(server)["service/silent/leader"]
+    (instance,) = report["Instances"]
+    assert instance["Excused"] and instance["Primary"]
+    assert [check["Status"] for check in instance["Checks"]] == ["critical"]
+    assert "api-silent" in json.dumps(report)
+    assert "gets no response" in server.cli("status", "silent").stdout
+    assert server.get_json("/v1/operator/journal?service=silent&kind=primary-excused")
+
+    # A response counts at once, although only the output changes. Silence does not take it back.
+    holder.configure(pause=True)
+    for status in (503, None):
+        holder.set_response(status)
+        assert not holder.is_named()
+    wait_for("the agent to drop the name", lambda: not holder.is_named(agent))
+
+    holder.set_response(200)
+    holder.set_response(None)
+    assert holder.is_named()
+    holder.configure()
+    assert not holder.is_named()
+
+
+def test_the_name_outlasts_the_agent_until_patroni_registers_with_the_next(site):
+    holder = Holder(site, "recreated")
+    agent = holder.agent
+    holder.leave()
+    shutil.rmtree(agent.data_dir)
+    agent.start()
+    wait_for("the name on the new agent", lambda: agent.put("ready", "") and holder.is_named(agent))
+    agent.call("PUT", "/v1/agent/service/register", holder.service)
+    wait_for("the copy to go", lambda: holder.nodes() == [agent.name], 60)
+    assert holder.is_named()
+
+
+def test_a_pruned_agent_loses_its_instance(site):
+    holder = Holder(site, "pruned")
+    holder.leave()
+    holder.server.call("PUT", "/v1/agent/force-leave/%s?prune" % holder.agent.name)
+    wait_for("the instance to go", lambda: not holder.nodes(), 60)
+    assert holder.renew()  # The lock stays.

@@ -93,8 +93,7 @@ static int raft_load(struct raft *raft, const struct raft_state *state)
     return RAFT_OK;
 }
 
-static bool raft_is_only_voter(const struct raft *raft,
-                               const struct raft_configuration *configuration)
+bool raft_is_only_voter(const struct raft *raft, const struct raft_configuration *configuration)
 {
     size_t voters = 0;
 
@@ -178,6 +177,7 @@ int raft_new(const struct raft_options *options, const struct raft_state *state,
     if (raft->term == 0) {
         raft->refuse_until_ms = now_ms + raft->options.lease_guard_ms;
     }
+    raft_revert_init(raft);
     raft_first_election(raft);
     *out = raft;
     return RAFT_OK;
@@ -209,6 +209,7 @@ void raft_term_set(struct raft *raft, raft_term term, raft_id vote)
     if (term > raft->term) {
         /* Discard the state that refers to the previous term's leader and candidates. */
         raft->vote_response_to = 0;
+        raft->term_leader = 0;
         raft->verified_index = 0;
         raft->acked_index = 0;
         raft->leader_round = 0;
@@ -357,7 +358,7 @@ static int raft_message_check(const struct raft *raft, const struct raft_event *
         message->to != raft->options.id || message->term > RAFT_TERM_MAX ||
         (message->term > raft->term && message->term - raft->term > RAFT_TERM_JUMP_MAX) ||
         message->prev_index > RAFT_INDEX_MAX || message->last_index > RAFT_INDEX_MAX ||
-        message->hint_index > RAFT_INDEX_MAX) {
+        message->hint_index > RAFT_INDEX_MAX || raft_contradicts(raft, event)) {
         return RAFT_EINVAL;
     }
     switch (message->type) {
@@ -375,7 +376,7 @@ static int raft_message_check(const struct raft *raft, const struct raft_event *
     case RAFT_TIMEOUT_NOW:
         return RAFT_OK;
     case RAFT_SNAPSHOT_REQUEST:
-        return raft_snapshot_request_check(raft, message);
+        return raft_snapshot_request_check(message);
     }
     /* The message type is unknown. It comes from the network, so this is an error, not an
      * assertion. */
@@ -462,6 +463,8 @@ static int raft_event_check(const struct raft *raft, const struct raft_event *ev
         return raft_transfer_check(raft, event);
     case RAFT_EVENT_SNAPSHOT_INSTALLED:
         return raft_snapshot_installed_check(raft, &event->snapshot);
+    case RAFT_EVENT_POSITION:
+        return raft_position_check(raft, event);
     }
     return RAFT_EINVAL;
 }
@@ -547,12 +550,16 @@ static void raft_handle(struct raft *raft, const struct raft_event *event)
     case RAFT_EVENT_PEER_LOST:
         raft_peer_lost(raft, event->peer);
         raft_leader_lost(raft, event->peer);
+        raft_report_lost(raft, event->peer);
         break;
     case RAFT_EVENT_TRANSFER:
         raft_transfer(raft, event);
         break;
     case RAFT_EVENT_SNAPSHOT_INSTALLED:
         raft_snapshot_installed(raft, &event->snapshot);
+        break;
+    case RAFT_EVENT_POSITION:
+        raft_position_heard(raft, event->peer, event->position);
         break;
     }
 }
@@ -691,6 +698,7 @@ int raft_step(struct raft *raft, const struct raft_event *event, struct raft_upd
 
     raft_step_begin(raft, event->now_ms);
     raft->catching_up = event->catching_up;
+    raft->knows_others = event->knows_others;
     raft_handle(raft, event);
     raft_timers(raft);
     raft_flush(raft);

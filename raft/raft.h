@@ -63,6 +63,9 @@ enum {
     RAFT_APPEND_ENTRIES_MAX = 4096, /* most entries in one append request */
     RAFT_INFLIGHT_MAX = 1024,       /* upper limit of raft_options.inflight_max */
     RAFT_READS_MAX = 1024, /* most reads that may wait for a quorum; further reads get RAFT_EBUSY */
+    /* An operator's recovery from a lost majority must raise the term by this much. No series of
+     * elections does that, so the recovered servers can be told from those that were lost. */
+    RAFT_RECOVERY_TERMS = 1 << 20,
 };
 
 /* Error codes. A call that returns an error leaves the core unchanged. */
@@ -179,6 +182,23 @@ struct raft_message {
     raft_index match_index;
     raft_index hint_index;
     raft_term hint_term;
+    /* Granted pre-votes: the sender's share of the number of terms that the election skips (see
+     * raft_options.term_skip_max). */
+    raft_term term_skip;
+};
+
+/* What a server reports about its log, so that the others can cope with a reverted disk
+ * (raft_revert.c). All zeros stand for a server that is running but cannot report. */
+struct raft_position {
+    raft_index last_index;
+    raft_term last_term;
+    bool may_campaign;
+    bool listening; /* The server has just started, and prefers the most up-to-date candidate. */
+    /* The leader whose entries the server has committed, which may be itself, that leader's term,
+     * and the index of the last committed configuration. All are 0 if there is no such leader. */
+    raft_id leader;
+    raft_term leader_term;
+    raft_index configuration_index;
 };
 
 enum raft_event_type {
@@ -224,6 +244,9 @@ enum raft_event_type {
      * first. Errors: RAFT_ESTALE if the snapshot is no longer needed; RAFT_EINVAL if it is
      * invalid. */
     RAFT_EVENT_SNAPSHOT_INSTALLED,
+    /* The server `peer` of this cluster has reported `position`. With raft_options.listens, the
+     * caller must send raft_position() to each server when it connects, and then regularly. */
+    RAFT_EVENT_POSITION,
 };
 
 /* The last entry that a snapshot covers, and the configuration as of that entry. */
@@ -240,6 +263,7 @@ struct raft_event {
     /* This server has lost its log and is catching up, so it starts no election. The part of the
      * log that it has received may end at a time when it was the only voter. */
     bool catching_up;
+    bool knows_others; /* The caller knows of other servers, whatever the configuration says. */
     const struct raft_message *message;
     const struct raft_entry *entries;
     size_t entry_count;
@@ -250,6 +274,7 @@ struct raft_event {
     const raft_id *avoid;
     size_t avoid_count;
     struct raft_snapshot snapshot;
+    const struct raft_position *position;
 };
 
 /* The result of a RAFT_EVENT_READ. If `status` is 0, the caller may serve the read once it has
@@ -338,6 +363,12 @@ struct raft_options {
     /* Delay between raft_bootstrap and the first election, for clusters in which only one server
      * bootstraps. 0 selects a normal election timeout. */
     uint32_t bootstrap_ms;
+    /* After its start, the server waits up to 2 * election_ms for the positions of the others. It
+     * supports only the most up-to-date candidates for up to 3 * election_ms (raft_revert.c). */
+    bool listens;
+    /* The first election in which the server takes part after its start skips up to this many
+     * terms. The number must be far below RAFT_RECOVERY_TERMS. 0 disables skipping. */
+    uint32_t term_skip_max;
     size_t append_bytes_max; /* most payload bytes in one append request */
     /* Most unacknowledged append requests per follower. Small requests that wait for the follower's
      * disk count as one if their entries would fit in one. */
@@ -415,6 +446,23 @@ int raft_compact(struct raft *raft, raft_index index);
  * current leader. A leader accepts no snapshot. If the result is false,
  * RAFT_EVENT_SNAPSHOT_INSTALLED would fail with RAFT_ESTALE. */
 bool raft_snapshot_wanted(const struct raft *raft, raft_index index, raft_term term);
+
+/* --- reverted disks: none of these can fail --- */
+/* Returns the position that this server reports to the others. */
+struct raft_position raft_position(const struct raft *raft);
+/* Returns true if the RAFT_EVENT_MESSAGE `event` comes from a leader with another history: the
+ * message contradicts a committed entry, or its term has had another leader. raft_step() rejects
+ * such a message with RAFT_EINVAL. */
+bool raft_contradicts(const struct raft *raft, const struct raft_event *event);
+/* Returns true if a majority of the voters in this server's configuration have reported that they
+ * follow `leader`, which must not be 0, in `term`. This server itself does not count. */
+bool raft_majority_follows(const struct raft *raft, raft_id leader, raft_term term);
+/* Returns true if a follower must not serve a read for which its leader has named `index`. That is
+ * an entry of the leader's term, so earlier terms can have committed it only in another history. */
+bool raft_read_index_contradicts(const struct raft *raft, raft_index index);
+/* Returns true if this server is the only voter of a configuration that another leader is known to
+ * have replaced. It neither leads nor campaigns until it has the later configuration. */
+bool raft_is_outdated(const struct raft *raft);
 
 /* --- accessors: none of these can fail --- */
 /* Returns this server's current role. */

@@ -22,7 +22,7 @@
 enum { RAFT_BACK_OFF_ELECTIONS_MAX = 5 };
 
 /* The splitmix64 generator, which is small and works with any seed. */
-static uint64_t raft_random(struct raft *raft)
+uint64_t raft_random(struct raft *raft)
 {
     raft->random += 0x9E3779B97F4A7C15U;
     uint64_t mixed = raft->random;
@@ -51,6 +51,9 @@ void raft_election_timer_start(struct raft *raft)
          * quickly. */
         const uint64_t spread_ms = raft->options.lost_spread_ms;
         raft->election_due_ms = raft->now_ms + spread_ms + raft_random(raft) % spread_ms;
+    } else if (raft->now_ms < raft->preferred_until_ms &&
+               (raft->role == RAFT_PRE_CANDIDATE || raft->role == RAFT_CANDIDATE)) {
+        raft->election_due_ms = raft_retry_due_ms(raft);
     }
 }
 
@@ -59,14 +62,14 @@ void raft_election_timer_start(struct raft *raft)
  * count its own vote. It may be the only server that has the new configuration entry. The others
  * would then still need its vote, but could never get it because their logs are shorter, so nobody
  * else could win (dissertation 4.2.2). */
-static bool raft_may_campaign(const struct raft *raft)
+bool raft_may_campaign(const struct raft *raft)
 {
     const bool voter = raft_configuration_is_voter(&raft->configuration, raft->options.id);
     const bool was_voter =
         raft_configuration_is_voter(&raft->configuration_before, raft->options.id);
 
     return (voter || (was_voter && raft->configuration.index > raft->commit_index)) &&
-           raft->term < RAFT_TERM_MAX && !raft->catching_up;
+           raft->term < RAFT_TERM_MAX && !raft->catching_up && !raft_is_outdated(raft);
 }
 
 /* Returns true if this server has voted for itself or another, and the vote is not durable yet. */
@@ -131,11 +134,12 @@ static void raft_votes_request(struct raft *raft, enum raft_message_type type, r
     }
 }
 
-static void raft_become_candidate(struct raft *raft)
+static void raft_become_candidate(struct raft *raft, raft_term term)
 {
     assert(raft_may_campaign(raft));
+    assert(term > raft->term);
 
-    raft_term_set(raft, raft->term + 1, raft->options.id);
+    raft_term_set(raft, term, raft->options.id);
     raft->role = RAFT_CANDIDATE;
     raft->leader = 0;
     memset(raft->votes, 0, sizeof(raft->votes));
@@ -146,6 +150,21 @@ static void raft_become_candidate(struct raft *raft)
     raft->votes_requested = false;
     raft->voted_ms = raft->campaigned_ms = raft->now_ms;
     raft_election_timer_start(raft);
+}
+
+/* Starts the election for which a majority has granted pre-votes. A server that would vote in the
+ * next term would also vote in a later one. The skipped terms are a sum, so that one random share
+ * makes the result random, and so that rivals with the same supporters choose the same term. */
+static void raft_pre_votes_won(struct raft *raft)
+{
+    raft_term term = raft->term + 1;
+
+    if (raft->options.term_skip_max != 0 && raft->pre_vote_skip != 0 &&
+        RAFT_TERM_MAX - term > raft->options.term_skip_max) {
+        term += 1 + raft->pre_vote_skip % raft->options.term_skip_max;
+    }
+    raft->term_skip = 0;
+    raft_become_candidate(raft, term);
 }
 
 static void raft_become_pre_candidate(struct raft *raft)
@@ -160,8 +179,9 @@ static void raft_become_pre_candidate(struct raft *raft)
     memset(raft->pre_votes, 0, sizeof(raft->pre_votes));
     raft_election_timer_start(raft);
     raft_vote_count(raft, raft->pre_votes, raft->options.id);
+    raft->pre_vote_skip = raft->term_skip;
     if (raft_votes_won(raft, raft->pre_votes)) {
-        raft_become_candidate(raft);
+        raft_pre_votes_won(raft);
     } else {
         raft_votes_request(raft, RAFT_PRE_VOTE_REQUEST, raft->term + 1);
     }
@@ -174,6 +194,12 @@ void raft_election_timeout(struct raft *raft)
     if (raft_awaits_disk(raft)) {
         raft->leader = 0;
         raft_election_timer_start(raft);
+        return;
+    }
+    if (raft_may_campaign(raft) &&
+        !raft_supports(raft, raft->log.last_index, raft_log_last_term(&raft->log))) {
+        raft->leader = 0;
+        raft->election_due_ms = raft_retry_due_ms(raft);
         return;
     }
     if (raft_may_campaign(raft)) {
@@ -210,6 +236,7 @@ void raft_leader_heard(struct raft *raft)
     assert(raft->role == RAFT_FOLLOWER);
     assert(raft->leader != 0);
 
+    raft->term_leader = raft->leader;
     raft->leader_lost = false;
     raft->split_retried = false;
     raft->contact_ms = raft->now_ms;
@@ -287,11 +314,14 @@ void raft_leader_lost(struct raft *raft, raft_id peer)
 }
 
 /* Returns true if the candidate's log is at least as up to date as this server's log (the election
- * restriction, 3.6.1). */
+ * restriction, 3.6.1), and as those that a listening server knows of. */
 static bool raft_up_to_date(const struct raft *raft, const struct raft_message *message)
 {
     const raft_term last_term = raft_log_last_term(&raft->log);
 
+    if (!raft_supports(raft, message->last_index, message->last_term)) {
+        return false;
+    }
     if (message->last_term != last_term) {
         return message->last_term > last_term;
     }
@@ -311,6 +341,9 @@ void raft_pre_vote_request(struct raft *raft, const struct raft_message *message
     struct raft_message *response = raft_message_add(raft, RAFT_PRE_VOTE_RESPONSE, message->from);
 
     response->granted = granted;
+    if (granted) {
+        response->term_skip = raft->term_skip;
+    }
     /* A rejection carries this server's term, so that a candidate with a lower term catches up
      * instead of requesting the same term forever. */
     response->term = granted ? message->term : raft->term;
@@ -341,8 +374,9 @@ void raft_pre_vote_response(struct raft *raft, const struct raft_message *messag
         return;
     }
     raft_vote_count(raft, raft->pre_votes, message->from);
+    raft->pre_vote_skip += message->term_skip;
     if (raft_votes_won(raft, raft->pre_votes)) {
-        raft_become_candidate(raft);
+        raft_pre_votes_won(raft);
     }
 }
 
@@ -399,6 +433,9 @@ void raft_vote_request(struct raft *raft, const struct raft_message *message)
         assert(raft->role == RAFT_FOLLOWER || raft->role == RAFT_PRE_CANDIDATE);
         raft_become_follower(raft, raft->term, 0);
         raft_term_set(raft, raft->term, message->from);
+        if (!message->transfer) {
+            raft->term_skip = 0;
+        }
         raft->voted_ms = raft->now_ms;
         raft->election_due_ms = raft->now_ms + raft->election_timeout_ms;
     }
@@ -434,7 +471,7 @@ void raft_timeout_now(struct raft *raft, const struct raft_message *message)
     /* Become a candidate directly. A pre-vote would fail, because the voters still hear from the
      * leader that is handing over. */
     raft->transfer_vote = true;
-    raft_become_candidate(raft);
+    raft_become_candidate(raft, raft->term + 1);
 }
 
 /* Postpones the next election if the vote that has just become durable took long to store. The

@@ -24,6 +24,8 @@ enum {
      * whose start time it remembers. At most one round starts per millisecond, plus one per
      * read. */
     RAFT_ROUNDS_MAX = 1024,
+    /* Most servers whose positions are remembered. Some may be outside the configuration. */
+    RAFT_REPORTS_MAX = 2 * RAFT_SERVERS_MAX,
 };
 
 /* The highest valid term. No cluster can reach it through elections. The limit keeps arithmetic on
@@ -127,12 +129,19 @@ struct raft_waiting_read {
     uint64_t round;
 };
 
+/* The last position that another server has reported. */
+struct raft_report {
+    raft_id id;
+    struct raft_position position;
+};
+
 struct raft {
     struct raft_options options;
     uint64_t random;
     uint64_t now_ms;
     uint64_t deadline_ms; /* raft_update.deadline_ms of the last step */
     bool catching_up;     /* raft_event.catching_up of the current step */
+    bool knows_others;    /* raft_event.knows_others of the current step */
 
     /* Persistent state, including writes that are not durable yet. */
     raft_term term;
@@ -186,6 +195,19 @@ struct raft {
     /* This server has requested votes in the current term, and has neither led nor followed since.
      */
     bool votes_requested;
+
+    /* State that limits the damage from reverted disks (raft_revert.c). */
+    uint64_t started_ms;
+    bool listening;              /* This server has not caught up with a leader since its start. */
+    uint64_t preferred_until_ms; /* A listening server may prefer this one until then. */
+    struct raft_report reports[RAFT_REPORTS_MAX];
+    size_t report_count;
+    raft_index later_configuration_index; /* See raft_is_outdated. */
+    raft_id term_leader;                  /* like `leader`, but it stays until the term ends */
+    /* This server's share of the terms to skip. It becomes 0 with the first vote that is not
+     * part of a leadership transfer. */
+    raft_term term_skip;
+    raft_term pre_vote_skip; /* the sum of the shares in `pre_votes` */
 
     /* State that is used while this server is a follower. */
     uint64_t contact_ms; /* time of the last message from a leader, or RAFT_NEVER_MS */
@@ -249,6 +271,7 @@ bool raft_hard_state_durable(const struct raft *raft);
 void raft_entry_append(struct raft *raft, const struct raft_entry *entry);
 /* Drops the entries at and after `from`, which must be above the commit index. */
 void raft_entries_truncate(struct raft *raft, raft_index from);
+bool raft_is_only_voter(const struct raft *raft, const struct raft_configuration *configuration);
 /* Returns the highest value that more than half of `values` reach. Reorders the array. */
 uint64_t raft_quorum_value(uint64_t *values, size_t count);
 
@@ -265,13 +288,16 @@ int raft_configuration_check_change(const struct raft_configuration *from,
 /* --- raft_snapshot.c --- */
 
 /* Returns RAFT_EINVAL for a request that no correct server would send. Changes nothing. */
-int raft_snapshot_request_check(const struct raft *raft, const struct raft_message *message);
+int raft_snapshot_request_check(const struct raft_message *message);
 void raft_snapshot_request(struct raft *raft, const struct raft_message *message);
 int raft_snapshot_installed_check(const struct raft *raft, const struct raft_snapshot *snapshot);
 void raft_snapshot_installed(struct raft *raft, const struct raft_snapshot *snapshot);
 
 /* --- raft_election.c --- */
 
+uint64_t raft_random(struct raft *raft);
+/* Returns true if this server may start an election, once it has stopped listening. */
+bool raft_may_campaign(const struct raft *raft);
 void raft_election_timer_start(struct raft *raft);
 void raft_election_timeout(struct raft *raft);
 /* Stores the unchanged term and vote again, to find out whether the disk responds. */
@@ -289,6 +315,20 @@ void raft_leader_lost(struct raft *raft, raft_id peer);
 void raft_timeout_now(struct raft *raft, const struct raft_message *message);
 /* Sends the messages that were waiting for the term and vote to become durable. */
 void raft_election_flush(struct raft *raft);
+
+/* --- raft_revert.c --- */
+
+/* Begins to listen. Call it once the persistent state has been loaded. */
+void raft_revert_init(struct raft *raft);
+int raft_position_check(const struct raft *raft, const struct raft_event *event);
+void raft_position_heard(struct raft *raft, raft_id id, const struct raft_position *position);
+/* Stops preferring server `id`, because the connection to it was lost. */
+void raft_report_lost(struct raft *raft, raft_id id);
+/* Returns false if listening forbids a vote for a candidate with this last entry. The candidate may
+ * be this server. */
+bool raft_supports(const struct raft *raft, raft_index last_index, raft_term last_term);
+/* Returns when to retry an election that the listening of any server may have prevented. */
+uint64_t raft_retry_due_ms(struct raft *raft);
 
 /* --- raft_replication.c --- */
 

@@ -79,10 +79,6 @@ int raft_append_request_check(const struct raft *raft, const struct raft_event *
     if (message->term < raft->term) {
         return RAFT_OK; /* The request will be rejected for its stale term. */
     }
-    if (message->term == raft->term &&
-        (raft->role == RAFT_LEADER || (raft->leader != 0 && raft->leader != message->from))) {
-        return RAFT_EINVAL; /* A term has only one leader. */
-    }
     /* A correct leader never contradicts our log up to certain_index. It has all committed entries,
      * and it never changes entries that we have already matched against its log in this term. A
      * request that contradicts those entries is invalid. */
@@ -183,6 +179,10 @@ void raft_append_request(struct raft *raft, const struct raft_event *event)
     if (commit_index > raft->commit_index) {
         assert(commit_index <= raft->log.last_index);
         raft->commit_index = commit_index;
+    }
+    if (raft->commit_index >= message->commit_index &&
+        raft_log_term_at(&raft->log, raft->commit_index) == raft->term) {
+        raft->listening = false;
     }
     /* A heartbeat is acknowledged immediately, and new entries are acknowledged once they are
      * durable. A request that only announces the commit index (round 0) gets no response. */
@@ -286,6 +286,8 @@ void raft_become_leader(struct raft *raft)
 
     raft->role = RAFT_LEADER;
     raft->leader = raft->options.id;
+    raft->term_leader = raft->options.id;
+    raft->listening = false;
     raft->peer_count = 0;
     raft_peers_update(raft);
     raft->heartbeat_round = 0;

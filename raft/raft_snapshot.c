@@ -48,24 +48,10 @@ static bool raft_snapshot_known(const struct raft *raft, raft_index index, raft_
            (index <= raft->log.last_index && raft_log_term_at(&raft->log, index) == term);
 }
 
-int raft_snapshot_request_check(const struct raft *raft, const struct raft_message *message)
+int raft_snapshot_request_check(const struct raft_message *message)
 {
     if (message->entry_count != 0 || message->prev_index == 0 || message->prev_term == 0 ||
         message->prev_term > message->term) {
-        return RAFT_EINVAL;
-    }
-    if (message->term < raft->term) {
-        return RAFT_OK;
-    }
-    if (message->term == raft->term &&
-        (raft->role == RAFT_LEADER || (raft->leader != 0 && raft->leader != message->from))) {
-        return RAFT_EINVAL; /* A term has only one leader. */
-    }
-    /* Reject a request whose snapshot has a different term than our committed entry at the same
-     * index. Committed entries are identical on all correct servers. */
-    if (message->prev_index <= raft->commit_index &&
-        message->prev_index + 1 >= raft->log.first_index &&
-        raft_log_term_at(&raft->log, message->prev_index) != message->prev_term) {
         return RAFT_EINVAL;
     }
     return RAFT_OK;

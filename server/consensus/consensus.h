@@ -469,7 +469,10 @@ struct consensus_vitals {
     /* within the last hour, its state has differed from the others', or it has found a damaged
      * file */
     bool mismatch, damage;
-    bool unusable; /* See consensus_has_unusable_files. */
+    bool unusable;     /* See consensus_has_unusable_files. */
+    bool conflict;     /* It rejects a leader, because their histories differ. */
+    bool lost_writes;  /* Within the last hour, it has given up committed entries. */
+    bool unresponsive; /* This server leads, and the peer has not responded to it for seconds. */
 };
 /* Like consensus_peers, but adds each server's last reported condition. It uses only local data, so
  * it works without a leader. */

@@ -419,6 +419,13 @@ void consensus_apply_advance(struct consensus *consensus, raft_index index, raft
     consensus->apply.term = term;
 }
 
+void consensus_apply_restart(struct consensus *consensus)
+{
+    assert(!consensus->apply.batch.open);
+    assert(!consensus->apply.held);
+    consensus->apply = (struct consensus_apply){0};
+}
+
 void consensus_apply_hold(struct consensus *consensus, bool held)
 {
     assert(!consensus->apply.batch.open); /* The store allows only one writer. */

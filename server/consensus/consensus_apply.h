@@ -53,6 +53,8 @@ void consensus_apply_hold(struct consensus *consensus, bool held);
 /* Sets the last applied entry to `index` and `term`. Call it after the store was updated outside
  * consensus_apply, by loading a snapshot or by a worker thread. */
 void consensus_apply_advance(struct consensus *consensus, raft_index index, raft_term term);
+/* Forgets all progress. Call it after the store has been emptied for another log. */
+void consensus_apply_restart(struct consensus *consensus);
 /* Ends the process because the entry at `index` was written by a newer version. Skipping the entry
  * would make this server's state differ from that of the others. */
 _Noreturn void consensus_apply_unknown(raft_index index, const struct command_result *result);

@@ -12,10 +12,11 @@
  * only every CONSENSUS_SWEEP_MS, for timeouts and periodic work. A function whose name ends in
  * _tick runs in every iteration, and one that ends in _announce or _sweep runs with the sweep.
  *
- * Three things limit what the consensus module's code may assume, and therefore what it may assert:
+ * Four things limit what the consensus module's code may assume, and therefore what it may assert:
  * - Any event that is passed to the Raft core can end this server's leadership.
  * - A callback to another module may submit new requests, cancel reads and read the store.
- * - Reading the store commits its open transaction. If that fails, apply.index moves back. */
+ * - Reading the store commits its open transaction. If that fails, apply.index moves back.
+ * - All indexes and the term start again at 0 if the server gives up its log. */
 
 #include <assert.h>
 #include <limits.h>
@@ -51,6 +52,7 @@
 #include "server/consensus/primary/consensus_primary.h"
 #include "server/consensus/primary/consensus_probe.h"
 #include "server/consensus/storage/consensus_compare.h"
+#include "server/consensus/storage/consensus_conflict.h"
 #include "server/consensus/storage/consensus_disk.h"
 #include "server/consensus/storage/consensus_rebuild.h"
 #include "server/consensus/storage/consensus_recover.h"
@@ -169,6 +171,7 @@ struct consensus {
     struct consensus_catch_up catch_up;               /* consensus_catch_up.c */
     struct consensus_recovery recovery;               /* consensus_recover.c */
     struct consensus_rejoin rejoin;                   /* consensus_rejoin.c */
+    struct consensus_conflict conflict;               /* consensus_conflict.c */
     struct consensus_hand_over hand_over;             /* consensus_handover.c */
     struct consensus_peer_statuses peer_statuses;     /* consensus_peer_status.c */
     struct consensus_agents agents;                   /* consensus_agents.c */

@@ -30,6 +30,7 @@
 #include "server/consensus/primary/consensus_primary.h"
 #include "server/consensus/primary/consensus_probe.h"
 #include "server/consensus/storage/consensus_compare.h"
+#include "server/consensus/storage/consensus_conflict.h"
 #include "server/consensus/storage/consensus_disk.h"
 #include "server/consensus/storage/consensus_rebuild.h"
 #include "server/consensus/storage/consensus_rejoin.h"
@@ -123,6 +124,7 @@ static void consensus_sweep(struct consensus *consensus, uint64_t now_ms)
     consensus_probe_sweep(consensus, now_ms);
     consensus_early_sweep(consensus);
     consensus_autopilot_sweep(consensus, now_ms);
+    consensus_conflict_sweep(consensus, now_ms);
     consensus_rejoin_sweep(consensus, now_ms);
     consensus_membership_sweep(consensus, now_ms);
     if (consensus->options.on_sweep != NULL) {

@@ -39,7 +39,8 @@ void consensus_freshness(const struct consensus *consensus, struct consensus_fre
 
 bool consensus_has_state(const struct consensus *consensus)
 {
-    return consensus->rebuild.phase == REBUILD_DONE && !consensus->compare.differs;
+    return consensus->rebuild.phase == REBUILD_DONE && !consensus->compare.differs &&
+           !consensus->conflict.outvoted;
 }
 
 bool consensus_is_rebuilding(const struct consensus *consensus)
@@ -360,8 +361,11 @@ void consensus_on_read_at(struct consensus *consensus, struct slice payload)
         log_write(LOG_WARN, CONSENSUS_LOG, "dropped a malformed response to a read request");
         return;
     }
-    read_complete_local(consensus, response.request, response.status == MESSAGE_OK, response.index);
-    if (response.status != MESSAGE_OK) {
+    const bool ok = response.status == MESSAGE_OK &&
+                    !raft_read_index_contradicts(consensus->raft, response.index);
+
+    read_complete_local(consensus, response.request, ok, response.index);
+    if (!ok) {
         /* The server refused the read request, usually because it is no longer the leader. Do not
          * resend at once, but wait for a new leader or for the next consensus_read_sweep. */
         consensus->reads.dirty = false;

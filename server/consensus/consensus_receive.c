@@ -22,6 +22,7 @@
 #include "server/consensus/membership/consensus_peer_status.h"
 #include "server/consensus/primary/consensus_early.h"
 #include "server/consensus/primary/consensus_probe.h"
+#include "server/consensus/storage/consensus_conflict.h"
 #include "server/consensus/storage/consensus_rejoin.h"
 #include "server/consensus/storage/consensus_snapshot.h"
 #include "server/consensus/storage/consensus_snapshot_send.h"
@@ -58,11 +59,7 @@ static void consensus_on_raft(struct consensus *consensus, raft_id from, struct 
     }
     consensus_metrics_message(consensus, &message, start_ns);
     if (rc == RAFT_EINVAL) {
-        log_write(LOG_WARN, CONSENSUS_LOG,
-                  "rejected an invalid Raft message, which can follow the restore of a server's "
-                  "machine: type=%d term=%llu "
-                  "see=docs/how-to/recovery.md#restore-a-servers-machine",
-                  (int)message.type, (unsigned long long)message.term);
+        consensus_conflict_rejected(consensus, &event);
     } else if (rc == RAFT_OK) {
         consensus_catch_up_heard(consensus, &message);
         consensus_fitness_heard(consensus, &message);

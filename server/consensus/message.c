@@ -23,7 +23,12 @@ void message_put_raft(struct buffer *out, const struct raft_message *message)
                                  (message->transfer ? MESSAGE_TRANSFER : 0)));
     buffer_put_u64(out, message->match_index);
     buffer_put_u64(out, message->hint_index);
-    buffer_put_u64(out, message->hint_term);
+    /* A pre-vote has no hint, so it uses that field. Earlier versions ignore it there. */
+    if (message->type == RAFT_PRE_VOTE_RESPONSE) {
+        buffer_put_u64(out, message->term_skip);
+    } else {
+        buffer_put_u64(out, message->hint_term);
+    }
     buffer_put_u32(out, (uint32_t)message->entry_count);
 }
 
@@ -55,7 +60,11 @@ bool message_get_raft(struct slice payload, struct raft_message *message,
     message->transfer = (flags & MESSAGE_TRANSFER) != 0;
     message->match_index = reader_u64(&reader);
     message->hint_index = reader_u64(&reader);
-    message->hint_term = reader_u64(&reader);
+    if (type == RAFT_PRE_VOTE_RESPONSE) {
+        message->term_skip = reader_u64(&reader);
+    } else {
+        message->hint_term = reader_u64(&reader);
+    }
     message->entry_count = reader_u32(&reader);
     if (reader.failed || type < RAFT_PRE_VOTE_REQUEST || type > RAFT_MESSAGE_TYPE_LAST ||
         (flags & ~(MESSAGE_GRANTED | MESSAGE_TRANSFER)) != 0 ||
@@ -263,12 +272,22 @@ void message_put_state_report(struct buffer *out, const struct message_state_rep
     buffer_put_u8(out, report->mismatch);
     buffer_put_u8(out, report->damage);
     buffer_put_u8(out, report->unusable);
+    buffer_put_u8(out, report->conflict);
+    buffer_put_u8(out, report->lost_writes);
+    buffer_append(out, report->cluster_id.bytes, UUID_BYTES);
+    buffer_put_u64(out, report->position.last_index);
+    buffer_put_u64(out, report->position.last_term);
+    buffer_put_u8(out, report->position.may_campaign);
+    buffer_put_u8(out, report->position.listening);
+    buffer_put_u64(out, report->position.leader);
+    buffer_put_u64(out, report->position.leader_term);
+    buffer_put_u64(out, report->position.configuration_index);
 }
 
 bool message_get_state_report(struct slice payload, struct message_state_report *out)
 {
     struct reader reader = reader_from(payload);
-    struct message_state_report report;
+    struct message_state_report report = {0};
 
     report.index = reader_u64(&reader);
     report.term = reader_u64(&reader);
@@ -278,6 +297,18 @@ bool message_get_state_report(struct slice payload, struct message_state_report 
     report.mismatch = reader_u8(&reader) != 0;
     report.damage = reader_u8(&reader) != 0;
     report.unusable = reader_u8(&reader) != 0;
+    if (!reader_done(&reader)) {
+        report.conflict = reader_u8(&reader) != 0;
+        report.lost_writes = reader_u8(&reader) != 0;
+        report.cluster_id = reader_uuid(&reader);
+        report.position.last_index = reader_u64(&reader);
+        report.position.last_term = reader_u64(&reader);
+        report.position.may_campaign = reader_u8(&reader) != 0;
+        report.position.listening = reader_u8(&reader) != 0;
+        report.position.leader = reader_u64(&reader);
+        report.position.leader_term = reader_u64(&reader);
+        report.position.configuration_index = reader_u64(&reader);
+    }
     if (!reader.failed) {
         *out = report;
     }

@@ -183,7 +183,12 @@ def test_the_primary_name_benchmark_computes_its_figures(holder, named, writable
 
 @pytest.mark.parametrize(
     "script, word",
-    [("soak", "level off"), ("joins", "large gossip pool"), ("status", "longest pause")],
+    [
+        ("soak", "level off"),
+        ("joins", "large gossip pool"),
+        ("status", "longest pause"),
+        ("elections", "previous release"),
+    ],
 )
 def test_the_benchmarks_of_large_sites_load(script, word):
     assert word in help_of(script)

@@ -65,6 +65,7 @@ def possible_findings(history):
         "patroni-slow-standby-detection": timers(history).wal_sender_timeout > 5,
         "clock-differs": "clock" in kinds,
         "backup-failed": "fill" in kinds,
+        "writes-lost": "revert" in kinds,
         "server-versions": not final["upgraded"],
         "agent-versions": not final["upgraded"],
         "check-critical": degraded,

@@ -1,5 +1,6 @@
 """Compares what `proconsul status` has said each second with what the writers have seen."""
 import collections
+import re
 
 from contact import CATCH_UP, DISK_KINDS, LINK_KINDS, RECOVERY, Contact, stops, voting_again
 from failovers import blocks_loop, covered, events_on
@@ -107,6 +108,13 @@ def host_is_changed(history, start, end):
     )
 
 
+def reports_only_lost_writes(history, sample):
+    """Returns whether the only critical problem is a loss that an earlier revert explains."""
+    return re.fullmatch(r"Acknowledged writes were lost [^.]*\.", sample.summary) and any(
+        event["kind"] == "revert" and event["start"] < sample.end for event in history["events"]
+    )
+
+
 def check_false_alarms(history):
     gaps = [gap for writer in (*WRITERS, RECONNECTING_WRITER) for gap in pauses(history, writer)]
     for sample in judged_samples(history):
@@ -120,6 +128,8 @@ def check_false_alarms(history):
         if sample.cluster != "critical" and servers_have_problem(history, start, end):
             continue
         if sample.cluster != "critical" and host_is_changed(history, start, end):
+            continue
+        if sample.cluster != "critical" and reports_only_lost_writes(history, sample):
             continue
         yield "the status was critical at %.1f s without a reason: %s" % (end, sample.summary)
         return

@@ -22,6 +22,10 @@ def raft_stat(server: Agent, name: str) -> int:
     return int(server.get_json("/v1/agent/self")["Stats"]["raft"][name])
 
 
+def leads(server: Agent) -> bool:
+    return server.get_json("/v1/agent/self")["Stats"]["raft"]["state"] == "Leader"
+
+
 def another_leads(site: Site, server: Agent) -> Agent:
     """Waits until a server other than `server` reports itself as leader, and returns it."""
 

@@ -26,7 +26,8 @@
  * - sim_tcp.c models TCP connections, which some runs use instead.
  * - sim_check.c checks the invariants after every step.
  * - sim_linear.c checks a history for linearizability.
- * - sim_fleet.c is a separate mode that tests the catalog as members come and go. */
+ * - sim_fleet.c is a separate mode that tests the catalog as members come and go.
+ * - sim_revert.c is a separate mode that reverts disks. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -218,6 +219,7 @@ enum sim_event_type {
     SIM_CHANGE,
     SIM_COMPACT,
     SIM_DAMAGE,
+    SIM_POSITION,   /* a server reports its position to another one */
     SIM_FETCHED,    /* the snapshot at `index` has arrived */
     SIM_LOST,       /* the server learns that its connection to `peer` is lost */
     SIM_RETRANSMIT, /* the retransmission timer of the connection from `node` to `peer` fires */
@@ -317,6 +319,7 @@ struct sim_stats {
     uint64_t retired;
     uint64_t replaced; /* unusable files that were replaced */
     uint64_t resumed;  /* unusable files that worked again */
+    uint64_t reverts;  /* disks that were reverted to a snapshot */
     uint64_t compactions;
     uint64_t installed;
     uint64_t stale_snapshots;
@@ -414,6 +417,8 @@ struct sim_options {
     bool duel;   /* depose the leader repeatedly in every run (see sim_parameters_duel) */
     bool tcp;    /* model TCP in every run (see sim_tcp.c) */
     bool damage; /* make files unusable; only in core mode (see sim_damage.c) */
+    bool revert; /* revert disks (sim_revert.c) */
+    bool listen; /* enable the rules of raft/raft_revert.c in every run, without any revert */
     /* Plants an artificial failure, to test how the simulator itself reports and minimizes
      * failures. If set, the run fails as soon as a server crashes while the network is partitioned.
      * With `duel`, it fails when a server is deposed during a partition. */
@@ -513,6 +518,11 @@ void sim_shrink_note(size_t fault_count);
 
 /* Runs one seed in fleet mode and adds its counters to `stats`. Exits if a check fails. */
 void sim_fleet(const struct sim_options *options, struct sim_stats *stats);
+
+/* --- sim_revert.c --- */
+
+/* Runs one seed with reverted disks and adds its counters to `stats`. Exits if a check fails. */
+void sim_revert(const struct sim_options *options, struct sim_stats *stats);
 
 /* --- sim_queue.c --- */
 
@@ -663,6 +673,8 @@ void sim_send(struct sim *sim, size_t node, const struct raft_message *message);
 /* Passes the event's message to the destination's core, unless that server is down or the link is
  * now blocked. Frees the message. */
 void sim_deliver(struct sim *sim, struct sim_event *event);
+/* Handles a SIM_POSITION event, and schedules the next one. */
+void sim_report_position(struct sim *sim);
 /* Frees a message and its entries. Accepts NULL. */
 void sim_message_free(struct sim_message *message);
 

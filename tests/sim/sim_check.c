@@ -11,7 +11,8 @@
 
 const char *sim_modes(const struct sim_options *options, char *out)
 {
-    (void)snprintf(out, SIM_MODES_BYTES, "%s%s%s%s%s%s", options->full ? "" : " --core",
+    (void)snprintf(out, SIM_MODES_BYTES, "%s%s%s%s%s%s%s%s", options->full ? "" : " --core",
+                   options->revert ? " --revert" : "", options->listen ? " --listen" : "",
                    options->damage ? " --damage" : "", options->fleet ? " --fleet" : "",
                    options->duel    ? " --duel"
                    : options->split ? " --split"

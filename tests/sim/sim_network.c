@@ -128,3 +128,22 @@ void sim_deliver(struct sim *sim, struct sim_event *event)
     free(entries);
     sim_message_free(carried);
 }
+
+void sim_report_position(struct sim *sim)
+{
+    const size_t count = sim->parameters.node_count;
+    const size_t from = sim_between(sim, 0, count - 1);
+    const size_t to = sim_between(sim, 0, count - 1);
+    const uint64_t delay_ms = sim_between(sim, 1, sim->parameters.election_ms / count / count + 1);
+
+    sim_schedule(sim, &(struct sim_event){.at_ms = sim->now_ms + delay_ms, .type = SIM_POSITION});
+    if (from == to || sim->blocked[from][to] || !sim_node_awake(sim, from) ||
+        !sim_node_awake(sim, to)) {
+        return;
+    }
+    const struct raft_position position = raft_position(sim->nodes[from].raft);
+    struct raft_event event = {
+        .type = RAFT_EVENT_POSITION, .peer = sim->nodes[from].id, .position = &position};
+
+    sim_node_step(sim, to, &event);
+}

@@ -431,6 +431,10 @@ static void sim_node_new_core(struct sim *sim, size_t node, const struct raft_st
                                    .uncommitted_max = parameters->uncommitted_max,
                                    .batch_end = sim_batch_end};
 
+    if (sim->options.listen) {
+        options.listens = true;
+        options.term_skip_max = 16; /* sim.leaders has an element for every term. */
+    }
     if (sim->full != NULL) {
         options.batch_end = wal_batch_end;
         options.context = sim->full->servers[node].wal;

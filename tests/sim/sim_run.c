@@ -184,6 +184,9 @@ static void sim_dispatch(struct sim *sim, struct sim_event *event)
     case SIM_DAMAGE:
         sim_damage(sim);
         break;
+    case SIM_POSITION:
+        sim_report_position(sim);
+        break;
     case SIM_COMPACT:
         sim_compact(sim);
         break;
@@ -513,6 +516,9 @@ static void sim_begin(struct sim *sim)
     }
     if (sim->options.damage) {
         sim_schedule(sim, &(struct sim_event){.at_ms = election_ms, .type = SIM_DAMAGE});
+    }
+    if (sim->options.listen) {
+        sim_schedule(sim, &(struct sim_event){.at_ms = 1, .type = SIM_POSITION});
     }
     if (sim->parameters.compact_interval_ms > 0) {
         sim_schedule(sim, &(struct sim_event){.at_ms = election_ms, .type = SIM_COMPACT});

@@ -134,7 +134,7 @@ int consensus_catch_up_open(struct consensus *consensus, const struct raft_state
          * with. */
         return 0;
     }
-    consensus->catch_up.active = consensus->rejoin.active;
+    consensus->catch_up = (struct consensus_catch_up){.active = consensus->rejoin.active};
     if (consensus->rejoin.active) {
         return 0; /* The file is written if the others are replaced. */
     }

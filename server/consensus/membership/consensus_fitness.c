@@ -39,6 +39,14 @@ void consensus_fitness_heard(struct consensus *consensus, const struct raft_mess
     }
 }
 
+void consensus_fitness_forget(struct consensus *consensus)
+{
+    consensus->fitness.leader_index = 0;
+    consensus->fitness.goal_index = 0;
+    consensus->fitness.goal_ms = 0;
+    consensus->fitness.current_ms = 0;
+}
+
 /* Returns the time since this leader last heard from a majority of the voters, or UINT64_MAX. */
 static uint64_t fitness_majority_silent_ms(const struct consensus *consensus, uint64_t now_ms)
 {

@@ -21,6 +21,8 @@ struct consensus_fitness_state {
 
 /* Notes the leader's commit index from a message that the Raft core has accepted. */
 void consensus_fitness_heard(struct consensus *consensus, const struct raft_message *message);
+/* Forgets the indexes and times that refer to a log which this server has given up. */
+void consensus_fitness_forget(struct consensus *consensus);
 void consensus_on_fitness(struct consensus *consensus, raft_id from, struct slice payload);
 
 #endif

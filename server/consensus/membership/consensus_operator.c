@@ -337,7 +337,6 @@ void consensus_operator_peer_lost(struct consensus *consensus, raft_id id)
 static void operator_changing(struct consensus *consensus, struct consensus_request *request)
 {
     assert(request->index > 0);
-    assert(request->term <= consensus->term);
     if (raft_commit_index(consensus->raft) >= request->index) {
         const bool kept = raft_term_at(consensus->raft, request->index) == request->term;
 
@@ -351,7 +350,6 @@ static void operator_changing(struct consensus *consensus, struct consensus_requ
 static void operator_transferring(struct consensus *consensus, struct consensus_request *request)
 {
     assert(request->operation == CONSENSUS_TRANSFER);
-    assert(request->term <= consensus->term);
     if (consensus->role != RAFT_LEADER || consensus->term != request->term) {
         if (consensus->leader != 0) {
             operator_finish(consensus, request, NULL, SLICE_EMPTY);

@@ -19,6 +19,7 @@
 #include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_feature_level.h"
 #include "server/consensus/primary/consensus_primary.h"
+#include "server/consensus/storage/consensus_conflict.h"
 #include "server/consensus/storage/consensus_space.h"
 
 static_assert(2 * CONSENSUS_PEER_STATUS_MS <= CONSENSUS_CHOICE_MS,
@@ -48,6 +49,10 @@ struct message_state_report consensus_state_report(const struct consensus *conse
     report.damage = consensus_now_ms(consensus) < consensus->snapshots.alarm_until_ms ||
                     consensus_now_ms(consensus) < consensus->rejoin.alarm_until_ms;
     report.unusable = consensus->rejoin.active;
+    report.conflict = consensus_conflict_rejects(consensus);
+    report.lost_writes = consensus_now_ms(consensus) < consensus->conflict.alarm_until_ms;
+    report.cluster_id = consensus->cluster.id;
+    report.position = raft_position(consensus->raft);
     return report;
 }
 
@@ -243,10 +248,22 @@ void consensus_on_vitals(struct consensus *consensus, raft_id from, struct slice
 
 void consensus_on_state_report(struct consensus *consensus, raft_id from, struct slice payload)
 {
-    if (consensus_peer_status_of(consensus, from) != NULL &&
-        !message_get_state_report(payload, &peer_status_slot(consensus, from)->state)) {
-        log_write(LOG_WARN, CONSENSUS_LOG, "dropped a malformed report about a server's state");
+    if (consensus_peer_status_of(consensus, from) == NULL) {
+        return;
     }
+    struct message_state_report *report = &peer_status_slot(consensus, from)->state;
+    struct raft_position position = {0};
+
+    if (!message_get_state_report(payload, report)) {
+        log_write(LOG_WARN, CONSENSUS_LOG, "dropped a malformed report about a server's state");
+        return;
+    }
+    /* A server without a cluster ID has links to the servers of any cluster. */
+    if (!uuid_is_zero(&report->cluster_id) &&
+        uuid_equal(&report->cluster_id, &consensus->cluster.id)) {
+        position = report->position;
+    }
+    consensus_conflict_hear(consensus, from, &position);
 }
 
 void consensus_on_unreached(struct consensus *consensus, raft_id from, struct slice payload)
@@ -334,6 +351,15 @@ static bool peer_is_cut_off(const struct consensus *consensus, raft_id id,
     return false;
 }
 
+static bool peer_is_unresponsive(const struct consensus *consensus, raft_id id)
+{
+    struct raft_progress progress;
+
+    return consensus->role == RAFT_LEADER &&
+           raft_progress(consensus->raft, id, consensus_now_ms(consensus), &progress) &&
+           progress.last_contact_ms >= CONSENSUS_OUTAGE_MS;
+}
+
 size_t consensus_vitals(const struct consensus *consensus, struct consensus_vitals *out,
                         size_t out_max)
 {
@@ -369,6 +395,9 @@ size_t consensus_vitals(const struct consensus *consensus, struct consensus_vita
         out[i].mismatch = state.mismatch;
         out[i].damage = state.damage;
         out[i].unusable = state.unusable;
+        out[i].conflict = state.conflict;
+        out[i].lost_writes = state.lost_writes;
+        out[i].unresponsive = peer_is_unresponsive(consensus, peers_id(&id));
     }
     return count;
 }

@@ -80,7 +80,6 @@ static void disk_watch_commits(struct consensus *consensus, uint64_t now_ms)
     const uint64_t limit_ms = consensus->options.disk_stall_timeout_ms;
     const uint64_t elapsed_ms = duration_since_ms(disk->checked_ms, now_ms);
 
-    assert(disk->commit_index <= commit_index);
     if (consensus->leader == 0 || raft_last_term(consensus->raft) != consensus->term ||
         commit_index != disk->commit_index || commit_index == raft_last_index(consensus->raft)) {
         disk->uncommitted_ms = 0;

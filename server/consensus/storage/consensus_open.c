@@ -25,6 +25,9 @@
 #include "server/consensus/membership/consensus_catch_up.h"
 #include "server/consensus/membership/consensus_cluster.h"
 #include "server/consensus/membership/consensus_feature_level.h"
+#include "server/consensus/membership/consensus_fitness.h"
+#include "server/consensus/storage/consensus_compare.h"
+#include "server/consensus/storage/consensus_conflict.h"
 #include "server/consensus/storage/consensus_disk.h"
 #include "server/consensus/storage/consensus_rebuild.h"
 #include "server/consensus/storage/consensus_recover.h"
@@ -260,6 +263,8 @@ static int open_core(struct consensus *consensus, const struct raft_state *state
          * lease_guard_ms, so an earlier election would fail. */
         .bootstrap_ms = (CONSENSUS_LEASE_MS + CONSENSUS_LOST_SPREAD_MS) * multiplier,
         .lost_spread_ms = CONSENSUS_LOST_SPREAD_MS * multiplier,
+        .listens = true,
+        .term_skip_max = CONSENSUS_TERM_SKIP_MAX,
         .append_bytes_max = CONSENSUS_APPEND_BYTES_MAX,
         .inflight_max = CONSENSUS_INFLIGHT_MAX,
         .uncommitted_max = CONSENSUS_UNCOMMITTED_MAX,
@@ -313,8 +318,11 @@ static int open_files(struct consensus *consensus, struct consensus_files *files
 int consensus_open_files(struct consensus *consensus, struct consensus_files *files,
                          struct errmsg *err)
 {
-    const int rc = consensus_rejoin_check_marker(consensus, err);
+    int rc = consensus_rejoin_check_marker(consensus, err);
 
+    if (rc == 0) {
+        rc = consensus_conflict_check_marker(consensus, err);
+    }
     if (rc != 0) {
         return rc;
     }
@@ -408,6 +416,52 @@ void consensus_open_resume(struct consensus *consensus, struct consensus_files *
     consensus_wake(consensus);
 }
 
+/* Replaces the state with an empty one. Returns false, and keeps it, if memory is short. */
+static bool open_empty_store(struct consensus *consensus)
+{
+    struct store_load load;
+
+    (void)consensus_apply_flush(consensus); /* The result is discarded anyway. */
+    if (store_load_begin(consensus->store, &load) != STORE_OK ||
+        store_load_commit(&load, 0, 0) != STORE_OK) {
+        return false;
+    }
+    consensus_apply_restart(consensus);
+    return true;
+}
+
+bool consensus_open_give_up(struct consensus *consensus, const struct errmsg *cause)
+{
+    const struct wal_options options = open_log_options(consensus, NULL);
+    struct consensus_files files = {0};
+    struct errmsg err;
+
+    assert(consensus->role != RAFT_LEADER);
+    assert(!consensus->apply.held);
+    assert(!consensus->rejoin.active);
+    if (open_wal(&options, &files, &err) != 0 || !open_empty_store(consensus)) {
+        wal_close(files.wal);
+        return false;
+    }
+    consensus_snapshot_close(consensus);
+    consensus_rejoin_give_up(consensus, cause);
+    consensus_outdate_state(consensus);
+    open_adopt(consensus, &files);
+    /* The new Raft core numbers its writes from 1. */
+    atomic_store(&consensus->log.durable_sequence, 0);
+    atomic_store(&consensus->log.full, false);
+    if (open_start(consensus, &files.state, &err) != 0) {
+        consensus_fatal("%s", err.text);
+    }
+    consensus->leader = 0;
+    consensus_note_leader_changed(consensus);
+    consensus_fitness_forget(consensus);
+    consensus_compare_replaced(consensus);
+    consensus_session_replaced(consensus);
+    watch_table_wake_all(consensus->options.watches);
+    return true;
+}
+
 int consensus_open_parts(struct consensus *consensus, struct errmsg *err)
 {
     struct consensus_files files = {0};
@@ -417,6 +471,7 @@ int consensus_open_parts(struct consensus *consensus, struct errmsg *err)
     if (data_dir != NULL && mkdir(data_dir, 0700) != 0 && errno != EEXIST) {
         return errmsg_set_errno(err, STORE_EIO, "cannot create %s", data_dir);
     }
+    consensus_conflict_open(consensus);
     consensus_volume_open(consensus);
     int rc = open_store(consensus, err);
 

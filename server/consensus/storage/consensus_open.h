@@ -23,6 +23,8 @@ enum {
     CONSENSUS_INFLIGHT_MAX = 64, /* most unacknowledged append requests to one follower */
     /* Most uncommitted entries in the leader's log before new writes must wait. */
     CONSENSUS_UNCOMMITTED_MAX = 64 * 1024,
+    /* The first election after a server's start skips up to this many terms. */
+    CONSENSUS_TERM_SKIP_MAX = 4096,
 };
 
 static_assert(CONSENSUS_APPEND_BYTES_MAX * CONSENSUS_INFLIGHT_MAX <= (int)LINK_QUEUE_BYTES_MAX / 2,
@@ -67,5 +69,9 @@ void consensus_open_close_files(struct consensus *consensus, struct consensus_fi
 /* Restarts the Raft core of a server that has run without files, and takes ownership of the content
  * of `files`. Ends the process after an error that would also fail a start. */
 void consensus_open_resume(struct consensus *consensus, struct consensus_files *files);
+/* Closes the files of a running server, empties its store, and continues as if the files had been
+ * damaged at startup. `cause` is copied. The server must not lead, and no worker may be using the
+ * files or writing to the store. Returns false, and changes nothing, if memory is short. */
+bool consensus_open_give_up(struct consensus *consensus, const struct errmsg *cause);
 
 #endif

@@ -34,7 +34,7 @@ enum {
     RECOVER_FILE_BYTES_MAX = 64 * 1024 /* largest size of peers.json */
 };
 
-static const raft_term RECOVER_TERM_STEP = 1 << 20;
+static const raft_term RECOVER_TERM_STEP = RAFT_RECOVERY_TERMS;
 
 bool consensus_recover_path(const struct consensus *consensus, char *out, size_t out_bytes)
 {

@@ -43,6 +43,7 @@
 #include "server/consensus/membership/consensus_catch_up.h"
 #include "server/consensus/membership/consensus_membership.h"
 #include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/storage/consensus_conflict.h"
 #include "server/consensus/storage/consensus_open.h"
 #include "server/consensus/storage/consensus_rebuild.h"
 
@@ -292,7 +293,8 @@ static int rejoin_replace(struct rejoin_job *job, struct errmsg *err)
     }
     if (consensus_open_reset_log(consensus, 0, job->term, &job->files, err) != 0 ||
         snapshot_dir_open(consensus_path(consensus, "snapshots", path), &job->files.snapshots,
-                          err) != 0) {
+                          err) != 0 ||
+        consensus_conflict_replaced(consensus, err) != 0) {
         return -1;
     }
     if (unlink(consensus_path(consensus, REJOIN_FILE, path)) != 0 ||
@@ -330,6 +332,14 @@ static void rejoin_end(struct consensus *consensus, struct rejoin_job *job)
                   "the files are usable again, so this server resumes with them; check the disk of "
                   "%s: last_index=%" PRIu64 " term=%" PRIu64,
                   consensus->options.data_dir, job->files.state.last_index, job->files.state.term);
+        return;
+    }
+    if (consensus_now_ms(consensus) < consensus->conflict.alarm_until_ms) {
+        log_write(
+            LOG_WARN, CONSENSUS_LOG,
+            "replaced the contradicted files, and rejoining as a non-voter; %s/*/" REJOIN_ASIDE
+            " has the only copy of the lost writes: term=%" PRIu64,
+            consensus->options.data_dir, job->term);
         return;
     }
     rejoin->alarm_until_ms = consensus_now_ms(consensus) + CONSENSUS_ALARM_MS;
@@ -416,6 +426,16 @@ void consensus_rejoin_begin(struct consensus *consensus, const struct errmsg *ca
     }
 }
 
+void consensus_rejoin_give_up(struct consensus *consensus, const struct errmsg *cause)
+{
+    struct consensus_rejoin *rejoin = &consensus->rejoin;
+
+    consensus_rejoin_begin(consensus, cause);
+    rejoin->granted = true; /* The files would open, but must not be used again. */
+    rejoin->permission_term = 0;
+    rejoin->log_ms = consensus_now_ms(consensus) + REJOIN_LOG_MS; /* The caller has said why. */
+}
+
 bool consensus_has_unusable_files(const struct consensus *consensus)
 {
     return consensus->rejoin.active;
@@ -473,6 +493,13 @@ static void rejoin_respond(struct consensus *consensus)
     /* The server may have resumed with its files, and be part of the quorum by now. */
     if (status != NULL && status->state.unusable &&
         consensus_membership_demote(consensus, rejoin->peer.id)) {
+        /* A server that gives up its log keeps its connections, so the Raft core has not been told
+         * to forget which entries that server has. */
+        const struct raft_event event = {.type = RAFT_EVENT_PEER_LOST,
+                                         .now_ms = consensus_clock_ms(consensus),
+                                         .peer = rejoin->peer.id};
+
+        (void)consensus_step(consensus, &event); /* This event cannot fail. */
         buffer_clear(&consensus->scratch);
         message_put_rejoin(&consensus->scratch, rejoin->peer.request, consensus->term);
         (void)peers_send(consensus->peers, rejoin->peer.id, MESSAGE_REJOIN,

@@ -15,7 +15,7 @@ struct consensus_rejoin {
      */
     bool active;
     bool damaged; /* At the last attempt, the files failed although the storage was writable. */
-    bool granted; /* A replacement has begun, so the old files are never tried again. */
+    bool granted; /* The old files are being replaced or given up, and are never tried again. */
     raft_term permission_term; /* of the leader's permission to replace them, or 0 */
     uint64_t since_ms;         /* when the files were found unusable */
     uint64_t tried_ms;         /* when the last attempt ended */
@@ -41,6 +41,8 @@ struct consensus_rejoin {
 int consensus_rejoin_check_marker(const struct consensus *consensus, struct errmsg *err);
 /* Takes this server out of Raft. Call it during consensus_open. `cause` is copied. */
 void consensus_rejoin_begin(struct consensus *consensus, const struct errmsg *cause);
+/* Like consensus_rejoin_begin, for a running server whose files are never to be used again. */
+void consensus_rejoin_give_up(struct consensus *consensus, const struct errmsg *cause);
 /* Handles a MESSAGE_REJOIN from server `from`. Borrows `payload`, and drops a malformed one. */
 void consensus_on_rejoin(struct consensus *consensus, raft_id from, struct slice payload);
 /* Tries this server's unusable files again, or has them replaced. On the leader, acts on the

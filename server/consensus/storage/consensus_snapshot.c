@@ -859,6 +859,15 @@ void consensus_snapshot_set_files(struct consensus *consensus, const struct cons
     consensus->snapshots.verified_ms = consensus_now_ms(consensus);
 }
 
+void consensus_snapshot_close(struct consensus *consensus)
+{
+    assert(consensus->snapshots.work == NULL);
+    snapshot_fetch_end(consensus);
+    consensus_snapshot_deinit(consensus);
+    consensus->snapshots.dir = NULL;
+    consensus->snapshots.damaged = false;
+}
+
 void consensus_snapshot_deinit(struct consensus *consensus)
 {
     consensus_snapshot_send_deinit(consensus);

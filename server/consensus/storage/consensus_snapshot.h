@@ -75,6 +75,9 @@ int consensus_snapshot_open(const struct consensus *consensus, struct consensus_
                             struct errmsg *err);
 /* Takes ownership of the snapshot directory of `files`. The consensus module must have none. */
 void consensus_snapshot_set_files(struct consensus *consensus, const struct consensus_files *files);
+/* Ends all transfers and closes the snapshot directory of a running server. No snapshot job and no
+ * file job may be running. */
+void consensus_snapshot_close(struct consensus *consensus);
 /* Closes the snapshot directory, if there is one. */
 void consensus_snapshot_deinit(struct consensus *consensus);
 void consensus_snapshot_tick(struct consensus *consensus, uint64_t now_ms);

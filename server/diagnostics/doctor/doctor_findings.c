@@ -68,6 +68,16 @@ static const struct kind {
          "The server does not vote. It keeps trying the files, and replaces damaged ones once the "
          "other servers have a leader. Check its log and its disk, and see "
          "docs/how-to/recovery.md#unusable-files."},
+    [DOCTOR_LOG_CONFLICT] =
+        {"log-conflict", CRITICAL, QUICK | PUBLIC,
+         "The Raft log on {Nodes} contradicts that of a leader.",
+         "A server's disk was probably restored from a snapshot. The server rejects that leader's "
+         "writes. Follow docs/how-to/recovery.md#lost-writes."},
+    [DOCTOR_WRITES_LOST] =
+        {"writes-lost", CRITICAL, QUICK | PUBLIC,
+         "Acknowledged writes were lost within the last hour, as the Raft log on {Nodes} showed.",
+         "A server's disk was probably restored from a snapshot. Check that each cluster has one "
+         "primary, and follow docs/how-to/recovery.md#lost-writes."},
     [DOCTOR_NO_TOLERANCE] = {"no-tolerance", CRITICAL, QUICK | PUBLIC | BRIEF,
                              "One more server failure would lose quorum.",
                              "Restart or replace the missing servers, or add a server. Do not stop "

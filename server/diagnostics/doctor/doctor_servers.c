@@ -27,6 +27,13 @@ static void check_server(struct doctor_findings *findings, const struct consensu
     const char *name = server->peer.name[0] != '\0' ? server->peer.name : server->peer.address;
     const struct doctor_subject subject = {.node = name};
 
+    if (server->lost_writes) {
+        doctor_add(findings, DOCTOR_WRITES_LOST, subject, "%s", "");
+    }
+    if (server->heard && server->conflict) {
+        doctor_add(findings, DOCTOR_LOG_CONFLICT, subject, "%s", "");
+        return;
+    }
     if (server->heard && server->unusable) {
         doctor_add(findings, DOCTOR_FILES_UNUSABLE, subject, "%s", "");
         return;
@@ -90,7 +97,8 @@ int doctor_spare_servers(const struct consensus_vitals *servers, size_t count)
     for (const struct consensus_vitals *server = servers; server < servers + count; server++) {
         voters += server->peer.voter;
         working += server->peer.voter && server->heard && !server->cut_off &&
-                   !server->catching_up && !server->condition.disk_stalled;
+                   !server->catching_up && !server->condition.disk_stalled && !server->conflict &&
+                   !server->unresponsive;
     }
     return working - (voters / 2 + 1);
 }

@@ -1,5 +1,6 @@
 """Tests the upgrade and downgrade paths in docs/how-to/upgrade.md, with this version and the last
 release in one cluster."""
+import functools
 import pathlib
 import re
 import shutil
@@ -68,6 +69,14 @@ def move_leadership_from(cluster, server):
         lambda: cluster.wait_leader() is not server
         or server.request("POST", "/v1/operator/raft/transfer-leader") is None,
     )
+
+
+def hand_over_to(cluster, server):
+    """Returns whether `server` leads, and otherwise requests a transfer to it."""
+    if cluster.wait_leader() is server:
+        return True
+    server.request("POST", "/v1/operator/raft/transfer-leader?id=" + server.node_id())
+    return False
 
 
 def wait_held(cluster, reason):
@@ -188,6 +197,45 @@ def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data():
             "a restore", lambda: cluster.servers[0].request("PUT", "/v1/snapshot", backup)[0] == 200
         )
         assert cluster.servers[0].get_json("/v1/kv/leader")[0]["Session"] == session
+
+
+def test_a_rolling_upgrade_with_leader_changes_in_each_mixed_state_loses_no_write():
+    """In each mixed state, every server is killed while it leads, and then all are restarted."""
+    with Site(3, binary=former()) as cluster:
+        cluster.wait_members()
+        session = lock(cluster.servers[0])
+        written = set()
+
+        def write():
+            for server in cluster.live():
+                key = "written/%d" % len(written)
+                server.store(key, "value")
+                written.add(key)
+
+        def check():
+            write()
+            state = cluster.wait_equal()["/v1/kv/?recurse&stale"]
+            assert written <= {entry["Key"] for entry in state}
+            assert [entry["Session"] for entry in state if entry["Key"] == "leader"] == [session]
+
+        for upgraded in cluster.servers[:2]:
+            restart(upgraded, BINARY)
+            for server in cluster.servers:
+                wait_for("its leadership", functools.partial(hand_over_to, cluster, server))
+                write()
+                server.kill()
+                write()
+                server.start()
+                check()
+            for server in cluster.servers:
+                server.kill()
+            for server in cluster.servers:
+                server.start()
+            check()
+        restart(cluster.servers[2], BINARY)
+        wait_raised(cluster.servers)
+        check()
+        assert not any(re.search("rejected an|contradicts", one.log()) for one in cluster.servers)
 
 
 def test_all_writes_are_accepted_while_a_server_is_down():

@@ -42,6 +42,8 @@ struct core_start {
     uint64_t seed;
     uint32_t idle_heartbeat_ms;
     uint32_t disk_test_ms;
+    bool listens;
+    uint32_t term_skip_max;
 };
 
 static inline struct raft_configuration core_configuration(size_t servers)
@@ -104,6 +106,8 @@ static inline void core_init(struct core *core, const struct core_start *start)
         }
     }
     options.disk_test_ms = start->disk_test_ms;
+    options.listens = start->listens;
+    options.term_skip_max = start->term_skip_max;
     options.idle_heartbeat_ms = start->idle_heartbeat_ms;
     assert_int_equal(raft_new(&options, &state, core->now_ms, &core->raft), RAFT_OK);
 }

@@ -523,6 +523,48 @@ static void a_server_with_unusable_files_waits_for_a_leader_of_the_others(void *
     cluster_free(cluster);
 }
 
+static bool target_has_no_leader(struct cluster *cluster)
+{
+    return cluster->servers[cluster->target].consensus->leader == 0;
+}
+
+static bool target_has_given_up(struct cluster *cluster)
+{
+    return !target_has_usable_files(cluster);
+}
+
+/* Server 0 is reverted and server 2 was down, so they elect a leader that lacks a write. */
+static void a_contradicted_log_is_kept_and_replaced_even_after_a_restart(void **state)
+{
+    struct cluster *cluster = cluster_new(3);
+
+    (void)state;
+    cluster_fill(cluster);
+    cluster_wait(cluster, all_have_caught_up);
+    cluster->target = 0;
+    restart_target(cluster, "cp -a $d $d.image");
+    cluster_stop(cluster, 2);
+    cluster_put(cluster, 1, "forgotten", "1");
+    cluster_written(cluster);
+    cluster_stop(cluster, 0);
+    run_in_data_dir(cluster, 0, "rm -r $d && mv $d.image $d");
+    /* The others do not prefer a server that cannot campaign, and it ignores their requests. */
+    cluster->target = 1;
+    cluster_wait(cluster, target_has_no_leader);
+    cluster->servers[1].consensus->catch_up.active = true;
+    cluster_start(cluster, 0);
+    cluster_start(cluster, 2);
+
+    cluster_wait(cluster, target_has_given_up);
+    restart_target(cluster, "test -f $d/log-conflict");
+    assert_false(target_has_usable_files(cluster));
+    assert_true(consensus_state_report(cluster->servers[1].consensus).lost_writes);
+    cluster_wait(cluster, target_has_usable_files);
+    cluster_wait(cluster, all_stores_equal);
+    run_in_data_dir(cluster, 1, "test -f $d/lost-writes && grep -q forgotten $d/raft/damaged/*");
+    cluster_free(cluster);
+}
+
 static bool first_segment_is_gone(struct cluster *cluster)
 {
     char path[128];
@@ -571,6 +613,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_mistake_in_peers_json_changes_nothing),
         cmocka_unit_test(a_server_with_unusable_files_rejoins_as_a_non_voter),
         cmocka_unit_test(a_server_with_unusable_files_waits_for_a_leader_of_the_others),
+        cmocka_unit_test(a_contradicted_log_is_kept_and_replaced_even_after_a_restart),
         cmocka_unit_test(a_running_server_replaces_a_damaged_log_with_a_snapshot),
     };
 

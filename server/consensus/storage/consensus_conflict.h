@@ -1,0 +1,39 @@
+#ifndef SERVER_CONSENSUS_STORAGE_CONSENSUS_CONFLICT_H
+#define SERVER_CONSENSUS_STORAGE_CONSENSUS_CONFLICT_H
+
+/* Acts on evidence that this server and the others have different histories. */
+
+#include "raft/raft.h"
+#include "server/consensus/consensus.h"
+
+struct consensus_conflict {
+    raft_id leader;       /* the last leader that has contradicted this server's log, or 0 */
+    raft_term term;       /* that leader's term */
+    uint64_t rejected_ms; /* when its last message was rejected */
+    bool outvoted;        /* A majority follows it, and this server is about to give up its log. */
+    uint64_t log_ms;      /* when to repeat the log message */
+    uint64_t alarm_until_ms; /* until when the lost writes are reported */
+};
+
+/* Resumes the report of writes that were lost shortly before this start. Cannot fail. */
+void consensus_conflict_open(struct consensus *consensus);
+/* Records that the Raft core has rejected the message of `event`, which is borrowed. */
+void consensus_conflict_rejected(struct consensus *consensus, const struct raft_event *event);
+/* Passes the position of server `from` to the Raft core. Borrows `position`. */
+void consensus_conflict_hear(struct consensus *consensus, raft_id from,
+                             const struct raft_position *position);
+/* Returns whether this server currently rejects the leader of the other servers. */
+bool consensus_conflict_rejects(const struct consensus *consensus);
+/* Gives up the log if a majority follows a leader that contradicts it. */
+void consensus_conflict_sweep(struct consensus *consensus, uint64_t now_ms);
+
+/* The next two functions block, and may run on a worker thread. */
+
+/* Returns CONSENSUS_EUNUSABLE if this server has given up its log and not yet replaced it,
+ * STORE_EIO if that is unknown, and otherwise 0. Sets `err` unless it returns 0. */
+int consensus_conflict_check_marker(const struct consensus *consensus, struct errmsg *err);
+/* Records that the log has been replaced, if it was given up. The caller must sync data_dir.
+ * Returns 0, or -1 with `err` set. */
+int consensus_conflict_replaced(const struct consensus *consensus, struct errmsg *err);
+
+#endif

@@ -1,0 +1,173 @@
+"""Tests what a site does after a server's disk has been reverted to a snapshot."""
+import base64
+import os
+import pathlib
+import re
+import shutil
+
+import pytest
+
+from harness import BINARY, SERVER_PORT, Site, setting_up, wait_for
+from harness.doctor import findings, finds
+from harness.process import run_program
+from harness.raft import leads, raft_stat, voters
+from harness.reverts import (
+    acquire,
+    copy_disk,
+    elect_without,
+    grant_and_revert,
+    holder,
+    revert_disk,
+    start_together,
+    wait_holder,
+)
+from harness.sources import ROOT
+
+QUICK_PROMOTION = {"autopilot": {"cleanup_dead_servers": False, "server_stabilization_time": "1s"}}
+# A busy machine must not use up the time for which a starting server prefers a better log.
+LONG_WAIT = {"performance": {"raft_multiplier": 3}}
+
+
+def status(server):
+    return server.cli("status").stdout
+
+
+def compare_old_keys(server, directory):
+    """Follows the manual's steps for finding the lost writes, and returns their output."""
+    for name in ("raft", "snapshots"):
+        shutil.copytree(pathlib.Path(server.data_dir, name, "damaged"), directory / name)
+    for name in ("format", "node-id"):
+        shutil.copy(pathlib.Path(server.data_dir, name), directory)
+    (directory / "proconsul").symlink_to(BINARY)
+    page = pathlib.Path(ROOT, "docs/how-to/recovery.md").read_text()
+    script = page.partition("```sh lost-keys\n")[2].partition("```")[0]
+    env = {
+        "PATH": "%s:%s" % (directory, os.environ["PATH"]),
+        "CONSUL_HTTP_ADDR": "%s:%d" % server.endpoint(),
+    }
+    return run_program(["sh", "-c", script], cwd=directory, env=env).stdout
+
+
+@pytest.mark.deep
+def test_the_lock_survives_while_the_intact_server_is_reachable():
+    """The reverted server starts together with one that missed the lock. These two are a majority,
+    but give way to the server that has it."""
+    with Site(3, LONG_WAIT) as site:
+        behind = site.others(site.wait_leader())[0]
+        _, intact = grant_and_revert(site, behind)
+
+        start_together(site, intact)
+
+        assert wait_holder(behind) == "db-1"
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("writes", [0, 300])
+def test_a_server_that_has_lost_writes_keeps_its_files_and_follows_the_majority(writes, tmp_path):
+    """The only server with the lock is cut off, so the others elect a leader without it. They would
+    use the same term again, and with many writes their log is also the shorter one."""
+    with Site(3, QUICK_PROMOTION, namespaces=True) as site:
+        behind = site.wait_leader()
+        _, intact = grant_and_revert(site, behind, writes)
+        term = raft_stat(intact, "term")
+        leader = elect_without(site, intact)
+        assert raft_stat(leader, "term") != term
+        assert acquire(leader, "db-2")
+
+        site.heal()
+
+        def replaced():
+            assert holder(intact) == "db-2"
+            return "replaced the contradicted files" in intact.log()
+
+        wait_for("the new files", replaced)
+        wait_for("its vote", lambda: intact.leader() and len(voters(leader)) == 3)
+        site.wait_equal()
+        assert {wait_holder(server) for server in site.servers} == {"db-2"}
+        for server in site.servers:
+            found = finds(server, "writes-lost", exactly=False)
+            assert intact.name in found["writes-lost"]["Summary"]
+            assert "disk-damage" not in found
+        assert "Acknowledged writes were lost" in status(leader)
+
+        assert "committed up to index" in pathlib.Path(intact.data_dir, "lost-writes").read_text()
+        lost = base64.b64encode(b"db-1").decode()
+        assert re.search('^<.*"%s"' % lost, compare_old_keys(intact, tmp_path), re.M)
+        intact.stop()
+        intact.start()
+        finds(intact, "writes-lost", exactly=False)
+
+
+def grow_and_revert(site):
+    """Adds two servers to a site of one and grants the lock. Then reverts the first server to the
+    time when it was alone, and leaves it stopped."""
+    with setting_up():
+        founder = site.servers[0]
+        site.wait_members()
+        copy = copy_disk(founder)
+        for _ in range(2):
+            site.add_server({"bootstrap_expect": None}).start()
+        wait_for("three voters", lambda: len(voters(founder)) == 3)
+        wait_for("the lock", lambda: acquire(founder, "db-1"))
+        revert_disk(founder, copy)
+        wait_for("a new leader", lambda: holder(site.servers[1]) == "db-1")
+    return founder
+
+
+@pytest.mark.deep
+def test_a_reverted_founder_that_knows_of_other_servers_waits_and_catches_up():
+    with Site(1, QUICK_PROMOTION | LONG_WAIT) as site:
+        founder = grow_and_revert(site)
+
+        founder.start()
+
+        assert not acquire(founder, "db-2")
+        site.wait_equal()
+        assert "election won" not in founder.log().rpartition("---- started")[2]
+
+
+@pytest.mark.deep
+def test_a_reverted_founder_stops_serving_when_it_hears_of_its_sites_leader():
+    """Nothing tells the server of the others before it has elected itself. No majority of its own
+    voters can outvote it, so it keeps its files and rejects their leader."""
+    with Site(1, QUICK_PROMOTION) as site:
+        founder = grow_and_revert(site)
+        founder.extra = {"retry_join": []}
+        for server in site.others(founder):
+            server.pause()
+        founder.start()
+        wait_for("its own election", lambda: leads(founder))
+
+        for server in site.others(founder):
+            server.resume()
+
+        wait_for("the end of its leadership", lambda: not leads(founder))
+        assert not acquire(founder, "db-2")
+        assert wait_holder(founder) == "db-1"
+        for server in site.others(founder):
+            found = finds(server, "log-conflict no-tolerance", exactly=False)
+            assert founder.name in found["log-conflict"]["Summary"]
+            assert "No further server may fail" in status(server)
+        assert not pathlib.Path(founder.data_dir, "raft", "damaged").exists()
+
+
+def test_a_server_that_is_recovered_alone_keeps_leading_when_the_lost_servers_return():
+    """They elect a leader and change their configuration, which makes it look like a later one."""
+    with Site(3, QUICK_PROMOTION) as site:
+        site.wait_members()
+        survivor, *lost = site.servers
+        survivor.kill()
+        lost[0].store("written", "without the survivor")
+        path = "/v1/operator/raft/peer?id=" + survivor.node_id()
+        wait_for("the removal", lambda: lost[0].request("DELETE", path)[0] == 200)
+        peers = '[{"id": "%s", "address": "%s:%d"}]'
+        peers %= (survivor.node_id(), survivor.address, SERVER_PORT)
+        pathlib.Path(survivor.data_dir, "raft", "peers.json").write_text(peers)
+
+        survivor.start()
+
+        wait_for("its election", lambda: leads(survivor))
+        wait_for("contact", lambda: "has a leader of its own" in survivor.log())
+        assert acquire(survivor, "db-1")
+        assert leads(survivor)
+        assert "writes-lost" not in findings(survivor)

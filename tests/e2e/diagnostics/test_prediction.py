@@ -75,7 +75,8 @@ def replay(server, state):
         if kind == "failed":
             write_check(members[name], value, "critical", "serfHealth")
         elif kind in ("passing", "critical"):
-            write_check(members[name], value, kind)
+            output = value.replace('"scope": "pg"', '"scope": "%s"' % scope)
+            write_check(members[name], output, kind)
         else:
             lock = "?acquire=" + members[name].session if kind == "members" else ""
             assert server.put(

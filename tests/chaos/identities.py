@@ -38,17 +38,17 @@ def other_databases(history, key, resolver, host):
     - A copy has the member's scope and name. An agent cannot tell them apart, unless the member's
       key had expired when the agent last saw the lock held."""
     contact, lock, identities = Contact(history), lock_spans(history), identity_spans(history)
-    last_answer, saw_holder = set(), 0
+    last_named, saw_holder = set(), 0
     for time, responses in history[key]:
         named, in_contact = responses.get(resolver, []), contact.guarantee_applies(host, time)
         found = {target: value_at(identities.get(target, []), time) for target in named}
         others = {target: one for target, one in found.items() if one not in (OWN, None)}
         if in_contact and resolver in responses:
-            last_answer = found.keys() - others.keys()
+            last_named = found.keys() - others.keys()
         if in_contact and value_at(lock, time):
             saw_holder = time
         for target, identity in others.items():
-            is_kept = not in_contact and target in last_answer
+            is_kept = not in_contact and target in last_named
             is_alike = identity == COPY and key_may_be_held(history, target, saw_holder)
             yield Sample(time, target, identity, is_kept or is_alike)
 

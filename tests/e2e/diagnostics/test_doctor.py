@@ -239,6 +239,9 @@ def test_the_status_and_the_settings_of_patroni_clusters(site):
         "resolve_host_names" in finds(server, "patroni-bare-cname")["patroni-bare-cname"]["Advice"]
     )
     old.register("primary")
+    new.register("replica", '{"patroni": {"scope": "staging"}}')
+    finds(server, "patroni-other-cluster check-critical")
+    new.register("replica")
     twin = MemberRecords(server, "pg", 4, "primary", namespace="other")
     twin.lead()
     finds(server, "patroni-shared-name")

@@ -385,6 +385,7 @@ static int reading_evaluate(struct dns_reading *reading, struct dns_resolver *r,
         .weight = instance_weight(service, state),
         .state = state,
         .omitted = (flags & PRIMARY_OMITTED) != 0,
+        .lagging = (flags & PRIMARY_LAGGING) != 0,
         .declared = primary_declared(service, &leader_key, &member),
         .wan = dns_site_translates(r),
         .tags = service->tags,
@@ -436,6 +437,9 @@ bool dns_instance_is_healthy(const struct dns_resolver *r, const struct dns_inst
  * instance. */
 static bool instance_has_tag(const struct dns_instance *instance, struct slice tag)
 {
+    if (instance->lagging && primary_hides_tag(PRIMARY_LAGGING, tag)) {
+        return false;
+    }
     return tag.size == 0 || (strings_contain_nocase(instance->tags, tag) &&
                              !(instance->omitted && primary_is_leader_tag(tag)));
 }

@@ -214,6 +214,7 @@ struct dns_instance {
     uint32_t weight;
     enum dns_check_state state;
     bool omitted;  /* Lookups by a leader's tag leave it out (kv/catalog/primary.h). */
+    bool lagging;  /* Lookups by the tag "replica" leave it out. */
     bool declared; /* Its definition names a leader key, so every lookup asks for the primary. */
     bool wan;      /* The response has its WAN address (translate_wan_addrs). */
     struct strings tags;

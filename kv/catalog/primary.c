@@ -5,6 +5,7 @@
 #include <assert.h>
 
 #include "kv/catalog/catalog_key.h"
+#include "kv/catalog/readers.h"
 
 /* The marker by which a server tells a client agent's DNS mirror that an instance has PRIMARY_KEPT,
  * so that its serfHealth check is ignored. It is sent in catalog_service.extra. Forging the marker
@@ -15,6 +16,11 @@
 /* This output does not name the member that holds the lock. That name is the leader key's value,
  * which the client may not be allowed to read. */
 #define OMITTED_OUTPUT SLICE_LITERAL("Another member holds the Patroni leader lock")
+#define READERS_CHECK_ID_PREFIX "_patroni_readers:"
+#define NO_READERS_OUTPUT SLICE_LITERAL("This member is not a current replica")
+/* The marker of an instance that has lost its tag "replica". A prepared query for "!replica" in
+ * another datacenter would otherwise take it for the primary. */
+#define MIRROR_LAGGING SLICE_LITERAL("{\"LaggingReplica\":true}")
 
 /* --- keys and records --- */
 
@@ -63,27 +69,44 @@ static struct slice key_slice(const struct primary_key *key)
     return slice_from(key->data, key->size);
 }
 
+struct slice primary_key_of_instance(struct primary_key *key, enum primary_record record,
+                                     struct slice node, struct slice service_id)
+{
+    key_begin(key, record);
+    key_add_instance(key, node, service_id);
+    return key_slice(key);
+}
+
 struct slice primary_key_of_tie(struct primary_key *key, struct slice node, struct slice service_id)
 {
-    key_begin(key, PRIMARY_RECORD_TIE);
-    key_add_instance(key, node, service_id);
+    return primary_key_of_instance(key, PRIMARY_RECORD_TIE, node, service_id);
+}
+
+struct slice primary_key_of_cluster(struct primary_key *key, enum primary_record record,
+                                    struct slice leader_key)
+{
+    key_begin(key, record);
+    key_add_cluster(key, leader_key);
+    return key_slice(key);
+}
+
+struct slice primary_key_listed(struct primary_key *key, enum primary_record record,
+                                const struct primary_tie *tie)
+{
+    (void)primary_key_of_cluster(key, record, tie->leader_key);
+    key_add_instance(key, tie->node, tie->service_id);
     return key_slice(key);
 }
 
 struct slice primary_key_in_cluster(struct primary_key *key, const struct primary_tie *tie)
 {
-    key_begin(key, PRIMARY_RECORD_CLUSTER);
-    key_add_cluster(key, tie->leader_key);
-    key_add_instance(key, tie->node, tie->service_id);
-    return key_slice(key);
+    return primary_key_listed(key, PRIMARY_RECORD_CLUSTER, tie);
 }
 
 struct slice primary_key_remembered(struct primary_key *key, struct slice node,
                                     struct slice service_id)
 {
-    key_begin(key, PRIMARY_RECORD_REMEMBERED);
-    key_add_instance(key, node, service_id);
-    return key_slice(key);
+    return primary_key_of_instance(key, PRIMARY_RECORD_REMEMBERED, node, service_id);
 }
 
 struct slice primary_key_of_member(struct primary_key *key, enum primary_record record,
@@ -226,7 +249,26 @@ bool primary_concerns(const struct catalog_service *service)
 
 unsigned primary_mirror_flags(const struct catalog_service *service)
 {
+    if (slice_equal(service->extra, MIRROR_LAGGING)) {
+        return PRIMARY_LAGGING;
+    }
     return slice_equal(service->extra, MIRROR_KEPT) ? PRIMARY_KEPT : 0;
+}
+
+static int reader_flags(struct store_txn *txn, const struct catalog_service *service,
+                        unsigned *flags)
+{
+    struct primary_tie tie;
+
+    if (readers_mode_of(service) == READERS_MODE_UNSET) {
+        return STORE_OK;
+    }
+    const int rc = readers_tie_get(txn, service->node, service->id, &tie);
+
+    if (rc == STORE_OK) {
+        *flags = tie.flags;
+    }
+    return store_ignore_missing(rc);
 }
 
 int primary_flags(struct store_txn *txn, const struct catalog_service *service, unsigned *flags)
@@ -235,7 +277,7 @@ int primary_flags(struct store_txn *txn, const struct catalog_service *service, 
 
     *flags = 0;
     if (!primary_concerns(service)) {
-        return STORE_OK;
+        return reader_flags(txn, service, flags);
     }
     const int rc = primary_tie_get(txn, service->node, service->id, &tie);
 
@@ -250,20 +292,37 @@ bool primary_is_leader_tag(struct slice tag)
            slice_equal_nocase(tag, SLICE_LITERAL("standby-leader"));
 }
 
+bool primary_hides_tag(unsigned flags, struct slice tag)
+{
+    if ((flags & PRIMARY_OMITTED) != 0 && primary_is_leader_tag(tag)) {
+        return true;
+    }
+    return (flags & PRIMARY_LAGGING) != 0 && slice_equal_nocase(tag, SLICE_LITERAL("replica"));
+}
+
 void primary_check_make(struct primary_check *out, const struct catalog_service *service)
 {
-    const size_t head = sizeof(CHECK_ID_PREFIX) - 1;
+    struct slice prefix = SLICE_LITERAL(CHECK_ID_PREFIX);
+    struct slice name = SLICE_LITERAL("Patroni Leader Lock");
+    struct slice output = OMITTED_OUTPUT;
 
-    /* primary_concerns has limited the ID's length. */
+    if (readers_mode_of(service) != READERS_MODE_UNSET) {
+        prefix = SLICE_LITERAL(READERS_CHECK_ID_PREFIX);
+        name = SLICE_LITERAL("Patroni Readers");
+        output = NO_READERS_OUTPUT;
+    }
+    const size_t head = prefix.size;
+
+    /* Only an instance with a short ID has flags. */
     assert(head + service->id.size <= sizeof(out->id));
-    memcpy(out->id, CHECK_ID_PREFIX, head);
+    memcpy(out->id, prefix.data, head);
     memcpy(out->id + head, service->id.data, service->id.size);
     out->check = (struct catalog_check){
         .node = service->node,
         .id = slice_from(out->id, head + service->id.size),
-        .name = SLICE_LITERAL("Patroni Leader Lock"),
+        .name = name,
         .status = SLICE_LITERAL("critical"),
-        .output = OMITTED_OUTPUT,
+        .output = output,
         .service_id = service->id,
         .service_name = service->name,
         .service_tags = service->tags,
@@ -297,6 +356,9 @@ struct catalog_check primary_check_shown(unsigned flags, const struct catalog_ch
                !catalog_check_is_critical(check)) {
         shown.status = SLICE_LITERAL("critical");
         shown.output = OMITTED_OUTPUT;
+        if ((flags & PRIMARY_NO_READERS) != 0) {
+            shown.output = NO_READERS_OUTPUT;
+        }
     }
     return shown;
 }
@@ -307,12 +369,12 @@ void primary_hide_tags(unsigned flags, struct catalog_service *service, struct b
     struct slice tag;
     uint32_t count = 0;
 
-    if ((flags & PRIMARY_OMITTED) == 0 || primary_adds_check(flags)) {
+    if ((flags & (PRIMARY_OMITTED | PRIMARY_LAGGING)) == 0 || primary_adds_check(flags)) {
         return;
     }
     buffer_clear(tags);
     while (strings_next(&it, &tag)) {
-        if (!primary_is_leader_tag(tag)) {
+        if (!primary_hides_tag(flags, tag)) {
             strings_pack_add(tags, tag);
             count++;
         }
@@ -361,10 +423,12 @@ int primary_mirror_adapt(struct store_txn *txn, struct catalog_registration *reg
         catalog_check_encode(tags, &added.check);
         buffer_put_string(checks, buffer_slice(tags));
         registration->check_count++;
-    } else if ((flags & PRIMARY_OMITTED) != 0) {
-        primary_hide_tags(flags, service, tags);
-    } else if ((flags & PRIMARY_KEPT) != 0) {
+    }
+    primary_hide_tags(flags, service, tags);
+    if ((flags & (PRIMARY_KEPT | PRIMARY_OMITTED)) == PRIMARY_KEPT) {
         service->extra = MIRROR_KEPT;
+    } else if ((flags & PRIMARY_LAGGING) != 0) {
+        service->extra = MIRROR_LAGGING;
     }
     return tags->failed || checks->failed ? STORE_ENOMEM : rc;
 }
@@ -375,8 +439,10 @@ void primary_note_instance(struct store_txn *txn, const struct catalog_service *
 {
     struct catalog_key key;
 
-    if (primary_concerns(service) && catalog_key_begin(&key, service->node) &&
-        catalog_key_add(&key, service->id)) {
+    if (!primary_concerns(service) && readers_mode_of(service) == READERS_MODE_UNSET) {
+        return;
+    }
+    if (catalog_key_begin(&key, service->node) && catalog_key_add(&key, service->id)) {
         store_note(txn, STORE_TOPIC_TIE, catalog_key_slice(&key));
     }
 }

@@ -79,6 +79,10 @@ enum primary_flag {
     /* The checks are unanswered, and the member has renewed or its cluster is paused. Lookups
      * therefore ignore the instance's own critical checks. */
     PRIMARY_EXCUSED = 1 << 19,
+
+    /* The rule for readers sets these flags (server/state/primary/readers.h). */
+    PRIMARY_LAGGING = 1 << 20,    /* Lookups by the tag "replica" leave the instance out. */
+    PRIMARY_NO_READERS = 1 << 21, /* Only a reader's tie has it. The instance counts as critical. */
 };
 
 /* What /v1/internal/ties/ tells a node's agent in addition to a tie's flags, in the same number.
@@ -114,19 +118,25 @@ struct primary_tie {
  * names a leader key and a member. The ID must also fit PRIMARY_ID_BYTES_MAX. */
 bool primary_concerns(const struct catalog_service *service);
 /* Gets an instance's primary_flag bits, which are 0 if it is not tied to a Patroni leader key. The
- * store is read only if primary_concerns is true. A client agent's partial store (the mirror) has
- * no ties, so there the only possible flag is PRIMARY_KEPT. */
+ * store is read only if primary_concerns is true, or if the service has opted in to the rule for
+ * readers. A client agent's partial store (the mirror) has no ties, so there the result is that of
+ * primary_mirror_flags. */
 int primary_flags(struct store_txn *txn, const struct catalog_service *service, unsigned *flags);
 /* Returns the flags of an instance that primary_mirror_adapt has rewritten. */
 unsigned primary_mirror_flags(const struct catalog_service *service);
 /* Returns true for the tags primary, master and standby-leader, ignoring case. */
 bool primary_is_leader_tag(struct slice tag);
+/* Returns true if a lookup by `tag` leaves out an instance with these flags. */
+bool primary_hides_tag(unsigned flags, struct slice tag);
 
 /* Returns true if an instance with these flags is shown with an extra critical check, which
  * primary_check_make builds. That applies if its metadata names a Patroni leader key and another
- * member holds the lock. */
+ * member holds the lock, or if the rule for readers omits it. */
 static inline bool primary_adds_check(unsigned flags)
 {
+    if ((flags & PRIMARY_NO_READERS) != 0) {
+        return true;
+    }
     return (flags & PRIMARY_OMITTED) != 0 && (flags & PRIMARY_DECLARED) != 0;
 }
 
@@ -143,9 +153,8 @@ struct primary_check {
     struct catalog_check check;
     char id[PRIMARY_ID_BYTES_MAX + 32];
 };
-/* Builds the synthetic critical check for an instance whose metadata names a Patroni leader key
- * that another member has locked. `out` borrows from `service`, for which primary_concerns must be
- * true. */
+/* Builds the synthetic critical check for an instance for whose flags primary_adds_check is true.
+ * `out` borrows from `service`. */
 void primary_check_make(struct primary_check *out, const struct catalog_service *service);
 /* Returns true if `check` must be ignored when computing the health of an instance with these
  * flags. `check` must belong to the instance or its node. That applies to serfHealth with
@@ -156,14 +165,14 @@ bool primary_ignores_check(unsigned flags, const struct catalog_check *check);
  * the checks themselves. If primary_adds_check is true, the instance's own checks appear as
  * critical, because some clients read only those. The result borrows from `check`. */
 struct catalog_check primary_check_shown(unsigned flags, const struct catalog_check *check);
-/* Removes the leader tags from an instance that lookups of the primary must omit, unless it gets a
+/* Removes the tags for which primary_hides_tag is true, unless the instance gets a
  * critical check instead. This is for readers that filter by tag themselves. `tags` is scratch
  * space from which `service` then borrows; tags->failed is set if memory runs out. */
 void primary_hide_tags(unsigned flags, struct catalog_service *service, struct buffer *tags);
 
 /* Rewrites an instance's registration before it is sent to a client agent's DNS mirror. The mirror
  * knows nothing about Patroni leader locks, so their effect is written into the registration. An
- * instance with PRIMARY_OMITTED loses its leader tags or gets critical checks, which agents of
+ * instance that is omitted loses tags or gets critical checks, which agents of
  * every version understand. So do the passing checks of an instance with PRIMARY_EXCUSED. An
  * instance with PRIMARY_KEPT gets a marker that primary_flags
  * recognizes.
@@ -205,6 +214,10 @@ enum primary_record {
     /* The tie of an instance whose node was removed: as for PRIMARY_RECORD_TIE -> the removal's
      * Raft index (u64), its Unix time in milliseconds or 0 (u64), and the tie */
     PRIMARY_RECORD_REMEMBERED = 'd',
+    PRIMARY_RECORD_READER = 'r',  /* as for PRIMARY_RECORD_TIE -> reader's tie (readers.h) */
+    PRIMARY_RECORD_READERS = 'q', /* like PRIMARY_RECORD_CLUSTER, for readers' ties */
+    /* leader key's size and text -> the lagging replicas (server/state/primary/readers.h) */
+    PRIMARY_RECORD_LAGGING = 'b',
     PRIMARY_RECORD_EARLY =
         'e', /* leader key -> struct early_record (server/state/primary/early.h) */
 };
@@ -242,6 +255,16 @@ void primary_scan_end(struct primary_scan *scan);
  * long, the result matches no record. */
 struct slice primary_key_of_tie(struct primary_key *key, struct slice node,
                                 struct slice service_id);
+/* Like primary_key_of_tie, for any kind of record about an instance. */
+struct slice primary_key_of_instance(struct primary_key *key, enum primary_record record,
+                                     struct slice node, struct slice service_id);
+/* Builds the key of a record about a whole cluster in `key`, and returns it. It is also the prefix
+ * of the results of primary_key_listed. */
+struct slice primary_key_of_cluster(struct primary_key *key, enum primary_record record,
+                                    struct slice leader_key);
+/* Like primary_key_in_cluster, for any kind of list. */
+struct slice primary_key_listed(struct primary_key *key, enum primary_record record,
+                                const struct primary_tie *tie);
 /* Like primary_key_of_tie, for the record that remembers the tie after its node's removal. */
 struct slice primary_key_remembered(struct primary_key *key, struct slice node,
                                     struct slice service_id);

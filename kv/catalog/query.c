@@ -202,10 +202,13 @@ static bool meta_matches(struct strings wanted, struct strings meta)
 static bool tag_matches(struct slice tag, struct strings tags, unsigned flags)
 {
     if (slice_starts_with(tag, SLICE_LITERAL("!"))) {
-        return !strings_contain_nocase(tags, slice_from(tag.data + 1, tag.size - 1));
+        const struct slice unwanted = slice_from(tag.data + 1, tag.size - 1);
+
+        /* Another datacenter sends a lagging replica without its tag. */
+        return !strings_contain_nocase(tags, unwanted) &&
+               !primary_hides_tag(flags & PRIMARY_LAGGING, unwanted);
     }
-    return strings_contain_nocase(tags, tag) &&
-           !((flags & PRIMARY_OMITTED) != 0 && primary_is_leader_tag(tag));
+    return strings_contain_nocase(tags, tag) && !primary_hides_tag(flags, tag);
 }
 
 bool query_matches(const struct query *query, const struct catalog_node *node,

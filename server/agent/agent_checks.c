@@ -83,15 +83,18 @@ static void agent_check_set(struct agent_check *check, enum probe_status status,
         return;
     }
     /* The servers predict what Patroni will do from a few fields of its response. They recognize
-     * blocked replay by several responses with the same position, and also need to see its end. */
+     * blocked or late replay by several responses, and also need to see its end. */
     const struct slice previous = buffer_slice(&check->output);
     const bool was_blocked = check->replay_blocked;
+    const bool was_late = check->replay_late;
 
     check->replay_blocked = patroni_check_is_blocked(previous, output, was_blocked);
+    check->replay_late = patroni_check_is_late(output, now_ms, &check->replay_goal);
     /* The servers may be ignoring a check that has got no response, and must stop at once. */
     const bool contact_changed = check->essential && primary_output_is_unanswered(output) !=
                                                          primary_output_is_unanswered(previous);
     const bool urgent = first_reason || contact_changed || was_blocked || check->replay_blocked ||
+                        was_late || check->replay_late ||
                         patroni_check_digest(output) != patroni_check_digest(previous);
 
     buffer_clear(&check->output);

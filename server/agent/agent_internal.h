@@ -19,6 +19,7 @@
 #include "server/agent/agent_store.h"
 #include "server/net/check/probe.h"
 #include "server/net/check/script.h"
+#include "server/state/patroni/patroni_api.h"
 #include "server/state/tables/check_schedule.h"
 
 enum {
@@ -193,12 +194,14 @@ struct agent_check {
     /* Only the output has changed. The agent sends it to the catalog at output_due_ms. */
     bool output_deferred;
     bool replay_blocked; /* the last result of patroni_check_is_blocked */
+    bool replay_late;    /* the last result of patroni_check_is_late */
     bool ran;            /* False while agent_resync() waits for this check to run. */
     bool reported;       /* A client has updated this TTL check since it was registered. */
     /* True if the check has had no result since the agent started. The catalog may still have the
      * result from before the restart. */
     bool awaits_result;
     bool has_result; /* False while `status` is only the initial one. */
+    struct patroni_replay_goal replay_goal;
     struct agent_sync sync;
     uint64_t output_due_ms;
     /* Until this time, the check is repeated every AGENT_HURRY_MS while it fails, because its

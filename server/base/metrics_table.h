@@ -118,6 +118,8 @@ METRIC(PATRONI_CHANGE_TIME, GAUGE, "patroni.change_time_seconds", "",
        "Unix time of each cluster's last change of primary, with its kind and cause")
 METRIC(PATRONI_PREDICTION, GAUGE, "patroni.prediction", "",
        "1 for each cluster, with the answers of its prediction")
+METRIC(PATRONI_REPLICA_OMITTED, GAUGE, "patroni.replica_omitted_time_seconds", "",
+       "Unix time since which each replica that is omitted for readers has not been current")
 METRIC(PATRONI_STATUS, GAUGE, "patroni.status", "", "1 for each status that a cluster has")
 METRIC(PATRONI_CLUSTERS, GAUGE, "patroni.clusters", "",
        "Patroni clusters, as counted by the leader")

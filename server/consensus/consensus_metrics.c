@@ -318,6 +318,7 @@ static int consensus_metrics_command(struct slice command)
     case COMMAND_AGENT_CAS:
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
+    case COMMAND_READERS:
     case COMMAND_DISMISS:
     case COMMAND_PRIMARY_EXPIRE:
     case COMMAND_EARLY_RECORD:

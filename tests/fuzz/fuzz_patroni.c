@@ -6,6 +6,7 @@
 
 #include "server/agent/primary/declare_rule.h"
 #include "server/base/json.h"
+#include "server/diagnostics/patroni/patroni_lag.h"
 #include "server/diagnostics/patroni/patroni_predict.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/commands/command.h"
@@ -63,6 +64,25 @@ static void fuzz_write(struct store_txn *txn, struct slice input)
     buffer_deinit(&command);
 }
 
+/* Uses the input as the stored list of lagging replicas too, if it is one. */
+static void fuzz_lag(struct slice input, const struct predict_facts *facts,
+                     const struct prediction *prediction)
+{
+    struct patroni_lag_input lag = {
+        .facts = facts, .prediction = prediction, .holder = facts->holder, .list = SLICE_EMPTY};
+    struct buffer list = {0};
+    uint64_t expires_ms = 0;
+
+    if (readers_list_valid(input)) {
+        lag.list = input;
+    }
+    patroni_lag_evaluate(&lag, &list, &expires_ms);
+    assert(list.failed || readers_list_valid(buffer_slice(&list)));
+    assert(expires_ms == 0 || expires_ms > facts->now_ms);
+    buffer_deinit(&list);
+    (void)readers_tie_decode(input, &(struct primary_tie){0});
+}
+
 /* Uses the input as every key and as the output of every check, together with a history. */
 static void fuzz_predict(struct slice input)
 {
@@ -93,6 +113,7 @@ static void fuzz_predict(struct slice input)
     (void)patroni_check_digest(input);
     (void)primary_output_is_unanswered(input);
     (void)patroni_check_is_blocked(input, input, false);
+    (void)patroni_check_is_late(input, 1, &(struct patroni_replay_goal){0});
     (void)patroni_api_report(true, input, SLICE_LITERAL("pg/leader"), SLICE_LITERAL("a"),
                              &(struct patroni_report){0});
     assert(patroni_json_milliseconds(input) >= 0);
@@ -100,6 +121,7 @@ static void fuzz_predict(struct slice input)
     patroni_history_add_member(&history, SLICE_LITERAL("b"), &entry, 1);
     patroni_predict(&facts, &prediction);
     assert(prediction.expires_ms == 0 || prediction.expires_ms > facts.now_ms);
+    fuzz_lag(input, &facts, &prediction);
 }
 
 /* Uses the input as a check's URL, as its response and as a server's list of members. */

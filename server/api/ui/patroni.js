@@ -127,7 +127,9 @@ function dnsOf(cluster, instance) {
       ? state("warning", "omitted")
       : instance.Checks.length
         ? state("critical", "not in DNS")
-        : state("passing", "in DNS");
+        : instance.Lagging
+          ? state("warning", "omitted for readers")
+          : state("passing", "in DNS");
   return h(
     "div",
     named,
@@ -282,6 +284,15 @@ function clusterCard(cluster) {
       SynchronousMode && [
         h("dt", "Sync standby"),
         h("dd", synchronous ? state("passing", synchronous) : state("warning", "none")),
+      ],
+      cluster.LaggingReplicas && [
+        h("dt", "Readers"),
+        h(
+          "dd",
+          cluster.LaggingReplicas.map(({ Level, Summary }) =>
+            h("div", state("warning", Level), " ", Summary),
+          ),
+        ),
       ],
       EarlyFailover && [h("dt", "Early failover"), h("dd", earlyFailover(EarlyFailover))],
     ),

@@ -440,11 +440,12 @@ static bool listing_tags_match(const struct http_request *request, struct string
     return true;
 }
 
-static bool listing_needs_leader(const struct http_request *request)
+/* Returns true if the request asks for a tag that is hidden for an instance with these flags. */
+static bool listing_asks_for_hidden_tag(const struct http_request *request, unsigned flags)
 {
     for (size_t i = 0; i < request->param_count; i++) {
         if (slice_equal(request->params[i].name, SLICE_LITERAL("tag")) &&
-            primary_is_leader_tag(request->params[i].value)) {
+            primary_hides_tag(flags, request->params[i].value)) {
             return true;
         }
     }
@@ -459,9 +460,11 @@ int listing_instance_next(struct listing *listing, bool with_checks,
 
     *wanted = rc == STORE_OK && listing_tags_match(listing->request, service->tags) &&
               listing_meta_matches(listing->request, node->meta);
-    if (*wanted && listing_needs_leader(listing->request)) {
+    if (*wanted &&
+        listing_asks_for_hidden_tag(listing->request, PRIMARY_OMITTED | PRIMARY_LAGGING)) {
         rc = primary_flags(listing->txn, service, &flags);
-        *wanted = (flags & PRIMARY_OMITTED) == 0 || (with_checks && primary_adds_check(flags));
+        *wanted = !listing_asks_for_hidden_tag(listing->request, flags) ||
+                  (with_checks && primary_adds_check(flags));
     }
     return rc;
 }

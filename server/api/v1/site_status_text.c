@@ -230,6 +230,11 @@ void site_status_add_details(json_t *cluster, uint64_t now_ms)
         buffer_append_slice(&text, json_get_slice(item, "Name"));
         add_line(lines, "Former primary", &text);
     }
+    json_array_foreach(json_object_get(cluster, "LaggingReplicas"), i, item)
+    {
+        buffer_append_slice(&text, json_get_slice(item, "Summary"));
+        add_line(lines, "Readers", &text);
+    }
     add_lock_line(lines, cluster);
     add_incident_line(lines, "Last change", json_object_get(cluster, "LastChange"), now_ms);
     if (outage != NULL) {

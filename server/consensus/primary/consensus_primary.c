@@ -275,6 +275,9 @@ void consensus_primary_report(enum journal_kind kind, const struct primary_tie *
                                      "response; check Patroni's REST API and its certificate"},
         [JOURNAL_PRIMARY_REMOVED] = {LOG_INFO, "an instance that was omitted from the primary's "
                                                "name has been deregistered"},
+        [JOURNAL_READER_OMITTED] = {LOG_WARN, "omitting an instance for readers, because it is not "
+                                              "a current replica; run proconsul status"},
+        [JOURNAL_READER_ADMITTED] = {LOG_INFO, "no longer omitting an instance for readers"},
         [JOURNAL_FORMER_SILENT] = {LOG_WARN, "a former primary has not reported its demotion; "
                                              "check that its PostgreSQL is stopped or read-only"},
         [JOURNAL_FORMER_DEMOTED] = {LOG_INFO, "a former primary has reported its demotion"},

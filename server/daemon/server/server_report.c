@@ -12,6 +12,7 @@
 #include "server/base/log.h"
 #include "server/base/wall.h"
 #include "server/daemon/server/server_commits.h"
+#include "server/daemon/server/server_readers.h"
 #include "session/session.h"
 
 enum {
@@ -66,6 +67,36 @@ static struct buffer *series_begin(struct server_report *report, int kind, struc
     return out;
 }
 
+/* Adds a series for each replica that a name for readers omits. */
+static void series_add_omitted(struct server_report *report, struct slice leader_key)
+{
+    struct buffer text = {0};
+    const json_t *member;
+    uint64_t since_ms;
+    size_t i;
+
+    if (patroni_scan_render(&report->scan, leader_key, &text) != STORE_OK) {
+        buffer_deinit(&text);
+        return;
+    }
+    json_t *cluster = json_loadb(text.data, text.size, JSON_ALLOW_NUL, NULL);
+
+    json_array_foreach(json_object_get(cluster, "LaggingReplicas"), i, member)
+    {
+        if (json_is_true(json_object_get(member, "Omitted")) &&
+            wall_parse(json_get_slice(member, "Since"), &since_ms)) {
+            struct buffer *out = series_begin(report, SERIES_OMITTED, leader_key);
+
+            buffer_append_text(out, ",member=\"");
+            percent_encode(out, json_get_slice(member, "Name"), PERCENT_UNRESERVED "/");
+            buffer_printf(out, "\",reason=\"%s\"} %.3f%c", json_get_text(member, "Reason"),
+                          (double)since_ms / 1000, 0);
+        }
+    }
+    json_decref(cluster);
+    buffer_deinit(&text);
+}
+
 static bool server_see_cluster(void *context, struct slice key, const struct patroni_health *health)
 {
     struct server_report *report = context;
@@ -95,6 +126,9 @@ static bool server_see_cluster(void *context, struct slice key, const struct pat
         buffer_printf(series_begin(report, SERIES_OUTAGE, key), "} %.1f%c",
                       json_number_value(json_object_get(change, "OutageSeconds")), 0);
     }
+    if (health->omitted_replicas > 0) {
+        series_add_omitted(report, key);
+    }
     if (server_commits_follow(report, key, health)) {
         report->scan_version = 0;
     }
@@ -104,9 +138,9 @@ static bool server_see_cluster(void *context, struct slice key, const struct pat
 /* Sets the patroni.* gauges to the result of the scan, or ends them if that is not `known`. */
 static void server_publish_patroni(struct server_report *report, bool known)
 {
-    static const int labelled[SERIES_COUNT] = {METRIC_PATRONI_STATUS, METRIC_PATRONI_PREDICTION,
-                                               METRIC_PATRONI_CHANGE_TIME,
-                                               METRIC_PATRONI_CHANGE_OUTAGE};
+    static const int labelled[SERIES_COUNT] = {
+        METRIC_PATRONI_STATUS, METRIC_PATRONI_PREDICTION, METRIC_PATRONI_CHANGE_TIME,
+        METRIC_PATRONI_CHANGE_OUTAGE, METRIC_PATRONI_REPLICA_OMITTED};
     struct metrics *metrics = report->metrics;
     const struct patroni_counts *counts = &report->scan.counts;
     const struct {
@@ -188,8 +222,10 @@ void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
     /* The lag is unknown until the store has been current once, and while it cannot be written. */
     patroni_index_set_age(report->patroni,
                           lag_ms != UINT64_MAX ? lag_ms : freshness.last_contact_ms);
+    server_readers_watch(report, elapsed_ms, freshness.known_leader);
     if (freshness.known_leader) {
         patroni_index_tick(report->patroni, elapsed_ms);
+        server_readers_propose(report, elapsed_ms);
         report->leaderless_ms = report->leaderless_log_ms = 0;
         return;
     }

@@ -9,7 +9,7 @@
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/gossip/membership.h"
 
-enum { SERIES_STATUS, SERIES_PREDICTION, SERIES_TIME, SERIES_OUTAGE, SERIES_COUNT };
+enum { SERIES_STATUS, SERIES_PREDICTION, SERIES_TIME, SERIES_OUTAGE, SERIES_OMITTED, SERIES_COUNT };
 
 /* Set the first six members, which are borrowed, and zero the rest. */
 struct server_report {
@@ -30,6 +30,11 @@ struct server_report {
     uint64_t scan_version; /* the sum of the versions of `patroni` and `history` at the last scan's
                               start, or 0 */
     uint64_t scan_age_ms;  /* time since the last such scan ended */
+    struct {
+        uint64_t term;    /* the Raft term at the last tick */
+        uint64_t idle_ms; /* time since the last proposals */
+        size_t proposals; /* those that have not ended */
+    } readers;
 };
 
 /* Updates the patroni.* gauges, and reports the lack of a leader. Call it at least once a second.

@@ -1,8 +1,9 @@
-/* Reports the critical health checks in the catalog. */
+/* Reports the critical health checks in the catalog, and the checks of replicas that ignore lag. */
 
 #include <stdio.h>
 #include <string.h>
 
+#include "kv/catalog/readers.h"
 #include "kv/util/macros.h"
 #include "server/consensus/consensus.h"
 #include "server/diagnostics/doctor/doctor_internal.h"
@@ -101,7 +102,32 @@ static void check_evaluate(struct doctor_round *round, const struct catalog_chec
     json_decref(needs);
 }
 
-static int checks_scan(struct doctor_round *round, struct catalog_scan *scan)
+/* Mentions a service that checks Patroni's /replica, and has not opted in to the rule for readers.
+ */
+static void check_evaluate_readers(struct doctor_round *round, struct store_txn *txn,
+                                   const struct catalog_check *check)
+{
+    char node[DOCTOR_DETAIL_BYTES_MAX];
+    struct catalog_service service;
+
+    if (!slice_equal(path_in(check->output), SLICE_LITERAL("replica")) ||
+        patroni_check_body(check->output).size == 0 ||
+        catalog_service_get(txn, check->node, check->service_id, &service) != STORE_OK ||
+        primary_concerns(&service) || readers_mode_of(&service) != READERS_MODE_UNSET ||
+        !slice_copy_text(check->node, node, sizeof(node)) ||
+        json_object_size(round->findings.map) >= DOCTOR_FINDINGS_MAX / 2) {
+        return;
+    }
+    json_t *needs = json_array();
+
+    doctor_need(needs, RESOURCE_SERVICE, service.name);
+    doctor_add(&round->findings, DOCTOR_READERS_UNFILTERED,
+               (struct doctor_subject){.node = node, .needs = needs}, "%.*s",
+               (int)service.name.size, service.name.data);
+    json_decref(needs);
+}
+
+static int checks_scan(struct doctor_round *round, struct store_txn *txn, struct catalog_scan *scan)
 {
     struct catalog_check check;
     int rc = round->next_check.size == 0
@@ -111,6 +137,7 @@ static int checks_scan(struct doctor_round *round, struct catalog_scan *scan)
     for (int i = 0; i < STEP_CHECKS && rc == STORE_OK; i++) {
         if ((rc = catalog_checks_next(scan, &check)) == STORE_OK) {
             check_evaluate(round, &check);
+            check_evaluate_readers(round, txn, &check);
         }
     }
     if (rc == STORE_OK) {
@@ -131,7 +158,7 @@ bool doctor_checks_step(struct doctor_round *round)
         return doctor_store_failed(round, rc);
     }
     if ((rc = catalog_checks_begin(&scan, &txn, SLICE_EMPTY)) == STORE_OK) {
-        rc = checks_scan(round, &scan);
+        rc = checks_scan(round, &txn, &scan);
         catalog_scan_end(&scan);
     }
     store_read_end(&txn);

@@ -275,6 +275,10 @@ static const struct kind {
          "The dynamic configuration of Patroni cluster {Cluster} lacks the recommended {Detail}.",
          "Commits may wait longer for a silent synchronous standby. The members' local settings "
          "were not checked. See docs/how-to/patroni-settings.md for the values and their price."},
+    [DOCTOR_READERS_UNFILTERED] =
+        {"readers-unfiltered", INFO, 0,
+         "The service {Detail} on {Nodes} leads to replicas, however old their data is.",
+         "Add patroni-readers = \"stale\" to its meta. See docs/reference/readers.md."},
     [DOCTOR_EARLY_NOT_ARMED] =
         {"early-failover-not-armed", WARNING, SWITCHOVER,
          "Early failover is not armed for Patroni cluster {Cluster}: {Detail}.",

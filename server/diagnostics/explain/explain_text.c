@@ -64,6 +64,8 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_COMMITS_BLOCKED] =
         "The primary on {Node} had been unable to commit[ for {Span}][ ({Status})]",
     [JOURNAL_COMMITS_UNBLOCKED] = "The prediction for commits on {Node} changed to {Status}",
+    [JOURNAL_READER_OMITTED] = "Instance {Check} on {Node} was omitted for readers[ ({Detail})]",
+    [JOURNAL_READER_ADMITTED] = "Instance {Check} on {Node} is no longer omitted for readers",
 };
 
 static const char fence_advice[] =
@@ -394,7 +396,8 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
         put_line(out, found, entry, "{Detail}");
     } else if (diagnosis == &outage) {
         put_line(out, found, &found->missed, summaries[JOURNAL_LEADER_MISSED]);
-    } else if (entry->kind >= JOURNAL_PRIMARY_OMITTED && entry->kind <= JOURNAL_FORMER_RETURNED) {
+    } else if ((entry->kind >= JOURNAL_PRIMARY_OMITTED && entry->kind <= JOURNAL_FORMER_RETURNED) ||
+               entry->kind == JOURNAL_READER_OMITTED || entry->kind == JOURNAL_READER_ADMITTED) {
         /* Show no evidence. In these entries, the Check and Status fields hold a service ID and a
          * Patroni member's name, so they must not be presented as a health check. */
         return;

@@ -409,6 +409,7 @@ int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
     rc = rc != STORE_OK || !has_keys ? rc : cluster_visit_members(&cluster, cluster_read_member);
     cluster_next_array(&cluster, "Instances");
     rc = rc != STORE_OK ? rc : patroni_check_name(&cluster);
+    rc = rc != STORE_OK || !has_keys ? rc : patroni_readers_read(&cluster);
     cluster_next_array(&cluster, "Members");
     if (rc == STORE_OK && has_keys && out != NULL) {
         rc = cluster_visit_members(&cluster, cluster_put_member);
@@ -420,10 +421,13 @@ int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
         memset(health->has, 0, sizeof(health->has));
     }
     patroni_predict(&cluster.facts, &cluster.prediction);
+    if (out != NULL) {
+        buffer_append_char(out, ']');
+    }
+    rc = rc != STORE_OK ? rc : patroni_readers_evaluate(&cluster);
     patroni_flag_prediction(&cluster);
     patroni_rate(&cluster);
     if (out != NULL) {
-        buffer_append_char(out, ']');
         patroni_put_problems(&cluster);
         buffer_append_char(out, '}');
     }

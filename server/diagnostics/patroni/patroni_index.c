@@ -101,6 +101,7 @@ static void entry_forget(struct patroni_index *index, struct patroni_entry *entr
 {
     index->current_count -= entry->current;
     free(entry->bytes);
+    buffer_deinit(&entry->proposal);
     entry->bytes = NULL;
     entry->permissions = entry->json = (struct slice){0};
     entry->current = false;
@@ -205,14 +206,17 @@ static int entry_evaluate(struct patroni_index *index, struct store_txn *txn,
                                       .inputs = &inputs,
                                       .history = &entry->history,
                                       .now_ms = index->now_ms,
-                                      .outdated = index->outdated};
+                                      .outdated = index->outdated,
+                                      .proposal = &entry->proposal,
+                                      .disturbed_ms = index->disturbed_ms};
 
     entry_record(index, txn, entry, SLICE_EMPTY); /* The key may be older than the entry. */
     entry_forget(index, entry);
     int rc = patroni_evaluate(&view, txn, patroni_entry_key(entry), render ? &json : NULL,
                               &entry->health);
 
-    if (json.failed || inputs.permissions.failed || inputs.services.failed) {
+    if (json.failed || entry->proposal.failed || inputs.permissions.failed ||
+        inputs.services.failed) {
         rc = STORE_ENOMEM;
     }
     rc = rc != STORE_OK ? rc : entry_link(index, entry, buffer_slice(&inputs.services));
@@ -221,6 +225,7 @@ static int entry_evaluate(struct patroni_index *index, struct store_txn *txn,
     }
     entry->current = rc == STORE_OK;
     entry->rendered = render;
+    index->proposing |= entry->proposal.size > 0;
     index->expiring |= entry->health.expires_ms != 0;
     index->current_count += entry->current;
     buffer_deinit(&json);
@@ -506,6 +511,32 @@ void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms)
         (void)patroni_search_step(index, &txn, &(size_t){0}); /* The next tick tries again. */
     }
     store_read_end(&txn);
+}
+
+void patroni_index_disturb(struct patroni_index *index, uint64_t elapsed_ms)
+{
+    index->disturbed_ms = index->now_ms + elapsed_ms;
+    for (size_t i = 0; index->proposing && i < index->count; i++) {
+        if (index->entries[i]->proposal.size > 0) {
+            entry_forget(index, index->entries[i]);
+        }
+    }
+    index->proposing = false;
+}
+
+void patroni_index_proposals(struct patroni_index *index, struct buffer *commands)
+{
+    bool proposing = false;
+
+    for (size_t i = 0; index->proposing && i < index->count; i++) {
+        const struct patroni_entry *entry = index->entries[i];
+
+        if (entry->current && entry->proposal.size > 0) {
+            buffer_put_string(commands, buffer_slice(&entry->proposal));
+            proposing = true;
+        }
+    }
+    index->proposing = proposing;
 }
 
 int patroni_index_version(struct patroni_index *index, uint64_t *version)

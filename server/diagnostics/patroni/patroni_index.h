@@ -30,6 +30,7 @@ struct patroni_entry {
     char *bytes; /* The memory of the next two fields, or NULL if they are too large to keep. */
     struct slice permissions; /* as in struct patroni_inputs */
     struct slice json;        /* Empty if it was not requested, or is too large to keep. */
+    struct buffer proposal;   /* as in struct patroni_view */
     /* One more service is read if the first declared tie belongs to none of the examined ones. */
     struct patroni_dependency services[PATRONI_SERVICES_MAX + 1];
     size_t service_count;
@@ -65,7 +66,9 @@ struct patroni_index {
     size_t sweep_at;       /* the next entry that patroni_index_tick evaluates if it has changed */
     uint64_t sweep_due_ms; /* when it starts with the first entry again */
     uint64_t version;
-    bool changed; /* `version` must grow. */
+    uint64_t disturbed_ms; /* as in struct patroni_view */
+    bool proposing;        /* An entry may have a proposal. */
+    bool changed;          /* `version` must grow. */
     struct {
         enum patroni_search_phase phase;
         struct buffer from; /* the key at which the phase continues */

@@ -50,6 +50,8 @@ struct patroni_cluster {
     char names[PREDICT_MEMBERS_MAX * 64]; /* the storage of the members' names in `facts` */
     size_t names_size;
     struct prediction prediction;
+    bool has_readers;     /* It has an instance that the rule for readers concerns. */
+    char omissions[1024]; /* the storage of the subject of PREDICT_REPLICA_OMITTED */
 };
 
 /* Records a problem, unless the cluster already has it. */
@@ -93,6 +95,13 @@ void patroni_rate(struct patroni_cluster *cluster);
 /* Records the problems of the primary's name, and appends the instances to the open JSON array.
  * Returns 0 or a store error. */
 int patroni_check_name(struct patroni_cluster *cluster);
+/* Adds what the checks of the services for readers show to cluster->facts. Returns 0 or a store
+ * error. */
+int patroni_readers_read(struct patroni_cluster *cluster);
+/* Adds the warnings about readers to cluster->prediction, and appends the JSON member
+ * LaggingReplicas to the cluster's open object. Also fills view->proposal. Returns 0 or a store
+ * error. */
+int patroni_readers_evaluate(struct patroni_cluster *cluster);
 /* Appends the JSON member EarlyFailover to the cluster's open object, if the caller may see it. The
  * caller must be allowed to see the key "config". Returns 0 or a store error. */
 int patroni_put_early(const struct patroni_cluster *cluster);

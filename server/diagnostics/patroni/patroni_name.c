@@ -258,6 +258,9 @@ static void instance_put(struct buffer *out, const struct instance *instance)
     json_member_bool(out, "StaleClaim", primary_is_stale_claim(flags));
     json_member_bool(out, "Kept", (flags & PRIMARY_KEPT) != 0);
     json_member_bool(out, "Excused", (flags & PRIMARY_EXCUSED) != 0);
+    if ((flags & PRIMARY_LAGGING) != 0) {
+        json_member_bool(out, "Lagging", true);
+    }
     json_member_open(out, "Checks", '[');
 }
 

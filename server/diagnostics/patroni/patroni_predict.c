@@ -274,6 +274,25 @@ static void replica_evaluate(const struct model *model, struct member *replica)
     }
 }
 
+/* Passes the evidence about a member on. Call it before replica_evaluate changes the position. */
+static void member_publish(const struct model *model, struct member replica)
+{
+    struct predict_replication *out =
+        &model->out->replication[replica.report - model->facts->reports];
+
+    *out = (struct predict_replication){
+        .timeline = replica.timeline,
+        .position = replica.position,
+        .cascading = replica.cascading,
+        .nostream = patroni_json_is(patroni_json_find(replica.tags, "nostream"), PATRONI_JSON_YES),
+        .unlisted = replica.listed == PATRONI_NO};
+    /* Patroni omits the timeline if it cannot read it, which says nothing about streaming. */
+    if (replica.timeline == 0) {
+        replica.timeline = model->leader.timeline;
+    }
+    out->disconnected = model->leader.report != NULL && replica_is_disconnected(model, &replica);
+}
+
 static const struct member *replica_find(const struct model *model, struct slice name)
 {
     for (const struct member *replica = model->replicas; replica < model->end; replica++) {
@@ -764,10 +783,17 @@ void patroni_predict(const struct predict_facts *facts, struct prediction *out)
     model_read_members(&model);
     if (!out->applies[PREDICT_MALFORMED] && !out->applies[PREDICT_DUPLICATE_MEMBER]) {
         model_read_settings(&model);
+        out->cycle_ms = model.cycle_ms;
+        out->leader_timeline = model.leader.timeline;
+        out->senders_position = model.senders_position;
+        if (model.leader.report != NULL) {
+            member_publish(&model, model.leader); /* It may return as a replica. */
+        }
         for (struct member *replica = replicas; replica < model.end; replica++) {
             if (model.senders_position > 0) {
                 replica_find_sender(&model, replica);
             }
+            member_publish(&model, *replica);
             if (replica->running) {
                 replica_evaluate(&model, replica);
             }

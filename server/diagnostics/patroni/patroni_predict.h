@@ -42,11 +42,25 @@ enum predict_reason {
     PREDICT_REASONS
 };
 
+/* What the prediction has found out about a member's replication. */
+struct predict_replication {
+    uint64_t timeline, position; /* as in its key, or 0 */
+    bool cascading, nostream;    /* whether it has the tags replicatefrom and nostream */
+    bool disconnected;           /* Its key or the leader's check says that it does not stream. */
+    bool unlisted;               /* The leader's check does not list it. */
+};
+
 /* The answer to a question is that of the first reason that applies and concerns the question. */
 struct prediction {
     bool applies[PREDICT_REASONS];
     struct slice member[PREDICT_REASONS]; /* the member that each reason is about, if any */
     uint64_t expires_ms; /* when the same facts may give another result, or 0 for never */
+
+    /* The evidence for patroni_lag.c. It is zero if the facts allow no prediction. */
+    uint64_t cycle_ms; /* A member reports a change within this time. */
+    uint64_t leader_timeline;
+    uint64_t senders_position; /* the leader's position in its check, or 0 */
+    struct predict_replication replication[PREDICT_MEMBERS_MAX]; /* in the order of the reports */
 };
 
 /* Returns the replay positions in the member's key, or in its check if that is more recent. */

@@ -123,6 +123,11 @@ REASON(MEMBER_DOWN, "member-down", NONE, UNKNOWN, DEGRADED,
 REASON(REPLAY_BLOCKED, "replay-blocked", NONE, UNKNOWN, DEGRADED,
        "{Subject} has stopped replaying WAL, and its promotion could wait without end.",
        "End the queries that block its replay, or limit max_standby_streaming_delay.")
+REASON(REPLICA_OMITTED, "replica-omitted", NONE, UNKNOWN, DEGRADED, "{Subject}",
+       "Check its PostgreSQL log. If it is late on purpose, give it the tag noloadbalance.")
+REASON(INVALID_REPLICA_LAG, "invalid-replica-lag", NONE, UNKNOWN, DEGRADED,
+       "proconsul.max_replica_lag is invalid, so the default of 30 s applies.",
+       "Set it to off, or to a time between 1s and 24h, with patronictl edit-config.")
 REASON(TOKEN_EXPIRING, "token-expiring", NONE, UNKNOWN, DEGRADED,
        "The token of {Subject} expires within 30 days, and its session will end then.",
        "Give its Patroni a token that does not expire.")

@@ -3,7 +3,7 @@
 
 /* Compares the holder of each Patroni cluster's leader lock with the instances that DNS names as
  * primary. The web UI and the patroni.* metrics show the result (docs/reference/patroni-status.md).
- * It has no influence on any lookup.
+ * It influences lookups only through the lagging replicas that it finds (patroni_lag.h).
  *
  * Each server keeps the results in an index, and evaluates a cluster again only after the cluster's
  * records have changed. A scan lists or counts the clusters of the index. Use both only from the
@@ -83,6 +83,10 @@ struct patroni_view {
     struct patroni_history *history; /* The cluster's, or NULL. An evaluation extends it. */
     uint64_t now_ms;                 /* on the clock of patroni_index_tick */
     bool outdated;                   /* The data is at least PATRONI_OUTDATED_MS old. */
+    /* If not NULL, an evaluation appends a COMMAND_READERS if the lagging replicas have changed. It
+     * then needs `history`, and a caller who may read everything. */
+    struct buffer *proposal;
+    uint64_t disturbed_ms; /* when Patroni last may have been unable to report, or 0 */
 };
 
 struct patroni_health {
@@ -94,8 +98,9 @@ struct patroni_health {
     uint64_t since_ms[PATRONI_STATES]; /* when this server first saw each current state, or 0 */
     bool commit_outage; /* PATRONI_STATE_NO_COMMITS has lasted long enough to be critical. */
     bool paused, failsafe;
-    uint64_t expires_ms; /* when the result may change by itself, or 0 for never */
-    size_t records;      /* the number of records read, as a measure of the work done */
+    unsigned omitted_replicas; /* the number of replicas that a name for readers omits */
+    uint64_t expires_ms;       /* when the result may change by itself, or 0 for never */
+    size_t records;            /* the number of records read, as a measure of the work done */
 };
 
 /* Evaluates the cluster of `leader_key`, which the caller must be allowed to read. Appends its JSON
@@ -146,6 +151,12 @@ void patroni_index_set_age(struct patroni_index *index, uint64_t age_ms);
  * knows when each state began. Call it at least once a second, but only while the server knows a
  * leader, because Patroni cannot report otherwise. */
 void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms);
+/* Notes that Patroni may have been unable to report until the end of the next tick, which will last
+ * `elapsed_ms`. No replica's level changes for one of Patroni's cycles after that. */
+void patroni_index_disturb(struct patroni_index *index, uint64_t elapsed_ms);
+/* Appends a COMMAND_READERS for each cluster whose lagging replicas have changed, as packed
+ * strings. Sets commands->failed if memory runs out. */
+void patroni_index_proposals(struct patroni_index *index, struct buffer *commands);
 /* Gets a Raft index that grows whenever a cluster may have changed. A scan that starts afterwards
  * shows all changes up to it. Returns 0 or a store error. */
 int patroni_index_version(struct patroni_index *index, uint64_t *version);

@@ -64,6 +64,7 @@ nav:
       - reference/limits.md
       - reference/site.md
       - reference/primary-name.md
+      - reference/readers.md
       - reference/failure-detection.md
       - reference/early-failover.md
       - reference/patroni-status.md

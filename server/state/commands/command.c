@@ -317,10 +317,19 @@ static int apply_acl_copy(struct apply *apply, const struct command *command)
     return rc == ACL_EINVAL ? apply_refused(apply) : rc;
 }
 
-static int apply_feature_level(struct apply *apply, const struct command *command)
+static int apply_feature_level(struct apply *apply, const struct command *command,
+                               const struct primary_write *primary)
 {
-    const int rc = feature_level_raise(apply->txn, command->feature_level);
+    enum feature_level before;
+    int rc = feature_level_get(apply->txn, &before);
 
+    if (rc == 0) {
+        rc = feature_level_raise(apply->txn, command->feature_level);
+    }
+    /* Services may have opted in to the rule for readers before the upgrade. */
+    if (rc == 0 && before < FEATURE_LEVEL_0_9 && command->feature_level >= FEATURE_LEVEL_0_9) {
+        rc = readers_rebuild(primary);
+    }
     if (rc != 0 || command->state_limit_bytes == 0) {
         return rc;
     }
@@ -376,7 +385,7 @@ static int apply_type(struct apply *apply, const struct command *command,
         return cluster_id_set(apply->txn, &command->cluster_id, &apply->result->ok);
     case COMMAND_FEATURE_LEVEL:
         apply->result->ok = true;
-        return apply_feature_level(apply, command);
+        return apply_feature_level(apply, command, primary);
     case COMMAND_AGENT_CAS:
         apply->result->ok = true;
         return agent_cas_add(apply->txn, apply->index, &command->agent_cas);
@@ -386,6 +395,9 @@ static int apply_type(struct apply *apply, const struct command *command,
     case COMMAND_PRIMARY_KEEP:
         apply->result->ok = true;
         return primary_keep_apply(primary, &command->keep);
+    case COMMAND_READERS:
+        apply->result->ok = true;
+        return readers_finding_apply(primary, &command->readers);
     case COMMAND_DISMISS:
         return claim_dismiss(primary, &command->dismissal, &apply->result->ok);
     case COMMAND_PRIMARY_EXPIRE:
@@ -477,7 +489,11 @@ static int apply_command(struct apply *apply, const struct command *command)
     /* Update the links between service instances and Patroni leader keys ("ties") to match the
      * command's changes. A restore rebuilds them itself, because it may write at a higher index
      * than apply->index. */
-    return rc != 0 ? rc : primary_follow(&primary, mark);
+    rc = rc != 0 ? rc : primary_follow(&primary, mark);
+    if (rc != 0) {
+        return rc;
+    }
+    return readers_follow(&primary, mark);
 }
 
 static int apply_journaled(struct apply *apply, const struct command *command)

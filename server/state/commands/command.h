@@ -24,6 +24,7 @@
 #include "server/state/primary/claim.h"
 #include "server/state/primary/early.h"
 #include "server/state/primary/primary_write.h"
+#include "server/state/primary/readers.h"
 #include "server/state/tables/acl.h"
 #include "server/state/tables/acl_replication.h"
 #include "server/state/tables/agent_ca.h"
@@ -92,6 +93,8 @@ enum command_type {
     COMMAND_SESSION_TOKEN = 33,  /* Records which token renews a session. */
     COMMAND_EARLY_RECORD = 40, /* Stores whether early failover is armed (state/primary/early.h). */
     COMMAND_EARLY_END = 41,    /* Ends the session of a Patroni primary that is out of service. */
+    COMMAND_READERS =
+        50, /* Lists a Patroni cluster's lagging replicas (state/primary/readers.h). */
 };
 
 enum command_kv_verb {
@@ -172,6 +175,9 @@ void command_encode_primary_switch(struct buffer *out, bool on);
 /* Encodes the leader's finding on whether a Patroni primary whose node has failed still renews its
  * session. Servers apply it with primary_keep_apply. */
 void command_encode_primary_keep(struct buffer *out, const struct primary_keep *keep);
+/* Encodes the Raft leader's finding about the lagging replicas of a Patroni cluster. Servers apply
+ * it with readers_finding_apply. */
+void command_encode_readers(struct buffer *out, const struct readers_finding *finding);
 /* Encodes the dismissal of a warning about a Patroni cluster (claim_dismiss). The result's `ok` is
  * true if there was such a warning. */
 void command_encode_dismiss(struct buffer *out, const struct claim_dismissal *dismissal);

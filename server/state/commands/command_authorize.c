@@ -68,6 +68,7 @@ static int authorize_command(const struct caller *caller, struct facts *facts,
     case COMMAND_AGENT_CAS:
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
+    case COMMAND_READERS:
     case COMMAND_PRIMARY_EXPIRE:
     case COMMAND_EARLY_RECORD:
     case COMMAND_EARLY_END:

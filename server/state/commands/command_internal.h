@@ -71,6 +71,7 @@ struct command {
         bool primary_on;
         struct migration_record migration;
         struct primary_keep keep;
+        struct readers_finding readers;
         struct claim_dismissal dismissal;
         struct early_record early_record;
         struct early_end early_end;

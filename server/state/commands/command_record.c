@@ -204,6 +204,14 @@ void command_encode_primary_keep(struct buffer *out, const struct primary_keep *
     buffer_put_u8(out, keep->kept);
 }
 
+void command_encode_readers(struct buffer *out, const struct readers_finding *finding)
+{
+    encode_header_at(out, COMMAND_READERS, FEATURE_LEVEL_0_9);
+    buffer_put_string(out, finding->leader_key);
+    buffer_put_string(out, finding->holder);
+    buffer_put_string(out, finding->list);
+}
+
 void command_encode_dismiss(struct buffer *out, const struct claim_dismissal *dismissal)
 {
     encode_header_at(out, COMMAND_DISMISS, FEATURE_LEVEL_0_5);
@@ -386,6 +394,7 @@ bool command_grows(struct slice command)
     case COMMAND_MIGRATION:
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
+    case COMMAND_READERS:
     case COMMAND_DISMISS:
     case COMMAND_PRIMARY_EXPIRE:
     case COMMAND_EARLY_RECORD:
@@ -513,6 +522,15 @@ static bool decode_keep(struct reader *reader, uint8_t version, struct primary_k
     return decode_last_flag(reader, &out->kept);
 }
 
+static bool decode_readers(struct reader *reader, struct readers_finding *out)
+{
+    out->leader_key = reader_string(reader);
+    out->holder = reader_string(reader);
+    out->list = reader_string(reader);
+    return reader_done(reader) && out->leader_key.size > 0 &&
+           out->leader_key.size <= PRIMARY_KEY_BYTES_MAX && readers_list_valid(out->list);
+}
+
 static bool decode_early_end(struct reader *reader, struct early_end *out)
 {
     out->leader_key = reader_string(reader);
@@ -611,6 +629,8 @@ static bool decode_plain(struct slice bytes, struct command *out)
         return decode_last_flag(&reader, &out->primary_on);
     case COMMAND_PRIMARY_KEEP:
         return decode_keep(&reader, version, &out->keep);
+    case COMMAND_READERS:
+        return decode_readers(&reader, &out->readers) && version >= FEATURE_LEVEL_0_9;
     case COMMAND_DISMISS:
         out->dismissal.leader_key = reader_string(&reader);
         out->dismissal.member = reader_string(&reader);

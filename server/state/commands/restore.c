@@ -10,6 +10,7 @@
 #include "server/state/commands/state_limit.h"
 #include "server/state/primary/claim.h"
 #include "server/state/primary/primary_write.h"
+#include "server/state/primary/readers.h"
 #include "server/state/tables/acl.h"
 
 bool restore_takes(enum store_table table)
@@ -104,6 +105,8 @@ enum feature_level restore_records_level(struct slice records)
             level = feature_level_higher(level, FEATURE_LEVEL_0_6);
         } else if (rules->schema != NULL) {
             level = feature_level_higher(level, catalog_encoded_level(rules->schema, record.value));
+        } else if (rules->table == STORE_PRIMARY && readers_owns_record(record.key)) {
+            level = feature_level_higher(level, FEATURE_LEVEL_0_9);
         } else if (rules->level_of != NULL) {
             level = feature_level_higher(level, rules->level_of(record.value));
         }

@@ -4,6 +4,7 @@
 
 #include "kv/util/decimal.h"
 #include "kv/util/hash.h"
+#include "server/base/duration.h"
 #include "server/state/patroni/patroni.h"
 #include "server/state/patroni/patroni_json.h"
 
@@ -252,6 +253,21 @@ bool patroni_check_is_blocked(struct slice earlier, struct slice later, bool was
 
     return (was_blocked || patroni_replay_is_due(before)) &&
            patroni_api_replay(patroni_check_body(later)).replayed == before.replayed;
+}
+
+bool patroni_check_is_late(struct slice output, uint64_t now_ms, struct patroni_replay_goal *goal)
+{
+    enum { LATE_MS = 5000 };
+    const struct patroni_replay replay = patroni_api_replay(patroni_check_body(output));
+
+    if (patroni_replay_backlog(replay) > 0 && replay.replayed < goal->received) {
+        return duration_since_ms(goal->seen_ms, now_ms) >= LATE_MS;
+    }
+    *goal = (struct patroni_replay_goal){0};
+    if (patroni_replay_is_due(replay)) {
+        *goal = (struct patroni_replay_goal){.received = replay.received, .seen_ms = now_ms};
+    }
+    return false;
 }
 
 enum patroni_contact patroni_check_contact(struct slice output)

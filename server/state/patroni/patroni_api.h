@@ -84,6 +84,13 @@ bool patroni_replay_is_due(struct patroni_replay replay);
 /* Returns true if a replica's replay has been blocked between two outputs of its check.
  * `was_blocked` is the result for the output before those. */
 bool patroni_check_is_blocked(struct slice earlier, struct slice later, bool was_blocked);
+/* A position that a replica had received at `seen_ms`. Both are 0 if its replay was idle. */
+struct patroni_replay_goal {
+    uint64_t received, seen_ms;
+};
+/* Returns true if the `output` of a replica's check shows that its replay has not reached what it
+ * had received at least 5 s earlier. Sets a new `*goal` once the last one has been reached. */
+bool patroni_check_is_late(struct slice output, uint64_t now_ms, struct patroni_replay_goal *goal);
 
 enum patroni_contact {
     PATRONI_RESPONDS, /* Nothing shows the contrary. */

@@ -396,7 +396,8 @@ static int instance_decide(const struct cluster *cluster, const struct instance 
     const struct primary_decision decision = primary_decide(&instance->facts);
     struct primary_tie tie = instance->tie;
 
-    tie.flags = decision.flags;
+    /* readers_follow decides about PRIMARY_LAGGING. */
+    tie.flags = decision.flags | (tie.flags & PRIMARY_LAGGING);
     tie.holder = SLICE_EMPTY;
     if (decision.follows_lock) {
         tie.holder = catalog_name_slice(&cluster->holder);
@@ -450,7 +451,7 @@ static int key_compare(const void *left, const void *right)
 }
 
 /* Updates each collected cluster once, in the order of the leader keys. */
-static int update_clusters(const struct primary_update *update)
+static int update_clusters(const struct primary_update *update, primary_cluster_each each)
 {
     struct reader it = reader_from(buffer_slice(&update->clusters));
     const size_t count = update->cluster_count;
@@ -472,7 +473,7 @@ static int update_clusters(const struct primary_update *update)
     qsort(keys, count, sizeof(*keys), key_compare);
     for (size_t i = 0; rc == STORE_OK && i < count; i++) {
         if (i == 0 || !slice_equal(keys[i], keys[i - 1])) {
-            rc = cluster_update(update, keys[i]);
+            rc = each(update, keys[i]);
         }
     }
     free(keys);
@@ -481,8 +482,13 @@ static int update_clusters(const struct primary_update *update)
 
 int primary_update_finish(struct primary_update *update, int rc)
 {
+    return primary_update_finish_with(update, rc, cluster_update);
+}
+
+int primary_update_finish_with(struct primary_update *update, int rc, primary_cluster_each each)
+{
     if (rc == STORE_OK && update->cluster_count > 0) {
-        rc = update_clusters(update);
+        rc = update_clusters(update, each);
     }
     buffer_deinit(&update->clusters);
     return rc;

@@ -55,6 +55,10 @@ int primary_tie_list(struct store_txn *txn, const struct primary_tie *tie);
 /* Stores a tie, unless the same tie is already stored. `tie` may borrow from the store. If the
  * instance already has a stored tie, that must have the same leader key. */
 int primary_tie_put(const struct primary_update *update, struct primary_tie tie);
+/* Advances the catalog's indexes as if the tie's service instance had been written. This wakes
+ * blocking queries, updates the client agents' copies of the catalog, and makes the DNS threads
+ * reread the instance. */
+int primary_tie_touch_service(const struct primary_update *update, const struct primary_tie *tie);
 /* Removes a stored tie, which must not borrow from the store. */
 int primary_tie_remove(struct primary_update *update, struct primary_tie tie);
 
@@ -132,5 +136,8 @@ void primary_update_cluster_later(struct primary_update *update, struct slice pr
 /* Recomputes the ties to each leader key that `update` has collected, once per key, and frees the
  * update. If `rc` is an error, it only frees the update and returns `rc`. */
 int primary_update_finish(struct primary_update *update, int rc);
+/* Like primary_update_finish, but calls `each` for the leader keys. */
+typedef int (*primary_cluster_each)(const struct primary_update *update, struct slice leader_key);
+int primary_update_finish_with(struct primary_update *update, int rc, primary_cluster_each each);
 
 #endif

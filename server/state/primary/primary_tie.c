@@ -9,7 +9,7 @@
 #include "server/state/tables/catalog_change.h"
 
 /* The flags of a tie that change how its instance appears in catalog and DNS responses. */
-enum { VISIBLE_FLAGS = PRIMARY_OMITTED | PRIMARY_KEPT | PRIMARY_EXCUSED };
+enum { VISIBLE_FLAGS = PRIMARY_OMITTED | PRIMARY_KEPT | PRIMARY_EXCUSED | PRIMARY_LAGGING };
 
 int primary_tie_detach(struct primary_tie *tie, struct buffer *bytes)
 {
@@ -79,10 +79,7 @@ static int tie_report_admitted(const struct primary_update *update, const struct
     return STORE_OK;
 }
 
-/* Advances the catalog's indexes as if the tie's service instance had been written. This wakes
- * blocking queries, updates the client agents' copies of the catalog, and makes the DNS threads
- * reread the instance. */
-static int tie_touch_service(const struct primary_update *update, const struct primary_tie *tie)
+int primary_tie_touch_service(const struct primary_update *update, const struct primary_tie *tie)
 {
     struct catalog_change change;
     struct buffer ended = {0};
@@ -151,7 +148,7 @@ static int tie_announce(const struct primary_update *update, const struct primar
     if ((tie->flags & VISIBLE_FLAGS) == (before & VISIBLE_FLAGS)) {
         return STORE_OK;
     }
-    return tie_touch_service(update, tie);
+    return primary_tie_touch_service(update, tie);
 }
 
 int primary_tie_list(struct store_txn *txn, const struct primary_tie *tie)

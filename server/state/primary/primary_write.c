@@ -11,6 +11,7 @@
 #include "kv/util/macros.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/primary_internal.h"
+#include "server/state/primary/readers.h"
 #include "server/state/tables/feature_level.h"
 
 /* --- following a command --- */
@@ -291,6 +292,7 @@ static int visit_tie(struct store_txn *txn, struct slice key, struct slice value
     /* In a backup, these flags mean that the session was still being renewed when the backup was
      * taken, which says nothing about the present. */
     tie.flags &= ~(unsigned)(PRIMARY_KEPT | PRIMARY_RENEWED);
+    tie.flags &= ~(unsigned)PRIMARY_LAGGING; /* readers_rebuild forgets the lagging replicas. */
     int rc = primary_instance_fits(txn, &tie, &fits);
 
     if (rc != STORE_OK) {
@@ -375,20 +377,28 @@ int primary_rebuild(const struct primary_write *write)
     if (rc != STORE_OK) {
         return rc;
     }
-    return primary_update_finish(&update, rebuild_instances(&update));
+    rc = primary_update_finish(&update, rebuild_instances(&update));
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return readers_rebuild(write);
 }
 
 /* Removes the ties one by one, so that each change is published. */
 static int switch_off(const struct primary_write *write)
 {
     struct primary_update update = {.write = write, .txn = write->txn};
-    const int rc =
+    int rc =
         primary_update_finish(&update, visit_records(&update, PRIMARY_RECORD_TIE, visit_untie));
 
     if (rc != STORE_OK) {
         return rc;
     }
-    return store_delete(write->txn, STORE_SETTING, PRIMARY_SETTING);
+    rc = store_delete(write->txn, STORE_SETTING, PRIMARY_SETTING);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return readers_rebuild(write);
 }
 
 int primary_switch(const struct primary_write *write, bool on)
@@ -417,6 +427,9 @@ bool primary_record_valid(struct slice key, struct slice value)
 
     if (key.size == 0) {
         return false;
+    }
+    if (readers_owns_record(key)) {
+        return key.size <= sizeof(own.data); /* readers_rebuild replaces these records. */
     }
     switch (key.data[0]) {
     case PRIMARY_RECORD_TIE:

@@ -57,6 +57,8 @@ const char *const journal_kind_names[JOURNAL_KINDS] = {
     "commits-blocked",
     "commits-unblocked",
     "primary-excused",
+    "reader-omitted",
+    "reader-admitted",
 };
 const char *const journal_cause_names[JOURNAL_CAUSES] = {
     "",
@@ -191,7 +193,13 @@ enum feature_level journal_record_level(struct slice value)
 {
     struct journal_entry entry;
 
-    if (journal_decode(value, &entry) && entry.kind >= JOURNAL_COMMITS_BLOCKED) {
+    if (!journal_decode(value, &entry)) {
+        return FEATURE_LEVEL_0_4;
+    }
+    if (entry.kind >= JOURNAL_PRIMARY_EXCUSED) {
+        return FEATURE_LEVEL_0_9;
+    }
+    if (entry.kind >= JOURNAL_COMMITS_BLOCKED) {
         return FEATURE_LEVEL_0_8;
     }
     return FEATURE_LEVEL_0_4;

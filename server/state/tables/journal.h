@@ -73,6 +73,10 @@ enum journal_kind {
     JOURNAL_COMMITS_UNBLOCKED,
     /* A holder stays in DNS although its check gets no response. This needs FEATURE_LEVEL_0_9. */
     JOURNAL_PRIMARY_EXCUSED,
+    /* The next two kinds need FEATURE_LEVEL_0_9. They concern an instance under a name for readers
+     * (readers.h). */
+    JOURNAL_READER_OMITTED,
+    JOURNAL_READER_ADMITTED,
     JOURNAL_KINDS
 };
 

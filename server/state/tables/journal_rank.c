@@ -100,6 +100,8 @@ int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
     case JOURNAL_PRIMARY_KEPT:
     case JOURNAL_PRIMARY_EXCUSED:
     case JOURNAL_PRIMARY_REMOVED:
+    case JOURNAL_READER_OMITTED:
+    case JOURNAL_READER_ADMITTED:
         rank = JOURNAL_RANK_CLUE;
         break;
     case JOURNAL_ORIGIN:

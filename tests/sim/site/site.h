@@ -93,6 +93,7 @@ struct site {
     bool random_settings;    /* The servers do not use the default settings. */
     bool acl;                /* ACLs are enabled, and deny by default. */
     bool synchronous;        /* Patroni uses synchronous_mode (site_sync.c). */
+    bool replicating;        /* Patroni reports WAL positions (site_readers.c). */
     enum setup setup;
     bool verbose, summary;
     /* Parameters that the seed determines. */
@@ -194,6 +195,15 @@ void sync_follow(const struct node *node, const struct node *holder);
 /* Turns early failover on, and then takes the primary out of service, or only seems to. */
 void fault_fence(void);
 
+/* --- site_readers.c. These functions are used only with site.replicating. --- */
+
+/* Writes the further JSON members of the node's member key, each after a comma. */
+void readers_describe(const struct node *node, char *out, size_t out_bytes);
+/* Writes the value of the key "status". */
+void readers_status(char *out, size_t out_bytes);
+/* Stalls one replica, disturbs the site, and then stalls the other replica too. */
+void fault_readers(void);
+
 /* --- site_scenario.c --- */
 
 #define OPERATOR_TIMEOUT (10 * SECOND)
@@ -257,6 +267,7 @@ enum check {
     CHECK_DURABLE,
     CHECK_NEEDLESS,
     CHECK_EARLY,
+    CHECK_READERS,
     CHECK_ISOLATION,
     CHECK_CORRECTED,
     CHECK_ASKED,
@@ -285,6 +296,8 @@ struct node *check_leader(void);
 const char *check_unsettled(void);
 /* Returns the set of the nodes in the node's last answer for the primary's name. */
 unsigned check_primaries_named(const struct node *node);
+/* Like check_primaries_named, for the replicas' name. */
+unsigned check_replicas_named(const struct node *node);
 /* Records that the servers were rebuilt without a backup, and have therefore lost all ties. */
 void check_data_lost(void);
 /* Reports a violation unless the leader names the member `node`, whose server has been removed. */

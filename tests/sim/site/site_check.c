@@ -60,6 +60,7 @@ static struct {
     [CHECK_DEMOTION] = {.name = "demotion"},
     [CHECK_ELECTION] = {.name = "election", .allowed = 60 * SECOND},
     [CHECK_CLUSTER] = {.name = "cluster"},
+    [CHECK_READERS] = {.name = "readers"},
     [CHECK_ISOLATION] = {.name = "isolation"},
     [CHECK_CORRECTED] = {.name = "corrected", .allowed = SECOND},
     [CHECK_ASKED] = {.name = "asked"},
@@ -726,6 +727,11 @@ static void check_response(const struct node *node, enum name name)
         fail("guarantee: %s names %s as the primary, although %s holds the lock", node->host->name,
              response_text(response, text), holder->host->name);
     }
+}
+
+unsigned check_replicas_named(const struct node *node)
+{
+    return view_of(node)->responses[NAME_REPLICA];
 }
 
 unsigned check_primaries_named(const struct node *node)

@@ -647,7 +647,7 @@ static struct fault server_faults[] = {
     {"lag", fault_lag, KIND_ALONE},         {"power", fault_power, KIND_ALONE},
     {"forge", fault_forge, KIND_ALONE},     {"unseen", fault_unseen, KIND_ALONE},
     {"damage", fault_damage, KIND_ALONE},   {"errors", fault_errors, KIND_ALONE},
-    {"doubt", fault_doubt, KIND_ALONE},
+    {"readers", fault_readers, KIND_ALONE}, {"doubt", fault_doubt, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last six run only if they are selected. */
@@ -709,7 +709,8 @@ void fault_prepare(void)
 
     site.probes |= fault_among(probed_faults, PROBED_FAULTS, site.only_fault) != NULL;
     site.synchronous = fault != NULL && fault->inject == fault_fence;
-    if (site.synchronous) {
+    site.replicating = fault != NULL && fault->inject == fault_readers;
+    if (site.synchronous || site.replicating) {
         site.rule = true;
         site.setup = SETUP_AGENTS;
     }

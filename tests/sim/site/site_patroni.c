@@ -213,16 +213,24 @@ static bool patroni_acquire(const struct node *node, const char *key, enum owner
 static void patroni_touch_member(const struct node *node, struct buffer *response)
 {
     struct patroni *patroni = node->patroni;
-    char key[TEXT_BYTES / 4], value[TEXT_BYTES];
+    char key[TEXT_BYTES / 4], value[TEXT_BYTES], more[TEXT_BYTES / 4] = "";
     enum owner owner;
+    /* A replica follows every promotion, which its key would not show. It states no timeline. */
+    unsigned timeline = 0;
 
+    if (patroni->role == ROLE_PRIMARY) {
+        timeline = patroni->timeline;
+    }
+    if (site.replicating) {
+        readers_describe(node, more, sizeof(more));
+    }
     (void)snprintf(key, sizeof(key), "service/" SCOPE "/members/%s", node->host->name);
     (void)snprintf(value, sizeof(value),
                    "{\"conn_url\":\"postgres://%s:5432/postgres\",\"state\":\"running\","
                    "\"api_url\":\"http://%s:%d/patroni\",\"role\":\"%s\",\"timeline\":%u,"
-                   "\"version\":\"4.0.6\"}",
+                   "\"version\":\"4.0.6\"%s}",
                    node->host->address, node->host->address, PORT_REST,
-                   node->patroni->role == ROLE_PRIMARY ? "primary" : "replica", patroni->timeline);
+                   node->patroni->role == ROLE_PRIMARY ? "primary" : "replica", timeline, more);
     if (!patroni_read_owner(node, key, &owner, response)) {
         return;
     }
@@ -231,7 +239,7 @@ static void patroni_touch_member(const struct node *node, struct buffer *respons
     if (owner != OWNER_SESSION && site.setup == SETUP_BALANCER) {
         patroni->registered = ROLE_UNKNOWN;
     }
-    if ((owner != OWNER_SESSION || patroni->published != patroni->role) &&
+    if ((owner != OWNER_SESSION || patroni->published != patroni->role || site.replicating) &&
         patroni_acquire(node, key, owner, value, response)) {
         patroni->published = patroni->role;
     }
@@ -315,7 +323,12 @@ static bool patroni_cycle(const struct node *node, struct buffer *response)
     patroni->switchover_requested = false;
     patroni_become(node, holds ? ROLE_PRIMARY : ROLE_REPLICA);
     patroni_touch_member(node, response);
-    if (holds && site.probes && site.busy) {
+    if (holds && site.replicating) {
+        char status[TEXT_BYTES];
+
+        readers_status(status, sizeof(status));
+        (void)call("PUT", "/v1/kv/service/" SCOPE "/status", status, NULL);
+    } else if (holds && site.probes && site.busy) {
         /* The primary publishes its WAL position. A write that hangs delays its next renewal. */
         (void)call("PUT", "/v1/kv/service/" SCOPE "/status", "{}", NULL);
     }

@@ -1,0 +1,242 @@
+/* Reports the lagging replicas of a cluster, and prepares the command that changes their list. The
+ * status shows the stored list and the stored omissions, so it always agrees with DNS. */
+
+#include <stdio.h>
+
+#include "server/base/json.h"
+#include "server/base/wall.h"
+#include "server/diagnostics/patroni/patroni_internal.h"
+#include "server/diagnostics/patroni/patroni_lag.h"
+#include "server/state/commands/command.h"
+
+static const char *const explanations[READERS_REASONS] = {
+    [READERS_REASON_NONE] = "",
+    [READERS_REASON_BEHIND] = "it has not reported WAL that is older than max_replica_lag",
+    [READERS_REASON_REPLAY] = "it has not replayed WAL that is older than max_replica_lag",
+    [READERS_REASON_DISCONNECTED] = "it lacks WAL and does not stream",
+    [READERS_REASON_TIMELINE] = "it is on an old timeline and does not stream",
+};
+
+/* --- evidence --- */
+
+/* A service from a file may have the only checks that call Patroni's REST API. */
+static int instance_report_checks(void *context, const struct primary_tie *tie, bool opted_in)
+{
+    struct patroni_cluster *cluster = context;
+    struct catalog_scan scan;
+    struct catalog_check check;
+
+    cluster->has_readers = true;
+    cluster->health->records++;
+    if (!opted_in) {
+        return STORE_OK;
+    }
+    struct predict_report *report = patroni_report_of(cluster, tie->member);
+
+    /* A member that has moved leaves its instance behind. */
+    if (report == NULL ||
+        (report->value.size > 0 && !slice_equal_nocase(report->node, tie->node))) {
+        return STORE_OK;
+    }
+    int rc = catalog_checks_begin(&scan, cluster->txn, tie->node);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
+        cluster->health->records++;
+        if (check.modify_index <= report->body_index ||
+            !slice_equal_nocase(check.service_id, tie->service_id)) {
+            continue;
+        }
+        const struct slice body = patroni_check_body(check.output);
+
+        if (body.size > 0) {
+            report->body = body;
+            report->body_index = check.modify_index;
+        }
+    }
+    catalog_scan_end(&scan);
+    return store_ignore_missing(rc);
+}
+
+int patroni_readers_read(struct patroni_cluster *cluster)
+{
+    return readers_visit(cluster->txn, cluster->leader_key, instance_report_checks, cluster);
+}
+
+/* Returns true if the lists have the same elements. Their order follows the member keys. */
+static bool lists_agree(struct slice a, struct slice b)
+{
+    struct readers_lag lag;
+
+    for (struct reader it = reader_from(a); readers_lag_next(&it, &lag);) {
+        if (readers_lag_find(b, lag.member).reason != lag.reason) {
+            return false;
+        }
+    }
+    return a.size == b.size;
+}
+
+static int cluster_propose(const struct patroni_cluster *cluster, struct slice stored)
+{
+    struct patroni_lag_input input = {.facts = &cluster->facts,
+                                      .prediction = &cluster->prediction,
+                                      .list = stored,
+                                      .disturbed_ms = cluster->view->disturbed_ms,
+                                      .wall_ms = wall_now_ms()};
+    struct buffer list = {0};
+    int rc = readers_holder_get(cluster->txn, cluster->leader_key, &input.holder);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    patroni_lag_evaluate(&input, &list, &cluster->health->expires_ms);
+    const struct readers_finding finding = {
+        .leader_key = cluster->leader_key, .holder = input.holder, .list = buffer_slice(&list)};
+
+    if (list.failed) {
+        rc = STORE_ENOMEM;
+    } else if (!lists_agree(finding.list, stored) && readers_list_valid(finding.list)) {
+        command_encode_readers(cluster->view->proposal, &finding);
+    }
+    buffer_deinit(&list);
+    return rc;
+}
+
+/* --- the report --- */
+
+struct omission {
+    struct patroni_cluster *cluster;
+    struct slice member;
+    bool omitted; /* The rule omits one of the member's instances. */
+    bool matters; /* That instance would otherwise be named. */
+};
+
+static int omission_add_instance(void *context, const struct primary_tie *tie, bool opted_in)
+{
+    struct omission *omission = context;
+
+    (void)opted_in;
+    omission->cluster->health->records++;
+    if (omission->matters || !slice_equal(tie->member, omission->member) ||
+        (tie->flags & (PRIMARY_LAGGING | PRIMARY_NO_READERS)) == 0) {
+        return STORE_OK;
+    }
+    omission->omitted = true;
+    return readers_instance_passes(omission->cluster->txn, tie, &omission->matters);
+}
+
+static void put_lag(struct buffer *out, const struct readers_lag *lag, bool omitted,
+                    const char *summary)
+{
+    static const char *const levels[] = {"current", "behind", "broken"};
+    char since[WALL_TEXT_BYTES];
+
+    json_open(out, '{');
+    json_member_string(out, "Name", lag->member);
+    json_member_text(out, "Level", levels[readers_level_of(lag->reason)]);
+    json_member_text(out, "Reason", readers_reason_names[lag->reason]);
+    json_member_text(out, "Since", wall_format(lag->since_ms, since));
+    json_member_bool(out, "Omitted", omitted);
+    json_member_text(out, "Summary", summary);
+    buffer_append_char(out, '}');
+}
+
+/* Adds a sentence to the subject of the warning, as far as there is space. */
+static void cluster_warn(struct patroni_cluster *cluster, const char *summary)
+{
+    struct slice *subject = &cluster->prediction.member[PREDICT_REPLICA_OMITTED];
+    const size_t size = strlen(summary);
+    size_t at = subject->size;
+
+    cluster->prediction.applies[PREDICT_REPLICA_OMITTED] = true;
+    if (at + 1 + size > sizeof(cluster->omissions)) {
+        return;
+    }
+    if (at > 0) {
+        cluster->omissions[at++] = ' ';
+    }
+    memcpy(cluster->omissions + at, summary, size);
+    *subject = slice_from(cluster->omissions, at + size);
+}
+
+static int cluster_report_lag(struct patroni_cluster *cluster, const struct readers_lag *lag)
+{
+    enum { NAME_BYTES_SHOWN = 128 };
+    struct omission omission = {.cluster = cluster, .member = lag->member};
+    char since[WALL_TEXT_BYTES], summary[NAME_BYTES_SHOWN + 256];
+    const char *effect = "No name omits it, because too few other replicas are available.";
+    int name_bytes = NAME_BYTES_SHOWN;
+    const int rc =
+        readers_visit(cluster->txn, cluster->leader_key, omission_add_instance, &omission);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (omission.omitted) {
+        effect = "It is omitted for readers.";
+        cluster->health->omitted_replicas++;
+    }
+    if (lag->member.size < NAME_BYTES_SHOWN) {
+        name_bytes = (int)lag->member.size;
+    }
+    (void)snprintf(summary, sizeof(summary), "%.*s has not been current since %s: %s. %s",
+                   name_bytes, lag->member.data, wall_format(lag->since_ms, since),
+                   explanations[lag->reason], effect);
+    if (omission.matters) {
+        cluster_warn(cluster, summary);
+    }
+    if (cluster->out != NULL) {
+        put_lag(cluster->out, lag, omission.omitted, summary);
+    }
+    return STORE_OK;
+}
+
+static int cluster_report_list(struct patroni_cluster *cluster, struct slice list)
+{
+    struct reader it = reader_from(list);
+    struct readers_lag lag;
+    struct patroni_key key;
+    int rc = STORE_OK;
+
+    if (cluster->out != NULL) {
+        json_member_open(cluster->out, "LaggingReplicas", '[');
+    }
+    while (rc == STORE_OK && readers_lag_next(&it, &lag)) {
+        if (patroni_sees(cluster,
+                         patroni_key(&key, cluster->prefix, PATRONI_MEMBERS, lag.member))) {
+            rc = cluster_report_lag(cluster, &lag);
+        }
+    }
+    if (cluster->out != NULL) {
+        buffer_append_char(cluster->out, ']');
+    }
+    return rc;
+}
+
+int patroni_readers_evaluate(struct patroni_cluster *cluster)
+{
+    struct slice list;
+    uint64_t limit_ms;
+
+    if (cluster->facts.hidden || cluster->facts.outdated) {
+        return STORE_OK;
+    }
+    if (!patroni_lag_limit(cluster->facts.config, &limit_ms)) {
+        cluster->prediction.applies[PREDICT_INVALID_REPLICA_LAG] = true;
+        cluster->prediction.member[PREDICT_INVALID_REPLICA_LAG] = SLICE_EMPTY;
+    }
+    if (!cluster->has_readers) {
+        return STORE_OK;
+    }
+    int rc = readers_list_get(cluster->txn, cluster->leader_key, &list);
+
+    if (rc == STORE_OK && cluster->view->proposal != NULL) {
+        rc = cluster_propose(cluster, list);
+    }
+    if (rc != STORE_OK || list.size == 0) {
+        return rc;
+    }
+    return cluster_report_list(cluster, list);
+}

@@ -1,0 +1,91 @@
+#ifndef SERVER_STATE_PRIMARY_READERS_H
+#define SERVER_STATE_PRIMARY_READERS_H
+
+/* Keeps replicas that have fallen behind out of the names for readers (docs/reference/readers.md).
+ * Only the Raft leader has the clock that this needs, so it sends each cluster's list of lagging
+ * replicas in a command. The state machine combines that list with the instances' checks.
+ *
+ * Nothing here writes to the store below FEATURE_LEVEL_0_9, or while primary_follows_lock is off.
+ * Functions that return int return an enum store_error, after which a writer must abort the
+ * transaction. */
+
+#include "server/state/primary/primary_write.h"
+#include "server/state/primary/readers_rule.h"
+
+enum {
+    READERS_MEMBERS_MAX = 32, /* The replicas of a larger cluster all count as current. */
+    /* Further instances of the services that have opted in are never omitted. */
+    READERS_NODE_TIES_MAX = 64,
+    READERS_CLUSTER_TIES_MAX = 256,
+};
+
+/* --- lagging replicas --- */
+
+/* Why a replica is not current. The values are stored, so they must not change. */
+enum readers_reason {
+    READERS_REASON_NONE,
+    READERS_REASON_BEHIND,
+    READERS_REASON_REPLAY,
+    READERS_REASON_DISCONNECTED,
+    READERS_REASON_TIMELINE,
+    READERS_REASONS
+};
+/* The names of the reasons in the API, the journal and the metrics. */
+extern const char *const readers_reason_names[READERS_REASONS];
+/* Returns the level of a replica that has this reason. */
+enum readers_level readers_level_of(enum readers_reason reason);
+
+/* An element of a cluster's list of lagging replicas. */
+struct readers_lag {
+    struct slice member;
+    enum readers_reason reason;
+    uint64_t since_ms; /* the Unix time at which the Raft leader found that it is not current */
+};
+/* Appends an element to a list. Sets list->failed if memory runs out. */
+void readers_lag_put(struct buffer *list, const struct readers_lag *lag);
+/* Takes the next element, which borrows from the list. Returns false at the end. For a malformed
+ * element, it also sets list->failed. */
+bool readers_lag_next(struct reader *list, struct readers_lag *out);
+/* Returns the member's element of a list, or one with READERS_REASON_NONE. */
+struct readers_lag readers_lag_find(struct slice list, struct slice member);
+/* Returns true if the untrusted `list` is well-formed and within the limits. */
+bool readers_list_valid(struct slice list);
+/* Gets a cluster's list, which borrows from the transaction. It is empty if there is none. */
+int readers_list_get(struct store_txn *txn, struct slice leader_key, struct slice *list);
+
+/* The Raft leader's finding about a cluster. */
+struct readers_finding {
+    struct slice leader_key;
+    struct slice holder; /* the result of readers_holder_get when the finding was made */
+    struct slice list;
+};
+/* Gets the member that holds the leader lock with its own session, or an empty slice. The result
+ * borrows from the transaction. */
+int readers_holder_get(struct store_txn *txn, struct slice leader_key, struct slice *holder);
+/* Replaces the cluster's list, unless the lock has changed hands since the finding. The caller must
+ * then call readers_follow. `finding` must not borrow from the store. */
+int readers_finding_apply(const struct primary_write *write, const struct readers_finding *finding);
+
+/* --- instances --- */
+
+/* Receives a tie or a reader's tie, which borrows from the transaction. The function must not write
+ * to the store. A nonzero result ends the iteration. */
+typedef int (*readers_visit_each)(void *context, const struct primary_tie *tie, bool opted_in);
+/* Visits the instances of a cluster that the rule concerns. These are Patroni's own instances, and
+ * those of the services that have opted in. */
+int readers_visit(struct store_txn *txn, struct slice leader_key, readers_visit_each visit,
+                  void *context);
+/* Sets `*passes` if all checks of the instance and its node pass. */
+int readers_instance_passes(struct store_txn *txn, const struct primary_tie *tie, bool *passes);
+
+/* --- following commands --- */
+
+/* Updates the readers' ties and the omissions. Call it after primary_follow, with the same mark. */
+int readers_follow(const struct primary_write *write, size_t mark);
+/* Forgets all lagging replicas, and recomputes the readers' ties from the catalog. Call it when the
+ * ties are rebuilt or turned off, and when the cluster reaches FEATURE_LEVEL_0_9. */
+int readers_rebuild(const struct primary_write *write);
+/* Returns true if `key` is the key of one of this module's records in STORE_PRIMARY. */
+bool readers_owns_record(struct slice key);
+
+#endif

@@ -1,0 +1,39 @@
+/* Decides whether a name for readers omits one instance. */
+
+#include "server/state/primary/readers_rule.h"
+
+static bool omits_holder(const struct readers_facts *facts)
+{
+    /* The holder normally fails a check of /replica, which needs no second critical check. */
+    if (!facts->passes) {
+        return false;
+    }
+    if (facts->mode == READERS_MODE_NONE) {
+        return true;
+    }
+    if (facts->mode == READERS_MODE_PRIMARY) {
+        return facts->current > 0;
+    }
+    return facts->current + facts->behind + facts->broken > 0;
+}
+
+bool readers_omits(const struct readers_facts *facts)
+{
+    if (facts->holder) {
+        return omits_holder(facts);
+    }
+    if (facts->level == READERS_CURRENT) {
+        return false;
+    }
+    if (facts->mode == READERS_MODE_NONE) {
+        return true;
+    }
+    if (facts->mode == READERS_MODE_PRIMARY && facts->current == 0 && facts->holder_serves) {
+        return true;
+    }
+    if (facts->level == READERS_BROKEN) {
+        return facts->current + facts->behind > 0;
+    }
+    /* Lag is often caused by load, so it may at most double the load of the other replicas. */
+    return facts->current > 0 && facts->current >= facts->behind;
+}

@@ -1,0 +1,433 @@
+/* Tests the replicas' levels on a virtual clock. The primary "a" and the replicas "b" and "c" write
+ * their keys every 10 s, as Patroni does by default. The faults concern "b". */
+
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "kv/util/macros.h"
+#include "server/diagnostics/patroni/patroni_lag.h"
+#include "tests/unit/support/unit.h"
+
+enum { LOOP_WAIT_S = 10, CHECK_S = 5, TEXT_BYTES = 512, SECONDS_MAX = 4096 };
+
+struct replica {
+    bool disconnected, stalled, frozen, keyless, unlisted;
+    unsigned timeline, replay_delay_s;
+    uint64_t position, false_position;
+    const char *tags;
+    char value[TEXT_BYTES], body[TEXT_BYTES];
+    uint64_t value_index, body_index;
+};
+
+struct scene {
+    unsigned second, writes;
+    bool idle;
+    const char *holder, *limit, *version;
+    uint64_t wal[SECONDS_MAX]; /* the primary's position in each second */
+    uint64_t index, disturbed_ms, senders_index;
+    char status[TEXT_BYTES], senders[TEXT_BYTES];
+    unsigned listed; /* a bit for each replica in `senders` */
+    struct replica b, c;
+    struct patroni_history history;
+    struct buffer list;
+};
+
+static struct scene scene;
+
+static bool predates_replication_state(void)
+{
+    return strcmp(scene.version, "3.0.2") == 0;
+}
+
+static void replica_step(struct replica *replica, unsigned phase)
+{
+    const char *state = "\"replication_state\":\"streaming\",";
+
+    if (!replica->disconnected && !replica->stalled) {
+        replica->position = scene.wal[scene.second];
+    }
+    if (replica->disconnected || predates_replication_state()) {
+        state = "";
+    }
+    if (scene.second % LOOP_WAIT_S == phase && !replica->frozen) {
+        char value[TEXT_BYTES];
+
+        (void)snprintf(value, sizeof(value),
+                       "{\"role\":\"replica\",\"state\":\"running\",\"version\":\"%s\",%s"
+                       "\"timeline\":%u,\"xlog_location\":%" PRIu64 ",\"tags\":{%s}}",
+                       scene.version, state, replica->timeline,
+                       replica->position + replica->false_position, replica->tags);
+        if (strcmp(value, replica->value) != 0) {
+            memcpy(replica->value, value, sizeof(value));
+            replica->value_index = ++scene.index;
+        }
+    }
+    /* The agent sends an output while replay is late, and once after that. */
+    if (scene.second % CHECK_S == 0 && (replica->replay_delay_s > 0 || replica->body_index > 0)) {
+        (void)snprintf(replica->body, sizeof(replica->body),
+                       "{\"xlog\":{\"received_location\":%" PRIu64 ",\"replayed_location\":%" PRIu64
+                       "}}",
+                       replica->position, scene.wal[scene.second - replica->replay_delay_s]);
+        replica->body_index = ++scene.index;
+    }
+}
+
+static void primary_step(void)
+{
+    const char *names[] = {"x", "x"};
+    unsigned listed = 0;
+
+    if (scene.second % LOOP_WAIT_S == 0) {
+        (void)snprintf(scene.status, sizeof(scene.status), "{\"optime\":%" PRIu64 "}",
+                       scene.wal[scene.second]);
+    }
+    if (!scene.b.disconnected && !scene.b.unlisted) {
+        names[0] = "b";
+        listed |= 1;
+    }
+    if (!scene.c.disconnected) {
+        names[1] = "c";
+        listed |= 2;
+    }
+    if (scene.second % CHECK_S == 0 && listed != scene.listed) {
+        (void)snprintf(scene.senders, sizeof(scene.senders),
+                       "{\"xlog\":{\"location\":%" PRIu64 "},\"replication\":["
+                       "{\"application_name\":\"%s\",\"state\":\"streaming\"},"
+                       "{\"application_name\":\"%s\",\"state\":\"streaming\"}]}",
+                       scene.wal[scene.second], names[0], names[1]);
+        scene.senders_index = ++scene.index;
+        scene.listed = listed;
+    }
+}
+
+static struct predict_report report_of(const char *name, const struct replica *replica)
+{
+    struct predict_report report = {.name = slice_from_text(name),
+                                    .value = SLICE_EMPTY,
+                                    .body = slice_from_text(replica->body),
+                                    .body_index = replica->body_index};
+
+    if (!replica->keyless) {
+        report.value = slice_from_text(replica->value);
+        report.value_index = replica->value_index;
+    }
+    return report;
+}
+
+static void evaluate(void)
+{
+    char config[TEXT_BYTES];
+    struct prediction prediction;
+    struct buffer list = {0};
+    uint64_t expires_ms = 0;
+
+    (void)snprintf(config, sizeof(config), "{\"proconsul\":{\"max_replica_lag\":%s}}", scene.limit);
+    const struct predict_facts facts = {
+        .config = slice_from_text(config),
+        .status = slice_from_text(scene.status),
+        .holder = slice_from_text(scene.holder),
+        .history = &scene.history,
+        .now_ms = UINT64_C(1000) * scene.second,
+        .count = 3,
+        .reports = {
+            {.name = SLICE_LITERAL("a"),
+             .value = SLICE_LITERAL("{\"role\":\"primary\",\"state\":\"running\",\"timeline\":2}"),
+             .body = slice_from_text(scene.senders),
+             .body_index = scene.senders_index},
+            report_of("b", &scene.b),
+            report_of("c", &scene.c)}};
+
+    patroni_predict(&facts, &prediction);
+    patroni_lag_evaluate(&(struct patroni_lag_input){.facts = &facts,
+                                                     .prediction = &prediction,
+                                                     .holder = facts.holder,
+                                                     .list = buffer_slice(&scene.list),
+                                                     .disturbed_ms = scene.disturbed_ms,
+                                                     .wall_ms = facts.now_ms},
+                         &list, &expires_ms);
+    assert_true(readers_list_valid(buffer_slice(&list)));
+    scene.writes += !slice_equal(buffer_slice(&list), buffer_slice(&scene.list));
+    buffer_deinit(&scene.list);
+    scene.list = list;
+}
+
+static void run(unsigned seconds)
+{
+    for (unsigned i = 0; i < seconds; i++) {
+        scene.second++;
+        assert_true(scene.second < SECONDS_MAX);
+        scene.wal[scene.second] = scene.wal[scene.second - 1] + UINT64_C(1001) * !scene.idle;
+        replica_step(&scene.b, 9);
+        replica_step(&scene.c, 1);
+        primary_step();
+        evaluate();
+    }
+}
+
+static const char *reason_of(const char *name)
+{
+    const struct slice list = buffer_slice(&scene.list);
+
+    return readers_reason_names[readers_lag_find(list, slice_from_text(name)).reason];
+}
+
+static int teardown(void **state)
+{
+    (void)state;
+    buffer_deinit(&scene.list);
+    return 0;
+}
+
+/* Starts a healthy cluster with a limit of 10 s. */
+static void start(const char *version)
+{
+    buffer_deinit(&scene.list);
+    memset(&scene, 0, sizeof(scene));
+    scene.holder = "a";
+    scene.limit = "\"10s\"";
+    scene.version = version;
+    scene.wal[0] = 1;
+    scene.b = scene.c = (struct replica){.timeline = 2, .tags = ""};
+    run(60);
+}
+
+static void a_healthy_cluster_causes_no_write_with_any_limit(void **state)
+{
+    static const char *const limits[] = {"1", "10", "\"1h\""};
+
+    (void)state;
+    for (size_t i = 0; i < 2 * ARRAY_COUNT(limits); i++) {
+        start((const char *[]){"3.0.2", "4.0.7"}[i % 2]);
+        scene.limit = limits[i / 2];
+        run(300);
+        scene.idle = true;
+        run(303);
+        scene.idle = false;
+        run(60);
+        assert_int_equal(scene.writes, 0);
+    }
+}
+
+static void a_disconnected_replica_is_broken_only_once_it_lacks_wal(void **state)
+{
+    (void)state;
+    for (size_t i = 0; i < 2; i++) {
+        start((const char *[]){"3.0.2", "4.0.7"}[i]);
+        scene.idle = true;
+        run(20);
+        scene.b.disconnected = true;
+        run(100);
+        assert_string_equal(reason_of("b"), "");
+        scene.idle = false;
+        run(LOOP_WAIT_S);
+        assert_string_equal(reason_of("b"), "disconnected");
+
+        scene.b.disconnected = false;
+        run(PATRONI_LAG_HOLD_MS / 1000);
+        assert_string_equal(reason_of("b"), "disconnected");
+        run(2 * LOOP_WAIT_S);
+        assert_string_equal(reason_of("b"), "");
+        assert_int_equal(scene.writes, 2);
+    }
+}
+
+static void a_long_limit_is_neither_cut_short_nor_missed(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    scene.limit = "\"10min\"";
+    run(1300);
+    scene.b.stalled = true;
+    run(600);
+    assert_string_equal(reason_of("b"), "");
+    run(60);
+    assert_string_equal(reason_of("b"), "behind");
+    run(1500);
+    assert_int_equal(scene.writes, 1);
+}
+
+static void late_replay_counts_only_beyond_the_limit(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    scene.b.replay_delay_s = 8;
+    run(100);
+    assert_int_equal(scene.writes, 0);
+    scene.b.replay_delay_s = 25;
+    run(200);
+    assert_string_equal(reason_of("b"), "replay-late");
+    scene.b.replay_delay_s = 0;
+    run(20);
+    assert_string_equal(reason_of("b"), "");
+    assert_int_equal(scene.writes, 2);
+}
+
+static void a_replica_without_a_key_is_broken_only_if_the_primary_does_not_list_it(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    scene.b.keyless = true;
+    run(100);
+    assert_string_equal(reason_of("b"), "behind");
+    scene.b.disconnected = true;
+    run(CHECK_S);
+    assert_string_equal(reason_of("b"), "disconnected");
+}
+
+static void a_cascading_replica_is_current_although_the_primary_does_not_list_it(void **state)
+{
+    (void)state;
+    for (size_t i = 0; i < 2; i++) {
+        start((const char *[]){"3.0.2", "4.0.7"}[i]);
+        scene.b.tags = "\"replicatefrom\":\"c\"";
+        run(LOOP_WAIT_S);
+        scene.b.unlisted = true;
+        run(100);
+        scene.idle = true;
+        run(100);
+        scene.b.keyless = true;
+        run(100);
+        assert_int_equal(scene.writes, 0);
+    }
+}
+
+static void a_replica_with_nostream_can_only_be_behind(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    scene.b.tags = "\"nostream\":true";
+    scene.b.disconnected = true;
+    for (int i = 0; i < 100; i++) {
+        scene.b.position = scene.wal[scene.second];
+        run(1);
+    }
+    assert_int_equal(scene.writes, 0);
+    run(100);
+    assert_string_equal(reason_of("b"), "behind");
+}
+
+static void a_false_position_affects_no_other_replica(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    scene.b.false_position = UINT64_C(1) << 50;
+    run(100);
+    assert_int_equal(scene.writes, 0);
+    scene.b.timeline = 1;
+    scene.b.disconnected = true;
+    run(LOOP_WAIT_S);
+    assert_string_equal(reason_of("b"), "old-timeline");
+    assert_string_equal(reason_of("c"), "");
+}
+
+static void a_free_lock_and_a_lost_history_change_no_level(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    scene.limit = "60";
+    scene.b.stalled = true;
+    run(100);
+    scene.holder = "";
+    scene.c.frozen = true;
+    run(100);
+    scene.holder = "a";
+    scene.c.frozen = false;
+    run(100);
+    scene.history = (struct patroni_history){0};
+    run(100);
+    assert_string_equal(reason_of("b"), "behind");
+    assert_int_equal(scene.writes, 1);
+}
+
+static void members_get_a_cycle_to_report_after_a_disturbance(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    scene.b.frozen = true;
+    for (int i = 0; i < 60; i++) {
+        scene.disturbed_ms = UINT64_C(1000) * scene.second;
+        run(1);
+    }
+    scene.b.frozen = false;
+    run(60);
+    assert_int_equal(scene.writes, 0);
+}
+
+static void the_limit_is_read_as_an_operator_would_write_it(void **state)
+{
+    static const struct {
+        const char *value;
+        uint64_t ms;
+        bool valid;
+    } cases[] = {
+        {"null", 30000, true},     {"10", 10000, true},       {"\"10\"", 10000, true},
+        {"\"1.5s\"", 1500, true},  {"\"2m\"", 120000, true},  {"\"2 min\"", 120000, true},
+        {"\"off\"", 0, true},      {"false", 0, true},        {"0", 30000, false},
+        {"-5", 30000, false},      {"\"-5s\"", 30000, false}, {"\"500ms\"", 30000, false},
+        {"\"25h\"", 30000, false}, {"\"1MB\"", 30000, false}, {"true", 30000, false},
+        {"\"\"", 30000, false},    {"[10]", 30000, false},    {"\"nan\"", 30000, false},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        char config[TEXT_BYTES];
+        uint64_t ms;
+
+        (void)snprintf(config, sizeof(config), "{\"proconsul\":{\"max_replica_lag\":%s}}",
+                       cases[i].value);
+        if (patroni_lag_limit(slice_from_text(config), &ms) != cases[i].valid ||
+            ms != cases[i].ms) {
+            fail_msg("%s gives %" PRIu64 " ms", cases[i].value, ms);
+        }
+    }
+}
+
+static bool is_late(struct patroni_replay_goal *goal, uint64_t now_s, unsigned received,
+                    unsigned replayed)
+{
+    char output[TEXT_BYTES];
+
+    (void)snprintf(output, sizeof(output),
+                   "200 OK Output: {\"state\":\"running\",\"role\":\"replica\",\"xlog\":"
+                   "{\"received_location\":%u,\"replayed_location\":%u}}",
+                   received, replayed);
+    return patroni_check_is_late(slice_from_text(output), 1000 * now_s, goal);
+}
+
+static void an_agent_reports_replay_that_is_five_seconds_late(void **state)
+{
+    struct patroni_replay_goal goal = {0};
+
+    (void)state;
+    for (unsigned second = 10; second < 100; second += 2) {
+        assert_false(is_late(&goal, second, 100 * second + 1, 100 * (second - 4) + 1));
+    }
+    assert_false(is_late(&goal, 100, 20001, 20001));
+    assert_false(is_late(&goal, 102, 30001, 20002));
+    assert_false(is_late(&goal, 106, 30002, 20003));
+    assert_true(is_late(&goal, 108, 30003, 20004));
+    assert_false(is_late(&goal, 110, 30004, 30004));
+    /* An open transaction leaves part of a record at the end of a page. */
+    assert_false(is_late(&goal, 112, 4 * 8192, 30004));
+    assert_false(is_late(&goal, 200, 4 * 8192, 30004));
+}
+
+int main(int argc, char **argv)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_healthy_cluster_causes_no_write_with_any_limit),
+        cmocka_unit_test(a_disconnected_replica_is_broken_only_once_it_lacks_wal),
+        cmocka_unit_test(a_long_limit_is_neither_cut_short_nor_missed),
+        cmocka_unit_test(late_replay_counts_only_beyond_the_limit),
+        cmocka_unit_test(a_replica_without_a_key_is_broken_only_if_the_primary_does_not_list_it),
+        cmocka_unit_test(a_cascading_replica_is_current_although_the_primary_does_not_list_it),
+        cmocka_unit_test(a_replica_with_nostream_can_only_be_behind),
+        cmocka_unit_test(a_false_position_affects_no_other_replica),
+        cmocka_unit_test(a_free_lock_and_a_lost_history_change_no_level),
+        cmocka_unit_test(members_get_a_cycle_to_report_after_a_disturbance),
+        cmocka_unit_test(the_limit_is_read_as_an_operator_would_write_it),
+        cmocka_unit_test(an_agent_reports_replay_that_is_five_seconds_late),
+    };
+
+    return RUN_TESTS(argc, argv, tests, NULL, teardown);
+}

@@ -216,7 +216,7 @@ class ManagedSite(GuideSite):
         self.write("group_vars/proconsul.yml", guide("ansible", "proconsul.yml"))
         self.write("local/servers.hcl", SERVERS)
         for host in self.of("db"):
-            self.write("local/hosts/%s.hcl" % host.name, TUTORIAL["db-replica.hcl"])
+            self.write("local/hosts/%s.hcl" % host.name, guide("applications", "db-replica.hcl"))
         for path in ("/etc/resolv.conf", "/etc/pgbouncer/userlist.txt"):
             self.app.host.path(path).write_text(TUTORIAL[path])
 

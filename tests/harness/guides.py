@@ -398,7 +398,7 @@ class GuideSite:
             )
 
     def define_replica_service(self, host: GuideHost) -> None:
-        host.configure("db-replica.hcl", TUTORIAL["db-replica.hcl"])
+        host.configure("db-replica.hcl", guide("applications", "db-replica.hcl"))
 
     def install_agent(self, host: GuideHost) -> None:
         """Follows step 2 of the deployment guide."""

@@ -57,6 +57,10 @@ static bool options_check(struct site *site, const json_t *options)
         return site_error(
             site, "-service applies to the hosts of -database and -app, but there are none");
     }
+    if (option_size(options, "replica-port") > 0 && scopes != 1) {
+        return site_error(site, "-replica-port applies to the hosts of -database. Give exactly one "
+                                "-scope");
+    }
     return option_size(options, "uses") == 0 || apps > 0 ||
            site_error(site, "-uses applies to the hosts of -app, but there are none");
 }
@@ -179,6 +183,10 @@ static bool options_apply(struct site *site)
 
     for (size_t i = 0; (name = site_item(options, providers, i)) != NULL; i++) {
         option_apply(options, "service", json_object_get(site->hosts, name), "services");
+        option_apply(options, "replica-port", json_object_get(site->hosts, name), "replica_ports");
+        if (option_size(options, "replica-port") > 0) {
+            site_list_add(json_object_get(site->hosts, name), "services", SITE_REPLICA_SERVICE);
+        }
     }
     for (size_t i = 0; (name = site_item(options, "app", i)) != NULL; i++) {
         json_t *host = json_object_get(site->hosts, name);
@@ -323,6 +331,7 @@ static int run(const struct cli_call *call)
     {"scope", CLI_TEXT, "name,...", "Patroni clusters that each database host of this command belongs to."}, \
     {"port", CLI_UINT, NULL, "PostgreSQL's port in that cluster. Default: 5432, unless another cluster on its hosts may have it."}, \
     {"dbname", CLI_TEXT, "name,...", "Databases of that cluster, for PgBouncer. Default: the scope."}, \
+    {"replica-port", CLI_TEXT, "port,...", "Ports under which the database hosts of this command define the service db-replica."}, \
     {"app", CLI_TEXT, "name[=ip],...", "Application hosts, which only look up names."}, \
     {"uses", CLI_TEXT, "scope,...", "Clusters that the application hosts use. Default: those of -scope, or else all."}, \
     {"service", CLI_TEXT, "name,...", "Services that the database hosts of this command, or else its application hosts, may define in files."}

@@ -17,6 +17,7 @@ static const struct attribute {
     {"host", "address", JSON_STRING, "10.0.0.1"},
     {"host", "server", JSON_TRUE, "true"},
     {"host", "services", JSON_ARRAY, "[\"web\"]"},
+    {"host", "replica_ports", JSON_ARRAY, "[\"5432\"]"},
     {"host", "uses", JSON_ARRAY, "[\"shop\"]"},
     {"cluster", "hosts", JSON_ARRAY, "[\"db-1\", \"db-2\"]"},
     {"cluster", "port", JSON_INTEGER, "5432"},

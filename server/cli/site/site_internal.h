@@ -14,6 +14,7 @@
 #include "server/cli/core/cli_client.h"
 #include "server/state/tables/site_token.h"
 
+#define SITE_REPLICA_SERVICE "db-replica"
 #define SITE_DESCRIPTION "description.hcl"
 #define SITE_SECRETS "secrets.json"
 #define SITE_CHECKSUMS "checksums.json"

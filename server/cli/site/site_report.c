@@ -15,6 +15,7 @@ struct effect {
 
 static const struct effect file_effects[] = {
     {"*.pem", RELOAD},
+    {"replica-ports.hcl", RELOAD},
     {"patroni-*", "update Patroni's settings and reload it"},
     {"pgbouncer.ini", "reload PgBouncer"},
     {"dnsmasq.conf", "restart dnsmasq"},
@@ -63,7 +64,7 @@ static void print_host(struct site *site, const char *name, json_t *host)
     const char *action = "no reload or restart is needed";
 
     for (size_t i = 0; (file = site_item(host, "files", i)) != NULL; i++) {
-        if (fnmatch("*.hcl", file, 0) == 0) {
+        if (fnmatch("*.hcl", file, 0) == 0 && strcmp(file, "replica-ports.hcl") != 0) {
             add_agent_actions(site, host, site_format(site, "%s/%s", directory, file));
         }
         for (size_t k = 0; k < ARRAY_COUNT(file_effects); k++) {

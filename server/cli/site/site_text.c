@@ -190,6 +190,25 @@ static void put_host(struct buffer *out, struct site *site, const char *name, co
                   token, token, token);
 }
 
+static void put_replica_services(struct buffer *out, const json_t *host)
+{
+    const char *port;
+
+    buffer_append_text(out, GENERATED "# The current replicas. See docs/reference/readers.md.\n");
+    for (size_t i = 0; (port = site_item(host, "replica_ports", i)) != NULL; i++) {
+        buffer_printf(
+            out,
+            "services {\n"
+            "  name   = \"" SITE_REPLICA_SERVICE "\"\n"
+            "  id     = \"" SITE_REPLICA_SERVICE "-%s\"\n"
+            "  port   = %s\n"
+            "  meta { patroni-readers = \"stale\" }\n"
+            "  checks = [{ http = \"http://127.0.0.1:8008/replica\", interval = \"2s\" }]\n"
+            "}\n",
+            port, port);
+    }
+}
+
 /* --- other programs --- */
 
 /* Appends a line of YAML. Debian's pg_createconfig_patroni pastes the line into a sed command,
@@ -404,6 +423,12 @@ static bool add_host(struct site *site, const char *name, const json_t *host,
 {
     add_token_files(site, name);
     add_file(site, name, "site.hcl", json_object_get(site->files, "site.hcl"));
+    if (site_item(host, "replica_ports", 0) != NULL) {
+        struct buffer text = {0};
+
+        put_replica_services(&text, host);
+        add_file(site, name, "replica-ports.hcl", site_keep_buffer(site, &text));
+    }
     if (site_item(host, "uses", 0) != NULL) {
         struct buffer text = {0};
 

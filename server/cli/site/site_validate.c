@@ -4,6 +4,7 @@
 #include <arpa/inet.h>
 #include <ctype.h>
 
+#include "kv/util/decimal.h"
 #include "raft/raft.h"
 #include "server/cli/site/site_internal.h"
 #include "server/state/patroni/patroni.h"
@@ -270,6 +271,27 @@ static bool check_services(struct site *site, const char *name, const json_t *ho
     return true;
 }
 
+static bool check_replica_ports(struct site *site, const char *name, const json_t *host)
+{
+    const char *item;
+    uint64_t port;
+
+    for (size_t i = 0; (item = site_item(host, "replica_ports", i)) != NULL; i++) {
+        struct slice rest = slice_from_text(item);
+
+        if (item[0] == '0' || !decimal_take(&rest, UINT16_MAX, &port) || rest.size > 0) {
+            return site_error_at(site, host, "replica_ports",
+                                 "Invalid replica port \"%s\" for %s: use 1 to 65535", item, name);
+        }
+        if (!site_list_has(host, "services", SITE_REPLICA_SERVICE)) {
+            return site_error_at(
+                site, host, "replica_ports",
+                "%s has replica_ports, so add \"" SITE_REPLICA_SERVICE "\" to its services", name);
+        }
+    }
+    return true;
+}
+
 /* Checks that each database name on an application host leads to one cluster. */
 static bool check_uses(struct site *site, const char *name, const json_t *host)
 {
@@ -319,7 +341,7 @@ bool site_validate(struct site *site)
         if (!check_name(site, block, "", &host_rule, name) ||
             !check_address(site, name, block, addresses) ||
             !check_services(site, name, block, reserved, providers) ||
-            !check_uses(site, name, block)) {
+            !check_replica_ports(site, name, block) || !check_uses(site, name, block)) {
             return false;
         }
     }

@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from harness import blocks
+from harness import BINARY, blocks, run_program
 from harness.site_files import SERVERS, site, succeed, tree
 
 pytestmark = pytest.mark.default
@@ -325,3 +325,22 @@ def test_a_restored_directory_supersedes_the_newer_copy(example):
     # An option that someone has left in place does not cover later revisions.
     example.run("rotate tokens")
     assert backup.refuse(f"generate -installed {example.revision()} -restore {newer}")
+
+
+def test_replica_ports_become_a_service_that_follows_replication(tmp_path):
+    directory = Directory(tmp_path)
+    hosts = f"create -server {SERVERS} -database d1,d2 -scope shop -app a1 -replica-port "
+    for ports in ("0", "65536", "06432", "64x"):
+        assert "Invalid replica port" in site(tmp_path, *(hosts + ports).split()).stderr
+    directory.run(f"{hosts}6432,6433 -config-dir {directory.path}")
+    text = directory.read("hosts/d1/replica-ports.hcl")
+    assert re.findall(r'id += "db-replica-(\d+)"', text) == ["6432", "6433"]
+    assert text.count('patroni-readers = "stale"') == 2
+    assert ":db-replica:" in directory.read("hosts/d1/host.hcl")
+    assert not (directory.path / "hosts/a1/replica-ports.hcl").exists()
+    run_program([BINARY, "validate", directory.path / "hosts/d1"], check=True)
+
+    directory.edit('"6433"', '"6434"')
+    assert actions(directory.run("generate")) == {"d1": "reload the agent"}
+    directory.edit('services = ["db-replica"]', "")
+    assert 'add "db-replica" to its services' in directory.refuse("generate")

@@ -15,7 +15,13 @@ LOCK = "/run/proconsul-role.lock"
 UNAPPLIED = pathlib.Path("/run/proconsul/unapplied")
 # These generated files are deleted if the site directory no longer has them. Only version 0.8.0
 # generates the last one.
-OPTIONAL_FILES = ("server.hcl", "ca-key.pem", "user-[123]-*.hcl", "since-0.8.hcl")
+OPTIONAL_FILES = (
+    "server.hcl",
+    "ca-key.pem",
+    "user-[123]-*.hcl",
+    "replica-ports.hcl",
+    "since-0.8.hcl",
+)
 
 
 def lock():

@@ -10,6 +10,8 @@ import failover_scenarios
 import loads
 import naming
 import pause_clients
+import reader_scenes
+import reader_scores
 import report
 from harness import BINARY, ROOT, run_program
 
@@ -241,3 +243,25 @@ def test_the_primary_name_benchmark_loads():
     assert "round trip" in help_of("remote-dns")
     assert "large site" in help_of("mirror")
     assert "gossip" in help_of("primary-name")
+
+
+def test_the_readers_benchmark_runs_each_scene_once_and_the_diverged_one_last():
+    assert "--replicas" in help_of("readers")
+    shares = reader_scenes.distribute(list(reader_scenes.SCENES), 3)
+    assert sorted(sum(shares, [])) == sorted(reader_scenes.SCENES)
+    assert [share[-1] for share in shares].count("diverged") == 1
+
+
+def test_a_stale_read_is_avoidable_only_while_another_replica_is_current():
+    def sample(time, response, other_age):
+        reads = {"old": (20, True), "other": (other_age, True), "down": None}
+        return {"time": time, "scene": "one", "responses": {"name": response}, "reads": reads}
+
+    samples = [
+        sample(0, ["old", "other"], 0),
+        sample(4, ["down", "old"], 5),
+        sample(10, [], 0),
+        sample(11, [], 0),
+    ]
+    total = reader_scores.score([samples])["one"]["name"]
+    assert [total[measure] for measure in reader_scores.MEASURES] == [5, 2, 3, 1, 0, 1, 2]

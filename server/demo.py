@@ -33,6 +33,7 @@ REPLICA_NAME = "db-replica.service.consul"
 # An installed PostgreSQL or Patroni may have the usual ports. run.sh checks that these are free.
 POSTGRES_PORT, PATRONI_PORT = 15432, 18008
 TTL_S = 20  # Patroni's minimum
+MAX_REPLICA_LAG_S = 3  # The default is 30.
 # `proconsul site create` writes these settings to recommended-dcs.yml, with a longer ttl and
 # retry_timeout.
 RECOMMENDED = {
@@ -49,13 +50,14 @@ class DemoError(Exception):
     pass
 
 
-def connect(address):
-    """Returns a context manager for a connection to the database. Fails on a replica."""
+def connect(address, kind="read-write"):
+    """Returns a context manager for a connection to the database. By default, it fails on a
+    replica."""
     connection = psycopg2.connect(
         host=address,
         port=POSTGRES_PORT,
         user="postgres",
-        target_session_attrs="read-write",
+        target_session_attrs=kind,
         connect_timeout=5,
     )
     connection.autocommit = True
@@ -129,7 +131,8 @@ class DatabaseHost(Host):
             # Killing a Patroni that has opened the watchdog would reboot this machine.
             "watchdog": {"mode": "off"},
             "bootstrap": {
-                "dcs": {"ttl": TTL_S, "retry_timeout": 8, "synchronous_mode": True, **RECOMMENDED},
+                "dcs": {"ttl": TTL_S, "retry_timeout": 8, "synchronous_mode": True, **RECOMMENDED}
+                | {"proconsul": {"max_replica_lag": MAX_REPLICA_LAG_S}},
                 "initdb": ["data-checksums", "no-sync", {"wal-segsize": "1"}],
             },
             "postgresql": {
@@ -156,7 +159,8 @@ class DatabaseHost(Host):
 
     def start(self):
         check = {"http": f"http://{self.address}:{PATRONI_PORT}/replica", "interval": "1s"}
-        self.start_agent([{"name": "db-replica", "port": POSTGRES_PORT, "check": check}])
+        service = {"name": "db-replica", "port": POSTGRES_PORT, "check": check}
+        self.start_agent([service | {"meta": {"patroni-readers": "stale"}}])
         path = self.directory / "patroni.yml"
         owner = {}
         if not path.exists():
@@ -281,6 +285,7 @@ class Demo:
         self.primary.start()
         self.writer.start()
         self.wait_for("the first commit", lambda: self.writer.committed)
+        self.primary.query("CREATE TABLE report (number bigint); SELECT 1")
         for member in self.members[1:]:
             member.start()
         self.wait_for("the replicas", self.synchronous_standby)
@@ -316,11 +321,27 @@ class Demo:
         self.wait_for(f"{member.name} to rejoin", self.synchronous_standby)
         show(f"{self.dig} {REPLICA_NAME} SRV")
 
+    def block_replica(self):
+        """A query on the asynchronous replica holds a lock that its replay needs."""
+        standby = self.wait_for("the replicas", self.synchronous_standby)
+        victim = next(one for one in self.members if one.name not in (self.primary.name, standby))
+        print(f"\n6. Blocking the replay on {victim.name} with a long query, and ending the query.")
+        with connect(victim.address, "any") as connection, connection.cursor() as cursor:
+            cursor.execute("BEGIN; SELECT * FROM report")
+            self.primary.query("TRUNCATE report; SELECT 1")
+            self.wait_for(
+                f"DNS to omit {victim.name}",
+                lambda: victim.address not in self.app.resolve(REPLICA_NAME),
+            )
+            show(f"{self.dig} {REPLICA_NAME}")
+        self.wait_for(f"{victim.name} to return", self.synchronous_standby)
+        show(f"{self.dig} {REPLICA_NAME}")
+
     def show_status(self):
         def recovered():
             return get_json(self.server, 8500, "/v1/operator/patroni")[0]["Status"] == "ok"
 
-        print("\n6. Checking that the cluster is ready for the next failover.")
+        print("\n7. Checking that the cluster is ready for the next failover.")
         self.wait_for("the cluster to recover", recovered)
         # A warning about this machine, such as a slow disk, must not end the demo.
         show(self.proconsul("status"), accepted=(0, 1))
@@ -425,6 +446,7 @@ def main():
         victim = demo.fail_over()
         demo.explain()
         demo.rejoin(victim)
+        demo.block_replica()
         demo.show_status()
         demo.keep_running()
 

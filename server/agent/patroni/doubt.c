@@ -313,7 +313,11 @@ static struct patroni_report instance_report(const struct doubt *doubt,
 {
     const struct doubt_endpoint *endpoint = instance->endpoint;
 
-    if (!instance->in_doubt || endpoint == NULL || endpoint->requested_ms < instance->changed_ms ||
+    if (!instance->in_doubt || endpoint == NULL || endpoint->requested_ms < instance->changed_ms) {
+        return (struct patroni_report){0};
+    }
+    /* Silence does not give the address back to the member. */
+    if (!endpoint->report.other_member &&
         duration_since_ms(endpoint->received_ms, uv_now(doubt->options.loop)) >
             doubt->interval_ms * 5 / 2) {
         return (struct patroni_report){0};

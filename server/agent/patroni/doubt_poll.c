@@ -145,13 +145,17 @@ static void endpoint_take_response(struct doubt_endpoint *endpoint, enum probe_s
 {
     const struct slice body = probe_output_body(output);
     const struct doubt_request *request = endpoint->request;
+    const enum patroni_match match =
+        patroni_api_report(status == PROBE_PASSING, body, endpoint->target.leader_key,
+                           endpoint->target.member, &endpoint->report);
     struct errmsg reason;
 
     endpoint->request = NULL;
-    if (patroni_api_report(status == PROBE_PASSING, body, endpoint->target.leader_key,
-                           endpoint->target.member, &endpoint->report)) {
+    if (match != PATRONI_MATCH_UNKNOWN) {
         endpoint->requested_ms = request->started_ms;
         endpoint->received_ms = uv_now(endpoint->poller->options->loop);
+    }
+    if (match == PATRONI_MATCH_SAME) {
         endpoint->failure.text[0] = '\0';
     } else if (body.size > 0) {
         (void)errmsg_set(&reason, 0, "the response from port %u of %s is not that member's",

@@ -35,7 +35,7 @@ struct doubt_endpoint {
 
     struct doubt_target target; /* Its slices point into `text`. */
     char ip[INET6_ADDRSTRLEN];  /* the address to ask, or empty if there is none */
-    /* The last valid response, and when it was requested and received (uv_now). */
+    /* The last response of any Patroni, and when it was requested and received (uv_now). */
     struct patroni_report report;
     uint64_t requested_ms, received_ms;
     struct errmsg failure; /* why the last attempt had no valid response, or empty */

@@ -28,7 +28,7 @@ static bool instance_is_eligible(const struct doubt_cluster *cluster,
     if (!cluster->saw_holder) {
         return (instance->facts & TIE_LIVE) != 0;
     }
-    return instance->memory.standing == DOUBT_MEMBER || instance->memory.standing == DOUBT_HOLDER;
+    return instance->memory.last_seen == DOUBT_MEMBER || instance->memory.last_seen == DOUBT_HOLDER;
 }
 
 /* Returns true if the instance reports that it runs in `role` on the highest timeline. */
@@ -79,14 +79,14 @@ static void instance_see_lock(struct doubt_instance *instance, bool in_contact)
         *memory = (struct doubt_memory){.superseded = false};
     }
     if ((instance->facts & TIE_HOLDER) != 0) {
-        memory->standing = DOUBT_HOLDER;
+        memory->last_seen = DOUBT_HOLDER;
         if (instance->key_timeline > memory->timeline) {
             memory->timeline = instance->key_timeline;
         }
     } else if ((instance->facts & TIE_LIVE) != 0) {
-        memory->standing = DOUBT_MEMBER;
+        memory->last_seen = DOUBT_MEMBER;
     } else {
-        memory->standing = DOUBT_ABSENT;
+        memory->last_seen = DOUBT_ABSENT;
     }
 }
 
@@ -107,6 +107,17 @@ static uint64_t cluster_timeline(const struct doubt_cluster *cluster)
     return highest;
 }
 
+/* With a typing error in its metadata, a declared instance can neither be asked nor be reported as
+ * the holder, so nothing would end its omission. A failing check shows that it is no former primary
+ * that must stay omitted. */
+static bool instance_may_be_mistyped(const struct doubt_cluster *cluster,
+                                     const struct doubt_instance *instance)
+{
+    return (instance->facts & (TIE_DECLARED | TIE_LIVE)) == TIE_DECLARED &&
+           (instance->facts & (TIE_API_FAILING | TIE_BLOCKED)) != 0 &&
+           !instance_is_eligible(cluster, instance);
+}
+
 /* `leader` is the member that the responses show to be the leader, or NULL. */
 static bool instance_is_superseded(const struct doubt_cluster *cluster,
                                    const struct doubt_instance *instance,
@@ -118,12 +129,15 @@ static bool instance_is_superseded(const struct doubt_cluster *cluster,
                              instance_claims(cluster, instance, PATRONI_ROLE_STANDBY_LEADER))) {
         return false;
     }
+    if (instance->memory.maybe_mistyped && report->timeline == 0) {
+        return false;
+    }
     if (leader != NULL) {
         return instance->member != leader->member || !instance_is_eligible(cluster, instance);
     }
     /* A timeline alone never supersedes the holder, because a replica that has diverged, or that
      * was promoted by hand in a pause, is on a higher one too. */
-    const bool behind = cluster->saw_holder && instance->memory.standing != DOUBT_HOLDER &&
+    const bool behind = cluster->saw_holder && instance->memory.last_seen != DOUBT_HOLDER &&
                         report->timeline > 0 && report->timeline < cluster->timeline;
 
     return instance->memory.superseded || behind;
@@ -138,7 +152,7 @@ void doubt_remember(struct doubt_cluster *cluster)
         if (locked) {
             instance_see_lock(&cluster->instances[i], cluster->in_contact);
         }
-        cluster->saw_holder |= cluster->instances[i].memory.standing != DOUBT_UNSEEN;
+        cluster->saw_holder |= cluster->instances[i].memory.last_seen != DOUBT_UNSEEN;
     }
     cluster->timeline = cluster_timeline(cluster);
     const struct doubt_instance *leader = cluster_leader(cluster, PATRONI_ROLE_PRIMARY);
@@ -149,9 +163,20 @@ void doubt_remember(struct doubt_cluster *cluster)
     for (size_t i = 0; i < cluster->count; i++) {
         struct doubt_instance *instance = &cluster->instances[i];
 
+        instance->memory.maybe_mistyped |= instance_may_be_mistyped(cluster, instance);
         instance->memory.superseded = instance_is_superseded(cluster, instance, leader);
         instance->memory.timeline = cluster->timeline;
     }
+}
+
+/* Returns true if another member responds at the instance's address. As for a check, a declared
+ * name is not compared, because it stays in the file when the member is renamed. */
+static bool instance_is_displaced(const struct doubt_instance *instance)
+{
+    if ((instance->facts & TIE_DECLARED) != 0) {
+        return instance->report.other_scope;
+    }
+    return instance->report.other_member;
 }
 
 void doubt_decide(const struct doubt_cluster *cluster, enum patroni_role role,
@@ -169,6 +194,7 @@ void doubt_decide(const struct doubt_cluster *cluster, enum patroni_role role,
             continue;
         }
         if (instance->report.role == PATRONI_ROLE_REPLICA || instance->memory.superseded ||
+            instance_is_displaced(instance) ||
             (leader != NULL && instance->member != leader->member)) {
             out[i] = DOUBT_OMITTED;
         } else if (leader != NULL && (instance->facts & TIE_BLOCKED) == 0) {

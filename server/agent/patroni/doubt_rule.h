@@ -16,7 +16,7 @@ enum {
 };
 
 /* What a member was when the agent last saw the lock held. */
-enum doubt_standing {
+enum doubt_membership {
     DOUBT_UNSEEN, /* The agent has not seen the instance together with a held lock. */
     DOUBT_ABSENT, /* Its member key was not held. Its address may now belong to a copy. */
     DOUBT_MEMBER,
@@ -25,9 +25,10 @@ enum doubt_standing {
 
 /* What an agent remembers about an instance. It is zero for a new one. */
 struct doubt_memory {
-    enum doubt_standing standing;
-    bool superseded;   /* Another member has become the leader after this one. */
-    uint64_t timeline; /* doubt_cluster.timeline */
+    enum doubt_membership last_seen;
+    bool superseded;     /* Another member has become the leader after this one. */
+    bool maybe_mistyped; /* It is declared, and its check has failed while it had no member key. */
+    uint64_t timeline;   /* doubt_cluster.timeline */
 };
 
 /* An instance that is tied to the cluster. */

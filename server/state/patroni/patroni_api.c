@@ -79,15 +79,23 @@ enum patroni_match patroni_identity_compare(const struct patroni_identity *sende
     return PATRONI_MATCH_DIFFERENT;
 }
 
-bool patroni_api_report(bool passed, struct slice body, struct slice leader_key,
-                        struct slice member, struct patroni_report *out)
+enum patroni_match patroni_api_report(bool passed, struct slice body, struct slice leader_key,
+                                      struct slice member, struct patroni_report *out)
 {
     const struct patroni_identity sender = patroni_api_identity(body);
     struct slice prefix;
 
-    if (!patroni_leader_key(leader_key, &prefix) ||
-        patroni_identity_compare(&sender, prefix, member) != PATRONI_MATCH_SAME) {
-        return false;
+    if (!patroni_leader_key(leader_key, &prefix)) {
+        return PATRONI_MATCH_UNKNOWN;
+    }
+    const enum patroni_match match = patroni_identity_compare(&sender, prefix, member);
+
+    if (match == PATRONI_MATCH_DIFFERENT) {
+        *out = (struct patroni_report){
+            .other_member = true, .other_scope = !patroni_prefix_has_scope(prefix, sender.scope)};
+    }
+    if (match != PATRONI_MATCH_SAME) {
+        return match;
     }
     *out = (struct patroni_report){
         .role = role_of(patroni_json_get(body, "role")),
@@ -95,7 +103,7 @@ bool patroni_api_report(bool passed, struct slice body, struct slice leader_key,
         .running = patroni_json_is(patroni_json_get(body, "state"), "running"),
         .paused = patroni_json_truthy(patroni_json_get(body, "pause")),
         .timeline = patroni_json_number(patroni_json_get(body, "timeline"))};
-    return true;
+    return PATRONI_MATCH_SAME;
 }
 
 bool patroni_standby_next(struct slice *standbys, struct slice *name)

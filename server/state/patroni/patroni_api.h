@@ -52,12 +52,15 @@ struct patroni_report {
     bool has_lock; /* The status is 200, so Patroni takes itself for the holder. */
     bool running, paused;
     uint64_t timeline; /* 0 if it is not reported */
+    /* Another member has responded instead, and the fields above are zero. */
+    bool other_member;
+    bool other_scope; /* That member belongs to another cluster. */
 };
-/* Reads the response of `member` in the cluster of `leader_key`. `passed` says whether its status
- * was a success. Returns false and leaves `out` unchanged unless the sender is the same member
- * (PATRONI_MATCH_SAME). */
-bool patroni_api_report(bool passed, struct slice body, struct slice leader_key,
-                        struct slice member, struct patroni_report *out);
+/* Reads the response from the address of `member` in the cluster of `leader_key`. `passed` says
+ * whether its status was a success. Returns how the sender compares with the member. Leaves `out`
+ * unchanged if that is PATRONI_MATCH_UNKNOWN. */
+enum patroni_match patroni_api_report(bool passed, struct slice body, struct slice leader_key,
+                                      struct slice member, struct patroni_report *out);
 
 /* A row of pg_stat_replication for a standby that is streaming. */
 struct patroni_sender {

@@ -162,6 +162,10 @@ def cases(site, trusted, untrusted):
     case("older", REPLICA | {"timeline": 2}, LEADS, [])
     case("scope", None, newer | {"patroni": {"scope": "other", "name": "pg2"}}, [1])
     case("name", None, newer | {"patroni": {"scope": "name", "name": "pg3"}}, [1])
+    case("reused", newer | {"patroni": {"scope": "other"}}, None, [])
+    renamed = newer | {"patroni": {"scope": "renamed", "name": "pg3"}}
+    case("renamed", renamed, REPLICA, [1], declared=True)
+    case("exchanged", REPLICA | {"patroni": {"scope": "exchanged", "name": "pg2"}}, None, [])
     case("redirect", None, newer | {"status": 307}, [1])
     case("foreign", None, newer, [1], api_host=site.address_of(99))
     case("trusted", None, newer, [2], tls=trusted)
@@ -299,6 +303,47 @@ def test_an_agent_in_doubt_does_not_forget_what_it_knew():
 
         old.response = LEADS | {"timeline": 3}
         expect([app], "master.paused", [1])
+
+
+def test_an_address_at_which_another_cluster_responds_is_omitted_until_its_member_returns():
+    with Site(1) as site:
+        server, app = site.servers[0], site.start_agent()
+        site.wait_members()
+        holder, _ = pair(site, "pg", LEADS, REPLICA)
+        holder.lead()
+        expect([app], "master.pg", [1])
+        server.kill()
+        holder.wait_requests(1)
+
+        holder.response = LEADS | {"patroni": {"scope": "staging", "name": "pg1"}}
+        expect([app], "master.pg", [])
+        holder.response = None
+        holder.wait_requests(4)
+        assert named(app, "master.pg") == []
+        holder.response = LEADS
+        expect([app], "master.pg", [1])
+
+
+def test_a_doubt_does_not_cost_a_member_with_a_typing_error_its_name():
+    with Site(1) as site:
+        server = site.servers[0]
+        old, new = pair(site, "pg", LEADS, REPLICA, declared=True)
+        meta = {"patroni-leader-key": "service/pg/leader", "patroni-member": "gp2"}
+        service = {"Service": "pg", "ID": new.id, "Address": new.address, "Tags": ["master"]}
+        new.register(Service=service | {"Meta": meta})
+        new.fail("http")
+        old.lead()
+        expect([server], "master.pg", [1])
+
+        # The holder's agent dies first, so the doubt finds a leader.
+        old.fail("serfHealth", of_node=True)
+        old.wait_requests(2)
+        expect([server], "master.pg", [1])
+        old.response = None
+        old.write("session/destroy/" + old.session)
+        new.lead()
+        new.fail("http", Status="passing")
+        expect([server], "master.pg", [2])
 
 
 @pytest.mark.deep

@@ -357,7 +357,7 @@ static void a_response_must_be_that_of_the_member(void **state)
                        cases[i].identity);
         const bool valid =
             patroni_api_report(true, slice_from_text(body), slice_from_text(cases[i].leader_key),
-                               SLICE_LITERAL("a"), &report);
+                               SLICE_LITERAL("a"), &report) == PATRONI_MATCH_SAME;
 
         if (valid != cases[i].valid || valid != (report.role == PATRONI_ROLE_PRIMARY) ||
             valid != (report.timeline == 7)) {

@@ -542,6 +542,9 @@ bool agent_primary_is_early(const struct agent_check *check, struct slice output
  * Patroni member than the one that the check's service stands for. Remembers a response of the
  * right member (docs/reference/primary-name.md#ties). Borrows `output`. */
 bool agent_sender_is_other(struct agent_check *check, struct slice output);
+/* Returns whether the output of `check`, which belongs to an instance that Patroni has registered,
+ * names another member. Borrows `check`. */
+bool agent_sender_was_other(const struct catalog_check *check);
 /* Makes the check critical at once, with an output that names the sender of `output`. */
 void agent_sender_fail(struct agent_check *check, struct slice output);
 

@@ -169,12 +169,18 @@ bool agent_primary_inherit(struct agent *agent, const struct catalog_service *th
 }
 
 /* Nobody runs the check, so it must not claim to pass. As on a substitute node, the instance stays
- * out of DNS if it is in maintenance mode or is a replica whose check has failed. */
+ * out of DNS if it is in maintenance mode, if it is a replica whose check has failed, or if another
+ * member has responded. */
 bool agent_primary_keeps_check(const struct agent *agent, const struct catalog_check *theirs)
 {
-    return slice_starts_with(theirs->id, SLICE_LITERAL(AGENT_SERVICE_MAINTENANCE_PREFIX)) ||
-           (catalog_check_is_critical(theirs) &&
-            (tie_flags(agent, theirs->service_id) & PRIMARY_LEADING) == 0);
+    if (slice_starts_with(theirs->id, SLICE_LITERAL(AGENT_SERVICE_MAINTENANCE_PREFIX))) {
+        return true;
+    }
+    if (!catalog_check_is_critical(theirs)) {
+        return false;
+    }
+    return (tie_flags(agent, theirs->service_id) & PRIMARY_LEADING) == 0 ||
+           agent_sender_was_other(theirs);
 }
 
 const struct catalog_service *agent_first_inherited(const struct agent *agent)

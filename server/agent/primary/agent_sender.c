@@ -87,6 +87,13 @@ bool agent_sender_is_other(struct agent_check *check, struct slice output)
            slice_equal(buffer_slice(&check->matched), expected);
 }
 
+bool agent_sender_was_other(const struct catalog_check *check)
+{
+    const struct patroni_identity sender = patroni_api_identity(check->output);
+
+    return compare_registered(&sender, check->service_id) == PATRONI_MATCH_DIFFERENT;
+}
+
 static void put_member(struct buffer *out, const char *start, struct slice text)
 {
     if (text.size > SENDER_TEXT_BYTES_MAX) {

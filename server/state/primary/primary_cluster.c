@@ -19,6 +19,7 @@ struct instance {
     struct primary_tie tie; /* It borrows from cluster.records. */
     struct primary_facts facts;
     struct uuid member_session; /* The session of the member key, or zero unless facts.live. */
+    bool writes;                /* The member key does not report a read-only role. */
 };
 
 struct cluster {
@@ -211,6 +212,7 @@ static int instance_read_member(const struct cluster *cluster, struct instance *
     facts->live = true;
     facts->leads = patroni_member_leads(member.value);
     facts->replicates = patroni_member_replicates(member.value);
+    instance->writes = patroni_member_writes(member.value, true);
     if (!slice_equal_nocase(member.node, tie->node)) {
         facts->elsewhere = true;
         return STORE_OK;
@@ -413,7 +415,9 @@ static int instance_decide(const struct cluster *cluster, const struct instance 
         tie.session = instance->member_session;
         break;
     }
-    if (primary_may_be_excused(&decision)) {
+    /* A declared instance has fixed tags, so only its check can tell a standby leader from a
+     * primary. */
+    if (primary_may_be_excused(&decision) && (instance->writes || !instance->facts.declared)) {
         const int rc = instance_decide_checks(cluster, &instance->tie, &tie);
 
         if (rc != STORE_OK) {

@@ -1,6 +1,7 @@
 """Tests that a holder keeps its name when its agent leaves, or when its check gets no response. The
 tests write what Patroni writes. test_living_holder_patroni.py uses the real program."""
 import json
+import pathlib
 import shutil
 import socket
 
@@ -8,7 +9,7 @@ import pytest
 from patroni_api import Port
 
 from harness import PATIENT, Site, setting_up, wait_for
-from harness.patroni_records import clusters
+from harness.patroni_records import MemberRecords, clusters
 from harness.primary_name import wait_rule
 
 pytestmark = pytest.mark.default
@@ -33,7 +34,7 @@ class Holder:
 
     def __init__(self, site, scope):
         self.server, self.agent, self.scope = site.servers[0], site.start_agent(), scope
-        self.address, self.status = self.agent.address, 200
+        self.address, self.status, self.body = self.agent.address, 200, {}
         self.api = Port(self.address, self.respond)
         site.cleanup.callback(self.api.close)
         url = "http://%s:%d" % (self.address, self.api.number)
@@ -54,7 +55,7 @@ class Holder:
     def respond(self, _):
         if self.status is None:
             raise socket.timeout  # The port closes the connection.
-        return self.status, {}
+        return self.status, self.body
 
     def configure(self, **config):
         assert self.server.put("service/%s/config" % self.scope, json.dumps(config))
@@ -115,6 +116,44 @@ def test_a_check_without_a_response_is_excused_by_a_renewal_or_a_pause(site):
     assert holder.is_named()
     holder.configure()
     assert not holder.is_named()
+
+
+@pytest.mark.parametrize("role", ["primary", "standby_leader"])
+def test_silence_does_not_make_a_declared_standby_leader_the_primary(site, role):
+    server, scope = site.servers[0], "declared-" + role.replace("_", "-")
+    member = MemberRecords(server, scope, 1, register=False)
+    meta = {"patroni-leader-key": member.prefix + "/leader", "patroni-member": member.name}
+    service = {"Service": scope, "ID": scope, "Tags": ["master"], "Meta": meta}
+    check = {"Name": "api", "ServiceID": scope, "Type": "http", "Status": "critical"}
+    check["Output"] = 'Get "http://127.0.0.1:8008/master": EOF'
+    member.write(
+        "catalog/register", Node=member.node, SkipNodeUpdate=True, Service=service, Check=check
+    )
+    member.write("kv/%s/config" % member.prefix, pause=True)
+    member.lead()
+    member.report(role, api_url="http://10.0.0.1:8008/patroni")
+    assert bool(server.get_json("/v1/health/service/%s?passing" % scope)) == (role == "primary")
+
+
+def test_an_agent_without_its_data_keeps_the_failure_that_another_cluster_has_caused(site):
+    holder = Holder(site, "replaced")
+    agent, marker = holder.agent, {"Name": "marker", "TTL": "1h", "Status": "passing"}
+    holder.body = {"patroni": {"scope": "staging"}}
+    wait_for("the end of the name", lambda: not holder.is_named(), 60)
+    agent.call("PUT", "/v1/agent/check/register", marker)
+
+    def has_marker():
+        return "marker" in json.dumps(holder.server.get_json("/v1/health/node/" + agent.name))
+
+    wait_for("the marker", has_marker, 60)
+    agent.kill()
+    shutil.rmtree(pathlib.Path(agent.data_dir, "services"))
+    shutil.rmtree(pathlib.Path(agent.data_dir, "checks"))
+    agent.start()
+    wait_for("the comparison with the catalog", lambda: not has_marker(), 60)
+    agent.call("PUT", "/v1/agent/check/register", marker)
+    wait_for("a later write", has_marker, 60)
+    assert holder.nodes() == [agent.name] and not holder.is_named()
 
 
 def test_the_name_outlasts_the_agent_until_patroni_registers_with_the_next(site):

@@ -512,6 +512,22 @@ static void test_recovery_finishes_an_interrupted_roll(void **state)
     test_image_free(&image);
 }
 
+/* The bytes beyond `size` complete a valid header here, so a decoder that reads them succeeds. */
+static void test_a_short_header_is_refused(void **state)
+{
+    (void)state;
+    struct test_image image = make_small();
+    struct crc32c crc32c;
+    struct wal_header header;
+    crc32c_init(&crc32c);
+    const uint8_t *bytes = image.files[0].data;
+    assert_int_equal(wal_header_decode(&crc32c, bytes, WAL_HEADER_BYTES, &header), WAL_OK);
+    for (size_t size = 0; size < WAL_HEADER_BYTES; size++) {
+        assert_int_equal(wal_header_decode(&crc32c, bytes, size, &header), WAL_ECORRUPT);
+    }
+    test_image_free(&image);
+}
+
 static void test_a_newer_format_is_refused(void **state)
 {
     (void)state;
@@ -635,6 +651,7 @@ int main(int argc, char **argv)
         TEST(test_a_duplicated_segment_is_refused),
         TEST(test_a_segment_of_another_log_is_refused),
         TEST(test_recovery_finishes_an_interrupted_roll),
+        TEST(test_a_short_header_is_refused),
         TEST(test_a_newer_format_is_refused),
         TEST(test_an_entry_damaged_on_disk_is_not_returned),
         TEST(test_verification_finds_a_flip_and_names_the_first_intact_entry),

@@ -390,6 +390,44 @@ static void ending_a_session_releases_or_deletes_all_keys_at_one_index(void **st
     STORY(lines);
 }
 
+/* The session's check sorts after all lost ones, and follows them in memory. A search that reads
+ * beyond the last ID therefore finds it. */
+static void a_check_beyond_the_lost_ones_ends_no_session(void **state)
+{
+    const struct slice ids[] = {text("a"), text("b"), text("c"), text("d")};
+    const struct session_stamp stamp = {.term = 1, .now_ms = 1};
+    struct buffer packed = {0}, ended = {0};
+    struct story story = {0};
+    uint64_t sessions;
+
+    (void)state;
+    fixture_init(&story.fixture);
+    for (size_t count = 0; count < sizeof(ids) / sizeof(ids[0]); count++) {
+        buffer_clear(&packed);
+        strings_pack_add(&packed, ids[count]);
+        const struct session session = {.id = {{1}},
+                                        .node = text("n"),
+                                        .node_checks =
+                                            strings_from_packed(buffer_slice(&packed), 1)};
+
+        check_ok(store_write_begin(story.fixture.store, &story.txn));
+        record_put(&story, STORE_NODE, text("n"), SLICE_EMPTY, SLICE_EMPTY);
+        record_put(&story, STORE_CHECK, text("n"), ids[count], text("passing"));
+        check_ok(session_create(&story.txn, 1, &session, NULL));
+        check_ok(session_invalidate_checks(&story.txn, 2, stamp, text("n"), ids, count, &ended));
+        check_ok(store_table_count(&story.txn, STORE_SESSION, &sessions));
+        assert_int_equal(sessions, 1);
+        check_ok(
+            session_invalidate_checks(&story.txn, 3, stamp, text("n"), ids, count + 1, &ended));
+        check_ok(store_table_count(&story.txn, STORE_SESSION, &sessions));
+        assert_int_equal(sessions, 0);
+        store_write_abort(&story.txn);
+    }
+    buffer_deinit(&packed);
+    buffer_deinit(&ended);
+    fixture_deinit(&story.fixture);
+}
+
 /* Conformance scenarios: session-invalidate-*, session-other-check-critical. */
 static void a_check_ends_the_sessions_that_name_it(void **state)
 {
@@ -707,6 +745,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(malformed_sessions_are_refused),
         cmocka_unit_test(ending_a_session_releases_or_deletes_all_keys_at_one_index),
         cmocka_unit_test(a_check_ends_the_sessions_that_name_it),
+        cmocka_unit_test(a_check_beyond_the_lost_ones_ends_no_session),
         cmocka_unit_test(a_lock_stays_free_for_its_delay),
         cmocka_unit_test(the_delay_is_rounded_up_and_capped),
         cmocka_unit_test(a_new_leader_starts_delays_in_full),

@@ -322,14 +322,22 @@ static bool agent_definition_is_mesh(const struct agent_service_definition *serv
     static const char *const kinds[] = {"connect-proxy", "mesh-gateway", "terminating-gateway",
                                         "ingress-gateway", "api-gateway"};
     const struct slice kind = service->common.fields.record.service.kind;
-    const json_t *sidecar = json_find(service->common.connect, "SidecarService");
+    const char *name;
+    json_t *value;
 
     for (size_t i = 0; i < ARRAY_COUNT(kinds); i++) {
         if (slice_equal(kind, slice_from_text(kinds[i]))) {
             return true;
         }
     }
-    return sidecar != NULL && !json_is_null(sidecar);
+    /* Consul accepts both SidecarService and sidecar_service. */
+    json_object_foreach(json_unconst(service->common.connect), name, value)
+    {
+        if (json_name_equal(name, "SidecarService") && !json_is_null(value)) {
+            return true;
+        }
+    }
+    return false;
 }
 
 static bool agent_definition_is_wildcard(struct slice address)

@@ -60,6 +60,21 @@ static void write_on_done(struct http_request *request, const struct command_res
     buffer_deinit(&json);
 }
 
+/* Copies the spelling of a token's accessor ID to `id`, if the token is stored. */
+static void token_copy_stored_id(const struct http_request *request, char id[UUID_TEXT_BYTES + 1])
+{
+    struct acl_record stored;
+    struct store_txn txn;
+
+    if (store_read_begin(v1_of(request)->store, &txn) != STORE_OK) {
+        return;
+    }
+    if (acl_get(&txn, ACL_TOKEN, slice_from_text(id), &stored) == STORE_OK) {
+        (void)slice_copy_text(stored.id, id, UUID_TEXT_BYTES + 1); /* A stored ID is a UUID. */
+    }
+    store_read_end(&txn);
+}
+
 /* Submits an ACL write. If the record has no ID, generates a random one. A new token without a
  * secret also gets a random secret. */
 static void write_start(struct http_request *request, enum acl_verb verb, struct acl_record record,
@@ -68,11 +83,17 @@ static void write_start(struct http_request *request, enum acl_verb verb, struct
     const struct uuid drawn = random_uuid();
     struct buffer *command = http_command(request);
     char id[UUID_TEXT_BYTES + 1], secret[UUID_TEXT_BYTES + 1];
+    const bool chosen = uuid_parse(record.id, &request->id);
 
-    if (!uuid_parse(record.id, &request->id)) {
+    if (!chosen) {
         request->id = random_uuid();
     }
     uuid_format(&request->id, id);
+    /* Lookups ignore case, but a client expects its token's ID back as it has first written it. */
+    if (chosen && record.kind == ACL_TOKEN && (verb == ACL_CREATE || verb == ACL_UPDATE)) {
+        (void)slice_copy_text(record.id, id, sizeof(id)); /* It is a UUID. */
+        token_copy_stored_id(request, id);
+    }
     record.id = slice_from_text(id);
     if (record.name.size == 0 && verb != ACL_UPDATE && verb != ACL_DELETE) {
         uuid_format(&drawn, secret);

@@ -288,3 +288,21 @@ def test_an_expiration_time_keeps_its_zone(server, zone):
         server.get_json(path),
     ]
     assert {token["ExpirationTime"] for token in tokens} == {sent}
+
+
+def test_a_token_keeps_the_spelling_of_its_ids(server):
+    """Regression test: an accessor ID in upper case, as from uuidgen on macOS, came back in lower
+    case."""
+    ids = {"AccessorID": str(uuid.uuid4()).upper(), "SecretID": str(uuid.uuid4()).upper()}
+    path = "/v1/acl/token/" + ids["AccessorID"].lower()
+    responses = [
+        server.call("PUT", "/v1/acl/token", ids),
+        server.call("PUT", path, {"Description": "changed"}),
+        server.get_json(path),
+        server.get_json("/v1/acl/token/self", token=ids["SecretID"]),
+    ]
+    assert all(ids.items() <= response.items() for response in responses)
+    duplicate = json.dumps({"AccessorID": ids["AccessorID"].lower()})
+    assert status(server, "/v1/acl/token", MASTER, "PUT", duplicate) == 500
+    server.call("DELETE", path)
+    assert status(server, "/v1/acl/token/self", ids["SecretID"]) == 403

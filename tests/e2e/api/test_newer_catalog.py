@@ -213,3 +213,15 @@ def test_the_overview_counts_by_name_and_status(server):
         Caller(server)("Internal.CatalogOverview")["Services"]
         == server.get_json("/v1/internal/ui/catalog-overview")["Services"]
     )
+
+
+@pytest.mark.parametrize("name", ["SidecarService", "sidecar_service", "SIDECAR_SERVICE"])
+def test_a_sidecar_is_refused_in_every_spelling(server, tmp_path, name):
+    """Regression test: with `sidecar_service`, the service was registered without its sidecar."""
+    service = {"name": "web", "port": 80, "connect": {name: {}}}
+    status, _, body = server.request("PUT", "/v1/agent/service/register", service)
+    assert status == 400 and b"sidecars cannot be registered" in body
+    path = tmp_path / "web.json"
+    path.write_text(json.dumps({"service": service}))
+    assert server.cli("services", "register", str(path)).returncode == 1
+    assert "web" not in server.get_json("/v1/agent/services")

@@ -55,7 +55,14 @@ static bool format_dir_matches(const char *data_dir, const char *name, const cha
     if (directory == NULL) {
         return errno != ENOENT; /* Never mark a directory as new that may have a log. */
     }
-    for (const struct dirent *entry; !found && (entry = readdir(directory)) != NULL;) {
+    while (!found) {
+        errno = 0;
+        const struct dirent *entry = readdir(directory);
+
+        if (entry == NULL) {
+            found = errno != 0; /* A failed volume must not pass for an empty one. */
+            break;
+        }
         found = fnmatch(pattern, entry->d_name, 0) == 0;
     }
     (void)closedir(directory);

@@ -9,13 +9,18 @@
  * Each server enforces the cluster's restrictions in addition to its own. It also saves them in a
  * file, because after a restart it serves stale reads before it hears from a leader. The Raft log
  * is not used for this, because a server that replays the log would serve the data that precedes
- * the command. */
+ * the command.
+ *
+ * A server that cannot read that file enforces all restrictions, until it leads or hears from a
+ * server that has a leader. It neither announces nor saves this assumption, which would close an
+ * open cluster. */
 
 #include "server/consensus/consensus_acl.h"
 
 #include <errno.h>
 #include <limits.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "server/base/file.h"
 #include "server/base/file_queue.h"
@@ -34,32 +39,41 @@ enum { ACL_WARN_MS = 60 * 1000 }; /* how often a warning about weaker settings i
 
 /* --- the file --- */
 
-int consensus_acl_open(struct consensus *consensus, struct errmsg *err)
+/* Sets `*saved` to the restrictions in the file, or to 0 if there is no file. Returns false if the
+ * file is unreadable. */
+static bool acl_read(const struct consensus *consensus, uint8_t *saved)
 {
     struct buffer content = {0};
     char path[PATH_MAX];
+    const int error = file_read(consensus_path(consensus, "raft/" ACL_FILE, path), 1, &content);
 
-    if (consensus->options.data_dir == NULL) {
-        return 0;
-    }
-    (void)snprintf(path, sizeof(path), "%s/raft/" ACL_FILE, consensus->options.data_dir);
-    const int error = file_read(path, 1, &content);
-
+    *saved = 0;
     if (error == 0 && content.size == 1) {
-        consensus->acl.cluster = (uint8_t)content.data[0];
+        *saved = (uint8_t)content.data[0];
     }
     buffer_deinit(&content);
-    errno = error;
-    return error == 0 || error == ENOENT
-               ? 0
-               : errmsg_set_errno(err, STORE_EIO, "cannot read %.300s", path);
+    if (error != 0 && error != ENOENT) {
+        log_write(LOG_WARN, ACL_LOG,
+                  "cannot read %s, so this server enforces the strictest ACL settings until it has "
+                  "learned the cluster's; check the disk: %s",
+                  path, strerror(error));
+        return false;
+    }
+    return true;
+}
+
+void consensus_acl_open(struct consensus *consensus)
+{
+    if (consensus->options.data_dir != NULL) {
+        consensus->acl.unknown = !acl_read(consensus, &consensus->acl.cluster);
+    }
 }
 
 static void acl_save(struct consensus *consensus)
 {
     char directory[PATH_MAX];
 
-    if (consensus->options.data_dir == NULL) {
+    if (consensus->options.data_dir == NULL || consensus->acl.unknown) {
         return;
     }
     (void)snprintf(directory, sizeof(directory), "%s/raft", consensus->options.data_dir);
@@ -71,6 +85,10 @@ static void acl_save(struct consensus *consensus)
 
 uint8_t consensus_acl_restrictions(const struct consensus *consensus)
 {
+    if (consensus->acl.unknown) {
+        return ACL_RESTRICTS_TOKENS | ACL_RESTRICTS_DEFAULT | ACL_RESTRICTS_LISTING |
+               ACL_RESTRICTS_OUTAGE;
+    }
     return consensus->options.acl_restrictions | consensus->acl.cluster;
 }
 
@@ -101,6 +119,30 @@ static void acl_set(struct consensus *consensus, uint8_t cluster)
         consensus_write_drop_queued(consensus);
         consensus_read_drop_waiting(consensus);
         consensus_operator_drop_queued(consensus);
+    }
+}
+
+/* Ends the assumption of all restrictions. acl.cluster must be complete. */
+static void acl_end_unknown(struct consensus *consensus)
+{
+    if (!consensus->acl.unknown) {
+        return;
+    }
+    consensus->acl.unknown = false;
+    log_write(LOG_INFO, ACL_LOG, "learned the cluster's ACL settings, and enforcing them");
+    acl_save(consensus);
+    if (consensus->options.on_acl_changed != NULL) {
+        consensus->options.on_acl_changed(consensus->options.context);
+    }
+}
+
+void consensus_acl_resume(struct consensus *consensus)
+{
+    uint8_t saved;
+
+    if (consensus->acl.unknown && acl_read(consensus, &saved)) {
+        acl_set(consensus, consensus->acl.cluster | saved);
+        acl_end_unknown(consensus);
     }
 }
 
@@ -139,6 +181,11 @@ void consensus_acl_hear(struct consensus *consensus, struct consensus_peer_statu
          * peer is also configured with, so that it does not take back what it has just dropped. */
         acl_set(consensus,
                 consensus->acl.cluster | (consensus->leader == 0 ? cluster : cluster & configured));
+    }
+    /* A server without files has no leader, so it relies on a peer that has one. A leader sends its
+     * restrictions as soon as a link is up, so that peer knows them. */
+    if (consensus->acl.confirmed || (consensus->leader == 0 && peer->status.led)) {
+        acl_end_unknown(consensus);
     }
 }
 
@@ -202,6 +249,7 @@ void consensus_acl_sweep(struct consensus *consensus, uint64_t now_ms)
         acl_set(consensus, consensus->options.acl_restrictions |
                                (consensus->acl.cluster & acl_configured_anywhere(consensus)));
         consensus->acl.confirmed = true;
+        acl_end_unknown(consensus);
     }
     if (consensus->leader == 0 ||
         (now_ms < consensus->acl.warn_ms && configuration == consensus->acl.warned_configuration)) {

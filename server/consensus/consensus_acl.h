@@ -8,15 +8,19 @@
 #include "server/consensus/membership/consensus_peer_status.h"
 
 struct consensus_acl {
-    uint8_t cluster;               /* the cluster's restrictions (enum acl_restriction) */
-    bool confirmed;                /* a leader has confirmed `cluster` since this server started */
+    uint8_t cluster; /* the cluster's restrictions (enum acl_restriction) */
+    bool confirmed;  /* a leader has confirmed `cluster` since this server started */
+    /* The file was unreadable, and nothing has replaced it yet. `cluster` may lack restrictions. */
+    bool unknown;
     uint64_t warn_ms;              /* when to warn of weaker settings next */
     uint64_t warned_configuration; /* index of the Raft configuration at the last warning */
 };
 
-/* Reads the cluster's ACL restrictions from data_dir. Returns 0, or an error code with `err` set.
- */
-int consensus_acl_open(struct consensus *consensus, struct errmsg *err);
+/* Reads the cluster's ACL restrictions from data_dir. If the file is unreadable, this server
+ * enforces all restrictions until it has learned the cluster's. */
+void consensus_acl_open(struct consensus *consensus);
+/* Tries the file again if the restrictions are still unknown. Call it when the storage works. */
+void consensus_acl_resume(struct consensus *consensus);
 /* Sends a MESSAGE_ACL to server `to`, or to all servers if `to` is 0. */
 void consensus_acl_announce(struct consensus *consensus, raft_id to);
 /* Takes in the payload of a MESSAGE_ACL from `peer`. */

@@ -5,6 +5,7 @@ import contextlib
 import fcntl
 import os
 import pathlib
+import struct
 import subprocess
 from collections.abc import Iterable, Iterator
 
@@ -13,6 +14,7 @@ from .process import Process
 from .waiting import wait_for
 
 FIFREEZE, FITHAW = 0xC0045877, 0xC0045878
+FS_IOC_SHUTDOWN = 0x8004587D
 # Long Raft timeouts ensure that only the disk causes leader changes, not a busy machine. Unlike
 # PATIENT, this keeps the default time that requests wait for a leader or for space.
 STEADY = {"performance": {"raft_multiplier": 5}}
@@ -53,6 +55,26 @@ def frozen(path: str) -> Iterator[None]:
     finally:
         fcntl.ioctl(descriptor, FITHAW)
         os.close(descriptor)
+
+
+def on_own_volume(server: Agent, directory: str) -> str:
+    """Gives a directory of a server that has not started its own ext4 volume. Returns its path."""
+    os.makedirs(server.data_dir, mode=0o700)
+    return server.site.cleanup.enter_context(mounted(server.data_dir, directory, "512m"))
+
+
+def fail_volume(path: str) -> None:
+    """Shuts a file system down, as XFS does by itself when its device fails. Reads and writes then
+    fail with EIO until it is mounted again."""
+    descriptor = os.open(path, os.O_RDONLY)
+    fcntl.ioctl(descriptor, FS_IOC_SHUTDOWN, struct.pack("I", 0))
+    os.close(descriptor)
+
+
+def repair_volume(path: str) -> None:
+    """Replaces the failed file system of `on_own_volume` by a new mount of the same device."""
+    wait_for("the unmount", lambda: subprocess.run(["umount", path], check=False).returncode == 0)
+    subprocess.run(["mount", "-o", "loop,noinit_itable", path + ".img", path], check=True)
 
 
 def start_delaying_syncs(pids: Iterable[int], seconds: float) -> Process:

@@ -9,11 +9,10 @@
 #include "server/consensus/membership/consensus_cluster.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
-#include <unistd.h>
 
+#include "server/base/file.h"
 #include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
@@ -22,32 +21,30 @@
 
 #define CLUSTER_FILE "cluster-id"
 
+enum { CLUSTER_FILE_BYTES_MAX = 4096 };
+
 /* --- the cluster-id file --- */
 
-/* Reads the ID from the file. Sets `*out` to zero if the file is missing or was truncated by a
- * crash. The ID is then read from the store later. */
-static int cluster_read(const struct consensus *consensus, struct uuid *out, struct errmsg *err)
+/* Reads the ID from the file. Leaves `*out` unchanged if the file is missing, is unreadable, or was
+ * truncated by a crash. The ID is then read from the store later. */
+static void cluster_read(const struct consensus *consensus, struct uuid *out)
 {
+    struct buffer text = {0};
     char path[PATH_MAX];
-    char text[UUID_TEXT_BYTES];
+    const int error = file_read(consensus_path(consensus, "raft/" CLUSTER_FILE, path),
+                                CLUSTER_FILE_BYTES_MAX, &text);
 
-    memset(out, 0, sizeof(*out));
-    const int fd =
-        open(consensus_path(consensus, "raft/" CLUSTER_FILE, path), O_RDONLY | O_CLOEXEC);
-    if (fd < 0) {
-        return errno == ENOENT ? 0 : errmsg_set_errno(err, STORE_EIO, "cannot open %.300s", path);
+    if (text.size > UUID_TEXT_BYTES) {
+        text.size = UUID_TEXT_BYTES; /* An editor may have added a newline. */
     }
-    const ssize_t size = read(fd, text, sizeof(text));
-    (void)close(fd); /* The file was only read. */
-    if (size < 0) {
-        return errmsg_set_errno(err, STORE_EIO, "cannot read %.300s", path);
-    }
-    if (!uuid_parse(slice_from(text, (size_t)size), out)) {
-        memset(out, 0, sizeof(*out));
+    if (error == 0 && !uuid_parse(buffer_slice(&text), out)) {
         log_write(LOG_WARN, CONSENSUS_LOG,
                   "%s does not contain a valid cluster ID and will be rewritten", path);
+    } else if (error != 0 && error != ENOENT) {
+        log_write(LOG_WARN, CONSENSUS_LOG, "cannot read %s; check the disk: %s", path,
+                  strerror(error));
     }
-    return 0;
+    buffer_deinit(&text);
 }
 
 /* If the write fails, the next start repeats it, because the ID is also in the store. */
@@ -86,17 +83,29 @@ static bool cluster_learn(struct consensus *consensus)
     return true;
 }
 
-int consensus_cluster_open(struct consensus *consensus, struct errmsg *err)
+void consensus_cluster_open(struct consensus *consensus)
 {
-    int rc = 0;
-
     if (consensus->options.data_dir != NULL) {
-        rc = cluster_read(consensus, &consensus->cluster.id, err);
+        cluster_read(consensus, &consensus->cluster.id);
     }
-    if (rc == 0) {
-        (void)cluster_learn(consensus); /* Unlike the file, a snapshot has a checksum. */
+    (void)cluster_learn(consensus); /* Unlike the file, a snapshot has a checksum. */
+}
+
+static void cluster_announce(struct consensus *consensus)
+{
+    peers_cluster_id(consensus->peers, &consensus->cluster.id);
+    membership_cluster_id(consensus->membership, &consensus->cluster.id);
+}
+
+void consensus_cluster_resume(struct consensus *consensus)
+{
+    if (!uuid_is_zero(&consensus->cluster.id)) {
+        return;
     }
-    return rc;
+    consensus_cluster_open(consensus);
+    if (!uuid_is_zero(&consensus->cluster.id)) {
+        cluster_announce(consensus);
+    }
 }
 
 /* --- assigning an ID --- */
@@ -113,7 +122,6 @@ void consensus_cluster_start(struct consensus *consensus, struct buffer *out)
 void consensus_cluster_sweep(struct consensus *consensus)
 {
     if (uuid_is_zero(&consensus->cluster.id) && cluster_learn(consensus)) {
-        peers_cluster_id(consensus->peers, &consensus->cluster.id);
-        membership_cluster_id(consensus->membership, &consensus->cluster.id);
+        cluster_announce(consensus);
     }
 }

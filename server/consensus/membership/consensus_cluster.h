@@ -13,7 +13,9 @@ struct consensus_cluster {
 
 /* Loads consensus->cluster.id, which stays zero if this server does not know the cluster ID yet.
  * Call it after opening the store and before connecting to other servers. */
-int consensus_cluster_open(struct consensus *consensus, struct errmsg *err);
+void consensus_cluster_open(struct consensus *consensus);
+/* Loads and announces the ID if it is still unknown. Call it when the storage works again. */
+void consensus_cluster_resume(struct consensus *consensus);
 /* Appends to `out` the command that assigns a cluster ID, if the cluster has none. If two IDs are
  * proposed, the first one to be applied wins. */
 void consensus_cluster_start(struct consensus *consensus, struct buffer *out);

@@ -410,6 +410,8 @@ void consensus_open_resume(struct consensus *consensus, struct consensus_files *
     if (open_start(consensus, &files->state, &err) != 0) {
         consensus_fatal("%s", err.text);
     }
+    consensus_cluster_resume(consensus);
+    consensus_acl_resume(consensus);
     consensus_session_replaced(consensus);
     watch_table_wake_all(consensus->options.watches);
     consensus_bootstrap_dial(consensus);
@@ -485,15 +487,11 @@ int consensus_open_parts(struct consensus *consensus, struct errmsg *err)
     if (rc == 0) {
         rc = open_start(consensus, &files.state, err);
     }
-    if (rc == 0) {
-        rc = consensus_cluster_open(consensus, err);
-    }
-    if (rc == 0) {
-        rc = consensus_acl_open(consensus, err);
-    }
     if (rc != 0) {
         return rc;
     }
+    consensus_cluster_open(consensus);
+    consensus_acl_open(consensus);
     consensus_volume_check_state(consensus);
     consensus_space_check(consensus, 0);
     if (consensus->rejoin.active) {

@@ -25,6 +25,11 @@ void store_note(struct store_txn *txn, enum store_topic topic, struct slice key)
     txn->note_last_offset = txn->changes.size;
     buffer_put_u8(&txn->changes, (uint8_t)topic);
     buffer_put_string(&txn->changes, key);
+    if (txn->changes.failed) {
+        /* The list is still read before the transaction fails, so it must not end in half an entry.
+         */
+        txn->changes.size = txn->note_last_offset;
+    }
 }
 
 struct reader store_changes_begin(const struct store_txn *txn)

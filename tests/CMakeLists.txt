@@ -73,6 +73,15 @@ add_executable(proconsul_defective EXCLUDE_FROM_ALL ../server/main.c defects.c s
 target_link_libraries(proconsul_defective PRIVATE server_cli)
 target_link_options(proconsul_defective PRIVATE LINKER:--wrap=kv_set,--wrap=kv_lock)
 
+# proconsul_recording is the program with a record of the commands that it applies.
+# replay_allocations applies them again, and makes each of their allocations fail once.
+add_executable(proconsul_recording EXCLUDE_FROM_ALL ../server/main.c allocations/record.c)
+target_link_libraries(proconsul_recording PRIVATE server_cli)
+target_link_options(proconsul_recording PRIVATE LINKER:--wrap=command_apply)
+add_executable(replay_allocations EXCLUDE_FROM_ALL allocations/replay.c)
+target_link_libraries(replay_allocations PRIVATE module::server_state_commands)
+add_dependencies(replay_allocations proconsul_recording)
+
 # Benchmark programs in tests/bench. ctest does not run them, but they are always built so that
 # they keep compiling.
 add_executable(bench_wal bench/bench_wal.c)

@@ -67,7 +67,7 @@ else
     # Third-party nodejs packages include npm and conflict with Debian's.
     command -v npm >/dev/null || packages="$packages nodejs npm"
     [ $label = system ] || packages="$packages $packages_deep"
-    [ $label != deep ] || targets="all sim_mutants proconsul_mutants"
+    [ $label != deep ] || targets="all sim_mutants proconsul_mutants replay_allocations"
 fi
 
 log=build/$preset/setup.log

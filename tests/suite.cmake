@@ -233,6 +233,24 @@ proconsul_recording(dns_acl system run-dns --dir ${CASES}/dns-acl)
 proconsul_recording(dns_query system run-dns --dir ${CASES}/dns-query)
 proconsul_recording(cli system run-cli)
 
+# --- failed allocations ---
+set(RECORDING_PROGRAM $<TARGET_FILE:proconsul_recording>)
+# Runs a command, and makes each allocation fail in the log entries that its servers have applied.
+function(proconsul_allocation_test name)
+  proconsul_test(allocations_${name} deep uncounted COST 200
+                 COMMAND sh tests/allocations/run.sh $<TARGET_FILE:replay_allocations> ${ARGN})
+  set_tests_properties(allocations_${name} PROPERTIES ENVIRONMENT PROCONSUL_BINARY=${RECORDING_PROGRAM})
+endfunction()
+
+proconsul_allocation_test(http ${PYTHON} ${CASES}/run-http --binary ${RECORDING_PROGRAM}
+                          --config [[{"session_ttl_min": "5s"}]] --wait 60 -j 8
+                          ${CASES}/http ${CASES}/http-query)
+foreach(path acl/test_newer_acl api/test_newer_catalog patroni/test_primary_name
+             storage/test_allocations storage/test_restore_keys)
+  string(REGEX REPLACE ".*/test_" "" name ${path})
+  proconsul_allocation_test(${name} ${PYTEST} tests/e2e/${path}.py --label=system)
+endforeach()
+
 # --- tests in Python ---
 # These files take a minute or more.
 string(CONCAT SLOW_FILES "/test_(acl|container|datacenters|demo|disk|doctor|explain|failure_detection|"
@@ -242,9 +260,10 @@ string(CONCAT SLOW_FILES "/test_(acl|container|datacenters|demo|disk|doctor|expl
 # tests repeat the other end-to-end tests, except those in NOT_UNDER_ASAN.
 string(CONCAT ASAN_IN_CI "/test_(cluster|session_moves|client_dns|dns_decoder|primary_name|"
               "agent|client_agent|restart|archive)[.]py$")
-# These files measure memory or depend on the speed of the program, or do not run the built one.
+# These files measure memory, replace the allocator, depend on the speed of the program, or do not
+# run the built one.
 string(CONCAT NOT_UNDER_ASAN "^e2e/(packaging|guides)/|"
-              "/test_(budget|fleet|growth|lossy|prediction_live|soak|spool|trickle)[.]py$")
+              "/test_(allocations|budget|fleet|growth|lossy|prediction_live|soak|spool|trickle)[.]py$")
 # The fixtures that a test needs, by the name of the test.
 set(NEEDS_harness_system build_asan)
 set(NEEDS_e2e_dns_recipes_system unpack_resolvers)

@@ -15,6 +15,21 @@
 #include "server/state/primary/node_members.h"
 #include "server/state/primary/primary_check.h"
 
+/* Where both readers accept the input as an object, they must find the same strings in it. */
+static void fuzz_strings(struct slice input)
+{
+    const struct slice value = patroni_json_get_last(input, "role");
+    json_t *root = json_loadb(input.data, input.size, JSON_ALLOW_NUL, NULL);
+    const json_t *role = json_object_get(root, "role");
+
+    if (json_is_string(role) && patroni_json_is_object(input)) {
+        assert(patroni_json_equals(value, json_slice(role)));
+    }
+    (void)patroni_json_equals(value, input);
+    (void)patroni_json_equals(input, input);
+    json_decref(root);
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 static void fuzz_apply(struct store_txn *txn, struct buffer *command)
@@ -167,6 +182,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     assert(rc == 0);
     (void)claim_record_valid(slice_from(input.data, size / 2),
                              slice_from(input.data + size / 2, size - size / 2));
+    fuzz_strings(input);
     fuzz_predict(input);
     fuzz_write(&txn, input);
     rc = patroni_evaluate(&view, &txn, SLICE_LITERAL("pg/leader"), &out, &shown);

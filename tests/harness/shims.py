@@ -1,4 +1,4 @@
-"""Fakes an agent's disk or wall clock with the libraries disk_shim.c and clock_shim.c.
+"""Fakes an agent's disk, wall clock or allocator with the libraries *_shim.c.
 
 Pass preload_disk or preload_clock to a Site as `prepare`. The fault can then change at any time."""
 import atexit
@@ -48,3 +48,13 @@ def set_clock(agent: Agent, days: float) -> None:
 
 def clock_days(agent: Agent) -> float:
     return struct.unpack("q", pathlib.Path(agent.host.directory, "clock").read_bytes())[0] / DAY
+
+
+def preload_allocator(agent: Agent, text: str) -> pathlib.Path:
+    """Prepares an agent that has not started. Creating the returned file makes one allocation fail,
+    which allocation_shim.c selects by `text`."""
+    trigger = pathlib.Path(agent.host.directory, "fail-allocation")
+    agent.preload(
+        build("allocation_shim.c"), ALLOCATION_SHIM_TEXT=text, ALLOCATION_SHIM_FILE=str(trigger)
+    )
+    return trigger

@@ -396,7 +396,10 @@ int catalog_write_node(struct catalog_change *change, const struct catalog_node 
     node.modify_index = exists ? old.modify_index : change->index;
     buffer_clear(&change->record);
     catalog_node_encode(&change->record, &node);
-    if (!change->record.failed && exists && slice_equal(buffer_slice(&change->record), old_bytes)) {
+    if (change->record.failed) {
+        return STORE_ENOMEM;
+    }
+    if (exists && slice_equal(buffer_slice(&change->record), old_bytes)) {
         return 0;
     }
     catalog_name_copy(&old_id, old.id);
@@ -515,7 +518,10 @@ static int write_service(struct catalog_change *change, const struct registratio
         service.modify_index = old.modify_index;
         buffer_clear(&change->record);
         catalog_service_encode(&change->record, &service);
-        if (!change->record.failed && slice_equal(buffer_slice(&change->record), old_bytes)) {
+        if (change->record.failed) {
+            return STORE_ENOMEM;
+        }
+        if (slice_equal(buffer_slice(&change->record), old_bytes)) {
             return 0;
         }
     }
@@ -587,8 +593,11 @@ static int write_check_encode(struct catalog_change *change, struct slice key,
         check->modify_index = old->modify_index;
         buffer_clear(&change->record);
         catalog_check_encode(&change->record, check);
-        *same = !change->record.failed && slice_equal(buffer_slice(&change->record), old_bytes);
         check->node = node;
+        if (change->record.failed) {
+            return STORE_ENOMEM;
+        }
+        *same = slice_equal(buffer_slice(&change->record), old_bytes);
     }
     check->modify_index = change->index;
     buffer_clear(&change->record);

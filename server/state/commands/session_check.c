@@ -4,10 +4,10 @@
 #include "server/state/commands/session_check.h"
 
 #include <assert.h>
-#include <jansson.h>
 #include <stdio.h>
 
 #include "server/state/commands/catalog_internal.h"
+#include "server/state/patroni/patroni_json.h"
 
 /* The checks of one node that follow a session. A command may end many sessions of a node, and
  * scanning all checks for each of them would take quadratic time. */
@@ -17,33 +17,27 @@ struct followers {
     struct session_stamp stamp;
     struct buffer *ended;
     struct buffer node;
-    /* For each check: a u8 that is 1 once it has been updated, its ID, and the session's name. */
+    /* For each check: a u8 that is 1 once it has been updated, its ID, and the session's name as a
+     * JSON value. */
     struct buffer list;
 };
 
-/* Appends the check to `list` if it names a session. Returns 0 or STORE_ENOMEM. */
+/* Appends the check to `list` if it names a session. Returns 0 or STORE_ENOMEM.
+ *
+ * jansson must not read the definition. It reports a lack of memory as a syntax error, so one
+ * server would ignore a check that the others update. */
 static int followers_add(struct buffer *list, const struct catalog_check *check)
 {
-    json_error_t error;
-
     if (!session_check_is(check)) {
         return 0;
     }
-    json_t *root =
-        json_loadb(check->definition.data, check->definition.size, JSON_ALLOW_NUL, &error);
+    const struct slice named = patroni_json_get_last(check->definition, "SessionName");
 
-    /* A lack of memory must not count as a mismatch, because the servers would then diverge. */
-    if (root == NULL) {
-        return json_error_code(&error) == json_error_out_of_memory ? STORE_ENOMEM : 0;
-    }
-    const json_t *named = json_object_get(root, "SessionName");
-
-    if (json_string_length(named) > 0) {
+    if (named.size > 0) {
         buffer_put_u8(list, 0);
         buffer_put_string(list, check->id);
-        buffer_put_string(list, slice_from(json_string_value(named), json_string_length(named)));
+        buffer_put_string(list, named);
     }
-    json_decref(root);
     return list->failed ? STORE_ENOMEM : 0;
 }
 
@@ -136,7 +130,7 @@ static int followers_update(struct followers *followers, const struct session *s
         const bool updated = reader_u8(&it) != 0;
         const struct slice check_id = reader_string(&it);
 
-        if (slice_equal(reader_string(&it), session->name) && !updated) {
+        if (patroni_json_equals(reader_string(&it), session->name) && !updated) {
             followers->list.data[at] = 1;
             rc = follower_write(&change, session->node, check_id, valid, output, &copy, &check);
         }

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "kv/util/macros.h"
+#include "server/base/rune.h"
 
 static bool take(struct slice *rest, char c)
 {
@@ -217,6 +218,97 @@ struct slice patroni_json_find(struct slice object, const char *name)
         }
     }
     return SLICE_EMPTY;
+}
+
+/* Takes the four digits of a \u sequence. Returns UINT32_MAX if they are invalid. */
+static uint32_t take_code_unit(struct slice *rest)
+{
+    uint32_t unit = 0;
+
+    for (int i = 0; i < 4; i++) {
+        if (rest->size == 0 || slice_hex(rest->data[0]) < 0) {
+            return UINT32_MAX;
+        }
+        unit = unit << 4 | (uint32_t)slice_hex(rest->data[0]);
+        (void)take(rest, rest->data[0]);
+    }
+    return unit;
+}
+
+/* Takes one byte or escape sequence from the contents of a string, which must not be empty, and
+ * writes its UTF-8 bytes to `out`. Returns their number, or 0 if the sequence is invalid. */
+static size_t take_decoded(struct slice *rest, char out[4])
+{
+    static const char letters[] = "\"\\/bfnrt";
+    static const char meanings[] = "\"\\/\b\f\n\r\t";
+
+    if (!take(rest, '\\')) {
+        out[0] = rest->data[0];
+        (void)take(rest, out[0]);
+        return 1;
+    }
+    for (size_t i = 0; letters[i] != '\0'; i++) {
+        if (take(rest, letters[i])) {
+            out[0] = meanings[i];
+            return 1;
+        }
+    }
+    if (!take(rest, 'u')) {
+        return 0;
+    }
+    const uint32_t unit = take_code_unit(rest);
+
+    if (unit < 0xd800 || (unit > 0xdfff && unit <= 0xffff)) {
+        return rune_encode(unit, out);
+    }
+    /* A character above U+FFFF is written as a pair of surrogates (RFC 8259, section 7). */
+    if (unit > 0xdbff || !slice_take_prefix(rest, SLICE_LITERAL("\\u"))) {
+        return 0;
+    }
+    const uint32_t low = take_code_unit(rest);
+
+    if (low < 0xdc00 || low > 0xdfff) {
+        return 0;
+    }
+    return rune_encode(0x10000 + ((unit - 0xd800) << 10) + (low - 0xdc00), out);
+}
+
+/* Returns true if the contents of a string, without its quotes, stand for `text`. */
+static bool contents_equal(struct slice contents, struct slice text)
+{
+    while (contents.size > 0) {
+        char bytes[4];
+        const size_t size = take_decoded(&contents, bytes);
+
+        if (size == 0 || !slice_take_prefix(&text, slice_from(bytes, size))) {
+            return false;
+        }
+    }
+    return text.size == 0;
+}
+
+bool patroni_json_equals(struct slice value, struct slice text)
+{
+    return take(&value, '"') && slice_take_suffix(&value, SLICE_LITERAL("\"")) &&
+           contents_equal(value, text);
+}
+
+struct slice patroni_json_get_last(struct slice object, const char *name)
+{
+    struct slice member, found = SLICE_EMPTY;
+
+    if (!patroni_json_is_object(object)) {
+        return SLICE_EMPTY;
+    }
+    for (char c = '{'; take_token(&object, c) && take_name(&object, &member); c = ',') {
+        skip_space(&object);
+        const struct slice from = object;
+
+        if (take_value(&object) && contents_equal(member, slice_from_text(name))) {
+            found = slice_from(from.data, from.size - object.size);
+        }
+    }
+    return found;
 }
 
 uint64_t patroni_json_number(struct slice value)

@@ -36,6 +36,9 @@ struct slice patroni_json_get_first(struct slice object, const char *name);
 /* Like patroni_json_get_first, but skips the names that have an escape sequence, and returns an
  * empty slice instead of PATRONI_JSON_UNCLEAR. Use it only for diagnostics. */
 struct slice patroni_json_find(struct slice object, const char *name);
+/* Returns the value of the last member of `object` whose decoded name is `name`, as jansson does.
+ * Returns an empty slice if there is none, or if `object` is not a valid object. */
+struct slice patroni_json_get_last(struct slice object, const char *name);
 /* Takes the next element of the array `*rest`, which a lookup has returned, and advances `*rest`.
  * Returns false at the end, or if the value is not an array. */
 bool patroni_json_next(struct slice *rest, struct slice *element);
@@ -52,6 +55,8 @@ bool patroni_json_truthy(struct slice value);
 /* Returns the contents of the string `value`, or an empty slice if `value` is not a string or has
  * an escape sequence. */
 struct slice patroni_json_text(struct slice value);
+/* Returns true if `value` is a string that equals `text` once its escape sequences are decoded. */
+bool patroni_json_equals(struct slice value, struct slice text);
 /* Returns true if `value` is one of the space-separated `words`, with or without quotes. Ignores
  * case. */
 bool patroni_json_is(struct slice value, const char *words);

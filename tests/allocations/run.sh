@@ -1,0 +1,14 @@
+#!/bin/sh
+# Runs a test whose program is proconsul_recording, and then makes each allocation of each command
+# that its servers have applied fail once. See replay.c.
+#   run.sh REPLAY_PROGRAM COMMAND...
+set -eu
+
+replay=$1
+shift
+PROCONSUL_RECORD_DIR=$(mktemp -d)
+export PROCONSUL_RECORD_DIR
+trap 'rm -rf "$PROCONSUL_RECORD_DIR"' EXIT
+
+"$@"
+nice -n 10 "$replay" "$PROCONSUL_RECORD_DIR"/*

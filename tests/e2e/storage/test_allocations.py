@@ -1,0 +1,56 @@
+"""Tests that a server whose allocation fails reaches the same state as the others.
+
+tests/allocations/replay.c tries every allocation. These tests show the retry in a running site."""
+from harness import Site, wait_for
+from harness.shims import preload_allocator
+
+NODE = {"Node": "app", "Address": "192.0.2.1"}
+
+
+def read_everywhere(site, path):
+    """Returns the first element of each server's response to a consistent read."""
+    return [
+        wait_for("a read", lambda server=server: server.get_json(path + "?consistent"), 60)[0]
+        for server in site.servers
+    ]
+
+
+def test_an_unchanged_service_keeps_its_index():
+    """Regression test: a record that could not be encoded counted as changed."""
+    service = {"Service": "shop", "Tags": ["marked"], "Meta": {"a": "x" * 400, "b": "y" * 400}}
+    body = NODE | {"Service": service}
+    site = Site(3)
+    triggers = {server: preload_allocator(server, "marked") for server in site.servers}
+    with site:
+        leader = site.wait_leader()
+        follower = site.others(leader)[0]
+        wait_for("the service", lambda: leader.call("PUT", "/v1/catalog/register", body))
+        site.wait_equal()
+
+        triggers[follower].touch()
+        wait_for("the repetition", lambda: leader.call("PUT", "/v1/catalog/register", body))
+        wait_for("the failure", lambda: not triggers[follower].exists())
+        for instance in read_everywhere(site, "/v1/catalog/service/shop"):
+            assert instance["ModifyIndex"] == instance["CreateIndex"]
+
+
+def test_a_lock_that_depends_on_a_session_check_is_released():
+    """Regression test: a definition that could not be parsed counted as naming no session, and one
+    server kept the lock."""
+    check = {"Name": "gate", "Type": "session", "Definition": {"SessionName": "gatekeeper"}}
+    site = Site(3)
+    triggers = {server: preload_allocator(server, '"gatekeeper"') for server in site.servers}
+    with site:
+        leader = site.wait_leader()
+        follower = site.others(leader)[0]
+        wait_for(
+            "the node", lambda: leader.call("PUT", "/v1/catalog/register", NODE | {"Check": check})
+        )
+        keeper = leader.create_session(Node="app", Name="gatekeeper", NodeChecks=[])
+        session = leader.create_session(Node="app", Name="db-1", NodeChecks=["gate"])
+        assert leader.put("lock", "db-1", "?acquire=" + session)
+        site.wait_equal()
+
+        triggers[follower].touch()
+        leader.call("PUT", "/v1/session/destroy/" + keeper)
+        assert not any("Session" in entry for entry in read_everywhere(site, "/v1/kv/lock"))

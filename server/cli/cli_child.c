@@ -84,14 +84,32 @@ pid_t cli_child_fork(void (*run)(void *context), void *context)
 
     if (pid == 0) {
         child_follow(parent, SIGKILL);
-        /* Ctrl-C sends SIGINT to the whole process group. The child ignores it, so that the parent
-         * decides when the child stops. */
+        /* Ctrl-C signals the whole process group, and systemd all processes of a unit. The child
+         * ignores both, so that the parent decides when the child stops. */
         (void)signal(SIGINT, SIG_IGN);
-        (void)signal(SIGTERM, SIG_DFL);
+        (void)signal(SIGTERM, SIG_IGN);
         run(context);
         _exit(0);
     }
     return pid;
+}
+
+bool cli_child_reap(pid_t *pid, int *status)
+{
+    if (*pid > 0 && waitpid(*pid, status, WNOHANG) == 0) {
+        return false;
+    }
+    *pid = 0;
+    return true;
+}
+
+void cli_child_kill(pid_t *pid, int *status)
+{
+    if (*pid > 0) {
+        (void)kill(*pid, SIGKILL);
+        (void)waitpid(*pid, status, 0);
+    }
+    *pid = 0;
 }
 
 void cli_child_describe(int status, char *out, size_t size)

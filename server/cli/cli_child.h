@@ -23,10 +23,15 @@ struct cli_child {
  * process ID, or -1 with errno set. The caller must wait for the child. If the program cannot be
  * executed, the child exits with status 127. */
 pid_t cli_child_start(const struct cli_child *child);
-/* Forks a child that calls `run(context)` and exits. The child ignores SIGINT, and receives SIGKILL
- * if this process dies first. Returns the child's process ID, or -1 with errno set. The caller must
- * wait for the child. */
+/* Forks a child that calls `run(context)` and exits. The child ignores SIGINT and SIGTERM, and
+ * receives SIGKILL if this process dies first. Returns the child's process ID, or -1 with errno
+ * set. The caller must wait for the child. */
 pid_t cli_child_fork(void (*run)(void *context), void *context);
+/* Returns false if the child `*pid` is still running. Otherwise collects it, and sets `*pid` to 0.
+ * `status` receives the status of waitpid(), and may be NULL. `*pid` may be 0 or -1. */
+bool cli_child_reap(pid_t *pid, int *status);
+/* Like cli_child_reap(), but ends the child with SIGKILL and waits for it. */
+void cli_child_kill(pid_t *pid, int *status);
 /* Writes a description of a waitpid() status to `out` in Go's wording, such as "exit status 3" or
  * "signal: terminated". Writes an empty string if the child succeeded. */
 void cli_child_describe(int status, char *out, size_t size);

@@ -712,9 +712,10 @@ const struct cli_command cli_commands[] = {
     {.name = "lock",
      .synopsis = "Runs a command while holding a lock",
      .arguments = "[options] prefix child...",
-     .about = "If the lock is lost, or its session cannot be renewed for 15 seconds, the child "
-              "process receives SIGTERM, and SIGKILL five seconds later. SIGINT and SIGTERM are "
-              "forwarded to the child process.",
+     .about =
+         "If the lock is lost, or its session cannot be renewed for 15 seconds, the child "
+         "process receives SIGTERM, and SIGKILL five seconds later. The exit status is then 1. "
+         "SIGINT and SIGTERM are forwarded, and stop the child process in the same way.",
      .examples = "lock -try=10s jobs/backup /usr/local/bin/backup",
      .options = lock_options,
      .arguments_max = CLI_ARGUMENTS_ANY,

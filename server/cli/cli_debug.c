@@ -7,8 +7,8 @@
 #include <signal.h>
 #include <string.h>
 #include <sys/stat.h>
-#include <sys/wait.h>
 #include <time.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include "kv/util/units.h"
@@ -75,7 +75,7 @@ static void debug_follow_log(void *debug)
  * data collected so far. */
 static void debug_run(struct debug *debug, int64_t duration_s, int64_t interval_s)
 {
-    const pid_t follower = cli_child_fork(debug_follow_log, debug);
+    pid_t follower = cli_child_fork(debug_follow_log, debug);
 
     (void)signal(SIGINT, debug_on_signal);
     (void)signal(SIGTERM, debug_on_signal);
@@ -90,10 +90,7 @@ static void debug_run(struct debug *debug, int64_t duration_s, int64_t interval_
         (void)sleep(1);
     }
     cli_progress(0, NULL);
-    if (follower > 0) {
-        (void)kill(follower, SIGKILL);
-        (void)waitpid(follower, NULL, 0);
-    }
+    cli_child_kill(&follower, NULL);
 }
 
 static bool debug_archive(const struct debug *debug)

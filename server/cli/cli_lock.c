@@ -6,18 +6,21 @@
  * either helper ends, the lock counts as lost. */
 
 #include <errno.h>
+#include <fcntl.h>
 #include <inttypes.h>
+#include <poll.h>
 #include <signal.h>
+#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/time.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #include "kv/util/units.h"
 #include "kv/util/uuid.h"
 #include "server/base/json.h"
+#include "server/base/url_path.h"
 #include "server/base/wall.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_child.h"
@@ -26,10 +29,8 @@
 enum {
     LOCK_TTL_S = 15,
     /* Time between renewals. The rest of the TTL must suffice for an election. */
-    LOCK_RENEW_S = 2,
-    LOCK_RENEW_RETRY_S = 1,   /* time between a failed renewal and the next attempt */
-    LOCK_RENEW_SILENCE_S = 5, /* inactivity timeout of a renewal */
-    LOCK_WAIT_MS = 15000,     /* wait time of a blocking query while the lock is held */
+    LOCK_RENEW_MS = 2000,
+    LOCK_WAIT_MS = 15000, /* wait time of a blocking query while the lock is held */
     /* Wait time of a blocking query while the lock is being acquired. It is short, because signals
      * are checked only between queries. */
     LOCK_WAIT_TAKE_MS = 3000,
@@ -38,8 +39,9 @@ enum {
     LOCK_SILENCE_S = 30,
     /* retry interval while the key is unlocked but its lock-delay still prevents acquiring it */
     LOCK_DELAY_RETRY_S = 1,
-    /* time between sending SIGTERM and SIGKILL to the child after the lock is lost */
-    LOCK_CHILD_GRACE_S = 5,
+    LOCK_MONITOR_RETRIES = 3, /* default of -monitor-retry */
+    LOCK_MONITOR_RETRY_S = 1,
+    LOCK_CHILD_GRACE_MS = 5000, /* time between sending SIGTERM and SIGKILL to the child */
 };
 
 #define LOCK_FLAGS "3304740253564472344"
@@ -47,118 +49,172 @@ enum {
 
 struct lock {
     const struct cli_call *call;
-    const char *prefix;
+    const char *given_prefix; /* as on the command line, for messages */
+    const char *prefix;       /* normalized; empty, or ends with a slash */
     uint64_t limit;
     char session[UUID_TEXT_BYTES + 1];
     uint64_t deadline_ms; /* time by which the lock must be acquired; UINT64_MAX for no limit */
     uint64_t created_ms;  /* when the request that created the session was sent */
     bool verbose;
-    pid_t renewer, watcher, child; /* 0 for a helper that has ended */
+    bool acquired;
+    pid_t renewer, watcher, child; /* 0 for a process that is not running */
 };
 
-/* State for the signal handlers: the last signal received, and the process ID of the child to which
- * signals are forwarded. */
+/* The result of one read of the lock's keys. */
+struct lock_state {
+    json_t *entries;     /* owned; the .lock key, and for a semaphore all keys below the prefix */
+    const json_t *entry; /* the .lock key among `entries`, or NULL */
+    uint64_t index;      /* the index on which the next read blocks, or 0 */
+    int status;          /* the HTTP status, or 0 if there was no response */
+};
+
+/* The last SIGINT or SIGTERM that this process has received, or 0. */
 static volatile sig_atomic_t lock_signalled;
-static volatile sig_atomic_t lock_child;
 
 static void lock_on_signal(int number)
 {
     lock_signalled = number;
-    if (lock_child > 0) {
-        (void)kill((pid_t)lock_child, number);
-    }
 }
 
-static void lock_say(const struct lock *lock, const char *text)
+__attribute__((format(printf, 2, 3))) static void lock_say(const struct lock *lock,
+                                                           const char *format, ...)
 {
-    if (lock->verbose) {
-        (void)printf("%s\n", text);
-        (void)fflush(stdout); /* The child shares stdout, so flush to keep the output in order. */
+    va_list arguments;
+
+    if (!lock->verbose) {
+        return;
     }
+    va_start(arguments, format);
+    (void)vprintf(format, arguments);
+    va_end(arguments);
+    (void)putchar('\n');
+    (void)fflush(stdout); /* The child shares stdout, so flush to keep the output in order. */
+}
+
+/* Puts `what` before the message in `err`. Returns -1. */
+static int lock_explain(struct errmsg *err, const char *what)
+{
+    const struct errmsg cause = *err;
+
+    return errmsg_set(err, -1, "%s: %s", what, cause.text);
 }
 
 /* --- requests --- */
 
-/* Calls cli_write() for the key PREFIX/NAME, with `query` appended to its path. */
+/* Calls cli_write() for the key `name` below the prefix, with `query` appended to its path. */
 static int lock_write(const struct lock *lock, const char *method, const char *name,
                       const char *query, struct slice value, struct errmsg *err)
 {
     struct buffer path = {0};
 
     cli_put_key(&path, lock->prefix);
-    buffer_printf(&path, "/%s%s", name, query);
+    buffer_printf(&path, "%s%s", name, query);
     return cli_write(lock->call, method, &path, value, err);
 }
 
-/* Deletes the .lock key unless it has changed since `entry` was read. Returns as cli_write(). */
-static int lock_delete(const struct lock *lock, const json_t *entry, struct errmsg *err)
-{
-    char query[32];
-
-    (void)snprintf(query, sizeof(query), "?cas=%" JSON_INTEGER_FORMAT,
-                   json_integer_value(json_object_get(entry, "ModifyIndex")));
-    return lock_write(lock, "DELETE", ".lock", query, SLICE_EMPTY, err);
-}
-
-/* Returns the ?wait time for the next blocking query on the lock's key. Until the lock is acquired,
- * the time is short and ends by the -timeout deadline. */
+/* Returns the ?wait time for the next blocking query. Until the lock is acquired, the time is
+ * short and ends by the -timeout deadline. */
 static uint64_t lock_wait_ms(const struct lock *lock)
 {
     const uint64_t now_ms = monotonic_now_ms();
 
-    if (lock->child != 0) {
+    if (lock->acquired) {
         return LOCK_WAIT_MS;
     }
     const uint64_t left_ms = lock->deadline_ms > now_ms ? lock->deadline_ms - now_ms : 1;
     return left_ms < LOCK_WAIT_TAKE_MS ? left_ms : LOCK_WAIT_TAKE_MS;
 }
 
-/* Reads the lock's key, or with `all` every key below the prefix, with a blocking query on
- * `*index`, and updates `*index`. The caller owns the list of entries. Returns NULL with a message
- * in `err` if the request fails. */
-static json_t *lock_list(const struct lock *lock, bool all, uint64_t *index, struct errmsg *err)
+/* Replaces `*state` by the result of a blocking query on state->index. The caller frees
+ * state->entries. Returns 0, or -1 with a message in `err`. The next read then does not block. */
+static int lock_read(const struct lock *lock, struct lock_state *state, struct errmsg *err)
 {
     struct cli_response response = {0};
     struct buffer target = {0};
 
-    err->text[0] = 0;
     cli_put_key(&target, lock->prefix);
-    buffer_append_text(&target, all ? "/?recurse=&" : "/.lock?");
-    buffer_printf(&target, "consistent=&index=%" PRIu64 "&wait=%" PRIu64 "ms", *index,
+    buffer_append_text(&target, lock->limit > 1 ? "?recurse=&" : ".lock?");
+    buffer_printf(&target, "consistent=&index=%" PRIu64 "&wait=%" PRIu64 "ms", state->index,
                   lock_wait_ms(lock));
-    json_t *list = cli_read(lock->call, &target, LOCK_SILENCE_S, &response, err);
-
-    if (list != NULL) {
-        *index = response.index;
+    json_decref(state->entries);
+    *state = (struct lock_state){0};
+    state->entries = cli_read(lock->call, &target, LOCK_SILENCE_S, &response, err);
+    state->status = response.status;
+    if (state->entries == NULL) {
+        return lock_explain(err, lock->limit > 1 ? "failed to read prefix" : "failed to read lock");
     }
-    return list;
+    state->index = response.index;
+    for (size_t i = 0; i < json_array_size(state->entries); i++) {
+        const json_t *entry = json_array_get(state->entries, i);
+        struct slice key = json_get_slice(entry, "Key");
+
+        if (slice_take_prefix(&key, slice_from_text(lock->prefix)) &&
+            slice_equal(key, SLICE_LITERAL(".lock"))) {
+            state->entry = entry;
+        }
+    }
+    return 0;
 }
 
-/* Like lock_list(), but returns the entry of the lock's key. Returns NULL with an empty `err` if
- * the key does not exist. */
-static json_t *lock_read(const struct lock *lock, uint64_t *index, struct errmsg *err)
+/* Fails if the .lock key exists and is not of the kind that this command uses. */
+static int lock_check_flags(const struct lock *lock, const struct lock_state *state,
+                            struct errmsg *err)
 {
-    json_t *list = lock_list(lock, false, index, err);
-    json_t *entry = json_incref(json_array_get(list, 0));
+    const char *flags = json_get_text(state->entry, "Flags");
 
-    json_decref(list);
-    return entry;
+    if (state->entry == NULL) {
+        return 0;
+    }
+    if (lock->limit == 1 && strcmp(flags, LOCK_FLAGS) != 0) {
+        return errmsg_set(err, -1, "Existing key does not match lock use");
+    }
+    if (lock->limit > 1 && strcmp(flags, LOCK_SEMAPHORE_FLAGS) != 0) {
+        return errmsg_set(err, -1, "Existing key does not match semaphore use");
+    }
+    return 0;
+}
+
+static json_int_t lock_modify_index(const struct lock_state *state)
+{
+    return json_integer_value(json_object_get(state->entry, "ModifyIndex"));
+}
+
+/* --- the session --- */
+
+/* Appends the session's name, which by default shows the child command. */
+static void lock_put_name(const struct lock *lock, struct buffer *out)
+{
+    const struct cli_call *call = lock->call;
+    const char *name = cli_option_text(call, "name");
+
+    if (name != NULL) {
+        buffer_append_text(out, name);
+        return;
+    }
+    buffer_printf(out, "Consul lock for '%s", call->argv[1]);
+    for (int i = 2; i < call->argc; i++) {
+        buffer_printf(out, " %s", call->argv[i]);
+    }
+    buffer_printf(out, "' at '%s'", lock->given_prefix);
 }
 
 static int lock_session_open(struct lock *lock, struct errmsg *err)
 {
-    const char *name = cli_option_text(lock->call, "name");
     struct cli_response response = {0};
-    struct buffer body = {0};
-    char text[512];
+    struct buffer body = {0}, name = {0};
+    char ttl[16];
     int rc;
 
-    (void)snprintf(text, sizeof(text), "Consul lock for '%s' at '%s'", lock->call->argv[1],
-                   lock->prefix);
+    lock_put_name(lock, &name);
+    buffer_append_char(&name, 0);
+    (void)snprintf(ttl, sizeof(ttl), "%ds", LOCK_TTL_S);
     json_open(&body, '{');
-    json_member_text(&body, "Name", name == NULL ? text : name);
-    (void)snprintf(text, sizeof(text), "%ds", LOCK_TTL_S);
-    json_member_text(&body, "TTL", text);
+    json_member_text(&body, "Name", name.failed ? "" : name.data);
+    json_member_text(&body, "TTL", ttl);
+    if (lock->limit > 1) {
+        /* A contender that dies must not leave its key behind. */
+        json_member_text(&body, "Behavior", "delete");
+    }
     buffer_append_char(&body, '}');
     lock->created_ms = monotonic_now_ms();
     rc = cli_send_buffered(lock->call, "PUT", "/v1/session/create", buffer_slice(&body), &response,
@@ -169,23 +225,24 @@ static int lock_session_open(struct lock *lock, struct errmsg *err)
         (void)snprintf(lock->session, sizeof(lock->session), "%s", json_get_text(root, "ID"));
         json_decref(root);
     }
+    buffer_deinit(&name);
     buffer_deinit(&body);
     buffer_deinit(&response.body);
     return rc;
 }
 
-/* Returns true if the request has succeeded. `silence_s` is as in struct cli_request. */
-static bool lock_session_put(const struct lock *lock, const char *what, unsigned silence_s)
+/* Renews or destroys the session. Returns true if the request has succeeded. */
+static bool lock_session_put(const struct lock *lock, const char *what)
 {
     char path[128];
     const struct cli_request request = {
-        .method = "PUT", .path = path, .body_fd = -1, .response_fd = -1, .silence_s = silence_s};
+        .method = "PUT", .path = path, .body_fd = -1, .response_fd = -1, .silence_s = LOCK_TTL_S};
 
     (void)snprintf(path, sizeof(path), "/v1/session/%s/%s", what, lock->session);
     return cli_send(lock->call, &request, NULL, &(struct errmsg){""}) == 0;
 }
 
-/* Makes SIGALRM end this process one TTL after `sent_ms`, even in the middle of a request. */
+/* Makes SIGALRM end this process one TTL after `sent_ms`. */
 static void lock_renew_expire(uint64_t sent_ms)
 {
     const uint64_t end_ms = sent_ms + (uint64_t)LOCK_TTL_S * MS_PER_S;
@@ -198,160 +255,206 @@ static void lock_renew_expire(uint64_t sent_ms)
     (void)setitimer(ITIMER_REAL, &timer, NULL); /* fails only for an invalid time */
 }
 
+struct lock_renewal {
+    const struct lock *lock;
+    int pipe[2]; /* carries the time at which each successful renewal was sent */
+};
+
+static void lock_renew_once(void *context)
+{
+    const struct lock_renewal *renewal = context;
+    const uint64_t sent_ms = monotonic_now_ms();
+
+    if (lock_session_put(renewal->lock, "renew") &&
+        write(renewal->pipe[1], &sent_ms, sizeof(sent_ms)) < 0) {
+        _exit(1);
+    }
+}
+
 /* Runs in a helper process and renews the session. The process ends after a TTL without a
- * successful renewal, because the servers may then give the lock to another session. */
+ * successful renewal, because the servers may then give the lock to another session.
+ *
+ * Each renewal has its own process. A request that hangs therefore delays no later one, and a slow
+ * response still counts. */
 static void lock_renew(void *context)
 {
-    const struct lock *lock = context;
-    uint64_t sent_ms = lock->created_ms;
+    struct lock_renewal renewal = {.lock = context};
+    uint64_t sent_ms = renewal.lock->created_ms;
+    uint64_t next_ms = sent_ms + LOCK_RENEW_MS;
 
     (void)signal(SIGALRM, SIG_DFL);
-    /* systemd sends SIGTERM to all processes of a unit. The job needs the lock until it ends. */
-    (void)signal(SIGTERM, SIG_IGN);
+    (void)signal(SIGCHLD, SIG_IGN); /* The kernel collects the processes that have ended. */
+    if (pipe2(renewal.pipe, O_CLOEXEC) != 0) {
+        return;
+    }
     for (;;) {
+        struct pollfd results = {.fd = renewal.pipe[0], .events = POLLIN};
+        const uint64_t now_ms = monotonic_now_ms();
+        uint64_t result_ms;
+
         lock_renew_expire(sent_ms);
-        (void)sleep(LOCK_RENEW_S);
-        sent_ms = monotonic_now_ms();
-        while (!lock_session_put(lock, "renew", LOCK_RENEW_SILENCE_S)) {
-            (void)sleep(LOCK_RENEW_RETRY_S);
-            sent_ms = monotonic_now_ms();
+        if (now_ms >= next_ms) {
+            next_ms = now_ms + LOCK_RENEW_MS;
+            (void)cli_child_fork(lock_renew_once, &renewal); /* A failure is a failed renewal. */
+        }
+        if (poll(&results, 1, (int)(next_ms - now_ms)) > 0 &&
+            read(results.fd, &result_ms, sizeof(result_ms)) == sizeof(result_ms) &&
+            result_ms > sent_ms) {
+            sent_ms = result_ms;
         }
     }
 }
 
 /* --- exclusive lock --- */
 
-/* Returns true if this command's session holds the entry. */
-static bool lock_is_ours(const struct lock *lock, const json_t *entry)
+/* Makes one attempt to acquire the lock. Returns 1 on success, 0 if the caller should retry, or -1
+ * with a message in `err`. */
+static int exclusive_try(const struct lock *lock, struct lock_state *state, struct errmsg *err)
 {
-    return strcmp(json_get_text(entry, "Session"), lock->session) == 0;
-}
-
-/* Makes one attempt to acquire the lock, whose `entry` may be NULL. Returns 1 on success, 0 if
- * the caller should retry, or -1 with a message in `err`. */
-static int lock_try(const struct lock *lock, const json_t *entry, uint64_t *index,
-                    struct errmsg *err)
-{
+    const char *holder = json_get_text(state->entry, "Session");
     char query[128];
 
-    if (entry != NULL && strcmp(json_get_text(entry, "Flags"), LOCK_FLAGS) != 0) {
-        return errmsg_set(err, -1, "Existing key does not match lock use");
+    if (strcmp(holder, lock->session) == 0) {
+        return 1;
     }
-    if (json_get_text(entry, "Session")[0] != 0) {
-        /* Another session holds the lock. The next attempt's read blocks until the entry
-         * changes. */
-        return 0;
+    if (holder[0] != 0) {
+        return 0; /* The next read blocks until the entry changes. */
     }
     (void)snprintf(query, sizeof(query), "?acquire=%s&flags=%s", lock->session, LOCK_FLAGS);
     const int rc = lock_write(lock, "PUT", ".lock", query, SLICE_EMPTY, err);
 
+    if (rc < 0) {
+        return lock_explain(err, "failed to acquire lock");
+    }
     if (rc == 0) {
-        *index = 0;
+        state->index = 0;
         (void)sleep(LOCK_DELAY_RETRY_S);
     }
     return rc;
 }
 
-/* Releases the lock, then deletes the key unless another session has acquired it in the
- * meantime. */
-static void lock_free(const struct lock *lock)
+static int exclusive_release(const struct lock *lock, struct errmsg *err)
 {
-    struct errmsg err = {""};
-    uint64_t index = 0;
     char query[128];
 
     (void)snprintf(query, sizeof(query), "?release=%s&flags=%s", lock->session, LOCK_FLAGS);
-    (void)lock_write(lock, "PUT", ".lock", query, SLICE_EMPTY, &err);
-    json_t *entry = lock_read(lock, &index, &err);
-
-    if (entry != NULL && json_get_text(entry, "Session")[0] == 0) {
-        (void)lock_delete(lock, entry, &err);
+    if (lock_write(lock, "PUT", ".lock", query, SLICE_EMPTY, err) < 0) {
+        return lock_explain(err, "failed to release lock");
     }
-    json_decref(entry);
+    return 0;
 }
 
 /* --- semaphore ---
  *
- * The value of the .lock key lists the sessions that hold a slot. Each contender also locks a key
- * that is named after its session, which shows that the session is alive. */
+ * The value of the .lock key has the limit, and lists the sessions that hold a slot. Each contender
+ * also locks a key that is named after its session, which shows that the session is alive. */
 
-/* Returns a new JSON object whose keys are the sessions that still hold a slot of the semaphore.
- * `entry` is the .lock key, which lists the holders. Each contender also locks a key named after
- * its session, so a listed holder is dropped if it no longer locks such a key. Returns NULL and
- * sets `err` if those keys cannot be listed. */
-static json_t *semaphore_holders(const struct lock *lock, const json_t *entry, struct errmsg *err)
+struct semaphore {
+    uint64_t limit;
+    json_t *holders; /* owned; an object whose keys are the live sessions that hold a slot */
+};
+
+static bool semaphore_is_alive(const struct lock_state *state, const char *session)
 {
-    struct buffer text = {0};
-    struct buffer path = {0};
-    const char *session;
-    json_t *held;
-
-    cli_put_key(&path, lock->prefix);
-    buffer_append_text(&path, "/?recurse=&consistent=");
-    (void)json_base64_decode(&text, json_get_slice(entry, "Value"), NULL);
-    json_t *listed = json_loadb(text.data == NULL ? "" : text.data, text.size, 0, NULL);
-    json_t *contenders = cli_read(lock->call, &path, 0, &(struct cli_response){0}, err);
-    json_t *holders = contenders != NULL ? json_object() : NULL;
-
-    json_object_foreach(json_object_get(listed, "Holders"), session, held)
-    {
-        for (size_t i = 0; i < json_array_size(contenders); i++) {
-            if (strcmp(json_get_text(json_array_get(contenders, i), "Session"), session) == 0) {
-                (void)json_object_set_new(holders, session, json_true());
-            }
+    for (size_t i = 0; session[0] != 0 && i < json_array_size(state->entries); i++) {
+        if (strcmp(json_get_text(json_array_get(state->entries, i), "Session"), session) == 0) {
+            return true;
         }
     }
-    json_decref(listed);
-    json_decref(contenders);
-    buffer_deinit(&text);
-    return holders;
+    return false;
 }
 
-/* Writes `holders` to the semaphore's .lock key, with a check-and-set on the ModifyIndex of
- * `entry`. Takes ownership of `holders`. Returns 1 on success, 0 if the key has changed, or -1 with
- * a message in `err`. */
-static int semaphore_write(const struct lock *lock, const json_t *entry, json_t *holders,
-                           struct errmsg *err)
+/* Reads the limit and the live holders from `state`. A missing or empty key has this command's
+ * limit. The caller frees out->holders in any case. Returns 0, or -1 with a message in `err`. */
+static int semaphore_decode(const struct lock *lock, const struct lock_state *state,
+                            struct semaphore *out, struct errmsg *err)
 {
-    struct buffer value = {0};
-    char query[96];
-    char *text = json_dumps(holders, JSON_COMPACT);
+    const struct slice value = json_get_slice(state->entry, "Value");
+    struct buffer text = {0};
+    const char *session;
+    json_t *stored = NULL, *held;
+    int rc = 0;
 
-    json_open(&value, '{');
-    json_member_u64(&value, "Limit", lock->limit);
-    json_member_json(&value, "Holders", text == NULL ? "{}" : text);
-    buffer_append_char(&value, '}');
-    (void)snprintf(query, sizeof(query), "?cas=%" JSON_INTEGER_FORMAT "&flags=%s",
-                   json_integer_value(json_object_get(entry, "ModifyIndex")), LOCK_SEMAPHORE_FLAGS);
-    const int rc = lock_write(lock, "PUT", ".lock", query, buffer_slice(&value), err);
+    *out = (struct semaphore){.limit = lock->limit, .holders = json_object()};
+    if (out->holders == NULL) {
+        return errmsg_set(err, -1, "out of memory");
+    }
+    if (value.size == 0) {
+        return 0;
+    }
+    if (json_base64_decode(&text, value, NULL) && !text.failed) {
+        stored = json_loadb(text.data, text.size, 0, NULL);
+    }
+    const json_t *limit = json_find(stored, "Limit");
+    json_t *listed = json_find(stored, "Holders");
 
-    free(text);
-    buffer_deinit(&value);
-    json_decref(holders);
+    if (!json_is_integer(limit) || json_integer_value(limit) < 0 ||
+        (listed != NULL && !json_is_null(listed) && !json_is_object(listed))) {
+        rc = errmsg_set(err, -1, "lock decoding failed: %s.lock does not describe a semaphore",
+                        lock->prefix);
+    }
+    out->limit = (uint64_t)json_integer_value(limit);
+    json_object_foreach(listed, session, held)
+    {
+        if (semaphore_is_alive(state, session) &&
+            json_object_set_new(out->holders, session, json_true()) != 0) {
+            rc = errmsg_set(err, -1, "out of memory");
+        }
+    }
+    json_decref(stored);
+    buffer_deinit(&text);
     return rc;
 }
 
-static int semaphore_try(const struct lock *lock, const json_t *entry, uint64_t *index,
-                         struct errmsg *err)
+/* Writes the .lock key unless it has changed since `state` was read. Returns 1 on success, 0 if it
+ * has changed, or -1 with a message in `err`. The next read does not block. */
+static int semaphore_write(const struct lock *lock, struct lock_state *state,
+                           const struct semaphore *semaphore, struct errmsg *err)
 {
-    int rc = 0;
-
-    if (entry != NULL && strcmp(json_get_text(entry, "Flags"), LOCK_SEMAPHORE_FLAGS) != 0) {
-        return errmsg_set(err, -1, "Existing key does not match semaphore use");
-    }
-    json_t *holders = semaphore_holders(lock, entry, err);
+    struct buffer value = {0};
+    char query[96];
+    char *holders = json_dumps(semaphore->holders, JSON_COMPACT);
 
     if (holders == NULL) {
-        rc = -1;
-    } else if (json_object_size(holders) < lock->limit) {
-        (void)json_object_set_new(holders, lock->session, json_true());
-        rc = semaphore_write(lock, entry, holders, err);
-        /* If the check-and-set failed because another contender wrote first, reset the index so
-         * that the next read does not block. */
-        *index = rc == 0 ? 0 : *index;
-    } else {
-        json_decref(holders);
+        return errmsg_set(err, -1, "out of memory");
     }
+    json_open(&value, '{');
+    json_member_u64(&value, "Limit", semaphore->limit);
+    json_member_json(&value, "Holders", holders);
+    buffer_append_char(&value, '}');
+    (void)snprintf(query, sizeof(query), "?cas=%" JSON_INTEGER_FORMAT "&flags=%s",
+                   lock_modify_index(state), LOCK_SEMAPHORE_FLAGS);
+    const int rc = lock_write(lock, "PUT", ".lock", query, buffer_slice(&value), err);
+
+    state->index = 0;
+    free(holders);
+    buffer_deinit(&value);
+    return rc < 0 ? lock_explain(err, "failed to update lock") : rc;
+}
+
+/* Makes one attempt to take a slot. Returns as exclusive_try(). */
+static int semaphore_try(const struct lock *lock, struct lock_state *state, struct errmsg *err)
+{
+    struct semaphore semaphore;
+    int rc = semaphore_decode(lock, state, &semaphore, err);
+
+    if (rc == 0 && semaphore.limit != lock->limit) {
+        rc = errmsg_set(err, -1, "semaphore limit conflict (lock: %" PRIu64 ", local: %" PRIu64 ")",
+                        semaphore.limit, lock->limit);
+    }
+    /* A write that the agent has repeated may have listed this session, although it returned false.
+     */
+    (void)json_object_del(semaphore.holders, lock->session);
+    if (rc == 0 && json_object_size(semaphore.holders) < lock->limit) {
+        if (!semaphore_is_alive(state, lock->session)) {
+            rc = errmsg_set(err, -1, "the session has ended, or its key has been deleted");
+        } else if (json_object_set_new(semaphore.holders, lock->session, json_true()) != 0) {
+            rc = errmsg_set(err, -1, "out of memory");
+        } else {
+            rc = semaphore_write(lock, state, &semaphore, err);
+        }
+    }
+    json_decref(semaphore.holders);
     return rc;
 }
 
@@ -364,271 +467,423 @@ static int semaphore_enter(const struct lock *lock, struct errmsg *err)
                    LOCK_SEMAPHORE_FLAGS);
     const int rc = lock_write(lock, "PUT", lock->session, query, SLICE_EMPTY, err);
 
-    return rc == 0 ? errmsg_set(err, -1, "failed to make contender entry") : rc < 0 ? -1 : 0;
+    if (rc < 0) {
+        return lock_explain(err, "failed to make contender entry");
+    }
+    return rc == 0 ? errmsg_set(err, -1, "failed to make contender entry") : 0;
 }
 
-static void semaphore_free(const struct lock *lock)
+/* Makes one attempt to remove this session from the holders. Returns as exclusive_try(). */
+static int semaphore_leave(const struct lock *lock, struct lock_state *state, struct errmsg *err)
 {
-    struct errmsg err = {""};
+    struct semaphore semaphore;
+    int rc = semaphore_decode(lock, state, &semaphore, err);
+
+    if (rc == 0 && json_object_del(semaphore.holders, lock->session) == 0) {
+        rc = semaphore_write(lock, state, &semaphore, err);
+    } else if (rc == 0) {
+        rc = 1;
+    }
+    json_decref(semaphore.holders);
+    return rc;
+}
+
+static int semaphore_release(const struct lock *lock, struct errmsg *err)
+{
+    struct lock_state state = {0};
     int rc = 0;
 
-    while (rc == 0) {
-        uint64_t index = 0;
-        json_t *entry = lock_read(lock, &index, &err);
-
-        if (entry == NULL) {
-            break;
-        }
-        json_t *holders = semaphore_holders(lock, entry, &err);
-
-        (void)json_object_del(holders, lock->session);
-        if (holders == NULL) {
-            /* Give up on updating the list of holders. This session's own key is deleted below, and
-             * other contenders then drop the session from the list. */
-            rc = -1;
-        } else if (json_object_size(holders) > 0) {
-            rc = semaphore_write(lock, entry, holders, &err);
-        } else {
-            /* The last holder deletes the .lock key. */
-            json_decref(holders);
-            rc = lock_delete(lock, entry, &err);
-        }
-        json_decref(entry);
+    while (rc == 0 && (rc = lock_read(lock, &state, err)) == 0) {
+        rc = semaphore_leave(lock, &state, err);
     }
-    (void)lock_write(lock, "DELETE", lock->session, "", SLICE_EMPTY, &err);
+    json_decref(state.entries);
+    if (rc < 0 || lock_write(lock, "DELETE", lock->session, "", SLICE_EMPTY, err) < 0) {
+        return -1;
+    }
+    return 0;
 }
 
-/* Returns true if the entry lists this command's session as a holder. */
-static bool semaphore_is_ours(const struct lock *lock, const json_t *entry)
+/* --- both kinds --- */
+
+/* Returns 1 if `session` holds the lock or a slot, 0 if it does not, or -1 with a message in `err`.
+ * NULL stands for any session. */
+static int lock_is_held(const struct lock *lock, const struct lock_state *state,
+                        const char *session, struct errmsg *err)
 {
-    struct buffer text = {0};
+    const char *holder = json_get_text(state->entry, "Session");
+    struct semaphore semaphore;
 
-    (void)json_base64_decode(&text, slice_from_text(json_get_text(entry, "Value")), NULL);
-    const bool listed =
-        text.size > 0 && memmem(text.data, text.size, lock->session, strlen(lock->session)) != NULL;
+    if (lock->limit == 1) {
+        return holder[0] != 0 && (session == NULL || strcmp(holder, session) == 0);
+    }
+    int rc = semaphore_decode(lock, state, &semaphore, err);
 
-    buffer_deinit(&text);
-    return listed;
+    if (rc == 0 && session == NULL) {
+        rc = json_object_size(semaphore.holders) > 0;
+    } else if (rc == 0) {
+        rc = json_object_get(semaphore.holders, session) != NULL;
+    }
+    json_decref(semaphore.holders);
+    return rc;
+}
+
+/* Reads the lock, which may block, and makes one attempt. Returns as exclusive_try(). */
+static int lock_try(struct lock *lock, struct lock_state *state, struct errmsg *err)
+{
+    if (lock_read(lock, state, err) != 0 || lock_check_flags(lock, state, err) != 0) {
+        return -1;
+    }
+    if (cli_child_reap(&lock->renewer, NULL)) {
+        return errmsg_set(err, -1, "the session was not renewed for %d s", LOCK_TTL_S);
+    }
+    if (lock->limit > 1) {
+        return semaphore_try(lock, state, err);
+    }
+    return exclusive_try(lock, state, err);
+}
+
+/* Blocks until the lock is acquired, for `timeout_ns` unless that is 0. Returns 0, or prints an
+ * error and returns the exit status. As in Consul, the time excludes the preparation, and there is
+ * always one attempt. A short timeout therefore gets a free lock from slow servers too. */
+static int lock_acquire(struct lock *lock, uint64_t timeout_ns)
+{
+    struct lock_state state = {0};
+    struct errmsg err = {""};
+    int rc = lock->limit > 1 ? semaphore_enter(lock, &err) : 0;
+
+    if (timeout_ns > 0) {
+        lock->deadline_ms = monotonic_now_ms() + timeout_ns / NS_PER_MS;
+    }
+    while (rc == 0 && lock_signalled == 0) {
+        rc = lock_try(lock, &state, &err);
+        if (monotonic_now_ms() >= lock->deadline_ms) {
+            break;
+        }
+    }
+    json_decref(state.entries);
+    if (rc < 0) {
+        return cli_fail("Lock acquisition failed: %s", err.text);
+    }
+    if (rc == 0) {
+        return cli_fail("Shutdown triggered or timeout during lock acquisition");
+    }
+    lock->acquired = true;
+    return 0;
+}
+
+/* Monitors the lock from a helper process. Returns when the lock is lost, or its state cannot be
+ * read. As in Consul, a query is retried only after a network error or the status 500. */
+static void lock_watch(void *context)
+{
+    const struct lock *lock = context;
+    const uint64_t retries = cli_option_uint(lock->call, "monitor-retry", LOCK_MONITOR_RETRIES);
+    struct lock_state state = {0};
+    struct errmsg err = {""};
+    uint64_t failures = 0;
+
+    for (;;) {
+        if (lock_read(lock, &state, &err) == 0) {
+            failures = 0;
+            if (lock_is_held(lock, &state, lock->session, &err) != 1) {
+                break;
+            }
+        } else if (++failures > retries || (state.status >= 300 && state.status != 500)) {
+            (void)cli_fail("Lock monitoring failed: %s", err.text);
+            break;
+        } else {
+            (void)sleep(LOCK_MONITOR_RETRY_S);
+        }
+    }
+    json_decref(state.entries);
+}
+
+/* Deletes the .lock key unless it is in use. Returns 1 if the key is gone, 0 if it is in use, or -1
+ * with a message in `err`. */
+static int lock_clean(const struct lock *lock, struct lock_state *state, struct errmsg *err)
+{
+    char query[32];
+
+    if (lock_read(lock, state, err) != 0 || lock_check_flags(lock, state, err) != 0) {
+        return -1;
+    }
+    if (state->entry == NULL) {
+        return 1;
+    }
+    const int held = lock_is_held(lock, state, NULL, err);
+
+    if (held != 0) {
+        return held < 0 ? -1 : 0;
+    }
+    (void)snprintf(query, sizeof(query), "?cas=%" JSON_INTEGER_FORMAT, lock_modify_index(state));
+    const int rc = lock_write(lock, "DELETE", ".lock", query, SLICE_EMPTY, err);
+
+    return rc < 0 ? lock_explain(err, "failed to remove lock") : rc;
+}
+
+/* Releases the lock and removes its key. Returns 0, or prints an error and returns 1. */
+static int lock_release(const struct lock *lock)
+{
+    struct lock_state state = {0};
+    struct errmsg err = {""};
+    int rc = lock->limit > 1 ? semaphore_release(lock, &err) : exclusive_release(lock, &err);
+
+    if (rc != 0) {
+        return cli_fail("Lock release failed: %s", err.text);
+    }
+    rc = lock_clean(lock, &state, &err);
+    json_decref(state.entries);
+    if (rc < 0) {
+        return cli_fail("Lock cleanup failed: %s", err.text);
+    }
+    lock_say(lock, rc > 0 ? "Cleanup succeeded" : "Cleanup aborted, lock in use");
+    return 0;
 }
 
 /* --- running the command --- */
 
-/* Returns true if the `entries` from lock_list() show that this command holds the lock. A semaphore
- * goes on listing a holder whose session has ended, so the contender key must be locked too. */
-static bool lock_is_held(const struct lock *lock, const json_t *entries)
+/* Returns the signals for which lock_wait() waits. They must be blocked. */
+static sigset_t lock_signals(void)
 {
-    bool locked = false;
-    bool listed = lock->limit == 1;
+    sigset_t signals;
 
-    for (size_t i = 0; i < json_array_size(entries); i++) {
-        const json_t *entry = json_array_get(entries, i);
-
-        locked = locked || lock_is_ours(lock, entry);
-        listed = listed || semaphore_is_ours(lock, entry);
-    }
-    return locked && listed;
+    (void)sigemptyset(&signals);
+    (void)sigaddset(&signals, SIGINT);
+    (void)sigaddset(&signals, SIGTERM);
+    (void)sigaddset(&signals, SIGCHLD);
+    return signals;
 }
 
-/* Monitors the lock from a helper process. Returns when the lock is lost or more than
- * -monitor-retry consecutive queries have failed. The helper then exits, which makes the parent
- * terminate the child command. */
-static void lock_watch(void *context)
+/* Waits until a process ends or a signal arrives, for at most `timeout_ms`. */
+static void lock_wait(uint64_t timeout_ms)
 {
-    const struct lock *lock = context;
-    const uint64_t retries = cli_option_uint(lock->call, "monitor-retry", 3);
-    uint64_t failures = 0;
-    uint64_t index = 0;
+    const sigset_t signals = lock_signals();
+    const struct timespec timeout = {.tv_sec = (time_t)(timeout_ms / MS_PER_S),
+                                     .tv_nsec = (long)(timeout_ms % MS_PER_S * NS_PER_MS)};
+    const int number = sigtimedwait(&signals, NULL, &timeout);
 
-    while (failures <= retries) {
-        struct errmsg err = {""};
-        json_t *entries = lock_list(lock, lock->limit > 1, &index, &err);
+    if (number == SIGINT || number == SIGTERM) {
+        lock_signalled = number;
+    }
+}
 
-        if (entries == NULL) {
-            failures++;
-            (void)sleep(1);
-            continue;
-        }
-        const bool ours = lock_is_held(lock, entries);
+/* Sends SIGTERM to the child, and SIGKILL if it does not end in time. Waits for its end. */
+static void lock_terminate(struct lock *lock, int *status)
+{
+    const uint64_t end_ms = monotonic_now_ms() + LOCK_CHILD_GRACE_MS;
 
-        json_decref(entries);
-        failures = 0;
-        if (!ours) {
+    lock_say(lock, "Terminating child pid %d", (int)lock->child);
+    (void)kill(lock->child, SIGTERM);
+    while (!cli_child_reap(&lock->child, status)) {
+        const uint64_t now_ms = monotonic_now_ms();
+
+        if (now_ms >= end_ms) {
+            lock_say(lock, "Child did not exit after grace period of %ds",
+                     (int)(LOCK_CHILD_GRACE_MS / MS_PER_S));
+            lock_say(lock, "Killing child pid %d", (int)lock->child);
+            cli_child_kill(&lock->child, status);
             return;
         }
+        lock_wait(end_ms - now_ms);
     }
+    lock_say(lock, "Child terminated");
 }
 
-/* Blocks until the lock is acquired and returns 0. On failure, prints an error and returns the exit
- * status. */
-static int lock_acquire(struct lock *lock)
+enum lock_ending {
+    LOCK_CHILD_ENDED, /* by itself, while the lock was held */
+    LOCK_SIGNALLED,
+    LOCK_LOST,
+};
+
+/* Waits until the child ends, and terminates it after a signal or the loss of the lock. `*status`
+ * receives the status of waitpid(). */
+static enum lock_ending lock_supervise(struct lock *lock, int *status)
 {
-    struct errmsg err = {""};
-    uint64_t index = 0;
-    int rc = lock->limit > 1 ? semaphore_enter(lock, &err) : 0;
-
-    while (rc == 0) {
-        if (lock_signalled != 0 || monotonic_now_ms() >= lock->deadline_ms) {
-            return cli_fail("Shutdown triggered or timeout during lock acquisition");
+    for (;;) {
+        if (lock_signalled != 0) {
+            lock_say(lock, "Shutdown triggered, killing child");
+            if (lock_signalled != SIGTERM) {
+                (void)kill(lock->child, lock_signalled);
+            }
+            lock_terminate(lock, status);
+            return LOCK_SIGNALLED;
         }
-        json_t *entry = lock_read(lock, &index, &err);
-
-        if (entry == NULL && err.text[0] != 0) {
-            break;
+        if (cli_child_reap(&lock->child, status)) {
+            lock_say(lock, "Child terminated, releasing lock");
+            return LOCK_CHILD_ENDED;
         }
-        if (waitpid(lock->renewer, NULL, WNOHANG) != 0) {
-            lock->renewer = 0;
-            json_decref(entry);
-            return cli_fail("Lock acquisition failed: the session was not renewed for %d s",
-                            LOCK_TTL_S);
+        if (cli_child_reap(&lock->renewer, NULL) || cli_child_reap(&lock->watcher, NULL)) {
+            (void)cli_fail("Lock lost, killing child");
+            lock_terminate(lock, status);
+            return LOCK_LOST;
         }
-        rc = lock->limit > 1 ? semaphore_try(lock, entry, &index, &err)
-                             : lock_try(lock, entry, &index, &err);
-        json_decref(entry);
-    }
-    return rc > 0 ? 0 : cli_fail("Lock acquisition failed: %s", err.text);
-}
-
-static void lock_stop(pid_t pid)
-{
-    if (pid > 0) {
-        (void)kill(pid, SIGKILL);
-        (void)waitpid(pid, NULL, 0);
+        lock_wait(LOCK_WAIT_MS);
     }
 }
 
-/* Runs the child until it exits, and terminates it if the lock is lost. Returns the command's exit
- * status. */
+/* Runs the child under the lock. Returns the command's exit status. */
 static int lock_run(struct lock *lock)
 {
     const struct cli_call *call = lock->call;
-    char variable[] = "true";
+    const sigset_t signals = lock_signals();
     char ended[64];
     int status = 0;
-    bool lost = false;
     const struct cli_child child = {.argc = call->argc - 1,
                                     .argv = call->argv + 1,
                                     .shell = cli_option(call, "shell") == NULL ||
                                              cli_option_on(call, "shell"),
                                     .input = cli_option_on(call, "pass-stdin") ? STDIN_FILENO : -1,
                                     .name = "CONSUL_LOCK_HELD",
-                                    .variable = variable};
+                                    .variable = "true"};
 
+    if (lock_signalled != 0) {
+        return cli_fail("Shutdown triggered during lock acquisition");
+    }
+    /* Slow responses may have delayed the acquisition beyond the life of the session. */
+    if (cli_child_reap(&lock->renewer, NULL)) {
+        return cli_fail("Lock lost before the child was started");
+    }
     lock_say(lock, "Starting handler");
+    if (child.input >= 0) {
+        lock_say(lock, "Stdin passed to handler process");
+    }
     lock->child = cli_child_start(&child);
     if (lock->child < 0) {
-        return cli_fail("Error running handler: %s", strerror(errno));
+        return cli_fail("Error starting handler: %s", strerror(errno));
     }
-    lock_child = lock->child;
+    /* The child would inherit the mask, so it is set only now. The call cannot fail. */
+    (void)sigprocmask(SIG_BLOCK, &signals, NULL);
     lock->watcher = cli_child_fork(lock_watch, lock);
-    for (;;) {
-        const pid_t pid = waitpid(-1, &status, 0);
+    const enum lock_ending ending = lock_supervise(lock, &status);
 
-        if (pid == lock->child) {
-            break;
-        }
-        if (pid == lock->watcher) {
-            lock->watcher = 0;
-        } else if (pid == lock->renewer) {
-            lock->renewer = 0;
-            (void)fprintf(
-                stderr, "The session was not renewed for %d s. Check the agent and the servers.\n",
-                LOCK_TTL_S);
-        } else {
-            continue;
-        }
-        if (!lost) {
-            lost = true;
-            (void)fprintf(stderr, "Lock lost, killing child\n");
-            (void)kill(lock->child, SIGTERM);
-            /* lock_on_alarm() kills the child if it is still running by then. */
-            (void)alarm(LOCK_CHILD_GRACE_S);
-        }
-    }
-    (void)alarm(0);
-    lock_child = 0;
-    lock_say(lock, "Child terminated, releasing lock");
+    cli_child_kill(&lock->watcher, NULL);
     cli_child_describe(status, ended, sizeof(ended));
     if (ended[0] != 0) {
         (void)cli_fail("Error running handler: %s", ended);
-        return cli_option_on(call, "child-exit-code") ? 2 : 0;
+    }
+    /* Consul exits with 0 if it can still release the lock. That would report a job that was cut
+     * short as a success. */
+    if (ending == LOCK_LOST) {
+        return 1;
+    }
+    if (ending == LOCK_CHILD_ENDED && ended[0] != 0 && cli_option_on(call, "child-exit-code")) {
+        return 2;
     }
     return 0;
 }
 
-/* Kills a child that has not exited within LOCK_CHILD_GRACE_S of SIGTERM. */
-static void lock_on_alarm(int number)
-{
-    (void)number;
-    if (lock_child > 0) {
-        (void)kill((pid_t)lock_child, SIGKILL);
-    }
-}
-
-static int lock_hold(struct lock *lock)
+static int lock_hold(struct lock *lock, uint64_t timeout_ns)
 {
     struct errmsg err = {""};
-    char line[600];
-    int status;
 
-    (void)snprintf(line, sizeof(line), "Setting up lock at path: %s/.lock", lock->prefix);
-    lock_say(lock, line);
+    if (lock->limit > 1) {
+        lock_say(lock, "Setting up semaphore (limit %" PRIu64 ") at prefix: %s", lock->limit,
+                 lock->given_prefix);
+    } else {
+        lock_say(lock, "Setting up lock at path: %s.lock", lock->prefix);
+    }
+    lock_say(lock, "Attempting lock acquisition");
     if (lock_session_open(lock, &err) != 0) {
-        return cli_fail("Lock setup failed: %s", err.text);
+        return cli_fail("Lock acquisition failed: failed to create session: %s", err.text);
     }
     lock->renewer = cli_child_fork(lock_renew, lock);
     if (lock->renewer < 0) {
         return cli_fail("Lock setup failed: %s", strerror(errno));
     }
-    lock_say(lock, "Attempting lock acquisition");
-    status = lock_acquire(lock);
+    int status = lock_acquire(lock, timeout_ns);
+
     if (status == 0) {
         status = lock_run(lock);
-        lock_stop(lock->watcher);
     }
-    if (lock->renewer == 0) {
-        return status; /* Further requests would hang too. The session ends by itself. */
+    if (cli_child_reap(&lock->renewer, NULL)) {
+        /* Further requests would hang too. The session ends by itself. */
+        return cli_fail("The session was not renewed for %d s. Check the agent and the servers.",
+                        LOCK_TTL_S);
     }
-    if (lock->limit > 1) {
-        semaphore_free(lock);
-    } else if (lock->child != 0) {
-        lock_free(lock);
+    if (lock->acquired && lock_release(lock) != 0) {
+        status = 1;
     }
-    lock_stop(lock->renewer);
-    (void)lock_session_put(lock, "destroy", 0);
-    lock_say(lock, "Cleanup succeeded");
+    cli_child_kill(&lock->renewer, NULL);
+    (void)lock_session_put(lock, "destroy"); /* Otherwise the session expires. */
     return status;
+}
+
+/* Returns the value of the last -timeout or -try, which are two names of one option. */
+static int64_t lock_timeout_ns(const struct cli_call *call)
+{
+    int64_t timeout_ns = 0;
+
+    for (size_t i = 0; i < call->given_count; i++) {
+        const char *name = call->given[i].option->name;
+
+        if (strcmp(name, "timeout") == 0 || strcmp(name, "try") == 0) {
+            timeout_ns = cli_option_duration(call, name, 0);
+        }
+    }
+    return timeout_ns;
+}
+
+/* Sets the prefixes of `lock` from the first argument, which is normalized as by Go's path.Join.
+ * lock->prefix points into `storage`. Returns 0, or prints an error and returns 1. */
+static int lock_set_prefix(struct lock *lock, struct buffer *storage)
+{
+    const char *given = lock->call->argv[0];
+
+    if (given[0] == '/') {
+        given++;
+    }
+    if (given[0] == '/') {
+        return cli_fail("Lock setup failed: Invalid key. Key must not begin with a '/': %s", given);
+    }
+    if (given[0] == '\0' && lock->limit > 1) {
+        return cli_fail("Lock setup failed: missing prefix");
+    }
+    url_path_clean(storage, slice_from_text(given));
+    if (!storage->failed && storage->data[storage->size - 1] != '/') {
+        buffer_append_char(storage, '/');
+    }
+    buffer_append_char(storage, '\0');
+    if (storage->failed) {
+        return cli_fail("out of memory");
+    }
+    lock->given_prefix = given;
+    lock->prefix = storage->data + 1;
+    return 0;
 }
 
 int cli_lock(const struct cli_call *call)
 {
-    const int64_t wait_ns =
-        cli_option_duration(call, "timeout", cli_option_duration(call, "try", 0));
+    /* A lock needs consistent reads. Consul ignores -stale too. */
+    const struct cli_call consistent = cli_call_without(call, "stale");
+    const int64_t timeout_ns = lock_timeout_ns(call);
+    struct buffer prefix = {0};
     struct errmsg err = {""};
-    struct lock lock = {.call = call,
+    struct lock lock = {.call = &consistent,
                         .limit = cli_option_uint(call, "n", 1),
                         .deadline_ms = UINT64_MAX,
                         .verbose = cli_option_on(call, "verbose")};
 
-    if (lock.limit == 0) {
+    if (lock.limit == 0 || lock.limit > INT64_MAX) {
         return cli_fail("Lock holder limit must be positive");
     }
     if (call->argc < 2) {
         return cli_fail("Key prefix and child command must be specified");
     }
-    if (wait_ns < 0) {
+    if (timeout_ns < 0) {
         return cli_fail("Timeout must be positive");
     }
-    json_t *self = cli_fetch(call, "/v1/agent/self", &err);
+    json_t *self = cli_fetch(lock.call, "/v1/agent/self", &err);
     if (self == NULL) {
         return cli_fail("Error querying Consul agent: %s", err.text);
     }
     json_decref(self);
-    lock.prefix = call->argv[0] + (call->argv[0][0] == '/' ? 1 : 0);
-    if (wait_ns > 0) {
-        lock.deadline_ms = monotonic_now_ms() + (uint64_t)wait_ns / NS_PER_MS;
-    }
     (void)signal(SIGINT, lock_on_signal);
     (void)signal(SIGTERM, lock_on_signal);
-    (void)signal(SIGALRM, lock_on_alarm);
-    return lock_hold(&lock);
+    (void)signal(SIGCHLD, SIG_DFL); /* If it were ignored, the child's status would be lost. */
+    int status = lock_set_prefix(&lock, &prefix);
+
+    if (status == 0) {
+        status = lock_hold(&lock, (uint64_t)timeout_ns);
+    }
+    buffer_deinit(&prefix);
+    return status;
 }

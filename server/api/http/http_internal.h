@@ -636,8 +636,6 @@ void http_spare_take(struct http_server *http, struct buffer *buffer);
  * malformed, or 500 if memory runs out. A malformed query only sets private->bad_query. */
 int http_request_parse_target(struct http_request *request, struct slice target);
 bool http_path_printable(struct slice path);
-/* Appends `path` to `out`, cleaned as by Go's path.Clean but keeping a trailing slash. */
-void http_path_clean(struct buffer *out, struct slice path);
 
 /* --- http_acl.c --- */
 /* Fills request->caller from the token cache or the local store, without asking another server. */

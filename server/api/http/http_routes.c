@@ -8,6 +8,7 @@
 
 #include "kv/util/macros.h"
 #include "server/api/http/http_internal.h"
+#include "server/base/url_path.h"
 #include "server/state/snapshot/archive.h"
 
 enum { ROUTE_PATH_BYTES = 48 }; /* Maximum length of a route's path. */
@@ -89,7 +90,7 @@ static bool path_is_clean(struct slice path)
     }
     for (size_t i = 0; i + 1 < path.size; i++) {
         /* A path with "//" or "/." may need cleaning. Returning false makes the caller run
-         * http_path_clean to find out. */
+         * url_path_clean to find out. */
         if (path.data[i] == '/' && (path.data[i + 1] == '/' || path.data[i + 1] == '.')) {
             return false;
         }
@@ -135,7 +136,7 @@ static bool route_redirect(struct http_request *request)
     if (http_is_call(request) || path_is_clean(request->path) || path_exists(request)) {
         return false;
     }
-    http_path_clean(&clean, request->path);
+    url_path_clean(&clean, request->path);
     if (!slice_equal(buffer_slice(&clean), request->path)) {
         if (route_lacks_slash(request->conn->http, buffer_slice(&clean))) {
             buffer_append_char(&clean, '/');

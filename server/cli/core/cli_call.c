@@ -260,6 +260,19 @@ int64_t cli_option_duration(const struct cli_call *call, const char *name, int64
     return ns;
 }
 
+struct cli_call cli_call_without(const struct cli_call *call, const char *name)
+{
+    struct cli_call copy = *call;
+
+    copy.given_count = 0;
+    for (size_t i = 0; i < call->given_count; i++) {
+        if (strcmp(call->given[i].option->name, name) != 0) {
+            copy.given[copy.given_count++] = call->given[i];
+        }
+    }
+    return copy;
+}
+
 const char *cli_option_next(const struct cli_call *call, const char *name, size_t *position)
 {
     while (*position < call->given_count) {

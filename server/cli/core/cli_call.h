@@ -121,6 +121,9 @@ const char *cli_option_next(const struct cli_call *call, const char *name, size_
 /* Returns true if `value` is among the values of a repeatable option. */
 bool cli_option_has(const struct cli_call *call, const char *name, const char *value);
 
+/* Returns a copy of `call` in which the option was not given. It borrows the same strings. */
+struct cli_call cli_call_without(const struct cli_call *call, const char *name);
+
 /* Parses and validates the options at the start of `argv`, following Go's flag package. Stores the
  * options and the remaining arguments in `call`, which borrows from `argv`. On invalid input,
  * returns false with Go's error message in `err`. */

@@ -20,7 +20,7 @@ def running_job(host, directory, holders=1, then="exit"):
     address = "%s:%d" % (host.address, HTTP_PORT)
     command = [BINARY, "lock", "-http-addr", address, "-n", str(holders), "job", job]
     with Process("lock", command, str(directory / "log"), cwd=directory) as process:
-        process.expect_exit(0)
+        process.expect_exit(0, 1)
         wait_for("the job", (directory / "started").exists, 60)
         yield process
 
@@ -42,9 +42,17 @@ def test_the_job_is_stopped_when_the_lock_is_lost(tmp_path, lose, holders):
         site.wait_members()
         with running_job(site.servers[0], tmp_path, holders) as process:
             lose(site.servers[0])
-            process.wait_exit(0, 60)
+            process.wait_exit(1, 60)
             assert (tmp_path / "stopped").exists()
             assert "Lock lost" in process.log() and "not renewed" not in process.log()
+
+
+def test_the_status_is_a_failure_after_the_loss_of_the_agent(tmp_path):
+    """Regression test: the status was 0, so systemd did not restart the unit."""
+    with Site(size=1) as site, running_job(site.servers[0], tmp_path) as process:
+        site.servers[0].kill()
+        process.wait_exit(1, 60)
+        assert (tmp_path / "stopped").exists() and "Lock release failed" in process.log()
 
 
 @pytest.mark.deep
@@ -53,7 +61,7 @@ def test_a_job_that_ignores_sigterm_is_killed(tmp_path):
         site.wait_members()
         with running_job(site.servers[0], tmp_path, then=":") as process:
             destroy_the_session(site.servers[0])
-            process.wait_exit(0, 60)
+            process.wait_exit(1, 60)
             assert (tmp_path / "stopped").exists() and "signal: killed" in process.log()
 
 
@@ -62,7 +70,7 @@ def test_the_job_is_stopped_when_renewals_hang(tmp_path):
     with Site(size=1) as site, running_job(site.servers[0], tmp_path) as process:
         site.servers[0].pause()
         try:
-            process.wait_exit(0, 60)
+            process.wait_exit(1, 60)
         finally:
             site.servers[0].resume()
         assert (tmp_path / "stopped").exists()

@@ -10,6 +10,7 @@
 #include <cmocka.h>
 #include <openssl/evp.h>
 
+#include "server/base/url_path.h"
 #include "tests/unit/support/http_fixture.h"
 #include "tests/unit/support/unit.h"
 
@@ -53,7 +54,7 @@ static void test_paths_are_cleaned_as_go_cleans_them(void **state)
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         struct buffer out = {0};
 
-        http_path_clean(&out, slice_from_text(cases[i].path));
+        url_path_clean(&out, slice_from_text(cases[i].path));
         assert_text(cases[i].path, &out, cases[i].clean);
     }
 }

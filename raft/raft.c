@@ -498,10 +498,22 @@ static void raft_propose(struct raft *raft, const struct raft_event *event)
     }
 }
 
+/* Returns true if the sender is a server that an operator's recovery has left behind. A response
+ * would give it this server's term. Several such servers could then elect a leader in a later term,
+ * which would depose the recovered one or make it look outdated (raft_is_outdated). */
+static bool raft_is_from_lost_server(const struct raft *raft, const struct raft_message *message)
+{
+    return message->term + RAFT_RECOVERY_TERMS / 2 <= raft->term &&
+           raft_configuration_find(&raft->configuration, message->from) == NULL;
+}
+
 static void raft_receive(struct raft *raft, const struct raft_event *event)
 {
     const struct raft_message *message = event->message;
 
+    if (raft_is_from_lost_server(raft, message)) {
+        return;
+    }
     switch (message->type) {
     case RAFT_PRE_VOTE_REQUEST:
         raft_pre_vote_request(raft, message);

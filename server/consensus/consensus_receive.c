@@ -51,8 +51,11 @@ static void consensus_on_raft(struct consensus *consensus, raft_id from, struct 
     event.entry_count = message.entry_count;
     const uint64_t start_ns = uv_hrtime();
     const raft_term term_before = consensus->term;
+    int rc = RAFT_EINVAL;
 
-    const int rc = consensus_step(consensus, &event);
+    if (!consensus_conflict_is_known(consensus, &message)) {
+        rc = consensus_step(consensus, &event);
+    }
     if (message.type == RAFT_TIMEOUT_NOW && message.term == term_before &&
         consensus->term == term_before + 1) {
         consensus_succession_accepted(consensus, from);

@@ -380,6 +380,12 @@ static void revert_receive(struct revert *revert, size_t node, const struct reve
         entries[i] = revert_encode(revert, &packet->entries[i], bytes[i]);
         entries[i].index = message->prev_index + 1 + i;
     }
+    /* As in consensus_conflict_is_known. */
+    if ((message->type == RAFT_APPEND_REQUEST || message->type == RAFT_SNAPSHOT_REQUEST) &&
+        message->from == server->rival && message->term == server->rival_term &&
+        message->term >= raft_term_now(server->raft)) {
+        return;
+    }
     if (revert_step(revert, node, &event) == RAFT_OK) {
         revert_catch_up(server, message);
         return;

@@ -92,12 +92,22 @@ static bool conflict_may_log(struct consensus *consensus)
     return true;
 }
 
+bool consensus_conflict_is_known(const struct consensus *consensus,
+                                 const struct raft_message *message)
+{
+    /* A leader of an earlier term needs the response that deposes it. */
+    return (message->type == RAFT_APPEND_REQUEST || message->type == RAFT_SNAPSHOT_REQUEST) &&
+           message->from == consensus->conflict.leader &&
+           message->term == consensus->conflict.term && message->term >= consensus->term;
+}
+
 void consensus_conflict_rejected(struct consensus *consensus, const struct raft_event *event)
 {
     const struct raft_message *message = event->message;
     char name[GOSSIP_NAME_BYTES_MAX + 1];
 
-    if (!raft_contradicts(consensus->raft, event)) {
+    if (!consensus_conflict_is_known(consensus, message) &&
+        !raft_contradicts(consensus->raft, event)) {
         log_write(LOG_WARN, CONSENSUS_LOG,
                   "rejected an invalid Raft message, which can follow the restore of a server's "
                   "machine: type=%d term=%" PRIu64
@@ -124,10 +134,12 @@ void consensus_conflict_hear(struct consensus *consensus, raft_id from,
                                      .now_ms = consensus_clock_ms(consensus),
                                      .peer = from,
                                      .position = position};
-    const bool led = consensus->role == RAFT_LEADER;
+    /* A message of the other leader may have deposed this server just before. */
+    const bool led = consensus->role == RAFT_LEADER || consensus_has_state(consensus);
+    const bool was_outdated = raft_is_outdated(consensus->raft);
     char name[GOSSIP_NAME_BYTES_MAX + 1];
 
-    if (consensus_step(consensus, &event) != RAFT_OK || !led ||
+    if (consensus_step(consensus, &event) != RAFT_OK || !led || was_outdated ||
         !raft_is_outdated(consensus->raft)) {
         return;
     }

@@ -17,7 +17,12 @@ struct consensus_conflict {
 
 /* Resumes the report of writes that were lost shortly before this start. Cannot fail. */
 void consensus_conflict_open(struct consensus *consensus);
-/* Records that the Raft core has rejected the message of `event`, which is borrowed. */
+/* Returns whether `message` comes from a leader that has contradicted this server's log in the same
+ * term. It must then be rejected. Some heartbeats show no contradiction, and would keep a leader in
+ * office that can commit nothing. */
+bool consensus_conflict_is_known(const struct consensus *consensus,
+                                 const struct raft_message *message);
+/* Records that the message of `event`, which is borrowed, has been rejected. */
 void consensus_conflict_rejected(struct consensus *consensus, const struct raft_event *event);
 /* Passes the position of server `from` to the Raft core. Borrows `position`. */
 void consensus_conflict_hear(struct consensus *consensus, raft_id from,

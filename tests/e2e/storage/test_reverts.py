@@ -1,5 +1,6 @@
 """Tests what a site does after a server's disk has been reverted to a snapshot."""
 import base64
+import json
 import os
 import pathlib
 import re
@@ -26,10 +27,18 @@ from harness.sources import ROOT
 QUICK_PROMOTION = {"autopilot": {"cleanup_dead_servers": False, "server_stabilization_time": "1s"}}
 # A busy machine must not use up the time for which a starting server prefers a better log.
 LONG_WAIT = {"performance": {"raft_multiplier": 3}}
+TERM_SKIP_MAX = 4096
 
 
 def status(server):
     return server.cli("status").stdout
+
+
+def write_peers(server, voting):
+    peers = [
+        {"id": one.node_id(), "address": "%s:%d" % (one.address, SERVER_PORT)} for one in voting
+    ]
+    pathlib.Path(server.data_dir, "raft", "peers.json").write_text(json.dumps(peers))
 
 
 def compare_old_keys(server, directory):
@@ -98,6 +107,40 @@ def test_a_server_that_has_lost_writes_keeps_its_files_and_follows_the_majority(
         finds(intact, "writes-lost", exactly=False)
 
 
+@pytest.mark.deep
+def test_a_majority_replaces_a_leader_that_contradicts_it():
+    """The intact server has the latest term and the longest log, so it wins the first election
+    after its return. The others once rejected its entries but accepted its heartbeats, and no write
+    succeeded again."""
+    with Site(3, QUICK_PROMOTION, namespaces=True) as site:
+        with setting_up():
+            site.wait_members()
+            behind, reverted, intact = sorted(site.servers, key=leads, reverse=True)
+            for server in (intact, reverted, behind):
+                server.kill()
+            copy = reverted.data_dir + ".copy"
+            shutil.copytree(reverted.data_dir, copy)
+            # A recovery skips more terms than the election after the revert can.
+            for server in (reverted, intact):
+                write_peers(server, site.servers)
+                server.start()
+            wait_holder(intact)
+            for number in range(200):
+                intact.store("other", str(number))
+            revert_disk(reverted, copy)
+            # Their longer timeouts let the intact server campaign first.
+            behind.extra |= LONG_WAIT
+            reverted.extra |= LONG_WAIT
+            leader = elect_without(site, intact)
+            assert acquire(leader, "db-2")
+
+        site.heal()
+
+        wait_for("the new files", lambda: "replaced the contradicted files" in intact.log(), 60)
+        assert {wait_holder(server) for server in site.servers} == {"db-2"}
+        intact.store("written", "again")
+
+
 def grow_and_revert(site):
     """Adds two servers to a site of one and grants the lock. Then reverts the first server to the
     time when it was alone, and leaves it stopped."""
@@ -151,23 +194,32 @@ def test_a_reverted_founder_stops_serving_when_it_hears_of_its_sites_leader():
         assert not pathlib.Path(founder.data_dir, "raft", "damaged").exists()
 
 
-def test_a_server_that_is_recovered_alone_keeps_leading_when_the_lost_servers_return():
-    """They elect a leader and change their configuration, which makes it look like a later one."""
+@pytest.mark.parametrize("removed_first", [True, False])
+def test_a_server_that_is_recovered_alone_keeps_leading_when_the_lost_servers_return(removed_first):
+    """They elect a leader and change their configuration, which makes it look like a later one.
+    While they still count the survivor, they must not learn its term."""
     with Site(3, QUICK_PROMOTION) as site:
         site.wait_members()
         survivor, *lost = site.servers
         survivor.kill()
-        lost[0].store("written", "without the survivor")
+        for number in range(40):
+            lost[0].store("written", str(number))
         path = "/v1/operator/raft/peer?id=" + survivor.node_id()
-        wait_for("the removal", lambda: lost[0].request("DELETE", path)[0] == 200)
-        peers = '[{"id": "%s", "address": "%s:%d"}]'
-        peers %= (survivor.node_id(), survivor.address, SERVER_PORT)
-        pathlib.Path(survivor.data_dir, "raft", "peers.json").write_text(peers)
+
+        def remove():
+            wait_for("the removal", lambda: lost[0].request("DELETE", path)[0] == 200)
+
+        if removed_first:
+            remove()
+        write_peers(survivor, [survivor])
 
         survivor.start()
 
         wait_for("its election", lambda: leads(survivor))
         wait_for("contact", lambda: "has a leader of its own" in survivor.log())
+        if not removed_first:
+            remove()
         assert acquire(survivor, "db-1")
+        assert raft_stat(lost[0], "term") < raft_stat(survivor, "term") - TERM_SKIP_MAX
         assert leads(survivor)
         assert "writes-lost" not in findings(survivor)

@@ -169,12 +169,13 @@ static void replica_observe(const struct evaluation *run, const struct predict_r
     if (replication->timeline > 0 || patroni_member_replicates(report->value)) {
         replica->timeline = replication->timeline;
     }
-    if (seen.replay_index != replica->replay_index) {
+    if (seen.replay_index > replica->replay_index) {
         replica->replay_index = seen.replay_index;
         replica->replay_ms = run->now_ms;
     }
     replica->waiting_at = 0;
-    if (patroni_replay_is_due(seen.replay)) {
+    /* When a check gets no response, the older output of another check takes its place. */
+    if (seen.replay_index == replica->replay_index && patroni_replay_is_due(seen.replay)) {
         replica->waiting_at = seen.replay.replayed;
     }
 }
@@ -275,10 +276,31 @@ static bool has_current_replica(const struct evaluation *run)
     return false;
 }
 
-/* Returns true if the members have had a cycle to report since the last disturbance. */
+/* Returns true if a replica's evidence has been better than its level for PATRONI_LAG_HOLD_MS. All
+ * recovered replicas then return together, because the first could otherwise displace the rest. */
+static bool hold_has_ended(const struct evaluation *run)
+{
+    const struct predict_facts *facts = run->input->facts;
+
+    for (size_t i = 0; i < facts->count; i++) {
+        const uint64_t cleared_ms = replica_find(run, facts->reports[i].name)->cleared_ms;
+
+        if (cleared_ms != 0 && has_lasted(run, cleared_ms, PATRONI_LAG_HOLD_MS)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Returns true if the members have had a cycle to report since the last disturbance. A change of
+ * the holder's role or state is one, because the replicas must then connect again. */
 static bool is_settled(const struct evaluation *run)
 {
+    const struct patroni_member_history holder =
+        patroni_history_of(run->input->facts->history, run->input->holder);
+
     return has_lasted(run, run->history->holder_ms, run->cycle_ms) &&
+           has_lasted(run, holder.changed_ms, run->cycle_ms) &&
            has_lasted(run, run->input->disturbed_ms, run->cycle_ms);
 }
 
@@ -317,8 +339,7 @@ static struct readers_lag replica_evaluate(const struct evaluation *run, size_t 
     if ((!worsens && !improves) || !is_settled(run)) {
         return lag;
     }
-    if (improves && has_current_replica(run) &&
-        !has_lasted(run, replica->cleared_ms, PATRONI_LAG_HOLD_MS)) {
+    if (improves && has_current_replica(run) && !hold_has_ended(run)) {
         return lag;
     }
     if (before == READERS_CURRENT) {
@@ -351,6 +372,10 @@ void patroni_lag_evaluate(const struct patroni_lag_input *input, struct buffer *
     run.span_ms = run.limit_ms;
     if (run.span_ms < run.cycle_ms) {
         run.span_ms = run.cycle_ms;
+    }
+    /* The replicas need as long to follow a new timeline as to follow a new holder. */
+    if (input->prediction->leader_timeline > replica_find(&run, input->holder)->timeline) {
+        run.history->holder_ms = run.now_ms;
     }
     history_add_position(&run);
     for (size_t i = 0; i < facts->count; i++) {

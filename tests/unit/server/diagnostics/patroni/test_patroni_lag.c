@@ -25,9 +25,10 @@ struct scene {
     const char *holder, *limit, *version;
     uint64_t wal[SECONDS_MAX]; /* the primary's position in each second */
     uint64_t index, disturbed_ms, senders_index;
-    char status[TEXT_BYTES], senders[TEXT_BYTES];
+    char primary[TEXT_BYTES], status[TEXT_BYTES], senders[TEXT_BYTES];
     unsigned listed; /* a bit for each replica in `senders` */
-    struct replica b, c;
+    struct replica b, c, d;
+    bool has_d;
     struct patroni_history history;
     struct buffer list;
 };
@@ -70,6 +71,15 @@ static void replica_step(struct replica *replica, unsigned phase)
                        replica->position, scene.wal[scene.second - replica->replay_delay_s]);
         replica->body_index = ++scene.index;
     }
+}
+
+static void primary_write_key(const char *state, unsigned timeline)
+{
+    (void)snprintf(scene.primary, sizeof(scene.primary),
+                   "{\"role\":\"primary\",\"state\":\"%s\",\"timeline\":%u}", state, timeline);
+    patroni_history_add_member(&scene.history, SLICE_LITERAL("a"),
+                               &(struct kv_entry){.value = slice_from_text(scene.primary)},
+                               UINT64_C(1000) * scene.second);
 }
 
 static void primary_step(void)
@@ -122,20 +132,19 @@ static void evaluate(void)
     uint64_t expires_ms = 0;
 
     (void)snprintf(config, sizeof(config), "{\"proconsul\":{\"max_replica_lag\":%s}}", scene.limit);
-    const struct predict_facts facts = {
-        .config = slice_from_text(config),
-        .status = slice_from_text(scene.status),
-        .holder = slice_from_text(scene.holder),
-        .history = &scene.history,
-        .now_ms = UINT64_C(1000) * scene.second,
-        .count = 3,
-        .reports = {
-            {.name = SLICE_LITERAL("a"),
-             .value = SLICE_LITERAL("{\"role\":\"primary\",\"state\":\"running\",\"timeline\":2}"),
-             .body = slice_from_text(scene.senders),
-             .body_index = scene.senders_index},
-            report_of("b", &scene.b),
-            report_of("c", &scene.c)}};
+    const struct predict_facts facts = {.config = slice_from_text(config),
+                                        .status = slice_from_text(scene.status),
+                                        .holder = slice_from_text(scene.holder),
+                                        .history = &scene.history,
+                                        .now_ms = UINT64_C(1000) * scene.second,
+                                        .count = 3U + scene.has_d,
+                                        .reports = {{.name = SLICE_LITERAL("a"),
+                                                     .value = slice_from_text(scene.primary),
+                                                     .body = slice_from_text(scene.senders),
+                                                     .body_index = scene.senders_index},
+                                                    report_of("b", &scene.b),
+                                                    report_of("c", &scene.c),
+                                                    report_of("d", &scene.d)}};
 
     patroni_predict(&facts, &prediction);
     patroni_lag_evaluate(&(struct patroni_lag_input){.facts = &facts,
@@ -159,6 +168,7 @@ static void run(unsigned seconds)
         scene.wal[scene.second] = scene.wal[scene.second - 1] + UINT64_C(1001) * !scene.idle;
         replica_step(&scene.b, 9);
         replica_step(&scene.c, 1);
+        replica_step(&scene.d, 5);
         primary_step();
         evaluate();
     }
@@ -187,7 +197,9 @@ static void start(const char *version)
     scene.limit = "\"10s\"";
     scene.version = version;
     scene.wal[0] = 1;
+    scene.d = (struct replica){.timeline = 2, .tags = "\"replicatefrom\":\"c\""};
     scene.b = scene.c = (struct replica){.timeline = 2, .tags = ""};
+    primary_write_key("running", 2);
     run(60);
 }
 
@@ -353,6 +365,73 @@ static void members_get_a_cycle_to_report_after_a_disturbance(void **state)
     assert_int_equal(scene.writes, 0);
 }
 
+/* A slow promotion and a failover in a standby cluster's source have this effect. */
+static void members_get_a_cycle_to_follow_a_new_timeline_of_the_same_holder(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    primary_write_key("running", 3);
+    scene.b.timeline = scene.c.timeline = 3;
+    run(60);
+    assert_int_equal(scene.writes, 0);
+    primary_write_key("running", 4);
+    scene.c.timeline = 4;
+    run(2 * LOOP_WAIT_S);
+    assert_string_equal(reason_of("b"), "old-timeline");
+    assert_int_equal(scene.writes, 1);
+}
+
+static void members_get_a_cycle_to_reconnect_to_a_holder_that_was_down(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    scene.idle = scene.b.disconnected = scene.c.disconnected = true;
+    primary_write_key("stopped", 0);
+    run(68);
+    scene.idle = false;
+    primary_write_key("running", 2);
+    run(4);
+    scene.b.disconnected = scene.c.disconnected = false;
+    run(60);
+    assert_int_equal(scene.writes, 0);
+}
+
+/* All three are named while only "d" is current. If "c" returned alone, "b" would be omitted. */
+static void replicas_that_have_recovered_become_current_together(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    scene.has_d = scene.b.stalled = scene.c.stalled = true;
+    run(60);
+    assert_string_equal(reason_of("b"), "behind");
+    assert_string_equal(reason_of("c"), "behind");
+    assert_string_equal(reason_of("d"), "");
+    scene.writes = 0;
+    scene.b.stalled = scene.c.stalled = false;
+    run(LOOP_WAIT_S);
+    assert_int_equal(scene.writes, 0);
+    run(60);
+    assert_int_equal(scene.list.size, 0);
+    assert_int_equal(scene.writes, 1);
+}
+
+/* The output of a member's second check is minutes old, and takes the place of the first check's
+ * when that times out. */
+static void an_older_output_is_no_evidence_of_late_replay(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    scene.b.replay_delay_s = 1;
+    run(CHECK_S);
+    const struct replica earlier = scene.b;
+
+    run(60);
+    memcpy(scene.b.body, earlier.body, sizeof(earlier.body));
+    scene.b.body_index = earlier.body_index;
+    run(60);
+    assert_int_equal(scene.writes, 0);
+}
+
 static void the_limit_is_read_as_an_operator_would_write_it(void **state)
 {
     static const struct {
@@ -425,6 +504,10 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_false_position_affects_no_other_replica),
         cmocka_unit_test(a_free_lock_and_a_lost_history_change_no_level),
         cmocka_unit_test(members_get_a_cycle_to_report_after_a_disturbance),
+        cmocka_unit_test(members_get_a_cycle_to_follow_a_new_timeline_of_the_same_holder),
+        cmocka_unit_test(members_get_a_cycle_to_reconnect_to_a_holder_that_was_down),
+        cmocka_unit_test(replicas_that_have_recovered_become_current_together),
+        cmocka_unit_test(an_older_output_is_no_evidence_of_late_replay),
         cmocka_unit_test(the_limit_is_read_as_an_operator_would_write_it),
         cmocka_unit_test(an_agent_reports_replay_that_is_five_seconds_late),
     };

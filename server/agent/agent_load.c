@@ -162,7 +162,7 @@ void agent_check_keep_state(const struct agent_check *check, struct slice output
                   probe_status_text(check->status), "Output", text == NULL ? json_string("") : text,
                   "Expires", (json_int_t)time(NULL) + (json_int_t)ttl_s);
     if (document != NULL) {
-        agent_store_put(store, AGENT_STORE_STATES, slice_from_text(check->id), document);
+        agent_store_put_status(store, slice_from_text(check->id), document);
     }
     json_decref(document);
 }

@@ -228,8 +228,8 @@ void agent_store_load(struct agent_store *store, enum agent_store_directory dire
     }
 }
 
-void agent_store_put(struct agent_store *store, enum agent_store_directory directory,
-                     struct slice id, const json_t *document)
+static void agent_store_write(struct agent_store *store, enum agent_store_directory directory,
+                              struct slice id, const json_t *document, bool sync)
 {
     char name[AGENT_STORE_NAME_BYTES], path[AGENT_STORE_PATH_BYTES_MAX];
     char *text = json_dumps(document, JSON_COMPACT);
@@ -238,12 +238,23 @@ void agent_store_put(struct agent_store *store, enum agent_store_directory direc
     if (!agent_store_path(store, directory, "", path) || text == NULL ||
         strlen(text) > AGENT_STORE_FILE_BYTES_MAX) {
         file_queue_report(store->queue, name, "the registration is too large to be saved");
-    } else if (directory == AGENT_STORE_STATES) {
-        file_queue_replace_unsynced(store->queue, path, name, slice_from_text(text));
-    } else {
+    } else if (sync) {
         file_queue_replace(store->queue, path, name, slice_from_text(text));
+    } else {
+        file_queue_replace_unsynced(store->queue, path, name, slice_from_text(text));
     }
     free(text);
+}
+
+void agent_store_put(struct agent_store *store, enum agent_store_directory directory,
+                     struct slice id, const json_t *document)
+{
+    agent_store_write(store, directory, id, document, true);
+}
+
+void agent_store_put_status(struct agent_store *store, struct slice id, const json_t *document)
+{
+    agent_store_write(store, AGENT_STORE_STATES, id, document, false);
 }
 
 void agent_store_remove(struct agent_store *store, enum agent_store_directory directory,

@@ -4,8 +4,7 @@
 /* Saves the services and checks that clients register, so that they survive a restart. Each object
  * is one JSON file in data_dir/services or data_dir/checks. The file is written under a temporary
  * name, synced and renamed. The last status of each TTL check goes to data_dir/check-states, and so
- * does the Patroni cluster that has responded to a check. Those files are not synced, because they
- * are rewritten often and losing one is acceptable. */
+ * does the Patroni cluster that has responded to a check. */
 
 #include <jansson.h>
 #include <uv.h>
@@ -41,6 +40,9 @@ void agent_store_load(struct agent_store *store, enum agent_store_directory dire
 /* Queues a write of `document` for the object `id`. Both are borrowed for the call. */
 void agent_store_put(struct agent_store *store, enum agent_store_directory directory,
                      struct slice id, const json_t *document);
+/* Like agent_store_put, for the status of a TTL check. The file is not synced, because it is
+ * rewritten often and losing it is acceptable. */
+void agent_store_put_status(struct agent_store *store, struct slice id, const json_t *document);
 /* Queues the removal of the file for the object `id`, which is borrowed for the call. A missing
  * file is not an error. */
 void agent_store_remove(struct agent_store *store, enum agent_store_directory directory,

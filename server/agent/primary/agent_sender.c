@@ -41,7 +41,8 @@ static enum patroni_match compare_service(const struct patroni_identity *sender,
     return patroni_identity_compare(sender, prefix, SLICE_EMPTY);
 }
 
-/* The record must survive a restart, because a host usually changes its cluster while it is off. */
+/* The record must survive a power failure, because a host usually changes its cluster while it is
+ * off. The agent runs its first check before the servers can report the tie. */
 static void check_remember_match(struct agent_check *check, struct slice expected)
 {
     if (slice_equal(buffer_slice(&check->matched), expected)) {

@@ -33,6 +33,11 @@ enum {
 
 enum role { ROLE_UNKNOWN, ROLE_REPLICA, ROLE_PRIMARY };
 enum health { HEALTH_UNKNOWN, HEALTH_CRITICAL, HEALTH_PASSING };
+enum name { NAME_MASTER, NAME_REPLICA, NAMES };
+
+/* Which database a host runs: the member's own, one of another scope, or a copy of its own that has
+ * the same scope and member name. */
+enum identity { IDENTITY_OWN, IDENTITY_STAGING, IDENTITY_COPY };
 
 /* How the databases' services get into the catalog. */
 enum setup {
@@ -58,6 +63,8 @@ struct patroni {
     long long read_index;      /* the ModifyIndex of the key that it read last */
     long long read_writer;     /* the number of the host that wrote that key */
     bool switchover_requested; /* A switchover has been requested. */
+    bool keeps_database;       /* PostgreSQL is still running when the next process starts. */
+    bool registration_lost;    /* Its agent has been recreated since it registered. */
     uint64_t yields_until;
     /* When its last successful cycle began, and the result of promise_trouble at that time. */
     uint64_t cycle_at, cycle_trouble;
@@ -81,6 +88,7 @@ struct node {
     unsigned multiplier;         /* the raft_multiplier of a server */
     struct consensus *consensus; /* non-NULL while a server's consensus module runs */
     struct patroni *patroni;     /* NULL unless this is a database host */
+    enum identity identity;
 };
 
 struct site {
@@ -94,6 +102,7 @@ struct site {
     bool acl;                /* ACLs are enabled, and deny by default. */
     bool synchronous;        /* Patroni uses synchronous_mode (site_sync.c). */
     bool replicating;        /* Patroni reports WAL positions (site_readers.c). */
+    bool changes;            /* The run has the changes of site_change.c. */
     enum setup setup;
     bool verbose, summary;
     /* Parameters that the seed determines. */
@@ -149,6 +158,8 @@ unsigned node_bit(const struct node *node);
 unsigned node_voters(const struct node *server);
 /* Turns the host on, and starts its agent and its Patroni unless they are already running. */
 void node_start(struct node *node);
+/* Like node_start, but does not start Patroni. */
+void node_start_agent(struct node *node);
 /* Runs an agent in the calling process until it exits. `argument` is its command line. */
 void node_run_agent(char *argument);
 /* Kills the node's agent. If `power` is set, the whole host loses power. */
@@ -172,6 +183,8 @@ void http_serve(uint16_t port,
 
 /* The body of a Patroni process. `context` is its struct node. */
 void patroni_main(void *context);
+/* Appends the body with which the REST API on the node responds to a check. */
+void patroni_describe(const struct node *node, struct buffer *body);
 
 /* --- site_sync.c. These functions are used only with site.synchronous. Those that take a
  * `response` send requests as the node's Patroni, and use it as scratch space. --- */
@@ -271,6 +284,7 @@ enum check {
     CHECK_ISOLATION,
     CHECK_CORRECTED,
     CHECK_ASKED,
+    CHECK_IDENTITY,
     CHECKS
 };
 
@@ -332,6 +346,17 @@ bool doubt_corrects(const struct node *node);
 int doubt_respond(const struct node *node, struct buffer *body);
 /* Reports a violation if a correction disagrees with the roles that the members have had lately. */
 void doubt_check(void);
+
+/* --- site_change.c --- */
+
+/* What a node can see: nothing while it is out of contact, and otherwise the state of the lock. */
+enum sight { SIGHT_NOTHING, SIGHT_FREE_LOCK, SIGHT_HOLDER };
+
+/* Records that the member's key exists now. */
+void change_saw_member_key(const struct node *member);
+/* Reports a violation if the set of hosts `named`, which is the node's answer for a name, includes
+ * another database. Must be called regularly, and whenever the answer changes. */
+void change_check(const struct node *node, enum name name, unsigned named, enum sight sight);
 
 /* --- site_promise.c. These checks run only with site.probes. --- */
 

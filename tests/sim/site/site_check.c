@@ -2,7 +2,6 @@
  * of every server and agent. DNS responses depend only on a store and on time, so a node is queried
  * after every step that commits to its store, and periodically in between. */
 
-#include <arpa/inet.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -29,8 +28,6 @@ enum {
     RESPONSE_FAILURE = 2 << HOSTS_MAX,
     RESPONSE_TEXT_BYTES = 64,
 };
-
-enum name { NAME_MASTER, NAME_REPLICA, NAMES };
 
 static struct {
     const char *name;
@@ -64,6 +61,7 @@ static struct {
     [CHECK_ISOLATION] = {.name = "isolation"},
     [CHECK_CORRECTED] = {.name = "corrected", .allowed = SECOND},
     [CHECK_ASKED] = {.name = "asked"},
+    [CHECK_IDENTITY] = {.name = "identity"},
     [CHECK_DURABLE] = {.name = "durable"},
     [CHECK_NEEDLESS] = {.name = "needless"},
     [CHECK_EARLY] = {.name = "early"},
@@ -382,6 +380,9 @@ static void read_node(struct store_txn *txn, const struct node *node)
     if (view->member_key_at == NEVER && has_member_key(txn, node)) {
         view->member_key_at = now;
     }
+    if (site.changes && has_member_key(txn, node)) {
+        change_saw_member_key(node);
+    }
     view->serf = read_health(txn, node, CATALOG_SERF_CHECK_ID);
     const bool returns =
         serf_before == HEALTH_CRITICAL && view->serf == HEALTH_PASSING && !restoring();
@@ -560,8 +561,8 @@ static void check_catalog(const struct node *node)
     if (patroni == NULL || site.setup != SETUP_AGENTS) {
         return;
     }
-    const bool known =
-        view->contact_since != 0 && patroni->registered != ROLE_UNKNOWN && !counts_as_left(node);
+    const bool known = view->contact_since != 0 && patroni->registered != ROLE_UNKNOWN &&
+                       !patroni->registration_lost && !counts_as_left(node);
 
     if (check_exceeds(CHECK_CATALOG, check_lasting(known && view->role != patroni->registered,
                                                    &view->role_wrong_since))) {
@@ -613,10 +614,9 @@ static bool receive(int socket, uint16_t *id, unsigned *response)
     for (unsigned i = 0; i < count; i++) {
         dns_reader_skip_name(&reader);
         (void)dns_reader_bytes(&reader, 10); /* type, class, TTL and size */
-        const uint32_t host =
-            dns_reader_u32(&reader) - ntohl(net_address(hosts, 0).sin_addr.s_addr);
+        const struct host *host = net_host(dns_reader_u32(&reader));
 
-        *response |= host < HOSTS_MAX ? 1U << host : RESPONSE_ELSEWHERE;
+        *response |= host != NULL ? 1U << host->index : RESPONSE_ELSEWHERE;
     }
     if (reader.failed || (rcode != DNS_NOERROR && rcode != DNS_NXDOMAIN)) {
         *response = RESPONSE_FAILURE;
@@ -674,12 +674,25 @@ static bool leader_is_overtaken(void)
     return false;
 }
 
+static enum sight sight_of(const struct node *node)
+{
+    const uint64_t since = view_of(node)->contact_since;
+
+    if (since == 0 || now - since <= CONVERGENCE) {
+        return SIGHT_NOTHING;
+    }
+    return holder == NULL ? SIGHT_FREE_LOCK : SIGHT_HOLDER;
+}
+
 static void check_response(const struct node *node, enum name name)
 {
     struct view *view = view_of(node);
     const unsigned response = view->responses[name];
     char text[RESPONSE_TEXT_BYTES], other[RESPONSE_TEXT_BYTES];
 
+    if (node_runs(node)) {
+        change_check(node, name, response, sight_of(node));
+    }
     if (leader != NULL && view_of(leader)->responses[name] != catalog_responses[name]) {
         catalog_responses[name] = view_of(leader)->responses[name];
         catalog_changed_at[name] = now;

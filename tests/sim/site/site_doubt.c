@@ -70,15 +70,9 @@ bool doubt_corrects(const struct node *node)
 
 int doubt_respond(const struct node *node, struct buffer *body)
 {
-    const struct patroni *patroni = node->patroni;
-    const bool primary = patroni->role == ROLE_PRIMARY;
-
     request_count++;
-    buffer_printf(body, "{\"state\":\"running\",\"role\":\"%s\",\"timeline\":%u,\"pause\":%s,",
-                  primary ? "primary" : "replica", patroni->timeline,
-                  now < site.paused_until ? "true" : "false");
-    buffer_printf(body, "\"patroni\":{\"scope\":\"" SCOPE "\",\"name\":\"%s\"}}", node->host->name);
-    return primary ? 200 : 503;
+    patroni_describe(node, body);
+    return node->patroni->role == ROLE_PRIMARY ? 200 : 503;
 }
 
 /* Returns the set of the members that are not on the highest timeline. */
@@ -136,8 +130,7 @@ void doubt_check(void)
 
 /* --- the fault --- */
 
-/* Blocks `traffic` between `node` and the other servers, but not with the other hosts. */
-static void cut_from_servers(const struct node *node, enum traffic traffic)
+void cut_from_servers(const struct node *node, enum traffic traffic)
 {
     trace("%s is cut off from the servers", node->host->name);
     for (const struct node *server = site.nodes; server < site.clients; server++) {

@@ -53,7 +53,8 @@ unsigned pick_nodes(void)
 struct node *primary_or_first(void)
 {
     for (struct node *node = site.databases; node < site.applications; node++) {
-        if (node->patroni->role == ROLE_PRIMARY && !node->host->off) {
+        if (node->patroni->role == ROLE_PRIMARY && !node->host->off &&
+            node->identity == IDENTITY_OWN) {
             return node;
         }
     }
@@ -648,6 +649,7 @@ static struct fault server_faults[] = {
     {"forge", fault_forge, KIND_ALONE},     {"unseen", fault_unseen, KIND_ALONE},
     {"damage", fault_damage, KIND_ALONE},   {"errors", fault_errors, KIND_ALONE},
     {"readers", fault_readers, KIND_ALONE}, {"doubt", fault_doubt, KIND_ALONE},
+    {"change", fault_change, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last six run only if they are selected. */
@@ -714,6 +716,8 @@ void fault_prepare(void)
         site.rule = true;
         site.setup = SETUP_AGENTS;
     }
+    site.changes = fault != NULL && fault->inject == fault_change;
+    site.rule |= site.changes;
     site.acl |= fault != NULL && fault->inject == fault_forge;
     site.starved = fault != NULL && fault->inject == fault_starve;
     site.snapshots =

@@ -58,9 +58,16 @@ void fault_isolate(void);
 
 /* --- site_doubt.c --- */
 
+/* Blocks `traffic` between `node` and the other servers, but not with the other hosts. */
+void cut_from_servers(const struct node *node, enum traffic traffic);
 /* Cuts an application or the primary off from the servers alone, and checks the application's name
  * for the primary. It needs `--rule on` and `--layout dedicated`. */
 void fault_doubt(void);
+
+/* --- site_change.c --- */
+
+/* Changes a host and then a program, and puts the agents into doubt meanwhile. */
+void fault_change(void);
 
 /* --- site_damage.c --- */
 

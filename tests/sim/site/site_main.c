@@ -97,6 +97,10 @@ static int run(const char *rule)
     if (site.only_fault != NULL && strcmp(site.only_fault, "reuse") == 0) {
         site.combined = false;
     }
+    /* The changes apply to client agents. */
+    if (site.changes) {
+        site.combined = false;
+    }
     site.busy = random_from(&site.random, 0, 2) > 0;
     site.eager = random_from(&site.random, 0, 3) > 0;
     site.server_count = random_from(&site.random, 0, 5) > 0 ? 3 : 5;

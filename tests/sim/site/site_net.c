@@ -10,6 +10,7 @@
 #include <netinet/tcp.h>
 #include <poll.h>
 #include <stdarg.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
@@ -155,12 +156,35 @@ bool net_readable(int fd, uint64_t *deadline)
 
 /* --- addresses --- */
 
+void net_set_address(struct host *host, unsigned number)
+{
+    host->address_number = number;
+    (void)snprintf(host->address, sizeof(host->address), "10.0.0.%u", number + 1);
+    for (int i = 0; i < descriptor_count; i++) {
+        struct file *file = descriptors[i].file;
+
+        if (file != NULL && file->host == host) {
+            file->local.sin_addr = net_address(host, 0).sin_addr;
+        }
+    }
+}
+
+struct host *net_host(uint32_t ip)
+{
+    for (struct host *host = hosts; host < hosts + HOSTS_MAX; host++) {
+        if (NETWORK + host->address_number == ip) {
+            return host;
+        }
+    }
+    return NULL;
+}
+
 struct sockaddr_in net_address(const struct host *host, uint16_t port)
 {
     return (struct sockaddr_in){
         .sin_family = AF_INET,
         .sin_port = htons(port),
-        .sin_addr = {htonl(host == NULL ? INADDR_LOOPBACK : NETWORK + host->index)}};
+        .sin_addr = {htonl(host == NULL ? INADDR_LOOPBACK : NETWORK + host->address_number)}};
 }
 
 static struct host *host_at(struct host *source, const struct sockaddr_in *address)
@@ -168,7 +192,7 @@ static struct host *host_at(struct host *source, const struct sockaddr_in *addre
     const uint32_t ip = ntohl(address->sin_addr.s_addr);
 
     assert(ip == INADDR_LOOPBACK || ip - NETWORK < HOSTS_MAX);
-    return ip == INADDR_LOOPBACK ? source : &hosts[ip - NETWORK];
+    return ip == INADDR_LOOPBACK ? source : net_host(ip);
 }
 
 bool net_passes(const struct host *a, const struct host *b, enum traffic traffic)

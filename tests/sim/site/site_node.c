@@ -46,7 +46,7 @@ void nodes_create(void)
 
         hosts[i].index = i;
         hosts[i].disk_bytes = i < servers ? site.disk_bytes : 0;
-        (void)snprintf(hosts[i].address, sizeof(hosts[i].address), "10.0.0.%u", i + 1);
+        net_set_address(&hosts[i], i);
         (void)snprintf(hosts[i].name, sizeof(hosts[i].name), "%s%u",
                        i < servers ? "s"
                        : database  ? "db"
@@ -205,7 +205,7 @@ static void node_supervise(void *context)
     kernel_at(now + RESTART_DELAY, node_supervise, node);
 }
 
-void node_start(struct node *node)
+void node_start_agent(struct node *node)
 {
     struct patroni *patroni = node->patroni;
 
@@ -227,6 +227,13 @@ void node_start(struct node *node)
             patroni->reported = HEALTH_UNKNOWN;
         }
     }
+}
+
+void node_start(struct node *node)
+{
+    struct patroni *patroni = node->patroni;
+
+    node_start_agent(node);
     if (patroni != NULL && (patroni->process == NULL || patroni->process->dead)) {
         patroni->process = process_start(node->host, patroni_main, node);
     }
@@ -344,6 +351,16 @@ WRAP(void, log_output, (const struct log_event *event))
         check_exceeds(CHECK_STATE, 1)) {
         fail("state: %s reports: %s", process_current()->host->name, event->text);
     }
+}
+
+/* An agent leaves the site by sending a signal to its own process. */
+WRAP(int, kill, (pid_t pid, int number))
+{
+    if (process_current() == NULL || pid != getpid()) {
+        return REAL(kill)(pid, number);
+    }
+    loop_signal(process_current(), number);
+    return 0;
 }
 
 WRAP(void, log_tap_set, (log_tap tap, void *context, enum log_level level))

@@ -34,6 +34,7 @@ enum traffic { TRAFFIC_SERVER = 1, TRAFFIC_GOSSIP = 2, TRAFFIC_ALL = 3 };
 struct host {
     char name[8];
     char address[16];
+    unsigned address_number; /* from 0; equal to `index`, unless hosts have exchanged addresses */
     unsigned index;
     bool off; /* The host has no power, so it does not even reset connections. */
     bool disk_full;
@@ -108,6 +109,11 @@ void thread_sleep(uint64_t duration);
 
 /* Returns whether `traffic` can pass between two hosts now. */
 bool net_passes(const struct host *a, const struct host *b, enum traffic traffic);
+/* Gives the host and its open sockets an address. Each number below HOSTS_MAX must belong to one
+ * host. */
+void net_set_address(struct host *host, unsigned number);
+/* Returns the host that has the IPv4 address `ip`, which is in host byte order, or NULL. */
+struct host *net_host(uint32_t ip);
 /* Returns a port's address on `host`, or on the loopback interface if `host` is NULL. */
 struct sockaddr_in net_address(const struct host *host, uint16_t port);
 /* Opens a socket of `process` with the type SOCK_STREAM or SOCK_DGRAM. Returns its descriptor. */

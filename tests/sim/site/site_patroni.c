@@ -18,6 +18,18 @@ enum { TEXT_BYTES = 512 };
  * its earlier sessions, or another member. */
 enum owner { OWNER_NOBODY, OWNER_SESSION, OWNER_FORMER_SESSION, OWNER_OTHER };
 
+void patroni_describe(const struct node *node, struct buffer *body)
+{
+    const struct patroni *patroni = node->patroni;
+    const bool paused = now < site.paused_until && node->identity == IDENTITY_OWN;
+
+    buffer_printf(body, "{\"state\":\"running\",\"role\":\"%s\",\"timeline\":%u,\"pause\":%s,",
+                  patroni->role == ROLE_PRIMARY ? "primary" : "replica", patroni->timeline,
+                  paused ? "true" : "false");
+    buffer_printf(body, "\"patroni\":{\"scope\":\"%s\",\"name\":\"%s\"}}",
+                  node->identity == IDENTITY_STAGING ? "staging" : SCOPE, node->host->name);
+}
+
 static int patroni_on_check(void *context, struct slice request, struct buffer *body)
 {
     if (slice_starts_with(request, SLICE_LITERAL("GET /patroni"))) {
@@ -31,6 +43,10 @@ static int patroni_on_check(void *context, struct slice request, struct buffer *
     const enum role requested =
         slice_starts_with(request, SLICE_LITERAL("GET /primary")) ? ROLE_PRIMARY : ROLE_REPLICA;
 
+    /* The other runs cover checks whose response has no body, and keep their pinned seeds. */
+    if (site.changes) {
+        patroni_describe(&site.nodes[process_current()->host->index], body);
+    }
     if (requested == patroni->registered) {
         patroni->reported = requested == patroni->role ? HEALTH_PASSING : HEALTH_CRITICAL;
     }
@@ -270,6 +286,7 @@ static void patroni_register(const struct node *node)
         trace("%s has registered as %s", node->host->name, primary ? "primary" : "replica");
         patroni->registered = patroni->role;
         patroni->registered_at = now;
+        patroni->registration_lost = false;
         patroni->registrar = patroni->route;
     }
 }
@@ -340,8 +357,13 @@ void patroni_main(void *context)
     const struct node *node = context;
     struct patroni *patroni = node->patroni;
     struct buffer response = {0};
+    const struct patroni before = *patroni;
 
     *patroni = (struct patroni){.process = process_current(), .role = ROLE_REPLICA};
+    if (before.keeps_database) {
+        patroni->role = before.role;
+        patroni->timeline = before.timeline;
+    }
     (void)thread_start(patroni_serve, patroni);
     if (site.synchronous) {
         (void)thread_start(sync_serve, NULL);

@@ -428,7 +428,7 @@ struct sim_options {
     size_t left_out_count;
 };
 
-enum { SIM_MODES_BYTES = 64 };
+enum { SIM_MODES_BYTES = 128 };
 /* Writes the command-line flags for these options to `out` (SIM_MODES_BYTES bytes), each preceded
  * by a space. Returns `out`. */
 const char *sim_modes(const struct sim_options *options, char *out);

@@ -64,7 +64,8 @@ static const struct doubt_instance *cluster_leader(const struct doubt_cluster *c
     if (leader == NULL || !leader->report.has_lock || leader->report.paused) {
         return NULL;
     }
-    const bool lock_decides = cluster->in_contact && cluster_has(cluster, TIE_LOCKED);
+    const bool lock_decides = cluster->in_contact && (cluster_has(cluster, TIE_LOCKED) ||
+                                                      (leader->facts & TIE_OTHER_HOLDER) != 0);
 
     return lock_decides && (leader->facts & TIE_HOLDER) == 0 ? NULL : leader;
 }

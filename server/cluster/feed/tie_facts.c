@@ -4,6 +4,7 @@
 
 #include "kv/util/macros.h"
 #include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/primary_check.h"
 
 #define CHECK_ID_PREFIX "_patroni_tie:"
@@ -46,6 +47,23 @@ static unsigned flag_facts(const struct primary_tie *tie)
         }
     }
     return facts;
+}
+
+/* Adds TIE_OTHER_HOLDER if it applies. The member key confirms the instance's name, so no typing
+ * error can be the reason that the name differs from the holder's. */
+static int facts_compare_holder(struct store_txn *txn, struct tie_facts *facts)
+{
+    struct patroni_lock lock;
+
+    if ((facts->flags & (TIE_LIVE | TIE_LOCKED)) != TIE_LIVE) {
+        return STORE_OK;
+    }
+    const int rc = patroni_lock_get(txn, facts->leader_key, &lock);
+
+    if (rc == STORE_OK && lock.own_session && !slice_equal(lock.holder, facts->member)) {
+        facts->flags |= TIE_OTHER_HOLDER;
+    }
+    return store_ignore_missing(rc);
 }
 
 static void facts_set_api(struct tie_facts *facts, const struct primary_endpoint *api,
@@ -100,7 +118,7 @@ int tie_facts_derive(struct store_txn *txn, struct catalog_health *health,
         out->flags &= ~(unsigned)TIE_UNHEARD;
     }
     facts_set_api(out, &api, node, service);
-    return STORE_OK;
+    return facts_compare_holder(txn, out);
 }
 
 /* --- the mirror --- */

@@ -30,6 +30,9 @@ enum tie_fact {
     TIE_API_TLS = 1024,
     TIE_API_ON_NODE = 2048,   /* The REST API has the node's address instead of the instance's. */
     TIE_API_ELSEWHERE = 4096, /* It has neither, so it must not be asked. */
+    /* Another member holds the lock, although TIE_LOCKED is absent. That happens to a declared
+     * instance while the holder has none, for example because its agent has left. */
+    TIE_OTHER_HOLDER = 8192,
 };
 
 struct tie_facts {

@@ -324,6 +324,21 @@ def test_an_address_at_which_another_cluster_responds_is_omitted_until_its_membe
         expect([app], "master.pg", [1])
 
 
+def test_no_other_member_is_named_while_the_holder_has_no_declared_instance():
+    """The holder's agent has left, and a copy runs at the address of a member that has just died."""
+    with Site(1) as site:
+        server, app = site.servers[0], site.start_agent()
+        site.wait_members()
+        holder, copy = pair(site, "pg", LEADS, LEADS | {"timeline": 2}, declared=True)
+        copy.fail("serfHealth", of_node=True)
+        holder.lead()
+        expect([server, app], "master.pg", [1])
+
+        holder.write("catalog/deregister", {"Node": holder.node, "ServiceID": holder.id})
+        copy.wait_requests(6)
+        assert named(server, "master.pg") == named(app, "master.pg") == []
+
+
 def test_a_doubt_does_not_cost_a_member_with_a_typing_error_its_name():
     with Site(1) as site:
         server = site.servers[0]

@@ -189,7 +189,7 @@ def test_the_primary_name_benchmark_computes_its_figures(holder, named, writable
         ("soak", "level off"),
         ("joins", "large gossip pool"),
         ("status", "longest pause"),
-        ("elections", "previous release"),
+        ("elections", "Measures elections"),
     ],
 )
 def test_the_benchmarks_of_large_sites_load(script, word):

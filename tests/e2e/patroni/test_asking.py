@@ -325,7 +325,7 @@ def test_an_address_at_which_another_cluster_responds_is_omitted_until_its_membe
 
 
 def test_no_other_member_is_named_while_the_holder_has_no_declared_instance():
-    """The holder's agent has left, and a copy runs at the address of a member that has just died."""
+    """The holder's agent has left, and a copy has the address of a member that has just died."""
     with Site(1) as site:
         server, app = site.servers[0], site.start_agent()
         site.wait_members()

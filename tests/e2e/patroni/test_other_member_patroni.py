@@ -5,7 +5,8 @@ from harness import wait_for
 from harness.names import named, real_cluster, record
 from harness.patroni import Member, require
 
-pytestmark = [pytest.mark.deep, pytest.mark.parametrize("recent", [False, True])]
+pytestmark = pytest.mark.deep
+both_versions = pytest.mark.parametrize("recent", [False, True])
 
 
 def wait_own_name(server, member):
@@ -13,6 +14,7 @@ def wait_own_name(server, member):
     require(name, lambda: server.addresses(name) == [member.address])
 
 
+@both_versions
 def test_a_former_primary_returns_with_another_scope(recent):
     """The old instance remains, because a killed Patroni does not deregister it."""
     with real_cluster(2, recent, synchronous_mode=False) as cluster:
@@ -30,6 +32,7 @@ def test_a_former_primary_returns_with_another_scope(recent):
         assert all(old.name not in names for _, names in seen), seen
 
 
+@both_versions
 def test_a_dead_primarys_address_passes_to_another_cluster(recent):
     with real_cluster(1, recent, synchronous_mode=False) as cluster:
         dead, server = cluster.members[0], cluster.site.servers[0]

@@ -10,6 +10,7 @@ from harness import Site, wait_for
 from harness.browser import Browser
 from harness.doctor import finds
 from harness.patroni_records import LEADER, MIB, REPLICA, MemberRecords, clusters, wait_ties
+from harness.peers import needs_consul
 from harness.releases import former
 from harness.sources import CONSUL
 
@@ -190,7 +191,6 @@ def test_every_way_of_asking_agrees(site, made):
     assert named(server, "not.query.consul") == [cluster.primary.address]
 
 
-@pytest.mark.default
 def test_the_mode_chooses_the_last_resort(made):
     cluster = made["modes"]
     server, primary, replicas = cluster.server, cluster.primary, cluster.replicas
@@ -216,7 +216,6 @@ def test_the_mode_chooses_the_last_resort(made):
     assert responses()[2] == addresses(replicas)
 
 
-@pytest.mark.default
 def test_operators_see_who_is_omitted_why_and_since_when(made):
     cluster = made["shown"]
     server = cluster.server
@@ -242,7 +241,6 @@ def test_operators_see_who_is_omitted_why_and_since_when(made):
     ] == [("reader-omitted", "pg3", "old-timeline")]
 
 
-@pytest.mark.default
 def test_an_invalid_limit_warns_and_off_ends_all_omissions(made):
     cluster = made["off"]
     cluster.configure("soon")
@@ -256,7 +254,6 @@ def test_an_invalid_limit_warns_and_off_ends_all_omissions(made):
     assert "LaggingReplicas" not in cluster.status()
 
 
-@pytest.mark.default
 @pytest.mark.parametrize("kind", ["paused", "standby"])
 def test_a_paused_cluster_and_a_standby_cluster_follow_the_rule(made, kind):
     cluster = made[kind]
@@ -267,7 +264,6 @@ def test_a_paused_cluster_and_a_standby_cluster_follow_the_rule(made, kind):
         wait_named(cluster.server, name, cluster.replicas[1:])
 
 
-@pytest.mark.default
 def test_each_citus_group_keeps_a_replica(made):
     first, second = made["citus"]
     first.diverge(first.replicas[1])
@@ -277,7 +273,6 @@ def test_each_citus_group_keeps_a_replica(made):
     assert named(first.server, first.name) == addresses([first.replicas[0], second.replicas[0]])
 
 
-@pytest.mark.default
 def test_an_instance_outlasts_its_member_key_but_not_another_sender(made):
     cluster = made["moved"]
     current, broken = cluster.replicas
@@ -357,7 +352,7 @@ def test_the_rule_begins_with_its_feature_level_and_former_agents_agree():
         assert_all_ways_agree(agent, cluster, cluster.replicas[:1])
 
 
-@pytest.mark.consul
+@needs_consul
 @pytest.mark.parametrize("streaming", [False, True])
 def test_consuls_agents_agree(streaming):
     with Site(1) as site:

@@ -249,10 +249,13 @@ endfunction()
 proconsul_allocation_test(http ${PYTHON} ${CASES}/run-http --binary ${RECORDING_PROGRAM}
                           --config [[{"session_ttl_min": "5s"}]] --wait 60 -j 8
                           ${CASES}/http ${CASES}/http-query)
-foreach(path acl/test_newer_acl api/test_newer_catalog patroni/test_primary_name
-             storage/test_allocations storage/test_restore_keys)
+foreach(path acl/test_newer_acl api/test_newer_catalog storage/test_allocations
+             storage/test_restore_keys)
   string(REGEX REPLACE ".*/test_" "" name ${path})
   proconsul_allocation_test(${name} ${PYTEST} tests/e2e/${path}.py --label=system)
+endforeach()
+foreach(name primary_name living_holder readers)
+  proconsul_allocation_test(${name} ${PYTEST} tests/e2e/patroni/test_${name}.py --label=default)
 endforeach()
 
 # --- tests in Python ---

@@ -6,7 +6,9 @@ import fcntl
 import os
 import pathlib
 import struct
+import shutil
 import subprocess
+import tempfile
 from collections.abc import Iterable, Iterator
 
 from .agent import Agent
@@ -73,8 +75,19 @@ def fail_volume(path: str) -> None:
 
 def repair_volume(path: str) -> None:
     """Replaces the failed file system of `on_own_volume` by a new mount of the same device."""
-    wait_for("the unmount", lambda: subprocess.run(["umount", path], check=False).returncode == 0)
-    subprocess.run(["mount", "-o", "loop,noinit_itable", path + ".img", path], check=True)
+
+    def remount() -> bool:
+        if os.path.ismount(path) and subprocess.run(["umount", path], check=False).returncode != 0:
+            return False
+        # Another test's mount namespace may have a copy of the mount, which would keep the failed
+        # file system in use. Linux detaches such copies when their mount point is removed.
+        shutil.rmtree(path)
+        os.makedirs(path, exist_ok=True)
+        subprocess.run(["mount", "-o", "loop,noinit_itable", path + ".img", path], check=True)
+        tempfile.TemporaryFile(dir=path).close()
+        return True
+
+    wait_for("a working file system", remount)
 
 
 def start_delaying_syncs(pids: Iterable[int], seconds: float) -> Process:

@@ -166,6 +166,7 @@ def test_leave_returns_once_the_other_members_know(cluster, server):
         "the join", lambda: agent.name in members(server) and server.name in members(agent), 60
     )
     assert agent.cli("force-leave", agent.name).returncode == 0
+    agent.process.expect_exit(0)  # It may exit before it is killed.
     with socket.create_connection((agent.address, HTTP_PORT)) as impatient:
         impatient.sendall(b"PUT /v1/agent/leave HTTP/1.1\r\nHost: a\r\n\r\n")
         # Close with a reset.

@@ -112,6 +112,8 @@ def state_for(request, reply):
                 "ID": check["ServiceID"],
                 "Service": check["ServiceName"],
             }
+        if "Coord" in request:
+            nodes.setdefault(request["Node"], {"Node": request["Node"], "Address": "127.0.0.9"})
         entry = request.get("DirEnt", {})
         if reply is not None and (entry.get("ModifyIndex") or entry.get("Session")):
             others.append((2, {**entry, "ModifyIndex": entry["ModifyIndex"] + (not reply)}))
@@ -193,6 +195,17 @@ def differences(theirs, ours, path, loose, ids):
     return [] if same else ["%s: %.150r, not %.150r" % (path, ours, theirs)]
 
 
+def wait_for_coordinate(server, request):
+    """The leader stores coordinates in batches, seconds after its reply. An update that is still
+    waiting would change the state that a later call has restored."""
+
+    def is_stored():
+        entries = server.get_json("/v1/coordinate/node/" + request["Node"])
+        return entries and entries[0]["Coord"]["Error"] == request["Coord"]["Error"]
+
+    wait_for("the coordinate of " + request["Node"], is_stored)
+
+
 def replay(server, call, staged, ids):
     """Replays one recorded call and returns a list of differences."""
     method, request = call["method"], call["request"]["body"]
@@ -236,6 +249,8 @@ def replay(server, call, staged, ids):
         )
     if error:
         return ["not refused: " + error]
+    if method == "Coordinate.Update":
+        wait_for_coordinate(server, request)
     # Ignore the test server, which registers itself again after a restore.
     if isinstance(reply, dict) and not of_server:
         reply = {

@@ -10,13 +10,16 @@ import urllib.request
 
 import psutil
 import pytest
+import yaml
 
 from harness import BINARY, ROOT, Process, blocks, run_program, wait_for
+from harness.database import DNSMASQ
 from harness.host import run_as_owner
 from harness.logs import LOGS
 from harness.network import free_network
 from harness.process import check_output
 
+README = blocks("../README.md")
 MOVE = r"The writer moved to db-(\d) after a pause of ([\d.]+) s\. Rows lost: (\d+) of (\d+)\."
 
 
@@ -71,11 +74,14 @@ class Demo:
     def descendants(self):
         return psutil.Process(self.process.pid).children(recursive=True)
 
+    def databases(self):
+        """Returns the directory that holds the databases."""
+        commands = self.shell("ps -ww -o args= " + " ".join(str(p.pid) for p in self.descendants()))
+        return re.search(r"/tmp/proconsul-demo-\w+", commands.stdout)[0]
+
     def check_cleanup(self, stop, status):
         """Calls `stop`, and checks the exit status. No process, port or database may remain."""
-        processes = self.descendants()
-        commands = self.shell("ps -ww -o args= " + " ".join(str(p.pid) for p in processes))
-        databases = re.search(r"/tmp/proconsul-demo-\w+", commands.stdout)[0]
+        processes, databases = self.descendants(), self.databases()
         stop()
         self.process.wait_exit(status)
         assert psutil.wait_procs(processes, 30)[1] == []
@@ -107,6 +113,27 @@ def without_numbers(text):
     return " ".join(re.sub(r"[\d.]+ ([kM]?B|s|min)\b|\d+", "0", text).split())
 
 
+def check_readme(demo, primary):
+    """Runs the README's commands, and compares its settings with those that the tests use."""
+
+    def output_of(name):
+        done = demo.shell("set -e\n" + README[name].replace("127.0.0.", demo.network))
+        assert done.returncode == 0, done
+        return done.stdout
+
+    assert "".join(output_of("lock").split()) == "".join(re.findall("# (.*)", README["lock"]))
+    address, *replicas = output_of("names").splitlines()
+    assert address == primary and len(replicas) == 2
+    example = re.findall("# (.*)", README["names"])[1]
+    assert {without_numbers(record) for record in replicas} == {without_numbers(example)}
+
+    settings = yaml.safe_load(README["patroni"].replace("127.0.0.1", demo.network + "11"))
+    path = pathlib.Path(demo.databases(), "db-1/patroni.yml")
+    used = yaml.safe_load(path.read_text(encoding="utf-8"))
+    assert settings["consul"].items() <= used["consul"].items()
+    assert README["dnsmasq"] in DNSMASQ
+
+
 @pytest.mark.parametrize("user", ["root", pytest.param("ordinary", marks=pytest.mark.deep)])
 def test_the_demo_fails_over_and_leaves_nothing_running(demo, user):
     demo.start(**(run_as_owner(demo.directory) if user == "ordinary" else {}))
@@ -121,8 +148,10 @@ def test_the_demo_fails_over_and_leaves_nothing_running(demo, user):
     assert sorted(replicas[:2] + ["1"]) == sorted(replicas[2:] + [failover[0]]) == ["1", "2", "3"]
 
     printed = re.sub(r"CONSUL_HTTP_ADDR=\S+ '.*'", "build/release/proconsul", output)
-    for excerpt in blocks("../README.md")["demo"].split("[...]"):
+    for excerpt in README["demo"].split("[...]"):
         assert without_numbers(excerpt) in without_numbers(printed)
+
+    check_readme(demo, named[-1])
 
     applied = demo.shell(
         '"$PROCONSUL_BINARY" site create -server s=10.0.0.1'

@@ -1,9 +1,11 @@
-"""Tests the checks that CMake makes before a build."""
+"""Tests the README's commands for a build, and the checks that CMake makes before one."""
 import os
 import pathlib
 import re
 
-from harness import ROOT, run_program
+import pytest
+
+from harness import ROOT, blocks, run_program
 
 
 def test_cmake_requires_the_documented_library_versions(tmp_path):
@@ -28,3 +30,11 @@ def test_cmake_requires_the_documented_library_versions(tmp_path):
             and "%s %s or later" % (module.removeprefix("lib"), minimum) in done.stderr
         ), done.stderr
         install(module, minimum)
+
+
+@pytest.mark.release
+def test_the_readme_builds_the_program(tmp_path):
+    script = blocks("../README.md")["build"].replace("build/plain", str(tmp_path))
+    done = run_program(["nice", "sh", "-ec", script], cwd=ROOT, timeout=3000)
+    assert done.returncode == 0, done
+    assert "Proconsul" in run_program([tmp_path / "proconsul", "version"], check=True).stdout

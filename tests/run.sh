@@ -25,6 +25,9 @@ mkdocs-material python3-markdown-it"
 packages_deep="clang clang-tidy libclang-rt-dev buildah netavark debootstrap git etcd-server
 etcd-client python3-etcd jq ansible-core ansible-lint openssh-server sudo libfaketime
 python3-matplotlib dbus dnf rpm"
+packages_drivers="python3-sqlalchemy ruby-activerecord ruby-pg default-jdk-headless
+libpostgresql-jdbc-java libhikaricp-java golang-go golang-github-lib-pq-dev
+golang-github-jackc-pgx-v4-dev"
 
 fail() {
     echo "run.sh: $*" >&2
@@ -67,6 +70,7 @@ else
     # Third-party nodejs packages include npm and conflict with Debian's.
     command -v npm >/dev/null || packages="$packages nodejs npm"
     [ $label = system ] || packages="$packages $packages_deep"
+    [ $label != deep ] || packages="$packages $packages_drivers"
     [ $label != deep ] || targets="all sim_mutants proconsul_mutants replay_allocations"
 fi
 

@@ -30,7 +30,7 @@ if [ "$(cat "$stamp" 2>/dev/null)" != "$wanted" ]; then
 fi
 
 set -- server/api/ui/*.js server/package/manual/*.js tests/e2e/api/clients/*.js \
-    tests/e2e/guides/*.js tests/lint/*.js
+    tests/e2e/guides/*.js tests/e2e/guides/drivers/*.js tests/lint/*.js
 status=0
 "$tools/node_modules/.bin/prettier" --config tests/lint/prettier.json "$prettier_mode" \
     "$@" server/api/ui/*.css server/api/ui/*.html || status=1

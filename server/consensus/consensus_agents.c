@@ -105,21 +105,23 @@ void consensus_hear_agent(struct consensus *consensus, struct slice node, const 
     }
 }
 
-void consensus_on_agent_heartbeats(struct consensus *consensus, struct slice payload)
+void consensus_on_agent_heartbeats(struct consensus *consensus, raft_id from, struct slice payload)
 {
     struct message_heartbeat heartbeat;
 
+    (void)from;
     for (struct reader it = reader_from(payload); message_next_heartbeat(&it, &heartbeat);) {
         agents_record(consensus, &heartbeat);
     }
 }
 
-void consensus_on_silent_agents(struct consensus *consensus, struct slice payload)
+void consensus_on_silent_agents(struct consensus *consensus, raft_id from, struct slice payload)
 {
     /* A report is no evidence that an agent is live, so the agent is recorded as leaving. */
     struct message_heartbeat heartbeat = {.state = CONSENSUS_AGENT_LEAVING};
     struct reader it = reader_from(payload);
 
+    (void)from;
     while (message_next_silent_agent(&it, &heartbeat.node)) {
         if (agents_find(&consensus->agents, heartbeat.node) != NULL) {
             continue; /* The sender may merely have missed the agent's heartbeats. */
@@ -294,7 +296,7 @@ static void agents_expect(struct consensus *consensus, uint64_t now_ms)
     } else if (agents->fit_ms == 0) {
         agents->fit_ms = now_ms;
     } else if (duration_since_ms(agents->fit_ms, now_ms) >= CONSENSUS_AGENT_LIVE_MS) {
-        consensus_on_silent_agents(consensus, buffer_slice(&agents->expected));
+        consensus_on_silent_agents(consensus, consensus->id, buffer_slice(&agents->expected));
         buffer_deinit(&agents->expected);
     }
 }

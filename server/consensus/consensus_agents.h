@@ -4,6 +4,7 @@
 /* Shares the heartbeats of the agents among the servers. */
 
 #include "kv/util/hash_table.h"
+#include "raft/raft.h"
 #include "server/consensus/consensus.h"
 
 struct consensus_agents {
@@ -24,8 +25,8 @@ struct consensus_agents {
 /* Reads the agents that the previous run saved in data_dir. A missing file counts as empty. Any
  * other failure is logged, and has the same effect. */
 void consensus_agents_load(struct consensus *consensus);
-void consensus_on_agent_heartbeats(struct consensus *consensus, struct slice payload);
-void consensus_on_silent_agents(struct consensus *consensus, struct slice payload);
+void consensus_on_agent_heartbeats(struct consensus *consensus, raft_id from, struct slice payload);
+void consensus_on_silent_agents(struct consensus *consensus, raft_id from, struct slice payload);
 void consensus_agents_announce(struct consensus *consensus);
 /* Finds the agents that have fallen silent, and announces the changes of consensus_agent_is_silent.
  */

@@ -6,6 +6,7 @@
 
 #include "server/base/duration.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_session.h"
 #include "server/consensus/membership/consensus_peer_status.h"
 
 enum {
@@ -19,8 +20,7 @@ static bool deadlines_are_own(const struct consensus *consensus)
 {
     const struct consensus_sessions *sessions = &consensus->sessions;
 
-    return consensus->role == RAFT_LEADER && sessions->timers_term == consensus->term &&
-           !sessions->outdated && sessions->held_ms == 0;
+    return consensus_leader_is_ready(consensus) && !sessions->outdated && sessions->held_ms == 0;
 }
 
 static uint64_t timer_remaining_ms(const struct session_timer *timer, uint64_t now_ms)

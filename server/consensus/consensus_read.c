@@ -353,10 +353,11 @@ void consensus_on_read(struct consensus *consensus, raft_id from, struct slice p
     (void)peers_send(consensus->peers, from, MESSAGE_READ_AT, buffer_slice(&consensus->scratch));
 }
 
-void consensus_on_read_at(struct consensus *consensus, struct slice payload)
+void consensus_on_read_at(struct consensus *consensus, raft_id from, struct slice payload)
 {
     struct message_response response;
 
+    (void)from;
     if (!message_get_response(payload, &response)) {
         log_write(LOG_WARN, CONSENSUS_LOG, "dropped a malformed response to a read request");
         return;

@@ -54,7 +54,7 @@ void consensus_read_leader_changed(struct consensus *consensus);
 void consensus_read_stop(struct consensus *consensus);
 void consensus_read_on_result(struct consensus *consensus, const struct raft_read *read);
 void consensus_on_read(struct consensus *consensus, raft_id from, struct slice payload);
-void consensus_on_read_at(struct consensus *consensus, struct slice payload);
+void consensus_on_read_at(struct consensus *consensus, raft_id from, struct slice payload);
 bool consensus_read_pending(const struct consensus *consensus);
 
 #endif

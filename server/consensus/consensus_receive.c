@@ -72,6 +72,54 @@ static void consensus_on_raft(struct consensus *consensus, raft_id from, struct 
     }
 }
 
+static void consensus_on_probe_results(struct consensus *consensus, raft_id from,
+                                       struct slice payload)
+{
+    consensus_on_probe_report(consensus, from, payload);
+    consensus_early_sweep(consensus);
+}
+
+/* All messages that servers exchange, indexed by the frame's type. A type without a row belongs to
+ * another version, and is ignored. */
+static const struct {
+    void (*handle)(struct consensus *consensus, raft_id from, struct slice payload);
+    enum peers_repetition repetition;
+} consensus_messages[UINT8_MAX + 1] = {
+    [MESSAGE_RAFT] = {consensus_on_raft, PEERS_ONCE},
+    [MESSAGE_PROPOSE] = {consensus_on_propose, PEERS_ONCE},
+    [MESSAGE_PROPOSED] = {consensus_on_proposed, PEERS_ONCE},
+    [MESSAGE_READ] = {consensus_on_read, PEERS_ONCE},
+    [MESSAGE_READ_AT] = {consensus_on_read_at, PEERS_ONCE},
+    [MESSAGE_RENEW] = {consensus_on_renew, PEERS_ONCE},
+    [MESSAGE_RENEWED] = {consensus_on_renewed, PEERS_ONCE},
+    [MESSAGE_SNAPSHOT_GET] = {consensus_on_snapshot_get, PEERS_ONCE},
+    [MESSAGE_SNAPSHOT_CHUNK] = {consensus_on_snapshot_chunk, PEERS_ONCE},
+    [MESSAGE_OPERATE] = {consensus_on_operate, PEERS_ONCE},
+    [MESSAGE_OPERATED] = {consensus_on_operated, PEERS_ONCE},
+    [MESSAGE_SPACE] = {consensus_on_space, PEERS_ROUTINE},
+    [MESSAGE_PEER_STATUS] = {consensus_on_peer_status, PEERS_ROUTINE},
+    [MESSAGE_FAILURE_REPORT] = {consensus_on_failure_report, PEERS_REPEATED},
+    [MESSAGE_VITALS] = {consensus_on_vitals, PEERS_ROUTINE},
+    [MESSAGE_PRIMARY] = {consensus_on_primary, PEERS_ROUTINE},
+    [MESSAGE_FITNESS] = {consensus_on_fitness, PEERS_REPEATED},
+    [MESSAGE_ACL] = {consensus_on_acl, PEERS_ROUTINE},
+    [MESSAGE_FEATURE_LEVEL] = {consensus_on_feature_level, PEERS_ROUTINE},
+    [MESSAGE_TIMERS] = {consensus_on_timers, PEERS_ONCE},
+    [MESSAGE_PROBE_POLL] = {consensus_on_probe_poll, PEERS_ONCE},
+    [MESSAGE_PROBE_REPORT] = {consensus_on_probe_results, PEERS_ONCE},
+    [MESSAGE_UNREACHED] = {consensus_on_unreached, PEERS_ROUTINE},
+    [MESSAGE_STATE_REPORT] = {consensus_on_state_report, PEERS_REPEATED},
+    [MESSAGE_AGENT_HEARTBEATS] = {consensus_on_agent_heartbeats, PEERS_ROUTINE},
+    [MESSAGE_REJOIN] = {consensus_on_rejoin, PEERS_ONCE},
+    [MESSAGE_DEADLINES] = {consensus_on_deadlines, PEERS_ROUTINE},
+    [MESSAGE_SILENT_AGENTS] = {consensus_on_silent_agents, PEERS_ROUTINE},
+};
+
+static enum peers_repetition consensus_repetition(uint8_t type)
+{
+    return consensus_messages[type].repetition;
+}
+
 static void consensus_on_frame(void *context, raft_id from, uint8_t type, struct slice payload)
 {
     struct consensus *consensus = context;
@@ -79,94 +127,8 @@ static void consensus_on_frame(void *context, raft_id from, uint8_t type, struct
     if (consensus->stopping) {
         return;
     }
-    switch (type) {
-    case MESSAGE_RAFT:
-        consensus_on_raft(consensus, from, payload);
-        break;
-    case MESSAGE_PROPOSE:
-        consensus_on_propose(consensus, from, payload);
-        break;
-    case MESSAGE_PROPOSED:
-        consensus_on_proposed(consensus, payload);
-        break;
-    case MESSAGE_READ:
-        consensus_on_read(consensus, from, payload);
-        break;
-    case MESSAGE_READ_AT:
-        consensus_on_read_at(consensus, payload);
-        break;
-    case MESSAGE_RENEW:
-        consensus_on_renew(consensus, from, payload);
-        break;
-    case MESSAGE_RENEWED:
-        consensus_on_renewed(consensus, payload);
-        break;
-    case MESSAGE_TIMERS:
-        consensus_on_timers(consensus, from, payload);
-        break;
-    case MESSAGE_PROBE_POLL:
-        consensus_on_probe_poll(consensus, from, payload);
-        break;
-    case MESSAGE_PROBE_REPORT:
-        consensus_on_probe_report(consensus, from, payload);
-        consensus_early_sweep(consensus);
-        break;
-    case MESSAGE_OPERATE:
-        consensus_on_operate(consensus, from, payload);
-        break;
-    case MESSAGE_OPERATED:
-        consensus_on_operated(consensus, from, payload);
-        break;
-    case MESSAGE_FITNESS:
-        consensus_on_fitness(consensus, from, payload);
-        break;
-    case MESSAGE_SPACE:
-        consensus_on_space(consensus, from, payload);
-        break;
-    case MESSAGE_PEER_STATUS:
-        consensus_on_peer_status(consensus, from, payload);
-        break;
-    case MESSAGE_VITALS:
-        consensus_on_vitals(consensus, from, payload);
-        break;
-    case MESSAGE_STATE_REPORT:
-        consensus_on_state_report(consensus, from, payload);
-        break;
-    case MESSAGE_UNREACHED:
-        consensus_on_unreached(consensus, from, payload);
-        break;
-    case MESSAGE_PRIMARY:
-        consensus_on_primary(consensus, from, payload);
-        break;
-    case MESSAGE_ACL:
-        consensus_on_acl(consensus, from, payload);
-        break;
-    case MESSAGE_FEATURE_LEVEL:
-        consensus_on_feature_level(consensus, from, payload);
-        break;
-    case MESSAGE_AGENT_HEARTBEATS:
-        consensus_on_agent_heartbeats(consensus, payload);
-        break;
-    case MESSAGE_SILENT_AGENTS:
-        consensus_on_silent_agents(consensus, payload);
-        break;
-    case MESSAGE_FAILURE_REPORT:
-        consensus_on_failure_report(consensus, from, payload);
-        break;
-    case MESSAGE_SNAPSHOT_GET:
-        consensus_on_snapshot_get(consensus, from, payload);
-        break;
-    case MESSAGE_SNAPSHOT_CHUNK:
-        consensus_on_snapshot_chunk(consensus, from, payload);
-        break;
-    case MESSAGE_DEADLINES:
-        consensus_on_deadlines(consensus, from, payload);
-        break;
-    case MESSAGE_REJOIN:
-        consensus_on_rejoin(consensus, from, payload);
-        break;
-    default:
-        break; /* Ignore frame types of newer versions. */
+    if (consensus_messages[type].handle != NULL) {
+        consensus_messages[type].handle(consensus, from, payload);
     }
     consensus_wake(consensus);
 }
@@ -223,6 +185,7 @@ static void consensus_on_peer_down(void *context, raft_id id)
 struct peers_handlers consensus_receive_handlers(struct consensus *consensus)
 {
     return (struct peers_handlers){.context = consensus,
+                                   .repetition = consensus_repetition,
                                    .on_frame = consensus_on_frame,
                                    .on_up = consensus_on_peer_up,
                                    .on_down = consensus_on_peer_down};

@@ -18,7 +18,7 @@
 
 #define SESSION_LOG "agent.server.session"
 
-static bool session_timers_run(const struct consensus *consensus)
+bool consensus_leader_is_ready(const struct consensus *consensus)
 {
     return consensus->role == RAFT_LEADER && consensus->sessions.timers_term == consensus->term;
 }
@@ -29,7 +29,7 @@ static void session_on_created(void *context, const struct session *session)
 {
     struct consensus *consensus = context;
 
-    if (session_timers_run(consensus) && session->ttl_ms > 0 &&
+    if (consensus_leader_is_ready(consensus) && session->ttl_ms > 0 &&
         session_timers_reset(consensus->sessions.timers, &session->id, session->ttl_ms,
                              consensus_now_ms(consensus)) != STORE_OK) {
         consensus_fatal("out of memory");
@@ -85,7 +85,7 @@ static void session_load_timer(struct consensus *consensus, struct session_timer
 {
     const struct session_timer *old = session_timers_find(consensus->sessions.timers, &session->id);
 
-    if (session_timers_run(consensus) && old != NULL &&
+    if (consensus_leader_is_ready(consensus) && old != NULL &&
         old->ending_index > consensus->apply.index) {
         session_set_ending(timers, &session->id, old->due_ms, old->ending_index);
         return;
@@ -136,7 +136,7 @@ static bool session_load_timers(struct consensus *consensus)
 static void session_start_timers(struct consensus *consensus)
 {
     if (consensus->role != RAFT_LEADER ||
-        (session_timers_run(consensus) && !consensus->sessions.outdated) ||
+        (consensus_leader_is_ready(consensus) && !consensus->sessions.outdated) ||
         raft_term_at(consensus->raft, consensus->apply.index) != consensus->term ||
         !session_load_timers(consensus)) {
         return;
@@ -205,7 +205,7 @@ static uint64_t session_hold(struct consensus *consensus, uint64_t now_ms)
     struct consensus_sessions *sessions = &consensus->sessions;
     const bool waits = consensus->apply.stalled || consensus->apply.held;
 
-    assert(session_timers_run(consensus));
+    assert(consensus_leader_is_ready(consensus));
     if (sessions->held_ms != 0 && (!waits || consensus->apply.index > sessions->held_index)) {
         const uint64_t waited_ms = duration_since_ms(sessions->held_ms, now_ms);
 
@@ -244,7 +244,7 @@ void consensus_session_expire(struct consensus *consensus, uint64_t now_ms)
 {
     assert(consensus->loop.in_iteration);
     assert(consensus->sessions.expiries <= CONSENSUS_EXPIRIES_MAX);
-    if (!session_timers_run(consensus) || consensus->sessions.outdated) {
+    if (!consensus_leader_is_ready(consensus) || consensus->sessions.outdated) {
         return;
     }
     const uint64_t reached_ms = session_hold(consensus, now_ms);
@@ -277,7 +277,7 @@ void consensus_session_expire(struct consensus *consensus, uint64_t now_ms)
 
 uint64_t consensus_session_next_ms(const struct consensus *consensus)
 {
-    if (!session_timers_run(consensus) || consensus->sessions.outdated ||
+    if (!consensus_leader_is_ready(consensus) || consensus->sessions.outdated ||
         consensus->sessions.held_ms != 0 ||
         consensus->sessions.expiries >= CONSENSUS_EXPIRIES_MAX) {
         return UINT64_MAX;
@@ -363,7 +363,7 @@ static int session_renew_timer(struct consensus *consensus, const struct session
 
     /* Every acknowledged renewal must reach a running timer. Otherwise the timer that the previous
      * leader passed on would replace it. */
-    if (!session_timers_run(consensus) || timer == NULL ||
+    if (!consensus_leader_is_ready(consensus) || timer == NULL ||
         timer->ending_index > consensus->apply.index ||
         consensus_early_is_ending(consensus, &session->id)) {
         return SESSION_EAGAIN;
@@ -560,10 +560,11 @@ static bool session_is_here(struct consensus *consensus, const struct uuid *id)
     return here;
 }
 
-void consensus_on_renewed(struct consensus *consensus, struct slice payload)
+void consensus_on_renewed(struct consensus *consensus, raft_id from, struct slice payload)
 {
     struct message_response response;
 
+    (void)from;
     if (!message_get_response(payload, &response)) {
         log_write(LOG_WARN, SESSION_LOG, "dropped a malformed response to a session renewal");
         return;
@@ -696,7 +697,7 @@ void consensus_session_applied(struct consensus *consensus)
 
 void consensus_session_leader_changed(struct consensus *consensus)
 {
-    if (!session_timers_run(consensus)) {
+    if (!consensus_leader_is_ready(consensus)) {
         session_timers_clear(consensus->sessions.timers);
         consensus->sessions.timers_term = 0;
         /* An expiry is valid only in its own term. The next leader may renew the session. */
@@ -771,7 +772,7 @@ void consensus_session_replaced(struct consensus *consensus)
 {
     consensus->sessions.replaced_index = consensus->apply.index;
     consensus->sessions.outdated = true;
-    if (session_timers_run(consensus)) {
+    if (consensus_leader_is_ready(consensus)) {
         session_start_timers(consensus);
     }
 }

@@ -77,6 +77,9 @@ void consensus_session_paused(struct consensus *consensus, uint64_t pause_ms);
 void consensus_session_deinit(struct consensus *consensus);
 /* Returns false if memory is exhausted. The matching deinit function is safe to call either way. */
 bool consensus_session_init(struct consensus *consensus);
+/* Returns whether this server leads, has applied an entry of its own term, and has started the
+ * session timers. Its store then holds every write of the earlier leaders. */
+bool consensus_leader_is_ready(const struct consensus *consensus);
 void consensus_session_tick(struct consensus *consensus);
 void consensus_session_sweep(struct consensus *consensus, uint64_t now_ms);
 void consensus_session_leader_changed(struct consensus *consensus);
@@ -93,7 +96,7 @@ void consensus_session_expire(struct consensus *consensus, uint64_t now_ms);
 void consensus_session_reap(struct consensus *consensus);
 uint64_t consensus_session_next_ms(const struct consensus *consensus);
 void consensus_on_renew(struct consensus *consensus, raft_id from, struct slice payload);
-void consensus_on_renewed(struct consensus *consensus, struct slice payload);
+void consensus_on_renewed(struct consensus *consensus, raft_id from, struct slice payload);
 bool consensus_session_pending(const struct consensus *consensus);
 extern const struct command_observer consensus_observer_template;
 

@@ -26,6 +26,7 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_session.h"
 
 bool consensus_succession_init(struct consensus *consensus)
 {
@@ -195,7 +196,7 @@ void consensus_succession_resume(struct consensus *consensus)
     const struct session_timer *received;
     struct uuid id;
 
-    if (consensus->role != RAFT_LEADER || consensus->sessions.timers_term != consensus->term ||
+    if (!consensus_leader_is_ready(consensus) ||
         consensus->succession.accepted_term != consensus->term) {
         return;
     }

@@ -569,11 +569,12 @@ static void write_refused(struct consensus *consensus, struct consensus_proposal
     }
 }
 
-void consensus_on_proposed(struct consensus *consensus, struct slice payload)
+void consensus_on_proposed(struct consensus *consensus, raft_id from, struct slice payload)
 {
     struct message_response response;
     struct consensus_proposal *next;
 
+    (void)from;
     if (!message_get_response(payload, &response)) {
         log_write(LOG_WARN, CONSENSUS_LOG, "dropped a malformed response to a forwarded write");
         return;

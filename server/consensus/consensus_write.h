@@ -131,7 +131,7 @@ void consensus_write_applied(struct consensus *consensus, raft_index index, uint
 void consensus_write_complete(struct consensus *consensus);
 void consensus_write_skipped(struct consensus *consensus, raft_index last);
 void consensus_on_propose(struct consensus *consensus, raft_id from, struct slice payload);
-void consensus_on_proposed(struct consensus *consensus, struct slice payload);
+void consensus_on_proposed(struct consensus *consensus, raft_id from, struct slice payload);
 bool consensus_write_pending(const struct consensus *consensus);
 
 #endif

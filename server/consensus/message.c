@@ -219,7 +219,7 @@ bool message_get_peer_status(struct slice payload, struct message_peer_status *p
     peer_status->catching_up = (flags & PEER_STATUS_CATCHING_UP) != 0;
     peer_status->led = (flags & PEER_STATUS_LED) != 0;
     peer_status->choice = reader_u64(&reader);
-    return reader_done(&reader) && (flags & ~(PEER_STATUS_CATCHING_UP | PEER_STATUS_LED)) == 0;
+    return !reader.failed && (flags & ~(PEER_STATUS_CATCHING_UP | PEER_STATUS_LED)) == 0;
 }
 
 void message_put_vitals(struct buffer *out, const struct consensus_condition *condition)
@@ -244,7 +244,7 @@ bool message_get_vitals(struct slice payload, struct consensus_condition *out)
     out->disk_free_bytes = reader_u64(&reader);
     out->short_of_space = reader_u8(&reader) != 0;
     out->disk_stalled = reader_u8(&reader) != 0;
-    return reader_done(&reader) && slice_copy_text(version, out->version, sizeof(out->version));
+    return !reader.failed && slice_copy_text(version, out->version, sizeof(out->version));
 }
 
 void message_put_rejoin(struct buffer *out, uint64_t request, raft_term term)

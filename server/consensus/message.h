@@ -7,8 +7,12 @@
  *
  * The message_put_ functions append to a buffer and set its `failed` flag if memory runs out. The
  * message_get_ functions do not trust their input: an unknown flag or extra bytes after the last
- * field make a message malformed. New data therefore needs a new frame type, which older servers
- * skip. */
+ * field make a message malformed. Older servers skip a new frame type. Each type has a row in
+ * consensus_receive.c.
+ *
+ * The readers of MESSAGE_PEER_STATUS, MESSAGE_VITALS, MESSAGE_STATE_REPORT, MESSAGE_PRIMARY,
+ * MESSAGE_ACL and MESSAGE_SPACE ignore extra bytes, so a new fact about a server can be appended to
+ * one of them. Version 0.8.0 allows that only for MESSAGE_STATE_REPORT and MESSAGE_ACL. */
 
 #include <stdbool.h>
 #include <stdint.h>

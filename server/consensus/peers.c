@@ -11,7 +11,6 @@
 #include "kv/util/hash.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
-#include "server/consensus/message.h"
 #include "server/net/port.h"
 
 #define LOG_MODULE "agent.server.peers"
@@ -178,27 +177,15 @@ static bool peers_hears(const struct peers *peers, const struct link_identity *i
            peers_has_cluster_id(peers, identity);
 }
 
-/* Returns whether servers repeat messages of this type regularly, so that one may be lost. */
-static bool peers_is_announcement(uint8_t type)
-{
-    return type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS || type == MESSAGE_PRIMARY ||
-           type == MESSAGE_ACL || type == MESSAGE_SPACE || type == MESSAGE_FEATURE_LEVEL ||
-           type == MESSAGE_UNREACHED || type == MESSAGE_AGENT_HEARTBEATS ||
-           type == MESSAGE_DEADLINES || type == MESSAGE_SILENT_AGENTS;
-}
-
 static void peers_on_frame(void *context, struct link *link, uint8_t type, struct slice payload)
 {
     struct peers *peers = context;
 
     if (!peers_hears(peers, link_peer(link))) {
-        if (peers_is_announcement(type)) {
-            /* Drop these status messages without an error. The sender is probably a new server that
-             * this one will soon learn about through gossip. */
-            return;
+        if (peers->handlers.repetition(type) == PEERS_ONCE) {
+            peers_on_refused(peers, link,
+                             "the peer is neither a server of this cluster nor a gossip member");
         }
-        peers_on_refused(peers, link,
-                         "the peer is neither a server of this cluster nor a gossip member");
         return;
     }
     peers->handlers.on_frame(peers->handlers.context, peers_id(&link_peer(link)->id), type,
@@ -446,7 +433,8 @@ bool peers_send_paced(struct peers *peers, raft_id to, uint8_t type, struct slic
 
 bool peers_send(struct peers *peers, raft_id to, uint8_t type, struct slice payload)
 {
-    return peers_send_paced(peers, to, type, payload, PEERS_AT_ONCE, peers_is_announcement(type));
+    return peers_send_paced(peers, to, type, payload, PEERS_AT_ONCE,
+                            peers->handlers.repetition(type) == PEERS_ROUTINE);
 }
 
 void peers_send_all(struct peers *peers, uint8_t type, struct slice payload)

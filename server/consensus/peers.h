@@ -24,8 +24,17 @@ enum { PEERS_MAX = 64 };
 
 struct peers;
 
+/* Whether servers repeat a type of message. A repeated message from an unknown server is dropped
+ * without an error, because gossip will probably introduce that server soon. */
+enum peers_repetition {
+    PEERS_ONCE,     /* The message is not sent regularly. */
+    PEERS_REPEATED, /* It is sent regularly, but its loss is repaired at once. */
+    PEERS_ROUTINE,  /* It is sent regularly, and its repair may wait (repair_write). */
+};
+
 struct peers_handlers {
     void *context;
+    enum peers_repetition (*repetition)(uint8_t type);
     void (*on_frame)(void *context, raft_id from, uint8_t type, struct slice payload);
     /* on_up is called when the outgoing link to a server is established. on_down is called when
      * either the outgoing link or an incoming link from that server closes. */

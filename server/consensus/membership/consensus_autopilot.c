@@ -16,6 +16,7 @@
 
 #include "kv/util/units.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_session.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_membership.h"
 #include "server/consensus/membership/consensus_peer_status.h"
@@ -177,7 +178,7 @@ static void autopilot_watch_all(struct consensus *consensus, uint64_t now_ms)
 void consensus_autopilot_sweep(struct consensus *consensus, uint64_t now_ms)
 {
     autopilot_watch_votes(consensus, now_ms);
-    if (consensus->role != RAFT_LEADER || consensus->sessions.timers_term != consensus->term) {
+    if (!consensus_leader_is_ready(consensus)) {
         consensus->autopilot.term = 0;
         return;
     }

@@ -22,6 +22,7 @@
 #include "server/base/log.h"
 #include "server/base/wall.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_session.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_peer_status.h"
 #include "server/consensus/storage/consensus_space.h"
@@ -473,8 +474,7 @@ void consensus_feature_level_sweep(struct consensus *consensus)
     struct consensus_feature_levels *levels = &consensus->feature_level;
     const enum feature_level level = consensus_feature_level(consensus);
 
-    if (consensus->role != RAFT_LEADER || consensus->sessions.timers_term != consensus->term ||
-        levels->proposing) {
+    if (!consensus_leader_is_ready(consensus) || levels->proposing) {
         return;
     }
     if (consensus_space_new_limit(consensus) != 0) {

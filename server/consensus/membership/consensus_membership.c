@@ -10,6 +10,7 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_session.h"
 #include "server/consensus/membership/consensus_autopilot.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_peer_status.h"
@@ -455,8 +456,7 @@ static bool membership_prune(struct consensus *consensus, uint64_t now_ms)
 /* Returns whether the Raft core can accept a configuration change now. */
 static bool membership_is_ready(const struct consensus *consensus)
 {
-    return consensus->role == RAFT_LEADER && consensus->sessions.timers_term == consensus->term &&
-           raft_transfer_target(consensus->raft) == 0 &&
+    return consensus_leader_is_ready(consensus) && raft_transfer_target(consensus->raft) == 0 &&
            raft_configuration(consensus->raft)->index <= raft_commit_index(consensus->raft);
 }
 

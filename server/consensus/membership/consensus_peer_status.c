@@ -303,7 +303,7 @@ void consensus_on_acl(struct consensus *consensus, raft_id from, struct slice pa
 
 void consensus_on_primary(struct consensus *consensus, raft_id from, struct slice payload)
 {
-    if (consensus_peer_status_of(consensus, from) != NULL && payload.size == 1) {
+    if (consensus_peer_status_of(consensus, from) != NULL && payload.size >= 1) {
         struct consensus_peer_status *peer_status = peer_status_slot(consensus, from);
 
         peer_status->knows_primary = true;

@@ -262,8 +262,7 @@ void consensus_early_sweep(struct consensus *consensus)
     const struct consensus_probed *cluster;
     struct store_txn txn;
 
-    if (consensus->probes.count == 0 || consensus->role != RAFT_LEADER ||
-        consensus->sessions.timers_term != consensus->term) {
+    if (consensus->probes.count == 0 || !consensus_leader_is_ready(consensus)) {
         return;
     }
     const uint64_t now_ms = consensus_clock_ms(consensus);

@@ -15,6 +15,7 @@
 #include "server/base/log.h"
 #include "server/base/wall.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_session.h"
 #include "server/consensus/membership/consensus_peer_status.h"
 #include "server/state/primary/primary_check.h"
 
@@ -158,7 +159,7 @@ static void primary_find_keeps(struct consensus *consensus, struct store_txn *tx
     bool troubled = false;
     int rc;
 
-    assert(consensus->sessions.timers_term == consensus->term); /* The timers hold the renewals. */
+    assert(consensus_leader_is_ready(consensus)); /* The timers hold the renewals. */
     assert(consensus->primary.proposals == 0);
     if (consensus->primary.none_failed ||
         primary_scan_cluster(&scan, txn, SLICE_EMPTY) != STORE_OK) {
@@ -223,7 +224,7 @@ void consensus_primary_sweep(struct consensus *consensus, uint64_t now_ms)
     struct store_txn txn;
     bool on;
 
-    if (consensus->role != RAFT_LEADER || consensus->sessions.timers_term != consensus->term) {
+    if (!consensus_leader_is_ready(consensus)) {
         return;
     }
     if (consensus->primary.proposals > 0 || now_ms < consensus->primary.next_ms) {

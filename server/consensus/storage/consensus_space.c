@@ -236,7 +236,7 @@ void consensus_on_space(struct consensus *consensus, raft_id from, struct slice 
 {
     struct consensus_space *space = &consensus->space;
 
-    if (payload.size != 1) {
+    if (payload.size == 0) {
         log_write(LOG_WARN, CONSENSUS_LOG, "dropped a malformed disk space report");
         return;
     }

@@ -395,9 +395,33 @@ static void a_forwarded_batch_goes_into_the_log_as_a_whole(void **state)
     cluster_free(cluster);
 }
 
+/* A later version may append facts to a server's status. */
+static void status_messages_may_have_extra_bytes(void **state)
+{
+    struct message_peer_status status = {.led = true, .choice = 7};
+    struct consensus_condition condition = {.version = "1.0.0", .applied_index = 9};
+    struct buffer out = {0};
+
+    (void)state;
+    message_put_peer_status(&out, &status);
+    assert_false(message_get_peer_status(slice_from(out.data, out.size - 1), &status));
+    buffer_put_u64(&out, UINT64_MAX);
+    assert_true(message_get_peer_status(buffer_slice(&out), &status));
+    assert_int_equal(status.choice, 7);
+
+    buffer_clear(&out);
+    message_put_vitals(&out, &condition);
+    assert_false(message_get_vitals(slice_from(out.data, out.size - 1), &condition));
+    buffer_put_u64(&out, UINT64_MAX);
+    assert_true(message_get_vitals(buffer_slice(&out), &condition));
+    assert_int_equal(condition.applied_index, 9);
+    buffer_deinit(&out);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(status_messages_may_have_extra_bytes),
         cmocka_unit_test(a_write_through_any_server_is_read_through_every_other),
         cmocka_unit_test(many_writes_through_all_servers_leave_equal_stores),
         cmocka_unit_test(the_cluster_continues_without_the_leader_which_then_catches_up),

@@ -102,9 +102,16 @@ static const struct link_identity self = {.id.bytes = {1},
                                           .address = "127.0.0.1",
                                           .cluster_id.bytes = {7}};
 
+static enum peers_repetition never_repeated(uint8_t type)
+{
+    (void)type;
+    return PEERS_ONCE;
+}
+
 static void listen_for_peers(struct fixture *fixture)
 {
     const struct peers_handlers peer_handlers = {.context = fixture,
+                                                 .repetition = never_repeated,
                                                  .on_frame = peers_on_peer_frame,
                                                  .on_up = peers_on_peer_up,
                                                  .on_down = peers_on_peer_down};

@@ -137,7 +137,7 @@ static void a_peers_space_status_is_corrected_after_a_reconnect(void **state)
 
     cluster->target = 1;
     consensus_on_space(neighbour_of_target(cluster), raft_id_of(cluster, cluster->target),
-                       SLICE_LITERAL("\1"));
+                       SLICE_LITERAL("\1 and a later version's data"));
     assert_true(neighbour_does_not_count_on_target(cluster));
     cluster_wait(cluster, neighbour_counts_on_target);
     cluster_free(cluster);

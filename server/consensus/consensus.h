@@ -279,8 +279,23 @@ void consensus_read(struct consensus *consensus, struct consensus_read *read,
 /* Cancels a read, so that its callback is not called. Does nothing if the read has completed. */
 void consensus_read_cancel(struct consensus *consensus, struct consensus_read *read);
 
-/* Fills `*out` with the current freshness of the store. Blocking queries use this when they wake
- * up. */
+/* --- whether this server may serve --- */
+
+/* These queries have no effects and cannot fail. They compute ages at the time of the call, so a
+ * server that has been paused does not appear current.
+ *
+ *   Function                      Question                               Typical use
+ *   consensus_has_state           May the store be read at all?          stale reads
+ *   consensus_is_rebuilding       Is it still rebuilt from the log?      startup
+ *   consensus_has_unusable_files  Does this server stay out of Raft?     diagnostics
+ *   consensus_is_caught_up        Is every known commit applied?         migration
+ *   consensus_freshness           When was the leader last heard?        X-Consul-LastContact
+ *   consensus_lag_ms              When was the store last current?       relaying, backups
+ *   consensus_fitness             Should client agents use this server?  reports to agents
+ *   consensus_leads_with_state    May it do the leader's work?           reconciling, replication
+ */
+
+/* Fills `*out` with the current freshness of the store. */
 void consensus_freshness(const struct consensus *consensus, struct consensus_freshness *out);
 /* Returns whether the local store may be used. That is not the case after a start or
  * consensus_outdate_state, until this server has caught up with a leader, or while the store
@@ -290,9 +305,6 @@ bool consensus_has_state(const struct consensus *consensus);
 bool consensus_is_rebuilding(const struct consensus *consensus);
 /* Returns whether this server stays out of Raft, because its log or its snapshots are unusable. */
 bool consensus_has_unusable_files(const struct consensus *consensus);
-/* Takes the store out of use, as a restart does, because this server has relayed responses from a
- * newer one. Cannot fail. */
-void consensus_outdate_state(struct consensus *consensus);
 /* Returns whether this server has applied everything that the leader has reported as committed,
  * including an entry of the leader's own term. Until then, the store may lack acknowledged writes,
  * for example after a restart. */
@@ -306,13 +318,20 @@ enum consensus_fitness {
     CONSENSUS_UNFIT_LEADERLESS, /* It may be cut off, so servers that it cannot reach may be fit. */
     CONSENSUS_UNFIT_OTHERS_FIT, /* Another server has just reported that it is fit. */
 };
-/* Evaluates and returns this server's fitness, and logs a change. The result rests on earlier
- * evaluations, so call this function several times a second. */
-enum consensus_fitness consensus_fitness(struct consensus *consensus);
+/* Returns this server's fitness. */
+enum consensus_fitness consensus_fitness(const struct consensus *consensus);
 /* Returns the milliseconds since the store was last known to hold everything that the leader had
  * committed. Returns UINT64_MAX if that has not been the case since the start, or if the
- * store cannot be written. Like consensus_fitness, it must be called several times a second. */
-uint64_t consensus_lag_ms(struct consensus *consensus);
+ * store cannot be used or written. */
+uint64_t consensus_lag_ms(const struct consensus *consensus);
+/* Returns whether this server may do the leader's work that depends on the store. A server can win
+ * an election while it is still rebuilding its state. In that case, on_leader_changed is called
+ * again at the end of the rebuild. */
+bool consensus_leads_with_state(const struct consensus *consensus);
+
+/* Takes the store out of use, as a restart does, because this server has relayed responses from a
+ * newer one. Cannot fail. */
+void consensus_outdate_state(struct consensus *consensus);
 /* Sets whether another server has proved to be current while this one is behind. This server is
  * then unfit, even if its lag is still below the usual limit. */
 void consensus_set_outpaced(struct consensus *consensus, bool outpaced);
@@ -433,10 +452,6 @@ bool consensus_configuration(const struct consensus *consensus, struct raft_conf
 
 /* Returns whether this server is in the leader role. It does not check the leader's lease. */
 bool consensus_is_leader(const struct consensus *consensus);
-/* Returns whether this server may do the leader's work that depends on the store. A server can win
- * an election while it is still rebuilding its state. In that case, on_leader_changed is called
- * again at the end of the rebuild. */
-bool consensus_leads_with_state(const struct consensus *consensus);
 /* Writes the leader's server address ("ip:port") to `out`, or "" if no leader is known. */
 void consensus_leader_address(const struct consensus *consensus, char *out, size_t out_bytes);
 /* A server in the Raft configuration. */

@@ -22,6 +22,7 @@
 #include "server/consensus/membership/consensus_cluster.h"
 #include "server/consensus/membership/consensus_failure_report.h"
 #include "server/consensus/membership/consensus_feature_level.h"
+#include "server/consensus/membership/consensus_fitness.h"
 #include "server/consensus/membership/consensus_handover.h"
 #include "server/consensus/membership/consensus_membership.h"
 #include "server/consensus/membership/consensus_operator.h"
@@ -127,6 +128,7 @@ static void consensus_sweep(struct consensus *consensus, uint64_t now_ms)
     consensus_conflict_sweep(consensus, now_ms);
     consensus_rejoin_sweep(consensus, now_ms);
     consensus_membership_sweep(consensus, now_ms);
+    consensus_fitness_sweep(consensus, now_ms);
     if (consensus->options.on_sweep != NULL) {
         consensus->options.on_sweep(consensus->options.context);
     }

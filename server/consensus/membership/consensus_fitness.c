@@ -89,62 +89,99 @@ static uint64_t fitness_silent_ms(const struct consensus *consensus, uint64_t no
                                           : raft_last_contact_ms(consensus->raft, now_ms);
 }
 
-/* Advances current_ms. A busy server never reaches the latest commit index, so it is measured
- * against a goal that stays fixed until it is reached. */
-static void fitness_advance(struct consensus *consensus, uint64_t now_ms, uint64_t silent_ms)
+/* Returns the state with current_ms advanced to the present. A busy server never reaches the latest
+ * commit index, so it is measured against a goal that stays fixed until it is reached. */
+static struct consensus_fitness_state fitness_advanced(const struct consensus *consensus)
 {
-    struct consensus_fitness_state *state = &consensus->fitness;
+    struct consensus_fitness_state state = consensus->fitness;
+    const uint64_t now_ms = consensus_now_ms(consensus);
+    const uint64_t silent_ms = fitness_silent_ms(consensus, now_ms);
 
-    if (consensus->apply.index < state->goal_index) {
-        return;
+    if (consensus->apply.index < state.goal_index) {
+        return state;
     }
-    state->current_ms = state->goal_ms;
+    state.current_ms = state.goal_ms;
     /* A leader's commit index is complete only once it covers an entry of the leader's term. */
     if (silent_ms > now_ms || consensus->apply.term != consensus->term) {
-        return;
+        return state;
     }
-    state->goal_ms = now_ms - silent_ms;
-    state->goal_index =
-        consensus->role == RAFT_LEADER ? raft_commit_index(consensus->raft) : state->leader_index;
-    if (consensus->apply.index >= state->goal_index) {
-        state->current_ms = state->goal_ms;
+    state.goal_ms = now_ms - silent_ms;
+    state.goal_index =
+        consensus->role == RAFT_LEADER ? raft_commit_index(consensus->raft) : state.leader_index;
+    if (consensus->apply.index >= state.goal_index) {
+        state.current_ms = state.goal_ms;
     }
+    return state;
+}
+
+uint64_t consensus_lag_ms(const struct consensus *consensus)
+{
+    const uint64_t current_ms = fitness_advanced(consensus).current_ms;
+
+    if (current_ms == 0 || consensus->apply.failed || !consensus_has_state(consensus)) {
+        return UINT64_MAX;
+    }
+    return duration_since_ms(current_ms, consensus_now_ms(consensus));
 }
 
 /* Returns why this server is unfit, or NULL if it is fit. */
-static const char *fitness_problem(struct consensus *consensus, uint64_t now_ms)
+static const char *fitness_problem(const struct consensus *consensus)
 {
     const struct consensus_fitness_state *state = &consensus->fitness;
-    const uint64_t silent_ms = fitness_silent_ms(consensus, now_ms);
     uint64_t limit_ms = FITNESS_BEHIND_MS + 2 * (uint64_t)CONSENSUS_HEARTBEAT_MS *
                                                 (consensus->options.raft_multiplier - 1);
 
     /* Recovery takes a wider margin, so that a server at the limit does not keep changing. */
-    limit_ms /= state->fit ? 1 : 2;
-    fitness_advance(consensus, now_ms, silent_ms);
+    if (!state->fit) {
+        limit_ms /= 2;
+    }
     if (consensus->apply.failed) {
         return "it cannot write its state";
     }
     if (consensus->compare.differs) {
         return "its state differs from that of the majority";
     }
-    if (consensus_has_state(consensus) && !state->outpaced && state->current_ms != 0 &&
-        duration_since_ms(state->current_ms, now_ms) < limit_ms) {
+    if (!state->outpaced && consensus_lag_ms(consensus) < limit_ms) {
         return NULL;
     }
-    return silent_ms >= limit_ms ? "it has no contact with a leader and a majority"
-                                 : "it has not applied the latest writes";
+    if (fitness_silent_ms(consensus, consensus_now_ms(consensus)) >= limit_ms) {
+        return "it has no contact with a leader and a majority";
+    }
+    return "it has not applied the latest writes";
 }
 
-enum consensus_fitness consensus_fitness(struct consensus *consensus)
+static bool fitness_is_leaving(const struct consensus *consensus)
 {
-    struct consensus_fitness_state *state = &consensus->fitness;
-    const uint64_t now_ms = consensus_now_ms(consensus);
+    return consensus->stopping || consensus->operators.leave_ms != 0;
+}
 
-    if (consensus->stopping || consensus->operators.leave_ms != 0) {
+enum consensus_fitness consensus_fitness(const struct consensus *consensus)
+{
+    const uint64_t replied_ms = consensus->fitness.replied_ms;
+
+    if (fitness_is_leaving(consensus)) {
         return CONSENSUS_UNFIT;
     }
-    const char *problem = fitness_problem(consensus, now_ms);
+    if (fitness_problem(consensus) == NULL) {
+        return CONSENSUS_FIT;
+    }
+    /* If the sweep has not seen the problem yet, the reply belongs to an earlier one. */
+    if (!consensus->fitness.fit && replied_ms != 0 &&
+        duration_since_ms(replied_ms, consensus_now_ms(consensus)) < FITNESS_REPLY_MS) {
+        return CONSENSUS_UNFIT_OTHERS_FIT;
+    }
+    return fitness_reaches_leader(consensus) ? CONSENSUS_UNFIT : CONSENSUS_UNFIT_LEADERLESS;
+}
+
+void consensus_fitness_sweep(struct consensus *consensus, uint64_t now_ms)
+{
+    struct consensus_fitness_state *state = &consensus->fitness;
+
+    *state = fitness_advanced(consensus);
+    if (fitness_is_leaving(consensus)) {
+        return;
+    }
+    const char *problem = fitness_problem(consensus);
 
     if (problem != NULL && state->fit) {
         log_write(LOG_WARN, CONSENSUS_LOG,
@@ -158,28 +195,10 @@ enum consensus_fitness consensus_fitness(struct consensus *consensus)
         log_write(LOG_INFO, CONSENSUS_LOG, "this server can serve requests again");
     }
     state->fit = problem == NULL;
-    if (state->fit) {
-        return CONSENSUS_FIT;
-    }
-    if (duration_since_ms(state->requested_ms, now_ms) >= FITNESS_REQUEST_MS) {
+    if (!state->fit && duration_since_ms(state->requested_ms, now_ms) >= FITNESS_REQUEST_MS) {
         state->requested_ms = now_ms;
         peers_send_all(consensus->peers, MESSAGE_FITNESS, FITNESS_REQUEST);
     }
-    if (state->replied_ms != 0 && duration_since_ms(state->replied_ms, now_ms) < FITNESS_REPLY_MS) {
-        return CONSENSUS_UNFIT_OTHERS_FIT;
-    }
-    return fitness_reaches_leader(consensus) ? CONSENSUS_UNFIT : CONSENSUS_UNFIT_LEADERLESS;
-}
-
-uint64_t consensus_lag_ms(struct consensus *consensus)
-{
-    const uint64_t now_ms = consensus_now_ms(consensus);
-
-    fitness_advance(consensus, now_ms, fitness_silent_ms(consensus, now_ms));
-    return consensus->fitness.current_ms == 0 || consensus->apply.failed ||
-                   !consensus_has_state(consensus)
-               ? UINT64_MAX
-               : duration_since_ms(consensus->fitness.current_ms, now_ms);
 }
 
 void consensus_set_outpaced(struct consensus *consensus, bool outpaced)

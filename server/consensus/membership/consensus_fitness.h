@@ -6,7 +6,7 @@
 #include "raft/raft.h"
 #include "server/consensus/consensus.h"
 
-/* The inputs and the last result of consensus_fitness. */
+/* The inputs of consensus_fitness, and its result at the last sweep. */
 struct consensus_fitness_state {
     raft_index leader_index; /* the commit index that the leader last sent */
     raft_index goal_index;   /* the leader's commit index at goal_ms */
@@ -23,6 +23,9 @@ struct consensus_fitness_state {
 void consensus_fitness_heard(struct consensus *consensus, const struct raft_message *message);
 /* Forgets the indexes and times that refer to a log which this server has given up. */
 void consensus_fitness_forget(struct consensus *consensus);
+/* Records how current the store is, and logs a change of fitness. An unfit server asks the others
+ * whether they are fit. Cannot fail. */
+void consensus_fitness_sweep(struct consensus *consensus, uint64_t now_ms);
 void consensus_on_fitness(struct consensus *consensus, raft_id from, struct slice payload);
 
 #endif

@@ -379,7 +379,7 @@ uint64_t consensus_state_limit(const struct consensus *consensus)
     return UINT32_MAX;
 }
 
-uint64_t consensus_lag_ms(struct consensus *consensus)
+uint64_t consensus_lag_ms(const struct consensus *consensus)
 {
     return consensus->failure == CONSENSUS_OK ? 0 : UINT64_MAX;
 }
@@ -457,7 +457,7 @@ const struct uuid *consensus_cluster_id(const struct consensus *consensus)
     return &id;
 }
 
-enum consensus_fitness consensus_fitness(struct consensus *consensus)
+enum consensus_fitness consensus_fitness(const struct consensus *consensus)
 {
     return consensus->fitness;
 }

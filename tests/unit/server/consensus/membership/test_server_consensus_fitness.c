@@ -5,6 +5,7 @@
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
 
 #include <cmocka.h>
 
@@ -40,10 +41,31 @@ static void a_follower_that_hears_but_cannot_reach_the_leader_is_unfit(void **st
     cluster_free(cluster);
 }
 
+/* The event loop does not run during a pause, so the query cannot rely on the last sweep. */
+static void a_paused_server_is_unfit_before_its_next_sweep(void **state)
+{
+    struct cluster *cluster = cluster_new(3);
+
+    (void)state;
+    cluster->target = (cluster_leader(cluster) + 1) % 3;
+    cluster_wait(cluster, target_is_fit);
+    struct consensus *consensus = cluster->servers[cluster->target].consensus;
+    struct consensus_fitness_state before;
+
+    memcpy(&before, &consensus->fitness, sizeof(before));
+    consensus->loop.suspended_ms += 5000;
+    assert_false(target_is_fit(cluster));
+    assert_true(consensus_lag_ms(consensus) >= 5000);
+    assert_memory_equal(&before, &consensus->fitness, sizeof(before));
+    consensus->loop.suspended_ms -= 5000;
+    cluster_free(cluster);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_follower_that_hears_but_cannot_reach_the_leader_is_unfit),
+        cmocka_unit_test(a_paused_server_is_unfit_before_its_next_sweep),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

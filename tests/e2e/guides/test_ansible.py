@@ -131,7 +131,7 @@ def test_a_run_stops_at_the_first_failure(site):
             for host in replicas:
                 host.run("chmod 0 /var/lib/proconsul/node-id")
             tasks = re.findall(r"TASK \[proconsul : (.*)\]", site.play(FILES_ONLY, fails=True))
-            assert tasks[-1].startswith("Restart the agent of db-"), tasks
+            assert tasks[-1].startswith("Try the restart of db-"), tasks
             active = "systemctl is-active proconsul.service"
             assert len([host for host in replicas if host.attempt(active).returncode != 0]) == 1
             assert primary.started() == before[primary]

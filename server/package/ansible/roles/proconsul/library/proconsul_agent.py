@@ -1,8 +1,10 @@
 #!/usr/bin/python
-"""Starts the agent, restarts it while the quorum is safe, or waits until it is ready.
+"""Starts or reloads the agent, restarts it while the quorum is safe, or waits until it is ready.
 
 A start or a restart installs `files` and the newest program, and makes the socket unit follow the
-files. If the agent then fails, the same process restores all three and starts it again."""
+files. If the agent then fails, the same process restores all three and starts it again.
+A reload keeps `files` only if the agent applies them all. A reload or a restart is also undone if
+it cuts off one of `hosts`, which are the names in the inventory."""
 import concurrent.futures
 import os
 import re
@@ -13,6 +15,7 @@ from ansible.module_utils import proconsul_socket
 from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.proconsul import SERVICE, SOCKET, Failure, NotReady
 from ansible.module_utils.proconsul_change import check_ready
+from ansible.module_utils.proconsul_connections import Connections
 
 # A report can predate a restart or a failure. It counts only if it holds for this long.
 STEADY_S = 2
@@ -96,10 +99,11 @@ def supervise(module, pid, check):
 
 
 class Attempt:
-    """One start of the agent with the new files and the newest program. `check` must then pass."""
+    """One start of the agent with the new files and the newest program. `check` must then pass, and
+    so must the check of `connections`, if given."""
 
-    def __init__(self, module, check):
-        self.module, self.check = module, check
+    def __init__(self, module, check, connections=None):
+        self.module, self.check, self.connections = module, check, connections
         self.changes = proconsul_change.plan(module.params["files"])
         self.previous_files = proconsul_change.current(self.changes)
         self.previous_drop_in = proconsul_socket.read()
@@ -126,6 +130,8 @@ class Attempt:
             pid = launch(self.module, reopen=proconsul_socket.write(drop_in))
             self.came_up = True
             supervise(self.module, pid, self.check)
+            if self.connections:
+                self.connections.check()
         except (Failure, OSError) as error:
             until = time.time()
             outcome = self.undo()
@@ -185,27 +191,60 @@ def restart(module):
     except NotReady as error:
         raise Failure("The agent was not restarted: %s. Run `proconsul doctor`." % error)
     proconsul_site.check_host_token(module)
-    proconsul_change.run_detached(Attempt(module, check_ready).run)
+    proconsul_change.run_detached(Attempt(module, check_ready, Connections(module)).run)
+
+
+def try_reload(module, connections):
+    """Returns whether the new files are kept. Raises Failure, with the result of the undo."""
+    changes = proconsul_change.plan(module.params["files"])
+    previous = proconsul_change.current(changes)
+
+    def undo():
+        proconsul_change.write(previous)
+        proconsul_change.reload(module)
+
+    try:
+        proconsul_change.write(changes)
+        if proconsul_change.reload(module):
+            connections.check()
+            return True
+    except (Failure, OSError) as error:
+        try:
+            undo()
+        except (Failure, OSError) as second:
+            raise Failure("%s\nTHE AGENT ALSO REJECTS THE PREVIOUS FILES: %s" % (error, second))
+        raise Failure("%s\nThe previous files are restored, and the agent uses them." % error)
+    undo()  # A restart will install the files.
+    return False
+
+
+def reload(module):
+    connections = Connections(module)
+    return proconsul_change.run_detached(lambda: try_reload(module, connections))
 
 
 def main():
     module = AnsibleModule(
         {
             "name": {"required": True},
-            "state": {"required": True, "choices": ["started", "restarted", "ready"]},
+            "state": {"required": True, "choices": ["started", "reloaded", "restarted", "ready"]},
             "files": {"type": "dict", "no_log": True},
+            "hosts": {"type": "list", "elements": "str"},
             "token": {"required": True, "no_log": True},
             "timeout": {"required": True, "type": "int"},
         },
         supports_check_mode=True,
     )
     name, state = module.params["name"], module.params["state"]
+    changed = state != "ready"
     if module.check_mode:
-        module.exit_json(changed=state != "ready")
+        module.exit_json(changed=changed)
     try:
         proconsul_change.lock()
         if state == "started":
             start(module)
+        elif state == "reloaded":
+            changed = reload(module)
         elif state == "restarted":
             restart(module)
         else:
@@ -214,7 +253,7 @@ def main():
         module.fail_json(msg="%s is not ready: %s. Run `proconsul doctor`." % (name, error))
     except (Failure, OSError) as error:
         module.fail_json(msg="%s: %s" % (name, error))
-    module.exit_json(changed=state != "ready")
+    module.exit_json(changed=changed)
 
 
 if __name__ == "__main__":

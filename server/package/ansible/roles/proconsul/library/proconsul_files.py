@@ -1,10 +1,9 @@
 #!/usr/bin/python
-"""Installs a host's configuration if a reload can apply it, and reports what else the agent needs.
-`files` maps file names to their contents.
+"""Validates a host's configuration, installs a new gossip key, and reports what else the agent
+needs. `files` maps file names to their contents.
 
-Files that need a start or a restart are left to proconsul_agent, so the host has only files with
-which its agent has run. The report depends only on the host's state, so a run completes the work of
-an interrupted one."""
+proconsul_agent installs the files, so the host has only files with which its agent has run. The
+report depends only on the host's state, so a run completes the work of an interrupted one."""
 import re
 
 from ansible.module_utils import proconsul, proconsul_change, proconsul_program, proconsul_site
@@ -29,8 +28,8 @@ def plan_gossip_key(files):
     }
 
 
-def try_files(module, outdated):
-    """Keeps the new files only if the running agent applies them all."""
+def validate_files(module):
+    """Validates the new files in place, and makes the agent apply the present ones."""
     changes = proconsul_change.plan(module.params["files"])
     previous = proconsul_change.current(changes)
     # If the running program rejects the present files, neither is worth going back to.
@@ -41,9 +40,7 @@ def try_files(module, outdated):
     try:
         proconsul_change.write(changes)
         proconsul_change.validate(module)
-        # The previous program may not understand the new files, and is restarted anyway.
-        applied = not outdated and proconsul_change.reload(module)
-        keep = applied or not usable
+        keep = not usable
     finally:
         if not keep:
             proconsul_change.write(previous)
@@ -56,7 +53,7 @@ def install(module, pid, outdated):
         proconsul_program.hold_back(pid)
     proconsul_change.write(plan_gossip_key(module.params["files"]))
     if pid:
-        try_files(module, outdated)
+        validate_files(module)
 
 
 def find_duties(module):
@@ -66,7 +63,7 @@ def find_duties(module):
         servers = proconsul.get(module, "/v1/operator/raft/configuration")["Servers"]
         clusters = proconsul.get(module, "/v1/operator/patroni")
     except proconsul.NotReady:
-        # The new files may be what repairs the site. The result only orders the restarts, and a
+        # The new files may be what repairs the site. The result only orders the changes, and a
         # host that may run a primary must not be the first.
         return False, True
     return (
@@ -101,7 +98,8 @@ def converge(module):
         proconsul_change.run_detached(lambda: install(module, pid, outdated))
         withheld = bool(proconsul_change.plan(files))
 
-    current = not (outdated or withheld or UNAPPLIED.exists()) and socket["ActiveState"] == "active"
+    pending = withheld or UNAPPLIED.exists()
+    current = not (outdated or pending) and socket["ActiveState"] == "active"
     needs_restart = bool(pid) and not current
     if pid and current and not service["UnitFileState"] == socket["UnitFileState"] == "enabled":
         changed = True
@@ -118,6 +116,8 @@ def converge(module):
         "primary": primary,
         "rotating": rotating,
         "needs_start": not pid,
+        # The previous program may not understand the new files, and is restarted anyway.
+        "needs_reload": needs_restart and pending and not outdated,
         "needs_restart": needs_restart,
         "done": bool(pid) and current and not rotating and is_ready(module),
     }

@@ -25,12 +25,13 @@ class NotReady(Exception):
         self.status = status
 
 
-def get(module, path, token=None):
+def get(module, path, token=None, timeout_s=15):
     """Returns the decoded response of the agent, or raises NotReady. The default token is the
     module's."""
     headers = {"X-Consul-Token": token or module.params["token"]}
     try:
-        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", 8500, 15)) as connection:
+        connection = http.client.HTTPConnection("127.0.0.1", 8500, timeout_s)
+        with contextlib.closing(connection):
             connection.request("GET", path, headers=headers)
             response = connection.getresponse()
             body = response.read().decode()

@@ -18,12 +18,13 @@
         - proconsul_package | length > 0
         - proconsul_facts.package != proconsul_site.checksums.get(proconsul_package)
 
+    - name: Examine the files
+      ansible.builtin.import_tasks: files.yml
+
+    # This comes before the starts, because the new files may be what admits a new host.
     - name: Install the files that a reload can apply
-      proconsul_files:
-        name: "{{ inventory_hostname }}"
-        files: "{{ proconsul_agent_files }}"
-        token: "{{ proconsul_token }}"
-      register: proconsul_installed
+      ansible.builtin.include_tasks: reload.yml
+      when: proconsul_installed.needs_reload
 
     - name: Do what a reload cannot
       ansible.builtin.include_tasks: agent.yml

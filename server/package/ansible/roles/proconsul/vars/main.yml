@@ -1,5 +1,5 @@
 ---
-# One host runs the restarts of the others, and sets proconsul_delegate for each.
+# One host runs the reloads and restarts of the others, and sets proconsul_delegate for each.
 proconsul_host: "{{ proconsul_delegate | default(inventory_hostname) }}"
 # In check mode, the files are generated in a copy of the site directory.
 proconsul_host_dir: "{{ proconsul_site.directory }}/hosts/{{ proconsul_host }}"
@@ -9,5 +9,5 @@ proconsul_site_command: ""  # Only command.yml sets it.
 proconsul_agent_paths: "{{ query('fileglob', proconsul_host_dir ~ '/*.hcl', proconsul_host_dir ~ '/*.pem') }}"
 proconsul_agent_files: "{{ dict(proconsul_agent_paths | map('basename') | zip(query('file', *proconsul_agent_paths, rstrip=false))) }}"
 
-# The results of proconsul_files on the hosts that run agent.yml.
+# The results of proconsul_files on the hosts that still have work to do.
 proconsul_agents: "{{ ansible_play_batch | map('extract', hostvars, 'proconsul_installed') | rejectattr('done') | list }}"

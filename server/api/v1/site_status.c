@@ -21,6 +21,8 @@ struct report {
     const struct http_request *request;
     struct patroni_scan scan;
     struct buffer listed; /* the JSON array from the scan */
+    struct doctor_aliases aliases;
+    struct doctor_findings alias_findings;
     json_t *problems;
     json_t *hosts;               /* maps each unreachable host to its element of `problems` */
     struct patroni_health worst; /* of the cluster that the first line is about */
@@ -99,6 +101,21 @@ static void report_add_findings(struct report *report)
         }
     }
     json_decref(quick);
+    buffer_deinit(&json);
+}
+
+static void report_add_aliases(struct report *report)
+{
+    struct buffer json = {0};
+
+    json_open(&json, '{');
+    doctor_put_findings(&report->alias_findings, &report->request->caller, &json);
+    buffer_append_char(&json, '}');
+    json_t *result = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
+
+    report->listed.failed |=
+        json_array_extend(report->problems, json_object_get(result, "Findings")) != 0;
+    json_decref(result);
     buffer_deinit(&json);
 }
 
@@ -320,6 +337,9 @@ static int report_put(struct report *report, struct store_txn *txn, struct buffe
     if (whole_site) {
         report_add_findings(report);
     }
+    if (!report->scan.view.outdated) {
+        report_add_aliases(report);
+    }
     json_t *root =
         json_pack("{s:s,s:s,s:o,s:b,s:o,s:i,s:i,s:O,s:o}", "Datacenter", v1->config->datacenter,
                   "Status", complete ? "ok" : "unknown", "Summary", report_summary(report),
@@ -376,6 +396,8 @@ static void report_free(void *state)
     patroni_scan_deinit(&report->scan);
     buffer_deinit(&report->listed);
     buffer_deinit(&report->worst_key);
+    buffer_deinit(&report->aliases.next);
+    doctor_findings_deinit(&report->alias_findings);
     json_decref(report->problems);
     json_decref(report->hosts);
     free(report);
@@ -411,6 +433,14 @@ static int status_chunk(struct http_request *request, struct store_txn *txn,
     if (txn == NULL) {
         buffer_append_text(&report->listed, "[]");
         return report_put(report, txn, chunk->out);
+    }
+    if (!report->aliases.done && http_param_value(request, "cluster").size == 0) {
+        const int rc =
+            doctor_aliases_step(&report->aliases, v1->config, txn, &report->alias_findings);
+
+        if (rc != STORE_OK || !report->aliases.done) {
+            return rc;
+        }
     }
     const int rc = patroni_scan_step(&report->scan, &report->listed, &chunk->done);
 

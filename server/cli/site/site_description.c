@@ -20,6 +20,7 @@ static const struct attribute {
     {"host", "replica_ports", JSON_ARRAY, "[\"5432\"]"},
     {"host", "uses", JSON_ARRAY, "[\"shop\"]"},
     {"cluster", "hosts", JSON_ARRAY, "[\"db-1\", \"db-2\"]"},
+    {"cluster", "alias", JSON_STRING, "shop"},
     {"cluster", "port", JSON_INTEGER, "5432"},
     {"cluster", "databases", JSON_ARRAY, "[\"shop\"]"},
 };

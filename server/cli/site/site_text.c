@@ -278,6 +278,17 @@ const char site_pgbouncer_settings[] =
     "tcp_keepintvl = 1\n";
 
 /* There is no entry `*`, because it would lead the databases of all other clusters into one. */
+/* Returns the DNS name under which applications find the primary of `scope`. */
+static const char *primary_name(struct site *site, const char *scope)
+{
+    const char *service = json_get_text(json_object_get(site->clusters, scope), "alias");
+
+    if (service[0] == '\0') {
+        service = site_service_of(site, scope);
+    }
+    return site_format(site, "master.%s.service.consul", service);
+}
+
 static void put_pgbouncer(struct buffer *out, struct site *site, const json_t *host)
 {
     const char *scope, *item;
@@ -290,9 +301,8 @@ static void put_pgbouncer(struct buffer *out, struct site *site, const json_t *h
         for (size_t k = 0; port != 0 && (item = site_item(cluster, "databases", k)) != NULL; k++) {
             const char *equals = strchr(item, '=');
 
-            buffer_printf(out, "%s = host=master.%s.service.consul port=%d dbname=%s\n",
-                          site_database_name(site, item), site_service_of(site, scope), port,
-                          equals != NULL ? equals + 1 : item);
+            buffer_printf(out, "%s = host=%s port=%d dbname=%s\n", site_database_name(site, item),
+                          primary_name(site, scope), port, equals != NULL ? equals + 1 : item);
         }
     }
     buffer_printf(out, "\n%s", site_pgbouncer_settings);
@@ -304,7 +314,7 @@ static void put_primary_names(struct buffer *out, struct site *site, const json_
     const char *scope;
 
     for (size_t i = 0; (scope = site_item(host, "uses", i)) != NULL; i++) {
-        buffer_printf(out, "master.%s.service.consul\n", site_service_of(site, scope));
+        buffer_printf(out, "%s\n", primary_name(site, scope));
     }
 }
 

@@ -20,6 +20,7 @@ struct name_rule {
 static const struct name_rule host_rule = {"host name", "-.", false};
 static const struct name_rule scope_rule = {"scope", "-_.", true};
 static const struct name_rule service_rule = {"service name", "-_.", false};
+static const struct name_rule alias_rule = {"alias", "-_", false};
 static const struct name_rule database_rule = {"database name", "-_.", true};
 static const struct name_rule datacenter_rule = {"datacenter", "-_", false};
 static const struct name_rule namespace_rule = {"namespace", "-_./", true};
@@ -200,6 +201,34 @@ static bool check_cluster(struct site *site, const char *scope, const json_t *cl
     return json_object_get(cluster, "port") == NULL || check_port(site, scope, cluster);
 }
 
+/* Reserves the cluster's alias, so that no host's token can redirect it. Clusters may share an
+ * alias while applications move between them. `ports` maps the aliases so far to their ports. */
+static bool check_alias(struct site *site, const json_t *cluster, json_t *reserved, json_t *ports)
+{
+    const char *alias = json_get_text(cluster, "alias");
+    const json_t *port = json_object_get(cluster, "port");
+
+    if (json_object_get(cluster, "alias") == NULL) {
+        return true;
+    }
+    const char *text = site_format(site, "%d", (int)json_integer_value(port));
+    const char *previous = claim(ports, alias, text);
+
+    if (previous != NULL) {
+        return strcmp(previous, text) == 0 ||
+               site_error_at(site, cluster, "alias",
+                             "The clusters with the alias \"%s\" need the same port, because an "
+                             "alias changes only the address",
+                             alias);
+    }
+    if (!check_name(site, cluster, "alias", &alias_rule, alias) ||
+        !check_unreserved(site, cluster, "alias", reserved, alias)) {
+        return false;
+    }
+    site_set(reserved, alias, "a cluster's alias");
+    return true;
+}
+
 /* --- hosts --- */
 
 static bool check_address(struct site *site, const char *name, const json_t *host, json_t *owners)
@@ -296,6 +325,7 @@ static bool check_replica_ports(struct site *site, const char *name, const json_
 static bool check_uses(struct site *site, const char *name, const json_t *host)
 {
     json_t *owners = site_keep(site, json_pack("{ss}", "pgbouncer", "PgBouncer's console"));
+    json_t *aliases = site_keep(site, json_object());
     const char *scope, *item;
 
     for (size_t i = 0; (scope = site_item(host, "uses", i)) != NULL; i++) {
@@ -303,6 +333,13 @@ static bool check_uses(struct site *site, const char *name, const json_t *host)
 
         if (cluster == NULL) {
             return site_error_at(site, host, "uses", "The site has no cluster \"%s\"", scope);
+        }
+        const char *alias = json_get_text(cluster, "alias");
+
+        if (alias[0] != '\0' && claim(aliases, alias, scope) != NULL) {
+            return site_error_at(site, host, "uses",
+                                 "%s uses two clusters with the alias \"%s\". Keep one of them",
+                                 name, alias);
         }
         for (size_t k = 0; (item = site_item(cluster, "databases", k)) != NULL; k++) {
             const char *database = site_database_name(site, item);
@@ -324,6 +361,7 @@ bool site_validate(struct site *site)
     json_t *reserved = site_keep(site, json_pack("{ss}", "consul", "the servers"));
     json_t *addresses = site_keep(site, json_object());
     json_t *providers = site_keep(site, json_object());
+    json_t *alias_ports = site_keep(site, json_object());
     const char *name;
     json_t *block;
 
@@ -333,6 +371,12 @@ bool site_validate(struct site *site)
     json_object_foreach(site->clusters, name, block)
     {
         if (!check_cluster(site, name, block, reserved)) {
+            return false;
+        }
+    }
+    json_object_foreach(site->clusters, name, block)
+    {
+        if (!check_alias(site, block, reserved, alias_ports)) {
             return false;
         }
     }

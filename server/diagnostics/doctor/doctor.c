@@ -23,7 +23,15 @@ enum {
     MEMORY_MS = 10 * 60 * 1000,
 };
 
-enum phase { PHASE_IDLE, PHASE_PAUSE, PHASE_PATRONI, PHASE_NAMES, PHASE_CHECKS, PHASE_HOSTS };
+enum phase {
+    PHASE_IDLE,
+    PHASE_PAUSE,
+    PHASE_PATRONI,
+    PHASE_NAMES,
+    PHASE_ALIASES,
+    PHASE_CHECKS,
+    PHASE_HOSTS
+};
 
 struct result {
     struct doctor_findings findings;
@@ -77,6 +85,7 @@ static void round_deinit(struct doctor_round *round)
     doctor_findings_deinit(&round->findings);
     patroni_scan_deinit(&round->scan);
     buffer_deinit(&round->clusters);
+    buffer_deinit(&round->aliases.next);
     buffer_deinit(&round->next_check);
     json_decref(round->roles);
     json_decref(round->switching);
@@ -105,6 +114,22 @@ static void round_begin(struct doctor *doctor)
                    doctor->options.config->node_name);
     }
     doctor->phase = PHASE_PATRONI;
+}
+
+/* Does one step, and returns true when all aliases are checked. */
+static bool round_check_aliases(struct doctor_round *round)
+{
+    struct store_txn txn;
+    int rc = store_read_begin(consensus_store(round->options->consensus), &txn);
+
+    if (rc == STORE_OK) {
+        rc = doctor_aliases_step(&round->aliases, round->options->config, &txn, &round->findings);
+        store_read_end(&txn);
+    }
+    if (rc != STORE_OK) {
+        return doctor_store_failed(round, rc);
+    }
+    return round->aliases.done;
 }
 
 static void round_ask_hosts(struct doctor *doctor)
@@ -251,6 +276,11 @@ static uint64_t doctor_step(struct doctor *doctor)
         break;
     case PHASE_NAMES:
         if (doctor_names_step(round)) {
+            doctor->phase = PHASE_ALIASES;
+        }
+        break;
+    case PHASE_ALIASES:
+        if (!round->current || round_check_aliases(round)) {
             doctor->phase = PHASE_CHECKS;
         }
         break;

@@ -85,6 +85,18 @@ void doctor_put_quick(const struct doctor *doctor, const struct caller *caller, 
 /* Returns how many more of these servers can fail without a loss of quorum. It can be negative. */
 int doctor_spare_servers(const struct consensus_vitals *servers, size_t count);
 
+/* The progress of a search for aliases. Zero it to begin, and free `next` afterwards. */
+struct doctor_aliases {
+    struct buffer next; /* the key at which the scan of the services continues */
+    bool done;
+};
+
+/* Adds the aliases that lead to no address to `findings`. An alias is a service whose address is
+ * another name in the DNS domain. Does a few milliseconds of work, so call it until aliases->done
+ * is set. Borrows the arguments. Returns 0 or a store error, which also ends the search. */
+int doctor_aliases_step(struct doctor_aliases *aliases, const struct config *config,
+                        struct store_txn *txn, struct doctor_findings *findings);
+
 /* --- the requests of hosts; `ticket` is untrusted --- */
 
 /* Checks the token that a host uses for `use`, which has the permissions of `caller`. Appends a

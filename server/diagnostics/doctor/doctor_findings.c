@@ -20,7 +20,7 @@ enum severity { CRITICAL, WARNING, INFO, SEVERITIES };
 static const char *const severity_names[SEVERITIES] = {"critical", "warning", "info"};
 
 enum {
-    QUICK = 1 << 0,      /* doctor_check_servers finds it, without asking any host. */
+    QUICK = 1 << 0,      /* The server finds it without asking any host. */
     PUBLIC = 1 << 1,     /* It names only servers, so operator:read is enough to see it. */
     REPORTED = 1 << 2,   /* A host finds it, and sends it in its report. */
     ASKED = 1 << 3,      /* The server finds it while it serves a host's requests. */
@@ -275,6 +275,10 @@ static const struct kind {
          "The dynamic configuration of Patroni cluster {Cluster} lacks the recommended {Detail}.",
          "Commits may wait longer for a silent synchronous standby. The members' local settings "
          "were not checked. See docs/how-to/patroni-settings.md for the values and their price."},
+    [DOCTOR_ALIAS_UNRESOLVED] =
+        {"alias-unresolved", WARNING, QUICK | BRIEF, "The alias {Detail}, which has no address.",
+         "Bring that name back, register the alias with another one, or deregister it from the "
+         "node {Nodes}. See docs/how-to/maintenance.md#create-an-alias."},
     [DOCTOR_READERS_UNFILTERED] =
         {"readers-unfiltered", INFO, 0,
          "The service {Detail} on {Nodes} leads to replicas, however old their data is.",
@@ -391,6 +395,10 @@ uint64_t doctor_settle_ms(const json_t *finding, const json_t *switching)
     if ((flags & SWITCHOVER) &&
         (json_object_get(switching, json_get_text(finding, "LeaderKey")) != NULL ||
          json_object_get(switching, json_get_text(finding, "Node")) != NULL)) {
+        return DOCTOR_SETTLE_MS;
+    }
+    /* An alias can lead to any cluster. */
+    if (kind_of(finding) == &kinds[DOCTOR_ALIAS_UNRESOLVED] && json_object_size(switching) > 0) {
         return DOCTOR_SETTLE_MS;
     }
     return flags & (BRIEF | SWITCHOVER) ? DOCTOR_BRIEF_MS : 0;

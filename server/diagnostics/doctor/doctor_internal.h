@@ -45,6 +45,8 @@ struct doctor_round {
     json_t *names;
     void *next_name; /* the iterator of `names` at the first one without an answer */
 
+    struct doctor_aliases aliases;
+
     /* doctor_checks.c */
     struct buffer next_check; /* the key at which the scan of the health checks continues */
 

@@ -47,6 +47,7 @@ nav:
       - how-to/explain-failover.md
       - how-to/early-failover.md
       - how-to/fencing.md
+      - how-to/maintenance.md
       - how-to/servers.md
       - how-to/backup.md
       - how-to/recovery.md

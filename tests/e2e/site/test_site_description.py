@@ -112,6 +112,10 @@ def test_a_dry_run_predicts_the_real_one(example, verb, rest):
         ("5433", "5433\nport = 5434", 17, "set twice"),
         ("5433", "5432", 11, "different ports"),
         ("billing_postgres=", "", 17, "both shop and billing"),
+        ("5433", '5433\nalias = "a.b"', 17, "Invalid alias"),
+        ("5433", '5433\nalias = ""', 17, "Invalid alias"),
+        ("5432", '5432\nalias = "billing"', 12, "belongs to the Patroni cluster billing"),
+        ("5433", '5433\nalias = "db-replica"', 4, "belongs to a cluster's alias"),
         ("invoices", "pgbouncer", 17, "console"),
         ("invoices", "a=b host=c", 17, "Invalid database name"),
         ("{}", '{}\nnamespace = "other"', 7, "second primary"),
@@ -122,6 +126,24 @@ def test_an_error_names_its_line(example, old, new, line, message):
     example.edit(old, new)
     error = example.refuse("generate")
     assert error.startswith(f"site/description.hcl:{line}:") and message in error
+
+
+def test_applications_keep_their_files_when_an_alias_moves_to_another_cluster(example):
+    example.edit("5433", '5433\nalias = "money"')
+    assert set(actions(example.run("generate"))) == {"app-21"}
+    assert ("invoices", "money", "5433", "invoices") in example.routes("app-21")
+    names = example.read("hosts/app-21/primary-names").split()
+    assert names == ["master.shop.service.consul", "master.money.service.consul"]
+
+    successor = EXAMPLE[EXAMPLE.index('cluster "billing"') :].replace('"billing"', '"next"')
+    successor = successor.replace("db-12", "db-11").replace("5433", '5434\nalias = "money"')
+    example.write("description.hcl", example.read("description.hcl") + successor)
+    assert "need the same port" in example.refuse("generate")
+    example.edit("5434", "5433")
+    example.edit('"billing"]', '"billing", "next"]')
+    assert "uses two clusters with the alias" in example.refuse("generate")
+    example.edit('"billing", "next"]', '"next"]')
+    assert "app-21" not in actions(example.run("generate"))
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,350 @@
+"""Follows docs/how-to/maintenance.md on a site from `proconsul site create`, while an application
+writes through PgBouncer. Each procedure begins where the previous one has ended. Run pytest with -s
+to see the pauses."""
+import contextlib
+import os
+import re
+import shutil
+import time
+import types
+from unittest import mock
+
+import pytest
+import yaml
+
+from harness import ROOT, database, run_program, wait_for
+from harness.guides import LOGIN, TUTORIAL, GuideHost, GuideSite, guide
+from harness.recent_patroni import recent_patroni
+
+ALIAS = "master.shop.service.consul"
+CONDA = "/usr/lib/postgresql/17"
+TOOLS = "PATH=%s/bin:$PATH\n" % CONDA  # Debian's clients are older than the upgraded cluster.
+# Patroni prefers the modules at this path, which the stand-in for apt-get creates.
+UPGRADED = "/var/lib/upgraded-patroni"
+APT_GET = "#!/bin/sh\nln -s /opt/patroni %s\n" % UPGRADED
+# A busy test machine can have these problems.
+DOCTOR = "proconsul doctor -settle=0s -ignore=disk-slow -ignore=packet-loss -ignore=host-starved"
+RESOLVER = """rm -f /etc/resolv.conf; echo 'nameserver 127.0.0.1' >/etc/resolv.conf
+dnsmasq -C %s/site/dnsmasq.conf
+"""
+PGBOUNCER = f"""echo '"postgres" "PASSWORD"' >/etc/pgbouncer/userlist.txt
+install -m 0644 site/hosts/app-21/pgbouncer.ini /etc/pgbouncer/
+LD_PRELOAD={CONDA}/lib/libcares.so.2 pgbouncer -u postgres /etc/pgbouncer/pgbouncer.ini \
+    >pgbouncer.log 2>&1 &
+"""
+
+
+def block(name, **replacements):
+    return guide("maintenance", name, **replacements)
+
+
+def assignments(name):
+    """Returns the lines of a block that prepare the shell for later blocks."""
+    return "".join(re.findall(r"(?m)^(?:cd |old=).*\n", block(name)))
+
+
+class Host(GuideHost):
+    def mounts(self):
+        return super().mounts() | self.owner.programs
+
+    def attempt(self, script, token=None, stdin=""):
+        return super().attempt(block("variables") + script, token, stdin)
+
+
+class MaintainedSite(GuideSite):
+    """`scope` is the cluster that the application uses, and that runs on the "db" hosts."""
+
+    host_class = Host
+
+    def __init__(self, programs):
+        super().__init__()
+        self.programs, self.scope, self.commits = programs, "patroni", []
+
+    def pgbouncer(self, command):
+        self.app.run(guide("applications", "pause", ADMIN="postgres", PAUSE=command))
+
+    def edit_description(self, pattern, replacement):
+        path = self.app.directory / "site/description.hcl"
+        text, count = re.subn(pattern, replacement, path.read_text())
+        assert count > 0, pattern
+        path.write_text(text)
+        return self.app.run("proconsul site generate")
+
+    def install_files(self, host):
+        shutil.rmtree(host.directory / "files", ignore_errors=True)
+        shutil.copytree(self.files(host), host.directory / "files")
+        host.run("cd files\n" + guide("deploy", "install"))
+
+    def generated(self, host, scope):
+        """Returns the host's generated settings for Patroni."""
+        return yaml.safe_load((self.files(host) / ("patroni-%s.yml" % scope)).read_text())
+
+    def primary(self, scope=None):
+        name = "master.%s.service.consul" % (scope or self.scope)
+
+        def named():
+            addresses = self.app.lookup(name)
+            return [host for host in self.running if addresses == [host.address]]
+
+        (host,) = wait_for(name, named, 180)
+        wait_for("the promotion", lambda: host.sql("SELECT pg_is_in_recovery()") == "f", 60)
+        return host
+
+    def replicas(self):
+        primary = self.primary()
+        return [host for host in self.of("db") if host is not primary]
+
+    def wait_ok(self, *scopes):
+        """Waits until the status is OK, and lists exactly these clusters with all their members."""
+        expected = {scope: 1 for scope in scopes} | {self.scope: len(self.of("db"))}
+
+        def ok():
+            status = self.app.api("/v1/operator/status")
+            # A busy test machine can have a slow disk.
+            problems = [one for one in status["Problems"] if one.get("Code") != "disk-slow"]
+            found = {
+                one["Name"]: len(one["Members"])
+                for one in status["Clusters"]
+                if one["Status"] == "ok"
+            }
+            if problems or found != expected or not status["Current"]:
+                raise ValueError(self.app.attempt("proconsul status").stdout)
+            return True
+
+        def no_findings():
+            done = self.app.attempt(DOCTOR)
+            if done.returncode != 0:
+                raise ValueError(done.stdout + done.stderr)
+            return True
+
+        wait_for("the status OK", ok, 120)
+        wait_for("no findings", no_findings, 90)
+
+    @contextlib.contextmanager
+    def procedure(self, name, errors=False):
+        """Writes during the block. Fails if a row is lost, if the status is not OK afterwards, or
+        if an insert fails unless `errors` is set."""
+
+        def connect():
+            return database.connect(self.app.host, "127.0.0.1", port=6432, **LOGIN)
+
+        members = [types.SimpleNamespace(address="0.0.0.0")]
+        with database.Inserter(members, connect, pause=lambda: 0.1, commits=self.commits) as writer:
+            began = time.monotonic()
+            yield writer
+            writer.wait_progress()
+            self.wait_ok()
+            print("%s: the longest pause was %.1f s" % (name, writer.longest_gap(began)))
+        stored = set(map(int, self.primary().sql("SELECT n FROM t").split()))
+        assert [commit.number for commit in self.commits if commit.number not in stored] == []
+        assert errors or writer.errors == 0
+
+
+@contextlib.contextmanager
+def running_site():
+    script = ["sh", "tests/get_conda.sh", "build/conda"]
+    conda = run_program(script, cwd=ROOT, stderr=None, check=True, timeout=900).stdout.strip()
+    with recent_patroni() as modules, mock.patch.dict(os.environ, PYTHONPATH=UPGRADED):
+        with MaintainedSite({conda: CONDA, modules: "/opt/patroni"}) as site:
+            site.deploy()
+            primary = site.wait_primary()
+            primary.sql("CREATE TABLE t (writer text, n int, id serial PRIMARY KEY)")
+            # A failover must not lose rows either.
+            settings = (site.app.directory / "site/recommended-dcs.yml").read_text()
+            for text in (settings, "synchronous_mode: true"):
+                primary.run("patronictl edit-config --force --apply -", stdin=text)
+            site.app.run(
+                "mkdir -p site/local; echo 'admin_users = postgres' >site/local/pgbouncer.ini\n"
+                "proconsul site generate\n" + RESOLVER % site.app.directory + PGBOUNCER
+            )
+            wait_for("PgBouncer", lambda: site.app.attempt(TUTORIAL["primary"]).returncode == 0, 60)
+            libraries = site.app.run("grep libcares /proc/$(pidof pgbouncer)/maps")
+            assert all(CONDA in line for line in libraries.splitlines())
+            site.wait_ok()
+            yield site
+
+
+def upgrade_patroni(site):
+    def has_major(host, major):
+        script = "proconsul kv get service/patroni/members/" + host.name
+        return '"version":"%d.' % major in site.app.attempt(script).stdout
+
+    primary = site.primary()
+    started = primary.sql("SELECT pg_postmaster_start_time()")
+    with site.procedure("Upgrade Patroni"):
+        primary.run(block("pause"))
+        for host in (*site.replicas(), primary):
+            assert has_major(host, 3)
+            (host.directory / "bin/apt-get").write_text(APT_GET)
+            host.run(block("upgrade-patroni"))
+            wait_for("Patroni 4", lambda: has_major(host, 4), 60)
+        primary.run(block("resume"))
+    assert site.primary().sql("SELECT pg_postmaster_start_time()") == started
+
+
+def upgrade_postgresql(site):
+    primary, replicas = site.primary(), site.replicas()
+    rule = "local all postgres peer"
+    with site.procedure("Upgrade PostgreSQL"):
+        primary.edit_patroni(lambda config: config["postgresql"]["pg_hba"].append(rule))
+        with primary.patroni_logs("Reloading PostgreSQL configuration"):
+            primary.run("systemctl reload patroni")
+        wait_for("the rule", lambda: not primary.attempt("runuser -u postgres -- psql").returncode)
+        primary.run(block("check-upgrade"))
+        site.pgbouncer("PAUSE")
+        for host in replicas:
+            host.run("systemctl stop patroni")
+        primary.run(assignments("check-upgrade") + block("identifier"))
+
+        # The replica in the key `sync` would win the lock, because no other member runs.
+        began = time.monotonic()
+        for host in replicas:
+            with host.patroni_logs("system ID mismatch"):
+                host.run("systemctl start patroni")
+            host.run("systemctl stop patroni")
+            assert host.sql("SELECT 1") == ""
+        assert site.app.attempt("proconsul kv get service/patroni/leader").returncode != 0
+        print("Starting the old replicas has added %.1f s" % (time.monotonic() - began))
+
+        primary.run(assignments("check-upgrade") + block("upgrade-primary"))
+        assert site.primary() is primary
+        site.pgbouncer("RESUME")
+        primary.sql("ANALYZE")
+        for host in replicas:
+            host.run(block("upgrade-replica"))
+        site.wait_primary(primary)
+    assert {host.sql("SHOW server_version_num")[:2] for host in site.of("db")} == {"17"}
+
+
+def create_an_alias(site):
+    with site.procedure("Create an alias"):
+        site.app.run(block("alias"))
+        site.edit_description(r'(cluster "patroni" {)', r'\1\n  alias = "shop"')
+        site.app.run("install -m 0644 site/hosts/app-21/pgbouncer.ini /etc/pgbouncer/")
+        site.pgbouncer("RELOAD")
+    assert ALIAS in site.app.run("psql -h 127.0.0.1 -p 6432 -c 'SHOW DATABASES' pgbouncer")
+
+
+def fail_over_behind_the_alias(site):
+    """c-ares 1.34 caches a response without an address for an hour, unless it has a record with a
+    lower TTL. The CNAME must be such a record."""
+    old = site.primary()
+    with site.procedure("Fail over", errors=True) as writer:
+        site.running.remove(old)
+        old.kill()
+        bare = "master.patroni.service.consul.\n"
+        wait_for("a bare CNAME", lambda: site.app.run("dig +short " + ALIAS) == bare, 60)
+        log = site.app.directory / "pgbouncer.log"
+        wait_for("a lookup by PgBouncer", lambda: "DNS lookup failed: " + ALIAS in log.read_text())
+        writer.wait_progress()
+        old.run("systemctl start proconsul.socket proconsul.service patroni")
+        site.running.append(old)
+
+
+def stop_member(host, scope):
+    member = yaml.safe_load((host.directory / "etc/patroni/config.yml").read_text())["name"]
+    host.run(block("stop", SCOPE=scope, MEMBER=member))
+
+
+def rename_a_member_and_its_host(site):
+    host = site.primary()
+    old_name = host.name
+    with site.procedure("Rename"):
+        site.pgbouncer("PAUSE")
+        assert "Successfully switched over" in host.run(TUTORIAL["switchover"])
+        site.pgbouncer("RESUME")
+        stop_member(host, "patroni")
+        site.edit_description(old_name, "db-renamed")
+        host.name = "db-renamed"
+        site.install_files(host)
+        host.run("systemctl restart proconsul")
+        host.edit_patroni(lambda config: config.update(site.generated(host, "patroni")))
+        host.edit_patroni(lambda config: config.update(name="renamed"))
+        host.run("systemctl start patroni")
+        site.app.run(guide("deploy", "revoke", NAME=old_name), token="")
+    (cluster,) = site.app.api("/v1/operator/patroni")
+    assert ("renamed", "db-renamed") in {(one["Name"], one["Node"]) for one in cluster["Members"]}
+
+
+def add_cluster(site, scope, spare):
+    """Makes a spare host the only one of a new cluster, and returns it. Patroni is not started."""
+    host = site.named[spare]
+    host.name, host.roles = scope + "-1", set()
+    site.app.run("proconsul site add -database %s -scope %s -dbname postgres" % (host.name, scope))
+    site.install_files(host)
+    host.configure_patroni(site.generated(host, scope))
+    host.run(RESOLVER % site.app.directory + "sed -i s,/15/bin,/17/bin, /etc/patroni/config.yml")
+    site.running.append(host)
+    return host
+
+
+def move_to_a_new_cluster(site):
+    green, blue = add_cluster(site, "green", "db-14"), site.primary()
+    site.edit_description(r'(cluster "green" {)', r'\1\n  alias = "shop"')
+    green.run("systemctl start patroni")
+    blue.run("patronictl edit-config --force --apply -", stdin=block("logical"))
+    wait_for("the setting", lambda: "wal_level" in blue.run("patronictl list"), 60)
+    blue.run("patronictl restart --force patroni")
+    site.wait_ok("green")
+    assert site.primary() is blue
+
+    with site.procedure("Move to a new cluster") as writer:
+        site.app.run(TOOLS + block("subscribe"))
+        copied = "SELECT bool_and(srsubstate = $$r$$) FROM pg_subscription_rel"
+        wait_for("the copy", lambda: green.sql(copied) == "t", 60)
+        # This client bypasses PgBouncer, and must not be able to write after the fence.
+        direct = database.connect(site.app.host, blue.address, **LOGIN).cursor()
+        site.pgbouncer("PAUSE")
+        site.app.run(TOOLS + assignments("subscribe") + block("fence"))
+        site.app.run(block("alias", patroni="green") + block("wait-alias"))
+        site.pgbouncer("RESUME")
+        writer.wait_progress()
+        with pytest.raises(database.psycopg2.OperationalError):
+            direct.execute("SELECT 1")
+        assert "read-only" in blue.attempt("psql -h 127.0.0.1 -c 'DELETE FROM t'").stderr
+        site.edit_description(r'uses = \["patroni"\]', 'uses = ["green"]')
+        remove_a_cluster(site, "patroni", [*site.replicas(), blue])
+        site.scope, green.roles = "green", {"db"}
+
+
+def delete_keys(host, scope):
+    host.run(block("remove", SCOPE=scope), stdin=scope + "\nYes I am aware\n")
+
+
+def remove_a_cluster(site, scope, members):
+    for host in members:
+        stop_member(host, scope)
+        host.run("systemctl disable patroni")
+        host.run("rm -f /etc/proconsul.d/db-replica.hcl; systemctl reload proconsul")
+        host.roles.discard("db")
+    assert site.app.attempt("proconsul status").returncode != 0
+    delete_keys(members[0], scope)
+    site.edit_description(r'cluster "%s" {[^}]*}' % scope, "")
+    site.app.run(block("revoke"), token="")
+
+
+def make_a_staging_copy_and_start_over(site):
+    with site.procedure("Staging copy, start over, remove"):
+        host = add_cluster(site, "staging", "app-22")
+        host.run(TOOLS + block("copy") + "systemctl start patroni")
+        assert site.primary("staging") is host
+        site.wait_ok("staging")
+        assert host.sql("DELETE FROM t").splitlines()[-1] != "DELETE 0"
+
+        host.run("systemctl stop patroni; rm -r /var/lib/postgresql/patroni")
+        delete_keys(host, "staging")
+        host.run("systemctl start patroni")
+        assert site.primary("staging").sql("SELECT to_regclass($$t$$) IS NULL") == "t"
+        site.wait_ok("staging")
+        remove_a_cluster(site, "staging", [host])
+
+
+def test_all_procedures_keep_every_row_and_end_with_a_good_status():
+    with running_site() as site:
+        upgrade_patroni(site)
+        upgrade_postgresql(site)
+        create_an_alias(site)
+        fail_over_behind_the_alias(site)
+        rename_a_member_and_its_host(site)
+        move_to_a_new_cluster(site)
+        make_a_staging_copy_and_start_over(site)

@@ -60,7 +60,8 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_FORMER_DEMOTED] = "The former primary {Status} on {Node} reported its demotion",
     [JOURNAL_FORMER_RETURNED] =
         "The former primary {Status} on {Node} returned, and may be accepting writes",
-    [JOURNAL_FORMER_DISMISSED] = "The warning about the former primary {Status} was dismissed",
+    [JOURNAL_FORMER_DISMISSED] = ("The warning about the former primary {Status} was dismissed"
+                                  "[, because {Detail} runs at its address]"),
     [JOURNAL_COMMITS_BLOCKED] =
         "The primary on {Node} had been unable to commit[ for {Span}][ ({Status})]",
     [JOURNAL_COMMITS_UNBLOCKED] = "The prediction for commits on {Node} changed to {Status}",

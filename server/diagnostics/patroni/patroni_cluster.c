@@ -105,6 +105,20 @@ static void cluster_put_former(const struct patroni_cluster *cluster, const stru
     buffer_append_char(out, '}');
 }
 
+/* Returns true if the claim describes the holder's own PostgreSQL. After a rename, the old name
+ * keeps the lock until its session expires. */
+static bool cluster_holder_runs_at(const struct patroni_cluster *cluster, const struct claim *claim)
+{
+    struct patroni_member holder;
+
+    return claim->address.size > 0 &&
+           patroni_member_get(cluster->txn, cluster->prefix, cluster->holder, &holder) ==
+               STORE_OK &&
+           slice_equal_nocase(holder.node, claim->node) &&
+           slice_equal(patroni_member_address(holder.value), claim->address) &&
+           patroni_member_runs(holder.value);
+}
+
 /* Reports the members other than the holder that have a claim in this state. */
 static int cluster_check_claims(struct patroni_cluster *cluster, enum claim_state state)
 {
@@ -117,7 +131,7 @@ static int cluster_check_claims(struct patroni_cluster *cluster, enum claim_stat
     }
     while ((rc = claim_scan_next(&scan, &claim)) == STORE_OK) {
         cluster->health->records++;
-        if (slice_equal(claim.member, cluster->holder)) {
+        if (slice_equal(claim.member, cluster->holder) || cluster_holder_runs_at(cluster, &claim)) {
             continue;
         }
         if (!cluster->health->has[PATRONI_FORMER_PRIMARY]) {
@@ -146,9 +160,10 @@ static int cluster_check_formers(struct patroni_cluster *cluster)
 static int cluster_read_config(struct patroni_cluster *cluster)
 {
     struct predict_facts *facts = &cluster->facts;
-    int rc = claim_find(cluster->txn, CLAIM_REPLICATED, cluster->prefix, SLICE_EMPTY);
+    struct claim record;
+    int rc = claim_cluster_get(cluster->txn, cluster->prefix, &record);
 
-    facts->replicated = rc == STORE_OK;
+    facts->replicated = rc == STORE_OK && !record.single;
     if ((rc = store_ignore_missing(rc)) != STORE_OK ||
         (rc = cluster_get(cluster, PATRONI_CONFIG, &facts->config)) != STORE_OK ||
         (rc = cluster_get(cluster, PATRONI_SYNC, &facts->sync)) != STORE_OK ||

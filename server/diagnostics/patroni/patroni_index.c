@@ -318,7 +318,7 @@ static bool index_touch_key(struct patroni_index *index, struct slice key)
     if (slice_take_suffix(&prefix, PATRONI_INITIALIZE)) {
         touched |= index_touch_prefix(index, prefix, true);
     } else if (slice_take_suffix(&prefix, PATRONI_CONFIG)) {
-        touched |= index_touch_prefix(index, prefix, patroni_search_covers(prefix));
+        touched |= index_touch_prefix(index, prefix, patroni_in_default_namespace(prefix));
     } else if (slice_take_suffix(&prefix, PATRONI_STATUS) ||
                slice_take_suffix(&prefix, PATRONI_SYNC) ||
                slice_take_suffix(&prefix, PATRONI_NO_SERVICE) ||

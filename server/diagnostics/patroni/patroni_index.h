@@ -43,6 +43,7 @@ struct patroni_entry {
 enum patroni_search_phase {
     SEARCH_UNUSED, /* Nobody has needed the index, and it is empty. */
     SEARCH_FORMER_PRIMARIES,
+    SEARCH_RECORDS, /* From FEATURE_LEVEL_0_9 on, this is the last part. */
     SEARCH_LOCKS,
     SEARCH_TIES,
     SEARCH_NAMESPACE,
@@ -108,7 +109,5 @@ int patroni_index_refresh(struct patroni_index *index, struct store_txn *txn, si
 
 /* Does one step of the search that fills the index. Adds its work to `*records`. */
 int patroni_search_step(struct patroni_index *index, struct store_txn *txn, size_t *records);
-/* Returns true if `prefix` is directly below Patroni's default namespace, "service/". */
-bool patroni_search_covers(struct slice prefix);
 
 #endif

@@ -132,6 +132,15 @@ static bool instance_is_near(const struct instance *instance, struct slice node,
            patroni_member_is_at(value, instance->address, instance->service.port);
 }
 
+/* Returns true if the instance leads to the holder's PostgreSQL. A renamed member leaves such an
+ * instance behind, and Patroni before 3.2 passes its check. */
+static bool instance_is_at_holder(const struct patroni_cluster *cluster,
+                                  const struct instance *instance)
+{
+    return slice_equal_nocase(instance->service.node, cluster->holder_node) &&
+           patroni_member_is_at(cluster->holder_value, instance->address, instance->service.port);
+}
+
 /* Returns true if a member of another cluster has responded to a check of one of this cluster's
  * instances, and records that problem. */
 static bool instance_report_other(struct patroni_cluster *cluster, const struct instance *instance,
@@ -298,7 +307,8 @@ static int instance_evaluate(struct naming *naming, const struct instance *insta
         patroni_flag(cluster, PATRONI_WRONG_NAME, who);
     } else if (offer == DNS_OFFER_BARE_CNAME) {
         patroni_flag(cluster, PATRONI_BARE_CNAME, instance->address);
-    } else if (healthy && primary_is_stale_claim(tie->flags)) {
+    } else if (healthy && primary_is_stale_claim(tie->flags) &&
+               !instance_is_at_holder(cluster, instance)) {
         patroni_flag(cluster, PATRONI_STALE_CLAIM, who);
     }
     cluster->facts.excused |= instance->of_holder && (tie->flags & PRIMARY_EXCUSED) != 0;

@@ -1,22 +1,18 @@
 /* Decides which Patroni clusters exist. The search fills an empty index with the leader keys that
- * may have a cluster. From then on, the index learns of new clusters from the changes. */
+ * may have a cluster. From then on, the index learns of new clusters from the changes.
+ *
+ * From FEATURE_LEVEL_0_9 on, the state machine records each cluster. Below that level, a cluster
+ * can only be guessed from its ties and keys. */
 
 #include "server/diagnostics/patroni/patroni_index.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
 #include "server/state/primary/claim.h"
+#include "server/state/tables/feature_level.h"
 
-#define DEFAULT_NAMESPACE SLICE_LITERAL("service/")
-
-/* maximum number of names below DEFAULT_NAMESPACE that the search examines */
+/* maximum number of names below the default namespace that the search examines */
 enum { SCOPES_REACH = 16384 };
 
 /* --- one cluster --- */
-
-bool patroni_search_covers(struct slice prefix)
-{
-    return slice_take_prefix(&prefix, DEFAULT_NAMESPACE) &&
-           memchr(prefix.data, '/', prefix.size) == NULL;
-}
 
 /* Finds a tie that shows the cluster to exist. Any service can declare any leader key, so such a
  * tie only sets `*declared`. */
@@ -37,10 +33,10 @@ static int find_tie(struct store_txn *txn, struct slice leader_key, bool *declar
     return rc;
 }
 
-static int find_former_primary(struct store_txn *txn, struct slice prefix)
+static int find_claim(struct store_txn *txn, enum claim_state state, struct slice prefix)
 {
     struct primary_scan scan;
-    int rc = claim_scan_begin(&scan, txn, CLAIM_FORMER, prefix);
+    int rc = claim_scan_begin(&scan, txn, state, prefix);
 
     if (rc == STORE_OK) {
         rc = claim_scan_next(&scan, &(struct claim){0});
@@ -81,23 +77,53 @@ static int find_member(struct store_txn *txn, struct slice prefix, size_t *recor
     return rc;
 }
 
-int patroni_search_confirm(struct store_txn *txn, struct slice leader_key, size_t *records)
+static int find_leftovers(struct store_txn *txn, struct slice leader_key, size_t *records)
 {
     struct slice prefix;
     bool declared = false;
     int rc = find_tie(txn, leader_key, &declared);
 
-    *records += 3;
     if (rc != STORE_ENOTFOUND || !patroni_leader_key(leader_key, &prefix) || prefix.size == 0) {
         return rc;
     }
-    if (patroni_search_covers(prefix)) {
+    if (patroni_in_default_namespace(prefix)) {
         rc = find_initialized(txn, prefix);
     } else if (declared) {
         rc = patroni_get(txn, prefix, PATRONI_INITIALIZE, SLICE_EMPTY, &(struct kv_entry){0});
     }
-    rc = rc != STORE_ENOTFOUND ? rc : find_former_primary(txn, prefix);
+    rc = rc != STORE_ENOTFOUND ? rc : find_claim(txn, CLAIM_FORMER, prefix);
     return rc != STORE_ENOTFOUND ? rc : find_member(txn, prefix, records);
+}
+
+/* A member that may accept writes shows a cluster too, even if no key is left, or if the full table
+ * has dropped the cluster's own record. */
+static int find_record(struct store_txn *txn, struct slice leader_key)
+{
+    struct slice prefix;
+    int rc = STORE_ENOTFOUND;
+
+    if (!patroni_leader_key(leader_key, &prefix) || prefix.size == 0) {
+        return STORE_ENOTFOUND;
+    }
+    for (int state = CLAIM_CLUSTER; rc == STORE_ENOTFOUND && state <= CLAIM_FORMER; state++) {
+        rc = find_claim(txn, (enum claim_state)state, prefix);
+    }
+    return rc;
+}
+
+int patroni_search_confirm(struct store_txn *txn, struct slice leader_key, size_t *records)
+{
+    enum feature_level level;
+    const int rc = feature_level_get(txn, &level);
+
+    *records += 3;
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (level < FEATURE_LEVEL_0_9) {
+        return find_leftovers(txn, leader_key, records);
+    }
+    return find_record(txn, leader_key);
 }
 
 /* --- all clusters: each phase returns STORE_ENOTFOUND when it is complete --- */
@@ -124,13 +150,13 @@ static int search_add(struct patroni_index *index, struct store_txn *txn, struct
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
-/* These clusters come first, so that patroni_search_max does not exclude them. */
-static int search_former_primaries(struct patroni_index *index, struct store_txn *txn,
-                                   size_t *records)
+/* Adds the clusters that have a claim in this state. */
+static int search_claims(struct patroni_index *index, struct store_txn *txn, enum claim_state state,
+                         size_t *records)
 {
     struct primary_scan scan;
     struct claim claim;
-    int rc = claim_scan_begin(&scan, txn, CLAIM_FORMER, SLICE_EMPTY);
+    int rc = claim_scan_begin(&scan, txn, state, SLICE_EMPTY);
 
     if (rc != STORE_OK) {
         return rc;
@@ -139,6 +165,29 @@ static int search_former_primaries(struct patroni_index *index, struct store_txn
         rc = search_add(index, txn, claim.prefix, PATRONI_LEADER, records);
     }
     primary_scan_end(&scan);
+    return rc;
+}
+
+/* Adds the recorded clusters, which completes the search. Does nothing below FEATURE_LEVEL_0_9. */
+static int search_records(struct patroni_index *index, struct store_txn *txn, size_t *records)
+{
+    enum feature_level level;
+    int rc = feature_level_get(txn, &level);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (level < FEATURE_LEVEL_0_9) {
+        return STORE_ENOTFOUND;
+    }
+    rc = search_claims(index, txn, CLAIM_ACTIVE, records);
+    if (rc == STORE_ENOTFOUND) {
+        rc = search_claims(index, txn, CLAIM_CLUSTER, records);
+    }
+    if (rc == STORE_ENOTFOUND) {
+        index->search.phase = SEARCH_DONE;
+        return STORE_OK;
+    }
     return rc;
 }
 
@@ -196,7 +245,7 @@ static int search_table(struct patroni_index *index, struct store_txn *txn, size
  * down: their member keys have expired, and their services are deregistered. */
 static int search_namespace(struct patroni_index *index, struct store_txn *txn, size_t *records)
 {
-    const struct slice root = DEFAULT_NAMESPACE;
+    const struct slice root = PATRONI_DEFAULT_NAMESPACE;
     struct buffer *from = &index->search.from;
     struct kv_scan scan;
     struct kv_entry entry;
@@ -231,7 +280,11 @@ int patroni_search_step(struct patroni_index *index, struct store_txn *txn, size
 
     switch (index->search.phase) {
     case SEARCH_FORMER_PRIMARIES:
-        rc = search_former_primaries(index, txn, records);
+        /* These clusters come first, so that patroni_search_max does not exclude them. */
+        rc = search_claims(index, txn, CLAIM_FORMER, records);
+        break;
+    case SEARCH_RECORDS:
+        rc = search_records(index, txn, records);
         break;
     case SEARCH_LOCKS:
     case SEARCH_TIES:

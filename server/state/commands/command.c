@@ -326,9 +326,12 @@ static int apply_feature_level(struct apply *apply, const struct command *comman
     if (rc == 0) {
         rc = feature_level_raise(apply->txn, command->feature_level);
     }
-    /* Services may have opted in to the rule for readers before the upgrade. */
+    /* This level has new records for services and clusters that may exist already. */
     if (rc == 0 && before < FEATURE_LEVEL_0_9 && command->feature_level >= FEATURE_LEVEL_0_9) {
         rc = readers_rebuild(primary);
+        if (rc == 0) {
+            rc = claim_rebuild(primary);
+        }
     }
     if (rc != 0 || command->state_limit_bytes == 0) {
         return rc;

@@ -62,6 +62,12 @@ bool patroni_prefix_has_scope(struct slice prefix, struct slice scope)
             ends_with_segments(before_group, scope));
 }
 
+bool patroni_in_default_namespace(struct slice prefix)
+{
+    return slice_take_prefix(&prefix, PATRONI_DEFAULT_NAMESPACE) &&
+           memchr(prefix.data, '/', prefix.size) == NULL;
+}
+
 bool patroni_session_matches(struct slice session_name, struct slice prefix, struct slice member,
                              struct slice *scope)
 {
@@ -190,12 +196,17 @@ bool patroni_member_writes(struct slice value, bool holds_lock)
                       : is_one_of(role, writing) && !is_one_of(member_text(value, "state"), down);
 }
 
-bool patroni_member_replicates(struct slice value)
+bool patroni_member_runs(struct slice value)
 {
     static const char *const up[] = {"running", "streaming", NULL};
 
+    return is_one_of(member_text(value, "state"), up);
+}
+
+bool patroni_member_replicates(struct slice value)
+{
     return slice_equal(member_text(value, "role"), SLICE_LITERAL("replica")) &&
-           is_one_of(member_text(value, "state"), up);
+           patroni_member_runs(value);
 }
 
 bool patroni_member_is_standby_leader(struct slice value)

@@ -15,6 +15,7 @@
  * PATRONI_LEADER. A member key is the prefix, PATRONI_MEMBERS and the member's name. */
 #define PATRONI_LEADER SLICE_LITERAL("/leader")
 #define PATRONI_MEMBERS SLICE_LITERAL("/members/")
+#define PATRONI_DEFAULT_NAMESPACE SLICE_LITERAL("service/")
 #define PATRONI_NO_PORT UINT32_MAX
 
 /* The settings that docs/how-to/patroni-settings.md recommends. */
@@ -30,6 +31,8 @@ bool patroni_member_key_next(struct slice key, struct slice *prefix, struct slic
 /* Returns true if `prefix` ends with the path segments `scope` or, as with Citus, with those and a
  * group's number. */
 bool patroni_prefix_has_scope(struct slice prefix, struct slice scope);
+/* Returns true if `prefix` is directly below Patroni's default namespace, "service/". */
+bool patroni_in_default_namespace(struct slice prefix);
 /* Returns true if `session_name` is the name that Patroni gives to the session of `member` in the
  * cluster whose keys start with `prefix`. That name is SCOPE-MEMBER, where SCOPE is the cluster's
  * name. patroni_prefix_has_scope must accept it. On a match, sets `*scope`. */
@@ -53,6 +56,8 @@ void patroni_service_name(struct buffer *out, struct slice scope);
 /* Returns true if the member whose key has the JSON `value` may be accepting writes. A member that
  * holds the lock may, even if it still reports the role "replica". */
 bool patroni_member_writes(struct slice value, bool holds_lock);
+/* Returns true if `value`, the JSON in a member key, says that the member's PostgreSQL is up. */
+bool patroni_member_runs(struct slice value);
 /* Returns true if `value`, the JSON in a member key, describes a running replica. */
 bool patroni_member_replicates(struct slice value);
 /* Returns true if `value`, the JSON in a member key, has the role "standby_leader". */

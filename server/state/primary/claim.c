@@ -1,12 +1,15 @@
 /* Maintains the claims of Patroni members. A record's key is the state, the size and text of the
- * cluster's prefix, and the member's name. Its value is the time, the node and the address. */
+ * cluster's prefix, and the member's name. Its value is the time, the node and the address. In a
+ * cluster's own record, the flag `single` takes the place of the time. */
 
 #include "server/state/primary/claim.h"
 
 #include "kv/util/macros.h"
 #include "server/state/patroni/patroni_read.h"
+#include "server/state/tables/feature_level.h"
 
 enum { CLAIM_KEY_HEAD_BYTES = 3 };
+enum { COMPARED_MEMBERS_MAX = 64 }; /* The addresses of further member keys are not compared. */
 
 /* --- records --- */
 
@@ -32,7 +35,11 @@ static struct slice claim_key(struct primary_key *key, enum claim_state state, s
 
 static void claim_encode(struct buffer *out, const struct claim *claim)
 {
-    buffer_put_u64(out, claim->since_ms);
+    if (claim->state == CLAIM_CLUSTER) {
+        buffer_put_u64(out, claim->single);
+    } else {
+        buffer_put_u64(out, claim->since_ms);
+    }
     buffer_put_string(out, journal_cut(claim->node));
     buffer_put_string(out, journal_cut(claim->address));
 }
@@ -47,12 +54,13 @@ bool claim_decode(struct slice key, struct slice value, struct claim *out)
     out->prefix = reader_bytes(&name, low | (size_t)reader_u8(&name) << 8);
     out->member = reader_bytes(&name, (size_t)(name.end - name.at));
     out->since_ms = reader_u64(&it);
+    out->single = out->state == CLAIM_CLUSTER && out->since_ms != 0;
     out->node = reader_string(&it);
     out->address = reader_string(&it);
     return reader_done(&name) && reader_done(&it) && out->prefix.size > 0 &&
            out->prefix.size + PATRONI_MEMBERS.size + out->member.size <= PRIMARY_KEY_BYTES_MAX &&
            out->state >= CLAIM_SILENT && out->state <= CLAIM_FORMER &&
-           (out->member.size == 0) == (out->state == CLAIM_REPLICATED) &&
+           (out->member.size == 0) == (out->state == CLAIM_CLUSTER) &&
            out->node.size <= JOURNAL_TEXT_BYTES_MAX && out->address.size <= JOURNAL_TEXT_BYTES_MAX;
 }
 
@@ -86,6 +94,24 @@ int claim_find(struct store_txn *txn, enum claim_state state, struct slice prefi
     struct slice value;
 
     return store_get(txn, STORE_CLAIM, claim_key(&key, state, prefix, member), &value);
+}
+
+int claim_cluster_get(struct store_txn *txn, struct slice prefix, struct claim *out)
+{
+    struct primary_key bytes;
+    struct slice value;
+    const struct slice key = claim_key(&bytes, CLAIM_CLUSTER, prefix, SLICE_EMPTY);
+    const int rc = store_get(txn, STORE_CLAIM, key, &value);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (!claim_decode(key, value, out)) {
+        return STORE_ECORRUPT;
+    }
+    out->prefix = prefix;
+    out->member = SLICE_EMPTY;
+    return STORE_OK;
 }
 
 /* Reports a change of a cluster's claims, so that its status is evaluated again. */
@@ -171,8 +197,28 @@ static int claim_replace(struct store_txn *txn, enum claim_state before, const s
 /* A Patroni cluster whose claims are being updated. `prefix` does not borrow from the store. */
 struct cluster {
     const struct primary_write *write;
+    enum feature_level level;
     struct slice prefix;
 };
+
+/* Begins the update of a cluster, whose prefix the caller sets. */
+static int cluster_begin(struct cluster *cluster, const struct primary_write *write)
+{
+    *cluster = (struct cluster){.write = write, .prefix = SLICE_EMPTY};
+    return feature_level_get(write->txn, &cluster->level);
+}
+
+/* Begins a scan of the cluster's member keys. Returns STORE_ENOTFOUND if it cannot have any. */
+static int cluster_scan_members(const struct cluster *cluster, struct patroni_key *key,
+                                struct kv_scan *scan)
+{
+    const struct slice members = patroni_key(key, cluster->prefix, PATRONI_MEMBERS, SLICE_EMPTY);
+
+    if (members.size == 0) {
+        return STORE_ENOTFOUND;
+    }
+    return kv_scan_begin(scan, cluster->write->txn, members);
+}
 
 /* Reads the claim of `member`, whose state is CLAIM_NONE if there is none. */
 static int member_get_claim(const struct cluster *cluster, struct slice member, struct claim *out)
@@ -309,6 +355,44 @@ static int member_store(const struct cluster *cluster, const struct claim *old, 
     return claim_replace(cluster->write->txn, old->state, &claim);
 }
 
+/* Returns true if the PostgreSQL of another member runs in the place of a silent claim, as after a
+ * change of the member's name. A server that fails to start proves nothing, because the old one may
+ * be occupying its port. */
+static bool member_succeeds(const struct patroni_member *other, const struct claim *claim)
+{
+    return claim->address.size > 0 && slice_equal_nocase(other->node, claim->node) &&
+           slice_equal(patroni_member_address(other->value), claim->address) &&
+           patroni_member_runs(other->value);
+}
+
+/* Ends a claim that has just become silent, if the member already has a successor. */
+static int member_yield(const struct cluster *cluster, struct claim *claim)
+{
+    struct patroni_key key;
+    struct kv_scan scan;
+    struct kv_entry entry;
+    struct patroni_member other;
+    const size_t name_at = cluster->prefix.size + PATRONI_MEMBERS.size;
+    int rc = cluster_scan_members(cluster, &key, &scan);
+
+    if (rc != STORE_OK) {
+        return store_ignore_missing(rc);
+    }
+    for (int i = 0; rc == STORE_OK && i < COMPARED_MEMBERS_MAX &&
+                    (rc = kv_scan_next(&scan, &entry)) == STORE_OK;
+         i++) {
+        const struct slice name = slice_from(entry.key.data + name_at, entry.key.size - name_at);
+
+        rc = patroni_member_get(cluster->write->txn, cluster->prefix, name, &other);
+        if (rc == STORE_OK && member_succeeds(&other, claim)) {
+            claim->state = CLAIM_NONE;
+        }
+        rc = store_ignore_missing(rc);
+    }
+    kv_scan_end(&scan);
+    return store_ignore_missing(rc);
+}
+
 /* Brings the claim of `member` in line with the cluster's keys. `member` must not borrow from the
  * store. Sets `*running` if the member holds its member key. */
 static int member_update(const struct cluster *cluster, struct slice member, bool *running)
@@ -333,41 +417,137 @@ static int member_update(const struct cluster *cluster, struct slice member, boo
     if (rc != STORE_OK) {
         return rc;
     }
-    return member_store(cluster, &old, member_evaluate(&old, report, holder), holder);
+    struct claim claim = member_evaluate(&old, report, holder);
+
+    if (cluster->level >= FEATURE_LEVEL_0_9 && report == NULL && old.state == CLAIM_ACTIVE &&
+        claim.state != CLAIM_ACTIVE) {
+        rc = member_yield(cluster, &claim);
+        if (rc != STORE_OK) {
+            return rc;
+        }
+    }
+    return member_store(cluster, &old, claim, holder);
 }
 
 /* --- one cluster --- */
 
-/* Creates the record CLAIM_REPLICATED once the cluster has two member keys. */
-static int cluster_count_members(const struct cluster *cluster)
+/* Returns true if two member keys describe one PostgreSQL server. After a rename, the key with the
+ * old name lasts until its session expires. */
+static bool members_coincide(struct store_txn *txn, const struct kv_entry *first,
+                             const struct kv_entry *second)
 {
-    struct store_txn *txn = cluster->write->txn;
+    const struct slice address = patroni_member_address(first->value);
+    struct session one, other;
+
+    return address.size > 0 && slice_equal(address, patroni_member_address(second->value)) &&
+           session_get(txn, &first->session, &one) == STORE_OK &&
+           session_get(txn, &second->session, &other) == STORE_OK &&
+           slice_equal_nocase(one.node, other.node);
+}
+
+/* Counts the cluster's members, but no more than two. */
+static int cluster_count_members(const struct cluster *cluster, int *count)
+{
     struct patroni_key key;
     struct kv_scan scan;
+    struct kv_entry first, entry;
+    int rc = cluster_scan_members(cluster, &key, &scan);
+
+    *count = 0;
+    if (rc != STORE_OK) {
+        return store_ignore_missing(rc);
+    }
+    rc = kv_scan_next(&scan, &first);
+    *count = rc == STORE_OK;
+    for (int i = 1;
+         *count == 1 && i < COMPARED_MEMBERS_MAX && (rc = kv_scan_next(&scan, &entry)) == STORE_OK;
+         i++) {
+        if (cluster->level < FEATURE_LEVEL_0_9 ||
+            !members_coincide(cluster->write->txn, &first, &entry)) {
+            *count = 2;
+        }
+    }
+    kv_scan_end(&scan);
+    return store_ignore_missing(rc);
+}
+
+/* Returns 0 if the cluster has one of the keys that outlast its members, and STORE_ENOTFOUND if it
+ * has not. Operators delete "initialize" alone during a major upgrade of PostgreSQL. */
+static int cluster_find_lasting_key(const struct cluster *cluster)
+{
+    struct store_txn *txn = cluster->write->txn;
     struct kv_entry entry;
-    int rc = claim_find(txn, CLAIM_REPLICATED, cluster->prefix, SLICE_EMPTY);
+    const int rc = patroni_get(txn, cluster->prefix, PATRONI_INITIALIZE, SLICE_EMPTY, &entry);
 
     if (rc != STORE_ENOTFOUND) {
         return rc;
     }
-    rc =
-        kv_scan_begin(&scan, txn, patroni_key(&key, cluster->prefix, PATRONI_MEMBERS, SLICE_EMPTY));
+    return patroni_get(txn, cluster->prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry);
+}
+
+/* Writes the cluster's own record. `before` is CLAIM_NONE if it has none yet. */
+static int cluster_put(const struct cluster *cluster, enum claim_state before, bool single)
+{
+    return claim_replace(cluster->write->txn, before,
+                         &(struct claim){.state = CLAIM_CLUSTER,
+                                         .prefix = cluster->prefix,
+                                         .member = SLICE_EMPTY,
+                                         .node = SLICE_EMPTY,
+                                         .address = SLICE_EMPTY,
+                                         .single = single});
+}
+
+/* Records that the cluster exists, and whether it has had a second member. */
+static int cluster_record(const struct cluster *cluster)
+{
+    const bool records_single = cluster->level >= FEATURE_LEVEL_0_9;
+    struct claim record;
+    int members;
+    int rc = claim_cluster_get(cluster->write->txn, cluster->prefix, &record);
+    const bool recorded = rc == STORE_OK;
+
+    if (store_ignore_missing(rc) != STORE_OK || (recorded && !(record.single && records_single))) {
+        return rc;
+    }
+    rc = cluster_count_members(cluster, &members);
     if (rc != STORE_OK) {
         return rc;
     }
-    for (int i = 0; rc == STORE_OK && i < 2; i++) {
-        rc = kv_scan_next(&scan, &entry);
+    if (recorded && members > 1) {
+        return cluster_put(cluster, CLAIM_CLUSTER, false);
     }
-    kv_scan_end(&scan);
+    if (!recorded && (members > 1 || records_single)) {
+        return cluster_put(cluster, CLAIM_NONE, members <= 1);
+    }
+    return STORE_OK;
+}
+
+/* Deletes the record of a cluster that has no keys left. A cluster that was never initialized thus
+ * ends with its last member key, because `patronictl remove` would find nothing to delete. */
+static int cluster_forget_if_empty(const struct cluster *cluster)
+{
+    struct primary_key key;
+    int members;
+
+    if (cluster->level < FEATURE_LEVEL_0_9) {
+        return STORE_OK;
+    }
+    int rc = claim_find(cluster->write->txn, CLAIM_CLUSTER, cluster->prefix, SLICE_EMPTY);
+
     if (rc != STORE_OK) {
         return store_ignore_missing(rc);
     }
-    return claim_replace(txn, CLAIM_NONE,
-                         &(struct claim){.state = CLAIM_REPLICATED,
-                                         .prefix = cluster->prefix,
-                                         .node = SLICE_EMPTY,
-                                         .address = SLICE_EMPTY,
-                                         .member = SLICE_EMPTY});
+    rc = cluster_find_lasting_key(cluster);
+    if (rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    rc = cluster_count_members(cluster, &members);
+    if (rc != STORE_OK || members > 0) {
+        return rc;
+    }
+    claims_note(cluster->write->txn, cluster->prefix);
+    return store_delete(cluster->write->txn, STORE_CLAIM,
+                        claim_key(&key, CLAIM_CLUSTER, cluster->prefix, SLICE_EMPTY));
 }
 
 static int visit_update(struct store_txn *txn, struct slice key, struct slice value, void *context)
@@ -428,50 +608,114 @@ static int cluster_follow_leader(struct cluster *cluster)
     return cluster_visit(cluster, CLAIM_SILENT, visit_update);
 }
 
+/* A member that holds its member key. `name` does not borrow from the store. */
+struct successor {
+    const struct cluster *cluster;
+    struct slice name;
+};
+
+static int visit_predecessor(struct store_txn *txn, struct slice key, struct slice value,
+                             void *context)
+{
+    const struct successor *successor = context;
+    struct patroni_member member;
+    struct claim claim;
+
+    if (!claim_decode(key, value, &claim)) {
+        return STORE_ECORRUPT;
+    }
+    const int rc = patroni_member_get(txn, claim.prefix, successor->name, &member);
+
+    if (rc != STORE_OK || !member_succeeds(&member, &claim)) {
+        return rc;
+    }
+    if (claim.state == CLAIM_FORMER) {
+        (void)member_announce(successor->cluster, JOURNAL_FORMER_DISMISSED, &claim,
+                              successor->name);
+    }
+    claims_note(txn, claim.prefix);
+    return store_delete(txn, STORE_CLAIM, key);
+}
+
+/* Ends the silent claims in whose place `member` runs. */
+static int cluster_end_predecessors(const struct cluster *cluster, struct slice member)
+{
+    static const enum claim_state states[] = {CLAIM_SILENT, CLAIM_FORMER};
+    struct successor successor = {.cluster = cluster, .name = member};
+    struct primary_key key;
+    int rc = STORE_OK;
+
+    for (size_t i = 0; rc == STORE_OK && i < ARRAY_COUNT(states); i++) {
+        rc = store_visit(cluster->write->txn, STORE_CLAIM,
+                         claim_key(&key, states[i], cluster->prefix, SLICE_EMPTY),
+                         visit_predecessor, &successor);
+    }
+    return rc;
+}
+
 static int cluster_follow_member(const struct cluster *cluster, struct slice member)
 {
     bool running;
-    const int rc = member_update(cluster, member, &running);
+    int rc = member_update(cluster, member, &running);
 
-    if (rc != STORE_OK || !running) {
+    if (rc != STORE_OK) {
         return rc;
     }
-    return cluster_count_members(cluster);
+    if (!running) {
+        return cluster_forget_if_empty(cluster);
+    }
+    rc = cluster_record(cluster);
+    if (rc != STORE_OK || cluster->level < FEATURE_LEVEL_0_9) {
+        return rc;
+    }
+    return cluster_end_predecessors(cluster, member);
 }
 
-/* Forgets the cluster if `patronictl remove` has deleted its keys. The loss of "initialize" alone
- * is not enough, because operators delete that key during a major upgrade of PostgreSQL. */
+/* Forgets the claims if `patronictl remove` has deleted the cluster's keys. The ties stay, because
+ * a cluster that is still running may have a former primary. */
 static int cluster_follow_removal(struct cluster *cluster)
 {
-    struct store_txn *txn = cluster->write->txn;
-    struct kv_entry entry;
-    int rc = patroni_get(txn, cluster->prefix, PATRONI_INITIALIZE, SLICE_EMPTY, &entry);
+    int rc = cluster_find_lasting_key(cluster);
 
-    if (rc == STORE_ENOTFOUND) {
-        rc = patroni_get(txn, cluster->prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry);
-    }
     if (rc != STORE_ENOTFOUND) {
         return rc;
     }
     rc = STORE_OK;
     for (int state = CLAIM_SILENT; rc == STORE_OK && state <= CLAIM_FORMER; state++) {
-        rc = cluster_visit(cluster, (enum claim_state)state, visit_dismiss);
+        if (state == CLAIM_CLUSTER && cluster->level >= FEATURE_LEVEL_0_9) {
+            rc = cluster_forget_if_empty(cluster);
+        } else {
+            rc = cluster_visit(cluster, (enum claim_state)state, visit_dismiss);
+        }
     }
     return rc;
 }
 
 /* --- following a command --- */
 
+/* Removes the name of a key that outlasts the members from the end of the cluster's prefix. Returns
+ * false if there is no such name. */
+static bool cluster_take_lasting_key(struct cluster *cluster)
+{
+    return slice_take_suffix(&cluster->prefix, PATRONI_INITIALIZE) ||
+           (cluster->level >= FEATURE_LEVEL_0_9 &&
+            slice_take_suffix(&cluster->prefix, PATRONI_CONFIG));
+}
+
 /* Updates the claims that depend on `key`, which must not borrow from the store. */
 static int follow_key(const struct primary_write *write, struct slice key)
 {
-    struct cluster cluster = {.write = write, .prefix = key};
+    struct cluster cluster;
     struct slice member;
-    int rc = STORE_OK;
+    int rc = cluster_begin(&cluster, write);
 
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    cluster.prefix = key;
     if (slice_take_suffix(&cluster.prefix, PATRONI_LEADER) && cluster.prefix.size > 0) {
         rc = cluster_follow_leader(&cluster);
-    } else if (slice_take_suffix(&cluster.prefix, PATRONI_INITIALIZE) && cluster.prefix.size > 0) {
+    } else if (cluster_take_lasting_key(&cluster) && cluster.prefix.size > 0) {
         rc = cluster_follow_removal(&cluster);
     }
     cluster.prefix = SLICE_EMPTY;
@@ -487,7 +731,7 @@ static bool key_matters(struct slice key)
 {
     return key.size <= PRIMARY_KEY_BYTES_MAX &&
            (primary_is_member_key(key) || slice_take_suffix(&key, PATRONI_LEADER) ||
-            slice_take_suffix(&key, PATRONI_INITIALIZE));
+            slice_take_suffix(&key, PATRONI_INITIALIZE) || slice_take_suffix(&key, PATRONI_CONFIG));
 }
 
 int claim_follow(const struct primary_write *write, size_t mark)
@@ -517,6 +761,8 @@ int claim_follow(const struct primary_write *write, size_t mark)
     return STORE_ENOMEM;
 }
 
+/* --- all clusters at once --- */
+
 static int visit_lock(struct store_txn *txn, struct slice record, struct slice value, void *context)
 {
     (void)txn;
@@ -532,31 +778,135 @@ static int visit_lock(struct store_txn *txn, struct slice record, struct slice v
     return follow_key(context, key);
 }
 
+static int visit_cluster(struct store_txn *txn, struct slice key, struct slice value, void *context)
+{
+    struct cluster cluster = *(const struct cluster *)context;
+    struct claim record;
+
+    (void)txn;
+    if (!claim_decode(key, value, &record)) {
+        return STORE_ECORRUPT;
+    }
+    cluster.prefix = record.prefix;
+    return cluster_forget_if_empty(&cluster);
+}
+
+/* Returns 0 if `entry` is the key "initialize" of a cluster, and then sets `*prefix`. Otherwise
+ * returns STORE_ENOTFOUND. */
+static int entry_shows_cluster(struct store_txn *txn, const struct kv_entry *entry,
+                               struct slice *prefix)
+{
+    if (patroni_initializes(entry, prefix) && prefix->size > 0) {
+        return STORE_OK;
+    }
+    *prefix = entry->key;
+    if (prefix->size > PRIMARY_KEY_BYTES_MAX || !slice_take_suffix(prefix, PATRONI_INITIALIZE) ||
+        !patroni_in_default_namespace(*prefix)) {
+        return STORE_ENOTFOUND;
+    }
+    return patroni_get(txn, *prefix, PATRONI_CONFIG, SLICE_EMPTY, &(struct kv_entry){0});
+}
+
+/* Appends the prefix of each initialized cluster to `prefixes`, as a string. */
+static int clusters_search(struct store_txn *txn, struct buffer *prefixes)
+{
+    struct kv_scan scan;
+    struct kv_entry entry;
+    struct slice prefix;
+    size_t count = 0;
+    int rc = kv_scan_begin(&scan, txn, SLICE_EMPTY);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while (rc == STORE_OK && count < CLAIMS_MAX && (rc = kv_scan_next(&scan, &entry)) == STORE_OK) {
+        rc = entry_shows_cluster(txn, &entry, &prefix);
+        if (rc == STORE_OK) {
+            buffer_put_string(prefixes, prefix);
+            count++;
+        }
+        rc = store_ignore_missing(rc);
+    }
+    kv_scan_end(&scan);
+    if (prefixes->failed) {
+        return STORE_ENOMEM;
+    }
+    return store_ignore_missing(rc);
+}
+
+/* Records the clusters that have no running member, and forgets those that have no keys. */
+static int clusters_rebuild(struct cluster *cluster)
+{
+    struct store_txn *txn = cluster->write->txn;
+    struct buffer prefixes = {0};
+    int rc = cluster_visit(cluster, CLAIM_CLUSTER, visit_cluster);
+
+    store_note(txn, STORE_TOPIC_PATRONI, SLICE_EMPTY);
+    if (rc == STORE_OK) {
+        rc = clusters_search(txn, &prefixes);
+    }
+    for (struct reader it = reader_from(buffer_slice(&prefixes));
+         rc == STORE_OK && !reader_done(&it);) {
+        cluster->prefix = reader_string(&it);
+        rc = cluster_record(cluster);
+    }
+    buffer_deinit(&prefixes);
+    return rc;
+}
+
 int claim_rebuild(const struct primary_write *write)
 {
     struct primary_write context = *write;
+    struct cluster cluster;
+    int rc = cluster_begin(&cluster, write);
 
+    /* The running clusters come last, so that a full table keeps their records. */
+    if (rc == STORE_OK && cluster.level >= FEATURE_LEVEL_0_9) {
+        rc = clusters_rebuild(&cluster);
+    }
+    if (rc != STORE_OK) {
+        return rc;
+    }
     return store_visit(write->txn, STORE_SESSION_KEY, SLICE_EMPTY, visit_lock, &context);
+}
+
+/* --- dismissals --- */
+
+/* Forgets that the cluster has had a second member. */
+static int cluster_accept_single(const struct cluster *cluster, bool *found)
+{
+    struct claim record;
+    const int rc = claim_cluster_get(cluster->write->txn, cluster->prefix, &record);
+
+    if (rc != STORE_OK || record.single) {
+        return store_ignore_missing(rc);
+    }
+    *found = true;
+    return cluster_put(cluster, CLAIM_CLUSTER, true);
 }
 
 int claim_dismiss(const struct primary_write *write, const struct claim_dismissal *dismissal,
                   bool *found)
 {
-    struct cluster cluster = {.write = write};
+    struct cluster cluster;
     enum claim_state state = CLAIM_FORMER;
     struct primary_key bytes;
     struct slice value;
+    int rc = cluster_begin(&cluster, write);
 
     *found = false;
-    if (!patroni_leader_key(dismissal->leader_key, &cluster.prefix)) {
-        return STORE_OK;
+    if (rc != STORE_OK || !patroni_leader_key(dismissal->leader_key, &cluster.prefix)) {
+        return rc;
+    }
+    if (dismissal->member.size == 0 && cluster.level >= FEATURE_LEVEL_0_9) {
+        return cluster_accept_single(&cluster, found);
     }
     if (dismissal->member.size == 0) {
-        state = CLAIM_REPLICATED;
+        state = CLAIM_CLUSTER;
     }
     const struct slice key = claim_key(&bytes, state, cluster.prefix, dismissal->member);
-    const int rc = store_get(write->txn, STORE_CLAIM, key, &value);
 
+    rc = store_get(write->txn, STORE_CLAIM, key, &value);
     if (rc != STORE_OK) {
         return store_ignore_missing(rc);
     }

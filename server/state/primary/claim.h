@@ -5,8 +5,8 @@
  * member key together with its lock, although its PostgreSQL keeps running. Its "claim" outlives
  * both keys, so that operators can be warned (docs/reference/patroni-status.md#former-primaries).
  *
- * Claims are derived from Patroni's keys alone, and no lookup depends on them. Functions that
- * return int return an enum store_error. */
+ * The same table records which clusters exist. Claims are derived from Patroni's keys alone, and no
+ * lookup depends on them. Functions that return int return an enum store_error. */
 
 #include "server/state/primary/primary_write.h"
 
@@ -19,8 +19,9 @@ enum claim_state {
     CLAIM_NONE = 0,
     /* The member key has expired, but no other member has taken the lock since. */
     CLAIM_SILENT = 1,
-    /* Not a member's claim: the cluster has had more than one member. The member is empty. */
-    CLAIM_REPLICATED = 2,
+    /* The cluster's own record, whose member is empty. It lasts from the first member key until the
+     * cluster's keys are removed. Below FEATURE_LEVEL_0_9, it begins with the second member key. */
+    CLAIM_CLUSTER = 2,
     /* The member holds the lock, or its member key says that it is a primary. */
     CLAIM_ACTIVE = 3,
     /* The member key has expired, and another member has taken the lock. */
@@ -37,6 +38,7 @@ struct claim {
     /* When it became CLAIM_FORMER, in Unix milliseconds, or 0 if that is unknown. A former primary
      * that returns without a demotion keeps this time until it takes the lock. */
     uint64_t since_ms;
+    bool single; /* CLAIM_CLUSTER: it has had only one member, or an operator has accepted that. */
 };
 
 /* --- reading --- */
@@ -50,6 +52,9 @@ int claim_scan_next(struct primary_scan *scan, struct claim *out);
 /* Returns 0 if the member has a claim in this state, and STORE_ENOTFOUND if it has not. */
 int claim_find(struct store_txn *txn, enum claim_state state, struct slice prefix,
                struct slice member);
+/* Reads the CLAIM_CLUSTER record of the cluster whose keys start with `prefix`. `out` borrows from
+ * `txn` and `prefix`. Returns STORE_ENOTFOUND if there is none. */
+int claim_cluster_get(struct store_txn *txn, struct slice prefix, struct claim *out);
 /* Decodes a STORE_CLAIM record, from which `out` borrows. Returns false if it is malformed. */
 bool claim_decode(struct slice key, struct slice value, struct claim *out);
 /* Returns true if a STORE_CLAIM record from a backup is well-formed. */
@@ -60,16 +65,17 @@ bool claim_record_valid(struct slice key, struct slice value);
 /* Updates the claims to match the changes that a command has made. `mark` is what
  * store_changes_mark returned before the command ran. */
 int claim_follow(const struct primary_write *write, size_t mark);
-/* Updates the claims of all running members. Call it after a restore, because an idle
- * primary does not write its keys again. */
+/* Updates the claims of all running members, and searches all keys for stopped clusters. Call it
+ * after a restore and at FEATURE_LEVEL_0_9, because these clusters may not write again. */
 int claim_rebuild(const struct primary_write *write);
 
-/* An operator's request to end a warning. An empty `member` stands for CLAIM_REPLICATED. */
+/* An operator's request to end a warning. An empty `member` stands for a missing replica. */
 struct claim_dismissal {
     struct slice leader_key;
     struct slice member;
 };
-/* Removes a claim in the state CLAIM_FORMER or CLAIM_REPLICATED. Sets `*found` if there was one. */
+/* Forgets a former primary, or that the cluster has had a second member. Sets `*found` if there was
+ * such a record. */
 int claim_dismiss(const struct primary_write *write, const struct claim_dismissal *dismissal,
                   bool *found);
 

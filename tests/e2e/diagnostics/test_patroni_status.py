@@ -122,6 +122,7 @@ def test_clusters_are_found_without_services_and_without_members(one):
     assert status_of(keys_only) == ("no-primary", [])
     keys_only.lead()
     assert status_of(keys_only) == ("unprotected", []) and problems_of(keys_only) == "no-service"
+    members = [MemberRecords(one, scope, 1, register=False) for scope in ("down", "down-too")]
     for key in [
         "down",
         "down-too/config",
@@ -132,6 +133,8 @@ def test_clusters_are_found_without_services_and_without_members(one):
         "",
     ]:
         assert one.put("service/" + key, "{}")
+    for member in members:
+        member.expire()
     found = clusters(one)
     assert (
         found["service/down/leader"]["Status"]
@@ -366,6 +369,7 @@ def test_replication_and_pause_are_shown_and_the_loss_of_the_last_replica_is_a_w
 
 def test_the_list_can_be_filtered_paged_and_waited_for(one):
     members = [primary(one, "page%d" % number, 1, namespace="paged") for number in range(4)]
+    one.put(members[3].prefix + "/config", "{}")
     catalog = (
         'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" } '
         'key_prefix "paged/" { policy = "read" }'

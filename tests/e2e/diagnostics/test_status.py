@@ -111,10 +111,8 @@ def test_a_large_site_fits_the_screen_with_the_worst_first(one):
 
 @pytest.mark.default
 def test_the_first_line_can_name_a_cluster_whose_key_is_not_utf8(one):
-    one.store("service/a%FFb/initialize", "1")
-    one.store("service/a%FFb/config", '{"ttl": 30}')
-    MemberRecords(one, "a%FFb", 1, "primary", register=False).lead()
-    assert "WARNING. a\ufffdb " in screen(one, 1)
+    MemberRecords(one, "pg", 1, "primary", register=False, namespace="a%FFb").lead()
+    assert "WARNING. a\ufffdb/pg " in screen(one, 1)
 
 
 @pytest.mark.default

@@ -433,6 +433,7 @@ static void pages_are_in_the_order_of_keys_or_of_statuses(void **state)
         actors[i] = create(&site, i);
     }
     put(&site, &actors[1], COMMAND_KV_SET, "config", "{\"pause\":true}");
+    put(&site, &actors[3], COMMAND_KV_SET, "config", "{}");
     expire(&site, &actors[3]);
     depose(&site, 4);
     struct patroni_scan scan = {.index = site.index, .by_status = true, .limit = 2};

@@ -11,14 +11,21 @@
 /* A script has steps that are separated by semicolons. Members are single letters. */
 #define PAIR "join a; lead a; say a primary running; join b; "
 #define FAILOVER PAIR "expire a; lead b; say b primary running; "
+/* The step "on" chooses the node and the address for the following steps. */
+#define LEADING_A "on n h:1; join a; lead a; say a primary running; put config {}; "
+#define REPLACED_A LEADING_A "expire a; on m i:1; join b; lead b; "
+#define SYSTEM_ID "7000000000000000001"
 
-static const struct {
+struct claim_case {
     const char *name, *script;
     /* The claims: a capital for a former primary, a letter for an active claim, '?' and a letter
-     * for a silent one, and '2' if the cluster has had two members. */
+     * for a silent one. The cluster's record is '2' if it has had two members, and otherwise '1'.
+     */
     const char *claims;
     const char *journal; /* The entries about former primaries and pauses. */
-} cases[] = {
+};
+
+static const struct claim_case cases[] = {
     {"healthy", PAIR, "2a", ""},
     {"one member", "join a; lead a", "a", ""},
     {"the lock is still free", PAIR "expire a", "?a2", ""},
@@ -56,11 +63,46 @@ static const struct {
     {"resumed", PAIR "put config {\"pause\":false,\"x\":{\"pause\":true}}; expire b", "2a", ""},
 };
 
+/* The step "upgrade" raises the feature level to FEATURE_LEVEL_0_9. */
+static const struct claim_case upgraded_cases[] = {
+    {"the first member key", "upgrade; join a", "1", ""},
+    {"keys without a member", "upgrade; put initialize " SYSTEM_ID "; put config {}", "", ""},
+    {"the second member", "upgrade;" PAIR "expire b", "2a", ""},
+    {"one member is accepted", "upgrade;" PAIR "expire b; dismiss; say a primary running", "1a",
+     ""},
+    {"a replica after that", "upgrade;" PAIR "expire b; dismiss; join b", "2a", ""},
+    {"stopped", "upgrade; join a; put initialize 1; expire a", "1", ""},
+    {"never initialized", "upgrade; join a; expire a", "", ""},
+    {"a failed bootstrap", "upgrade; join a; put initialize 1; del initialize", "1", ""},
+    {"removed while it runs", "upgrade;" PAIR "put initialize 1; put config {}; del", "", ""},
+    {"removed without initialize", "upgrade;" REPLACED_A "del", "", "silent dismissed "},
+    {"the old level needs initialize", REPLACED_A "del config", "bA", "silent "},
+    {"running at the upgrade", "join a; upgrade", "1", ""},
+    {"stopped at the upgrade", "put initialize " SYSTEM_ID "; upgrade", "1", ""},
+    {"listed before the upgrade", "put initialize 1; put config {}; upgrade", "1", ""},
+    {"another program's key", "put initialize 1; upgrade", "", ""},
+    {"removed before the upgrade", "join a; join b; put config {}; del; upgrade", "", ""},
+
+    {"renamed", "upgrade;" LEADING_A "expire a; join c; lead c", "1c", ""},
+    {"renamed within the TTL", "upgrade;" LEADING_A "join c; expire a; lead c", "1c", ""},
+    {"renamed after a failover", "upgrade;" REPLACED_A "on n h:1; join c", "2b",
+     "silent dismissed "},
+    {"renamed before the upgrade", LEADING_A "expire a; join c; lead c; upgrade", "1c",
+     "silent dismissed "},
+    {"renamed at the old level", LEADING_A "expire a; join c; lead c", "cA", "silent "},
+    {"another node", "upgrade;" REPLACED_A "on m h:1; join c", "2bA", "silent "},
+    {"another address", "upgrade;" REPLACED_A "on n j:1; join c", "2bA", "silent "},
+    {"another port", "upgrade;" REPLACED_A "on n h:2; join c", "2bA", "silent "},
+    {"no address", "upgrade;" FAILOVER, "2bA", "silent "},
+    {"the port may be occupied", "upgrade;" REPLACED_A "on n h:1; join c replica starting", "2bA",
+     "silent "},
+};
+
 struct run {
     struct fixture fixture;
     struct buffer command;
     uint64_t index;
-    char prefix[32];
+    char prefix[32], node[16], address[64];
 };
 
 static void run_apply(struct run *run, enum journal_cause cause)
@@ -88,10 +130,19 @@ static void run_kv(struct run *run, enum command_kv_verb verb, const char *suffi
     run_apply(run, JOURNAL_NO_CAUSE);
 }
 
+static void run_move(struct run *run, const char *node, const char *address)
+{
+    (void)snprintf(run->node, sizeof(run->node), "%s", node);
+    (void)snprintf(run->address, sizeof(run->address), "%s", address);
+    command_encode_register(&run->command, &(struct catalog_registration){
+                                               .node = {.name = text(node), .address = text("1")}});
+    run_apply(run, JOURNAL_NO_CAUSE);
+}
+
 static void run_step(struct run *run, const char *step)
 {
     char verb[16], name[16] = "", first[64] = "replica", second[16] = "running";
-    char key[64], value[160];
+    char key[64], value[256];
 
     if (sscanf(step, "%15s %15s %63s %15s", verb, name, first, second) < 1) {
         return;
@@ -102,17 +153,24 @@ static void run_step(struct run *run, const char *step)
         (void)snprintf(value, sizeof(value), "pg-%s", name);
         command_encode_session_create(&run->command, &(struct session){.id = id,
                                                                        .name = text(value),
-                                                                       .node = text("n"),
+                                                                       .node = text(run->node),
                                                                        .ttl = text(""),
                                                                        .behavior = SESSION_DELETE});
         run_apply(run, JOURNAL_NO_CAUSE);
     }
     if (strcmp(verb, "say") == 0 || strcmp(verb, "join") == 0) {
         (void)snprintf(key, sizeof(key), "members/%s", name);
-        (void)snprintf(value, sizeof(value), "{\"role\":\"%s\",\"state\":\"%s\"}", first, second);
+        (void)snprintf(value, sizeof(value),
+                       "{\"role\":\"%s\",\"state\":\"%s\",\"conn_url\":\"postgres://%s/db\"}",
+                       first, second, run->address);
         run_kv(run, COMMAND_KV_LOCK, key, value, &id);
     } else if (strcmp(verb, "lead") == 0) {
         run_kv(run, COMMAND_KV_LOCK, "leader", name, &id);
+    } else if (strcmp(verb, "on") == 0) {
+        run_move(run, name, first);
+    } else if (strcmp(verb, "upgrade") == 0) {
+        command_encode_feature_level(&run->command, FEATURE_LEVEL_0_9);
+        run_apply(run, JOURNAL_NO_CAUSE);
     } else if (strcmp(verb, "put") == 0) {
         run_kv(run, COMMAND_KV_SET, name, first, NULL);
     } else if (strcmp(verb, "del") == 0) {
@@ -142,9 +200,7 @@ static void run_begin(struct run *run)
     *run = (struct run){.prefix = "service/pg"};
     fixture_open(&run->fixture);
     fixture_begin(&run->fixture);
-    command_encode_register(&run->command, &(struct catalog_registration){
-                                               .node = {.name = text("n"), .address = text("1")}});
-    run_apply(run, JOURNAL_NO_CAUSE);
+    run_move(run, "n", "");
 }
 
 static void run_end(struct run *run)
@@ -164,7 +220,7 @@ static void describe_claims(struct run *run, struct buffer *out)
             claim_scan_begin(&scan, &run->fixture.txn, (enum claim_state)state, text(run->prefix)),
             0);
         while (claim_scan_next(&scan, &claim) == STORE_OK) {
-            const int letter = state == CLAIM_REPLICATED ? '2' : claim.member.data[0];
+            const int letter = state == CLAIM_CLUSTER ? '2' - claim.single : claim.member.data[0];
 
             buffer_printf(out, state == CLAIM_SILENT ? "?%c" : "%c",
                           state == CLAIM_FORMER ? letter - 'a' + 'A' : letter);
@@ -189,26 +245,37 @@ static void describe_journal(struct run *run, struct buffer *out)
     store_scan_end(&scan.scan);
 }
 
-static void a_claim_lasts_until_its_member_reports_a_demotion(void **state)
+static void run_cases(const struct claim_case *table, size_t count)
 {
-    (void)state;
-    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+    for (size_t i = 0; i < count; i++) {
         struct buffer claims = {0}, journal = {0};
         struct run run;
 
         run_begin(&run);
-        run_script(&run, cases[i].script);
+        run_script(&run, table[i].script);
         describe_claims(&run, &claims);
         describe_journal(&run, &journal);
-        if (!slice_equal(buffer_slice(&claims), text(cases[i].claims)) ||
-            !slice_equal(buffer_slice(&journal), text(cases[i].journal))) {
-            fail_msg("%s: claims \"%.*s\", journal \"%.*s\"", cases[i].name, (int)claims.size,
+        if (!slice_equal(buffer_slice(&claims), text(table[i].claims)) ||
+            !slice_equal(buffer_slice(&journal), text(table[i].journal))) {
+            fail_msg("%s: claims \"%.*s\", journal \"%.*s\"", table[i].name, (int)claims.size,
                      buffer_slice(&claims).data, (int)journal.size, buffer_slice(&journal).data);
         }
         buffer_deinit(&claims);
         buffer_deinit(&journal);
         run_end(&run);
     }
+}
+
+static void a_claim_lasts_until_its_member_reports_a_demotion(void **state)
+{
+    (void)state;
+    run_cases(cases, ARRAY_COUNT(cases));
+}
+
+static void a_cluster_lasts_as_long_as_its_keys_and_a_successor_ends_a_claim(void **state)
+{
+    (void)state;
+    run_cases(upgraded_cases, ARRAY_COUNT(upgraded_cases));
 }
 
 static void abandoned_clusters_do_not_displace_a_former_primary(void **state)
@@ -218,10 +285,10 @@ static void abandoned_clusters_do_not_displace_a_former_primary(void **state)
 
     (void)state;
     run_begin(&run);
-    run_script(&run, FAILOVER "session c");
+    run_script(&run, "upgrade;" FAILOVER "session c");
     for (int i = 0; i < CLAIMS_MAX + 10; i++) {
         (void)snprintf(run.prefix, sizeof(run.prefix), "n%d/pg", i);
-        run_script(&run, "say c primary running; del members/c");
+        run_script(&run, "say c primary running; put config {}; del members/c");
     }
     assert_int_equal(store_table_count(&run.fixture.txn, STORE_CLAIM, &count), 0);
     assert_int_equal(count, CLAIMS_MAX);
@@ -257,6 +324,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_claim_lasts_until_its_member_reports_a_demotion),
+        cmocka_unit_test(a_cluster_lasts_as_long_as_its_keys_and_a_successor_ends_a_claim),
         cmocka_unit_test(abandoned_clusters_do_not_displace_a_former_primary),
         cmocka_unit_test(settings_are_read_as_patroni_reads_them),
     };

@@ -279,6 +279,10 @@ struct agent {
     uint64_t full_due_ms;
     uint64_t retry_at_ms;
     uint64_t backoff_ms;
+    /* While ACLs deny the node's record: the last delay before sending it again, and otherwise 0.
+     */
+    uint64_t node_backoff_ms;
+    uint64_t node_retry_at_ms; /* when that delay ends, or 0 if none is running */
     /* Until this time, repeated sync failures are logged at debug level instead of as warnings. */
     uint64_t warn_at_ms;
     /* Another comparison with the catalog is needed, because the last one failed or a write has

@@ -37,7 +37,7 @@ struct agent_proposal {
 enum agent_outcome {
     AGENT_OUTCOME_DONE,
     /* ACLs denied the write. The agent treats the record as synced, so it does not try again before
-     * the next comparison with the catalog. */
+     * the next comparison with the catalog. agent_proposal_complete_node makes an exception. */
     AGENT_OUTCOME_DENIED,
     AGENT_OUTCOME_REFUSED, /* The catalog rejected the record. */
     AGENT_OUTCOME_FAILED,  /* There is no leader, or it is unknown whether the write was applied. */
@@ -240,15 +240,41 @@ static void agent_proposal_complete_service(struct agent *agent,
     }
 }
 
+/* A renamed host is denied until the leader has taken the node ID from its former name, and Patroni
+ * gets no session meanwhile. A denied node is therefore sent again. The delay grows slowly, so that
+ * little of Patroni's retry_timeout is lost. It is separate from the backoff of other writes,
+ * because a service's own token may work although the agent's never will. */
+static void agent_proposal_complete_node(struct agent *agent, const struct agent_proposal *proposal,
+                                         enum agent_outcome outcome)
+{
+    const bool synced = agent_sync_complete(&agent->node, proposal->object.generation, outcome);
+
+    if (outcome == AGENT_OUTCOME_DENIED && agent->node_backoff_ms < AGENT_RETRY_MS_MAX) {
+        agent->node_backoff_ms += agent->node_backoff_ms / 4;
+        if (agent->node_backoff_ms == 0) {
+            agent->node_backoff_ms = AGENT_RETRY_MS_MIN;
+        }
+        agent->node_retry_at_ms = uv_now(agent->loop) + agent->node_backoff_ms;
+    }
+    if (outcome != AGENT_OUTCOME_DONE) {
+        return;
+    }
+    if (synced) {
+        log_write(LOG_INFO, "agent", "Synced node info");
+    }
+    if (agent->node_backoff_ms != 0) {
+        agent->node_backoff_ms = 0;
+        agent->node_retry_at_ms = 0;
+        agent_catalog_changed(agent); /* The services were denied for the same reason. */
+    }
+}
+
 static void agent_proposal_complete(struct agent *agent, const struct agent_proposal *proposal,
                                     enum agent_outcome outcome)
 {
     switch (proposal->kind) {
     case AGENT_PROPOSAL_NODE:
-        if (agent_sync_complete(&agent->node, proposal->object.generation, outcome) &&
-            outcome == AGENT_OUTCOME_DONE) {
-            log_write(LOG_INFO, "agent", "Synced node info");
-        }
+        agent_proposal_complete_node(agent, proposal, outcome);
         break;
     case AGENT_PROPOSAL_SERVICE:
         agent_proposal_complete_service(agent, proposal, outcome);
@@ -285,9 +311,14 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
     if (error == 0 && result->status == COMMAND_DENIED) {
         static const char *const what[] = {"Node info update", "Service registration",
                                            "Check registration"};
+        enum log_level level = LOG_WARN;
 
+        if (proposal->kind == AGENT_PROPOSAL_NODE && agent->node_backoff_ms != 0 &&
+            agent->node_backoff_ms < AGENT_RETRY_MS_MAX) {
+            level = LOG_DEBUG; /* The first denial has been logged. */
+        }
         outcome = AGENT_OUTCOME_DENIED;
-        log_write(LOG_WARN, "agent", "%s blocked by ACLs: id=%s error=\"%s\"", what[proposal->kind],
+        log_write(level, "agent", "%s blocked by ACLs: id=%s error=\"%s\"", what[proposal->kind],
                   proposal->kind == AGENT_PROPOSAL_NODE ? agent->node_id : proposal->object.id,
                   failure);
     }

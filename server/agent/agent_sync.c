@@ -128,6 +128,20 @@ static uint64_t agent_sync_release_outputs(struct agent *agent, uint64_t now_ms)
     return due_ms;
 }
 
+/* Marks a denied node record as needing to be sent, once its delay has passed. Returns the earlier
+ * of `due_ms` and the end of that delay. */
+static uint64_t agent_sync_release_node(struct agent *agent, uint64_t now_ms, uint64_t due_ms)
+{
+    if (agent->node_retry_at_ms != 0 && agent->node_retry_at_ms <= now_ms) {
+        agent->node_retry_at_ms = 0;
+        agent->node.state = AGENT_SYNC_DIRTY;
+    }
+    if (agent->node_retry_at_ms != 0 && agent->node_retry_at_ms < due_ms) {
+        return agent->node_retry_at_ms;
+    }
+    return due_ms;
+}
+
 void agent_sync_on_timer(uv_timer_t *timer)
 {
     struct agent *agent = timer->data;
@@ -153,6 +167,8 @@ void agent_sync_on_timer(uv_timer_t *timer)
         agent->full_due_ms = UINT64_MAX;
     }
     uint64_t due_ms = agent_sync_release_outputs(agent, now_ms);
+
+    due_ms = agent_sync_release_node(agent, now_ms, due_ms);
     if (agent->compared) {
         agent_declare_review(agent);
         agent_send_changes(agent);

@@ -10,6 +10,7 @@
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
 #include "server/net/http/http_writer.h"
+#include "server/state/patroni/patroni.h"
 
 enum { EXPLAIN_INDENT = 12, INCIDENT_INDENT = 10 };
 
@@ -172,32 +173,14 @@ static bool has_spans(const json_t *history)
     return json_array_size(json_object_get(history, "Spans")) > 0;
 }
 
-/* Returns true if `key` is `name`, or ends with the whole path segments in `name`. */
-static bool key_ends_with(struct slice key, struct slice name)
+/* Returns true if the leader key is `name`, or belongs to a cluster with that scope or
+ * NAMESPACE/SCOPE. A scope covers all of its Citus groups. */
+static bool leader_key_matches(struct slice key, struct slice name)
 {
-    return slice_take_suffix(&key, name) && (key.size == 0 || key.data[key.size - 1] == '/');
-}
+    struct slice prefix = key;
 
-/* Returns the leader key of the only cluster that has this scope, NAMESPACE/SCOPE or leader key, or
- * else NULL. It borrows from `clusters`. */
-static const char *leader_key_of(const json_t *clusters, struct slice name)
-{
-    const char *found = NULL;
-
-    for (size_t i = 0; i < json_array_size(clusters); i++) {
-        const struct slice key = json_get_slice(json_array_get(clusters, i), "LeaderKey");
-        struct slice prefix = key;
-
-        (void)slice_take_suffix(&prefix, SLICE_LITERAL("/leader"));
-        if (!slice_equal(key, name) && !key_ends_with(prefix, name)) {
-            continue;
-        }
-        if (found != NULL) {
-            return NULL;
-        }
-        found = key.data;
-    }
-    return found;
+    (void)slice_take_suffix(&prefix, PATRONI_LEADER);
+    return slice_equal(key, name) || patroni_prefix_has_scope(prefix, name);
 }
 
 /* Requests the clusters whose leader key contains `name`. The server omits what the token may not
@@ -252,54 +235,92 @@ static json_t *explain_fetch_unlisted(const struct cli_call *call, const char *n
     return history;
 }
 
-/* Requests the history of a cluster or a key. Returns as cli_read(). */
-static json_t *explain_fetch_name(const struct cli_call *call, const char *name, struct errmsg *err)
+/* Adds the history of each cluster that `name` stands for to `histories`, or else that of a key.
+ * Returns false and sets `err` if a request fails. */
+static bool explain_fetch_name(const struct cli_call *call, const char *name, json_t *histories,
+                               struct errmsg *err)
 {
     struct cli_response response = {0};
     json_t *clusters = explain_fetch_clusters(call, name, &response, err);
-    const char *leader_key = leader_key_of(clusters, slice_from_text(name));
-    json_t *history = NULL;
+    bool good = response.status != 0;
 
-    if (leader_key != NULL) {
-        history = explain_fetch(call, "key", leader_key, &response, err);
-    } else if (response.status != 0) {
-        history = explain_fetch_unlisted(call, name, err);
+    for (size_t i = 0; good && i < json_array_size(clusters); i++) {
+        const char *key = json_get_text(json_array_get(clusters, i), "LeaderKey");
+
+        if (leader_key_matches(slice_from_text(key), slice_from_text(name))) {
+            json_t *history = explain_fetch(call, "key", key, &(struct cli_response){0}, err);
+
+            good = json_object_set_new_nocheck(histories, key, history) == 0;
+        }
     }
     json_decref(clusters);
-    return history;
+    if (!good || json_object_size(histories) > 0) {
+        return good;
+    }
+    return json_object_set_new_nocheck(histories, name, explain_fetch_unlisted(call, name, err)) ==
+           0;
+}
+
+/* Prints one history, or several under their leader keys. */
+static void print_histories(const struct cli_call *call, json_t *histories, const char *target,
+                            const char *name)
+{
+    const bool several = json_object_size(histories) > 1;
+    const char *key, *separator = "";
+    json_t *history;
+
+    if (several && cli_wants_json(call)) {
+        cli_print_json(histories);
+        return;
+    }
+    json_object_foreach(histories, key, history)
+    {
+        if (several) {
+            (void)printf("%s==> ", separator);
+            cli_print_harmless(slice_from_text(key));
+            (void)putchar('\n');
+            separator = "\n";
+        }
+        if (cli_wants_json(call)) {
+            cli_print_json(history);
+        } else {
+            print_response(history, target, name, cli_option_on(call, "verbose"));
+        }
+    }
 }
 
 int cli_explain(const struct cli_call *call)
 {
     const char *target = call->argc == 2 ? call->argv[0] : "key";
     struct errmsg err = {"out of memory"};
-    json_t *response;
+    bool good;
 
     if (call->argc == 0 || (strcmp(target, "key") != 0 && strcmp(target, "node") != 0 &&
                             strcmp(target, "service") != 0)) {
         return cli_misuse(call, "Specify SCOPE, KEY, \"node NAME\" or \"service NAME\".");
     }
     const char *name = call->argv[call->argc - 1] + (call->argv[call->argc - 1][0] == '/');
+    json_t *histories = json_object();
 
     if (call->argc == 1) {
-        response = explain_fetch_name(call, name, &err);
+        good = explain_fetch_name(call, name, histories, &err);
     } else {
-        response = explain_fetch(call, target, name, &(struct cli_response){0}, &err);
+        json_t *history = explain_fetch(call, target, name, &(struct cli_response){0}, &err);
+
+        good = json_object_set_new_nocheck(histories, name, history) == 0;
     }
-    if (response == NULL) {
+    if (!good) {
+        json_decref(histories);
         return cli_fail("Error reading the journal: %s", err.text);
     }
-    if (cli_wants_json(call)) {
-        cli_print_json(response);
-    } else {
-        print_response(response, target, name, cli_option_on(call, "verbose"));
-    }
-    if (json_is_false(json_object_get(response, "KnownLeader"))) {
+    print_histories(call, histories, target, name);
+    if (json_is_false(
+            json_object_get(json_object_iter_value(json_object_iter(histories)), "KnownLeader"))) {
         (void)fprintf(stderr, "\nThe server that responded has NO LEADER. Events since it lost the "
                               "leader are not in the journal yet.\nRun `proconsul members` and "
                               "check that more than half of the servers are alive.\n");
     }
-    json_decref(response);
+    json_decref(histories);
     return 0;
 }
 

@@ -167,6 +167,24 @@ static bool clusters_add(struct site *site, const json_t *options)
     return true;
 }
 
+static bool coordinators_add(struct site *site, const json_t *options)
+{
+    const char *name;
+
+    for (size_t i = 0; (name = site_item(options, "coordinator", i)) != NULL; i++) {
+        json_t *host = json_object_get(site->hosts, name);
+
+        if (!site_list_has(options, "database", name)) {
+            return site_error(
+                site, "-coordinator names %s, which is not among the hosts of -database", name);
+        }
+        (void)json_object_set(host, "coordinator", json_true());
+        site_list_add(host, "services",
+                      site_coordinator_service(site, site_item(options, "scope", 0)));
+    }
+    return true;
+}
+
 static bool options_apply(struct site *site)
 {
     json_t *options = options_collect(site), *named = site_keep(site, json_object());
@@ -175,7 +193,7 @@ static bool options_apply(struct site *site)
     if (!options_check(site, options) || !hosts_add(site, options, "replace", named) ||
         !hosts_add(site, options, "server", named) ||
         !hosts_add(site, options, "database", named) || !hosts_add(site, options, "app", named) ||
-        !clusters_add(site, options)) {
+        !clusters_add(site, options) || !coordinators_add(site, options)) {
         return false;
     }
     /* Beside database hosts, an application host with the service could pose as a replica. */
@@ -332,6 +350,7 @@ static int run(const struct cli_call *call)
     {"port", CLI_UINT, NULL, "PostgreSQL's port in that cluster. Default: 5432, unless another cluster on its hosts may have it."}, \
     {"dbname", CLI_TEXT, "name,...", "Databases of that cluster, for PgBouncer. Default: the scope."}, \
     {"replica-port", CLI_TEXT, "port,...", "Ports under which the database hosts of this command define the service db-replica."}, \
+    {"coordinator", CLI_TEXT, "name,...", "With Citus, the database hosts of this command that belong to group 0."}, \
     {"app", CLI_TEXT, "name[=ip],...", "Application hosts, which only look up names."}, \
     {"uses", CLI_TEXT, "scope,...", "Clusters that the application hosts use. Default: those of -scope, or else all."}, \
     {"service", CLI_TEXT, "name,...", "Services that the database hosts of this command, or else its application hosts, may define in files."}

@@ -18,6 +18,7 @@ static const struct attribute {
     {"host", "server", JSON_TRUE, "true"},
     {"host", "services", JSON_ARRAY, "[\"web\"]"},
     {"host", "replica_ports", JSON_ARRAY, "[\"5432\"]"},
+    {"host", "coordinator", JSON_TRUE, "true"},
     {"host", "uses", JSON_ARRAY, "[\"shop\"]"},
     {"cluster", "hosts", JSON_ARRAY, "[\"db-1\", \"db-2\"]"},
     {"cluster", "alias", JSON_STRING, "shop"},

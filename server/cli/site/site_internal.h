@@ -114,6 +114,10 @@ void site_complete_cluster(struct site *site, const char *scope);
 void site_use_all_clusters(struct site *site, json_t *host);
 /* Returns the service that Patroni registers for `scope`. */
 const char *site_service_of(struct site *site, const char *scope);
+/* Returns the service that leads only to the Citus coordinator of `scope`. */
+const char *site_coordinator_service(struct site *site, const char *scope);
+/* Returns the scope of a host's only cluster, or NULL if it has none or several. */
+const char *site_only_cluster(const struct site *site, const char *host);
 /* Returns the name by which clients know an item of `databases`, which is "NAME[=DATABASE]". */
 const char *site_database_name(struct site *site, const char *item);
 

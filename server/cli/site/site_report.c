@@ -15,6 +15,7 @@ struct effect {
 
 static const struct effect file_effects[] = {
     {"*.pem", RELOAD},
+    {"coordinator.hcl", RELOAD},
     {"replica-ports.hcl", RELOAD},
     {"patroni-*", "update Patroni's settings and reload it"},
     {"pgbouncer.ini", "reload PgBouncer"},
@@ -58,19 +59,49 @@ static void add_agent_actions(struct site *site, json_t *host, const char *name)
     }
 }
 
+/* Returns the action that any change of a host's file needs, or NULL if there is none. */
+static const char *file_effect(const char *file)
+{
+    for (size_t i = 0; i < ARRAY_COUNT(file_effects); i++) {
+        if (fnmatch(file_effects[i].subject, file, 0) == 0) {
+            return file_effects[i].action;
+        }
+    }
+    return NULL;
+}
+
+/* Asks for a switchover if a database host has been renamed or deleted in the description. */
+static void print_switchover(const struct site *site, const char *name, const json_t *host)
+{
+    const char *file;
+
+    /* `site remove` has already checked for a primary. */
+    if (json_object_get(site->hosts, name) != NULL ||
+        strcmp(site->call->command->name, "remove") == 0) {
+        return;
+    }
+    for (size_t i = 0; (file = site_item(host, "files", i)) != NULL; i++) {
+        if (fnmatch("patroni-*", file, 0) == 0) {
+            (void)printf("==> If %s runs a primary, run `patronictl switchover` first. Patroni's "
+                         "sessions there end, even if the host is only renamed.\n",
+                         name);
+            return;
+        }
+    }
+}
+
 static void print_host(struct site *site, const char *name, json_t *host)
 {
     const char *directory = site_format(site, "hosts/%s", name), *file;
     const char *action = "no reload or restart is needed";
 
     for (size_t i = 0; (file = site_item(host, "files", i)) != NULL; i++) {
-        if (fnmatch("*.hcl", file, 0) == 0 && strcmp(file, "replica-ports.hcl") != 0) {
+        const char *effect = file_effect(file);
+
+        if (effect != NULL) {
+            site_list_add(host, "actions", effect);
+        } else if (fnmatch("*.hcl", file, 0) == 0) {
             add_agent_actions(site, host, site_format(site, "%s/%s", directory, file));
-        }
-        for (size_t k = 0; k < ARRAY_COUNT(file_effects); k++) {
-            if (fnmatch(file_effects[k].subject, file, 0) == 0) {
-                site_list_add(host, "actions", file_effects[k].action);
-            }
         }
     }
     if (site_list_has(host, "actions", RESTART)) {
@@ -108,6 +139,10 @@ static void print_changes(struct site *site)
         } else if (strcmp(file, "token-ids") != 0 && strcmp(file, "primary-names") != 0) {
             site_list_add(site_child(hosts, host), "files", file);
         }
+    }
+    json_object_foreach(hosts, name, value)
+    {
+        print_switchover(site, name, value);
     }
     json_object_foreach(hosts, name, value)
     {

@@ -209,7 +209,39 @@ static void put_replica_services(struct buffer *out, const json_t *host)
     }
 }
 
+/* The agent ties this service to the lock of the group whose Patroni responds to its check. */
+static void put_coordinator_service(struct buffer *out, struct site *site, const char *scope)
+{
+    const json_t *port = json_object_get(json_object_get(site->clusters, scope), "port");
+
+    buffer_printf(out,
+                  GENERATED
+                  "# The primary of Citus group 0. See docs/how-to/applications.md#citus.\n"
+                  "services {\n"
+                  "  name   = \"%s\"\n"
+                  "  tags   = [\"primary\", \"master\"]\n"
+                  "  port   = %d\n"
+                  "  checks = [{ http = \"http://127.0.0.1:8008/primary\", interval = \"2s\" }]\n"
+                  "}\n",
+                  site_coordinator_service(site, scope), (int)json_integer_value(port));
+}
+
 /* --- other programs --- */
+
+/* Returns the service through which applications reach a cluster. With Citus, the service that
+ * Patroni registers also leads to the workers. */
+static const char *application_service(struct site *site, const char *scope)
+{
+    const json_t *cluster = json_object_get(site->clusters, scope);
+    const char *name;
+
+    for (size_t i = 0; (name = site_item(cluster, "hosts", i)) != NULL; i++) {
+        if (json_is_true(json_object_get(json_object_get(site->hosts, name), "coordinator"))) {
+            return site_coordinator_service(site, scope);
+        }
+    }
+    return site_service_of(site, scope);
+}
 
 /* Appends a line of YAML. Debian's pg_createconfig_patroni pastes the line into a sed command,
  * which a plain slash would end. Both sed and YAML read an escaped slash as a slash. */
@@ -277,18 +309,18 @@ const char site_pgbouncer_settings[] =
     "tcp_keepidle = 1\n"
     "tcp_keepintvl = 1\n";
 
-/* There is no entry `*`, because it would lead the databases of all other clusters into one. */
 /* Returns the DNS name under which applications find the primary of `scope`. */
 static const char *primary_name(struct site *site, const char *scope)
 {
     const char *service = json_get_text(json_object_get(site->clusters, scope), "alias");
 
     if (service[0] == '\0') {
-        service = site_service_of(site, scope);
+        service = application_service(site, scope);
     }
     return site_format(site, "master.%s.service.consul", service);
 }
 
+/* There is no entry `*`, because it would lead the databases of all other clusters into one. */
 static void put_pgbouncer(struct buffer *out, struct site *site, const json_t *host)
 {
     const char *scope, *item;
@@ -438,6 +470,12 @@ static bool add_host(struct site *site, const char *name, const json_t *host,
 
         put_replica_services(&text, host);
         add_file(site, name, "replica-ports.hcl", site_keep_buffer(site, &text));
+    }
+    if (json_is_true(json_object_get(host, "coordinator"))) {
+        struct buffer text = {0};
+
+        put_coordinator_service(&text, site, site_only_cluster(site, name));
+        add_file(site, name, "coordinator.hcl", site_keep_buffer(site, &text));
     }
     if (site_item(host, "uses", 0) != NULL) {
         struct buffer text = {0};

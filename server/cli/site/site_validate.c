@@ -100,6 +100,30 @@ const char *site_service_of(struct site *site, const char *scope)
     return json_string_value(site_keep_buffer(site, &name));
 }
 
+const char *site_coordinator_service(struct site *site, const char *scope)
+{
+    return site_format(site, "%s-coordinator", site_service_of(site, scope));
+}
+
+const char *site_only_cluster(const struct site *site, const char *host)
+{
+    const char *scope, *found = NULL;
+    size_t count = 0;
+    json_t *cluster;
+
+    json_object_foreach(site->clusters, scope, cluster)
+    {
+        if (site_list_has(cluster, "hosts", host)) {
+            found = scope;
+            count++;
+        }
+    }
+    if (count != 1) {
+        return NULL;
+    }
+    return found;
+}
+
 const char *site_database_name(struct site *site, const char *item)
 {
     return site_format(site, "%.*s", (int)strcspn(item, "="), item);
@@ -321,6 +345,26 @@ static bool check_replica_ports(struct site *site, const char *name, const json_
     return true;
 }
 
+/* The coordinator's check calls a fixed port. If another cluster's Patroni responded there, the
+ * name would lead to that cluster. */
+static bool check_coordinator(struct site *site, const char *name, const json_t *host)
+{
+    const char *scope = site_only_cluster(site, name);
+
+    if (!json_is_true(json_object_get(host, "coordinator"))) {
+        return true;
+    }
+    if (scope == NULL) {
+        return site_error_at(site, host, "coordinator",
+                             "%s is a coordinator, so it must belong to exactly one cluster", name);
+    }
+    const char *service = site_coordinator_service(site, scope);
+
+    return site_list_has(host, "services", service) ||
+           site_error_at(site, host, "coordinator",
+                         "%s is a coordinator, so add \"%s\" to its services", name, service);
+}
+
 /* Checks that each database name on an application host leads to one cluster. */
 static bool check_uses(struct site *site, const char *name, const json_t *host)
 {
@@ -385,7 +429,8 @@ bool site_validate(struct site *site)
         if (!check_name(site, block, "", &host_rule, name) ||
             !check_address(site, name, block, addresses) ||
             !check_services(site, name, block, reserved, providers) ||
-            !check_replica_ports(site, name, block) || !check_uses(site, name, block)) {
+            !check_replica_ports(site, name, block) || !check_coordinator(site, name, block) ||
+            !check_uses(site, name, block)) {
             return false;
         }
     }

@@ -279,6 +279,11 @@ static const struct kind {
         {"alias-unresolved", WARNING, QUICK | BRIEF, "The alias {Detail}, which has no address.",
          "Bring that name back, register the alias with another one, or deregister it from the "
          "node {Nodes}. See docs/how-to/maintenance.md#create-an-alias."},
+    [DOCTOR_CITUS_UNNAMED] =
+        {"citus-no-coordinator-name", INFO, 0,
+         "No service leads only to the Citus coordinator {Cluster}.",
+         "The service {Detail} also leads to workers. Define a service on the coordinator's hosts "
+         "alone. See docs/how-to/applications.md#citus."},
     [DOCTOR_READERS_UNFILTERED] =
         {"readers-unfiltered", INFO, 0,
          "The service {Detail} on {Nodes} leads to replicas, however old their data is.",

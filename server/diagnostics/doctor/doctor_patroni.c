@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "dns/dns.h"
+#include "kv/catalog/catalog.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/config/config.h"
@@ -19,7 +20,8 @@ enum {
     STEP_CLUSTERS = 16,
     STEP_NAMES = 128,
     JOURNAL_ENTRIES_MAX = 4096,
-    MEMBERS_MAX = 64, /* The settings of further members are not checked. */
+    MEMBERS_MAX = 64,     /* The settings of further members are not checked. */
+    INSTANCES_MAX = 2048, /* of one service, in the search for Citus workers */
     /* Patroni's defaults (patroni/config.py), in seconds. */
     DEFAULT_TTL = 30,
     DEFAULT_LOOP_WAIT = 10,
@@ -212,6 +214,60 @@ static void cluster_check_members(const struct cluster *cluster)
     buffer_deinit(&fragile);
 }
 
+/* --- Citus --- */
+
+/* Returns true if the service has an instance that is tied to another group than the cluster's.
+ * The keys of all groups start with `parent`. */
+static bool service_has_other_group(const struct cluster *cluster, struct slice name,
+                                    struct slice parent)
+{
+    const struct slice own_key = slice_from_text(cluster->subject.leader_key);
+    struct catalog_scan scan;
+    struct catalog_service service;
+    struct primary_tie tie;
+    bool found = false;
+
+    if (catalog_instances_begin(&scan, cluster->txn, name) != STORE_OK) {
+        return false;
+    }
+    for (int i = 0;
+         !found && i < INSTANCES_MAX && catalog_instances_next(&scan, &service, NULL) == STORE_OK;
+         i++) {
+        found = primary_tie_get(cluster->txn, service.node, service.id, &tie) == STORE_OK &&
+                slice_starts_with(tie.leader_key, parent) && !slice_equal(tie.leader_key, own_key);
+    }
+    catalog_scan_end(&scan);
+    return found;
+}
+
+/* Reports a Citus coordinator, which is group 0, if all of its services also lead to workers. */
+static void cluster_check_coordinator(const struct cluster *cluster)
+{
+    const json_t *instances = json_object_get(cluster->status, "Instances");
+    struct slice parent = cluster->prefix, shared = SLICE_EMPTY;
+
+    if (!slice_take_suffix(&parent, SLICE_LITERAL("/0"))) {
+        return;
+    }
+    parent.size++; /* The slash keeps a longer scope from matching. */
+    for (size_t i = 0; i < json_array_size(instances); i++) {
+        const json_t *instance = json_array_get(instances, i);
+        const struct slice service = json_get_slice(instance, "Service");
+
+        if (!json_is_true(json_object_get(instance, "Tied")) || slice_equal(service, shared)) {
+            continue;
+        }
+        if (!service_has_other_group(cluster, service, parent)) {
+            return;
+        }
+        shared = service;
+    }
+    if (shared.size > 0) {
+        doctor_add(&cluster->round->findings, DOCTOR_CITUS_UNNAMED, cluster->subject, "%.*s",
+                   (int)shared.size, shared.data);
+    }
+}
+
 /* --- the status --- */
 
 /* Reports the cluster's problems, and returns true if one of them can be critical. */
@@ -300,6 +356,7 @@ static void cluster_check(struct doctor_round *round, struct store_txn *txn, con
         cluster_check_settings(&cluster, cluster_json(&cluster, PATRONI_CONFIG));
         cluster_check_early_failover(&cluster);
         cluster_check_members(&cluster);
+        cluster_check_coordinator(&cluster);
     }
     json_decref(cluster.subject.needs);
 }

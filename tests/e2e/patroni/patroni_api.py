@@ -9,10 +9,10 @@ class Port:
     """A listening port that counts its connections and records the paths of HTTP requests.
     `respond` receives a path, and returns the status and the body. `tls` is an SSLContext."""
 
-    def __init__(self, address, respond=lambda path: (400, None), tls=None):
+    def __init__(self, address, respond=lambda path: (400, None), tls=None, port=0):
         self.respond, self.tls = respond, tls
         self.connections, self.paths = 0, []
-        self.socket = socket.create_server((address, 0), backlog=128)
+        self.socket = socket.create_server((address, port), backlog=128)
         self.number = self.socket.getsockname()[1]
         threading.Thread(target=self.serve, daemon=True).start()
 

@@ -366,3 +366,34 @@ def test_replica_ports_become_a_service_that_follows_replication(tmp_path):
     assert actions(directory.run("generate")) == {"d1": "reload the agent"}
     directory.edit('services = ["db-replica"]', "")
     assert 'add "db-replica" to its services' in directory.refuse("generate")
+
+
+def test_citus_applications_get_the_name_of_the_coordinator(tmp_path):
+    directory = Directory(tmp_path)
+    hosts = f"create -server {SERVERS} -database c1,w1 -app a1 -config-dir {directory.path} "
+    for options, error in [
+        ("-scope My_Shop -coordinator a1", "not among the hosts of -database"),
+        ("-scope My_Shop,other -coordinator c1", "exactly one cluster"),
+    ]:
+        assert error in site(tmp_path, *(hosts + options).split()).stderr
+    directory.run(hosts + "-scope My_Shop -coordinator c1")
+    name = "master.my-shop-coordinator.service.consul"
+    assert "host=%s " % name in directory.read("hosts/a1/pgbouncer.ini")
+    assert directory.read("hosts/a1/primary-names") == name + "\n"
+    assert "coordinator" not in str(tree(directory.path / "hosts/w1"))
+    run_program([BINARY, "validate", directory.path / "hosts/c1"], check=True)
+
+    directory.edit("port = 5432", "port = 5433")
+    assert actions(directory.run("generate"))["c1"] == "reload the agent"
+    directory.edit('services = ["my-shop-coordinator"]', "")
+    assert 'add "my-shop-coordinator" to its services' in directory.refuse("generate")
+
+
+def test_the_renaming_of_a_database_host_begins_with_a_switchover(tmp_path):
+    directory = Directory(tmp_path)
+    directory.run(f"create -server {SERVERS} -database d1,d2 -scope shop -app a1")
+    directory.edit('"a1"', '"a0"')
+    assert "switchover" not in directory.run("generate")
+    directory.write("description.hcl", directory.read("description.hcl").replace('"d2"', '"d0"'))
+    steps = directory.run("generate")
+    assert steps.index("If d2 runs a primary, run `patronictl switchover`") < steps.index("==> d0:")

@@ -19,6 +19,7 @@ OPTIONAL_FILES = (
     "server.hcl",
     "ca-key.pem",
     "user-[123]-*.hcl",
+    "coordinator.hcl",
     "replica-ports.hcl",
     "since-0.8.hcl",
 )

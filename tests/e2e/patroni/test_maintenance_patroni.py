@@ -22,7 +22,7 @@ def wait_ok(server):
         assert done.returncode == 0, done.stdout
         return True
 
-    wait_for("the status OK", is_ok, 60)
+    wait_for("the status OK", is_ok, 60, errors=(AssertionError,))
 
 
 def test_a_renamed_member_and_a_removed_scope_leave_no_warning():

@@ -83,6 +83,7 @@ def other_cluster(server, scope):
 @pytest.mark.parametrize("tag", ["master", "replica"])
 def test_another_cluster_fails_the_check_at_once_and_status_gives_the_remedy(site, tag):
     database = Database(site.agents[0], "prod-" + tag, name="db1")
+    database.agent.put("service/%s/config" % database.scope, "{}")
     database.join()
     database.register(database.scope + "/db1", tag, {"FailuresBeforeCritical": 1000})
     wait_for("the name", lambda: database.named(tag), 30)

@@ -496,7 +496,9 @@ static void mux_conn_tick(struct mux_conn *conn, uint64_t now_ms, bool late)
         buffer_deinit(&conn->mux.out);
     }
     conn->wrote = false;
-    if (conn->mux.out.size > 0) {
+    /* The side that opens channels defers only the resets of finished ones. Its next request or
+     * ping carries them, so they never wake the peer. */
+    if (conn->mux.out.size > 0 && !(conn->mux.opens && mux_out_can_wait(&conn->mux))) {
         conn->ticked = true;
         mux_conn_set_due(conn);
     }

@@ -393,6 +393,27 @@ static void test_deferred_frames_are_sent_at_the_next_tick(void **state)
     fixture_close(fixture);
 }
 
+static void test_the_reset_of_a_finished_channel_waits_for_other_output(void **state)
+{
+    struct fixture *fixture = fixture_open("Adc1.");
+    struct mux_conn *conn = fixture->client.mux_conn;
+    struct end *end = open_channel(&fixture->client);
+
+    (void)state;
+    (void)uv_timer_stop(&fixture->client.mux_conns.timer);
+    loop_until(&fixture->loop, fixture->server.count == 1);
+    assert_int_equal(stream_shutdown(&fixture->server.ends[0].stream), 0);
+    loop_until(&fixture->loop, end->status == UV_EOF);
+    stream_close(&end->stream);
+    mux_conn_tick(conn, conn->heard_ms + MUX_CONN_TICK_MS, false);
+    mux_conn_run_deferred(conn);
+    assert_int_equal(conn->mux.out.size, MUX_HEADER_BYTES);
+    mux_conn_tick(conn, conn->heard_ms + MUX_CONN_IDLE_MS, false);
+    mux_conn_run_deferred(conn);
+    assert_int_equal(conn->mux.out.size, 0);
+    fixture_close(fixture);
+}
+
 static void test_failed_connect_is_reported(void **state)
 {
     struct fixture *fixture = fixture_open("Adc1.");
@@ -475,6 +496,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_silent_peer_is_disconnected),
         cmocka_unit_test(test_unacknowledged_ping_is_repeated),
         cmocka_unit_test(test_deferred_frames_are_sent_at_the_next_tick),
+        cmocka_unit_test(test_the_reset_of_a_finished_channel_waits_for_other_output),
         cmocka_unit_test(test_failed_connect_is_reported),
         cmocka_unit_test(test_port_closes_untrusted_and_excess_connections),
     };

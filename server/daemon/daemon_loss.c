@@ -86,6 +86,9 @@ void daemon_loss_init(struct daemon *daemon)
     struct repairs *repairs = &daemon->loss.repairs;
 
     repairs_init(repairs, daemon->loop);
+    if (daemon->config->server) {
+        repairs->slack_ms = REPAIR_SLACK_MS; /* Nothing else would wake a client agent in time. */
+    }
     repairs->send = loss_send;
     repairs->on_packet = loss_on_packet;
     repairs->context = daemon;

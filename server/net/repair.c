@@ -56,15 +56,41 @@ static uint64_t repair_now_ms(const struct repair *repair)
 
 static void repairs_on_timer(uv_timer_t *timer);
 
-static void repairs_wake(struct repairs *repairs, uint64_t due_ms)
+/* Makes the timer fire at `at_ms` or earlier. */
+static void repairs_wake(struct repairs *repairs, uint64_t at_ms)
 {
-    if (repairs->due_ms == 0 || due_ms < repairs->due_ms) {
+    if (repairs->timer_ms == 0 || at_ms < repairs->timer_ms) {
         const uint64_t now_ms = uv_now(repairs->timer.loop);
 
-        repairs->due_ms = due_ms;
+        repairs->timer_ms = at_ms;
         /* This fails only after repairs_close. */
-        (void)uv_timer_start(&repairs->timer, repairs_on_timer, duration_until_ms(due_ms, now_ms),
+        (void)uv_timer_start(&repairs->timer, repairs_on_timer, duration_until_ms(at_ms, now_ms),
                              0);
+    }
+}
+
+/* Sets the timer for the connection's scheduled check. */
+static void repair_set_timer(const struct repair *repair)
+{
+    struct repairs *repairs = repair->repairs;
+
+    if (repairs->timer_ms == 0 || repair->due_ms < repairs->due_ms) {
+        repairs->due_ms = repair->due_ms;
+    }
+    if (repair->due_ms < repair->punctual_until_ms) {
+        repairs_wake(repairs, repair->due_ms);
+    } else {
+        repairs_wake(repairs, repair->due_ms + repairs->slack_ms);
+    }
+}
+
+/* Runs the checks that are due before the event loop sleeps again. Call it when the process is
+ * awake anyway. `repairs` may be NULL. */
+static void repairs_use_wake_up(struct repairs *repairs)
+{
+    if (repairs != NULL && repairs->timer_ms != 0 &&
+        repairs->due_ms <= uv_now(repairs->timer.loop)) {
+        repairs_wake(repairs, repairs->due_ms);
     }
 }
 
@@ -81,7 +107,7 @@ static void repair_schedule(struct repair *repair, uint64_t delay_ms)
         return;
     }
     repair->due_ms = due_ms;
-    repairs_wake(repair->repairs, due_ms);
+    repair_set_timer(repair);
 }
 
 /* Returns how long data may stay unacknowledged before it is repeated, or repeated again. */
@@ -255,6 +281,7 @@ static void repair_send(struct repair *repair, struct repair_packet packet)
 {
     char datagram[REPAIR_PACKET_BYTES];
 
+    repair->punctual_until_ms = repair_now_ms(repair) + REPAIR_LOSSY_MS;
     packet.sequence = ++repair->sequence;
     packet.received = repair->in.received;
     packet.socket_at = repair->in.socket_at;
@@ -401,7 +428,7 @@ static void repairs_on_timer(uv_timer_t *timer)
 
     /* A handler may stop any connection, so take one at a time from the head of the list, up to a
      * marker. */
-    repairs->due_ms = 0;
+    repairs->timer_ms = 0;
     TAILQ_INSERT_TAIL(&repairs->scheduled, &last, schedule);
     while ((repair = TAILQ_FIRST(&repairs->scheduled)) != &last) {
         TAILQ_REMOVE(&repairs->scheduled, repair, schedule);
@@ -410,7 +437,7 @@ static void repairs_on_timer(uv_timer_t *timer)
             repair_check(repair);
         } else {
             TAILQ_INSERT_TAIL(&repairs->scheduled, repair, schedule);
-            repairs_wake(repairs, repair->due_ms);
+            repair_set_timer(repair);
         }
     }
     TAILQ_REMOVE(&repairs->scheduled, &last, schedule);
@@ -434,7 +461,7 @@ static void repair_cancel_if_delivered(struct repair *repair)
     repair->out.tries = 0;
     TAILQ_REMOVE(&repairs->scheduled, repair, schedule);
     if (TAILQ_EMPTY(&repairs->scheduled)) {
-        repairs->due_ms = 0;
+        repairs->timer_ms = 0;
         (void)uv_timer_stop(&repairs->timer);
     }
 }
@@ -442,6 +469,7 @@ static void repair_cancel_if_delivered(struct repair *repair)
 size_t repair_read(struct repair *repair, size_t count)
 {
     repair_cancel_if_delivered(repair);
+    repairs_use_wake_up(repair->repairs);
     const size_t known = min_u64(repair->in.received - repair->in.socket_at, count);
 
     repair->in.socket_at += count;

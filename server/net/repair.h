@@ -30,6 +30,9 @@ enum {
     /* Data is repeated in datagrams when TCP has made no progress for this long plus two round
      * trips. The value exceeds the usual delay of a TCP acknowledgement, which is 40 ms. */
     REPAIR_STALL_MS = 60,
+    /* On a connection that has needed no repair for REPAIR_LOSSY_MS, a server may check this much
+     * later, so that other traffic wakes it first. The sum stays below TCP's own 200 ms. */
+    REPAIR_SLACK_MS = 100,
     /* Interval between repetitions of unacknowledged data, in addition to one round trip. */
     REPAIR_REPEAT_MS = 20,
     /* After this many repetitions without a reply, the interval grows to REPAIR_PROBE_MS. */
@@ -66,8 +69,9 @@ struct repair;
 
 /* The state that all connections of a process share. The caller embeds it in its own memory. */
 struct repairs {
-    /* The caller sets the first four members after repairs_init. */
+    /* The caller sets the first five members after repairs_init. */
     uint16_t port; /* The UDP port on which peers reach repairs_receive. 0 disables new offers. */
+    unsigned slack_ms; /* 0 or REPAIR_SLACK_MS */
     /* Sends a datagram, which is borrowed for the call. */
     void (*send)(void *context, const struct sockaddr *to, struct slice datagram);
     /* Reports that a datagram arrived from `peer`, and that the `lost` ones before it did not. */
@@ -76,7 +80,8 @@ struct repairs {
     uint64_t repaired_bytes; /* Total that datagrams have delivered ahead of TCP. Read-only. */
     /* The remaining members are private. */
     uv_timer_t timer;
-    uint64_t due_ms; /* When the timer fires, or 0 if it is stopped. */
+    uint64_t timer_ms; /* When the timer fires, or 0 if it is stopped. */
+    uint64_t due_ms;   /* When the first check is due. Valid while the timer runs. */
     struct rate_bucket budget;
     TAILQ_HEAD(, repair) scheduled;
     LIST_HEAD(, repair) buckets[REPAIR_BUCKETS]; /* Connections by the ID of their own offer. */
@@ -104,7 +109,8 @@ struct repair {
     struct repairs *repairs; /* NULL unless this end has made an offer. */
     LIST_ENTRY(repair) bucket;
     TAILQ_ENTRY(repair) schedule;
-    uint64_t due_ms; /* When the connection is checked next, or 0 if it is not scheduled. */
+    uint64_t due_ms; /* When the connection's next check is due, or 0 if it is not scheduled. */
+    uint64_t punctual_until_ms; /* Checks that are due before this time get no slack. */
     struct repair_offer own, peer;
     bool agreed; /* Both offers are known. */
     struct sockaddr_storage address;

@@ -373,6 +373,39 @@ static void a_response_cancels_the_check_only_if_everything_has_arrived(void **s
     close_ends();
 }
 
+static void a_check_with_slack_runs_when_other_traffic_wakes_the_process(void **state)
+{
+    (void)state;
+    connect_ends(1, true);
+    ends[0].repairs.slack_ms = REPAIR_SLACK_MS;
+    ends[0].retransmit_ms = UINT64_MAX;
+    write_bytes(&ends[0], 100);
+    run(REPAIR_STALL_MS + 20, 0);
+    assert_int_equal(ends[0].sent, 0);
+    write_bytes(&ends[1], 100);
+    run(5, 0);
+    assert_all_delivered();
+    close_ends();
+}
+
+static void slack_delays_only_the_first_repair(void **state)
+{
+    (void)state;
+    connect_ends(1, true);
+    ends[0].repairs.slack_ms = REPAIR_SLACK_MS;
+    network.tcp_loss = 100;
+    write_bytes(&ends[0], 100);
+    run(REPAIR_STALL_MS + REPAIR_SLACK_MS - 1, 0);
+    assert_int_equal(ends[0].sent, 0);
+    run(5, 0);
+    assert_all_delivered();
+    run(1000, 0);
+    write_bytes(&ends[0], 100);
+    run(REPAIR_STALL_MS + 20, 0);
+    assert_all_delivered();
+    close_ends();
+}
+
 static void loss_silences_plain_tcp_but_not_a_repaired_connection(void **state)
 {
     (void)state;
@@ -499,6 +532,8 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_clean_connection_sends_no_datagrams),
         cmocka_unit_test(a_response_cancels_the_check_only_if_everything_has_arrived),
+        cmocka_unit_test(a_check_with_slack_runs_when_other_traffic_wakes_the_process),
+        cmocka_unit_test(slack_delays_only_the_first_repair),
         cmocka_unit_test(loss_silences_plain_tcp_but_not_a_repaired_connection),
         cmocka_unit_test(every_byte_arrives_once_and_in_order),
         cmocka_unit_test(an_outage_costs_few_datagrams_and_ends_promptly),

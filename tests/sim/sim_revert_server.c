@@ -119,6 +119,12 @@ static void revert_write(struct revert *revert, size_t node, const struct raft_u
     struct revert_server *server = &revert->servers[node];
     struct revert_disk *disk = &server->disk;
 
+    /* A server that grants its vote waits a whole election timeout for that candidate, which may
+     * fail meanwhile. */
+    if ((update->term != disk->term || update->vote != disk->vote) && update->vote != 0 &&
+        update->vote != node + 1 && server->campaigns_from_ms != UINT64_MAX) {
+        server->campaigns_from_ms = revert->sim->now_ms;
+    }
     disk->term = update->term;
     disk->vote = update->vote;
     if (update->reset_index != 0) {

@@ -340,8 +340,8 @@ struct raft_options {
     /* A follower whose leader has been silent for this long tests its disk (raft_election.c). The
      * time must be below election_ms. 0 disables the test. */
     uint32_t disk_test_ms;
-    /* The longer interval that applies while all followers respond within heartbeat_ms. The lease
-     * then expires between heartbeats, and the next read waits for one round trip. 0 selects
+    /* The longer interval that applies to each follower that responds within heartbeat_ms. The
+     * lease then expires between heartbeats, and the next read waits for one round trip. 0 selects
      * heartbeat_ms. */
     uint32_t idle_heartbeat_ms;
     /* Duration of the leader's lease, during which it may serve reads without contacting the

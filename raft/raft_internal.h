@@ -111,6 +111,9 @@ struct raft_peer {
     uint64_t acked_round;     /* newest round number that the peer has echoed in this term, or 0 */
     uint64_t acked_sent_ms;   /* when the leader first sent a request with the number acked_round */
     uint64_t responded_ms;    /* time of the last response, or RAFT_NEVER_MS */
+    uint64_t heartbeat_sent_ms; /* when the last heartbeat, or entries in its place, were sent */
+    uint64_t heartbeat_round;   /* the round of that request; 0 before the first */
+    uint64_t unsteady_until_ms; /* The peer's heartbeats are not postponed before this time. */
     /* Ring buffer with one element per unacknowledged append request: the index of the request's
      * last entry. The memory is a slice of raft.inflight_pool. When a peer moves to another
      * position in raft.peers, the two positions swap their slices, so that none is lost. */
@@ -229,7 +232,7 @@ struct raft {
     uint64_t quorum_since_ms;
     uint64_t heartbeat_sent_ms; /* when all peers were last sent a request that needs a response */
     uint64_t heartbeat_round;   /* the round of those requests; 0 before the first in a term */
-    uint64_t unsteady_until_ms; /* Heartbeats are not postponed before this time. */
+    uint64_t heartbeat_reads;   /* the number of reads since heartbeat_sent_ms */
     uint64_t round;
     /* when each recent round number was first used; index is round % RAFT_ROUNDS_MAX */
     uint64_t round_started_ms[RAFT_ROUNDS_MAX];

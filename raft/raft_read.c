@@ -19,6 +19,10 @@
 
 #include <assert.h>
 
+/* Reads count as frequent if this many have arrived since the last heartbeat. Patroni makes up to
+ * four in a row. */
+enum { RAFT_FREQUENT_READS = 8 };
+
 static void raft_round_start(struct raft *raft)
 {
     raft->round++;
@@ -149,8 +153,11 @@ void raft_read(struct raft *raft, uint64_t token, bool quorum)
         return;
     }
     assert(raft->waiting_count < RAFT_READS_MAX);
-    /* A lease that is in use is renewed before it expires, even between idle heartbeats. */
-    if (raft->now_ms >= raft->heartbeat_sent_ms + raft->options.heartbeat_ms) {
+    /* Frequent reads renew the lease before it expires, even between idle heartbeats. After a rare
+     * read, the new lease would probably expire unused. */
+    raft->heartbeat_reads++;
+    if (raft->heartbeat_reads >= RAFT_FREQUENT_READS &&
+        raft->now_ms >= raft->heartbeat_sent_ms + raft->options.heartbeat_ms) {
         raft->broadcast_due = true;
     }
     /* The read is confirmed by a quorum's acknowledgement of the next round of requests, never of

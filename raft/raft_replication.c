@@ -622,33 +622,46 @@ static void raft_peer_snapshot(struct raft *raft, struct raft_peer *peer)
 
 /* --- heartbeats --- */
 
-/* After a follower has been late, heartbeats keep their short interval for this many election
- * timeouts. A lossy network therefore gets as many chances as ever, and a lease that stays valid.
- */
+/* After a follower has been late, its heartbeats keep their short interval for this many election
+ * timeouts. A lossy link therefore gets as many chances as ever. */
 enum { RAFT_UNSTEADY_ELECTIONS = 10 };
 
-/* Returns true if every peer has responded to the last heartbeat and its log matches. */
-static bool raft_peers_caught_up(const struct raft *raft)
+/* Returns true if the peer has responded to its last heartbeat and its log matches. */
+static bool raft_peer_caught_up(const struct raft_peer *peer)
 {
-    for (size_t i = 0; i < raft->peer_count; i++) {
-        if (raft->peers[i].acked_round < raft->heartbeat_round ||
-            raft->peers[i].state != RAFT_PEER_REPLICATE) {
-            return false;
-        }
-    }
-    return true;
+    return peer->acked_round >= peer->heartbeat_round && peer->state == RAFT_PEER_REPLICATE;
 }
 
-uint64_t raft_heartbeat_due_ms(const struct raft *raft)
+/* Returns when the peer needs a heartbeat of its own, or RAFT_NEVER_MS if those to all suffice. */
+static uint64_t raft_peer_heartbeat_due_ms(const struct raft *raft, const struct raft_peer *peer)
+{
+    if (raft_peer_caught_up(peer) && peer->heartbeat_sent_ms >= peer->unsteady_until_ms) {
+        return RAFT_NEVER_MS;
+    }
+    return peer->heartbeat_sent_ms + raft->options.heartbeat_ms;
+}
+
+/* Returns when all peers need a heartbeat. */
+static uint64_t raft_broadcast_due_ms(const struct raft *raft)
 {
     if (raft->heartbeat_round == 0) {
         return raft->now_ms;
     }
-    const bool idle =
-        raft->heartbeat_sent_ms >= raft->unsteady_until_ms && raft_peers_caught_up(raft);
+    return raft->heartbeat_sent_ms + raft->options.idle_heartbeat_ms;
+}
 
-    return raft->heartbeat_sent_ms +
-           (idle ? raft->options.idle_heartbeat_ms : raft->options.heartbeat_ms);
+uint64_t raft_heartbeat_due_ms(const struct raft *raft)
+{
+    uint64_t due_ms = raft_broadcast_due_ms(raft);
+
+    for (size_t i = 0; i < raft->peer_count; i++) {
+        const uint64_t peer_ms = raft_peer_heartbeat_due_ms(raft, &raft->peers[i]);
+
+        if (peer_ms < due_ms) {
+            due_ms = peer_ms;
+        }
+    }
+    return due_ms;
 }
 
 uint64_t raft_peer_silent_ms(const struct raft *raft, const struct raft_peer *peer, uint64_t now_ms)
@@ -657,72 +670,86 @@ uint64_t raft_peer_silent_ms(const struct raft *raft, const struct raft_peer *pe
     const uint64_t usual_ms = raft->options.heartbeat_ms;
     const uint64_t idle_ms = raft->options.idle_heartbeat_ms;
 
-    if (peer->acked_round < raft->heartbeat_round || silent_ms <= usual_ms) {
+    if (peer->acked_round < peer->heartbeat_round || silent_ms <= usual_ms) {
         return silent_ms;
     }
     return silent_ms > idle_ms ? silent_ms - idle_ms + usual_ms : usual_ms;
 }
 
-static void raft_heartbeat_sent(struct raft *raft)
+static void raft_peer_heartbeat_sent(struct raft *raft, struct raft_peer *peer)
 {
-    for (struct raft_peer *peer = raft->peers; peer < raft->peers + raft->peer_count; peer++) {
-        if (peer->responded_ms != RAFT_NEVER_MS) {
-            peer->responded_ms = raft->now_ms - raft_peer_silent_ms(raft, peer, raft->now_ms);
+    if (peer->responded_ms != RAFT_NEVER_MS) {
+        peer->responded_ms = raft->now_ms - raft_peer_silent_ms(raft, peer, raft->now_ms);
+    }
+    peer->heartbeat_sent_ms = raft->now_ms;
+    peer->heartbeat_round = raft_round_now(raft);
+}
+
+/* Sends the peer what it needs in this step. Returns true if entries have made its next heartbeat
+ * unnecessary. */
+static bool raft_peer_flush(struct raft *raft, struct raft_peer *peer)
+{
+    const bool caught_up = raft_peer_caught_up(peer);
+    const bool peer_due = raft->now_ms >= raft_peer_heartbeat_due_ms(raft, peer);
+    const bool heartbeat = peer_due || raft->broadcast_due;
+    bool send_commit = false;
+
+    if (peer_due && !caught_up && peer->heartbeat_round != 0) {
+        peer->unsteady_until_ms =
+            raft->now_ms + RAFT_UNSTEADY_ELECTIONS * (uint64_t)raft->options.election_ms;
+    }
+    switch (peer->state) {
+    case RAFT_PEER_PROBE:
+        raft_peer_probe(raft, peer);
+        break;
+    case RAFT_PEER_REPLICATE:
+        raft_peer_replicate(raft, peer);
+        /* Announce a new commit index without waiting for the next heartbeat, because the
+         * follower's clients are waiting for it. */
+        send_commit = peer->sent_commit_index < raft->commit_index;
+        break;
+    case RAFT_PEER_SNAPSHOT:
+        raft_peer_snapshot(raft, peer);
+        break;
+    }
+    /* Entries replace a heartbeat, but not twice without a response. A follower responds to entries
+     * only once they are durable, and its disk may be slow. */
+    const bool replaced = caught_up && peer->sent;
+    /* A follower that owes a response gets a heartbeat even if it has just been sent entries. */
+    const bool owes = heartbeat && peer->acked_round < peer->heartbeat_round;
+
+    if (owes || (!peer->sent && (heartbeat || send_commit))) {
+        raft_peer_send(raft, peer, peer->next_index - 1);
+        if (!heartbeat) {
+            /* Round 0 marks a request that only announces the commit index and needs no
+             * response. */
+            raft->messages[raft->message_count - 1].round = 0;
         }
     }
-    raft->heartbeat_sent_ms = raft->now_ms;
-    raft->heartbeat_round = raft_round_now(raft);
+    if (heartbeat || replaced) {
+        raft_peer_heartbeat_sent(raft, peer);
+    }
+    peer->sent = false;
+    return replaced;
 }
 
 void raft_replication_flush(struct raft *raft)
 {
+    bool replaced = raft->peer_count > 0;
+
     assert(raft->role == RAFT_LEADER);
-
-    /* Entries for all peers replace a heartbeat, but not twice without a response. A follower
-     * responds to entries only once they are durable, and its disk may be slow. */
-    bool replaced = raft_peers_caught_up(raft);
-
-    if (raft->now_ms >= raft_heartbeat_due_ms(raft)) {
+    if (raft->now_ms >= raft_broadcast_due_ms(raft)) {
         raft->broadcast_due = true;
-        if (!replaced && raft->heartbeat_round != 0) {
-            raft->unsteady_until_ms =
-                raft->now_ms + RAFT_UNSTEADY_ELECTIONS * (uint64_t)raft->options.election_ms;
-        }
     }
     for (size_t i = 0; i < raft->peer_count; i++) {
-        struct raft_peer *peer = &raft->peers[i];
-        bool send_commit = false;
-        switch (peer->state) {
-        case RAFT_PEER_PROBE:
-            raft_peer_probe(raft, peer);
-            break;
-        case RAFT_PEER_REPLICATE:
-            raft_peer_replicate(raft, peer);
-            /* Announce a new commit index without waiting for the next heartbeat, because the
-             * follower's clients are waiting for it. */
-            send_commit = peer->sent_commit_index < raft->commit_index;
-            break;
-        case RAFT_PEER_SNAPSHOT:
-            raft_peer_snapshot(raft, peer);
-            break;
+        if (!raft_peer_flush(raft, &raft->peers[i])) {
+            replaced = false;
         }
-        replaced = replaced && peer->sent;
-        /* A follower that owes a response gets a heartbeat even if it has just been sent entries.
-         */
-        const bool owes = raft->broadcast_due && peer->acked_round < raft->heartbeat_round;
-
-        if (owes || (!peer->sent && (raft->broadcast_due || send_commit))) {
-            raft_peer_send(raft, peer, peer->next_index - 1);
-            if (!raft->broadcast_due) {
-                /* Round 0 marks a request that only announces the commit index and needs no
-                 * response. */
-                raft->messages[raft->message_count - 1].round = 0;
-            }
-        }
-        peer->sent = false;
     }
-    if (raft->broadcast_due || (replaced && raft->peer_count > 0)) {
-        raft_heartbeat_sent(raft);
+    if (raft->broadcast_due || replaced) {
+        raft->heartbeat_sent_ms = raft->now_ms;
+        raft->heartbeat_round = raft_round_now(raft);
+        raft->heartbeat_reads = 0;
     }
     raft->broadcast_due = false;
 }

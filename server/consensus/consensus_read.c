@@ -144,7 +144,7 @@ void consensus_read(struct consensus *consensus, struct consensus_read *read,
         read_finish(consensus, read, CONSENSUS_OK);
         return;
     }
-    /* If the lease is about to expire, the read goes through the Raft core, which renews it. */
+    /* If the lease is about to expire, the read goes through the Raft core, which may renew it. */
     const uint64_t renewal_ms = CONSENSUS_HEARTBEAT_MS / 2;
 
     if (consistency == CONSENSUS_DEFAULT && consensus->role == RAFT_LEADER &&

@@ -9,11 +9,13 @@
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "kv/catalog/catalog_key.h"
 #include "kv/catalog/primary.h"
 #include "kv/util/hash.h"
 #include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/file.h"
 #include "server/base/file_queue.h"
@@ -28,7 +30,13 @@ enum {
     AGENTS_STEADY_MS = 3000,          /* more than the interval between two heartbeats */
     AGENTS_REPORT_MS = 1000,          /* the interval of MESSAGE_SILENT_AGENTS */
     AGENTS_SAVE_MS = 1000,            /* the shortest time between two writes of AGENTS_FILE */
+    AGENTS_RELAY_MS = 400, /* A punctual heartbeat may wait this long for a packet to share. */
 };
+
+static_assert(AGENTS_STEADY_MS + AGENTS_RELAY_MS + CONSENSUS_SWEEP_MS +
+                      CONSENSUS_IDLE_HEARTBEAT_MS <
+                  CONSENSUS_AGENT_LIVE_MS,
+              "the other servers get a punctual heartbeat before the previous one expires");
 
 /* The file in data_dir. It has the format of MESSAGE_SILENT_AGENTS. */
 #define AGENTS_FILE "heartbeats"
@@ -47,7 +55,7 @@ static void agent_set_silent(struct consensus_agents *agents, struct consensus_a
 {
     if (agent->silent != silent) {
         agent->silent = silent;
-        buffer_put_u64(&agents->changed, agent->last.node);
+        buffer_append(&agents->changed, &agent->last.node, sizeof(agent->last.node));
     }
 }
 
@@ -93,16 +101,35 @@ static struct consensus_agent *agents_record(struct consensus *consensus,
     return agent;
 }
 
+/* Returns true if the heartbeat merely repeats a recent one. */
+static bool agents_is_punctual(const struct consensus *consensus,
+                               const struct message_heartbeat *heartbeat)
+{
+    const struct consensus_agent *agent = agents_find(&consensus->agents, heartbeat->node);
+
+    return agent != NULL && agent->last.state == heartbeat->state &&
+           uuid_equal(&agent->last.id, &heartbeat->id) &&
+           duration_since_ms(agent->heard_ms, uv_now(consensus->options.loop)) < AGENTS_STEADY_MS;
+}
+
 void consensus_hear_agent(struct consensus *consensus, struct slice node, const struct uuid *id,
                           enum consensus_agent_state state)
 {
     const struct message_heartbeat heartbeat = {
         .node = hash_slice(HASH_INITIAL, node), .id = *id, .state = (uint8_t)state};
+    struct buffer payload = {0};
+    uint64_t due_ns = uv_hrtime();
 
-    agents_record(consensus, &heartbeat);
-    if (consensus->agents.unsent.size < LINK_FRAME_BYTES_MAX / 2) {
-        message_put_heartbeat(&consensus->agents.unsent, &heartbeat);
+    if (agents_is_punctual(consensus, &heartbeat)) {
+        due_ns += (uint64_t)AGENTS_RELAY_MS * NS_PER_MS;
     }
+    agents_record(consensus, &heartbeat);
+    message_put_heartbeat(&payload, &heartbeat);
+    if (!payload.failed) {
+        peers_send_all_lazily(consensus->peers, MESSAGE_AGENT_HEARTBEATS, buffer_slice(&payload),
+                              due_ns);
+    }
+    buffer_deinit(&payload);
 }
 
 void consensus_on_agent_heartbeats(struct consensus *consensus, raft_id from, struct slice payload)
@@ -197,27 +224,18 @@ static void agents_forget(struct consensus_agents *agents, uint64_t at_ms)
     }
 }
 
-void consensus_agents_announce(struct consensus *consensus)
+static int compare_hashes(const void *a, const void *b)
 {
-    struct buffer *unsent = &consensus->agents.unsent;
-
-    if (unsent->size > 0 && !unsent->failed) {
-        peers_send_all(consensus->peers, MESSAGE_AGENT_HEARTBEATS, buffer_slice(unsent));
-    }
-    buffer_clear(unsent);
-    agents_forget(&consensus->agents, uv_now(consensus->options.loop));
+    return memcmp(a, b, sizeof(uint64_t));
 }
 
+/* Requires agents->changed to be sorted. */
 static bool agents_have_changed(const struct consensus_agents *agents, struct slice node)
 {
     const uint64_t hash = hash_slice(HASH_INITIAL, node);
 
-    for (struct reader it = reader_from(buffer_slice(&agents->changed)); it.at < it.end;) {
-        if (reader_u64(&it) == hash) {
-            return true;
-        }
-    }
-    return false;
+    return bsearch(&hash, agents->changed.data, agents->changed.size / sizeof(hash), sizeof(hash),
+                   compare_hashes) != NULL;
 }
 
 /* Appends the lower-case services of the lock holders on the changed nodes, as strings. */
@@ -231,6 +249,8 @@ static void agents_list_services(struct consensus *consensus, struct buffer *ser
     if (store_read_begin(consensus->store, &txn) != STORE_OK) {
         return;
     }
+    qsort(consensus->agents.changed.data, consensus->agents.changed.size / sizeof(uint64_t),
+          sizeof(uint64_t), compare_hashes);
     if (primary_scan_cluster(&scan, &txn, SLICE_EMPTY) == STORE_OK) {
         while (primary_scan_next(&scan, &tie) == STORE_OK) {
             if ((tie.flags & PRIMARY_HOLDER) != 0 &&
@@ -329,6 +349,7 @@ void consensus_agents_sweep(struct consensus *consensus, uint64_t now_ms)
     struct consensus_agents *agents = &consensus->agents;
     struct buffer services = {0};
 
+    agents_forget(agents, uv_now(consensus->options.loop));
     if (agents->expected.size > 0) {
         agents_expect(consensus, now_ms);
     } else {
@@ -359,7 +380,6 @@ void consensus_agents_deinit(struct consensus *consensus)
 {
     agents_forget(&consensus->agents, UINT64_MAX);
     hash_table_deinit(&consensus->agents.by_name);
-    buffer_deinit(&consensus->agents.unsent);
     buffer_deinit(&consensus->agents.changed);
     buffer_deinit(&consensus->agents.expected);
 }

@@ -10,8 +10,7 @@
 struct consensus_agents {
     struct hash_table by_name;
     TAILQ_HEAD(, consensus_agent) by_age; /* The agent that has been silent for longest is first. */
-    struct buffer unsent;                 /* the next MESSAGE_AGENT_HEARTBEATS */
-    /* The hashes (u64) of the nodes whose silence has begun or ended since the last sweep. */
+    /* The hashes (uint64_t) of the nodes whose silence has begun or ended since the last sweep. */
     struct buffer changed;
     uint64_t reported_ms; /* when the silent agents were last reported to the other servers */
     /* The hashes (u64) of the nodes that sent heartbeats before this server's start. The list is
@@ -27,7 +26,6 @@ struct consensus_agents {
 void consensus_agents_load(struct consensus *consensus);
 void consensus_on_agent_heartbeats(struct consensus *consensus, raft_id from, struct slice payload);
 void consensus_on_silent_agents(struct consensus *consensus, raft_id from, struct slice payload);
-void consensus_agents_announce(struct consensus *consensus);
 /* Finds the agents that have fallen silent, and announces the changes of consensus_agent_is_silent.
  */
 void consensus_agents_sweep(struct consensus *consensus, uint64_t now_ms);

@@ -92,7 +92,6 @@ static void consensus_announce(struct consensus *consensus, uint64_t now_ms)
     consensus_disk_announce(consensus, now_ms);
     consensus_space_announce(consensus, now_ms);
     consensus_failure_report_announce(consensus, now_ms);
-    consensus_agents_announce(consensus);
     consensus_peer_status_announce(consensus, now_ms);
 }
 

@@ -72,7 +72,7 @@ enum message_type {
     MESSAGE_UNREACHED,
     /* The sender's message_state_report. It is sent after each MESSAGE_VITALS. */
     MESSAGE_STATE_REPORT,
-    /* A message_heartbeat for each agent that the sender has just heard from. */
+    /* A message_heartbeat for each of one or more agents that the sender has just heard from. */
     MESSAGE_AGENT_HEARTBEATS,
     /* A request to replace unusable files, or the leader's permission (consensus_rejoin.c). */
     MESSAGE_REJOIN,

@@ -27,8 +27,9 @@ struct peer {
     bool same_cluster;                  /* that hello had this server's cluster ID */
     bool mistaken; /* a server with the wrong node ID responded at `address`, and this was logged */
 
-    uint64_t due_ns; /* when the queued frames must be written; 0 if none are queued */
-    bool urgent;     /* A queued frame is not routine. */
+    uint64_t due_ns;      /* when the queued frames must be written; 0 if none are queued */
+    uint64_t lazy_due_ns; /* the same for the frames of peers_send_all_lazily */
+    bool urgent;          /* A queued frame is not routine. */
 };
 
 struct peers {
@@ -445,6 +446,22 @@ void peers_send_all(struct peers *peers, uint8_t type, struct slice payload)
     }
 }
 
+void peers_send_all_lazily(struct peers *peers, uint8_t type, struct slice payload, uint64_t due_ns)
+{
+    assert(due_ns != 0);
+    for (struct peer *peer = peers->peers; peer < peers->peers + peers->count; peer++) {
+        if (peer->link != NULL && link_send(peer->link, type, payload) &&
+            (peer->lazy_due_ns == 0 || due_ns < peer->lazy_due_ns)) {
+            peer->lazy_due_ns = due_ns;
+        }
+    }
+}
+
+static bool is_due(uint64_t due_ns, uint64_t now_ns)
+{
+    return due_ns != 0 && due_ns <= now_ns;
+}
+
 uint64_t peers_flush(struct peers *peers, uint64_t now_ns)
 {
     uint64_t next_ns = UINT64_MAX;
@@ -452,9 +469,12 @@ uint64_t peers_flush(struct peers *peers, uint64_t now_ns)
     /* The first pass writes urgent frames. The second pass writes delayed frames (peers_send_paced)
      * that are now due. */
     for (int paced = 0; paced < 2; paced++) {
+        const uint64_t until_ns = paced ? now_ns : PEERS_AT_ONCE;
+
         for (struct peer *peer = peers->peers; peer < peers->peers + peers->count; peer++) {
-            if (peer->due_ns != 0 && peer->due_ns <= (paced ? now_ns : PEERS_AT_ONCE)) {
+            if (is_due(peer->due_ns, until_ns) || is_due(peer->lazy_due_ns, until_ns)) {
                 peer->due_ns = 0;
+                peer->lazy_due_ns = 0;
                 link_flush_as(peer->link, !peer->urgent);
                 peer->urgent = false;
             } else if (paced && peer->due_ns != 0 && peer->due_ns < next_ns) {

@@ -100,6 +100,11 @@ enum { PEERS_AT_ONCE = 1 };
  * will follow soon if this one is lost; see repair_write. */
 bool peers_send_paced(struct peers *peers, raft_id to, uint8_t type, struct slice payload,
                       uint64_t due_ns, bool routine);
+/* Queues a routine frame for every connected server. It is written together with the next other
+ * frame, or by the first peers_flush from `due_ns` (uv_hrtime) on. The result of peers_flush
+ * ignores that time, so the frame causes no wake-up of this server. */
+void peers_send_all_lazily(struct peers *peers, uint8_t type, struct slice payload,
+                           uint64_t due_ns);
 /* Writes the queued frames that are due at `now_ns` (uv_hrtime). Returns the time at which the next
  * frame is due, or UINT64_MAX if none is queued. */
 uint64_t peers_flush(struct peers *peers, uint64_t now_ns);

@@ -15,6 +15,8 @@
 #include "server/net/port.h"
 #include "server/state/tables/site_token.h"
 
+enum { SERVER_HEARTBEAT_MS = 1000 }; /* the shortest interval of the server's own heartbeats */
+
 static void server_on_member(void *context, const struct member *member)
 {
     struct server *server = context;
@@ -518,7 +520,9 @@ static void server_heartbeat(struct server *server)
     const struct daemon *daemon = &server->daemon;
     struct buffer servers = {0};
 
-    if (contact_sends_heartbeats(daemon)) {
+    if (contact_sends_heartbeats(daemon) &&
+        (daemon->leaving || uv_now(daemon->loop) >= server->heartbeat_due_ms)) {
+        server->heartbeat_due_ms = uv_now(daemon->loop) + SERVER_HEARTBEAT_MS;
         consensus_hear_agent(server->consensus, slice_from_text(daemon->config->node_name),
                              &daemon->node_id, contact_state(daemon));
     }

@@ -42,6 +42,7 @@ struct server {
     struct wan *wan;
     struct wan_routes wan_routes;
     unsigned leaves_pending; /* number of gossip pools that this server is still leaving */
+    uint64_t heartbeat_due_ms;
     struct server_dns dns;
     struct acl_lookups acl_lookups;
     struct server_acl acl;

@@ -2,9 +2,11 @@
 
 Each measurement returns a dictionary of figures whose names end in their unit. Every wait has a
 timeout."""
+import contextlib
 import http.client
 import json
 import os
+import pathlib
 import random
 import re
 import resource
@@ -28,7 +30,7 @@ VALUE_BYTES = 128
 DNS_SOCKETS = 8
 DNS_OUTSTANDING = 64
 DNS_QUERY_ID = 4711
-IDLE_AFTER_S = 11  # After a failure, a leader sends frequent heartbeats for ten seconds.
+IDLE_AFTER_S = 11  # A follower that was late gets frequent heartbeats for ten seconds.
 FAILOVER_S_MAX = 60
 WAITERS_BATCH = 500  # number of connections opened per batch
 TYPE_A, TYPE_SRV = 1, 33
@@ -57,6 +59,16 @@ def cpu_seconds(processes):
     # Read each process's CPU clock, with the id that clock_getcpuclockid(3) returns on Linux. /proc
     # has a resolution of only 10 ms.
     return sum(time.clock_gettime(~one.process.pid << 3 | 2) for one in processes)
+
+
+def wake_ups(processes):
+    """Returns how often the current threads of the servers or agents have gone to sleep."""
+    total = 0
+    for one in processes:
+        for path in pathlib.Path("/proc/%d/task" % one.process.pid).glob("*/status"):
+            with contextlib.suppress(OSError):  # The thread has ended.
+                total += int(re.search(r"\nvoluntary_ctxt_switches:\s+(\d+)", path.read_text())[1])
+    return total
 
 
 class CpuClock:

@@ -69,13 +69,13 @@ def bar_met(bar, ratio):
     return ratio >= bar[1] if bar[0] == AT_LEAST else ratio <= bar[1]
 
 
-def table(ours, theirs, rows=ROWS, previous=None):
+def table(ours, theirs, rows=ROWS, previous=None, reference="Consul"):
     """Returns the table as rows of cells, header first, and the titles of the rows that miss their
     target.
 
     `ours`, `theirs` and `previous` are results of medians(). A row is omitted if neither of the
-    first two has a figure for it."""
-    columns = {"Proconsul": ours, "Consul": theirs}
+    first two has a figure for it. `reference` is the title of the column for `theirs`."""
+    columns = {"Proconsul": ours, reference: theirs}
     if previous:
         columns = {"previous release": previous} | columns
     lines = [("measured", *columns, "ratio", "target", "met")]

@@ -1,84 +1,53 @@
 """The steady work of a site: Patroni's requests, HTTP health checks and DNS lookups.
 
-Patroni itself does not run. Its requests are replayed as Patroni 3 sends them with its default
-settings to a database that is being written to."""
+Patroni itself does not run. Its requests are replayed as Patroni 4 sends them with its default
+timing. A cluster is *busy* if its WAL positions change in every loop, and otherwise *idle*."""
+import contextlib
 import http.client
-import http.server
 import json
+import pathlib
 import random
+import re
+import selectors
+import socket
 import threading
 import time
 
 import loads
-from harness import HTTP_PORT, wait_for
+from harness import HTTP_PORT, Site, run_program, wait_for
+from harness.sources import is_proconsul
 
-SCOPES = ("main", "ci", "registry")
+SERVERS = 5
 MEMBERS = 3
-PATRONI_HOSTS = len(SCOPES) * MEMBERS
-# Dozens of Consul agents that start together can overload a small machine beyond recovery.
-START_BATCH = 4
+# Dozens of agents that start together can overload a small machine.
+START_BATCH = 5
 LOOP_WAIT_S = 10
-CHECK_INTERVAL = "2s"
+CHECK_INTERVAL = "2s"  # as in the generated settings for Patroni
 LOOKUP_INTERVAL_S = 2  # PgBouncer's dns_max_ttl
+POSTGRES_PORT, API_PORT = 5432, 18008  # of the first cluster on a host
 
 
-def wal_position():
-    return time.time_ns() // 1000
+class Member:
+    """One member of a Patroni cluster. It keeps one connection to its agent. Like Patroni, it
+    writes a key only if the value has changed."""
 
-
-class CheckTarget(http.server.BaseHTTPRequestHandler):
-    """Responds to the health checks. As with Patroni, a member's response is never the same
-    twice."""
-
-    def do_GET(self):
-        body = (
-            b"ok"
-            if self.path == "/health"
-            else json.dumps(
-                {
-                    "state": "running",
-                    "role": self.path[1:],
-                    "server_version": 150004,
-                    "timeline": 1,
-                    "xlog": {"location": wal_position()},
-                    "patroni": {"version": "3.0.2"},
-                }
-            ).encode()
-        )
-        self.send_response(200)
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_):
-        pass
-
-
-class CheckServer(http.server.HTTPServer):
-    request_queue_size = 1024
-
-
-class Patroni:
-    """One member of a Patroni cluster. It keeps one connection to its agent."""
-
-    def __init__(self, agent, scope, leader):
-        self.agent, self.leader = agent, leader
-        self.keys = "/v1/kv/service/%s/" % scope
+    def __init__(self, load, agent, cluster, primary):
+        self.load, self.agent, self.primary = load, agent, primary
+        self.scope = "pg%d" % cluster
+        self.role = "primary" if primary else "replica"
+        self.port = POSTGRES_PORT + cluster // load.host_groups
+        self.api_port = API_PORT + cluster // load.host_groups
+        self.replicas = [host.name for host in load.hosts_of(cluster)[1:]]
+        self.keys = "/v1/kv/service/%s/" % self.scope
+        self.headers = {"X-Consul-Token": load.patroni_token(agent, self.scope)}
         self.connection = http.client.HTTPConnection(agent.address, HTTP_PORT, timeout=60)
-        self.session = agent.create_session(
-            Name="%s-%s" % (scope, agent.name), TTL="15.0s", LockDelay="0.001s", Behavior="delete"
-        )
-        if leader:
-            self.call("PUT", self.keys + "initialize?cas=0", "7290000000000000000")
-            self.call(
-                "PUT",
-                self.keys + "config",
-                json.dumps({"ttl": 30, "loop_wait": LOOP_WAIT_S, "retry_timeout": 10}),
-            )
-            self.call("PUT", self.keys + "leader?acquire=" + self.session, agent.name)
+        self.session = None
+        self.written = {}
 
     def call(self, method, path, body=None):
-        self.connection.request(method, path, body)
+        if isinstance(body, dict):
+            body = json.dumps(body)
+        self.connection.request(method, path, body, self.headers)
         response = self.connection.getresponse()
         text = response.read()
         if response.status != 200 or text.strip() == b"false":
@@ -87,57 +56,157 @@ class Patroni:
             )
         return text
 
+    def write(self, key, value):
+        if self.written.get(key) != value:
+            self.call("PUT", self.keys + key, value)
+            self.written[key] = value
+
+    def start(self):
+        """Creates the session, the keys and the service."""
+        name = self.agent.name
+        session = {"Name": "%s-%s" % (self.scope, name), "TTL": "15.0s", "Checks": []}
+        session |= {"LockDelay": "0.001s", "Behavior": "delete"}
+        self.session = json.loads(self.call("PUT", "/v1/session/create", session))["ID"]
+        if self.primary:
+            self.write("initialize?cas=0", "7290000000000000000")
+            self.write("config", {"ttl": 30, "loop_wait": LOOP_WAIT_S, "retry_timeout": 10})
+            self.write("leader?acquire=" + self.session, name)
+        self.write_positions()
+        url = "http://%s:%d/%s" % (self.agent.address, self.api_port, self.role)
+        service = {
+            "Name": self.scope,
+            "ID": "%s/%s" % (self.scope, name),
+            "Address": self.agent.address,
+            "Port": self.port,
+            "Tags": ["primary", "master"] if self.primary else ["replica"],
+            "Check": {"HTTP": url, "Interval": CHECK_INTERVAL},
+        }
+        self.call("PUT", "/v1/agent/service/register", service)
+
+    def write_positions(self):
+        position = self.load.wal_position()
+        record = {
+            "conn_url": "postgres://%s:%d/postgres" % (self.agent.address, self.port),
+            "api_url": "http://%s:%d/patroni" % (self.agent.address, self.api_port),
+            "state": "running",
+            "role": self.role,
+            "version": "4.0.7",
+            "xlog_location": position,
+            "timeline": 1,
+        }
+        if self.primary:
+            self.write("status", {"optime": position})
+        else:
+            record["replication_state"] = "streaming"
+        self.write("members/%s?acquire=%s" % (self.agent.name, self.session), record)
+
     def cycle(self):
         """Runs one iteration of Patroni's loop. A replica then waits for the leader key to
         change."""
         began = time.monotonic()
         keys = json.loads(self.call("GET", self.keys + "?recurse=1"))
         self.call("PUT", "/v1/session/renew/" + self.session)
-        if self.leader:
-            self.call("PUT", self.keys + "status", json.dumps({"optime": wal_position()}))
-        self.call(
-            "PUT",
-            "%smembers/%s?acquire=%s" % (self.keys, self.agent.name, self.session),
-            json.dumps(
-                {
-                    "conn_url": "postgres://%s:5432/postgres" % self.agent.address,
-                    "api_url": "http://%s:8008/patroni" % self.agent.address,
-                    "state": "running",
-                    "role": "master" if self.leader else "replica",
-                    "version": "3.0.2",
-                    "xlog_location": wal_position(),
-                    "timeline": 1,
-                }
-            ),
-        )
-        if not self.leader:
+        self.write_positions()
+        if not self.primary:
             index = max(
                 (key["ModifyIndex"] for key in keys if key["Key"].endswith("/leader")), default=0
             )
-            self.call(
-                "GET",
-                "%sleader?index=%d&wait=%.3fs"
-                % (self.keys, index, max(began + LOOP_WAIT_S - time.monotonic(), 1)),
-            )
+            wait_s = max(began + LOOP_WAIT_S - time.monotonic(), 1)
+            self.call("GET", "%sleader?index=%d&wait=%.3fs" % (self.keys, index, wait_s))
+
+    def api_response(self):
+        """Returns the response to a health check. As with Patroni, it changes over time."""
+        position = self.load.wal_position()
+        body = {"state": "running", "role": self.role, "server_version": 150004, "timeline": 1}
+        if self.primary:
+            body["xlog"] = {"location": position}
+            body["replication"] = [
+                {"application_name": name, "state": "streaming", "sync_state": "async"}
+                for name in self.replicas
+            ]
+        else:
+            body["xlog"] = {"received_location": position, "replayed_location": position}
+            body["replication_state"] = "streaming"
+        body["dcs_last_seen"] = int(time.time())
+        body["patroni"] = {"version": "4.0.7", "scope": self.scope, "name": self.agent.name}
+        return b"HTTP/1.0 200 OK\r\n\r\n" + json.dumps(body).encode()
 
 
 class SiteLoad:
-    """Adds client agents to `site` and keeps them at work until the `with` block ends."""
+    """A site with TLS and ACLs, of which a `with` block starts only the servers. It can grow to
+    `agents` client agents and `clusters` Patroni clusters.
 
-    def __init__(self, site):
-        self.site = site
-        self.over = threading.Event()
+    Up to nine tenths of the agents are on database hosts, which take further clusters once each has
+    one. The other hosts look up names. Proconsul uses the files of `proconsul site`. Consul cannot
+    read those, so it uses the harness's certificates and one token."""
+
+    def __init__(self, binary, directory, agents, clusters):
+        self.generated = is_proconsul(binary)
+        secured = not self.generated
+        self.site = Site(SERVERS, loads.DEFAULT_TIMING, binary, directory, acl=secured, tls=secured)
+        self.hosts = [self.site.add_agent() for _ in range(agents)]
+        self.host_groups = min(clusters, agents * 9 // 10 // MEMBERS)
+        self.agents = []  # those that have started
+        self.members = []
+        self.busy = False
+        self.position = 1 << 26
         self.failures = []
-        self.web = CheckServer((site.servers[0].address, 0), CheckTarget)
+        self.over = threading.Event()
+        self.listeners = selectors.DefaultSelector()
+        self.stack = contextlib.ExitStack()
+        if self.generated:
+            self.generate(clusters)
 
     def __enter__(self):
-        threading.Thread(target=self.web.serve_forever, daemon=True).start()
+        self.stack.enter_context(self.site)
+        threading.Thread(target=self.serve_checks, daemon=True).start()
         return self
 
-    def __exit__(self, *_):
+    def __exit__(self, *problem):
         self.over.set()
-        self.web.shutdown()
-        self.web.server_close()
+        return self.stack.__exit__(*problem)
+
+    def hosts_of(self, cluster):
+        """Returns the agents of a cluster's members. The primary's is first."""
+        first = cluster % self.host_groups * MEMBERS
+        return self.hosts[first : first + MEMBERS]
+
+    def generate(self, clusters):
+        path = pathlib.Path(self.site.dir, "site")
+        lines = ['config_dir = "%s"' % path, 'data_dir = "%s-data"' % path]
+        for agent in self.site.servers + self.hosts:
+            lines += ['host "%s" {' % agent.name, 'address = "%s"' % agent.address]
+            lines += ["server = " + json.dumps(agent.is_server), "}"]
+            agent.config_dir = path / "hosts" / agent.name
+        for cluster in range(clusters):
+            names = [agent.name for agent in self.hosts_of(cluster)]
+            lines += ['cluster "pg%d" {' % cluster, "hosts = " + json.dumps(names)]
+            lines += ["port = %d" % (POSTGRES_PORT + cluster // self.host_groups), "}"]
+        path.mkdir()
+        (path / "description.hcl").write_text("\n".join(lines) + "\n")
+        run_program([self.site.binary, "site", "create", "-dir", path], check=True)
+        self.site.token = (path / "management.token").read_text().strip()
+
+    def patroni_token(self, agent, scope):
+        if not self.generated:
+            return self.site.token
+        settings = (agent.config_dir / ("patroni-%s.yml" % scope)).read_text()
+        return re.search(r'token: "(.*)"', settings)[1]
+
+    def wal_position(self):
+        if self.busy:
+            self.position = time.time_ns() // 1000
+        return self.position
+
+    def serve_checks(self):
+        """Responds to the health checks of all members. http.server would use more CPU time than
+        the site."""
+        while not self.over.is_set():
+            for key, _ in self.listeners.select(1):
+                with contextlib.suppress(OSError), key.fileobj.accept()[0] as connection:
+                    connection.settimeout(1)
+                    connection.recv(4096)
+                    connection.sendall(key.data.api_response())
 
     def repeat(self, work, interval_s):
         """Calls `work` once per interval in a new thread. The phase is random, as between hosts."""
@@ -153,53 +222,78 @@ class SiteLoad:
 
         threading.Thread(target=loop, daemon=True).start()
 
-    def register(self, agent, name, tags, path):
-        url = "http://%s:%d/%s" % (*self.web.server_address, path)
-        service = {"Name": name, "ID": "%s/%s" % (name, agent.name), "Tags": tags, "Port": 5432}
-        service["Check"] = {"HTTP": url, "Interval": CHECK_INTERVAL}
-        agent.call("PUT", "/v1/agent/service/register", service)
+    def grow_agents(self, count):
+        """Starts agents until `count` are running."""
+        while len(self.agents) < count:
+            batch = self.hosts[len(self.agents) : count][:START_BATCH]
+            for agent in batch:
+                agent.start()
+            for agent in batch:
+                wait_for("a response through " + agent.name, agent.leader, 120)
+            self.agents += batch
+        self.site.wait_members(120)
 
-    def grow(self, count):
-        """Starts agents until there are `count`. The first PATRONI_HOSTS of them serve Patroni."""
-        first = len(self.site.agents)
-        while len(self.site.agents) < count:
-            loads.start_agents(self.site, min(START_BATCH, count - len(self.site.agents)))
-        agents = list(enumerate(self.site.agents))[first:]
-        for number, agent in agents:
-            if number < PATRONI_HOSTS:
-                scope, leader = SCOPES[number // MEMBERS], number % MEMBERS == 0
-                role = "master" if leader else "replica"
-                self.register(agent, scope, [role], role)
-                self.repeat(Patroni(agent, scope, leader).cycle, LOOP_WAIT_S)
-            else:
-                self.register(agent, "web", [], "health")
+    def grow_clusters(self, count):
+        """Starts clusters until there are `count`. All agents must be running."""
+        for cluster in range(len(self.members) // MEMBERS, count):
+            for number, agent in enumerate(self.hosts_of(cluster)):
+                member = Member(self, agent, cluster, number == 0)
+                listener = socket.create_server((agent.address, member.api_port))
+                self.stack.enter_context(listener)
+                # The check's request is then there when the connection is accepted.
+                listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 10)
+                self.listeners.register(listener, selectors.EVENT_READ, member)
+                member.start()
+                self.members.append(member)
+                self.repeat(member.cycle, LOOP_WAIT_S)
         wait_for("all checks to pass", self.healthy, 120)
-        for number, agent in agents:
-            self.start_lookups(agent, SCOPES[number % len(SCOPES)])
 
-    def start_lookups(self, agent, scope):
-        def look_up():
-            for tag, query_type, expected in (
-                ("master", loads.TYPE_A, 1),
-                ("replica", loads.TYPE_SRV, MEMBERS - 1),
-            ):
-                count = loads.dns_responses(
-                    agent, "%s.%s.service.consul" % (tag, scope), query_type
-                )
-                if count != expected:
-                    raise loads.LoadError(
-                        "%s returned %s records for %s.%s" % (agent.name, count, tag, scope)
-                    )
-
-        self.repeat(look_up, LOOKUP_INTERVAL_S)
+    def start_lookups(self):
+        """Makes each host without a database look up a cluster's names, as PgBouncer does."""
+        for number, agent in enumerate(self.hosts[self.host_groups * MEMBERS :]):
+            scope = "pg%d" % (number % self.host_groups)
+            self.repeat(lambda agent=agent, scope=scope: look_up(agent, scope), LOOKUP_INTERVAL_S)
 
     def healthy(self):
         checks = self.site.servers[0].get_json("/v1/health/state/passing?stale")
-        return sum(1 for check in checks if check["ServiceID"]) == len(self.site.agents)
+        return sum(1 for check in checks if check["ServiceID"]) == len(self.members)
 
     def verify(self):
         """Raises LoadError if any request has failed: a broken site would be cheap to run."""
         if self.failures:
             raise loads.LoadError(
                 "%d requests failed; the first: %r" % (len(self.failures), self.failures[0])
+            )
+
+    def measure(self, seconds):
+        """Returns the figures of the next `seconds`. CPU time and wake-ups are per second."""
+
+        def totals():
+            return {
+                "servers_cpu_ms": 1000 * loads.cpu_seconds(self.site.servers),
+                "servers_wake_ups": loads.wake_ups(self.site.servers),
+                "agent_cpu_ms": 1000 * loads.cpu_seconds(self.agents) / len(self.agents),
+                "agent_wake_ups": loads.wake_ups(self.agents) / len(self.agents),
+            }
+
+        began, before = time.monotonic(), totals()
+        time.sleep(seconds)
+        elapsed, after = time.monotonic() - began, totals()
+        self.verify()
+        figures = {name: (after[name] - before[name]) / elapsed for name in after}
+        return figures | {
+            "agent_resident_mib": loads.memory(self.agents)["resident_mib"] / len(self.agents),
+            "servers_resident_mib": loads.memory(self.site.servers)["resident_mib"],
+        }
+
+
+def look_up(agent, scope):
+    for tag, query_type, expected in (
+        ("master", loads.TYPE_A, 1),
+        ("replica", loads.TYPE_SRV, MEMBERS - 1),
+    ):
+        count = loads.dns_responses(agent, "%s.%s.service.consul" % (tag, scope), query_type)
+        if count != expected:
+            raise loads.LoadError(
+                "%s returned %s records for %s.%s" % (agent.name, count, tag, scope)
             )

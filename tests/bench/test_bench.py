@@ -137,8 +137,8 @@ def test_a_missing_consul_is_reported_before_anything_starts(tmp_path):
     "command, row",
     [
         (
-            "site --product=proconsul --agents=10 --rounds=1 --seconds=2 --warm-up=0",
-            "memory of one agent",
+            "site --product=proconsul --agents=4 --clusters=1 --rounds=1 --seconds=1 --warm-up=0",
+            "idle: wake-ups of the five servers",
         ),
         ("site-workloads --product=proconsul --rounds=1", "a catalog registration"),
         ("site-workloads --rounds=1 --only=put,get-large --before=" + BINARY, "floor"),
@@ -188,6 +188,7 @@ def test_the_primary_name_benchmark_computes_its_figures(holder, named, writable
     [
         ("soak", "level off"),
         ("joins", "large gossip pool"),
+        ("site-growth", "extrapolates"),
         ("status", "longest pause"),
         ("elections", "Measures elections"),
     ],

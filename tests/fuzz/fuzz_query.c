@@ -9,17 +9,23 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-/* The capturing search must find a match only where the plain one does. */
+/* A pattern is translated differently if it captures. Both forms must give the same result. */
 static void compare_matchers(struct slice pattern, struct slice text)
 {
     struct errmsg err;
-    struct regex *regex = regex_new_capturing(pattern, &err);
-    struct slice whole;
+    struct regex *capturing = regex_new_capturing(pattern, &err);
+    struct regex *plain = regex_new(pattern, &err);
+    struct slice groups[2];
 
-    if (regex != NULL && regex_capture(regex, text, &whole, 1)) {
-        assert(whole.size == 0 || regex_matches(regex, text));
+    if (capturing != NULL && plain != NULL) {
+        const enum regex_result first =
+            regex_capture(capturing, text, groups, 2, &(struct regex_budget){0}, &err);
+        const enum regex_result second = regex_match(plain, text, &(struct regex_budget){0}, &err);
+
+        assert(first == second || first == REGEX_ERROR || second == REGEX_ERROR);
     }
-    regex_free(regex);
+    regex_free(capturing);
+    regex_free(plain);
 }
 
 static void use_query(const struct query *query, struct slice name)

@@ -152,11 +152,12 @@ static bool fill_groups(struct fill *fill, struct slice pattern)
     if (regex == NULL) {
         return errmsg_fail(fill->err, "Bad Regexp: %s", reason.text);
     }
-    const bool ok = regex_capture(regex, fill->full, fill->groups, TEMPLATE_GROUPS_MAX);
+    const enum regex_result result = regex_capture(
+        regex, fill->full, fill->groups, TEMPLATE_GROUPS_MAX, &(struct regex_budget){0}, &reason);
 
     regex_free(regex);
-    if (!ok) {
-        return errmsg_fail(fill->err, "out of memory");
+    if (result == REGEX_ERROR) {
+        return errmsg_fail(fill->err, "Failed to match Regexp: %s", reason.text);
     }
     return true;
 }

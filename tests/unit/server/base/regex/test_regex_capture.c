@@ -1,4 +1,4 @@
-/* Tests which text the groups of a regular expression capture. The expectations are Go's. */
+/* Tests which text the groups of a regular expression capture, as in Go, and the budget. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -22,7 +22,8 @@ static void expect_groups(const char *pattern, struct slice text, const char *ex
     struct buffer joined = {0};
 
     assert_non_null(regex);
-    assert_true(regex_capture(regex, text, groups, GROUPS));
+    assert_int_not_equal(
+        regex_capture(regex, text, groups, GROUPS, &(struct regex_budget){0}, &err), REGEX_ERROR);
     for (size_t i = 0; i < GROUPS; i++) {
         buffer_append_slice(&joined, groups[i]);
         buffer_append_char(&joined, i + 1 < GROUPS ? '|' : '\0');
@@ -63,21 +64,68 @@ static void groups_capture_as_in_go(void **state)
     }
 }
 
-/* An ordinary backtracking matcher would need 2^1024 steps. */
-static void nested_repetition_takes_linear_time(void **state)
+/* Matches `pattern` against `size` times 'a' and a '!'. */
+static enum regex_result match_run(const char *pattern, size_t size, struct regex_budget *budget)
 {
-    char text[1024];
+    struct errmsg err;
+    struct regex *regex = regex_new(slice_from_text(pattern), &err);
+    char text[4096];
+
+    assert_non_null(regex);
+    memset(text, 'a', size);
+    text[size] = '!';
+    const enum regex_result result = regex_match(regex, slice_from(text, size + 1), budget, &err);
+
+    regex_free(regex);
+    return result;
+}
+
+static void the_work_of_a_match_is_limited(void **state)
+{
+    static const struct {
+        const char *pattern;
+        enum regex_result expected;
+    } cases[] = {
+        {"a(a+)+$", REGEX_ERROR},
+        /* No single position of the text needs much work. */
+        {"a[a-z]*[0-9]", REGEX_ERROR},
+        {"[a-z]{1000}[0-9]", REGEX_ERROR},
+        /* Ordinary patterns stay within the limit. */
+        {".+[0-9]", REGEX_NO_MATCH},
+        {"x|\\w+[0-9]", REGEX_NO_MATCH},
+        {"^a[a-z]*[0-9]", REGEX_NO_MATCH},
+        {"^(.|\\n)*!$", REGEX_MATCH},
+    };
 
     (void)state;
-    memset(text, 'a', sizeof(text));
-    expect_groups("((a*)*(a+)+)+b", slice_from(text, sizeof(text)), "|||");
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        if (match_run(cases[i].pattern, 4095, &(struct regex_budget){0}) != cases[i].expected) {
+            fail_msg("%s does not give %d", cases[i].pattern, cases[i].expected);
+        }
+    }
+}
+
+static void the_matches_of_a_request_share_the_budget(void **state)
+{
+    struct regex_budget budget = {0};
+    size_t count = 0;
+
+    (void)state;
+    for (size_t i = 0; i < REGEX_WORK_RESERVE; i++) {
+        assert_int_equal(match_run("^a+!$", 10, &budget), REGEX_MATCH);
+    }
+    while (count < 100 && match_run("a(a+)+$", 10, &budget) == REGEX_NO_MATCH) {
+        count++;
+    }
+    assert_in_range(count, 1, 99);
 }
 
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(groups_capture_as_in_go),
-        cmocka_unit_test(nested_repetition_takes_linear_time),
+        cmocka_unit_test(the_work_of_a_match_is_limited),
+        cmocka_unit_test(the_matches_of_a_request_share_the_budget),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -17,7 +17,6 @@
 #include <stdint.h>
 
 #include "kv/catalog/catalog.h"
-#include "kv/util/feature_level.h"
 
 /* Maximum number of fields of a record. */
 enum { CATALOG_FIELDS_MAX = 32 };
@@ -43,8 +42,6 @@ struct catalog_field {
     const char *instance_name;
     /* The number in Consul's pbservice package, or 0 if the field is not streamed on its own. */
     uint32_t protobuf;
-    /* The feature level that introduced the field. It never decreases within a table. */
-    enum feature_level level;
 };
 
 struct catalog_schema {
@@ -99,16 +96,5 @@ size_t catalog_record_field_count(const struct catalog_schema *schema, const voi
 bool catalog_record_equal(const struct catalog_schema *schema, const void *a, const void *b);
 /* Returns the sum of catalog_field_bytes over all fields. */
 size_t catalog_record_bytes(const struct catalog_schema *schema, const void *record);
-/* Returns the lowest feature level at which the encoded record can be read. */
-enum feature_level catalog_record_level(const struct catalog_schema *schema, const void *record);
-/* Like catalog_record_level, for an encoded record. Returns FEATURE_LEVEL_0_4 if it is
- * malformed. */
-enum feature_level catalog_encoded_level(const struct catalog_schema *schema, struct slice bytes);
-/* Returns the highest level of the registration's node, service and checks. */
-enum feature_level catalog_registration_level(const struct catalog_registration *registration);
-/* Clears the fields that were introduced after `level`, so that a peer of that level can read the
- * encoded record. */
-void catalog_record_limit(const struct catalog_schema *schema, void *record,
-                          enum feature_level level);
 
 #endif

@@ -22,56 +22,54 @@
 #define C_TYPE_ADDRESSES struct strings
 #define C_TYPE_LOCALITY struct catalog_locality
 
-/* The columns are: type and member, name, instance name, protobuf number, feature level. The order
- * of the rows is the stored format. */
+/* The columns are: type and member, name, instance name, protobuf number. The order of the rows is
+ * the stored format. */
 static const struct catalog_field node_fields[] = {
-    {NODE(INDEX, create_index), NULL, NULL, 0, FEATURE_LEVEL_0_4},
-    {NODE(INDEX, modify_index), NULL, NULL, 0, FEATURE_LEVEL_0_4},
-    {NODE(STRING, id), "ID", "ID", 1, FEATURE_LEVEL_0_4},
-    {NODE(STRING, name), "Node", NULL, 2, FEATURE_LEVEL_0_4},
-    {NODE(STRING, address), "Address", "Address", 3, FEATURE_LEVEL_0_4},
-    {NODE(STRING, datacenter), "Datacenter", "Datacenter", 4, FEATURE_LEVEL_0_4},
-    {NODE(MAP, tagged_addresses), "TaggedAddresses", "TaggedAddresses", 5, FEATURE_LEVEL_0_4},
-    {NODE(MAP, meta), "Meta", "NodeMeta", 6, FEATURE_LEVEL_0_4},
+    {NODE(INDEX, create_index), NULL, NULL, 0},
+    {NODE(INDEX, modify_index), NULL, NULL, 0},
+    {NODE(STRING, id), "ID", "ID", 1},
+    {NODE(STRING, name), "Node", NULL, 2},
+    {NODE(STRING, address), "Address", "Address", 3},
+    {NODE(STRING, datacenter), "Datacenter", "Datacenter", 4},
+    {NODE(MAP, tagged_addresses), "TaggedAddresses", "TaggedAddresses", 5},
+    {NODE(MAP, meta), "Meta", "NodeMeta", 6},
     /* Optional fields. Add new ones at the end. */
-    {NODE(LOCALITY, locality), "Locality", NULL, 10, FEATURE_LEVEL_0_4},
+    {NODE(LOCALITY, locality), "Locality", NULL, 10},
 };
 
 static const struct catalog_field service_fields[] = {
-    {SERVICE(INDEX, create_index), NULL, NULL, 0, FEATURE_LEVEL_0_4},
-    {SERVICE(INDEX, modify_index), NULL, NULL, 0, FEATURE_LEVEL_0_4},
-    {SERVICE(STRING, node), NULL, "Node", 0, FEATURE_LEVEL_0_4},
-    {SERVICE(STRING, kind), "Kind", "ServiceKind", 1, FEATURE_LEVEL_0_4},
-    {SERVICE(STRING, id), "ID", "ServiceID", 2, FEATURE_LEVEL_0_4},
-    {SERVICE(STRING, name), "Service", "ServiceName", 3, FEATURE_LEVEL_0_4},
-    {SERVICE(LIST, tags), "Tags", "ServiceTags", 4, FEATURE_LEVEL_0_4},
-    {SERVICE(MAP, meta), "Meta", "ServiceMeta", 6, FEATURE_LEVEL_0_4},
-    {SERVICE(STRING, address), "Address", "ServiceAddress", 5, FEATURE_LEVEL_0_4},
-    {SERVICE(ADDRESSES, tagged_addresses), "TaggedAddresses", "ServiceTaggedAddresses", 15,
-     FEATURE_LEVEL_0_4},
-    {SERVICE(NUMBER, port), "Port", "ServicePort", 7, FEATURE_LEVEL_0_4},
-    {SERVICE(NUMBER, weight_passing), NULL, NULL, 0, FEATURE_LEVEL_0_4},
-    {SERVICE(NUMBER, weight_warning), NULL, NULL, 0, FEATURE_LEVEL_0_4},
-    {SERVICE(BOOL, enable_tag_override), "EnableTagOverride", "ServiceEnableTagOverride", 9,
-     FEATURE_LEVEL_0_4},
-    {SERVICE(STRING, extra), NULL, NULL, 0, FEATURE_LEVEL_0_4},
+    {SERVICE(INDEX, create_index), NULL, NULL, 0},
+    {SERVICE(INDEX, modify_index), NULL, NULL, 0},
+    {SERVICE(STRING, node), NULL, "Node", 0},
+    {SERVICE(STRING, kind), "Kind", "ServiceKind", 1},
+    {SERVICE(STRING, id), "ID", "ServiceID", 2},
+    {SERVICE(STRING, name), "Service", "ServiceName", 3},
+    {SERVICE(LIST, tags), "Tags", "ServiceTags", 4},
+    {SERVICE(MAP, meta), "Meta", "ServiceMeta", 6},
+    {SERVICE(STRING, address), "Address", "ServiceAddress", 5},
+    {SERVICE(ADDRESSES, tagged_addresses), "TaggedAddresses", "ServiceTaggedAddresses", 15},
+    {SERVICE(NUMBER, port), "Port", "ServicePort", 7},
+    {SERVICE(NUMBER, weight_passing), NULL, NULL, 0},
+    {SERVICE(NUMBER, weight_warning), NULL, NULL, 0},
+    {SERVICE(BOOL, enable_tag_override), "EnableTagOverride", "ServiceEnableTagOverride", 9},
+    {SERVICE(STRING, extra), NULL, NULL, 0},
     /* Optional fields. Add new ones at the end. */
 };
 
 static const struct catalog_field check_fields[] = {
-    {CHECK(INDEX, create_index), NULL, NULL, 0, FEATURE_LEVEL_0_4},
-    {CHECK(INDEX, modify_index), NULL, NULL, 0, FEATURE_LEVEL_0_4},
-    {CHECK(STRING, node), "Node", NULL, 1, FEATURE_LEVEL_0_4},
-    {CHECK(STRING, id), "CheckID", NULL, 2, FEATURE_LEVEL_0_4},
-    {CHECK(STRING, name), "Name", NULL, 3, FEATURE_LEVEL_0_4},
-    {CHECK(STRING, status), "Status", NULL, 4, FEATURE_LEVEL_0_4},
-    {CHECK(STRING, notes), "Notes", NULL, 5, FEATURE_LEVEL_0_4},
-    {CHECK(STRING, output), "Output", NULL, 6, FEATURE_LEVEL_0_4},
-    {CHECK(STRING, service_id), "ServiceID", NULL, 7, FEATURE_LEVEL_0_4},
-    {CHECK(STRING, service_name), "ServiceName", NULL, 8, FEATURE_LEVEL_0_4},
-    {CHECK(LIST, service_tags), "ServiceTags", NULL, 9, FEATURE_LEVEL_0_4},
-    {CHECK(STRING, type), "Type", NULL, 12, FEATURE_LEVEL_0_4},
-    {CHECK(STRING, definition), NULL, NULL, 0, FEATURE_LEVEL_0_4},
+    {CHECK(INDEX, create_index), NULL, NULL, 0},
+    {CHECK(INDEX, modify_index), NULL, NULL, 0},
+    {CHECK(STRING, node), "Node", NULL, 1},
+    {CHECK(STRING, id), "CheckID", NULL, 2},
+    {CHECK(STRING, name), "Name", NULL, 3},
+    {CHECK(STRING, status), "Status", NULL, 4},
+    {CHECK(STRING, notes), "Notes", NULL, 5},
+    {CHECK(STRING, output), "Output", NULL, 6},
+    {CHECK(STRING, service_id), "ServiceID", NULL, 7},
+    {CHECK(STRING, service_name), "ServiceName", NULL, 8},
+    {CHECK(LIST, service_tags), "ServiceTags", NULL, 9},
+    {CHECK(STRING, type), "Type", NULL, 12},
+    {CHECK(STRING, definition), NULL, NULL, 0},
     /* Optional fields. Add new ones at the end. */
 };
 
@@ -299,8 +297,8 @@ static ALWAYS_INLINE void required_read(struct reader *reader, const struct cata
     }
 }
 
-/* Reads optional fields until the input ends. The last one must be set. Otherwise the record would
- * need a higher feature level than catalog_record_level reports. */
+/* Reads optional fields until the input ends. The last one must be set. Each record then has one
+ * encoding. */
 static ALWAYS_INLINE void optional_read(struct reader *reader, const struct catalog_schema *schema,
                                         void *record)
 {

@@ -7,8 +7,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "kv/catalog/catalog_fields.h"
-
 enum { RESULT_FAILED = 1, RESULT_TEMPLATED = 2, RESULT_HAS_TTL = 4 };
 
 void query_result_put_head(struct buffer *out, const struct query_result *result)
@@ -67,14 +65,11 @@ void query_result_put_instance(struct buffer *out, const struct query_instance *
                                             .address = instance->service.address,
                                             .tagged_addresses = instance->service.tagged_addresses,
                                             .port = instance->service.port};
-    struct catalog_node node = instance->node;
 
-    /* Client agents of any version decode the result. */
-    catalog_record_limit(&catalog_node_schema, &node, FEATURE_LEVEL_MIN);
     buffer_put_u32(out, instance->weight);
     size_t start = string_begin(out);
 
-    catalog_node_encode(out, &node);
+    catalog_node_encode(out, &instance->node);
     string_end(out, start);
     start = string_begin(out);
     catalog_service_encode(out, &service);

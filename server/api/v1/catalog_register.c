@@ -57,14 +57,6 @@ static void catalog_register_propose(struct http_request *request,
     struct buffer *command = http_command(request);
 
     registration.node.datacenter = slice_from_text(v1_of(request)->config->datacenter);
-    /* During an upgrade, a new field would make the leader refuse the command. A Consul agent sends
-     * the node and the service with every change, and must still be able to report a failure. */
-    if (http_is_call(request)) {
-        const enum feature_level level = consensus_feature_level(v1_of(request)->consensus);
-
-        catalog_record_limit(&catalog_node_schema, &registration.node, level);
-        catalog_record_limit(&catalog_service_schema, &registration.service, level);
-    }
     command_encode_register(command, &registration);
     command->failed |= form->out_of_memory;
     http_write_start(request, command, NULL);

@@ -2,14 +2,12 @@
  * server port.
  *
  * Catalog data is sent as the Raft registration commands that would recreate it. Each command is
- * preceded by its size as a little-endian u32. Records contain only the fields of the feature level
- * that ?level names, because an older client could not decode the others.
+ * preceded by its size as a little-endian u32.
  *
  * A read with an unknown ACL token gets an empty result instead of an error. A client agent answers
  * DNS queries from its copy of this data. After an error it would keep returning the old data, such
  * as a former database primary. */
 
-#include "kv/catalog/catalog_fields.h"
 #include "kv/catalog/primary.h"
 #include "kv/util/decimal.h"
 #include "server/api/v1/listing.h"
@@ -22,17 +20,6 @@
 
 enum { INTERNAL_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS };
 
-enum feature_level v1_client_level(const struct http_request *request)
-{
-    uint64_t level;
-
-    if (!decimal_parse(http_param_value(request, "level"), UINT64_MAX, &level) ||
-        level < FEATURE_LEVEL_MIN) {
-        return FEATURE_LEVEL_MIN;
-    }
-    return level < FEATURE_LEVEL_MAX ? (enum feature_level)level : FEATURE_LEVEL_MAX;
-}
-
 /* Appends `registration` to the response as a size-prefixed command, unless ACLs hide its node or
  * service from the caller. The registration's checks must already be encoded in
  * listing->scratch. */
@@ -40,15 +27,12 @@ static void internal_put(struct listing *listing, struct catalog_registration *r
 {
     struct buffer *out = listing->out;
     const size_t start = out->size;
-    const enum feature_level level = v1_client_level(listing->request);
 
     if (!http_shows(listing->request,
                     caller_sees(&listing->request->caller, registration->node.name,
                                 registration->service.name))) {
         return;
     }
-    catalog_record_limit(&catalog_node_schema, &registration->node, level);
-    catalog_record_limit(&catalog_service_schema, &registration->service, level);
     registration->checks = buffer_slice(&listing->scratch);
     buffer_put_u32(out, 0);
     command_encode_register(out, registration);
@@ -65,7 +49,6 @@ static void internal_put(struct listing *listing, struct catalog_registration *r
 static int internal_add_checks(struct listing *listing, struct catalog_registration *registration,
                                struct slice node, struct slice service_id, bool of_node)
 {
-    const enum feature_level level = v1_client_level(listing->request);
     const struct catalog_check *check;
     struct buffer record = {0};
     const int rc = catalog_health_begin(&listing->health, listing->txn, node, service_id);
@@ -73,11 +56,8 @@ static int internal_add_checks(struct listing *listing, struct catalog_registrat
     buffer_clear(&listing->scratch);
     while (rc == STORE_OK && (check = catalog_health_next(&listing->health)) != NULL) {
         if (of_node || check->service_id.size > 0) {
-            struct catalog_check sent = *check;
-
-            catalog_record_limit(&catalog_check_schema, &sent, level);
             buffer_clear(&record);
-            catalog_check_encode(&record, &sent);
+            catalog_check_encode(&record, check);
             buffer_put_string(&listing->scratch, buffer_slice(&record));
             listing->scratch.failed = listing->scratch.failed || record.failed;
             registration->check_count++;

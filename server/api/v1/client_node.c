@@ -7,7 +7,6 @@
  * string, followed by the cursor of the next page as a string. A cursor is 's' or 'c', followed by
  * the ID of the last service or check that was sent. */
 
-#include "kv/catalog/catalog_fields.h"
 #include "kv/catalog/catalog_key.h"
 #include "server/api/v1/v1.h"
 #include "server/state/commands/command.h"
@@ -17,7 +16,6 @@ enum { NODE_PAGE_BYTES = 1024 * 1024 }; /* A page ends with the record that exce
 struct page {
     struct http_request *request;
     struct store_txn *txn;
-    enum feature_level level; /* The client cannot decode later fields. */
     struct catalog_node node;
     struct buffer *out;
     struct buffer record, checks, command;
@@ -55,7 +53,6 @@ static int page_put_service(struct page *page, struct catalog_scan *scan)
         rc = restore_history_mark(&v1_of(page->request)->restores, page->txn, service);
     }
     if (rc == STORE_OK) {
-        catalog_record_limit(&catalog_service_schema, service, page->level);
         page_put(page, &registration, service->name, 's', service->id);
     }
     return rc;
@@ -70,7 +67,6 @@ static int page_put_check(struct page *page, struct catalog_scan *scan)
         return rc;
     }
     check.service_tags = STRINGS_NULL; /* The agent does not compare this copy of the tags. */
-    catalog_record_limit(&catalog_check_schema, &check, page->level);
     buffer_clear(&page->record);
     catalog_check_encode(&page->record, &check);
     buffer_clear(&page->checks);
@@ -117,12 +113,10 @@ int v1_put_node_page(struct http_request *request, struct store_txn *txn, struct
     const struct slice after =
         cursor.size > 0 ? slice_from(cursor.data + 1, cursor.size - 1) : cursor;
     const bool in_checks = slice_starts_with(cursor, SLICE_LITERAL("c"));
-    struct page page = {
-        .request = request, .txn = txn, .level = v1_client_level(request), .out = out};
+    struct page page = {.request = request, .txn = txn, .out = out};
     int rc = catalog_node_get(txn, request->rest, &page.node);
 
     if (rc == STORE_OK && cursor.size == 0) {
-        catalog_record_limit(&catalog_node_schema, &page.node, page.level);
         page_put(&page, &(struct catalog_registration){.node = page.node}, SLICE_EMPTY, 's',
                  SLICE_EMPTY);
     }

@@ -200,9 +200,6 @@ void v1_feed(struct http_request *request);
 /* Appends one page of a node's records for a client agent, as described in client_node.c. Returns 0
  * or a store error. */
 int v1_put_node_page(struct http_request *request, struct store_txn *txn, struct buffer *out);
-/* Returns the feature level whose records the client of a /v1/internal/ request can decode. That is
- * the value of ?level, or FEATURE_LEVEL_MIN if it is missing or invalid. */
-enum feature_level v1_client_level(const struct http_request *request);
 
 /* Responds to the requests that wait for this agent to leave the cluster. Call it directly after
  * http_server_drain. */

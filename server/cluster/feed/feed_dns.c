@@ -1,7 +1,6 @@
 /* Encodes records for DNS mirrors. They lack everything that DNS does not use, such as indexes and
  * the output of checks, so that a change of those is not sent. */
 
-#include "kv/catalog/catalog_fields.h"
 #include "kv/catalog/primary.h"
 #include "server/cluster/feed/feed_internal.h"
 #include "server/state/commands/command.h"
@@ -10,7 +9,6 @@ static struct catalog_node node_for_dns(const struct catalog_node *node)
 {
     struct catalog_node sent = *node;
 
-    catalog_record_limit(&catalog_node_schema, &sent, FEATURE_LEVEL_MIN);
     sent.id = SLICE_EMPTY;
     sent.create_index = sent.modify_index = 0;
     return sent;
@@ -41,7 +39,6 @@ static int encode_instance(struct feed_reading *reading, const struct catalog_no
     const struct catalog_check *check;
     int rc = catalog_health_begin(&reading->health, reading->txn, node->name, service->id);
 
-    catalog_record_limit(&catalog_service_schema, &registration.service, FEATURE_LEVEL_MIN);
     registration.service.create_index = registration.service.modify_index = 0;
     buffer_clear(checks);
     while (rc == STORE_OK && (check = catalog_health_next(&reading->health)) != NULL) {

@@ -118,6 +118,7 @@ static void client_put_target(struct buffer *out, struct slice node, struct slic
 {
     buffer_append_text(out, "/v1/internal/node/");
     http_path_escape(out, node);
+    /* The level lets a later server omit the fields that this version cannot decode. */
     buffer_printf(out, "?level=%d&page=", FEATURE_LEVEL_MAX);
     http_query_escape(out, cursor);
 }
@@ -319,13 +320,6 @@ static void client_on_written(void *context, const struct upstream_response *res
         result.status = response->status == 403 ? COMMAND_DENIED : COMMAND_REFUSED;
         (void)errmsg_set(&result.error, 0, "%.*s", (int)response->body.size, response->body.data);
         client_write_end(write, 0, &result);
-    } else if (response->status == 400 && write->level > FEATURE_LEVEL_MIN) {
-        /* An older server cannot decode this record. The agent must still send the other ones. */
-        result.status = COMMAND_REFUSED;
-        (void)errmsg_set(&result.error, 0,
-                         "the record has a field that the server does not support; upgrade the "
-                         "servers or remove the field");
-        client_write_end(write, 0, &result);
     } else {
         (void)snprintf(catalog->failure, sizeof(catalog->failure), "%.*s", (int)response->body.size,
                        response->body.data);
@@ -373,7 +367,6 @@ static void client_send(void *owner, struct slice token, const struct buffer *co
     }
     *write = (struct client_write){.catalog = catalog, .done = done, .context = context};
     if (!command->failed) {
-        write->level = command_feature_level(request.body);
         write->call = upstream_call(catalog->upstream, &request, client_on_written, write);
     }
     if (write->call == NULL) {

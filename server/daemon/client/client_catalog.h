@@ -18,7 +18,6 @@ struct client_write {
     agent_catalog_done done; /* NULL if this struct is not in use */
     void *context;
     struct upstream_call *call; /* NULL if the call could not be allocated */
-    enum feature_level level;   /* the level that the command needs */
 };
 
 struct client_catalog {

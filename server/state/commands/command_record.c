@@ -2,7 +2,6 @@
 
 #include <endian.h>
 
-#include "kv/catalog/catalog_fields.h"
 #include "server/state/commands/catalog_register.h"
 #include "server/state/commands/command_internal.h"
 #include "server/state/commands/lock_record.h"
@@ -115,7 +114,7 @@ void command_encode_session_destroy(struct buffer *out, const struct uuid *id, s
 
 void command_encode_register(struct buffer *out, const struct catalog_registration *registration)
 {
-    encode_header_at(out, COMMAND_REGISTER, catalog_registration_level(registration));
+    encode_header(out, COMMAND_REGISTER);
     catalog_registration_encode(out, registration);
 }
 
@@ -144,7 +143,7 @@ void command_encode_reap(struct buffer *out, uint64_t tombstone_index)
 
 void command_encode_txn(struct buffer *out, struct slice ops)
 {
-    encode_header_at(out, COMMAND_TXN, txn_ops_level(ops));
+    encode_header(out, COMMAND_TXN);
     buffer_append_slice(out, ops);
 }
 

@@ -103,8 +103,6 @@ enum feature_level restore_records_level(struct slice records)
 
         if (record.compact) {
             level = feature_level_higher(level, FEATURE_LEVEL_0_6);
-        } else if (rules->schema != NULL) {
-            level = feature_level_higher(level, catalog_encoded_level(rules->schema, record.value));
         } else if (rules->table == STORE_PRIMARY && readers_owns_record(record.key)) {
             level = feature_level_higher(level, FEATURE_LEVEL_0_9);
         } else if (rules->level_of != NULL) {

@@ -15,9 +15,9 @@ enum { RESTORE_INDEXES_MAX = 2 };
  * restore's final command. */
 struct restore_table {
     enum store_table table;
-    /* The fields of a catalog record. A record that uses a later field needs that field's level. */
+    /* The fields of a catalog record. */
     const struct catalog_schema *schema;
-    /* Returns the level that a valid record of any other table needs, if that can be above
+    /* Returns the level that a valid record needs, if that can be above
      * FEATURE_LEVEL_MIN. */
     enum feature_level (*level_of)(struct slice value);
     /* The table that `derive` fills, and that is emptied first. STORE_META, which is 0, means

@@ -83,8 +83,6 @@ bool txn_decode(struct slice ops, uint32_t *count);
  * malformed input, returns false and sets it->failed. That cannot happen if txn_decode has accepted
  * the list. */
 bool txn_op_next(struct reader *it, struct txn_op *op);
-/* Returns the highest feature level that a record in the encoded operations needs. */
-enum feature_level txn_ops_level(struct slice ops);
 
 /* A transaction's response consists of a u8 `ok`, followed by either results or errors, in the
  * order of the operations. An error message is a sequence of parts. Each part is either printed

@@ -145,33 +145,6 @@ bool txn_op_next(struct reader *it, struct txn_op *op)
     return true;
 }
 
-static enum feature_level txn_op_level(const struct txn_op *op)
-{
-    switch (op->kind) {
-    case TXN_KV:
-        break;
-    case TXN_NODE:
-        return catalog_record_level(&catalog_node_schema, &op->node);
-    case TXN_SERVICE:
-        return catalog_record_level(&catalog_service_schema, &op->service);
-    case TXN_CHECK:
-        return catalog_record_level(&catalog_check_schema, &op->check);
-    }
-    return FEATURE_LEVEL_0_4;
-}
-
-enum feature_level txn_ops_level(struct slice ops)
-{
-    struct reader it = reader_from(ops);
-    enum feature_level level = FEATURE_LEVEL_0_4;
-    struct txn_op op;
-
-    while (txn_op_next(&it, &op)) {
-        level = feature_level_higher(level, txn_op_level(&op));
-    }
-    return level;
-}
-
 bool txn_decode(struct slice ops, uint32_t *count)
 {
     struct reader it = reader_from(ops);

@@ -479,12 +479,6 @@ int validate_command(struct slice command, struct errmsg *err)
     if ((type != COMMAND_REGISTER && type != COMMAND_TXN) || !command_decode(command, &decoded)) {
         return 0;
     }
-    /* The leader goes by the version when it protects older servers from a command. */
-    if (command_feature_level(command) <
-        (type == COMMAND_TXN ? txn_ops_level(decoded.txn_ops)
-                             : catalog_registration_level(&decoded.registration))) {
-        return errmsg_set(err, VALIDATE_EINVAL, "the command's version is too low for its content");
-    }
     return type == COMMAND_TXN ? validate_txn(decoded.txn_ops, err)
                                : validate_registration(&decoded.registration, err);
 }

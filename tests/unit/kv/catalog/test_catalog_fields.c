@@ -110,7 +110,6 @@ static void expect_record(const struct catalog_schema *schema, const void *recor
 
     catalog_record_encode(&bytes, schema, record);
     assert_true(catalog_record_decode(buffer_slice(&bytes), schema, &decoded));
-    assert_int_equal(catalog_record_level(schema, &decoded), FEATURE_LEVEL_0_4);
     catalog_record_encode(&again, schema, &decoded);
     expect_bytes(&bytes, expected);
     expect_bytes(&again, expected);
@@ -232,7 +231,6 @@ static void expect_field_works(const struct catalog_schema *schema,
     }
     assert_true(catalog_record_equal(schema, &decoded, &record));
     assert_int_equal(catalog_record_equal(schema, &decoded, &empty), field->type == CATALOG_INDEX);
-    assert_int_equal(catalog_record_level(schema, &decoded), field->level);
     buffer_deinit(&bytes);
 }
 
@@ -271,7 +269,7 @@ static bool names_differ(const char *a, const char *b)
     return a == NULL || b == NULL || strcasecmp(a, b) != 0;
 }
 
-static void rows_are_distinct_and_ordered_by_level(void **state)
+static void rows_are_distinct(void **state)
 {
     (void)state;
     for (size_t s = 0; s < ARRAY_COUNT(schemas); s++) {
@@ -279,13 +277,10 @@ static void rows_are_distinct_and_ordered_by_level(void **state)
 
         for (size_t i = 0; i < schemas[s]->count; i++) {
             if (i >= schemas[s]->required_count) {
-                /* 0.4.0 knows only one optional field, and JSON is not written for these types. */
-                assert_true(fields[i].level > FEATURE_LEVEL_0_4 ||
-                            fields[i].type == CATALOG_LOCALITY);
+                /* JSON is not written for these types. */
                 assert_true(fields[i].type != CATALOG_INDEX && fields[i].type != CATALOG_ADDRESSES);
             }
             for (size_t before = 0; before < i; before++) {
-                assert_true(fields[before].level <= fields[i].level);
                 assert_true(names_differ(fields[before].name, fields[i].name));
                 assert_true(names_differ(fields[before].instance_name, fields[i].instance_name));
                 assert_true(fields[i].protobuf == 0 ||
@@ -293,6 +288,16 @@ static void rows_are_distinct_and_ordered_by_level(void **state)
             }
         }
     }
+}
+
+/* Nothing keeps a new field from an older server or agent. Before you change these numbers, add the
+ * gates that docs/internals/contributing.md lists. */
+static void older_versions_know_every_field(void **state)
+{
+    (void)state;
+    assert_int_equal(catalog_node_schema.count, 9);
+    assert_int_equal(catalog_service_schema.count, 15);
+    assert_int_equal(catalog_check_schema.count, 13);
 }
 
 /* --- several optional fields --- */
@@ -303,9 +308,9 @@ struct grown {
     uint32_t newer;
 };
 static const struct catalog_field grown_fields[] = {
-    {CATALOG_BOOL, offsetof(struct grown, required), NULL, NULL, 0, FEATURE_LEVEL_0_4},
-    {CATALOG_STRING, offsetof(struct grown, old), NULL, NULL, 0, FEATURE_LEVEL_0_4},
-    {CATALOG_NUMBER, offsetof(struct grown, newer), NULL, NULL, 0, FEATURE_LEVEL_0_5},
+    {CATALOG_BOOL, offsetof(struct grown, required), NULL, NULL, 0},
+    {CATALOG_STRING, offsetof(struct grown, old), NULL, NULL, 0},
+    {CATALOG_NUMBER, offsetof(struct grown, newer), NULL, NULL, 0},
 };
 static const struct catalog_schema grown_schema = {grown_fields, ARRAY_COUNT(grown_fields), 1};
 
@@ -315,11 +320,9 @@ static void optional_fields_are_encoded_up_to_the_last_that_is_set(void **state)
     struct buffer bytes = {0};
 
     (void)state;
-    assert_int_equal(catalog_record_level(&grown_schema, &record), FEATURE_LEVEL_0_5);
-    catalog_record_limit(&grown_schema, &record, FEATURE_LEVEL_0_5);
     catalog_record_encode(&bytes, &grown_schema, &record);
     expect_bytes(&bytes, "00010000006107000000");
-    catalog_record_limit(&grown_schema, &record, FEATURE_LEVEL_0_4);
+    record.newer = 0;
     expect_record(&grown_schema, &record, "000100000061");
     catalog_record_encode(&bytes, &grown_schema, &(struct grown){.newer = 7});
     expect_bytes(&bytes, "000000000007000000");
@@ -355,7 +358,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_plain_service_in_the_longer_form_is_rejected),
         cmocka_unit_test(each_field_is_stored_and_compared_on_its_own),
         cmocka_unit_test(a_registration_carries_all_fields),
-        cmocka_unit_test(rows_are_distinct_and_ordered_by_level),
+        cmocka_unit_test(rows_are_distinct),
+        cmocka_unit_test(older_versions_know_every_field),
         cmocka_unit_test(optional_fields_are_encoded_up_to_the_last_that_is_set),
         cmocka_unit_test(malformed_optional_fields_are_rejected),
     };

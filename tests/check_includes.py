@@ -225,6 +225,18 @@ def check_consensus_state():
                 yield "%s: only %s may change consensus->%s" % (path, owners[part], part)
 
 
+def check_http_states():
+    """Only http_state.c may change a connection's state or a request's phase."""
+    assignment = (
+        r"(?:\bconn->state|\bprivate(?:->|\.)phase) = | = HTTP_(?:CONN_(?!MAGIC)|PHASE_)[A-Z]+;"
+    )
+    for path in files("server"):
+        if os.path.basename(path) == "http_state.c" or "http_internal.h" not in read(path):
+            continue
+        if re.search(assignment, read(path)):
+            yield "%s: call http_conn_set_state or http_request_set_phase" % path
+
+
 def check_consensus_calls():
     """A file that calls another part of server/consensus must include that part's header.
 
@@ -333,6 +345,7 @@ def main():
         check_unit_tests(),
         check_consensus_state(),
         check_consensus_calls(),
+        check_http_states(),
         check_words(),
         check_feature_names(),
     ]

@@ -571,7 +571,7 @@ static void leader_on_response(void *context, enum consensus_error error,
 
     (void)freshness;
     http_conn_enter(conn);
-    request->private->phase = HTTP_PHASE_HANDLER;
+    http_request_set_phase(request, HTTP_PHASE_HANDLER);
     if (error == CONSENSUS_OK || leader_is_optional(request)) {
         http_request_run(request, leader_resume);
     } else {
@@ -700,7 +700,7 @@ void http_acl_dispatch(struct http_request *request)
     } else if (asks_server && server_is_needed(request)) {
         server_request(request);
     } else if (!asks_server && options->consensus != NULL && leader_is_needed(request)) {
-        request->private->phase = HTTP_PHASE_READ;
+        http_request_set_phase(request, HTTP_PHASE_READ);
         consensus_read(options->consensus, &request->private->wait.read, CONSENSUS_DEFAULT,
                        leader_on_response, request);
     } else {

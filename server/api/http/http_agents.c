@@ -198,7 +198,7 @@ static void translation_run(struct http_conn *conn)
         }
         if (translation->at < body->bytes.size && http_defer(conn, translation_run)) {
             /* The connection waits as it does for a client that is reading, but has no deadline. */
-            conn->state = HTTP_CONN_WRITE;
+            http_conn_set_state(conn, HTTP_CONN_WRITE);
             conn->deadline_ms = UINT64_MAX;
             if (http_conn_charge(conn) && !http_body_charge(body, conn)) {
                 http_conn_close(conn);

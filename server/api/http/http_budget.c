@@ -201,7 +201,7 @@ void http_defer_run(struct http_server *http)
         TAILQ_INSERT_TAIL(&http->queues, queue, entry);
         http_defer_cancel(conn);
         if (conn->private.phase == HTTP_PHASE_DEFERRED) {
-            conn->private.phase = HTTP_PHASE_HANDLER;
+            http_request_set_phase(&conn->request, HTTP_PHASE_HANDLER);
         }
         http->resuming = conn;
         resume(conn);
@@ -213,7 +213,7 @@ void http_request_run(struct http_request *request, void (*run)(struct http_conn
 {
     assert(request->private->phase == HTTP_PHASE_HANDLER);
     if (http_defer(request->conn, run)) {
-        request->private->phase = HTTP_PHASE_DEFERRED;
+        http_request_set_phase(request, HTTP_PHASE_DEFERRED);
     } else {
         run(request->conn);
     }

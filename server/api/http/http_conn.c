@@ -46,7 +46,7 @@ void http_request_finish(struct http_request *request)
         conn->private.text = NULL;
         conn->private.text_bytes = 0;
     }
-    conn->private.phase = HTTP_PHASE_RESPONDED;
+    http_request_set_phase(request, HTTP_PHASE_RESPONDED);
 }
 
 void http_conn_maybe_free(struct http_conn *conn)
@@ -115,7 +115,7 @@ void http_conn_close(struct http_conn *conn)
     if (conn->state == HTTP_CONN_CLOSED) {
         return;
     }
-    conn->state = HTTP_CONN_CLOSED;
+    http_conn_set_state(conn, HTTP_CONN_CLOSED);
     http_deadline_remove(conn->http, conn);
     http_defer_cancel(conn);
     conn_cancel_request(conn);
@@ -141,13 +141,12 @@ static struct http_conn *conn_init(struct http_server *http, struct http_conn *c
     }
     conn->magic = HTTP_CONN_MAGIC;
     conn->http = http;
-    conn->state = HTTP_CONN_HEAD;
     conn->heap_at = SIZE_MAX;
     conn->deadline_ms = UINT64_MAX;
     conn->request.context = http->options.context;
     conn->request.conn = conn;
     conn->request.private = &conn->private;
-    conn->private.phase = HTTP_PHASE_RESPONDED;
+    http_conn_init_state(conn);
     conn->next = http->conns;
     if (http->conns != NULL) {
         http->conns->previous = conn;
@@ -170,7 +169,7 @@ struct http_conn *http_conn_new_channel(struct http_server *http)
 void http_request_hold(struct http_request *request)
 {
     request->private->holds++;
-    request->private->phase = HTTP_PHASE_HELD;
+    http_request_set_phase(request, HTTP_PHASE_HELD);
 }
 
 bool http_request_release(struct http_request *request)
@@ -181,7 +180,7 @@ bool http_request_release(struct http_request *request)
     request->private->holds--;
     if (!request->cancelled) {
         if (request->private->holds == 0) {
-            request->private->phase = HTTP_PHASE_HANDLER;
+            http_request_set_phase(request, HTTP_PHASE_HANDLER);
         }
         return true;
     }
@@ -247,7 +246,7 @@ static bool conn_may_get_body(const struct http_conn *conn)
 
 void http_conn_linger(struct http_conn *conn)
 {
-    conn->state = HTTP_CONN_LINGER;
+    http_conn_set_state(conn, HTTP_CONN_LINGER);
     conn->raw_bytes = 0;
     http_spare_give(conn->http, &conn->in);
     http_spare_give(conn->http, &conn->ahead);
@@ -315,7 +314,7 @@ void http_conn_next(struct http_conn *conn)
     conn->raw_bytes = 0;
     conn->end = 0;
     conn->complete = false;
-    conn->state = HTTP_CONN_HEAD;
+    http_conn_set_state(conn, HTTP_CONN_HEAD);
     budget_force(&conn->charge, http_conn_cost(conn));
     if (conn->in.failed || (conn->http->draining && conn->in.size == 0 && conn->call == NULL)) {
         http_conn_close(conn);
@@ -364,7 +363,7 @@ void http_conn_responded(struct http_conn *conn)
         conn->body_bytes = 0;
         conn->raw_bytes = 0;
         conn->rate_bytes = 0;
-        conn->state = HTTP_CONN_DRAIN;
+        http_conn_set_state(conn, HTTP_CONN_DRAIN);
         http_conn_set_deadline(conn, http_body_ms(conn));
         http_conn_resume(conn);
     } else {
@@ -448,7 +447,7 @@ static int conn_send_rest(struct http_conn *conn, struct slice head, struct http
         pending_free(pending);
         return UV_ENOBUFS;
     }
-    conn->state = HTTP_CONN_WRITE;
+    http_conn_set_state(conn, HTTP_CONN_WRITE);
     const int rc = stream_write(&conn->stream, &pending->write, bufs, count);
 
     if (rc != 0) {

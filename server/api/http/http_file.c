@@ -102,7 +102,7 @@ void http_file_sent(struct http_conn *conn)
     struct http_file *file = conn->file;
     const uint64_t left = file->bytes - file->offset;
 
-    conn->state = HTTP_CONN_BUSY;
+    http_conn_set_state(conn, HTTP_CONN_BUSY);
     conn->deadline_ms = UINT64_MAX;
     if (left == 0) {
         http_conn_responded(conn);

@@ -503,9 +503,15 @@ struct http_server {
     uv_timer_t drain_timer;
     void (*drain_done)(void *context);
     void *drain_context;
+    bool checks_states; /* Tests set this, so that a change outside http_state.c's tables aborts. */
     bool freed;
     unsigned handles; /* Number of listeners, timers and worker jobs that are still open. */
 };
+
+/* --- http_state.c: only these functions change a connection's state or a request's phase --- */
+void http_conn_init_state(struct http_conn *conn);
+void http_conn_set_state(struct http_conn *conn, enum http_conn_state state);
+void http_request_set_phase(struct http_request *request, enum http_phase phase);
 
 /* --- http_conn.c --- */
 /* Moves on to the next request after a response has been sent or discarded. */

@@ -90,8 +90,8 @@ static enum http_method method_from(const char *name)
 
 void http_conn_refuse(struct http_conn *conn, int status, const char *text)
 {
-    conn->state = HTTP_CONN_BUSY;
-    conn->private.phase = HTTP_PHASE_RESPONDED;
+    http_conn_set_state(conn, HTTP_CONN_BUSY);
+    http_request_set_phase(&conn->request, HTTP_PHASE_RESPONDED);
     http_archive_release(conn);
     http_reply_refuse(conn, status, text);
 }
@@ -153,7 +153,7 @@ static void conn_begin_request(struct http_conn *conn)
 {
     struct http_request_private *private = &conn->private;
 
-    private->phase = HTTP_PHASE_HANDLER;
+    http_request_set_phase(&conn->request, HTTP_PHASE_HANDLER);
     private->known = false;
     private->parsed = false;
     private->timed_out = false;
@@ -164,7 +164,7 @@ static void conn_begin_request(struct http_conn *conn)
     conn->request.body = SLICE_EMPTY;
     conn->request.rest = SLICE_EMPTY;
     conn->close_after = false;
-    conn->state = HTTP_CONN_BUSY;
+    http_conn_set_state(conn, HTTP_CONN_BUSY);
     conn->deadline_ms = UINT64_MAX;
 }
 
@@ -220,9 +220,9 @@ static void conn_take_request(struct http_conn *conn)
         http_reply_too_large(request, request->content_length);
         return;
     } else {
-        conn->private.phase = HTTP_PHASE_BODY;
+        http_request_set_phase(&conn->request, HTTP_PHASE_BODY);
     }
-    conn->state = HTTP_CONN_BODY;
+    http_conn_set_state(conn, HTTP_CONN_BODY);
     conn->rate_bytes = 0;
     http_conn_set_deadline(conn, http_body_ms(conn));
     if (conn->expects_continue && conn->in.size == conn->head_bytes &&
@@ -290,8 +290,8 @@ static void conn_body_end(struct http_conn *conn)
         return;
     }
     conn->request.body = (struct slice){conn->in.data + conn->head_bytes, conn->body_bytes};
-    conn->state = HTTP_CONN_BUSY;
-    conn->private.phase = HTTP_PHASE_HANDLER;
+    http_conn_set_state(conn, HTTP_CONN_BUSY);
+    http_request_set_phase(&conn->request, HTTP_PHASE_HANDLER);
     conn->deadline_ms = UINT64_MAX;
     http_route_dispatch(&conn->request);
 }
@@ -343,8 +343,8 @@ static bool conn_step_body(struct http_conn *conn)
         return true;
     }
     if (!drain && conn->body_bytes > limit) {
-        conn->state = HTTP_CONN_BUSY;
-        conn->private.phase = HTTP_PHASE_HANDLER;
+        http_conn_set_state(conn, HTTP_CONN_BUSY);
+        http_request_set_phase(&conn->request, HTTP_PHASE_HANDLER);
         conn->close_after = true;
         http_reply_too_large(&conn->request, conn->body_bytes);
         return true;

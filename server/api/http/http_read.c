@@ -339,10 +339,9 @@ bool http_read_watch(struct http_request *request)
 
 void http_read_park(struct http_request *request)
 {
-    struct http_request_private *private = request->private;
     struct http_conn *conn = request->conn;
 
-    private->phase = HTTP_PHASE_PARKED;
+    http_request_set_phase(request, HTTP_PHASE_PARKED);
     /* Set the deadline only on the first wait. A query that was woken without a new result and
      * waits again keeps its original deadline. */
     if (conn->deadline_ms == UINT64_MAX) {
@@ -568,13 +567,13 @@ static void read_on_fresh(void *context, enum consensus_error error,
 
     http_conn_enter(conn);
     assert(request->private->phase == HTTP_PHASE_READ);
-    request->private->phase = HTTP_PHASE_HANDLER;
+    http_request_set_phase(request, HTTP_PHASE_HANDLER);
     if (error != CONSENSUS_OK) {
         metrics_count(request->conn->http->options.metrics, METRIC_RPC_REQUEST_ERROR, 1);
         metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC_FAILED, 1);
         http_reply_failure(request, request->private->spec.flags, consensus_strerror(error));
     } else if (http_defer(conn, read_resume)) {
-        request->private->phase = HTTP_PHASE_DEFERRED;
+        http_request_set_phase(request, HTTP_PHASE_DEFERRED);
     } else {
         read_run(request, freshness, false);
     }
@@ -586,7 +585,7 @@ static void read_confirm(struct http_request *request)
 {
     struct http_request_private *private = request->private;
 
-    private->phase = HTTP_PHASE_READ;
+    http_request_set_phase(request, HTTP_PHASE_READ);
     consensus_read(request->conn->http->options.consensus, &private->wait.read,
                    private->consistency, read_on_fresh, request);
 }
@@ -622,7 +621,7 @@ void http_read_woken(struct http_request *request)
 
     http_conn_enter(conn);
     assert(request->private->phase == HTTP_PHASE_WOKEN);
-    request->private->phase = HTTP_PHASE_HANDLER;
+    http_request_set_phase(request, HTTP_PHASE_HANDLER);
     if (!http_reauthorize(request) || read_hold(request)) {
         http_conn_leave(conn);
         return;
@@ -664,7 +663,7 @@ static void read_end_wait(struct http_request *request, bool local)
     /* The store may have turned out to be wrong while the query waited. */
     if ((local || private->consistency == CONSENSUS_STALE) &&
         consensus_has_state(conn->http->options.consensus)) {
-        private->phase = HTTP_PHASE_HANDLER;
+        http_request_set_phase(request, HTTP_PHASE_HANDLER);
         http_request_run(request, read_resume);
     } else {
         read_confirm(request);
@@ -750,7 +749,7 @@ void http_read_start(struct http_request *request, const struct http_read_spec *
     private->headers_before = private->headers.size;
     metrics_count(request->conn->http->options.metrics, METRIC_RPC_QUERY, 1);
     metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC, 1);
-    private->phase = HTTP_PHASE_READ;
+    http_request_set_phase(request, HTTP_PHASE_READ);
     if ((spec->flags & HTTP_READ_STATELESS) != 0 && private->consistency == CONSENSUS_STALE) {
         struct consensus_freshness freshness;
 

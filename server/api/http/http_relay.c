@@ -62,7 +62,7 @@ void http_relay_sent(struct http_conn *conn)
          * and there is nothing to resume. */
         return;
     }
-    conn->state = HTTP_CONN_BUSY;
+    http_conn_set_state(conn, HTTP_CONN_BUSY);
     conn->deadline_ms = UINT64_MAX;
     if (relay->exchange == NULL) {
         relay_finish(conn);
@@ -151,7 +151,7 @@ static void relay_on_response(void *context, struct slice bytes)
     /* If the client is still sending its body, the server has responded early. Stop forwarding the
      * body. */
     if (conn->state == HTTP_CONN_BODY) {
-        conn->state = HTTP_CONN_BUSY;
+        http_conn_set_state(conn, HTTP_CONN_BUSY);
         conn->deadline_ms = UINT64_MAX;
     }
     http_conn_send(conn, bytes, NULL);
@@ -178,7 +178,7 @@ static void relay_on_end(void *context, const char *problem)
          * sees that the response is truncated. */
         http_conn_close(conn);
     } else if (problem != NULL || !relay->headed) {
-        conn->state = HTTP_CONN_BUSY;
+        http_conn_set_state(conn, HTTP_CONN_BUSY);
         http_reply_text(&conn->request, 500,
                         slice_from_text(problem != NULL ? problem : "rpc error making call: EOF"));
     } else if (conn->state != HTTP_CONN_WRITE) {
@@ -359,7 +359,7 @@ void http_relay_step(struct http_conn *conn)
 
 void http_relay_end(struct http_conn *conn)
 {
-    conn->state = HTTP_CONN_BUSY;
+    http_conn_set_state(conn, HTTP_CONN_BUSY);
     conn->deadline_ms = UINT64_MAX;
     if (conn->request.chunked) {
         (void)upstream_send(conn->private.relay->exchange, HTTP_LAST_CHUNK);
@@ -417,7 +417,7 @@ static void relay_recall(struct http_request *request)
     }
     if (phase == HTTP_PHASE_READ) {
         http_read_cancel(request);
-        request->private->phase = HTTP_PHASE_HANDLER;
+        http_request_set_phase(request, HTTP_PHASE_HANDLER);
     } else if (phase == HTTP_PHASE_HELD &&
                consensus_session_cancel(conn->http->options.consensus, request)) {
         (void)http_request_release(request); /* The connection is open, so the request remains. */

@@ -127,7 +127,7 @@ void http_wake_add(struct http_request *request)
 {
     struct http_server *http = request->conn->http;
 
-    request->private->phase = HTTP_PHASE_WOKEN;
+    http_request_set_phase(request, HTTP_PHASE_WOKEN);
     TAILQ_INSERT_TAIL(&http->woken, request->conn, private.wait.woken);
     http_scheduler_start(http);
 }

@@ -163,8 +163,8 @@ static void spool_refuse(struct http_spool *spool)
     log_write(LOG_ERROR, "agent.http", "failed to receive a snapshot for restore: %s",
               spool->err.text);
     http_conn_enter(conn);
-    conn->state = HTTP_CONN_BUSY;
-    conn->private.phase = HTTP_PHASE_HANDLER;
+    http_conn_set_state(conn, HTTP_CONN_BUSY);
+    http_request_set_phase(&conn->request, HTTP_PHASE_HANDLER);
     conn->close_after = conn->close_after || !conn->complete;
     http_reply_text(&conn->request, 500, slice_from_text(spool->err.text));
     http_conn_leave(conn); /* Sending the response has freed the spool. */
@@ -187,7 +187,7 @@ static void spool_on_written(uv_work_t *work, int status)
     } else if (spool->rc != SNAPSHOT_OK) {
         spool_refuse(spool);
     } else if (spool->ended && spool->coming.size == 0) {
-        conn->private.phase = HTTP_PHASE_HANDLER;
+        http_request_set_phase(&conn->request, HTTP_PHASE_HANDLER);
         http_route_dispatch(&conn->request);
     } else if (spool->ended) {
         spool_start(spool);
@@ -238,8 +238,8 @@ void http_spool_step(struct http_conn *conn)
 void http_spool_end(struct http_conn *conn)
 {
     conn->spool->ended = true;
-    conn->state = HTTP_CONN_BUSY;
-    conn->private.phase = HTTP_PHASE_BODY;
+    http_conn_set_state(conn, HTTP_CONN_BUSY);
+    http_request_set_phase(&conn->request, HTTP_PHASE_BODY);
     conn->deadline_ms = UINT64_MAX;
     if (!conn->spool->busy) {
         spool_start(conn->spool);

@@ -100,7 +100,7 @@ static void listing_attach(struct http_stream *stream)
 
     /* Clear the union, so that the watches in it count as unregistered. */
     memset(&private->wait, 0, sizeof(private->wait));
-    private->phase = HTTP_PHASE_STREAM;
+    http_request_set_phase(stream->request, HTTP_PHASE_STREAM);
     private->stream = stream;
 }
 
@@ -147,7 +147,7 @@ static void listing_fail(struct http_stream *stream, int rc)
     http_read_unwatch(request);
     listing_free(stream);
     http_conn_enter(conn);
-    request->private->phase = HTTP_PHASE_HANDLER;
+    http_request_set_phase(request, HTTP_PHASE_HANDLER);
     http_reply_failure(request, request->private->spec.flags, http_read_strerror(request, rc));
     http_conn_leave(conn);
 }
@@ -224,7 +224,7 @@ static void listing_respond_whole(struct http_stream *stream)
     stream->body = (struct buffer){0};
     listing_free(stream);
     http_conn_enter(conn);
-    request->private->phase = HTTP_PHASE_HANDLER;
+    http_request_set_phase(request, HTTP_PHASE_HANDLER);
     if (!result.deferred) {
         http_read_reply(request, &result, &freshness);
     }
@@ -571,7 +571,7 @@ void http_stream_sent(struct http_conn *conn)
 {
     struct http_stream *stream = conn->private.stream;
 
-    conn->state = HTTP_CONN_BUSY;
+    http_conn_set_state(conn, HTTP_CONN_BUSY);
     conn->deadline_ms = UINT64_MAX;
     stream->waits = false;
     http_scheduler_start(conn->http);

@@ -620,6 +620,7 @@ static void fake_listen(struct http_fixture *fixture, int port)
         (void)fprintf(stderr, "%s\n", err.text);
     }
     assert(rc == 0);
+    server->http->checks_states = true;
     fixture->port = stream_listener_port(&server->http->listeners[0]);
 }
 

@@ -86,6 +86,7 @@ HELPER int relay_setup(void **state)
         .watches = fixture->server.watches,
     };
     assert_int_equal(http_server_new(&options, &relay->servers[1].http, &err), 0);
+    relay->servers[1].http->checks_states = true;
     for (size_t i = 0; i < RELAY_SERVERS; i++) {
         struct relay_server *server = &relay->servers[i];
 
@@ -110,6 +111,7 @@ HELPER int relay_setup(void **state)
                                        .upstream = relay->upstream};
 
     assert_int_equal(http_server_new(&agent, &relay->agent, &err), 0);
+    relay->agent->checks_states = true;
     fixture->port = stream_listener_port(&relay->agent->listeners[0]);
     relay_know(relay, 0, RELAY_SERVERS);
     *state = relay;

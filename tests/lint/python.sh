@@ -30,6 +30,6 @@ case "$version" in
 23.*) /usr/bin/python3 -m black --config tests/lint/black.toml $black_mode $files || status=1 ;;
 *) echo "NOT TESTED: the format of the Python code, because it needs black 23 and not $version" ;;
 esac
-/usr/bin/python3 -m flake8 --config tests/lint/flake8.ini $files || status=1
-/usr/bin/python3 -m mypy --config-file tests/lint/mypy.ini || status=1
+/usr/bin/python3 -m flake8 $files || status=1
+/usr/bin/python3 -m mypy || status=1
 exit "$status"

@@ -76,7 +76,10 @@ int kv_get(struct store_txn *txn, struct slice key, struct kv_entry *out)
     struct slice record;
     const int rc = store_get(txn, STORE_KV, key, &record);
 
-    return rc != 0 ? rc : kv_entry_decode(key, record, out);
+    if (rc != 0) {
+        return rc;
+    }
+    return kv_entry_decode(key, record, out);
 }
 
 int kv_index(struct store_txn *txn, uint64_t *index)
@@ -111,7 +114,10 @@ int kv_scan_next(struct kv_scan *scan, struct kv_entry *out)
     struct slice record;
     const int rc = store_scan_next(&scan->scan, &key, &record);
 
-    return rc != 0 ? rc : kv_entry_decode(key, record, out);
+    if (rc != 0) {
+        return rc;
+    }
+    return kv_entry_decode(key, record, out);
 }
 
 void kv_scan_end(struct kv_scan *scan)
@@ -228,7 +234,9 @@ static int kv_store(struct store_txn *txn, uint64_t index, struct kv_entry *next
     next->modify_index = index;
     int rc = kv_entry_put(txn, next);
 
-    rc = rc != 0 ? rc : store_index_set(txn, KV_INDEX_NAME, index);
+    if (rc == 0) {
+        rc = store_index_set(txn, KV_INDEX_NAME, index);
+    }
     if (rc == 0) {
         store_note(txn, STORE_TOPIC_KV, next->key);
     }
@@ -275,7 +283,10 @@ int kv_set(struct store_txn *txn, uint64_t index, struct slice key, struct slice
     struct kv_entry previous;
     const int rc = kv_find(txn, key, &previous);
 
-    return rc != 0 ? rc : kv_overwrite(txn, index, &previous, key, value, flags);
+    if (rc != 0) {
+        return rc;
+    }
+    return kv_overwrite(txn, index, &previous, key, value, flags);
 }
 
 int kv_cas(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
@@ -413,7 +424,10 @@ static int kv_removed(struct store_txn *txn, uint64_t index)
 {
     const int rc = store_index_set(txn, KV_INDEX_NAME, index);
 
-    return rc != 0 ? rc : store_index_set(txn, KV_TOMBSTONE_INDEX_NAME, index);
+    if (rc != 0) {
+        return rc;
+    }
+    return store_index_set(txn, KV_TOMBSTONE_INDEX_NAME, index);
 }
 
 static int kv_remove(struct store_txn *txn, uint64_t index, struct slice key,
@@ -421,7 +435,10 @@ static int kv_remove(struct store_txn *txn, uint64_t index, struct slice key,
 {
     const int rc = kv_remove_entry(txn, index, key, session);
 
-    return rc != 0 ? rc : kv_removed(txn, index);
+    if (rc != 0) {
+        return rc;
+    }
+    return kv_removed(txn, index);
 }
 
 int kv_delete(struct store_txn *txn, uint64_t index, struct slice key)
@@ -432,7 +449,10 @@ int kv_delete(struct store_txn *txn, uint64_t index, struct slice key)
     if (rc == STORE_ENOTFOUND) {
         return STORE_OK;
     }
-    return rc != 0 ? rc : kv_remove(txn, index, key, &previous.session);
+    if (rc != 0) {
+        return rc;
+    }
+    return kv_remove(txn, index, key, &previous.session);
 }
 
 int kv_delete_cas(struct store_txn *txn, uint64_t index, struct slice key, uint64_t cas, bool *done)
@@ -486,7 +506,7 @@ static int kv_delete_prefix_collect(struct store_txn *txn, struct slice prefix,
     if (batch->failed) {
         return STORE_ENOMEM;
     }
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 int kv_delete_prefix_step(struct store_txn *txn, uint64_t index, struct slice prefix,
@@ -528,7 +548,10 @@ static int kv_tombstone_reap(struct store_txn *txn, struct slice key, struct sli
 
     if (!kv_step_add(reaping->step, key.size + record.size)) {
         const int rc = store_put(txn, STORE_SETTING, KV_REAP_FROM_KEY, key);
-        return rc != STORE_OK ? rc : KV_STEP_ENDED;
+        if (rc != STORE_OK) {
+            return rc;
+        }
+        return KV_STEP_ENDED;
     }
     const int rc = store_number_decode(record, &deleted);
     if (rc != STORE_OK || deleted > reaping->index) {

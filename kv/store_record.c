@@ -155,7 +155,9 @@ static int store_level_put_parts(struct store_txn *txn, const struct store_level
     MDB_cursor *cursor;
     int rc = store_cached_cursor(txn, level, &cursor);
 
-    rc = rc != 0 ? rc : mdb_cursor_put(cursor, &mdb_key, &mdb_value, flags | MDB_RESERVE);
+    if (rc == 0) {
+        rc = mdb_cursor_put(cursor, &mdb_key, &mdb_value, flags | MDB_RESERVE);
+    }
     if (rc == MDB_KEYEXIST) {
         rc = mdb_cursor_put(cursor, &mdb_key, &mdb_value, MDB_RESERVE);
     }
@@ -247,7 +249,10 @@ int store_get(struct store_txn *txn, enum store_table table, struct slice key, s
     const int rc = store_find(txn, table, key, value);
     const int counted = store_work_add(txn, key.size + (rc == STORE_OK ? value->size : 0));
 
-    return counted != STORE_OK ? counted : rc;
+    if (counted != STORE_OK) {
+        return counted;
+    }
+    return rc;
 }
 
 /* Returns what the cache knows about a record, or NULL. */
@@ -267,8 +272,11 @@ int store_get_small(struct store_txn *txn, enum store_table table, struct slice 
     }
     const int rc = store_work_add(txn, key.size + cached->value_size);
 
-    if (rc != STORE_OK || !cached->exists) {
-        return rc != STORE_OK ? rc : STORE_ENOTFOUND;
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (!cached->exists) {
+        return STORE_ENOTFOUND;
     }
     *value = slice_from(cached->value, cached->value_size);
     return STORE_OK;
@@ -285,7 +293,10 @@ static int store_number_get(struct store_txn *txn, enum store_table table, struc
         *number = 0;
         return STORE_OK;
     }
-    return rc != 0 ? rc : store_number_decode(value, number);
+    if (rc != 0) {
+        return rc;
+    }
+    return store_number_decode(value, number);
 }
 
 /* --- counters in STORE_META --- */
@@ -319,7 +330,10 @@ static int store_counter_add(struct store_txn *txn, struct slice name, int64_t c
     }
     const int rc = store_counter_get(txn, name, change, &value);
 
-    return rc != STORE_OK ? rc : store_meta_number_set(txn, name, value);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return store_meta_number_set(txn, name, value);
 }
 
 /* --- writing long keys --- */
@@ -397,7 +411,10 @@ static int store_put_long(struct store_txn *txn, enum store_table table, struct 
         return rc;
     }
     rc = store_level_put_parts(txn, &level, rest, head, tail, 0);
-    return rc != 0 ? rc : store_surplus_add(txn, table, surplus);
+    if (rc != 0) {
+        return rc;
+    }
+    return store_surplus_add(txn, table, surplus);
 }
 
 static int store_directory_is_empty(struct store_txn *txn, const struct store_level *directory,
@@ -440,7 +457,10 @@ static int store_directories_prune(struct store_txn *txn, const struct store_lev
             txn, &path[depth],
             slice_from(key.data + depth * STORE_KEY_INLINE_BYTES, STORE_KEY_INLINE_BYTES));
         if (rc != 0) {
-            return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+            if (rc == STORE_ENOTFOUND) {
+                return STORE_ECORRUPT;
+            }
+            return rc;
         }
         if (depth == 0) {
             (*surplus)++;
@@ -472,7 +492,10 @@ static int store_delete_long(struct store_txn *txn, enum store_table table, stru
         rc = store_directories_prune(txn, path, depth, key, &surplus);
     }
     free(path);
-    return rc != 0 ? rc : store_surplus_add(txn, table, surplus);
+    if (rc != 0) {
+        return rc;
+    }
+    return store_surplus_add(txn, table, surplus);
 }
 
 /* --- the logical size --- */
@@ -721,7 +744,7 @@ static int store_table_clear_long(struct store_txn *txn, enum store_table table)
         }
     }
     buffer_deinit(&key);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 /* Does what must precede the drop of a table. Reads wait while a restore drops its records, so that

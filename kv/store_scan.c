@@ -368,7 +368,7 @@ static int store_visit_copy(struct store_txn *txn, enum store_table table, struc
     if (batch->failed || from->failed) {
         return STORE_ENOMEM;
     }
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 int store_visit(struct store_txn *txn, enum store_table table, struct slice prefix,

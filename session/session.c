@@ -192,7 +192,10 @@ int session_scan_next(struct session_scan *scan, struct session *out)
     } while (key.size != scan->prefix.size + UUID_BYTES);
     memcpy(id.bytes, key.data + scan->prefix.size, UUID_BYTES);
     rc = session_get(scan->scan.txn, &id, out);
-    return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+    if (rc == STORE_ENOTFOUND) {
+        return STORE_ECORRUPT;
+    }
+    return rc;
 }
 
 void session_scan_end(struct session_scan *scan)
@@ -254,8 +257,11 @@ static int session_verify(struct store_txn *txn, const struct session *session, 
     struct catalog_node node;
 
     int rc = session_get(txn, &session->id, &existing);
+    if (rc == 0) {
+        return errmsg_set(err, SESSION_EEXIST, "Session id is taken");
+    }
     if (rc != STORE_ENOTFOUND) {
-        return rc != 0 ? rc : errmsg_set(err, SESSION_EEXIST, "Session id is taken");
+        return rc;
     }
     rc = catalog_node_get(txn, session->node, &node);
     if (rc == STORE_ENOTFOUND) {
@@ -342,7 +348,10 @@ int session_create(struct store_txn *txn, uint64_t index, const struct session *
         journal_hook_notify(txn, JOURNAL_HOOK_SESSION_CREATED, &created.id, SLICE_EMPTY);
         rc = session_node_change(txn, created.node, &created.id, true);
     }
-    return rc != 0 ? rc : session_changed(txn, index, &created.id);
+    if (rc != 0) {
+        return rc;
+    }
+    return session_changed(txn, index, &created.id);
 }
 
 /* --- lock-delay --- */
@@ -524,7 +533,7 @@ static int session_end(struct store_txn *txn, uint64_t index, struct session_sta
     assert(index > 0);
     int rc = session_get(txn, &ended, &session);
     if (rc != 0) {
-        return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+        return store_ignore_missing(rc);
     }
     /* Copy the node name, because the first write to the store invalidates session.node. */
     buffer_append_slice(&node, session.node);
@@ -560,7 +569,10 @@ static int session_end(struct store_txn *txn, uint64_t index, struct session_sta
         rc = query_remove_of_session(txn, index, &ended);
     }
     buffer_deinit(&node);
-    return rc != 0 ? rc : session_changed(txn, index, &ended);
+    if (rc != 0) {
+        return rc;
+    }
+    return session_changed(txn, index, &ended);
 }
 
 int session_invalidate(struct store_txn *txn, uint64_t index, struct session_stamp stamp,

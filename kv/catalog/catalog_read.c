@@ -110,7 +110,10 @@ int catalog_node_get_by_id(struct store_txn *txn, struct slice id, struct catalo
     rc = node_read_at(txn, name, out);
     /* The ID-to-name record and the node record are always written together, so a missing node
      * means corruption. */
-    return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+    if (rc == STORE_ENOTFOUND) {
+        return STORE_ECORRUPT;
+    }
+    return rc;
 }
 
 /* Converts an ID prefix to the stored form: lower case, with dashes after 8, 12, 16 and 20 digits.
@@ -173,7 +176,11 @@ int catalog_node_find(struct store_txn *txn, struct slice name_or_id, struct cat
     if (rc == 0) {
         /* A prefix that matches more than one node counts as not found. */
         const int next = store_scan_next(&scan, &key, &other);
-        rc = next == 0 ? STORE_ENOTFOUND : (next == STORE_ENOTFOUND ? 0 : next);
+        if (next == 0) {
+            rc = STORE_ENOTFOUND;
+        } else {
+            rc = store_ignore_missing(next);
+        }
     }
     if (rc == 0) {
         rc = node_read_at(txn, name, out);
@@ -353,7 +360,10 @@ int catalog_instances_next(struct catalog_scan *scan, struct catalog_service *se
         rc = node_read_at(scan->scan.txn, slice_from(service_key.data, node_size), node);
     }
     /* Every entry in STORE_SERVICE_NAME must refer to an existing service and node. */
-    return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+    if (rc == STORE_ENOTFOUND) {
+        return STORE_ECORRUPT;
+    }
+    return rc;
 }
 
 int catalog_names_begin(struct catalog_scan *scan, struct store_txn *txn)

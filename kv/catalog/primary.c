@@ -163,7 +163,7 @@ int primary_is_on(struct store_txn *txn, bool *on)
     const int rc = store_get(txn, STORE_SETTING, PRIMARY_SETTING, &value);
 
     *on = rc == STORE_OK;
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 int primary_index(struct store_txn *txn, uint64_t *index)
@@ -282,7 +282,7 @@ int primary_flags(struct store_txn *txn, const struct catalog_service *service, 
     const int rc = primary_tie_get(txn, service->node, service->id, &tie);
 
     *flags = rc == STORE_OK ? tie.flags : primary_mirror_flags(service);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 bool primary_is_leader_tag(struct slice tag)

@@ -136,7 +136,10 @@ static int get_by_link(struct store_txn *txn, struct slice key, struct query *ou
     struct slice id;
     const int rc = store_get(txn, STORE_QUERY_NAME, key, &id);
 
-    return rc != STORE_OK ? rc : get_by_key(txn, id, out);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return get_by_key(txn, id, out);
 }
 
 int query_get(struct store_txn *txn, const struct uuid *id, struct query *out)
@@ -164,7 +167,10 @@ int query_find(struct store_txn *txn, struct slice name, struct query *out, bool
     }
     for (size_t size = key_of_name(&key, name).size; size > 0; size--) {
         rc = get_by_link(txn, slice_from(key.data, size), out);
-        if (rc == STORE_OK ? size == key.size || query_is_template(out) : rc != STORE_ENOTFOUND) {
+        if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
+            return rc;
+        }
+        if (rc == STORE_OK && (size == key.size || query_is_template(out))) {
             return rc;
         }
     }
@@ -290,7 +296,7 @@ static int link_remove(struct store_txn *txn, struct slice key, const struct uui
     if (rc == STORE_OK && slice_equal(target, id_slice(id))) {
         return store_delete(txn, STORE_QUERY_NAME, key);
     }
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 int query_remove(struct store_txn *txn, uint64_t index, const struct uuid *id)
@@ -304,9 +310,16 @@ int query_remove(struct store_txn *txn, uint64_t index, const struct uuid *id)
     }
     /* The name goes first, because the first write invalidates the slices of `query`. */
     rc = link_remove(txn, key_of_name(&key, query.name), id);
-    rc = rc != STORE_OK ? rc : link_remove(txn, key_of_session(&key, &query.session, id), id);
-    rc = rc != STORE_OK ? rc : store_delete(txn, STORE_QUERY, id_slice(id));
-    return rc != STORE_OK ? rc : query_changed(txn, index);
+    if (rc == STORE_OK) {
+        rc = link_remove(txn, key_of_session(&key, &query.session, id), id);
+    }
+    if (rc == STORE_OK) {
+        rc = store_delete(txn, STORE_QUERY, id_slice(id));
+    }
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return query_changed(txn, index);
 }
 
 static int remove_linked(struct store_txn *txn, struct slice key, struct slice value, void *context)
@@ -317,7 +330,10 @@ static int remove_linked(struct store_txn *txn, struct slice key, struct slice v
     const int rc = query_remove(txn, *index, &id);
 
     (void)key;
-    return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+    if (rc == STORE_ENOTFOUND) {
+        return STORE_ECORRUPT;
+    }
+    return rc;
 }
 
 int query_session_is_full(struct store_txn *txn, const struct uuid *session, bool *full)
@@ -332,7 +348,7 @@ int query_session_is_full(struct store_txn *txn, const struct uuid *session, boo
     }
     store_scan_end(&scan);
     *full = rc == STORE_OK;
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 int query_remove_of_session(struct store_txn *txn, uint64_t index, const struct uuid *session)

@@ -395,7 +395,7 @@ static int session_touch(struct consensus *consensus, const struct uuid *id, str
         rc = session_renew_timer(consensus, &session, sender);
     }
     store_read_end(&txn);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 /* Restarts the timer as soon as a renewal arrives, if the renewal has to wait for entries to be

@@ -184,7 +184,7 @@ static int marks_visit(struct store_txn *txn, struct slice prefix,
               slice_from(key.data + head + 1, key.size - head - 1));
     }
     store_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? 0 : rc;
+    return store_ignore_missing(rc);
 }
 
 /* --- the transaction of a response --- */
@@ -321,7 +321,7 @@ static int node_release(struct response *response, struct slice node)
     if (rc == 0) {
         rc = store_delete(&response->txn, STORE_INDEX, node_key(key, node));
     }
-    return rc == STORE_ENOTFOUND ? 0 : rc;
+    return store_ignore_missing(rc);
 }
 
 /* --- adding records --- */
@@ -341,12 +341,12 @@ static int instance_is_lost(struct response *response,
     *lost = false;
     if (rc != 0 || slice_equal_nocase(service.name, response->service) ||
         service.name.size > sizeof(lower)) {
-        return rc == STORE_ENOTFOUND ? 0 : rc;
+        return store_ignore_missing(rc);
     }
     rc = mark_get(&response->txn, DNS_MIRROR_SERVICE, slice_copy_lower(service.name, lower), &mark);
     *lost = rc == 0 && response->update.source != MIRROR_FROM_POLL &&
             mark.index > response->update.index;
-    return rc == STORE_ENOTFOUND ? 0 : rc;
+    return store_ignore_missing(rc);
 }
 
 /* Filters the registration's checks. Keeps the node-level checks if `of_node` is true, and the
@@ -495,7 +495,7 @@ static int response_find_missing(struct response *response)
         response_note_gone(response, &service);
     }
     catalog_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? 0 : rc;
+    return store_ignore_missing(rc);
 }
 
 static int response_remove_instances(struct response *response)
@@ -641,7 +641,7 @@ static int response_set_address(struct response *response,
     const int rc = present ? mark_put_at(&response->txn, buffer_slice(key), &mark)
                            : store_delete(&response->txn, STORE_SETTING, buffer_slice(key));
 
-    return rc == STORE_ENOTFOUND ? 0 : rc;
+    return store_ignore_missing(rc);
 }
 
 static int response_apply_addresses(struct response *response)
@@ -761,7 +761,7 @@ int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct sli
     if (rc == 0) {
         rc = store_delete(&response.txn, STORE_SETTING, mark_key(key, kind, name));
     }
-    return response_end(&response, rc == STORE_ENOTFOUND ? 0 : rc);
+    return response_end(&response, store_ignore_missing(rc));
 }
 
 static int mark_forget_index(struct store_txn *txn, struct slice key, struct slice value,
@@ -801,7 +801,7 @@ int mirror_store_withhold(struct store *store, bool withhold)
         rc = withhold ? store_put(&response.txn, STORE_SETTING, WITHHOLD_KEY, SLICE_LITERAL("1"))
                       : store_delete(&response.txn, STORE_SETTING, WITHHOLD_KEY);
     }
-    return response_end(&response, rc == STORE_ENOTFOUND ? 0 : rc);
+    return response_end(&response, store_ignore_missing(rc));
 }
 
 int mirror_stamp_put(struct store *store, uint64_t wall_ms)

@@ -229,7 +229,7 @@ static int internal_run_ties(struct http_request *request, struct store_txn *txn
         }
     }
     primary_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 static void internal_ties(struct http_request *request)
@@ -320,7 +320,7 @@ static int dump_put_parts(struct listing *listing, struct slice node, bool check
     }
     buffer_append_char(listing->out, ']');
     catalog_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 /* Appends the next node with its services and checks. If the path names a node, all others are

@@ -104,7 +104,7 @@ static int page_fill(struct page *page, bool checks, struct slice after)
         rc = checks ? page_put_check(page, &scan) : page_put_service(page, &scan);
     }
     catalog_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 int v1_put_node_page(struct http_request *request, struct store_txn *txn, struct buffer *out)
@@ -129,5 +129,5 @@ int v1_put_node_page(struct http_request *request, struct store_txn *txn, struct
     buffer_deinit(&page.record);
     buffer_deinit(&page.checks);
     buffer_deinit(&page.command);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }

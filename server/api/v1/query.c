@@ -90,7 +90,7 @@ static int list_scan(struct listing *listing, struct store_scan *scan)
         }
     }
     listing_close(listing);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 static int list_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)

@@ -306,7 +306,7 @@ static int session_put_scan(struct listing *listing, struct session_scan *scan)
         }
     }
     listing_close(listing);
-    return rc == STORE_ENOTFOUND ? 0 : rc;
+    return store_ignore_missing(rc);
 }
 
 static int session_list_chunk(struct http_request *request, struct store_txn *txn,

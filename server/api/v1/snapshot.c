@@ -490,7 +490,7 @@ static int restore_keep_bootstrap(struct snapshot_request *snapshot)
         snapshot->keeps_bootstrap = !archive_acls(snapshot->archive)->records.bootstrapped;
     }
     store_read_end(&txn);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 /* Returns false and sets snapshot->err if the restore would weaken the protection of the snapshot's

@@ -258,7 +258,7 @@ static int read_node_addresses(struct feed_reading *reading, const struct feed_f
         rc = service.address.size > 0 ? read_record(reading, format, node, &service) : STORE_OK;
     }
     catalog_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 static int read_addresses(struct feed_reading *reading, const struct feed_format *format,
@@ -298,7 +298,7 @@ static int read_sorted(struct feed_reading *reading, const struct feed_format *f
         rc = read_record(reading, format, &node, NULL);
     }
     reading_sort(reading, start);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 /* Returns the position of the first item whose node does not sort before `node`. */

@@ -218,7 +218,7 @@ static int run_origins(const struct query_run *run, const struct caller *caller,
         }
     }
     catalog_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 static struct slice run_near(const struct query_run *run, struct slice agent)

@@ -152,7 +152,7 @@ static int list_recorded(struct consensus *consensus, struct store_txn *txn)
         cluster_list(consensus, slice_from(key.data + 1, key.size - 1));
     }
     store_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 /* Lists the clusters that ask for the rule. Only the leader does, because it creates the records.
@@ -176,7 +176,7 @@ static int list_wanted(struct consensus *consensus, struct store_txn *txn)
         previous = tie.leader_key;
     }
     primary_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 /* A cluster may want the rule once its configuration or its ties have changed. */

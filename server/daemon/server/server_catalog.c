@@ -38,7 +38,7 @@ static int server_catalog_report_services(const struct server_catalog_fetch *fet
         }
     }
     catalog_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 static int server_catalog_report_checks(const struct server_catalog_fetch *fetch,
@@ -58,7 +58,7 @@ static int server_catalog_report_checks(const struct server_catalog_fetch *fetch
         }
     }
     catalog_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 static int server_catalog_report(struct server_catalog_fetch *fetch)
@@ -87,7 +87,7 @@ static int server_catalog_report(struct server_catalog_fetch *fetch)
     }
     free(permissions);
     store_read_end(&txn);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 static void server_catalog_end(struct server_catalog_fetch *fetch, const char *failure)

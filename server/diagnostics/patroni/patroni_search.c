@@ -147,7 +147,7 @@ static int search_add(struct patroni_index *index, struct store_txn *txn, struct
     if (rc == STORE_OK) {
         return patroni_index_add(index, key);
     }
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 /* Adds the clusters that have a claim in this state. */

@@ -36,7 +36,7 @@ static int cost_add_check(struct cost *cost, const struct catalog_check *check)
         cost->new_bytes += tags_bytes - stored.service_tags.packed.size;
     }
     cost->new_session_checks += session_check_is(check) && !session_check_is(&stored);
-    return rc == STORE_ENOTFOUND ? 0 : rc;
+    return store_ignore_missing(rc);
 }
 
 /* Adds the number of the node's checks that follow a session to `*count`. */
@@ -53,7 +53,7 @@ static int cost_count_session_checks(const struct cost *cost, size_t *count)
         *count += session_check_is(&check);
     }
     catalog_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? 0 : rc;
+    return store_ignore_missing(rc);
 }
 
 int catalog_cost_check(struct store_txn *txn, const struct catalog_registration *registration,

@@ -26,7 +26,7 @@ static int member_has_sessions(struct store_txn *txn, struct slice node, struct 
     } while (rc == 0 && check.size > 0 && !session_names_check(&session, check));
     session_scan_end(&scan);
     *has = rc == 0;
-    return rc == STORE_ENOTFOUND ? 0 : rc;
+    return store_ignore_missing(rc);
 }
 
 static struct catalog_check member_retired_check(struct slice name)
@@ -64,7 +64,10 @@ static int member_mark_retired(struct catalog_change *change, struct slice name)
         rc = catalog_write_node(change, &node);
     }
     buffer_deinit(&copy);
-    return rc == 0 ? catalog_write_check(change, &check) : rc;
+    if (rc != 0) {
+        return rc;
+    }
+    return catalog_write_check(change, &check);
 }
 
 /* Copies a service without its checks to the node `target`, which becomes a retired copy of `node`.
@@ -79,10 +82,12 @@ static int member_copy_service(const struct catalog_change *change, struct slice
     struct errmsg err;
     int rc = catalog_node_get(change->txn, node, &copy.node);
 
-    rc = rc != 0 ? rc : catalog_service_get(change->txn, node, service_id, &copy.service);
+    if (rc == 0) {
+        rc = catalog_service_get(change->txn, node, service_id, &copy.service);
+    }
     if (rc != 0) {
         /* An earlier operation of the same transaction may have removed the service. */
-        return rc == STORE_ENOTFOUND ? 0 : rc;
+        return store_ignore_missing(rc);
     }
     /* Let the original give up its tie first, so that the copy stays within the limits on ties. */
     primary_note_instance(change->txn, &copy.service);
@@ -164,7 +169,10 @@ int catalog_retire_node(struct catalog_change *change, struct slice node)
         return catalog_remove_node(change, node);
     }
     rc = catalog_strip_node(change, node, MEMBER_CHECK);
-    return rc == 0 ? member_mark_retired(change, node) : rc;
+    if (rc != 0) {
+        return rc;
+    }
+    return member_mark_retired(change, node);
 }
 
 /* Says who has a gossip member's name in the catalog: no node (FREE), the node with the member's
@@ -179,7 +187,7 @@ static int member_name_owner(struct store_txn *txn, const struct catalog_node *m
 
     if (rc != 0) {
         *owner = MEMBER_NAME_FREE;
-        return rc == STORE_ENOTFOUND ? 0 : rc;
+        return store_ignore_missing(rc);
     }
     *owner = slice_equal_nocase(holder.id, member->id) ? MEMBER_NAME_OWN : MEMBER_NAME_TAKEN;
     return 0;

@@ -110,7 +110,10 @@ static int check_request(struct registration_plan *plan)
         return errmsg_set(plan->err, CATALOG_EINVAL, "Must provide service name with ID");
     }
     rc = check_name("Service ID", plan->service.id, plan->err);
-    return rc != 0 ? rc : check_name("Service name", plan->service.name, plan->err);
+    if (rc != 0) {
+        return rc;
+    }
+    return check_name("Service name", plan->service.name, plan->err);
 }
 
 /* Reports whether the node is alive, meaning that it has a serfHealth check that is not
@@ -121,7 +124,7 @@ static int node_alive(struct store_txn *txn, struct slice node, bool *alive)
     const int rc = catalog_check_get(txn, node, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check);
 
     *alive = rc == 0 && !catalog_check_is_critical(&check);
-    return rc == STORE_ENOTFOUND ? 0 : rc;
+    return store_ignore_missing(rc);
 }
 
 /* Checks whether the registration may use the name that the stored node `holder` already has. It
@@ -339,7 +342,10 @@ static int registration_check(struct registration_plan *plan)
     }
     const struct catalog_service *service = plan->registration->has_service ? &plan->service : NULL;
 
-    return rc == 0 ? catalog_cost_check(plan->txn, plan->registration, service, plan->err) : rc;
+    if (rc != 0) {
+        return rc;
+    }
+    return catalog_cost_check(plan->txn, plan->registration, service, plan->err);
 }
 
 /* --- writing --- */
@@ -358,7 +364,10 @@ static int write_node_id(struct catalog_change *change, struct slice old_id, str
         assert(valid); /* Stored IDs are valid. */
         rc = store_delete(change->txn, STORE_NODE_ID, catalog_key_slice(&key));
         if (rc != 0) {
-            return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+            if (rc == STORE_ENOTFOUND) {
+                return STORE_ECORRUPT;
+            }
+            return rc;
         }
     }
     if (new_id.size == 0) {
@@ -443,7 +452,10 @@ static int write_service_name(struct catalog_change *change, const struct catalo
     assert(valid); /* Stored names are valid. */
     rc = store_delete(change->txn, STORE_SERVICE_NAME, catalog_key_slice(&key));
     if (rc != 0) {
-        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+        if (rc == STORE_ENOTFOUND) {
+            return STORE_ECORRUPT;
+        }
+        return rc;
     }
     return catalog_change_touch_service(change, old_name);
 }
@@ -561,7 +573,10 @@ static int write_check_inherit(struct catalog_change *change, struct slice node,
     const int rc = catalog_service_get(change->txn, node, check->service_id, &service);
     if (rc != 0) {
         /* Validation has found this service, so its absence now means that the store is corrupt. */
-        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+        if (rc == STORE_ENOTFOUND) {
+            return STORE_ECORRUPT;
+        }
+        return rc;
     }
     check->service_name = service.name;
     check->service_tags = service.tags;
@@ -706,7 +721,10 @@ static int registration_write(struct catalog_change *change, const struct regist
     if (rc == 0) {
         rc = write_checks(change, plan);
     }
-    return rc == 0 ? catalog_change_finish(change, plan->registration->node.name) : rc;
+    if (rc != 0) {
+        return rc;
+    }
+    return catalog_change_finish(change, plan->registration->node.name);
 }
 
 int catalog_register(struct store_txn *txn, uint64_t index, struct session_stamp stamp,

@@ -168,9 +168,11 @@ static int apply_session_create(struct apply *apply, const struct command *comma
         return apply_refused(apply);
     }
     apply->result->ok = true;
-    return rc != 0 ? rc
-                   : session_checks_created(apply->txn, apply->index, apply->stamp,
-                                            &command->create, &apply->ended);
+    if (rc != 0) {
+        return rc;
+    }
+    return session_checks_created(apply->txn, apply->index, apply->stamp, &command->create,
+                                  &apply->ended);
 }
 
 static int apply_session_destroy(struct apply *apply, const struct uuid *id, struct slice cause)
@@ -184,7 +186,7 @@ static int apply_session_destroy(struct apply *apply, const struct uuid *id, str
         buffer_put_string(&apply->ended, cause);
     }
     apply->result->ok = true;
-    return rc == STORE_ENOTFOUND ? 0 : rc; /* Destroying a missing session succeeds. */
+    return store_ignore_missing(rc); /* Destroying a missing session succeeds. */
 }
 
 static int apply_early_end(struct apply *apply, const struct command *command,
@@ -230,7 +232,10 @@ static int apply_reap(struct apply *apply, const struct command *command)
     if (rc == 0) {
         rc = restore_reap(apply->txn, apply->stamp);
     }
-    return rc != 0 ? rc : session_lock_delay_reap(apply->txn, apply->stamp);
+    if (rc != 0) {
+        return rc;
+    }
+    return session_lock_delay_reap(apply->txn, apply->stamp);
 }
 
 static int apply_restore(struct apply *apply, const struct command *command)
@@ -430,8 +435,11 @@ static int apply_atomically(struct apply *apply, const struct command *command,
     bool fits = true;
     int rc = state_growth_begin(&growth, apply->txn, apply->bytes);
 
-    if (rc != 0 || (!growth.near_limit && command->type != COMMAND_TXN)) {
-        return rc != 0 ? rc : apply_type(apply, command, primary);
+    if (rc != 0) {
+        return rc;
+    }
+    if (!growth.near_limit && command->type != COMMAND_TXN) {
+        return apply_type(apply, command, primary);
     }
     rc = store_savepoint_begin(apply->txn, &savepoint);
     if (rc != 0) {
@@ -488,11 +496,17 @@ static int apply_command(struct apply *apply, const struct command *command)
         return rc;
     }
     rc = session_checks_ended(apply->txn, apply->index, apply->stamp, &apply->ended);
-    rc = rc != 0 ? rc : claim_follow(&primary, mark);
+    if (rc != 0) {
+        return rc;
+    }
+    rc = claim_follow(&primary, mark);
+    if (rc != 0) {
+        return rc;
+    }
     /* Update the links between service instances and Patroni leader keys ("ties") to match the
      * command's changes. A restore rebuilds them itself, because it may write at a higher index
      * than apply->index. */
-    rc = rc != 0 ? rc : primary_follow(&primary, mark);
+    rc = primary_follow(&primary, mark);
     if (rc != 0) {
         return rc;
     }
@@ -513,7 +527,10 @@ static int apply_journaled(struct apply *apply, const struct command *command)
     const int rc = apply_command(apply, command);
     const int written = journal_recorder_end(&recorder, apply->txn, rc == 0 && apply->result->ok);
 
-    return rc != 0 ? rc : written;
+    if (rc != 0) {
+        return rc;
+    }
+    return written;
 }
 
 struct slice command_response(const struct command_result *result)

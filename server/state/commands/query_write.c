@@ -45,7 +45,10 @@ static int authorize_definition(const struct caller *caller, struct store_txn *t
     const int rc = session_get(txn, &query->session, &session);
 
     if (rc != STORE_OK) {
-        return rc == STORE_ENOTFOUND ? refuse_session(query, CALLER_EMISSING, err) : rc;
+        if (rc == STORE_ENOTFOUND) {
+            return refuse_session(query, CALLER_EMISSING, err);
+        }
+        return rc;
     }
     return may_use_any_session(caller) || caller_may_write_session(caller, txn, &session)
                ? 0
@@ -87,7 +90,7 @@ static int check_name(struct store_txn *txn, const struct query *query, struct e
         return errmsg_set(err, QUERY_EINVAL, "name '%.*s' aliases an existing query ID", size,
                           query->name.data);
     }
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 static int check_session(struct store_txn *txn, const struct query *query, struct errmsg *err)
@@ -96,7 +99,10 @@ static int check_session(struct store_txn *txn, const struct query *query, struc
     const int rc =
         uuid_is_zero(&query->session) ? STORE_OK : session_get(txn, &query->session, &session);
 
-    return rc == STORE_ENOTFOUND ? refuse_session(query, QUERY_EINVAL, err) : rc;
+    if (rc == STORE_ENOTFOUND) {
+        return refuse_session(query, QUERY_EINVAL, err);
+    }
+    return rc;
 }
 
 /* Rejects another query for a session that has the maximum number of them. */
@@ -119,8 +125,13 @@ static int query_put(struct store_txn *txn, const struct query *query)
     query_encode(&record, query);
     int rc = store_put_buffer(txn, STORE_QUERY,
                               slice_from((const char *)query->id.bytes, UUID_BYTES), &record);
-    rc = rc != STORE_OK ? rc : query_link(txn, query);
-    return rc != STORE_OK ? rc : query_changed(txn, query->modify_index);
+    if (rc == STORE_OK) {
+        rc = query_link(txn, query);
+    }
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return query_changed(txn, query->modify_index);
 }
 
 int query_apply(struct store_txn *txn, uint64_t index, enum query_verb verb,
@@ -145,12 +156,17 @@ int query_apply(struct store_txn *txn, uint64_t index, enum query_verb verb,
     next.create_index = exists ? stored.create_index : index;
     next.modify_index = index;
     rc = check_name(txn, query, err);
-    rc = rc != STORE_OK ? rc : check_session(txn, query, err);
+    if (rc == STORE_OK) {
+        rc = check_session(txn, query, err);
+    }
     if (rc == STORE_OK && !(exists && uuid_equal(&stored.session, &query->session))) {
         rc = check_session_count(txn, query, err);
     }
     if (rc == STORE_OK && exists) {
         rc = query_remove(txn, index, &query->id);
     }
-    return rc != STORE_OK ? rc : query_put(txn, &next);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return query_put(txn, &next);
 }

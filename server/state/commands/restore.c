@@ -182,7 +182,10 @@ int restore_begin(struct store_txn *txn, struct session_stamp stamp, const struc
         rc = store_table_clear(txn, STORE_STAGED);
     }
     head = (struct restore_head){.id = *id, .stamp = stamp};
-    return rc != 0 ? rc : head_put(txn, &head);
+    if (rc != 0) {
+        return rc;
+    }
+    return head_put(txn, &head);
 }
 
 int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct uuid *id,
@@ -212,7 +215,10 @@ int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct 
     }
     buffer_deinit(&entry_head);
     head.stamp = stamp;
-    return rc != 0 ? rc : head_put(txn, &head);
+    if (rc != 0) {
+        return rc;
+    }
+    return head_put(txn, &head);
 }
 
 int restore_abort(struct store_txn *txn, const struct uuid *id)
@@ -224,7 +230,10 @@ int restore_abort(struct store_txn *txn, const struct uuid *id)
         (rc == 0 && (head.done || (id != NULL && !uuid_equal(&head.id, id))))) {
         return 0;
     }
-    return rc != 0 ? rc : store_table_clear(txn, STORE_STAGED);
+    if (rc != 0) {
+        return rc;
+    }
+    return store_table_clear(txn, STORE_STAGED);
 }
 
 int restore_reap(struct store_txn *txn, struct session_stamp stamp)
@@ -233,7 +242,7 @@ int restore_reap(struct store_txn *txn, struct session_stamp stamp)
     const int rc = head_get(txn, &head);
 
     if (rc != 0) {
-        return rc == STORE_ENOTFOUND ? 0 : rc;
+        return store_ignore_missing(rc);
     }
     if (head.stamp.term != stamp.term) {
         head.stamp = stamp; /* The new leader has a different clock, so restart the timeout. */
@@ -408,10 +417,13 @@ static int origin_apply(struct store_txn *txn, const struct restore_origin *orig
     int rc = restore_index_offset(txn, &offset);
 
     *index += leap;
-    rc = rc != 0 ? rc : store_index_set(txn, RESTORE_OFFSET_NAME, offset + leap);
-    return rc != 0 || !origin->has_autopilot
-               ? rc
-               : autopilot_set(txn, *index, AUTOPILOT_SET, 0, &origin->autopilot, &done);
+    if (rc == 0) {
+        rc = store_index_set(txn, RESTORE_OFFSET_NAME, offset + leap);
+    }
+    if (rc != 0 || !origin->has_autopilot) {
+        return rc;
+    }
+    return autopilot_set(txn, *index, AUTOPILOT_SET, 0, &origin->autopilot, &done);
 }
 
 /* Adds the size of the tags of a staged check's service to `*bytes`. */
@@ -430,7 +442,7 @@ static int origin_add_tags(struct store_txn *txn, struct slice record, uint64_t 
     if (rc == STORE_OK && catalog_service_decode(record, &service)) {
         *bytes += service.tags.packed.size;
     }
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc; /* table_fits reports a missing service. */
+    return store_ignore_missing(rc); /* table_fits reports a missing service. */
 }
 
 /* Refuses an import that would exceed the size limit of the state. Staging has counted all records
@@ -457,7 +469,7 @@ static int origin_fits(struct store_txn *txn, uint64_t staged_bytes, struct errm
         }
     }
     store_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 /* --- replacing --- */
@@ -557,7 +569,10 @@ static int service_index_prune(struct store_txn *txn, struct slice name, struct 
 
     (void)value;
     (void)context;
-    return rc == STORE_ENOTFOUND ? store_delete(txn, STORE_INDEX, name) : rc;
+    if (rc == STORE_ENOTFOUND) {
+        return store_delete(txn, STORE_INDEX, name);
+    }
+    return rc;
 }
 
 static int state_replace(struct store_txn *txn, const struct restore_plan *plan, uint64_t index,
@@ -576,7 +591,10 @@ static int state_replace(struct store_txn *txn, const struct restore_plan *plan,
     if (rc == STORE_OK) {
         rc = store_visit(txn, STORE_INDEX, CATALOG_INDEX_SERVICE_PREFIX, service_index_prune, NULL);
     }
-    return rc != STORE_OK ? rc : session_lock_delay_restart(txn, stamp);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return session_lock_delay_restart(txn, stamp);
 }
 
 int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
@@ -628,5 +646,8 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
         rc = state_reserve_renew(txn);
     }
     head = (struct restore_head){.id = *id, .stamp = stamp, .done = true};
-    return rc != 0 ? rc : head_put(txn, &head);
+    if (rc != 0) {
+        return rc;
+    }
+    return head_put(txn, &head);
 }

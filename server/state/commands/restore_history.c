@@ -25,7 +25,7 @@ int restore_history_update(struct restore_history *history, struct store_txn *tx
         }
     }
     store_scan_end(&scan.scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 int restore_history_mark(struct restore_history *history, struct store_txn *txn,
@@ -40,7 +40,9 @@ int restore_history_mark(struct restore_history *history, struct store_txn *txn,
     /* A restore can also be recognized without the journal. No other command writes both a service
      * and the index of the ACL table, so the two indexes are equal only if a restore wrote the
      * service. This works only until the next ACL change. */
-    rc = rc != STORE_OK ? rc : acl_index(txn, &acls);
+    if (rc == STORE_OK) {
+        rc = acl_index(txn, &acls);
+    }
     if (service->modify_index == acls) {
         service->modify_index = 0;
     }

@@ -458,7 +458,10 @@ static int query_derive(struct store_txn *txn, struct slice key, struct slice va
     }
     const int rc = query_link(txn, &query);
 
-    return rc != STORE_OK ? rc : query_changed(txn, index);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return query_changed(txn, index);
 }
 
 static int query_deleted(struct store_txn *txn, struct slice key, uint64_t index)

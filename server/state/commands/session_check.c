@@ -89,7 +89,10 @@ static int follower_write(struct catalog_change *change, struct slice node, stru
     const int rc = catalog_check_get(change->txn, node, id, check);
 
     if (rc != 0) {
-        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+        if (rc == STORE_ENOTFOUND) {
+            return STORE_ECORRUPT;
+        }
+        return rc;
     }
     /* Copy the check, because the first write invalidates slices read from the store. */
     buffer_clear(copy);

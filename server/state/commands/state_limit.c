@@ -25,7 +25,7 @@ int state_size_get(struct store_txn *txn, struct state_size *out)
 
     *out = (struct state_size){0};
     if (rc != STORE_OK) {
-        return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+        return store_ignore_missing(rc);
     }
     struct reader it = reader_from(value);
 
@@ -52,9 +52,11 @@ int state_limit_set(struct store_txn *txn, uint64_t limit_bytes)
     const uint64_t value[] = {htole64(limit_bytes),
                               htole64(before.bytes > start ? before.bytes : start)};
 
-    return rc != STORE_OK ? rc
-                          : store_put(txn, STORE_SETTING, STATE_LIMIT_KEY,
-                                      slice_from((const char *)value, sizeof(value)));
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return store_put(txn, STORE_SETTING, STATE_LIMIT_KEY,
+                     slice_from((const char *)value, sizeof(value)));
 }
 
 int state_reserve_renew(struct store_txn *txn)
@@ -103,7 +105,7 @@ static int patroni_first_session(struct store_txn *txn, struct slice prefix, str
         kv_scan_end(&scan);
     }
     buffer_deinit(&members);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 /* Sets `*serves` if the command writes a key of a running cluster. It then sets `*prefix` to the
@@ -170,7 +172,7 @@ static int patroni_registers(struct store_txn *txn, const struct catalog_registr
         *serves = rc == STORE_OK && patroni_session_matches(session.name, scope, member, &matched);
     }
     session_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 static int serves_patroni(struct store_txn *txn, struct slice bytes, const struct command *command,

@@ -133,7 +133,10 @@ static int txn_node_set(struct txn_run_state *run, const struct txn_op *op)
         return rc;
     }
     rc = catalog_node_get(run->txn, op->node.name, &node);
-    return rc == 0 ? txn_result_put_node(run, &node) : rc;
+    if (rc != 0) {
+        return rc;
+    }
+    return txn_result_put_node(run, &node);
 }
 
 int txn_node_run(struct txn_run_state *run, const struct txn_op *op)
@@ -204,7 +207,10 @@ static int txn_service_set(struct txn_run_state *run, const struct txn_op *op, s
         return rc;
     }
     rc = catalog_service_get(run->txn, op->service.node, id, &service);
-    return rc == 0 ? txn_result_put_service(run, &service) : rc;
+    if (rc != 0) {
+        return rc;
+    }
+    return txn_result_put_service(run, &service);
 }
 
 int txn_service_run(struct txn_run_state *run, const struct txn_op *op)
@@ -295,7 +301,10 @@ static int txn_check_set(struct txn_run_state *run, const struct txn_op *op, str
         return rc;
     }
     rc = catalog_check_get(run->txn, op->check.node, id, &check);
-    return rc == 0 ? txn_result_put_check(run, &check) : rc;
+    if (rc != 0) {
+        return rc;
+    }
+    return txn_result_put_check(run, &check);
 }
 
 int txn_check_run(struct txn_run_state *run, const struct txn_op *op)

@@ -35,7 +35,10 @@ static int txn_kv_written(struct txn_run_state *run, struct slice key)
     const int rc = kv_get(run->txn, key, &entry);
 
     if (rc != 0) {
-        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+        if (rc == STORE_ENOTFOUND) {
+            return STORE_ECORRUPT;
+        }
+        return rc;
     }
     return txn_result_put_entry(run, &entry, false);
 }
@@ -70,7 +73,10 @@ static int txn_kv_lock(struct txn_run_state *run, const struct txn_op *op)
     }
     const int marked = primary_lock_granted(run->txn, op->key, op->trust);
 
-    return marked != 0 ? marked : txn_kv_written(run, op->key);
+    if (marked != 0) {
+        return marked;
+    }
+    return txn_kv_written(run, op->key);
 }
 
 static int txn_kv_unlock(struct txn_run_state *run, const struct txn_op *op)
@@ -89,7 +95,10 @@ static int txn_kv_unlock(struct txn_run_state *run, const struct txn_op *op)
         return TXN_REFUSE(run, {"failed to unlock key ", op->key},
                           {", lock isn't held, or is held by another session", TXN_NO_NAME});
     }
-    return rc != 0 ? rc : txn_kv_written(run, op->key);
+    if (rc != 0) {
+        return rc;
+    }
+    return txn_kv_written(run, op->key);
 }
 
 static int txn_kv_get(struct txn_run_state *run, const struct txn_op *op)
@@ -104,7 +113,10 @@ static int txn_kv_get(struct txn_run_state *run, const struct txn_op *op)
     if (rc == STORE_ENOTFOUND) {
         return TXN_REFUSE(run, {"key ", op->key}, {" doesn't exist", TXN_NO_NAME});
     }
-    return rc != 0 ? rc : txn_result_put_entry(run, &entry, !run->dry);
+    if (rc != 0) {
+        return rc;
+    }
+    return txn_result_put_entry(run, &entry, !run->dry);
 }
 
 static int txn_kv_get_tree(struct txn_run_state *run, const struct txn_op *op)
@@ -126,7 +138,7 @@ static int txn_kv_get_tree(struct txn_run_state *run, const struct txn_op *op)
     if (rc == 0) {
         return txn_refuse_text(run, TXN_TOO_LARGE);
     }
-    return rc == STORE_ENOTFOUND ? 0 : rc;
+    return store_ignore_missing(rc);
 }
 
 static int txn_kv_check_index(struct txn_run_state *run, const struct txn_op *op)
@@ -181,7 +193,7 @@ static int txn_kv_check_not_exists(struct txn_run_state *run, const struct txn_o
     if (rc == 0) {
         return TXN_REFUSE(run, {"key ", op->key}, {" exists", TXN_NO_NAME});
     }
-    return rc == STORE_ENOTFOUND ? 0 : rc;
+    return store_ignore_missing(rc);
 }
 
 static int txn_kv_set(struct txn_run_state *run, const struct txn_op *op)
@@ -195,7 +207,10 @@ static int txn_kv_set(struct txn_run_state *run, const struct txn_op *op)
     if (rc == 0 && !done) {
         return TXN_REFUSE(run, {"failed to set key ", op->key}, {", index is stale", TXN_NO_NAME});
     }
-    return rc != 0 ? rc : txn_kv_written(run, op->key);
+    if (rc != 0) {
+        return rc;
+    }
+    return txn_kv_written(run, op->key);
 }
 
 /* A transaction cannot run in steps, so it fails if its trees exceed one. */
@@ -228,7 +243,7 @@ static int txn_kv_delete(struct txn_run_state *run, const struct txn_op *op)
         return TXN_REFUSE(run, {"failed to delete key ", op->key},
                           {", index is stale", TXN_NO_NAME});
     }
-    return rc == STORE_ENOTFOUND ? 0 : rc;
+    return store_ignore_missing(rc);
 }
 
 int txn_trees_fit(struct store_txn *txn, struct slice ops, struct buffer *response, bool *fit)

@@ -146,7 +146,7 @@ static int member_is_paused(struct store_txn *txn, struct slice key, bool *pause
         *paused |=
             patroni_is_paused(member.value) || (rc == STORE_OK && patroni_is_paused(config.value));
     }
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 int patroni_session_is_paused(struct store_txn *txn, const struct uuid *session, bool *paused)
@@ -166,5 +166,5 @@ int patroni_session_is_paused(struct store_txn *txn, const struct uuid *session,
         rc = slice_take_prefix(&key, id) ? member_is_paused(txn, key, paused) : STORE_ECORRUPT;
     }
     store_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }

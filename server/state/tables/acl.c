@@ -181,7 +181,10 @@ int acl_find(struct store_txn *txn, enum acl_kind kind, struct slice name, struc
     struct slice id;
     const int rc = store_get(txn, STORE_ACL, key_of_name(&key, kind, name), &id);
 
-    return rc == STORE_OK ? acl_get(txn, kind, id, out) : rc;
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return acl_get(txn, kind, id, out);
 }
 
 bool acl_is_revoked(struct store_txn *txn, struct slice id)
@@ -196,7 +199,10 @@ int acl_identify(struct store_txn *txn, struct slice secret, struct acl_record *
     struct site_grant grant;
     const int rc = acl_find(txn, ACL_TOKEN, secret, out);
 
-    return rc == STORE_ENOTFOUND ? site_token_verify(txn, secret, out, &grant) : rc;
+    if (rc == STORE_ENOTFOUND) {
+        return site_token_verify(txn, secret, out, &grant);
+    }
+    return rc;
 }
 
 int acl_visit_from(struct store_txn *txn, enum acl_kind kind, struct buffer *position, size_t count,
@@ -226,7 +232,7 @@ int acl_visit_from(struct store_txn *txn, enum acl_kind kind, struct buffer *pos
         rc = position->failed ? STORE_ENOMEM : STORE_OK;
     }
     store_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 int acl_visit(struct store_txn *txn, enum acl_kind kind,
@@ -380,9 +386,11 @@ int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacent
     rc = resolve_holder(txn, &token, datacenter, &bytes);
     while (rc == STORE_OK && strings_next(&it, &id) && strings_next(&it, &name)) {
         rc = acl_get(txn, ACL_ROLE, id, &role);
-        rc = rc == STORE_OK          ? resolve_holder(txn, &role, datacenter, &bytes)
-             : rc == STORE_ENOTFOUND ? STORE_OK
-                                     : rc;
+        if (rc == STORE_OK) {
+            rc = resolve_holder(txn, &role, datacenter, &bytes);
+        } else {
+            rc = store_ignore_missing(rc);
+        }
     }
     if (rc == STORE_OK) {
         *out = permissions_new(buffer_slice(&bytes));
@@ -496,7 +504,10 @@ static int apply_create(struct store_txn *txn, uint64_t index, const struct acl_
     if (record->kind != ACL_TOKEN) {
         const int rc = check_name_is_free(txn, record, false, err);
 
-        return rc != STORE_OK ? rc : record_put(txn, index, *record, NULL, err);
+        if (rc != STORE_OK) {
+            return rc;
+        }
+        return record_put(txn, index, *record, NULL, err);
     }
     if (acl_token_id_is_taken(txn, record->id)) {
         return errmsg_set(err, ACL_EINVAL, "Invalid Token: AccessorID is already in use");
@@ -552,7 +563,10 @@ static int apply_update(struct store_txn *txn, uint64_t index, struct acl_record
     }
     rc = record.kind == ACL_TOKEN ? update_token(&record, &before, err)
                                   : check_name_is_free(txn, &record, true, err);
-    return rc != STORE_OK ? rc : record_put(txn, index, record, &before, err);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return record_put(txn, index, record, &before, err);
 }
 
 static int apply_delete(struct store_txn *txn, const struct acl_record *record, struct errmsg *err)
@@ -574,7 +588,7 @@ static int apply_delete(struct store_txn *txn, const struct acl_record *record, 
     if (rc == STORE_OK || rc == STORE_ENOTFOUND) {
         rc = store_delete(txn, STORE_ACL, key_of(&key, record->kind, record->id));
     }
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 static int apply_revoke(struct store_txn *txn, uint64_t index, struct acl_record token,
@@ -640,7 +654,10 @@ static int builtins_put(struct store_txn *txn, uint64_t index, uint64_t now_ms, 
     buffer_deinit(&rules);
     buffer_deinit(&compiled);
     anonymous.created_ms = now_ms;
-    return rc != STORE_OK ? rc : record_put(txn, index, anonymous, NULL, err);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return record_put(txn, index, anonymous, NULL, err);
 }
 
 static int apply_initialize(struct store_txn *txn, uint64_t index, struct acl_record token,
@@ -673,7 +690,7 @@ int acl_check_bootstrap(struct store_txn *txn, uint64_t reset_index, struct errm
     const int rc = store_get(txn, STORE_ACL, ACL_BOOTSTRAP_KEY, &value);
 
     if (rc != STORE_OK) {
-        return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+        return store_ignore_missing(rc);
     }
     struct reader it = reader_from(value);
     const uint64_t last = reader_u64(&it);
@@ -716,13 +733,18 @@ int acl_apply(struct store_txn *txn, uint64_t index, enum acl_verb verb,
         break;
     case ACL_BOOTSTRAP:
         rc = acl_check_bootstrap(txn, record->modify_index, err);
-        rc = rc != STORE_OK ? rc : apply_initialize(txn, index, *record, err);
+        if (rc == STORE_OK) {
+            rc = apply_initialize(txn, index, *record, err);
+        }
         break;
     case ACL_INITIALIZE:
         rc = apply_initialize(txn, index, *record, err);
         break;
     }
-    return rc != STORE_OK ? rc : acl_set_index(txn, index);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return acl_set_index(txn, index);
 }
 
 int acl_set_index(struct store_txn *txn, uint64_t index)
@@ -737,9 +759,11 @@ int acl_set_bootstrapped(struct store_txn *txn, uint64_t index)
     struct slice value;
     const int rc = store_get(txn, STORE_ACL, ACL_BOOTSTRAP_KEY, &value);
 
-    return rc != STORE_ENOTFOUND ? rc
-                                 : store_put(txn, STORE_ACL, ACL_BOOTSTRAP_KEY,
-                                             slice_from((const char *)&bytes, sizeof(bytes)));
+    if (rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    return store_put(txn, STORE_ACL, ACL_BOOTSTRAP_KEY,
+                     slice_from((const char *)&bytes, sizeof(bytes)));
 }
 
 /* Removes the entry under a stored record's name, unless another record has taken that name. */
@@ -753,7 +777,7 @@ static int name_release(struct store_txn *txn, const struct acl_record *stored)
     if (rc == STORE_OK && slice_equal_nocase(id, stored->id)) {
         return store_delete(txn, STORE_ACL, name);
     }
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 int acl_overwrite(struct store_txn *txn, uint64_t index, const struct acl_record *record,
@@ -769,7 +793,11 @@ int acl_overwrite(struct store_txn *txn, uint64_t index, const struct acl_record
     }
     after.create_index = rc == STORE_OK ? before.create_index : index;
     after.modify_index = index;
-    rc = rc == STORE_OK ? name_release(txn, &before) : rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    if (rc == STORE_OK) {
+        rc = name_release(txn, &before);
+    } else {
+        rc = store_ignore_missing(rc);
+    }
     if (rc != STORE_OK) {
         return rc;
     }

@@ -46,7 +46,7 @@ int acl_source_check(struct store_txn *txn, const struct acl_source *source, boo
                               "this datacenter has ACL records that did not come from the primary "
                               "datacenter");
         }
-        return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+        return store_ignore_missing(rc);
     }
     if (rc != STORE_OK) {
         return rc;
@@ -181,7 +181,7 @@ static int change_index(struct store_txn *txn, const struct acl_record *record, 
 
         *index = slice_equal(reader_bytes(&it, UUID_BYTES), id) ? removed : 0;
     }
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return store_ignore_missing(rc);
 }
 
 static int change_apply(struct store_txn *txn, uint64_t index, uint64_t base_index,
@@ -194,7 +194,10 @@ static int change_apply(struct store_txn *txn, uint64_t index, uint64_t base_ind
         return rc;
     }
     rc = remove ? tombstone_put(txn, index, record) : STORE_OK;
-    return rc != STORE_OK ? rc : acl_overwrite(txn, index, record, remove);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return acl_overwrite(txn, index, record, remove);
 }
 
 int acl_copy_apply(struct store_txn *txn, uint64_t index, const struct acl_copy *copy, bool *alone,
@@ -220,7 +223,10 @@ int acl_copy_apply(struct store_txn *txn, uint64_t index, const struct acl_copy 
     if (rc == STORE_OK) {
         rc = acl_set_bootstrapped(txn, index);
     }
-    return rc != STORE_OK ? rc : acl_set_index(txn, index);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return acl_set_index(txn, index);
 }
 
 /* --- status --- */
@@ -258,7 +264,7 @@ int acl_replication_status_get(struct store_txn *txn, struct acl_replication_sta
 
     *out = (struct acl_replication_status){0};
     if (rc != STORE_OK) {
-        return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+        return store_ignore_missing(rc);
     }
     return acl_replication_status_decode(value, out) ? STORE_OK : STORE_ECORRUPT;
 }

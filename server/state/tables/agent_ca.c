@@ -57,7 +57,10 @@ int agent_cas_get(struct store_txn *txn, struct agent_cas *out)
         return STORE_OK;
     }
     *out = (struct agent_cas){.domain = SLICE_EMPTY};
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc == STORE_OK ? STORE_ECORRUPT : rc;
+    if (rc == STORE_OK) {
+        return STORE_ECORRUPT;
+    }
+    return store_ignore_missing(rc);
 }
 
 int agent_cas_add(struct store_txn *txn, uint64_t index, const struct agent_cas *added)

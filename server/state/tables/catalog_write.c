@@ -64,7 +64,10 @@ static int change_move_service(struct catalog_change *change, struct slice servi
          * Only a check still referred to the name. */
         return 0;
     }
-    return rc != 0 ? rc : store_index_set(change->txn, CATALOG_INDEX_EXTINCTION, change->index);
+    if (rc != 0) {
+        return rc;
+    }
+    return store_index_set(change->txn, CATALOG_INDEX_EXTINCTION, change->index);
 }
 
 int catalog_change_touch_service(struct catalog_change *change, struct slice service)
@@ -95,7 +98,7 @@ static int change_touch_node(struct catalog_change *change, struct slice node)
         }
     }
     catalog_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? 0 : rc;
+    return store_ignore_missing(rc);
 }
 
 /* --- sessions --- */
@@ -319,7 +322,7 @@ int catalog_change_touch_check(struct catalog_change *change, struct slice node,
     if (rc == 0 && !slice_equal_nocase(service.name, check->service_name)) {
         catalog_name_copy(&names[count++], service.name);
     }
-    rc = rc == STORE_ENOTFOUND ? 0 : rc;
+    rc = store_ignore_missing(rc);
     for (size_t i = 0; rc == 0 && i < count; i++) {
         change_note(change, STORE_TOPIC_SERVICE_CHECK, catalog_name_slice(&names[i]));
         rc = change_move_service(change, catalog_name_slice(&names[i]));
@@ -336,7 +339,7 @@ static int catalog_remove_check(struct catalog_change *change, struct slice node
     int rc = catalog_check_get(change->txn, node, check_id, &check);
 
     if (rc != 0) {
-        return rc == STORE_ENOTFOUND ? 0 : rc;
+        return store_ignore_missing(rc);
     }
     catalog_name_copy(&id, check.id);
     primary_note_check(change->txn, node, &check);
@@ -412,7 +415,7 @@ static int catalog_remove_service(struct catalog_change *change, struct slice no
     int rc = catalog_service_get(change->txn, node, service_id, &service);
 
     if (rc != 0) {
-        return rc == STORE_ENOTFOUND ? 0 : rc;
+        return store_ignore_missing(rc);
     }
     catalog_name_copy(&name, service.name);
     journal_see_service(change->txn, JOURNAL_SERVICE_REMOVED, &service);
@@ -433,7 +436,10 @@ static int catalog_remove_service(struct catalog_change *change, struct slice no
     assert(valid);
     rc = store_delete(change->txn, STORE_SERVICE_NAME, catalog_key_slice(&key));
     if (rc != 0) {
-        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+        if (rc == STORE_ENOTFOUND) {
+            return STORE_ECORRUPT;
+        }
+        return rc;
     }
     change->services = true;
     change->checks = true; /* Consul advances the checks index even if the service has no checks. */
@@ -509,7 +515,7 @@ int catalog_remove_node(struct catalog_change *change, struct slice node)
     int rc = catalog_node_get(change->txn, node, &found);
 
     if (rc != 0) {
-        return rc == STORE_ENOTFOUND ? 0 : rc;
+        return store_ignore_missing(rc);
     }
     const bool has_id = catalog_key_begin(&id_key, found.id);
     assert(change->lost_count == 0); /* Removing a node is always the first step of a change. */
@@ -537,7 +543,10 @@ int catalog_remove_node(struct catalog_change *change, struct slice node)
         rc = store_delete(change->txn, STORE_NODE, catalog_key_slice(&key));
     }
     if (rc != 0) {
-        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+        if (rc == STORE_ENOTFOUND) {
+            return STORE_ECORRUPT;
+        }
+        return rc;
     }
     /* There is no need to set node_wide, because removing each service has already advanced that
      * service's index. */
@@ -586,7 +595,7 @@ int catalog_node_read_retired(struct store_txn *txn, const struct catalog_node *
             : STORE_ENOTFOUND;
 
     *retired = rc == 0 && slice_equal(check.output, CATALOG_RETIRED_OUTPUT);
-    return rc == STORE_ENOTFOUND ? 0 : rc;
+    return store_ignore_missing(rc);
 }
 
 bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *node)

@@ -29,7 +29,9 @@ int cluster_id_set(struct store_txn *txn, const struct uuid *id, bool *done)
 
     assert(!uuid_is_zero(id));
     *done = rc == STORE_ENOTFOUND;
-    return rc != STORE_ENOTFOUND ? rc
-                                 : store_put(txn, STORE_SETTING, cluster_id_key,
-                                             slice_from((const char *)id->bytes, UUID_BYTES));
+    if (rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    return store_put(txn, STORE_SETTING, cluster_id_key,
+                     slice_from((const char *)id->bytes, UUID_BYTES));
 }

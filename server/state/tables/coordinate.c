@@ -119,5 +119,8 @@ int coordinate_remove(struct store_txn *txn, uint64_t index, struct slice node)
     if (rc == STORE_ENOTFOUND) {
         return 0;
     }
-    return rc != 0 ? rc : coordinates_changed(txn, index);
+    if (rc != 0) {
+        return rc;
+    }
+    return coordinates_changed(txn, index);
 }

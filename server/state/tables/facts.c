@@ -139,7 +139,7 @@ size_t facts_service_spellings(struct facts *facts, struct slice name,
         catalog_scan_end(&scan);
     }
     put_result(facts, SLICE_EMPTY); /* Ends the list. */
-    (void)put_lookup(facts, FACT_SERVICE_SPELLINGS, name, rc == STORE_ENOTFOUND ? STORE_OK : rc);
+    (void)put_lookup(facts, FACT_SERVICE_SPELLINGS, name, store_ignore_missing(rc));
     return count;
 }
 

@@ -543,5 +543,8 @@ int journal_merge(struct store_txn *txn, uint64_t index, struct slice key, struc
     /* Use the index of the restore, because the entry's own index may come from another cluster and
      * would be meaningless to blocking queries here. */
     entry.index = index;
-    return rc == STORE_ENOTFOUND ? journal_put(txn, shown.id, &entry) : rc;
+    if (rc == STORE_ENOTFOUND) {
+        return journal_put(txn, shown.id, &entry);
+    }
+    return rc;
 }

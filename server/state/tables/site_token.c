@@ -289,8 +289,11 @@ int site_token_verify(struct store_txn *txn, struct slice secret, struct acl_rec
         return STORE_ENOTFOUND;
     }
     rc = acl_get(txn, ACL_TOKEN, accessor, &revocation);
+    if (rc == STORE_OK) {
+        return STORE_ENOTFOUND;
+    }
     if (rc != STORE_ENOTFOUND) {
-        return rc == STORE_OK ? STORE_ENOTFOUND : rc;
+        return rc;
     }
     struct slice description = slice_from(secret.data, (size_t)(accessor.data - secret.data));
 

@@ -355,7 +355,7 @@ void consensus_session_renew(struct consensus *consensus, const struct uuid *id,
 bool consensus_session_cancel(struct consensus *consensus, const void *context);
 /* Sets `*remaining_ms` to the time after which a session expires unless it is renewed. Returns
  * false if that is not known. A follower knows it only for about 100 sessions that expire next, and
- * learns of a renewal up to a second late. Use the result only for display. */
+ * learns of a renewal up to a second late. Use the result only for diagnostics. */
 bool consensus_session_remaining(const struct consensus *consensus, const struct uuid *id,
                                  uint64_t *remaining_ms);
 
@@ -488,7 +488,10 @@ struct consensus_vitals {
     bool conflict;     /* It rejects a leader, because their histories differ. */
     bool lost_writes;  /* Within the last hour, it has given up committed entries. */
     bool unresponsive; /* This server leads, and the peer has not responded to it for seconds. */
+    bool certificate_invalid; /* Its certificate or CA makes new connections to its port fail. */
 };
+/* Sets this server's consensus_vitals.certificate_invalid, which affects only diagnostics. */
+void consensus_set_certificate_invalid(struct consensus *consensus, bool invalid);
 /* Like consensus_peers, but adds each server's last reported condition. It uses only local data, so
  * it works without a leader. */
 size_t consensus_vitals(const struct consensus *consensus, struct consensus_vitals *out,

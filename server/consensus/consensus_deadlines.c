@@ -1,6 +1,6 @@
 /* Tells the followers which sessions will expire next, because only the leader keeps timers. The
- * times are only displayed, and never affect a session. They are sent without a request, so that
- * the status never waits for a leader that has just failed. */
+ * times serve only diagnostics, and never affect a session. They are sent without a request, so
+ * that the status never waits for a leader that has just failed. */
 
 #include "server/consensus/consensus_deadlines.h"
 

@@ -282,6 +282,7 @@ void message_put_state_report(struct buffer *out, const struct message_state_rep
     buffer_put_u64(out, report->position.leader);
     buffer_put_u64(out, report->position.leader_term);
     buffer_put_u64(out, report->position.configuration_index);
+    buffer_put_u8(out, report->certificate_invalid);
 }
 
 bool message_get_state_report(struct slice payload, struct message_state_report *out)
@@ -308,6 +309,7 @@ bool message_get_state_report(struct slice payload, struct message_state_report 
         report.position.leader = reader_u64(&reader);
         report.position.leader_term = reader_u64(&reader);
         report.position.configuration_index = reader_u64(&reader);
+        report.certificate_invalid = reader_u8(&reader) != 0;
     }
     if (!reader.failed) {
         *out = report;

@@ -272,8 +272,8 @@ struct message_state_report {
     uint64_t limit_bytes; /* The size limit that the sender would choose for the state. */
     bool mismatch, damage, unusable; /* As in struct consensus_vitals. */
     /* Version 0.8.0 does not send the remaining members, which are then zero. */
-    bool conflict, lost_writes; /* As in struct consensus_vitals. */
-    struct uuid cluster_id;     /* the cluster to which `position` refers, or zero if unknown */
+    bool conflict, lost_writes, certificate_invalid; /* As in struct consensus_vitals. */
+    struct uuid cluster_id; /* the cluster to which `position` refers, or zero if unknown */
     struct raft_position position;
 };
 void message_put_state_report(struct buffer *out, const struct message_state_report *report);

@@ -23,8 +23,9 @@ class MemberRecords:
         register: bool = True,
         namespace: str = "service",
         group: int | None = None,
+        ttl: str = "",
     ) -> None:
-        self.server, self.scope = server, scope
+        self.server, self.scope, self.ttl = server, scope, ttl
         self.prefix = "%s/%s" % (namespace, scope) + ("" if group is None else "/%d" % group)
         self.name, self.node = "pg%d" % number, "%s-%d" % (scope, number)
         self.address = "10.0.0.%d" % number
@@ -41,6 +42,7 @@ class MemberRecords:
             Checks=[],
             Behavior="delete",
             LockDelay="0s",
+            TTL=self.ttl,
         )["ID"]
         self.report(role)
 
@@ -90,6 +92,12 @@ class MemberRecords:
 def clusters(server: Agent, token: str | None = None) -> dict[str, Any]:
     found = server.call("GET", "/v1/operator/patroni", token=token)
     return {cluster["LeaderKey"]: cluster for cluster in found}
+
+
+def incidents(server: Agent, scope: str) -> list[Any]:
+    """Returns the incidents that `proconsul explain` has for a cluster, the oldest first."""
+    events = json.loads(server.cli("explain", scope, "-format=json").stdout)["Events"]
+    return [event["Incident"] for event in events if "Incident" in event]
 
 
 def wait_ties(server: Agent) -> None:

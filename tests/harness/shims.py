@@ -11,6 +11,7 @@ import subprocess
 import tempfile
 
 from .agent import Agent
+from .host import Host
 
 DAY = 86400
 
@@ -41,9 +42,23 @@ def preload_clock(agent: Agent) -> None:
 
 def set_clock(agent: Agent, days: float) -> None:
     """Sets the agent's wall clock to `days` after the real time."""
+    set_host_clock(agent.host, days * DAY)
+
+
+def use_clock(host: Host) -> None:
+    """Like preload_clock, for all programs that the host starts afterwards, under any user."""
+    library = shutil.copy(build("clock_shim.c"), host.directory + "/clock.so")
+    offset = host.write("clock", "\0" * 8)
+    os.chmod(library, 0o755)
+    os.chmod(offset, 0o644)
+    host.environment.update(LD_PRELOAD=library, CLOCK_SHIM_FILE=offset)
+
+
+def set_host_clock(host: Host, seconds: float) -> None:
+    """Sets the host's wall clock to `seconds` after the real time."""
     # The library has mapped the file, so it must not be truncated.
-    with open(agent.host.directory + "/clock", "r+b") as file:
-        file.write(struct.pack("q", int(days * DAY)))
+    with open(host.directory + "/clock", "r+b") as file:
+        file.write(struct.pack("q", int(seconds)))
 
 
 def clock_days(agent: Agent) -> float:

@@ -20,7 +20,7 @@ const COLOURS = ["#1f66c1", "#0b7a62", "#8447b8", "#a85a00", "#4d6a16", "#b03a78
 const RANGES = { "15m": 0.25, "1h": 1, "6h": 6, "24h": 24, "168h": 168, "720h": 720 };
 const BAND_PARTS = 200; // A band shows at most this many of the latest spans and markers.
 // These kinds of journal entry get no marker.
-const UNMARKED = /^(lock-acquired|lock-refused|commits-unblocked|(former-)?primary-)/;
+const UNMARKED = /^(lock-acquired|lock-refused|commits-unblocked|problem-|(former-)?primary-)/;
 
 /** The API paths that list the locked keys and the sessions. */
 export const HELD = ["internal/ui/locks", "session/list"];

@@ -221,16 +221,18 @@ static json_t *servers_summary(const struct consensus *consensus)
     const size_t count = consensus_vitals(consensus, servers, CONSENSUS_HEALTH_MAX);
     const int spare = doctor_spare_servers(servers, count);
     const char *leader = NULL;
+    bool can_return = true; /* A restarted server could connect to all others. */
     size_t up = 0;
 
     for (size_t i = 0; i < count; i++) {
         up += servers[i].heard;
+        can_return &= !(servers[i].heard && servers[i].certificate_invalid);
         leader = servers[i].peer.leader ? servers[i].peer.name : leader;
     }
     if (leader == NULL) {
         return json_sprintf("%zu of %zu up, no leader.", up, count);
     }
-    if (spare <= 0) {
+    if (spare <= 0 || !can_return) {
         return json_sprintf("%zu of %zu up, leader %s. No further server may fail.", up, count,
                             leader);
     }

@@ -39,6 +39,11 @@ static struct consensus_condition peer_status_condition(const struct consensus *
                                         .disk_stalled = consensus->disk.stalled};
 }
 
+void consensus_set_certificate_invalid(struct consensus *consensus, bool invalid)
+{
+    consensus->peer_statuses.certificate_invalid = invalid;
+}
+
 struct message_state_report consensus_state_report(const struct consensus *consensus)
 {
     struct message_state_report report = consensus->compare.own;
@@ -51,6 +56,7 @@ struct message_state_report consensus_state_report(const struct consensus *conse
     report.unusable = consensus->rejoin.active;
     report.conflict = consensus_conflict_rejects(consensus);
     report.lost_writes = consensus_now_ms(consensus) < consensus->conflict.alarm_until_ms;
+    report.certificate_invalid = consensus->peer_statuses.certificate_invalid;
     report.cluster_id = consensus->cluster.id;
     report.position = raft_position(consensus->raft);
     return report;
@@ -397,6 +403,7 @@ size_t consensus_vitals(const struct consensus *consensus, struct consensus_vita
         out[i].unusable = state.unusable;
         out[i].conflict = state.conflict;
         out[i].lost_writes = state.lost_writes;
+        out[i].certificate_invalid = state.certificate_invalid;
         out[i].unresponsive = peer_is_unresponsive(consensus, peers_id(&id));
     }
     return count;

@@ -409,7 +409,9 @@ static int server_start(void *context, struct errmsg *err)
                                             .store = server->store,
                                             .consensus = server->consensus,
                                             .membership = daemon->membership,
-                                            .metrics = daemon->metrics};
+                                            .metrics = daemon->metrics,
+                                            .certificates = &daemon->certificates};
+    server_report_start(&server->report);
     reconcile_start(&server->reconcile,
                     &(struct reconcile_options){.loop = daemon->loop,
                                                 .consensus = server->consensus,

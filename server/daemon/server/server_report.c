@@ -11,7 +11,7 @@
 #include "server/base/json.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
-#include "server/daemon/server/server_commits.h"
+#include "server/daemon/server/server_periods.h"
 #include "server/daemon/server/server_readers.h"
 #include "session/session.h"
 
@@ -129,7 +129,7 @@ static bool server_see_cluster(void *context, struct slice key, const struct pat
     if (health->omitted_replicas > 0) {
         series_add_omitted(report, key);
     }
-    if (server_commits_follow(report, key, health)) {
+    if (server_periods_follow(report, key, health)) {
         report->scan_version = 0;
     }
     return true;
@@ -210,10 +210,37 @@ static void server_scan_patroni(struct server_report *report, uint64_t elapsed_m
     }
 }
 
+static bool server_session_remaining(void *context, const struct uuid *session,
+                                     uint64_t *remaining_ms)
+{
+    return consensus_session_remaining(context, session, remaining_ms);
+}
+
+void server_report_start(struct server_report *report)
+{
+    patroni_index_set_timers(report->patroni,
+                             (struct patroni_timers){server_session_remaining, report->consensus});
+}
+
+/* Returns true if new connections to the server port fail because of a certificate or CA. */
+static bool server_certificate_is_invalid(const struct certificate_report *certificates)
+{
+    for (size_t i = 0; i < certificates->count; i++) {
+        const struct certificate_status *status = &certificates->items[i];
+
+        if (status->state >= CERTIFICATE_EXPIRED && strcmp(status->port, "server") == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
 void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
 {
     struct consensus_freshness freshness;
 
+    consensus_set_certificate_invalid(report->consensus,
+                                      server_certificate_is_invalid(report->certificates));
     history_update(&report->history, report->store); /* The scan relies on it. */
     server_scan_patroni(report, elapsed_ms);
     consensus_freshness(report->consensus, &freshness);

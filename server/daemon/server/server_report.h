@@ -8,10 +8,11 @@
 #include "server/diagnostics/explain/history.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/gossip/membership.h"
+#include "server/net/pki/certificate_report.h"
 
 enum { SERIES_STATUS, SERIES_PREDICTION, SERIES_TIME, SERIES_OUTAGE, SERIES_OMITTED, SERIES_COUNT };
 
-/* Set the first six members, which are borrowed, and zero the rest. */
+/* Set the first seven members, which are borrowed, and zero the rest. */
 struct server_report {
     const struct config *config;
     struct patroni_index *patroni;
@@ -19,6 +20,7 @@ struct server_report {
     struct consensus *consensus;
     const struct membership *membership;
     struct metrics *metrics;
+    const struct certificate_report *certificates;
     struct history history;
     uint64_t leaderless_ms; /* how long this server has been without a leader */
     /* Controls how often the lack of a leader is logged. The next log line is due when
@@ -37,6 +39,8 @@ struct server_report {
     } readers;
 };
 
+/* Connects the index of Patroni clusters to the sessions' timers. Call it before the first tick. */
+void server_report_start(struct server_report *report);
 /* Updates the patroni.* gauges, and reports the lack of a leader. Call it at least once a second.
  */
 void server_report_tick(struct server_report *report, uint64_t elapsed_ms);

@@ -390,6 +390,7 @@ void doctor_put_quick(const struct doctor *doctor, const struct caller *caller, 
     struct result result = {.time_ms = wall_now_ms()};
 
     doctor_check_servers(&doctor->options, &result.findings);
+    doctor_check_certificates(&doctor->options, &result.findings);
     put_result(doctor, &result, caller, out);
     doctor_findings_deinit(&result.findings);
 }

@@ -214,8 +214,8 @@ static const struct kind {
                              "Set acl.tokens.agent to a token with node:write on the node's name, "
                              "and reload."},
     [DOCTOR_TOKEN_EXPIRING] = {"token-expiring", WARNING, ASKED,
-                               "The {Detail} token of {Nodes} expires within 30 days.",
-                               "Replace it with a token that does not expire."},
+                               "The {Detail} token of {Nodes} expires soon.",
+                               "Replace it with a new token, or one that does not expire."},
     [DOCTOR_REGISTRATION_REJECTED] =
         {"registration-rejected", CRITICAL, REPORTED | BRIEF,
          "The catalog rejects the service or check {Detail} of {Nodes}.",
@@ -369,6 +369,9 @@ void doctor_add(struct doctor_findings *findings, enum doctor_kind kind,
     finding_set(finding, "Node", subject.node);
     finding_set(finding, "LeaderKey", subject.leader_key);
     finding_set(finding, "Detail", detail);
+    if (subject.is_server) {
+        (void)json_object_set_new(finding, "Public", json_true());
+    }
     buffer_printf(&id, "%d\n%s\n%s\n%s%c", kind, json_get_text(finding, "Node"),
                   json_get_text(finding, "LeaderKey"), kinds[kind].flags & VARYING ? "" : detail,
                   0);
@@ -494,7 +497,8 @@ static bool is_visible(const json_t *finding, const struct caller *caller)
     const json_t *needs = json_object_get(finding, "Needs");
     const struct slice node = json_get_slice(finding, "Node");
 
-    if (caller->unrestricted || (kind_of(finding)->flags & PUBLIC)) {
+    if (caller->unrestricted || (kind_of(finding)->flags & PUBLIC) ||
+        json_is_true(json_object_get(finding, "Public"))) {
         return true;
     }
     /* Of the other hosts, a host's token sees only what the catalog shows too. */

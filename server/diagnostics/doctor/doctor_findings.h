@@ -98,6 +98,7 @@ enum doctor_kind {
 /* What a finding is about. All members are optional, and are borrowed for the call. */
 struct doctor_subject {
     const char *node;
+    bool is_server;         /* `node` is a server, so operator:read is enough to see the finding. */
     const char *leader_key; /* of a Patroni cluster */
     /* What a caller must be allowed to read to see the finding, apart from `node`. The finding
      * keeps a reference to this array, which doctor_need fills. */

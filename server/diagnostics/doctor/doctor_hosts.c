@@ -190,17 +190,32 @@ static void host_put_names(struct doctor_round *round, const struct doctor_host 
     json_decref(needs);
 }
 
+/* The store lacks a token of another datacenter, whose lifetime then counts as unlimited. */
+static bool token_expires_soon(const struct doctor_round *round,
+                               const struct permissions *permissions)
+{
+    struct acl_record token = {.expires_ms = permissions->expires_ms}, stored;
+    struct store_txn txn;
+
+    if (store_read_begin(consensus_store(round->options->consensus), &txn) == STORE_OK) {
+        if (acl_get(&txn, ACL_TOKEN, permissions->accessor, &stored) == STORE_OK) {
+            token.created_ms = stored.created_ms;
+        }
+        store_read_end(&txn);
+    }
+    return acl_is_expired(acl_warning_ms(&token), wall_now_ms());
+}
+
 static void host_check_token(struct doctor_round *round, const struct doctor_host *host,
                              enum acl_use use, const struct caller *caller, struct buffer *out)
 {
     const struct doctor_subject subject = {.node = host->name};
-    const uint64_t expires_ms = caller->permissions != NULL ? caller->permissions->expires_ms : 0;
 
     if (!caller->unrestricted && caller->permissions == NULL) {
         doctor_add(&round->findings, DOCTOR_TOKEN_UNKNOWN, subject, "%s", acl_use_name(use));
         return;
     }
-    if (acl_is_expired(expires_ms, wall_now_ms() + ACL_EXPIRY_WARNING_MS)) {
+    if (caller->permissions != NULL && token_expires_soon(round, caller->permissions)) {
         doctor_add(&round->findings, DOCTOR_TOKEN_EXPIRING, subject, "%s", acl_use_name(use));
     }
     if (use == ACL_USE_AGENT &&

@@ -60,6 +60,9 @@ struct doctor_round {
 
 /* Adds the findings that follow from this server's knowledge of the servers and members. */
 void doctor_check_servers(const struct doctor_options *options, struct doctor_findings *findings);
+/* Adds the servers whose certificates are invalid. A run gets these from the hosts' reports. */
+void doctor_check_certificates(const struct doctor_options *options,
+                               struct doctor_findings *findings);
 
 /* Checks the Patroni clusters, and collects round->roles and round->names. */
 bool doctor_patroni_step(struct doctor_round *round);

@@ -230,3 +230,20 @@ void doctor_check_servers(const struct doctor_options *options, struct doctor_fi
     check_autopilot(options, findings);
     check_datacenters(options->router, findings);
 }
+
+void doctor_check_certificates(const struct doctor_options *options,
+                               struct doctor_findings *findings)
+{
+    struct consensus_vitals servers[CONSENSUS_HEALTH_MAX];
+    const size_t count = consensus_vitals(options->consensus, servers, CONSENSUS_HEALTH_MAX);
+
+    for (const struct consensus_vitals *server = servers; server < servers + count; server++) {
+        if (server->heard && server->certificate_invalid) {
+            doctor_add(findings, DOCTOR_CERTIFICATE_INVALID,
+                       (struct doctor_subject){.node = server->peer.name, .is_server = true}, "%s",
+                       "It has expired or is otherwise invalid, so a restarted server could not "
+                       "connect again. Restart no server or agent. proconsul doctor gives the "
+                       "reason and the remedy.");
+        }
+    }
+}

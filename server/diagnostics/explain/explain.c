@@ -360,33 +360,62 @@ static void inquiry_follow(const struct inquiry *inquiry, struct explain_case *f
     }
 }
 
-static bool ends_block(const struct journal_entry *entry)
+/* Returns true if `entry` begins or ends a period of the problem. A change of the lock ends all. */
+static bool bounds_period(const struct journal_entry *entry, struct slice problem)
 {
-    return entry->kind == JOURNAL_COMMITS_UNBLOCKED || explain_moves_lock(entry);
+    return explain_moves_lock(entry) ||
+           (journal_is_of_period(entry->kind) && slice_equal(explain_problem_of(entry), problem));
 }
 
-/* Appends the Incident for the period without commits that `begin` opens. It appends nothing if the
- * period was already open, because a leader repeats its entry until it sees it in the journal. */
-static void inquiry_put_block(const struct inquiry *inquiry, const struct journal_entry *begin,
-                              struct buffer *out)
+/* Returns true if `event` ends the lock, and the outage of that change of primary is taken to have
+ * begun by the time `since_ms`. */
+static bool inquiry_change_covers(struct inquiry *inquiry, const struct event *event,
+                                  uint64_t since_ms)
 {
+    struct explain_case change = {.entry = inquiry_get(inquiry, event->id)};
+
+    if (inquiry->missed ||
+        (change.entry.kind != JOURNAL_LOCK_RELEASED && change.entry.kind != JOURNAL_LOCK_LOST)) {
+        return false;
+    }
+    inquiry_match(inquiry, event, &change);
+    inquiry_follow(inquiry, &change);
+    return explain_change_start_ms(&change) <= since_ms + SLACK_MS;
+}
+
+/* Appends the Incident for the period that `begin` opens. It appends nothing if the period was
+ * already open, because a leader repeats its entry until it sees it in the journal. */
+static void inquiry_put_period(struct inquiry *inquiry, const struct journal_entry *begin,
+                               struct buffer *out)
+{
+    const struct slice problem = explain_problem_of(begin);
     struct journal_entry before = {0}, end = {0};
+    const struct event *ending = NULL;
 
     for (size_t i = 0; i < inquiry->count; i++) {
         const struct journal_entry other = inquiry_get(inquiry, inquiry->events[i].id);
 
-        if (other.id < begin->id && other.id > before.id &&
-            (ends_block(&other) || other.kind == JOURNAL_COMMITS_BLOCKED)) {
+        if (!bounds_period(&other, problem)) {
+            continue;
+        }
+        if (other.id < begin->id && other.id > before.id) {
             before = other;
         } else if (other.id > begin->id && (end.id == 0 || other.id < end.id) &&
-                   ends_block(&other)) {
+                   !journal_begins_period(other.kind)) {
             end = other;
+            ending = &inquiry->events[i];
         }
     }
-    if (before.kind != JOURNAL_COMMITS_BLOCKED) {
-        json_member(out, "Incident");
-        explain_put_block(out, begin, &end, inquiry->question.now_ms);
+    if (problem.size == 0 || journal_begins_period(before.kind)) {
+        return;
     }
+    /* A dead primary lacks its name until its lock expires, which is one outage and not two. */
+    if (ending != NULL && slice_equal(problem, SLICE_LITERAL("not-in-dns")) &&
+        inquiry_change_covers(inquiry, ending, begin->since_ms)) {
+        return;
+    }
+    json_member(out, "Incident");
+    explain_put_period(out, begin, &end, inquiry->question.now_ms);
 }
 
 static void inquiry_put_event(struct inquiry *inquiry, const struct event *event,
@@ -404,8 +433,8 @@ static void inquiry_put_event(struct inquiry *inquiry, const struct event *event
         explain_put_change(out, &found, inquiry->question.now_ms);
     }
     if (inquiry->question.of_cluster && !inquiry->filtered &&
-        found.entry.kind == JOURNAL_COMMITS_BLOCKED) {
-        inquiry_put_block(inquiry, &found.entry, out);
+        journal_begins_period(found.entry.kind)) {
+        inquiry_put_period(inquiry, &found.entry, out);
     }
     json_member(out, "Entry");
     explain_put_entry(out, &found.entry);

@@ -1,10 +1,11 @@
-/* Summarizes a change of a cluster's primary, a period without commits, or an outage of the
+/* Summarizes a change of a cluster's primary, a period with a critical problem, or an outage of the
  * servers.
  *
  * The servers cannot see commits, so the time without a primary is an estimate. It begins between
  * the old primary's last sign of life and the first symptom of its failure. It ends when the new
  * primary is published in the catalog. `tests/bench/status` compares it with a writer's pause. */
 
+#include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
@@ -23,7 +24,7 @@ enum {
 /* Unix times in milliseconds. A time is 0 if the journal has no such entry. */
 struct timeline {
     uint64_t critical_ms;  /* The old primary's check became critical, and stayed so. */
-    uint64_t failed_ms;    /* Its node was marked as failed, and stayed so. */
+    uint64_t failed_ms;    /* Its node was marked as failed, and nothing refuted that. */
     uint64_t published_ms; /* The new primary registered its role, or passed its check. */
 };
 
@@ -50,9 +51,21 @@ static void timeline_see_old(struct timeline *line, const struct clue *clue, boo
         line->critical_ms = clue->critical ? clue->time_ms : 0;
     } else if (clue->kind == JOURNAL_MEMBER_FAILED) {
         line->failed_ms = clue->time_ms;
-    } else if (clue->kind == JOURNAL_MEMBER_ALIVE) {
+    } else if (clue->kind == JOURNAL_MEMBER_ALIVE || clue->kind == JOURNAL_PRIMARY_KEPT) {
         line->failed_ms = 0;
     }
+}
+
+/* Returns true if the old primary was at work after its node had failed, through another agent. */
+static bool outlived_failure(const struct explain_case *found, uint64_t failed_ms)
+{
+    const struct journal_entry *end = &found->entry;
+
+    if (end->kind == JOURNAL_LOCK_RELEASED || end->since_ms > failed_ms) {
+        return true;
+    }
+    /* A session outlasts its timer only if it is renewed, or if an election restarts the timer. */
+    return found->election.id == 0 && explain_renewed_ms(end) > failed_ms + SLACK_MS;
 }
 
 static struct timeline timeline_of(const struct explain_case *found, struct slice scope)
@@ -79,6 +92,9 @@ static struct timeline timeline_of(const struct explain_case *found, struct slic
         }
     }
     buffer_deinit(&service);
+    if (outlived_failure(found, line.failed_ms)) {
+        line.failed_ms = 0;
+    }
     return line;
 }
 
@@ -114,7 +130,7 @@ static uint64_t estimate_start_ms(const struct explain_case *found, const struct
         start_ms = line->critical_ms - CHECK_DELAY_MS;
     } else if (line->failed_ms != 0 && end->kind == JOURNAL_LOCK_LOST) {
         start_ms = line->failed_ms - MEMBER_DELAY_MS;
-    } else if (expired || end->since_ms != 0) {
+    } else if (explain_renewed_ms(end) != 0 && (expired || end->since_ms != 0)) {
         start_ms = explain_renewed_ms(end);
     } else if (end->cause == JOURNAL_SWITCHOVER) {
         start_ms -= SHUTDOWN_MS;
@@ -130,6 +146,16 @@ static uint64_t estimate_start_ms(const struct explain_case *found, const struct
         return servers_ms;
     }
     return start_ms;
+}
+
+uint64_t explain_change_start_ms(const struct explain_case *found)
+{
+    struct slice scope = SLICE_EMPTY;
+
+    (void)member_of(&found->entry, &scope); /* Only the scope is needed. */
+    const struct timeline line = timeline_of(found, scope);
+
+    return estimate_start_ms(found, &line);
 }
 
 static void put_step(struct buffer *out, uint64_t start_ms, uint64_t ms, struct slice member,
@@ -198,11 +224,17 @@ void explain_put_change(struct buffer *out, const struct explain_case *found, ui
     buffer_append_text(out, "]}");
 }
 
-/* Describes how a period without commits has ended. */
-static const char *block_ending(const struct journal_entry *end)
+/* Describes how a period has ended. */
+static const char *period_ending(const struct journal_entry *end)
 {
-    if (end->kind != JOURNAL_COMMITS_UNBLOCKED) {
+    if (end->kind == JOURNAL_LOCK_ACQUIRED) {
+        return "a member took the leader lock";
+    }
+    if (explain_moves_lock(end)) {
         return "the leader lock ended";
+    }
+    if (end->kind == JOURNAL_PROBLEM_ENDED) {
+        return "the problem was gone";
     }
     if (slice_equal(end->text[JOURNAL_STATUS], SLICE_LITERAL("yes"))) {
         return "the obstacle to commits was gone";
@@ -210,31 +242,54 @@ static const char *block_ending(const struct journal_entry *end)
     return "the servers could no longer tell whether commits work";
 }
 
-void explain_put_block(struct buffer *out, const struct journal_entry *begin,
-                       const struct journal_entry *end, uint64_t now_ms)
+static const char *period_title(struct slice problem)
 {
+    static const struct {
+        const char *problem, *title;
+    } titles[] = {
+        {"former-primary", "Possibly two primaries"},
+        {"duplicate-member", "Two members with one name"},
+        {"no-primary", "No primary"},
+        {"wrong-name", "The wrong primary in DNS"},
+        {"shared-name", "Another cluster's primary in DNS"},
+        {"not-in-dns", "No primary in DNS"},
+        {"no-commits", "No commits"},
+    };
+
+    for (size_t i = 0; i < ARRAY_COUNT(titles); i++) {
+        if (slice_equal(problem, slice_from_text(titles[i].problem))) {
+            return titles[i].title;
+        }
+    }
+    return "A critical problem";
+}
+
+void explain_put_period(struct buffer *out, const struct journal_entry *begin,
+                        const struct journal_entry *end, uint64_t now_ms)
+{
+    const struct slice problem = explain_problem_of(begin);
     const bool ongoing = end->id == 0;
     const uint64_t over_ms = ongoing ? now_ms : end->time_ms;
 
     buffer_append_char(out, '{');
-    json_member_text(out, "Kind", "no-commits");
+    json_member_string(out, "Kind", problem);
     explain_put_time(out, "Time", begin->since_ms);
     json_member_string(out, "Node", begin->text[JOURNAL_NODE]);
     if (!ongoing) {
         json_member_double(out, "OutageSeconds", explain_seconds(begin->since_ms, over_ms));
     }
-    json_member_format(out, "Summary", "No commits for about %s%s",
+    json_member_format(out, "Summary", "%s for about %s%s", period_title(problem),
                        duration_round(duration_since_ms(begin->since_ms, over_ms)).text,
                        ongoing ? " so far" : "");
     json_member_string(out, "Cause", begin->text[JOURNAL_STATUS]);
     json_member_string(out, "Reason", begin->text[JOURNAL_DETAIL]);
     json_member_open(out, "Steps", '[');
     put_step(out, begin->since_ms, begin->since_ms, SLICE_LITERAL("the servers"),
-             "noticed that commits were blocked");
+             "noticed the problem");
     if (!ongoing) {
         json_open(out, '{');
         json_member_double(out, "Seconds", explain_seconds(begin->since_ms, over_ms));
-        json_member_text(out, "Text", block_ending(end));
+        json_member_text(out, "Text", period_ending(end));
         buffer_append_char(out, '}');
     }
     buffer_append_text(out, "]}");

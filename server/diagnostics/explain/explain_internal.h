@@ -47,7 +47,7 @@ struct explain_findings {
     /* how often the check named in the explained entry changed its status in the ten minutes
      * before */
     unsigned flaps;
-    /* The explained entry's node failed or left the cluster at about that time. */
+    /* The explained entry's node counted as failed or left at about that time. */
     bool node_failed;
     /* The command that wrote the explained entry also recorded that its node left the cluster. */
     bool node_left;
@@ -90,18 +90,31 @@ void explain_put_reason(struct buffer *out, const struct explain_case *found, bo
 /* These two append the member Incident, for the end of a leader lock and for an election. */
 void explain_put_change(struct buffer *out, const struct explain_case *found, uint64_t now_ms);
 void explain_put_outage(struct buffer *out, const struct explain_case *found);
-/* Appends the JSON object for a period without commits. `end` is the entry that has ended it, or is
- * zeroed if it lasts until `now_ms`. */
-void explain_put_block(struct buffer *out, const struct journal_entry *begin,
-                       const struct journal_entry *end, uint64_t now_ms);
+/* Returns the estimated Unix time in milliseconds at which that change of primary began. */
+uint64_t explain_change_start_ms(const struct explain_case *found);
+/* Appends the JSON object for a period in which a cluster had a problem. `end` is the entry that
+ * has ended it, or is zeroed if it lasts until `now_ms`. */
+void explain_put_period(struct buffer *out, const struct journal_entry *begin,
+                        const struct journal_entry *end, uint64_t now_ms);
 /* Appends a member with the Unix time `ms`, unless that is 0. */
 void explain_put_time(struct buffer *out, const char *name, uint64_t ms);
-/* Returns when the timer of an expired session was last started. */
+/* Returns the earliest time at which the timer of the entry's session can have been started last.
+ * Returns 0 if the session has no TTL. */
 uint64_t explain_renewed_ms(const struct journal_entry *entry);
 
 static inline bool explain_moves_lock(const struct journal_entry *entry)
 {
     return entry->kind >= JOURNAL_LOCK_ACQUIRED && entry->kind <= JOURNAL_LOCK_LOST;
+}
+
+/* Returns the name of the problem whose period the entry begins or ends, as in a cluster's status.
+ * It is empty if journal_redact has hidden it. */
+static inline struct slice explain_problem_of(const struct journal_entry *entry)
+{
+    if (entry->kind == JOURNAL_COMMITS_BLOCKED || entry->kind == JOURNAL_COMMITS_UNBLOCKED) {
+        return SLICE_LITERAL("no-commits");
+    }
+    return entry->text[JOURNAL_STATUS];
 }
 
 static inline double explain_seconds(uint64_t from_ms, uint64_t to_ms)

@@ -67,6 +67,8 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_COMMITS_UNBLOCKED] = "The prediction for commits on {Node} changed to {Status}",
     [JOURNAL_READER_OMITTED] = "Instance {Check} on {Node} was omitted for readers[ ({Detail})]",
     [JOURNAL_READER_ADMITTED] = "Instance {Check} on {Node} is no longer omitted for readers",
+    [JOURNAL_PROBLEM_BEGAN] = "The cluster had a problem[ ({Status})]",
+    [JOURNAL_PROBLEM_ENDED] = "The cluster's problem[ ({Status})] ended",
 };
 
 static const char fence_advice[] =
@@ -134,8 +136,11 @@ static const struct diagnosis unreachable = {
 static const struct diagnosis silent = {
     "holder-stopped",
     "the client stopped renewing the session, although the agent on {Node} was still running",
-    "The client process (for example, Patroni) crashed or hung. Check its log on {Node}, and check "
-    "the kernel log for out-of-memory kills."};
+    "The client process (for example, Patroni) crashed or hung. Patroni also hangs while "
+    "PostgreSQL "
+    "does, as on a stalled disk. Check their logs on {Node}, and check the kernel log for I/O "
+    "errors "
+    "and out-of-memory kills."};
 static const struct diagnosis stopped_in_pause = {
     "patroni-paused", "Patroni stopped renewing the session while its cluster was paused",
     "This is expected if Patroni was stopped on purpose: during a pause, it leaves PostgreSQL "
@@ -145,12 +150,17 @@ static const struct diagnosis not_demoted = {"not-demoted", NULL, fence_advice};
 static const struct diagnosis blocked = {
     "no-commits", NULL,
     "Check the logs of Patroni and PostgreSQL on {Node} and on its synchronous standbys."};
+static const struct diagnosis troubled = {
+    "cluster-problem", NULL,
+    "If the problem lasts, `proconsul status` gives the remedy.[ `proconsul explain node {Node}` "
+    "shows the checks and services of the lock's holder.]"};
 static const struct diagnosis lossy = {
     "packet-loss", "the network between {Node} and the servers was losing packets",
     "Check the network of {Node}. The metric consul.net.packet_loss shows the affected hosts."};
 static const struct diagnosis unknown = {
     "unknown", "the session was not renewed in time, for an unknown reason",
-    "Check the log of the session's client on {Node}, starting at the last renewal."};
+    "Check the log of the session's client on {Node}, starting at the last renewal. If that is "
+    "Patroni, it may have been waiting for a hung PostgreSQL."};
 static const struct diagnosis omitted = {
     "not-lock-holder", NULL,
     "This is normal after a change of primary. If the instance stays omitted, check that "
@@ -250,6 +260,9 @@ static const struct diagnosis *diagnose(const struct explain_case *found)
     }
     if (entry->kind == JOURNAL_COMMITS_BLOCKED) {
         return &blocked;
+    }
+    if (entry->kind == JOURNAL_PROBLEM_BEGAN) {
+        return &troubled;
     }
     if (entry->kind == JOURNAL_FORMER_SILENT) {
         return &not_demoted;
@@ -393,7 +406,7 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
         put_silence(out, found);
     } else if (entry->cause == JOURNAL_EARLY_FAILOVER) {
         put_early_end(out, found);
-    } else if (diagnosis == &blocked) {
+    } else if (journal_begins_period(entry->kind)) {
         put_line(out, found, entry, "{Detail}");
     } else if (diagnosis == &outage) {
         put_line(out, found, &found->missed, summaries[JOURNAL_LEADER_MISSED]);

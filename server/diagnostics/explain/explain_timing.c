@@ -47,6 +47,8 @@ struct weighing {
     /* of the outages examined so far, the one whose timing best explains the journal entry */
     struct outage best;
     enum fit fit;
+    uint64_t renewed_ms; /* the last renewal of the expired session, or 0 */
+    bool refuted;        /* The node counts as failed, but the session was renewed afterwards. */
 };
 
 static uint64_t earlier(uint64_t ms, uint64_t by_ms)
@@ -75,10 +77,15 @@ static struct window window_of(const struct journal_entry *entry)
 
 uint64_t explain_renewed_ms(const struct journal_entry *entry)
 {
-    const struct window window = window_of(entry);
+    int64_t ttl_ns;
 
-    return entry->since_ms != 0 ? entry->since_ms
-                                : earlier(window.due_ms, window.end_ms - window.due_ms);
+    if (entry->since_ms != 0) {
+        return entry->since_ms;
+    }
+    if (!duration_parse(entry->text[JOURNAL_TTL], &ttl_ns, NULL) || ttl_ns <= 0) {
+        return 0;
+    }
+    return earlier(entry->time_ms, 2 * ((uint64_t)ttl_ns / NS_PER_MS));
 }
 
 /* Returns the time by which the outage had certainly begun. */
@@ -122,6 +129,11 @@ static enum fit outage_fit(const struct outage *outage, const struct window *win
  * previous candidate's. If both fit equally well, the earlier outage is taken as the cause. */
 static void weigh(struct weighing *weighing, const struct outage *outage)
 {
+    /* A renewal during the outage has come another way, so the outage does not prevent the next. */
+    if (outage->member != NULL && outage->member->time_ms + SLACK_MS < weighing->renewed_ms) {
+        weighing->refuted |= outage->back == NULL;
+        return;
+    }
     const enum fit fit = outage->first != NULL ? outage_fit(outage, &weighing->window) : FIT_NO;
 
     if (fit > weighing->fit || (fit != FIT_NO && fit == weighing->fit &&
@@ -237,11 +249,15 @@ void explain_weigh(const struct journal_entry *entry, const struct clue *const *
     const struct outage *best = &weighing.best;
 
     *out = (struct explain_findings){0};
+    if (entry->cause == JOURNAL_TTL_EXPIRED) {
+        weighing.renewed_ms = entry->since_ms;
+    }
     const struct clue *check = find_check(entry, &weighing.window, clues, count, &out->flaps);
 
     weigh_outages(&weighing, clues, count);
     const struct clue *loss = find_loss(&weighing.window, clues, count);
 
+    out->node_failed = weighing.refuted;
     out->blame = blame_of(&weighing, check);
     if (out->blame == BLAME_UNKNOWN && check == NULL && loss != NULL) {
         out->blame = BLAME_LOSS;

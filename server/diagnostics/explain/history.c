@@ -7,6 +7,7 @@
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/diagnostics/explain/explain_internal.h"
+#include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/patroni/patroni.h"
 
 enum {
@@ -56,7 +57,7 @@ static json_t *block_incident(const struct journal_entry *begin)
 {
     struct buffer json = {0};
 
-    explain_put_block(&json, begin, &(struct journal_entry){0}, begin->time_ms);
+    explain_put_period(&json, begin, &(struct journal_entry){0}, begin->time_ms);
     json_t *incident = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
 
     (void)json_object_del(incident, "Steps");
@@ -65,30 +66,50 @@ static json_t *block_incident(const struct journal_entry *begin)
     return incident;
 }
 
-/* Opens or ends a period without commits. A repeated entry changes nothing. */
-static void history_see_commits(struct history *history, const struct journal_entry *entry)
+/* Sets or ends the record's LastBlock. */
+static void record_see_commits(json_t *record, const struct journal_entry *entry)
 {
-    const struct slice key = entry->text[JOURNAL_KEY];
-    const json_t *old = history_find(history, key);
-    const bool opens = entry->kind == JOURNAL_COMMITS_BLOCKED;
-
-    if (opens == (history_open_block(old) != NULL)) {
-        return;
-    }
-    json_t *record = old != NULL ? json_incref(json_unconst(old)) : json_object();
-
-    if (opens) {
+    if (entry->kind == JOURNAL_COMMITS_BLOCKED) {
         (void)json_object_set_new(record, "LastBlock", block_incident(entry));
         (void)json_object_set_new(record, "Blocked", json_integer((json_int_t)entry->time_ms));
         (void)json_object_set_new(record, "BlockedSince",
                                   json_integer((json_int_t)entry->since_ms));
-    } else {
+    } else if (entry->kind == JOURNAL_COMMITS_UNBLOCKED) {
         const double seconds =
             explain_seconds(json_get_u64(record, "BlockedSince"), entry->time_ms);
 
         (void)json_object_set_new(json_object_get(record, "LastBlock"), "OutageSeconds",
                                   json_real(seconds));
     }
+}
+
+/* Opens or ends a period. A repeated entry changes nothing. */
+static void history_see_period(struct history *history, const struct journal_entry *entry)
+{
+    const struct slice key = entry->text[JOURNAL_KEY], node = entry->text[JOURNAL_NODE];
+    const struct slice problem = explain_problem_of(entry);
+    const json_t *old = history_find(history, key);
+    const bool opens = journal_begins_period(entry->kind);
+
+    if (opens ==
+        (json_object_getn(json_object_get(old, "Open"), problem.data, problem.size) != NULL)) {
+        return;
+    }
+    json_t *record = old != NULL ? json_incref(json_unconst(old)) : json_object();
+
+    if (json_object_get(record, "Open") == NULL) {
+        (void)json_object_set_new(record, "Open", json_object());
+    }
+    json_t *open = json_object_get(record, "Open");
+
+    if (opens) {
+        (void)json_object_setn_new_nocheck(
+            open, problem.data, problem.size,
+            json_stringn_nocheck(node.size > 0 ? node.data : "", node.size));
+    } else {
+        (void)json_object_deln(open, problem.data, problem.size);
+    }
+    record_see_commits(record, entry);
     history_store(history, key, record);
     history->version++;
 }
@@ -172,8 +193,8 @@ static void history_read(struct history *history, struct store_txn *txn)
         }
         if (explain_moves_lock(&entry)) {
             history_see_lock(history, &entry);
-        } else if (journal_is_of_commits(entry.kind)) {
-            history_see_commits(history, &entry);
+        } else if (journal_is_of_period(entry.kind) && explain_problem_of(&entry).size > 0) {
+            history_see_period(history, &entry);
         }
     }
     store_scan_end(&scan.scan);
@@ -287,19 +308,30 @@ const json_t *history_find(const struct history *history, struct slice leader_ke
     return json_object_getn(history->clusters, leader_key.data, leader_key.size);
 }
 
-const json_t *history_open_block(const json_t *record)
+const json_t *history_open_period(const json_t *record, const char *problem)
 {
-    const json_t *block = json_object_get(record, "LastBlock");
+    return json_object_get(json_object_get(record, "Open"), problem);
+}
 
-    return json_object_get(block, "OutageSeconds") == NULL ? block : NULL;
+/* Returns the record's LastBlock if it has lasted long enough to be critical, or else NULL. */
+static json_t *record_critical_block(const json_t *record)
+{
+    json_t *block = json_object_get(record, "LastBlock");
+    const json_t *ended = json_object_get(block, "OutageSeconds");
+    double seconds = explain_seconds(json_get_u64(record, "BlockedSince"), wall_now_ms());
+
+    if (ended != NULL) {
+        seconds = json_number_value(ended);
+    }
+    return seconds * 1000 >= PATRONI_OUTAGE_MS ? block : NULL;
 }
 
 json_t *history_last_outage(const struct history *history, const json_t *record)
 {
-    json_t *block = json_object_get(record, "LastBlock");
+    json_t *block = record_critical_block(record);
 
-    if (history_open_block(record) != NULL ||
-        json_get_u64(record, "Blocked") > history->servers_ms) {
+    if (block != NULL && (json_object_get(block, "OutageSeconds") == NULL ||
+                          json_get_u64(record, "Blocked") > history->servers_ms)) {
         return block;
     }
     if (history->servers_ms > json_get_u64(record, "Acquired") &&

@@ -30,13 +30,14 @@ void history_update(struct history *history, struct store *store);
  * - Acquired: when the current holder took it.
  * - LastChange: the Incident of that change, as in an explanation without ACLs.
  * - LastBlock: the Incident of the last period without commits since that change.
- * - Blocked, BlockedSince: when the journal recorded that period, and when it began. */
+ * - Blocked, BlockedSince: when the journal recorded that period, and when it began.
+ * - Open: maps the name of each problem whose period has not ended to the node in its entry. */
 const json_t *history_find(const struct history *history, struct slice leader_key);
-/* Returns the record's LastBlock if that period has not ended, and otherwise NULL. Accepts NULL. */
-const json_t *history_open_block(const json_t *record);
-/* Returns the Incident of the last period without commits or without a quorum, unless the cluster's
- * lock has changed since. Otherwise returns NULL. `record` may be NULL. The result is valid until
- * the next update. */
+/* Returns the member `problem` of the record's Open, or NULL. `record` may be NULL. */
+const json_t *history_open_period(const json_t *record, const char *problem);
+/* Returns the Incident of the last critical period without commits or without a quorum, unless the
+ * cluster's lock has changed since. Otherwise returns NULL. `record` may be NULL. The result is
+ * valid until the next update. */
 json_t *history_last_outage(const struct history *history, const json_t *record);
 /* Frees the records, and leaves the history empty. */
 void history_deinit(struct history *history);

@@ -1,9 +1,11 @@
 /* Evaluates one Patroni cluster from the keys that Patroni writes (patroni/dcs/__init__.py,
  * versions 3 and 4). */
 
+#include <arpa/inet.h>
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
@@ -17,6 +19,8 @@ enum { PARSED_BYTES_PER_RECORD = 64 };
 /* Neither the wall clock nor a session's change of token notifies the index. A cluster with a token
  * that expires is therefore evaluated this often. */
 enum { TOKEN_CHECK_MS = 60000 };
+/* A new Raft leader restarts the timers within this time, which looks like a renewal. */
+enum { TIMERS_RESTART_MS = 2000 };
 
 /* Returns the value of a key, and counts the work of parsing it. The value is empty if the caller
  * may not see the key, or if it is too large. */
@@ -272,8 +276,63 @@ static bool cluster_token_expires(const struct patroni_cluster *cluster,
         token.expires_ms == 0) {
         return false;
     }
-    patroni_expire_at(cluster->view->now_ms + TOKEN_CHECK_MS, &cluster->health->expires_ms);
-    return acl_is_expired(token.expires_ms, wall_now_ms() + ACL_EXPIRY_WARNING_MS);
+    const uint64_t now_ms = cluster->view->now_ms;
+    const uint64_t left_ms = duration_until_ms(acl_warning_ms(&token), wall_now_ms());
+
+    patroni_expire_at(now_ms + TOKEN_CHECK_MS, &cluster->health->expires_ms);
+    return patroni_is_over(now_ms + left_ms, now_ms, &cluster->health->expires_ms);
+}
+
+/* Adds what is known about the last renewal of `session` to its member's report. Even without its
+ * timer, a session that exists has been renewed within its lifetime, which is twice its TTL. */
+static void cluster_read_renewal(const struct patroni_cluster *cluster,
+                                 const struct session *session, struct predict_report *report)
+{
+    const struct patroni_view *view = cluster->view;
+    uint64_t age_ms = 2 * session->ttl_ms, remaining_ms;
+
+    if (session->ttl_ms == 0 || view->timers.remaining == NULL) {
+        return;
+    }
+    if (view->timers.remaining(view->timers.context, &session->id, &remaining_ms)) {
+        age_ms = duration_since_ms(remaining_ms, age_ms);
+        report->silent_ms = age_ms;
+    }
+    if (view->now_ms > view->disturbed_ms + TIMERS_RESTART_MS + age_ms) {
+        report->renewed_ms = view->now_ms - age_ms;
+    }
+}
+
+static bool host_is_loopback(struct slice host)
+{
+    char text[INET6_ADDRSTRLEN];
+    struct in_addr ipv4;
+    struct in6_addr ipv6;
+
+    if (!slice_copy_text(host, text, sizeof(text))) {
+        return false;
+    }
+    if (inet_pton(AF_INET, text, &ipv4) == 1) {
+        return ntohl(ipv4.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
+    }
+    if (inet_pton(AF_INET6, text, &ipv6) == 1) {
+        return IN6_IS_ADDR_LOOPBACK(&ipv6);
+    }
+    return slice_equal_nocase(host, SLICE_LITERAL("localhost"));
+}
+
+/* A site that runs on one machine has loopback addresses throughout, and they work. */
+static bool cluster_api_is_on_loopback(const struct patroni_cluster *cluster,
+                                       const struct predict_report *report)
+{
+    const struct slice url = patroni_json_text(patroni_json_find(report->value, "api_url"));
+    struct catalog_node node;
+    struct slice host;
+    uint32_t port;
+
+    return patroni_url_endpoint(url, &host, &port) && host_is_loopback(host) &&
+           catalog_node_get(cluster->txn, report->node, &node) == STORE_OK &&
+           !host_is_loopback(node.address);
 }
 
 /* A member key that a session holds. */
@@ -289,6 +348,7 @@ static void cluster_read_member(struct patroni_cluster *cluster, const struct me
     struct predict_report *report = patroni_report_of(cluster, key->name);
 
     cluster->members++;
+    cluster->empty_members += patroni_json_is(patroni_json_find(value, "role"), "uninitialized");
     if (slice_equal(key->name, cluster->holder)) {
         cluster->holder_value = key->entry.value;
     }
@@ -297,6 +357,8 @@ static void cluster_read_member(struct patroni_cluster *cluster, const struct me
         report->value = value;
         report->value_index = key->entry.modify_index;
         report->token_expires = cluster_token_expires(cluster, &key->session);
+        report->api_on_loopback = cluster_api_is_on_loopback(cluster, report);
+        cluster_read_renewal(cluster, &key->session, report);
     }
 }
 
@@ -375,6 +437,20 @@ static int cluster_visit_members(struct patroni_cluster *cluster,
 
 /* --- the whole cluster --- */
 
+/* The key is empty while a member bootstraps the cluster. It matters only if no member has data. */
+static int cluster_read_initialize(struct patroni_cluster *cluster)
+{
+    struct slice value;
+
+    if (cluster->held || cluster->empty_members == 0) {
+        return STORE_OK;
+    }
+    const int rc = cluster_get(cluster, PATRONI_INITIALIZE, &value);
+
+    cluster->initialized = value.size > 0;
+    return rc;
+}
+
 /* Closes the open JSON array, and opens the array `name`. */
 static void cluster_next_array(const struct patroni_cluster *cluster, const char *name)
 {
@@ -422,6 +498,7 @@ int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
     }
     rc = rc != STORE_OK || !has_keys ? rc : cluster_check_formers(&cluster);
     rc = rc != STORE_OK || !has_keys ? rc : cluster_visit_members(&cluster, cluster_read_member);
+    rc = rc != STORE_OK ? rc : cluster_read_initialize(&cluster);
     cluster_next_array(&cluster, "Instances");
     rc = rc != STORE_OK ? rc : patroni_check_name(&cluster);
     rc = rc != STORE_OK || !has_keys ? rc : patroni_readers_read(&cluster);

@@ -43,6 +43,8 @@ enum patroni_state {
     PATRONI_STATES
 };
 
+enum { PATRONI_CRITICAL_PROBLEMS = 7 }; /* So many of enum patroni_problem can be critical. */
+
 /* What patroni_lag.c remembers about a member. The Raft indexes tell a new report from an old one,
  * and the times say when this server first saw it. */
 struct patroni_lag_replica {
@@ -71,7 +73,8 @@ struct patroni_lag_history {
 
 /* A zeroed history is empty. */
 struct patroni_history {
-    uint64_t since_ms[PATRONI_STATES]; /* when each current state was first seen, or 0 */
+    uint64_t since_ms[PATRONI_STATES];            /* when each current state was first seen, or 0 */
+    uint64_t began_ms[PATRONI_CRITICAL_PROBLEMS]; /* the same for each of these problems */
     struct patroni_position positions[PATRONI_HISTORY_POSITIONS]; /* the latest first */
     struct patroni_member_history members[PATRONI_HISTORY_MEMBERS];
     struct patroni_lag_history lag;

@@ -208,7 +208,8 @@ static int entry_evaluate(struct patroni_index *index, struct store_txn *txn,
                                       .now_ms = index->now_ms,
                                       .outdated = index->outdated,
                                       .proposal = &entry->proposal,
-                                      .disturbed_ms = index->disturbed_ms};
+                                      .disturbed_ms = index->disturbed_ms,
+                                      .timers = index->timers};
 
     entry_record(index, txn, entry, SLICE_EMPTY); /* The key may be older than the entry. */
     entry_forget(index, entry);
@@ -437,6 +438,11 @@ int patroni_index_follow_reload(struct patroni_index *index)
     index->dns = dns;
     patroni_index_reset(index);
     return STORE_OK;
+}
+
+void patroni_index_set_timers(struct patroni_index *index, struct patroni_timers timers)
+{
+    index->timers = timers;
 }
 
 void patroni_index_set_age(struct patroni_index *index, uint64_t age_ms)

@@ -68,8 +68,9 @@ struct patroni_index {
     uint64_t sweep_due_ms; /* when it starts with the first entry again */
     uint64_t version;
     uint64_t disturbed_ms; /* as in struct patroni_view */
-    bool proposing;        /* An entry may have a proposal. */
-    bool changed;          /* `version` must grow. */
+    struct patroni_timers timers;
+    bool proposing; /* An entry may have a proposal. */
+    bool changed;   /* `version` must grow. */
     struct {
         enum patroni_search_phase phase;
         struct buffer from; /* the key at which the phase continues */

@@ -5,6 +5,8 @@
 
 #include "server/diagnostics/patroni/patroni_predict.h"
 
+#include <stdio.h>
+
 #include "kv/util/units.h"
 #include "server/base/json.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
@@ -21,6 +23,11 @@ enum {
     /* A restart ends sooner, and so does a conflict with the default max_standby_streaming_delay.
      */
     LASTING_MS = 45000,
+    /* Patroni reads its position before it renews its session, so only a renewal that comes this
+     * much after an event shows that the position was read after it. */
+    RENEWAL_SLACK_MS = 2000,
+    RENEWAL_POLL_MS = 1000, /* Renewals do not notify the index. */
+    SLOT_NAME_BYTES_MAX = 63,
 };
 
 struct member {
@@ -305,6 +312,68 @@ static const struct member *replica_find(const struct model *model, struct slice
 
 /* --- commits --- */
 
+/* Returns the position of the replica's replication slot in the key "status", or 0. The slot's name
+ * follows slot_name_from_member_name in dcs/__init__.py, for names in ASCII. */
+static uint64_t replica_slot_position(const struct model *model, const struct member *replica)
+{
+    char name[SLOT_NAME_BYTES_MAX + sizeof("u0255")];
+    size_t size = 0;
+
+    for (size_t i = 0; i < replica->name.size && size < SLOT_NAME_BYTES_MAX; i++) {
+        const unsigned char c = (unsigned char)slice_lower(replica->name.data[i]);
+
+        if (c == '-' || c == '.' || c == '_') {
+            name[size++] = '_';
+        } else if ((c >= 'a' && c <= 'z') || (c >= '0' && c <= '9')) {
+            name[size++] = (char)c;
+        } else {
+            size += (size_t)snprintf(name + size, sizeof(name) - size, "u%04u", c);
+        }
+    }
+    name[size] = '\0';
+    name[SLOT_NAME_BYTES_MAX] = '\0';
+    return patroni_json_number(
+        patroni_json_find(patroni_json_find(model->facts->status, "slots"), name));
+}
+
+static bool has_renewed_since(const struct member *member, const struct patroni_position *position)
+{
+    return member->report->renewed_ms > position->seen_ms + RENEWAL_SLACK_MS;
+}
+
+/* Returns true if a replica that does not seem to follow has really stopped receiving WAL. Patroni
+ * writes a key only when its value changes. An old value is therefore current only if its writer's
+ * loop still runs, which the renewals of its session show. */
+static bool replica_is_stalled(const struct model *model, const struct member *replica)
+{
+    const struct patroni_history *history = model->facts->history;
+    const bool disconnected = replica_is_disconnected(model, replica);
+
+    if (disconnected && replica->listed == PATRONI_NO) {
+        return true;
+    }
+    patroni_expire_at(model->facts->now_ms + RENEWAL_POLL_MS, &model->out->expires_ms);
+    if (disconnected && replica->report->silent_ms <= model->cycle_ms) {
+        return true;
+    }
+    const uint64_t slot = replica_slot_position(model, replica);
+
+    for (size_t i = 0; history != NULL && i < PATRONI_HISTORY_POSITIONS; i++) {
+        const struct patroni_position *one = &history->positions[i];
+
+        if (one->bytes <= replica->position || one->bytes <= slot ||
+            is_recent(model, one->seen_ms, model->cycle_ms)) {
+            continue;
+        }
+        /* Unless this is the latest position, the leader has written the slot again since. */
+        if (has_renewed_since(replica, one) ||
+            (slot > 0 && (i > 0 || has_renewed_since(&model->leader, one)))) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static enum patroni_outcome replica_acknowledges(const struct model *model,
                                                  const struct member *replica)
 {
@@ -328,6 +397,9 @@ static enum patroni_outcome replica_acknowledges(const struct model *model,
     if (replica->potential ||
         (listed == PATRONI_NO && replica->cascading && !replica->synchronous)) {
         return PATRONI_NO;
+    }
+    if (replica->follows == PATRONI_NO && !replica_is_stalled(model, replica)) {
+        return PATRONI_MAYBE;
     }
     if (replica->running) {
         return replica->follows;
@@ -669,6 +741,16 @@ static void check_syntax(const struct model *model, struct slice value)
     }
 }
 
+static bool has_member_elsewhere(const struct predict_facts *facts, struct slice node)
+{
+    for (size_t i = 0; i < facts->count; i++) {
+        if (facts->reports[i].value.size > 0 && !slice_equal_nocase(facts->reports[i].node, node)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static void model_read_members(struct model *model)
 {
     const struct predict_facts *facts = model->facts;
@@ -683,6 +765,9 @@ static void model_read_members(struct model *model)
         }
         if (member.report->token_expires) {
             note(model, PREDICT_TOKEN_EXPIRING, &member);
+        }
+        if (member.report->api_on_loopback && has_member_elsewhere(facts, member.report->node)) {
+            note(model, PREDICT_API_ON_LOOPBACK, &member);
         }
         member_observe(model, &member);
         member.synchronous = patroni_standbys_match(model->standbys, member.name);

@@ -17,7 +17,11 @@ struct predict_report {
     struct slice body;  /* the last response of its REST API to a health check, or empty */
     uint64_t value_index, body_index; /* the Raft indexes at which they were written */
     enum patroni_contact contact;     /* what its checks have shown since it wrote its key */
-    bool token_expires; /* The token of its session expires within ACL_EXPIRY_WARNING_MS. */
+    /* Its session was renewed at this time or later, on the history's clock. 0 proves nothing. */
+    uint64_t renewed_ms;
+    uint64_t silent_ms;   /* Its session has not been renewed for at least this long. */
+    bool token_expires;   /* The token of its session has reached its acl_warning_ms. */
+    bool api_on_loopback; /* Its api_url has a loopback address, and its node has another kind. */
 };
 
 /* What the servers know about a cluster. A missing key has an empty value. */

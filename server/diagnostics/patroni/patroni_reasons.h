@@ -40,10 +40,12 @@ REASON(REMOTE_APPLY, "remote-apply", COMMITS, NO, NO_COMMITS,
        "With remote_apply, commits wait for {Subject}, which has stopped replaying WAL.",
        "End the queries that block its replay, or resume a paused replay.")
 REASON(STANDBY_UNREACHABLE, "standby-unreachable", COMMITS, MAYBE, DEGRADED,
-       "Commits may be waiting for a synchronous standby that is unreachable.",
-       "Check the standby's host.")
+       "Commits may be waiting for a synchronous standby that is unreachable or does not report.",
+       "Check the standby's host and its Patroni.")
 REASON(PRIMARY_UNREACHABLE, "primary-unreachable", COMMITS, UNKNOWN, NONE,
-       "{Holder} does not respond to its checks.", "")
+       "{Holder} does not respond to its checks. Its host, Patroni or PostgreSQL may be down or "
+       "hung.",
+       "")
 REASON(COMMITS_UNREPORTED, "unreported", COMMITS, UNKNOWN, NONE, "Patroni has not reported enough.",
        "")
 REASON(NO_OBSTACLE, "no-obstacle", COMMITS, YES, NONE, "No obstacle to commits is known.", "")
@@ -114,9 +116,14 @@ REASON(SYNCHRONOUS, "synchronous", LOSES_COMMITS, NO, NONE,
 
 REASON(API_SILENT, "api-silent", NONE, UNKNOWN, DEGRADED,
        "The check of {Holder} gets no response, and only the lock keeps that member in DNS.",
-       "Check that its Patroni runs, and that the certificate of its REST API is valid.")
+       "Check that its Patroni runs, that its PostgreSQL answers queries, and that the certificate "
+       "of its REST API is valid.")
+REASON(API_ON_LOOPBACK, "api-on-loopback", NONE, UNKNOWN, DEGRADED,
+       "{Subject} advertises its REST API on a loopback address, which other hosts cannot reach.",
+       "Correct its restapi.connect_address. Switchovers and the leader race need it.")
 REASON(NOT_REPLICATING, "not-replicating", NONE, UNKNOWN, DEGRADED,
-       "{Subject} does not receive the current WAL of {Holder}.", "Check its PostgreSQL log.")
+       "{Subject} does not report that it receives the current WAL of {Holder}.",
+       "Check its PostgreSQL and Patroni logs.")
 REASON(MEMBER_DOWN, "member-down", NONE, UNKNOWN, DEGRADED,
        "{Subject} stays down, and a replication slot may retain WAL for it.",
        "Check its host, and its PostgreSQL and Patroni logs.")
@@ -129,8 +136,8 @@ REASON(INVALID_REPLICA_LAG, "invalid-replica-lag", NONE, UNKNOWN, DEGRADED,
        "proconsul.max_replica_lag is invalid, so the default of 30 s applies.",
        "Set it to off, or to a time between 1s and 24h, with patronictl edit-config.")
 REASON(TOKEN_EXPIRING, "token-expiring", NONE, UNKNOWN, DEGRADED,
-       "The token of {Subject} expires within 30 days, and its session will end then.",
-       "Give its Patroni a token that does not expire.")
+       "The token of {Subject} expires soon, and its session will end then.",
+       "Give its Patroni a new token, or one that does not expire.")
 REASON(SOURCE_LOST, "source-lost", NONE, UNKNOWN, DEGRADED,
        "The standby leader {Holder} does not stream from its source.", "Check its PostgreSQL log.")
 REASON(CANDIDATE_GONE, "candidate-gone", NONE, UNKNOWN, DEGRADED,

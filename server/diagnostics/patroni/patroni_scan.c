@@ -206,6 +206,8 @@ int patroni_scan_step(struct patroni_scan *scan, struct buffer *out, bool *done)
     scan->view.dns = index->dns;
     scan->view.now_ms = index->now_ms;
     scan->view.outdated = index->outdated;
+    scan->view.disturbed_ms = index->disturbed_ms;
+    scan->view.timers = index->timers;
     while (rc == STORE_OK && index->search.phase != SEARCH_DONE &&
            searched < PATRONI_STEP_RECORDS) {
         rc = patroni_search_step(index, &txn, &searched);

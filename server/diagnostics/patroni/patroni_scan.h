@@ -74,6 +74,13 @@ struct patroni_inputs {
     struct buffer services;    /* the name of each service that was read (string) */
 };
 
+/* Gives access to the sessions' timers, which are not in the store. */
+struct patroni_timers {
+    /* Like consensus_session_remaining. If it is NULL, no timer is known. */
+    bool (*remaining)(void *context, const struct uuid *session, uint64_t *remaining_ms);
+    void *context;
+};
+
 /* Whose view of the clusters is computed. */
 struct patroni_view {
     const struct caller *caller;     /* Borrowed. What this caller may not read is omitted. */
@@ -87,6 +94,7 @@ struct patroni_view {
      * then needs `history`, and a caller who may read everything. */
     struct buffer *proposal;
     uint64_t disturbed_ms; /* when Patroni last may have been unable to report, or 0 */
+    struct patroni_timers timers;
 };
 
 struct patroni_health {
@@ -96,6 +104,7 @@ struct patroni_health {
     enum patroni_severity severity;                     /* the highest of them */
     enum patroni_problem worst;        /* the first problem of that severity, if there is one */
     uint64_t since_ms[PATRONI_STATES]; /* when this server first saw each current state, or 0 */
+    uint64_t began_ms[PATRONI_CRITICAL_PROBLEMS]; /* the same for each of these problems */
     bool commit_outage; /* PATRONI_STATE_NO_COMMITS has lasted long enough to be critical. */
     bool paused, failsafe;
     unsigned omitted_replicas; /* the number of replicas that a name for readers omits */
@@ -122,6 +131,9 @@ const char *patroni_status(const struct patroni_health *health);
 const char *patroni_problem_name(enum patroni_problem problem);
 /* Returns true if the problem with this name is critical, or becomes so if it lasts. */
 bool patroni_can_be_critical(const char *name);
+/* Returns the state whose duration decides whether `problem` is critical. Returns PATRONI_STATES if
+ * the problem is always or never critical. */
+enum patroni_state patroni_state_of(enum patroni_problem problem);
 /* Returns true if the worst fact about `a` should be stated before that about `b`. Among clusters
  * of equal severity, the longest outage of commits comes first. */
 bool patroni_is_worse(const struct patroni_health *a, const struct patroni_health *b);
@@ -145,6 +157,8 @@ struct patroni_index *patroni_index_new(struct store *store, struct watch_table 
                                         const struct dns_config *dns, size_t clusters_max);
 /* Accepts NULL. */
 void patroni_index_free(struct patroni_index *index);
+/* Sets patroni_view.timers. The context is borrowed while the index is ticked or scanned. */
+void patroni_index_set_timers(struct patroni_index *index, struct patroni_timers timers);
 /* Sets the age of the server's data, from which patroni_view.outdated follows. */
 void patroni_index_set_age(struct patroni_index *index, uint64_t age_ms);
 /* Advances the index's clock, and evaluates changed clusters for a few milliseconds, so that it
@@ -178,7 +192,7 @@ enum { PATRONI_RANK_PAUSED = PATRONI_CRITICAL * PATRONI_PROBLEMS, PATRONI_RANK_O
 /* A scan in progress. Set the options, and zero the rest. */
 struct patroni_scan {
     struct patroni_index *index;
-    struct patroni_view view; /* The index sets its dns, now_ms and outdated. */
+    struct patroni_view view; /* Set its caller and key_access. The index sets the rest. */
     struct slice after;       /* Borrowed. Only greater leader keys are included. */
     size_t limit;             /* the maximum number of clusters to list, or 0 for all */
     bool by_status;           /* The most severe status comes first. Equal ones are in key order. */

@@ -1,6 +1,8 @@
 /* Derives the severity of a cluster's problems from its state, and from how long that has lasted
  * (docs/reference/patroni-status.md#severity). */
 
+#include <assert.h>
+
 #include "kv/util/units.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
 
@@ -8,26 +10,38 @@ enum {
     PAUSE_MS = 24 * 3600 * MS_PER_S,
 };
 
+static_assert((int)PATRONI_NO_COMMITS + 1 == PATRONI_CRITICAL_PROBLEMS,
+              "the last that can be critical");
+
+/* Returns since when a condition has applied, or 0 if it does not, and updates `*known_ms`. */
+static uint64_t condition_since_ms(const struct patroni_cluster *cluster, bool applies,
+                                   uint64_t *known_ms)
+{
+    uint64_t since_ms = 0;
+
+    if (applies) {
+        since_ms = *known_ms != 0 ? *known_ms : cluster->view->now_ms;
+    }
+    /* A caller who sees only a part of the cluster must not affect what others see. */
+    if (!cluster->facts.hidden && !cluster->facts.outdated) {
+        *known_ms = since_ms;
+    }
+    return since_ms;
+}
+
 /* Notes whether the cluster is in a state. Returns true once it has been so for `span_ms`. */
 static bool state_lasts(const struct patroni_cluster *cluster, enum patroni_state state,
                         bool applies, uint64_t span_ms)
 {
     struct patroni_health *health = cluster->health;
     struct patroni_history *history = cluster->view->history;
-    const uint64_t now_ms = cluster->view->now_ms;
 
     if (history == NULL) {
         return false;
     }
-    if (applies) {
-        health->since_ms[state] = history->since_ms[state] != 0 ? history->since_ms[state] : now_ms;
-    }
-    /* A caller who sees only a part of the cluster must not affect what others see. */
-    if (!cluster->facts.hidden && !cluster->facts.outdated) {
-        history->since_ms[state] = health->since_ms[state];
-    }
-    return applies &&
-           patroni_is_over(health->since_ms[state] + span_ms, now_ms, &health->expires_ms);
+    health->since_ms[state] = condition_since_ms(cluster, applies, &history->since_ms[state]);
+    return applies && patroni_is_over(health->since_ms[state] + span_ms, cluster->view->now_ms,
+                                      &health->expires_ms);
 }
 
 static enum patroni_severity critical_if(bool lasting)
@@ -35,9 +49,21 @@ static enum patroni_severity critical_if(bool lasting)
     return lasting ? PATRONI_CRITICAL : PATRONI_WARNING;
 }
 
+enum patroni_state patroni_state_of(enum patroni_problem problem)
+{
+    if (problem == PATRONI_NO_COMMITS) {
+        return PATRONI_STATE_NO_COMMITS;
+    }
+    if (problem >= PATRONI_NO_PRIMARY && problem < PATRONI_NO_COMMITS) {
+        return PATRONI_STATE_NO_NAME;
+    }
+    return PATRONI_STATES;
+}
+
 void patroni_rate(struct patroni_cluster *cluster)
 {
     struct patroni_health *health = cluster->health;
+    struct patroni_history *history = cluster->view->history;
     const bool *has = health->has;
     const bool blocked = health->outcomes[PATRONI_COMMITS] == PATRONI_NO &&
                          !cluster->prediction.applies[PREDICT_STANDBY_CLUSTER];
@@ -52,6 +78,9 @@ void patroni_rate(struct patroni_cluster *cluster)
         patroni_flag(cluster, PATRONI_LONG_PAUSE, SLICE_EMPTY);
     }
     health->commit_outage = no_commits;
+    for (size_t i = 0; history != NULL && i < PATRONI_CRITICAL_PROBLEMS; i++) {
+        health->began_ms[i] = condition_since_ms(cluster, has[i], &history->began_ms[i]);
+    }
     for (enum patroni_problem problem = 0; problem < PATRONI_PROBLEMS; problem++) {
         enum patroni_severity severity = PATRONI_WARNING;
 
@@ -62,9 +91,9 @@ void patroni_rate(struct patroni_cluster *cluster)
             severity = PATRONI_CRITICAL;
         } else if (problem == PATRONI_NO_PRIMARY) {
             severity = critical_if(no_commits || no_name);
-        } else if (problem < PATRONI_NO_COMMITS) {
+        } else if (patroni_state_of(problem) == PATRONI_STATE_NO_NAME) {
             severity = critical_if(no_name);
-        } else if (problem == PATRONI_NO_COMMITS) {
+        } else if (patroni_state_of(problem) == PATRONI_STATE_NO_COMMITS) {
             severity = critical_if(no_commits);
         } else if (problem == PATRONI_HIDDEN || problem == PATRONI_UNCLEAR) {
             severity = PATRONI_INFO;

@@ -146,6 +146,11 @@ static const struct words reasons[PATRONI_REASONS] = {
 
 static const char *no_primary_advice(const struct patroni_cluster *cluster)
 {
+    if (cluster->initialized && cluster->empty_members == cluster->members) {
+        return "No running member has data, and the key initialize keeps Patroni from creating a "
+               "new database. Start the member that has the data, or restore a backup. Only if no "
+               "member has data that you need, run patronictl remove.";
+    }
     if (cluster->health->paused) {
         return "The cluster is paused, so no replica will take over, and PostgreSQL may still be "
                "running. Start Patroni on the primary before you resume the cluster. After a "
@@ -247,7 +252,8 @@ static void put_problem(const struct patroni_cluster *cluster, enum patroni_prob
     } else if (problem == PATRONI_NO_PRIMARY) {
         words.advice = no_primary_advice(cluster);
     } else if (problem == PATRONI_NOT_IN_DNS && subject.size > 0) {
-        words.advice = "{Holder} holds the lock, but its instance fails a check: {Subject}";
+        words.advice = "{Holder} holds the lock, but its instance fails a check, as it does if "
+                       "its host, Patroni or PostgreSQL is down or hung: {Subject}";
     } else if (problem == PATRONI_SHARED_NAME) {
         subject = subject.size > 0 ? patroni_name_of(subject) : SLICE_LITERAL("that cluster");
     }

@@ -187,6 +187,21 @@ int acl_find(struct store_txn *txn, enum acl_kind kind, struct slice name, struc
     return acl_get(txn, kind, id, out);
 }
 
+uint64_t acl_warning_ms(const struct acl_record *token)
+{
+    const uint64_t ahead_ms_max = UINT64_C(30) * 24 * 3600 * 1000;
+
+    if (token->expires_ms <= token->created_ms) {
+        return token->expires_ms;
+    }
+    const uint64_t ahead_ms = (token->expires_ms - token->created_ms) / 10;
+
+    if (ahead_ms > ahead_ms_max) {
+        return token->expires_ms - ahead_ms_max;
+    }
+    return token->expires_ms - ahead_ms;
+}
+
 bool acl_is_revoked(struct store_txn *txn, struct slice id)
 {
     struct acl_record token;

@@ -106,8 +106,9 @@ bool acl_visit_templates(const struct acl_record *holder,
 /* Gets the Raft index of the last change to any ACL record. Returns 0 or a store error. */
 int acl_index(struct store_txn *txn, uint64_t *index);
 
-/* The diagnostics warn about a token for this long before it expires. */
-#define ACL_EXPIRY_WARNING_MS (UINT64_C(30) * 24 * 3600 * 1000)
+/* Returns the Unix time in milliseconds from which the diagnostics warn about a token, or 0 if it
+ * never expires. They warn in the last tenth of its lifetime, and at most 30 days ahead. */
+uint64_t acl_warning_ms(const struct acl_record *token);
 
 /* Returns true if a token has expired. Both times are Unix times, and an `expires_ms` of 0 means
  * never. */

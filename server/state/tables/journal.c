@@ -59,6 +59,8 @@ const char *const journal_kind_names[JOURNAL_KINDS] = {
     "primary-excused",
     "reader-omitted",
     "reader-admitted",
+    "problem-began",
+    "problem-ended",
 };
 const char *const journal_cause_names[JOURNAL_CAUSES] = {
     "",
@@ -297,10 +299,10 @@ bool journal_redact(const struct caller *caller, struct journal_entry *entry)
                          (text[JOURNAL_SERVICE].size == 0 ||
                           redact_may(caller, RESOURCE_SERVICE, text[JOURNAL_SERVICE]));
 
-    /* An entry about a former primary or about commits is made from a key and a session, like one
+    /* An entry about a former primary or about a period is made from a key and a session, like one
      * about a lock. */
     if (text[JOURNAL_SESSION].size == 0 && !journal_is_of_former(entry->kind) &&
-        !journal_is_of_commits(entry->kind)) {
+        !journal_is_of_period(entry->kind)) {
         if (text[JOURNAL_KEY].size > 0 && !redact_may(caller, RESOURCE_KEY, text[JOURNAL_KEY])) {
             /* In an entry without a session, the key is a Patroni leader key and the detail is that
              * key's value, so hide both. */

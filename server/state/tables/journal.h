@@ -77,6 +77,10 @@ enum journal_kind {
      * (readers.h). */
     JOURNAL_READER_OMITTED,
     JOURNAL_READER_ADMITTED,
+    /* The next two kinds need FEATURE_LEVEL_0_9. They begin and end a period in which a Patroni
+     * cluster had another problem that is critical if it lasts. Their Status names the problem. */
+    JOURNAL_PROBLEM_BEGAN,
+    JOURNAL_PROBLEM_ENDED,
     JOURNAL_KINDS
 };
 
@@ -170,10 +174,17 @@ static inline bool journal_is_of_former(enum journal_kind kind)
     return kind >= JOURNAL_FORMER_SILENT && kind <= JOURNAL_FORMER_DISMISSED;
 }
 
-/* Returns true if entries of this kind begin or end a period without commits. */
-static inline bool journal_is_of_commits(enum journal_kind kind)
+/* Returns true if entries of this kind begin a period in which a Patroni cluster had a problem. */
+static inline bool journal_begins_period(enum journal_kind kind)
 {
-    return kind == JOURNAL_COMMITS_BLOCKED || kind == JOURNAL_COMMITS_UNBLOCKED;
+    return kind == JOURNAL_COMMITS_BLOCKED || kind == JOURNAL_PROBLEM_BEGAN;
+}
+
+/* Returns true if entries of this kind begin or end such a period. */
+static inline bool journal_is_of_period(enum journal_kind kind)
+{
+    return journal_begins_period(kind) || kind == JOURNAL_COMMITS_UNBLOCKED ||
+           kind == JOURNAL_PROBLEM_ENDED;
 }
 
 /* The Status of an entry about an expired session whose Patroni cluster was paused. */

@@ -80,6 +80,8 @@ int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
     case JOURNAL_FORMER_DISMISSED:
     case JOURNAL_COMMITS_BLOCKED:
     case JOURNAL_COMMITS_UNBLOCKED:
+    case JOURNAL_PROBLEM_BEGAN:
+    case JOURNAL_PROBLEM_ENDED:
         rank = JOURNAL_RANK_INCIDENT;
         break;
     case JOURNAL_CHECK_CHANGED:

@@ -7,6 +7,7 @@
 #include "kv/kv.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/tables/acl.h"
+#include "server/state/tables/feature_level.h"
 #include "server/state/tables/journal.h"
 #include "session/session.h"
 
@@ -114,26 +115,42 @@ static bool sent_by_node(struct store_txn *txn, struct slice name)
            slice_equal(node.address, sender[JOURNAL_ADDRESS]);
 }
 
-/* Determines why a key that a session on `node` had locked was deleted. Patroni gives up its
- * "leader" key with a delete that uses ?cas, so such a delete from `node` itself counts as stepping
- * down. It counts as a switchover if Patroni's "failover" key in the same directory holds a
- * request. Patroni resets that key to "{}" once a request is complete. */
-static enum journal_cause deletion_cause(struct store_txn *txn, struct slice key, struct slice node)
+/* Returns true if Patroni's "failover" key in the directory of `key` holds a request. Patroni
+ * resets that key to "{}" once a request is complete. */
+static bool switchover_is_requested(struct store_txn *txn, struct slice key)
 {
     const char *slash = memrchr(key.data, '/', key.size);
     struct buffer beside = {0};
     struct kv_entry request;
 
-    if (!recorder_of(txn)->compared || !sent_by_node(txn, node)) {
-        return JOURNAL_DELETED;
-    }
     buffer_append(&beside, key.data, slash == NULL ? 0 : (size_t)(slash + 1 - key.data));
     buffer_append_text(&beside, "failover");
     const int rc = beside.failed ? STORE_ENOMEM : kv_get(txn, buffer_slice(&beside), &request);
 
     buffer_deinit(&beside);
-    return recorder_found(txn, rc) && request.value.size > strlen("{}") ? JOURNAL_SWITCHOVER
-                                                                        : JOURNAL_STEPPED_DOWN;
+    return recorder_found(txn, rc) && request.value.size > strlen("{}");
+}
+
+/* Determines why a key that a session on `node` had locked was deleted. Patroni gives up its
+ * "leader" key with a delete that uses ?cas, so such a delete from `node` itself counts as stepping
+ * down, or as a switchover if one is requested. From FEATURE_LEVEL_0_9, a switchover that is due
+ * may come through any node, because a session keeps its node when Patroni's agent is replaced. */
+static enum journal_cause deletion_cause(struct store_txn *txn, struct slice key, struct slice node)
+{
+    const struct journal_recorder *recorder = recorder_of(txn);
+    enum feature_level level;
+
+    if (!recorder->compared) {
+        return JOURNAL_DELETED;
+    }
+    if (sent_by_node(txn, node)) {
+        return switchover_is_requested(txn, key) ? JOURNAL_SWITCHOVER : JOURNAL_STEPPED_DOWN;
+    }
+    if (recorder_found(txn, feature_level_get(txn, &level)) && level >= FEATURE_LEVEL_0_9 &&
+        recorder->origin.cause != JOURNAL_NOT_DUE && switchover_is_requested(txn, key)) {
+        return JOURNAL_SWITCHOVER;
+    }
+    return JOURNAL_DELETED;
 }
 
 /* Returns true if the journal has recently recorded that this session failed to acquire this key

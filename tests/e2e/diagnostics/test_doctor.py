@@ -131,20 +131,17 @@ def test_tokens_are_checked_on_every_host(site):
             1,
             "warning",
         ) and "dns-denied" not in result.stdout
-    brief = server.call(
-        "PUT", "/v1/acl/token", {"ExpirationTTL": "1h", "Policies": [{"Name": "global-management"}]}
-    )["SecretID"]
     with reloaded(
         agent,
-        **acl(default="revoked-secret", agent=brief),
+        **acl(default="revoked-secret"),
         services=[{"name": "web", "token": "revoked-secret"}]
     ):
-        found = finds(server, "token-unknown token-expiring registration-rejected")
+        found = finds(server, "token-unknown registration-rejected")
         assert (
             "The default token of agent-100" in found["token-unknown"]["Summary"]
             and " web " in found["registration-rejected"]["Summary"]
         )
-        assert not re.search("|".join(("revoked-secret", brief, MASTER)), json.dumps(found))
+        assert not re.search("|".join(("revoked-secret", MASTER)), json.dumps(found))
     finds(server, "")
 
 

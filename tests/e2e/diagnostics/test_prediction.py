@@ -1,4 +1,5 @@
 """Tests the prediction of what Patroni will do, without running Patroni."""
+import contextlib
 import http.server
 import json
 import pathlib
@@ -20,6 +21,7 @@ from harness.patroni_records import (
     wait_ties,
     write_check,
 )
+from harness.waiting import Timeout
 from patroni_states import PORT, QUIET_S, misses
 
 pytestmark = pytest.mark.default
@@ -58,13 +60,13 @@ def predicted(member, **options):
 
 
 def replay(server, state):
-    """Writes a state's keys and checks in their original order, and returns its leader."""
+    """Writes a state's keys and checks in their original order, and returns its members."""
     scope, records = "seed%d" % state["seed"], dict(state["records"])
     role = json.loads(records["members/pg1"])["role"].replace("master", "primary")
-    members = {"pg1": MemberRecords(server, scope, 1, role, register=False)}
+    members = {"pg1": MemberRecords(server, scope, 1, role, register=False, ttl="1h")}
     members["pg1"].lead()
     for name in state["plan"]["replicas"]:
-        members[name] = MemberRecords(server, scope, int(name[-1]), register=False)
+        members[name] = MemberRecords(server, scope, int(name[-1]), register=False, ttl="1h")
     for name, member in members.items():
         if "passing/" + name in records or "critical/" + name in records:
             member.register(role.replace("_", "-") if name == "pg1" else "replica")
@@ -82,7 +84,7 @@ def replay(server, state):
             assert server.put(
                 "service/%s/%s" % (scope, key), value.replace(":%d/" % PORT, ":5432/"), lock
             )
-    return members["pg1"]
+    return members
 
 
 def test_the_prediction_agrees_with_the_recorded_outcomes_of_real_patroni():
@@ -94,10 +96,24 @@ def test_the_prediction_agrees_with_the_recorded_outcomes_of_real_patroni():
         _, last = healthy(cluster.servers[0], "last")
         last.report("replica", **LEADER)
         wait_for("the periods to end", lambda: problems(last) == "not-replicating", 6 * QUIET_S)
-        wrong = {state["seed"]: misses(state, status_of(leader)) for state, leader in states}
-        assert states and not {seed: found for seed, found in wrong.items() if found}
+        statuses, pending = set(), list(states)
+
+        def all_agree():
+            """An old position is evidence only once its writer has renewed its session."""
+            for state, members in list(pending):
+                status = status_of(members["pg1"])
+                if not misses(state, status):
+                    pending.remove((state, members))
+                    statuses.add(status["Status"])
+                    continue
+                for member in members.values():
+                    member.server.request("PUT", "/v1/session/renew/" + member.session)
+            return not pending
+
+        with contextlib.suppress(Timeout):
+            wait_for("the right predictions", all_agree, 30, interval=0.5)
+        assert not {one["seed"]: misses(one, status_of(members["pg1"])) for one, members in pending}
         # A problem with the name would hide a wrong "ok".
-        statuses = {status_of(leader)["Status"] for _, leader in states}
         assert statuses == {"ok", "no-commits", "no-replica", "lossy-failover", "degraded"}
 
 
@@ -206,20 +222,6 @@ def test_the_printed_command_dismisses_a_missing_service(server):
     assert problems(member) == ""
     member.register("primary", Address="10.9.9.9")
     assert problems(member) == "address-mismatch"
-
-
-def test_a_token_that_expires_is_a_warning(server):
-    _, replica = healthy(server, "token")
-    policy = replica.write("acl/policy", Name="s", Rules='session_prefix "" { policy = "write" }')
-    for fields, expected in ({"ExpirationTTL": "1h"}, "token-expiring"), ({}, ""):
-        token = replica.write("acl/token", Policies=[{"ID": policy["ID"]}], **fields)["SecretID"]
-        server.call("PUT", "/v1/session/renew/" + replica.session, token=token)
-
-        def is_expected():
-            replica.report("replica", **REPLICA, nonce=time.monotonic())
-            return problems(replica) == expected
-
-        wait_for("the new token", is_expected, 60)
 
 
 def test_the_lag_of_replay_is_shown(server):

@@ -12,7 +12,7 @@ import pytest
 
 from harness import BINARY, HTTP_PORT, Site, wait_for
 from harness.browser import Browser
-from harness.patroni_records import LEADER, MIB, REPLICA, MemberRecords, healthy
+from harness.patroni_records import LEADER, MIB, REPLICA, MemberRecords, healthy, incidents
 
 TELEMETRY = {"telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}
 
@@ -57,9 +57,9 @@ def screen(server, status, *words, **more):
     return " ".join((done.stdout + done.stderr).split())
 
 
-def incidents(server, scope):
-    events = json.loads(server.cli("explain", scope, "-format=json").stdout)["Events"]
-    return [event["Incident"] for event in events if "Incident" in event]
+def outages(server, scope):
+    """Omits former primaries, of which the leader may or may not notice a brief one."""
+    return [one for one in incidents(server, scope) if one["Kind"] != "former-primary"]
 
 
 def series(server, name):
@@ -203,12 +203,12 @@ def test_the_outage_lasts_from_the_first_symptom_to_the_new_name(one):
     begun = time.time()
     old.register("primary", failure="connection refused")
     step_down(old, switchover=False)
-    assert incidents(one, "shop")[0]["Kind"] == "ongoing"
+    assert outages(one, "shop")[0]["Kind"] == "ongoing"
     promote(new)
     lasted = time.time() - begun
     step_down(new, switchover=True)
     promote(old)
-    crash, planned = incidents(one, "shop")
+    crash, planned = outages(one, "shop")
     assert (crash["Kind"], planned["Kind"]) == ("failover", "switchover")
     assert 1 <= crash["OutageSeconds"] <= lasted + 1.1
     assert [step["Text"] for step in crash["Steps"][1:]] == [
@@ -218,7 +218,8 @@ def test_the_outage_lasts_from_the_first_symptom_to_the_new_name(one):
         "pg2 was published as the primary",
     ]
     brief = one.cli("explain", "shop").stdout
-    assert "pg2 -> pg1: about" in brief.splitlines()[0] and "acquired" not in brief
+    assert "pg2 -> pg1: about" in next(line for line in brief.splitlines() if "->" in line)
+    assert "acquired" not in brief
     assert "acquired" in one.cli("explain", "shop", "-verbose").stdout
     assert "switchover, " in one.cli("status").stdout
 
@@ -236,7 +237,7 @@ def test_an_acquisition_that_the_journal_omits_is_no_lasting_outage(one):
 
     wait_for("the limit of the journal", flood, 120)
     promote(new)
-    assert "no primary for" not in screen(one, 2) and not incidents(one, "shop")
+    assert "no primary for" not in screen(one, 2) and not outages(one, "shop")
 
 
 @pytest.mark.deep
@@ -245,14 +246,14 @@ def test_flapping_checks_of_other_services_do_not_erase_a_failover(one):
     old.register("primary", failure="connection refused")
     step_down(old, switchover=False)
     promote(new)
-    before, kept = incidents(one, "shop"), one.cli("explain", "shop").stdout
+    before, kept = outages(one, "shop"), one.cli("explain", "shop").stdout
     assert "reaches back to 20" in kept
     name = "x" * 250  # With three long texts, 9000 entries fill the journal.
     for status in ["passing", "critical"] * 20:
         checks = [{"Name": name + str(i), "Status": status, "Output": name} for i in range(250)]
         old.write("catalog/register", Node=name, Address="10.0.0.9", Checks=checks)
     assert not one.get_json("/v1/operator/journal?kind=session-created")
-    assert incidents(one, "shop") == before and one.cli("explain", "shop").stdout == kept
+    assert outages(one, "shop") == before and one.cli("explain", "shop").stdout == kept
     node = one.get_json("/v1/operator/explain/node/" + one.name)
     assert node["JournalBegins"] > before[0]["Published"]
 
@@ -279,7 +280,7 @@ def test_periods_without_commits_or_a_quorum_are_in_the_history():
         successor = holder.server = cluster.wait_leader()
         holder.report("primary", **LEADER)
         wait_for("the end", lambda: change(successor).startswith("no commits, ~"), 60)
-        (block,) = [one for one in incidents(successor, "shop") if one["Kind"] != "servers"]
+        (block,) = [one for one in outages(successor, "shop") if one["Kind"] != "servers"]
         assert block["Cause"] == "primary-down" and "on pg1" in block["Reason"]
         assert 15 <= block["OutageSeconds"] <= time.time() - begun + 1
         assert "No commits for about" in successor.cli("explain", "shop").stdout
@@ -296,7 +297,7 @@ def test_periods_without_commits_or_a_quorum_are_in_the_history():
             assert outcomes | {status["Severity"]} == {"unknown"}, "old data gave a verdict"
         leader.start()
         wait_for("the outage", lambda: change(last).startswith("no quorum, <"), 90)
-        outage = incidents(last, "shop")[-1]
+        outage = outages(last, "shop")[-1]
         assert (
             outage["Kind"] == "servers" and 7 <= outage["OutageSeconds"] <= time.time() - begun + 3
         )
@@ -321,7 +322,7 @@ def test_an_outage_of_all_servers_is_reported(one):
     )
     step_down(old, switchover=False)
     promote(old)
-    restart = incidents(one, "shop")[-1]
+    restart = outages(one, "shop")[-1]
     assert restart["Cause"] == "site-down" and restart["OutageSeconds"] > 5 * 3600
 
 

@@ -197,6 +197,73 @@ static void a_nosync_replica_satisfies_strict_mode_only_if_postgresql_waits_for_
     }
 }
 
+/* Lets the primary write the key "status" at the current time. */
+static void primary_reports(struct scene *scene, unsigned position, const char *slots)
+{
+    scene->facts.status = json(scene, "{'optime':%u,'slots':{%s}}", position, slots);
+    patroni_history_add_status(
+        &scene->history,
+        &(struct kv_entry){.value = scene->facts.status, .modify_index = ++scene->index},
+        scene->facts.now_ms);
+}
+
+static void a_standby_is_stalled_only_if_it_was_reported_behind(void **state)
+{
+    static const struct {
+        const char *name, *slots;
+        bool primary_writes, primary_renews;
+        unsigned standby_renews_after_s;
+        bool stalled;
+    } cases[] = {
+        {"a late loop", "", true, true, 0, false},
+        {"a renewal that may precede the position", "", true, true, 1, false},
+        {"a later renewal", "", false, false, 10, true},
+        {"a slot that advances", "'b_1u0043':9900", true, true, 10, false},
+        {"a slot that is written again", "'b_1u0043':9000", true, false, 0, true},
+        {"a slot that the primary confirms", "'b_1u0043':9000", false, true, 0, true},
+        {"a slot of a late primary", "'b_1u0043':9000", false, false, 0, false},
+        {"the slot of another member", "'c':9000", true, true, 0, false},
+    };
+    struct scene scene;
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        scene_open(&scene, "{'synchronous_mode':true}");
+        scene.facts.reports[1].name = SLICE_LITERAL("B-1+");
+        scene.facts.sync = json(&scene, "{'leader':'a','sync_standby':'B-1+'}");
+        primary_reports(&scene, 9500, cases[i].slots);
+        scene.facts.reports[1].renewed_ms = 1 + 1000 * (uint64_t)cases[i].standby_renews_after_s;
+        assert_false(after(&scene, 10)[PREDICT_STANDBY_LOST]);
+        if (cases[i].primary_writes) {
+            primary_reports(&scene, 9900, cases[i].slots);
+        }
+        if (cases[i].primary_renews) {
+            scene.facts.reports[0].renewed_ms = scene.facts.now_ms;
+        }
+        const bool *applies = after(&scene, 20);
+
+        if (applies[PREDICT_STANDBY_LOST] != cases[i].stalled ||
+            applies[PREDICT_STANDBY_UNREACHABLE] == cases[i].stalled) {
+            fail_msg("%s", cases[i].name);
+        }
+    }
+}
+
+static void an_old_report_of_a_disconnection_needs_the_primarys_check(void **state)
+{
+    struct scene scene;
+
+    (void)state;
+    scene_open(&scene, "{'synchronous_mode':true}");
+    scene.facts.reports[1].value = json(&scene, "{'role':'replica','version':'4.0.7'," RUNNING "}");
+    assert_true(after(&scene, 0)[PREDICT_STANDBY_LOST]);
+    scene.facts.reports[1].silent_ms = 20000;
+    assert_false(after(&scene, 20)[PREDICT_STANDBY_LOST]);
+    assert_true(scene.prediction.applies[PREDICT_STANDBY_UNREACHABLE]);
+    scene.facts.reports[0].body = json(&scene, "{'xlog':{'location':9000},'replication':[]}");
+    assert_true(after(&scene, 0)[PREDICT_STANDBY_LOST]);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -206,6 +273,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(only_a_conflict_without_a_limit_is_a_problem_in_itself),
         cmocka_unit_test(a_member_that_stays_down_is_reported_but_no_restart_or_base_backup),
         cmocka_unit_test(a_nosync_replica_satisfies_strict_mode_only_if_postgresql_waits_for_it),
+        cmocka_unit_test(a_standby_is_stalled_only_if_it_was_reported_behind),
+        cmocka_unit_test(an_old_report_of_a_disconnection_needs_the_primarys_check),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

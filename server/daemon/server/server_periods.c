@@ -1,0 +1,157 @@
+/* Keeps no state of its own. The journal says which periods are open, so a new leader ends those
+ * that its predecessor has begun. */
+
+#include "server/daemon/server/server_periods.h"
+
+#include <string.h>
+
+#include "server/base/duration.h"
+#include "server/base/json.h"
+#include "server/base/wall.h"
+#include "server/state/patroni/patroni.h"
+
+/* A period is recorded shortly before it becomes critical. The leader looks only every 2 s, and
+ * would otherwise miss a period that a server has called critical for a moment. */
+enum { PERIOD_MS_MIN = PATRONI_OUTAGE_MS - 3000 };
+
+struct period {
+    struct server_report *report;
+    struct slice leader_key;
+    const struct patroni_health *health;
+    const json_t *record; /* the cluster's history, or NULL */
+    enum patroni_problem problem;
+};
+
+/* Returns the element of the cluster's Problems that has this Status, or NULL. */
+static const json_t *problem_find(const json_t *cluster, const char *name)
+{
+    const json_t *problem;
+    size_t i;
+
+    json_array_foreach(json_object_get(cluster, "Problems"), i, problem)
+    {
+        if (strcmp(json_get_text(problem, "Status"), name) == 0) {
+            return problem;
+        }
+    }
+    return NULL;
+}
+
+/* Notes that the period has begun at the Unix time `since_ms`. */
+static void period_note_begin(const struct period *period, uint64_t since_ms)
+{
+    const char *name = patroni_problem_name(period->problem);
+    struct buffer json = {0};
+
+    if (patroni_scan_render(&period->report->scan, period->leader_key, &json) != STORE_OK) {
+        buffer_deinit(&json);
+        return;
+    }
+    json_t *cluster = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
+    /* The problem's Advice is omitted, because it can quote checks and name other clusters, which a
+     * reader of the entry need not be allowed to see. */
+    struct journal_entry note = {
+        .kind = JOURNAL_PROBLEM_BEGAN,
+        .since_ms = since_ms,
+        .text = {[JOURNAL_KEY] = period->leader_key,
+                 [JOURNAL_NODE] = json_get_slice(cluster, "HolderNode"),
+                 [JOURNAL_STATUS] = slice_from_text(name),
+                 [JOURNAL_DETAIL] = json_get_slice(problem_find(cluster, name), "Summary")}};
+
+    if (period->problem == PATRONI_NO_COMMITS) {
+        const json_t *commits = json_object_get(json_object_get(cluster, "Prediction"), "Commits");
+
+        note.kind = JOURNAL_COMMITS_BLOCKED;
+        note.text[JOURNAL_STATUS] = json_get_slice(commits, "Reason");
+        note.text[JOURNAL_DETAIL] = json_get_slice(commits, "Summary");
+    }
+    if (cluster != NULL) {
+        consensus_note(period->report->consensus, &note);
+    }
+    json_decref(cluster);
+    buffer_deinit(&json);
+}
+
+static void period_note_end(const struct period *period, struct slice node)
+{
+    struct journal_entry note = {
+        .kind = JOURNAL_PROBLEM_ENDED,
+        .text = {[JOURNAL_KEY] = period->leader_key,
+                 [JOURNAL_NODE] = node,
+                 [JOURNAL_STATUS] = slice_from_text(patroni_problem_name(period->problem))}};
+
+    if (period->problem == PATRONI_NO_COMMITS) {
+        note.kind = JOURNAL_COMMITS_UNBLOCKED;
+        note.text[JOURNAL_STATUS] =
+            slice_from_text(patroni_outcome_names[period->health->outcomes[PATRONI_COMMITS]]);
+    }
+    consensus_note(period->report->consensus, &note);
+}
+
+static bool period_applies(const struct period *period)
+{
+    const struct patroni_health *health = period->health;
+
+    /* If the journal has the end of the lock, that entry already accounts for the time since. */
+    if (period->problem == PATRONI_NO_PRIMARY && json_get_u64(period->record, "Ended") != 0 &&
+        json_get_u64(period->record, "Acquired") == 0) {
+        return false;
+    }
+    return health->has[period->problem];
+}
+
+/* Converts a time on the index's clock to Unix time. Each change of the lock ends all periods, and
+ * the time before it belongs to that change, so the result is never earlier than the last one. */
+static uint64_t period_wall_ms(const struct period *period, uint64_t seen_ms)
+{
+    const uint64_t ms =
+        wall_now_ms() - duration_since_ms(seen_ms, period->report->scan.view.now_ms);
+    uint64_t changed_ms = json_get_u64(period->record, "Acquired");
+
+    if (changed_ms == 0) {
+        changed_ms = json_get_u64(period->record, "Ended");
+    }
+    return ms > changed_ms ? ms : changed_ms;
+}
+
+/* Returns true if the journal does not agree with the cluster's health yet. */
+static bool period_follow(const struct period *period)
+{
+    const struct patroni_health *health = period->health;
+    const json_t *open = history_open_period(period->record, patroni_problem_name(period->problem));
+    const enum patroni_state state = patroni_state_of(period->problem);
+
+    if (period_applies(period) == (open != NULL)) {
+        return false;
+    }
+    if (open != NULL) {
+        period_note_end(period, json_slice(open));
+    } else if (state == PATRONI_STATES ||
+               period_wall_ms(period, health->since_ms[state]) + PERIOD_MS_MIN <= wall_now_ms()) {
+        period_note_begin(period, period_wall_ms(period, health->began_ms[period->problem]));
+    }
+    return true;
+}
+
+bool server_periods_follow(struct server_report *report, struct slice leader_key,
+                           const struct patroni_health *health)
+{
+    const enum feature_level level = consensus_feature_level(report->consensus);
+    struct period period = {.report = report,
+                            .leader_key = leader_key,
+                            .health = health,
+                            .record = history_find(&report->history, leader_key)};
+    bool again = false;
+
+    if (report->scan.view.outdated || report->config->disable_journal ||
+        leader_key.size >= JOURNAL_TEXT_BYTES_MAX || level < FEATURE_LEVEL_0_8 ||
+        !patroni_leader_key(leader_key, &(struct slice){0})) {
+        return false;
+    }
+    for (; (int)period.problem < PATRONI_CRITICAL_PROBLEMS; period.problem++) {
+        if (period.problem == PATRONI_NO_COMMITS || level >= FEATURE_LEVEL_0_9) {
+            again |= period_follow(&period);
+        }
+    }
+    return again;
+}

@@ -29,7 +29,7 @@ RUN install -D -s /build/proconsul /out/usr/bin/proconsul && \
     dpkg -S $(objdump -p /build/proconsul | awk '$1 == "NEEDED" { print "*/" $2 }') | \
         cut -d: -f1 | sort -u >/out/usr/share/proconsul/libraries
 
-FROM ${BASE}
+FROM ${BASE} AS program
 LABEL org.opencontainers.image.title="Proconsul" \
       org.opencontainers.image.description="Lock manager and service registry for PostgreSQL"
 COPY --from=build /out/ /
@@ -57,3 +57,19 @@ EXPOSE 8300 8301 8301/udp 8302 8302/udp 8500 8600 8600/udp
 # Proconsul as the user consul.
 ENTRYPOINT ["docker-entrypoint.sh"]
 CMD ["agent", "-dev", "-client", "0.0.0.0"]
+
+# The database hosts and the application of compose-site/compose.yaml.
+FROM program AS site
+RUN mkdir -p /etc/postgresql-common/createcluster.d && \
+    echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.d/patroni.conf && \
+    apt-get update -q && \
+    DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends \
+        patroni python3-consul postgresql && \
+    apt-get clean && \
+    rm -rf /var/lib/apt/lists/*
+COPY server/package/compose-site/patroni.yml /etc/patroni/config.yml
+COPY server/package/compose-site/start.sh /usr/local/bin/
+ENTRYPOINT ["start.sh"]
+
+# The last stage is the default.
+FROM program

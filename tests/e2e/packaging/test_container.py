@@ -1,5 +1,5 @@
-"""The container image: built by buildah on a debootstrap root, and run in namespaces without a
-container engine.
+"""The container image: built by Podman on a debootstrap root. The tests of the entry point run it
+in namespaces without a container engine, and the last one follows the guide's Compose site.
 
 To save CPU time the program is compiled without optimization, which makes the image larger than a
 release build does. IMAGE_BUILD_TYPE=Release builds the real image, and IMAGE_BASE_ROOT names
@@ -8,20 +8,26 @@ another Debian root to build on.
 import json
 import os
 import pathlib
-import shutil
+import re
 import signal
 import time
 import types
 
 import pytest
+import yaml
 
 from harness import ROOT, Process, StallMeter, blocks, run_program, wait_for
 from harness.host import send_signal
 from harness.packages import BARE
+from harness.podman import Podman
 
 pytestmark = pytest.mark.deep
 
 BASE_ROOT = os.environ.get("IMAGE_BASE_ROOT", BARE)
+BUILD_TYPE = os.environ.get("IMAGE_BUILD_TYPE", "None")
+BUILD_OPTIONS = " --build-arg BASE=localhost/base --build-arg BUILD_TYPE=" + BUILD_TYPE
+GUIDE = blocks("how-to/container.md")
+COMPOSE_DIR = "server/package/compose-site"
 ADDED_BYTES_MAX = 10 << 20
 ADDRESS = "10.1.2.3"  # address of eth0 in the container
 
@@ -73,61 +79,38 @@ def file_states(root):
     }
 
 
+@pytest.fixture(name="podman", scope="module")
+def start_podman(tmp_path_factory):
+    """The store has the image `base`, which is also unpacked in Podman's directory."""
+    with Podman(tmp_path_factory.mktemp("podman")) as podman:
+        base = podman.directory / "base"
+        output("cp", "-a", BASE_ROOT, base)
+        output("chroot", base, "sh", "-ec", SLIM)
+        path = "ENV=PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+        podman.run("tar -C %s -c . | podman import --change %s - base" % (base, path))
+        yield podman
+
+
+def build(podman, options):
+    """Runs the documented build command, but with Podman and the local base image."""
+    command = GUIDE["build"].replace("docker build", "podman build" + BUILD_OPTIONS)
+    print(podman.run(command.replace("-t proconsul", options), online=True))
+
+
 @pytest.fixture(name="image", scope="module")
-def build_image(tmp_path_factory):
-    store = tmp_path_factory.mktemp("image")
-    env = {**os.environ, "BUILDAH_ISOLATION": "chroot", "TMPDIR": str(store)}
-
-    def buildah(*arguments):
-        # With --root, buildah ignores STORAGE_DRIVER.
-        command = ["unshare", "--mount", "buildah", "--storage-driver", "vfs"]
-        command += ["--root", store / "root", "--runroot", store / "run"]
-        return output(*command, *arguments, env=env, cwd=ROOT)
-
-    try:
-        base = buildah("from", "scratch")
-        base_root = buildah("mount", base)
-        output("cp", "-a", BASE_ROOT + "/.", base_root)
-        output("chroot", base_root, "sh", "-ec", SLIM)
-        buildah(
-            "config",
-            "--env",
-            "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
-            base,
-        )
-        buildah("commit", "--quiet", base, "base")
-        # Run the documented build command, but with buildah and the local base image.
-        _, build, *arguments = blocks("how-to/container.md")["build"].split()
-        # Newer versions of buildah try to raise these limits, which fails without CAP_SYS_RESOURCE.
-        limits = ["--ulimit=nofile=4096:4096", "--ulimit=nproc=4096:4096"]
-        print(
-            buildah(
-                build,
-                *limits,
-                "--pull-never",
-                "--build-arg",
-                "BASE=localhost/base",
-                "--build-arg",
-                "BUILD_TYPE=" + os.environ.get("IMAGE_BUILD_TYPE", "None"),
-                *arguments
-            )
-        )
-        root = buildah("mount", buildah("from", "--pull-never", "proconsul"))
-        before = file_states(base_root)
-        yield types.SimpleNamespace(
-            root=root,
-            config=json.loads(buildah("inspect", "--type", "image", "proconsul"))["OCIv1"][
-                "config"
-            ],
-            # A layer holds every changed file in full.
-            added={
-                path: state[0]
-                for path, state in file_states(root).items()
-                if before.get(path) != state
-            },
-        )
-    finally:
-        shutil.rmtree(store, ignore_errors=True)
+def build_image(podman):
+    build(podman, "-t alone")
+    root = str(podman.directory / "root")
+    podman.run('cp -a "$(podman image mount alone)" %s; podman image unmount alone' % root)
+    before = file_states(podman.directory / "base")
+    return types.SimpleNamespace(
+        root=root,
+        config=json.loads(podman.run("podman image inspect alone"))[0]["Config"],
+        # A layer holds every changed file in full.
+        added={
+            path: state[0] for path, state in file_states(root).items() if before.get(path) != state
+        },
+    )
 
 
 class Container:
@@ -356,3 +339,102 @@ def test_process_1_reaps_orphans_and_forwards_signals(image, tmp_path, entrypoin
         wait_for("the reload", lambda: "reload complete" in container.log(), 60)
         container.stop()
         assert "shutdown complete" in container.log()
+
+
+class ComposeSite:
+    """The guide's site. podman-compose exits with 0 even if Podman fails, so the tests look at the
+    containers instead."""
+
+    def __init__(self, podman):
+        self.podman = podman
+
+    def run(self, script):
+        return self.podman.run("cd %s\n%s" % (COMPOSE_DIR, script))
+
+    def container(self, service):
+        return "compose-site_%s_1" % service
+
+    def inspect(self, service, template):
+        return self.run("podman inspect --format '%s' %s" % (template, self.container(service)))
+
+    def address(self, service):
+        return self.inspect(service, "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}")
+
+    def is_ready(self, service):
+        """Runs the check that systemd would run periodically."""
+        command = "podman healthcheck run " + self.container(service)
+        return self.podman.attempt(command).returncode == 0
+
+    def writes(self):
+        """Returns (row, address) for each write that the application has logged."""
+        log = self.run("podman logs " + self.container("app"))
+        return re.findall(r"(?m)^wrote row (\d+) on (\S+)$", log)
+
+    def wait_write(self, service):
+        """Waits until the application writes another row, on this member."""
+        count, address = len(self.writes()), self.address(service)
+        wait_for(
+            "a write on " + service, lambda: address in dict(self.writes()[count:]).values(), 180
+        )
+
+    def wait_status(self, pattern):
+        """Waits until the output of the guide's check matches, and returns the first group."""
+
+        def match():
+            time.sleep(2)  # Each start of podman-compose costs much CPU time.
+            return re.search(pattern, self.run(GUIDE["check"]), re.S)
+
+        return wait_for(pattern, match, 240)[1]
+
+    def wait_healthy(self):
+        """Returns the primary of a cluster that has two replicas, one of them synchronous."""
+        replicas = r"(?=(?:.*?replica, (?:running|streaming)){2})(?=.*synchronous)"
+        return self.wait_status(r"shop \(ok\)%s.*Primary: (db\d)" % replicas)
+
+    def rows(self):
+        login = "host=master.shop.service.consul user=postgres password=example"
+        query = "psql '%s' -Atc 'SELECT id FROM visits'" % login
+        return set(self.run("podman exec %s %s" % (self.container("app"), query)).split())
+
+
+def test_the_compose_site_survives_a_failover_and_the_loss_of_its_quorum(podman):
+    services = yaml.safe_load(pathlib.Path(ROOT, COMPOSE_DIR, "compose.yaml").read_text())
+    # This version of podman-compose does not wait for a healthy service, but Docker would.
+    assert not [one for one in services["services"].values() if "depends_on" in one]
+
+    # The site has no route to a mirror, so `up` builds its images from these cached layers.
+    build(podman, "--target site")
+    site = ComposeSite(podman)
+    print(site.run(GUIDE["up"].strip() + BUILD_OPTIONS))
+    old = site.wait_healthy()
+    site.wait_write(old)
+    assert site.is_ready("server1")
+
+    site.run(GUIDE["kill"].replace("db1", old))
+    new = site.wait_status(r"Primary: (?!%s)(db\d)" % old)
+    site.wait_write(new)
+    site.run(GUIDE["start"].replace("db1", old))
+    assert site.wait_healthy() == new
+
+    started = site.inspect("server3", "{{.State.StartedAt}}")
+    site.run("podman-compose stop server1 server2")
+
+    def is_unhealthy():
+        site.is_ready("server3")
+        return site.inspect("server3", "{{.State.Health.Status}}") == "unhealthy"
+
+    wait_for("the check to fail", is_unhealthy, 180)
+    site.run("podman-compose start server1")
+    wait_for("a leader", lambda: site.is_ready("server3"), 180)
+    assert site.inspect("server3", "{{.State.StartedAt}}") == started
+
+    # New containers get other addresses, and no server has a leader when it starts.
+    written = set(dict(site.writes()))
+    site.run("podman-compose down -t 0")
+    assert not site.run("podman ps --all --quiet")
+    site.run(GUIDE["up"])
+    site.wait_write(site.wait_healthy())
+    assert written < site.rows()
+
+    site.run("podman-compose down -t 0 -v")
+    assert not site.run("podman volume ls --quiet")

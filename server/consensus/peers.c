@@ -11,6 +11,7 @@
 #include "kv/util/hash.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/net/address.h"
 #include "server/net/port.h"
 
 #define LOG_MODULE "agent.server.peers"
@@ -22,7 +23,9 @@ struct peer {
     raft_id id; /* 0 if the slot is free */
     struct link *link;
     char address[96];
-    char spare[96]; /* the address to try if `address` fails; the two are normally equal */
+    char spare[96];  /* the address to try if `address` fails; the two are normally equal */
+    char source[64]; /* the IP address of the peer's last incoming link, which NAT may have changed
+                      */
     enum feature_level supported_level; /* from the last accepted hello; 0 if there was none */
     bool same_cluster;                  /* that hello had this server's cluster ID */
     bool mistaken; /* a server with the wrong node ID responded at `address`, and this was logged */
@@ -226,6 +229,8 @@ static void peers_on_incoming_up(void *context, struct link *link,
     if (peers_is_impostor(peers, identity)) {
         link_set_context(link, peers);
         link_reject(link, "its node ID belongs to another server");
+    } else if (peer != NULL) {
+        (void)snprintf(peer->source, sizeof(peer->source), "%s", link_address(link));
     }
 }
 
@@ -241,6 +246,24 @@ static void peers_on_incoming_down(void *context, struct link *link, const char 
     log_write(LOG_DEBUG, LOG_MODULE, "incoming connection ended: address=%s reason=\"%s\"",
               link_address(link), reason);
     peers->handlers.on_down(peers->handlers.context, peers_id(&link_peer(link)->id));
+}
+
+/* Implements the callback of port_prefer. */
+static bool peers_has_ip(void *context, const char *ip)
+{
+    const struct peers *peers = context;
+
+    for (size_t i = 0; i < peers->count; i++) {
+        const struct peer *peer = &peers->peers[i];
+        struct slice host, port;
+
+        if (strcmp(peer->source, ip) == 0 ||
+            (address_split(slice_from_text(peer->address), &host, &port) &&
+             slice_equal(host, slice_from_text(ip)))) {
+            return true;
+        }
+    }
+    return false;
 }
 
 int peers_new(uv_loop_t *loop, const char *bind_ip, uint16_t port, const struct link_identity *self,
@@ -267,6 +290,7 @@ int peers_new(uv_loop_t *loop, const char *bind_ip, uint16_t port, const struct 
                                              .on_refused = peers_on_refused};
     int rc = port_new(loop, bind_ip, port, &peers->port, err);
     if (rc == 0) {
+        port_prefer(peers->port, peers_has_ip, peers);
         rc = link_serve(loop, peers->port, &peers->self, &peers->incoming, &peers->listener, err);
     }
     if (rc != 0) {

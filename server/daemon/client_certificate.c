@@ -27,9 +27,11 @@ enum {
     CERTIFICATE_REPORT_FAILURES = 3,
     /* An agent waits this long for gossip to find a server before it asks the saved ones. */
     CERTIFICATE_GOSSIP_MS = 1000,
-    /* An agent that has a certificate but no connection to a server asks for a new one this
-     * often. */
-    CERTIFICATE_DOUBT_MS = 3000,
+    /* An agent whose connections are refused pauses for up to this long before it asks for a new
+     * certificate. The pause doubles with each request, up to CERTIFICATE_REFUSED_DOUBLINGS times.
+     */
+    CERTIFICATE_REFUSED_MS = 1000,
+    CERTIFICATE_REFUSED_DOUBLINGS = 4,
     /* Maximum size of the reply to an agent's request for a certificate. */
     CERTIFICATE_REPLY_BYTES_MAX = 1024 * 1024,
     CERTIFICATE_READ_BYTES = 4096,
@@ -296,10 +298,39 @@ static void certificate_request(struct client_certificate *certificate)
     }
 }
 
+/* Returns true if the agent should ask for a certificate, `waited_ms` after its last request.
+ * Servers that do not respond at all are no reason to ask: the request would only add to their
+ * load. */
+static bool certificate_is_wanted(const struct client_certificate *certificate, bool connected,
+                                  uint64_t now_ms, uint64_t waited_ms)
+{
+    if (now_ms >= certificate->renew_ms) {
+        /* All agents may be failing for days, and must not keep the servers busy with handshakes.
+         */
+        const bool pauses = connected && certificate->failures == CERTIFICATE_QUICK_TRIES &&
+                            waited_ms < certificate->pause_ms;
+
+        return waited_ms >= CERTIFICATE_RETRY_MS && !pauses;
+    }
+    const uint64_t pause_ms = (uint64_t)CERTIFICATE_REFUSED_MS << certificate->refused_tries;
+
+    return certificate->refused &&
+           waited_ms >= pause_ms - pause_ms / 2 * certificate->spread / UINT8_MAX;
+}
+
+void client_certificate_note_refusal(struct client_certificate *certificate)
+{
+    certificate->refused = true;
+}
+
 void client_certificate_tick(struct client_certificate *certificate, bool connected)
 {
     if (!certificate->running) {
         return;
+    }
+    if (connected) {
+        certificate->refused = false;
+        certificate->refused_tries = 0;
     }
     const uint64_t now_ms = uv_now(certificate->options.loop);
     const uint64_t waited_ms = duration_since_ms(certificate->requested_ms, now_ms);
@@ -313,14 +344,14 @@ void client_certificate_tick(struct client_certificate *certificate, bool connec
     if (wall_now_ms() >= certificate->renew_wall_ms && now_ms < certificate->renew_ms) {
         certificate->renew_ms = now_ms;
     }
-    /* All agents may be failing for days, and must not keep the servers busy with handshakes. */
-    const bool pauses = connected && certificate->failures == CERTIFICATE_QUICK_TRIES &&
-                        waited_ms < certificate->pause_ms;
-
-    if (now_ms >= certificate->renew_ms ? waited_ms >= CERTIFICATE_RETRY_MS && !pauses
-                                        : !connected && waited_ms >= CERTIFICATE_DOUBT_MS) {
-        certificate_request(certificate);
+    if (!certificate_is_wanted(certificate, connected, now_ms, waited_ms)) {
+        return;
     }
+    if (certificate->refused && certificate->refused_tries < CERTIFICATE_REFUSED_DOUBLINGS) {
+        certificate->refused_tries++;
+    }
+    certificate->refused = false;
+    certificate_request(certificate);
 }
 
 void client_certificate_start(struct client_certificate *certificate,

@@ -58,6 +58,8 @@ struct client_certificate {
     bool running;
     bool requesting;        /* `stream` is in use. */
     bool complained;        /* The current series of failures has been logged as an error. */
+    bool refused;           /* A server has refused a connection since the last request. */
+    unsigned refused_tries; /* requests for that reason since the agent was last connected */
     uint8_t spread;         /* a random number that spreads agents over the servers and over time */
     unsigned failures;      /* failed requests in a row, up to CERTIFICATE_QUICK_TRIES */
     uint64_t requested_ms;  /* when the last request started (uv_now) */
@@ -77,9 +79,13 @@ void client_certificate_start(struct client_certificate *certificate,
                               const struct client_certificate_options *options);
 /* Asks for a certificate if one is due, and ends a request that takes too long. Call it once a
  * second and when the members change. `connected` says whether the agent has a connection to a
- * server. If it has none, the cluster may have been rebuilt with another CA, so the agent asks for
- * a new certificate every few seconds. */
+ * server. */
 void client_certificate_tick(struct client_certificate *certificate, bool connected);
+/* Reports that a server has responded, but that the connection to it has not succeeded. The cluster
+ * may have been rebuilt with another CA. Unless the agent is connected, the next tick therefore
+ * asks for a new certificate. The pause between such requests grows until the agent is connected.
+ */
+void client_certificate_note_refusal(struct client_certificate *certificate);
 /* Abandons a request in progress. */
 void client_certificate_stop(struct client_certificate *certificate);
 

@@ -9,6 +9,7 @@
 #include "server/base/duration.h"
 #include "server/base/random.h"
 #include "server/net/port.h"
+#include "server/net/tcp.h"
 
 enum {
     MUX_CONN_READ_BYTES = 64 * 1024,
@@ -219,6 +220,7 @@ static void mux_conn_on_input(struct repair *repair, struct slice bytes)
     const bool greeted = conn->state == MUX_CONN_HELLO && conn->mux.opens;
 
     if (greeted) {
+        conn->refused = false;
         mux_conn_set_state(conn, MUX_CONN_UP);
     } else if (conn->state == MUX_CONN_HELLO) {
         bytes = mux_conn_take_hello(conn, bytes);
@@ -277,6 +279,8 @@ static void mux_conn_on_connect(struct stream *stream, int status)
 {
     struct mux_conn *conn = stream->context;
 
+    /* With TLS 1.3, the peer refuses a certificate only after this side's handshake has ended. */
+    conn->refused = stream->secure || status == UV_EPROTO;
     if (status == 0) {
         stream_watch_peer(stream, MUX_CONN_UNACKNOWLEDGED_MS, MUX_CONN_KEEPALIVE_S);
         status = stream_read_start(stream);
@@ -438,6 +442,11 @@ const struct stream *mux_conn_socket(const struct mux_conn *conn)
     return &conn->stream;
 }
 
+bool mux_conn_was_refused(const struct mux_conn *conn)
+{
+    return conn->refused;
+}
+
 size_t mux_conn_channel_count(const struct mux_conn *conn)
 {
     return conn->mux.channels.count;
@@ -485,6 +494,24 @@ void mux_conn_end(struct mux_conn *conn)
 
 /* --- groups of connections --- */
 
+/* Returns true if a wait of `waited_ms` for the peer exceeds `timeout_ms` and must end. A new
+ * connection helps if packets were lost, but would only add to the work of a stalled peer. */
+static bool mux_conn_times_out(struct mux_conn *conn, uint64_t waited_ms, uint64_t timeout_ms)
+{
+    struct sockaddr_storage peer;
+
+    if (waited_ms < timeout_ms) {
+        return false;
+    }
+    if (waited_ms >= MUX_CONN_STALLED_MS || conn->handlers->waits == NULL) {
+        return true;
+    }
+    const bool acknowledged = stream_peer(&conn->stream, &peer) == 0 &&
+                              tcp_progress(stream_descriptor(&conn->stream)).queued_bytes == 0;
+
+    return !acknowledged || !conn->handlers->waits(conn);
+}
+
 /* Pings the peer if it has been silent, and enforces the timeouts. `late` means that this process
  * has been stalled. No timeout is enforced then, because replies may be waiting unread in the
  * socket. */
@@ -510,13 +537,15 @@ static void mux_conn_tick(struct mux_conn *conn, uint64_t now_ms, bool late)
     case MUX_CONN_CONNECTING:
     case MUX_CONN_HELLO:
     case MUX_CONN_REFUSING:
-        if (duration_since_ms(conn->since_ms, now_ms) >= MUX_CONN_CONNECT_MS) {
+        if (mux_conn_times_out(conn, duration_since_ms(conn->since_ms, now_ms),
+                               MUX_CONN_CONNECT_MS)) {
             mux_conn_fail(conn, "timed out");
         }
         break;
     case MUX_CONN_UP:
         if (conn->pinged_ms != 0) {
-            if (duration_since_ms(conn->pinged_ms, now_ms) >= MUX_CONN_PING_TIMEOUT_MS) {
+            if (mux_conn_times_out(conn, duration_since_ms(conn->pinged_ms, now_ms),
+                                   MUX_CONN_PING_TIMEOUT_MS)) {
                 mux_conn_fail(conn, "no response to ping");
             } else if (duration_since_ms(conn->pinged_ms, now_ms) >= MUX_CONN_TICK_MS / 2) {
                 /* Stream repair notices a lost ping or reply only at the next write. */

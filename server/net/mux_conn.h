@@ -40,6 +40,9 @@ enum {
     /* The connection is closed if nothing arrives this long after a ping. */
     MUX_CONN_PING_TIMEOUT_MS = 4000,
     MUX_CONN_CONNECT_MS = 5000, /* Timeout for connecting, and again for the hello. */
+    /* Replaces the last two timeouts if the peer's host acknowledges everything, and the owner
+     * wants to wait (mux_conn_handlers.waits). */
+    MUX_CONN_STALLED_MS = 10000,
 };
 
 struct mux_conn;
@@ -85,6 +88,9 @@ struct mux_conn_handlers {
     /* Reports the peer's status (mux_conn_set_status), which need not have changed. The first call
      * normally precedes on_up. May be NULL. */
     void (*on_status)(struct mux_conn *conn, uint32_t status);
+    /* The peer has not responded in time, although its host has acknowledged all data. The peer is
+     * probably stalled. Returns true to keep the connection until the next tick. May be NULL. */
+    bool (*waits)(struct mux_conn *conn);
     /* The connection was lost or could not be established, and its channels fail. The connection
      * frees itself. */
     void (*on_down)(struct mux_conn *conn, const char *reason);
@@ -121,6 +127,9 @@ void *mux_conn_context(const struct mux_conn *conn);
 /* Returns the socket that carries the connection, for examining the peer's address and
  * certificate. */
 const struct stream *mux_conn_socket(const struct mux_conn *conn);
+/* Returns true if the peer of an outgoing connection has responded to the TLS handshake, but not to
+ * the hello. Call it from on_down. One side has then probably refused the other's certificate. */
+bool mux_conn_was_refused(const struct mux_conn *conn);
 /* Returns the number of open channels. */
 size_t mux_conn_channel_count(const struct mux_conn *conn);
 /* Returns the milliseconds since the peer was pinged. Returns 0 if no ping is outstanding, which is

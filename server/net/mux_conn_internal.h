@@ -28,6 +28,7 @@ struct mux_conn {
     void *context;
     struct stream stream;
     bool closed;          /* `stream` has finished closing. */
+    bool refused;         /* See mux_conn_was_refused. */
     bool to_consul;       /* The peer is a Consul server. */
     const char *failure;  /* An error from mux_conn_connect, reported later from the event loop. */
     struct buffer hello;  /* The part of the peer's hello received so far. */

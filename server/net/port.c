@@ -9,17 +9,47 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/queue.h>
+#include <sys/resource.h>
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/rate.h"
 #include "server/net/budget.h"
+#include "server/net/tcp.h"
 
 #define LOG_MODULE "agent.server"
 
 static const struct trust anybody;
 
-enum { PORT_BACKLOG = 128, PORT_BUCKETS = 64, PORT_NAME_BYTES = 1024 };
+enum {
+    PORT_BACKLOG = PORT_WAITING_MAX,
+    PORT_BUCKETS = 64,
+    PORT_NAME_BYTES = 1024,
+    /* The handshakes get one more share for each such period that other work has taken, up to a
+     * maximum. They would otherwise time out on a server whose iterations are long. */
+    PORT_SHARE_MS = 16,
+    PORT_SHARES_MAX = 16,
+    /* The handshakes pause for at most this long while connections arrive. */
+    PORT_ACCEPT_MS = 2,
+};
+
+/* Each stage has its own limit, so that idle connections cannot displace those that have come
+ * further. */
+enum guest_stage {
+    GUEST_SILENT,    /* The first byte has not arrived. */
+    GUEST_QUEUED,    /* The guest waits for its TLS handshake, and has no TLS session yet. */
+    GUEST_HANDSHAKE, /* The handshake has begun. */
+    GUEST_SERVER,    /* The guest has a server's address. It stays in this stage. */
+    GUEST_STAGES,
+    GUEST_ENDED = GUEST_STAGES,
+};
+
+/* The guests in one stage, with the oldest first. */
+struct guest_list {
+    TAILQ_HEAD(, port_guest) guests;
+    size_t count;
+    size_t count_max;
+};
 
 /* A client address with at least one open connection. */
 struct port_client {
@@ -41,12 +71,12 @@ struct port_guest {
     TAILQ_ENTRY(port_guest) entry;
     struct port *port;
     struct stream stream;
-    uint64_t since_ms;
-    /* The connection is in port->silent, the list of connections whose protocol byte is still
-     * awaited. */
-    bool waits;
-    bool keyed;  /* The peer has proved that it has the gossip key. */
-    size_t size; /* Number of bytes in `greeting`. */
+    enum guest_stage stage;
+    uint64_t since_ms; /* When the stage began. */
+    TAILQ_ENTRY(port_guest) step_entry;
+    bool step_due; /* The guest is in port->steps. */
+    bool keyed;    /* The peer has proved that it has the gossip key. */
+    size_t size;   /* Number of bytes in `greeting`. */
     /* The connection's first byte. If that byte is PORT_BYTE_KEY, it is followed by proof that the
      * peer has the gossip key. */
     char greeting[1 + TLS_PROOF_BYTES];
@@ -55,11 +85,15 @@ struct port_guest {
 struct port {
     uv_loop_t *loop;
     struct stream_listener listener;
-    /* Closes the connections that do not send their protocol byte in time. It is set for the oldest
-     * one in `silent`. */
+    /* Closes the connections that do not send their protocol byte in time. */
     uv_timer_t timer;
-    TAILQ_HEAD(, port_guest) silent;
-    size_t silent_count;
+    struct guest_list stages[GUEST_STAGES];
+    TAILQ_HEAD(, port_guest) steps; /* The guests whose handshake has unprocessed input. */
+    uv_idle_t idle;                 /* Advances the handshakes while any of them waits. */
+    bool accepted;                  /* A connection has arrived since `idle` last ran. */
+    uint64_t waiting_since_ms;      /* When `idle` last advanced the handshakes, or was started. */
+    bool (*is_server)(void *context, const char *ip); /* See port_prefer. May be NULL. */
+    void *is_server_context;
     LIST_HEAD(, port_client) clients[PORT_BUCKETS];
     uint32_t per_address_max;
     struct budget *total, *link_total; /* The totals of the budgets in the leases. */
@@ -196,12 +230,33 @@ static bool port_admit(struct port *port, struct stream *stream)
 
 /* --- the first byte --- */
 
+static void port_on_idle(uv_idle_t *idle);
+
+static void port_schedule_handshakes(struct port *port)
+{
+    if (!uv_is_active((uv_handle_t *)&port->idle)) {
+        port->waiting_since_ms = uv_now(port->loop);
+        (void)uv_idle_start(&port->idle, port_on_idle); /* Cannot fail. */
+    }
+}
+
+static void guest_leave_steps(struct port_guest *guest)
+{
+    if (guest->step_due) {
+        guest->step_due = false;
+        TAILQ_REMOVE(&guest->port->steps, guest, step_entry);
+    }
+}
+
 static void guest_leave(struct port_guest *guest)
 {
-    if (guest->waits) {
-        guest->waits = false;
-        TAILQ_REMOVE(&guest->port->silent, guest, entry);
-        guest->port->silent_count--;
+    guest_leave_steps(guest);
+    if (guest->stage != GUEST_ENDED) {
+        struct guest_list *list = &guest->port->stages[guest->stage];
+
+        TAILQ_REMOVE(&list->guests, guest, entry);
+        list->count--;
+        guest->stage = GUEST_ENDED;
     }
 }
 
@@ -209,6 +264,21 @@ static void guest_end(struct port_guest *guest)
 {
     guest_leave(guest);
     stream_close(&guest->stream);
+}
+
+/* Moves the guest to `stage`. If that is full, its oldest guest is closed. */
+static void guest_enter(struct port_guest *guest, enum guest_stage stage)
+{
+    struct guest_list *list = &guest->port->stages[stage];
+
+    guest_leave(guest);
+    if (list->count > 0 && list->count >= list->count_max) {
+        guest_end(TAILQ_FIRST(&list->guests));
+    }
+    guest->stage = stage;
+    guest->since_ms = uv_now(guest->port->loop);
+    TAILQ_INSERT_TAIL(&list->guests, guest, entry);
+    list->count++;
 }
 
 static void guest_on_close(struct stream *stream)
@@ -253,7 +323,9 @@ static void guest_on_secure(struct stream *stream, int status)
     struct port_guest *guest = stream->context;
 
     guest->keyed = guest->greeting[0] == PORT_BYTE_KEY;
-    if (status != 0) {
+    if (status == UV_EOF || status == UV_ECONNRESET || status == UV_EPIPE) {
+        guest_end(guest); /* An agent closes its other attempts when one has succeeded. */
+    } else if (status != 0) {
         guest_refuse(
             guest, guest->keyed
                        ? "the peer has none of this server's gossip keys; check its encrypt setting"
@@ -265,9 +337,10 @@ static void guest_on_secure(struct stream *stream, int status)
     }
 }
 
-static void guest_secure(struct port_guest *guest, bool by_key)
+static void guest_secure(struct port_guest *guest)
 {
     const struct trust *trust = guest->port->trust;
+    const bool by_key = guest->greeting[0] == PORT_BYTE_KEY;
 
     if ((by_key ? trust->keyed : trust->certified) == NULL) {
         guest_refuse(guest,
@@ -282,9 +355,94 @@ static void guest_secure(struct port_guest *guest, bool by_key)
     struct tls *tls = by_key ? tls_keyed_new(trust->keyed, &trust->keys, false)
                              : tls_server_new(trust->certified, callers);
 
-    stream_read_stop(&guest->stream);
     if (tls == NULL || stream_secure(&guest->stream, tls) != 0) {
         guest_end(guest);
+    }
+}
+
+/* Begins a server's handshake at once, and queues any other. */
+static void guest_request_handshake(struct port_guest *guest)
+{
+    stream_read_stop(&guest->stream);
+    if (guest->stage == GUEST_SERVER) {
+        guest_secure(guest);
+        return;
+    }
+    guest_enter(guest, GUEST_QUEUED);
+    port_schedule_handshakes(guest->port);
+}
+
+static bool guest_defers_handshake(struct stream *stream)
+{
+    struct port_guest *guest = stream->context;
+
+    if (guest->stage == GUEST_SERVER) {
+        return false;
+    }
+    assert(!guest->step_due);
+    guest->step_due = true;
+    TAILQ_INSERT_TAIL(&guest->port->steps, guest, step_entry);
+    port_schedule_handshakes(guest->port);
+    return true;
+}
+
+/* Steps and starts have separate limits, so a peer that sends its handshake byte by byte cannot
+ * keep new connections out. */
+static void port_advance_handshakes(struct port *port, size_t shares)
+{
+    const struct guest_list *queued = &port->stages[GUEST_QUEUED];
+    size_t steps = shares * PORT_ITERATION_STEPS;
+    size_t starts = shares * PORT_ITERATION_STARTS;
+
+    for (; steps > 0 && !TAILQ_EMPTY(&port->steps); steps--) {
+        struct port_guest *guest = TAILQ_FIRST(&port->steps);
+
+        guest_leave_steps(guest);
+        stream_continue_handshake(&guest->stream);
+    }
+    while (starts > 0 && queued->count > 0) {
+        struct port_guest *guest = TAILQ_FIRST(&queued->guests);
+
+        if (tcp_peer_has_closed(stream_descriptor(&guest->stream))) {
+            guest_end(guest);
+        } else {
+            guest_enter(guest, GUEST_HANDSHAKE);
+            guest_secure(guest);
+            starts--;
+        }
+    }
+}
+
+/* Returns how many shares the handshakes get in this iteration, after `waited_ms` of other work. */
+static size_t port_shares(bool accepted, uint64_t waited_ms)
+{
+    /* Since version 1.45, libuv accepts one connection in each iteration. A server's connection may
+     * be behind those of agents in the kernel's queue, so accepting goes first. */
+    if (accepted && waited_ms < PORT_ACCEPT_MS) {
+        return 0;
+    }
+    if (waited_ms / PORT_SHARE_MS >= PORT_SHARES_MAX) {
+        return PORT_SHARES_MAX;
+    }
+    return 1 + (size_t)(waited_ms / PORT_SHARE_MS);
+}
+
+/* Runs once in each event loop iteration while handshakes wait. */
+static void port_on_idle(uv_idle_t *idle)
+{
+    struct port *port = idle->data;
+    const size_t shares =
+        port_shares(port->accepted, duration_since_ms(port->waiting_since_ms, uv_now(port->loop)));
+
+    port->accepted = false;
+    if (shares == 0) {
+        return;
+    }
+    port_advance_handshakes(port, shares);
+    uv_update_time(port->loop); /* The handshakes' own time must not earn them shares. */
+    port->waiting_since_ms = uv_now(port->loop);
+    if (TAILQ_EMPTY(&port->steps) && port->stages[GUEST_QUEUED].count == 0) {
+        (void)uv_idle_stop(idle); /* Cannot fail. */
     }
 }
 
@@ -416,7 +574,7 @@ static void guest_on_read(struct stream *stream, ssize_t count)
                      "on this server");
     } else if (stream->tls == NULL &&
                (first == PORT_BYTE_TLS || first == PORT_BYTE_KEY || first == PORT_BYTE_SIGN)) {
-        guest_secure(guest, first == PORT_BYTE_KEY);
+        guest_request_handshake(guest);
     } else if (first != PORT_BYTE_KEY) {
         guest_hand_over(guest, first);
     } else if ((guest->size += (size_t)count) == sizeof(guest->greeting)) {
@@ -428,6 +586,7 @@ static void guest_on_read(struct stream *stream, ssize_t count)
 
 static const struct stream_handlers guest_handlers = {
     .on_secure = guest_on_secure,
+    .defers_handshake = guest_defers_handshake,
     .on_alloc = guest_on_alloc,
     .on_read = guest_on_read,
     .on_close = guest_on_close,
@@ -437,15 +596,34 @@ static void port_on_timer(uv_timer_t *timer)
 {
     struct port *port = timer->data;
     const uint64_t now_ms = uv_now(port->loop);
-    struct port_guest *guest;
+    uint64_t oldest_ms = UINT64_MAX;
 
-    while ((guest = TAILQ_FIRST(&port->silent)) != NULL &&
-           duration_since_ms(guest->since_ms, now_ms) >= PORT_SILENT_MS) {
-        guest_end(guest);
+    for (size_t stage = 0; stage < GUEST_STAGES; stage++) {
+        struct port_guest *guest;
+
+        while ((guest = TAILQ_FIRST(&port->stages[stage].guests)) != NULL &&
+               duration_since_ms(guest->since_ms, now_ms) >= PORT_STAGE_MS) {
+            guest_end(guest);
+        }
+        if (guest != NULL && guest->since_ms < oldest_ms) {
+            oldest_ms = guest->since_ms;
+        }
     }
-    if (guest != NULL) {
-        (void)uv_timer_start(timer, port_on_timer, guest->since_ms + PORT_SILENT_MS - now_ms, 0);
+    if (oldest_ms != UINT64_MAX) {
+        (void)uv_timer_start(timer, port_on_timer, oldest_ms + PORT_STAGE_MS - now_ms, 0);
     }
+}
+
+/* Only the address counts, because nothing that a peer sends before the handshake is authentic. */
+static bool guest_has_server_address(const struct port_guest *guest)
+{
+    const struct port *port = guest->port;
+    struct sockaddr_storage from;
+    char ip[INET6_ADDRSTRLEN];
+
+    return port->is_server != NULL && stream_peer(&guest->stream, &from) == 0 &&
+           uv_ip_name((const struct sockaddr *)&from, ip, sizeof(ip)) == 0 &&
+           port->is_server(port->is_server_context, ip);
 }
 
 static void port_on_connection(struct stream_listener *listener, int status)
@@ -464,20 +642,21 @@ static void port_on_connection(struct stream_listener *listener, int status)
         return;
     }
     guest->port = port;
+    guest->stage = GUEST_ENDED;
     port->references++;
+    port->accepted = true;
     if (stream_accept(listener, &guest->stream, &guest_handlers, guest) != 0 ||
         !port_admit(port, &guest->stream) || stream_read_start(&guest->stream) != 0) {
         stream_close(&guest->stream);
         return;
     }
-    guest->since_ms = uv_now(port->loop);
-    guest->waits = true;
-    TAILQ_INSERT_TAIL(&port->silent, guest, entry);
-    if (++port->silent_count > PORT_SILENT_MAX) {
-        guest_end(TAILQ_FIRST(&port->silent));
+    if (guest_has_server_address(guest)) {
+        guest_enter(guest, GUEST_SERVER);
+    } else {
+        guest_enter(guest, GUEST_SILENT);
     }
     if (!uv_is_active((uv_handle_t *)&port->timer)) {
-        (void)uv_timer_start(&port->timer, port_on_timer, PORT_SILENT_MS, 0);
+        (void)uv_timer_start(&port->timer, port_on_timer, PORT_STAGE_MS, 0);
     }
 }
 
@@ -488,9 +667,21 @@ static void port_on_listener_closed(struct stream_listener *listener)
     port_release(listener->context);
 }
 
-static void port_on_timer_closed(uv_handle_t *handle)
+static void port_on_handle_closed(uv_handle_t *handle)
 {
     port_release(handle->data);
+}
+
+static void guest_list_init(struct guest_list *list, size_t count_max)
+{
+    struct rlimit files;
+
+    TAILQ_INIT(&list->guests);
+    list->count_max = count_max;
+    /* The four stages must leave half of the file descriptors to the rest of the server. */
+    if (getrlimit(RLIMIT_NOFILE, &files) == 0 && files.rlim_cur / 8 < count_max) {
+        list->count_max = (size_t)(files.rlim_cur / 8);
+    }
 }
 
 int port_new(uv_loop_t *loop, const char *ip, uint16_t number, struct port **out,
@@ -516,10 +707,16 @@ int port_new(uv_loop_t *loop, const char *ip, uint16_t number, struct port **out
     port->loop = loop;
     port->trust = &anybody;
     port->per_address_max = PORT_PER_ADDRESS;
-    port->references = 2;
-    TAILQ_INIT(&port->silent);
-    (void)uv_timer_init(loop, &port->timer); /* Cannot fail. */
+    port->references = 3;
+    guest_list_init(&port->stages[GUEST_SILENT], PORT_WAITING_MAX);
+    guest_list_init(&port->stages[GUEST_QUEUED], PORT_WAITING_MAX);
+    guest_list_init(&port->stages[GUEST_HANDSHAKE], PORT_HANDSHAKES_MAX);
+    guest_list_init(&port->stages[GUEST_SERVER], PORT_HANDSHAKES_MAX);
+    TAILQ_INIT(&port->steps);
+    (void)uv_timer_init(loop, &port->timer); /* Neither of these calls can fail. */
+    (void)uv_idle_init(loop, &port->idle);
     port->timer.data = port;
+    port->idle.data = port;
     port->listener.on_connection = port_on_connection;
     port->listener.on_close = port_on_listener_closed;
     port->listener.context = port;
@@ -545,6 +742,12 @@ void port_guard(struct port *port, const struct trust *trust)
     port->trust = trust != NULL ? trust : &anybody;
 }
 
+void port_prefer(struct port *port, bool (*is_server)(void *context, const char *ip), void *context)
+{
+    port->is_server = is_server;
+    port->is_server_context = context;
+}
+
 const struct trust *port_trust(const struct port *port)
 {
     return port->trust;
@@ -567,11 +770,14 @@ void port_free(struct port *port)
     if (port == NULL) {
         return;
     }
-    while ((guest = TAILQ_FIRST(&port->silent)) != NULL) {
-        guest_end(guest);
+    for (size_t stage = 0; stage < GUEST_STAGES; stage++) {
+        while ((guest = TAILQ_FIRST(&port->stages[stage].guests)) != NULL) {
+            guest_end(guest);
+        }
     }
     stream_listener_close(&port->listener);
-    uv_close((uv_handle_t *)&port->timer, port_on_timer_closed);
+    uv_close((uv_handle_t *)&port->timer, port_on_handle_closed);
+    uv_close((uv_handle_t *)&port->idle, port_on_handle_closed);
 }
 
 /* --- outgoing connections --- */

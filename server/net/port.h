@@ -3,7 +3,11 @@
 
 /* The server port, a single listener for all protocols between servers and agents. As in Consul,
  * the first byte of a connection selects the protocol. The connection is then passed to the handler
- * that is registered for that byte. All code runs on the event loop thread. */
+ * that is registered for that byte. All code runs on the event loop thread.
+ *
+ * A TLS handshake costs about as much as fifty requests. Each event loop iteration therefore
+ * advances only a few of them, in the order of arrival, and skips the connections that their peers
+ * have closed meanwhile. The handshakes of other servers do not wait (port_prefer). */
 
 #include <stdint.h>
 #include <uv.h>
@@ -14,12 +18,18 @@
 #include "server/net/tls.h"
 
 enum {
-    /* Time allowed for a new connection to send the byte that selects its protocol, including any
-     * TLS handshake before that byte. */
-    PORT_SILENT_MS = 5000,
-    /* Maximum number of connections that have not yet sent their protocol byte. When a further
-     * connection arrives, the oldest of them is closed. */
-    PORT_SILENT_MAX = 128,
+    /* Time allowed for each stage of a new connection: until its first byte, until its TLS
+     * handshake begins, and from then until its protocol byte. */
+    PORT_STAGE_MS = 5000,
+    /* Maximum number of new connections in each of the first two stages, and in the third. A
+     * further one closes the oldest. No stage takes over an eighth of the limit of open files. */
+    PORT_WAITING_MAX = 4096,
+    PORT_HANDSHAKES_MAX = 512,
+    /* Number of handshakes that begin in one short event loop iteration. */
+    PORT_ITERATION_STARTS = 2,
+    /* Number of times that one iteration processes input of a handshake. A handshake needs two or
+     * three such steps, so the steps keep up with the starts. */
+    PORT_ITERATION_STEPS = 3 * PORT_ITERATION_STARTS,
     /* Default maximum number of connections from one IP address
      * (limits.rpc_max_conns_per_client). */
     PORT_PER_ADDRESS = 100,
@@ -132,6 +142,10 @@ void port_serve(struct port *port, uint8_t first_byte, port_take take, void *con
 /* Sets the authentication requirements for incoming connections. Before this call, or with NULL,
  * everyone is admitted. `trust` is borrowed until the loop has ended. */
 void port_guard(struct port *port, const struct trust *trust);
+/* Lets the connections from the IP addresses for which `is_server` returns true bypass the queue of
+ * handshakes. They must authenticate like any other. `context` is borrowed until port_free. */
+void port_prefer(struct port *port, bool (*is_server)(void *context, const char *ip),
+                 void *context);
 /* Returns the settings from port_guard, never NULL. */
 const struct trust *port_trust(const struct port *port);
 /* Sets the maximum number of connections per client address. 0 means no limit. */

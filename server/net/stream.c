@@ -508,6 +508,11 @@ static void stream_shake_hands(struct stream *stream, int status)
                                                                                              rc);
 }
 
+static bool stream_defers_handshake(struct stream *stream)
+{
+    return stream->handlers->defers_handshake != NULL && stream->handlers->defers_handshake(stream);
+}
+
 static void stream_on_read(uv_stream_t *uv, ssize_t count, const uv_buf_t *buffer)
 {
     struct stream *stream = stream_of(uv->data);
@@ -524,7 +529,11 @@ static void stream_on_read(uv_stream_t *uv, ssize_t count, const uv_buf_t *buffe
     const int status = count < 0 ? (int)count : tls_put(stream->tls, buffer->base, (size_t)count);
 
     if (!stream->secure) {
-        stream_shake_hands(stream, status);
+        if (count > 0 && status == 0 && stream_defers_handshake(stream)) {
+            (void)uv_read_stop(uv); /* Cannot fail. */
+        } else {
+            stream_shake_hands(stream, status);
+        }
         return;
     }
     stream_pump(stream);
@@ -589,6 +598,13 @@ int stream_secure(struct stream *stream, struct tls *tls)
     }
     buffer_deinit(&cipher);
     return rc != 0 ? rc : uv_read_start(&stream->uv.stream, stream_on_alloc, stream_on_read);
+}
+
+void stream_continue_handshake(struct stream *stream)
+{
+    assert(stream->open);
+    assert(!stream->secure);
+    stream_shake_hands(stream, uv_read_start(&stream->uv.stream, stream_on_alloc, stream_on_read));
 }
 
 /* --- the peer --- */

@@ -35,6 +35,9 @@ struct stream_handlers {
     /* Reports the result of stream_secure, 0 or an error. May be NULL if stream_secure is never
      * called. */
     void (*on_secure)(struct stream *stream, int status);
+    /* Reports input for the handshake of stream_secure. If the callback returns true, the handshake
+     * pauses until stream_continue_handshake. May be NULL. */
+    bool (*defers_handshake)(struct stream *stream);
     /* Returns the buffer for the next read. If it is empty, on_read receives UV_ENOBUFS. */
     uv_buf_t (*on_alloc)(struct stream *stream);
     /* Reports that `count` bytes, possibly zero, have been read into the buffer from on_alloc.
@@ -187,6 +190,9 @@ void stream_carry(struct stream *stream, const struct stream_carrier *carrier, v
  * call. The caller must not read or write until on_secure is called. Takes ownership of `tls` (see
  * tls.h), even on failure. Returns 0 or an error. */
 int stream_secure(struct stream *stream, struct tls *tls);
+/* Processes the input for which defers_handshake has returned true. The stream must be open. Unlike
+ * the other functions, this one may call on_secure before it returns. */
+void stream_continue_handshake(struct stream *stream);
 
 /* Makes a new connection send the nonzero `byte` and then start TLS. Call it directly after
  * stream_connect. on_connect is then called only after the handshake. Takes ownership of `tls`. */

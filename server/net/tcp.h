@@ -17,6 +17,10 @@ struct tcp_progress {
 /* Returns the state of the socket `fd`. The result is zeroed if the kernel does not report it. */
 struct tcp_progress tcp_progress(int fd);
 
+/* Returns true if the peer has closed or reset the connection, even if some of its data is still
+ * unread. Returns false if the kernel does not report the state. */
+bool tcp_peer_has_closed(int fd);
+
 /* Sets how long data may stay unacknowledged before the connection fails. With `linear`, a
  * connection with little data in flight retransmits six times before it starts to back off. Errors
  * are ignored. */

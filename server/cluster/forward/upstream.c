@@ -8,7 +8,6 @@
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
-#include "server/base/random.h"
 #include "server/cluster/forward/upstream_internal.h"
 #include "server/net/hello.h"
 #include "server/net/port.h"
@@ -17,10 +16,6 @@ enum {
     /* If a connection attempt has not succeeded after this time, another server is dialed in
      * parallel. */
     UPSTREAM_RACE_MS = 300,
-    /* Initial delay before a failed server is tried again. It doubles with each failure. */
-    UPSTREAM_RETRY_MS_MIN = 50,
-    /* Maximum delay before a failed server is tried again. */
-    UPSTREAM_RETRY_MS_MAX = 1000,
     /* An agent without a server looks for a fit one for this long before it accepts any. */
     UPSTREAM_SEARCH_MS = 500,
     /* Servers become fit at about the same time after an election. An agent gives its own server
@@ -77,14 +72,6 @@ const char *upstream_name(const struct upstream *upstream, const struct uuid *id
     return NULL;
 }
 
-static uint32_t upstream_random(uint32_t below)
-{
-    uint32_t random;
-
-    random_bytes(&random, sizeof(random));
-    return random % below;
-}
-
 /* Returns the number of servers that gossip reports as alive. */
 static size_t upstream_alive_count(const struct upstream *upstream)
 {
@@ -104,6 +91,7 @@ static size_t upstream_alive_count(const struct upstream *upstream)
 static struct upstream_peer *upstream_choose(struct upstream *upstream, uint64_t now_ms)
 {
     const bool doubtful = upstream_alive_count(upstream) == 0;
+    const bool urgent = upstream_has_waiting_client(upstream, now_ms);
     struct upstream_peer *chosen = NULL;
     uint32_t count = 0;
 
@@ -118,18 +106,11 @@ static struct upstream_peer *upstream_choose(struct upstream *upstream, uint64_t
             dialled = dialled || (!line->retired && uuid_equal(&line->server, &server->id));
         }
         if (!dialled && server->doubtful == doubtful && server->retry_ms <= now_ms &&
-            upstream_random(++count) == 0) {
+            (urgent || server->idle_retry_ms <= now_ms) && upstream_random(++count) == 0) {
             chosen = server;
         }
     }
     return chosen;
-}
-
-static void server_failed(struct upstream_peer *server, uint64_t now_ms)
-{
-    server->retry_ms = now_ms + server->pause_ms;
-    server->pause_ms =
-        server->pause_ms * 2 < UPSTREAM_RETRY_MS_MAX ? server->pause_ms * 2 : UPSTREAM_RETRY_MS_MAX;
 }
 
 /* --- connections --- */
@@ -180,7 +161,8 @@ void upstream_avoid(struct upstream *upstream, const struct uuid *id)
 {
     if (upstream->server_count > 1 && upstream->line != NULL &&
         uuid_equal(&upstream->line->server, id)) {
-        server_failed(upstream_find(upstream, id), uv_now(upstream->options.loop));
+        upstream_peer_failed(upstream, upstream_find(upstream, id), false,
+                             uv_now(upstream->options.loop));
         upstream_retire(upstream);
         upstream->dialled_ms = 0;
         upstream_look(upstream, 0);
@@ -349,6 +331,7 @@ static bool line_end_if_foreign(struct upstream *upstream, struct line *line)
               server->name, server->address, server->port);
     server->retry_ms = uv_now(upstream->options.loop) + UPSTREAM_REFUSED_MS;
     upstream->displaced = true;
+    upstream->refused = true;
     upstream->dialled_ms = 0;
     line_end(upstream, line);
     upstream_look(upstream, 0);
@@ -375,6 +358,14 @@ void upstream_set_cluster(struct upstream *upstream, const struct uuid *id)
 bool upstream_is_displaced(const struct upstream *upstream)
 {
     return upstream->displaced;
+}
+
+bool upstream_take_refusal(struct upstream *upstream)
+{
+    const bool refused = upstream->refused;
+
+    upstream->refused = false;
+    return refused;
 }
 
 static void line_on_status(struct mux_conn *mux_conn, uint32_t status)
@@ -449,6 +440,7 @@ static void line_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
         server->retry_ms = now_ms + go_away_pause_ms(reason);
     }
     if (reason != MUX_STOPPING) {
+        upstream->refused = true;
         line_end(upstream, line);
     }
     upstream->dialled_ms = 0; /* Dial another server immediately. */
@@ -466,7 +458,8 @@ static void line_on_down(struct mux_conn *mux_conn, const char *reason)
          */
         const bool warns = line->up || (line->consul && server->pause_ms == UPSTREAM_RETRY_MS_MIN);
 
-        server_failed(server, uv_now(upstream->options.loop));
+        upstream_peer_failed(upstream, server, mux_conn_was_refused(mux_conn),
+                             uv_now(upstream->options.loop));
         (void)snprintf(upstream->problem, sizeof(upstream->problem), "dial tcp %s:%u: connect: %s",
                        server->address, server->port, reason);
         log_write(upstream_log_level(upstream, warns ? LOG_WARN : LOG_DEBUG),
@@ -474,6 +467,7 @@ static void line_on_down(struct mux_conn *mux_conn, const char *reason)
                   line->up ? "lost the connection to a server" : "cannot reach a server",
                   server->name, server->address, server->port, reason);
     }
+    upstream->refused |= mux_conn_was_refused(mux_conn);
     line_free(upstream, line);
     upstream->dialled_ms = 0;
     upstream_look(upstream, 0);
@@ -483,6 +477,7 @@ static const struct mux_conn_handlers line_handlers = {
     .on_up = line_on_up,
     .on_status = line_on_status,
     .on_go_away = line_on_go_away,
+    .waits = line_waits,
     .on_down = line_on_down,
 };
 
@@ -508,6 +503,7 @@ static void upstream_dial(struct upstream *upstream, const struct upstream_peer 
     line->server = server->id;
     line->preferred = preferred;
     line->dialled_ms = uv_now(upstream->options.loop);
+    line->backoff_ms = upstream_jitter_ms(UPSTREAM_BACKOFF_MS);
     line->consul = server->consul;
     line->doubtful = server->doubtful;
     line->endpoint = server->endpoint;
@@ -538,17 +534,21 @@ void upstream_look(struct upstream *upstream, uint64_t after_ms)
 
 /* Closes the connections that are not needed and have no requests left. Connections to unfit
  * servers stay open while the agent has no fit server, so that it learns at once when one recovers.
+ * An attempt that is no longer needed ends at once, which saves its server the handshake.
  * Returns true if any connection other than the current one remains. */
 static bool upstream_end_old(struct upstream *upstream, uint64_t now_ms)
 {
-    const bool keeps = !upstream_has_fit_server(upstream) || now_ms < upstream->spare_until_ms;
+    const bool searches = !upstream_has_fit_server(upstream);
+    const bool keeps = searches || now_ms < upstream->spare_until_ms;
     struct line *next;
     bool remain = false;
 
     for (struct line *line = LIST_FIRST(&upstream->lines); line != NULL; line = next) {
         next = LIST_NEXT(line, entry);
-        if (line->up && line != upstream->line && (line->retired || !keeps) &&
-            mux_conn_channel_count(line->mux_conn) == 0) {
+        const bool unused = line->up && line != upstream->line && (line->retired || !keeps) &&
+                            mux_conn_channel_count(line->mux_conn) == 0;
+
+        if (unused || (!line->up && !line->preferred && !searches)) {
             line_end(upstream, line);
         } else {
             remain = remain || line != upstream->line;
@@ -579,7 +579,8 @@ static void upstream_on_timer(uv_timer_t *timer)
         if (count >= 2 && upstream_random(count) != 0) {
             server = upstream_choose(upstream, now_ms);
         }
-    } else if (searches && duration_since_ms(upstream->dialled_ms, now_ms) >= UPSTREAM_RACE_MS) {
+    } else if (searches && duration_since_ms(upstream->dialled_ms, now_ms) >= UPSTREAM_RACE_MS &&
+               !upstream_backs_off(upstream, now_ms)) {
         server = upstream_choose(upstream, now_ms);
     }
     if (server != NULL) {
@@ -608,6 +609,7 @@ int upstream_new(const struct upstream_options *options, struct upstream **out, 
         return errmsg_set(err, UV_ENOMEM, "out of memory");
     }
     upstream->options = *options;
+    upstream->spread = upstream_random(UPSTREAM_SPREAD_MS_MAX);
     TAILQ_INIT(&upstream->waiting);
     LIST_INIT(&upstream->lines);
     if (upstream_is_remote(upstream)) {
@@ -693,6 +695,7 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
                 old[j].doubtful == server->doubtful) {
                 server->retry_ms = old[j].retry_ms;
                 server->pause_ms = old[j].pause_ms;
+                server->idle_retry_ms = old[j].idle_retry_ms;
             }
         }
     }
@@ -723,6 +726,7 @@ void upstream_reconnect(struct upstream *upstream)
     }
     for (size_t i = 0; i < upstream->server_count; i++) {
         upstream->servers[i].retry_ms = 0;
+        upstream->servers[i].idle_retry_ms = 0;
         upstream->servers[i].pause_ms = UPSTREAM_RETRY_MS_MIN;
     }
     upstream->dialled_ms = 0;

@@ -13,7 +13,8 @@
  * waiting requests that are safe to repeat. If no server is fit, the agent uses an unfit one.
  *
  * The agent also looks for another server while its own is silent (upstream_silence.c). It moves
- * only if another one responds first, and it keeps using the silent server until then.
+ * only if another one responds first, and it keeps using the silent server until then. It backs
+ * off while a majority of the servers is silent or unfit (upstream_backoff.c).
  *
  * If no server is available, a request waits for up to rpc_hold_timeout. A failed request is
  * retried on the next server if both of these conditions hold:
@@ -103,12 +104,18 @@ void upstream_free(struct upstream *upstream);
  * safe. If a server's `doubtful` changes, its connection is closed only if it is unresponsive. */
 void upstream_set_servers(struct upstream *upstream, const struct upstream_server *servers,
                           size_t count);
+/* Sets the number of agents in the datacenter. The more there are, the longer an agent without a
+ * waiting client may pause before it tries a failed server again. */
+void upstream_set_agent_count(struct upstream *upstream, size_t count);
 /* Sets the agent's cluster. From then on, the agent closes each connection whose server reports
  * another cluster, before it sends a request on it. A zero `id` accepts any server. */
 void upstream_set_cluster(struct upstream *upstream, const struct uuid *id);
 /* Returns true if the agent has found a server of another cluster at a listed address since it last
  * chose a server. */
 bool upstream_is_displaced(const struct upstream *upstream);
+/* Returns true if, since the last call, a server has responded but the connection to it has not
+ * succeeded. */
+bool upstream_take_refusal(struct upstream *upstream);
 /* Call this function when the network is back after an outage. Unless the current connection is
  * healthy, the function closes all connections and dials again without delay. Requests that are
  * safe to repeat move to the new connection. Any other request that was already sent fails. */

@@ -13,6 +13,21 @@
  * arrived from that server meanwhile. */
 enum { UPSTREAM_QUIET_MS = 250 };
 
+enum {
+    /* Initial delay before a failed server is tried again. It doubles with each failure. */
+    UPSTREAM_RETRY_MS_MIN = 50,
+    /* Maximum delay before a failed server is tried again, and before any attempt to connect while
+     * a client is waiting. */
+    UPSTREAM_RETRY_MS_MAX = 1000,
+    /* While no client is waiting, an attempt that would probably only cost a server a handshake is
+     * delayed by up to this long. */
+    UPSTREAM_BACKOFF_MS = 8000,
+    /* After all servers have failed, the agents without a waiting client spread their return over
+     * this time for each agent, up to the maximum. It is about the time that a handshake takes. */
+    UPSTREAM_SPREAD_MS = 3,
+    UPSTREAM_SPREAD_MS_MAX = 5000,
+};
+
 struct upstream_peer {
     struct uuid id;
     char name[256];
@@ -25,6 +40,8 @@ struct upstream_peer {
     /* How long this server will be avoided after its next failure. The delay doubles with each
      * failure. */
     uint64_t pause_ms;
+    uint64_t
+        idle_retry_ms; /* Before this time, the server is dialed only if a client is waiting. */
 };
 
 /* A connection to a server. */
@@ -49,6 +66,7 @@ struct line {
     uint64_t probed_ms; /* When the unanswered probe began, or 0 if there is none. */
     uint64_t pinged_ms; /* When that probe last sent a ping. */
     uint64_t dialled_ms;
+    uint64_t backoff_ms; /* A random part of UPSTREAM_BACKOFF_MS; see upstream_backs_off. */
     uint64_t slowest_ms; /* The longest time that the handshake or a probe has taken. */
     uint64_t leader;     /* A hash of the leader that a Consul server last reported, or 0. */
 };
@@ -75,6 +93,7 @@ struct upstream_exchange {
     bool hurried; /* The blocking query must not wait any more (upstream_hurry). */
     bool surplus; /* The exchange exceeds upstream_options.exchanges_max, and is about to fail. */
     bool closed;  /* The caller has closed the exchange or has received on_end. */
+    bool own;     /* The agent has made the request itself (upstream_call). */
     bool bridged; /* `stream` is a bridge (bridge.h). */
     struct uuid server;
     /* The connection of the last attempt. It may be gone, so it is only compared. */
@@ -101,6 +120,7 @@ struct upstream {
     struct buffer hello;
     uint32_t cluster; /* This agent's hello_cluster_bits, or 0 to accept any server. */
     bool displaced;   /* See upstream_is_displaced. */
+    bool refused;     /* See upstream_take_refusal. */
     struct upstream_peer servers[UPSTREAM_SERVERS_MAX];
     size_t server_count;
     LIST_HEAD(, line) lines;
@@ -115,6 +135,10 @@ struct upstream {
     uint64_t leader_asked_ms;
     uv_timer_t timer;
     uint64_t dialled_ms;
+    uint64_t queried_until_ms; /* DNS counts as a waiting client until this time. */
+    size_t agent_count;        /* See upstream_set_agent_count. */
+    uint32_t
+        spread; /* A random number below UPSTREAM_SPREAD_MS_MAX that is fixed for this agent. */
     uint64_t rebalance_ms;
     uint64_t spare_until_ms; /* Unused connections to other servers stay open until this time. */
     /* The time since which no server of the other datacenter has responded, or UINT64_MAX while one
@@ -151,6 +175,21 @@ bool upstream_find_silent(struct upstream *upstream, uint64_t now_ms);
 /* Returns true if `line` promises a faster response than the current connection, which is silent.
  */
 bool line_is_faster(const struct line *line, uint64_t now_ms);
+
+/* --- upstream_backoff.c --- */
+/* Returns a random number that is less than `below`, which must not be 0. */
+uint32_t upstream_random(uint32_t below);
+/* Returns a random time between half of `pause_ms` and all of it. */
+uint64_t upstream_jitter_ms(uint64_t pause_ms);
+/* Delays the next attempt to connect to `server`. `refused` is mux_conn_was_refused. */
+void upstream_peer_failed(const struct upstream *upstream, struct upstream_peer *server,
+                          bool refused, uint64_t now_ms);
+/* Returns true if a client's request or a DNS query depends on a server. */
+bool upstream_has_waiting_client(const struct upstream *upstream, uint64_t now_ms);
+/* Returns true if an agent without a fit server must not dial a further one yet. */
+bool upstream_backs_off(const struct upstream *upstream, uint64_t now_ms);
+/* Implements mux_conn_handlers.waits. */
+bool line_waits(struct mux_conn *mux_conn);
 
 /* --- upstream_consul.c --- */
 /* Checks that the Consul server in use still has its leader. Call it at least once a second. */

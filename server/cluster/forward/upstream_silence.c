@@ -19,6 +19,8 @@ enum {
     /* The connections that were dialed because of a silent server stay open for this long. If all
      * servers are overloaded, the agents therefore do not dial them again for each request. */
     UPSTREAM_SPARE_MS = 30 * 1000,
+    /* After upstream_probe, a client counts as waiting for this long. */
+    UPSTREAM_QUERIED_MS = 1000,
 };
 
 static bool line_is_heard(const struct line *line, uint64_t now_ms)
@@ -129,6 +131,7 @@ void upstream_probe(struct upstream *upstream)
 {
     struct line *line;
 
+    upstream->queried_until_ms = uv_now(upstream->options.loop) + UPSTREAM_QUERIED_MS;
     /* Blocking queries stay on their connection when the agent changes servers. */
     LIST_FOREACH(line, &upstream->lines, entry)
     {

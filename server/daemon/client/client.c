@@ -273,6 +273,7 @@ static void client_tick(void *context, uint64_t elapsed_ms)
     if (client->heartbeat == NULL && now_ms >= client->heartbeat_due_ms) {
         client_send_heartbeat(client);
     }
+    upstream_set_agent_count(client->upstream, membership_count(client->daemon.membership));
     upstream_tick(client->upstream);
     membership_client_tick(client->daemon.membership,
                            upstream_server_name(client->upstream) != NULL,
@@ -280,6 +281,9 @@ static void client_tick(void *context, uint64_t elapsed_ms)
     client_catalog_tick(&client->catalog);
     client_ties_tick(&client->ties);
     client_dns_tick(client->dns);
+    if (upstream_take_refusal(client->upstream)) {
+        client_certificate_note_refusal(&client->certificate);
+    }
     client_certificate_tick(&client->certificate, upstream_server_name(client->upstream) != NULL);
     client_report_tick(&client->report, elapsed_ms);
 }

@@ -366,3 +366,28 @@ def test_an_agent_renews_and_outlasts_a_lost_quorum_and_a_rebuilt_cluster(files)
         cluster.extra["connect"] = {}
         cluster.start()
         agent.store("k", "2", 90)
+
+
+@pytest.mark.deep
+def test_an_agent_replaces_a_valid_certificate_only_if_it_is_refused(files):
+    def certificates():
+        return agent.log().count("received a certificate")
+
+    with site(files, 1, encrypt=GOSSIP_KEY) as cluster:
+        [server] = cluster.servers
+        enroll(cluster)
+        agent = cluster.start_agent(
+            {"cert_file": None, "key_file": None, "auto_encrypt": {"tls": True}}
+        )
+        agent.store("k", "0")
+        server.pause()
+        wait_for("a request to find no server", lambda: "failed to get conn" in agent.log())
+        server.resume()
+        agent.store("k", "1")
+        assert certificates() == 1
+
+        server.kill()
+        shutil.rmtree(server.data_dir)  # The rebuilt cluster has another CA for its agents.
+        cluster.start()
+        agent.store("k", "2", 90)
+        assert certificates() > 1

@@ -452,7 +452,6 @@ static bool is_closed(int fd)
 static void test_port_closes_untrusted_and_excess_connections(void **state)
 {
     struct fixture *fixture = fixture_open("Adc1.");
-    int silent[PORT_SILENT_MAX + 1];
 
     (void)state;
     const int untrusted = connect_to(fixture->port);
@@ -470,17 +469,6 @@ static void test_port_closes_untrusted_and_excess_connections(void **state)
     assert_false(is_closed(second));
     assert_int_equal(close(second), 0);
     assert_int_equal(close(third), 0);
-
-    port_limit(fixture->port, 0);
-    for (size_t i = 0; i <= PORT_SILENT_MAX; i++) {
-        silent[i] = connect_to(fixture->port);
-        (void)uv_run(&fixture->loop, UV_RUN_NOWAIT);
-    }
-    loop_until(&fixture->loop, is_closed(silent[0]));
-    assert_false(is_closed(silent[1]));
-    for (size_t i = 0; i <= PORT_SILENT_MAX; i++) {
-        assert_int_equal(close(silent[i]), 0);
-    }
     assert_null(fixture->client.down);
     fixture_close(fixture);
 }

@@ -77,13 +77,19 @@ static void test_the_agent_stays_if_all_servers_are_silent(void **state)
     struct client client;
 
     (void)relay_used(relay);
-    const struct line *line = upstream->line;
+    struct line *line = upstream->line;
 
-    upstream->spare_until_ms = UINT64_MAX; /* as after an earlier silence */
-    if (count_lines(upstream, false) < RELAY_SERVERS) {
-        upstream_dial(upstream, upstream_choose(upstream, UINT64_MAX), false);
-    }
-    step_until(&relay->fixture, count_lines(upstream, false) == RELAY_SERVERS);
+    /* Give the agent a spare connection, as after an earlier silence. */
+    (void)upstream_end_old(upstream, 0);
+    upstream->spare_until_ms = UINT64_MAX;
+    line->unfit = true;
+    upstream_dial(upstream, upstream_choose(upstream, UINT64_MAX), false);
+    struct line *spare = LIST_FIRST(&upstream->lines);
+
+    spare->usable_ms = UINT64_MAX;
+    step_until(&relay->fixture, spare->up);
+    spare->usable_ms = 0;
+    line->unfit = false;
     const uint64_t dialled_ms = upstream->dialled_ms;
 
     drop_packets(&relay->servers[0]);

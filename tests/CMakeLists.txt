@@ -90,6 +90,8 @@ add_executable(bench_echo bench/bench_echo.c)
 add_executable(bench_floor bench/bench_floor.c)
 target_link_libraries(bench_floor PRIVATE Threads::Threads)
 add_executable(bench_clients bench/bench_clients.c)
+add_executable(bench_agents bench/bench_agents.c)
+target_link_libraries(bench_agents PRIVATE module::server_daemon)
 
 file(GLOB FUZZ_TARGETS CONFIGURE_DEPENDS fuzz/fuzz_*.c)
 if(PROCONSUL_FUZZ)
@@ -146,6 +148,6 @@ endif()
 # The system tests need only these programs. Optimizing all unit tests would double their build time.
 add_custom_target(programs)
 add_dependencies(programs proconsul sim site_sim gossip_sim gossip_member bench_wal bench_echo
-                 bench_floor bench_clients)
+                 bench_floor bench_clients bench_agents)
 
 include(suite.cmake)

@@ -191,6 +191,7 @@ def test_the_primary_name_benchmark_computes_its_figures(holder, named, writable
         ("site-growth", "extrapolates"),
         ("status", "longest pause"),
         ("elections", "Measures elections"),
+        ("overload", "large site"),
     ],
 )
 def test_the_benchmarks_of_large_sites_load(script, word):

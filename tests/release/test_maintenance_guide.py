@@ -154,8 +154,9 @@ def running_site():
             for text in (settings, "synchronous_mode: true"):
                 primary.run("patronictl edit-config --force --apply -", stdin=text)
             site.app.run(
-                "mkdir -p site/local; echo 'admin_users = postgres' >site/local/pgbouncer.ini\n"
-                "proconsul site generate\n" + RESOLVER % site.app.directory + PGBOUNCER
+                "mkdir -p site/local; cat >site/local/pgbouncer.ini\n"
+                "proconsul site generate\n" + RESOLVER % site.app.directory + PGBOUNCER,
+                stdin="admin_users = postgres\nquery_wait_timeout = 0\n",
             )
             wait_for("PgBouncer", lambda: site.app.attempt(TUTORIAL["primary"]).returncode == 0, 60)
             libraries = site.app.run("grep libcares /proc/$(pidof pgbouncer)/maps")
@@ -342,9 +343,9 @@ def make_a_staging_copy_and_start_over(site):
 def test_all_procedures_keep_every_row_and_end_with_a_good_status():
     with running_site() as site:
         upgrade_patroni(site)
-        upgrade_postgresql(site)
         create_an_alias(site)
         fail_over_behind_the_alias(site)
         rename_a_member_and_its_host(site)
+        upgrade_postgresql(site)  # The cluster is now on timeline 3, and pg_upgrade resets that.
         move_to_a_new_cluster(site)
         make_a_staging_copy_and_start_over(site)

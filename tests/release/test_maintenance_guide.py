@@ -40,7 +40,7 @@ def block(name, **replacements):
 
 def assignments(name):
     """Returns the lines of a block that prepare the shell for later blocks."""
-    return "".join(re.findall(r"(?m)^(?:cd |old=).*\n", block(name)))
+    return "".join(re.findall(r"(?m)^(?:cd |export |old=).*\n", block(name)))
 
 
 class Host(GuideHost):

@@ -21,6 +21,10 @@ from ansible.module_utils.proconsul_connections import Connections
 STEADY_S = 2
 
 
+class NoQuorum(NotReady):
+    """The site has a leader, but would lose it without this host."""
+
+
 def check_quorum(module):
     """The servers other than this host must be a quorum. A site with fewer than three servers
     cannot keep one, so its other server must be healthy."""
@@ -32,10 +36,19 @@ def check_quorum(module):
     if re.search(r"(?m)^bootstrap_expect = [12]$", module.params["files"].get("server.hcl", "")):
         needed = min(needed, len(others))
     if len(healthy) < needed:
-        raise NotReady(
+        raise NoQuorum(
             "the other healthy servers (%s) are no quorum of the %d voters"
             % (", ".join(healthy) or "none", len(voters))
         )
+
+
+def is_needed_for_quorum(module):
+    """Returns false if that is unknown, because an agent without a leader serves nobody."""
+    try:
+        check_quorum(module)
+    except NotReady as error:
+        return isinstance(error, NoQuorum) and "server.hcl" in module.params["files"]
+    return False
 
 
 def check_nothing(module):
@@ -114,7 +127,7 @@ class Attempt:
             self.had_socket = socket["UnitFileState"] == "enabled"
         self.new_host = proconsul.read_file("site.hcl") is None
         self.new_program = proconsul_program.is_held_back()
-        self.came_up = False
+        self.came_up = self.was_ready = False
 
     def run(self):
         """Raises Failure, with the result of the undo."""
@@ -130,6 +143,7 @@ class Attempt:
             pid = launch(self.module, reopen=proconsul_socket.write(drop_in))
             self.came_up = True
             supervise(self.module, pid, self.check)
+            self.was_ready = True
             if self.connections:
                 self.connections.check()
         except (Failure, OSError) as error:
@@ -144,6 +158,9 @@ class Attempt:
         """Returns the outcome, as a sentence for the operator."""
         try:
             proconsul_change.write(self.previous_files)
+            # The check of the connections also fails if another server has died meanwhile.
+            if self.was_ready and is_needed_for_quorum(self.module):
+                return self.undo_without_restart()
             reopen = proconsul_socket.write(self.previous_drop_in) or not self.had_socket
             if self.new_host:
                 proconsul.systemctl(self.module, "daemon-reload")
@@ -155,6 +172,14 @@ class Attempt:
             return "The previous files are restored, and the agent runs again."
         except (Failure, OSError) as error:
             return "THE AGENT ALSO FAILS WITH THE PREVIOUS FILES: %s" % error
+
+    def undo_without_restart(self):
+        proconsul_program.forget_previous()
+        proconsul_change.reload(self.module)
+        return (
+            "The previous files are restored and reloaded. The agent was not restarted, because "
+            "the other servers are no quorum. Repair them, and run the playbook again."
+        )
 
     def undo_program(self, reopen):
         proconsul_program.use_previous()

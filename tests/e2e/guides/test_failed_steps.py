@@ -1,0 +1,70 @@
+"""Tests that a failed step of maintenance causes no further harm. The tests replace the programs
+that the step calls, because a real site cannot be made to fail at these exact moments."""
+import os
+import runpy
+import sys
+import types
+from unittest import mock
+
+import pytest
+
+from harness import ROOT, run_program
+from harness.guides import guide
+
+pytestmark = pytest.mark.default
+ROLE = os.path.join(ROOT, "server/package/ansible/roles/proconsul")
+
+
+def test_a_failed_pg_upgrade_does_not_start_the_empty_cluster(tmp_path):
+    """An operator's shell continues after an error. Patroni would accept the empty cluster, because
+    its identifier has been published."""
+    for name in ("patroni", "new"):
+        (tmp_path / name).mkdir()
+    programs = "runuser() { false; }; sed() { :; }; systemctl() { echo started; }\n"
+    script = programs + guide("maintenance", "upgrade-primary")
+    done = run_program(["sh", "-c", script], cwd=tmp_path, check=False)
+    assert done.returncode != 0 and "started" not in done.stdout
+    assert sorted(os.listdir(tmp_path)) == ["new", "patroni"]
+
+
+@pytest.fixture(name="agent")
+def load_module(monkeypatch):
+    """Returns the globals of the role's module proconsul_agent, cut off from this machine."""
+    utils = types.ModuleType("ansible.module_utils")
+    utils.__path__ = [ROLE + "/module_utils"]
+    # Only the deep tests have Ansible.
+    modules = {
+        "ansible": mock.Mock(),
+        "ansible.module_utils": utils,
+        "ansible.module_utils.basic": mock.Mock(),
+    }
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    with mock.patch.dict(sys.modules, modules):
+        names = runpy.run_path(ROLE + "/library/proconsul_agent.py")["launch"].__globals__
+    for name in ("", "_change", "_program", "_socket"):
+        names["proconsul" + name] = mock.MagicMock()
+    names["proconsul"].last_messages.return_value = ""
+    names["launch"], names["supervise"] = mock.Mock(), mock.Mock()
+    return names
+
+
+@pytest.mark.parametrize(
+    "host, healthy, restarts",
+    [("a", "abc", 2), ("a", "ab", 1), ("a", None, 2), ("client", "a", 2)],
+    ids=["spare server", "needed server", "server without a leader", "client agent"],
+)
+def test_the_undo_of_a_restart_keeps_the_quorum(agent, host, healthy, restarts):
+    """The check of the connections also fails if another server dies during it."""
+    if healthy is None:
+        agent["proconsul"].get.side_effect = agent["NotReady"]("no leader")
+    else:
+        servers = [{"Name": name, "Voter": True, "Healthy": name in healthy} for name in "abc"]
+        agent["proconsul"].get.return_value = {"Servers": servers}
+    files = {} if host == "client" else {"server.hcl": ""}
+    module, connections = mock.Mock(params={"name": host, "files": files}), mock.Mock()
+    connections.check.side_effect = agent["Failure"]("c (host-silent)")
+    attempt = agent["Attempt"](module, None, connections)
+    with pytest.raises(agent["Failure"], match="The previous files .*are restored"):
+        attempt.run()
+    assert agent["launch"].call_count == restarts
+    agent["proconsul_change"].write.assert_called_with(attempt.previous_files)

@@ -14,7 +14,7 @@ import threading
 import time
 
 import loads
-from harness import HTTP_PORT, Site, run_program, wait_for
+from harness import HTTP_PORT, Site, acl, run_program, wait_for
 from harness.sources import is_proconsul
 
 SERVERS = 5
@@ -142,8 +142,12 @@ class SiteLoad:
 
     def __init__(self, binary, directory, agents, clusters):
         self.generated = is_proconsul(binary)
-        secured = not self.generated
-        self.site = Site(SERVERS, loads.DEFAULT_TIMING, binary, directory, acl=secured, tls=secured)
+        if self.generated:
+            self.site = Site(SERVERS, loads.DEFAULT_TIMING, binary, directory)
+        else:
+            tokens = dict.fromkeys(("master", "agent", "default"), acl.MASTER)
+            extra = loads.DEFAULT_TIMING | acl.settings(tokens)
+            self.site = Site(SERVERS, extra, binary, directory, acl=True, tls=True)
         self.hosts = [self.site.add_agent() for _ in range(agents)]
         self.host_groups = min(clusters, agents * 9 // 10 // MEMBERS)
         self.agents = []  # those that have started

@@ -251,15 +251,21 @@ static void peers_on_incoming_down(void *context, struct link *link, const char 
 /* Implements the callback of port_prefer. */
 static bool peers_has_ip(void *context, const char *ip)
 {
+    static const char mapped_prefix[] = "::ffff:";
     const struct peers *peers = context;
+    const char *plain_ip = ip;
 
+    /* A listener on "::" reports an IPv4 peer with this prefix (RFC 4291, section 2.5.5.2). */
+    if (strncmp(ip, mapped_prefix, strlen(mapped_prefix)) == 0) {
+        plain_ip += strlen(mapped_prefix);
+    }
     for (size_t i = 0; i < peers->count; i++) {
         const struct peer *peer = &peers->peers[i];
         struct slice host, port;
 
         if (strcmp(peer->source, ip) == 0 ||
             (address_split(slice_from_text(peer->address), &host, &port) &&
-             slice_equal(host, slice_from_text(ip)))) {
+             slice_equal(host, slice_from_text(plain_ip)))) {
             return true;
         }
     }

@@ -16,7 +16,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "server/consensus/peers.h"
+#include "server/consensus/peers.c" /* The tests call its callback for port_prefer. */
 #include "server/net/link.h"
 #include "tests/unit/support/unit.h"
 
@@ -234,12 +234,28 @@ static void raft_messages_are_accepted_only_from_the_cluster(void **state)
     }
 }
 
+static void only_the_address_of_a_peer_bypasses_the_queue_of_handshakes(void **state)
+{
+    struct fixture *fixture = *state;
+    struct errmsg err = {""};
+
+    listen_for_peers(fixture);
+    assert_int_equal(peers_set(fixture->peers, 2, "127.0.0.2:2", "127.0.0.2:2", &err), 0);
+    assert_true(peers_has_ip(fixture->peers, "127.0.0.2"));
+    assert_true(peers_has_ip(fixture->peers, "::ffff:127.0.0.2"));
+    assert_false(peers_has_ip(fixture->peers, "127.0.0.20"));
+    assert_false(peers_has_ip(fixture->peers, "::ffff:127.0.0.3"));
+    peers_forget(fixture->peers, 2);
+    assert_false(peers_has_ip(fixture->peers, "127.0.0.2"));
+}
+
 int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
         TEST(a_peer_without_an_ip_address_is_refused),
         TEST(raft_messages_are_accepted_only_from_the_cluster),
+        TEST(only_the_address_of_a_peer_bypasses_the_queue_of_handshakes),
     };
 #undef TEST
     (void)signal(SIGPIPE, SIG_IGN); /* Ignore SIGPIPE, as the Proconsul daemon does. */

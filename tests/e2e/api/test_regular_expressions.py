@@ -59,3 +59,4 @@ def test_a_query_template_fails(server):
     server.call("POST", "/v1/query", query)
     assert server.get_json("/v1/query/aaa/execute")["Service"] == "s-aa"
     expect_failure(server, "/v1/query/%s/execute" % HARD)
+    assert server.resolve(HARD + ".query.consul") == "SERVFAIL"

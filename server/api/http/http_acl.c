@@ -648,7 +648,8 @@ static struct upstream_call *server_call(const struct http_request *request, ups
         .method = "GET",
         .target = SLICE_LITERAL("/v1/internal/rights?stale"),
         .token = http_token_secret(request),
-        .timeout_ms = server_is_optional(request) ? TOKEN_RENEWAL_MS : 0};
+        .timeout_ms = server_is_optional(request) ? TOKEN_RENEWAL_MS : 0,
+        .for_client = true};
 
     return upstream_call(server_upstream(request->conn->http), &question, done, context);
 }

@@ -215,6 +215,7 @@ struct upstream_request {
      * next server, because the cluster may have been rebuilt meanwhile. */
     bool once;
     bool translates; /* Another datacenter is to respond with WAN addresses. */
+    bool for_client; /* A client's request waits for the response, so the agent backs off less. */
 };
 
 /* The result of a call. It is valid only during the upstream_done callback. */

@@ -161,7 +161,7 @@ struct upstream_call *upstream_call(struct upstream *upstream,
         upstream_cancel(call);
         return NULL;
     }
-    call->exchange->own = true;
+    call->exchange->own = !request->for_client;
     (void)uv_timer_start(&call->timer, call_on_timer, request_timeout_ms(request), 0);
     return call;
 }

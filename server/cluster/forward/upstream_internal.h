@@ -93,7 +93,7 @@ struct upstream_exchange {
     bool hurried; /* The blocking query must not wait any more (upstream_hurry). */
     bool surplus; /* The exchange exceeds upstream_options.exchanges_max, and is about to fail. */
     bool closed;  /* The caller has closed the exchange or has received on_end. */
-    bool own;     /* The agent has made the request itself (upstream_call). */
+    bool own;     /* No client waits for this request of the agent (upstream_call). */
     bool bridged; /* `stream` is a bridge (bridge.h). */
     struct uuid server;
     /* The connection of the last attempt. It may be gone, so it is only compared. */

@@ -171,6 +171,19 @@ static void test_a_waiting_client_shortens_the_back_off_but_a_heartbeat_does_not
     assert_true(upstream_has_waiting_client(upstream, uv_now(&fixture->loop)));
 }
 
+static void test_a_client_that_waits_for_a_call_of_the_agent_counts_as_waiting(void **state)
+{
+    const struct upstream_request token_lookup = {
+        .method = "GET", .target = SLICE_LITERAL("/"), .for_client = true};
+    struct fixture *fixture = *state;
+    struct upstream_call *call = upstream_call(fixture->upstream, &token_lookup, on_response, NULL);
+
+    assert_non_null(call);
+    assert_true(upstream_has_waiting_client(fixture->upstream, uv_now(&fixture->loop)));
+    upstream_cancel(call);
+    assert_false(upstream_has_waiting_client(fixture->upstream, uv_now(&fixture->loop)));
+}
+
 static void test_only_repeated_refusals_pause_an_idle_agent_for_long(void **state)
 {
     struct upstream *upstream = ((struct fixture *)*state)->upstream;
@@ -292,6 +305,7 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         BACKOFF_TEST(test_the_agent_backs_off_once_it_has_reached_a_majority),
         BACKOFF_TEST(test_a_waiting_client_shortens_the_back_off_but_a_heartbeat_does_not),
+        BACKOFF_TEST(test_a_client_that_waits_for_a_call_of_the_agent_counts_as_waiting),
         BACKOFF_TEST(test_only_repeated_refusals_pause_an_idle_agent_for_long),
         BACKOFF_TEST(test_idle_agents_of_a_large_site_return_to_a_failed_server_gradually),
         cmocka_unit_test(test_pauses_vary_between_agents),

@@ -13,6 +13,7 @@
 #include "server/diagnostics/explain/history.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/gossip/membership.h"
+#include "server/state/patroni/patroni.h"
 #include "session/session.h"
 
 enum { STATUS_CLUSTERS_MAX = 50 }; /* The worst clusters are listed, and the rest are counted. */
@@ -362,16 +363,15 @@ static int report_put(struct report *report, struct store_txn *txn, struct buffe
     return failed ? STORE_ENOMEM : STORE_OK;
 }
 
-/* Returns true unless ?cluster names another cluster by its leader key, its name or its scope. */
+/* Returns true unless ?cluster names another cluster by its leader key, its name or its scope.
+ * A scope covers all of its Citus groups. */
 static bool report_covers(const struct report *report, struct slice leader_key)
 {
     struct slice wanted = http_param_value(report->request, "cluster");
-    struct slice name = patroni_name_of(leader_key);
 
     (void)slice_take_prefix(&wanted, SLICE_LITERAL("/"));
     return wanted.size == 0 || slice_equal(leader_key, wanted) ||
-           (slice_take_suffix(&name, wanted) &&
-            (name.size == 0 || name.data[name.size - 1] == '/'));
+           patroni_prefix_has_scope(patroni_name_of(leader_key), wanted);
 }
 
 /* Selects the clusters of the report, and remembers the worst one. */

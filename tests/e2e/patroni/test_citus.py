@@ -44,6 +44,8 @@ def test_doctor_recommends_a_name_for_the_coordinator_and_explain_covers_all_gro
 
         MemberRecords(server, "demo-2", 1, "primary").lead()
         keys = [member.prefix + "/leader" for member in groups]
+        listed = json.loads(server.cli("status", "-format=json", "demo").stdout)["Clusters"]
+        assert sorted(one["LeaderKey"] for one in listed) == keys
         printed = server.cli("explain", "demo").stdout
         assert [line[4:] for line in printed.splitlines() if line.startswith("==> ")] == keys
         assert set(json.loads(server.cli("explain", "-format=json", "demo").stdout)) == set(keys)

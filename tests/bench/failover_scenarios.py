@@ -2,8 +2,8 @@
 import collections
 import time
 
-from harness.deployment import poll
 from harness.patroni import require
+from harness.topics.deployment import poll
 
 # A scenario expects either the longest permitted pause in seconds, or one of these results.
 STAYS = "the primary stays"

@@ -12,10 +12,10 @@ import psycopg2
 
 import machine
 from harness.database import EXPECTED, Inserter, connect
-from harness.deployment import PREFIX, Deployment, spawn_thread
-from harness.isolation import database_template, launch
 from harness.patroni import require
-from harness.recent_patroni import recent_patroni
+from harness.topics.deployment import PREFIX, Deployment, spawn_thread
+from harness.topics.isolation import database_template, launch
+from harness.topics.recent_patroni import recent_patroni
 
 DEFAULTS = {"synchronous_mode": True, "proconsul": {"early_failover": 5}}
 

@@ -5,7 +5,7 @@ import random
 import time
 
 from harness.database import PGBOUNCER, TIMEOUTS, Inserter, connect, start_dnsmasq, start_pgbouncer
-from harness.deployment import DECLARED, REGISTERED
+from harness.topics.deployment import DECLARED, REGISTERED
 
 CLIENTS = 4  # on each path
 PERIOD = 0.2  # seconds between the inserts of one client

@@ -1,4 +1,4 @@
-"""The scenes of the benchmark `readers`. Each takes a harness.readers.Readers, the primary and the
+"""The scenes of the benchmark `readers`. Each takes a harness.topics.readers.Readers, the primary and the
 replicas, and ends its own fault."""
 import contextlib
 import time

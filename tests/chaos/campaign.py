@@ -15,7 +15,7 @@ import picture
 import schedules
 import statuses
 from contact import stops
-from harness.isolation import FAILURES_FILE
+from harness.topics.isolation import FAILURES_FILE
 
 REPEATS = 5
 REPEATED_EXCESS = 4  # Chance gives such a difference in at most 1% of the repeated seeds.

@@ -4,11 +4,11 @@ import os
 import shutil
 import time
 
-from harness import deployment
 from harness.database import EXPECTED
-from harness.deployment import poll
 from harness.network import run
 from harness.patroni import require
+from harness.topics import deployment
+from harness.topics.deployment import poll
 from injector import Injector
 
 # All databases come from one template, so PostgreSQL would let them replicate from each other.

@@ -7,9 +7,9 @@ import json
 import os
 import socket
 
-from harness.deployment import Deployment, poll
 from harness.patroni import PatroniCluster, require
-from harness.recent_patroni import unpacked_from_debian_13
+from harness.topics.deployment import Deployment, poll
+from harness.topics.recent_patroni import unpacked_from_debian_13
 
 PEER_PORT, CLIENT_PORT, PROXY_PORT = 8300, 2379, 5432
 

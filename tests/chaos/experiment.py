@@ -14,10 +14,10 @@ import history
 import schedules
 from changes import LOCAL_CLIENTS, ChangeInjector
 from etcd_site import EtcdDeployment
-from harness import deployment, site_config
 from harness.database import EXPECTED, PGBOUNCER, RECOMMENDED, start_dnsmasq, start_pgbouncer
-from harness.deployment import DECLARED, REGISTERED, Deployment, spawn_thread
 from harness.patroni import require
+from harness.topics import deployment, site_config
+from harness.topics.deployment import DECLARED, REGISTERED, Deployment, spawn_thread
 from injector import NEED_VOLUMES, EtcdInjector, Injector
 from observer import SECOND_NAME, EtcdObserver, Observer
 

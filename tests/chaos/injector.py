@@ -12,9 +12,14 @@ import time
 import clocks
 import link_faults
 import schedules
-from harness import Process, storage
+from harness import Process
 from harness.database import EXPECTED
-from harness.deployment import (
+from harness.host import send_signal
+from harness.network import run
+from harness.patroni import require
+from harness.process import SANITIZER_STATUS
+from harness.topics import storage
+from harness.topics.deployment import (
     PROGRAMS,
     format_volume,
     image,
@@ -23,10 +28,6 @@ from harness.deployment import (
     spawn_thread,
     volume,
 )
-from harness.host import send_signal
-from harness.network import run
-from harness.patroni import require
-from harness.process import SANITIZER_STATUS
 from history import PEERS
 
 EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH = 0x8004587D, 2

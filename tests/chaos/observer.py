@@ -18,8 +18,8 @@ import etcd_site
 import schedules
 from harness import run_program
 from harness.database import EXPECTED, INSERT, TIMEOUTS, Inserter, connect
-from harness.deployment import PREFIX, dns_query, poll, spawn_thread
 from harness.patroni import require
+from harness.topics.deployment import PREFIX, dns_query, poll, spawn_thread
 from history import DNS_PERIOD, LISTS, RECONNECTING_WRITER, STATUS_PERIOD, WRITE_PERIOD
 from identities import OWN
 

@@ -15,9 +15,9 @@ import statuses
 from changes import ChangeInjector
 from harness import BINARY, run_program
 from harness.database import DNSMASQ, PGBOUNCER, RECOMMENDED
-from harness.deployment import TIMING
-from harness.isolation import FAILURES_FILE
 from harness.sources import blocks
+from harness.topics.deployment import TIMING
+from harness.topics.isolation import FAILURES_FILE
 from injector import Injector
 
 pytestmark = pytest.mark.default

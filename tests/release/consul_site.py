@@ -15,10 +15,10 @@ import time
 
 from harness import BINARY, CONSUL, HTTP_PORT, Site, acl, blocks, run_program, setting_up, wait_for
 from harness.acl import MASTER
-from harness.guides import lookup
 from harness.logs import LOGS
 from harness.patroni import SCOPE, PatroniCluster
 from harness.tls import GOSSIP_KEY
+from harness.topics.guides import lookup
 
 HOST = "aaaaaaaa-0000-0000-0000-000000000002"  # the token of the agents and of Patroni
 HOST_RULES = " ".join(

@@ -1,5 +1,5 @@
 """Follows the guides that secure and repair a site that is configured by hand, with real
-Patroni. See tests/harness/guides.py."""
+Patroni. See tests/harness/topics/guides.py."""
 import json
 import re
 import shutil
@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from harness import wait_for
-from harness.guides import GuideSite, guide, secret_in
+from harness.topics.guides import GuideSite, guide, secret_in
 
 
 def start_by_hand(host):

@@ -7,9 +7,9 @@ import re
 import pytest
 
 from harness import BINARY, CONSUL, PATIENT, Site, acl, run_program, wait_for
-from harness.peers import needs_consul
-from harness.primary_name import Patroni, wait_rule
 from harness.tls import GOSSIP_KEY
+from harness.topics.peers import needs_consul
+from harness.topics.primary_name import Patroni, wait_rule
 
 pytestmark = needs_consul
 NAME = "primary.pg.service.consul"

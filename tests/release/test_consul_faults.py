@@ -7,8 +7,8 @@ import pytest
 from consul_site import repeating
 from harness import BINARY, CONSUL, wait_for
 from harness.acl import MASTER, grant, settings, status
-from harness.federation import Federation
-from harness.peers import needs_consul
+from harness.topics.federation import Federation
+from harness.topics.peers import needs_consul
 
 pytestmark = needs_consul
 NAME = "master.pg.service.dc1"

@@ -1,6 +1,6 @@
 """Follows docs/how-to/standby-datacenter.md and docs/how-to/acl-replication.md with sites from
 `proconsul site create`. Each test continues from the state that the previous one has left. See
-tests/harness/guides.py."""
+tests/harness/topics/guides.py."""
 import contextlib
 import re
 
@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from harness import network, wait_for
-from harness.guides import TUTORIAL, GuideSite, guide, secret_in
+from harness.topics.guides import TUTORIAL, GuideSite, guide, secret_in
 
 STANDBY, ACLS = "standby-datacenter", "acl-replication"
 PATRONICTL = "patronictl -c /etc/patroni/config.yml "

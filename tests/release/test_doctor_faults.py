@@ -8,14 +8,15 @@ import pathlib
 import re
 import time
 
-from harness import BINARY, CONSUL, HTTP_PORT, Site, lossy, run_program, setting_up, wait_for
-from harness.doctor import findings, finds, pair, run_doctor
-from harness.patroni_records import wait_ties
-from harness.peers import needs_consul
-from harness.releases import OLD_LEVEL, former
-from harness.shims import preload_disk, set_disk
-from harness.storage import STEADY, SmallDisk
+from harness import BINARY, CONSUL, HTTP_PORT, Site, run_program, setting_up, wait_for
 from harness.tls import CertificateAuthority
+from harness.topics import lossy
+from harness.topics.doctor import findings, finds, pair, run_doctor
+from harness.topics.patroni_records import wait_ties
+from harness.topics.peers import needs_consul
+from harness.topics.releases import OLD_LEVEL, former
+from harness.topics.shims import preload_disk, set_disk
+from harness.topics.storage import STEADY, SmallDisk
 
 
 def start_agent_of(cluster, binary):

@@ -1,12 +1,12 @@
 """Follows docs/how-to/early-failover.md on a site from `proconsul site create`. Each test continues
-from the state that the previous one has left. See tests/harness/guides.py."""
+from the state that the previous one has left. See tests/harness/topics/guides.py."""
 import re
 
 import pytest
 
 from harness import wait_for
-from harness.guides import GuideSite, guide
-from harness.recent_patroni import recent_patroni
+from harness.topics.guides import GuideSite, guide
+from harness.topics.recent_patroni import recent_patroni
 
 PAGE = "early-failover"
 PATRONICTL = "patronictl -c /etc/patroni/config.yml "

@@ -13,8 +13,8 @@ import pytest
 import yaml
 
 from harness import ROOT, database, run_program, wait_for
-from harness.guides import LOGIN, TUTORIAL, GuideHost, GuideSite, guide
-from harness.recent_patroni import recent_patroni
+from harness.topics.guides import LOGIN, TUTORIAL, GuideHost, GuideSite, guide
+from harness.topics.recent_patroni import recent_patroni
 
 ALIAS = "master.shop.service.consul"
 CONDA = "/usr/lib/postgresql/17"

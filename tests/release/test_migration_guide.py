@@ -18,11 +18,11 @@ from consul_site import (
     undisturbed,
 )
 from harness import BINARY, CONSUL, StallMeter, blocks, wait_for
-from harness.auto_encrypt import https_trusts
 from harness.database import CREATE_TABLE, TIMEOUTS, Inserter, connect
-from harness.guides import lookup
 from harness.patroni import MASTER_NAME, SCOPE
-from harness.peers import needs_consul
+from harness.topics.auto_encrypt import https_trusts
+from harness.topics.guides import lookup
+from harness.topics.peers import needs_consul
 from small_site import migrate_small_site
 
 pytestmark = needs_consul

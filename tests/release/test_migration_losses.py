@@ -7,7 +7,7 @@ import re
 from consul_site import GUIDE, ConsulSite
 from harness import ROOT, acl, wait_for
 from harness.acl import MASTER
-from harness.peers import needs_consul
+from harness.topics.peers import needs_consul
 
 pytestmark = needs_consul
 

@@ -7,8 +7,8 @@ import tarfile
 
 import pytest
 
-from harness.browser import check_in_browser
-from harness.packages import check_life_cycle, output
+from harness.topics.browser import check_in_browser
+from harness.topics.packages import check_life_cycle, output
 from release_files import BUILD_ROOT, CPUS, DIST, NATIVE, archived, one_file
 
 # The root has no RPM database, so a package stands in for the system's own, and another for PGDG's.

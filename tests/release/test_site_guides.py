@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from harness import wait_for
-from harness.guides import TUTORIAL, GuideSite, guide
+from harness.topics.guides import TUTORIAL, GuideSite, guide
 
 
 @pytest.fixture(name="site", scope="module")

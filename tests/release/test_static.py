@@ -8,10 +8,10 @@ import urllib.parse
 import pytest
 
 from harness import HTTP_PORT, Site, wait_for
-from harness.drill import drill
-from harness.name_server import name_server
 from harness.patroni import PatroniCluster
 from harness.tls import CertificateAuthority
+from harness.topics.drill import drill
+from harness.topics.name_server import name_server
 from release_files import CPUS, NATIVE, install_program
 
 

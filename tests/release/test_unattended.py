@@ -1,7 +1,7 @@
 """The longer tests of certificates that renew themselves, and of scheduled backups."""
 from harness import Site, blocks, wait_for
-from harness.backups import backups, change, scheduled, status, wait_backups
-from harness.renewal import (
+from harness.topics.backups import backups, change, scheduled, status, wait_backups
+from harness.topics.renewal import (
     Lock,
     certificate_of,
     create_ca,
@@ -13,8 +13,8 @@ from harness.renewal import (
     states,
     use_ca,
 )
-from harness.shims import set_clock
-from harness.storage import frozen, mounted
+from harness.topics.shims import set_clock
+from harness.topics.storage import frozen, mounted
 
 
 def test_a_site_runs_for_three_years_in_small_steps(tmp_path):

@@ -16,10 +16,10 @@ import pytest
 
 from harness import HTTP_PORT, PATIENT, blocks, wait_for
 from harness.acl import MASTER, grant, settings, status
-from harness.federation import Federation
-from harness.monitoring import prometheus
+from harness.topics.federation import Federation
+from harness.topics.monitoring import prometheus
+from harness.topics.wire import Caller, Refused, archive
 from harness.waiting import timed
-from harness.wire import Caller, Refused, archive
 
 REPLICATION = "5f1d3c7e-0000-4000-8000-0000000000e1"
 LISTING = "5f1d3c7e-0000-4000-8000-0000000000e2"

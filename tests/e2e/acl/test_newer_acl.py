@@ -7,7 +7,7 @@ import pytest
 
 from harness import Site, wait_for
 from harness.acl import grant, settings, status
-from harness.wire import Caller, Refused
+from harness.topics.wire import Caller, Refused
 
 MASTER = "5f1d3c7e-0000-4000-8000-0000000000b5"
 MISSING = "00000000-1111-4000-8000-000000000001"

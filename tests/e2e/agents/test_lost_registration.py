@@ -7,8 +7,8 @@ import pytest
 
 from harness import PATIENT, Site, wait_for
 from harness.acl import MASTER, READ_CATALOG, grant
-from harness.doctor import findings, finds
-from harness.primary_name import ACL, wait_rule
+from harness.topics.doctor import findings, finds
+from harness.topics.primary_name import ACL, wait_rule
 
 SETTINGS = {**PATIENT, "telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}
 

@@ -7,9 +7,9 @@ import time
 import pytest
 
 from harness import PATIENT, Site, wait_for
-from harness.doctor import findings, finds
-from harness.storage import SmallDisk
 from harness.tls import GOSSIP_KEY
+from harness.topics.doctor import findings, finds
+from harness.topics.storage import SmallDisk
 
 
 @pytest.fixture(name="agent")

@@ -9,7 +9,7 @@ import threading
 import pytest
 
 from harness import DNS_PORT, HTTP_PORT, Site, run_program, wait_for
-from harness.wire import Caller
+from harness.topics.wire import Caller
 
 
 @pytest.fixture(scope="module", name="server")

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from harness import Site, wait_for
-from harness.wire import Caller
+from harness.topics.wire import Caller
 
 LOCALITY = {"Region": "north", "Zone": "a"}
 

@@ -9,9 +9,9 @@ import pytest
 
 from harness import DNS_PORT, PATIENT, Site, wait_for
 from harness.acl import MASTER, READ_CATALOG, create_policy
-from harness.catalog import create, register, wait_serving
-from harness.primary_name import ACL, Patroni
-from harness.wire import Caller, Refused, archive
+from harness.topics.catalog import create, register, wait_serving
+from harness.topics.primary_name import ACL, Patroni
+from harness.topics.wire import Caller, Refused, archive
 
 pytestmark = pytest.mark.default
 

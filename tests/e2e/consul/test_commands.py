@@ -6,8 +6,8 @@ import pytest
 
 from harness import PATIENT, Site, wait_for
 from harness.acl import MASTER, grant
-from harness.streaming import Subscriber
-from harness.wire import Caller
+from harness.topics.streaming import Subscriber
+from harness.topics.wire import Caller
 
 TRANSFER = "/hashicorp.consul.internal.operator.OperatorService/TransferLeader"
 SUCCESS = b"\x08\x01"

@@ -32,10 +32,10 @@ from harness import (
     run_program,
     wait_for,
 )
-from harness.auto_encrypt import call, connect, secondary_archive
-from harness.peers import TOOL
-from harness.streaming import sends_away
-from harness.wire import Caller, Refused, archive, load, rpc, vector
+from harness.topics.auto_encrypt import call, connect, secondary_archive
+from harness.topics.peers import TOOL
+from harness.topics.streaming import sends_away
+from harness.topics.wire import Caller, Refused, archive, load, rpc, vector
 from migration import new_server, plain_server, step
 
 gossip_tool = load("../gossip/gossip-tool")

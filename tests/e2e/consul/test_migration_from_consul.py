@@ -15,9 +15,9 @@ import pytest
 from harness import BINARY, CONSUL, HTTP_PORT, Site, wait_for
 from harness.database import CREATE_TABLE, Inserter
 from harness.patroni import PatroniCluster
-from harness.peers import BOTH_PROGRAMS, needs_consul
 from harness.tls import GOSSIP_KEY
-from harness.wire import WIRE, archive, vector
+from harness.topics.peers import BOTH_PROGRAMS, needs_consul
+from harness.topics.wire import WIRE, archive, vector
 from migration import new_server, step
 
 pytestmark = pytest.mark.default

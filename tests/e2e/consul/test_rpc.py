@@ -9,7 +9,7 @@ import time
 import pytest
 
 from harness import PATIENT, SERVER_PORT, Site, wait_for
-from harness.wire import Caller, Refused, archive, rpc, vector
+from harness.topics.wire import Caller, Refused, archive, rpc, vector
 
 MASTER = "aaaaaaaa-0000-0000-0000-000000000001"
 ACLS = {

@@ -16,11 +16,11 @@ from google.protobuf import json_format
 
 from harness import PATIENT, SERVER_PORT, Site, StallMeter, wait_for
 from harness.acl import MASTER, READ_CATALOG, create_policy, grant, revoke, token_of
-from harness.primary_name import ACL, Patroni, wait_rule
-from harness.streaming import PATH, UNAVAILABLE, Peer, Request, Subscriber
-from harness.streaming import connect, greets, messages, sends_away
 from harness.tls import GOSSIP_KEY, STRICT, CertificateAuthority
-from harness.wire import WIRE
+from harness.topics.primary_name import ACL, Patroni, wait_rule
+from harness.topics.streaming import PATH, UNAVAILABLE, Peer, Request, Subscriber
+from harness.topics.streaming import connect, greets, messages, sends_away
+from harness.topics.wire import WIRE
 
 VECTORS = WIRE / "streaming-vectors"
 

@@ -11,8 +11,8 @@ import dns.rcode
 import pytest
 
 from harness import BINARY, DNS_PORT, HTTP_PORT, Site, run_program, wait_for
-from harness.name_server import name_server, use_resolv_conf, with_resolv_conf
-from harness.patroni_records import MemberRecords, clusters
+from harness.topics.name_server import name_server, use_resolv_conf, with_resolv_conf
+from harness.topics.patroni_records import MemberRecords, clusters
 
 
 @pytest.fixture(name="site", scope="module")

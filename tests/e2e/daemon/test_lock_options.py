@@ -13,7 +13,7 @@ import time
 import pytest
 
 from harness import BINARY, CONSUL, Process, Site, run_program, wait_for
-from harness.peers import BOTH_PROGRAMS, needs_consul
+from harness.topics.peers import BOTH_PROGRAMS, needs_consul
 
 SEMAPHORE = "?flags=16210313421097356768"
 # The job runs until the file `end` exists. It is not interrupted by its own signals.

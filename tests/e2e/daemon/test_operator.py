@@ -16,8 +16,8 @@ import threading
 import pytest
 
 from harness import BINARY, Site, run_program, wait_for
-from harness.doctor import findings, finds
-from harness.wire import Caller
+from harness.topics.doctor import findings, finds
+from harness.topics.wire import Caller
 
 # Typical configuration files for these Consul releases, in the style that packages and deployment
 # tools write them.

@@ -16,10 +16,10 @@ import threading
 import pytest
 
 from harness import wait_for
-from harness.federation import WAN_PORT, Federation, wan_members
-from harness.peers import TOOL
 from harness.tls import GOSSIP_KEY
-from harness.wire import Caller, Refused, rpc
+from harness.topics.federation import WAN_PORT, Federation, wan_members
+from harness.topics.peers import TOOL
+from harness.topics.wire import Caller, Refused, rpc
 
 
 @contextlib.contextmanager

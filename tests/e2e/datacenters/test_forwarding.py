@@ -19,13 +19,13 @@ import pytest
 
 from harness import DNS_PORT, HTTP_PORT, SERVER_PORT, wait_for
 from harness.acl import MASTER, READ_CATALOG, create_policy
-from harness.federation import Federation
-from harness.primary_name import Patroni, wait_rule
-from harness.server_port import as_agent, as_server, knock
-from harness.streaming import Subscriber
 from harness.tls import GOSSIP_KEY, STRICT, CertificateAuthority
+from harness.topics.federation import Federation
+from harness.topics.primary_name import Patroni, wait_rule
+from harness.topics.server_port import as_agent, as_server, knock
+from harness.topics.streaming import Subscriber
+from harness.topics.wire import Caller
 from harness.waiting import timed
-from harness.wire import Caller
 
 METRICS = {"telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}
 UNREACHABLE = (500, b"Remote DC has no server currently reachable")

@@ -8,11 +8,11 @@ import pytest
 
 from harness import PATIENT, wait_for
 from harness.acl import MASTER, READ_CATALOG, create_policy, grant
-from harness.catalog import create, register, wait_serving
-from harness.federation import Federation
-from harness.primary_name import ACL
+from harness.topics.catalog import create, register, wait_serving
+from harness.topics.federation import Federation
+from harness.topics.primary_name import ACL
+from harness.topics.wire import Caller, Refused
 from harness.waiting import timed
-from harness.wire import Caller, Refused
 
 # Consul waits for a silent datacenter until gossip has failed it. The default timings keep that
 # from happening here.

@@ -9,11 +9,19 @@ import socket
 import pytest
 
 from harness import HTTP_PORT, SERF_PORT, Site, wait_for
-from harness.browser import Browser
-from harness.federation import ALIVE, FAILED, LEFT, QUICK_GOSSIP, WAN_PORT, Federation, wan_members
-from harness.name_server import use_resolv_conf
+from harness.topics.browser import Browser
+from harness.topics.federation import (
+    ALIVE,
+    FAILED,
+    LEFT,
+    QUICK_GOSSIP,
+    WAN_PORT,
+    Federation,
+    wan_members,
+)
+from harness.topics.name_server import use_resolv_conf
+from harness.topics.wire import Caller, Refused
 from harness.waiting import timed
-from harness.wire import Caller, Refused
 
 KEYS = [base64.b64encode(bytes([number]) * 32).decode() for number in (1, 2, 3)]
 

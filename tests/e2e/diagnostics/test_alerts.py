@@ -9,12 +9,12 @@ import subprocess
 import pytest
 
 from harness import ROOT, Site, blocks, wait_for
-from harness.monitoring import DOCS, prometheus
 from harness.patroni import SCOPE, PatroniCluster, require
-from harness.patroni_records import LEADER, MemberRecords, healthy
-from harness.shims import preload_disk, set_disk
-from harness.storage import TEXT, SmallDisk, flip, flip_in_memory
 from harness.tls import CertificateAuthority
+from harness.topics.monitoring import DOCS, prometheus
+from harness.topics.patroni_records import LEADER, MemberRecords, healthy
+from harness.topics.shims import preload_disk, set_disk
+from harness.topics.storage import TEXT, SmallDisk, flip, flip_in_memory
 
 
 def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(tmp_path):

@@ -4,9 +4,9 @@ import pytest
 
 from harness import Site
 from harness.acl import grant
-from harness.catalog import create
-from harness.doctor import acl, findings, finds, pair
-from harness.patroni_records import wait_ties
+from harness.topics.catalog import create
+from harness.topics.doctor import acl, findings, finds, pair
+from harness.topics.patroni_records import wait_ties
 
 BLUE = "master.blue.service.consul"
 

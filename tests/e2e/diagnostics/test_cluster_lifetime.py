@@ -3,8 +3,8 @@ that a renamed member is no former primary. test_maintenance_patroni.py uses rea
 import pytest
 
 from harness import Site, wait_for
-from harness.patroni_records import LEADER, MemberRecords, clusters, wait_ties
-from harness.releases import former
+from harness.topics.patroni_records import LEADER, MemberRecords, clusters, wait_ties
+from harness.topics.releases import former
 
 pytestmark = pytest.mark.default
 SYSTEM_ID = "7000000000000000001"

@@ -7,9 +7,9 @@ import pytest
 import yaml
 
 from harness import HTTP_PORT, Site, wait_for
-from harness.doctor import acl, findings, finds, pair
-from harness.patroni_records import MemberRecords, wait_ties
-from harness.site_files import succeed
+from harness.topics.doctor import acl, findings, finds, pair
+from harness.topics.patroni_records import MemberRecords, wait_ties
+from harness.topics.site_files import succeed
 
 MIB = 1 << 20
 

@@ -13,10 +13,10 @@ import pytest
 from check_docs import finding_codes
 from harness import ROOT, Site, blocks, wait_for
 from harness.acl import MASTER, grant
-from harness.browser import Browser
-from harness.doctor import acl, findings, finds, pair, remove, run_doctor
-from harness.patroni_records import MemberRecords, wait_ties
 from harness.tls import CertificateAuthority
+from harness.topics.browser import Browser
+from harness.topics.doctor import acl, findings, finds, pair, remove, run_doctor
+from harness.topics.patroni_records import MemberRecords, wait_ties
 
 KEY, SECOND_KEY, THIRD_KEY = (
     base64.b64encode(bytes([number]) * 32).decode() for number in (1, 2, 3)

@@ -5,10 +5,12 @@ import time
 
 import pytest
 
-from harness import Site, shims, wait_for
+from harness import Site, wait_for
 from harness.acl import grant
-from harness.doctor import acl, findings, finds
-from harness.patroni_records import (
+from harness.tls import CertificateAuthority
+from harness.topics import shims
+from harness.topics.doctor import acl, findings, finds
+from harness.topics.patroni_records import (
     LEADER,
     MIB,
     REPLICA,
@@ -19,7 +21,6 @@ from harness.patroni_records import (
     wait_ties,
     write_check,
 )
-from harness.tls import CertificateAuthority
 
 
 @pytest.fixture(name="server", scope="module")

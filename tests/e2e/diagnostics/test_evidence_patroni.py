@@ -7,12 +7,13 @@ import time
 
 import pytest
 
-from harness import run_program, setting_up, shims, wait_for
+from harness import run_program, setting_up, wait_for
 from harness.database import Inserter
 from harness.host import send_signal
-from harness.names import real_cluster, record, wait_named
 from harness.patroni import require
-from harness.patroni_records import clusters, incidents
+from harness.topics import shims
+from harness.topics.names import real_cluster, record, wait_named
+from harness.topics.patroni_records import clusters, incidents
 
 pytestmark = pytest.mark.deep
 

@@ -13,9 +13,9 @@ import subprocess
 import pytest
 
 from harness import ROOT, Site, setting_up, wait_for
-from harness.browser import Browser
 from harness.host import send_signal
 from harness.patroni import Member
+from harness.topics.browser import Browser
 
 PAIR = "pg-ha-cluster"
 

@@ -10,8 +10,8 @@ from selenium.webdriver.common.keys import Keys
 
 from harness import PATIENT, ROOT, Site, wait_for
 from harness.acl import MASTER, grant, settings
-from harness.browser import Browser
-from harness.catalog import hold
+from harness.topics.browser import Browser
+from harness.topics.catalog import hold
 
 
 @pytest.fixture(name="one")

@@ -8,9 +8,9 @@ import pytest
 
 from harness import Site, wait_for
 from harness.acl import grant
-from harness.browser import Browser
-from harness.catalog import hold
-from harness.patroni_records import MemberRecords, clusters, wait_ties
+from harness.topics.browser import Browser
+from harness.topics.catalog import hold
+from harness.topics.patroni_records import MemberRecords, clusters, wait_ties
 
 pytestmark = pytest.mark.default
 

@@ -10,8 +10,8 @@ import pytest
 
 from harness import Site, wait_for
 from harness.acl import grant
-from harness.doctor import acl, finds, run_doctor
-from harness.patroni_records import (
+from harness.topics.doctor import acl, finds, run_doctor
+from harness.topics.patroni_records import (
     LEADER,
     MIB,
     REPLICA,

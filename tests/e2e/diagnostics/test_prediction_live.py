@@ -12,8 +12,8 @@ import yaml
 
 import patroni_states
 from harness.database import EXPECTED
-from harness.monitoring import DOCS
-from harness.recent_patroni import recent_patroni
+from harness.topics.monitoring import DOCS
+from harness.topics.recent_patroni import recent_patroni
 from patroni_states import MODES, databases, eventually, templates
 
 pytestmark = pytest.mark.deep

@@ -11,8 +11,8 @@ import time
 import pytest
 
 from harness import BINARY, HTTP_PORT, Site, wait_for
-from harness.browser import Browser
-from harness.patroni_records import LEADER, MIB, REPLICA, MemberRecords, healthy, incidents
+from harness.topics.browser import Browser
+from harness.topics.patroni_records import LEADER, MIB, REPLICA, MemberRecords, healthy, incidents
 
 TELEMETRY = {"telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}
 

@@ -14,7 +14,7 @@ import dns.rcode
 import pytest
 
 from harness import DNS_PORT, PATIENT, Site, wait_for
-from harness.catalog import register, wait_serving
+from harness.topics.catalog import register, wait_serving
 
 MASTER = "master.patroni.service.consul"
 

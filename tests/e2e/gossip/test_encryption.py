@@ -9,8 +9,8 @@ import socket
 import pytest
 
 from harness import Site, wait_for
-from harness.federation import Federation
-from harness.shims import preload_disk, set_disk
+from harness.topics.federation import Federation
+from harness.topics.shims import preload_disk, set_disk
 
 OLD = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="
 NEW = "N" * 42 + "A="

@@ -10,9 +10,9 @@ import time
 import pytest
 
 from harness import BINARY, CONSUL, Site, run_program, wait_for
-from harness.peers import BOTH_PROGRAMS, TOOL, needs_consul
-from harness.simulated_members import large_cluster
 from harness.tls import GOSSIP_KEY
+from harness.topics.peers import BOTH_PROGRAMS, TOOL, needs_consul
+from harness.topics.simulated_members import large_cluster
 import cryptography  # noqa: F401 (fail early: without it, gossip-tool would just time out)
 
 MEMBER = os.path.join(os.path.dirname(BINARY), "tests", "gossip_member")

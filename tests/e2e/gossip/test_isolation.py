@@ -6,9 +6,9 @@ import pathlib
 import pytest
 
 from harness import PATIENT, Site, setting_up, wait_for
-from harness.catalog import named
-from harness.site_files import create, site
 from harness.tls import GOSSIP_KEY
+from harness.topics.catalog import named
+from harness.topics.site_files import create, site
 
 pytestmark = pytest.mark.deep
 

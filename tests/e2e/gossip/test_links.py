@@ -8,10 +8,10 @@ import pytest
 
 from harness import BINARY, PATIENT, Site, run_program, wait_for
 from harness.acl import grant
-from harness.doctor import finds
 from harness.network import ip, run
-from harness.raft import DELEGATES, RETURNS, take_snapshot
-from harness.site_files import site
+from harness.topics.doctor import finds
+from harness.topics.raft import DELEGATES, RETURNS, take_snapshot
+from harness.topics.site_files import site
 
 
 def test_a_server_without_a_link_to_the_leader_serves_its_clients_through_another():

@@ -5,7 +5,8 @@ import time
 
 import pytest
 
-from harness import StallMeter, lossy, wait_for
+from harness import StallMeter, wait_for
+from harness.topics import lossy
 
 WARNING = "packets from a peer are being lost"
 

@@ -7,10 +7,17 @@ import shutil
 import pytest
 
 from harness import ROOT, run_program, systemd, wait_for
-from harness.ansible import AGENT_ONLY, CREATE, FILES_ONLY, SERVERS, ManagedSite, changed_hosts
-from harness.guides import TUTORIAL, guide
 from harness.network import SUBNET
-from harness.releases import former
+from harness.topics.ansible import (
+    AGENT_ONLY,
+    CREATE,
+    FILES_ONLY,
+    SERVERS,
+    ManagedSite,
+    changed_hosts,
+)
+from harness.topics.guides import TUTORIAL, guide
+from harness.topics.releases import former
 
 pytestmark = pytest.mark.deep
 

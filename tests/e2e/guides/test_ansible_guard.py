@@ -7,10 +7,10 @@ import shutil
 import pytest
 
 from harness import wait_for
-from harness.ansible import CREATE, FILES_ONLY, SERVERS, ManagedSite, changed_hosts
-from harness.guides import guide
-from harness.releases import NEW_LEVEL, OLD_LEVEL, former
-from harness.site_files import tree
+from harness.topics.ansible import CREATE, FILES_ONLY, SERVERS, ManagedSite, changed_hosts
+from harness.topics.guides import guide
+from harness.topics.releases import NEW_LEVEL, OLD_LEVEL, former
+from harness.topics.site_files import tree
 
 pytestmark = pytest.mark.deep
 

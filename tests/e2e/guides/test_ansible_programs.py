@@ -8,10 +8,10 @@ import shutil
 import pytest
 
 from harness import ROOT, run_program, systemd, wait_for
-from harness.ansible import ManagedSite, changed_hosts
-from harness.guides import TUTORIAL, guide
-from harness.name_server import name_server
 from harness.network import SUBNET, inside, ip
+from harness.topics.ansible import ManagedSite, changed_hosts
+from harness.topics.guides import TUTORIAL, guide
+from harness.topics.name_server import name_server
 
 pytestmark = pytest.mark.deep
 

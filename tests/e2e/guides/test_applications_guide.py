@@ -4,8 +4,8 @@ import yaml
 
 from harness import Site
 from harness.patroni import require
-from harness.recent_patroni import recent_patroni
 from harness.sources import blocks
+from harness.topics.recent_patroni import recent_patroni
 
 pytestmark = pytest.mark.deep
 

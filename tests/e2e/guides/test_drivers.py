@@ -15,9 +15,9 @@ import pytest
 
 from harness import BINARY, ROOT, run_program
 from harness.database import start_dnsmasq
-from harness.deployment import REGISTERED, Deployment
-from harness.isolation import launch
 from harness.patroni import require
+from harness.topics.deployment import REGISTERED, Deployment
+from harness.topics.isolation import launch
 
 pytestmark = pytest.mark.deep
 

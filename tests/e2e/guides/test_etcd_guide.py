@@ -10,7 +10,7 @@ import yaml
 from harness import BINARY, HTTP_PORT, PATIENT, Site, blocks, run_program, setting_up, wait_for
 from harness.database import CREATE_TABLE, Inserter
 from harness.patroni import SCOPE, PatroniCluster, require
-from harness.recent_patroni import recent_patroni
+from harness.topics.recent_patroni import recent_patroni
 
 pytestmark = pytest.mark.deep
 

@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from harness import ROOT, run_program
-from harness.guides import guide
+from harness.topics.guides import guide
 
 pytestmark = pytest.mark.default
 ROLE = os.path.join(ROOT, "server/package/ansible/roles/proconsul")

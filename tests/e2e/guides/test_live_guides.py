@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from harness import ROOT, wait_for
-from harness.guides import GuideSite, guide
+from harness.topics.guides import GuideSite, guide
 
 pytestmark = pytest.mark.deep
 

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from harness import ROOT
-from harness.browser import check_in_browser
+from harness.topics.browser import check_in_browser
 
 CONFIG = pathlib.Path(ROOT, "server", "package", "manual", "mkdocs.yml")
 DOCS = pathlib.Path(ROOT, "docs")

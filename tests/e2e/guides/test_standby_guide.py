@@ -9,9 +9,9 @@ import pytest
 
 from harness import Site, blocks, network, run_program, wait_for
 from harness.database import pg_bin
-from harness.guides import TUTORIAL
 from harness.network import SUBNET
 from harness.systemd import BUILD, ENV
+from harness.topics.guides import TUTORIAL
 
 pytestmark = pytest.mark.deep
 

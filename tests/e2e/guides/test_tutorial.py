@@ -11,11 +11,11 @@ import pytest
 
 from harness import ROOT, Site, blocks, run_program, systemd, wait_for
 from harness.database import pg_bin
-from harness.guides import TUTORIAL, GuideSite, guide
-from harness.images import PAGE, STEPS, build_image
 from harness.network import SUBNET
-from harness.recent_patroni import recent_patroni
-from harness.site_files import succeed
+from harness.topics.guides import TUTORIAL, GuideSite, guide
+from harness.topics.images import PAGE, STEPS, build_image
+from harness.topics.recent_patroni import recent_patroni
+from harness.topics.site_files import succeed
 
 FILES = re.findall(r"```(?!sh )\w+ (\S+)", STEPS)
 VERSION = pathlib.Path(pg_bin()).parent.name

@@ -1,12 +1,12 @@
 """Follows docs/how-to/upgrade.md by hand, on a site with TLS, ACLs and real Patroni that the last
-release has created. See tests/harness/guides.py."""
+release has created. See tests/harness/topics/guides.py."""
 import re
 
 import pytest
 
 from harness import BINARY, run_program, wait_for
-from harness.guides import GuideSite, guide
-from harness.releases import NEW_LEVEL, OLD_LEVEL, former
+from harness.topics.guides import GuideSite, guide
+from harness.topics.releases import NEW_LEVEL, OLD_LEVEL, former
 
 pytestmark = pytest.mark.deep
 

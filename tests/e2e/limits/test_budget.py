@@ -9,8 +9,9 @@ import threading
 import pytest
 
 from budgets import PEER_MIB, REFUSAL, TOTAL_MIB, peak_mib
-from harness import SERVER_PORT, Site, wait_for, wire
-from harness.server_port import as_server, crc32c
+from harness import SERVER_PORT, Site, wait_for
+from harness.topics import wire
+from harness.topics.server_port import as_server, crc32c
 
 HELLO = b"A\x01\x03dc1\x05flood"
 

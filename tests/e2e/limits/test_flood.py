@@ -8,10 +8,11 @@ import uuid
 import pytest
 
 from budgets import PEER_MIB, REFUSAL, peak_mib
-from harness import Site, floods, wait_for, wire
+from harness import Site, wait_for
 from harness.acl import MASTER, READ_CATALOG, grant
-from harness.floods import frame, head, padding, preface
 from harness.tls import HTTPS, CertificateAuthority
+from harness.topics import floods, wire
+from harness.topics.floods import frame, head, padding, preface
 
 # This exceeds LISTING_CHUNK_COUNT_MAX. The instances take more than HTTP_WHOLE_BYTES_MAX plus one
 # chunk, so their listing is always streamed.

@@ -11,7 +11,7 @@ import dns.exception
 import pytest
 
 from harness import Site, acl, wait_for
-from harness.patroni_records import MemberRecords
+from harness.topics.patroni_records import MemberRecords
 
 pytestmark = pytest.mark.deep
 

@@ -10,8 +10,8 @@ import threading
 import pytest
 
 from harness import Site, wait_for
-from harness.doctor import finds
 from harness.patroni import MASTER_NAME, SCOPE
+from harness.topics.doctor import finds
 
 PATRONI = {"User-Agent": "Patroni/4.0.7 Python/3.13.5 Linux"}
 FEW_CONNECTIONS = {"limits": {"http_max_conns_per_client": 10}}

@@ -10,7 +10,7 @@ import socket
 import threading
 
 from harness import HTTP_PORT, Site, wait_for
-from harness.storage import SmallDisk
+from harness.topics.storage import SmallDisk
 
 VALUE_BYTES = 500 * 1024
 READER_BYTES = 64 * 1024  # socket receive buffer of each reader

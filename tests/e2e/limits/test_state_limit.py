@@ -3,7 +3,7 @@ needs."""
 import pytest
 
 from harness import Site
-from harness.patroni_records import MemberRecords
+from harness.topics.patroni_records import MemberRecords
 
 
 def write(server, path, body):

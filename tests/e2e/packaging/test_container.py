@@ -18,8 +18,8 @@ import yaml
 
 from harness import ROOT, Process, StallMeter, blocks, run_program, wait_for
 from harness.host import send_signal
-from harness.packages import BARE
-from harness.podman import Podman
+from harness.topics.packages import BARE
+from harness.topics.podman import Podman
 
 pytestmark = pytest.mark.deep
 

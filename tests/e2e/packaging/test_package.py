@@ -6,8 +6,8 @@ import shutil
 import pytest
 
 from harness import BINARY, ROOT, Site, wait_for
-from harness.packages import check_life_cycle, output
 from harness.systemd import BUILD
+from harness.topics.packages import check_life_cycle, output
 
 UNIT = pathlib.Path(ROOT, "server", "package", "proconsul.service")
 

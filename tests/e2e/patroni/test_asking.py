@@ -11,9 +11,9 @@ import time
 import pytest
 from harness import Site, wait_for
 from harness.acl import grant
-from harness.doctor import findings, finds
-from harness.simulated_members import large_cluster
-from harness.two_clusters import add_billing_member, listener, two_clusters
+from harness.topics.doctor import findings, finds
+from harness.topics.simulated_members import large_cluster
+from harness.topics.two_clusters import add_billing_member, listener, two_clusters
 
 LEADS = {"status": 200, "role": "primary"}
 REPLICA = {"status": 503, "role": "replica"}

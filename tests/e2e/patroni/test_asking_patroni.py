@@ -3,11 +3,18 @@ import contextlib
 
 import pytest
 from harness import Site, wait_for
-from harness.doctor import findings
-from harness.names import lose_servers, named, real_cluster, record, start_other_site, wait_named
 from harness.patroni import MASTER_NAME, require
-from harness.primary_name import gauges
-from harness.recent_patroni import recent_patroni
+from harness.topics.doctor import findings
+from harness.topics.names import (
+    lose_servers,
+    named,
+    real_cluster,
+    record,
+    start_other_site,
+    wait_named,
+)
+from harness.topics.primary_name import gauges
+from harness.topics.recent_patroni import recent_patroni
 
 pytestmark = pytest.mark.deep
 

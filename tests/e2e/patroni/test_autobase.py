@@ -5,10 +5,10 @@ import pytest
 
 from harness import Site, blocks, wait_for
 from harness.acl import grant
-from harness.doctor import finds
 from harness.patroni import MASTER_NAME, PatroniCluster, require
-from harness.patroni_records import clusters
-from harness.primary_name import SESSIONS, let_anyone_read_the_catalog
+from harness.topics.doctor import finds
+from harness.topics.patroni_records import clusters
+from harness.topics.primary_name import SESSIONS, let_anyone_read_the_catalog
 from patroni_api import Port
 
 KEY = "service/patroni/leader"

@@ -6,9 +6,10 @@ import json
 import pytest
 from patroni_api import Port
 
-from harness import Site, site_files, wait_for
-from harness.doctor import findings, finds
-from harness.patroni_records import MemberRecords, clusters, wait_ties
+from harness import Site, wait_for
+from harness.topics import site_files
+from harness.topics.doctor import findings, finds
+from harness.topics.patroni_records import MemberRecords, clusters, wait_ties
 
 FINDING = "citus-no-coordinator-name"
 

@@ -7,9 +7,9 @@ import pytest
 
 from harness import BINARY, ROOT
 from harness.database import PGBOUNCER, TIMEOUTS, connect, pg_bin, start_pgbouncer
-from harness.deployment import Deployment
-from harness.isolation import launch
 from harness.patroni import require
+from harness.topics.deployment import Deployment
+from harness.topics.isolation import launch
 
 GUIDE = pathlib.Path(ROOT, "docs/how-to/applications.md")
 # After half a second, the database's host has acknowledged the query's packets.

@@ -11,9 +11,9 @@ import pytest
 
 from harness import PATIENT, Site, setting_up, wait_for
 from harness.acl import grant
-from harness.browser import Browser
-from harness.doctor import finds
-from harness.primary_name import ACL, let_anyone_read_the_catalog, wait_rule
+from harness.topics.browser import Browser
+from harness.topics.doctor import finds
+from harness.topics.primary_name import ACL, let_anyone_read_the_catalog, wait_rule
 from patroni_api import Port
 
 pytestmark = pytest.mark.default

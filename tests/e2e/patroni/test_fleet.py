@@ -4,9 +4,10 @@ import time
 
 import pytest
 
-from harness import BINARY, outages
-from harness.fleet import Fleet
-from harness.isolation import launch
+from harness import BINARY
+from harness.topics import outages
+from harness.topics.fleet import Fleet
+from harness.topics.isolation import launch
 
 pytestmark = pytest.mark.deep
 

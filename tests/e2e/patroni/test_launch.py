@@ -5,9 +5,9 @@ import signal
 import pytest
 
 from harness import BINARY, wait_for
-from harness.deployment import Deployment
-from harness.isolation import launch
 from harness.process import FAILURES
+from harness.topics.deployment import Deployment
+from harness.topics.isolation import launch
 
 
 def crash_an_agent(job):

@@ -9,8 +9,8 @@ import pytest
 from patroni_api import Port
 
 from harness import PATIENT, Site, setting_up, wait_for
-from harness.patroni_records import MemberRecords, clusters
-from harness.primary_name import wait_rule
+from harness.topics.patroni_records import MemberRecords, clusters
+from harness.topics.primary_name import wait_rule
 
 pytestmark = pytest.mark.default
 

@@ -6,7 +6,7 @@ import pytest
 
 from harness import Site, run_program, setting_up, wait_for
 from harness.patroni import MASTER_NAME, Member, require
-from harness.patroni_records import clusters
+from harness.topics.patroni_records import clusters
 
 pytestmark = pytest.mark.deep
 

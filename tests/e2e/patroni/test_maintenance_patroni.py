@@ -4,9 +4,9 @@ import sys
 import pytest
 
 from harness import run_program, wait_for
-from harness.names import real_cluster
 from harness.patroni import require
-from harness.patroni_records import clusters
+from harness.topics.names import real_cluster
+from harness.topics.patroni_records import clusters
 
 pytestmark = pytest.mark.deep
 

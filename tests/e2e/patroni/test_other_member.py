@@ -7,7 +7,7 @@ import pathlib
 import pytest
 
 from harness import PATIENT, Site, wait_for
-from harness.patroni_records import MemberRecords, clusters, response, wait_ties, write_check
+from harness.topics.patroni_records import MemberRecords, clusters, response, wait_ties, write_check
 from patroni_api import Port
 
 OTHER = "Another Patroni member responded"

@@ -2,8 +2,8 @@
 import pytest
 
 from harness import wait_for
-from harness.names import named, real_cluster, record
 from harness.patroni import Member, require
+from harness.topics.names import named, real_cluster, record
 
 pytestmark = pytest.mark.deep
 both_versions = pytest.mark.parametrize("recent", [False, True])

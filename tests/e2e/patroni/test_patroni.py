@@ -7,8 +7,8 @@ from patroni.dcs import get_dcs
 from patroni.dcs.consul import ConsulError
 
 from harness import HTTP_PORT, Site
-from harness.drill import drill
 from harness.patroni import SCOPE, PatroniCluster
+from harness.topics.drill import drill
 
 pytestmark = pytest.mark.default
 

@@ -11,7 +11,7 @@ import pytest
 
 from harness import PATIENT, Site, setting_up, wait_for
 from harness.acl import MASTER, grant
-from harness.primary_name import (
+from harness.topics.primary_name import (
     ACL,
     SESSIONS,
     Patroni,
@@ -19,7 +19,7 @@ from harness.primary_name import (
     let_anyone_read_the_catalog,
     wait_rule,
 )
-from harness.wire import Caller
+from harness.topics.wire import Caller
 
 pytestmark = pytest.mark.default
 

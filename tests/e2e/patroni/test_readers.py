@@ -7,12 +7,12 @@ import re
 import pytest
 
 from harness import Site, wait_for
-from harness.browser import Browser
-from harness.doctor import finds
-from harness.patroni_records import LEADER, MIB, REPLICA, MemberRecords, clusters, wait_ties
-from harness.peers import needs_consul
-from harness.releases import former
 from harness.sources import CONSUL
+from harness.topics.browser import Browser
+from harness.topics.doctor import finds
+from harness.topics.patroni_records import LEADER, MIB, REPLICA, MemberRecords, clusters, wait_ties
+from harness.topics.peers import needs_consul
+from harness.topics.releases import former
 
 CONFIG = {"ui": True, "telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}
 PORTS = (6432, 6433)

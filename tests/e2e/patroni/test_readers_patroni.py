@@ -5,9 +5,9 @@ import pytest
 
 from harness import wait_for
 from harness.patroni import require
-from harness.patroni_records import clusters
-from harness.readers import DB_REPLICA, QUICK, REPLICAS, file_service, readers
-from harness.recent_patroni import recent_patroni
+from harness.topics.patroni_records import clusters
+from harness.topics.readers import DB_REPLICA, QUICK, REPLICAS, file_service, readers
+from harness.topics.recent_patroni import recent_patroni
 
 pytestmark = pytest.mark.deep
 

@@ -5,12 +5,13 @@ import shutil
 
 import pytest
 
-from harness import BINARY, site_config
-from harness.deployment import PREFIX, Deployment, volume
-from harness.isolation import launch
+from harness import BINARY
 from harness.network import run
 from harness.patroni import require
-from harness.storage import REPLACED, RESUMED, UNUSABLE, flip
+from harness.topics import site_config
+from harness.topics.deployment import PREFIX, Deployment, volume
+from harness.topics.isolation import launch
+from harness.topics.storage import REPLACED, RESUMED, UNUSABLE, flip
 
 pytestmark = pytest.mark.deep
 

@@ -2,7 +2,7 @@
 import pytest
 
 from harness import Site, wait_for
-from harness.raft import leads
+from harness.topics.raft import leads
 
 pytestmark = pytest.mark.deep
 

@@ -6,9 +6,9 @@ import time
 import pytest
 
 from harness import SERF_PORT, Site, wait_for
-from harness.drill import lock_session
 from harness.host import send_signal
 from harness.patroni import require
+from harness.topics.drill import lock_session
 
 pytestmark = pytest.mark.deep
 

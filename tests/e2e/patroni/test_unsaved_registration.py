@@ -5,9 +5,9 @@ import os
 import pytest
 
 from harness import BINARY, wait_for
-from harness.deployment import Deployment, volume
-from harness.isolation import launch
 from harness.network import run
+from harness.topics.deployment import Deployment, volume
+from harness.topics.isolation import launch
 
 pytestmark = pytest.mark.deep
 

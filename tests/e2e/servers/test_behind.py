@@ -11,10 +11,10 @@ import pytest
 
 from harness import DNS_PORT, Site, setting_up, wait_for
 from harness.acl import READ_CATALOG, grant
-from harness.primary_name import Patroni, wait_rule
-from harness.raft import DELEGATES, RETURNS
-from harness.shims import preload_disk, set_disk
-from harness.storage import STEADY
+from harness.topics.primary_name import Patroni, wait_rule
+from harness.topics.raft import DELEGATES, RETURNS
+from harness.topics.shims import preload_disk, set_disk
+from harness.topics.storage import STEADY
 
 STALE_PATHS = [
     "/v1/health/service/%s?stale&tag=master",

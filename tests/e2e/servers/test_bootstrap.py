@@ -4,8 +4,8 @@ import shutil
 import time
 
 from harness import Site, wait_for
-from harness.doctor import findings, finds
-from harness.raft import voters
+from harness.topics.doctor import findings, finds
+from harness.topics.raft import voters
 
 
 def test_servers_that_start_late_or_restart_form_one_cluster():

@@ -10,8 +10,8 @@ import threading
 import pytest
 
 from harness import BINARY, CONSUL, SERF_PORT, Site, network, wait_for
-from harness.peers import needs_consul
-from harness.site_files import succeed
+from harness.topics.peers import needs_consul
+from harness.topics.site_files import succeed
 
 FORMER = "are silent or belong to one: %s. "
 

@@ -3,7 +3,7 @@ its id and not its name, and the catalog must not keep services whose checks no 
 import json
 
 from harness import PATIENT, Site, wait_for
-from harness.catalog import named
+from harness.topics.catalog import named
 from workloads import wait_voters
 
 

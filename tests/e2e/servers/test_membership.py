@@ -9,7 +9,7 @@ import threading
 import pytest
 
 from harness import PATIENT, SERVER_PORT, Site, wait_for
-from harness.raft import raft_stat
+from harness.topics.raft import raft_stat
 from linearizable import check
 from workloads import (
     GROWING,

@@ -3,7 +3,7 @@ import pathlib
 import re
 
 from harness import BINARY, CONSUL, Site, wait_for
-from harness.peers import needs_consul
+from harness.topics.peers import needs_consul
 
 
 def is_intact(server):

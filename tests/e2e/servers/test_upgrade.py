@@ -10,10 +10,10 @@ import dns.exception
 import pytest
 
 from harness import BINARY, SERVER_PORT, Site, wait_for
-from harness.patroni_records import MemberRecords
-from harness.raft import DELEGATES, RETURNS, take_snapshot
-from harness.releases import NEW_LEVEL, OLD_LEVEL, data_format, former
-from harness.storage import TEXT, flip_in_memory
+from harness.topics.patroni_records import MemberRecords
+from harness.topics.raft import DELEGATES, RETURNS, take_snapshot
+from harness.topics.releases import NEW_LEVEL, OLD_LEVEL, data_format, former
+from harness.topics.storage import TEXT, flip_in_memory
 
 pytestmark = pytest.mark.deep
 

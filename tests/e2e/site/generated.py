@@ -3,9 +3,10 @@ import contextlib
 import re
 import shutil
 
-from harness import BINARY, PATIENT, Site, run_program, setting_up, site_files, wait_for
+from harness import BINARY, PATIENT, Site, run_program, setting_up, wait_for
 from harness.acl import known, token_of
-from harness.releases import NEW_LEVEL, data_format
+from harness.topics import site_files
+from harness.topics.releases import NEW_LEVEL, data_format
 
 
 @contextlib.contextmanager

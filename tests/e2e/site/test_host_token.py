@@ -8,7 +8,7 @@ import pytest
 
 from generated import generated_site
 from harness import BINARY, run_program, setting_up, wait_for
-from harness.patroni_records import MemberRecords
+from harness.topics.patroni_records import MemberRecords
 
 pytestmark = pytest.mark.default
 

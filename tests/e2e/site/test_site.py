@@ -7,9 +7,10 @@ import stat
 import pytest
 import yaml
 
-from harness import PATIENT, Site, setting_up, site_files, wait_for
+from harness import PATIENT, Site, setting_up, wait_for
 from harness.acl import known, settings
-from harness.site_files import SERVERS, site, succeed, tree
+from harness.topics import site_files
+from harness.topics.site_files import SERVERS, site, succeed, tree
 
 pytestmark = pytest.mark.default
 

@@ -11,7 +11,7 @@ import pytest
 from generated import generated_site
 from harness import BINARY, run_program, wait_for
 from harness.acl import known
-from harness.site_files import succeed, tree
+from harness.topics.site_files import succeed, tree
 
 pytestmark = pytest.mark.default
 

@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from harness import BINARY, blocks, run_program
-from harness.site_files import SERVERS, site, succeed, tree
+from harness.topics.site_files import SERVERS, site, succeed, tree
 
 pytestmark = pytest.mark.default
 

@@ -8,8 +8,8 @@ import pytest
 from generated import generated_site
 from harness import wait_for
 from harness.acl import known
-from harness.doctor import finds
-from harness.site_files import succeed
+from harness.topics.doctor import finds
+from harness.topics.site_files import succeed
 
 pytestmark = pytest.mark.default
 

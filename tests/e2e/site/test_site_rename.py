@@ -2,7 +2,8 @@
 import pytest
 import yaml
 
-from harness import Site, site_files, wait_for
+from harness import Site, wait_for
+from harness.topics import site_files
 
 pytestmark = pytest.mark.deep
 

@@ -12,9 +12,10 @@ import uuid
 import pytest
 
 from generated import generated_site
-from harness import BINARY, HTTP_PORT, releases, setting_up, wait_for
+from harness import BINARY, HTTP_PORT, setting_up, wait_for
 from harness.acl import known
 from harness.patroni import SCOPE, PatroniCluster
+from harness.topics import releases
 
 pytestmark = pytest.mark.default
 

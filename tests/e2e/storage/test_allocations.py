@@ -2,7 +2,7 @@
 
 tests/allocations/replay.c tries every allocation. These tests show the retry in a running site."""
 from harness import Site, wait_for
-from harness.shims import preload_allocator
+from harness.topics.shims import preload_allocator
 
 NODE = {"Node": "app", "Address": "192.0.2.1"}
 

@@ -13,9 +13,9 @@ import time
 import pytest
 
 from harness import PATIENT, Site, wait_for
-from harness.catalog import register
-from harness.raft import raft_stat
-from harness.storage import slow_syncs
+from harness.topics.catalog import register
+from harness.topics.raft import raft_stat
+from harness.topics.storage import slow_syncs
 
 pytestmark = pytest.mark.default
 

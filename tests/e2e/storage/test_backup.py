@@ -6,8 +6,8 @@ import pathlib
 import pytest
 
 from harness import BINARY, run_program, wait_for
-from harness.backups import backups, change, scheduled, status, wait_backups
-from harness.storage import SmallDisk, frozen, mounted
+from harness.topics.backups import backups, change, scheduled, status, wait_backups
+from harness.topics.storage import SmallDisk, frozen, mounted
 
 
 def test_backups_are_rotated_and_restore_a_rebuilt_cluster(tmp_path):

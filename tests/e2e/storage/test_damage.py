@@ -5,8 +5,8 @@ import pathlib
 import pytest
 
 from harness import PATIENT, Site, wait_for
-from harness.raft import SNAPSHOTS, take_snapshot
-from harness.storage import TEXT, flip, flip_in_memory
+from harness.topics.raft import SNAPSHOTS, take_snapshot
+from harness.topics.storage import TEXT, flip, flip_in_memory
 
 
 def doctor_finds(server, code):

@@ -12,11 +12,11 @@ import threading
 import pytest
 
 from harness import PATIENT, Site, wait_for
-from harness.raft import another_leads, leader_besides, raft_stat
-from harness.shims import preload_disk, set_disk
-from harness.releases import NEW_LEVEL
-from harness.storage import STEADY, SmallDisk, write_until_refused
-from harness.wire import Caller, Refused
+from harness.topics.raft import another_leads, leader_besides, raft_stat
+from harness.topics.releases import NEW_LEVEL
+from harness.topics.shims import preload_disk, set_disk
+from harness.topics.storage import STEADY, SmallDisk, write_until_refused
+from harness.topics.wire import Caller, Refused
 
 # With long Raft timeouts, only the disk causes a leader change, not a busy machine.
 QUICK_STALL = {"performance": {**PATIENT["performance"], "disk_stall_timeout": "1s"}}

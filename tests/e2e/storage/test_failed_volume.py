@@ -6,7 +6,7 @@ import pytest
 
 from harness import Site, wait_for
 from harness.acl import MASTER, settings, status
-from harness.storage import RESUMED, UNUSABLE, fail_volume, on_own_volume, repair_volume
+from harness.topics.storage import RESUMED, UNUSABLE, fail_volume, on_own_volume, repair_volume
 
 STRICT = settings({"initial_management": MASTER, "agent": MASTER})
 SERVICE = {"Name": "db"}

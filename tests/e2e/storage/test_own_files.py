@@ -8,9 +8,10 @@ import subprocess
 
 import pytest
 
-from harness import Site, storage, wait_for
-from harness.raft import voters
-from harness.storage import REPLACED, RESUMED, TEXT, UNUSABLE, VALUE
+from harness import Site, wait_for
+from harness.topics import storage
+from harness.topics.raft import voters
+from harness.topics.storage import REPLACED, RESUMED, TEXT, UNUSABLE, VALUE
 
 PAGE = 4096
 VOLUME_MIB = 96

@@ -7,8 +7,8 @@ import pytest
 
 from harness import Site, wait_for
 from harness.acl import MASTER, settings
-from harness.raft import SNAPSHOTS, lookups, register, store_mib, take_snapshot
-from harness.storage import VALUE
+from harness.topics.raft import SNAPSHOTS, lookups, register, store_mib, take_snapshot
+from harness.topics.storage import VALUE
 
 
 def start(server):

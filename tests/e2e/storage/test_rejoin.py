@@ -7,10 +7,11 @@ import subprocess
 
 import pytest
 
-from harness import SERVER_PORT, Site, storage, wait_for
-from harness.doctor import acl, findings, finds
-from harness.raft import SNAPSHOTS, lookups, register, take_snapshot, voters
-from harness.storage import REPLACED, RESUMED, TEXT, UNUSABLE, VALUE, flip
+from harness import SERVER_PORT, Site, wait_for
+from harness.topics import storage
+from harness.topics.doctor import acl, findings, finds
+from harness.topics.raft import SNAPSHOTS, lookups, register, take_snapshot, voters
+from harness.topics.storage import REPLACED, RESUMED, TEXT, UNUSABLE, VALUE, flip
 
 SETTINGS = {
     **SNAPSHOTS,

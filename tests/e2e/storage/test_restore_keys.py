@@ -6,8 +6,8 @@ import uuid
 import pytest
 
 from harness import Site, setting_up
-from harness.doctor import pair
-from harness.patroni_records import MemberRecords, wait_ties
+from harness.topics.doctor import pair
+from harness.topics.patroni_records import MemberRecords, wait_ties
 
 SYSTEM_ID = "7300000000000000001"
 

@@ -9,10 +9,11 @@ import shutil
 import pytest
 
 from harness import BINARY, SERVER_PORT, Site, setting_up, wait_for
-from harness.doctor import findings, finds
 from harness.process import run_program
-from harness.raft import leads, raft_stat, voters
-from harness.reverts import (
+from harness.sources import ROOT
+from harness.topics.doctor import findings, finds
+from harness.topics.raft import leads, raft_stat, voters
+from harness.topics.reverts import (
     acquire,
     copy_disk,
     elect_without,
@@ -22,7 +23,6 @@ from harness.reverts import (
     start_together,
     wait_holder,
 )
-from harness.sources import ROOT
 
 QUICK_PROMOTION = {"autopilot": {"cleanup_dead_servers": False, "server_stabilization_time": "1s"}}
 # A busy machine must not use up the time for which a starting server prefers a better log.

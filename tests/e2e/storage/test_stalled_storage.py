@@ -11,8 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness import PATIENT, Process, Site, wait_for
-from harness.raft import leader_besides, store_mib
-from harness.storage import frozen, mounted, slow_syncs
+from harness.topics.raft import leader_besides, store_mib
+from harness.topics.storage import frozen, mounted, slow_syncs
 
 STALL_S = 3
 # Logs a line for almost every read, without refusing it.

@@ -7,8 +7,8 @@ import re
 import pytest
 
 from harness import Site, wait_for
-from harness.patroni_records import MemberRecords
-from harness.storage import STEADY, SmallDisk, write_until_refused
+from harness.topics.patroni_records import MemberRecords
+from harness.topics.storage import STEADY, SmallDisk, write_until_refused
 
 VALUE = os.urandom(512 * 1024)
 

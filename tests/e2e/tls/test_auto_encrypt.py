@@ -15,7 +15,9 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from harness import PATIENT, Site, blocks, setting_up, wait_for
 from harness.acl import MASTER, settings
-from harness.auto_encrypt import (
+from harness.patroni import PatroniCluster
+from harness.tls import GOSSIP_KEY, CertificateAuthority
+from harness.topics.auto_encrypt import (
     PEM,
     URI,
     call,
@@ -28,11 +30,9 @@ from harness.auto_encrypt import (
     secondary_archive,
     sign,
 )
-from harness.doctor import finds
-from harness.patroni import PatroniCluster
-from harness.shims import preload_clock, set_clock
-from harness.tls import GOSSIP_KEY, CertificateAuthority
-from harness.wire import Refused, archive, vector
+from harness.topics.doctor import finds
+from harness.topics.shims import preload_clock, set_clock
+from harness.topics.wire import Refused, archive, vector
 
 
 @pytest.fixture(name="files", scope="module")

@@ -11,9 +11,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from harness import BINARY, run_program, wait_for
 from harness.acl import MASTER, settings
-from harness.auto_encrypt import PEM, connect, enroll, is_trusted, key_pem
-from harness.doctor import findings, finds
-from harness.renewal import (
+from harness.topics.auto_encrypt import PEM, connect, enroll, is_trusted, key_pem
+from harness.topics.doctor import findings, finds
+from harness.topics.renewal import (
     certificate_of,
     create_ca,
     days_left,
@@ -25,7 +25,7 @@ from harness.renewal import (
     states,
     use_ca,
 )
-from harness.shims import DAY, set_clock
+from harness.topics.shims import DAY, set_clock
 
 
 def test_a_site_runs_for_three_years(tmp_path):

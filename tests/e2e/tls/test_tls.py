@@ -11,8 +11,8 @@ import pytest
 
 from harness import BINARY, PATIENT, Site, run_program, wait_for
 from harness.acl import settings
-from harness.server_port import as_agent, as_server, knock
 from harness.tls import GOSSIP_KEY, HTTPS, STRICT, CertificateAuthority, https
+from harness.topics.server_port import as_agent, as_server, knock
 
 FRAME_TYPES = (1, 2, *range(16, 32))  # hello, refusal, and all types in server/consensus/message.h
 

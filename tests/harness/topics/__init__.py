@@ -1,0 +1,1 @@
+"""Helpers for the tests of single topics. The classes in the parent package never import them."""

@@ -1,0 +1,140 @@
+"""Drives the web UI or the manual with Debian's headless Chromium."""
+import contextlib
+import os
+import re
+import tempfile
+from collections.abc import Iterator
+
+from selenium import webdriver
+from selenium.common.exceptions import WebDriverException
+from selenium.webdriver.chrome.service import Service
+
+from harness.agent import HTTP_PORT, Agent
+from harness.process import Process
+from harness.sources import ROOT, blocks
+from harness.waiting import wait_for
+
+
+class Browser(webdriver.Chrome):
+    """Opens the start page of `server`, which is an agent or an address."""
+
+    def __init__(self, server: Agent | str, port: int = HTTP_PORT) -> None:
+        address = server if isinstance(server, str) else server.address
+        options = webdriver.ChromeOptions()
+        for argument in (
+            "headless=new",
+            "no-sandbox",
+            "disable-gpu",
+            "disable-dev-shm-usage",
+            "no-proxy-server",
+            "hide-scrollbars",
+            "host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE " + address,
+        ):
+            options.add_argument("--" + argument)
+        options.set_capability("goog:loggingPrefs", {"browser": "SEVERE"})
+        options.ignore_local_proxy_environment_variables()
+        super().__init__(service=Service("/usr/bin/chromedriver"), options=options)
+        self.home = "http://%s:%d/" % (address, port)
+        self.screen(1200, 800)
+        self.get(self.home)
+
+    def screen(self, width: int, height: int, scheme: str = "light") -> None:
+        self.execute_cdp_cmd(
+            "Emulation.setDeviceMetricsOverride",
+            {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False},
+        )
+        self.execute_cdp_cmd(
+            "Emulation.setEmulatedMedia",
+            {"features": [{"name": "prefers-color-scheme", "value": scheme}]},
+        )
+
+    def texts(self, selector: str) -> list[str]:
+        return self.execute_script(
+            "return [...document.querySelectorAll(arguments[0])].map(one => one.value || "
+            "one.innerText)",
+            selector,
+        )
+
+    def sees(self, text: str, selector: str = "body") -> None:
+        try:
+            wait_for(
+                "%r in %s" % (text, selector),
+                lambda: any(text in one for one in self.texts(selector)),
+                90,
+            )
+        except AssertionError:
+            print(self.texts("body")[0][:3000], self.get_log("browser"))
+            raise
+
+    def click(self, text: str = "", selector: str = "a, button") -> None:
+        """Waits for an element that matches `selector` and contains `text`, and clicks the first
+        one."""
+
+        def done() -> bool:
+            # One script finds the element, because the page may be redrawn between two commands.
+            script = (
+                "return [...document.querySelectorAll(arguments[0])].find(one => (one.value || "
+                "one.innerText).includes(arguments[1]))"
+            )
+            with contextlib.suppress(WebDriverException):
+                element = self.execute_script(script, selector, text)
+                if element is not None:
+                    element.click()
+                    return True
+            return False
+
+        wait_for("a click on %r" % text, done, 90)
+
+    def type(self, *keys: str) -> None:
+        webdriver.ActionChains(self).send_keys(*keys).perform()
+
+    def picture(self, name: str) -> None:
+        """Checks that the page needs no horizontal scrolling. With RECORD=1, also replaces
+        the screenshot of this name, if docs/how-to/web-ui.md has one."""
+        assert self.execute_script("return document.documentElement.scrollWidth <= innerWidth")
+        path = os.path.join(ROOT, "docs", "images", "ui-%s.png" % name)
+        if os.environ.get("RECORD") and os.path.exists(path):
+            self.save_screenshot(path)
+
+    def faults(self) -> list[str]:
+        """Returns the browser's JavaScript exceptions and Content Security Policy violations."""
+        return [line["message"] for line in self.get_log("browser") if line["source"] != "network"]
+
+
+OPERATOR_PAGES = ["Try it", "Deploy", "Connect applications", "Handle an incident", "Upgrade"]
+
+
+@contextlib.contextmanager
+def browse(directory: os.PathLike[str]) -> Iterator[Browser]:
+    """Serves a directory with the manual's own command, on a free port, and yields a browser."""
+    command = blocks("README.md")["manual"].replace("8000", "0")
+    command = command.replace("/usr/share/doc/proconsul/html", str(directory))
+    with tempfile.NamedTemporaryFile(suffix=".log") as log, Process(
+        "the web server", ["env", "PYTHONUNBUFFERED=1", *command.split()], log.name
+    ) as server:
+        found = wait_for("its port", lambda: re.search(r"on (\S+) port (\d+) ", server.log()))
+        with Browser(found[1], int(found[2])) as browser:
+            yield browser
+
+
+def check_in_browser(directory: os.PathLike[str]) -> None:
+    with browse(directory) as browser:
+        browser.screen(1400, 900)
+        browser.click(selector=".md-search__input")
+        browser.sees("Type to start searching", ".md-search-result__meta")
+        browser.type("host-cannot-connect")
+        remedy = ":first-child > [href$='#an-agent-cannot-reach-the-servers']"
+        browser.click(selector=".md-search-result__item" + remedy)
+        browser.sees("An agent cannot reach the servers", ":target")
+
+        links = ".md-nav--primary > ul > li > a"
+        assert [text.strip() for text in browser.texts(links)[1:6]] == OPERATOR_PAGES
+        pages = [
+            link.get_attribute("href") for link in browser.find_elements("css selector", links)
+        ]
+        browser.screen(390, 800)
+        for page in pages:
+            browser.get(page)
+            assert browser.execute_script("return document.documentElement.scrollWidth") <= 390
+        # The browser cannot reach any other host, so it would have logged a request to one.
+        assert browser.get_log("browser") == []

@@ -1,0 +1,62 @@
+"""Runs `proconsul doctor` for its tests."""
+import json
+from typing import Any
+
+from harness.acl import MASTER, settings
+from harness.agent import Agent, Config
+from harness.topics.patroni_records import MemberRecords
+from harness.waiting import wait_for
+
+
+def acl(**tokens: str) -> Config:
+    """Returns ACL settings about which doctor has no complaint."""
+    return settings(dict.fromkeys(("initial_management", "agent", "dns"), MASTER) | tokens)
+
+
+def run_doctor(host: Agent, query: str = "settle=0s", token: str | None = None) -> Any:
+    return host.call("GET", "/v1/operator/doctor?stale&" + query, timeout=180, token=token)
+
+
+def findings(host: Agent, omitted: str | None = "disk-slow", **options: Any) -> dict[str, Any]:
+    """Returns {code: finding}. By default, a slow disk is left out, because a busy test machine has
+    one."""
+    return {
+        one["Code"]: one
+        for one in run_doctor(host, **options)["Findings"]
+        if one["Code"] != omitted
+    }
+
+
+def finds(
+    host: Agent, codes: str, seconds: float = 60, exactly: bool = True, token: str | None = None
+) -> dict[str, Any]:
+    """Waits until doctor has the findings with the space-separated `codes`, and returns them."""
+    found: dict[str, Any] = {}
+
+    def has() -> bool:
+        found.clear()
+        found.update(findings(host, "disk-slow" if exactly else None, token=token))
+        return set(codes.split()) == set(found) if exactly else set(codes.split()) <= set(found)
+
+    try:
+        wait_for("the findings %r" % codes, has, seconds)
+    except AssertionError:
+        print(json.dumps(found, indent=1))
+        raise
+    assert all(one["Summary"].endswith(".") and one["Advice"] for one in found.values())
+    return found
+
+
+def pair(server: Agent, scope: str) -> tuple[MemberRecords, MemberRecords]:
+    """Returns the primary and the replica of a new, healthy Patroni cluster."""
+    primary = MemberRecords(server, scope, 1, "primary")
+    primary.lead()
+    return primary, MemberRecords(server, scope, 2)
+
+
+def remove(*members: MemberRecords) -> None:
+    """Removes the cluster of these members, as `patronictl remove` does."""
+    members[0].write("kv/%s/initialize" % members[0].prefix)
+    assert members[0].server.request("DELETE", "/v1/kv/%s/?recurse" % members[0].prefix)[0] == 200
+    for member in members:
+        member.write("catalog/deregister", Node=member.node)

@@ -1,0 +1,50 @@
+"""Runs `proconsul site`, and makes the agents of a test site use the files that it generates."""
+import os
+import pathlib
+import subprocess
+from collections.abc import Iterable
+
+from harness.agent import Agent
+from harness.process import run_program
+from harness.site import Site
+from harness.sources import BINARY
+
+SERVERS = "s1=10.0.0.1,s2=10.0.0.2,s3=10.0.0.3"
+
+Path = str | os.PathLike[str]
+
+
+def site(directory: Path, *arguments: Path) -> "subprocess.CompletedProcess[str]":
+    return run_program([BINARY, "site", *arguments], cwd=directory, umask=0)
+
+
+def succeed(directory: Path, arguments: str) -> str:
+    done = site(directory, *arguments.split())
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def tree(directory: pathlib.Path) -> dict[str, str | bool]:
+    return {
+        str(path.relative_to(directory)): path.is_file() and path.read_text()
+        for path in directory.rglob("*")
+    }
+
+
+def listed(agents: Iterable[Agent]) -> str:
+    """Returns the value of an option such as -database."""
+    return ",".join("%s=%s" % (agent.name, agent.address) for agent in agents)
+
+
+def create(target: Site, options: str = "") -> pathlib.Path:
+    """Runs `proconsul site create` for the servers of a site that has not started, and returns the
+    generated directory. The site's requests then use the management token. The agents that the site
+    has by now use their hosts' files, so `options` or a `site add` must name its client agents."""
+    path = pathlib.Path(target.dir, "site")
+    words = f"create -server {listed(target.servers)} -config-dir {path} -data-dir {path}-data"
+    command = [target.binary, "site", *words.split(), *options.split()]
+    run_program(command, cwd=target.dir, check=True)
+    target.token = (path / "management.token").read_text().strip()
+    for agent in target.servers + target.agents:
+        agent.config_dir = path / "hosts" / agent.name
+    return path

@@ -1,8 +1,9 @@
 /* Runs thousands of client agents in one process, for tests/bench/overload:
  *
- *   bench_agents CA_FILE GOSSIP_KEY SERVER_IP... < AGENTS
+ *   bench_agents RELAYS CA_FILE GOSSIP_KEY SERVER_IP... < AGENTS
  *
- * Each input line is "NAME IP TOKEN RELAYS". An agent whose RELAYS is 1 serves HTTP on port 8500.
+ * Each input line is "NAME IP TOKEN RELAYS". The process runs the agents whose RELAYS equals its
+ * argument. If that is 1, they serve HTTP on port 8500.
  *
  * The choice of servers, TLS, the certificate requests and the relay are the program's own modules.
  * This file replaces daemon/client/client.c. It sends heartbeats and the two blocking queries that
@@ -15,6 +16,9 @@
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/epoll.h>
+#include <sys/syscall.h>
+#include <unistd.h>
 
 #include "server/api/http/http.h"
 #include "server/base/json.h"
@@ -39,6 +43,7 @@ enum {
     BENCH_SERVERS_MAX = 9,
     BENCH_STARTING_MAX = 10, /* No agent starts while this many lack a fit server. */
     BENCH_REPORT_MS = 20,
+    BENCH_EVENTS_MAX = 4,
     /* The remaining values are those of a client agent with the default configuration. */
     BENCH_TICK_MS = 1000,
     BENCH_HEARTBEAT_MS = 1500,
@@ -71,6 +76,7 @@ static struct {
     struct member servers[BENCH_SERVERS_MAX];
     size_t server_count;
     struct bench_agent *agents[BENCH_AGENTS_MAX];
+    size_t site_size; /* includes the agents of the other process */
     size_t agent_count, started_count, fit_count;
 } bench;
 
@@ -80,6 +86,24 @@ static void require(bool condition, const char *problem)
         (void)fprintf(stderr, "bench_agents: %s\n", problem);
         exit(2);
     }
+}
+
+/* --- the replacements for libuv's wait ---
+ *
+ * A real agent does not wait for the handshakes of the others before it runs its timers. Each event
+ * loop iteration therefore gets only a few events. */
+
+int epoll_pwait(int fd, struct epoll_event *events, int count, int timeout_ms, const sigset_t *mask)
+{
+    if (count > BENCH_EVENTS_MAX) {
+        count = BENCH_EVENTS_MAX;
+    }
+    return (int)syscall(SYS_epoll_pwait, fd, events, count, timeout_ms, mask, _NSIG / 8);
+}
+
+int epoll_wait(int fd, struct epoll_event *events, int count, int timeout_ms)
+{
+    return epoll_pwait(fd, events, count, timeout_ms, NULL);
 }
 
 /* --- the replacements for membership.h, in which all servers are alive --- */
@@ -225,7 +249,7 @@ static void agent_on_tick(uv_timer_t *timer)
     blocking_query_tick(&agent->node);
     blocking_query_tick(&agent->ties);
 #ifndef BENCH_VERSION_0_8
-    upstream_set_agent_count(agent->upstream, bench.agent_count);
+    upstream_set_agent_count(agent->upstream, bench.site_size);
     if (upstream_take_refusal(agent->upstream)) {
         client_certificate_note_refusal(&agent->certificate);
     }
@@ -318,7 +342,7 @@ static void bench_on_timer(uv_timer_t *timer)
     }
 }
 
-static void bench_read_agents(void)
+static void bench_read_agents(const char *wanted)
 {
     char line[1024];
     char token[256];
@@ -328,13 +352,18 @@ static void bench_read_agents(void)
         struct bench_agent *agent = calloc(1, sizeof(*agent));
 
         require(agent != NULL && bench.agent_count < BENCH_AGENTS_MAX, "too many agents");
-        bench.agents[bench.agent_count++] = agent;
         require(sscanf(line, "%63s %63s %255s %1s", agent->name, agent->address, token, relays) ==
                         4 &&
                     slice_copy_text(slice_from_text(token), agent->config.acl.tokens[ACL_USE_AGENT],
                                     ACL_SECRET_BYTES_MAX + 1),
                 "a malformed line");
         agent->relays = relays[0] == '1';
+        bench.site_size++;
+        if (strcmp(relays, wanted) == 0) {
+            bench.agents[bench.agent_count++] = agent;
+        } else {
+            free(agent);
+        }
     }
 }
 
@@ -343,11 +372,11 @@ int main(int argc, char **argv)
     struct errmsg err;
     uv_timer_t timer;
 
-    require(argc > 3 && argc - 3 <= BENCH_SERVERS_MAX,
-            "usage: bench_agents CA_FILE GOSSIP_KEY SERVER_IP... < AGENTS");
-    bench.ca_file = argv[1];
-    require(json_base64_decode(&bench.gossip_key, slice_from_text(argv[2]), &err), err.text);
-    for (int i = 3; i < argc; i++) {
+    require(argc > 4 && argc - 4 <= BENCH_SERVERS_MAX,
+            "usage: bench_agents RELAYS CA_FILE GOSSIP_KEY SERVER_IP... < AGENTS");
+    bench.ca_file = argv[2];
+    require(json_base64_decode(&bench.gossip_key, slice_from_text(argv[3]), &err), err.text);
+    for (int i = 4; i < argc; i++) {
         struct member *server = &bench.servers[bench.server_count++];
 
         server->id = random_uuid();
@@ -355,7 +384,7 @@ int main(int argc, char **argv)
         server->server_port = BENCH_SERVER_PORT;
         (void)snprintf(server->address, sizeof(server->address), "%s", argv[i]);
     }
-    bench_read_agents();
+    bench_read_agents(argv[1]);
     (void)signal(SIGPIPE, SIG_IGN);
     log_level_set(LOG_ERROR);
     (void)uv_timer_init(uv_default_loop(), &timer);

@@ -1,5 +1,5 @@
-"""The scenes of the benchmark `readers`. Each takes a harness.topics.readers.Readers, the primary and the
-replicas, and ends its own fault."""
+"""The scenes of the benchmark `readers`. Each takes a harness.topics.readers.Readers, the primary
+and the replicas, and ends its own fault."""
 import contextlib
 import time
 

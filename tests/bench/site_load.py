@@ -27,7 +27,7 @@ LOOKUP_INTERVAL_S = 2  # PgBouncer's dns_max_ttl
 POSTGRES_PORT, API_PORT = 5432, 18008  # of the first cluster on a host
 
 
-class Member:
+class SimulatedMember:
     """One member of a Patroni cluster. It keeps one connection to its agent. Like Patroni, it
     writes a key only if the value has changed."""
 
@@ -241,7 +241,7 @@ class SiteLoad:
         """Starts clusters until there are `count`. All agents must be running."""
         for cluster in range(len(self.members) // MEMBERS, count):
             for number, agent in enumerate(self.hosts_of(cluster)):
-                member = Member(self, agent, cluster, number == 0)
+                member = SimulatedMember(self, agent, cluster, number == 0)
                 listener = socket.create_server((agent.address, member.api_port))
                 self.stack.enter_context(listener)
                 # The check's request is then there when the connection is accepted.

@@ -43,7 +43,7 @@ def assignments(name):
     return "".join(re.findall(r"(?m)^(?:cd |export |old=).*\n", block(name)))
 
 
-class Host(GuideHost):
+class MaintainedHost(GuideHost):
     def mounts(self):
         return super().mounts() | self.owner.programs
 
@@ -54,7 +54,7 @@ class Host(GuideHost):
 class MaintainedSite(GuideSite):
     """`scope` is the cluster that the application uses, and that runs on the "db" hosts."""
 
-    host_class = Host
+    host_class = MaintainedHost
 
     def __init__(self, programs):
         super().__init__()

@@ -59,8 +59,9 @@ set(THREADED "^test_(wal|kv_store|dns|server)")
 string(CONCAT NOT_UNDER_TSAN "^test_(dns_(cache|classes|primary|resolver)|wal_damage|"
                              "server_(http_(gzip|listing|stream)|repair|mirror_feed|consensus_unknown))$")
 # These tests compute for so long under ASan that CI has no time to repeat them.
-string(CONCAT SLOW_UNDER_ASAN "^test_(dns_(cache|primary)|patroni_index|"
-                              "server_(http_(gzip|listing)|mirror_feed|snapshot))$")
+string(CONCAT SLOW_UNDER_ASAN "^test_(dns_(cache|primary|resolver)|patroni_index|wal_damage|"
+                              "state_(authorize|random)|"
+                              "server_(http_(gzip|listing|stream)|mirror_feed|snapshot))$")
 foreach(path IN LISTS UNIT_TESTS)
   get_filename_component(name ${path} NAME_WE)
   set(options "")

@@ -38,7 +38,8 @@ static void consensus_on_raft(struct consensus *consensus, raft_id from, struct 
         log_write(LOG_WARN, CONSENSUS_LOG, "dropped a malformed Raft message");
         return;
     }
-    if (consensus->rejoin.active || !consensus_catch_up_accepts(consensus, &message)) {
+    if (consensus->rejoin.active || !consensus_catch_up_accepts(consensus, &message) ||
+        consensus_conflict_withholds_vote(consensus, &message)) {
         return;
     }
     if (message.type == RAFT_TIMEOUT_NOW) {

@@ -31,7 +31,12 @@
 #define CONFLICT_CAUSE "a majority of the servers follows a leader that contradicts the Raft log"
 #define CONFLICT_SEE "see docs/how-to/recovery.md#lost-writes"
 
-enum { CONFLICT_LOG_MS = 60 * 1000 }; /* The interval between log messages about a conflict. */
+enum {
+    CONFLICT_LOG_MS = 60 * 1000, /* The interval between log messages about a conflict. */
+    /* A rejected leader gets no pre-vote for this many election timeouts. This server campaigns
+     * within two. The refusal ends, because no other server may be able to win. */
+    CONFLICT_WITHHOLD_ELECTIONS = 3,
+};
 
 /* --- the file --- */
 
@@ -99,6 +104,19 @@ bool consensus_conflict_is_known(const struct consensus *consensus,
     return (message->type == RAFT_APPEND_REQUEST || message->type == RAFT_SNAPSHOT_REQUEST) &&
            message->from == consensus->conflict.leader &&
            message->term == consensus->conflict.term && message->term >= consensus->term;
+}
+
+bool consensus_conflict_withholds_vote(const struct consensus *consensus,
+                                       const struct raft_message *message)
+{
+    const struct consensus_conflict *conflict = &consensus->conflict;
+    const uint64_t election_ms =
+        CONSENSUS_ELECTION_MS * (uint64_t)consensus->options.raft_multiplier;
+
+    return message->type == RAFT_PRE_VOTE_REQUEST && message->from == conflict->leader &&
+           message->last_term == conflict->term &&
+           duration_since_ms(conflict->rejected_ms, consensus_now_ms(consensus)) <
+               CONFLICT_WITHHOLD_ELECTIONS * election_ms;
 }
 
 void consensus_conflict_rejected(struct consensus *consensus, const struct raft_event *event)

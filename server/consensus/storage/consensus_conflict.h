@@ -22,6 +22,11 @@ void consensus_conflict_open(struct consensus *consensus);
  * office that can commit nothing. */
 bool consensus_conflict_is_known(const struct consensus *consensus,
                                  const struct raft_message *message);
+/* Returns whether `message` asks for a pre-vote for a log that this server has recently rejected.
+ * The caller must then drop it. A rejected leader with a short election timeout would otherwise win
+ * every election, and commit nothing. Borrows `message`. */
+bool consensus_conflict_withholds_vote(const struct consensus *consensus,
+                                       const struct raft_message *message);
 /* Records that the message of `event`, which is borrowed, has been rejected. */
 void consensus_conflict_rejected(struct consensus *consensus, const struct raft_event *event);
 /* Passes the position of server `from` to the Raft core. Borrows `position`. */

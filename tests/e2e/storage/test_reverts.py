@@ -111,7 +111,7 @@ def test_a_server_that_has_lost_writes_keeps_its_files_and_follows_the_majority(
 def test_a_majority_replaces_a_leader_that_contradicts_it():
     """The intact server has the latest term and the longest log, so it wins the first election
     after its return. The others once rejected its entries but accepted its heartbeats, and no write
-    succeeded again."""
+    succeeded again. They also elected it again each time that it had stepped down."""
     with Site(3, QUICK_PROMOTION, namespaces=True) as site:
         with setting_up():
             site.wait_members()
@@ -128,9 +128,10 @@ def test_a_majority_replaces_a_leader_that_contradicts_it():
             for number in range(200):
                 intact.store("other", str(number))
             revert_disk(reverted, copy)
-            # Their longer timeouts let the intact server campaign first.
-            behind.extra |= LONG_WAIT
-            reverted.extra |= LONG_WAIT
+            # Their longer timeouts let the intact server campaign first, also after it has
+            # stepped down.
+            for server in (behind, reverted):
+                server.extra |= {"performance": {"raft_multiplier": 6}}
             leader = elect_without(site, intact)
             assert acquire(leader, "db-2")
 

@@ -256,6 +256,9 @@ class SiteLoad:
         """Makes each host without a database look up a cluster's names, as PgBouncer does."""
         for number, agent in enumerate(self.hosts[self.host_groups * MEMBERS :]):
             scope = "pg%d" % (number % self.host_groups)
+            # The agent's server may not have the last registrations yet.
+            errors = (loads.LoadError, OSError)
+            wait_for("the names", lambda: look_up(agent, scope) is None, errors=errors)
             self.repeat(lambda agent=agent, scope=scope: look_up(agent, scope), LOOKUP_INTERVAL_S)
 
     def healthy(self):

@@ -134,7 +134,7 @@ def test_an_overdue_backup(tmp_path):
 
 def test_packet_loss():
     with lossy.running_site(1) as site, lossy.cycling(site):
-        assert "packet-loss" not in findings(site.servers[0])
+        assert "packet-loss" not in findings(site.servers[0], omitted=())
         lossy.drop(site, 30)
         wait_for(
             "a warning", lambda: "packets from a peer are being lost" in site.agents[0].log(), 120

@@ -16,6 +16,7 @@ TTL_S = 15
 def running_job(host, directory, holders=1, then="exit"):
     """Yields the command's process once its job runs. On SIGTERM, the job creates `stopped` and
     runs `then`."""
+    host.site.wait_members()  # The session needs the node's serfHealth check.
     job = "trap 'touch stopped; %s' TERM; touch started; while sleep 0.1; do :; done" % then
     address = "%s:%d" % (host.address, HTTP_PORT)
     command = [BINARY, "lock", "-http-addr", address, "-n", str(holders), "job", job]
@@ -39,7 +40,6 @@ def delete_the_key(server):
 def test_the_job_is_stopped_when_the_lock_is_lost(tmp_path, lose, holders):
     """Regression test: the holder of a semaphore ran on for a TTL after the end of its session."""
     with Site(size=1) as site:
-        site.wait_members()
         with running_job(site.servers[0], tmp_path, holders) as process:
             lose(site.servers[0])
             process.wait_exit(1, 60)
@@ -58,7 +58,6 @@ def test_the_status_is_a_failure_after_the_loss_of_the_agent(tmp_path):
 @pytest.mark.deep
 def test_a_job_that_ignores_sigterm_is_killed(tmp_path):
     with Site(size=1) as site:
-        site.wait_members()
         with running_job(site.servers[0], tmp_path, then=":") as process:
             destroy_the_session(site.servers[0])
             process.wait_exit(1, 60)

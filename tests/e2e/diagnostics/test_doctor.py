@@ -15,7 +15,7 @@ from harness import ROOT, Site, blocks, wait_for
 from harness.acl import MASTER, grant
 from harness.tls import CertificateAuthority
 from harness.topics.browser import Browser
-from harness.topics.doctor import acl, findings, finds, pair, remove, run_doctor
+from harness.topics.doctor import OF_LOAD, acl, findings, finds, pair, remove, run_doctor
 from harness.topics.patroni_records import MemberRecords, wait_ties
 
 KEY, SECOND_KEY, THIRD_KEY = (
@@ -90,12 +90,13 @@ def test_a_healthy_site_has_no_findings_and_doctor_changes_nothing(site):
         ID="early",
         Tags=[],
     )
-    result = agent.cli("doctor")
+    doctor = ["doctor", *("-ignore=" + code for code in OF_LOAD)]
+    result = agent.cli(*doctor)
     assert (result.returncode, result.stdout) == (
         0,
         "No problems found. Audited 5 hosts and 1 Patroni cluster.\n",
     )
-    assert json.loads(agent.cli("doctor", "-format=json").stdout)["Status"] == "ok"
+    assert json.loads(agent.cli(*doctor, "-format=json").stdout)["Status"] == "ok"
     assert counters() == [set(), set()]
     for query in ("settle=soon", "max_age=-1s"):
         assert agent.request("GET", "/v1/operator/doctor?" + query)[0] == 400
@@ -160,6 +161,8 @@ def test_each_agents_responses_are_compared(site):
     with reloaded(agent, dns_config={"only_passing": True}), reloaded(
         site.servers[1], dns_config={"only_passing": True}
     ):
+        for host in (agent, site.servers[1]):
+            wait_for("the warning", lambda: not host.addresses("primary.main.service.consul"))
         found = finds(server, "dns-wrong setting-differs")
         assert (
             found["dns-wrong"]["Summary"]

@@ -114,7 +114,7 @@ def test_a_token_is_reported_in_the_last_tenth_of_its_life_and_at_most_30_days_a
 @pytest.mark.system
 def test_no_server_may_fail_while_the_certificate_of_one_has_expired(tmp_path):
     settings = CertificateAuthority(tmp_path).settings(True)
-    with Site(3, settings | acl(), prepare=shims.preload_clock) as site:
+    with Site(3, settings | acl(), parent_dir="/dev/shm", prepare=shims.preload_clock) as site:
         leader = site.wait_leader()
         expired = site.others(leader)[0]
         token = grant(leader, 'operator = "read"')
@@ -137,6 +137,7 @@ def test_a_former_primary_is_in_the_history_until_it_reports(server):
     old.expire()
     new.lead()
     new.report("primary", **LEADER)
+    new.register("primary")
     wait_for("the period", lambda: kinds(old) == ["failover", "former-primary"], 60)
     old.start("replica")
     wait_for("its end", lambda: "OutageSeconds" in incidents(server, "former")[-1], 60)

@@ -69,7 +69,7 @@ def series(server, name):
 
 @pytest.fixture(name="one")
 def start_server():
-    with Site(1, {"ui": True, **TELEMETRY}) as cluster:
+    with Site(1, {"ui": True, **TELEMETRY}, parent_dir="/dev/shm") as cluster:
         server = cluster.servers[0]
         wait_for("the rule", lambda: series(server, "primary_follows_lock") == ["1"], 60)
         yield server

@@ -1,7 +1,7 @@
 """Tests that a server whose allocation fails reaches the same state as the others.
 
 tests/allocations/replay.c tries every allocation. These tests show the retry in a running site."""
-from harness import Site, wait_for
+from harness import PATIENT, Site, wait_for
 from harness.topics.shims import preload_allocator
 
 NODE = {"Node": "app", "Address": "192.0.2.1"}
@@ -38,7 +38,7 @@ def test_a_lock_that_depends_on_a_session_check_is_released():
     """Regression test: a definition that could not be parsed counted as naming no session, and one
     server kept the lock."""
     check = {"Name": "gate", "Type": "session", "Definition": {"SessionName": "gatekeeper"}}
-    site = Site(3)
+    site = Site(3, PATIENT)
     triggers = {server: preload_allocator(server, '"gatekeeper"') for server in site.servers}
     with site:
         leader = site.wait_leader()

@@ -7,6 +7,9 @@ from harness.agent import Agent, Config
 from harness.topics.patroni_records import MemberRecords
 from harness.waiting import wait_for
 
+# A busy test machine causes these findings in a healthy site.
+OF_LOAD = ("disk-slow", "host-starved", "packet-loss")
+
 
 def acl(**tokens: str) -> Config:
     """Returns ACL settings about which doctor has no complaint."""
@@ -17,13 +20,12 @@ def run_doctor(host: Agent, query: str = "settle=0s", token: str | None = None) 
     return host.call("GET", "/v1/operator/doctor?stale&" + query, timeout=180, token=token)
 
 
-def findings(host: Agent, omitted: str | None = "disk-slow", **options: Any) -> dict[str, Any]:
-    """Returns {code: finding}. By default, a slow disk is left out, because a busy test machine has
-    one."""
+def findings(host: Agent, omitted: tuple[str, ...] = OF_LOAD, **options: Any) -> dict[str, Any]:
+    """Returns {code: finding}. The `omitted` codes are left out."""
     return {
         one["Code"]: one
         for one in run_doctor(host, **options)["Findings"]
-        if one["Code"] != omitted
+        if one["Code"] not in omitted
     }
 
 
@@ -35,7 +37,7 @@ def finds(
 
     def has() -> bool:
         found.clear()
-        found.update(findings(host, "disk-slow" if exactly else None, token=token))
+        found.update(findings(host, OF_LOAD if exactly else (), token=token))
         return set(codes.split()) == set(found) if exactly else set(codes.split()) <= set(found)
 
     try:

@@ -49,14 +49,16 @@ static void a_punctual_heartbeat_waits_for_a_bounded_time(void **state)
     uint64_t longest_ms = 0;
 
     (void)state;
-    for (int i = 0; i < 10; i++) {
+    /* A heartbeat shares the packet of any periodic message. The pauses differ, because equal ones
+     * could end just before such a message each time. */
+    for (uint64_t pause_ms = 100; pause_ms <= HEARTBEAT_INTERVAL_MS; pause_ms += 100) {
         const uint64_t delay_ms =
             relay_ms(cluster, other_follower(cluster), CONSENSUS_AGENT_SYNCED);
 
         if (delay_ms > longest_ms) {
             longest_ms = delay_ms;
         }
-        cluster_run(cluster, HEARTBEAT_INTERVAL_MS);
+        cluster_run(cluster, pause_ms);
         assert_false(consensus_agent_is_silent(other_follower(cluster), NODE));
     }
     assert_in_range(longest_ms, CONSENSUS_IDLE_HEARTBEAT_MS + 100, RELAY_MS_MAX);

@@ -32,6 +32,8 @@ def start_consul_agent(site):
     agent.binary = CONSUL
     agent.start()
     site.wait_members()
+    # Consul 1.8 starts in its legacy ACL mode, in which the servers resolve no token for it.
+    wait_for("the agent to accept the token", lambda: agent.get_json("/v1/agent/self"))
     return agent
 
 

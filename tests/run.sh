@@ -2,7 +2,8 @@
 # Installs what is missing, builds the program, and runs the tests that have one label:
 #   sh tests/run.sh             unit tests, recordings, simulators and a real failover; 5 minutes
 #   sh tests/run.sh --system    end-to-end tests and ASan; needs root
-#   sh tests/run.sh --deep      the slowest tests, TSan, fuzzers and mutants; needs root
+#   sh tests/run.sh --deep      the slowest end-to-end tests, more seeds, and mutants; needs root
+#   sh tests/run.sh --analysis  repeats under the sanitizers, fuzzers and clang-tidy; needs root
 #   sh tests/run.sh --release   real Consul and the release files; needs root
 #   sh tests/run.sh --consul    only the tests with real Consul, from CONSUL_BINARY; needs root
 # Further arguments go to ctest, as in `sh tests/run.sh -R patroni`. The last line of the output is
@@ -52,12 +53,12 @@ require_privileges() {
 
 label=default
 case ${1:-} in
---system | --deep | --release | --consul)
+--system | --deep | --analysis | --release | --consul)
     label=${1#--}
     shift
     ;;
 '' | -[A-Zj]*) ;;
-*) fail "usage: run.sh [--system | --deep | --release | --consul] [-R PATTERN]" ;;
+*) fail "usage: run.sh [--system | --deep | --analysis | --release | --consul] [-R PATTERN]" ;;
 esac
 
 packages="$(build_packages) $packages_default"
@@ -71,7 +72,8 @@ else
     command -v npm >/dev/null || packages="$packages nodejs npm"
     [ $label = system ] || packages="$packages $packages_deep"
     [ $label != deep ] || packages="$packages $packages_drivers"
-    [ $label != deep ] || targets="all sim_mutants proconsul_mutants replay_allocations"
+    [ $label != deep ] || targets="programs sim_mutants proconsul_mutants"
+    [ $label != analysis ] || targets="all replay_allocations"
 fi
 
 log=build/$preset/setup.log

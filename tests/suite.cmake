@@ -1,5 +1,5 @@
-# Registers all tests with CTest. Each test has one of the labels default, system, deep and release,
-# which docs/internals/testing.md describes. tally.py explains the label uncounted.
+# Registers all tests with CTest. Each test has one of the labels default, system, deep, analysis
+# and release, which docs/internals/testing.md describes. tally.py explains the label uncounted.
 
 # Debian's Python modules are installed for /usr/bin/python3, which may not be first in the PATH.
 find_program(PYTHON python3 HINTS /usr/bin REQUIRED)
@@ -46,9 +46,8 @@ proconsul_test(includes default COMMAND ${PYTHON} tests/check_includes.py)
 proconsul_test(docs default COMMAND ${PYTHON} tests/check_docs.py)
 proconsul_test(lint_python system COST 300 COMMAND ${NICE} sh tests/lint/python.sh)
 proconsul_test(lint_javascript system COMMAND sh tests/lint/javascript.sh)
-set(tidy ${NICE} sh tests/lint/c.sh tidy ${PROJECT_BINARY_DIR})
-proconsul_test(tidy deep COST 500 COMMAND ${tidy} 15000)
-proconsul_test(tidy_long release uncounted COST 500 COMMAND ${tidy} 60000)
+proconsul_test(tidy analysis COST 500
+               COMMAND ${NICE} sh tests/lint/c.sh tidy ${PROJECT_BINARY_DIR} 60000)
 
 # --- unit tests ---
 # These tests need namespaces or socket filters.
@@ -74,19 +73,19 @@ foreach(path IN LISTS UNIT_TESTS)
     proconsul_test(${name} system ${options} COMMAND ${name})
   else()
     proconsul_test(${name} default ${options} COMMAND ${name})
-    # The default tests run without optimization, and the deep tests with it.
-    proconsul_test(optimized_${name} deep uncounted ${options} COMMAND ${name})
+    # The default tests run without optimization, which can hide undefined behavior.
+    proconsul_test(optimized_${name} analysis uncounted ${options} COMMAND ${name})
   endif()
   list(APPEND asan_targets ${name})
   set(asan_label system)
   if(name MATCHES ${SLOW_UNDER_ASAN})
-    set(asan_label deep)
+    set(asan_label analysis)
   endif()
   proconsul_test(asan_${name} ${asan_label} uncounted ${options} NEEDS build_asan
                  COMMAND ${BUILDS}/asan/tests/${name})
   if(name MATCHES ${THREADED} AND NOT name MATCHES ${NOT_UNDER_TSAN})
     list(APPEND tsan_targets ${name})
-    proconsul_test(tsan_${name} deep uncounted ${options} NEEDS build_tsan
+    proconsul_test(tsan_${name} analysis uncounted ${options} NEEDS build_tsan
                    COMMAND env TSAN_OPTIONS=suppressions=${CMAKE_CURRENT_SOURCE_DIR}/tsan.supp
                            ${BUILDS}/tsan/tests/${name})
   endif()
@@ -97,11 +96,11 @@ proconsul_fixture(build_tsan COMMAND ${NICE} sh tests/build.sh tsan ${tsan_targe
 
 # --- simulators and the model ---
 function(proconsul_simulation name label simulator)
-  proconsul_test(${name} ${label} COMMAND ${simulator} ${ARGN})
+  proconsul_test(${name} ${label} COMMAND ${NICE} $<TARGET_FILE:${simulator}> ${ARGN})
 endfunction()
 
 function(proconsul_asan_simulation name simulator)
-  proconsul_test(asan_${name} deep uncounted NEEDS build_asan
+  proconsul_test(asan_${name} analysis uncounted NEEDS build_asan
                  COMMAND ${NICE} ${BUILDS}/asan/tests/${simulator} ${ARGN})
 endfunction()
 
@@ -191,11 +190,10 @@ proconsul_test(guarantees deep COST 500 COMMAND ${PYTHON} tests/sim/mutants/run 
 proconsul_fixture(build_fuzz COMMAND ${NICE} sh tests/build.sh fuzz fuzzers)
 foreach(source IN LISTS FUZZ_TARGETS)
   get_filename_component(name ${source} NAME_WE)
-  set(fuzz sh tests/fuzz/run.sh ${BUILDS}/fuzz/tests/${name})
-  proconsul_test(${name} deep NEEDS build_fuzz COMMAND ${fuzz} 5)
-  proconsul_test(${name}_long release uncounted NEEDS build_fuzz COMMAND ${fuzz} 30)
+  proconsul_test(${name} analysis NEEDS build_fuzz
+                 COMMAND sh tests/fuzz/run.sh ${BUILDS}/fuzz/tests/${name} 30)
   # A fuzzer runs for a fixed time, so it needs a whole core. run.sh counts four jobs for each.
-  set_tests_properties(${name} ${name}_long PROPERTIES PROCESSORS 4)
+  set_tests_properties(${name} PROPERTIES PROCESSORS 4)
 endforeach()
 
 # --- recordings of Consul 1.8.7 ---
@@ -203,7 +201,7 @@ set(CASES tests/conformance)
 function(proconsul_recording name label runner)
   proconsul_test(recorded_${name} ${label} COST 70
                  COMMAND ${PYTHON} ${CASES}/${runner} --binary ${PROGRAM} ${ARGN})
-  set(asan_label deep)
+  set(asan_label analysis)
   if(label STREQUAL default)
     set(asan_label system)
   endif()
@@ -242,7 +240,7 @@ proconsul_recording(cli system run-cli)
 set(RECORDING_PROGRAM $<TARGET_FILE:proconsul_recording>)
 # Runs a command, and makes each allocation fail in the log entries that its servers have applied.
 function(proconsul_allocation_test name)
-  proconsul_test(allocations_${name} deep uncounted COST 200
+  proconsul_test(allocations_${name} analysis uncounted COST 200
                  COMMAND sh tests/allocations/run.sh $<TARGET_FILE:replay_allocations> ${ARGN})
   set_tests_properties(allocations_${name} PROPERTIES ENVIRONMENT PROCONSUL_BINARY=${RECORDING_PROGRAM})
 endfunction()
@@ -264,8 +262,11 @@ endforeach()
 string(CONCAT SLOW_FILES "/test_(acl|container|datacenters|demo|disk|doctor|explain|failure_detection|"
               "cluster|fleet|growth|harness|linearizable|network|package|patroni|pause|soak|tls|tutorial|upgrade|"
               ".*guides?)[.]py$")
-# CI repeats these files under ASan and UBSan: keys, sessions, DNS, agents and restarts. The deep
-# tests repeat the other end-to-end tests, except those in NOT_UNDER_ASAN.
+# The deep or release tests of these files take ten minutes or more.
+string(CONCAT SLOWEST_FILES "/test_(ansible.*|container|etcd_guide|migration_guide|prediction_live|"
+              "release_files|schedules)[.]py$")
+# CI repeats these files under ASan and UBSan: keys, sessions, DNS, agents and restarts. The label
+# analysis repeats the other end-to-end tests, except those in NOT_UNDER_ASAN.
 string(CONCAT ASAN_IN_CI "/test_(cluster|session_moves|client_dns|dns_decoder|primary_name|"
               "agent|client_agent|restart|archive)[.]py$")
 # These files measure memory, replace the allocator, depend on the speed of the program, or do not
@@ -277,6 +278,8 @@ set(NEEDS_harness_system build_asan)
 set(NEEDS_e2e_dns_recipes_system unpack_resolvers)
 set(NEEDS_e2e_container_deep bare_root)
 set(NEEDS_e2e_package_deep bare_root)
+set(NEEDS_release_release_files build_dist bare_root)
+set(NEEDS_release_static build_dist)
 
 # Sets `labels` to the labels of the tests in a file, which conftest.py derives from their markers.
 # test_runner.py fails if the two disagree, so no test can be left out.
@@ -309,17 +312,17 @@ foreach(path IN LISTS PYTEST_FILES)
     if(path MATCHES ${SLOW_FILES})
       set(cost 100)
     endif()
-    set(needs ${NEEDS_${name}})
+    if(path MATCHES ${SLOWEST_FILES} AND label MATCHES "deep|release")
+      set(cost 400)
+    endif()
     if(path MATCHES "^release/")
       string(REGEX REPLACE "_release$" "" name ${name})
-      set(needs build_dist bare_root)
     endif()
+    set(needs ${NEEDS_${name}})
     proconsul_test(${name} ${label} COST ${cost} NEEDS ${needs}
                    COMMAND ${PYTEST} tests/${path} --label=${label})
-    if(label STREQUAL release)
-      set_tests_properties(${name} PROPERTIES PROCESSORS 3) # Each runs a whole site.
-    elseif(path MATCHES "^e2e/" AND NOT path MATCHES ${NOT_UNDER_ASAN})
-      set(asan_label deep)
+    if(NOT label STREQUAL release AND path MATCHES "^e2e/" AND NOT path MATCHES ${NOT_UNDER_ASAN})
+      set(asan_label analysis)
       if(path MATCHES ${ASAN_IN_CI} AND NOT label STREQUAL deep)
         set(asan_label system)
       endif()
@@ -334,12 +337,7 @@ foreach(path IN LISTS PYTEST_FILES)
   if(marks)
     string(REGEX REPLACE "test_(.*)[.]py$" "\\1_with_consul" name ${path})
     string(MAKE_C_IDENTIFIER ${name} name)
-    set(needs)
-    if(path MATCHES "^release/")
-      set(needs build_dist bare_root)
-    endif()
-    proconsul_test(${name} consul NEEDS ${needs} COMMAND ${PYTEST} tests/${path} -m consul)
-    set_tests_properties(${name} PROPERTIES PROCESSORS 3)
+    proconsul_test(${name} consul COMMAND ${PYTEST} tests/${path} -m consul)
   endif()
 endforeach()
 proconsul_fixture(unpack_resolvers COMMAND sh tests/e2e/dns/unpack_resolvers.sh build/unpacked)
@@ -363,9 +361,10 @@ endforeach()
 
 # --- the release files, and federation with real Consul ---
 set(arm64 sh tests/root.sh run build/static sh tests/release/arm64.sh)
-proconsul_fixture(build_dist COMMAND sh -c "rm -rf build/dist && sh server/package/release.sh build/dist")
-proconsul_fixture(build_arm64 NEEDS build_dist COMMAND ${arm64} build)
-proconsul_test(arm64_unit release uncounted NEEDS build_arm64 COMMAND ${arm64} unit)
+proconsul_fixture(build_dist
+                  COMMAND ${NICE} sh -c "rm -rf build/dist && sh server/package/release.sh build/dist")
+proconsul_fixture(build_arm64 NEEDS build_dist COMMAND ${NICE} ${arm64} build)
+proconsul_test(arm64_unit release uncounted COST 500 NEEDS build_arm64 COMMAND ${arm64} unit)
 proconsul_test(static_e2e release uncounted NEEDS build_dist
                COMMAND sh tests/release/static_e2e.sh)
 proconsul_test(early_failover_scenarios release COMMAND tests/bench/early-failover --parallel 2
@@ -376,7 +375,3 @@ proconsul_test(consul_secondary release consul uncounted
 proconsul_test(consul_primary release consul uncounted
                COMMAND sh -uc [[DC2_BINARY=$PROCONSUL_BINARY PROCONSUL_BINARY=$CONSUL_BINARY "$@"]]
                        sh ${datacenters})
-
-# These steps keep the disk or all cores busy, which would disturb the tests that have deadlines.
-set_tests_properties(bare_root other_root other_install build_dist build_arm64 arm64_unit
-                     early_failover_scenarios release_release_files PROPERTIES RUN_SERIAL ON)

@@ -16,7 +16,8 @@ from harness import BINARY
 pytestmark = pytest.mark.default
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-LABELS = {"default", "system", "deep", "release"}
+PYTEST_LABELS = {"default", "system", "deep", "release"}
+LABELS = PYTEST_LABELS | {"analysis"}
 
 # Reports a failure when it runs for the first time in a directory.
 ONCE = "test -e %%(name)s || { touch %%(name)s; %s; exit 1; }"
@@ -131,7 +132,7 @@ def test_ctest_runs_every_test_under_one_label(tmp_path):
         registered.update(re.findall(r" tests/(\S+) -m (consul)$", command))
 
     collected = set()
-    for label in [*LABELS, "consul"]:
+    for label in [*PYTEST_LABELS, "consul"]:
         selection = "-mconsul" if label == "consul" else "--label=" + label
         command = [sys.executable, "-m", "pytest", "-q", "--collect-only", selection]
         output = subprocess.check_output(command, cwd=HERE, text=True)

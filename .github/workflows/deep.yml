@@ -9,6 +9,10 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        label: [deep, analysis]
     container:
       image: debian:12
       # The tests create namespaces and loop devices. --init reaps the processes that they kill.
@@ -19,11 +23,11 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
-      - run: git config --global --add safe.directory "$PWD" && sh tests/run.sh --deep
+      - run: git config --global --add safe.directory "$PWD" && sh tests/run.sh --${{ matrix.label }}
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
-          name: logs
+          name: logs-${{ matrix.label }}
           path: |
             build/*/test-logs
             build/failed-tests

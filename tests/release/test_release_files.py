@@ -154,7 +154,7 @@ def test_the_published_sources_build_the_same_files_again(tmp_path):
                 check=True,
             )
         subprocess.run(
-            ["sh", "server/package/release.sh", "files"],
+            ["nice", "sh", "server/package/release.sh", "files"],
             cwd=tmp_path,
             env={**os.environ, "CMAKE_C_COMPILER_LAUNCHER": ""},
             timeout=3600,

@@ -33,7 +33,7 @@ def build_release(commit: str) -> str:
         )
         subprocess.run(
             "tar -x && cmake -B b -G Ninja -DPROCONSUL_TESTS=OFF -DCMAKE_BUILD_TYPE=None"
-            " && nice ninja -j1 -C b",
+            " && ninja -j1 -C b",
             shell=True,
             cwd=directory,
             env={**os.environ, "CFLAGS": "-w"},

@@ -1,6 +1,7 @@
 """Tests where `site remove`, `revoke` and `reissue` send the directory's management token. Unless
 the operator names a token, only a server with a server's certificate from the site's CA gets it."""
 import contextlib
+import errno
 import http.server
 import os
 import ssl
@@ -74,7 +75,7 @@ def certified(directory, name):
 def test_the_token_is_never_sent_without_tls(tmp_path, words):
     token, address = create(tmp_path), STRANGER + ":8500"
     before = tree(tmp_path)
-    with impostor(STRANGER, 8500) as configured, impostor("127.0.0.1", 8500) as local:
+    with impostor(STRANGER, 8500) as configured:
         with impostor(SERVER, HTTPS_PORT) as plain:
             for done in (
                 run(tmp_path, words),
@@ -83,11 +84,24 @@ def test_the_token_is_never_sent_without_tls(tmp_path, words):
                 run(tmp_path, words + " -http-addr=http://" + address),
             ):
                 assert done.returncode == 1 and "-token-file" in done.stderr
-        assert not configured + local + plain and tree(tmp_path) == before
+        assert not configured + plain and tree(tmp_path) == before
 
         assert "Error loading token file" in run(tmp_path, words + " -token-file=none").stderr
         run(tmp_path, words + " -token-file=site/management.token", CONSUL_HTTP_ADDR=address)
         assert configured == [token]
+
+
+def test_the_token_is_never_sent_to_the_default_address(tmp_path):
+    create(tmp_path)
+    try:
+        with impostor("127.0.0.1", 8500) as tokens:
+            for words in COMMANDS:
+                assert run(tmp_path, words).returncode == 1
+    except OSError as error:
+        if error.errno != errno.EADDRINUSE:
+            raise
+        pytest.skip("because another program, such as the demo, uses 127.0.0.1:8500")
+    assert not tokens
 
 
 def test_only_a_servers_certificate_from_the_sites_ca_gets_the_token(tmp_path):

@@ -71,19 +71,25 @@ def certified(directory, name):
     return context
 
 
+def expect_refusals(directory, words):
+    """Runs the command with each way to give a plain address. Each run must ask for a token."""
+    address = STRANGER + ":8500"
+    for done in (
+        run(directory, words),
+        run(directory, words, CONSUL_HTTP_ADDR=address),
+        run(directory, words + " -http-addr=" + address),
+        run(directory, words + " -http-addr=http://" + address),
+    ):
+        assert done.returncode == 1 and "-token-file" in done.stderr
+
+
 @pytest.mark.parametrize("words", COMMANDS)
 def test_the_token_is_never_sent_without_tls(tmp_path, words):
     token, address = create(tmp_path), STRANGER + ":8500"
     before = tree(tmp_path)
     with impostor(STRANGER, 8500) as configured:
         with impostor(SERVER, HTTPS_PORT) as plain:
-            for done in (
-                run(tmp_path, words),
-                run(tmp_path, words, CONSUL_HTTP_ADDR=address),
-                run(tmp_path, words + " -http-addr=" + address),
-                run(tmp_path, words + " -http-addr=http://" + address),
-            ):
-                assert done.returncode == 1 and "-token-file" in done.stderr
+            expect_refusals(tmp_path, words)
         assert not configured + plain and tree(tmp_path) == before
 
         assert "Error loading token file" in run(tmp_path, words + " -token-file=none").stderr
@@ -96,7 +102,7 @@ def test_the_token_is_never_sent_to_the_default_address(tmp_path):
     try:
         with impostor("127.0.0.1", 8500) as tokens:
             for words in COMMANDS:
-                assert run(tmp_path, words).returncode == 1
+                expect_refusals(tmp_path, words)
     except OSError as error:
         if error.errno != errno.EADDRINUSE:
             raise

@@ -48,7 +48,7 @@ def test_the_server_relays_until_the_volume_is_repaired():
         assert UNUSABLE in server.log()
         # Patroni needs a lock, and an endpoint that the server authorizes by itself.
         session = wait_for("a session", server.create_session, 60)
-        wait_for("the lock", lambda: server.put("lock", "", "?acquire=" + session), 60)
+        assert wait_for("a response", lambda: [server.put("lock", "", "?acquire=" + session)])[0]
         wait_for(
             "a registration",
             lambda: server.call("PUT", "/v1/agent/service/register", SERVICE) is None,

@@ -365,6 +365,8 @@ void remote_dns_set_own(struct remote_dns *remotes, enum remote_dns_own own)
 
     if (was_known && !known && remote->feed != NULL) {
         dns_feed_clear(remote->feed);
+    }
+    if (!known) {
         remotes->prefetch_ms = 0;
     }
     if (known != was_known || unreachable != was_unreachable) {

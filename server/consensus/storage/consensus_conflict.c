@@ -33,7 +33,7 @@
 
 enum {
     CONFLICT_LOG_MS = 60 * 1000, /* The interval between log messages about a conflict. */
-    /* A rejected leader gets no pre-vote for this many election timeouts. This server campaigns
+    /* A rejected log gets no pre-vote for this many election timeouts. This server campaigns
      * within two. The refusal ends, because no other server may be able to win. */
     CONFLICT_WITHHOLD_ELECTIONS = 3,
 };
@@ -113,7 +113,8 @@ bool consensus_conflict_withholds_vote(const struct consensus *consensus,
     const uint64_t election_ms =
         CONSENSUS_ELECTION_MS * (uint64_t)consensus->options.raft_multiplier;
 
-    return message->type == RAFT_PRE_VOTE_REQUEST && message->from == conflict->leader &&
+    /* The followers of the rejected leader have its log too, and could take turns with it. */
+    return message->type == RAFT_PRE_VOTE_REQUEST && conflict->leader != 0 &&
            message->last_term == conflict->term &&
            duration_since_ms(conflict->rejected_ms, consensus_now_ms(consensus)) <
                CONFLICT_WITHHOLD_ELECTIONS * election_ms;

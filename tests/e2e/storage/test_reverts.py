@@ -108,38 +108,46 @@ def test_a_server_that_has_lost_writes_keeps_its_files_and_follows_the_majority(
 
 
 @pytest.mark.deep
-def test_a_majority_replaces_a_leader_that_contradicts_it():
-    """The intact server has the latest term and the longest log, so it wins the first election
-    after its return. The others once rejected its entries but accepted its heartbeats, and no write
-    succeeded again. They also elected it again each time that it had stepped down."""
-    with Site(3, QUICK_PROMOTION, namespaces=True) as site:
+@pytest.mark.parametrize("count", [3, 5])
+def test_a_majority_replaces_a_leader_that_contradicts_it(count):
+    """The intact servers have the latest term and the longest log, so one wins the first election
+    after their return. The others once rejected its entries but accepted its heartbeats, and no
+    write succeeded again. They also elected an intact server again after each such term."""
+    with Site(count, QUICK_PROMOTION, namespaces=True) as site:
         with setting_up():
             site.wait_members()
-            behind, reverted, intact = sorted(site.servers, key=leads, reverse=True)
-            for server in (intact, reverted, behind):
+            wait_for("all voters", lambda: len(voters(site.wait_leader())) == count)
+            servers = sorted(site.servers, key=leads)
+            intact, majority = servers[: count // 2], servers[count // 2 :]
+            reverted = majority[0]
+            for server in servers:
                 server.kill()
             copy = reverted.data_dir + ".copy"
             shutil.copytree(reverted.data_dir, copy)
             # A recovery skips more terms than the election after the revert can.
-            for server in (reverted, intact):
+            for server in (reverted, *intact):
                 write_peers(server, site.servers)
                 server.start()
-            wait_holder(intact)
+            wait_holder(intact[0])
             for number in range(200):
-                intact.store("other", str(number))
+                intact[0].store("other", str(number))
             revert_disk(reverted, copy)
-            # Their longer timeouts let the intact server campaign first, also after it has
+            for server in intact:
+                server.host.cut()
+            # Their longer timeouts let the intact servers campaign first, also after one has
             # stepped down.
-            for server in (behind, reverted):
+            for server in majority:
                 server.extra |= {"performance": {"raft_multiplier": 6}}
-            leader = elect_without(site, intact)
-            assert acquire(leader, "db-2")
+                server.start()
+            wait_holder(reverted)
+            assert acquire(reverted, "db-2")
 
         site.heal()
 
-        wait_for("the new files", lambda: "replaced the contradicted files" in intact.log(), 60)
+        for server in intact:
+            wait_for("the new files", lambda: "replaced the contradicted files" in server.log(), 90)
         assert {wait_holder(server) for server in site.servers} == {"db-2"}
-        intact.store("written", "again")
+        intact[0].store("written", "again")
 
 
 def grow_and_revert(site):

@@ -13,6 +13,7 @@ import pytest
 import yaml
 
 from harness import ROOT, database, run_program, wait_for
+from harness.topics.doctor import IGNORE_LOAD, OF_LOAD
 from harness.topics.guides import LOGIN, TUTORIAL, GuideHost, GuideSite, guide
 from harness.topics.recent_patroni import recent_patroni
 
@@ -22,8 +23,7 @@ TOOLS = "PATH=%s/bin:$PATH\n" % CONDA  # Debian's clients are older than the upg
 # Patroni prefers the modules at this path, which the stand-in for apt-get creates.
 UPGRADED = "/var/lib/upgraded-patroni"
 APT_GET = "#!/bin/sh\nln -s /opt/patroni %s\n" % UPGRADED
-# A busy test machine can have these problems.
-DOCTOR = "proconsul doctor -settle=0s -ignore=disk-slow -ignore=packet-loss -ignore=host-starved"
+DOCTOR = "proconsul doctor -settle=0s" + IGNORE_LOAD
 RESOLVER = """rm -f /etc/resolv.conf; echo 'nameserver 127.0.0.1' >/etc/resolv.conf
 dnsmasq -C %s/site/dnsmasq.conf
 """
@@ -100,8 +100,7 @@ class MaintainedSite(GuideSite):
 
         def ok():
             status = self.app.api("/v1/operator/status")
-            # A busy test machine can have a slow disk.
-            problems = [one for one in status["Problems"] if one.get("Code") != "disk-slow"]
+            problems = [one for one in status["Problems"] if one.get("Code") not in OF_LOAD]
             found = {
                 one["Name"]: len(one["Members"])
                 for one in status["Clusters"]

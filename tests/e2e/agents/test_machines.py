@@ -59,6 +59,8 @@ def test_damaged_files_stop_an_agent_only_if_it_would_lose_its_encryption(agent)
 
 def test_doctor_reports_a_host_that_is_paused_again_and_again(agent):
     server = agent.site.servers[0]
+    if "host-starved" in findings(server, omitted=()):  # A busy machine may really have stalled.
+        assert any("the event loop stalled" in host.log() for host in (server, agent))
     for _ in range(7):
         server.pause()
         time.sleep(1)

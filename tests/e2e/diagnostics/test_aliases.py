@@ -5,7 +5,7 @@ import pytest
 from harness import Site
 from harness.acl import grant
 from harness.topics.catalog import create
-from harness.topics.doctor import acl, findings, finds, pair
+from harness.topics.doctor import OF_LOAD, acl, findings, finds, pair
 from harness.topics.patroni_records import wait_ties
 
 BLUE = "master.blue.service.consul"
@@ -29,7 +29,7 @@ def register(server, target, node_address="127.0.0.1"):
 
 def problems(server, query="", token=None):
     status = server.call("GET", "/v1/operator/status" + query, token=token)
-    return [one["Summary"] for one in status["Problems"] if one.get("Code") != "disk-slow"]
+    return [one["Summary"] for one in status["Problems"] if one.get("Code") not in OF_LOAD]
 
 
 @pytest.mark.parametrize(

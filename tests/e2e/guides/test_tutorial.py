@@ -12,6 +12,7 @@ import pytest
 from harness import ROOT, Site, blocks, run_program, systemd, wait_for
 from harness.database import pg_bin
 from harness.network import SUBNET
+from harness.topics.doctor import IGNORE_LOAD
 from harness.topics.guides import TUTORIAL, GuideSite, guide
 from harness.topics.images import PAGE, STEPS, build_image
 from harness.topics.recent_patroni import recent_patroni
@@ -152,8 +153,7 @@ def test_the_application_survives_a_switchover_and_a_pulled_plug(site):
     write(app, "pooled.py", re.sub('(?s)""".*"""', pool, writer))
     run(app, "for name in direct pooled; do python3 $name.py >$name.log 2>&1 & done")
     first = wait_primary()
-    # A busy test machine may really be slow.
-    doctor = TUTORIAL["doctor"].strip() + " -ignore=disk-slow -ignore=packet-loss"
+    doctor = TUTORIAL["doctor"].strip() + IGNORE_LOAD
     assert "4 hosts" in wait_output(app, doctor, "No problems found.* 1 Patroni cluster")[0]
     run_with_ssh("recommended")
     wait_output(app, re.sub("SELECT[^']*", "SHOW wal_sender_timeout", TUTORIAL["primary"]), "^5s$")

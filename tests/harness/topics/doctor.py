@@ -9,6 +9,7 @@ from harness.waiting import wait_for
 
 # A busy test machine causes these findings in a healthy site.
 OF_LOAD = ("disk-slow", "host-starved", "packet-loss")
+IGNORE_LOAD = "".join(" -ignore=" + code for code in OF_LOAD)  # to append to a command
 
 
 def acl(**tokens: str) -> Config:

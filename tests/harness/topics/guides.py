@@ -27,6 +27,7 @@ from harness.database import CREATE_TABLE, Inserter, pg_bin
 from harness.network import SUBNET
 from harness.site import Site
 from harness.sources import ROOT, blocks
+from harness.topics.doctor import IGNORE_LOAD
 from harness.waiting import StallMeter, wait_for
 
 Step = Callable[["GuideHost"], object]
@@ -302,9 +303,7 @@ class GuideSite:
         packets."""
 
         def healthy() -> bool:
-            done = self.app.attempt(
-                "proconsul doctor -format=json -settle=0s -ignore=disk-slow -ignore=packet-loss"
-            )
+            done = self.app.attempt("proconsul doctor -format=json -settle=0s" + IGNORE_LOAD)
             if done.returncode != 0 or json.loads(done.stdout)["Findings"]:
                 raise ValueError(done.stdout + done.stderr)
             return True

@@ -94,11 +94,10 @@ int raft_append_request_check(const struct raft *raft, const struct raft_event *
         return RAFT_OK;
     }
     /* The request conflicts with our log, which would be truncated from conflict_index on. That
-     * must not remove an entry up to certain_index. Nor may it remove the second-newest
-     * configuration, which must be committed because only one change can be uncommitted at a time
-     * (dissertation 4.1). */
+     * must not remove an entry up to certain_index. raft_contradicts protects the second-newest
+     * configuration. */
     const raft_index conflict_index = event->entries[known].index;
-    if (conflict_index <= certain_index || conflict_index <= raft->configuration_before.index) {
+    if (conflict_index <= certain_index) {
         return RAFT_EINVAL;
     }
     return RAFT_OK;

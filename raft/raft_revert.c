@@ -245,6 +245,14 @@ static bool raft_entry_contradicts(const struct raft *raft, raft_index index, ra
     return term != raft_log_term_at(&raft->log, index);
 }
 
+/* A restarted server has forgotten its commit index. Its log is nevertheless committed up to the
+ * second-newest configuration, because only one change can be uncommitted (dissertation 4.1). */
+static bool raft_entry_undoes_configuration(const struct raft *raft, const struct raft_entry *entry)
+{
+    return entry->index > raft->commit_index && entry->index <= raft->configuration_before.index &&
+           entry->term != raft_log_term_at(&raft->log, entry->index);
+}
+
 bool raft_contradicts(const struct raft *raft, const struct raft_event *event)
 {
     const struct raft_message *message = event->message;
@@ -258,7 +266,10 @@ bool raft_contradicts(const struct raft *raft, const struct raft_event *event)
         return true;
     }
     for (size_t i = 0; i < event->entry_count && event->entries != NULL; i++) {
-        if (raft_entry_contradicts(raft, event->entries[i].index, event->entries[i].term)) {
+        const struct raft_entry *entry = &event->entries[i];
+
+        if (raft_entry_contradicts(raft, entry->index, entry->term) ||
+            raft_entry_undoes_configuration(raft, entry)) {
             return true;
         }
     }

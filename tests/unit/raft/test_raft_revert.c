@@ -271,6 +271,44 @@ static void a_leader_of_another_history_is_recognized(void **state)
     core_deinit(&core);
 }
 
+/* The server has restarted, and its log has configurations at the indexes 3 and 5. */
+static void a_leader_that_would_undo_two_configurations_has_another_history(void **state)
+{
+    const struct raft_options options = core_options(1);
+    const struct raft_term_run run = {1, 1};
+    struct raft_configuration before = core_configuration(4);
+    struct raft_configuration newest = core_configuration(5);
+    const struct raft_state saved = {.term = 1,
+                                     .first_index = 1,
+                                     .last_index = 5,
+                                     .runs = &run,
+                                     .run_count = 1,
+                                     .configuration = &newest,
+                                     .configuration_before = &before};
+
+    (void)state;
+    before.index = 3;
+    newest.index = 5;
+    for (raft_index index = 2; index <= 6; index++) {
+        const struct raft_entry entry = {.index = index, .term = 7, .type = RAFT_ENTRY_COMMAND};
+        const struct raft_message message = {.type = RAFT_APPEND_REQUEST,
+                                             .from = 2,
+                                             .to = 1,
+                                             .term = 7,
+                                             .prev_index = index - 1,
+                                             .prev_term = 1,
+                                             .entry_count = 1};
+        struct raft_event event = {
+            .type = RAFT_EVENT_MESSAGE, .message = &message, .entries = &entry, .entry_count = 1};
+        struct core core = {.now_ms = CORE_START_MS};
+
+        assert_int_equal(raft_new(&options, &saved, core.now_ms, &core.raft), RAFT_OK);
+        assert_int_equal(raft_contradicts(core.raft, &event), index <= before.index);
+        assert_int_equal(core_try(&core, &event) == RAFT_EINVAL, index <= before.index);
+        core_deinit(&core);
+    }
+}
+
 static void only_the_own_voters_make_a_majority_for_another_leader(void **state)
 {
     const struct raft_position follower = {.leader = 2, .leader_term = 7};
@@ -302,6 +340,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(an_only_voter_stops_for_a_leader_with_a_later_configuration),
         cmocka_unit_test(only_the_first_election_after_any_supporters_start_skips_terms),
         cmocka_unit_test(a_leader_of_another_history_is_recognized),
+        cmocka_unit_test(a_leader_that_would_undo_two_configurations_has_another_history),
         cmocka_unit_test(only_the_own_voters_make_a_majority_for_another_leader),
     };
 

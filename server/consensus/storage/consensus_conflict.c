@@ -33,9 +33,9 @@
 
 enum {
     CONFLICT_LOG_MS = 60 * 1000, /* The interval between log messages about a conflict. */
-    /* A rejected log gets no pre-vote for this many election timeouts. This server campaigns
-     * within two. The refusal ends, because no other server may be able to win. */
-    CONFLICT_WITHHOLD_ELECTIONS = 3,
+    /* A rejected log gets no pre-vote for this long. The majority may need a server with the
+     * largest raft_multiplier, which campaigns within 20 s. */
+    CONFLICT_WITHHOLD_MS = 30 * 1000,
 };
 
 /* --- the file --- */
@@ -110,14 +110,18 @@ bool consensus_conflict_withholds_vote(const struct consensus *consensus,
                                        const struct raft_message *message)
 {
     const struct consensus_conflict *conflict = &consensus->conflict;
-    const uint64_t election_ms =
-        CONSENSUS_ELECTION_MS * (uint64_t)consensus->options.raft_multiplier;
 
+    if (message->type != RAFT_PRE_VOTE_REQUEST || conflict->leader == 0) {
+        return false;
+    }
+    /* If both histories have used the term, the candidate may have this server's own history. */
+    if (raft_position(consensus->raft).last_term == conflict->term) {
+        return false;
+    }
     /* The followers of the rejected leader have its log too, and could take turns with it. */
-    return message->type == RAFT_PRE_VOTE_REQUEST && conflict->leader != 0 &&
-           message->last_term == conflict->term &&
+    return message->last_term == conflict->term &&
            duration_since_ms(conflict->rejected_ms, consensus_now_ms(consensus)) <
-               CONFLICT_WITHHOLD_ELECTIONS * election_ms;
+               CONFLICT_WITHHOLD_MS;
 }
 
 void consensus_conflict_rejected(struct consensus *consensus, const struct raft_event *event)

@@ -108,11 +108,12 @@ def test_a_server_that_has_lost_writes_keeps_its_files_and_follows_the_majority(
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("count", [3, 5])
-def test_a_majority_replaces_a_leader_that_contradicts_it(count):
+@pytest.mark.parametrize("multipliers", [(6, 6), (6, 6, 6), (1, 1, 10)], ids=str)
+def test_a_majority_replaces_a_leader_that_contradicts_it(multipliers):
     """The intact servers have the latest term and the longest log, so one wins the first election
     after their return. The others once rejected its entries but accepted its heartbeats, and no
     write succeeded again. They also elected an intact server again after each such term."""
+    count = 2 * len(multipliers) - 1
     with Site(count, QUICK_PROMOTION, namespaces=True) as site:
         with setting_up():
             site.wait_members()
@@ -136,8 +137,8 @@ def test_a_majority_replaces_a_leader_that_contradicts_it(count):
                 server.host.cut()
             # Their longer timeouts let the intact servers campaign first, also after one has
             # stepped down.
-            for server in majority:
-                server.extra |= {"performance": {"raft_multiplier": 6}}
+            for server, multiplier in zip(majority, multipliers):
+                server.extra |= {"performance": {"raft_multiplier": multiplier}}
                 server.start()
             wait_holder(reverted)
             assert acquire(reverted, "db-2")

@@ -142,7 +142,8 @@ def test_a_declaration_that_has_matched_is_enforced_after_a_restart(site):
     database.declare("declared")
     wait_for("the name", database.named, 30)
     states = pathlib.Path(agent.data_dir, "check-states")
-    wait_for("the saved match", lambda: any(states.iterdir()), 30)
+    # The agent ignores a temporary file that it has not yet renamed.
+    wait_for("the saved match", lambda: any(not one.suffix for one in states.iterdir()), 30)
 
     agent.kill()
     database.identity["scope"] = "staging"

@@ -139,6 +139,9 @@ def test_a_returning_node_is_omitted_until_its_agent_has_synced(fleet):
     outdated passing check must never be served."""
     agent = fleet.agents[1]
 
+    def connections():
+        return agent.host.run("ss", "-Htn", "state", "established", "dport = %d" % SERVER_PORT)
+
     def has_returned_unsynced():
         members = fleet.wait_leader().get_json("/v1/agent/members")
         member = next(one for one in members if one["Name"] == agent.name)
@@ -151,12 +154,14 @@ def test_a_returning_node_is_omitted_until_its_agent_has_synced(fleet):
     service = {"name": "primary", "port": port, "check": check}
     agent.call("PUT", "/v1/agent/service/register", service)
     wait_for("the service to be named", lambda: passing_nodes(fleet, "primary") == {agent.name}, 30)
-    agent.host.cut()
+    # The agent must not sync before the test has seen the old status. Its connection has to end,
+    # because stream repair would continue it over the gossip port.
+    agent.host.filter("tcp dport %d reject with tcp reset" % SERVER_PORT, hook="output")
     try:
+        wait_for("the end of its connection", lambda: not connections(), 30)
+        agent.host.cut()
         wait_health(agent, "critical", 30)
         database.close()
-        # The agent would otherwise sync too soon for the test to see the old status.
-        agent.host.filter("tcp sport %d drop" % SERVER_PORT)
         agent.host.reconnect()
         wait_for("the agent's return", has_returned_unsynced, 60)
         end = time.monotonic() + 2

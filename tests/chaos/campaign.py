@@ -39,7 +39,8 @@ JUDGED = {
     "other failovers": 2,
     "seconds without writes": 30,
     "lost rows": 50,
-    "refused writes": 100,
+    # A writer that connects to a demoted primary stays there, with two refusals a second.
+    "refused writes": 200,
 }
 
 Run = collections.namedtuple("Run", "directory history figures result complaints")

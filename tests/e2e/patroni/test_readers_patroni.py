@@ -37,6 +37,20 @@ def wait_reasons(scene, wanted):
     wait_for("the reasons %s" % wanted, lambda: reasons(scene) == wanted, 120)
 
 
+def wait_current(scene):
+    """A new replica may wait 5 s for its slot, and really is behind then. It would keep that reason
+    during a later fault of the same level."""
+
+    def read(key):
+        return scene.server.get_json("/v1/kv/service/patroni/%s?raw" % key)
+
+    position = read("status")["optime"]
+    for member in scene.members:
+        key = "members/" + member.name
+        require("a current position", lambda: read(key).get("xlog_location", 0) > position)
+    wait_reasons(scene, {})
+
+
 def ever_omitted(scene):
     entries = scene.server.get_json("/v1/operator/journal")
     return {entry["Status"] for entry in entries if entry["Kind"] == "reader-omitted"}
@@ -69,6 +83,7 @@ def test_a_replica_that_replays_late_is_only_the_last_resort():
     writes only 1 kB a second, so a check of /replica?lag=1MB would pass for 17 minutes."""
     with readers(SETTINGS, services) as scene:
         _, late, other = scene.roles()
+        wait_current(scene)
         with scene.delayed_replay([late], "20s"):
             scene.wait_named([other], *NAMES)
             assert reasons(scene) == {late.name: "replay-late"}

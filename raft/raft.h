@@ -363,8 +363,9 @@ struct raft_options {
     /* Delay between raft_bootstrap and the first election, for clusters in which only one server
      * bootstraps. 0 selects a normal election timeout. */
     uint32_t bootstrap_ms;
-    /* After its start, the server waits up to 2 * election_ms for the positions of the others. It
-     * supports only the most up-to-date candidates for up to 3 * election_ms (raft_revert.c). */
+    /* After its start, the server waits up to 2 * election_ms, and at most 6 s, for the positions
+     * of the others. It supports only the most up-to-date candidates for up to 3 * election_ms
+     * (raft_revert.c). */
     bool listens;
     /* The first election in which the server takes part after its start skips up to this many
      * terms. The number must be far below RAFT_RECOVERY_TERMS. 0 disables skipping. */

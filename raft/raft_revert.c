@@ -23,6 +23,9 @@ enum {
     /* The limits of listening, in multiples of election_ms since the start. */
     RAFT_WAIT_ELECTIONS = 2,
     RAFT_PREFER_ELECTIONS = 3,
+    /* With long election timeouts, the wait for a dead server would outlast Patroni's default
+     * retry_timeout of 10 s, and every primary would be demoted. */
+    RAFT_WAIT_MS_MAX = 6000,
     /* An election that listening delays is retried after this fraction of election_ms, or up to
      * twice as long. */
     RAFT_RETRY_FRACTION = 8,
@@ -213,7 +216,10 @@ bool raft_supports(const struct raft *raft, raft_index last_index, raft_term las
     if (!raft->listening || !raft_started_within(raft, RAFT_PREFER_ELECTIONS)) {
         return true;
     }
-    if (raft_started_within(raft, RAFT_WAIT_ELECTIONS) && raft_misses_position(raft)) {
+    const bool may_wait = raft_started_within(raft, RAFT_WAIT_ELECTIONS) &&
+                          raft->now_ms < raft->started_ms + RAFT_WAIT_MS_MAX;
+
+    if (may_wait && raft_misses_position(raft)) {
         return false;
     }
     for (size_t i = 0; i < raft->report_count; i++) {

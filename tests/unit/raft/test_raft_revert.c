@@ -65,6 +65,23 @@ static void a_starting_server_waits_two_timeouts_for_a_silent_one(void **state)
     core_deinit(&core);
 }
 
+/* Consul's default raft_multiplier is 5. Two such timeouts equal Patroni's retry_timeout. */
+static void the_wait_ends_before_patroni_demotes_a_primary(void **state)
+{
+    struct core core;
+
+    (void)state;
+    core_init(&core,
+              &(struct core_start){
+                  .servers = 3, .term = 2, .log = {1, 2, 2}, .election_ms = 5000, .listens = true});
+    hear(&core, 2, behind);
+    run_until(&core, 5999);
+    assert_false(pre_vote(&core, 3).granted);
+    core_tick(&core, 1);
+    assert_true(pre_vote(&core, 3).granted);
+    core_deinit(&core);
+}
+
 /* An older version is heard, but reports no position. */
 static void a_server_without_a_position_is_not_waited_for(void **state)
 {
@@ -331,6 +348,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_starting_server_waits_two_timeouts_for_a_silent_one),
+        cmocka_unit_test(the_wait_ends_before_patroni_demotes_a_primary),
         cmocka_unit_test(a_server_without_a_position_is_not_waited_for),
         cmocka_unit_test(the_best_log_is_preferred_for_three_timeouts),
         cmocka_unit_test(a_server_that_cannot_campaign_or_is_lost_is_not_preferred),

@@ -40,6 +40,7 @@ struct core_start {
     raft_term log[CORE_LOG_MAX]; /* the term of each entry, terminated by 0 */
     raft_index commit_index;
     uint64_t seed;
+    uint32_t election_ms; /* 0 means CORE_ELECTION_MS */
     uint32_t idle_heartbeat_ms;
     uint32_t disk_test_ms;
     bool listens;
@@ -104,6 +105,9 @@ static inline void core_init(struct core *core, const struct core_start *start)
         if (state.run_count == 0 || runs[state.run_count - 1].term != term) {
             runs[state.run_count++] = (struct raft_term_run){state.last_index, term};
         }
+    }
+    if (start->election_ms != 0) {
+        options.election_ms = start->election_ms;
     }
     options.disk_test_ms = start->disk_test_ms;
     options.listens = start->listens;

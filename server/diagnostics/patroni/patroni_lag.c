@@ -185,6 +185,13 @@ static bool has_old_timeline(const struct evaluation *run, uint64_t timeline)
     return timeline > 0 && timeline < run->input->prediction->leader_timeline;
 }
 
+static bool has_later_timeline(const struct evaluation *run, uint64_t timeline)
+{
+    const uint64_t leader_timeline = run->input->prediction->leader_timeline;
+
+    return leader_timeline > 0 && timeline > leader_timeline;
+}
+
 static bool replica_is_disconnected(const struct evaluation *run,
                                     const struct predict_report *report,
                                     const struct predict_replication *replication,
@@ -198,7 +205,7 @@ static bool replica_is_disconnected(const struct evaluation *run,
      * that has passed the position in that output may have connected since. */
     return replication->unlisted && !replica->indirect &&
            (replica->position <= run->input->prediction->senders_position ||
-            has_old_timeline(run, replica->timeline));
+            has_old_timeline(run, replica->timeline) || has_later_timeline(run, replica->timeline));
 }
 
 /* No agent sends another output while all is well, so a report counts for only one cycle. */
@@ -226,6 +233,12 @@ static enum readers_reason replica_reason(const struct evaluation *run,
     }
     if (disconnected && has_old_timeline(run, replica->timeline)) {
         return READERS_REASON_TIMELINE;
+    }
+    /* A member that was once promoted by hand has WAL of its own, so its position proves nothing.
+     * A healthy replica can report a new timeline up to a cycle before the holder does. */
+    if (disconnected && has_later_timeline(run, replica->timeline) &&
+        has_lasted(run, replica->disconnected_ms, run->span_ms)) {
+        return READERS_REASON_DISCONNECTED;
     }
     if (disconnected && lacks_ms != 0 &&
         (has_lasted(run, replica->disconnected_ms, run->limit_ms) ||

@@ -227,9 +227,13 @@ static bool replica_is_disconnected(const struct model *model, const struct memb
         return true;
     }
     /* An older agent sends the check's output minutes late. A replica that has passed the position
-     * in that output has connected since. */
-    return listed == PATRONI_NO && (check_is_later || !streaming) &&
-           replica->position <= model->senders_position && !replica->cascading;
+     * in that output has connected since, unless it has done so on a timeline of its own. */
+    const bool own_timeline =
+        model->leader.timeline > 0 && replica->timeline > model->leader.timeline;
+    const bool connected_since = replica->position > model->senders_position && !own_timeline;
+
+    return listed == PATRONI_NO && (check_is_later || !streaming) && !connected_since &&
+           !replica->cascading;
 }
 
 static enum patroni_outcome replica_follows(const struct model *model, const struct member *replica)

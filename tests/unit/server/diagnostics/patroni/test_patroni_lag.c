@@ -332,6 +332,35 @@ static void a_false_position_affects_no_other_replica(void **state)
     assert_string_equal(reason_of("c"), "");
 }
 
+/* It was promoted by hand, has taken writes, and was demoted without pg_rewind. */
+static void a_replica_on_a_timeline_of_its_own_is_broken_although_it_is_ahead(void **state)
+{
+    (void)state;
+    for (size_t i = 0; i < 4; i++) {
+        start((const char *[]){"3.0.2", "4.0.7"}[i % 2]);
+        scene.b.timeline = 3;
+        scene.b.false_position = UINT64_C(1) << 30;
+        scene.b.disconnected = true;
+        run(LOOP_WAIT_S);
+        assert_int_equal(scene.writes, 0);
+        scene.b.keyless = i >= 2;
+        run(2 * LOOP_WAIT_S);
+        assert_string_equal(reason_of("b"), "disconnected");
+        assert_int_equal(scene.writes, 1);
+    }
+}
+
+static void a_replica_may_report_a_new_timeline_before_the_holder(void **state)
+{
+    (void)state;
+    for (size_t i = 0; i < 2; i++) {
+        start((const char *[]){"3.0.2", "4.0.7"}[i]);
+        scene.b.timeline = scene.c.timeline = 3;
+        run(60);
+        assert_int_equal(scene.writes, 0);
+    }
+}
+
 static void a_free_lock_and_a_lost_history_change_no_level(void **state)
 {
     (void)state;
@@ -502,6 +531,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_cascading_replica_is_current_although_the_primary_does_not_list_it),
         cmocka_unit_test(a_replica_with_nostream_can_only_be_behind),
         cmocka_unit_test(a_false_position_affects_no_other_replica),
+        cmocka_unit_test(a_replica_on_a_timeline_of_its_own_is_broken_although_it_is_ahead),
+        cmocka_unit_test(a_replica_may_report_a_new_timeline_before_the_holder),
         cmocka_unit_test(a_free_lock_and_a_lost_history_change_no_level),
         cmocka_unit_test(members_get_a_cycle_to_report_after_a_disturbance),
         cmocka_unit_test(members_get_a_cycle_to_follow_a_new_timeline_of_the_same_holder),

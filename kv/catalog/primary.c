@@ -21,6 +21,7 @@
 /* The marker of an instance that has lost its tag "replica". A prepared query for "!replica" in
  * another datacenter would otherwise take it for the primary. */
 #define MIRROR_LAGGING SLICE_LITERAL("{\"LaggingReplica\":true}")
+#define MIRROR_KEPT_LAGGING SLICE_LITERAL("{\"HoldsLeaderLock\":true,\"LaggingReplica\":true}")
 
 /* --- keys and records --- */
 
@@ -249,10 +250,16 @@ bool primary_concerns(const struct catalog_service *service)
 
 unsigned primary_mirror_flags(const struct catalog_service *service)
 {
+    if (slice_equal(service->extra, MIRROR_KEPT_LAGGING)) {
+        return PRIMARY_KEPT | PRIMARY_LAGGING;
+    }
     if (slice_equal(service->extra, MIRROR_LAGGING)) {
         return PRIMARY_LAGGING;
     }
-    return slice_equal(service->extra, MIRROR_KEPT) ? PRIMARY_KEPT : 0;
+    if (slice_equal(service->extra, MIRROR_KEPT)) {
+        return PRIMARY_KEPT;
+    }
+    return 0;
 }
 
 static int reader_flags(struct store_txn *txn, const struct catalog_service *service,
@@ -425,9 +432,15 @@ int primary_mirror_adapt(struct store_txn *txn, struct catalog_registration *reg
         registration->check_count++;
     }
     primary_hide_tags(flags, service, tags);
-    if ((flags & (PRIMARY_KEPT | PRIMARY_OMITTED)) == PRIMARY_KEPT) {
+
+    const bool kept = (flags & (PRIMARY_KEPT | PRIMARY_OMITTED)) == PRIMARY_KEPT;
+    const bool lagging = (flags & PRIMARY_LAGGING) != 0;
+
+    if (kept && lagging) {
+        service->extra = MIRROR_KEPT_LAGGING;
+    } else if (kept) {
         service->extra = MIRROR_KEPT;
-    } else if ((flags & PRIMARY_LAGGING) != 0) {
+    } else if (lagging) {
         service->extra = MIRROR_LAGGING;
     }
     return tags->failed || checks->failed ? STORE_ENOMEM : rc;

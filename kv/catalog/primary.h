@@ -174,8 +174,7 @@ void primary_hide_tags(unsigned flags, struct catalog_service *service, struct b
  * knows nothing about Patroni leader locks, so their effect is written into the registration. An
  * instance that is omitted loses tags or gets critical checks, which agents of
  * every version understand. So do the passing checks of an instance with PRIMARY_EXCUSED. An
- * instance with PRIMARY_KEPT gets a marker that primary_flags
- * recognizes.
+ * instance with PRIMARY_KEPT or PRIMARY_LAGGING gets a marker that primary_flags recognizes.
  *
  * `checks` holds the registration's encoded checks and may be rewritten; the caller sets
  * registration->checks afterwards. `tags` is scratch space from which the registration borrows. */

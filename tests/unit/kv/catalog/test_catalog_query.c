@@ -6,6 +6,8 @@
 #include "kv/util/macros.h"
 #include "tests/unit/support/unit.h"
 
+#include "tests/unit/support/kv_fixture.h"
+
 #define TEXT(text) {(text), sizeof(text) - 1}
 #define LIST(number, bytes) {.count = (number), .packed = TEXT(bytes)}
 
@@ -44,6 +46,42 @@ static void a_query_for_the_leader_tag_omits_a_former_primary(void **state)
             fail_msg("%s", cases[i].name);
         }
     }
+}
+
+/* The instance arrives without its tag, so a query for "!replica" depends on these flags. */
+static void another_datacenter_learns_that_a_replica_is_kept_and_lagging(void **state)
+{
+    static const unsigned cases[] = {0, PRIMARY_KEPT, PRIMARY_LAGGING,
+                                     PRIMARY_KEPT | PRIMARY_LAGGING};
+    struct primary_tie tie = {.node = node.name,
+                              .service_id = service.id,
+                              .service = service.name,
+                              .leader_key = TEXT("service/pg/leader")};
+    struct buffer record = {0}, checks = {0}, tags = {0};
+    struct fixture fixture;
+    struct primary_key key;
+    struct store_txn txn;
+
+    (void)state;
+    fixture_init(&fixture);
+    check_ok(store_write_begin(fixture.store, &txn));
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        struct catalog_registration sent = {.node = node, .service = service};
+
+        sent.service.node = node.name;
+        tie.flags = cases[i];
+        buffer_clear(&record);
+        primary_tie_encode(&record, &tie);
+        check_ok(store_put(&txn, STORE_PRIMARY, primary_key_of_tie(&key, node.name, service.id),
+                           buffer_slice(&record)));
+        check_ok(primary_mirror_adapt(&txn, &sent, &checks, &tags));
+        assert_int_equal(primary_mirror_flags(&sent.service), cases[i]);
+    }
+    store_write_abort(&txn);
+    fixture_deinit(&fixture);
+    buffer_deinit(&record);
+    buffer_deinit(&checks);
+    buffer_deinit(&tags);
 }
 
 static void a_check_excludes_an_instance_or_lowers_its_weight(void **state)
@@ -115,6 +153,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_query_for_the_leader_tag_omits_a_former_primary),
+        cmocka_unit_test(another_datacenter_learns_that_a_replica_is_kept_and_lagging),
         cmocka_unit_test(a_check_excludes_an_instance_or_lowers_its_weight),
         cmocka_unit_test(a_result_is_valid_only_if_it_ends_between_instances),
     };

@@ -191,7 +191,7 @@ static void conflict_record(struct consensus *consensus, uint64_t now_ms)
 
     (void)snprintf(text, sizeof(text),
                    "The leader of term %" PRIu64 " contradicted this server's Raft log, which was "
-                   "committed up to index %" PRIu64 " of term %" PRIu64 ".\n",
+                   "committed at least up to index %" PRIu64 " of term %" PRIu64 ".\n",
                    consensus->conflict.term, index, term);
     file_queue_replace(consensus->files, consensus->options.data_dir, CONFLICT_FILE,
                        slice_from_text(text));

@@ -99,7 +99,7 @@ def test_a_server_that_has_lost_writes_keeps_its_files_and_follows_the_majority(
             assert "disk-damage" not in found
         assert "Acknowledged writes were lost" in status(leader)
 
-        assert "committed up to index" in pathlib.Path(intact.data_dir, "lost-writes").read_text()
+        assert "at least up to index" in pathlib.Path(intact.data_dir, "lost-writes").read_text()
         lost = base64.b64encode(b"db-1").decode()
         assert re.search('^<.*"%s"' % lost, compare_old_keys(intact, tmp_path), re.M)
         intact.stop()

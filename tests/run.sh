@@ -87,6 +87,7 @@ fi
 if [ $label = release ]; then
     git cat-file -e "$(cat tests/last-release)" ||
         fail "--release needs the last release in this copy's git history"
+    sh tests/get_conda.sh build/conda >/dev/null || fail "--release needs PostgreSQL 17"
 fi
 if [ $label = release ] || [ $label = consul ]; then
     CONSUL_BINARY=$(sh tests/get_consul.sh build/consul) || fail "--$label needs real Consul"

@@ -1,11 +1,15 @@
 """Tests the renaming of a host that keeps its address and its data_dir."""
+import time
+
 import pytest
 import yaml
 
-from harness import Site, wait_for
+from harness import Site, StallMeter, wait_for
 from harness.topics import site_files
 
 pytestmark = pytest.mark.deep
+
+RETRY_TIMEOUT_S = 10  # Patroni's default
 
 
 def test_a_renamed_host_gets_a_session_without_waiting_for_the_next_comparison():
@@ -27,5 +31,8 @@ def test_a_renamed_host_gets_a_session_without_waiting_for_the_next_comparison()
         site_files.succeed(path.parent, "generate")
         agent.stop()
         agent.name, agent.config_dir = "db9", path / "hosts" / "db9"
-        agent.start()
-        wait_for("a session under the new name", create_session, 30)
+        with StallMeter() as stalls:
+            agent.start()
+            began = time.monotonic()
+            wait_for("a session under the new name", create_session, 30)
+            assert time.monotonic() - began < RETRY_TIMEOUT_S + stalls.seconds

@@ -22,8 +22,8 @@ struct issued_certificate {
 
 /* A parsed reply to AutoEncrypt.Sign. */
 struct certificate_reply {
-    struct slice
-        error; /* Why there is no certificate. The other members are valid if it is empty. */
+    /* Why there is no certificate. The other members are valid if it is empty. */
+    struct slice error;
     struct issued_certificate issued; /* without the key */
     struct pki_facts facts;
     uint64_t lifetime_ms;

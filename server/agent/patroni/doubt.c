@@ -45,8 +45,8 @@ struct service {
     LIST_ENTRY(service) entry;
     uint64_t asked_ms, read_ms;
     bool in_doubt;
-    bool
-        readable; /* The last read has succeeded. Otherwise the instances only keep their memory. */
+    /* The last read has succeeded. Otherwise the instances only keep their memory. */
+    bool readable;
     struct instance **instances;
     size_t count;
     struct slice name; /* in lower case; points to `text` */

@@ -46,8 +46,8 @@ struct doubt_options {
     uv_loop_t *loop;
     struct metrics *metrics;
     const char *node_name; /* this agent's */
-    const char
-        *advertise_address; /* The site runs on loopback if this address is a loopback one. */
+    /* The site runs on loopback if this address is a loopback one. */
+    const char *advertise_address;
     void *context;
     struct doubt_source (*source)(void *context);
     /* Returns the number of agents in the site, and sets `*rank` to this one's position. */

@@ -44,10 +44,10 @@ struct exchange {
     bool chunked;                /* The request body has no Content-Length. */
     bool head_only;
 
-    struct http_response
-        *response;  /* Removes the framing from the response. NULL before its first byte. */
-    bool responded; /* The response headers have been sent. */
-    bool complete;  /* The whole response has been queued. */
+    /* Removes the framing from the response. NULL before its first byte. */
+    struct http_response *response;
+    bool responded;             /* The response headers have been sent. */
+    bool complete;              /* The whole response has been queued. */
     struct stream_write *write; /* The write in progress, whose parts are borrowed, or NULL. */
 };
 

@@ -261,8 +261,8 @@ struct http_conn {
      * translates them to HTTP. It lasts across requests. NULL if the peer speaks HTTP. */
     void *call;
     struct http_translation *translation; /* A response that is being translated, or NULL. */
-    struct budget_charge
-        charge; /* The memory of a connection on the server port, or of an HTTP/2 stream. */
+    /* The memory of a connection on the server port, or of an HTTP/2 stream. */
+    struct budget_charge charge;
     /* The work that http_defer has put into the peer's queue, or NULL. */
     void (*resume)(struct http_conn *conn);
     TAILQ_ENTRY(http_conn) deferred;

@@ -40,8 +40,8 @@ struct upstream_peer {
     /* How long this server will be avoided after its next failure. The delay doubles with each
      * failure. */
     uint64_t pause_ms;
-    uint64_t
-        idle_retry_ms; /* Before this time, the server is dialed only if a client is waiting. */
+    /* Before this time, the server is dialed only if a client is waiting. */
+    uint64_t idle_retry_ms;
 };
 
 /* A connection to a server. */
@@ -137,8 +137,8 @@ struct upstream {
     uint64_t dialled_ms;
     uint64_t queried_until_ms; /* DNS counts as a waiting client until this time. */
     size_t agent_count;        /* See upstream_set_agent_count. */
-    uint32_t
-        spread; /* A random number below UPSTREAM_SPREAD_MS_MAX that is fixed for this agent. */
+    /* A random number below UPSTREAM_SPREAD_MS_MAX that is fixed for this agent. */
+    uint32_t spread;
     uint64_t rebalance_ms;
     uint64_t spare_until_ms; /* Unused connections to other servers stay open until this time. */
     /* The time since which no server of the other datacenter has responded, or UINT64_MAX while one

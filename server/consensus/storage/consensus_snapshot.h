@@ -48,8 +48,8 @@ struct consensus_snapshots {
      * until it succeeds, and no log entry is applied until then. The index is 0 if no snapshot is
      * waiting. */
     struct snapshot_meta load_waits;
-    unsigned
-        store_holds; /* number of other modules' worker jobs that consensus_stop must wait for */
+    /* number of other modules' worker jobs that consensus_stop must wait for */
+    unsigned store_holds;
     struct {
         raft_id from; /* the server from which a snapshot is being fetched, or 0 */
         raft_index index;

@@ -37,8 +37,8 @@ struct server_delegate {
     bool listed;                /* The upstream has the list of servers. */
     struct upstream_call *test; /* The read that tests whether another server is current. */
     bool confirming;            /* `confirmation` is pending. */
-    struct consensus_read
-        confirmation; /* The read that proves that this server is current again. */
+    /* The read that proves that this server is current again. */
+    struct consensus_read confirmation;
     LIST_HEAD(, delegate_waiter) waiters; /* The HTTP requests that wait during the start. */
     uv_timer_t timer;
 };

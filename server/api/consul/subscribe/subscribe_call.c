@@ -42,9 +42,9 @@ struct grant {
     LIST_ENTRY(grant) entry; /* In use unless `revoked` is set. */
     size_t references;
     struct permissions *permissions;
-    uint64_t
-        acl_changes; /* The value of subscribe->acl_changes at which `permissions` was verified. */
-    bool revoked;    /* The token is gone, or its permissions differ from `permissions`. */
+    /* The value of subscribe->acl_changes at which `permissions` was verified. */
+    uint64_t acl_changes;
+    bool revoked; /* The token is gone, or its permissions differ from `permissions`. */
     size_t size;
     char secret[];
 };

@@ -110,6 +110,37 @@ def test_a_restore_stops_replication_even_if_later_writes_follow(pair):
     assert [status(secondary, "/v1/kv/service/a", one) for one in (token, later)] == [403, 200]
 
 
+def address_in_use(near):
+    return re.findall(r"agent.router: using server: .* address=(\S+):", near.log())[-1]
+
+
+def look_up_first_name(far, near):
+    wait_for(
+        "all voters",
+        lambda: far[0].cli("operator", "raft", "list-peers").stdout.count("true") == len(far),
+        60,
+    )
+    promote(far[0], "192.0.2.1")
+    wait_for("the name", lambda: near.resolve(NAME + ".consul") == ["192.0.2.1"], 30)
+
+
+def promote_in_the_majority(far, address, lost_bytes):
+    """Cuts the server at `address` off from the others, which then name another primary."""
+    others = [server for server in far if server.address != address]
+    peers = "{%s}" % ", ".join(server.address for server in others)
+    far[0].host.filter(
+        "meta length <= %d accept" % lost_bytes,
+        "ip saddr %s ip daddr %s drop" % (address, peers),
+        "ip saddr %s ip daddr %s drop" % (peers, address),
+    )
+    wait_for(
+        "the majority's leader",
+        lambda: others[0].get_json("/v1/status/leader").split(":")[0] not in ("", address),
+        60,
+    )
+    promote(others[0], "192.0.2.2")
+
+
 @pytest.mark.parametrize(
     "program, victim, lost_bytes",
     [
@@ -124,30 +155,30 @@ def test_a_remote_name_follows_the_majority(program, victim, lost_bytes):
     datacenter."""
     with Federation({"dc1": 3, "dc2": 1}, binaries={"dc1": program}) as sites:
         far, near = sites["dc1"].servers, sites["dc2"].servers[0]
-        wait_for(
-            "three voters",
-            lambda: far[0].cli("operator", "raft", "list-peers").stdout.count("true") == 3,
-            60,
-        )
-        promote(far[0], "192.0.2.1")
-        wait_for("the name", lambda: near.resolve(NAME + ".consul") == ["192.0.2.1"], 30)
-        address = (
-            far[0].get_json("/v1/status/leader")
-            if victim == "the leader"
-            else re.findall(r"agent.router: using server: .* address=(\S+)", near.log())[-1]
-        ).split(":")[0]
-        others = [server for server in far if server.address != address]
-        peers = "{%s}" % ", ".join(server.address for server in others)
-        far[0].host.filter(
-            "meta length <= %d accept" % lost_bytes,
-            "ip saddr %s ip daddr %s drop" % (address, peers),
-            "ip saddr %s ip daddr %s drop" % (peers, address),
-        )
-        wait_for(
-            "the majority's leader",
-            lambda: others[0].get_json("/v1/status/leader").split(":")[0] not in ("", address),
-            60,
-        )
-        promote(others[0], "192.0.2.2")
+        look_up_first_name(far, near)
+        address = address_in_use(near)
+        if victim == "the leader":
+            address = far[0].get_json("/v1/status/leader").split(":")[0]
+        promote_in_the_majority(far, address, lost_bytes)
         # A blocking query that is stuck would end after a minute.
+        wait_for("the new name", lambda: near.resolve(NAME + ".consul") == ["192.0.2.2"], 25)
+
+
+def test_a_remote_name_follows_an_election_just_after_a_change_of_server():
+    """The server is frozen before it has asked its new Consul server for the leader. It then learns
+    only of the next leader, while its blocking query is stuck on the former one."""
+    with Federation({"dc1": 5, "dc2": 1}, binaries={"dc1": CONSUL}) as sites:
+        far, near = sites["dc1"].servers, sites["dc2"].servers[0]
+        look_up_first_name(far, near)
+        lost = next(server for server in far if server.address == address_in_use(near))
+        lost.kill()
+        wait_for("another server", lambda: address_in_use(near) != lost.address, interval=0.02)
+        near.resolve(NAME + ".consul")
+        near.pause()
+        try:
+            far = sites["dc1"].live()
+            wait_for("a leader", lambda: far[0].put("key", "value"))
+            promote_in_the_majority(far, far[0].get_json("/v1/status/leader").split(":")[0], 0)
+        finally:
+            near.resume()
         wait_for("the new name", lambda: near.resolve(NAME + ".consul") == ["192.0.2.2"], 25)

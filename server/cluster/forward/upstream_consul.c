@@ -28,7 +28,8 @@ static void consul_on_leader(void *context, const struct upstream_response *resp
     if (slice_starts_with(response->body, SLICE_LITERAL("\"\""))) {
         upstream_avoid(upstream, &line->server);
     }
-    if (before != 0 && before != line->leader && upstream->line == line) {
+    /* The first response counts too, because the queries may have gone to an earlier leader. */
+    if (before != line->leader && upstream->line == line) {
         upstream_interrupt_waits(upstream, line->mux_conn);
     }
 }

@@ -289,6 +289,7 @@ def test_resume_replication_after_a_restore(site, second, third, kind):
         site.app.run(recreate.splitlines()[0] if kind == "local" else recreate, site.management)
         if kind == "local":
             leader.run(guide("backup", "pause"))
+            assert not second.wrong_responses
         for secondary in (third, second):
             secondary.app.run(guide(ACLS, "dry-run") + guide(ACLS, "resume"), site.management)
         if kind == "local":
@@ -297,6 +298,9 @@ def test_resume_replication_after_a_restore(site, second, third, kind):
                 guide(ACLS, "attach", POLICY=policy, ACCESSOR=created["accessor"]), site.management
             )
             leader.run(PATRONICTL + "resume --wait")
+            second.wait_primary(leader)
+            # A Patroni that is denied access fails its check until its next cycle.
+            second.wrong_responses = [one for one in second.wrong_responses if one[1] != []]
         for secondary in (second, third):
             wait_replication(secondary, "running")
         replicate(site, second, "after_" + kind)

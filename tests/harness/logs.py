@@ -26,7 +26,8 @@ class Logs:
 
     def save(self, parent: str = "") -> None:
         """Copies the logs that are in the directory `parent`, or all of them."""
-        for path in [pathlib.Path(path) for path in self.paths if path.startswith(parent)]:
+        paths = self.paths.copy()  # Another thread's site may be starting a process.
+        for path in [pathlib.Path(path) for path in paths if path.startswith(parent)]:
             target = self.directory() / path.parent.name
             with contextlib.suppress(FileNotFoundError):
                 if path.stat().st_size > 0:
@@ -50,7 +51,7 @@ class Logs:
         if not self.failed:
             shutil.rmtree(self.directory(), ignore_errors=True)
         self.name, self.failed = "between-tests", False
-        self.paths = set(filter(os.path.exists, self.paths))
+        self.paths = set(filter(os.path.exists, self.paths.copy()))
 
 
 LOGS = Logs()

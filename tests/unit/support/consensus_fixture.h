@@ -19,6 +19,7 @@
 #include "tests/unit/support/autopilot_defaults.h"
 
 enum { CLUSTER_SERVERS_MAX = 6, CLUSTER_WAIT_MS_MAX = 120 * 1000 };
+enum { CLUSTER_PORT_FIRST = 21000, CLUSTER_PORT_LAST = 32767 };
 
 /* The test servers' rpc_hold_timeout, which is how long a request waits for a leader. It is longer
  * than any election, even on a busy machine. */
@@ -70,22 +71,24 @@ typedef bool cluster_condition(struct cluster *cluster);
 
 /* --- starting and stopping servers --- */
 
-/* Reserves a free port on `address` by binding a socket that never listens, and returns the socket.
- * A test server can still listen on that port, even across restarts. The kernel does not assign the
- * port to another process. */
+/* Reserves a new port on `address` by binding a socket that never listens, and returns the socket.
+ * A test server can still listen on that port, even across restarts. The port is below Linux's
+ * ephemeral range, because the socket does not keep other processes from getting it for UDP. */
 static inline int cluster_hold_port(const char *address, uint16_t *port)
 {
+    static uint16_t next_port = CLUSTER_PORT_FIRST;
     const int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     const int on = 1;
     struct sockaddr_in name = {.sin_family = AF_INET};
-    socklen_t size = sizeof(name);
 
     assert_true(fd >= 0);
     assert_int_equal(inet_pton(AF_INET, address, &name.sin_addr), 1);
     assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)), 0);
-    assert_int_equal(bind(fd, (struct sockaddr *)&name, sizeof(name)), 0);
-    assert_int_equal(getsockname(fd, (struct sockaddr *)&name, &size), 0);
-    *port = ntohs(name.sin_port);
+    do {
+        assert_true(next_port <= CLUSTER_PORT_LAST);
+        *port = next_port++;
+        name.sin_port = htons(*port);
+    } while (bind(fd, (struct sockaddr *)&name, sizeof(name)) != 0);
     return fd;
 }
 

@@ -83,12 +83,13 @@ static inline int cluster_hold_port(const char *address, uint16_t *port)
 
     assert_true(fd >= 0);
     assert_int_equal(inet_pton(AF_INET, address, &name.sin_addr), 1);
-    assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)), 0);
     do {
         assert_true(next_port <= CLUSTER_PORT_LAST);
         *port = next_port++;
         name.sin_port = htons(*port);
     } while (bind(fd, (struct sockaddr *)&name, sizeof(name)) != 0);
+    /* With this option, the bind would have succeeded on a port that another test holds. */
+    assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)), 0);
     return fd;
 }
 

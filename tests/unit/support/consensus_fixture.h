@@ -88,7 +88,7 @@ static inline int cluster_hold_port(const char *address, uint16_t *port)
         *port = next_port++;
         name.sin_port = htons(*port);
     } while (bind(fd, (struct sockaddr *)&name, sizeof(name)) != 0);
-    /* With this option, the bind would have succeeded on a port that another test holds. */
+    /* The option is set last, so that bind fails on a port that another test holds. */
     assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)), 0);
     return fd;
 }

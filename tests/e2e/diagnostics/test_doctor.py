@@ -311,13 +311,17 @@ def test_gossip_keys_and_a_host_that_cannot_connect(site, tmp_path):
         and "REFUSED" in found["dns-wrong"]["Summary"]
     )
     assert KEY not in json.dumps(found) and SECOND_KEY not in json.dumps(found)
-    assert server.cli("keyring", "-remove", SECOND_KEY).returncode == 0
     late.extra.update(ca_file=CertificateAuthority(tmp_path).ca, verify_outgoing=True)
     assert late.reload()[0] == 200
-    found = finds(server, "host-cannot-connect no-server", exactly=False)
-    assert found["host-cannot-connect"]["Nodes"] == [late.name] and agent.name not in json.dumps(
-        found
-    )
+    # The removal of a key makes all agents connect again. The others briefly have no server too.
+    assert server.cli("keyring", "-remove", SECOND_KEY).returncode == 0
+
+    def only_the_late_agent_is_reported():
+        found = finds(server, "host-cannot-connect no-server", exactly=False)
+        return found["host-cannot-connect"]["Nodes"] == found["no-server"]["Nodes"] == [late.name]
+
+    wait_for("the other agents to connect", only_the_late_agent_is_reported)
+    assert agent.name not in json.dumps(findings(server, query="settle=5s"))
     late.stop()
     finds(server, "")
 

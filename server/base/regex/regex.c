@@ -12,6 +12,8 @@
 
 struct regex {
     pcre2_code *code;
+    size_t code_bytes;
+    bool captures;
     struct regex_shape shape;
 };
 
@@ -50,7 +52,6 @@ static struct regex *regex_build(struct slice pattern, bool captures, struct err
 {
     struct regex *regex = calloc(1, sizeof(*regex));
     struct buffer translation = {0};
-    size_t code_bytes = 0;
 
     if (regex == NULL) {
         (void)errmsg_set(err, -1, "out of memory");
@@ -64,10 +65,11 @@ static struct regex *regex_build(struct slice pattern, bool captures, struct err
         free(regex);
         return NULL;
     }
+    regex->captures = captures;
     /* A group that does not capture has no steps of its own, but it takes memory. */
-    (void)pcre2_pattern_info(regex->code, PCRE2_INFO_SIZE, &code_bytes);
-    if (regex->shape.steps < code_bytes / REGEX_STEP_BYTES) {
-        regex->shape.steps = code_bytes / REGEX_STEP_BYTES;
+    (void)pcre2_pattern_info(regex->code, PCRE2_INFO_SIZE, &regex->code_bytes);
+    if (regex->shape.steps < regex->code_bytes / REGEX_STEP_BYTES) {
+        regex->shape.steps = regex->code_bytes / REGEX_STEP_BYTES;
     }
     return regex;
 }
@@ -98,10 +100,32 @@ size_t regex_steps(const struct regex *regex)
 /* --- the budget --- */
 
 struct regex_meter {
-    const struct regex_shape *shape;
+    const struct regex *regex;
+    /* A bit for each byte of the compiled pattern at each offset in the text, or NULL. */
+    uint8_t *visited;
     size_t work_left;
     size_t position; /* the offset in the text at the previous callout */
 };
+
+/* Records that the match has reached a mark of syntax_mark_join, and returns true if it has been
+ * there before at the same offset in the text. Go's syntax has no backreferences, so a second visit
+ * cannot lead to a new match. Without such visits, no pattern takes exponential time. */
+static bool regex_is_revisit(struct regex_meter *meter, const pcre2_callout_block *callout)
+{
+    if (meter->visited == NULL || callout->callout_string == NULL) {
+        return false;
+    }
+    /* PCRE2 copies a group for each count of {n,m}, and all copies have the same pattern_position.
+     * The callout's string lies within the compiled pattern, so its address tells them apart. */
+    const size_t code_bytes = meter->regex->code_bytes;
+    const size_t mark = (uintptr_t)callout->callout_string % code_bytes;
+    const size_t index = callout->current_position * code_bytes + mark;
+    const uint8_t bit = (uint8_t)(1U << (index % 8));
+    const bool visited = (meter->visited[index / 8] & bit) != 0;
+
+    meter->visited[index / 8] |= bit;
+    return visited;
+}
 
 /* PCRE2 calls this function before each item of the pattern. Its own match limit would not bound
  * the time: that limit starts again at each position of the text, and does not count the characters
@@ -109,7 +133,7 @@ struct regex_meter {
 static int regex_on_callout(pcre2_callout_block *callout, void *context)
 {
     struct regex_meter *meter = context;
-    const struct regex_shape *shape = meter->shape;
+    const struct regex_shape *shape = &meter->regex->shape;
     /* A repetition such as a{500} may have read many characters and failed without a callout. */
     size_t characters = shape->least_max;
 
@@ -128,6 +152,9 @@ static int regex_on_callout(pcre2_callout_block *callout, void *context)
     }
     meter->work_left -= work;
     meter->position = callout->current_position;
+    if (regex_is_revisit(meter, callout)) {
+        return 1; /* A positive result makes PCRE2 backtrack. */
+    }
     return 0;
 }
 
@@ -195,14 +222,17 @@ static enum regex_result regex_result_of(int rc, struct errmsg *err)
 enum regex_result regex_capture(const struct regex *regex, struct slice text, struct slice *groups,
                                 size_t count, struct regex_budget *budget, struct errmsg *err)
 {
-    struct regex_meter meter = {.shape = &regex->shape,
-                                .work_left = regex_budget_offer(budget, text.size)};
+    struct regex_meter meter = {.regex = regex, .work_left = regex_budget_offer(budget, text.size)};
     /* The match data keeps the memory for backtracking, so it lives for only one match. */
     pcre2_match_data *data = pcre2_match_data_create_from_pattern(regex->code, NULL);
     pcre2_match_context *context = pcre2_match_context_create(NULL);
+    const bool records_visits = regex->captures && text.size <= REGEX_NAME_BYTES_MAX;
     int rc = PCRE2_ERROR_NOMEMORY;
 
-    if (data != NULL && context != NULL) {
+    if (records_visits) {
+        meter.visited = calloc(text.size / 8 + 1, regex->code_bytes);
+    }
+    if (data != NULL && context != NULL && (meter.visited != NULL || !records_visits)) {
         /* These calls cannot fail. */
         (void)pcre2_set_callout(context, regex_on_callout, &meter);
         (void)pcre2_set_match_limit(context, 2 * REGEX_WORK_MAX);
@@ -224,6 +254,7 @@ enum regex_result regex_capture(const struct regex *regex, struct slice text, st
             }
         }
     }
+    free(meter.visited);
     pcre2_match_context_free(context);
     pcre2_match_data_free(data);
     return regex_result_of(rc, err);

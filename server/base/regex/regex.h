@@ -30,6 +30,7 @@ enum {
     REGEX_WORK_PER_BYTE = 128,  /* The allowance of a request for each byte of its texts. */
     REGEX_WORK_MAX = 1000000,   /* The most that one text adds to the allowance. */
     REGEX_HEAP_KIB_MAX = 4096,  /* The memory for backtracking in one match. */
+    REGEX_NAME_BYTES_MAX = 255, /* The longest DNS name (RFC 1035, section 2.3.4). */
 };
 
 struct regex;
@@ -48,7 +49,8 @@ enum regex_result { REGEX_ERROR = -1, REGEX_NO_MATCH = 0, REGEX_MATCH = 1 };
  * regex_free(). Returns NULL and fills `err` if the pattern is invalid, unsupported or too large,
  * or if memory runs out. The message is Go's where Go has one. */
 struct regex *regex_new(struct slice pattern, struct errmsg *err);
-/* Like regex_new(), for use with regex_capture(). Each capturing group costs two more steps. */
+/* Like regex_new(), for use with regex_capture(). Each capturing group costs two more steps. On a
+ * text of up to REGEX_NAME_BYTES_MAX, the work grows at most with the square of the text's size. */
 struct regex *regex_new_capturing(struct slice pattern, struct errmsg *err);
 /* Frees a compiled expression that regex_new() returned. Accepts NULL. */
 void regex_free(struct regex *regex);

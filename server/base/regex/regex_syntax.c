@@ -386,6 +386,15 @@ static size_t repeat_steps(size_t steps, unsigned low, unsigned high)
     return steps * low + 1;
 }
 
+/* Marks a place that a match can reach in several ways, for regex_is_revisit. A pattern without
+ * captures gets no marks, because a filter matches too many texts to keep a bitmap for each. */
+static void syntax_mark_join(struct translator *translator)
+{
+    if (translator->captures) {
+        buffer_append_text(translator->out, "(?C'')");
+    }
+}
+
 static void syntax_repeat(struct translator *translator, unsigned low, unsigned high)
 {
     struct regex_item *item = &translator->item;
@@ -442,6 +451,7 @@ static bool syntax_repetition(struct translator *translator, size_t before)
     if (translator->fault == NULL) {
         syntax_repeat(translator, low, high);
         buffer_append_text(translator->out, lazy ? "?" : "");
+        syntax_mark_join(translator);
     }
     translator->repetition = from;
     return true;
@@ -525,6 +535,7 @@ static void syntax_open_flags(struct translator *translator, size_t from)
 
 static void syntax_alternative(struct translator *translator)
 {
+    syntax_mark_join(translator);
     buffer_printf(translator->out, "(?C%d)|", REGEX_CALLOUT_ALTERNATIVE);
     translator->shape.steps += 2;
     translator->shape.alternatives++;
@@ -542,6 +553,7 @@ static void syntax_close(struct translator *translator)
     }
     const struct regex_group *group = &translator->groups[--translator->depth];
 
+    syntax_mark_join(translator);
     buffer_append_char(translator->out, ')');
     translator->item = group->item;
     translator->flags = group->flags;

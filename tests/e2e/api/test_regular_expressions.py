@@ -53,10 +53,18 @@ def test_a_filter_fails_in_a_later_chunk_of_a_listing(server):
     expect_failure(server, "/v1/catalog/nodes?filter=" + expression)
 
 
-def test_a_query_template_fails(server):
+def test_a_query_template_resolves_a_name_on_which_a_filter_fails(server):
     template = {"Type": "name_prefix_match", "Regexp": PATTERN}
     query = {"Name": "a", "Template": template, "Service": {"Service": "s-${match(1)}"}}
     server.call("POST", "/v1/query", query)
     assert server.get_json("/v1/query/aaa/execute")["Service"] == "s-aa"
-    expect_failure(server, "/v1/query/%s/execute" % HARD)
-    assert server.resolve(HARD + ".query.consul") == "SERVFAIL"
+    assert server.get_json("/v1/query/%s/execute" % HARD)["Service"] == "s-"
+    assert server.get_json("/v1/query/%saa/execute" % HARD)["Service"] == "s-a"
+
+
+def test_a_query_template_fails(server):
+    template = {"Type": "name_prefix_match", "Regexp": "(?:a*){300}$"}
+    query = {"Name": "b", "Template": template, "Service": {"Service": "s"}}
+    server.call("POST", "/v1/query", query)
+    expect_failure(server, "/v1/query/b%s/execute" % HARD)
+    assert server.resolve("b%s.query.consul" % HARD) == "SERVFAIL"

@@ -64,6 +64,31 @@ static void groups_capture_as_in_go(void **state)
     }
 }
 
+#define LABEL "ordersproductionprimaryeuropewestzoneclusternumber0123456789abc"
+
+/* Plain backtracking would try every way to divide these names. */
+static void an_ambiguous_template_stays_within_the_budget(void **state)
+{
+    static const struct {
+        const char *pattern, *text, *expected;
+    } cases[] = {
+        {"^([a-z0-9]+-?)+$", LABEL ".eu", "|||"},
+        {"^([a-z0-9]+-?){1,10}$", LABEL ".eu", "|||"},
+        {"^(\\w+\\.?)+$", LABEL "." LABEL "." LABEL "-", "|||"},
+        {"^(\\w|[a-z]|..)*-$", LABEL "-eu", "|||"},
+        {"^(.*)(.*)(.*)(.*)(.*)-$", LABEL "-eu", "|||"},
+        {"([a-z0-9]+-?)+$", LABEL ".eu-west", "eu-west|west||"},
+        /* Each copy of the group reaches an offset at which another copy has failed. */
+        {"^(a+){3}$", "aaa", "aaa|a||"},
+        {"^(a|aa){1,2}b", "aaaab", "aaaab|aa||"},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        expect_groups(cases[i].pattern, slice_from_text(cases[i].text), cases[i].expected);
+    }
+}
+
 /* Matches `pattern` against `size` times 'a' and a '!'. */
 static enum regex_result match_run(const char *pattern, size_t size, struct regex_budget *budget)
 {
@@ -124,6 +149,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(groups_capture_as_in_go),
+        cmocka_unit_test(an_ambiguous_template_stays_within_the_budget),
         cmocka_unit_test(the_work_of_a_match_is_limited),
         cmocka_unit_test(the_matches_of_a_request_share_the_budget),
     };

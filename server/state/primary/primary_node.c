@@ -312,7 +312,7 @@ static int instance_is_needed(const struct departure *departure, const struct pr
     bool blocked;
 
     *needed = tie_outlives_node(tie->flags);
-    if (!departure->moves_local || local != PRIMARY_LIVE || (tie->flags & PRIMARY_REFUSED) != 0) {
+    if (!departure->moves_local || local != PRIMARY_LIVE) {
         return STORE_OK;
     }
     const int rc = instance_is_blocked(departure->txn, tie, &blocked);
@@ -324,8 +324,8 @@ static int instance_is_needed(const struct departure *departure, const struct pr
 }
 
 /* Sets `*moves` if the instance must be moved to the substitute node. It loses its checks there,
- * so an instance that they keep out of DNS is not moved. The holder's own check does not count,
- * because the node may have failed before that check first passed. */
+ * so an instance that they keep out of DNS is not moved. The holder's own check counts only if it
+ * got a response, because the node may have failed before that check first passed. */
 static int instance_moves(const struct departure *departure, const struct primary_tie *tie,
                           bool *moves)
 {
@@ -341,6 +341,9 @@ static int instance_moves(const struct departure *departure, const struct primar
     *moves = false;
     if (rc != STORE_OK || !needed || !catalog_name_valid(substitute)) {
         return rc;
+    }
+    if ((tie->flags & PRIMARY_REFUSED) != 0) {
+        return STORE_OK;
     }
     assert(prefix.size + tie->service_id.size <= sizeof(id));
     memcpy(id, prefix.data, prefix.size);

@@ -283,6 +283,8 @@ static struct script {
      "on;" BALANCED S2_FAILS "swap s2 pg/a; ask master -; ask replica 2"},
     {"balancer: only the holder is moved despite its check",
      "on;" BALANCED "check s2 pg/a critical; check s2 pg/b critical;" S2_FAILS "gone s2; ask - 1"},
+    {"balancer: a holder that has denied its role is not moved",
+     "on;" BALANCED "denies s2 pg/a; ask master -;" S2_FAILS "gone s2; ask master -; ask - 2"},
     {"balancer: an instance in maintenance is not moved",
      "on;" BALANCED "check s2 _service_maintenance:pg/a critical;" S2_FAILS
      "gone s2; flags s2-removed pg/a untied"},

@@ -19,14 +19,14 @@ def cluster():
         started.wait_members()
         for _ in range(2):
             started.start_agent()
-        for agent in started.agents:
-            wait_for(
-                agent.name + " in the catalog",
-                lambda: (started.servers[0].get_json("/v1/catalog/node/" + agent.name) or {}).get(
-                    "Node"
-                ),
-                60,
-            )
+        # The leader writes serfHealth, and each agent its tagged addresses, in either order.
+        started.wait_members()
+        wait_for(
+            "the first sync of all agents",
+            lambda: all(
+                node["TaggedAddresses"] for node in started.servers[0].get_json("/v1/catalog/nodes")
+            ),
+        )
         yield started
 
 

@@ -327,6 +327,7 @@ def look_through(cluster, enough):
             look(server, seen)
         return enough(seen)
 
+    cluster.wait_members()  # A session needs its node's serfHealth check.
     iteration()
     if cluster.size > 1:
         leader = cluster.wait_leader()

@@ -215,6 +215,11 @@ def test_log_files_are_json_and_rotate(tmp_path):
         server = cluster.servers[0]
         for number in range(30):
             server.request("PUT", "/v1/kv/%d?cas=x" % number)
+        # The log can lag behind the responses, and SIGKILL would discard its remaining lines.
+        wait_for(
+            "the last request in a log file",
+            lambda: any("/v1/kv/29" in file.read_text() for file in tmp_path.glob("consul*.log")),
+        )
         server.kill()
         assert all(json.loads(line)["@level"] for line in server.log().splitlines()[1:])
     files = [*tmp_path.glob("consul-[0-9]*.log"), tmp_path / "consul.log"]

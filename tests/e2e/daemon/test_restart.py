@@ -86,7 +86,7 @@ def client_agent():
             "PUT", "/v1/agent/service/register", json.dumps({"Name": "db", "Check": {"TTL": "1h"}})
         )
         agent.request("PUT", "/v1/agent/check/pass/service:db")
-        wait_for("the service in DNS", lambda: query_dns(agent) is None, 60)
+        wait_for("the service in DNS", lambda: agent.addresses("db.service.consul", 60), 60)
         yield agent
         agent.sockets.close()
 

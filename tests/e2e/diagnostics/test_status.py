@@ -328,7 +328,7 @@ def test_an_outage_of_all_servers_is_reported(one):
 
 @pytest.mark.default
 def test_a_dead_host_hides_no_remedy_and_a_new_leader_keeps_the_metrics():
-    with Site(3, {**TELEMETRY, "autopilot": {"min_quorum": 3}}) as cluster:
+    with Site(3, {**TELEMETRY, "autopilot": {"min_quorum": 3}}, parent_dir="/dev/shm") as cluster:
         cluster.wait_members()
         leader = cluster.wait_leader()
         old, new = pair(leader, "shop")

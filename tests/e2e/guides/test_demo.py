@@ -165,7 +165,10 @@ def test_the_demo_fails_over_and_leaves_nothing_running(demo, user):
 
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     assert b"Proconsul" in opener.open(re.search(r"http://\S+/ui/", output)[0], timeout=30).read()
-    assert "Every cluster has a primary" in demo.try_suggestion(" status")
+    # A busy disk gives a warning, which the demo accepts too.
+    status = demo.try_suggestion(" status", "|| echo exit=$?")
+    assert "Every cluster has a primary" in status
+    assert "exit=" not in status or ("exit=1\n" in status and "Disk writes on" in status), status
     demo.try_suggestion("kill -9")
     demo.wait_output("restarting it")
     assert demo.try_suggestion("psql", "-Atc 'SELECT inet_server_addr()'").strip() == named[-1]

@@ -23,7 +23,8 @@ def run(host, words, status=0, directory=None):
 
 @pytest.fixture(name="site")
 def build_site():
-    with generated_site() as site:
+    # On a busy disk, one slow sync would make status and doctor warn.
+    with generated_site(parent_dir="/dev/shm") as site:
         for agent in site.agents:
             agent.start()
         with setting_up():

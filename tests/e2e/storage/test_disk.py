@@ -409,6 +409,7 @@ def test_a_follower_keeps_serving_when_another_program_fills_its_disk():
     follower = three.servers[0]
     disk = SmallDisk(follower, ".", 300)
     with three:
+        three.wait_members()  # The session needs the node's serfHealth check.
         leader = leader_besides(three, follower)
         session = follower.create_session(TTL="600s")
         disk.fill()

@@ -321,7 +321,8 @@ def test_gossip_keys_and_a_host_that_cannot_connect(site, tmp_path):
         return found["host-cannot-connect"]["Nodes"] == found["no-server"]["Nodes"] == [late.name]
 
     wait_for("the other agents to connect", only_the_late_agent_is_reported)
-    assert agent.name not in json.dumps(findings(server, query="settle=5s"))
+    lasting = json.dumps(findings(server, query="settle=5s"))
+    assert late.name in lasting and agent.name not in lasting
     late.stop()
     finds(server, "")
 

@@ -266,6 +266,7 @@ def test_a_killed_agent_reloads_its_services(cluster, agent):
     agent.call("PUT", "/v1/agent/service/deregister/kept")
 
 
+@pytest.mark.unsanitized  # A build with ASan needs about as long as the limit.
 def test_an_agent_starts_quickly(cluster, agent):
     """Startup must be fast, because local clients have no DNS or locks until it finishes. Time
     spent waiting for a CPU is subtracted."""
@@ -281,8 +282,12 @@ def test_an_agent_starts_quickly(cluster, agent):
             except OSError:
                 time.sleep(0.002)
         took = time.monotonic() - began
-        with open("/proc/%d/schedstat" % agent.process.pid, encoding="ascii") as file:
-            best = min(best, took - int(file.read().split()[1]) / 1e9)
+        # The main thread waits for the one that writes the log, so the delays of both count.
+        for thread in pathlib.Path("/proc/%d/task" % agent.process.pid).iterdir():
+            with contextlib.suppress(OSError):  # A short-lived thread has ended.
+                if (thread / "comm").read_text() in ("proconsul\n", "proconsul-log\n"):
+                    took -= int((thread / "schedstat").read_text().split()[1]) / 1e9
+        best = min(best, took)
     assert best < 0.1
 
 

@@ -48,6 +48,8 @@ proconsul_test(lint_python system COST 300 COMMAND ${NICE} sh tests/lint/python.
 proconsul_test(lint_javascript system COMMAND sh tests/lint/javascript.sh)
 proconsul_test(tidy analysis COST 500
                COMMAND ${NICE} sh tests/lint/c.sh tidy ${PROJECT_BINARY_DIR} 60000)
+# This test gets only the CPU time that the others leave, so it can last as long as the whole run.
+set_tests_properties(tidy PROPERTIES TIMEOUT 10800)
 
 # --- unit tests ---
 # These tests need namespaces or socket filters.

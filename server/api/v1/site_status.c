@@ -189,7 +189,8 @@ static bool holder_is_unreachable(const json_t *cluster)
             return true;
         }
     }
-    return has_text(commits, "Reason", "primary-unreachable");
+    return has_text(commits, "Reason", "primary-unreachable") ||
+           has_text(commits, "Reason", "replication-lost");
 }
 
 /* Adds LockExpiresSeconds if the holder is silent, and if the caller may see its session. */

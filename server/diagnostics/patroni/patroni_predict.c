@@ -447,6 +447,10 @@ static void require_standbys(const struct model *model, struct slice names, int6
                                replica_find(model, sender.name) == NULL &&
                                patroni_standbys_match(names, sender.name);
     }
+    /* Healthy standbys also stop streaming when the primary dies, so they must not be blamed. */
+    if (model->leader.report->contact != PATRONI_RESPONDS) {
+        reason = PREDICT_REPLICATION_LOST;
+    }
     needed -= counts[PATRONI_YES];
     if (needed > counts[PATRONI_UNKNOWN] + counts[PATRONI_MAYBE]) {
         note(model, reason, NULL);

@@ -23,7 +23,8 @@ REPORT_S = 12  # Patroni reports a change within one loop_wait, and the samples 
 # These problems are true for a moment during a switchover or the restart of a replica.
 BRIEF = set(
     "no-primary not-in-dns stale-claim former-primary promoting primary-down strict-mode "
-    "standby-lost replica-down not-synchronous no-quorum not-replicating lagging".split()
+    "standby-lost replication-lost replica-down not-synchronous no-quorum not-replicating "
+    "lagging".split()
 )
 
 

@@ -264,6 +264,31 @@ static void an_old_report_of_a_disconnection_needs_the_primarys_check(void **sta
     assert_true(after(&scene, 0)[PREDICT_STANDBY_LOST]);
 }
 
+static void the_standbys_are_not_blamed_while_the_primary_does_not_respond(void **state)
+{
+    static const struct {
+        const char *config;
+        enum predict_reason reason;
+    } cases[] = {
+        {"{'synchronous_mode':true}", PREDICT_STANDBY_LOST},
+        {"{'synchronous_mode':true,'synchronous_mode_strict':true}", PREDICT_STRICT_MODE},
+        {"{'postgresql':{'parameters':{'synchronous_standby_names':'b'}}}", PREDICT_STANDBY_NAMES},
+    };
+    struct scene scene;
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        scene_open(&scene, cases[i].config);
+        scene.facts.reports[1].value =
+            json(&scene, "{'role':'replica','version':'4.0.7'," RUNNING "}");
+        assert_true(after(&scene, 0)[cases[i].reason]);
+        assert_false(scene.prediction.applies[PREDICT_REPLICATION_LOST]);
+        scene.facts.reports[0].contact = PATRONI_SILENT;
+        assert_false(after(&scene, 0)[cases[i].reason]);
+        assert_true(scene.prediction.applies[PREDICT_REPLICATION_LOST]);
+    }
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -275,6 +300,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_nosync_replica_satisfies_strict_mode_only_if_postgresql_waits_for_it),
         cmocka_unit_test(a_standby_is_stalled_only_if_it_was_reported_behind),
         cmocka_unit_test(an_old_report_of_a_disconnection_needs_the_primarys_check),
+        cmocka_unit_test(the_standbys_are_not_blamed_while_the_primary_does_not_respond),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -11,4 +11,14 @@ export PROCONSUL_RECORD_DIR
 trap 'rm -rf "$PROCONSUL_RECORD_DIR"' EXIT
 
 "$@"
+# The servers of a site apply the same log, so a file that begins another one adds nothing.
+for file in "$PROCONSUL_RECORD_DIR"/*; do
+    size=$(stat -c %s "$file")
+    for other in "$PROCONSUL_RECORD_DIR"/*; do
+        if [ "$other" != "$file" ] && cmp -s -n "$size" "$file" "$other"; then
+            rm "$file"
+            break
+        fi
+    done
+done
 nice -n 10 "$replay" "$PROCONSUL_RECORD_DIR"/*

@@ -28,8 +28,8 @@ REASON(READ_ONLY, "read-only", COMMITS, NO, NO_COMMITS,
        "default_transaction_read_only is on, so writes fail unless a session overrides it.",
        "Turn it off with patronictl edit-config.")
 REASON(REPLICATION_LOST, "replication-lost", COMMITS, NO, NO_COMMITS,
-       "{Holder} does not respond to its checks, and lacks a synchronous standby. It is down, or "
-       "its commits wait.",
+       "{Holder} does not respond to its checks, and too few synchronous standbys are known to "
+       "stream from it.",
        "Check {Holder} first, and then its standbys.")
 REASON(STRICT_MODE, "strict-mode", COMMITS, NO, NO_COMMITS,
        "synchronous_mode_strict makes commits wait, because no eligible replica is streaming.",

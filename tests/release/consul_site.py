@@ -323,8 +323,9 @@ class ConsulSite:
             if failed := re.search("Next: run `(consul force-leave .*)`", output):
                 assert self.shell(failed[1], self.source).returncode == 0
             else:
-                name = re.search(r"Next: run `consul leave` on (\S+)", output)[1]
-                follower = next(one for one in self.old if one.name == name)
+                leave = re.search(r"Next: run `consul leave` on (\S+)", output)
+                assert leave, "the rehearsal asks for an unexpected step:\n" + output
+                follower = next(one for one in self.old if one.name == leave[1])
                 follower.process.expect_exit(0)
                 self.run("shrink", follower)
 

@@ -71,6 +71,15 @@ def background(function):
     return thread, result
 
 
+def next_change(server, key, index):
+    """Repeats a blocking query until it fails or passes `index`. A server ends the query early when
+    it stops relaying, which can happen during an election."""
+    while True:
+        response = server.request("GET", "/v1/kv/%s?index=%d&wait=5m" % (key, index), timeout=170)
+        if response[0] != 200 or int(response[1]["X-Consul-Index"]) > index:
+            return response
+
+
 def test_a_restore_completes_on_all_servers_although_the_leader_dies():
     # Let the restore wait for a new leader for longer than an election takes on a busy machine.
     with Site(
@@ -89,9 +98,7 @@ def test_a_restore_completes_on_all_servers_although_the_leader_dies():
         change(leader)
         cluster.wait_equal()
         index = int(follower.request("GET", "/v1/kv/k/?recurse")[1]["X-Consul-Index"])
-        thread, woken = background(
-            lambda: follower.request("GET", "/v1/kv/k/205?index=%d&wait=60s" % index, timeout=70)
-        )
+        thread, woken = background(lambda: next_change(follower, "k/205", index))
         restoring, restored = background(
             lambda: follower.request("PUT", "/v1/snapshot", data, timeout=90)
         )

@@ -11,7 +11,7 @@ export PROCONSUL_RECORD_DIR
 trap 'rm -rf "$PROCONSUL_RECORD_DIR"' EXIT
 
 "$@"
-# The servers of a site apply the same log, so a file that begins another one adds nothing.
+# The servers of a site apply the same log, so a file that is a prefix of another adds nothing.
 for file in "$PROCONSUL_RECORD_DIR"/*; do
     size=$(stat -c %s "$file")
     for other in "$PROCONSUL_RECORD_DIR"/*; do

@@ -7,12 +7,14 @@ import pytest
 pytest.register_assert_rewrite("harness")
 pytest_plugins = ["harness.plugin"]
 
-LABELS = ("default", "system", "deep", "release")
+LABELS = ("default", "system", "deep", "release", "dist")
 
 
 def label_of(item):
     """Returns the one label of a test. If its markers name several, the last of LABELS applies."""
-    if item.get_closest_marker("consul") or item.path.parent.name == "release":
+    if item.path.parent.name in ("release", "dist"):
+        return item.path.parent.name
+    if item.get_closest_marker("consul"):
         return "release"
     for label in reversed(LABELS):
         if item.get_closest_marker(label):

@@ -4,7 +4,8 @@
 #   sh tests/run.sh --system    end-to-end tests and ASan; needs root
 #   sh tests/run.sh --deep      the slowest end-to-end tests, more seeds, and mutants; needs root
 #   sh tests/run.sh --analysis  repeats under the sanitizers, fuzzers and clang-tidy; needs root
-#   sh tests/run.sh --release   real Consul and the release files; needs root
+#   sh tests/run.sh --release   real Consul and the longer guides; needs root
+#   sh tests/run.sh --dist      builds and tests the release files; needs root
 #   sh tests/run.sh --consul    only the tests with real Consul, from CONSUL_BINARY; needs root
 # Further arguments go to ctest, as in `sh tests/run.sh -R patroni`. The last line of the output is
 # "N passed, M failed", and the exit status agrees with it. See docs/internals/testing.md.
@@ -53,12 +54,12 @@ require_privileges() {
 
 label=default
 case ${1:-} in
---system | --deep | --analysis | --release | --consul)
+--system | --deep | --analysis | --release | --dist | --consul)
     label=${1#--}
     shift
     ;;
 '' | -[A-Zj]*) ;;
-*) fail "usage: run.sh [--system | --deep | --analysis | --release | --consul] [-R PATTERN]" ;;
+*) fail "usage: run.sh [--system|--deep|--analysis|--release|--dist|--consul] [-R PATTERN]" ;;
 esac
 
 packages="$(build_packages) $packages_default"

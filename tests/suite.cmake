@@ -1,5 +1,5 @@
-# Registers all tests with CTest. Each test has one of the labels default, system, deep, analysis
-# and release, which docs/internals/testing.md describes. tally.py explains the label uncounted.
+# Registers all tests with CTest. Each test has one of the labels default, system, deep, analysis,
+# release and dist, which docs/internals/testing.md describes. tally.py explains the label uncounted.
 
 # Debian's Python modules are installed for /usr/bin/python3, which may not be first in the PATH.
 find_program(PYTHON python3 HINTS /usr/bin REQUIRED)
@@ -264,7 +264,7 @@ endforeach()
 string(CONCAT SLOW_FILES "/test_(acl|container|datacenters|demo|disk|doctor|explain|failure_detection|"
               "cluster|fleet|growth|harness|linearizable|network|package|patroni|pause|soak|tls|tutorial|upgrade|"
               ".*guides?)[.]py$")
-# The deep or release tests of these files take ten minutes or more.
+# The deep, release or dist tests of these files take ten minutes or more.
 string(CONCAT SLOWEST_FILES "/test_(ansible.*|container|etcd_guide|migration_guide|prediction_live|"
               "release_files|schedules)[.]py$")
 # CI repeats these files under ASan and UBSan: keys, sessions, DNS, agents and restarts. The label
@@ -280,8 +280,8 @@ set(NEEDS_harness_system build_asan)
 set(NEEDS_e2e_dns_recipes_system unpack_resolvers)
 set(NEEDS_e2e_container_deep bare_root)
 set(NEEDS_e2e_package_deep bare_root)
-set(NEEDS_release_release_files build_dist bare_root)
-set(NEEDS_release_static build_dist)
+set(NEEDS_dist_release_files build_dist bare_root)
+set(NEEDS_dist_static build_dist)
 
 # Sets `labels` to the labels of the tests in a file, which conftest.py derives from their markers.
 # test_runner.py fails if the two disagree, so no test can be left out.
@@ -295,8 +295,8 @@ function(proconsul_pytest_labels path)
   if(text MATCHES "@needs_consul")
     list(APPEND found release)
   endif()
-  if(path MATCHES "^release/")
-    set(found release)
+  if(path MATCHES "^(release|dist)/")
+    set(found ${CMAKE_MATCH_1})
   endif()
   list(REMOVE_DUPLICATES found)
   set(labels ${found} PARENT_SCOPE)
@@ -314,11 +314,11 @@ foreach(path IN LISTS PYTEST_FILES)
     if(path MATCHES ${SLOW_FILES})
       set(cost 100)
     endif()
-    if(path MATCHES ${SLOWEST_FILES} AND label MATCHES "deep|release")
+    if(path MATCHES ${SLOWEST_FILES} AND label MATCHES "deep|release|dist")
       set(cost 400)
     endif()
-    if(path MATCHES "^release/")
-      string(REGEX REPLACE "_release$" "" name ${name})
+    if(path MATCHES "^${label}/")
+      string(REGEX REPLACE "_${label}$" "" name ${name})
     endif()
     set(needs ${NEEDS_${name}})
     proconsul_test(${name} ${label} COST ${cost} NEEDS ${needs}
@@ -361,14 +361,15 @@ foreach(stage unit e2e)
                  COMMAND ${in_other_release} ${stage})
 endforeach()
 
-# --- the release files, and federation with real Consul ---
-set(arm64 sh tests/root.sh run build/static sh tests/release/arm64.sh)
+# --- the release files ---
+set(arm64 sh tests/root.sh run build/static sh tests/dist/arm64.sh)
 proconsul_fixture(build_dist
                   COMMAND ${NICE} sh -c "rm -rf build/dist && sh server/package/release.sh build/dist")
 proconsul_fixture(build_arm64 NEEDS build_dist COMMAND ${NICE} ${arm64} build)
-proconsul_test(arm64_unit release uncounted COST 500 NEEDS build_arm64 COMMAND ${arm64} unit)
-proconsul_test(static_e2e release uncounted NEEDS build_dist
-               COMMAND sh tests/release/static_e2e.sh)
+proconsul_test(arm64_unit dist uncounted COST 500 NEEDS build_arm64 COMMAND ${arm64} unit)
+proconsul_test(static_e2e dist uncounted NEEDS build_dist COMMAND sh tests/dist/static_e2e.sh)
+
+# --- early failover, and federation with real Consul ---
 proconsul_test(early_failover_scenarios release COMMAND tests/bench/early-failover --parallel 2
                --only host-dies,host-cut,agent-dies,patroni-upgrade,cut-8s-async,new-connections-fail,sync-write-in-flight)
 set(datacenters ${PYTEST} tests/conformance/test_datacenters.py)

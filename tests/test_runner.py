@@ -16,7 +16,7 @@ from harness import BINARY
 pytestmark = pytest.mark.default
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-PYTEST_LABELS = {"default", "system", "deep", "release"}
+PYTEST_LABELS = {"default", "system", "deep", "release", "dist"}
 LABELS = PYTEST_LABELS | {"analysis"}
 
 # Reports a failure when it runs for the first time in a directory.

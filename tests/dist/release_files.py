@@ -1,4 +1,4 @@
-"""Locates the files that server/package/release.sh has built. tests/run.sh --release runs that
+"""Locates the files that server/package/release.sh has built. tests/run.sh --dist runs that
 script first."""
 import pathlib
 import platform

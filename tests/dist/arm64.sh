@@ -1,7 +1,7 @@
 #!/bin/sh
 # Builds the unit tests from the object files of the arm64 release, and runs them under qemu-user.
 # CTest calls this script inside the root in which server/package/release.sh has built them:
-#   sh tests/release/arm64.sh build|unit
+#   sh tests/dist/arm64.sh build|unit
 # The tests replace functions of the libraries, so they link the shared versions of the same packages.
 set -eu
 

@@ -19,6 +19,7 @@ from harness.logs import LOGS
 from harness.patroni import SCOPE, PatroniCluster
 from harness.tls import GOSSIP_KEY
 from harness.topics.guides import lookup
+from harness.topics.peers import give_fair_cpu_share
 
 HOST = "aaaaaaaa-0000-0000-0000-000000000002"  # the token of the agents and of Patroni
 HOST_RULES = " ".join(
@@ -114,7 +115,7 @@ class ConsulSite:
             "verify_server_hostname": True,
             **acl.settings(tokens, enable_token_replication=bool(primary)),
         }
-        self.site = site = Site(size, extra, CONSUL)
+        self.site = site = Site(size, extra, CONSUL, prepare=give_fair_cpu_share)
         site.token, self.extra, self.agents = MASTER, site.extra, site.agents
         self.old, self.new, self.primary, self.group = list(site.servers), [], primary, None
         self.servers, self.auto_encrypt = self.old, auto_encrypt
@@ -269,7 +270,8 @@ class ConsulSite:
         env = {"CONSUL_HTTP_ADDR": "%s:%d" % (host.address, HTTP_PORT), "CONSUL_HTTP_TOKEN": MASTER}
         if "patronictl" in script:
             del env["CONSUL_HTTP_ADDR"]  # It would override Patroni's configuration.
-        return ["sh", "-ec", script], {"cwd": self.site.dir, "env": os.environ | env}
+        options = {"cwd": self.site.dir, "env": os.environ | env, "start_new_session": True}
+        return ["sh", "-ec", script], options
 
     def shell(self, script, host):
         command, options = self.command(script, host)

@@ -43,7 +43,7 @@ def test_patroni_does_not_notice_a_migration():
 def test_the_servers_complete_the_switch_if_the_command_is_killed():
     def interrupted_switch(site):
         words, options = site.command(GUIDE["switch"], site.new[0])
-        command = site.new[0].host.start("migrate", *words, start_new_session=True, **options)
+        command = site.new[0].host.start("migrate", *words, **options)
         wait_for(
             "Consul to begin to leave", lambda: "server starting leave" in site.source.log(), 120
         )

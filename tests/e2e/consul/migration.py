@@ -18,6 +18,7 @@ def step(name, on, more=""):
         cwd=on.site.dir,
         stderr=subprocess.STDOUT,
         timeout=180,
+        start_new_session=True,  # See give_fair_cpu_share().
         env={
             **os.environ,
             "CONSUL_HTTP_ADDR": "%s:%d" % (on.address, HTTP_PORT),

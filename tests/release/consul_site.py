@@ -257,7 +257,8 @@ class ConsulSite:
     # --- the guide ---
 
     def command(self, script, host):
-        """Returns the command that runs a script of the guide on a host, and its options."""
+        """Returns the command that runs a script of the guide on a host, and its options. The
+        command leads its own POSIX session and process group; see give_fair_cpu_share()."""
         script = re.sub(r"(?m)^(pro)?consul", lambda word: BINARY if word[1] else CONSUL, script)
         if self.listener:
             script = script.replace("10.0.0.1:8500", "%s:%d" % self.listener.getsockname())

@@ -60,8 +60,9 @@ set(THREADED "^test_(wal|kv_store|dns|server)")
 string(CONCAT NOT_UNDER_TSAN "^test_(dns_(cache|classes|primary|resolver)|wal_damage|"
                              "server_(http_(gzip|listing|stream)|repair|mirror_feed|consensus_unknown))$")
 # These tests compute for so long under ASan that CI has no time to repeat them.
-string(CONCAT SLOW_UNDER_ASAN "^test_(dns_(cache|primary|resolver)|patroni_index|wal_damage|"
-                              "state_(authorize|random)|"
+string(CONCAT SLOW_UNDER_ASAN "^test_(dns_(cache|classes|mirror|primary|resolver)|patroni_index|"
+                              "wal_damage|state_(authorize|journal|limit|random)|"
+                              "server_(agent_store|doubt_rule|mirror|repair)|"
                               "server_(http_(gzip|listing|stream)|mirror_feed|snapshot))$")
 foreach(path IN LISTS UNIT_TESTS)
   get_filename_component(name ${path} NAME_WE)
@@ -108,19 +109,25 @@ endfunction()
 
 proconsul_simulation(sim_short default sim --seeds 100)
 proconsul_simulation(sim_full deep sim --first 101 --seeds 1900)
-proconsul_simulation(sim_core system sim --core --seeds 1000)
-proconsul_simulation(sim_tcp system sim --core --tcp --seeds 500)
-proconsul_simulation(sim_damage system sim --damage --seeds 1500)
+proconsul_simulation(sim_core system sim --core --seeds 200)
+proconsul_simulation(sim_core_full deep sim --core --first 201 --seeds 800)
+proconsul_simulation(sim_tcp system sim --core --tcp --seeds 100)
+proconsul_simulation(sim_tcp_full deep sim --core --tcp --first 101 --seeds 400)
+proconsul_simulation(sim_damage system sim --damage --seeds 300)
+proconsul_simulation(sim_damage_full deep sim --damage --first 301 --seeds 1200)
 proconsul_simulation(sim_listen system sim --damage --listen --seeds 300)
 proconsul_simulation(sim_revert system sim --revert --seeds 300)
-proconsul_simulation(sim_fleet system sim --fleet --seeds 200)
+proconsul_simulation(sim_fleet system sim --fleet --seeds 40)
+proconsul_simulation(sim_fleet_full deep sim --fleet --first 41 --seeds 160)
 proconsul_asan_simulation(sim sim --seeds 100)
 proconsul_asan_simulation(sim_core sim --core --seeds 100)
 proconsul_test(sim_replay system COMMAND sh tests/sim/test_replay.sh $<TARGET_FILE:sim>)
 
 proconsul_simulation(sim_site_short default site_sim --seeds 4)
-proconsul_simulation(sim_site system site_sim --first 5 --seeds 20)
-proconsul_simulation(sim_site_damage system site_sim --fault damage --seeds 8)
+proconsul_simulation(sim_site system site_sim --first 5 --seeds 4)
+proconsul_simulation(sim_site_full deep site_sim --first 9 --seeds 16)
+proconsul_simulation(sim_site_damage system site_sim --fault damage --seeds 2)
+proconsul_simulation(sim_site_damage_full deep site_sim --fault damage --first 3 --seeds 6)
 proconsul_simulation(sim_site_errors system site_sim --fault errors --seeds 3)
 proconsul_simulation(sim_site_acl deep site_sim --acl --rule on --first 25 --seeds 6)
 # In this seed, the agents still list a former server as alive after all servers were rebuilt.
@@ -261,7 +268,7 @@ endforeach()
 
 # --- tests in Python ---
 # These files take a minute or more.
-string(CONCAT SLOW_FILES "/test_(acl|container|datacenters|demo|disk|doctor|explain|failure_detection|"
+string(CONCAT SLOW_FILES "test_(acl|container|datacenters|demo|disk|doctor|explain|failure_detection|"
               "cluster|fleet|growth|harness|linearizable|network|package|patroni|pause|soak|tls|tutorial|upgrade|"
               ".*guides?)[.]py$")
 # The deep, release or dist tests of these files take ten minutes or more.

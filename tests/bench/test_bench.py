@@ -133,6 +133,7 @@ def test_a_missing_consul_is_reported_before_anything_starts(tmp_path):
     assert "CONSUL_BINARY" in done.stderr
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     "command, row",
     [

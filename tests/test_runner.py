@@ -131,11 +131,12 @@ def test_ctest_runs_every_test_under_one_label(tmp_path):
         registered.update(re.findall(r" tests/(\S+) --label=(\w+)$", command))
         registered.update(re.findall(r" tests/(\S+) -m (consul)$", command))
 
+    # No assertion runs, and rewriting them would take most of the time.
+    collect = [sys.executable, "-m", "pytest", "-q", "--collect-only", "--assert=plain"]
     collected = set()
     for label in [*PYTEST_LABELS, "consul"]:
         selection = "-mconsul" if label == "consul" else "--label=" + label
-        command = [sys.executable, "-m", "pytest", "-q", "--collect-only", selection]
-        output = subprocess.check_output(command, cwd=HERE, text=True)
+        output = subprocess.check_output([*collect, selection], cwd=HERE, text=True)
         collected.update((path, label) for path in re.findall(r"(?m)^(\S+?)::", output))
     assert registered == collected
 

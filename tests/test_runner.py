@@ -131,7 +131,7 @@ def test_ctest_runs_every_test_under_one_label(tmp_path):
         registered.update(re.findall(r" tests/(\S+) --label=(\w+)$", command))
         registered.update(re.findall(r" tests/(\S+) -m (consul)$", command))
 
-    # No assertion runs, and rewriting them would take most of the time.
+    # Listing the tests runs no assertions. Rewriting them would take most of the time.
     collect = [sys.executable, "-m", "pytest", "-q", "--collect-only", "--assert=plain"]
     collected = set()
     for label in [*PYTEST_LABELS, "consul"]:

@@ -16,10 +16,10 @@ cd "$(dirname "$0")/.." || exit 1
 
 # Versions of clang-format disagree about the same style file, so the version is fixed.
 packages_default="libcmocka-dev mold clang-format-19 spin patroni postgresql dnsmasq-base
-bind9-dnsutils openssl procps python3 python3-pytest python3-consul python3-cryptography
+bind9-dnsutils iproute2 openssl procps python3 python3-pytest python3-consul python3-cryptography
 python3-dnspython python3-grpcio python3-h2 python3-msgpack python3-psycopg2 python3-selenium
 python3-yaml"
-packages_system="black python3-flake8 mypy curl ldnsutils iproute2 nftables musl-tools pgbouncer
+packages_system="black python3-flake8 mypy curl ldnsutils nftables musl-tools pgbouncer
 unbound prometheus bind9 dnsdist haproxy knot-resolver libnginx-mod-stream nginx pdns-recursor
 pgpool2 libsystemd-shared systemd strace ca-certificates file lintian e2fsprogs chromium
 chromium-driver fonts-dejavu-core python3-psutil python3-requests python3-aiodns python3-protobuf

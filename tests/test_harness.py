@@ -6,10 +6,11 @@ import re
 import shutil
 import subprocess
 import sys
+import time
 
 import pytest
 
-from harness import ROOT, Process, blocks, wait_for
+from harness import ROOT, Process, Site, blocks, sandbox, wait_for
 
 pytestmark = pytest.mark.default
 
@@ -149,6 +150,69 @@ with StallMeter() as stalls:
         process.resume()
         process.wait_exit(0)
     assert float(process.log().split()[1]) > 0.9
+
+
+def test_a_new_site_and_a_new_agent_are_ready_without_waiting():
+    with Site(3) as site:
+        agent = site.start_agent()
+        for server in site.servers:
+            nodes = server.get_json("/v1/catalog/nodes?stale")
+            assert [bool(node["TaggedAddresses"]) for node in nodes] == [True] * 4
+            assert len(server.get_json("/v1/health/state/passing?stale")) == 4
+        assert os.getsid(agent.process.pid) == agent.process.pid
+
+
+def test_a_timeout_shows_the_last_value():
+    with pytest.raises(AssertionError, match=r"waiting for: a list \(last: \[\]\)"):
+        wait_for("a list", list, 0.01)
+
+
+def file_system(site):
+    return subprocess.check_output(["stat", "-f", "-c", "%T", site.dir], text=True).strip()
+
+
+@pytest.mark.system
+@pytest.mark.disk
+def test_a_test_of_durability_gets_a_disk():
+    with Site(0) as site:
+        assert os.path.dirname(site.dir) == sandbox.DISK_DIR and file_system(site) != "tmpfs"
+
+
+@pytest.mark.system
+def test_other_tests_keep_their_files_in_memory():
+    with Site(0) as site:
+        assert file_system(site) == "tmpfs"
+
+
+@pytest.mark.system
+def test_a_test_has_its_own_ports_and_mounts():
+    def shares(kind):
+        ours, parents = "/proc/thread-self/ns/" + kind, "/proc/%d/ns/%s" % (os.getppid(), kind)
+        return os.readlink(ours) == os.readlink(parents)
+
+    assert not any(map(shares, ("net", "mnt", "ipc")))
+    with sandbox.online():
+        assert shares("net")
+    assert not shares("net")
+
+
+@pytest.mark.system
+def test_each_host_has_its_own_uptime_and_keeps_it_when_its_agent_restarts():
+    def offset_s(agent):
+        """Returns the offset of the clock that the agent itself reads."""
+        command = ["nsenter", "--time", "--target", str(agent.process.pid), sys.executable]
+        clock = subprocess.check_output([*command, "-c", "import time; print(time.monotonic())"])
+        return round((float(clock) - time.monotonic()) / 3600) * 3600
+
+    if not sandbox.has_time_namespaces():
+        pytest.skip("because this kernel cannot start a program in a time namespace")
+    with Site(1) as site:
+        server, agent = site.servers[0], site.start_agent()
+        before = offset_s(agent)
+        assert len({0, before, offset_s(server)}) == 3
+        agent.replace()
+        wait_for("the agent", lambda: agent.get_json("/v1/agent/self"))
+        assert offset_s(agent) == before
 
 
 def python_files():

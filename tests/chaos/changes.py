@@ -87,7 +87,7 @@ class ChangeInjector(Injector):
             with open(data + "/postgresql.auto.conf", "a", encoding="utf-8") as file:
                 file.write("chaos.origin = 'copy'\n")
             host.reconnect()
-            host.start("other-site", site.site.binary, *OTHER_SITE, start_new_session=True)
+            host.start("other-site", site.site.binary, *OTHER_SITE)
             member.start()
             self.sleep_until(event, event["seconds"])
             self.end_database(host)

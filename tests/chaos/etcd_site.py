@@ -114,7 +114,7 @@ class EtcdDeployment(Deployment):
         for member in self.databases:
             text += "    server %s %s:5432 check port 8008\n" % (member.name, member.address)
         command = ["haproxy", "-db", "-f", app.write("haproxy.cfg", text)]
-        app.start("haproxy", *command, start_new_session=True)
+        app.start("haproxy", *command)
 
     def routed(self):
         """Returns the names of the hosts to which HAProxy sends new connections."""

@@ -11,7 +11,7 @@ import socket
 import sys
 
 import recording
-from harness import Site, setting_up, wait_for
+from harness import Site, sandbox, setting_up, wait_for
 from harness.logs import LOGS
 from harness.process import FAILURES, ProcessFailure
 from harness.waiting import SetupError
@@ -65,7 +65,7 @@ def wait_ready(server):
 def single_server(binary, config):
     """Yields a ready server. The recordings contain the address 127.0.0.1, so it has free ports
     instead of an address of its own."""
-    site = Site(0, ALONE, binary)
+    site = Site(0, ALONE, binary, sandbox.fast_storage_dir(), settled=False)
     server = site.add_server(config, "kit-node")
     server.host.address = "127.0.0.1"
     server.ports = {name: free_port() for name in server.ports}

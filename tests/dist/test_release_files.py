@@ -7,6 +7,7 @@ import tarfile
 
 import pytest
 
+from harness.sandbox import online
 from harness.topics.browser import check_in_browser
 from harness.topics.packages import check_life_cycle, output
 from release_files import BUILD_ROOT, CPUS, DIST, NATIVE, archived, one_file
@@ -153,13 +154,14 @@ def test_the_published_sources_build_the_same_files_again(tmp_path):
                 timeout=60,
                 check=True,
             )
-        subprocess.run(
-            ["nice", "sh", "server/package/release.sh", "files"],
-            cwd=tmp_path,
-            env={**os.environ, "CMAKE_C_COMPILER_LAUNCHER": ""},
-            timeout=3600,
-            check=True,
-        )
+        with online():
+            subprocess.run(
+                ["nice", "sh", "server/package/release.sh", "files"],
+                cwd=tmp_path,
+                env={**os.environ, "CMAKE_C_COMPILER_LAUNCHER": ""},
+                timeout=3600,
+                check=True,
+            )
         # BUILDINFO differs if Debian has updated a package between the two builds.
         for name in ("BUILDINFO", "SHA256SUMS"):
             assert (tmp_path / "files" / name).read_text() == (DIST / name).read_text()

@@ -62,7 +62,6 @@ def test_patroni_fails_over_on_servers_that_find_each_other_by_name(architecture
                 pathlib.Path(cluster.dir, "resolv.conf").read_text(encoding="utf-8"),
             )
         with cluster:
-            cluster.wait_members()
             leader = cluster.wait_leader()
             wait_passing(leader, {"Name": "tcp", "TCP": "%s:%d" % (leader.name, HTTP_PORT)})
             wait_passing(
@@ -89,7 +88,6 @@ def test_a_data_directory_and_a_backup_move_to_the_other_architecture(writer, re
         return [wait_for(path, lambda path=path: server.get_json(path), 60) for path in paths]
 
     with cluster:
-        cluster.wait_members()
         for number in range(100):
             # Bytes above 127 sort differently if char is signed, as it is on amd64 only.
             server.store(

@@ -126,6 +126,18 @@ class Agent:
             config |= dict.fromkeys(("bootstrap", "bootstrap_expect", "performance", "autopilot"))
         return {key: value for key, value in (config | self.extra).items() if value is not None}
 
+    def node_name(self) -> str:
+        return str(self.config().get("node_name", self.name))
+
+    def denies_by_default(self) -> bool:
+        acl = self.config().get("acl", {})
+        return bool(acl.get("enabled")) and acl.get("default_policy") == "deny"
+
+    def may_sync(self) -> bool:
+        """Returns False if ACLs keep the agent from writing its node, because it has no token."""
+        tokens = self.config().get("acl", {}).get("tokens", {})
+        return not self.denies_by_default() or "agent" in tokens or "default" in tokens
+
     def write_config(self) -> str:
         path = pathlib.Path(self.site.dir, self.host.name + ".json")
         path.write_text(json.dumps(self.config()), encoding="utf-8")
@@ -154,6 +166,7 @@ class Agent:
         command = self.command()
         options: Config = {"log_path": self.log_path, "stop_statuses": self._stop_statuses()}
         options |= self.options
+        command = self.host.uptime_wrapper(options) + command
         if self.sockets:
             command = self.sockets.wrapper() + command
             options["pass_fds"] = self.sockets.descriptors()

@@ -80,7 +80,7 @@ def connect(host: Host, address: str, **options: Any) -> Any:
 
 def start_dnsmasq(host: Host, config: str = DNSMASQ) -> None:
     options = ["-kC", host.write("dnsmasq.conf", config), "--pid-file=", "--log-facility=-"]
-    host.start("dnsmasq", "/usr/sbin/dnsmasq", *options, start_new_session=True)
+    host.start("dnsmasq", "/usr/sbin/dnsmasq", *options)
 
 
 def start_pgbouncer(
@@ -98,7 +98,7 @@ def start_pgbouncer(
     text = "[databases]\npostgres = %s\n[pgbouncer]\n" % target
     text += "".join("%s = %s\n" % setting for setting in (defaults | settings).items())
     command = [os.environ.get("PGBOUNCER", "pgbouncer"), host.write(program + ".ini", text)]
-    host.start(program, *command, start_new_session=True, **run_as_owner(host.directory))
+    host.start(program, *command, **run_as_owner(host.directory))
 
 
 class Inserter(threading.Thread):

@@ -1,5 +1,6 @@
 """A machine of a test site: an address, the programs that run on it, and its network faults."""
 import contextlib
+import itertools
 import os
 import pathlib
 import pwd
@@ -9,13 +10,16 @@ import subprocess
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ContextManager, final
 
-from . import network
+from . import network, sandbox
 from .process import Process, run_program
 from .systemd import ENV, Systemd
 from .waiting import wait_for
 
 if TYPE_CHECKING:
     from .site import Site
+
+# The days that the hosts add to the machine's uptime. They differ, and are in no order.
+EXTRA_UPTIME_DAYS = itertools.cycle([number * 617 % 1009 for number in range(1, 1009)])
 
 
 def run_as_owner(directory: str, user: str = "postgres") -> dict[str, Any]:
@@ -47,6 +51,7 @@ class Host:
         # These functions find the processes that others have started, such as PostgreSQL's.
         self.descendants: dict[str, Callable[[], set[int]]] = {}
         self.systemd: Systemd | None = None  # is set between boot() and power_off()
+        self.extra_uptime_s = next(EXTRA_UPTIME_DAYS) * 86400
         self.namespace = ""
         self.link = "v%d" % len(site.hosts)  # the other end of eth0, in the site's namespace
         self._blocked: set[str] = set()
@@ -87,15 +92,35 @@ class Host:
 
     def start(self, program: str, *command: str | os.PathLike[str], **options: Any) -> Process:
         """Starts a program, which the site ends when it closes. The `options` are those of Process,
-        and `env` adds variables to the environment."""
+        and `env` adds variables to the environment.
+
+        Linux may divide the CPU time among POSIX sessions, and each PostgreSQL process has one. So
+        does each program here, or all agents together would get the share of one backend."""
         if program in self.programs:
             self.programs[program].check()
             assert not self.runs(program), "%s on %s runs already" % (program, self.name)
         options.setdefault("log_path", "%s/%s-%s.log" % (self.site.log_dir, self.name, program))
+        options.setdefault("start_new_session", True)
         options["env"] = {**os.environ, **self.environment, **options.get("env", {})}
         with self.inside():
             self.programs[program] = Process("%s on %s" % (program, self.name), command, **options)
         return self.programs[program]
+
+    def uptime_wrapper(self, options: dict[str, Any]) -> list[str]:
+        """Returns a command that executes its arguments with this host's monotonic clock, or [] if
+        the machine cannot do that. Real hosts have different uptimes, so an agent must never
+        compare another's clock with its own.
+
+        The command needs root. It therefore takes the user and the group out of the `options` for
+        start(), and changes to them itself."""
+        if not sandbox.has_time_namespaces():
+            return []
+        offset = str(self.extra_uptime_s)
+        command = ["unshare", "--time", "--monotonic", offset, "--boottime", offset]
+        if "user" in options:
+            command += ["--setuid", str(pwd.getpwnam(options.pop("user")).pw_uid)]
+            command += ["--setgid", str(options.pop("group"))]
+        return command
 
     def runs(self, program: str) -> bool:
         return program in self.programs and self.programs[program].alive()

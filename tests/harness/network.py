@@ -32,15 +32,21 @@ def enter(namespace: IO[bytes]) -> None:
 
 
 @contextlib.contextmanager
-def inside(name: str) -> Iterator[None]:
-    """Runs the `with` block in the named network namespace."""
+def entered(namespace: IO[bytes]) -> Iterator[None]:
+    """Like enter(), until the end of the `with` block."""
     with open("/proc/thread-self/ns/net", "rb") as before:
-        with open("/run/netns/" + name, "rb") as namespace:
-            enter(namespace)
+        enter(namespace)
         try:
             yield
         finally:
             enter(before)
+
+
+@contextlib.contextmanager
+def inside(name: str) -> Iterator[None]:
+    """Runs the `with` block in the named network namespace."""
+    with open("/run/netns/" + name, "rb") as namespace, entered(namespace):
+        yield
 
 
 def free_network() -> tuple[str, socket.socket]:

@@ -132,9 +132,7 @@ class Member:
     def start(self) -> None:
         command = [sys.executable, "-m", "patroni", self.write_config()]
         env = {"PATH": "/usr/sbin:/usr/bin:/bin", "HOME": self.directory, "LC_ALL": "C.UTF-8"}
-        self.host.start(
-            "patroni", *command, env=env, cwd=self.directory, start_new_session=True, **self.owner
-        )
+        self.host.start("patroni", *command, env=env, cwd=self.directory, **self.owner)
 
     def stop(self) -> None:
         self.process.stop(120)

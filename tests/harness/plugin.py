@@ -1,10 +1,12 @@
-"""Makes pytest fail each test during which a process or a thread has failed, and keep its logs."""
+"""Makes pytest isolate its tests, fail each test during which a process or a thread has failed, and
+keep the logs of that test."""
 import threading
 from collections.abc import Generator
 from typing import Any
 
 import pytest
 
+from . import sandbox
 from .logs import LOGS
 from .process import FAILURES, check_processes
 from .waiting import SetupError
@@ -20,6 +22,13 @@ def record_thread_error(failure: threading.ExceptHookArgs) -> None:
 def pytest_sessionstart(session: Any) -> None:
     session.config.pluginmanager.set_blocked("threadexception")  # It would only warn.
     threading.excepthook = record_thread_error
+    sandbox.isolate()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: Any) -> None:
+    has_marker = item.get_closest_marker("disk") is not None
+    sandbox.select_storage(real_disk=has_marker or item.path.parent.name == "storage")
 
 
 def pytest_runtest_logstart(nodeid: str) -> None:

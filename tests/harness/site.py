@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, final
 
 from . import acl as acls
-from . import network
+from . import network, sandbox
 from .agent import Agent, Config
 from .host import Host
 from .logs import LOGS
@@ -27,13 +27,16 @@ STOP_UNITS = "systemctl stop proconsul.socket proconsul.service"
 
 @final
 class Site:
-    """A `with` block starts `size` servers and waits for their leader. At its end, the site stops
-    all processes, and raises ProcessFailure if one has failed. Without the block, call close().
+    """A `with` block starts `size` servers and waits until they have settled. At its end, the site
+    stops all processes, and raises ProcessFailure if one has failed. Without the block, call
+    close().
 
     `extra` overrides keys of the configuration of all agents. The other options are:
 
     binary      the program of the agents, which may be Consul or an older release
-    parent_dir  where to create the site's directory
+    parent_dir  where to create the site's directory; see sandbox.py for the default
+    settled     if False, the start waits only for a leader, and start_agent() for nothing. This is
+                for the tests of the first seconds, and for sites whose catalog stays empty.
     acl         enables ACLs that deny by default; the test's requests use the management token
     tls         creates the CA `ca`, and requires its certificates between the agents
     namespaces  gives each host a network namespace, for network faults; needs root. The calling
@@ -49,6 +52,7 @@ class Site:
         binary: str = BINARY,
         parent_dir: str | os.PathLike[str] | None = None,
         *,
+        settled: bool = True,
         acl: bool = False,
         tls: bool = False,
         namespaces: bool = False,
@@ -57,6 +61,7 @@ class Site:
         prepare: Callable[[Agent], object] = lambda agent: None,
     ) -> None:
         self.size, self.binary, self.prepare = size, binary, prepare
+        self.settled = settled
         self.extra = dict(extra or {})
         if acl:
             role = "initial_management" if is_proconsul(binary) else "master"
@@ -68,7 +73,7 @@ class Site:
         self.agents: list[Agent] = []  # the client agents
         self.cleanup = contextlib.ExitStack()  # is closed after the processes have ended
         self._earlier_failures = len(FAILURES)
-        self.dir = tempfile.mkdtemp(prefix="proconsul-e2e-", dir=parent_dir)
+        self.dir = tempfile.mkdtemp(prefix="proconsul-e2e-", dir=parent_dir or sandbox.storage_dir)
         os.chmod(self.dir, 0o755)
         self.log_dir = self.dir  # of the programs other than the agents
         self.cleanup.callback(shutil.rmtree, self.dir, ignore_errors=True)
@@ -144,27 +149,35 @@ class Site:
         self.agents.append(self._add(False, name or "agent-%d" % number, number, extra))
         return self.agents[-1]
 
-    def start_agent(self, extra: Config | None = None) -> Agent:
-        """Adds a client agent and starts it, without waiting for it."""
+    def _should_settle(self) -> bool:
+        """A site that denies requests by default shows its catalog only to a test with a token."""
+        return self.settled and bool(self.token or not self.servers[0].denies_by_default())
+
+    def start_agent(self, extra: Config | None = None, settled: bool = True) -> Agent:
+        """Adds a client agent, starts it, and waits until it has settled. For an agent that cannot
+        join, or whose first seconds are under test, set `settled` to False."""
         agent = self.add_agent(extra)
         agent.start()
+        if settled and self._should_settle():
+            self.settle([agent])
         return agent
 
     def start(self) -> None:
-        """Starts the servers, and waits for their leader."""
+        """Starts the servers, and waits until they have a leader and have settled."""
         if self.namespace:
             self.cleanup.enter_context(network.inside(self.namespace))
         for server in self.servers:
             server.start()
         if self.servers:
             self.wait_leader()
+            if self._should_settle():
+                self.settle()
 
     def start_patroni(self, count: int = 3) -> PatroniCluster:
         """Adds `count` client agents with a Patroni member each. Returns their cluster when it has
         a primary, a synchronous standby, the primary's name, and the table for its writer."""
         with setting_up():
             agents = [self.start_agent() for _ in range(count)]
-            self.wait_members()
             cluster = PatroniCluster(self, agents, pgbouncer=False)
             cluster.start()
             cluster.wait_ready()
@@ -220,15 +233,45 @@ class Site:
 
     def wait_members(self, seconds: float = 60, only_servers: bool = False) -> None:
         """Waits until all servers, and the client agents that are running, are in the catalog with
-        a passing serfHealth check."""
+        a passing serfHealth check. Unlike settle(), this also waits for servers that are down."""
+        agents = [agent for agent in self.agents if agent.alive() and not only_servers]
+        self._wait_passing(self.servers + agents, seconds)
 
+    def _wait_passing(self, agents: list[Agent], seconds: float) -> None:
         def all_passing() -> bool:
             checks = self.live()[0].get_json("/v1/health/state/passing?stale") or []
             nodes = {check["Node"] for check in checks if check["CheckID"] == "serfHealth"}
-            agents = [agent for agent in self.agents if agent.alive() and not only_servers]
-            return {agent.name for agent in self.servers + agents} <= nodes
+            return {agent.node_name() for agent in agents} <= nodes
 
         wait_for("all agents in the catalog", all_passing, seconds)
+
+    def settle(self, agents: list[Agent] | None = None, seconds: float = 60) -> None:
+        """Waits until the start of the `agents` causes no further writes, and every server can show
+        the result. The default is all servers and client agents that are running.
+
+        The leader writes a node's serfHealth check, which a session needs. The agent adds the
+        node's tagged addresses in its first sync. These two writes come in either order."""
+        if agents is None:
+            agents = [agent for agent in self.servers + self.agents if agent.alive()]
+        syncing = {agent.node_name() for agent in agents if agent.may_sync()}
+
+        def all_synced() -> bool:
+            nodes = self.live()[0].get_json("/v1/catalog/nodes?stale")
+            return syncing <= {node["Node"] for node in nodes if node["TaggedAddresses"]}
+
+        self._wait_passing(agents, seconds)
+        wait_for("the first sync of all agents", all_synced, seconds)
+        self.wait_applied(seconds)
+
+    def wait_applied(self, seconds: float = 60) -> None:
+        """Waits until every live server has applied what any of them has applied now."""
+
+        def applied() -> list[int]:
+            selves = [server.get_json("/v1/agent/self") for server in self.live()]
+            return [int(one["Stats"]["raft"]["applied_index"]) for one in selves]
+
+        index = max(wait_for("the applied indexes", applied, seconds))
+        wait_for("all servers to catch up", lambda: min(applied()) >= index, seconds)
 
     def wait_equal(self, seconds: float = 60) -> dict[str, Any]:
         """Waits until stale reads on all live servers return the same keys, sessions and catalog.
@@ -240,10 +283,6 @@ class Site:
             "/v1/health/state/any?stale",
         )
 
-        def applied() -> list[int]:
-            selves = [server.get_json("/v1/agent/self") for server in self.live()]
-            return [int(one["Stats"]["raft"]["applied_index"]) for one in selves]
-
         def common_state() -> dict[str, Any] | None:
             states = [{path: server.get_json(path) for path in paths} for server in self.live()]
             if all(state == states[0] for state in states):
@@ -251,6 +290,5 @@ class Site:
             return None
 
         # A server that is behind relays even stale reads, so they cannot show its own progress.
-        index = max(wait_for("the applied indexes", applied, seconds))
-        wait_for("all servers to catch up", lambda: min(applied()) >= index, seconds)
+        self.wait_applied(seconds)
         return wait_for("equal stores", common_state, seconds)

@@ -57,6 +57,7 @@ chmod 1777 root/tmp
 cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty root/dev
 mknod root/dev/ptmx c 5 2
 mkdir root/dev/pts root/dev/shm root/old
+mount -t tmpfs tmpfs root/dev/shm # Otherwise, systemd would mount one over the site's directory.
 mount -t proc proc root/proc
 mount --bind -o ro root/proc/sys root/proc/sys
 mount -t sysfs -o ro sysfs root/sys
@@ -95,7 +96,8 @@ class Systemd:
             prefix = site.image / "usr"
             run_program(["cmake", "--install", BUILD, "--strip", "--prefix", prefix], check=True)
         self._write_units(scratch / "files/usr/lib/systemd/system")
-        command = ["env", "-i", *map("=".join, ENV.items()), "unshare", "--mount"]
+        command = host.uptime_wrapper({})
+        command += ["env", "-i", *map("=".join, ENV.items()), "unshare", "--mount"]
         command += ["sh", "-ec", CONFINE, str(scratch), "sh", "-ec", BOOT, str(scratch)]
         points = sum(({site.dir: site.dir} | mounts).items(), ())
         # The process gets the agent's log, in which it then searches for defects.

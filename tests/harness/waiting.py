@@ -27,17 +27,23 @@ def wait_for(
     interval: float = 0.1,
 ) -> Value:
     """Polls `condition` until it returns a true value, and returns that value. The `errors` count
-    as false. Raises Timeout after `seconds`."""
+    as false. Raises Timeout after `seconds`, with the last value or error.
+
+    Most conditions come true at once, so the pauses start short and grow to `interval`."""
     deadline = time.monotonic() + seconds
-    last = None
-    while time.monotonic() < deadline:
+    pause = interval / 8
+    while True:
+        is_last = time.monotonic() >= deadline  # A stall of this thread must not fail the test.
         try:
             if value := condition():
                 return value
+            last: object = value
         except errors as error:
             last = error
-        time.sleep(interval)
-    raise Timeout("timed out after %s s waiting for: %s (last error: %r)" % (seconds, what, last))
+        if is_last:
+            raise Timeout("timed out after %s s waiting for: %s (last: %r)" % (seconds, what, last))
+        time.sleep(pause)
+        pause = min(2 * pause, interval)
 
 
 @contextlib.contextmanager

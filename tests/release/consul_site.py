@@ -19,7 +19,6 @@ from harness.logs import LOGS
 from harness.patroni import SCOPE, PatroniCluster
 from harness.tls import GOSSIP_KEY
 from harness.topics.guides import lookup
-from harness.topics.peers import give_fair_cpu_share
 
 HOST = "aaaaaaaa-0000-0000-0000-000000000002"  # the token of the agents and of Patroni
 HOST_RULES = " ".join(
@@ -115,7 +114,7 @@ class ConsulSite:
             "verify_server_hostname": True,
             **acl.settings(tokens, enable_token_replication=bool(primary)),
         }
-        self.site = site = Site(size, extra, CONSUL, prepare=give_fair_cpu_share)
+        self.site = site = Site(size, extra, CONSUL)
         site.token, self.extra, self.agents = MASTER, site.extra, site.agents
         self.old, self.new, self.primary, self.group = list(site.servers), [], primary, None
         self.servers, self.auto_encrypt = self.old, auto_encrypt
@@ -258,7 +257,7 @@ class ConsulSite:
 
     def command(self, script, host):
         """Returns the command that runs a script of the guide on a host, and its options. The
-        command leads its own POSIX session and process group; see give_fair_cpu_share()."""
+        command leads its own POSIX session and process group; see Host.start()."""
         script = re.sub(r"(?m)^(pro)?consul", lambda word: BINARY if word[1] else CONSUL, script)
         if self.listener:
             script = script.replace("10.0.0.1:8500", "%s:%d" % self.listener.getsockname())

@@ -8,7 +8,7 @@ import pathlib
 import re
 import time
 
-from harness import BINARY, CONSUL, HTTP_PORT, Site, run_program, setting_up, wait_for
+from harness import BINARY, CONSUL, HTTP_PORT, Site, run_program, wait_for
 from harness.tls import CertificateAuthority
 from harness.topics import lossy
 from harness.topics.doctor import findings, finds, pair, run_doctor
@@ -106,8 +106,6 @@ def test_hosts_that_hang_fail_or_are_removed():
 def test_an_agent_that_has_lost_the_servers_serves_old_data(tmp_path):
     with Site(1) as cluster:
         server, agent = cluster.servers[0], cluster.start_agent()
-        with setting_up():  # A DNS query is lost if the agent has yet to open its port.
-            wait_for("the agent", agent.leader)
         wait_ties(server)
         primary, _ = pair(server, "main")
         wait_for(
@@ -179,7 +177,7 @@ def test_a_consul_agent_is_only_noted():
 
 def test_a_large_site(agents=100, clusters=1000):
     """Doctor must cover every host and name."""
-    with Site(1, {"performance": {"raft_multiplier": 10}}, parent_dir="/dev/shm") as cluster:
+    with Site(1, {"performance": {"raft_multiplier": 10}}) as cluster:
         server = cluster.servers[0]
         wait_ties(server)
         with concurrent.futures.ThreadPoolExecutor(8) as pool:

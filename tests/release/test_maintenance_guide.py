@@ -13,6 +13,7 @@ import pytest
 import yaml
 
 from harness import ROOT, database, run_program, wait_for
+from harness.sandbox import online
 from harness.topics.doctor import IGNORE_LOAD, OF_LOAD
 from harness.topics.guides import LOGIN, TUTORIAL, GuideHost, GuideSite, guide
 from harness.topics.recent_patroni import recent_patroni
@@ -142,7 +143,8 @@ class MaintainedSite(GuideSite):
 @contextlib.contextmanager
 def running_site():
     script = ["sh", "tests/get_conda.sh", "build/conda"]
-    conda = run_program(script, cwd=ROOT, stderr=None, check=True, timeout=900).stdout.strip()
+    with online():
+        conda = run_program(script, cwd=ROOT, stderr=None, check=True, timeout=900).stdout.strip()
     with recent_patroni() as modules, mock.patch.dict(os.environ, PYTHONPATH=UPGRADED):
         with MaintainedSite({conda: CONDA, modules: "/opt/patroni"}) as site:
             site.deploy()

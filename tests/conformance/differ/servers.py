@@ -196,7 +196,7 @@ def pair(ours, theirs, settings=None, dns=False):
     with contextlib.ExitStack() as stack:
         started = []
         for binary in (ours, theirs):
-            site = Site(0, replaying.ALONE, binary)
+            site = Site(0, replaying.ALONE, binary, settled=False)
             agent = site.add_server(settings, "node1")
             if not dns:
                 agent.ports["dns"] = -1

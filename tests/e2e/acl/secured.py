@@ -3,7 +3,7 @@ import glob
 import os
 import re
 
-from harness import ROOT, Site, blocks, wait_for
+from harness import ROOT, Site, blocks
 from harness.acl import grant, settings
 
 
@@ -16,15 +16,7 @@ def start_agent(cluster, tokens=None, **more):
     own = cluster.servers[0].call("PUT", "/v1/acl/token", {"NodeIdentities": [identity]})[
         "SecretID"
     ]
-    agent = cluster.start_agent(settings({"agent": own, **(tokens or {})}, **more))
-    wait_for(
-        "its node",
-        lambda: ((agent.get_json("/v1/catalog/node/" + agent.name) or {}).get("Node") or {}).get(
-            "Meta"
-        ),
-        60,
-    )
-    return agent
+    return cluster.start_agent(settings({"agent": own, **(tokens or {})}, **more))
 
 
 def closed(size, **more):
@@ -61,7 +53,6 @@ def routes():
 def server_with_two_teams():
     """Yields a server whose tokens `web` and `db` may each write one service."""
     with closed(1) as cluster:
-        cluster.wait_members()
         server = cluster.servers[0]
         server.web, server.db = (
             grant(

@@ -19,7 +19,6 @@ from secured import BODIES, POLICIES, closed, routes, start_agent
 @pytest.fixture(scope="module")
 def cluster():
     with closed(3, **PATIENT, telemetry={"prometheus_retention_time": "1m"}) as three:
-        three.wait_members()
         three.expiring = grant(three.servers[0], 'key "a" { policy = "write" }', ExpirationTTL="1m")
         assert status(three.servers[0], "/v1/kv/a", three.expiring, "PUT") == 200
         yield three
@@ -28,7 +27,6 @@ def cluster():
 @pytest.fixture
 def one():
     with closed(1) as alone:
-        alone.wait_members()
         yield alone.servers[0]
 
 
@@ -205,9 +203,7 @@ def test_reads_in_a_transaction_follow_the_rules_for_keys():
 def test_writes_are_accepted_only_from_the_configured_networks():
     with Site(1, {"http_config": {"allow_write_http_from": ["10.0.0.0/8"]}}) as cluster:
         for member in (cluster.servers[0], cluster.start_agent()):
-            wait_for(
-                "a read", lambda member=member: member.request("GET", "/v1/kv/a")[0] == 404, 60
-            )
+            assert member.request("GET", "/v1/kv/a")[0] == 404
             assert member.request("PUT", "/v1/kv/a", "x")[::2] == (403, b"Access is restricted")
 
 

@@ -35,7 +35,6 @@ def warnings(server, about):
 
 def test_a_weaker_server_enforces_the_settings_of_the_cluster():
     with Site(3, STRICT) as cluster:
-        cluster.wait_members()
         leader = cluster.wait_leader()
         weak, other = (server for server in cluster.servers if server is not leader)
         leader.store("dir/secret", "v")
@@ -174,7 +173,6 @@ def test_an_empty_server_without_acls_does_not_reveal_the_gossip_key():
 @pytest.fixture(scope="module")
 def one():
     with closed(1) as cluster:
-        cluster.wait_members()
         yield cluster.servers[0]
 
 

@@ -19,7 +19,6 @@ WEB = {"TemplateName": "builtin/service", "TemplateVariables": {"name": "web"}}
 def bootstrapped(tmp_path_factory):
     with Site(1, settings({"agent": MASTER})) as cluster:
         server = cluster.servers[0]
-        wait_for("a leader", lambda: server.request("GET", "/v1/status/leader")[2] != b'""', 60)
         # A rejected request must not use up the bootstrap.
         for body, code in (({"BootstrapSecret": "short"}, 500), ({"BootstrapSecrit": MASTER}, 400)):
             assert status(server, "/v1/acl/bootstrap", "", "PUT", json.dumps(body)) == code
@@ -32,7 +31,7 @@ def bootstrapped(tmp_path_factory):
             == MASTER
         )
         cluster.token = MASTER
-        cluster.wait_members()
+        cluster.settle()
         yield server
 
 

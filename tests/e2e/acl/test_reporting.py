@@ -13,7 +13,6 @@ from secured import closed, start_agent
 @pytest.fixture(scope="module")
 def cluster():
     with closed(1, log_level="info") as one:
-        one.wait_members()
         start_agent(one)
         yield one
 

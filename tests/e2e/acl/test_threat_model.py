@@ -121,7 +121,6 @@ def real_primary():
         member.consul_settings.update(
             register_service=False, token=grant(member.agent, " ".join(rules))
         )
-        site.wait_members()
         member.start()
         require("the configuration", lambda: cluster.key("config") and cluster.holder())
         yield member

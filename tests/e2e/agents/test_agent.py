@@ -30,7 +30,6 @@ def cluster():
         },
     }
     with Site(size=3, extra=extra) as started:
-        started.wait_members()
         yield started
 
 
@@ -131,7 +130,6 @@ def test_a_burst_of_registrations_does_not_scan_the_nodes_each_time():
     must still be noticed without waiting for the periodic comparisons."""
     with Site(size=1, extra={"telemetry": {"prometheus_retention_time": "1m"}}) as single:
         server = single.wait_leader()
-        single.wait_members()
 
         def scans():
             page = server.request("GET", "/v1/agent/metrics?format=prometheus")[2].decode()

@@ -16,17 +16,8 @@ from harness import HTTP_PORT, PATIENT, SERF_PORT, Site, wait_for
 @pytest.fixture(scope="module")
 def cluster():
     with Site(size=3, extra=PATIENT) as started:
-        started.wait_members()
         for _ in range(2):
             started.start_agent()
-        # The leader writes serfHealth, and each agent its tagged addresses, in either order.
-        started.wait_members()
-        wait_for(
-            "the first sync of all agents",
-            lambda: all(
-                node["TaggedAddresses"] for node in started.servers[0].get_json("/v1/catalog/nodes")
-            ),
-        )
         yield started
 
 
@@ -359,7 +350,6 @@ def test_connections_to_the_server_port_leave_from_bind_addr():
     cluster = Site(size=3, extra=dict(PATIENT))
     cluster.extra["rpc_allowed_cidrs"] = [cluster.network + "0/24"]
     with cluster:
-        cluster.wait_leader()
         cluster.start_agent().store("a", "1")
 
 
@@ -381,7 +371,6 @@ def test_events_and_registrations_need_no_leader():
     with Site(2, {"performance": {"rpc_hold_timeout": "1s"}}) as site:
         server, other = site.servers
         client = site.start_agent()
-        site.wait_members()
         other.kill()
         wait_for("no leader", lambda: not server.leader())
         for sender, receiver in ((client, server), (server, client)):
@@ -397,7 +386,6 @@ def test_only_a_ttl_check_keeps_its_status_if_its_node_has_failed_meanwhile():
     """The listener never responds, so the HTTP check gets no result."""
     with Site(1) as site, socket.create_server(("127.0.0.1", 0)) as listener:
         server, client = site.servers[0], site.start_agent()
-        site.wait_members()
         url = "http://%s:%d/" % listener.getsockname()
         checks = {"ttl": {"TTL": "1h"}, "http": {"HTTP": url, "Interval": "1h", "Timeout": "1h"}}
         for name, check in checks.items():
@@ -420,7 +408,9 @@ def test_start_join_is_repeated_until_it_succeeds():
     with Site(1) as site:
         server = site.servers[0]
         server.stop()
-        client = site.start_agent({"retry_join": None, "start_join": [server.address]})
+        client = site.start_agent(
+            {"retry_join": None, "start_join": [server.address]}, settled=False
+        )
         wait_for("the failure", lambda: "cannot join" in client.log())
         server.start()
         client.store("joined", "1")
@@ -430,9 +420,8 @@ def test_start_join_is_repeated_until_it_succeeds():
 def test_another_host_gets_the_name_of_one_that_is_down():
     with Site(1) as site:
         server, old = site.servers[0], site.start_agent()
-        site.wait_members()
         old.kill()
-        new = site.start_agent({"node_name": old.name})
+        new = site.start_agent({"node_name": old.name}, settled=False)
         wait_for("the refusal", lambda: "its name is taken" in server.log())
         name = old.name + ".node.consul"
         wait_for("the new address", lambda: server.addresses(name) == [new.address], 180)

@@ -63,7 +63,6 @@ def test_the_member_key_decides_about_an_instance_that_the_agent_has_lost(kind):
             agent = cluster.start_agent({"acl": {**ACL, "tokens": {"agent": token}}})
         else:
             agent = cluster.start_agent({"node_id": str(uuid.uuid4())} if kind == "same-id" else {})
-        wait_for("the node", lambda: agent.get_json("/v1/health/node/" + agent.name), 60)
 
         def expect(**wanted):
             wait_for(repr(wanted), lambda: services(server, agent) == wanted, 60)

@@ -16,7 +16,6 @@ from harness.topics.storage import SmallDisk
 def start_agent():
     with Site(1, {**PATIENT, "encrypt": GOSSIP_KEY}) as cluster:
         agent = cluster.start_agent()
-        wait_for("the agent", lambda: agent.put("key", "value"), 60)
         yield agent
 
 

@@ -200,7 +200,6 @@ def test_an_address_without_effect_gives_a_warning():
     wan = {"serf_wan": "127.0.0.1", "retry_join_wan": ["127.0.0.1"]}
     with Site(1, {"rpc_allowed_cidrs": ["127.0.0.0/8"]}) as site:
         agent = site.start_agent({"addresses": {"https": "127.0.0.1"}, **wan})
-        site.wait_members()
         warned = set(re.findall(r"(\S+) has no effect", agent.log()))
         assert warned == {"addresses.https", "rpc_allowed_cidrs", *wan}
         assert "has no effect" not in site.servers[0].log()

@@ -14,6 +14,7 @@ import consul
 import pytest
 
 from harness import HTTP_PORT, Site, run_program, wait_for
+from harness.sandbox import online
 
 CLIENTS = os.path.join(os.path.dirname(os.path.abspath(__file__)), "clients")
 HOLD_SECONDS = 0.1
@@ -30,7 +31,6 @@ def fixture_one():
     """A single server, shared by the tests that do not disrupt it."""
     telemetry = {"telemetry": {"prometheus_retention_time": "60s"}}
     with Site(size=1, extra=telemetry) as cluster:
-        cluster.wait_members()
         yield cluster.servers[0]
 
 
@@ -40,12 +40,13 @@ def fixture_node(tmp_path_factory):
     directory = str(tmp_path_factory.mktemp("node"))
     for name in os.listdir(CLIENTS):
         shutil.copy(os.path.join(CLIENTS, name), directory)
-    subprocess.run(
-        ["npm", "install", "--no-audit", "--no-fund", "--no-package-lock", "--loglevel=error"],
-        cwd=directory,
-        check=True,
-        timeout=300,
-    )
+    with online():
+        subprocess.run(
+            ["npm", "install", "--no-audit", "--no-fund", "--no-package-lock", "--loglevel=error"],
+            cwd=directory,
+            check=True,
+            timeout=300,
+        )
     return directory
 
 

@@ -26,7 +26,6 @@ MEMORY_MIB_MAX = 48  # memory that the allocator may retain after the responses 
 @pytest.fixture(scope="module", name="one")
 def fixture_one():
     with Site(size=1) as cluster:
-        cluster.wait_members(60)
         server = cluster.servers[0]
         fill(server)
         yield server

@@ -316,7 +316,6 @@ def test_watches_leave_file_descriptors_for_other_requests(node):
 
 def test_a_stopping_agent_completes_its_streams(cluster, ca):
     agent = cluster.start_agent(cluster.agents[0].extra)
-    agent.store("ready", "1")
     with Client(agent, ca) as client:
         stream = client.begin("GET", "/v1/kv/ready" + FOREVER)
         client("GET", "/v1/kv/ready")
@@ -345,7 +344,6 @@ def test_the_service_discovery_of_prometheus_fits_on_one_connection(ca):
     settings = {**ca.files("server"), **HTTPS}
     with Site(1, {**settings, **PATIENT}) as cluster:
         agent = cluster.start_agent(settings)
-        agent.store("ready", "1")
 
         def register(port):
             for first in range(0, 320, 64):

@@ -15,7 +15,6 @@ from harness.topics.wire import Caller
 @pytest.fixture(scope="module", name="server")
 def one_server():
     with Site(size=1) as cluster:
-        cluster.wait_members()
         yield cluster.wait_leader()
 
 

@@ -13,7 +13,6 @@ LOCALITY = {"Region": "north", "Zone": "a"}
 @pytest.fixture(scope="module", name="server")
 def one_server():
     with Site(size=1) as cluster:
-        cluster.wait_members()
         yield cluster.wait_leader()
 
 

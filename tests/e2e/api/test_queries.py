@@ -36,7 +36,7 @@ def start_cluster():
             {"Policies": [{"ID": policy}]},
         )
         # It must not freeze results.
-        wait_serving(cluster.start_agent({"acl": ACL, "dns_config": {"use_cache": True}}))
+        cluster.start_agent({"acl": ACL, "dns_config": {"use_cache": True}})
         yield cluster
 
 
@@ -273,7 +273,6 @@ def test_an_agent_outlasts_an_outage_and_a_restart_during_it(cluster):
 
 def test_snapshots_replace_the_queries_in_both_formats():
     with Site(1, PATIENT) as cluster:
-        cluster.wait_members()
         server = cluster.servers[0]
         register(server, "db", "10.7.0.1", "pg")
         session = server.call("PUT", "/v1/session/create", {"Node": "db", "Checks": []})["ID"]

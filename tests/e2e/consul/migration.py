@@ -18,7 +18,7 @@ def step(name, on, more=""):
         cwd=on.site.dir,
         stderr=subprocess.STDOUT,
         timeout=180,
-        start_new_session=True,  # See give_fair_cpu_share().
+        start_new_session=True,  # See Host.start().
         env={
             **os.environ,
             "CONSUL_HTTP_ADDR": "%s:%d" % (on.address, HTTP_PORT),
@@ -42,3 +42,4 @@ def new_server(server):
     plain_server(server)
     setting = blocks("how-to/migration.md")["takeover.hcl"]
     server.arguments = ["-hcl", setting.replace("10.0.0.0/24", "127.0.0.0/8")]
+    server.site.settled = False  # A server in standby has no catalog.

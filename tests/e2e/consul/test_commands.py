@@ -16,7 +16,6 @@ SUCCESS = b"\x08\x01"
 @pytest.fixture(name="cluster", scope="module")
 def start_cluster():
     with Site(3, PATIENT, acl=True) as cluster:
-        cluster.wait_members()
         yield cluster
 
 
@@ -54,7 +53,7 @@ def test_the_leadership_is_transferred_over_grpc(cluster):
 
 
 def test_a_server_in_standby_leaves_the_transfer_to_another_one():
-    with Site(1, {"takeover": True}) as cluster:
+    with Site(1, {"takeover": True}, settled=False) as cluster:
         assert transfer(cluster.servers[0], "") == ("RESOURCE_EXHAUSTED", "No cluster leader")
 
 

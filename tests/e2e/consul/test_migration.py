@@ -465,7 +465,6 @@ def test_going_back_reports_what_the_release_of_consul_would_lose():
     settings["http_config"] = {"allow_write_http_from": ["127.0.0.1/8"]}
     with Site(1, settings, prepare=plain_server) as cluster, FakeConsul(cluster.servers[0]) as fake:
         server = cluster.servers[0]
-        cluster.wait_members()
         # These are a later release's spellings of Proconsul's settings.
         fake.config.update(RPCRateLimit=sys.float_info.max, AllowWriteHTTPFrom=["127.0.0.0/8"])
         fake.config.update(ACLsEnabled=True, ACLDefaultPolicy="deny")
@@ -691,7 +690,6 @@ def test_servers_hide_before_they_join_consul_and_stay_in_standby():
 def test_a_cluster_in_use_and_a_consul_site_leave_each_other_alone():
     with Site(1, PATIENT, prepare=plain_server) as cluster, FakeConsul(cluster.servers[0]) as fake:
         server = cluster.servers[0]
-        cluster.wait_members()
         session = json.loads(server.request("PUT", "/v1/session/create")[2])["ID"]
         wait_for(
             "the cluster to be established",
@@ -712,7 +710,7 @@ def test_a_cluster_in_use_and_a_consul_site_leave_each_other_alone():
         assert "old" not in members(server) and server.put("lock", "", "?acquire=" + session)
         assert Caller(server)("KVS.Get", Key="lock")["Entries"][0]["Session"] == session
         # The server's member list now holds the expulsion, which must not make it unreadable.
-        newcomer = cluster.start_agent({"retry_join": []})
+        newcomer = cluster.start_agent({"retry_join": []}, settled=False)
         wait_for(
             "another agent to join",
             lambda: newcomer.cli("join", server.address).returncode == 0,
@@ -726,7 +724,6 @@ def test_a_cluster_in_use_and_a_consul_site_leave_each_other_alone():
 def test_one_server_with_takeover_cannot_give_away_a_cluster_in_use(recorded):
     with Site(1, PATIENT, prepare=plain_server) as cluster, FakeConsul(cluster.servers[0]) as fake:
         server = cluster.servers[0]
-        cluster.wait_members()
         assert server.request("PUT", "/v1/session/create")[0] == 200
         if recorded:
             assert server.request("PUT", "/v1/operator/takeover?phase=established&cas=0")[0] == 200
@@ -838,7 +835,6 @@ def test_a_crashed_server_refuses_a_consul_site_before_it_knows_its_phase():
     """Regression test: the pools merged, and the other site's servers were expelled later."""
     with Site(2, prepare=plain_server) as cluster:
         server, other = cluster.servers
-        cluster.wait_members()
         assert server.request("PUT", "/v1/session/create")[0] == 200
 
         def is_established(one):

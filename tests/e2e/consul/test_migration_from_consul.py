@@ -16,7 +16,7 @@ from harness import BINARY, CONSUL, HTTP_PORT, Site, wait_for
 from harness.database import CREATE_TABLE, Inserter
 from harness.patroni import PatroniCluster
 from harness.tls import GOSSIP_KEY
-from harness.topics.peers import BOTH_PROGRAMS, give_fair_cpu_share, needs_consul
+from harness.topics.peers import BOTH_PROGRAMS, needs_consul
 from harness.topics.wire import WIRE, archive, vector
 from migration import new_server, step
 
@@ -460,12 +460,9 @@ def test_real_servers_are_replaced_under_real_agents_and_patroni():
             },
         },
         CONSUL,
-        prepare=give_fair_cpu_share,
     ) as cluster:
         cluster.token = token
         agents = [cluster.start_agent() for _ in range(5)]
-        for agent in agents:
-            wait_for("its node", lambda: agent.get_json("/v1/health/node/" + agent.name), 60)
         group = PatroniCluster(cluster, agents[:3], agents[3:])
         command = [CONSUL, "lock", "-http-addr", agents[3].address + ":8500", "-shell=false"]
         holder = agents[3].host.start("lock", *command, "job", "sleep", "900")

@@ -33,7 +33,6 @@ OTHERWISE = {
 @pytest.fixture(name="server", scope="module")
 def one_server():
     with Site(1, {"autopilot": {}}) as cluster:
-        cluster.wait_members()
         yield cluster.servers[0]
 
 
@@ -299,7 +298,6 @@ def test_recorded_calls_with_acls_get_the_recorded_replies(server):
     calls = vector("rpc-vectors/acl")["calls"]
     del calls[0]["reply"]["body"]["Token"]["Type"]  # belongs to the ACL API before Consul 1.4
     with Site(1, ACLS) as cluster:
-        wait_for("the token", lambda: cluster.servers[0].get_json("/v1/acl/token/self"), 60)
         replay_all(cluster.servers[0], calls[:-3], False)
     replay_all(server, calls[-3:], True)  # In these recordings, only the agent had ACLs enabled.
 

@@ -319,7 +319,6 @@ def test_a_restore_resets_the_subscriptions(cluster, agent):
 
 def test_a_subscription_ends_when_the_cluster_enables_acls():
     with Site(3) as cluster:
-        cluster.wait_members()
         leader = cluster.wait_leader()
         weak, strict = (server for server in cluster.servers if server is not leader)
         register(leader, "db", "closed")
@@ -528,7 +527,7 @@ def test_a_server_that_has_had_no_leader_sends_no_state_and_keeps_the_agents_pau
 
 def test_a_server_in_standby_sends_agents_away_even_if_it_does_not_know_their_ca(tmp_path):
     stranger = CertificateAuthority(tmp_path)
-    with Site(1, {"takeover": True}, tls=True) as cluster:
+    with Site(1, {"takeover": True}, tls=True, settled=False) as cluster:
         server, ca = cluster.servers[0], cluster.ca
         for files in (ca.files("client"), stranger.files("client")):
             assert sends_away(server, ca.context(files))
@@ -549,5 +548,4 @@ def test_the_server_port_authenticates_subscribers(tmp_path):
         assert not greets(server) and not greets(server, ca.context())
     for allowed in ([], ["127.0.0.0/8"]):
         with Site(1, {"encrypt": GOSSIP_KEY, "consul_agent_cidrs": allowed}) as cluster:
-            cluster.servers[0].store("ready", "1")
             assert greets(cluster.servers[0]) == bool(allowed)

@@ -34,7 +34,6 @@ KEYS = {
 def one_server():
     with Site(size=1) as cluster:
         server = cluster.wait_leader()
-        cluster.wait_members()  # The tests count the server's own catalog entries.
         for key, size in KEYS.items():
             if key:
                 assert server.put(key.replace("ä", "%C3%A4"), b"x" * size)

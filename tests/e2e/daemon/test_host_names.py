@@ -180,7 +180,6 @@ def test_dns_gives_the_address_of_a_primary_that_has_a_host_name():
         cluster.extra["dns_config"] = {"resolve_host_names": True}
         assert server.reload()[0] == 200 and "bare-cname" not in problems()
         client = cluster.start_agent()
-        cluster.wait_members()
         for agent in (server, client):
             assert lookup(agent, name) == "NOERROR db1. 192.0.2.1"
             assert lookup(agent, name, send=dns.query.tcp) == "NOERROR db1. 192.0.2.1"

@@ -16,7 +16,6 @@ TTL_S = 15
 def running_job(host, directory, holders=1, then="exit"):
     """Yields the command's process once its job runs. On SIGTERM, the job creates `stopped` and
     runs `then`."""
-    host.site.wait_members()  # The session needs the node's serfHealth check.
     job = "trap 'touch stopped; %s' TERM; touch started; while sleep 0.1; do :; done" % then
     address = "%s:%d" % (host.address, HTTP_PORT)
     command = [BINARY, "lock", "-http-addr", address, "-n", str(holders), "job", job]

@@ -25,7 +25,6 @@ both = pytest.mark.parametrize("program", BOTH_PROGRAMS)
 @pytest.fixture(scope="module")
 def server():
     with Site(size=1) as site:
-        site.wait_members()
         yield site.servers[0]
 
 

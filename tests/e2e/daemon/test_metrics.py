@@ -141,7 +141,6 @@ def test_leader_metrics_end_with_leadership():
     down at that time, it reported "not healthy" forever."""
     with Site(size=3, extra=TELEMETRY) as cluster:
         leader = cluster.wait_leader()
-        cluster.wait_members()
         down, heir = [server for server in cluster.servers if server is not leader]
         down.kill()
         wait_for(
@@ -251,7 +250,6 @@ def test_monitored_series_exist_or_are_listed_as_missing():
     wanted = [name for name in MONITORED if not any(fnmatch.fnmatch(name, one) for one in missing)]
     with Site(size=2, extra=TELEMETRY, acl=True, tls=True) as cluster:
         leader = cluster.wait_leader()
-        cluster.wait_members()
         leader.store("a", "b")
         names = exposed(leader)
         assert [name for name in wanted if "consul_" + flat(name) not in names] == []
@@ -327,7 +325,6 @@ def look_through(cluster, enough):
             look(server, seen)
         return enough(seen)
 
-    cluster.wait_members()  # A session needs its node's serfHealth check.
     iteration()
     if cluster.size > 1:
         leader = cluster.wait_leader()

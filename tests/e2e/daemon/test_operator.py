@@ -65,7 +65,6 @@ def one_server():
             "check": {"name": "never", "tcp": "127.0.0.1:1", "interval": "1s"},
         },
     ) as cluster:
-        cluster.wait_members()
         yield cluster.servers[0]
 
 
@@ -250,13 +249,19 @@ def receive(listener, pattern):
     raise AssertionError("nothing like " + pattern)
 
 
+def with_devices(directory):
+    """Returns a wrapper that makes `directory` an agent's /dev, so that a test can be /dev/log."""
+    script = """touch $0/null; mount --bind /dev/null $0/null
+        mkdir -p $0/shm; mount --rbind /dev/shm $0/shm
+        mount --rbind $0 /dev; exec "$@" """
+    return ["unshare", "--mount", "sh", "-ec", script, directory]
+
+
 def test_syslog_and_the_watchdog_receive_messages(tmp_path):
     def manage(server):
-        script = 'mount --bind /dev/null $0/null; mount --rbind $0 /dev; exec "$@"'
-        server.wrapper = ["unshare", "--mount", "sh", "-ec", script, tmp_path]
+        server.wrapper = with_devices(tmp_path)
         server.wrapper += ["env", "NOTIFY_SOCKET=%s/notify" % tmp_path, "WATCHDOG_USEC=1000000"]
 
-    (tmp_path / "null").touch()
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as log, socket.socket(
         socket.AF_UNIX, socket.SOCK_DGRAM
     ) as notify:
@@ -431,10 +436,8 @@ def test_debug_collects_an_archive(server):
 @pytest.mark.deep
 def test_a_syslog_daemon_that_hangs_stops_no_request(tmp_path):
     def manage(server):
-        script = 'mount --bind /dev/null $0/null; mount --rbind $0 /dev; exec "$@"'
-        server.wrapper = ["unshare", "--mount", "sh", "-ec", script, tmp_path]
+        server.wrapper = with_devices(tmp_path)
 
-    (tmp_path / "null").touch()
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as log:
         log.bind(str(tmp_path / "log"))
         with Site(1, {"enable_syslog": True}, prepare=manage) as site:

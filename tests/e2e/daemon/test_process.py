@@ -108,7 +108,6 @@ def test_a_signal_right_after_a_leave_request_does_not_interrupt_the_leave():
     it stayed in the Raft configuration."""
     with Site(size=3, extra=PATIENT) as cluster:
         leader = cluster.wait_leader()
-        cluster.wait_members()
         server = next(server for server in cluster.servers if server is not leader)
         assert server.request("PUT", "/v1/agent/leave")[0] == 200
         server.process.send_signal(signal.SIGTERM)

@@ -67,7 +67,6 @@ def server(authorities):
         "ports": {"https": 8501},
     }
     with Site(1, base) as cluster:
-        cluster.wait_members()
         cluster.base, (cluster.ours, cluster.theirs) = base, authorities
         yield cluster.servers[0]
 
@@ -370,7 +369,6 @@ def test_a_reload_with_an_invalid_definition_changes_nothing():
             "dns_config": {"node_ttl": "7s"},
             "checks": [{"name": "orphan", "ttl": "1s", "service_id": "nowhere"}],
         }
-        site.wait_members()
         assert server.reload()[0] == 500
         assert list(server.get_json("/v1/agent/services")) == ["old"]
         assert server.get_json("/v1/agent/self")["Meta"]["rack"] == "old"

@@ -76,9 +76,7 @@ def query_dns(agent):
 def client_agent():
     """A socket-activated client agent with one service that has a passing TTL check."""
     with Site(size=1) as cluster:
-        cluster.wait_members()
         agent = cluster.start_agent()
-        wait_for("the agent", lambda: agent.request("GET", "/v1/agent/services")[0] == 200, 60)
         agent.stop()
         agent.sockets = Sockets(agent.address)
         agent.start()

@@ -178,7 +178,6 @@ def test_leave_returns_once_the_other_members_know(cluster, server):
 
 def test_a_failed_agent_is_forgotten_after_the_time_that_it_advertised(cluster, server):
     brief, usual = cluster.start_agent({"advertise_reconnect_timeout": "1s"}), cluster.start_agent()
-    wait_for("the joins", lambda: {brief.name, usual.name} <= set(members(server)), 60)
     assert members(server)[brief.name]["Tags"]["rc_tm"] == "1s"
     usual.kill()
     brief.kill()

@@ -38,7 +38,6 @@ def consul_member(joined, address, datacenter, *options):
 def pair():
     with Federation(join=False, links=False) as sites:
         here, there = (sites[name].servers[0] for name in ("dc1", "dc2"))
-        sites["dc2"].wait_members()
         with consul_member(here, there.address, "dc2"):
             yield here, there
 
@@ -248,7 +247,6 @@ def test_a_new_cluster_gives_way_to_consuls_servers_in_the_wan_pool():
 def test_a_cluster_in_use_keeps_its_requests_when_a_consul_server_returns():
     with Federation(links=False) as sites:
         here, there = (sites[name].servers[0] for name in ("dc1", "dc2"))
-        sites["dc2"].wait_members()
         session = there.call("PUT", "/v1/session/create")["ID"]
         wait_for(
             "the tag",

@@ -8,7 +8,7 @@ import pytest
 
 from harness import PATIENT, wait_for
 from harness.acl import MASTER, READ_CATALOG, create_policy, grant
-from harness.topics.catalog import create, register, wait_serving
+from harness.topics.catalog import create, register
 from harness.topics.federation import Federation
 from harness.topics.primary_name import ACL
 from harness.topics.wire import Caller, Refused
@@ -23,9 +23,8 @@ SETTINGS = {**PATIENT, "gossip_wan": {}}
 def start_sites():
     """The service "pg" has a replica in dc2 and in dc3, and none in dc1."""
     with Federation({"dc1": 1, "dc2": 1, "dc3": 1}, SETTINGS) as sites:
-        wait_serving(sites["dc1"].start_agent())
+        sites["dc1"].start_agent()
         sites.strict = sites["dc1"].start_agent({"dns_config": {"max_stale": "1s"}})
-        wait_serving(sites.strict)
         for number in (2, 3):
             register(
                 sites["dc%d" % number].servers[0],
@@ -212,7 +211,7 @@ def test_the_stored_token_and_wan_addresses_apply_in_a_failover():
     }
     with Federation({"dc1": 1, "dc2": 1}, PATIENT, each, links=False) as sites:
         here, there = sites.servers()
-        wait_serving(sites["dc1"].start_agent())
+        sites["dc1"].start_agent()
         wait_for(
             "the management token", lambda: there.request("GET", "/v1/acl/tokens")[0] == 200, 60
         )
@@ -239,7 +238,7 @@ def test_the_stored_token_and_wan_addresses_apply_in_a_failover():
 
 def test_a_failover_follows_the_lock_of_the_other_datacenter():
     with Federation({"dc1": 1, "dc2": 1}, PATIENT, links=False) as sites:
-        wait_serving(sites["dc1"].start_agent())
+        sites["dc1"].start_agent()
         there = sites["dc2"].servers[0]
         create(sites["dc1"].servers[0], "lock", "pg", Tags=["primary"], Failover={"NearestN": 1})
         sessions = {}
@@ -304,7 +303,6 @@ def test_a_secondary_without_token_replication_fetches_the_stored_token():
     with federation as sites:
         primary, server = sites.servers()
         agent = sites["dc2"].start_agent({"acl": ACL})
-        wait_serving(agent)
         wait_for("the management token", lambda: server.request("GET", "/v1/query")[0] == 200, 60)
         register(server, "r", "10.2.0.1", "pg")
         policy = create_policy(primary, READ_CATALOG)

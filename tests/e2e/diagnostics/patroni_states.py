@@ -23,7 +23,7 @@ import time
 
 import psycopg2
 
-from harness import Site, wait_for
+from harness import Site, sandbox, wait_for
 from harness.database import EXPECTED, PASSWORD, pg_bin
 from harness.host import run_as_owner, send_signal
 from harness.patroni import Member
@@ -82,7 +82,7 @@ def templates():
         "PATH": pg_bin() + ":/usr/bin:/bin",
         "ROLES": "".join(role % (number, PASSWORD) for number in range(1, 5)),
     }
-    with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
+    with tempfile.TemporaryDirectory(dir=sandbox.storage_dir) as directory:
         owner = run_as_owner(directory)
         subprocess.check_output(["sh", "-ec", TEMPLATES], cwd=directory, env=environment, **owner)
         yield directory
@@ -133,7 +133,7 @@ def commits(member, statement):
 
 @contextlib.contextmanager
 def databases(template, members, config, servers=1):
-    with Site(servers, parent_dir="/dev/shm") as site:
+    with Site(servers) as site:
         yield Databases(site, template, members, config)
 
 

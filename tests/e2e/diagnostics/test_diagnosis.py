@@ -16,7 +16,7 @@ MIB = 1 << 20
 
 @pytest.fixture(name="server")
 def start_server():
-    with Site(1, acl(), parent_dir="/dev/shm") as cluster:
+    with Site(1, acl()) as cluster:
         wait_ties(cluster.servers[0])
         yield cluster.servers[0]
 
@@ -151,8 +151,7 @@ def causes(server, key):
 
 @pytest.mark.deep
 def test_explain_tells_a_dead_host_from_a_remote_server_and_from_a_dead_site():
-    with Site(3, parent_dir="/dev/shm") as cluster:
-        cluster.wait_members()
+    with Site(3) as cluster:
         victim = cluster.wait_leader()
         sources = {"local": "127.0.0.1", "own": victim.address, "remote": cluster.network + "77"}
         for key, source in sources.items():

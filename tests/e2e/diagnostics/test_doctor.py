@@ -26,7 +26,7 @@ KEY, SECOND_KEY, THIRD_KEY = (
 @pytest.fixture(name="site", scope="module")
 def start_site():
     extra = {**acl(), "encrypt": KEY, "ui": True, "performance": {"raft_multiplier": 5}}
-    with Site(3, extra, parent_dir="/dev/shm") as site:
+    with Site(3, extra) as site:
         site.start_agent()
         site.start_agent({"ports": {"http": -1}})  # Doctor must not depend on HTTP ports.
         wait_ties(site.servers[0])
@@ -386,7 +386,6 @@ def test_the_loss_of_servers(site):
 def test_a_stalled_server_is_not_reported_as_a_failure_to_connect():
     with Site(1) as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
         server, agent = cluster.servers[0], cluster.start_agent()
-        wait_for("a server", agent.leader, 60)
         agent.pause()
         found = pool.submit(findings, server)
         concurrent.futures.wait([found], 0.3)  # The server calls the agent.

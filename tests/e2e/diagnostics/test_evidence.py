@@ -25,7 +25,7 @@ from harness.topics.patroni_records import (
 
 @pytest.fixture(name="server", scope="module")
 def start_server():
-    with Site(1, acl(), parent_dir="/dev/shm") as site:
+    with Site(1, acl()) as site:
         wait_ties(site.servers[0])
         yield site.servers[0]
 
@@ -114,7 +114,7 @@ def test_a_token_is_reported_in_the_last_tenth_of_its_life_and_at_most_30_days_a
 @pytest.mark.system
 def test_no_server_may_fail_while_the_certificate_of_one_has_expired(tmp_path):
     settings = CertificateAuthority(tmp_path).settings(True)
-    with Site(3, settings | acl(), parent_dir="/dev/shm", prepare=shims.preload_clock) as site:
+    with Site(3, settings | acl(), prepare=shims.preload_clock) as site:
         leader = site.wait_leader()
         expired = site.others(leader)[0]
         token = grant(leader, 'operator = "read"')

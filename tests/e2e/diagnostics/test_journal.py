@@ -17,7 +17,6 @@ from harness.topics.catalog import hold
 @pytest.fixture(name="one")
 def start_one():
     with Site(1, {"ui_config": {"enabled": True}}, acl=True) as cluster:
-        cluster.wait_members()
         yield cluster.servers[0]
 
 
@@ -160,7 +159,6 @@ def test_the_journal_lists_no_keys_without_list_permission():
     with Site(
         1, settings({"initial_management": MASTER, "agent": MASTER}, enable_key_list_policy=True)
     ) as cluster:
-        cluster.wait_members()
         one = cluster.servers[0]
         hold(one, "unlisted")
         reader = grant(
@@ -196,7 +194,6 @@ def test_a_busy_client_is_muted_but_its_lost_locks_are_recorded(one):
 
 def test_the_journal_is_replicated_and_survives_a_restore():
     with Site(3, {**PATIENT, "session_ttl_min": "1s"}) as cluster, Site(1) as other:
-        cluster.wait_members()
         leader = cluster.wait_leader()
         follower = next(server for server in cluster.servers if server is not leader)
         follower.call("PUT", "/v1/session/renew/" + hold(leader, "k", TTL="2s"))
@@ -241,7 +238,6 @@ def test_elections_and_changes_of_the_servers_are_recorded():
 
             wait_for("an election after " + cause, lambda: last_election() == (cause, old.name))
 
-        cluster.wait_members()
         old = cluster.wait_leader()
         old.call("PUT", "/v1/operator/raft/transfer-leader")
         expect("handed-over", old)
@@ -293,8 +289,6 @@ def test_a_dry_run_of_a_restore_lists_the_locks_that_would_change_hands(one, tmp
 def test_an_agent_reports_that_it_is_back_after_a_restart():
     with Site(1) as cluster:
         agent, server = cluster.start_agent(), cluster.servers[0]
-        cluster.wait_members()
-        wait_for("a connection", lambda: agent.request("GET", "/v1/kv/missing")[0] == 404, 60)
         assert "restarted" not in server.cli("explain", "node", agent.name).stdout
         agent.stop()
         agent.start()
@@ -327,7 +321,6 @@ def test_the_web_ui_is_small_and_served_at_the_configured_path():
             for status, headers, _ in responses
         )
         assert sum(len(gzip.compress(body)) for _, _, body in responses) <= 150 * 1024
-        cluster.wait_members()
         assert "journal is empty" in cluster.servers[0].cli("explain", "k").stdout
 
 

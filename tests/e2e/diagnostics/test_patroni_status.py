@@ -46,7 +46,6 @@ def history(member):
 @pytest.fixture(name="one", scope="module")
 def start_one():
     with Site(1, acl=True) as cluster:
-        cluster.wait_members()
         wait_ties(cluster.servers[0])
         yield cluster.servers[0]
 
@@ -241,7 +240,6 @@ def test_a_silent_former_primary_is_shown_until_it_is_dismissed(one):
 def test_a_former_primary_survives_a_new_leader_a_restart_and_a_restore(tmp_path):
     with Site(3, {"primary_follows_lock": False}) as cluster:
         leader = cluster.wait_leader()
-        cluster.wait_members()
         old, new = primary(leader, "pg", 1), MemberRecords(leader, "pg", 2)
         assert problems_of(old) == "rule-off"
         old.expire()
@@ -417,7 +415,6 @@ def test_the_list_can_be_filtered_paged_and_waited_for(one):
 @pytest.mark.system
 def test_the_web_ui_names_the_cluster_and_gives_each_reason():
     with Site(1, {"ui": True}) as cluster:
-        cluster.wait_members()
         server = cluster.servers[0]
         wait_ties(server)
         old, new, third = (

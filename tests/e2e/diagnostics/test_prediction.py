@@ -40,7 +40,7 @@ def replica_response(received, replayed, **more):
 
 @pytest.fixture(name="server", scope="module")
 def start_server():
-    with Site(1, acl(), parent_dir="/dev/shm") as cluster:
+    with Site(1, acl()) as cluster:
         wait_ties(cluster.servers[0])
         yield cluster.servers[0]
 
@@ -89,7 +89,7 @@ def replay(server, state):
 
 def test_the_prediction_agrees_with_the_recorded_outcomes_of_real_patroni():
     lines = pathlib.Path(__file__).with_name("patroni_states.jsonl").read_text().splitlines()
-    with Site(1, parent_dir="/dev/shm") as cluster:
+    with Site(1) as cluster:
         wait_ties(cluster.servers[0])
         states = [(state, replay(cluster.servers[0], state)) for state in map(json.loads, lines)]
         # A member's first write starts the longest period for which the server waits.

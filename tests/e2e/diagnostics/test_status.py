@@ -69,7 +69,7 @@ def series(server, name):
 
 @pytest.fixture(name="one")
 def start_server():
-    with Site(1, {"ui": True, **TELEMETRY}, parent_dir="/dev/shm") as cluster:
+    with Site(1, {"ui": True, **TELEMETRY}) as cluster:
         server = cluster.servers[0]
         wait_for("the rule", lambda: series(server, "primary_follows_lock") == ["1"], 60)
         yield server
@@ -328,8 +328,7 @@ def test_an_outage_of_all_servers_is_reported(one):
 
 @pytest.mark.default
 def test_a_dead_host_hides_no_remedy_and_a_new_leader_keeps_the_metrics():
-    with Site(3, {**TELEMETRY, "autopilot": {"min_quorum": 3}}, parent_dir="/dev/shm") as cluster:
-        cluster.wait_members()
+    with Site(3, {**TELEMETRY, "autopilot": {"min_quorum": 3}}) as cluster:
         leader = cluster.wait_leader()
         old, new = pair(leader, "shop")
         old.expire()

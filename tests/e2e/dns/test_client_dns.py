@@ -22,7 +22,6 @@ MASTER = "master.patroni.service.consul"
 @pytest.fixture(scope="module")
 def cluster():
     with Site(size=3, extra=PATIENT) as started:
-        started.wait_members()
         started.start_agent()
         yield started
 
@@ -119,7 +118,6 @@ def test_the_mirror_follows_a_rebuilt_cluster():
     a minute."""
     with Site(size=1, extra=PATIENT) as small:
         server, agent = small.servers[0], small.start_agent()
-        wait_serving(agent)
         for number in range(50):
             server.store("filler", str(number))
         register(server, "db1", "10.7.0.1")
@@ -235,7 +233,6 @@ def test_without_allow_stale_the_leader_confirms_each_response(
     """With allow_stale disabled, a response reflects every write that preceded the query. Without a
     leader, the query fails."""
     strict = cluster.start_agent({"dns_config": {"allow_stale": False}})
-    wait_serving(strict)
     for number in range(30):
         address = "10.5.0.%d" % (number + 1)
         register(cluster.servers[number % 3], "db1", address)
@@ -254,7 +251,6 @@ def test_without_allow_stale_the_leader_confirms_each_response(
 def test_max_stale_ends_the_old_answers_of_an_agent(lost):
     with Site(size=2) as small:
         agent = small.start_agent({"dns_config": {"max_stale": "2s"}})
-        wait_serving(agent)
         register(small.servers[0], "db1", "10.9.0.1")
         wait_for("the address", lambda: agent.resolve(MASTER) == ["10.9.0.1"])
         used = re.findall(r"using server: name=(\S+)", agent.log())[-1]

@@ -468,7 +468,6 @@ def test_without_allow_stale_every_server_returns_the_latest_write():
     queries get SERVFAIL before the client times out."""
     with Site(size=3, extra={**QUICK, "dns_config": {"allow_stale": False}}) as cluster:
         leader = cluster.wait_leader()
-        cluster.wait_members()
         others = [one for one in cluster.servers if one is not leader]
         for i in range(100):
             set_master(leader, "10.8.6.%d" % i)

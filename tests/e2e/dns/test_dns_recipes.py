@@ -953,7 +953,6 @@ def test_bind_accepts_the_responses_in_the_alternative_domain(cluster):
 @pytest.fixture(name="site")
 def one_server():
     with Site(size=1, extra={"dns_config": GUIDE}) as cluster, contextlib.ExitStack() as stack:
-        cluster.wait_leader()
         yield Clients(stack, cluster, free_port(cluster.network + "221"))
 
 

@@ -190,6 +190,7 @@ def change_keys(server, *options):
         wait_for(option, lambda: server.cli("keyring", option).returncode == 0, 60)
 
 
+@pytest.mark.disk
 def test_an_acknowledged_key_change_survives_a_crash():
     wan = {"ports": {"serf_wan": 8302}, "retry_join_wan": ["127.0.0.1:1"]}
     with Site(1, {"encrypt": OLD, **wan}, prepare=preload_disk) as cluster:

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from harness import PATIENT, SERF_PORT, SERVER_PORT, Site, StallMeter, setting_up, wait_for
+from harness import PATIENT, SERF_PORT, SERVER_PORT, Site, StallMeter, wait_for
 
 ALIVE = 1  # the Status of a member
 GRACE = 10
@@ -18,9 +18,8 @@ SLACK = 2  # seconds of tolerance for a busy machine
 def fleet():
     extra = {"session_check_grace": "%ds" % GRACE, "limits": {"http_max_conns_per_client": 1000}}
     with Site(3, extra, namespaces=True) as site:
-        with setting_up():
-            for agent in (site.start_agent(), site.start_agent()):
-                wait_health(agent, "passing", 60)
+        site.start_agent()
+        site.start_agent()
         yield site
 
 
@@ -236,7 +235,7 @@ def test_servers_without_gossip_state_keep_the_catalog_nodes(fleet):
 
 def test_the_leader_finds_members_at_the_addresses_of_their_nodes(fleet):
     """Simulates a restore into new servers, which the agents do not know about."""
-    agent = fleet.start_agent({"retry_join": []})
+    agent = fleet.start_agent({"retry_join": []}, settled=False)
     try:
         node = {
             "Node": agent.name,
@@ -260,7 +259,6 @@ def test_a_node_whose_gossip_stays_blocked_returns_without_serf_health():
     """force-leave stands in for the removal after reconnect_timeout."""
     with Site(1, namespaces=True) as site:
         agent, server = site.start_agent(), site.servers[0]
-        site.wait_members()
         agent.call("PUT", "/v1/agent/service/register", {"Name": "db"})
         agent.host.filter("th dport %d drop" % SERF_PORT, "th sport %d drop" % SERF_PORT)
         wait_health(agent, "critical", 60)

@@ -121,7 +121,8 @@ def test_membership_commands_work_with_foreign_members(program):
 def test_an_agent_fetches_the_members_of_a_large_pool_once():
     with large_cluster(200) as cluster:
         agent = cluster.start_agent(
-            {"retry_join": [server.address for server in cluster.servers], "log_level": "debug"}
+            {"retry_join": [server.address for server in cluster.servers], "log_level": "debug"},
+            settled=False,
         )
         wait_for("all members", lambda: len(agent.get_json("/v1/agent/members")) == 204, 60)
         wait_for("a connection", lambda: agent.request("GET", "/v1/kv/none")[0] == 404, 60)

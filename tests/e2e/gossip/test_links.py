@@ -16,7 +16,6 @@ from harness.topics.site_files import site
 
 def test_a_server_without_a_link_to_the_leader_serves_its_clients_through_another():
     with Site(3, {"performance": {"raft_multiplier": 5}}, acl=True, namespaces=True) as cluster:
-        cluster.wait_members()
         cluster.wait_equal()
         leader = cluster.wait_leader()
         server = cluster.others(leader)[0]
@@ -82,7 +81,6 @@ def test_heartbeats_do_not_keep_a_lost_address_in_dns():
     with Site(1, extra, namespaces=True) as cluster:
         server, agent = cluster.servers[0], cluster.start_agent()
         path = "/v1/health/node/" + agent.name
-        wait_for("the agent", lambda: agent.get_json(path), 60)
         # A join over TCP would make the member alive for a moment.
         agent.host.run("ip", "rule", "add", "dport", "8301", "prohibit")
         change_address(agent.host)
@@ -127,7 +125,6 @@ def slow_transfer():
         "raft_trailing_logs": 1,
     }
     with Site(3, extra, namespaces=True) as cluster:
-        cluster.wait_members()
         leader = cluster.wait_leader()
         far = cluster.others(leader)[0]
         far.stop()

@@ -9,6 +9,7 @@ import pytest
 
 from harness import ROOT, run_program, systemd, wait_for
 from harness.network import SUBNET, inside, ip
+from harness.sandbox import online
 from harness.topics.ansible import ManagedSite, changed_hosts
 from harness.topics.guides import TUTORIAL, guide
 from harness.topics.name_server import name_server
@@ -82,7 +83,8 @@ def last_task(site, hosts, options="", fails=False):
 @pytest.fixture(name="site", scope="module")
 def create_site(tmp_path_factory):
     packages = tmp_path_factory.mktemp("packages")
-    run_program(["sh", "-ec", DOWNLOAD], cwd=packages, timeout=300, check=True)
+    with online():
+        run_program(["sh", "-ec", DOWNLOAD], cwd=packages, timeout=300, check=True)
     zone = {"wiki.site.example": WIKI, "example.com": WIKI}
     with ManagedSite() as site:
         plain, resolved = site.app, site.named["app-22"]

@@ -16,6 +16,7 @@ import pytest
 from harness import BINARY, ROOT, run_program
 from harness.database import start_dnsmasq
 from harness.patroni import require
+from harness.sandbox import online
 from harness.topics.deployment import REGISTERED, Deployment
 from harness.topics.isolation import launch
 
@@ -85,7 +86,8 @@ def build_programs(directory):
         ["javac", "-cp", "/usr/share/java/HikariCP.jar", "WithJdbc.java"],
         ["/usr/bin/go", "build", "with_go.go"],
     ):
-        done = run_program(command, cwd=directory, env=os.environ | go_environment, timeout=600)
+        with online():
+            done = run_program(command, cwd=directory, env=os.environ | go_environment, timeout=600)
         assert done.returncode == 0, done
 
 
@@ -95,7 +97,7 @@ def start_writer(host, name, command):
         "STATEMENT": "INSERT INTO writes (driver) VALUES ('%s')" % name,
         "LIBPQ": re.search(r'password=PASSWORD\s+(.*?)"""', PAGE, re.S)[1],
     }
-    host.start(re.sub(r"\W", "-", name), *command, env=environment, start_new_session=True)
+    host.start(re.sub(r"\W", "-", name), *command, env=environment)
 
 
 def write_times(member, since):

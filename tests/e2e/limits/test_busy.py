@@ -7,7 +7,7 @@ import re
 import socket
 import time
 
-from harness import HTTP_PORT, PATIENT, Site, wait_for
+from harness import HTTP_PORT, PATIENT, Site
 
 SECONDS = float(os.environ.get("BUSY_SECONDS", 5))
 
@@ -63,6 +63,5 @@ def pipeline(number, server):
 def test_pipelined_requests_all_succeed_and_see_their_own_writes():
     with Site(3, {**PATIENT, "log_level": "warn"}, acl=True) as cluster:
         hosts = cluster.servers + [cluster.start_agent()]
-        wait_for("all nodes", lambda: len(hosts[-1].get_json("/v1/catalog/nodes")) == len(hosts))
         with concurrent.futures.ThreadPoolExecutor(32) as pool:
             list(pool.map(pipeline, range(32), hosts * 8))

@@ -137,7 +137,6 @@ def test_removed_clusters_leave_nothing_but_their_journal_entries():
     with Site(1, acl=True, prepare=speed_up) as site:
         server = site.servers[0]
         agent = site.start_agent(acl.settings({"agent": acl.MASTER, "dns": acl.MASTER}))
-        site.wait_members()
         state_bytes = server.gauge("state.logical_bytes") + 4096
         heaps = []
         # The first round brings tables and buffers to their working size.

@@ -106,8 +106,7 @@ LIMITS = {
 @pytest.mark.parametrize("limit", LIMITS)
 def test_a_cluster_keeps_its_lock_and_its_name_and_fails_over(limit):
     warning, settings, exhaust = LIMITS[limit]
-    # The agents sync a file for each registration.
-    with Site(1, settings, parent_dir="/dev/shm") as site, contextlib.ExitStack() as stack:
+    with Site(1, settings) as site, contextlib.ExitStack() as stack:
         server = site.servers[0]
         cluster = site.start_patroni(2)
         old = cluster.wait_primary()
@@ -175,7 +174,6 @@ def test_patroni_has_a_request_rate_of_its_own():
 def test_an_agent_registers_a_primary_although_the_servers_rates_are_used_up():
     with Site(1) as site:
         server, agent = site.servers[0], site.start_agent()
-        site.wait_members()
         rates = {"mode": "enforcing", "read_rate": 0.001, "write_rate": 0.001}
         server.extra = {"limits": {"request_limits": rates}}
         assert server.reload()[0] == 200
@@ -192,7 +190,6 @@ def test_doctor_warns_before_a_limit_is_reached():
         server = site.servers[0]
         limits = {"http_max_conns_per_client": 50, "rpc_rate": 0.001, "rpc_max_burst": 100}
         agent = site.start_agent({"limits": limits})
-        site.wait_members()
         assert near_limits(server) == ""
 
         for _ in range(80):
@@ -210,7 +207,6 @@ def test_critical_checks_do_not_displace_the_findings_of_hosts():
     with Site(1) as site:
         server = site.servers[0]
         agent = site.start_agent({"limits": {"rpc_rate": 0.001, "rpc_max_burst": 1}})
-        site.wait_members()
         agent.request("GET", "/v1/kv/absent")
         for node in range(33):  # A run holds 8192 findings.
             checks = [{"Name": "dead-%d" % number, "Status": "critical"} for number in range(250)]
@@ -221,7 +217,7 @@ def test_critical_checks_do_not_displace_the_findings_of_hosts():
 
 @pytest.mark.deep
 def test_a_cluster_fails_over_after_a_client_has_filled_the_state():
-    with Site(1, {"limits": {"state_max_size": 4 << 20}}, parent_dir="/dev/shm") as site:
+    with Site(1, {"limits": {"state_max_size": 4 << 20}}) as site:
         server, cluster = site.servers[0], site.start_patroni(2)
         old, number = cluster.wait_primary(), 0
         for size in (100_000, 1000, 10):

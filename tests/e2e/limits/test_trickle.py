@@ -56,7 +56,6 @@ class Trickler:
 
 def test_a_very_slow_reader_is_closed_and_its_memory_is_freed():
     with Site(size=1) as cluster:
-        cluster.wait_members(60)
         server = cluster.servers[0]
         idle = sockets(server)
         fill(server)

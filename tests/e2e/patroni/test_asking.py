@@ -195,7 +195,6 @@ def test_each_response_has_its_effect_while_the_lock_is_free(tmp_path):
         token = grant(server, rules + ' node "secret" { policy = "deny" }')
         tls = {"enable_agent_tls_for_checks": True, "ca_file": str(tmp_path / "ca")}
         app = site.start_agent(tls)
-        site.wait_members()
         for agent in (server, app):
             agent.call("PUT", "/v1/agent/token/dns", {"Token": token})
         members, expected = cases(site, trusted, untrusted)
@@ -223,7 +222,6 @@ def test_a_doubt_begins_and_ends():
     with Site(1, {"telemetry": {"prometheus_retention_time": "1h"}}) as site:
         server, app, database = site.servers[0], site.start_agent(), site.start_agent()
         off = site.start_agent({"primary_asks_patroni": False})
-        site.wait_members()
         # Nobody sends heartbeats for the nodes of this cluster, as with Consul's agents.
         calm = pair(site, "calm", LEADS, REPLICA)
         calm[0].lead()
@@ -272,7 +270,6 @@ def test_a_doubt_begins_and_ends():
 def test_an_agent_in_doubt_does_not_forget_what_it_knew():
     with Site(1) as site:
         server, app = site.servers[0], site.start_agent()
-        site.wait_members()
         # The third member of one cluster dies, and a copy of it responds at its address.
         holder, _ = pair(site, "copied", LEADS, REPLICA)
         copy = FakeMember(site, "copied", 3, "replica", LEADS | {"timeline": 2})
@@ -308,7 +305,6 @@ def test_an_agent_in_doubt_does_not_forget_what_it_knew():
 def test_an_address_at_which_another_cluster_responds_is_omitted_until_its_member_returns():
     with Site(1) as site:
         server, app = site.servers[0], site.start_agent()
-        site.wait_members()
         holder, _ = pair(site, "pg", LEADS, REPLICA)
         holder.lead()
         expect([app], "master.pg", [1])
@@ -328,7 +324,6 @@ def test_no_other_member_is_named_while_the_holder_has_no_declared_instance():
     """The holder's agent has left, and a copy has the address of a member that has just died."""
     with Site(1) as site:
         server, app = site.servers[0], site.start_agent()
-        site.wait_members()
         holder, copy = pair(site, "pg", LEADS, LEADS | {"timeline": 2}, declared=True)
         copy.fail("serfHealth", of_node=True)
         holder.lead()
@@ -366,7 +361,6 @@ def test_a_holder_that_stays_silent_after_a_restart_of_all_servers_is_in_doubt()
     """Gossip still works, so the holder's node does not fail."""
     with Site(1, namespaces=True) as site:
         server, healthy, cut = site.servers[0], site.start_agent(), site.start_agent()
-        site.wait_members()
 
         def holder(scope, host, **options):
             with host.inside():
@@ -423,7 +417,6 @@ def test_one_clusters_token_cannot_multiply_or_spoil_the_requests_to_another():
 def test_a_loopback_address_is_asked_only_by_the_agent_of_its_node():
     with Site(1, namespaces=True) as site:
         app = site.start_agent()
-        site.wait_members()
         members = []
         for address in ("127.0.0.1", "127.1.2.3", "localhost"):
             with app.host.inside():

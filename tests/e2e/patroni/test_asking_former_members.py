@@ -19,7 +19,6 @@ pytestmark = pytest.mark.deep
 def informed_agent(cluster):
     """Starts an application's agent, which names the primary and knows the members' api_url."""
     agent = cluster.site.start_agent({"telemetry": {"prometheus_retention_time": "1h"}})
-    cluster.site.wait_members()
     wait_named(agent, cluster.holder())
     wait_for("doctor's requests", lambda: findings(agent) is not None and polls(agent) >= 2)
     return agent

@@ -20,7 +20,6 @@ def cluster(request):
 @pytest.fixture(scope="module")
 def app(cluster):
     agent = cluster.site.start_agent()
-    cluster.site.wait_members()
     return agent
 
 

@@ -124,7 +124,7 @@ def start_pair():
         members = StandIn(server, "pg1"), StandIn(agent, "pg2")
         assert server.reload()[0] == 200
         agent.start()
-        site.wait_members()
+        site.settle()
         yield members
 
 

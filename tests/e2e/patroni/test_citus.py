@@ -79,7 +79,7 @@ def test_the_generated_name_follows_the_lock_of_the_coordinator():
         server = site.servers[0]
         for agent in agents:
             agent.start()
-        site.wait_members()
+        site.settle()
         wait_ties(server)
         group_primary(server, 1)
         members = [Coordinator(agent, 10 + number) for number, agent in enumerate(agents)]

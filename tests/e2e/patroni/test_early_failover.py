@@ -116,7 +116,6 @@ def start_cluster():
     with Site(3, settings, acl=True) as cluster:
         server = cluster.servers[0]
         with setting_up():
-            wait_for("the management token", lambda: server.get_json("/v1/acl/tokens"))
             for number in range(3):  # An agent's token needs no access to keys or sessions.
                 token = grant(server, 'node "agent-%d" { policy = "write" }' % (100 + number))
                 cluster.start_agent({"acl": {**ACL, "tokens": {"agent": token}}})
@@ -303,7 +302,6 @@ def test_the_report_of_a_standby_needs_write_access_to_its_node(cluster):
 @pytest.mark.parametrize("own_tls, state", [(False, "not-fenced"), (True, "armed")])
 def test_a_rest_api_can_require_the_agents_certificate(own_tls, state):
     with Site(3, PATIENT | {"enable_agent_tls_for_checks": own_tls}, tls=True) as cluster:
-        cluster.wait_members()
         files = cluster.ca.files("server")
         tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=cluster.ca.ca)
         tls.load_cert_chain(files["cert_file"], files["key_file"])
@@ -330,7 +328,6 @@ def test_one_server_forbids_the_rule_and_the_web_ui_says_so():
 @pytest.mark.system
 def test_a_new_leader_ends_a_lock_early_only_on_a_recent_observation():
     with Site(3, PATIENT) as cluster:
-        cluster.wait_members()
         leader = cluster.wait_leader()
         hosts = sorted(cluster.servers, key=lambda server: server is not leader)
         old, recent = (Patroni(cluster, scope, agents=hosts) for scope in ("old", "recent"))

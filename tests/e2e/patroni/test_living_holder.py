@@ -38,7 +38,6 @@ class Holder:
         self.api = Port(self.address, self.respond)
         site.cleanup.callback(self.api.close)
         url = "http://%s:%d" % (self.address, self.api.number)
-        wait_for("the node", lambda: self.server.get_json("/v1/health/node/" + self.agent.name), 60)
         self.session = self.agent.create_session(
             Name=scope + "-m", TTL="600s", Checks=[], Behavior="delete"
         )

@@ -14,8 +14,6 @@ pytestmark = pytest.mark.deep
 def add_member(site, name, settings=None):
     """Returns a member that has not started, on another host than its agent, as in a container."""
     agent = site.start_agent(settings or {})
-    with setting_up():
-        site.wait_members()
     member = Member(name, agent, site.add_host(name, 20 + len(site.hosts)))
     member.consul_settings["checks"] = []
     member.dcs_settings["synchronous_mode"] = False

@@ -17,7 +17,6 @@ OTHER = "Another Patroni member responded"
 def site():
     with Site(size=1, extra=PATIENT) as started:
         started.start_agent()
-        started.wait_members()
         wait_ties(started.servers[0])
         yield started
 
@@ -137,7 +136,6 @@ def test_a_typing_error_in_a_declaration_keeps_the_name(site):
 
 def test_a_declaration_that_has_matched_is_enforced_after_a_restart(site):
     agent = site.start_agent()
-    site.wait_members()
     database = Database(agent, "declared")
     database.declare("declared")
     wait_for("the name", database.named, 30)

@@ -17,7 +17,6 @@ pytestmark = pytest.mark.default
 def test_patroni_fails_over_and_survives_the_loss_of_servers(route):
     with Site() as cluster:
         raft_leader = cluster.wait_leader()
-        cluster.wait_members()
         # The Patroni members use three servers, none of which is the Raft leader.
         hosts = cluster.others(raft_leader)[:3]
         group = PatroniCluster(cluster, hosts, pgbouncer=route == "pgbouncer")
@@ -28,7 +27,6 @@ def test_patroni_fails_over_and_survives_the_loss_of_servers(route):
 def test_patroni_takes_the_shortest_ttl_when_its_own_is_refused(caplog):
     with Site(size=1) as cluster:
         server = cluster.wait_leader()
-        cluster.wait_members()
         # Patroni requests half of its 15 s ttl, which is below the session_ttl_min of 10 s.
         dcs = get_dcs(
             {

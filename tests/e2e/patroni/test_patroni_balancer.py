@@ -53,7 +53,6 @@ def primary_nodes(server):
 
 def test_the_name_survives_its_server_and_follows_the_lock():
     with Site(3, PATIENT) as cluster:
-        cluster.wait_members()
         group = BalancedGroup(cluster, cluster.servers[:2])
         group.start()
         drill(cluster, group)

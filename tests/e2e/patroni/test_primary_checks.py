@@ -19,7 +19,6 @@ REGISTER = "/v1/agent/service/register"
 @pytest.fixture(scope="module")
 def cluster():
     with Site(size=1, extra=PATIENT) as started:
-        started.wait_members()
         started.start_agent()
         yield started
 
@@ -27,7 +26,6 @@ def cluster():
 @pytest.fixture(params=["server", "client"])
 def agent(request, cluster):
     one = cluster.servers[0] if request.param == "server" else cluster.agents[0]
-    wait_for("the node", lambda: cluster.servers[0].get_json("/v1/catalog/node/" + one.name), 60)
     return one
 
 
@@ -148,7 +146,6 @@ def test_the_holder_is_named_from_its_promotion_until_that_is_abandoned(agent):
 def test_the_tags_of_a_promotion_do_not_outlast_the_agent(cluster):
     """EnableTagOverride must not make the agent adopt its own tags from the catalog."""
     agent = cluster.start_agent({"leave_on_terminate": False})
-    wait_for("the node", lambda: cluster.servers[0].get_json("/v1/catalog/node/" + agent.name), 60)
     candidate = Candidate(agent, "restarted")
     candidate.promoted = True
     candidate.lock()
@@ -170,7 +167,6 @@ def test_a_declared_service_is_named_at_its_promotion_and_not_before(agent, inte
 
 def test_a_client_agent_can_disable_the_rule_for_itself(cluster, check):
     off = cluster.start_agent({"primary_follows_lock": False})
-    wait_for("the node", lambda: cluster.servers[0].get_json("/v1/catalog/node/" + off.name), 60)
     register_primary(off, "off", check)
     time.sleep(1)  # Nothing may happen.
     assert not passes(off, "off/db1")
@@ -178,7 +174,6 @@ def test_a_client_agent_can_disable_the_rule_for_itself(cluster, check):
 
 def test_no_check_runs_early_with_the_rule_off(check):
     with Site(size=1, extra={**PATIENT, "primary_follows_lock": False}) as off:
-        off.wait_members()
         register_primary(off.servers[0], "pg", check)
         time.sleep(1)  # Nothing may happen.
         assert not passes(off.servers[0], "pg/db1")

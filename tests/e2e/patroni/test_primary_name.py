@@ -34,7 +34,6 @@ def start_cluster():
     with Site(3, settings, acl=True) as cluster:
         server = cluster.servers[0]
         with setting_up():
-            wait_for("the management token", lambda: server.get_json("/v1/acl/tokens"))
             let_anyone_read_the_catalog(server)
             cluster.start_agent({"acl": ACL})
             wait_rule(cluster, 1)

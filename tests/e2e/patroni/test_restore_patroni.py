@@ -69,7 +69,7 @@ def check_primary(group, node):
 @pytest.fixture(name="group", scope="module")
 def start_site():
     """The members are the former primary, its stopped standby without a table, and the primary."""
-    with Site(3, PATIENT, parent_dir="/dev/shm") as cluster:
+    with Site(3, PATIENT) as cluster:
         group = PatroniCluster(cluster, cluster.servers, pgbouncer=False)
         former, stale, primary = group.members
         former.start()

@@ -9,7 +9,7 @@ import socket
 
 import pytest
 
-from harness import DNS_PORT, Site, setting_up, wait_for
+from harness import DNS_PORT, Site, wait_for
 from harness.acl import READ_CATALOG, grant
 from harness.topics.primary_name import Patroni, wait_rule
 from harness.topics.raft import DELEGATES, RETURNS
@@ -30,8 +30,6 @@ def start_cluster():
     }
     with Site(3, STEADY | extra, acl=True, prepare=preload_disk) as cluster:
         server = cluster.servers[0]
-        with setting_up():
-            wait_for("the management token", lambda: server.call("GET", "/v1/acl/tokens"))
         token = grant(server, READ_CATALOG + ' query_prefix "" { policy = "read" }')
         cluster.extra["acl"]["tokens"]["dns"] = token
         for server in cluster.servers:

@@ -10,6 +10,8 @@ import signal
 import threading
 import time
 
+import pytest
+
 from harness import PATIENT, Site, wait_for
 from workloads import (
     Locker,
@@ -20,6 +22,8 @@ from workloads import (
     stop_all,
     writes_never_fail,
 )
+
+pytestmark = pytest.mark.disk
 
 KILLS = 10
 

@@ -226,7 +226,6 @@ def test_a_site_with_generated_files_is_rebuilt_on_new_addresses():
 def test_client_agents_that_remember_the_former_servers_do_not_prevent_a_rebuild():
     with Site(3) as site:
         client = site.start_agent({"retry_join": [site.address_of(n) for n in range(1, 7)]})
-        site.wait_members()
         for server in site.servers:
             server.kill()
         entries = [site.address_of(n) for n in (4, 5, 6)]

@@ -18,7 +18,6 @@ def test_a_rebuilt_server_keeps_its_node_and_services():
     fourth voter."""
     autopilot = {"server_stabilization_time": "1s", "cleanup_dead_servers": True}
     with Site(3, {"autopilot": autopilot}) as cluster:
-        cluster.wait_members()
         leader = cluster.wait_leader()
         rebuilt = cluster.others(leader)[0]
         register(rebuilt, "former")
@@ -49,7 +48,6 @@ def test_dns_omits_the_services_of_a_server_that_left():
     longer ran, so DNS kept returning it next to the new primary. Its session depends only on a TTL
     and must survive."""
     with Site(size=3, extra=PATIENT) as cluster:
-        cluster.wait_members()
         leader = cluster.wait_leader()
         gone = cluster.others(leader)[0]
         patroni = gone.create_session(Name="pg", Checks=[], TTL="60s", Behavior="delete")
@@ -66,7 +64,6 @@ def test_a_backup_of_the_former_cluster_keeps_the_live_nodes():
     """Regression test: after a backup was restored into a rebuilt cluster with the same node names,
     all nodes and services were missing for up to 45 s."""
     with Site(size=3, extra=PATIENT) as cluster:
-        cluster.wait_members()
         register(cluster.servers[0], "old")
         status, _, backup = cluster.servers[0].request("GET", "/v1/snapshot")
         assert status == 200

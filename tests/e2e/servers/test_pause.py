@@ -62,7 +62,6 @@ def test_a_paused_leader_never_returns_an_old_value(cut_off):
 def test_a_renewal_that_waits_in_a_stopped_server_saves_its_session():
     with Site(size=1) as cluster:
         server = cluster.servers[0]
-        cluster.wait_members()
         session = server.create_session(TTL="10s", Checks=[])
         server.pause()
         time.sleep(22)  # More than twice the TTL.
@@ -79,7 +78,6 @@ def test_sessions_that_are_renewed_elsewhere_outlive_a_stopped_leader():
         size=3, extra={"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "25s"}}
     ) as cluster:
         leader = cluster.wait_leader()
-        cluster.wait_members()
         session = leader.create_session(TTL="10s", Checks=[])
         other = cluster.others(leader)[0]
         leader.pause()

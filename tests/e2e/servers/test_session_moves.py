@@ -37,7 +37,6 @@ def test_a_session_with_an_empty_check_list_lives_on_when_its_server_loses_the_n
     """Covers the problem reported in hashicorp/consul#20424."""
     with Site(size=3, extra=PATIENT) as cluster:
         leader = cluster.wait_leader()
-        cluster.wait_members()
         home = cluster.others(leader)[0]
         free = home.create_session(TTL="%ds" % TTL_S, Checks=[])
         bound = home.create_session()
@@ -66,7 +65,6 @@ def test_a_session_with_an_empty_check_list_lives_on_when_its_server_loses_the_n
 def test_a_new_leader_keeps_lock_delays_and_restarts_session_ttls():
     # Known bug (Consul): a lock-delay is forgotten when the leader changes.
     with Site(size=3) as cluster:
-        cluster.wait_members()
         any_one = cluster.servers[0]
         holder = any_one.create_session(LockDelay="%ds" % LOCK_DELAY_S, Checks=[])
         waiter = any_one.create_session(Checks=[])
@@ -92,7 +90,6 @@ def test_a_new_leader_keeps_lock_delays_and_restarts_session_ttls():
 def test_the_grace_period_starts_again_under_a_new_leader():
     with Site(3, PATIENT | {"session_check_grace": "%ds" % GRACE_S}) as cluster:
         agent, server = cluster.start_agent(), cluster.servers[0]
-        cluster.wait_members()
         session = server.create_session(Node=agent.name)
         agent.kill()
         wait_for("the failure", lambda: unreachable(server, agent.name))

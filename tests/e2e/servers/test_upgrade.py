@@ -131,7 +131,6 @@ def lock(server, key="leader"):
 
 def test_every_server_can_return_to_the_last_release_with_its_data():
     with Site(3, {**CALM, "feature_level_max": OLD_LEVEL}, binary=former()) as cluster:
-        cluster.wait_members()
         one, two, three = cluster.servers
         session = lock(one)
 
@@ -157,7 +156,6 @@ def test_every_server_can_return_to_the_last_release_with_its_data():
 
 def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data():
     with Site(3, CALM, binary=former()) as cluster:
-        cluster.wait_members()
         one, two, three = cluster.servers
         session = lock(one)
 
@@ -202,7 +200,6 @@ def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data():
 def test_a_rolling_upgrade_with_leader_changes_in_each_mixed_state_loses_no_write():
     """In each mixed state, every server is killed while it leads, and then all are restarted."""
     with Site(3, binary=former()) as cluster:
-        cluster.wait_members()
         session = lock(cluster.servers[0])
         written = set()
 
@@ -248,7 +245,6 @@ def test_all_writes_are_accepted_while_a_server_is_down():
 
 def test_the_last_old_server_can_return_after_autopilot_has_removed_it():
     with Site(3, AUTOPILOT, binary=former()) as cluster:
-        cluster.wait_members()
         *others, last = cluster.servers
 
         def upgrade_the_others():
@@ -271,7 +267,6 @@ def test_a_young_cluster_is_upgraded_and_replayed_without_a_snapshot(first_level
     """The last release starts at level 6 if a server is late. The last server returns empty, and
     receives that log."""
     with Site(3, {**CALM, "feature_level_max": first_level}, binary=former()) as cluster:
-        cluster.wait_members()
         *others, last = cluster.servers
         last.store("early", "value")
         cluster.extra = CALM
@@ -294,7 +289,6 @@ def test_a_young_cluster_is_upgraded_and_replayed_without_a_snapshot(first_level
 
 def test_an_older_release_can_join_a_cluster_that_this_version_has_started():
     with Site(3, {**CALM, "feature_level_max": OLD_LEVEL}) as cluster:
-        cluster.wait_members()
         one, _, last = cluster.servers
         MemberRecords(one, "pg", 1, "primary").lead()
         assert accepts_unusual_writes(one)
@@ -309,7 +303,6 @@ def test_an_older_release_can_join_a_cluster_that_this_version_has_started():
 )
 def test_an_old_server_that_an_operator_has_removed_does_not_count(command):
     with Site(3, AUTOPILOT if command.endswith("autopilot") else {}, binary=former()) as cluster:
-        cluster.wait_members()
         *others, last = cluster.servers
         for server in others:
             restart(server, BINARY)
@@ -397,7 +390,6 @@ def test_each_version_installs_the_snapshots_of_the_other():
     """A server that is down during its upgrade, or during that of the others, may need a snapshot
     to catch up."""
     with Site(3, {**CALM, **SHORT_LOG}, binary=former()) as cluster:
-        cluster.wait_members()
         first, second, last = cluster.servers
         session = lock(first)
 
@@ -429,7 +421,6 @@ def test_servers_that_rebuild_in_different_ways_have_the_same_hash():
     the end is repaired only if the hashes of the first two servers are equal."""
     often = {"raft_snapshot_interval": "100ms"}
     with Site(3, {**CALM, **often}, binary=former()) as cluster:
-        cluster.wait_members()
         first, second, last = cluster.servers
         restart(first, former(), raft_snapshot_threshold=20)
         MemberRecords(first, "pg", 1, "primary").lead()
@@ -466,7 +457,6 @@ def test_a_backup_with_ties_can_be_restored_beside_an_older_server():
         assert accepts_unusual_writes(server)
         backup = server.request("GET", "/v1/snapshot")[2]
     with Site(3, {**CALM, "primary_follows_lock": False}, binary=former()) as cluster:
-        cluster.wait_members()
         *upgraded, last = cluster.servers
         for server in upgraded:
             restart(server, BINARY)

@@ -10,10 +10,10 @@ from harness.topics.releases import NEW_LEVEL, data_format
 
 
 @contextlib.contextmanager
-def generated_site(size=1, scopes="pg,pg-b", extra=None, binary=BINARY, parent_dir=None):
+def generated_site(size=1, scopes="pg,pg-b", extra=None, binary=BINARY):
     """Starts the servers, but not the client agents db1 and db2. The scopes are chosen so that the
     name of a session does not show its scope."""
-    cluster = Site(size, PATIENT | (extra or {}), binary, parent_dir)
+    cluster = Site(size, PATIENT | (extra or {}), binary)
     agents = [cluster.add_agent(PATIENT, "db%d" % number, 10 + number) for number in (1, 2)]
     path = site_files.create(cluster, f"-database {site_files.listed(agents)} -scope {scopes}")
     command = [binary, *"site add -app app1,app2 -service web".split()]

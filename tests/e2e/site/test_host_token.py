@@ -23,8 +23,7 @@ def run(host, words, status=0, directory=None):
 
 @pytest.fixture(name="site")
 def build_site():
-    # On a busy disk, one slow sync would make status and doctor warn.
-    with generated_site(parent_dir="/dev/shm") as site:
+    with generated_site() as site:
         for agent in site.agents:
             agent.start()
         with setting_up():

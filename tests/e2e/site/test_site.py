@@ -270,7 +270,6 @@ def test_the_leader_stores_the_key_again_after_the_restore_of_another_cluster(se
     _, token, _ = add_database(server, "db4", "main")
     path = server.site.dir + "/other.snap"
     with Site(1, settings({"initial_management": server.site.token})) as other:
-        wait_for("the management token", lambda: known(other.servers[0], other.token))
         other.servers[0].cli("snapshot", "save", path, check=True)
         assert not known(other.servers[0], token)
     assert server.cli("snapshot", "restore", "other.snap").returncode == 0

@@ -86,7 +86,6 @@ def test_a_restore_completes_on_all_servers_although_the_leader_dies():
         size=5, extra={"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "60s"}}
     ) as cluster:
         leader = cluster.wait_leader()
-        cluster.wait_members()
         session = fill(leader)
         saved = keys_of(leader)
         follower = cluster.others(leader)[0]
@@ -185,7 +184,6 @@ SERVER_STOPS = pytest.param("server-stops", marks=pytest.mark.unsanitized)
 def test_a_restore_is_interrupted_while_several_chunks_are_in_flight(fault):
     with Site(size=3) as cluster:
         leader = cluster.wait_leader()
-        cluster.wait_members()
         follower, other = cluster.others(leader)
         empty = leader.request("GET", "/v1/snapshot", timeout=60)[2]
         for number in range(60):
@@ -256,7 +254,6 @@ def test_a_restored_session_starts_with_its_full_ttl():
     """The session has ended before the restore, so no timer of its own is left."""
     with Site(1, {"session_ttl_min": "1s"}) as cluster:
         server = cluster.servers[0]
-        cluster.wait_members()
         session = server.create_session(TTL="4s")
         archive = server.request("GET", "/v1/snapshot")[2]
         wait_for("the expiry", lambda: not server.get_json("/v1/session/info/" + session))

@@ -33,7 +33,6 @@ def test_a_leaving_server_completes_the_writes_that_it_has_forwarded():
     with Site(
         3, PATIENT, prepare=preload_disk
     ) as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
-        cluster.wait_members()
         leader = cluster.wait_leader()
         follower = cluster.others(leader)[0]
         wait_for("the follower's node", lambda: "Synced node info" in follower.log(), 60)
@@ -310,7 +309,6 @@ def test_a_leader_whose_machine_slept_does_not_trust_its_lease():
     replaced."""
     with Site(3, PATIENT, prepare=preload_disk) as cluster:
         leader = cluster.wait_leader()
-        cluster.wait_members()
         session = leader.create_session(TTL="15s", Checks=[])
         set_disk(leader, "suspend")
         # Look for the simulated pause, because a busy machine causes shorter pauses too.
@@ -409,7 +407,6 @@ def test_a_follower_keeps_serving_when_another_program_fills_its_disk():
     follower = three.servers[0]
     disk = SmallDisk(follower, ".", 300)
     with three:
-        three.wait_members()  # The session needs the node's serfHealth check.
         leader = leader_besides(three, follower)
         session = follower.create_session(TTL="600s")
         disk.fill()

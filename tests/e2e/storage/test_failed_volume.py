@@ -38,7 +38,6 @@ def test_the_server_relays_until_the_volume_is_repaired():
     server, other, third = site.servers
     volume = on_own_volume(server, "raft")
     with site:
-        site.wait_members()
         server.store("key", "old")
         stop_on_failed_volume(server, volume)
         other.store("key", "new")
@@ -70,7 +69,6 @@ def test_a_server_with_weaker_settings_stays_closed():
     server, *others = site.servers
     volume = on_own_volume(server, "raft")
     with site:
-        site.wait_members()
         server.store("secret", "v")
         wait_saved(server, 11)
         for other in others:

@@ -129,7 +129,6 @@ def test_a_state_that_does_not_fit_is_reported_at_startup(source):
 
 def test_a_follower_that_runs_out_of_memory_says_so_and_stops_no_write():
     with Site(3, prepare=limit_memory) as cluster:
-        cluster.wait_leader()
         small, other, _ = cluster.servers
         small.stop()
         for number in range(16):

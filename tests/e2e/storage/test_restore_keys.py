@@ -14,7 +14,7 @@ SYSTEM_ID = "7300000000000000001"
 
 @pytest.fixture(name="server")
 def start_server():
-    with Site(1, parent_dir="/dev/shm") as cluster:
+    with Site(1) as cluster:
         with setting_up():
             wait_ties(cluster.servers[0])
         yield cluster.servers[0]
@@ -76,7 +76,7 @@ def test_a_cluster_that_only_the_backup_has_is_paused_and_has_no_primary(server)
         server.put(primary.prefix + "/initialize", SYSTEM_ID)
         for name in ("config", "sync", "failover", "failsafe", "history", "optime/leader"):
             server.put(primary.prefix + "/" + name, config)
-    with Site(1, parent_dir="/dev/shm") as cluster:
+    with Site(1) as cluster:
         new = cluster.servers[0]
         wait_ties(new)
         assert (

@@ -116,7 +116,6 @@ def test_a_majority_replaces_a_leader_that_contradicts_it(multipliers):
     count = 2 * len(multipliers) - 1
     with Site(count, QUICK_PROMOTION, namespaces=True) as site:
         with setting_up():
-            site.wait_members()
             wait_for("all voters", lambda: len(voters(site.wait_leader())) == count)
             servers = sorted(site.servers, key=leads)
             intact, majority = servers[: count // 2], servers[count // 2 :]
@@ -156,7 +155,6 @@ def grow_and_revert(site):
     time when it was alone, and leaves it stopped."""
     with setting_up():
         founder = site.servers[0]
-        site.wait_members()
         copy = copy_disk(founder)
         for _ in range(2):
             site.add_server({"bootstrap_expect": None}).start()
@@ -209,7 +207,6 @@ def test_a_server_that_is_recovered_alone_keeps_leading_when_the_lost_servers_re
     """They elect a leader and change their configuration, which makes it look like a later one.
     While they still count the survivor, they must not learn its term."""
     with Site(3, QUICK_PROMOTION) as site:
-        site.wait_members()
         survivor, *lost = site.servers
         survivor.kill()
         for number in range(40):

@@ -68,8 +68,6 @@ def test_the_state_is_loaded_from_a_snapshot_and_the_log():
 
 def test_kills_while_snapshots_are_taken_and_installed_lose_nothing():
     with Site(size=3, extra=EXTRA) as cluster:
-        # A new server may not vote until it has caught up once, and the test needs every vote.
-        cluster.wait_members()
         write(cluster.wait_leader(), 0, 10)
         cluster.wait_equal()
         number = 0

@@ -57,7 +57,6 @@ def test_a_stall_during_writes_stops_no_read_or_renewal(tmp_path, stalled):
             Site(size=1, parent_dir=volume, extra={"log_file": volume + "/", **VERBOSE})
         )
         server, agent = cluster.servers[0], cluster.start_agent()
-        cluster.wait_members()
         agent.store("counter", "0")
         session = server.create_session(TTL="60s")
         counter = Counter(server)

@@ -191,7 +191,6 @@ def test_an_untrusted_client_gets_no_frame_through(strict, ours, theirs):
 
 def test_an_agent_without_a_token_receives_no_data():
     with Site(1, settings({"initial_management": "m", "default": "m"})) as cluster:
-        cluster.wait_members()
         for path in (b"node/server-1", b"service/consul"):
             for query, empty in ((b"", True), (b"?token=unknown", True), (b"?token=m", False)):
                 response = knock(
@@ -235,7 +234,7 @@ def test_a_client_certificate_cannot_act_as_a_server(strict, ours, theirs):
     impostor = strict.add_server(ours.files("client"), number=50)
     strict.servers.remove(impostor)  # It never learns of the leader.
     impostor.start()
-    foreign = strict.start_agent(theirs.files("client"))
+    foreign = strict.start_agent(theirs.files("client"), settled=False)
     wait_for(
         "the impostor to join gossip",
         lambda: impostor.name
@@ -412,7 +411,7 @@ def test_the_networks_of_consuls_agents_cannot_act_as_servers():
 
 def test_a_certificate_without_its_key_stops_the_start(ours):
     with Site(1) as cluster:
-        agent = cluster.start_agent(ours.files("client") | {"key_file": None})
+        agent = cluster.start_agent(ours.files("client") | {"key_file": None}, settled=False)
         agent.process.expect_exit(1, 78)
         agent.process.wait()
         assert "key_file" in agent.log()

@@ -144,8 +144,7 @@ class Deployment:
         agent.client_address, agent.data_dir = "127.0.0.1", volume(host) + "/data"
         agent.log_path = "%s/%s-agent.log" % (self.site.log_dir, name)
         agent.options = run_as_owner(host.directory, "nobody")
-        # Linux divides the CPU time among sessions, so each program gets one.
-        agent.options.update(cwd=host.directory, start_new_session=True)
+        agent.options["cwd"] = host.directory
         # Without segmentation offload, filters see packets of the size that a wire carries.
         host.run("ip", "link", "set", "eth0", "gso_max_segs", "1")
         for directory in ("volume", "device", "conf"):
@@ -222,7 +221,7 @@ class Deployment:
             self.members[host].start()
         else:
             owner = run_as_owner(host.directory) if program == "pgbouncer" else {}
-            host.start(program, *host.programs[program].command, start_new_session=True, **owner)
+            host.start(program, *host.programs[program].command, **owner)
 
     def close_sockets(self, host: Host) -> None:
         agent = self.agents[host]

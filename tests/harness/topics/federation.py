@@ -182,6 +182,10 @@ class Federation:
             datacenter.wait_leader()
         if self.joins:
             self.wait_federated()
+        for datacenter in self.datacenters.values():
+            # With ACLs, a datacenter may depend on tokens that the test has yet to provide.
+            if "acl" not in datacenter.extra:
+                datacenter.settle()
 
     def wait_federated(self, seconds: float = 60) -> None:
         """Waits until every running server sees all the others alive in the WAN pool."""

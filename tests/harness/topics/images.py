@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 
+from harness.sandbox import online
 from harness.sources import BINARY, ROOT
 from harness.systemd import BUILD
 
@@ -51,6 +52,7 @@ def build_image() -> pathlib.Path:
             guard.truncate(0)
             shutil.rmtree(image, ignore_errors=True)
             image.mkdir()
-            subprocess.run(["sh", "-ec", SCRIPT], cwd=image, check=True, timeout=900)
+            with online():
+                subprocess.run(["sh", "-ec", SCRIPT], cwd=image, check=True, timeout=900)
             guard.write(wanted)
     return image

@@ -32,7 +32,7 @@ def real_cluster(
                 member.dcs_settings.update(dcs)
                 prepare(member)
                 member.agent.start()
-            site.wait_members()
+            site.settle()
             cluster.members[0].start()
             primary = cluster.wait_primary()
             replicas = cluster.members[1:]

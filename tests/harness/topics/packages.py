@@ -5,6 +5,7 @@ import shutil
 import subprocess
 
 from harness.process import run_program
+from harness.sandbox import online
 from harness.sources import ROOT
 
 BARE = os.path.join(ROOT, "build", "bare")  # created by the CTest fixture bare_root
@@ -82,9 +83,16 @@ def check_life_cycle(
         output("cp", "-a", BARE, root)
         output("cp", *packages, root + "/tmp")
         # The test itself runs without a network, so fetch its dependencies first.
-        output(
-            "sh", ROOT + "/tests/root.sh", "run", root, "sh", "-ec", "apt-get update; " + download
-        )
+        with online():
+            output(
+                "sh",
+                ROOT + "/tests/root.sh",
+                "run",
+                root,
+                "sh",
+                "-ec",
+                "apt-get update; " + download,
+            )
         command = ["unshare", "--net", "--pid", "--kill-child", "--mount-proc=%s/proc" % root]
         command += ["sh", "-ec", 'ip link set lo up; exec chroot "$0" sh -exc "$1"', root, script]
         env = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}

@@ -4,6 +4,7 @@ import pathlib
 import shutil
 import subprocess
 
+from harness import sandbox
 from harness.process import Process, run_program
 from harness.sources import ROOT
 from harness.waiting import wait_for
@@ -75,7 +76,8 @@ class Podman:
         if not online:
             command.append("--net")
         command += ["env", "-C", ROOT, "sh", "-ec", script]
-        return run_program(command, env=self.env, input="", timeout=1800)
+        with sandbox.online():
+            return run_program(command, env=self.env, input="", timeout=1800)
 
     def run(self, script: str, online: bool = False) -> str:
         """Like attempt(), but the script must succeed. Returns its output."""

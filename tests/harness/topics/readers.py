@@ -54,7 +54,7 @@ class Readers:
             agent.extra["services"] = services(agent.address)
             agent.start()
         self.app = site.start_agent()
-        site.wait_members()
+        site.settle()
         self.cluster = PatroniCluster(site, agents, pgbouncer=False, app=self.app.host)
         self.members = self.cluster.members
         self.names = {member.address: member.name for member in self.members}

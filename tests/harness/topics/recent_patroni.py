@@ -7,6 +7,8 @@ import tempfile
 from collections.abc import Iterator
 from unittest import mock
 
+from harness.sandbox import online
+
 # apt verifies Debian's signature. Nothing is installed, and the machine's apt state is left alone.
 UNPACK = """
 mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | grep -m 1 ^http || true)
@@ -27,7 +29,8 @@ def unpacked_from_debian_13(package: str) -> Iterator[str]:
     """Yields a directory with the files of one package, which all users can read."""
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o755)
-        subprocess.run(["sh", "-ec", UNPACK, package], cwd=directory, check=True, timeout=600)
+        with online():
+            subprocess.run(["sh", "-ec", UNPACK, package], cwd=directory, check=True, timeout=600)
         yield directory
 
 

@@ -53,7 +53,6 @@ def grant_and_revert(site: Site, behind: Agent, writes: int = 0) -> tuple[Agent,
     to db-1 after `writes` other writes. Then the first server is stopped and reverted. Returns
     that server and the intact one, which keeps running."""
     with setting_up():
-        site.wait_members()
         site.wait_equal()
         reverted, intact = sorted(site.others(behind), key=leads)
         copy = copy_disk(reverted)

@@ -27,7 +27,7 @@ def two_clusters(**options: Any) -> Iterator[tuple[Site, Agent, str]]:
             node = {"Node": "db2", "Address": site.address_of(12)}
             wait_for("db2", lambda: site.servers[0].call("PUT", "/v1/catalog/register", node))
             app.start()
-            site.wait_members()
+            site.settle()
         yield site, app, token
 
 

@@ -117,7 +117,6 @@ proconsul_require(JANSSON jansson             2.14   libjansson-dev) # json_obje
 proconsul_require(CARES   libcares            1.16   libc-ares-dev)  # ares_getaddrinfo
 proconsul_require(OPENSSL openssl             3.0    libssl-dev)     # EVP_PKEY_is_a
 proconsul_require(NGHTTP2 libnghttp2          1.20   libnghttp2-dev) # ..._set_no_closed_streams
-proconsul_require(PCRE2   libpcre2-8          10.30  libpcre2-dev)   # pcre2_set_heap_limit
 proconsul_require(ZLIB    zlib                1.2.11 zlib1g-dev)     # crc32_z
 # Version 6 renamed this module.
 proconsul_require(MSGPACK "msgpack-c;msgpack" 3.0    libmsgpack-dev)
@@ -184,7 +183,7 @@ endforeach()
 target_link_libraries(raft PUBLIC Threads::Threads)
 target_link_libraries(kv PUBLIC PkgConfig::LMDB Threads::Threads m)
 target_link_libraries(server_base PUBLIC PkgConfig::LIBUV PkgConfig::JANSSON PkgConfig::MSGPACK
-                                         PkgConfig::OPENSSL PkgConfig::PCRE2 PkgConfig::ZLIB)
+                                         PkgConfig::OPENSSL PkgConfig::ZLIB)
 target_link_libraries(server_net PUBLIC llhttp PkgConfig::NGHTTP2 PkgConfig::CARES)
 
 file(GLOB UI_FILES CONFIGURE_DEPENDS server/api/ui/*)

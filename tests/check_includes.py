@@ -51,7 +51,6 @@ LIBRARIES = {
     "openssl/ssl.h": ("server/net/", "server/cli/migrate/"),
     "jansson.h": ("server/",),
     "msgpack.h": ("server/base/",),
-    "pcre2.h": ("server/base/regex/regex.c",),
     "ares.h": ("server/net/resolve.c",),
 }
 # The simulators run these files in virtual time, so they must not use clocks, sockets or threads.

@@ -128,8 +128,6 @@ static void members_print(const struct cli_call *call, const json_t **members, s
 static int members_show(const struct cli_call *call, const json_t *list, struct regex *status)
 {
     const json_t **members = calloc(json_array_size(list) + 1, sizeof(const json_t *));
-    struct regex_budget budget = {0};
-    struct errmsg err;
     size_t count = 0;
 
     if (members == NULL) {
@@ -137,16 +135,8 @@ static int members_show(const struct cli_call *call, const json_t *list, struct 
     }
     for (size_t i = 0; i < json_array_size(list); i++) {
         const json_t *member = json_array_get(list, i);
-        enum regex_result result = REGEX_MATCH;
 
-        if (status != NULL) {
-            result = regex_match(status, slice_from_text(members_status(member)), &budget, &err);
-        }
-        if (result == REGEX_ERROR) {
-            free(members);
-            return cli_fail("Failed to match status regexp: %s", err.text);
-        }
-        if (result == REGEX_MATCH) {
+        if (status == NULL || regex_matches(status, slice_from_text(members_status(member)))) {
             members[count++] = member;
         }
     }

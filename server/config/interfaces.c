@@ -351,11 +351,7 @@ typedef int (*interface_match)(const struct interface *item, const char *pattern
 static int match_text(const char *text, const char *pattern, struct errmsg *err)
 {
     struct regex *regex = regex_new(slice_from_text(pattern), err);
-
-    if (regex == NULL) {
-        return -1;
-    }
-    const int rc = regex_match(regex, slice_from_text(text), &(struct regex_budget){0}, err);
+    const int rc = regex == NULL ? -1 : regex_matches(regex, slice_from_text(text));
 
     regex_free(regex);
     return rc;

@@ -9,57 +9,30 @@ static const struct slice event_new_leader = SLICE_LITERAL("consul:new-leader");
 
 /* --- Event filters --- */
 
-/* The compiled filters of an event. An empty filter is NULL. */
-struct event_filters {
-    struct regex *node, *service, *tag;
-    struct regex_budget budget;
-    struct errmsg err;
-};
-
-static enum regex_result event_match(struct event_filters *filters, const struct regex *regex,
-                                     struct slice text)
+/* Returns whether any local service matches the service and tag filters. */
+static bool event_service_matches(const struct agent *agent, struct regex *service,
+                                  struct regex *tag)
 {
-    if (regex == NULL) {
-        return REGEX_MATCH;
-    }
-    return regex_match(regex, text, &filters->budget, &filters->err);
-}
-
-static enum regex_result event_match_service(struct event_filters *filters,
-                                             const struct catalog_service *service)
-{
-    enum regex_result result = event_match(filters, filters->service, service->name);
-    struct reader it = strings_begin(service->tags);
-    struct slice tag;
-
-    if (result != REGEX_MATCH || filters->tag == NULL) {
-        return result;
-    }
-    result = REGEX_NO_MATCH;
-    while (result == REGEX_NO_MATCH && strings_next(&it, &tag)) {
-        result = event_match(filters, filters->tag, tag);
-    }
-    return result;
-}
-
-/* Matches this node's name, and then the local services until one of them matches. */
-static enum regex_result event_match_agent(struct event_filters *filters,
-                                           const struct daemon *daemon)
-{
-    enum regex_result result =
-        event_match(filters, filters->node, slice_from_text(daemon->config->node_name));
     const struct agent_service *local;
     size_t position = 0;
 
-    if (result != REGEX_MATCH || filters->service == NULL) {
-        return result;
+    while ((local = agent_service_next(agent, &position)) != NULL) {
+        const struct catalog_service *record = agent_service_record(local);
+        struct reader it = strings_begin(record->tags);
+        struct slice text;
+
+        if (!regex_matches(service, record->name)) {
+            continue;
+        }
+        bool tagged = tag == NULL;
+        while (!tagged && strings_next(&it, &text)) {
+            tagged = regex_matches(tag, text);
+        }
+        if (tagged) {
+            return true;
+        }
     }
-    result = REGEX_NO_MATCH;
-    while (result == REGEX_NO_MATCH && daemon->agent != NULL &&
-           (local = agent_service_next(daemon->agent, &position)) != NULL) {
-        result = event_match_service(filters, agent_service_record(local));
-    }
-    return result;
+    return false;
 }
 
 /* Compiles one of a received event's filters (node, service or tag) into a regular expression.
@@ -75,22 +48,22 @@ static bool event_compile(struct slice pattern, struct regex **out)
 
 static bool event_is_meant(void *context, const struct event *event)
 {
-    struct event_filters filters = {0};
-    enum regex_result result = REGEX_NO_MATCH;
+    const struct daemon *daemon = context;
+    const struct slice node_name = slice_from_text(daemon->config->node_name);
+    struct regex *node = NULL;
+    struct regex *service = NULL;
+    struct regex *tag = NULL;
+    const bool compiled = event_compile(event->node_filter, &node) &&
+                          event_compile(event->service_filter, &service) &&
+                          event_compile(event->tag_filter, &tag);
+    const bool meant = compiled && (node == NULL || regex_matches(node, node_name)) &&
+                       (service == NULL || (daemon->agent != NULL &&
+                                            event_service_matches(daemon->agent, service, tag)));
 
-    if (event_compile(event->node_filter, &filters.node) &&
-        event_compile(event->service_filter, &filters.service) &&
-        event_compile(event->tag_filter, &filters.tag)) {
-        result = event_match_agent(&filters, context);
-    }
-    if (result == REGEX_ERROR) {
-        log_write(LOG_WARN, "agent", "ignored an event, failed to apply its filters: error=\"%s\"",
-                  filters.err.text);
-    }
-    regex_free(filters.node);
-    regex_free(filters.service);
-    regex_free(filters.tag);
-    return result == REGEX_MATCH;
+    regex_free(node);
+    regex_free(service);
+    regex_free(tag);
+    return meant;
 }
 
 static void event_on_event(void *context)

@@ -16,8 +16,8 @@ is_offered() {
 build_packages() {
     # Debian 12 has no llhttp library, only the sources.
     echo build-essential cmake ninja-build pkg-config libuv1-dev liblmdb-dev libjansson-dev \
-        zlib1g-dev libc-ares-dev libssl-dev libnghttp2-dev libpcre2-dev \
-        'libmsgpack-c-dev|libmsgpack-dev' 'libllhttp-dev|node-llhttp'
+        zlib1g-dev libc-ares-dev libssl-dev libnghttp2-dev 'libmsgpack-c-dev|libmsgpack-dev' \
+        'libllhttp-dev|node-llhttp'
 }
 
 # missing_packages PACKAGE...: prints those that are not installed, each after a space. "A|B" means

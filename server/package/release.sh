@@ -11,7 +11,7 @@ umask 022
 
 codename=trixie
 libraries="libc6-dev libuv1-dev liblmdb-dev libjansson-dev libmsgpack-c-dev zlib1g-dev libc-ares-dev
-libssl-dev libzstd-dev libnghttp2-dev libpcre2-dev libllhttp-dev"
+libssl-dev libzstd-dev libnghttp2-dev libllhttp-dev"
 manual_tools="mkdocs mkdocs-material python3-markdown-it python3-pygments"
 
 fail() {

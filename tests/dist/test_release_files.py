@@ -110,7 +110,6 @@ def test_all_formats_have_the_same_hardened_static_program_licenses_and_manual(
         "nghttp2",
         "node-undici",
         "openssl",
-        "pcre2",
         "zlib",
     }
     assert (

@@ -9,20 +9,19 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-/* A pattern is translated differently if it captures. Both forms must give the same result. */
+/* Templates and filters use different programs and different matchers, which must agree. */
 static void compare_matchers(struct slice pattern, struct slice text)
 {
     struct errmsg err;
     struct regex *capturing = regex_new_capturing(pattern, &err);
     struct regex *plain = regex_new(pattern, &err);
-    struct slice groups[2];
+    struct slice whole;
 
-    if (capturing != NULL && plain != NULL) {
-        const enum regex_result first =
-            regex_capture(capturing, text, groups, 2, &(struct regex_budget){0}, &err);
-        const enum regex_result second = regex_match(plain, text, &(struct regex_budget){0}, &err);
+    if (capturing != NULL && plain != NULL && regex_capture(capturing, text, &whole, 1)) {
+        const bool matches = regex_matches(plain, text);
 
-        assert(first == second || first == REGEX_ERROR || second == REGEX_ERROR);
+        assert(regex_matches(capturing, text) == matches);
+        assert(whole.size == 0 || matches);
     }
     regex_free(capturing);
     regex_free(plain);

@@ -27,7 +27,8 @@ enum {
      * expression. */
     FILTER_DEPTH_MAX = 64,
     FILTER_COMPONENTS_MAX = 8, /* Maximum number of components in a filter selector. */
-    /* Maximum total number of steps (regex.h) in a filter's regular expressions. */
+    /* Maximum total number of instructions ("steps" in regex.h) in a filter's compiled regular
+     * expressions. */
     FILTER_STEPS_MAX = 1024,
 };
 
@@ -72,12 +73,8 @@ size_t filter_bytes(const struct filter *filter);
 /* Returns whether a filter of kind FILTER_HEALTH looks at the checks. If it does not, the caller
  * can test an instance before reading them. */
 bool filter_selects_checks(const struct filter *filter);
-/* Returns whether `record` satisfies the filter. All calls share one budget for regular
- * expressions. If that runs out, this call and all later ones return false. The caller must
- * therefore check filter_error() before it uses the results. */
+/* Returns whether `record` satisfies the filter. Cannot fail. Matching uses scratch space in the
+ * filter, so two threads must not share one. */
 bool filter_matches(struct filter *filter, const struct filter_record *record);
-/* Returns why filter_matches() has failed, or NULL if it has not. The text is valid until
- * filter_free(). Accepts NULL. */
-const char *filter_error(const struct filter *filter);
 
 #endif

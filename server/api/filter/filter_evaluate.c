@@ -114,17 +114,8 @@ static bool value_is_empty(const struct value *value)
            json_array_size(value->json) == 0;
 }
 
-/* The result has no meaning once filter->error is set. */
-static bool value_matches_regex(struct filter *filter, const struct filter_match *match,
-                                const struct value *value)
-{
-    return filter_error(filter) == NULL &&
-           regex_match(match->regex, value->text, &filter->budget, &filter->error) == REGEX_MATCH;
-}
-
 /* Evaluates one comparison against one value. */
-static bool value_matches(struct filter *filter, const struct filter_match *match,
-                          const struct value *value)
+static bool value_matches(const struct filter_match *match, const struct value *value)
 {
     switch (match->comparison) {
     case OPERATOR_EQUAL:
@@ -140,15 +131,14 @@ static bool value_matches(struct filter *filter, const struct filter_match *matc
     case OPERATOR_NOT_EMPTY:
         return !value_is_empty(value);
     case OPERATOR_MATCHES:
-        return value_matches_regex(filter, match, value);
+        return regex_matches(match->regex, value->text);
     case OPERATOR_NOT_MATCHES:
-        return !value_matches_regex(filter, match, value);
+        return !regex_matches(match->regex, value->text);
     }
     return false;
 }
 
 struct evaluation {
-    struct filter *filter;
     const struct filter_record *record;
     json_t *extra; /* the JSON for SOURCE_EXTRA, parsed when a comparison first needs it */
 };
@@ -227,7 +217,7 @@ static bool match_run(struct evaluation *evaluation, const struct filter_match *
             return false;
         }
     }
-    return value_matches(evaluation->filter, match, &value);
+    return value_matches(match, &value);
 }
 
 bool filter_selects_checks(const struct filter *filter)
@@ -242,7 +232,7 @@ bool filter_selects_checks(const struct filter *filter)
 
 bool filter_matches(struct filter *filter, const struct filter_record *record)
 {
-    struct evaluation evaluation = {.filter = filter, .record = record};
+    struct evaluation evaluation = {.record = record};
     bool stack[FILTER_DEPTH_MAX + FILTER_MATCHES_MAX];
     size_t depth = 0;
     size_t next = 0;
@@ -275,13 +265,5 @@ bool filter_matches(struct filter *filter, const struct filter_record *record)
     }
     json_decref(evaluation.extra);
     assert(depth == 1);
-    return stack[0] && filter_error(filter) == NULL;
-}
-
-const char *filter_error(const struct filter *filter)
-{
-    if (filter == NULL || filter->error.text[0] == '\0') {
-        return NULL;
-    }
-    return filter->error.text;
+    return stack[0];
 }

@@ -103,8 +103,6 @@ struct filter {
     char *text; /* storage for the unquoted selectors and values */
     size_t text_bytes;
     size_t regex_steps; /* total size of all compiled regular expressions */
-    struct regex_budget budget;
-    struct errmsg error; /* why a match has failed, or empty */
 };
 
 /* Upper bound on the length of a filter's program, derived from the other filter limits. */

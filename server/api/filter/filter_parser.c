@@ -143,7 +143,6 @@ static void match_compile(struct parser *parser, struct filter_match *match)
 
     match->regex = regex_new(match->value, &err);
     if (match->regex != NULL) {
-        parser->filter->budget.expressions++;
         parser->filter->regex_steps += regex_steps(match->regex);
         if (parser->filter->regex_steps <= FILTER_STEPS_MAX) {
             return;
@@ -415,8 +414,12 @@ static void filter_shrink(struct filter *filter)
 
 size_t filter_bytes(const struct filter *filter)
 {
+    /* Estimates for a compiled regular expression: per instruction, and per byte of its classes. */
+    enum { REGEX_STEP_BYTES = 64, REGEX_TEXT_FACTOR = 8 };
+
     return sizeof(*filter) + filter->match_count * sizeof(*filter->matches) + PROGRAM_STEPS_MAX +
-           filter->text_bytes + filter->regex_steps * REGEX_STEP_BYTES;
+           filter->text_bytes * (filter->regex_steps > 0 ? REGEX_TEXT_FACTOR : 1) +
+           filter->regex_steps * REGEX_STEP_BYTES;
 }
 
 struct filter *filter_new(enum filter_kind kind, struct slice expression, struct errmsg *err)

@@ -714,11 +714,6 @@ void http_reply_refuse(struct http_conn *conn, int status, const char *text);
 /* Opens or renews http->txn, the transaction that all reads share. The caller must call
  * store_read_reset before returning to the event loop. Returns 0 or a store error. */
 int http_read_txn(struct http_server *http);
-/* Calls the request's chunk function, and returns its result. Returns STORE_EWORK instead if the
- * request's filter has failed, because records may then be missing. */
-int http_read_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk);
-/* Returns the text of the error `rc` of a read. It is valid as long as the request. */
-const char *http_read_strerror(const struct http_request *request, int rc);
 void http_read_cancel(struct http_request *request);
 /* Ends the wait of a blocking query and responds with the current result, because its wait time has
  * expired or the server is shutting down. */

@@ -16,7 +16,6 @@
 #include "kv/util/hash.h"
 #include "kv/util/units.h"
 #include "kv/watch.h"
-#include "server/api/filter/filter.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/duration.h"
 #include "server/state/commands/authorize.h"
@@ -396,27 +395,6 @@ int http_read_txn(struct http_server *http)
     return rc;
 }
 
-static int read_check_filter(const struct http_request *request, int rc)
-{
-    if (rc == STORE_OK && filter_error(request->filter) != NULL) {
-        return STORE_EWORK;
-    }
-    return rc;
-}
-
-int http_read_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
-{
-    return read_check_filter(request, request->private->spec.chunk(request, txn, chunk));
-}
-
-const char *http_read_strerror(const struct http_request *request, int rc)
-{
-    if (filter_error(request->filter) != NULL) {
-        return filter_error(request->filter);
-    }
-    return store_strerror(rc);
-}
-
 /* Runs the endpoint's read and fills `result`. If the result is a long listing, reads only its
  * start and sets `*whole` to false. `woken` means that a change has woken this blocking query. It
  * may then read for longer before it gives up on a whole result, because identical woken queries
@@ -433,12 +411,12 @@ static int read_call(struct http_request *request, struct http_read_result *resu
     /* Drop the headers that an earlier run added. */
     request->private->headers.size = request->private->headers_before;
     if (spec->chunk == NULL) {
-        return read_check_filter(request, spec->run(request, &http->txn, result));
+        return spec->run(request, &http->txn, result);
     }
     const uint64_t until_ns = woken ? uv_hrtime() + (uint64_t)HTTP_WOKEN_US_MAX * NS_PER_US : 0;
 
     do {
-        rc = http_read_chunk(request, &http->txn, &chunk);
+        rc = spec->chunk(request, &http->txn, &chunk);
     } while (woken && rc == 0 && !chunk.done && result->body.size <= HTTP_WHOLE_BYTES_MAX &&
              uv_hrtime() < until_ns);
     *whole = chunk.done;
@@ -516,7 +494,7 @@ static void read_run(struct http_request *request, const struct consensus_freshn
     if (rc == CALLER_EDENIED) {
         http_reply_denied(request);
     } else if (rc != 0) {
-        http_reply_failure(request, private->spec.flags, http_read_strerror(request, rc));
+        http_reply_failure(request, private->spec.flags, store_strerror(rc));
     } else if (result.deferred) {
         assert(private->phase == HTTP_PHASE_HANDLER);
     } else if (!whole) {

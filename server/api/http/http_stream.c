@@ -137,8 +137,8 @@ static void listing_fail(struct http_stream *stream, int rc)
 
     if (stream->state == HTTP_STREAM_SEND) {
         log_write(LOG_ERROR, "agent.http",
-                  "aborted a list response, failed to read the next records: %s",
-                  http_read_strerror(request, rc));
+                  "aborted a list response, failed to read from the state store: %s",
+                  store_strerror(rc));
         /* The response head has been sent, so an error status is no longer possible. The client
          * sees that the response is truncated. */
         http_conn_close(conn);
@@ -148,7 +148,7 @@ static void listing_fail(struct http_stream *stream, int rc)
     listing_free(stream);
     http_conn_enter(conn);
     http_request_set_phase(request, HTTP_PHASE_HANDLER);
-    http_reply_failure(request, request->private->spec.flags, http_read_strerror(request, rc));
+    http_reply_failure(request, request->private->spec.flags, store_strerror(rc));
     http_conn_leave(conn);
 }
 
@@ -394,7 +394,7 @@ static void listing_collect(struct http_stream *stream)
 {
     struct http_request *request = stream->request;
     const size_t whole_max = request->pretty ? HTTP_PRETTY_BYTES_MAX : HTTP_WHOLE_BYTES_MAX;
-    const int rc = http_read_chunk(request, &stream->txn, &stream->chunk);
+    const int rc = request->private->spec.chunk(request, &stream->txn, &stream->chunk);
 
     if (rc != 0 || stream->body.failed) {
         listing_fail(stream, rc != 0 ? rc : STORE_ENOMEM);
@@ -413,7 +413,7 @@ static void listing_collect(struct http_stream *stream)
 static void listing_index(struct http_stream *stream)
 {
     struct http_request *request = stream->request;
-    const int rc = http_read_chunk(request, &stream->txn, &stream->scout);
+    const int rc = request->private->spec.chunk(request, &stream->txn, &stream->scout);
 
     if (rc != 0) {
         listing_fail(stream, rc);
@@ -457,7 +457,8 @@ static void listing_copy(struct http_stream *stream)
 {
     struct http_server *http = listing_server(stream);
     const size_t before = stream->body.size;
-    const int rc = http_read_chunk(stream->request, &stream->txn, &stream->chunk);
+    const int rc =
+        stream->request->private->spec.chunk(stream->request, &stream->txn, &stream->chunk);
     const size_t grown = stream->body.size - before;
 
     if (rc != 0 || stream->body.failed) {
@@ -494,7 +495,7 @@ static void listing_go_on(struct http_stream *stream)
         return;
     }
     if (!stream->chunk.done) {
-        const int rc = http_read_chunk(request, &stream->txn, &stream->chunk);
+        const int rc = request->private->spec.chunk(request, &stream->txn, &stream->chunk);
 
         if (rc != 0 || stream->body.failed) {
             listing_fail(stream, rc != 0 ? rc : STORE_ENOMEM);

@@ -138,7 +138,7 @@ static void agent_members(struct http_request *request)
         }
     }
     buffer_append_char(&body, ']');
-    listing_reply_filtered(request, &body);
+    http_reply_json_take(request, &body);
 }
 
 /* --- /v1/agent/corrections --- */

@@ -168,7 +168,7 @@ void v1_agent_services(struct http_request *request)
         v1_agent_put_service(&body, service, v1_of(request)->config->datacenter, false);
     }
     buffer_append_char(&body, '}');
-    listing_reply_filtered(request, &body);
+    http_reply_json_take(request, &body);
 }
 
 /* Responds to GET /v1/agent/service/<id>. If the request is a blocking query and the service's
@@ -360,7 +360,7 @@ void v1_agent_checks(struct http_request *request)
         catalog_json_check(&body, &record);
     }
     buffer_append_char(&body, '}');
-    listing_reply_filtered(request, &body);
+    http_reply_json_take(request, &body);
 }
 
 void v1_agent_check_register(struct http_request *request)

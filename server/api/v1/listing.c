@@ -619,16 +619,6 @@ bool listing_filter_matches(const struct http_request *request, const struct fil
     return filter_matches(request->filter, &shown);
 }
 
-void listing_reply_filtered(struct http_request *request, struct buffer *json)
-{
-    if (filter_error(request->filter) == NULL) {
-        http_reply_json_take(request, json);
-        return;
-    }
-    buffer_deinit(json);
-    http_reply_error(request, 500, "%s", filter_error(request->filter));
-}
-
 /* --- Name lookups --- */
 
 bool v1_is_stored(const struct http_request *request, enum caller_resource resource,

@@ -182,10 +182,7 @@ bool listing_meta_matches(const struct http_request *request, struct strings met
  * invalid, sends an error response and returns false. If `index_headers` is set, the error response
  * includes the index headers, as Consul's catalog errors do. */
 bool listing_filter_begin(struct http_request *request, enum filter_kind kind, bool index_headers);
-/* Returns whether `record` matches the request's filter, or true if there is none. If the filter
- * fails, so does the request, in http_read_start or listing_reply_filtered. */
+/* Returns whether `record` matches the request's filter, or true if there is none. */
 bool listing_filter_matches(const struct http_request *request, const struct filter_record *record);
-/* Responds with `json`, which it takes, or with status 500 if the request's filter has failed. */
-void listing_reply_filtered(struct http_request *request, struct buffer *json);
 
 #endif

@@ -1,76 +1,72 @@
-/* Compiles and matches regular expressions with PCRE2, within a budget. */
+/* Matches text against a compiled expression by following all paths through its program at once
+ * (Thompson's algorithm). */
 
 #include "server/base/regex/regex.h"
 
-#define PCRE2_CODE_UNIT_WIDTH 8
-#include <pcre2.h>
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/buffer.h"
 #include "server/base/regex/regex_internal.h"
-#include "server/base/rune.h"
 
 struct regex {
-    pcre2_code *code;
-    size_t code_bytes;
-    bool captures;
-    struct regex_shape shape;
+    size_t count; /* Number of steps. Reaching position `count` means a match. */
+    struct regex_step *steps;
+    struct regex_range *ranges;
+    /* The program positions that the matcher has reached: one list for the current character, and
+     * one for the next. To avoid duplicates, a position is marked when it is visited for the next
+     * list, by setting marks[position] to `mark`. */
+    uint16_t *lists[2];
+    uint16_t *stack;
+    uint64_t *marks;
+    uint64_t mark;
+    bool matched;
 };
 
-/* --- compiling --- */
-
-static pcre2_code *regex_compile(struct slice translation, struct errmsg *err)
+/* Returns a copy of `program` with scratch space for matching, or NULL if memory runs out. */
+static struct regex *regex_from_program(const struct regex_program *program)
 {
-    /* The search for repetitions that need no backtracking is not charged to any budget. */
-    const uint32_t options = PCRE2_UTF | PCRE2_MULTILINE | PCRE2_ALT_CIRCUMFLEX | PCRE2_DOTALL |
-                             PCRE2_AUTO_CALLOUT | PCRE2_NO_AUTO_POSSESS;
-    pcre2_compile_context *context = pcre2_compile_context_create(NULL);
-    PCRE2_SIZE offset;
-    int error;
+    const size_t positions = program->count + 1;
+    const size_t step_bytes = program->count * sizeof(struct regex_step);
+    const size_t range_bytes = program->range_count * sizeof(struct regex_range);
+    /* One block holds everything, with the most strictly aligned arrays first. The marks, the two
+     * lists and the stack each need one entry per position. */
+    struct regex *regex = calloc(1, sizeof(*regex) + positions * sizeof(uint64_t) + step_bytes +
+                                        range_bytes + 3 * positions * sizeof(uint16_t));
 
-    if (context == NULL) {
-        (void)errmsg_set(err, -1, "out of memory");
+    if (regex == NULL) {
         return NULL;
     }
-    /* These calls fail only for invalid arguments. */
-    (void)pcre2_set_newline(context, PCRE2_NEWLINE_LF);
-    (void)pcre2_set_compile_extra_options(context, PCRE2_EXTRA_ALLOW_SURROGATE_ESCAPES);
-    pcre2_code *code = pcre2_compile((PCRE2_SPTR)(translation.size > 0 ? translation.data : ""),
-                                     translation.size, options, &error, &offset, context);
-
-    pcre2_compile_context_free(context);
-    if (code == NULL) {
-        PCRE2_UCHAR reason[128] = "";
-
-        (void)pcre2_get_error_message(error, reason, sizeof(reason)); /* It may be truncated. */
-        (void)errmsg_set(err, -1, "error parsing regexp: %s", (const char *)reason);
-    }
-    return code;
+    regex->count = program->count;
+    regex->marks = (uint64_t *)(regex + 1);
+    regex->steps = (struct regex_step *)(regex->marks + positions);
+    regex->ranges = (struct regex_range *)(regex->steps + program->count);
+    regex->lists[0] = (uint16_t *)(regex->ranges + program->range_count);
+    regex->lists[1] = regex->lists[0] + positions;
+    regex->stack = regex->lists[1] + positions;
+    memcpy(regex->steps, program->steps, step_bytes);
+    memcpy(regex->ranges, program->ranges, range_bytes);
+    return regex;
 }
 
 static struct regex *regex_build(struct slice pattern, bool captures, struct errmsg *err)
 {
-    struct regex *regex = calloc(1, sizeof(*regex));
-    struct buffer translation = {0};
+    struct regex_program *program = malloc(sizeof(*program));
+    struct regex *regex = NULL;
 
-    if (regex == NULL) {
+    if (program == NULL) {
         (void)errmsg_set(err, -1, "out of memory");
         return NULL;
     }
-    if (regex_translate(pattern, captures, &translation, &regex->shape, err) == 0) {
-        regex->code = regex_compile(buffer_slice(&translation), err);
+    program->captures = captures;
+    if (regex_compile(program, pattern, err) == 0) {
+        regex = regex_from_program(program);
+        if (regex == NULL) {
+            (void)errmsg_set(err, -1, "out of memory");
+        }
     }
-    buffer_deinit(&translation);
-    if (regex->code == NULL) {
-        free(regex);
-        return NULL;
-    }
-    regex->captures = captures;
-    /* A group that does not capture has no steps of its own, but it takes memory. */
-    (void)pcre2_pattern_info(regex->code, PCRE2_INFO_SIZE, &regex->code_bytes);
-    if (regex->shape.steps < regex->code_bytes / REGEX_STEP_BYTES) {
-        regex->shape.steps = regex->code_bytes / REGEX_STEP_BYTES;
-    }
+    free(program);
     return regex;
 }
 
@@ -86,182 +82,282 @@ struct regex *regex_new_capturing(struct slice pattern, struct errmsg *err)
 
 void regex_free(struct regex *regex)
 {
-    if (regex != NULL) {
-        pcre2_code_free(regex->code);
-        free(regex);
-    }
+    free(regex);
 }
 
 size_t regex_steps(const struct regex *regex)
 {
-    return regex->shape.steps;
-}
-
-/* --- the budget --- */
-
-struct regex_meter {
-    const struct regex *regex;
-    /* A bit for each byte of the compiled pattern at each offset in the text, or NULL. */
-    uint8_t *visited;
-    size_t work_left;
-    size_t position; /* the offset in the text at the previous callout */
-};
-
-/* Records that the match has reached a mark of syntax_mark_join, and returns true if it has been
- * there before at the same offset in the text. Go's syntax has no backreferences, so a second visit
- * cannot lead to a new match. Without such visits, no pattern takes exponential time. */
-static bool regex_is_revisit(struct regex_meter *meter, const pcre2_callout_block *callout)
-{
-    if (meter->visited == NULL || callout->callout_string == NULL) {
-        return false;
-    }
-    /* PCRE2 copies a group for each count of {n,m}, and all copies have the same pattern_position.
-     * The callout's string lies within the compiled pattern, so its address tells them apart. */
-    const size_t code_bytes = meter->regex->code_bytes;
-    const size_t mark = (uintptr_t)callout->callout_string % code_bytes;
-    const size_t index = callout->current_position * code_bytes + mark;
-    const uint8_t bit = (uint8_t)(1U << (index % 8));
-    const bool visited = (meter->visited[index / 8] & bit) != 0;
-
-    meter->visited[index / 8] |= bit;
-    return visited;
-}
-
-/* PCRE2 calls this function before each item of the pattern. Its own match limit would not bound
- * the time: that limit starts again at each position of the text, and does not count the characters
- * that a repetition such as [a-z]* reads. */
-static int regex_on_callout(pcre2_callout_block *callout, void *context)
-{
-    struct regex_meter *meter = context;
-    const struct regex_shape *shape = &meter->regex->shape;
-    /* A repetition such as a{500} may have read many characters and failed without a callout. */
-    size_t characters = shape->least_max;
-
-    if (callout->current_position > meter->position) {
-        characters += callout->current_position - meter->position;
-    }
-    /* PCRE2 copies all groups at each branch, and searches the ranges of a class one by one. */
-    size_t work = 1 + shape->captures / 8 + (characters + 1) * (1 + shape->wide_ranges) / 4;
-
-    if (callout->callout_number == REGEX_CALLOUT_ALTERNATIVE) {
-        work += shape->alternatives / 4; /* PCRE2 now skips the remaining alternatives. */
-    }
-    if (work > meter->work_left) {
-        meter->work_left = 0;
-        return PCRE2_ERROR_MATCHLIMIT;
-    }
-    meter->work_left -= work;
-    meter->position = callout->current_position;
-    if (regex_is_revisit(meter, callout)) {
-        return 1; /* A positive result makes PCRE2 backtrack. */
-    }
-    return 0;
-}
-
-/* Returns the work that a match may do on a text of `text_bytes`. */
-static size_t regex_budget_offer(const struct regex_budget *budget, size_t text_bytes)
-{
-    size_t allowance = (text_bytes + 1) * REGEX_WORK_PER_BYTE;
-
-    if (allowance > REGEX_WORK_MAX) {
-        allowance = REGEX_WORK_MAX;
-    }
-    if (budget->expressions > 1) {
-        allowance /= budget->expressions;
-    }
-    return allowance + REGEX_WORK_RESERVE - budget->overdrawn;
+    return regex->count;
 }
 
 /* --- matching --- */
 
-/* Returns the result of pcre2_match. As in Go, each invalid byte counts as one character. PCRE2
- * would not match such a byte at all, so it gets a copy with the control character SUB instead. */
-static int regex_search(const struct regex *regex, struct slice text, pcre2_match_data *data,
-                        pcre2_match_context *context)
+/* stands for the missing character before the start and after the end of the text */
+#define RUNE_NONE UINT32_MAX
+
+/* Returns the character at text[*at] and advances `*at` past it, or RUNE_NONE at the end. */
+static uint32_t match_next(struct slice text, size_t *at)
 {
-    int rc = pcre2_match(regex->code, (PCRE2_SPTR)(text.size > 0 ? text.data : ""), text.size, 0, 0,
-                         data, context);
-
-    if (rc > PCRE2_ERROR_UTF8_ERR1 || rc < PCRE2_ERROR_UTF8_ERR21 || text.size == 0) {
-        return rc;
+    if (*at == text.size) {
+        return RUNE_NONE;
     }
-    PCRE2_UCHAR *copy = malloc(text.size);
-
-    if (copy == NULL) {
-        return PCRE2_ERROR_NOMEMORY;
-    }
-    memcpy(copy, text.data, text.size);
-    for (size_t at = 0; at < text.size; (void)rune_next(text, &at)) {
-        if (rune_size(text, at) == 0) {
-            copy[at] = 0x1a;
-        }
-    }
-    rc = pcre2_match(regex->code, copy, text.size, 0, 0, data, context);
-    free(copy);
-    return rc;
+    return rune_next(text, at);
 }
 
-static enum regex_result regex_result_of(int rc, struct errmsg *err)
+/* Returns the mask of regex_condition values that hold between two characters. */
+static unsigned match_conditions(uint32_t before, uint32_t after)
 {
-    if (rc > 0) {
-        return REGEX_MATCH;
+    unsigned conditions = AT_NO_WORD_EDGE;
+
+    if (regex_is_word(before) != regex_is_word(after)) {
+        conditions = AT_WORD_EDGE;
     }
-    if (rc == PCRE2_ERROR_NOMATCH) {
-        return REGEX_NO_MATCH;
+    if (before == RUNE_NONE) {
+        conditions |= AT_TEXT_BEGIN | AT_LINE_BEGIN;
+    } else if (before == '\n') {
+        conditions |= AT_LINE_BEGIN;
     }
-    if (rc == PCRE2_ERROR_NOMEMORY) {
-        (void)errmsg_set(err, -1, "out of memory");
-    } else {
-        (void)errmsg_set(err, -1,
-                         "the regular expression needs too much backtracking; anchor it with ^, "
-                         "or remove nested and adjacent repetitions");
+    if (after == RUNE_NONE) {
+        conditions |= AT_TEXT_END | AT_LINE_END;
+    } else if (after == '\n') {
+        conditions |= AT_LINE_END;
     }
-    return REGEX_ERROR;
+    return conditions;
 }
 
-enum regex_result regex_capture(const struct regex *regex, struct slice text, struct slice *groups,
-                                size_t count, struct regex_budget *budget, struct errmsg *err)
+/* Adds to `list` all positions that are reachable from `position` without consuming a character. */
+static void match_add(struct regex *regex, uint16_t *list, size_t *count, size_t position,
+                      unsigned conditions)
 {
-    struct regex_meter meter = {.regex = regex, .work_left = regex_budget_offer(budget, text.size)};
-    /* The match data keeps the memory for backtracking, so it lives for only one match. */
-    pcre2_match_data *data = pcre2_match_data_create_from_pattern(regex->code, NULL);
-    pcre2_match_context *context = pcre2_match_context_create(NULL);
-    const bool records_visits = regex->captures && text.size <= REGEX_NAME_BYTES_MAX;
-    int rc = PCRE2_ERROR_NOMEMORY;
+    size_t depth = 0;
 
-    if (records_visits) {
-        meter.visited = calloc(text.size / 8 + 1, regex->code_bytes);
-    }
-    if (data != NULL && context != NULL && (meter.visited != NULL || !records_visits)) {
-        /* These calls cannot fail. */
-        (void)pcre2_set_callout(context, regex_on_callout, &meter);
-        (void)pcre2_set_match_limit(context, 2 * REGEX_WORK_MAX);
-        (void)pcre2_set_heap_limit(context, REGEX_HEAP_KIB_MAX);
-        rc = regex_search(regex, text, data, context);
-    }
-    budget->overdrawn = 0;
-    if (meter.work_left < REGEX_WORK_RESERVE) {
-        budget->overdrawn = REGEX_WORK_RESERVE - meter.work_left;
-    }
-    for (size_t i = 0; i < count; i++) {
-        groups[i] = SLICE_EMPTY;
-        /* A positive result is the number of the last group that has matched, plus one. */
-        if (rc > 0 && i < (size_t)rc) {
-            const PCRE2_SIZE *ends = pcre2_get_ovector_pointer(data) + 2 * i;
+    regex->stack[depth++] = (uint16_t)position;
+    while (depth > 0) {
+        size_t at = regex->stack[--depth];
 
-            if (ends[0] < ends[1]) {
-                groups[i] = slice_from(text.data + ends[0], ends[1] - ends[0]);
+        /* A split step has two successors. Follow one immediately, and push only the other on the
+         * stack. */
+        while (regex->marks[at] != regex->mark) {
+            regex->marks[at] = regex->mark;
+            if (at == regex->count) {
+                regex->matched = true;
+                return;
+            }
+            const struct regex_step *step = &regex->steps[at];
+
+            if (step->kind == STEP_SPLIT) {
+                assert(depth <= regex->count);
+                regex->stack[depth++] = (uint16_t)((int)at + step->to);
+                at++;
+            } else if (step->kind == STEP_JUMP) {
+                at = (size_t)((ptrdiff_t)at + step->to);
+            } else if (step->kind == STEP_SAVE) {
+                at++;
+            } else if (step->kind != STEP_IF) {
+                list[(*count)++] = (uint16_t)at;
+            } else if ((step->rune & conditions) != 0) {
+                at++;
             }
         }
     }
-    free(meter.visited);
-    pcre2_match_context_free(context);
-    pcre2_match_data_free(data);
-    return regex_result_of(rc, err);
 }
 
-enum regex_result regex_match(const struct regex *regex, struct slice text,
-                              struct regex_budget *budget, struct errmsg *err)
+/* Returns whether one of the sorted ranges contains `rune`. */
+static bool ranges_have(const struct regex_range *ranges, size_t count, uint32_t rune)
 {
-    return regex_capture(regex, text, NULL, 0, budget, err);
+    size_t low = 0;
+
+    while (low < count) {
+        const size_t middle = low + (count - low) / 2;
+
+        if (rune < ranges[middle].low) {
+            count = middle;
+        } else if (rune > ranges[middle].high) {
+            low = middle + 1;
+        } else {
+            return true;
+        }
+    }
+    return false;
+}
+
+static bool step_takes(const struct regex *regex, const struct regex_step *step, uint32_t rune)
+{
+    switch ((enum regex_kind)step->kind) {
+    case STEP_RUNE:
+        return step->rune == rune;
+    case STEP_FOLD:
+        return step->rune == regex_fold(rune);
+    case STEP_ANY:
+        return true;
+    case STEP_LINE:
+        return rune != '\n';
+    case STEP_CLASS:
+        return ranges_have(regex->ranges + step->rune, step->count, rune);
+    case STEP_SPLIT:
+    case STEP_JUMP:
+    case STEP_IF:
+    case STEP_SAVE:
+        break; /* These steps consume no character, so match_add() never puts them into a list. */
+    }
+    return false;
+}
+
+bool regex_matches(struct regex *regex, struct slice text)
+{
+    size_t at = 0;
+    size_t counts[2] = {0, 0};
+    uint32_t rune = match_next(text, &at);
+
+    regex->mark++;
+    regex->matched = false;
+    match_add(regex, regex->lists[0], &counts[0], 0, match_conditions(RUNE_NONE, rune));
+    for (unsigned now = 0; !regex->matched && rune != RUNE_NONE; now = 1 - now) {
+        const uint32_t next = match_next(text, &at);
+        const unsigned conditions = match_conditions(rune, next);
+
+        counts[1 - now] = 0;
+        regex->mark++;
+        for (size_t i = 0; i < counts[now]; i++) {
+            const size_t position = regex->lists[now][i];
+
+            if (step_takes(regex, &regex->steps[position], rune)) {
+                match_add(regex, regex->lists[1 - now], &counts[1 - now], position + 1, conditions);
+            }
+        }
+        /* The search is not anchored, so also start a new match attempt at the next character. */
+        match_add(regex, regex->lists[1 - now], &counts[1 - now], 0, conditions);
+        rune = next;
+    }
+    return regex->matched;
+}
+
+/* --- capturing ---
+ * The search backtracks in order of preference, as Go's does for short texts. It tries each pair of
+ * step and text position only once, which keeps the time linear. */
+
+/* A path to try later, or a saved position to restore when the paths after it have failed. */
+struct capture_job {
+    bool restores;
+    size_t target; /* the step, or the slot to restore */
+    size_t at;
+};
+
+struct capture {
+    const struct regex *regex;
+    struct slice text;
+    uint8_t *visited; /* one bit for each pair of text position and step */
+    size_t *slots;    /* the start and end of each group, or SIZE_MAX */
+    size_t slot_count;
+    struct buffer jobs;
+};
+
+static void capture_push(struct capture *capture, struct capture_job job)
+{
+    buffer_append(&capture->jobs, &job, sizeof(job));
+}
+
+/* Marks the pair of step and text position as tried. Returns false if it already was. */
+static bool capture_visit_first(struct capture *capture, size_t position, size_t at)
+{
+    const size_t bit = at * capture->regex->count + position;
+    const bool first = (capture->visited[bit / 8] & 1U << bit % 8) == 0;
+
+    capture->visited[bit / 8] |= (uint8_t)(1U << bit % 8);
+    return first;
+}
+
+/* Follows one path and queues its alternatives. Returns true if the path reaches a match. */
+static bool capture_follow(struct capture *capture, size_t position, size_t at)
+{
+    const struct slice text = capture->text;
+
+    while (position < capture->regex->count) {
+        const struct regex_step *step = &capture->regex->steps[position];
+        const size_t to = (size_t)((ptrdiff_t)position + step->to);
+        size_t after = at;
+        const uint32_t rune = match_next(text, &after);
+
+        if (!capture_visit_first(capture, position++, at)) {
+            return false;
+        }
+        if (step->kind == STEP_SPLIT && step->count == 1) {
+            capture_push(capture, (struct capture_job){false, position, at});
+            position = to;
+        } else if (step->kind == STEP_SPLIT) {
+            capture_push(capture, (struct capture_job){false, to, at});
+        } else if (step->kind == STEP_JUMP) {
+            position = to;
+        } else if (step->kind == STEP_SAVE) {
+            if (step->rune < capture->slot_count) {
+                capture_push(capture,
+                             (struct capture_job){true, step->rune, capture->slots[step->rune]});
+                capture->slots[step->rune] = at;
+            }
+        } else if (step->kind == STEP_IF) {
+            /* The last byte is enough, because the conditions concern only ASCII characters. */
+            const uint32_t before = at == 0 ? RUNE_NONE : (unsigned char)text.data[at - 1];
+
+            if ((step->rune & match_conditions(before, rune)) == 0) {
+                return false;
+            }
+        } else if (rune != RUNE_NONE && step_takes(capture->regex, step, rune)) {
+            at = after;
+        } else {
+            return false;
+        }
+    }
+    capture->slots[1] = at;
+    return true;
+}
+
+/* Returns true if a match begins at the offset `start`. */
+static bool capture_from(struct capture *capture, size_t start)
+{
+    struct capture_job job = {.at = start};
+
+    capture->slots[0] = start;
+    capture_push(capture, job);
+    while (capture->jobs.size > 0 && !capture->jobs.failed) {
+        capture->jobs.size -= sizeof(job);
+        memcpy(&job, capture->jobs.data + capture->jobs.size, sizeof(job));
+        if (job.restores) {
+            capture->slots[job.target] = job.at;
+        } else if (capture_follow(capture, job.target, job.at)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+bool regex_capture(const struct regex *regex, struct slice text, struct slice *groups, size_t count)
+{
+    struct capture capture = {.regex = regex,
+                              .text = text,
+                              .visited = calloc((text.size + 1) * regex->count / 8 + 1, 1),
+                              .slots = calloc(2 * count, sizeof(size_t)),
+                              .slot_count = 2 * count};
+    const bool allocated = capture.visited != NULL && capture.slots != NULL;
+
+    assert(count > 0);
+    if (allocated) {
+        memset(capture.slots, 0xff, capture.slot_count * sizeof(size_t));
+        for (size_t at = 0; !capture_from(&capture, at) && at < text.size;) {
+            (void)rune_next(text, &at);
+        }
+        for (size_t i = 0; i < count; i++) {
+            const size_t start = capture.slots[2 * i], end = capture.slots[2 * i + 1];
+
+            groups[i] = SLICE_EMPTY;
+            if (end != SIZE_MAX && start < end) {
+                groups[i] = slice_from(text.data + start, end - start);
+            }
+        }
+    }
+    const bool ok = allocated && !capture.jobs.failed;
+
+    free(capture.visited);
+    free(capture.slots);
+    buffer_deinit(&capture.jobs);
+    return ok;
 }

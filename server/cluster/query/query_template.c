@@ -152,12 +152,11 @@ static bool fill_groups(struct fill *fill, struct slice pattern)
     if (regex == NULL) {
         return errmsg_fail(fill->err, "Bad Regexp: %s", reason.text);
     }
-    const enum regex_result result = regex_capture(
-        regex, fill->full, fill->groups, TEMPLATE_GROUPS_MAX, &(struct regex_budget){0}, &reason);
+    const bool ok = regex_capture(regex, fill->full, fill->groups, TEMPLATE_GROUPS_MAX);
 
     regex_free(regex);
-    if (result == REGEX_ERROR) {
-        return errmsg_fail(fill->err, "Failed to match Regexp: %s", reason.text);
+    if (!ok) {
+        return errmsg_fail(fill->err, "out of memory");
     }
     return true;
 }

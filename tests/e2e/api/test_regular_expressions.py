@@ -1,5 +1,5 @@
-"""Tests that a regular expression which backtracks too much fails its request, and never counts as
-one that does not match."""
+"""Tests that every regular expression has a result, even on a text for which a backtracking matcher
+would need exponential time."""
 import urllib.parse
 
 import pytest
@@ -20,12 +20,10 @@ def one_server():
         yield server
 
 
-def expect_failure(server, path):
-    status, _, text = server.request("GET", path)
-    assert status == 500 and b"too much backtracking" in text, (status, text)
+def get_filtered(server, path, expression):
+    return server.get_json("/v1/%s?filter=%s" % (path, urllib.parse.quote(expression)))
 
 
-@pytest.mark.parametrize("operator", ["matches", "not matches"])
 @pytest.mark.parametrize(
     "path, selector",
     [
@@ -38,33 +36,36 @@ def expect_failure(server, path):
         ("health/state/any", "ServiceName"),
     ],
 )
-def test_a_filter_fails(server, path, selector, operator):
-    start = "/v1/%s?filter=" % path.format(node=server.name)
-    expect_failure(server, start + urllib.parse.quote(f"{selector} {operator} `{PATTERN}`"))
-    assert HARD in str(server.get_json(start + urllib.parse.quote(f"{selector} matches `.+-b`")))
+def test_a_filter_has_a_result(server, path, selector):
+    path = path.format(node=server.name)
+    assert HARD not in str(get_filtered(server, path, f"{selector} matches `{PATTERN}`"))
+    assert HARD in str(get_filtered(server, path, f"{selector} not matches `{PATTERN}`"))
+    assert HARD in str(get_filtered(server, path, f"{selector} matches `{PATTERN}|-b`"))
 
 
-def test_a_filter_fails_in_a_later_chunk_of_a_listing(server):
-    for first in range(0, 1280, 64):
-        nodes = [{"Node": "n%d" % (first + i), "Address": "192.0.2.1"} for i in range(64)]
-        server.call("PUT", "/v1/txn", [{"Node": {"Verb": "set", "Node": node}} for node in nodes])
-    server.call("PUT", "/v1/catalog/register", {"Node": "z" + HARD, "Address": "192.0.2.1"})
-    expression = urllib.parse.quote(f"Node matches `{PATTERN}`")
-    expect_failure(server, "/v1/catalog/nodes?filter=" + expression)
+def test_a_long_host_name_does_not_fail_a_filter(server):
+    """The pattern is a common way to describe a host name. The second node does not match, and its
+    first label can be divided among the repetitions in millions of ways. As in Consul, the filter
+    omits that node. It must not stop working because somebody has added a host."""
+    nodes = ["db-01.example.internal", "prodpostgresqlclusternode01.corp.example.com"]
+    for node in nodes:
+        server.call("PUT", "/v1/catalog/register", {"Node": node, "Address": "192.0.2.1"})
+    found = get_filtered(server, "catalog/nodes", "Node matches `^([a-z0-9]+[-.]?)+internal$`")
+    assert [one["Node"] for one in found] == nodes[:1]
 
 
-def test_a_query_template_resolves_a_name_on_which_a_filter_fails(server):
-    template = {"Type": "name_prefix_match", "Regexp": PATTERN}
-    query = {"Name": "a", "Template": template, "Service": {"Service": "s-${match(1)}"}}
-    server.call("POST", "/v1/query", query)
-    assert server.get_json("/v1/query/aaa/execute")["Service"] == "s-aa"
-    assert server.get_json("/v1/query/%s/execute" % HARD)["Service"] == "s-"
-    assert server.get_json("/v1/query/%saa/execute" % HARD)["Service"] == "s-a"
+def test_an_event_filter_has_a_result(server):
+    for name, pattern in (("other", PATTERN), ("meant", PATTERN + "|-b")):
+        server.call("PUT", "/v1/event/fire/%s?service=%s" % (name, urllib.parse.quote(pattern)))
+    events = wait_for("an event", lambda: server.get_json("/v1/event/list"))
+    assert [event["Name"] for event in events] == ["meant"]
 
 
-def test_a_query_template_fails(server):
-    template = {"Type": "name_prefix_match", "Regexp": "(?:a*){300}$"}
-    query = {"Name": "b", "Template": template, "Service": {"Service": "s"}}
-    server.call("POST", "/v1/query", query)
-    expect_failure(server, "/v1/query/b%s/execute" % HARD)
-    assert server.resolve("b%s.query.consul" % HARD) == "SERVFAIL"
+def test_a_query_template_has_a_result(server):
+    for name, pattern in (("a", PATTERN), ("b", "(?:a*){300}(.)$")):
+        template = {"Type": "name_prefix_match", "Regexp": pattern}
+        query = {"Name": name, "Template": template, "Service": {"Service": "s-${match(1)}"}}
+        server.call("POST", "/v1/query", query)
+    for name, service in (("aaa", "s-aa"), (HARD, "s-"), (HARD + "aa", "s-a"), ("b" + HARD, "s-b")):
+        assert server.get_json("/v1/query/%s/execute" % name)["Service"] == service
+    assert server.resolve("b%s.query.consul" % HARD) == "NXDOMAIN"

@@ -262,28 +262,6 @@ static void an_oversized_filter_is_refused(void **state)
     assert_non_null(strstr(err.text, "too large together"));
 }
 
-/* A failed match must not count as "no match", which `not` would turn into a match. */
-static void a_filter_that_backtracks_too_much_fails(void **state)
-{
-    static const char *const expressions[] = {
-        "Node matches `a(a+)+$`", "Node not matches `a(a+)+$`", "not Node matches `a(a+)+$`"};
-    const struct catalog_node hard = {.name = SLICE_LITERAL("aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa-")};
-    const struct catalog_node easy = {.name = SLICE_LITERAL("b")};
-
-    (void)state;
-    for (size_t i = 0; i < sizeof(expressions) / sizeof(expressions[0]); i++) {
-        struct errmsg err;
-        struct filter *filter = filter_new(FILTER_NODE, slice_from_text(expressions[i]), &err);
-
-        assert_int_equal(filter_matches(filter, &(struct filter_record){.node = &easy}), i > 0);
-        assert_null(filter_error(filter));
-        assert_false(filter_matches(filter, &(struct filter_record){.node = &hard}));
-        assert_false(filter_matches(filter, &(struct filter_record){.node = &easy}));
-        assert_non_null(strstr(filter_error(filter), "too much backtracking"));
-        filter_free(filter);
-    }
-}
-
 static void expressions_match_as_in_go(void **state)
 {
     static const struct {
@@ -393,7 +371,7 @@ static void expressions_match_as_in_go(void **state)
         {"()", "", 1},
         {"[b-a]", "", -1},
         {"\\", "", -1},
-        /* PCRE2 alone would read these differently. */
+        /* Perl reads these differently. */
         {"^[\\w-.]+$", "a-b.c", 1},
         {"\\s", "\v", 0},
         {"\\S", "\v", 1},
@@ -420,9 +398,7 @@ static void expressions_match_as_in_go(void **state)
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         struct errmsg err = {""};
         struct regex *regex = regex_new(slice_from_text(cases[i].pattern), &err);
-        const int got = regex == NULL ? REGEX_ERROR
-                                      : regex_match(regex, slice_from_text(cases[i].text),
-                                                    &(struct regex_budget){0}, &err);
+        const int got = regex == NULL ? -1 : regex_matches(regex, slice_from_text(cases[i].text));
 
         if (got != cases[i].expected) {
             fail_msg("/%s/ on \"%s\": %d, expected %d (%s)", cases[i].pattern, cases[i].text, got,
@@ -440,7 +416,6 @@ int main(int argc, char **argv)
         cmocka_unit_test(fields_that_are_stored_as_json_are_filtered),
         cmocka_unit_test(a_selector_through_a_list_matches_any_element),
         cmocka_unit_test(an_oversized_filter_is_refused),
-        cmocka_unit_test(a_filter_that_backtracks_too_much_fails),
         cmocka_unit_test(expressions_match_as_in_go),
     };
 

@@ -1,4 +1,5 @@
-/* Tests which text the groups of a regular expression capture, as in Go, and the budget. */
+/* Tests which text the groups of a regular expression capture, and patterns that are costly for
+ * a backtracking matcher. The expectations are Go's. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -8,6 +9,7 @@
 #include <cmocka.h>
 
 #include "kv/util/buffer.h"
+#include "kv/util/macros.h"
 #include "server/base/regex/regex.h"
 #include "tests/unit/support/unit.h"
 
@@ -22,8 +24,7 @@ static void expect_groups(const char *pattern, struct slice text, const char *ex
     struct buffer joined = {0};
 
     assert_non_null(regex);
-    assert_int_not_equal(
-        regex_capture(regex, text, groups, GROUPS, &(struct regex_budget){0}, &err), REGEX_ERROR);
+    assert_true(regex_capture(regex, text, groups, GROUPS));
     for (size_t i = 0; i < GROUPS; i++) {
         buffer_append_slice(&joined, groups[i]);
         buffer_append_char(&joined, i + 1 < GROUPS ? '|' : '\0');
@@ -56,6 +57,9 @@ static void groups_capture_as_in_go(void **state)
         {"(.)(.)(.)(.)(.)", "\u00e9bcde", "\u00e9bcde|\u00e9|b|c"},
         {"(a)(b)", "ac", "|||"},
         {"()", "", "|||"},
+        /* A repeated group may prefer the empty string. */
+        {"(|a)*", "aa", "|||"},
+        {"(a*|b)*", "ba", "|||"},
     };
 
     (void)state;
@@ -67,7 +71,7 @@ static void groups_capture_as_in_go(void **state)
 #define LABEL "ordersproductionprimaryeuropewestzoneclusternumber0123456789abc"
 
 /* Plain backtracking would try every way to divide these names. */
-static void an_ambiguous_template_stays_within_the_budget(void **state)
+static void an_ambiguous_template_has_a_result(void **state)
 {
     static const struct {
         const char *pattern, *text, *expected;
@@ -89,69 +93,51 @@ static void an_ambiguous_template_stays_within_the_budget(void **state)
     }
 }
 
-/* Matches `pattern` against `size` times 'a' and a '!'. */
-static enum regex_result match_run(const char *pattern, size_t size, struct regex_budget *budget)
+/* An ordinary backtracking matcher would need 2^1024 steps. */
+static void nested_repetition_takes_linear_time(void **state)
 {
-    struct errmsg err;
-    struct regex *regex = regex_new(slice_from_text(pattern), &err);
-    char text[4096];
+    char text[1024];
 
-    assert_non_null(regex);
-    memset(text, 'a', size);
-    text[size] = '!';
-    const enum regex_result result = regex_match(regex, slice_from(text, size + 1), budget, &err);
-
-    regex_free(regex);
-    return result;
+    (void)state;
+    memset(text, 'a', sizeof(text));
+    expect_groups("((a*)*(a+)+)+b", slice_from(text, sizeof(text)), "|||");
 }
 
-static void the_work_of_a_match_is_limited(void **state)
+/* The text is a check's output of the default maximum size. */
+static void every_pattern_has_a_result_on_a_long_text(void **state)
 {
     static const struct {
         const char *pattern;
-        enum regex_result expected;
+        bool matches;
     } cases[] = {
-        {"a(a+)+$", REGEX_ERROR},
-        /* No single position of the text needs much work. */
-        {"a[a-z]*[0-9]", REGEX_ERROR},
-        {"[a-z]{1000}[0-9]", REGEX_ERROR},
-        /* Ordinary patterns stay within the limit. */
-        {".+[0-9]", REGEX_NO_MATCH},
-        {"x|\\w+[0-9]", REGEX_NO_MATCH},
-        {"^a[a-z]*[0-9]", REGEX_NO_MATCH},
-        {"^(.|\\n)*!$", REGEX_MATCH},
+        {"a(a+)+$", false},          {"a(a+)+!$", true},       {"a[a-z]*[0-9]", false},
+        {"[a-z]{1000}[0-9]", false}, {"[a-z]{1000}!", true},   {".+[0-9]", false},
+        {"x|\\w+[0-9]", false},      {"^a[a-z]*[0-9]", false}, {"^(.|\\n)*!$", true},
     };
+    char text[4096];
 
     (void)state;
-    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        if (match_run(cases[i].pattern, 4095, &(struct regex_budget){0}) != cases[i].expected) {
-            fail_msg("%s does not give %d", cases[i].pattern, cases[i].expected);
+    memset(text, 'a', sizeof(text));
+    text[sizeof(text) - 1] = '!';
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        struct errmsg err;
+        struct regex *regex = regex_new(slice_from_text(cases[i].pattern), &err);
+
+        assert_non_null(regex);
+        if (regex_matches(regex, slice_from(text, sizeof(text))) != cases[i].matches) {
+            fail_msg("%s does not give %d", cases[i].pattern, cases[i].matches);
         }
+        regex_free(regex);
     }
-}
-
-static void the_matches_of_a_request_share_the_budget(void **state)
-{
-    struct regex_budget budget = {0};
-    size_t count = 0;
-
-    (void)state;
-    for (size_t i = 0; i < REGEX_WORK_RESERVE; i++) {
-        assert_int_equal(match_run("^a+!$", 10, &budget), REGEX_MATCH);
-    }
-    while (count < 100 && match_run("a(a+)+$", 10, &budget) == REGEX_NO_MATCH) {
-        count++;
-    }
-    assert_in_range(count, 1, 99);
 }
 
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(groups_capture_as_in_go),
-        cmocka_unit_test(an_ambiguous_template_stays_within_the_budget),
-        cmocka_unit_test(the_work_of_a_match_is_limited),
-        cmocka_unit_test(the_matches_of_a_request_share_the_budget),
+        cmocka_unit_test(an_ambiguous_template_has_a_result),
+        cmocka_unit_test(nested_repetition_takes_linear_time),
+        cmocka_unit_test(every_pattern_has_a_result_on_a_long_text),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -68,6 +68,10 @@ target_link_libraries(gossip_sim PRIVATE module::server_gossip_core)
 add_executable(gossip_member gossip/gossip_member.c) # for tests/e2e/gossip/test_gossip.py
 target_link_libraries(gossip_member PRIVATE module::server_gossip)
 
+# regex_compare compares the regular expression engine with Go's.
+add_executable(regex_compare EXCLUDE_FROM_ALL conformance/regex/compare.c)
+target_link_libraries(regex_compare PRIVATE module::server_base_regex)
+
 # proconsul_defective is the program with the deliberate defects that test_harness.py selects.
 add_executable(proconsul_defective EXCLUDE_FROM_ALL ../server/main.c defects.c sanitizer_options.c)
 target_link_libraries(proconsul_defective PRIVATE server_cli)

@@ -73,7 +73,7 @@ else
     command -v npm >/dev/null || packages="$packages nodejs npm"
     [ $label = system ] || packages="$packages $packages_deep"
     [ $label != deep ] || packages="$packages $packages_drivers"
-    [ $label != deep ] || targets="programs sim_mutants proconsul_mutants"
+    [ $label != deep ] || targets="programs sim_mutants proconsul_mutants regex_compare"
     [ $label != analysis ] || targets="all replay_allocations"
 fi
 

@@ -245,6 +245,9 @@ proconsul_recording(dns_acl system run-dns --dir ${CASES}/dns-acl)
 proconsul_recording(dns_query system run-dns --dir ${CASES}/dns-query)
 proconsul_recording(cli system run-cli)
 
+proconsul_test(regex_as_in_go deep COMMAND ${NICE} sh -c
+               "go run ${CASES}/regex/cases.go 1 1000000 | $<TARGET_FILE:regex_compare>")
+
 # --- failed allocations ---
 set(RECORDING_PROGRAM $<TARGET_FILE:proconsul_recording>)
 # Runs a command, and makes each allocation fail in the log entries that its servers have applied.

@@ -86,13 +86,7 @@ add_executable(replay_allocations EXCLUDE_FROM_ALL allocations/replay.c)
 target_link_libraries(replay_allocations PRIVATE module::server_state_commands)
 add_dependencies(replay_allocations proconsul_recording)
 
-# Benchmark programs in tests/bench. ctest does not run them, but they are always built so that
-# they keep compiling.
-add_executable(bench_wal bench/bench_wal.c)
-target_link_libraries(bench_wal PRIVATE module::raft)
-add_executable(bench_echo bench/bench_echo.c)
-add_executable(bench_floor bench/bench_floor.c)
-target_link_libraries(bench_floor PRIVATE Threads::Threads)
+# Load generators for the tests and the benchmarks
 add_executable(bench_clients bench/bench_clients.c)
 add_executable(bench_agents bench/bench_agents.c)
 target_link_libraries(bench_agents PRIVATE module::server_daemon)
@@ -151,7 +145,6 @@ endif()
 
 # The system tests need only these programs. Optimizing all unit tests would double their build time.
 add_custom_target(programs)
-add_dependencies(programs proconsul sim site_sim gossip_sim gossip_member bench_wal bench_echo
-                 bench_floor bench_clients bench_agents)
+add_dependencies(programs proconsul sim site_sim gossip_sim gossip_member bench_clients bench_agents)
 
 include(suite.cmake)

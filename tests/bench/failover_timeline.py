@@ -1,4 +1,4 @@
-"""Runs the sites of early-failover and application-pause, and records what follows one fault."""
+"""Runs the sites of early-failover, and records what follows one fault."""
 import collections
 import concurrent.futures
 import contextlib

@@ -10,7 +10,6 @@ import pathlib
 import random
 import re
 import resource
-import selectors
 import socket
 import struct
 import subprocess
@@ -18,10 +17,9 @@ import tempfile
 import threading
 import time
 
-from harness import DNS_PORT, HTTP_PORT, ROOT, wait_for
+from harness import DNS_PORT, HTTP_PORT, wait_for
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-TOOLS = os.path.join(ROOT, "build", "release", "tests")
 # Restores the settings that the test cluster shortens.
 DEFAULT_TIMING = {"performance": {}, "retry_interval": "30s"}
 WARM_UP_S = 1
@@ -32,7 +30,6 @@ DNS_OUTSTANDING = 64
 DNS_QUERY_ID = 4711
 IDLE_AFTER_S = 11  # A follower that was late gets frequent heartbeats for ten seconds.
 FAILOVER_S_MAX = 60
-WAITERS_BATCH = 500  # number of connections opened per batch
 TYPE_A, TYPE_SRV = 1, 33
 DNS_NAMES = {TYPE_A: "master.patroni.service.consul", TYPE_SRV: "db-replica.service.consul"}
 TYPE_TEXT = {TYPE_A: "A", TYPE_SRV: "SRV"}
@@ -40,15 +37,6 @@ TYPE_TEXT = {TYPE_A: "A", TYPE_SRV: "SRV"}
 
 class LoadError(Exception):
     """A load failed, so its figures would be meaningless."""
-
-
-def start_agents(cluster, count, extra=None):
-    """Starts `count` agents and waits until all are in the catalog and can reach the servers."""
-    agents = [cluster.start_agent(extra) for _ in range(count)]
-    cluster.wait_members(60 + count)
-    for agent in agents:
-        wait_for("an answer through " + agent.name, agent.leader, 60)
-    return agents
 
 
 # --- CPU time and memory ---
@@ -119,47 +107,6 @@ def settle(processes, seconds=120):
 # --- HTTP ---
 
 
-class Waiters:
-    """Connections with one blocking query each."""
-
-    def __init__(self, address):
-        self.address = address
-        self.sockets = []
-        self.selector = selectors.EpollSelector()
-
-    def open(self, targets):
-        for at in range(0, len(targets), WAITERS_BATCH):
-            for target in targets[at : at + WAITERS_BATCH]:
-                client = socket.create_connection((self.address, HTTP_PORT), 30)
-                client.sendall(
-                    (
-                        "GET %s HTTP/1.1\r\nHost: %s:%d\r\nUser-Agent: waiters\r\n"
-                        "Accept-Encoding: gzip\r\n\r\n" % (target, self.address, HTTP_PORT)
-                    ).encode()
-                )
-                client.setblocking(False)
-                self.selector.register(client, selectors.EVENT_READ)
-                self.sockets.append(client)
-
-    def responded(self, count, seconds):
-        """Waits for `count` responses. Returns the arrival time of each, in seconds since the
-        call."""
-        began = time.monotonic()
-        times = []
-        while len(times) < count and time.monotonic() < began + seconds:
-            for key, _ in self.selector.select(0.2):
-                data = key.fileobj.recv(65536)
-                assert data.startswith(b"HTTP/1.1 200"), data[:200]
-                times.append(time.monotonic() - began)
-                self.selector.unregister(key.fileobj)
-        return times
-
-    def close(self):
-        for client in self.sockets:
-            client.close()
-        self.selector.close()
-
-
 def run_tool(command, seconds, environment=None):
     """Runs a tool that should exit after about `seconds`, and returns its output."""
     try:
@@ -208,10 +155,6 @@ def http_load(cluster, server, operation, connections, options):
             "the value to read", lambda: server.request("GET", "/v1/kv/bench/get")[0] == 200, 10
         )
     wrk_once(server, operation, connections, options.threads, WARM_UP_S)
-    return wrk_rates(cluster, server, operation, connections, options)
-
-
-def wrk_rates(cluster, server, operation, connections, options):
     clock = CpuClock(cluster)
     result = wrk_once(server, operation, connections, options.threads, options.seconds)
     return rates(
@@ -221,16 +164,6 @@ def wrk_rates(cluster, server, operation, connections, options):
         clock,
         {"p50_ms": result["latency_us_p50"] / 1000, "p99_ms": result["latency_us_p99"] / 1000},
     )
-
-
-def client_rates(cluster, server, work, clients, seconds, count=10000, stride=1):
-    """Like wrk_rates(), but generates the load with bench_clients.c."""
-    clock = CpuClock(cluster)
-    arguments = (server.address, HTTP_PORT, clients, int(seconds * 1000), work, count, stride)
-    done, took_us, median_us = map(
-        int, run_tool([os.path.join(TOOLS, "bench_clients"), *map(str, arguments)], seconds).split()
-    )
-    return rates(done, 0, took_us / 1e6, clock, {"p50_ms": median_us / 1000})
 
 
 def rates(operations, errors, seconds, clock, more):
@@ -301,10 +234,6 @@ def dns_load(cluster, server, query_type, options):
         20,
     )
     dnsperf_once(server, query_type, WARM_UP_S)
-    return dnsperf_rates(cluster, server, query_type, options)
-
-
-def dnsperf_rates(cluster, server, query_type, options):
     clock = CpuClock(cluster)
     result = dnsperf_once(server, query_type, options.seconds)
     return rates(

@@ -188,7 +188,7 @@ def compare(samples, rows):
     return report.table(ours, theirs, rows, previous)
 
 
-def publish(options, table, known, samples, mark=None):
+def publish(options, table, known, samples, mark):
     """Prints a result of report.table() and writes the files that the options request. Returns the
     exit status."""
     lines, missed = table
@@ -196,7 +196,7 @@ def publish(options, table, known, samples, mark=None):
     if options.json:
         with open(options.json, "w", encoding="utf-8") as file:
             json.dump({"facts": dict(known), "rounds": samples}, file, indent=1)
-    if mark and options.markdown:
+    if options.markdown:
         with open(PAGE, encoding="utf-8") as file:
             page = report.replace_table(file.read(), report.as_markdown(lines, known), mark)
         with open(PAGE, "w", encoding="utf-8") as file:

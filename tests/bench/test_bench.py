@@ -9,11 +9,10 @@ import pytest
 import failover_scenarios
 import loads
 import naming
-import pause_clients
 import reader_scenes
 import reader_scores
 import report
-from harness import BINARY, ROOT, run_program
+from harness import ROOT, run_program
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 PAGE = pathlib.Path(ROOT, "docs/internals/performance.md")
@@ -141,11 +140,7 @@ def test_a_missing_consul_is_reported_before_anything_starts(tmp_path):
             "site --product=proconsul --agents=4 --clusters=1 --rounds=1 --seconds=1 --warm-up=0",
             "idle: wake-ups of the five servers",
         ),
-        ("site-workloads --product=proconsul --rounds=1", "a catalog registration"),
-        ("site-workloads --rounds=1 --only=put,get-large --before=" + BINARY, "floor"),
-        ("speed --rounds=2 --only=put-1,locks --seconds=0.1", "| locks | per second |"),
         ("longest-step --nodes=10 --connections=1 --seconds=0", "| Gossip |"),
-        ("curves --most=1000 --only=keys,waiters --images=", "| memory per query, KiB |"),
     ],
 )
 def test_the_scripts_of_the_speed_page_run(command, row, tmp_path):
@@ -187,10 +182,7 @@ def test_the_primary_name_benchmark_computes_its_figures(holder, named, writable
 @pytest.mark.parametrize(
     "script, word",
     [
-        ("soak", "level off"),
-        ("joins", "large gossip pool"),
         ("site-growth", "extrapolates"),
-        ("status", "longest pause"),
         ("elections", "Measures elections"),
         ("overload", "large site"),
     ],
@@ -227,24 +219,12 @@ def test_the_streaming_outage_benchmark_loads():
     assert "--outage" in help_of("streaming-outage")
 
 
-def test_the_ansible_benchmark_loads():
-    assert "--rounds" in help_of("ansible-run")
-
-
 def test_the_early_failover_benchmark_loads():
     assert "--deaths" in help_of("early-failover")
 
 
-def test_the_application_pause_benchmark_uses_the_recipe_of_the_guides():
-    assert "--previous" in help_of("application-pause")
-    with open(os.path.join(HERE, "../../docs/how-to/dns-forwarding.md"), encoding="utf-8") as file:
-        assert "".join("%s = %s\n" % one for one in pause_clients.PGBOUNCER.items()) in file.read()
-
-
 def test_the_primary_name_benchmark_loads():
     report.replace_table(PAGE.read_text(encoding="utf-8"), "new", "<!-- table: primary-name -->")
-    assert "round trip" in help_of("remote-dns")
-    assert "large site" in help_of("mirror")
     assert "gossip" in help_of("primary-name")
 
 

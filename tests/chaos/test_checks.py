@@ -1,4 +1,5 @@
 """Gives the checker histories with and without each fault that it must find."""
+import pathlib
 import xml.etree.ElementTree
 
 import pytest
@@ -13,7 +14,7 @@ import names
 import schedules
 import statuses
 from changes import ChangeInjector
-from harness import BINARY, run_program
+from harness import BINARY, ROOT, run_program
 from harness.database import DNSMASQ, PGBOUNCER, RECOMMENDED
 from harness.sources import blocks
 from harness.topics.deployment import TIMING
@@ -688,3 +689,4 @@ def test_the_site_has_the_generated_settings(tmp_path):
     assert yaml.safe_load(blocks("how-to/patroni-settings.md")["recommended"]) == RECOMMENDED
     settings = "".join("%s = %s\n" % setting for setting in PGBOUNCER.items())
     assert (tmp_path / "site/hosts/a/pgbouncer.ini").read_text().endswith(settings)
+    assert settings in pathlib.Path(ROOT, "docs/how-to/dns-forwarding.md").read_text()

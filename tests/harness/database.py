@@ -83,9 +83,7 @@ def start_dnsmasq(host: Host, config: str = DNSMASQ) -> None:
     host.start("dnsmasq", "/usr/sbin/dnsmasq", *options)
 
 
-def start_pgbouncer(
-    host: Host, name: str, port: int, settings: dict[str, Any], program: str = "pgbouncer"
-) -> None:
+def start_pgbouncer(host: Host, name: str, port: int, settings: dict[str, Any]) -> None:
     """Starts a pool for the database with the DNS name `name` and this port."""
     defaults = {
         "listen_addr": "127.0.0.1",
@@ -97,8 +95,8 @@ def start_pgbouncer(
     target = "host=%s port=%d user=postgres password=%s" % (name, port, PASSWORD)
     text = "[databases]\npostgres = %s\n[pgbouncer]\n" % target
     text += "".join("%s = %s\n" % setting for setting in (defaults | settings).items())
-    command = [os.environ.get("PGBOUNCER", "pgbouncer"), host.write(program + ".ini", text)]
-    host.start(program, *command, **run_as_owner(host.directory))
+    command = [os.environ.get("PGBOUNCER", "pgbouncer"), host.write("pgbouncer.ini", text)]
+    host.start("pgbouncer", *command, **run_as_owner(host.directory))
 
 
 class Inserter(threading.Thread):
@@ -122,7 +120,7 @@ class Inserter(threading.Thread):
         self.members = {member.address: member for member in members}
         self.connect, self.label, self.pause, self.backoff = connect, label, pause, backoff
         self.commits = [] if commits is None else commits
-        self.errors = self.refusals = 0
+        self.errors = 0
         self.cursor: Any = None
         self.ending = threading.Event()
 
@@ -159,7 +157,6 @@ class Inserter(threading.Thread):
 
     def refused(self) -> None:
         """Handles an insert that has reached a read-only server."""
-        self.refusals += 1
         self.cursor = None
 
     def stop(self) -> None:

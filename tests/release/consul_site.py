@@ -8,7 +8,6 @@ import contextlib
 import os
 import pathlib
 import re
-import socket
 import subprocess
 import threading
 import time
@@ -78,26 +77,6 @@ class Writer:
             wait_for("another write", lambda: self.count > count + 1, 60)
 
 
-def tunnel(listener, target, delay_s):
-    """Passes the connections to `listener` on to `target()`, and delays everything that they send.
-    Returns when `listener` is shut down."""
-
-    def carry(source, sink, delay):
-        with contextlib.suppress(OSError):
-            while data := source.recv(65536):
-                time.sleep(delay)
-                sink.sendall(data)
-            sink.shutdown(socket.SHUT_WR)
-
-    with listener, contextlib.suppress(OSError):
-        while True:
-            near = listener.accept()[0]
-            with contextlib.suppress(ConnectionError):
-                far = socket.create_connection(target())
-                for ends in (near, far, delay_s), (far, near, 0):
-                    threading.Thread(target=carry, args=ends, daemon=True).start()
-
-
 class ConsulSite:
     """`old` are the Consul servers, and `new` the Proconsul servers. `servers` are those that serve
     the site. The file `transcript` has the commands that were run. With `auto_encrypt`, the client
@@ -120,8 +99,7 @@ class ConsulSite:
         self.servers, self.auto_encrypt = self.old, auto_encrypt
         self.transcript = pathlib.Path(site.dir, "transcript.log")
         LOGS.paths.add(str(self.transcript))
-        # Consul's leader, and the socket of a tunnel to its HTTP port
-        self.source = self.listener = None
+        self.source = None  # Consul's leader
         self.key = GOSSIP_KEY  # the gossip key that is in use
         self.pki = primary.pki if primary else site.dir
         if primary:
@@ -234,33 +212,12 @@ class ConsulSite:
                 60,
             )
 
-    def register_services(self, count):
-        for number in range(count):
-            body = {
-                "Node": "external",
-                "Address": "192.0.2.1",
-                "Service": {"Service": "s%d" % number},
-            }
-            self.old[0].call("PUT", "/v1/catalog/register", body)
-
-    def open_tunnel(self, delay_s):
-        self.listener = socket.create_server((self.site.network + "200", HTTP_PORT))
-        # close() would not interrupt accept().
-        self.site.cleanup.callback(self.listener.shutdown, socket.SHUT_RDWR)
-        threading.Thread(
-            target=tunnel,
-            args=(self.listener, lambda: (self.source.address, HTTP_PORT), delay_s),
-            daemon=True,
-        ).start()
-
     # --- the guide ---
 
     def command(self, script, host):
         """Returns the command that runs a script of the guide on a host, and its options. The
         command leads its own POSIX session and process group; see Host.start()."""
         script = re.sub(r"(?m)^(pro)?consul", lambda word: BINARY if word[1] else CONSUL, script)
-        if self.listener:
-            script = script.replace("10.0.0.1:8500", "%s:%d" % self.listener.getsockname())
         script = (
             script.replace("127.0.0.1", host.address)
             .replace("patronictl", "patronictl -c pg1/patroni.yml")
@@ -319,9 +276,9 @@ class ConsulSite:
         )
         self.run("join", self.new[0])
 
-    def remove_followers(self, rehearsal="rehearse", host=None):
+    def remove_followers(self):
         """Follows steps 2 and 3."""
-        while "Ready" not in (output := self.run(rehearsal, host or self.new[0])):
+        while "Ready" not in (output := self.run("rehearse", self.new[0])):
             if failed := re.search("Next: run `(consul force-leave .*)`", output):
                 assert self.shell(failed[1], self.source).returncode == 0
             else:
@@ -405,17 +362,12 @@ def undisturbed(*sites):
     assert after == before, "the primary was disturbed: the locks %r became %r" % (before, after)
 
 
-def migrate_under_patroni(
-    switch=lambda site: site.run("switch", site.new[0]), services=0, delay_ms=0
-):
+def migrate_under_patroni(switch=lambda site: site.run("switch", site.new[0])):
     """Migrates a site with a Patroni cluster, and checks that Patroni has not noticed. Returns the
     Writer that ran meanwhile."""
     with ConsulSite() as site:
         agents = site.start_agents(2)
         site.rotate_key()
-        site.register_services(services)
-        if delay_ms:
-            site.open_tunnel(delay_ms / 1000)
         site.start_patroni(agents)
         writer = Writer(agents[0])
         with writer.running(), undisturbed(site):

@@ -44,17 +44,16 @@ class Resolver:
         self.last = now
 
 
-def start_beside(site, hosts, binary, copies_services):
+def start_beside(site, hosts):
     """Follows steps 1 and 2."""
     key = site.find_leader_and_key()
     site.add_new_servers(key, [10 + one.number for one in hosts], GUIDE["beside.hcl"])
     for server, consul in zip(site.new, hosts):
-        server.binary, server.host.address = binary, consul.address
+        server.binary, server.host.address = BINARY, consul.address
         server.extra["retry_join"] = [one.address + ":8311" for one in hosts]
-        if copies_services:
-            os.makedirs(server.data_dir)
-            script = GUIDE["beside-services"].replace("/var/lib/proconsul", server.data_dir)
-            assert site.shell(script, consul).returncode == 0
+        os.makedirs(server.data_dir)
+        script = GUIDE["beside-services"].replace("/var/lib/proconsul", server.data_dir)
+        assert site.shell(script, consul).returncode == 0
         server.start()
     peers = "proconsul operator raft list-peers -http-addr 127.0.0.1:8510"
     wait_for("a leader", lambda: " leader " in site.shell(peers, site.source).stdout, 120)
@@ -94,12 +93,9 @@ def take_standard_ports(site, hosts):
         )
 
 
-def migrate_small_site(binary=BINARY, former_steps=False):
+def migrate_small_site():
     """Follows "Patroni on the Consul servers' hosts", and fails if the primary is disturbed.
-    Returns for each host how long its resolver gave each result other than the primary's address.
-
-    `former_steps` selects the steps of version 0.7.0. They copy no services, and remove Consul's
-    followers without replacing them."""
+    Returns for each host how long its resolver gave each result but the primary's address."""
     with ConsulSite() as site:
         site.find_leader_and_key()
         # The worst case: the primary is not on the host of Consul's leader.
@@ -115,18 +111,13 @@ def migrate_small_site(binary=BINARY, former_steps=False):
         with contextlib.ExitStack() as sampling:
             for resolver in resolvers:
                 sampling.enter_context(repeating(resolver.sample, 0.1))
-            start_beside(site, hosts, binary, not former_steps)
+            start_beside(site, hosts)
             site.run("pause", site.source)
-            if former_steps:
-                site.remove_followers("beside-rehearse", site.source)
-                site.run("beside-switch", site.source)
-                site.source.process.wait_exit(0)
-            else:
-                demote_consul_servers(site, hosts[0])
-                wait_name(resolvers)
-                site.source.process.expect_exit(0)
-                site.run("beside-switch", site.source)
-                wait_name(resolvers[1:])  # The primary's Patroni has not reached Proconsul yet.
+            demote_consul_servers(site, hosts[0])
+            wait_name(resolvers)
+            site.source.process.expect_exit(0)
+            site.run("beside-switch", site.source)
+            wait_name(resolvers[1:])  # The primary's Patroni has not reached Proconsul yet.
             take_standard_ports(site, hosts)
             wait_name(resolvers)
             site.wait_patroni(site.new[0])

@@ -1,5 +1,4 @@
-"""Follows the migration guides with real Consul and real Patroni. tests/bench/migration repeats the
-first test."""
+"""Follows the migration guides with real Consul and real Patroni."""
 import itertools
 import os
 import re
@@ -55,8 +54,7 @@ def test_the_servers_complete_the_switch_if_the_command_is_killed():
 
 
 def test_patroni_on_the_consul_servers_hosts_keeps_its_primary_and_its_name():
-    """A lookup may fail while an agent restarts, but never gives another address.
-    tests/bench/migration-names compares the times."""
+    """A lookup may fail while an agent restarts, but never gives another address."""
     hosts = migrate_small_site()
     print(hosts)
     assert set().union(*hosts) <= {"timeout", "SERVFAIL", "REFUSED", "NXDOMAIN"}, hosts

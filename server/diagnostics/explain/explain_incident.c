@@ -3,7 +3,7 @@
  *
  * The servers cannot see commits, so the time without a primary is an estimate. It begins between
  * the old primary's last sign of life and the first symptom of its failure. It ends when the new
- * primary is published in the catalog. `tests/bench/status` compares it with a writer's pause. */
+ * primary is published in the catalog. */
 
 #include "kv/util/macros.h"
 #include "server/base/duration.h"

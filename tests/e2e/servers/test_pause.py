@@ -98,7 +98,7 @@ def test_a_busy_leader_continues_without_any_two_followers():
     with Site(5, PATIENT) as cluster:
         leader = cluster.wait_leader()
         program = os.path.join(os.path.dirname(BINARY), "tests", "bench_clients")
-        clients = [program, leader.address, str(HTTP_PORT), "16", "200", "put", "100", "1"]
+        clients = [program, leader.address, str(HTTP_PORT), "16", "200", "100"]
         for pair in itertools.combinations(cluster.others(leader), 2):
             for change in (Agent.pause, Agent.resume):
                 for server in pair:

@@ -246,10 +246,6 @@ class Deployment:
         servers = {server.address + ":8300": server for server in self.servers}
         return require("a Raft leader", lambda: servers[self.app.leader()])
 
-    def raft_term(self) -> int:
-        stats = [server.get_json("/v1/agent/self")["Stats"] for server in self.servers]
-        return max(int(one["raft"]["term"]) for one in stats)
-
     def servers_are_healthy(self, host: Host) -> bool:
         return bool(self.agents[host].get_json("/v1/operator/autopilot/health", 5))
 

@@ -5,8 +5,6 @@ returns what the clients noticed."""
 import contextlib
 import shutil
 import time
-from collections.abc import Iterable
-from typing import ContextManager
 
 from harness.agent import Agent
 from harness.host import Host
@@ -29,17 +27,6 @@ class Notice:
         self.inserts = fleet.inserts.longest_gap(since)
         self.names, self.where, self.reported = fleet.names.other_than(addresses, since, hosts)
         self.remarks: list[str] = []
-
-    def brief(self) -> str:
-        """Returns a short summary for a table cell."""
-        seconds = [
-            ("inserts stall for %.0f s", self.inserts),
-            ("DNS is wrong for %.1f s", self.names),
-        ]
-        return (
-            "; ".join([text % value for text, value in seconds if value >= 1] + self.remarks)
-            or "no effect"
-        )
 
     def __str__(self) -> str:
         text = "inserts stood still for %.1f s, DNS was wrong for %.1f s"
@@ -84,19 +71,6 @@ def agent_killed(fleet: Fleet) -> Notice:
     watch(10)
     settle(fleet)
     return Notice(fleet, start, {primary.address})
-
-
-def agent_dead(fleet: Fleet) -> Notice:
-    """Keeps the agent on the primary's host down for 30 seconds, while the database keeps
-    running."""
-    primary = settle(fleet)
-    start = time.monotonic()
-    primary.agent.kill()
-    watch(30)
-    notice = Notice(fleet, start, {primary.address}, fleet.hosts_except(primary.host))
-    primary.agent.start()
-    settle(fleet)
-    return notice
 
 
 def host_cut_off(fleet: Fleet, seconds: float = 10) -> Notice:
@@ -228,27 +202,3 @@ def server_replaced(fleet: Fleet, server: Agent) -> Notice:
     require("all servers to have a vote", votes)
     settle(fleet)
     return Notice(fleet, start, {primary.address}, fleet.hosts_except(server.host))
-
-
-def storage_fails(fleet: Fleet, faults: Iterable[ContextManager[None]], seconds: float) -> Notice:
-    """Applies the given faults of storage.py to the servers for `seconds`."""
-
-    def demotions() -> int:
-        return sum(member.log().count("Demoting self") for member in fleet.databases)
-
-    primary = settle(fleet)
-    term_before, demotions_before, start = fleet.raft_term(), demotions(), time.monotonic()
-    with contextlib.ExitStack() as stack:
-        for fault in faults:
-            stack.enter_context(fault)
-        watch(seconds)
-    watch(15)
-    last = settle(fleet)
-    notice = Notice(fleet, start, {primary.address})
-    if demotions() > demotions_before:
-        notice.remarks.append("the primary is demoted")
-    if last is not primary:
-        notice.remarks.append("another primary")
-    if elections := fleet.raft_term() - term_before:
-        notice.remarks.append("Raft's term rises by %d" % elections)
-    return notice

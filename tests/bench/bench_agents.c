@@ -10,8 +10,7 @@
  * every agent has. The agents have no gossip, stream repair, health checks or DNS.
  *
  * Whenever the number of agents with a fit server changes, the program prints that number and the
- * seconds of CLOCK_MONOTONIC. It runs until it is killed. Define BENCH_VERSION_0_8 to link it with
- * the modules of that version. */
+ * seconds of CLOCK_MONOTONIC. It runs until it is killed. */
 
 #include <signal.h>
 #include <stdio.h>
@@ -248,12 +247,10 @@ static void agent_on_tick(uv_timer_t *timer)
     upstream_tick(agent->upstream);
     blocking_query_tick(&agent->node);
     blocking_query_tick(&agent->ties);
-#ifndef BENCH_VERSION_0_8
     upstream_set_agent_count(agent->upstream, bench.site_size);
     if (upstream_take_refusal(agent->upstream)) {
         client_certificate_note_refusal(&agent->certificate);
     }
-#endif
     client_certificate_tick(&agent->certificate, upstream_server_name(agent->upstream) != NULL);
 }
 

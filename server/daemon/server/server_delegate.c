@@ -81,6 +81,25 @@ static void delegate_release_waiters(struct server_delegate *delegate)
 
 /* --- the other servers --- */
 
+/* Returns whether this server needs connections to the others. */
+static bool delegate_needs_servers(const struct server_delegate *delegate)
+{
+    struct consensus_peer any;
+
+    /* The connections stay until the last relayed request has ended. */
+    if (delegate->state == DELEGATE_ON || upstream_exchange_count(delegate->upstream) > 0) {
+        return true;
+    }
+    /* A server that has just founded a cluster has a Raft configuration, but no cluster ID yet. It
+     * could not tell the servers of an older cluster from its own, and would send writes to them.
+     */
+    if (uuid_is_zero(consensus_cluster_id(delegate->consensus)) &&
+        consensus_peers(delegate->consensus, &any, 1) > 0) {
+        return false;
+    }
+    return delegate->state != DELEGATE_OFF;
+}
+
 static void delegate_list_servers(struct server_delegate *delegate)
 {
     upstream_set_cluster(delegate->upstream, consensus_cluster_id(delegate->consensus));
@@ -251,9 +270,7 @@ void server_delegate_tick(struct server_delegate *delegate)
         delegate_confirm(delegate);
     }
     delegate_set_state(delegate, delegate_next_state(delegate, lag_ms));
-    /* The connections stay until the last relayed request has ended. */
-    const bool listed =
-        delegate->state != DELEGATE_OFF || upstream_exchange_count(delegate->upstream) > 0;
+    const bool listed = delegate_needs_servers(delegate);
 
     if (listed != delegate->listed) {
         delegate->listed = listed;

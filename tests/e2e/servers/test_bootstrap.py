@@ -6,6 +6,7 @@ import time
 from harness import Site, wait_for
 from harness.topics.doctor import findings, finds
 from harness.topics.raft import voters
+from harness.topics.shims import preload_disk, set_disk
 
 
 def test_servers_that_start_late_or_restart_form_one_cluster():
@@ -108,15 +109,19 @@ def test_a_bootstrap_needs_more_than_half_of_the_join_addresses():
 
 
 def test_two_clusters_that_meet_both_report_it_and_keep_their_data():
-    with Site(3) as cluster:
+    """The slow disk delays the new cluster's ID. Until its founder had that ID, it took the old
+    servers for its own, and relayed its first write to them."""
+    with Site(3, prepare=preload_disk) as cluster:
         first, second, _ = cluster.servers
         second.store("k", "old")
         cluster.wait_equal()
         first.kill()
         shutil.rmtree(first.data_dir)
         cluster.extra = {"bootstrap_expect": 1, "retry_join": []}
+        set_disk(first, "crawl")
         first.start()
         first.store("k", "new")
+        set_disk(first, None)
         for server, value in ((first, b"new"), (second, b"old")):
             found = finds(server, "second-cluster", exactly=False)
             assert found["second-cluster"]["Severity"] == "critical"

@@ -11,6 +11,7 @@ if(NOT CMAKE_BUILD_TYPE)
 endif()
 
 set(PROCONSUL_SANITIZE "" CACHE STRING "Sanitizers, e.g. address,undefined or thread")
+set(PROCONSUL_DEBUG_INFO -g CACHE STRING "The option for debug information in a release build")
 option(PROCONSUL_FUZZ "Build the fuzz targets (clang)" OFF)
 option(PROCONSUL_TESTS "Build the tests" ON)
 option(PROCONSUL_STATIC "Link the program statically; see server/package/release.sh" OFF)
@@ -32,7 +33,7 @@ if(PROCONSUL_WERROR)
 endif()
 # Release builds keep their assertions: the cluster recovers from a crashed server, but not from a
 # wrong response.
-set(CMAKE_C_FLAGS_RELEASE "-O2 -g -fno-plt -fno-math-errno")
+set(CMAKE_C_FLAGS_RELEASE "-O2 ${PROCONSUL_DEBUG_INFO} -fno-plt -fno-math-errno")
 set(CMAKE_C_FLAGS_DEBUG "-O0 -g3")
 if(PROCONSUL_SANITIZE)
   # A sanitizer's report needs only line numbers. Full debug information slows down every link.

@@ -102,5 +102,12 @@ if ! sh tests/build.sh $preset $targets >>$log 2>&1; then
     fail "the build failed (see $log)"
 fi
 
-# Most tests wait for elections and timeouts, so several share a core.
-exec python3 tests/tally.py build/$preset -L "^$label\$" -j $((4 * $(nproc))) "$@"
+# Hundreds of runs of pytest import the same modules, and should compile them only once.
+unset PYTHONDONTWRITEBYTECODE
+# Most tests wait for elections and timeouts, so several share a core. Those of the other labels
+# compute more, or run larger sites.
+case $label in
+default | system) tests_per_core=6 ;;
+*) tests_per_core=4 ;;
+esac
+exec python3 tests/tally.py build/$preset -L "^$label\$" -j $((tests_per_core * $(nproc))) "$@"

@@ -35,7 +35,11 @@ endfunction()
 # proconsul_asan_test(NAME LABEL [COST seconds] [NEEDS fixture...] COMMAND ...)
 # Repeats the test NAME with the program that has ASan and UBSan.
 function(proconsul_asan_test name label)
-  proconsul_test(asan_${name} ${label} uncounted NEEDS build_asan ${ARGN})
+  set(build build_asan)
+  if(label STREQUAL analysis)
+    set(build build_asan_analysis)
+  endif()
+  proconsul_test(asan_${name} ${label} uncounted NEEDS ${build} ${ARGN})
   set_tests_properties(asan_${name} PROPERTIES ENVIRONMENT PROCONSUL_BINARY=${ASAN_PROGRAM})
 endfunction()
 
@@ -69,6 +73,8 @@ foreach(path IN LISTS UNIT_TESTS)
   set(options "")
   if(name MATCHES "^test_server_(membership|recovery|consensus|http_stream|resolve)$")
     set(options COST 60)
+  elseif(name MATCHES "^test_(dns_upstream|server_(consensus_.*|feature_level|members|mux_conn))$")
+    set(options COST 40)
   endif()
 
   if(name MATCHES ${PRIVILEGED})
@@ -79,13 +85,14 @@ foreach(path IN LISTS UNIT_TESTS)
     # The default tests run without optimization, which can hide undefined behavior.
     proconsul_test(optimized_${name} analysis uncounted ${options} COMMAND ${name})
   endif()
-  list(APPEND asan_targets ${name})
-  set(asan_label system)
+  set(repeat ${options} COMMAND ${BUILDS}/asan/tests/${name})
   if(name MATCHES ${SLOW_UNDER_ASAN})
-    set(asan_label analysis)
+    list(APPEND asan_analysis_targets ${name})
+    proconsul_test(asan_${name} analysis uncounted ${repeat} NEEDS build_asan_analysis)
+  else()
+    list(APPEND asan_targets ${name})
+    proconsul_test(asan_${name} system uncounted ${repeat} NEEDS build_asan)
   endif()
-  proconsul_test(asan_${name} ${asan_label} uncounted ${options} NEEDS build_asan
-                 COMMAND ${BUILDS}/asan/tests/${name})
   if(name MATCHES ${THREADED} AND NOT name MATCHES ${NOT_UNDER_TSAN})
     list(APPEND tsan_targets ${name})
     proconsul_test(tsan_${name} analysis uncounted ${options} NEEDS build_tsan
@@ -93,17 +100,21 @@ foreach(path IN LISTS UNIT_TESTS)
                            ${BUILDS}/tsan/tests/${name})
   endif()
 endforeach()
-proconsul_fixture(build_asan COMMAND ${NICE} sh tests/build.sh asan ${asan_targets} sim gossip_sim
-                                     gossip_member bench_clients proconsul proconsul_defective)
+# Half of the system tests wait for this build, so it does not yield.
+proconsul_fixture(build_asan COMMAND sh tests/build.sh asan ${asan_targets} proconsul
+                                     proconsul_defective)
+proconsul_fixture(build_asan_analysis NEEDS build_asan
+                  COMMAND ${NICE} sh tests/build.sh asan ${asan_analysis_targets} sim gossip_sim
+                          gossip_member bench_clients)
 proconsul_fixture(build_tsan COMMAND ${NICE} sh tests/build.sh tsan ${tsan_targets})
 
 # --- simulators and the model ---
 function(proconsul_simulation name label simulator)
-  proconsul_test(${name} ${label} COMMAND ${NICE} $<TARGET_FILE:${simulator}> ${ARGN})
+  proconsul_test(${name} ${label} COST 35 COMMAND ${NICE} $<TARGET_FILE:${simulator}> ${ARGN})
 endfunction()
 
 function(proconsul_asan_simulation name simulator)
-  proconsul_test(asan_${name} analysis uncounted NEEDS build_asan
+  proconsul_test(asan_${name} analysis uncounted NEEDS build_asan_analysis
                  COMMAND ${NICE} ${BUILDS}/asan/tests/${simulator} ${ARGN})
 endfunction()
 
@@ -270,10 +281,12 @@ foreach(name primary_name living_holder readers)
 endforeach()
 
 # --- tests in Python ---
-# These files take a minute or more.
-string(CONCAT SLOW_FILES "test_(acl|container|datacenters|demo|disk|doctor|explain|failure_detection|"
-              "cluster|fleet|growth|harness|linearizable|network|package|patroni|pause|soak|tls|tutorial|upgrade|"
-              ".*guides?)[.]py$")
+# These files take most of a minute, or more.
+string(CONCAT SLOW_FILES "test_(acl.*|alerts|asking|bootstrap|client_dns|cluster|container|damage|"
+              "datacenters|demo|disk|dns_(clients|recipes)|doctor|early_failover|encryption|explain|"
+              "failure_detection|fleet|founding|gossip|growth|harness|membership|migration|network|"
+              "package|partition|patroni|pause|prediction|rejoin|rpc|soak|streaming|tls|tutorial|"
+              "upgrade|wan|.*guides?)[.]py$")
 # The deep, release or dist tests of these files take ten minutes or more.
 string(CONCAT SLOWEST_FILES "/test_(ansible.*|container|etcd_guide|migration_guide|prediction_live|"
               "release_files|schedules)[.]py$")

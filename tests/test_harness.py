@@ -17,6 +17,7 @@ pytestmark = pytest.mark.default
 TESTS = pathlib.Path(ROOT, "tests")
 DEFECTIVE = ROOT + "/build/asan/tests/proconsul_defective"
 CLUSTER_TESTS = "%s/e2e/servers/test_cluster.py::test_" % TESTS
+KILLS = CLUSTER_TESTS + "kill_random_servers_under_load_loses_nothing"
 LOCKS = CLUSTER_TESTS + "two_clients_never_hold_a_lock_at_the_same_time"
 REBUILD = CLUSTER_TESTS + "the_state_is_rebuilt_from_the_log"
 WRITES = CLUSTER_TESTS + "a_killed_cluster_comes_back_with_all_it_acknowledged"
@@ -54,7 +55,7 @@ def run_test(directory, test, first_attempt="FIRST=yes", **env):
 @pytest.mark.parametrize(
     "defect, test, complaint",
     [
-        ("crash", LOCKS, "server-3 has logged: .*Assertion.*server-3 has ended with SIGABRT"),
+        ("crash", KILLS, "server-3 has logged: .*Assertion.*server-3 has ended with SIGABRT"),
         ("memory-error", REBUILD, "heap-buffer-overflow.*server-3 has ended with status 86"),
         ("leak", REBUILD, "detected memory leaks.*server-3 has ended with status 86"),
         ("lost-write", WRITES, r"acknowledged \d+, found None"),

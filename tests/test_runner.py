@@ -16,12 +16,25 @@ from harness import BINARY
 pytestmark = pytest.mark.default
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-PYTEST_LABELS = {"default", "system", "deep", "release", "dist"}
-LABELS = PYTEST_LABELS | {"analysis"}
+LABELS = {"default", "system", "deep", "analysis", "release", "dist"}
 
 # Reports a failure when it runs for the first time in a directory.
 ONCE = "test -e %%(name)s || { touch %%(name)s; %s; exit 1; }"
 SETUP = "echo 'FAIL (set-up) a: no leader'"
+# Prints each test with its labels. Listing runs no assertions, and rewriting them would take most
+# of the time.
+LIST_LABELS = """
+import sys, pytest
+
+class Lister:
+    def pytest_collection_finish(self, session):
+        for item in session.items:
+            print("label:", item.nodeid, sys.modules["conftest"].label_of(item))
+            if item.get_closest_marker("consul"):
+                print("label:", item.nodeid, "consul")
+
+sys.exit(pytest.main(["-qq", "--collect-only", "--assert=plain"], [Lister()]))
+"""
 
 
 def tally(directory, **commands):
@@ -131,13 +144,8 @@ def test_ctest_runs_every_test_under_one_label(tmp_path):
         registered.update(re.findall(r" tests/(\S+) --label=(\w+)$", command))
         registered.update(re.findall(r" tests/(\S+) -m (consul)$", command))
 
-    # Listing the tests runs no assertions. Rewriting them would take most of the time.
-    collect = [sys.executable, "-m", "pytest", "-q", "--collect-only", "--assert=plain"]
-    collected = set()
-    for label in [*PYTEST_LABELS, "consul"]:
-        selection = "-mconsul" if label == "consul" else "--label=" + label
-        output = subprocess.check_output([*collect, selection], cwd=HERE, text=True)
-        collected.update((path, label) for path in re.findall(r"(?m)^(\S+?)::", output))
+    output = subprocess.check_output([sys.executable, "-c", LIST_LABELS], cwd=HERE, text=True)
+    collected = set(re.findall(r"(?m)^label: (\S+?)::.* (\w+)$", output))
     assert registered == collected
 
 

@@ -106,6 +106,8 @@ def test_two_clients_never_hold_a_lock_at_the_same_time():
             victim.kill()
             time.sleep(random.uniform(0.5, 2))
             victim.start()
+            if all(locker.held for locker in lockers):  # A failure need not wait for the end.
+                assert_never_held_twice(lockers)
         wait_for(
             "enough lock grants",
             lambda: sum(len(locker.held) for locker in lockers) > 40

@@ -135,7 +135,7 @@ groups:
           summary: "{{ $value }} hosts have failed. List them with `proconsul members -status=failed`."
           page: docs/how-to/troubleshooting.md#a-host-is-shown-as-failed
       - alert: ProconsulSlowDisk
-        expr: rate(consul_wal_fsync_sum[5m]) / rate(consul_wal_fsync_count[5m]) > 50
+        expr: consul_wal_fsync_mean > 50
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -266,6 +266,8 @@ METRIC(WAL_BYTES, GAUGE, "wal.bytes", "", "Size of the Raft log on disk, in byte
 METRIC(WAL_FSYNC, SAMPLE, "wal.fsync", "", "Milliseconds to sync the Raft log to disk")
 METRIC(WAL_FSYNC_MAX, GAUGE, "wal.fsync_max", "",
        "Longest sync of the Raft log since startup, in milliseconds")
+METRIC(WAL_FSYNC_MEAN, GAUGE, "wal.fsync_mean", "",
+       "Sync time of the Raft log over the last minute, in milliseconds, or 0 if it is unknown")
 METRIC(WAL_FULL, GAUGE, "wal.full", "", "1 while the disk that holds the Raft log is full")
 METRIC(WAL_PENDING_BYTES, GAUGE, "wal.pending_bytes", "",
        "Bytes queued for the Raft log that are not yet on disk")

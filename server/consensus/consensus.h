@@ -467,11 +467,13 @@ struct consensus_peer {
  * written. */
 size_t consensus_peers(const struct consensus *consensus, struct consensus_peer *out,
                        size_t out_max);
+/* A disk is slow if its sync time exceeds this. The alert ProconsulSlowDisk has the same limit. */
+enum { CONSENSUS_SLOW_SYNC_US = 50 * 1000 };
 /* The health data that each server sends to the others once a second. */
 struct consensus_condition {
     char version[32];
     uint64_t applied_index;
-    uint64_t sync_us; /* moving average of the time to sync the Raft log */
+    uint64_t sync_us; /* the Raft log's sync time over the last minute, or 0 if it is unknown */
     uint64_t state_bytes, disk_free_bytes;
     bool short_of_space, disk_stalled;
 };

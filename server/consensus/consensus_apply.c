@@ -35,7 +35,7 @@ enum {
     APPLY_OPEN_MS = 100,
     /* Committed entries stop waiting for the local disk once a log write has taken this long. */
     APPLY_SYNC_WAIT_MS = 200,
-    /* The same while a read is waiting. It also applies to the average of the recent syncs. */
+    /* The same while a read is waiting. If the previous sync took this long, they do not wait. */
     APPLY_READ_WAIT_MS = 20,
     /* The store's open transaction is committed once it holds this many bytes of commands. */
     APPLY_OPEN_BYTES_MAX = 64 * 1024,
@@ -67,7 +67,7 @@ static bool consensus_apply_disk_is_slow(const struct consensus *consensus)
     return oldest_ms >= APPLY_SYNC_WAIT_MS ||
            (consensus_read_pending(consensus) &&
             (oldest_ms >= APPLY_READ_WAIT_MS ||
-             atomic_load(&consensus->disk.sync_us) / 1000 >= APPLY_READ_WAIT_MS));
+             atomic_load(&consensus->disk.last_sync_us) / 1000 >= APPLY_READ_WAIT_MS));
 }
 
 raft_index consensus_apply_limit(const struct consensus *consensus)

@@ -21,6 +21,7 @@ static void consensus_metrics_wal(struct consensus *consensus, struct metrics *m
 
     wal_stats(consensus->wal, &stats);
     metrics_gauge(metrics, METRIC_WAL_FSYNC_MAX, (double)stats.sync_us_max / 1000);
+    metrics_gauge(metrics, METRIC_WAL_FSYNC_MEAN, (double)consensus->disk.sync_us / 1000);
     metrics_gauge(metrics, METRIC_WAL_PENDING_BYTES, (double)wal_pending_bytes(consensus->wal));
     metrics_gauge(metrics, METRIC_WAL_BYTES, (double)wal_disk_bytes(consensus->wal));
     metrics_gauge(metrics, METRIC_SERVER_FIT, consensus->fitness.fit ? 1 : 0);

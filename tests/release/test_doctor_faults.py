@@ -40,15 +40,11 @@ def test_slow_stalled_and_full_disks():
         leader = cluster.wait_leader()
         other = next(server for server in cluster.others(leader) if server is not small)
         finds(leader, "")
-        set_disk(other, "slow")
-        for number in range(100):
-            leader.store("a", str(number))
-            wait_for(
-                "the follower",
-                lambda: other.request("GET", "/v1/kv/a?raw&stale")[2] == str(number).encode(),
-                60,
-            )
-        assert other.name in finds(leader, "disk-slow", exactly=False)["disk-slow"]["Nodes"]
+        set_disk(other, "delay 500")
+        slow = wait_for(
+            "a slow disk", lambda: leader.put("a", "b") and findings(leader).get("disk-slow"), 60
+        )
+        assert slow["Nodes"] == [other.name]
         set_disk(other, "stall")
         leader.store("a", "c")
         assert finds(leader, "disk-stalled no-tolerance", exactly=False)["disk-stalled"][

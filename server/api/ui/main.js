@@ -72,7 +72,9 @@ function overview(view) {
                   ? [
                       server.Version,
                       server.AppliedIndex,
-                      `${(server.SyncMicroseconds / 1000).toFixed(2)} ms`,
+                      server.SyncMicroseconds
+                        ? `${(server.SyncMicroseconds / 1000).toFixed(2)} ms`
+                        : "",
                       size(server.StateBytes),
                       size(server.DiskFreeBytes),
                     ]

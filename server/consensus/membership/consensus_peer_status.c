@@ -31,7 +31,7 @@ static struct consensus_condition peer_status_condition(const struct consensus *
 {
     return (struct consensus_condition){.version = PROCONSUL_VERSION,
                                         .applied_index = consensus->apply.index,
-                                        .sync_us = atomic_load(&consensus->disk.sync_us),
+                                        .sync_us = consensus->disk.sync_us,
                                         .state_bytes = consensus->space.usage.used_bytes,
                                         .disk_free_bytes = consensus->space.volume.free_bytes,
                                         .short_of_space =

@@ -9,20 +9,16 @@
 #include <assert.h>
 #include <inttypes.h>
 
+#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/metrics.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/membership/consensus_handover.h"
 
-static_assert(CONSENSUS_SLOW_SYNC_MS >= 10, "what is said to be slow is slow on any disk");
-
-/* Records the duration of one sync of the Raft log, and logs a warning if recent syncs were slow on
- * average. Runs on the log writer thread, which is the only user of disk.slow. */
 void consensus_on_log_synced(void *context, uint64_t sync_us, size_t entries, size_t bytes)
 {
     struct consensus *consensus = context;
-    struct consensus_slow_disk *slow = &consensus->disk.slow;
 
     (void)entries;
     (void)bytes;
@@ -31,30 +27,85 @@ void consensus_on_log_synced(void *context, uint64_t sync_us, size_t entries, si
         metrics_time_ns(consensus->options.metrics, METRIC_RAFT_LEADER_DISPATCH_LOG,
                         sync_us * 1000);
     }
-    const uint64_t before_us = atomic_load(&consensus->disk.sync_us);
+    atomic_store(&consensus->disk.last_sync_us, sync_us);
+}
 
-    atomic_store(&consensus->disk.sync_us,
-                 before_us == 0 ? sync_us : (3 * before_us + sync_us) / 4);
-    assert(slow->count < CONSENSUS_SLOW_SYNCS);
-    slow->count++;
-    slow->sum_us += sync_us;
-    if (slow->count < CONSENSUS_SLOW_SYNCS) {
-        return;
+/* Ends the current second, and stores the mean of its syncs if it had any. */
+static void window_advance(struct consensus_sync_window *window, const struct wal_stats *stats,
+                           uint64_t now_ms)
+{
+    assert(stats->batches >= window->syncs);
+    if (stats->batches > window->syncs) {
+        window->seconds[window->next].mean_us =
+            (stats->sync_us - window->total_us) / (stats->batches - window->syncs);
+        window->seconds[window->next].expires_ms = now_ms + CONSENSUS_SYNC_WINDOW_S * MS_PER_S;
+        window->next = (window->next + 1) % CONSENSUS_SYNC_WINDOW_S;
     }
-    const uint64_t mean_ms = slow->sum_us / slow->count / 1000;
+    window->syncs = stats->batches;
+    window->total_us = stats->sync_us;
+    window->due_ms = now_ms + MS_PER_S;
+}
 
-    if ((mean_ms >= CONSENSUS_SLOW_SYNC_MS) != slow->logged) {
-        slow->logged = !slow->logged;
-        log_write(slow->logged ? LOG_WARN : LOG_INFO, CONSENSUS_LOG,
-                  slow->logged
-                      ? "the disk of the Raft log is slow, which delays every write: mean of the "
-                        "last %u syncs=%" PRIu64 "ms. Move data_dir to a faster or dedicated disk"
-                      : "the disk of the Raft log is fast enough again: mean of the last %u "
-                        "syncs=%" PRIu64 "ms",
-                  (unsigned)CONSENSUS_SLOW_SYNCS, mean_ms);
+static uint64_t window_mean_us(const struct consensus_sync_window *window, uint64_t now_ms)
+{
+    uint64_t count = 0, sum_us = 0, slowest_us = 0;
+
+    for (size_t i = 0; i < CONSENSUS_SYNC_WINDOW_S; i++) {
+        if (now_ms < window->seconds[i].expires_ms) {
+            count++;
+            sum_us += window->seconds[i].mean_us;
+            if (window->seconds[i].mean_us > slowest_us) {
+                slowest_us = window->seconds[i].mean_us;
+            }
+        }
     }
-    slow->count = 0;
-    slow->sum_us = 0;
+    if (count < 2) {
+        return 0;
+    }
+    return (sum_us - slowest_us) / (count - 1);
+}
+
+uint64_t consensus_sync_time_us(struct consensus_sync_window *window, const struct wal_stats *stats,
+                                uint64_t waited_us, uint64_t now_ms)
+{
+    const uint64_t hang_us = CONSENSUS_SYNC_HANG_S * US_PER_S;
+    /* After a pause of the whole process, a write looks overdue once. Two calls must agree. */
+    const bool hangs = waited_us >= hang_us && window->waited_us >= hang_us;
+
+    window->waited_us = waited_us;
+    if (now_ms >= window->due_ms) {
+        window_advance(window, stats, now_ms);
+    }
+    if (hangs) {
+        return waited_us;
+    }
+    return window_mean_us(window, now_ms);
+}
+
+void consensus_disk_forget_syncs(struct consensus *consensus)
+{
+    consensus->disk.window = (struct consensus_sync_window){0};
+}
+
+/* Updates the sync time, and logs when it crosses the threshold of the finding disk-slow. */
+static void disk_watch_syncs(struct consensus *consensus, uint64_t waited_us, uint64_t now_ms)
+{
+    struct consensus_disk *disk = &consensus->disk;
+    const bool was_slow = disk->sync_us > CONSENSUS_SLOW_SYNC_US;
+    struct wal_stats stats;
+
+    wal_stats(consensus->wal, &stats);
+    disk->sync_us = consensus_sync_time_us(&disk->window, &stats, waited_us, now_ms);
+    const bool slow = disk->sync_us > CONSENSUS_SLOW_SYNC_US;
+
+    if (slow && !was_slow) {
+        log_write(LOG_WARN, CONSENSUS_LOG,
+                  "the disk of the Raft log is slow, which delays every write: sync_time=%" PRIu64
+                  "ms. Move data_dir to a faster or dedicated disk",
+                  disk->sync_us / 1000);
+    } else if (was_slow && !slow) {
+        log_write(LOG_INFO, CONSENSUS_LOG, "the disk of the Raft log no longer appears slow");
+    }
 }
 
 /* Tries to transfer leadership, at most once per disk_stall_timeout_ms. */
@@ -107,16 +158,18 @@ void consensus_disk_announce(struct consensus *consensus, uint64_t now_ms)
 {
     struct consensus_disk *disk = &consensus->disk;
     const uint64_t limit_ms = consensus->options.disk_stall_timeout_ms;
-    const uint64_t age_ms = wal_oldest_us(consensus->wal) / 1000;
+    uint64_t age_ms = wal_oldest_us(consensus->wal) / 1000;
 
     assert(!disk->stalled || disk->suspected);
+    if (atomic_load(&consensus->log.full)) {
+        age_ms = 0; /* The write waits for free space, which is reported separately. */
+    }
+    disk_watch_syncs(consensus, age_ms * 1000, now_ms);
     disk_watch_commits(consensus, now_ms);
-    if (limit_ms == 0 || age_ms < limit_ms || atomic_load(&consensus->log.full)) {
+    if (limit_ms == 0 || age_ms < limit_ms) {
         if (disk->stalled) {
             log_write(LOG_INFO, CONSENSUS_LOG, "the disk of the Raft log is responding again");
         }
-        /* The disk is not stalled. Reset the stall fields one by one rather than the whole struct,
-         * because the log writer thread uses the other fields. */
         disk->suspected = false;
         disk->stalled = false;
         disk->retry_ms = 0;

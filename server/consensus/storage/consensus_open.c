@@ -337,6 +337,7 @@ static void open_adopt(struct consensus *consensus, const struct consensus_files
 {
     wal_close(consensus->wal);
     consensus->wal = files->wal;
+    consensus_disk_forget_syncs(consensus);
     consensus_snapshot_set_files(consensus, files);
     consensus_rebuild_begin(consensus, files);
 }

@@ -12,7 +12,6 @@
 #include "server/state/tables/autopilot.h"
 
 enum {
-    SLOW_SYNC_US = 50 * 1000, /* the threshold of the alert ProconsulSlowDisk */
     /* A smaller lag may only mean that a server's status is slightly old. */
     BEHIND_ENTRIES = 100 * 1000,
     CONTACT_MS_MIN = 50, /* A healthy follower is silent for this long between heartbeats. */
@@ -48,7 +47,7 @@ static void check_server(struct doctor_findings *findings, const struct consensu
     }
     if (condition->disk_stalled) {
         doctor_add(findings, DOCTOR_DISK_STALLED, subject, "%s", "");
-    } else if (condition->sync_us > SLOW_SYNC_US) {
+    } else if (condition->sync_us > CONSENSUS_SLOW_SYNC_US) {
         doctor_add(findings, DOCTOR_DISK_SLOW, subject, "%s", "");
     }
     if (server->damage) {

@@ -94,7 +94,7 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(tmp_path):
                 60,
             )
         fire("DatacenterUnreachable")
-        set_disk(two, "slow")
+        set_disk(two, "delay 500")
         fire("SlowDisk", lambda: one.put("a", "b"))
         set_disk(two, None)
         cluster.extra.update(

@@ -12,6 +12,7 @@ import threading
 import pytest
 
 from harness import PATIENT, Site, wait_for
+from harness.topics.doctor import findings
 from harness.topics.raft import another_leads, leader_besides, raft_stat
 from harness.topics.releases import NEW_LEVEL
 from harness.topics.shims import preload_disk, set_disk
@@ -283,24 +284,50 @@ def test_a_second_signal_ends_a_stop_that_hangs():
         assert "second signal, exiting immediately" in server.log()
 
 
-def test_a_slow_disk_is_logged_and_measured():
+def slow_disk_reports(server):
+    """Returns whether the finding, the alert's gauge and the log each say that the disk is slow."""
+    log = server.log()
+    return {
+        "disk-slow" in findings(server, query="quick"),
+        server.gauge("wal.fsync_mean") > 50,
+        log.rfind("the Raft log is slow") > log.rfind("the Raft log no longer appears slow"),
+    }
+
+
+def test_a_slow_disk_is_reported_and_measured():
     with Site(1, prepare=preload_disk) as cluster:
         server = cluster.servers[0]
-        wait_for("a leader", lambda: server.put("k", "1"), 60)
-        set_disk(server, "slow")
-
-        def logged(text):
-            for _ in range(16):
-                server.put("k", "2")
-            return text in server.log()
-
-        wait_for("a warning", lambda: logged("the disk of the Raft log is slow"), 60)
-        wait_for(
-            "the metric to change",
-            lambda: server.put("k", "2") and (server.gauge("wal.fsync_max") or 0) >= 60,
-        )
+        server.store("k", "1")
+        set_disk(server, "delay 200")
+        wait_for("a warning", lambda: server.put("k", "2") and slow_disk_reports(server) == {True})
+        assert server.gauge("wal.fsync_max") >= 200
         set_disk(server, None)
-        wait_for("the recovery message in the log", lambda: logged("is fast enough again"), 60)
+        wait_for("its end", lambda: server.put("k", "3") and slow_disk_reports(server) == {False})
+
+
+def test_one_slow_sync_causes_no_warning_but_a_hanging_one_does():
+    """One sync takes 1.5 s, as during a snapshot of the virtual machine. The finding disk-slow used
+    to stay until eight more syncs had happened, which takes hours on an idle site.
+    test_server_consensus_disk.c tests the whole minute in virtual time."""
+    extra = {"performance": {"disk_stall_timeout": "0s"}, "disable_coordinates": True}
+    with Site(
+        1, extra, prepare=preload_disk
+    ) as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
+        server = cluster.servers[0]
+        server.store("k", "1")
+        wait_final_level(cluster)
+        set_disk(server, "once")
+        server.store("k", "2")
+        assert server.gauge("wal.fsync_max") >= 1500
+        assert slow_disk_reports(server) == {False}
+
+        set_disk(server, "stall")
+        write = pool.submit(server.request, "PUT", "/v1/kv/k", "3", timeout=60)
+        wait_for("a warning", lambda: slow_disk_reports(server) == {True})
+        # The first warning is about the hanging sync, although the slow one is seconds old by now.
+        assert int(re.search(r"sync_time=(\d+)ms", server.log())[1]) >= 5000
+        set_disk(server, None)
+        write.result()
 
 
 def test_a_leader_whose_machine_slept_does_not_trust_its_lease():

@@ -1,8 +1,9 @@
 /* A library that shims.py preloads into a server to inject disk and clock faults. The contents
  * of the file that the environment variable DISK_SHIM_FILE names select the fault:
  * - "fail": each sync of the Raft log fails with EIO.
- * - "slow": each sync of the Raft log takes an extra 60 ms.
+ * - "delay N": each sync of any file or directory takes an extra N ms.
  * - "crawl": each sync of the Raft log takes an extra 1.5 s.
+ * - "once": only the first such sync of the process does.
  * - "stall": each sync of the Raft log blocks until the file is removed or changed.
  * - "keys": each replacement of a gossip keyring takes an extra 0.5 s.
  * - "suspend": CLOCK_BOOTTIME jumps 40 s ahead, as if the machine had been suspended.
@@ -12,9 +13,11 @@
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -48,24 +51,33 @@ static int shim_is_log(int fd)
     return strstr(name, "/raft/") != NULL;
 }
 
-int fdatasync(int fd)
+static void shim_delay(void)
 {
-    static int (*real)(int);
     char mode[16];
 
-    if (real == NULL) {
-        void *found = dlsym(RTLD_NEXT, "fdatasync");
-
-        memcpy(&real, &found, sizeof(real));
+    if (strncmp(shim_mode(mode), "delay ", 6) == 0) {
+        (void)usleep((useconds_t)strtoul(mode + 6, NULL, 10) * 1000);
     }
+}
+
+int fsync(int fd)
+{
+    shim_delay();
+    return (int)syscall(SYS_fsync, fd);
+}
+
+int fdatasync(int fd)
+{
+    static atomic_int done;
+    char mode[16];
+
+    shim_delay();
     if (shim_is_log(fd)) {
         while (strncmp(shim_mode(mode), "stall", 5) == 0) {
             (void)usleep(20 * 1000);
         }
-        if (strncmp(mode, "slow", 4) == 0) {
-            (void)usleep(60 * 1000);
-        }
-        if (strncmp(mode, "crawl", 5) == 0) {
+        if (strcmp(mode, "crawl") == 0 ||
+            (strcmp(mode, "once") == 0 && !atomic_exchange(&done, 1))) {
             (void)usleep(1500 * 1000);
         }
         if (strncmp(mode, "fail", 4) == 0) {
@@ -73,7 +85,7 @@ int fdatasync(int fd)
             return -1;
         }
     }
-    return real(fd);
+    return (int)syscall(SYS_fdatasync, fd);
 }
 
 int rename(const char *from, const char *to)

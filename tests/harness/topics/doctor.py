@@ -8,7 +8,7 @@ from harness.topics.patroni_records import MemberRecords
 from harness.waiting import wait_for
 
 # A busy test machine causes these findings in a healthy site.
-OF_LOAD = ("disk-slow", "host-starved", "packet-loss")
+OF_LOAD = ("host-starved", "packet-loss")
 IGNORE_LOAD = "".join(" -ignore=" + code for code in OF_LOAD)  # to append to a command
 
 

@@ -299,8 +299,7 @@ class GuideSite:
         return primary
 
     def wait_healthy(self) -> None:
-        """Waits until the doctor finds nothing. A busy test machine can have slow disks and lose
-        packets."""
+        """Waits until the doctor finds nothing. A busy test machine can lose packets."""
 
         def healthy() -> bool:
             done = self.app.attempt("proconsul doctor -format=json -settle=0s" + IGNORE_LOAD)

@@ -139,7 +139,9 @@ class Seed:
         return ["%s: %s" % (path, line) for path in paths for line in path.read_text().splitlines()]
 
     def result(self):
-        if self.process_failures() or any(run.result == "failed" for run in self.runs):
+        """A failed check of the previous release is only reported, because it cannot be fixed."""
+        failed = {run.history["product"] for run in self.runs if run.result == "failed"}
+        if self.process_failures() or failed - {"previous"}:
             return "failed"
         if self.missing_runs():
             return "inconclusive"
@@ -181,8 +183,21 @@ def ratio(seeds, peer):
     return totals[0] / max(totals[1], history.SHORTEST_PAUSE)
 
 
+def check_results(seeds, product):
+    """An inconclusive run begins its complaints with the stall, so only further ones count."""
+    runs = [run for seed in seeds for run in seed.runs_of(product)]
+    counts = collections.Counter(run.result for run in runs)
+    counts["doubtful"] = sum(
+        run.result == "inconclusive" and len(run.complaints) > 1 for run in runs
+    )
+    text = ": %(passed)d runs passed the checks, %(failed)d failed, and %(inconclusive)d were "
+    text += "inconclusive, %(doubtful)d of them with a failed check"
+    return TITLES[product] + text % counts
+
+
 def comparisons(seeds, products):
-    """Yields the RATIOS, and how much of the long gaps each release's status has shown."""
+    """Yields the RATIOS, and for each release the results of its checks and how much of the long
+    gaps its status has shown."""
     for other, name in RATIOS:
         if {"proconsul", other} <= set(products):
             ours, theirs = (sum(firsts(seeds, product, name)) for product in ("proconsul", other))
@@ -192,6 +207,7 @@ def comparisons(seeds, products):
             yield text
     for product in ("proconsul", "previous"):
         if product in products:
+            yield check_results(seeds, product)
             records = [seed.conclusive(product)[0].history for seed in seeds]
             alarms, length = map(sum, zip(*map(statuses.alarm_seconds, records)))
             text = "%s: the status was critical or unknown for %d of the %d s of long gaps"

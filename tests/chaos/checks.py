@@ -163,10 +163,9 @@ TIMED_CHECKS = (
 
 def evaluate(history):
     """Returns "passed", "failed" or "inconclusive", and the complaints. No stall excuses a lost
-    commit or a crash. A peer or the previous release is only "measured", because it has not made
-    this release's promises."""
+    commit or a crash. A peer is only "measured", because it has not made Proconsul's promises."""
     stall = next(stalls(history), None)
-    if history["product"] in ("previous", *PEERS):
+    if history["product"] in PEERS:
         return ("inconclusive", [stall]) if stall else ("measured", [])
     certain = [*check_durability(history), *check_crashes(history)]
     complaints = list(certain)

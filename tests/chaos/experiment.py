@@ -16,9 +16,10 @@ from changes import LOCAL_CLIENTS, ChangeInjector
 from etcd_site import EtcdDeployment
 from harness.database import EXPECTED, PGBOUNCER, RECOMMENDED, start_dnsmasq, start_pgbouncer
 from harness.patroni import require
+from harness.sources import is_proconsul
 from harness.topics import deployment, site_config
 from harness.topics.deployment import DECLARED, REGISTERED, Deployment, spawn_thread
-from injector import NEED_VOLUMES, EtcdInjector, Injector
+from injector import NEED_VOLUMES, EtcdInjector, Injector, preload_disk_shim
 from observer import SECOND_NAME, EtcdObserver, Observer
 
 RECOVERY_MIN, RECOVERY_MAX = 12, 100  # seconds after the last event
@@ -71,6 +72,10 @@ def start_site(job):
         site_config.secured_proconsul(site)
     if job.get("streaming_agent"):
         site_config.streaming_agent(site, job["streaming_agent"])
+    if schedules.has(schedule, "slow") and job["product"] not in history.PEERS:
+        for agent in site.agents.values():
+            if is_proconsul(agent.binary):  # Consul's streaming agent bypasses the C library.
+                preload_disk_shim(site, agent)
     for member in site.databases:
         member.consul_settings["register_service"] = not declared
     site.start_agents()

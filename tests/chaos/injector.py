@@ -1,6 +1,7 @@
 """Carries out the events of a schedule, each in its own thread, and records what it has done."""
 import contextlib
 import fcntl
+import itertools
 import os
 import shutil
 import signal
@@ -18,7 +19,7 @@ from harness.host import send_signal
 from harness.network import run
 from harness.patroni import require
 from harness.process import SANITIZER_STATUS
-from harness.topics import storage
+from harness.topics import shims, storage
 from harness.topics.deployment import (
     PROGRAMS,
     format_volume,
@@ -75,6 +76,17 @@ def powered_off(site, hosts):
     for host in hosts:
         mount_volume(host)
         site.boot(host)
+
+
+def preload_disk_shim(site, agent):
+    """Like shims.preload_disk, for an agent that runs as nobody and may also load libfaketime."""
+    library = site.install(shims.build("disk_shim.c", site.directory))
+    libraries = library + " " + agent.host.environment.get("LD_PRELOAD", "")
+    agent.preload(libraries, DISK_SHIM_FILE=agent.host.write("disk", ""))
+
+
+def has_disk_shim(agent):
+    return os.path.exists(agent.host.directory + "/disk")
 
 
 def fill_volume(host):
@@ -289,9 +301,18 @@ class Injector:
     snapshot = freeze
 
     def slow(self, event, hosts):
-        programs = event.get("syncs_of", ["agent"])
+        """strace stops a program at every system call, which stalls it on a busy machine. It is
+        therefore used only for the programs that do not load disk_shim.c."""
         with contextlib.ExitStack() as stack:
-            if pids := [pid for host in hosts for pid in host.pids(*programs)]:
+            pids = set()
+            for host, program in itertools.product(hosts, event.get("syncs_of", ["agent"])):
+                agent = self.site.agents[host]
+                if program == "agent" and has_disk_shim(agent):
+                    shims.set_disk(agent, "delay %d" % (1000 * event["sync_seconds"]))
+                    stack.callback(shims.set_disk, agent, None)
+                else:
+                    pids |= host.pids(program)
+            if pids:
                 tracer = storage.start_delaying_syncs(pids, event["sync_seconds"])
                 tracer.expect_exit(1)  # if the processes have ended before it could attach
                 stack.callback(tracer.stop)

@@ -146,7 +146,7 @@ def cut_off_application(seconds, *others, **options):
 def test_a_demoted_member_may_be_named_for_four_seconds_without_contact():
     assert_passes(cut_off_application(4))
     assert_fails(cut_off_application(4.25), "app named the demoted pg1 from 40.0 to 44.2 s")
-    assert checks.evaluate(cut_off_application(30, product="previous")) == ("measured", [])
+    assert checks.evaluate(cut_off_application(30, product="consul")) == ("measured", [])
 
 
 def test_only_an_unreachable_rest_api_excuses_the_name_of_a_demoted_member():
@@ -647,6 +647,21 @@ def test_the_seeds_that_cut_agents_off_have_their_own_totals(tmp_path):
     random, cut_off = "".join(campaign.totals(seeds, products)).split("Agents are cut off (1)")
     assert "| seconds with a wrong name | 0 | 0 | 0 |" in random
     assert "name: 2.0, against 20.0 (Previous release), a ratio of 0.10" in cut_off
+
+
+def test_the_previous_release_gets_the_same_checks_but_fails_no_seed(tmp_path):
+    products = ["proconsul", "previous"]
+    seed = campaign.Seed(tmp_path, 1, products)
+    add_run(seed, cut_off_application(4))
+    add_run(seed, cut_off_application(30, product="previous") | {"cpu_waits": [[10, 1.5]]})
+    add_run(seed, cut_off_application(30, product="previous"))
+    assert seed.result() == "passed"
+    assert "previous-2/picture.svg: failed\n    app named the demoted pg1" in seed.report()
+    totals = "".join(campaign.totals([seed], products))
+    assert "Proconsul: 1 runs passed the checks, 0 failed, and 0 were inconclusive" in totals
+    assert "release: 0 runs passed the checks, 1 failed, and 1 were inconclusive, 1 of" in totals
+    add_run(seed, cut_off_application(30))
+    assert seed.result() == "failed"
 
 
 def test_new_seeds_restart_some_killed_agents_and_leave_others_down():

@@ -17,9 +17,10 @@ DAY = 86400
 
 
 @functools.cache
-def build(name: str) -> str:
-    """Compiles the C file `name` in this directory, and returns the path of the library."""
-    directory = tempfile.mkdtemp(prefix="proconsul-shim-")
+def build(name: str, parent: str | None = None) -> str:
+    """Compiles the C file `name` in this directory, and returns the path of the library. It is in
+    a temporary directory below `parent`."""
+    directory = tempfile.mkdtemp(prefix="proconsul-shim-", dir=parent)
     atexit.register(shutil.rmtree, directory)
     library, source = directory + "/shim.so", pathlib.Path(__file__).with_name(name)
     subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-o", library, source, "-ldl"], check=True)

@@ -776,6 +776,27 @@ raft_index wal_first_within(struct wal *wal, raft_index last, uint64_t bytes)
     return first;
 }
 
+raft_index wal_split(struct wal *wal, raft_index index)
+{
+    struct wal_shared *shared = &wal->shared;
+    raft_index first = 0;
+
+    assert(wal->magic == WAL_MAGIC);
+    (void)pthread_mutex_lock(&shared->lock);
+    for (size_t i = 0; i < shared->segments.count && first == 0; i++) {
+        const struct wal_segment *segment = shared->segments.items[i];
+
+        if (segment->first > index) {
+            first = segment->first;
+        } else if (i + 1 == shared->segments.count && index < segment->first + segment->count) {
+            atomic_store(&shared->finished_id, segment->id);
+            (void)pthread_cond_signal(&shared->wake);
+        }
+    }
+    (void)pthread_mutex_unlock(&shared->lock);
+    return first;
+}
+
 int wal_trim(struct wal *wal, raft_index index, char *message)
 {
     struct wal_shared *shared = &wal->shared;

@@ -231,6 +231,12 @@ int wal_reset_closed(const struct wal_options *options, raft_index index, raft_t
  * I/O and cannot fail. */
 raft_index wal_first_within(struct wal *wal, raft_index last, uint64_t bytes);
 
+/* Returns the lowest index above `index` at which a segment begins, which wal_trim needs to drop
+ * entry `index`. Returns 0 if there is no such segment yet. Once that entry is durable, the call
+ * then makes the writer begin a new segment, which uses up the spare one. Call it again until it
+ * returns an index. Does no I/O and cannot fail. */
+raft_index wal_split(struct wal *wal, raft_index index);
+
 /* Drops the segments that contain only entries below `index`. An index beyond the end of the log is
  * treated as the end. The entries must be covered by wal_snapshot_synced (asserted); an in-memory
  * log only requires them to be applied. The writer thread deletes the files later and reports a

@@ -280,7 +280,8 @@ struct wal_shared {
     /* Counters that are read without the lock. */
     atomic_size_t pending_bytes;
     atomic_uint_fast64_t disk_bytes;
-    atomic_uint_fast64_t damaged_id; /* the last segment in which wal_verify found damage, or 0 */
+    atomic_uint_fast64_t damaged_id;  /* the last segment in which wal_verify found damage, or 0 */
+    atomic_uint_fast64_t finished_id; /* the last segment that wal_split has told to end, or 0 */
 };
 
 /* A batch: the queued writes that the writer thread writes together and makes durable with one

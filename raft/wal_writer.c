@@ -822,13 +822,15 @@ static int wal_writer_silence(struct wal *wal, uint64_t now_us, enum wal_progres
     return wal_writer_mark(wal);
 }
 
-/* Returns true if the current segment is damaged, and the writer can move on to the spare. */
-static bool wal_writer_leaves_damage(const struct wal *wal)
+/* Returns true if the current segment must end before it is full, because of damage or wal_split,
+ * and the writer can move on to the spare. */
+static bool wal_writer_leaves_segment(const struct wal *wal)
 {
     const struct wal_writer *writer = &wal->writer;
 
     return writer->spare_fd >= 0 && writer->current.count == 0 &&
-           writer->segment->id == atomic_load(&wal->shared.damaged_id);
+           (writer->segment->id == atomic_load(&wal->shared.damaged_id) ||
+            writer->segment->id == atomic_load(&wal->shared.finished_id));
 }
 
 /* Performs the writer's most urgent task. */
@@ -848,7 +850,7 @@ static int wal_writer_work(struct wal *wal, enum wal_progress *progress)
     if (wal_writer_restock_due(wal, now_us)) {
         return wal_writer_restock(wal, now_us);
     }
-    if (wal_writer_leaves_damage(wal)) {
+    if (wal_writer_leaves_segment(wal)) {
         int error;
 
         return wal_writer_roll(wal, 0, writer->message, &error);
@@ -915,7 +917,7 @@ static void wal_writer_sleep(struct wal *wal)
     bool due = false;
 
     (void)pthread_mutex_lock(&shared->lock);
-    while (!due && !shared->stop && !wal_writer_leaves_damage(wal) &&
+    while (!due && !shared->stop && !wal_writer_leaves_segment(wal) &&
            shared->trim_from == shared->trim_to &&
            (wal->writer.stuck || shared->queue.head == NULL)) {
         if (due_us == UINT64_MAX) {

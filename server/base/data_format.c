@@ -93,7 +93,7 @@ static int format_read(const char *data_dir, long *format, struct errmsg *err)
     buffer_append_char(&content, '\0');
     *format = content.failed ? 0 : strtol(content.data, NULL, 10);
     buffer_deinit(&content);
-    /* A damaged file names no format. The log's entries are checked too, and rewrite the file. */
+    /* A damaged file names no format. The log's entries are checked too. A rise rewrites it. */
     if (error == 0 && *format == 0) {
         *format = FEATURE_LEVEL_MIN;
     }
@@ -171,16 +171,10 @@ int data_format_check(const char *data_dir, struct errmsg *err)
 
     if (content != DATA_NONE && format < FEATURE_LEVEL_MIN) {
         return errmsg_set(err, -1,
-                          "%.200s has not reached feature level 6: run 0.7.0 without "
-                          "feature_level_max on all servers first; see docs/how-to/upgrade.md",
-                          data_dir);
-    }
-    /* Version 0.6.0 has level 6 too. It writes this file when it stops, and 0.7.0 removes it. */
-    if (format_dir_has(data_dir, "raft/applied-index")) {
-        return errmsg_set(err, -1,
-                          "%.200s was last used by version 0.6.0: upgrade all servers to 0.7.0 "
-                          "first; see docs/how-to/upgrade.md",
-                          data_dir);
+                          "%.200s has not reached feature level %d: upgrade all servers to 0.9.0 "
+                          "first, one release at a time, and run them without feature_level_max; "
+                          "see docs/how-to/upgrade.md",
+                          data_dir, FEATURE_LEVEL_MIN);
     }
     format_keep_consul_out(data_dir);
     if (content == DATA_NONE && format != FEATURE_LEVEL_MIN) {

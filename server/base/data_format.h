@@ -13,7 +13,7 @@
  * FEATURE_LEVEL_MIN. Also adds the file `mdb`, which makes Consul's servers refuse the directory
  * (Consul 1.8.7 and 1.16.4). Call it before anything else writes to the directory. Returns 0, or -1
  * with `err` set if the format cannot be read or written, if a Consul server has run there, or if
- * the directory belongs to a later version, to 0.6.0, or to a cluster below FEATURE_LEVEL_MIN. */
+ * the directory belongs to a later version, or to a cluster below FEATURE_LEVEL_MIN. */
 int data_format_check(const char *data_dir, struct errmsg *err);
 /* Queues a durable write of `level` to the file. The queue logs a failure. */
 void data_format_save(struct file_queue *queue, const char *data_dir, enum feature_level level);

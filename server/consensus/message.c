@@ -298,19 +298,17 @@ bool message_get_state_report(struct slice payload, struct message_state_report 
     report.mismatch = reader_u8(&reader) != 0;
     report.damage = reader_u8(&reader) != 0;
     report.unusable = reader_u8(&reader) != 0;
-    if (!reader_done(&reader)) {
-        report.conflict = reader_u8(&reader) != 0;
-        report.lost_writes = reader_u8(&reader) != 0;
-        report.cluster_id = reader_uuid(&reader);
-        report.position.last_index = reader_u64(&reader);
-        report.position.last_term = reader_u64(&reader);
-        report.position.may_campaign = reader_u8(&reader) != 0;
-        report.position.listening = reader_u8(&reader) != 0;
-        report.position.leader = reader_u64(&reader);
-        report.position.leader_term = reader_u64(&reader);
-        report.position.configuration_index = reader_u64(&reader);
-        report.certificate_invalid = reader_u8(&reader) != 0;
-    }
+    report.conflict = reader_u8(&reader) != 0;
+    report.lost_writes = reader_u8(&reader) != 0;
+    report.cluster_id = reader_uuid(&reader);
+    report.position.last_index = reader_u64(&reader);
+    report.position.last_term = reader_u64(&reader);
+    report.position.may_campaign = reader_u8(&reader) != 0;
+    report.position.listening = reader_u8(&reader) != 0;
+    report.position.leader = reader_u64(&reader);
+    report.position.leader_term = reader_u64(&reader);
+    report.position.configuration_index = reader_u64(&reader);
+    report.certificate_invalid = reader_u8(&reader) != 0;
     if (!reader.failed) {
         *out = report;
     }

@@ -12,7 +12,7 @@
  *
  * The readers of MESSAGE_PEER_STATUS, MESSAGE_VITALS, MESSAGE_STATE_REPORT, MESSAGE_PRIMARY,
  * MESSAGE_ACL and MESSAGE_SPACE ignore extra bytes, so a new fact about a server can be appended to
- * one of them. Version 0.8.0 allows that only for MESSAGE_STATE_REPORT and MESSAGE_ACL. */
+ * one of them. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -270,8 +270,7 @@ struct message_state_report {
     /* The sender needs a snapshot with at least this index, unless it is 0. */
     raft_index wanted_index;
     uint64_t limit_bytes; /* The size limit that the sender would choose for the state. */
-    bool mismatch, damage, unusable; /* As in struct consensus_vitals. */
-    /* Version 0.8.0 does not send the remaining members, which are then zero. */
+    bool mismatch, damage, unusable;                 /* As in struct consensus_vitals. */
     bool conflict, lost_writes, certificate_invalid; /* As in struct consensus_vitals. */
     struct uuid cluster_id; /* the cluster to which `position` refers, or zero if unknown */
     struct raft_position position;

@@ -52,7 +52,7 @@ function footer(view) {
 /** Draws the card. `site` is the site's status, or null if it was denied. `current` holds
  * [severity, summary, advice] for its problems, and `failing` the unexpected critical checks. */
 export function findingsCard(view, site, current, failing) {
-  const available = Boolean(site?.Problems);
+  const available = Boolean(site);
   const token = sessionStorage.getItem("token");
   if (latest.token !== token) latest = { token, dueMs: 0 };
   if (available && !latest.running && Date.now() >= latest.dueMs)
@@ -85,13 +85,7 @@ export function findingsCard(view, site, current, failing) {
       Boolean(latest.result?.Findings) &&
       rows.every(([severity]) => severity === "info") &&
       h("p", h("strong.passing", "The site is healthy.")),
-    !available &&
-      h(
-        "p",
-        site
-          ? "The server that responded runs an older version, and cannot show the status."
-          : "This token does not have permission to view the servers.",
-      ),
+    !available && h("p", "This token does not have permission to view the servers."),
     available && footer(view),
   );
 }

@@ -181,10 +181,7 @@ int tie_facts_read_mirror(struct store_txn *txn, const struct catalog_service *s
     out->api_port = reader_u16(&it);
     out->leader_key = reader_string(&it);
     out->member = reader_string(&it);
-    /* The facts of 0.8.0 end here, and a later version may append further fields. */
-    out->timeline = 0;
-    if (it.at < it.end) {
-        out->timeline = reader_u64(&it);
-    }
+    out->timeline = reader_u64(&it);
+    /* A later version may append further fields. */
     return it.failed ? STORE_ENOTFOUND : STORE_OK;
 }

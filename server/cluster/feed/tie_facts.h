@@ -41,9 +41,9 @@ struct tie_facts {
      */
     uint16_t api_port;
     struct slice leader_key, member;
-    /* The timeline in the holder's member key. It is 0 for any other member, if the key has none,
-     * and from a server of 0.8.0. The feed sends it with the next change of the tie or the service,
-     * which Patroni causes whenever it promotes or restarts PostgreSQL. */
+    /* The timeline in the holder's member key. It is 0 for any other member, and if the key has
+     * none. The feed sends it with the next change of the tie or the service, which Patroni causes
+     * whenever it promotes or restarts PostgreSQL. */
     uint64_t timeline;
 };
 

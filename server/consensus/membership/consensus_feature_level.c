@@ -49,7 +49,8 @@ static enum feature_level level_own(const struct consensus *consensus)
  */
 static bool level_awaits_replay(const struct consensus *consensus)
 {
-    return !consensus->feature_level.stored && consensus->rebuild.last_index > 0;
+    return consensus->feature_level.stored < FEATURE_LEVEL_REPLAY_MIN &&
+           consensus->rebuild.last_index > 0;
 }
 
 /* --- removed servers --- */
@@ -278,11 +279,17 @@ enum feature_level consensus_feature_level(struct consensus *consensus)
     if (level_is_final(consensus) || store_read_begin(consensus->store, &txn) != STORE_OK) {
         return levels->cluster;
     }
-    const int rc = feature_level_get(&txn, &stored);
+    int rc = feature_level_get(&txn, &stored);
 
+    if (rc == STORE_OK) {
+        rc = feature_level_rise_get(&txn, &levels->rise_index);
+    }
     store_read_end(&txn);
-    levels->stored |= rc == STORE_OK && stored >= FEATURE_LEVEL_MIN;
-    if (rc != STORE_OK || stored <= levels->cluster) {
+    if (rc != STORE_OK) {
+        return levels->cluster;
+    }
+    levels->stored = stored;
+    if (stored <= levels->cluster) {
         return levels->cluster;
     }
     levels->cluster = stored;
@@ -302,6 +309,7 @@ enum feature_level consensus_feature_level(struct consensus *consensus)
 void consensus_feature_level_open(struct consensus *consensus, const struct raft_state *state)
 {
     consensus->feature_level.cluster = FEATURE_LEVEL_MIN;
+    consensus->feature_level.stored = FEATURE_LEVEL_0_4;
     if (consensus_feature_level(consensus) >= FEATURE_LEVEL_MAX || state->configuration == NULL) {
         return;
     }
@@ -317,7 +325,7 @@ int consensus_feature_level_guard(const struct consensus *consensus, struct stor
 {
     bool needs_old_rules;
 
-    if (consensus->feature_level.stored) {
+    if (consensus->feature_level.stored >= FEATURE_LEVEL_REPLAY_MIN) {
         return STORE_OK;
     }
     const int rc =
@@ -439,7 +447,7 @@ void consensus_feature_level_start(struct consensus *consensus, struct buffer *o
         level = feature_level_higher(level_limit(consensus).level, FEATURE_LEVEL_MIN);
     }
     /* A log without a level accepts no writes of clients, so this command must precede them. */
-    if (level > consensus->feature_level.cluster || !consensus->feature_level.stored) {
+    if (level > consensus->feature_level.stored) {
         command_encode_state_limit(out, level, consensus_space_new_limit(consensus));
     }
 }

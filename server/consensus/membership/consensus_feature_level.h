@@ -11,11 +11,12 @@
 enum { CONSENSUS_OBSTACLE_BYTES = 512 };
 
 struct consensus_feature_levels {
-    /* The level in the store when it was last read, but at least FEATURE_LEVEL_MIN. */
-    enum feature_level cluster;
-    enum feature_level saved; /* the level that this server had applied before its start */
-    /* The store has reached FEATURE_LEVEL_MIN. That is not so for the first entries of a log. */
-    bool stored;
+    enum feature_level cluster; /* `stored`, but at least FEATURE_LEVEL_MIN */
+    enum feature_level saved;   /* the level that this server had applied before its start */
+    /* The level in the store when it was last read. It is below `cluster` while the first entries
+     * of a log are applied. */
+    enum feature_level stored;
+    raft_index rise_index; /* the result of feature_level_rise_get, read together with `stored` */
     bool proposing;
     /* The remaining fields are used only while `cluster` is below FEATURE_LEVEL_MAX. */
     struct raft_configuration configuration; /* the last one that was searched for removals */
@@ -23,8 +24,8 @@ struct consensus_feature_levels {
     char logged[CONSENSUS_OBSTACLE_BYTES]; /* the last logged reason why the level does not rise */
 };
 
-/* Ends the process if the command in `entry` needs the rules of a level below FEATURE_LEVEL_MIN in
- * the state of `txn`. Returns 0 or a store error. */
+/* Ends the process if the command in `entry` needs the rules of a level below
+ * FEATURE_LEVEL_REPLAY_MIN in the state of `txn`. Returns 0 or a store error. */
 int consensus_feature_level_guard(const struct consensus *consensus, struct store_txn *txn,
                                   const struct raft_entry *entry);
 /* Reads the level from the store, and the removed servers from data_dir. Call it before connecting
@@ -32,7 +33,8 @@ int consensus_feature_level_guard(const struct consensus *consensus, struct stor
 void consensus_feature_level_open(struct consensus *consensus, const struct raft_state *state);
 /* Returns whether the leader may append `command`, which must be valid. */
 bool consensus_feature_level_permits(struct consensus *consensus, struct slice command);
-/* Appends to `out` the command that raises the level, if it may rise now or none is stored. */
+/* Appends to `out` the command that raises the level, if it may rise now or the store has not
+ * reached FEATURE_LEVEL_MIN. */
 void consensus_feature_level_start(struct consensus *consensus, struct buffer *out);
 /* Runs periodically. Reads the level and, on the leader, raises it or logs why it cannot rise. */
 void consensus_feature_level_sweep(struct consensus *consensus);

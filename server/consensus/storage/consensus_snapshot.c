@@ -365,6 +365,73 @@ static void snapshot_trim_for_space(struct consensus *consensus)
     }
 }
 
+/* Returns the index at which the log must begin to have no entry of a lower feature level. Returns
+ * 0 if it has none, or if this server must not drop them yet. The need follows from the state and
+ * the log alone, so it outlasts a crash (docs/internals/feature-level.md). */
+static raft_index snapshot_level_start(struct consensus *consensus, uint64_t now_ms)
+{
+    const struct raft_configuration *configuration = raft_configuration(consensus->raft);
+    struct consensus_snapshots *snapshots = &consensus->snapshots;
+    const raft_index rise_index = consensus->feature_level.rise_index;
+
+    if (rise_index < wal_first_index(consensus->wal)) {
+        return 0;
+    }
+    /* All servers see the rise at the same moment. They act in the order of their IDs, so that the
+     * disks of a quorum are not busy together. */
+    if (snapshots->rise_due_ms == 0) {
+        snapshots->rise_due_ms = now_ms;
+        for (size_t i = 0; i < configuration->count; i++) {
+            if (configuration->servers[i].id < consensus->id) {
+                snapshots->rise_due_ms += CONSENSUS_SNAPSHOT_STAGGER_MS;
+            }
+        }
+    }
+    /* A leader that becomes short of space hands over, and this work is not worth an election. */
+    if (now_ms < snapshots->rise_due_ms || consensus->disk.stalled ||
+        !consensus_volume_has_slack(consensus)) {
+        return 0;
+    }
+    return wal_split(consensus->wal, rise_index);
+}
+
+/* Returns true if this server leads, and a running follower still lacks an entry below `first`. */
+static bool snapshot_follower_lacks(const struct consensus *consensus, raft_index first)
+{
+    const struct raft_configuration *configuration = raft_configuration(consensus->raft);
+
+    for (size_t i = 0; i < configuration->count && consensus->role == RAFT_LEADER; i++) {
+        const raft_id id = configuration->servers[i].id;
+        struct raft_progress progress;
+
+        if (consensus_peer_status_is_recent(consensus, consensus_peer_status_of(consensus, id)) &&
+            raft_progress(consensus->raft, id, consensus_now_ms(consensus), &progress) &&
+            progress.match_index + 1 < first) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Drops the entries below `first`, the result of snapshot_level_start, once a snapshot contains
+ * them. This takes precedence over trailing_logs. */
+static void snapshot_trim_for_level(struct consensus *consensus, raft_index first)
+{
+    char message[WAL_ERROR_BYTES_MAX];
+
+    if (first == 0 || consensus->snapshots.newest.index + 1 < first ||
+        consensus->apply.index + 1 < first || snapshot_follower_lacks(consensus, first)) {
+        return;
+    }
+    /* The trim fails only after a write error, which stops the server. */
+    if (raft_compact(consensus->raft, first - 1) == RAFT_OK &&
+        wal_trim(consensus->wal, first, message) == WAL_OK) {
+        log_write(LOG_INFO, SNAPSHOT_LOG,
+                  "dropped the log entries of lower feature levels: first_index=%llu",
+                  (unsigned long long)first);
+    }
+}
+
 static void snapshot_failed(struct consensus *consensus, const struct errmsg *err)
 {
     log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot take a snapshot, will retry: %s", err->text);
@@ -459,10 +526,13 @@ static bool snapshot_backs_off(const struct consensus *consensus, uint64_t now_m
             !consensus_volume_fits_snapshot(consensus, wal_disk_bytes(consensus->wal)));
 }
 
-/* Starts a snapshot if one is needed. Only an urgent one is taken before the interval ends. */
-static void snapshot_consider(struct consensus *consensus, uint64_t now_ms)
+/* Starts a snapshot if one is needed. A regular one waits until the interval ends. `level_start` is
+ * the result of snapshot_level_start. */
+static void snapshot_consider(struct consensus *consensus, raft_index level_start, uint64_t now_ms)
 {
     const bool interval_ended = now_ms >= consensus->snapshots.next_ms;
+    const bool follows_rise = consensus->snapshots.newest.index + 1 < level_start &&
+                              level_start <= consensus->apply.index + 1;
     struct snapshot_writer *writer;
     struct errmsg err;
 
@@ -473,7 +543,7 @@ static void snapshot_consider(struct consensus *consensus, uint64_t now_ms)
         return;
     }
     if (!(interval_ended && snapshot_is_due(consensus)) && !snapshot_is_urgent(consensus, now_ms) &&
-        !snapshot_repairs(consensus)) {
+        !snapshot_repairs(consensus) && !follows_rise) {
         return;
     }
     const struct raft_configuration *configuration =
@@ -802,12 +872,15 @@ void consensus_snapshot_tick(struct consensus *consensus, uint64_t now_ms)
         snapshot_start(consensus, SNAPSHOT_LOAD, NULL, NULL, &consensus->snapshots.load_waits,
                        NULL);
     }
+    const raft_index level_start = snapshot_level_start(consensus, now_ms);
+
     if (!consensus->apply.held && consensus_snapshot_is_usable(consensus)) {
+        snapshot_trim_for_level(consensus, level_start);
         snapshot_trim_for_space(consensus);
     }
     if (consensus->snapshots.work == NULL && !consensus->apply.held &&
         !consensus->compare.differs) {
-        snapshot_consider(consensus, now_ms);
+        snapshot_consider(consensus, level_start, now_ms);
     }
     snapshot_consider_verifying(consensus, now_ms);
     consensus_snapshot_send_tick(consensus);

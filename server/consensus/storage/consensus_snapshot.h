@@ -17,6 +17,8 @@ enum {
     CONSENSUS_SNAPSHOT_RETRY_MS = 5000,      /* delay before retrying a failed fetch or snapshot */
     CONSENSUS_SNAPSHOT_STALL_MS = 60 * 1000, /* A transfer without progress ends after this long. */
     CONSENSUS_SNAPSHOT_LOG_MS = 60 * 1000,   /* shortest interval between logged fetch failures */
+    /* After the feature level has risen, the servers take their snapshots this far apart. */
+    CONSENSUS_SNAPSHOT_STAGGER_MS = 2000,
     /* A new snapshot is postponed while the previous snapshot is more than this many times as large
      * as the Raft log. This avoids rewriting a large state to trim a small log. */
     CONSENSUS_SNAPSHOT_PER_LOG = 4,
@@ -62,6 +64,7 @@ struct consensus_snapshots {
     bool damaged;            /* the file of `newest` is damaged or missing */
     uint64_t alarm_until_ms; /* until when a damaged snapshot or log is reported */
     uint64_t compact_ms;     /* when the store last had few free pages, or was compacted */
+    uint64_t rise_due_ms;    /* when to drop the entries of lower feature levels, or 0 if unknown */
     uint64_t failed_ms;      /* when an attempt to take a snapshot last failed */
     uint64_t fetch_retry_ms; /* earliest time to fetch a snapshot again after a failure */
     uint64_t fetch_log_ms;   /* earliest time to log another failed fetch */

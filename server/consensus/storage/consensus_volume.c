@@ -148,6 +148,16 @@ bool consensus_volume_fits_state(const struct consensus *consensus)
     return consensus_volume_fits_snapshot(consensus, log_bytes + growth_bytes);
 }
 
+bool consensus_volume_has_slack(const struct consensus *consensus)
+{
+    const uint64_t extra_bytes =
+        consensus_volume_unit_bytes(consensus) + atomic_load(&consensus->volume.state_bytes);
+    const uint64_t low_bytes = VOLUME_LOW_UNITS * consensus_volume_unit_bytes(consensus);
+
+    return consensus_volume_fits_snapshot(consensus,
+                                          wal_disk_bytes(consensus->wal) + extra_bytes + low_bytes);
+}
+
 struct wal_allowance consensus_volume_on_allocate(void *context, uint64_t log_bytes)
 {
     struct consensus *consensus = context;

@@ -33,6 +33,9 @@ bool consensus_volume_is_short(const struct consensus *consensus);
 bool consensus_volume_fits_snapshot(const struct consensus *consensus, uint64_t log_bytes);
 /* Returns true if a trimmed log leaves space for a snapshot of the state, and for its successor. */
 bool consensus_volume_fits_state(const struct consensus *consensus);
+/* Returns true if an additional segment and an additional snapshot would neither make the volume
+ * short of space, nor make the log wait for a trim. Does no I/O. */
+bool consensus_volume_has_slack(const struct consensus *consensus);
 /* The callback for wal_options.on_allocate, with the consensus module as `context`. */
 struct wal_allowance consensus_volume_on_allocate(void *context, uint64_t log_bytes);
 

@@ -136,7 +136,6 @@ static bool period_follow(const struct period *period)
 bool server_periods_follow(struct server_report *report, struct slice leader_key,
                            const struct patroni_health *health)
 {
-    const enum feature_level level = consensus_feature_level(report->consensus);
     struct period period = {.report = report,
                             .leader_key = leader_key,
                             .health = health,
@@ -144,14 +143,12 @@ bool server_periods_follow(struct server_report *report, struct slice leader_key
     bool again = false;
 
     if (report->scan.view.outdated || report->config->disable_journal ||
-        leader_key.size >= JOURNAL_TEXT_BYTES_MAX || level < FEATURE_LEVEL_0_8 ||
+        leader_key.size >= JOURNAL_TEXT_BYTES_MAX ||
         !patroni_leader_key(leader_key, &(struct slice){0})) {
         return false;
     }
     for (; (int)period.problem < PATRONI_CRITICAL_PROBLEMS; period.problem++) {
-        if (period.problem == PATRONI_NO_COMMITS || level >= FEATURE_LEVEL_0_9) {
-            again |= period_follow(&period);
-        }
+        again |= period_follow(&period);
     }
     return again;
 }

@@ -41,8 +41,7 @@ void server_readers_propose(struct server_report *report, uint64_t elapsed_ms)
         return;
     }
     patroni_index_proposals(report->patroni, &commands);
-    if (commands.size > 0 && !commands.failed &&
-        consensus_feature_level(report->consensus) >= FEATURE_LEVEL_0_9) {
+    if (commands.size > 0 && !commands.failed) {
         report->readers.idle_ms = 0;
         for (struct reader it = reader_from(buffer_slice(&commands)); !reader_done(&it);) {
             report->readers.proposals++;

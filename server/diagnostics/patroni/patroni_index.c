@@ -128,9 +128,7 @@ static void index_remove(struct patroni_index *index, size_t position)
 
 static void index_restart_search(struct patroni_index *index, enum patroni_search_phase phase)
 {
-    index->search.phase = phase;
-    index->search.scopes = 0;
-    buffer_deinit(&index->search.from);
+    index->search_phase = phase;
     index->overflowed = false;
     index->changed = true;
 }
@@ -276,7 +274,7 @@ static bool index_touch(struct patroni_index *index, struct slice leader_key, bo
 
     if (entry != NULL) {
         entry_forget(index, entry);
-    } else if (creates && index->search.phase != SEARCH_UNUSED &&
+    } else if (creates && index->search_phase != SEARCH_UNUSED &&
                (index->count >= 2 * patroni_search_max(index) ||
                 patroni_index_add(index, leader_key) != STORE_OK)) {
         patroni_index_reset(index);
@@ -359,7 +357,7 @@ static void index_on_change(struct watch_observer *observer, enum store_topic to
 {
     struct patroni_index *index = CONTAINER_OF(observer, struct patroni_index, observer);
     /* An incomplete index cannot tell whether a change matters. */
-    bool touched = index->search.phase != SEARCH_DONE;
+    bool touched = index->search_phase != SEARCH_DONE;
 
     if (topic != STORE_TOPIC_KV && topic != STORE_TOPIC_SERVICE &&
         topic != STORE_TOPIC_SERVICE_TIE && topic != STORE_TOPIC_PATRONI) {
@@ -368,7 +366,7 @@ static void index_on_change(struct watch_observer *observer, enum store_topic to
     if (topic == STORE_TOPIC_PATRONI && key.size == 0) {
         patroni_index_reset(index);
         touched = true;
-    } else if (index->search.phase != SEARCH_UNUSED) {
+    } else if (index->search_phase != SEARCH_UNUSED) {
         touched |= index_touch_topic(index, topic, key);
     }
     if (touched) {
@@ -507,11 +505,11 @@ void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms)
     index_expire(index);
     /* The next scan reports an error. */
     if (patroni_index_follow_reload(index) != STORE_OK ||
-        (index->search.phase == SEARCH_DONE && index->current_count == index->count) ||
+        (index->search_phase == SEARCH_DONE && index->current_count == index->count) ||
         store_read_begin(index->store, &txn) != STORE_OK) {
         return;
     }
-    if (index->search.phase == SEARCH_DONE) {
+    if (index->search_phase == SEARCH_DONE) {
         index_sweep(index, &txn);
     } else {
         (void)patroni_search_step(index, &txn, &(size_t){0}); /* The next tick tries again. */

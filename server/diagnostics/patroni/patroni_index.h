@@ -43,10 +43,7 @@ struct patroni_entry {
 enum patroni_search_phase {
     SEARCH_UNUSED, /* Nobody has needed the index, and it is empty. */
     SEARCH_FORMER_PRIMARIES,
-    SEARCH_RECORDS, /* From FEATURE_LEVEL_0_9 on, this is the last part. */
-    SEARCH_LOCKS,
-    SEARCH_TIES,
-    SEARCH_NAMESPACE,
+    SEARCH_RECORDS,
     SEARCH_DONE,
 };
 
@@ -71,11 +68,7 @@ struct patroni_index {
     struct patroni_timers timers;
     bool proposing; /* An entry may have a proposal. */
     bool changed;   /* `version` must grow. */
-    struct {
-        enum patroni_search_phase phase;
-        struct buffer from; /* the key at which the phase continues */
-        size_t scopes;      /* the names that SEARCH_NAMESPACE has examined */
-    } search;
+    enum patroni_search_phase search_phase;
 };
 
 static inline struct slice patroni_entry_key(const struct patroni_entry *entry)

@@ -208,14 +208,14 @@ int patroni_scan_step(struct patroni_scan *scan, struct buffer *out, bool *done)
     scan->view.outdated = index->outdated;
     scan->view.disturbed_ms = index->disturbed_ms;
     scan->view.timers = index->timers;
-    while (rc == STORE_OK && index->search.phase != SEARCH_DONE &&
+    while (rc == STORE_OK && index->search_phase != SEARCH_DONE &&
            searched < PATRONI_STEP_RECORDS) {
         rc = patroni_search_step(index, &txn, &searched);
     }
     const size_t until = scan->records + PATRONI_STEP_RECORDS;
 
     scan->records += searched;
-    if (rc == STORE_OK && index->search.phase == SEARCH_DONE) {
+    if (rc == STORE_OK && index->search_phase == SEARCH_DONE) {
         rc = scan_advance(scan, &txn, until, out, done);
     }
     store_read_end(&txn);

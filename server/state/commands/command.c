@@ -331,6 +331,11 @@ static int apply_feature_level(struct apply *apply, const struct command *comman
     if (rc == 0) {
         rc = feature_level_raise(apply->txn, command->feature_level);
     }
+    /* The first level of a log is no rise, because only the founding commands precede it. */
+    if (rc == 0 && before > FEATURE_LEVEL_0_4 && command->feature_level > before &&
+        command->feature_level >= FEATURE_LEVEL_1_0) {
+        rc = feature_level_rise_set(apply->txn, apply->index - apply->offset);
+    }
     /* This level has new records for services and clusters that may exist already. */
     if (rc == 0 && before < FEATURE_LEVEL_0_9 && command->feature_level >= FEATURE_LEVEL_0_9) {
         rc = readers_rebuild(primary);
@@ -635,7 +640,7 @@ int command_needs_old_rules(struct store_txn *txn, struct slice bytes, bool *nee
     int rc = feature_level_get(txn, &level);
 
     *needs = false;
-    if (rc != STORE_OK || level >= FEATURE_LEVEL_MIN) {
+    if (rc != STORE_OK || level >= FEATURE_LEVEL_REPLAY_MIN) {
         return rc;
     }
     if ((rc = store_table_count(txn, STORE_SESSION, &sessions)) != STORE_OK ||

@@ -327,10 +327,10 @@ struct command_observer {
 int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct slice bytes,
                   const struct command_observer *observer, struct command_result *result);
 
-/* Sets `*needs` if the state in `txn` is below FEATURE_LEVEL_MIN, and the encoded command may have
- * had another effect under the rules of that level, which this version lacks. A site that 0.7.0 has
- * founded passes the lower levels in its first entries, and those do not need the old rules.
- * Returns 0 or a store error. */
+/* Sets `*needs` if the state in `txn` is below FEATURE_LEVEL_REPLAY_MIN, and the encoded command
+ * may have had another effect under the rules of that level, which this version lacks. A site that
+ * 0.7.0 has founded passes the lower levels in its first entries, and those do not need the old
+ * rules. Returns 0 or a store error. */
 int command_needs_old_rules(struct store_txn *txn, struct slice bytes, bool *needs);
 
 #endif

@@ -17,5 +17,10 @@ int feature_level_get(struct store_txn *txn, enum feature_level *out);
 /* Stores `level` if it is higher than the cluster's, so the level never falls. Returns 0 or a store
  * error. */
 int feature_level_raise(struct store_txn *txn, enum feature_level level);
+/* Gets the index of the log entry that last raised the level, or 0 if none is recorded. The entries
+ * up to that one need the rules of a lower level. Returns 0 or a store error. */
+int feature_level_rise_get(struct store_txn *txn, uint64_t *log_index);
+/* Records that index. It needs FEATURE_LEVEL_1_0. Returns 0 or a store error. */
+int feature_level_rise_set(struct store_txn *txn, uint64_t log_index);
 
 #endif

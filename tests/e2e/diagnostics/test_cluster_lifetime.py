@@ -2,7 +2,7 @@
 that a renamed member is no former primary. test_maintenance_patroni.py uses real Patroni."""
 import pytest
 
-from harness import Site, wait_for
+from harness import Site
 from harness.topics.patroni_records import LEADER, MemberRecords, clusters, wait_ties
 from harness.topics.releases import former
 
@@ -105,45 +105,13 @@ def test_a_former_primary_is_forgotten_once_a_successor_has_its_address(server):
     assert "pg1 was dismissed, because pg9 runs at its address" in history
 
 
-def test_a_restore_finds_the_clusters_that_were_stopped_before_the_upgrade(server, tmp_path):
+@pytest.mark.deep
+def test_a_restore_finds_the_stopped_clusters_in_a_backup_from_level_7(server, tmp_path):
     backup = str(tmp_path / "backup")
-    with Site(1, {"feature_level_max": 7}) as site:
+    with Site(1, {"feature_level_max": 7}, binary=former()) as site:
         old_server = site.servers[0]
         wait_ties(old_server)
         stop(bootstrap(old_server, "stopped", namespace="postgresql-common"))
         assert old_server.cli("snapshot", "save", backup).returncode == 0
     assert server.cli("snapshot", "restore", backup).returncode == 0
     assert clusters(server)["postgresql-common/stopped/leader"]["Status"] == "no-primary"
-
-
-@pytest.mark.deep
-def test_the_records_begin_when_the_last_server_is_upgraded():
-    site = Site(3)
-    current = site.binary
-    for one in site.servers[1:]:
-        one.binary = former()
-    with site:
-        server = site.servers[0]
-        wait_ties(server)
-        bootstrap(server, "idle")
-        stop(bootstrap(server, "stopped", namespace="postgresql-common"))
-        removed = bootstrap(server, "removed")
-        removed.expire()
-        remove_keys(removed)
-
-        def expect(*prefixes):
-            for one in site.servers:
-                path = "/v1/operator/patroni?stale"
-                wait_for(
-                    "the clusters on " + one.name,
-                    lambda: [cluster["LeaderKey"] for cluster in one.get_json(path)]
-                    == [prefix + "/leader" for prefix in prefixes],
-                )
-
-        expect("service/idle", "service/removed")
-        for one in site.servers[1:]:
-            one.stop()
-            one.binary = current
-            one.start()
-            site.wait_leader()
-        expect("postgresql-common/stopped", "service/idle")

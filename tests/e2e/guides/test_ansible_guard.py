@@ -60,11 +60,13 @@ def levels(site):
 
 def test_upgrade_a_site_of_the_last_release_and_go_back():
     with ManagedSite() as site:
-        old = site.site.dir + "/former.deb"
+        old, final = site.site.dir + "/former.deb", site.site.dir + "/final.deb"
         site.app.run(
             f"""dpkg-deb -R proconsul_*.deb former
+            sed -i 's/^Version: .*/Version: 1.0.0/' former/DEBIAN/control
+            dpkg-deb -Znone -b former {final}
             install -s {site.program(former())} former/usr/bin/proconsul
-            sed -i 's/^Version: .*/Version: 0.8.0~former/' former/DEBIAN/control
+            sed -i 's/^Version: .*/Version: 0.9.0~former/' former/DEBIAN/control
             dpkg-deb -Znone -b former {old}"""
         )
         for host in site.running:
@@ -75,21 +77,24 @@ def test_upgrade_a_site_of_the_last_release_and_go_back():
             site.install(host)
         site.wait_servers()
         old_programs = programs(site)
-        assert all((host.config_dir / "since-0.8.hcl").exists() for host in site.running)
         with site.writing(pooled=False):
             site.app.run("dpkg -i proconsul_*.deb")
             site.play()
             new_programs = programs(site)
             assert len(new_programs - old_programs) == len(new_programs) == 1
             assert levels(site) == {OLD_LEVEL}
-            assert not any((host.config_dir / "since-0.8.hcl").exists() for host in site.running)
 
             site.app.configure("own.hcl", "a_later_setting = true\n")
-            assert "0.8.0~former rejects this host's files" in refusal(site, use_package(old))
+            assert "0.9.0~former rejects this host's files" in refusal(site, use_package(old))
             (site.app.config_dir / "own.hcl").unlink()
             site.play(use_package(old))
             assert programs(site) == old_programs
             assert not changed_hosts(site.play(FILES_ONLY))
+
+            server, set_format = site.of("server")[-1], "echo %d >/var/lib/proconsul/format"
+            server.run(set_format % (OLD_LEVEL - 1))
+            assert "First deploy the release before it" in refusal(site, use_package(final))
+            server.run(set_format % OLD_LEVEL)
 
             (site.path / "local/servers.hcl").write_text(SERVERS)
             site.play()

@@ -334,21 +334,16 @@ def test_levels_outlast_an_election_and_a_restart_and_return_after_a_restore():
 
 
 @pytest.mark.deep
-def test_the_rule_begins_with_its_feature_level_and_former_agents_agree():
-    with Site(1, {"feature_level_max": 7}) as site:
+def test_agents_of_the_last_release_agree():
+    with Site(1) as site:
         server, agent = site.servers[0], site.add_agent()
         agent.binary = former()
         agent.start()
         wait_ties(server)
         cluster = Cluster(server, "shop")
         prepare_all_ways(cluster)
-        cluster.diverge(cluster.replicas[1])
         assert_all_ways_agree(agent, cluster, cluster.replicas)
-
-        server.stop()
-        server.extra["feature_level_max"] = 8
-        server.start()
-        site.wait_leader()
+        cluster.diverge(cluster.replicas[1])
         assert_all_ways_agree(agent, cluster, cluster.replicas[:1])
 
 

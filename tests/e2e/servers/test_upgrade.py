@@ -1,16 +1,19 @@
 """Tests the upgrade and downgrade paths in docs/how-to/upgrade.md, with this version and the last
 release in one cluster."""
+import contextlib
 import functools
+import io
 import pathlib
 import re
 import shutil
+import tarfile
 import uuid
 
 import dns.exception
 import pytest
 
 from harness import BINARY, SERVER_PORT, Site, wait_for
-from harness.topics.patroni_records import MemberRecords
+from harness.topics.patroni_records import MemberRecords, clusters
 from harness.topics.raft import DELEGATES, RETURNS, take_snapshot
 from harness.topics.releases import NEW_LEVEL, OLD_LEVEL, data_format, former
 from harness.topics.storage import TEXT, flip_in_memory
@@ -262,29 +265,150 @@ def test_the_last_old_server_can_return_after_autopilot_has_removed_it():
         wait_raised(cluster.servers)
 
 
-@pytest.mark.parametrize("first_level", [6, OLD_LEVEL])
-def test_a_young_cluster_is_upgraded_and_replayed_without_a_snapshot(first_level):
-    """The last release starts at level 6 if a server is late. The last server returns empty, and
-    receives that log."""
+def state_of(server):
+    """Returns the snapshot in a backup of the server's own state. Equal states have equal bytes."""
+    backup = server.request("GET", "/v1/snapshot?stale")[2]
+    with tarfile.open(fileobj=io.BytesIO(backup)) as archive:
+        return archive.extractfile("state.bin").read()
+
+
+def wait_identical(servers):
+    wait_for("identical states", lambda: len({state_of(server) for server in servers}) == 1)
+
+
+def write_history(server, scope):
+    """Leaves a former primary whose successor has come and gone. Only the rules of level 8 and
+    later forget it."""
+    old, new = MemberRecords(server, scope, 1, "primary"), MemberRecords(server, scope, 2)
+    old.lead()
+    old.expire()
+    new.lead()
+    old.name = "pg9"
+    old.start("replica")
+    old.expire()
+    assert accepts_unusual_writes(server)
+
+
+def has_former_primary(server, scope):
+    return bool(clusters(server)["service/%s/leader" % scope]["FormerPrimaries"])
+
+
+@pytest.mark.parametrize("first_level", [6, 7, OLD_LEVEL])
+def test_each_entry_of_the_last_release_is_applied_under_the_rules_of_its_level(first_level):
+    """The last release starts at level 6 if a server is late, and at level 7 if it was upgraded.
+    One server replays its own log, and one returns empty and receives the log of an old leader."""
     with Site(3, {**CALM, "feature_level_max": first_level}, binary=former()) as cluster:
-        *others, last = cluster.servers
-        last.store("early", "value")
+        old, replaying, empty = cluster.servers
+        write_history(old, "early")
         cluster.extra = CALM
         for server in cluster.servers:
             restart(server, former())
         wait_for("the level", lambda: {data_format(s) for s in cluster.servers} == {OLD_LEVEL})
-        session = lock(last)
+        write_history(old, "late")
+        session = lock(old)
+
+        restart(replaying, BINARY)
+        wait_for("an old leader", functools.partial(hand_over_to, cluster, old))
+        empty.stop()
+        erase(empty)
+        restart(empty, BINARY)
+        wait_identical(cluster.servers)
+        assert not any(re.search("snapshot|differ", server.log()) for server in cluster.servers)
+
+        restart(old, BINARY)
+        wait_raised(cluster.servers)
+        assert has_former_primary(old, "early") == (first_level < OLD_LEVEL)
+        assert not has_former_primary(old, "late")
+        assert empty.get_json("/v1/kv/leader?stale")[0]["Session"] == session
+
+
+def test_a_snapshot_from_a_lower_level_is_continued_under_its_rules():
+    """One server receives such a snapshot from an old leader, and one loads its own."""
+    cluster = Site(3, {**CALM, **SHORT_LOG}, binary=former())
+    *others, last = cluster.servers
+    last.extra = {"feature_level_max": 7}
+    with cluster:
+        cluster.wait_members()
         for server in others:
-            server.stop()
-            restart(server, BINARY)
-            cluster.wait_equal()
+            take_snapshot(server)
+        cluster.extra = CALM
+        for server in others:
+            assert server.reload()[0] == 200
+        write_history(last, "early")
+        restart(last, former())
+        wait_for("the level", lambda: {data_format(s) for s in cluster.servers} == {OLD_LEVEL})
+
         last.stop()
         erase(last)
         restart(last, BINARY)
+        assert "snapshot installed" in recent_log(last)
+        wait_identical(cluster.servers)
+        restart(others[0], BINARY)
+        assert "loading the state" in recent_log(others[0])
+        wait_identical(cluster.servers)
+        assert has_former_primary(last, "early")
+
+
+@pytest.mark.parametrize("first_level", [7, OLD_LEVEL])
+def test_all_servers_are_upgraded_at_once_and_an_earlier_backup_restores(first_level):
+    with Site(3, {**CALM, "feature_level_max": first_level}, binary=former()) as cluster:
+        one = cluster.servers[0]
+        write_history(one, "early")
+        session = lock(one)
+        one.store("key", "saved")
+        backup = one.request("GET", "/v1/snapshot")[2]
+        cluster.extra = CALM
+        if first_level < OLD_LEVEL:
+            one.stop()
+            assert "upgrade all servers to 0.9.0" in refusal(one, BINARY)
+            for server in cluster.servers:
+                restart(server, former())
+            wait_for("the level", lambda: {data_format(s) for s in cluster.servers} == {OLD_LEVEL})
+        for server in cluster.servers:
+            server.kill()
+        for server in cluster.servers:
+            server.binary = BINARY
+            server.start()
         wait_raised(cluster.servers)
-        cluster.wait_equal()
-        assert last.get_json("/v1/kv/leader?stale")[0]["Session"] == session
-        assert not any("snapshot taken" in server.log() for server in cluster.servers)
+        assert has_former_primary(one, "early") == (first_level < OLD_LEVEL)
+
+        one.store("key", "changed")
+        assert one.request("PUT", "/v1/snapshot", backup)[0] == 200
+        assert one.request("GET", "/v1/kv/key?raw")[2] == b"saved"
+        assert one.get_json("/v1/kv/leader")[0]["Session"] == session
+        wait_identical(cluster.servers)
+
+
+@pytest.mark.parametrize("old_count", [1, 2])
+def test_both_versions_found_a_site_together(old_count):
+    cluster = Site(3, CALM)
+    for server in cluster.servers[:old_count]:
+        server.binary = former()
+    with cluster:
+        cluster.wait_members()
+        wait_for("the level", lambda: {data_format(s) for s in cluster.servers} == {OLD_LEVEL})
+        write_history(cluster.servers[-1], "pg")
+        wait_identical(cluster.servers)
+
+
+def test_a_new_leader_raises_a_site_that_the_last_release_is_founding_at_a_lower_level():
+    """The setting prolongs the moment in which a server is late."""
+    cluster = Site(3, CALM)
+    *others, new = cluster.servers
+    with contextlib.closing(cluster):
+        for server in others:
+            server.binary = former()
+            server.extra = {"feature_level_max": 6, "bootstrap_expect": 2}
+            server.start()
+        others[0].store("key", "value")
+        new.extra = {"bootstrap_expect": 2}
+        new.start()
+        wait_for("its vote", lambda: new.name in voters(others[0]), 90)
+        write_history(others[0], "early")
+        assert data_format(others[0]) == 6
+        wait_for("its leadership", functools.partial(hand_over_to, cluster, new))
+        wait_for("the level", lambda: {data_format(s) for s in cluster.servers} == {OLD_LEVEL})
+        wait_identical(cluster.servers)
 
 
 def test_an_older_release_can_join_a_cluster_that_this_version_has_started():
@@ -475,8 +599,8 @@ def test_a_backup_with_ties_can_be_restored_beside_an_older_server():
     "content, message",
     [
         ("99\n", "written by a later version"),
-        ("5\n", "has not reached feature level 6"),
-        (None, "has not reached feature level 6"),
+        ("7\n", "has not reached feature level 8: upgrade all servers to 0.9.0"),
+        (None, "has not reached feature level 8"),
     ],
 )
 def test_the_data_dir_of_an_unsupported_version_is_refused_and_left_unchanged(content, message):

@@ -287,8 +287,8 @@ def test_a_directory_without_a_description_is_refused(example):
     assert example.refuse("create -server s1=10.0.0.1")
 
 
-def test_a_file_that_only_the_last_release_generates_is_deleted(example):
-    name, text = "hosts/db-12/since-0.8.hcl", "dns_config { resolve_host_names = true }\n"
+def test_a_file_that_is_no_longer_generated_is_deleted(example):
+    name, text = "hosts/db-12/obsolete.hcl", "dns_config { resolve_host_names = true }\n"
     checksums = json.loads(example.read("checksums.json"))
     checksums[name] = hashlib.sha256(text.encode()).hexdigest()
     example.write("checksums.json", json.dumps(checksums))

@@ -11,7 +11,7 @@ from harness.agent import Agent
 from harness.sources import ROOT
 
 LAST_RELEASE = pathlib.Path(ROOT, "tests", "last-release").read_text().strip()  # a commit id
-OLD_LEVEL, NEW_LEVEL = 7, 8
+OLD_LEVEL, NEW_LEVEL = 8, 9
 
 
 @functools.cache

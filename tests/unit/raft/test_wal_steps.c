@@ -273,6 +273,34 @@ static void test_the_mark_is_synced_before_a_segment_follows_it(void **state)
     test_log_close(&log);
 }
 
+static void test_a_split_lets_a_trim_drop_the_entries_of_an_unfinished_segment(void **state)
+{
+    (void)state;
+    struct test_log log;
+    init(&log);
+    test_log_open_ok(&log);
+    assert_int_equal(test_log_write(&log, 0, 1, 3, 1), WAL_OK);
+    /* A segment that began now would still receive the entry. */
+    assert_int_equal(wal_split(log.wal, 2), 0);
+    (void)run(&log);
+    assert_int_equal(test_segment_count(), 1);
+
+    assert_int_equal(wal_split(log.wal, 2), 0);
+    (void)run(&log);
+    assert_int_equal(wal_split(log.wal, 2), 4);
+    (void)run(&log);
+    assert_int_equal(test_segment_count(), 2);
+
+    assert_int_equal(test_log_trim(&log, 4), WAL_OK);
+    (void)run(&log);
+    test_log_close(&log);
+    init(&log);
+    test_log_open_ok(&log);
+    assert_int_equal(log.state.first_index, 4);
+    assert_int_equal(log.state.last_index, 3);
+    test_log_close(&log);
+}
+
 /* A process may be killed between renaming a segment and syncing the directory. A later power
  * failure could then undo the rename, which would lose everything written to that segment. Opening
  * the log must therefore sync the directory. */
@@ -654,6 +682,7 @@ int main(int argc, char **argv)
         TEST(test_an_idle_log_with_a_zeroed_tail_is_refused),
         TEST(test_a_busy_log_with_a_zeroed_tail_is_refused),
         TEST(test_the_mark_is_synced_before_a_segment_follows_it),
+        TEST(test_a_split_lets_a_trim_drop_the_entries_of_an_unfinished_segment),
         TEST(test_file_names_are_synced_before_the_log_continues),
         TEST(test_a_full_disk_is_tried_again_when_due),
         TEST(test_a_log_that_may_not_grow_waits_for_a_trim),

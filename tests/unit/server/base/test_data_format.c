@@ -26,10 +26,10 @@ static void consul_is_kept_out_of_the_directories_that_proconsul_accepts(void **
         bool guarded;
     } cases[] = {
         {"new", "true", NULL, true},
-        {"of 0.7.0", "echo 6 >format; touch raft/1.wal", NULL, true},
-        {"below level 6", "echo 5 >format; touch raft/1.wal", "run 0.7.0", false},
-        {"of 0.6.0", "echo 6 >format; touch raft/1.wal raft/applied-index", "to 0.7.0", false},
-        {"the file cannot be written", "echo 6 >format; touch raft/1.wal; mkdir mdb.tmp", NULL,
+        {"of 0.9.0", "echo 8 >format; touch raft/1.wal", NULL, true},
+        {"below level 8", "echo 7 >format; touch raft/1.wal", "to 0.9.0", false},
+        {"below level 8, without a log", "echo 6 >format", NULL, true},
+        {"the file cannot be written", "echo 8 >format; touch raft/1.wal; mkdir mdb.tmp", NULL,
          false},
         {"Consul's", "touch raft/raft.db", foreign, false},
         {"Consul's with its WAL", "mkdir raft/wal; touch raft/wal/wal-meta.db raft/wal/1.wal",

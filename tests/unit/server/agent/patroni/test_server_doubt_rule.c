@@ -239,7 +239,7 @@ static const struct step stories[] = {
 
     {"a promotion by hand does not omit the holder", false, "h1 m m", "z1 n2 -", "..."},
     {"neither does a replica that has diverged", false, "h1 m m", "p1 r2 -", ".x."},
-    {"a server of 0.8.0 sends no timeline", false, "h m m", "p3 r3 -", "+xx"},
+    {"the servers report no timeline", false, "h m m", "p3 r3 -", "+xx"},
 };
 
 static void an_agent_in_doubt_does_not_forget_what_it_knew(void **state)

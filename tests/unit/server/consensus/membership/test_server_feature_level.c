@@ -221,6 +221,34 @@ static void an_operator_can_stop_a_removed_server_from_counting(void **state)
     cluster_free(cluster);
 }
 
+static bool no_log_has_entries_from_before_the_rise(struct cluster *cluster)
+{
+    for (int i = 0; i < 3; i++) {
+        const struct consensus *consensus = cluster->servers[i].consensus;
+        const raft_index rise_index = consensus->feature_level.rise_index;
+
+        if (rise_index == 0 || wal_first_index(consensus->wal) <= rise_index) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* tests/e2e/servers/test_level_rise.py adds crashes, full disks and a follower that is behind. */
+static void the_entries_of_the_lower_level_are_dropped_after_a_rise(void **state)
+{
+    struct cluster *cluster = cluster_new_held();
+
+    (void)state;
+    for (int i = 0; i < 3; i++) {
+        cluster->servers[i].consensus->snapshots.rise_due_ms = 1; /* This skips the stagger. */
+    }
+    cluster->servers[2].consensus->options.feature_level_max = 0;
+    cluster_wait(cluster, no_log_has_entries_from_before_the_rise);
+    cluster_fill(cluster);
+    cluster_free(cluster);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -230,6 +258,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_command_is_refused_until_the_cluster_has_its_level),
         cmocka_unit_test(a_removed_server_counts_across_restarts_until_a_day_has_passed),
         cmocka_unit_test(an_operator_can_stop_a_removed_server_from_counting),
+        cmocka_unit_test(the_entries_of_the_lower_level_are_dropped_after_a_rise),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

@@ -49,13 +49,9 @@ static void site_open(struct site *site, size_t clusters_max)
     fixture_open(&site->fixture);
     assert_int_equal(watch_table_new(&site->watches), 0);
     site->index = patroni_index_new(site->fixture.store, site->watches, &site->dns, clusters_max);
-    command_encode_primary_switch(&site->command, true);
-    apply(site);
-}
-
-static void site_upgrade(struct site *site)
-{
     command_encode_feature_level(&site->command, FEATURE_LEVEL_MAX);
+    apply(site);
+    command_encode_primary_switch(&site->command, true);
     apply(site);
 }
 
@@ -315,11 +311,7 @@ static void follow_changes(uint64_t seed, const struct caller *caller)
         const uint64_t previous = version;
 
         assert_int_equal(watch_add_key(site.watches, &watch, STORE_TOPIC_PATRONI, SLICE_EMPTY), 0);
-        if (step == 50) {
-            site_upgrade(&site);
-        } else {
-            change_something(&site, &random);
-        }
+        change_something(&site, &random);
         const bool woken = watch_table_count(site.watches) == 0;
 
         watch_remove(site.watches, &watch);
@@ -400,7 +392,6 @@ static void only_a_changed_cluster_is_evaluated_again(void **state)
 
     (void)state;
     site_open(&site, PATRONI_CLUSTERS_MAX);
-    site_upgrade(&site);
     for (unsigned i = 0; i < CLUSTERS; i++) {
         create(&site, i);
     }
@@ -428,7 +419,6 @@ static void pages_are_in_the_order_of_keys_or_of_statuses(void **state)
 
     (void)state;
     site_open(&site, PATRONI_CLUSTERS_MAX);
-    site_upgrade(&site);
     for (unsigned i = 0; i < ARRAY_COUNT(actors); i++) {
         actors[i] = create(&site, i);
     }
@@ -454,7 +444,6 @@ static void a_full_index_admits_former_primaries_and_refills(void **state)
 
     (void)state;
     site_open(&site, 2);
-    site_upgrade(&site);
     const struct patroni_scan scan = {.index = site.index};
     const struct actor first = actor_of("other", 0, 0);
 
@@ -519,7 +508,6 @@ static void expect_verdict(struct site *site, const char *expected)
 static struct actor open_healthy(struct site *site)
 {
     site_open(site, PATRONI_CLUSTERS_MAX);
-    site_upgrade(site);
     const struct actor actor = create(site, 0);
 
     report(site, &actor, "primary");

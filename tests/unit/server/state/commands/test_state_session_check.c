@@ -32,7 +32,7 @@ static bool follows(const char *definition, struct slice name)
     return passes;
 }
 
-/* Version 0.8.0 reads the definition with jansson, and shares the log during an upgrade. */
+/* Version 0.8.0 read the definition with jansson, and a log can still have its entries. */
 static void the_name_is_decoded_as_jansson_decodes_it(void **state)
 {
     static const struct {

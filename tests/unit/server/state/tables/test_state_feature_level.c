@@ -53,6 +53,39 @@ static void the_level_rises_and_never_falls(void **state)
     fixture_close(&fixture);
 }
 
+/* Version 0.9.0 records no index, and must reach the same state. */
+static void only_a_rise_to_level_9_or_higher_records_its_index(void **state)
+{
+    static const struct {
+        enum feature_level levels[3]; /* of the entries 1 to 3 */
+        uint64_t rise_index;
+    } cases[] = {
+        {{FEATURE_LEVEL_0_6, FEATURE_LEVEL_0_8, FEATURE_LEVEL_0_9}, 0},
+        {{FEATURE_LEVEL_1_0, FEATURE_LEVEL_1_0, FEATURE_LEVEL_1_0}, 0},
+        {{FEATURE_LEVEL_0_9, FEATURE_LEVEL_1_0, FEATURE_LEVEL_1_0}, 2},
+        {{FEATURE_LEVEL_0_6, FEATURE_LEVEL_1_0, FEATURE_LEVEL_0_9}, 2},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        struct buffer command = {0};
+        struct fixture fixture;
+        struct store_txn txn;
+        uint64_t rise_index;
+
+        fixture_open(&fixture);
+        for (uint64_t index = 1; index <= 3; index++) {
+            command_encode_feature_level(&command, cases[i].levels[index - 1]);
+            apply(&fixture, index, &command);
+        }
+        assert_int_equal(store_read_begin(fixture.store, &txn), 0);
+        assert_int_equal(feature_level_rise_get(&txn, &rise_index), 0);
+        store_read_end(&txn);
+        assert_int_equal(rise_index, cases[i].rise_index);
+        fixture_close(&fixture);
+    }
+}
+
 static void the_version_of_a_command_gives_the_level_that_it_needs(void **state)
 {
     static const struct {
@@ -202,7 +235,7 @@ static void level_5_is_replayed_until_its_rules_could_differ(void **state)
         encode_put(&command, SLICE_EMPTY);
         assert_true(needs_old_rules(&fixture, &command));
 
-        command_encode_feature_level(&command, FEATURE_LEVEL_MIN);
+        command_encode_feature_level(&command, FEATURE_LEVEL_REPLAY_MIN);
         apply(&fixture, ++index, &command);
         encode_session(&command);
         assert_false(needs_old_rules(&fixture, &command));
@@ -214,6 +247,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_level_rises_and_never_falls),
+        cmocka_unit_test(only_a_rise_to_level_9_or_higher_records_its_index),
         cmocka_unit_test(the_version_of_a_command_gives_the_level_that_it_needs),
         cmocka_unit_test(a_command_for_an_unsupported_level_is_invalid),
         cmocka_unit_test(a_log_without_a_level_may_only_found_the_cluster),

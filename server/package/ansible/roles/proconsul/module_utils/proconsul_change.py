@@ -13,15 +13,13 @@ from ansible.module_utils.proconsul import CONFIG_DIR, SERVICE, Failure, NotRead
 LOCK = "/run/proconsul-role.lock"
 # This file exists while the agent has not applied its files. systemd deletes it at a restart.
 UNAPPLIED = pathlib.Path("/run/proconsul/unapplied")
-# These generated files are deleted if the site directory no longer has them. Only version 0.8.0
-# generates the last one.
+# These generated files are deleted if the site directory no longer has them.
 OPTIONAL_FILES = (
     "server.hcl",
     "ca-key.pem",
     "user-[123]-*.hcl",
     "coordinator.hcl",
     "replica-ports.hcl",
-    "since-0.8.hcl",
 )
 
 

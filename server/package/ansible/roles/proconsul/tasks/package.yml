@@ -7,8 +7,8 @@
   register: proconsul_copied
 
 # This task ends on all hosts before any of them installs the package.
-- name: Check that the host can use an older package
-  proconsul_downgrade:
+- name: Check that the host can use this version
+  proconsul_version:
   when: not (ansible_check_mode and proconsul_copied is changed)
 
 - name: Install the copy

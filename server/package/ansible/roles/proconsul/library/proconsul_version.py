@@ -1,6 +1,6 @@
 #!/usr/bin/python
-"""Fails if the copy of the package is older than the installed one, and its program could not use
-this host's data or files. Changes nothing."""
+"""Fails if the program in the copy of the package could not use this host's data or files. Changes
+nothing, so the installed version keeps serving."""
 import pathlib
 import re
 import tempfile
@@ -9,8 +9,9 @@ from ansible.module_utils import proconsul, proconsul_package
 from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.proconsul import CONFIG_DIR
 
-# The highest feature level of each release. A site cannot go back to a release before these.
-LEVELS = {"0.8": 7, "0.9": 8}
+# The feature levels that each release supports. A site cannot go back to a release before these.
+LOWEST_LEVELS = {"1.0": 8}
+HIGHEST_LEVELS = {"0.9": 8, "1.0": 9}
 
 
 def feature_level():
@@ -22,13 +23,18 @@ def feature_level():
     return int(path.read_text("utf-8"))
 
 
-def check_level(module, version):
-    level = feature_level()
-    if level > LEVELS.get(".".join(version.split(".")[:2]), 0):
-        module.fail_json(
-            msg="Version %s cannot use this server's data, which has feature level %d. Set "
-            "proconsul_package to a newer package. See docs/how-to/upgrade.md." % (version, level)
-        )
+def check_level(module, version, older):
+    level, release = feature_level(), ".".join(version.split(".")[:2])
+    if older and level > HIGHEST_LEVELS.get(release, 0):
+        advice = "Set proconsul_package to a newer package"
+    elif 0 < level < LOWEST_LEVELS.get(release, 0):
+        advice = "First deploy the release before it, without feature_level_max"
+    else:
+        return
+    module.fail_json(
+        msg="Version %s cannot use this server's data, which has feature level %d. %s. See "
+        "docs/how-to/upgrade.md." % (version, level, advice)
+    )
 
 
 def check_files(module, package, version):
@@ -52,9 +58,10 @@ def main():
     if not version:
         module.fail_json(msg="proconsul_package must be %s for this host." % package.description)
     older = package.is_older(version, package.installed_version())
-    if older and (CONFIG_DIR / "site.hcl").exists():
-        check_level(module, version)
-        check_files(module, package, version)
+    if (CONFIG_DIR / "site.hcl").exists():
+        check_level(module, version, older)
+        if older:
+            check_files(module, package, version)
     module.exit_json()
 
 

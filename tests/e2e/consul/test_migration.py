@@ -681,6 +681,7 @@ def test_servers_hide_before_they_join_consul_and_stay_in_standby():
         assert server.cli("force-leave", "-prune", "old").returncode == 0
         for one in cluster.servers:
             one.kill()
+        cluster.settled = False  # A server in standby has no catalog.
         cluster.start()
         everywhere(cluster, "the standby without Consul", in_standby)
         assert server.cli("migrate", "-switch", "-accept-loss=recent-writes").returncode == 0
@@ -780,7 +781,7 @@ def test_one_server_with_takeover_cannot_give_away_a_cluster_in_use(recorded):
 
 
 def test_new_servers_that_list_consul_in_retry_join_never_serve():
-    cluster = Site(2, {"retry_interval": "1h"}, prepare=plain_server)
+    cluster = Site(2, {"retry_interval": "1h"}, settled=False, prepare=plain_server)
     with FakeConsul(cluster.servers[0]) as fake:
         fake.start()
         for one in cluster.servers:

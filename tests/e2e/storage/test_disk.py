@@ -11,7 +11,7 @@ import threading
 
 import pytest
 
-from harness import PATIENT, Site, wait_for
+from harness import PATIENT, Site, sandbox, wait_for
 from harness.topics.doctor import findings
 from harness.topics.raft import another_leads, leader_besides, raft_stat
 from harness.topics.releases import NEW_LEVEL
@@ -284,6 +284,11 @@ def test_a_second_signal_ends_a_stop_that_hangs():
         assert "second signal, exiting immediately" in server.log()
 
 
+def site_without_real_disk(extra=None):
+    """Returns a server whose syncs take only the time that the test adds."""
+    return Site(1, extra, parent_dir=sandbox.fast_storage_dir(), prepare=preload_disk)
+
+
 def slow_disk_reports(server):
     """Returns whether the finding, the alert's gauge and the log each say that the disk is slow."""
     log = server.log()
@@ -295,7 +300,7 @@ def slow_disk_reports(server):
 
 
 def test_a_slow_disk_is_reported_and_measured():
-    with Site(1, prepare=preload_disk) as cluster:
+    with site_without_real_disk() as cluster:
         server = cluster.servers[0]
         server.store("k", "1")
         set_disk(server, "delay 200")
@@ -310,9 +315,7 @@ def test_one_slow_sync_causes_no_warning_but_a_hanging_one_does():
     to stay until eight more syncs had happened, which takes hours on an idle site.
     test_server_consensus_disk.c tests the whole minute in virtual time."""
     extra = {"performance": {"disk_stall_timeout": "0s"}, "disable_coordinates": True}
-    with Site(
-        1, extra, prepare=preload_disk
-    ) as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
+    with site_without_real_disk(extra) as cluster, concurrent.futures.ThreadPoolExecutor() as pool:
         server = cluster.servers[0]
         server.store("k", "1")
         wait_final_level(cluster)

@@ -47,7 +47,7 @@ endforeach()
 
 file(GLOB SIM_SOURCES CONFIGURE_DEPENDS sim/*.c)
 add_executable(sim ${SIM_SOURCES})
-target_link_libraries(sim PRIVATE module::server_cluster_reconcile)
+target_link_libraries(sim PRIVATE module::server_state_snapshot)
 
 # The site simulator runs whole agents. Each WRAP in its sources replaces a function at link time.
 file(GLOB SITE_SOURCES CONFIGURE_DEPENDS sim/site/*.c)
@@ -136,7 +136,7 @@ if(MUTANT_FILES)
     add_executable(${program}_mutants EXCLUDE_FROM_ALL ${copies} sim/mutants/mutant.c)
   endforeach()
   target_sources(sim_mutants PRIVATE ${SIM_SOURCES})
-  target_link_libraries(sim_mutants PRIVATE module::server_cluster_reconcile)
+  target_link_libraries(sim_mutants PRIVATE module::server_state_snapshot)
   target_link_libraries(site_mutants PRIVATE site)
   target_sources(proconsul_mutants PRIVATE ../server/main.c)
   target_link_libraries(proconsul_mutants PRIVATE server_cli)

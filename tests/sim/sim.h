@@ -19,15 +19,15 @@
  * - sim_parameters.c draws the parameters of a run.
  * - sim_fault.c injects single faults.
  * - sim_duel.c injects faults that take several steps.
+ * - sim_damage.c makes files unusable, and replaces them.
+ * - sim_revert.c reverts disks, and checks what Raft can still promise then.
  * - sim_change.c triggers configuration changes and snapshots.
  * - sim_node.c drives one server's Raft core and models its disk.
  * - sim_clock.c models a server's clock.
  * - sim_network.c delivers messages.
  * - sim_tcp.c models TCP connections, which some runs use instead.
  * - sim_check.c checks the invariants after every step.
- * - sim_linear.c checks a history for linearizability.
- * - sim_fleet.c is a separate mode that tests the catalog as members come and go.
- * - sim_revert.c is a separate mode that reverts disks. */
+ * - sim_linear.c checks a history for linearizability. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -63,11 +63,12 @@ enum sim_fault {
     SIM_FAULT_DEPOSE,
     SIM_FAULT_TRANSFER,
     SIM_FAULT_CLOCK, /* a clock jumps or changes its rate */
-    /* The remaining faults occur only in full mode, which has a real log and store. */
+    /* The next four faults occur only in full mode, which has a real log and store. */
     SIM_FAULT_MACHINE, /* the machine crashes and loses its store and unsynced data */
     SIM_FAULT_SYNC,    /* the server's next fsync fails */
     SIM_FAULT_FLIP,    /* a bit in the log flips, usually together with a crash */
     SIM_FAULT_SPACE,   /* the disk is full for a while */
+    SIM_FAULT_REVERT,  /* only with sim_options.revert */
     SIM_FAULT_COUNT,
 };
 
@@ -116,6 +117,7 @@ struct sim_write {
     raft_term term;
     raft_id vote;
     raft_index reset_index;
+    raft_term reset_term;
     raft_index truncate_from;
     raft_index first_index;
     struct sim_entry *entries;
@@ -130,6 +132,7 @@ struct sim_disk {
      * for the simulator's checks. */
     raft_index first_index;
     raft_index snapshot_index; /* index of the newest durable snapshot, or 0 */
+    raft_term snapshot_term;
     struct sim_write *writes;
     size_t write_first;
     size_t write_count; /* pending writes, starting at write_first */
@@ -169,6 +172,17 @@ struct sim_rejoin {
     raft_index goal_index;
 };
 
+/* What sim_revert.c knows about a server. */
+struct sim_revert {
+    struct sim_disk image; /* what a revert restores; its term is 0 if there is none */
+    struct sim_rejoin image_rejoin;
+    bool reverted;
+    uint64_t started_ms;
+    uint64_t campaigns_from_ms; /* since when it may campaign, or UINT64_MAX */
+    raft_id rival;              /* the last leader that has contradicted the log, or 0 */
+    raft_term rival_term;
+};
+
 struct sim_node {
     raft_id id;
     struct raft *raft; /* NULL while the server is down */
@@ -187,7 +201,9 @@ struct sim_node {
     /* The server has failed and is not restarted during the fault phase. If it is removed from the
      * cluster meanwhile, it never restarts. */
     bool retired;
+    uint64_t down_until_ms; /* The server does not start before this time. */
     struct sim_rejoin rejoin;
+    struct sim_revert revert;
     enum raft_role role;
     raft_term term;
     raft_id vote;
@@ -219,8 +235,9 @@ enum sim_event_type {
     SIM_CHANGE,
     SIM_COMPACT,
     SIM_DAMAGE,
+    SIM_SWEEP,      /* the periodic work of sim_revert.c */
     SIM_POSITION,   /* a server reports its position to another one */
-    SIM_FETCHED,    /* the snapshot at `index` has arrived */
+    SIM_FETCHED,    /* the snapshot at `index` and `term` has arrived */
     SIM_LOST,       /* the server learns that its connection to `peer` is lost */
     SIM_RETRANSMIT, /* the retransmission timer of the connection from `node` to `peer` fires */
     /* The next four events are the later steps of a multi-step fault (sim_duel.c). In them,
@@ -253,6 +270,7 @@ struct sim_event {
     uint64_t life;
     raft_id peer;
     raft_index index;
+    raft_term term;
     bool duplicate;
     uint64_t op;
     bool found;
@@ -277,12 +295,16 @@ struct sim_committed {
 };
 
 /* An (index, term) pair that has appeared in some server's log. By Raft's log matching property,
- * the pair determines `prev_term` and `value`. */
+ * the pair determines the entry and all earlier ones. */
 struct sim_seen {
     raft_index index;
-    raft_term term;
+    struct sim_entry entry;
     raft_term prev_term;
-    uint64_t value;
+};
+
+struct sim_leader {
+    raft_term term;
+    raft_id id;
 };
 
 struct sim_read {
@@ -317,9 +339,10 @@ struct sim_stats {
     uint64_t removals;
     uint64_t splits;
     uint64_t retired;
-    uint64_t replaced; /* unusable files that were replaced */
-    uint64_t resumed;  /* unusable files that worked again */
-    uint64_t reverts;  /* disks that were reverted to a snapshot */
+    uint64_t replaced;    /* unusable files that were replaced */
+    uint64_t resumed;     /* unusable files that worked again */
+    uint64_t reverts;     /* disks that were reverted to a snapshot */
+    uint64_t divergences; /* runs in which a revert has lost a committed entry */
     uint64_t compactions;
     uint64_t installed;
     uint64_t stale_snapshots;
@@ -412,13 +435,12 @@ struct sim_options {
     uint64_t seed;
     bool verbose;
     bool full;
-    bool fleet;  /* test the catalog instead of Raft (sim_fleet.c) */
     bool split;  /* split four voters at most elections in every run (see sim_elected) */
     bool duel;   /* depose the leader repeatedly in every run (see sim_parameters_duel) */
     bool tcp;    /* model TCP in every run (see sim_tcp.c) */
     bool damage; /* make files unusable; only in core mode (see sim_damage.c) */
-    bool revert; /* revert disks (sim_revert.c) */
-    bool listen; /* enable the rules of raft/raft_revert.c in every run, without any revert */
+    bool revert; /* revert disks; only in core mode, and with `listen` (see sim_revert.c) */
+    bool listen; /* enable the rules of raft/raft_revert.c in every run */
     /* Plants an artificial failure, to test how the simulator itself reports and minimizes
      * failures. If set, the run fails as soon as a server crashes while the network is partitioned.
      * With `duel`, it fails when a server is deposed during a partition. */
@@ -455,6 +477,9 @@ struct sim {
     bool blocked[SIM_NODES_MAX][SIM_NODES_MAX];
     struct sim_connection connections[SIM_NODES_MAX][SIM_NODES_MAX]; /* indexed [from][to] */
 
+    uint64_t cut_ms;       /* with reverts: until when a link may have been blocked */
+    size_t position_count; /* with reverts: the SIM_POSITION events so far */
+
     struct sim_event *heap;
     size_t heap_count;
     size_t heap_capacity;
@@ -471,7 +496,11 @@ struct sim {
     struct sim_committed *committed; /* all committed entries, indexed by log index - 1 */
     size_t committed_count;
     size_t committed_capacity;
-    raft_id *leaders; /* the leader of each term, or 0; indexed by term */
+    /* A revert has lost a committed entry, so the servers may have several histories. `committed`
+     * no longer grows. */
+    bool diverged;
+    struct sim_leader *leaders; /* in the order of their elections */
+    size_t leader_count;
     size_t leaders_capacity;
     /* Every entry that has appeared in any server's log, in an open-addressing hash table keyed by
      * (index, term). */
@@ -513,16 +542,6 @@ int sim_shrink(const struct sim_options *options);
 void sim_shrink_failed(const char *what);
 /* If this process is a child of sim_shrink, reports the number of faults so far to the parent. */
 void sim_shrink_note(size_t fault_count);
-
-/* --- sim_fleet.c --- */
-
-/* Runs one seed in fleet mode and adds its counters to `stats`. Exits if a check fails. */
-void sim_fleet(const struct sim_options *options, struct sim_stats *stats);
-
-/* --- sim_revert.c --- */
-
-/* Runs one seed with reverted disks and adds its counters to `stats`. Exits if a check fails. */
-void sim_revert(const struct sim_options *options, struct sim_stats *stats);
 
 /* --- sim_queue.c --- */
 
@@ -623,6 +642,10 @@ void sim_clock_disturb(struct sim *sim, size_t node);
 
 /* --- sim_node.c --- */
 
+/* Replaces the contents of `to` with those of `from`. */
+void sim_log_copy(struct sim_log *to, const struct sim_log *from);
+/* Returns true if the server's log has all entries of sim->committed. */
+bool sim_node_has_committed(const struct sim *sim, size_t node);
 /* Initializes a server with an empty disk, without starting it. */
 void sim_node_init(struct sim *sim, size_t node);
 /* Frees the server's core, log and disk. */
@@ -634,8 +657,8 @@ void sim_node_start(struct sim *sim, size_t node);
  * mode, a `machine` crash also loses the store. */
 void sim_node_crash(struct sim *sim, size_t node, bool machine);
 /* Sets event->now_ms and passes the event to the server's Raft core. Then checks and executes the
- * update that the core returns. */
-void sim_node_step(struct sim *sim, size_t node, struct raft_event *event);
+ * update that the core returns. Returns false if the core has rejected the event. */
+bool sim_node_step(struct sim *sim, size_t node, struct raft_event *event);
 /* Completes the server's disk writes that are due, and reports them to its Raft core. */
 void sim_node_disk_done(struct sim *sim, size_t node);
 /* Removes the oldest pending write from the disk model. If `durable` is set, the write takes
@@ -702,6 +725,9 @@ void sim_check_update(struct sim *sim, size_t node, const struct raft_event *eve
                       const struct raft_update *update);
 /* Checks the server's role, configuration, commit index and apply index after an update. */
 void sim_check_step(struct sim *sim, size_t node, const struct raft_update *update);
+/* Returns what is known about the entry with this index and term. Fails the run if no log has had
+ * that entry. The result is valid until the next append. */
+const struct sim_seen *sim_seen_find(const struct sim *sim, raft_index index, raft_term term);
 /* Checks the log matching property for the newly appended entry at `index`. */
 void sim_check_append(struct sim *sim, size_t node, raft_index index);
 /* Checks that an outgoing message depends only on state that is already durable (Raft dissertation,
@@ -715,6 +741,8 @@ void sim_check_read(struct sim *sim, size_t node, const struct raft_read *read);
 
 /* Handles SIM_DAMAGE: damages servers at random, and takes the next step for the damaged ones. */
 void sim_damage(struct sim *sim);
+/* Stops a server whose files are unusable until they are repaired or replaced. */
+void sim_damage_files(struct sim *sim, size_t node);
 /* Checks after the faults have stopped that the servers recover by themselves, once a majority of
  * the current voters has intact files on working storage. Each stage may take `limit_ms`. */
 void sim_damage_demand_recovery(struct sim *sim, uint64_t limit_ms);
@@ -725,5 +753,26 @@ bool sim_damage_may_promote(const struct sim *sim, raft_id id);
 /* These functions run before and after the delivery of a message. The first can refuse it. */
 bool sim_damage_accepts(const struct sim_node *server, const struct raft_message *message);
 void sim_damage_heard(struct sim_node *server, const struct raft_message *message);
+
+/* --- sim_revert.c --- */
+
+/* Sets the parameters for a run with reverted disks. */
+void sim_parameters_revert(struct sim *sim);
+/* Takes an image of the server's disk, or crashes the server and restores its last image. */
+void sim_revert(struct sim *sim, size_t node);
+/* Must be called when a server has started. */
+void sim_revert_started(struct sim *sim, size_t node);
+/* Must be called before sim_check_step. Sets sim->diverged if a leader lacks a committed entry, and
+ * fails the run if that was avoidable. */
+void sim_revert_step(struct sim *sim, size_t node, const struct raft_update *update);
+/* Reports that the server's Raft core has rejected a message. */
+void sim_revert_rejected(struct sim *sim, size_t node, const struct raft_event *event);
+/* Returns true if the server ignores `message`, because its sender has contradicted the log. */
+bool sim_revert_is_rival(const struct sim_node *server, const struct raft_message *message);
+/* Handles SIM_SWEEP: compares the histories, and lets outvoted servers give up their logs. */
+void sim_revert_sweep(struct sim *sim);
+/* Waits after the faults have stopped, and checks that all servers are fit. Returns false if the
+ * run is exempt from recovery. */
+bool sim_revert_demand_recovery(struct sim *sim);
 
 #endif

@@ -181,6 +181,7 @@ static void sim_compact_now(struct sim *sim)
                                      .node = sim_between(sim, 0, sim->parameters.node_count - 1),
                                      .peer = sim->nodes[source].id,
                                      .index = sim->nodes[source].disk.snapshot_index,
+                                     .term = sim->nodes[source].disk.snapshot_term,
                                      .duplicate = true});
     }
 }

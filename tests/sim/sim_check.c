@@ -11,9 +11,9 @@
 
 const char *sim_modes(const struct sim_options *options, char *out)
 {
-    (void)snprintf(out, SIM_MODES_BYTES, "%s%s%s%s%s%s%s%s", options->full ? "" : " --core",
+    (void)snprintf(out, SIM_MODES_BYTES, "%s%s%s%s%s%s%s", options->full ? "" : " --core",
                    options->revert ? " --revert" : "", options->listen ? " --listen" : "",
-                   options->damage ? " --damage" : "", options->fleet ? " --fleet" : "",
+                   options->damage ? " --damage" : "",
                    options->duel    ? " --duel"
                    : options->split ? " --split"
                                     : "",
@@ -53,7 +53,7 @@ static struct sim_seen *sim_seen_slot(struct sim_seen *seen, size_t capacity, ra
 
     hash ^= hash >> 29;
     size_t slot = (size_t)hash & (capacity - 1);
-    while (seen[slot].index != 0 && (seen[slot].index != index || seen[slot].term != term)) {
+    while (seen[slot].index != 0 && (seen[slot].index != index || seen[slot].entry.term != term)) {
         slot = (slot + 1) & (capacity - 1);
     }
     return &seen[slot];
@@ -69,12 +69,22 @@ static void sim_seen_grow(struct sim *sim)
     sim_require(sim, seen != NULL, "out of memory");
     for (size_t i = 0; i < sim->seen_capacity; i++) {
         if (sim->seen[i].index != 0) {
-            *sim_seen_slot(seen, capacity, sim->seen[i].index, sim->seen[i].term) = sim->seen[i];
+            *sim_seen_slot(seen, capacity, sim->seen[i].index, sim->seen[i].entry.term) =
+                sim->seen[i];
         }
     }
     free(sim->seen);
     sim->seen = seen;
     sim->seen_capacity = capacity;
+}
+
+const struct sim_seen *sim_seen_find(const struct sim *sim, raft_index index, raft_term term)
+{
+    const struct sim_seen *seen = sim_seen_slot(sim->seen, sim->seen_capacity, index, term);
+
+    sim_require(sim, seen->index != 0, "no log has had entry %" PRIu64 " of term %" PRIu64, index,
+                term);
+    return seen;
 }
 
 /* Entries with the same index and term must be equal, and the entries before them must have the
@@ -88,11 +98,11 @@ void sim_check_append(struct sim *sim, size_t node, raft_index index)
     sim_seen_grow(sim);
     struct sim_seen *seen = sim_seen_slot(sim->seen, sim->seen_capacity, index, entry->term);
     if (seen->index == 0) {
-        *seen = (struct sim_seen){index, entry->term, prev_term, entry->value};
+        *seen = (struct sim_seen){index, *entry, prev_term};
         sim->seen_count++;
         return;
     }
-    sim_require(sim, seen->value == entry->value && seen->prev_term == prev_term,
+    sim_require(sim, seen->entry.value == entry->value && seen->prev_term == prev_term,
                 "log matching: server %zu has another entry %" PRIu64 " of term %" PRIu64, node + 1,
                 index, entry->term);
 }
@@ -103,23 +113,21 @@ static void sim_check_leader(struct sim *sim, size_t node, raft_term term)
 {
     const struct sim_node *server = &sim->nodes[node];
 
-    const size_t old_capacity = sim->leaders_capacity;
-    sim->leaders =
-        sim_grow(sim->leaders, &sim->leaders_capacity, (size_t)term + 1, sizeof(*sim->leaders));
-    for (size_t i = old_capacity; i < sim->leaders_capacity; i++) {
-        sim->leaders[i] = 0;
+    for (size_t i = sim->leader_count; i-- > 0;) {
+        if (sim->leaders[i].term == term) {
+            sim_require(sim, sim->leaders[i].id == server->id,
+                        "election safety: servers %" PRIu64 " and %" PRIu64 " lead term %" PRIu64,
+                        sim->leaders[i].id, server->id, term);
+            return;
+        }
     }
-    sim_require(sim, sim->leaders[term] == 0 || sim->leaders[term] == server->id,
-                "election safety: servers %" PRIu64 " and %" PRIu64 " lead term %" PRIu64,
-                sim->leaders[term], server->id, term);
-    if (sim->leaders[term] != 0) {
-        return;
-    }
-    sim->leaders[term] = server->id;
+    sim->leaders = sim_grow(sim->leaders, &sim->leaders_capacity, sim->leader_count + 1,
+                            sizeof(*sim->leaders));
+    sim->leaders[sim->leader_count++] = (struct sim_leader){term, server->id};
     sim->stats.elections++;
     sim_elected(sim, node);
     sim_require(sim, sim_node_may_campaign(sim, node), "a server without a vote leads");
-    for (size_t i = 0; i < sim->committed_count; i++) {
+    for (size_t i = 0; i < sim->committed_count && !sim->diverged; i++) {
         const struct sim_committed *committed = &sim->committed[i];
         if (committed->committed_in >= term) {
             continue;
@@ -166,11 +174,14 @@ static void sim_check_commit(struct sim *sim, size_t node, const struct raft_upd
         const raft_term term = sim_log_at(&server->log, update->commit_index)->term;
         sim_require(sim, term == update->term,
                     "leader commits an earlier term's entry by counting");
-        sim_require(sim, sim_on_quorum(sim, node, update->commit_index, term),
+        /* A revert may have taken back an acknowledgement that the leader has counted. */
+        sim_require(sim,
+                    sim->stats.reverts > 0 || sim_on_quorum(sim, node, update->commit_index, term),
                     "leader commits entry %" PRIu64 " that is not on a quorum of disks",
                     update->commit_index);
     }
-    for (raft_index index = server->commit_index + 1; index <= update->commit_index; index++) {
+    for (raft_index index = server->commit_index + 1;
+         index <= update->commit_index && !sim->diverged; index++) {
         const struct sim_entry *entry = sim_log_at(&server->log, index);
         if (index <= sim->committed_count) {
             const struct sim_entry *committed = &sim->committed[index - 1].entry;
@@ -199,7 +210,7 @@ static void sim_check_apply(struct sim *sim, size_t node, const struct raft_upda
         const struct sim_entry *entry = sim_log_at(&server->disk.log, index);
         sim_require(sim,
                     index <= server->disk.snapshot_index ||
-                        (entry != NULL && entry->term == sim->committed[index - 1].entry.term),
+                        (entry != NULL && entry->term == sim_log_at(&server->log, index)->term),
                     "server %" PRIu64 " applies entry %" PRIu64 " that is not durable there",
                     server->id, index);
     }
@@ -417,7 +428,8 @@ void sim_check_read(struct sim *sim, size_t node, const struct raft_read *read)
     }
     sim->stats.reads++;
     sim_damage_confirmed(sim, read->token);
-    sim_require(sim, read->index >= open->committed,
+    /* A reverted server has forgotten its term, and can confirm a deposed leader. */
+    sim_require(sim, sim->stats.reverts > 0 || read->index >= open->committed,
                 "stale read on server %zu: index %" PRIu64 ", %" PRIu64
                 " was committed before it came in",
                 node + 1, read->index, open->committed);

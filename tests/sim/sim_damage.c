@@ -19,6 +19,12 @@ static void damage_begin(struct sim *sim, size_t node)
     rejoin->read_token = UINT64_MAX;
 }
 
+void sim_damage_files(struct sim *sim, size_t node)
+{
+    sim->nodes[node].rejoin.damaged = true;
+    damage_begin(sim, node);
+}
+
 /* Resumes with the files if they work. Returns false if they are damaged or given up. */
 static bool damage_try_files(struct sim *sim, size_t node)
 {
@@ -180,8 +186,7 @@ static void damage_strike(struct sim *sim)
                 sim->now_ms + sim_between(sim, 1, 8 * (uint64_t)sim->parameters.election_ms);
             damage_begin(sim, i);
         } else if (!passes && sim_chance(sim, 2500)) {
-            rejoin->damaged = true;
-            damage_begin(sim, i);
+            sim_damage_files(sim, i);
         }
     }
 }
@@ -211,8 +216,10 @@ void sim_damage(struct sim *sim)
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
         damage_step(sim, i);
     }
-    if (!sim->healed) {
+    if (!sim->healed && sim->options.damage) {
         damage_inject(sim);
+    }
+    if (!sim->healed) {
         damage_promote(sim);
     }
 }
@@ -252,17 +259,13 @@ static bool damage_spares_voters(const struct sim *sim, const struct sim_log *lo
 /* Returns true if a majority of the current voters has intact files on working storage. */
 static bool damage_spares_majority(const struct sim *sim)
 {
-    const raft_index index = sim->committed_count;
     bool found = false;
 
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
-        const struct sim_log *log = &sim->nodes[i].log;
-
-        if (!damage_spares(sim, i) || log->count < index ||
-            log->entries[index - 1].term != sim->committed[index - 1].entry.term) {
+        if (!damage_spares(sim, i) || !sim_node_has_committed(sim, i)) {
             continue; /* This server cannot be elected. */
         }
-        if (!damage_spares_voters(sim, log)) {
+        if (!damage_spares_voters(sim, &sim->nodes[i].log)) {
             return false;
         }
         found = true;
@@ -367,8 +370,17 @@ void sim_damage_heard(struct sim_node *server, const struct raft_message *messag
 {
     struct sim_rejoin *rejoin = &server->rejoin;
 
-    if (!rejoin->catching_up || server->raft == NULL || message->type != RAFT_APPEND_REQUEST ||
+    if (server->raft == NULL || message->type != RAFT_APPEND_REQUEST ||
         message->term != server->term) {
+        return;
+    }
+    if (server->revert.reverted && message->match_index > server->log.count) {
+        /* The server lacks an entry that it has acknowledged. */
+        rejoin->catching_up = true;
+        rejoin->goal_term = 0;
+        return;
+    }
+    if (!rejoin->catching_up) {
         return;
     }
     if (rejoin->goal_term != message->term) {

@@ -193,6 +193,7 @@ static void sim_rejoin(struct sim *sim, size_t node)
                                               .node = node,
                                               .peer = sim->nodes[source].id,
                                               .index = sim->nodes[source].disk.snapshot_index,
+                                              .term = sim->nodes[source].disk.snapshot_term,
                                               .duplicate = true});
     }
 }

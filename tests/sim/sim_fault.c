@@ -279,6 +279,9 @@ static void sim_fault_of_server(struct sim *sim, size_t node, enum sim_fault fau
     case SIM_FAULT_SPACE:
         sim_no_space(sim, node);
         break;
+    case SIM_FAULT_REVERT:
+        sim_revert(sim, node);
+        break;
     default:
         assert(false);
     }
@@ -316,8 +319,8 @@ static enum sim_fault sim_fault_draw(struct sim *sim)
 void sim_fault(struct sim *sim)
 {
     static const char *const names[] = {
-        "heal",  "partition", "asymmetric", "links", "crash",   "power", "pause", "disk",
-        "reset", "depose",    "transfer",   "clock", "machine", "sync",  "flip",  "space"};
+        "heal",   "partition", "asymmetric", "links",   "crash", "power", "pause", "disk",  "reset",
+        "depose", "transfer",  "clock",      "machine", "sync",  "flip",  "space", "revert"};
     static_assert(sizeof(names) / sizeof(names[0]) == SIM_FAULT_COUNT, "every fault has its name");
     uint64_t random;
 

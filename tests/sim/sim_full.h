@@ -399,9 +399,6 @@ void sim_txn_abandon(struct sim *sim, size_t node);
 
 struct sim_response;
 
-/* Opens a new store and unlinks its files, so that nothing remains after the process exits. */
-struct store *sim_store_make(struct sim *sim);
-
 /* Empties the server's store, before its first start or after a machine crash. */
 void sim_state_wipe(struct sim *sim, size_t node);
 /* Prepares the store at startup, loading the newest snapshot if the log alone is not enough. */

@@ -96,9 +96,8 @@ static int usage(void)
           "  --split      partition four voters during configuration changes in every run\n"
           "  --tcp        model the links as TCP connections in every run\n"
           "  --damage     like --core, with damaged files and passing storage errors\n"
-          "  --revert     revert the servers' disks to earlier snapshots\n"
+          "  --revert     like --core --listen, with disks that are reverted to snapshots\n"
           "  --listen     apply the rules for reverted disks, but revert none\n"
-          "  --fleet      test the catalog while machines join, leave and are replaced\n"
           "options:\n"
           "  -v           print a trace\n"
           "  --only LIST  inject only these faults: comma-separated numbers from the trace,\n"
@@ -121,11 +120,10 @@ static bool arguments_parse(int argc, char **argv, struct arguments *out)
             out->options.full = false;
         } else if (strcmp(argv[i], "--revert") == 0) {
             out->options.revert = true;
+            out->options.listen = true;
             out->options.full = false;
         } else if (strcmp(argv[i], "--listen") == 0) {
             out->options.listen = true;
-        } else if (strcmp(argv[i], "--fleet") == 0) {
-            out->options.fleet = true;
         } else if (strcmp(argv[i], "--planted") == 0) {
             out->options.planted = true;
         } else if (strcmp(argv[i], "--split") == 0) {
@@ -173,12 +171,13 @@ static void print_stats(const struct sim_stats *stats, bool full)
            " asymmetric=%" PRIu64 " cut_links=%" PRIu64 " crashes=%" PRIu64 " power_cuts=%" PRIu64
            " lost_writes=%" PRIu64 " pauses=%" PRIu64 " slow_disks=%" PRIu64 " resets=%" PRIu64
            " retired=%" PRIu64 " clock_jumps=%" PRIu64 " clock_rates=%" PRIu64
-           " tcp_stalls=%" PRIu64 " replaced=%" PRIu64 " resumed=%" PRIu64 " reverts=%" PRIu64,
+           " tcp_stalls=%" PRIu64 " replaced=%" PRIu64 " resumed=%" PRIu64 " reverts=%" PRIu64
+           " divergences=%" PRIu64,
            stats->drops, stats->duplicates, stats->delays, stats->partitions_symmetric,
            stats->partitions_asymmetric, stats->cut_links, stats->crashes, stats->power_cuts,
            stats->lost_writes, stats->pauses, stats->slow_disks, stats->resets, stats->retired,
            stats->clock_jumps, stats->clock_rates, stats->stalls, stats->replaced, stats->resumed,
-           stats->reverts);
+           stats->reverts, stats->divergences);
     if (!full) {
         putchar('\n');
         return;
@@ -219,13 +218,7 @@ static void run_share(const struct arguments *arguments, uint64_t job, double be
          i += arguments->jobs) {
         options.seed = arguments->first + i;
         options_now = options;
-        if (options.fleet) {
-            sim_fleet(&options, &share->stats);
-        } else if (options.revert) {
-            sim_revert(&options, &share->stats);
-        } else {
-            (void)sim_run(&options, &share->stats);
-        }
+        (void)sim_run(&options, &share->stats);
         share->count++;
     }
 }
@@ -274,9 +267,7 @@ static int run_seeds(const struct arguments *arguments)
     }
     const double hours = (double)total.stats.sim_ms / 3.6e6;
     printf("ok: seeds=%" PRIu64 " simulated_hours=%.2f\n", total.count, hours);
-    if (!arguments->options.fleet) {
-        print_stats(&total.stats, arguments->options.full);
-    }
+    print_stats(&total.stats, arguments->options.full);
     if (arguments->seconds > 0) {
         const double minutes = (seconds_now() - begin) / 60;
         printf("per minute: seeds=%.0f steps=%.0f simulated_hours=%.2f\n",

@@ -121,9 +121,11 @@ void sim_deliver(struct sim *sim, struct sim_event *event)
                               .message = message,
                               .entries = entries,
                               .entry_count = message->entry_count};
-    if (sim_damage_accepts(&sim->nodes[event->node], message)) {
-        sim_node_step(sim, event->node, &step);
-        sim_damage_heard(&sim->nodes[event->node], message);
+    struct sim_node *server = &sim->nodes[event->node];
+
+    if (sim_damage_accepts(server, message) && !sim_revert_is_rival(server, message) &&
+        sim_node_step(sim, event->node, &step)) {
+        sim_damage_heard(server, message);
     }
     free(entries);
     sim_message_free(carried);
@@ -132,10 +134,15 @@ void sim_deliver(struct sim *sim, struct sim_event *event)
 void sim_report_position(struct sim *sim)
 {
     const size_t count = sim->parameters.node_count;
-    const size_t from = sim_between(sim, 0, count - 1);
-    const size_t to = sim_between(sim, 0, count - 1);
+    size_t from = sim_between(sim, 0, count - 1);
+    size_t to = sim_between(sim, 0, count - 1);
     const uint64_t delay_ms = sim_between(sim, 1, sim->parameters.election_ms / count / count + 1);
 
+    if (sim->options.revert) {
+        /* The checks rely on a report over every link within about an election timeout. */
+        from = sim->position_count / count % count;
+        to = sim->position_count++ % count;
+    }
     sim_schedule(sim, &(struct sim_event){.at_ms = sim->now_ms + delay_ms, .type = SIM_POSITION});
     if (from == to || sim->blocked[from][to] || !sim_node_awake(sim, from) ||
         !sim_node_awake(sim, to)) {

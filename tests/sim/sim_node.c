@@ -20,14 +20,36 @@ static void sim_log_append(struct sim_log *log, const struct sim_entry *entry)
     log->entries[log->count++] = *entry;
 }
 
-/* Replaces the contents of `log` with the cluster's committed entries up to `index`. The model uses
- * these entries to stand in for a snapshot at that index. */
-static void sim_log_restart(const struct sim *sim, struct sim_log *log, raft_index index)
+void sim_log_copy(struct sim_log *to, const struct sim_log *from)
 {
-    log->count = 0;
-    for (raft_index i = 1; i <= index; i++) {
-        sim_log_append(log, &sim->committed[i - 1].entry);
+    to->count = 0;
+    for (size_t i = 0; i < from->count; i++) {
+        sim_log_append(to, &from->entries[i]);
     }
+}
+
+/* Replaces the contents of `log` with the history that ends at `index` and `term`. The model uses
+ * these entries to stand in for a snapshot. */
+static void sim_log_restart(const struct sim *sim, struct sim_log *log, raft_index index,
+                            raft_term term)
+{
+    log->entries = sim_grow(log->entries, &log->capacity, index, sizeof(*log->entries));
+    log->count = index;
+    for (; index > 0; index--) {
+        const struct sim_seen *seen = sim_seen_find(sim, index, term);
+
+        log->entries[index - 1] = seen->entry;
+        term = seen->prev_term;
+    }
+}
+
+bool sim_node_has_committed(const struct sim *sim, size_t node)
+{
+    const struct sim_log *log = &sim->nodes[node].log;
+    const size_t count = sim->committed_count;
+
+    return count == 0 || (log->count >= count &&
+                          log->entries[count - 1].term == sim->committed[count - 1].entry.term);
 }
 
 static void sim_disk_apply(const struct sim *sim, struct sim_disk *disk,
@@ -38,7 +60,7 @@ static void sim_disk_apply(const struct sim *sim, struct sim_disk *disk,
         disk->vote = write->vote;
     }
     if (write->reset_index != 0) {
-        sim_log_restart(sim, &disk->log, write->reset_index);
+        sim_log_restart(sim, &disk->log, write->reset_index, write->reset_term);
         disk->first_index = write->reset_index + 1;
     }
     if (write->truncate_from != 0) {
@@ -77,6 +99,7 @@ static void sim_disk_queue(struct sim *sim, size_t node, const struct raft_updat
                                 .term = update->term,
                                 .vote = update->vote,
                                 .reset_index = update->reset_index,
+                                .reset_term = update->reset_term,
                                 .truncate_from = update->truncate_from,
                                 .entry_count = update->entry_count};
     uint64_t last_due_ms = sim->now_ms;
@@ -95,9 +118,11 @@ static void sim_disk_queue(struct sim *sim, size_t node, const struct raft_updat
         sim->stats.resets_of_logs++;
         sim_require(sim, update->reset_index <= server->disk.snapshot_index,
                     "the log is dropped without a snapshot");
-        sim_require(sim, update->reset_term == sim->committed[update->reset_index - 1].entry.term,
+        sim_require(sim,
+                    sim->diverged ||
+                        update->reset_term == sim->committed[update->reset_index - 1].entry.term,
                     "the log begins behind a wrong term");
-        sim_log_restart(sim, &server->log, update->reset_index);
+        sim_log_restart(sim, &server->log, update->reset_index, update->reset_term);
     }
     if (update->truncate_from != 0) {
         sim->stats.truncations++;
@@ -196,6 +221,9 @@ static void sim_node_fetch(struct sim *sim, size_t node, const struct raft_updat
     struct sim_node *server = &sim->nodes[node];
     const struct sim_node *source = &sim->nodes[update->snapshot_from - 1];
 
+    if (source->revert.reverted && source->disk.snapshot_index < update->snapshot_index) {
+        return; /* The revert has overtaken the server's message. */
+    }
     sim_require(sim, source->disk.snapshot_index >= update->snapshot_index,
                 "server %" PRIu64 " asks to fetch a snapshot that it does not have", source->id);
     if (server->fetching || sim->blocked[update->snapshot_from - 1][node]) {
@@ -206,7 +234,8 @@ static void sim_node_fetch(struct sim *sim, size_t node, const struct raft_updat
                               .node = node,
                               .life = server->life,
                               .peer = source->id,
-                              .index = source->disk.snapshot_index};
+                              .index = source->disk.snapshot_index,
+                              .term = source->disk.snapshot_term};
     server->fetching = true;
     sim_schedule(sim, &event);
     if (sim_chance(sim, 1000)) {
@@ -228,6 +257,9 @@ static void sim_node_update(struct sim *sim, size_t node, const struct raft_even
     for (size_t i = 0; i < update->message_count; i++) {
         sim_check_message(sim, node, &update->messages[i]);
         sim_send(sim, node, &update->messages[i]);
+    }
+    if (sim->options.revert) {
+        sim_revert_step(sim, node, update);
     }
     sim_check_step(sim, node, update);
     for (size_t i = 0; i < update->read_count; i++) {
@@ -275,6 +307,7 @@ void sim_node_deinit(struct sim *sim, size_t node)
     }
     free(server->disk.writes);
     free(server->disk.log.entries);
+    free(server->revert.image.log.entries);
     free(server->log.entries);
     if (sim->full != NULL) {
         sim_txn_abandon(sim, node);
@@ -334,20 +367,17 @@ void sim_node_recover(const struct sim *sim, struct sim_node *server)
     if (index == 0) {
         return;
     }
-    const raft_term term = sim->committed[index - 1].entry.term;
+    const raft_term term = disk->snapshot_term;
     sim_require(sim, disk->first_index <= index + 1, "the log begins behind the snapshot");
     if (disk->log.count < index || disk->log.entries[index - 1].term != term) {
-        sim_log_restart(sim, &disk->log, index);
+        sim_log_restart(sim, &disk->log, index, term);
         disk->first_index = index + 1;
     }
     if (disk->term < term) {
         disk->term = term;
         disk->vote = 0;
     }
-    sim_log_restart(sim, &server->log, 0);
-    for (size_t i = 0; i < disk->log.count; i++) {
-        sim_log_append(&server->log, &disk->log.entries[i]);
-    }
+    sim_log_copy(&server->log, &disk->log);
     if (server->applied_index < index) {
         server->applied_index = index;
     }
@@ -433,7 +463,11 @@ static void sim_node_new_core(struct sim *sim, size_t node, const struct raft_st
 
     if (sim->options.listen) {
         options.listens = true;
-        options.term_skip_max = 16; /* sim.leaders has an element for every term. */
+        options.term_skip_max = 16; /* Small skips let the terms of rivals meet. */
+    }
+    if (sim->options.revert) {
+        /* A term then repeats by chance in too few runs to see. */
+        options.term_skip_max = RAFT_RECOVERY_TERMS / 64;
     }
     if (sim->full != NULL) {
         options.batch_end = wal_batch_end;
@@ -463,7 +497,8 @@ void sim_node_start(struct sim *sim, size_t node)
     struct raft_configuration configurations[2];
     struct raft_state state;
 
-    if (server->raft != NULL || server->retired || server->rejoin.phase != REJOIN_NONE) {
+    if (server->raft != NULL || server->retired || server->rejoin.phase != REJOIN_NONE ||
+        sim->now_ms < server->down_until_ms) {
         return;
     }
     if (sim->full != NULL) {
@@ -479,6 +514,9 @@ void sim_node_start(struct sim *sim, size_t node)
         sim_node_new_core(sim, node, &state);
         free(runs);
     }
+    if (sim->options.revert) {
+        sim_revert_started(sim, node);
+    }
     const bool bootstrapped = server->disk.term != 0 || server->disk.log.count != 0;
     if (!bootstrapped && (parameters->bootstrap_all ? node < parameters->voter_count : node == 0) &&
         node < parameters->first_count) {
@@ -488,12 +526,7 @@ void sim_node_start(struct sim *sim, size_t node)
 
 void sim_node_reload(struct sim *sim, size_t node)
 {
-    struct sim_node *server = &sim->nodes[node];
-
-    sim_log_restart(sim, &server->log, 0);
-    for (size_t i = 0; i < server->disk.log.count; i++) {
-        sim_log_append(&server->log, &server->disk.log.entries[i]);
-    }
+    sim_log_copy(&sim->nodes[node].log, &sim->nodes[node].disk.log);
 }
 
 /* Writes reach the disk in order, so a crash keeps a prefix of the pending writes. */
@@ -548,7 +581,7 @@ void sim_node_crash(struct sim *sim, size_t node, bool machine)
     sim->stats.crashes++;
 }
 
-void sim_node_step(struct sim *sim, size_t node, struct raft_event *event)
+bool sim_node_step(struct sim *sim, size_t node, struct raft_event *event)
 {
     struct sim_node *server = &sim->nodes[node];
     struct raft_update update;
@@ -558,9 +591,13 @@ void sim_node_step(struct sim *sim, size_t node, struct raft_event *event)
     event->catching_up = server->rejoin.catching_up;
     const int rc = raft_step(server->raft, event, &update);
     sim->stats.steps++;
+    if (rc == RAFT_EINVAL && event->type == RAFT_EVENT_MESSAGE && sim->diverged) {
+        sim_revert_rejected(sim, node, event);
+        return false;
+    }
     if (rc != 0) {
         /* Only client requests and stale snapshots may be rejected. Messages come from correct
-         * cores and must always be accepted. */
+         * cores with one history, and must be accepted. */
         const bool busy = (rc == RAFT_ENOTLEADER && event->type == RAFT_EVENT_PROPOSE) ||
                           (rc == RAFT_EBUSY &&
                            (event->type == RAFT_EVENT_PROPOSE || event->type == RAFT_EVENT_READ)) ||
@@ -569,9 +606,10 @@ void sim_node_step(struct sim *sim, size_t node, struct raft_event *event)
                           (rc == RAFT_ESTALE && event->type == RAFT_EVENT_SNAPSHOT_INSTALLED) ||
                           event->type == RAFT_EVENT_TRANSFER;
         sim_require(sim, busy, "server %" PRIu64 ": %s", server->id, raft_strerror(rc));
-        return;
+        return false;
     }
     sim_node_update(sim, node, event, &update);
+    return true;
 }
 
 /* --- snapshots --- */
@@ -633,6 +671,7 @@ void sim_node_snapshot_done(struct sim *sim, size_t node, raft_index index)
     }
     sim_require(sim, index > server->disk.snapshot_index, "two snapshots at a time");
     server->disk.snapshot_index = index;
+    server->disk.snapshot_term = server->log.entries[index - 1].term;
     if (sim->full != NULL) {
         wal_snapshot_synced(sim->full->servers[node].wal, index,
                             sim_snapshot_find(sim, index)->term);
@@ -706,6 +745,7 @@ static void sim_node_received(struct sim *sim, const struct sim_event *event)
         return;
     }
     disk->snapshot_index = event->index;
+    disk->snapshot_term = event->term;
     if (sim->full != NULL) {
         wal_snapshot_synced(sim->full->servers[event->node].wal, event->index,
                             sim_snapshot_find(sim, event->index)->term);
@@ -722,17 +762,19 @@ void sim_node_fetched(struct sim *sim, const struct sim_event *event)
     if (sim->full != NULL && server->disk.term == 0) {
         return; /* A server without a term cannot have requested a snapshot. */
     }
+    if (event->duplicate && sim->diverged) {
+        return; /* A snapshot that the server has not requested may be of another history. */
+    }
     server->fetching = event->duplicate && server->fetching;
     if (!sim_node_receive(sim, event)) {
         return;
     }
-    const bool wanted = raft_snapshot_wanted(server->raft, event->index,
-                                             sim->committed[event->index - 1].entry.term);
+    const bool wanted = raft_snapshot_wanted(server->raft, event->index, event->term);
     sim_trace(sim, event->node, "fetched", "snapshot %" PRIu64 " %s", event->index,
               wanted ? "wanted" : "stale");
     struct raft_configuration configuration;
     struct sim_log committed = {0};
-    sim_log_restart(sim, &committed, event->index);
+    sim_log_restart(sim, &committed, event->index, event->term);
     sim_require(sim, sim_node_configuration(sim, &committed, event->index, &configuration),
                 "a snapshot without a configuration");
     free(committed.entries);
@@ -754,9 +796,8 @@ void sim_node_fetched(struct sim *sim, const struct sim_event *event)
     } else {
         sim->stats.stale_snapshots++;
     }
-    struct raft_event step = {.type = RAFT_EVENT_SNAPSHOT_INSTALLED,
-                              .snapshot = {.index = event->index,
-                                           .term = sim->committed[event->index - 1].entry.term,
-                                           .configuration = &configuration}};
+    struct raft_event step = {
+        .type = RAFT_EVENT_SNAPSHOT_INSTALLED,
+        .snapshot = {.index = event->index, .term = event->term, .configuration = &configuration}};
     sim_node_step(sim, event->node, &step);
 }

@@ -111,6 +111,9 @@ void sim_parameters_draw(struct sim *sim)
     if ((sim_chance(sim, 1500) && parameters->split == 0) || sim->options.duel) {
         sim_parameters_duel(sim);
     }
+    if (sim->options.revert) {
+        sim_parameters_revert(sim);
+    }
     if (sim->options.full) {
         sim_parameters_draw_full(sim);
     }

@@ -1,5 +1,6 @@
-/* Reverts the disks of any servers at any time, between crashes and partitions. It checks these
- * rules:
+/* Reverts the disks of any servers at any time, between crashes and partitions. A revert can lose
+ * committed entries. Two histories then exist, and sim_check.c no longer compares the servers with
+ * sim.committed. Election safety and log matching must still hold, and so must these rules:
  *
  * - Two servers that call themselves fit have one history, once the network has been whole for a
  *   few election timeouts.
@@ -9,331 +10,306 @@
  * - After a single revert, all servers end with one history and no operator has to act. */
 
 #include <inttypes.h>
-#include <stdlib.h>
+#include <string.h>
 
-#include "tests/sim/sim_revert.h"
+#include "tests/sim/sim.h"
 
 enum {
-    /* The durations of a run's phases, in election timeouts. */
-    REVERT_FAULT_ELECTIONS = 60,
+    /* These times are in election timeouts. The first is the time to report a position, and for a
+     * deposed leader's followers to notice. */
+    REVERT_CONTACT_ELECTIONS = 4,
     REVERT_RECOVERY_ELECTIONS = 30,
-    /* The time to connect, to report a position, and for a deposed leader's followers to notice. */
-    REVERT_CONTACT_MS = 4 * REVERT_ELECTION_MS,
-    REVERT_WRITE_MS = 50, /* the average interval between writes */
+    REVERT_DOWN_ELECTIONS = 6,
+    REVERT_SWEEP_MS = 10,
 };
 
-/* --- checks --- */
+/* --- the fault --- */
 
-static bool revert_has_acknowledged(const struct revert *revert, size_t node)
+void sim_parameters_revert(struct sim *sim)
 {
-    const struct revert_disk *disk = &revert->servers[node].disk;
+    struct sim_parameters *parameters = &sim->parameters;
+    const uint32_t election_ms = parameters->election_ms;
 
-    return disk->last_index >= revert->acknowledged_index &&
-           disk->log[revert->acknowledged_index].hash == revert->acknowledged_hash;
+    parameters->node_count = 3 + 2 * sim_between(sim, 0, 1);
+    parameters->first_count = parameters->node_count;
+    parameters->voter_count = parameters->node_count;
+    if (sim_chance(sim, 2500)) {
+        parameters->voter_count = 1; /* The others are promoted later, as with `bootstrap`. */
+    }
+    parameters->bootstrap_all = true;
+    /* The protection of writes expires after a few election timeouts. It can therefore be required
+     * only with a quick network, quick disks and good clocks. */
+    parameters->latency_ms = parameters->disk_ms = election_ms / 50;
+    parameters->fetch_ms = parameters->delay_ms = parameters->latency_ms;
+    parameters->drop = parameters->duplicate = parameters->delay = 0;
+    parameters->lease_ms = election_ms / 5;
+    parameters->lease_guard_ms = parameters->lease_ms + 4;
+    parameters->heartbeat_ms = parameters->idle_heartbeat_ms = election_ms / 10;
+    parameters->propose_interval_ms = parameters->read_interval_ms = election_ms;
+    parameters->change_interval_ms = 0;
+    parameters->split = 0;
+    parameters->fault_phase_ms = 60 * (uint64_t)election_ms;
+    parameters->fault_interval_ms = sim_between(sim, 1, 4) * election_ms;
+    memset(parameters->fault_weights, 0, sizeof(parameters->fault_weights));
+    parameters->fault_weights[SIM_FAULT_PARTITION] = 1;
+    parameters->fault_weights[SIM_FAULT_HEAL] = 2;
+    parameters->fault_weights[SIM_FAULT_CRASH] = 3;
+    parameters->fault_weights[SIM_FAULT_REVERT] = 3;
 }
 
-/* Returns true if a majority of the server's voters has been able to vote since `since_ms`. */
-static bool revert_has_quorum(const struct revert *revert, size_t node, uint64_t since_ms)
+/* Copies what is durable on a disk. */
+static void revert_copy(struct sim_disk *to, const struct sim_disk *from)
 {
-    const uint64_t voters = revert_voters(&revert->servers[node]);
+    to->term = from->term;
+    to->vote = from->vote;
+    to->first_index = from->first_index;
+    to->snapshot_index = from->snapshot_index;
+    to->snapshot_term = from->snapshot_term;
+    sim_log_copy(&to->log, &from->log);
+}
+
+static void revert_take_image(struct sim *sim, size_t node)
+{
+    struct sim_node *server = &sim->nodes[node];
+
+    sim_trace(sim, node, "image", "up to entry %zu", server->disk.log.count);
+    revert_copy(&server->revert.image, &server->disk);
+    server->revert.image_rejoin = server->rejoin;
+}
+
+void sim_revert(struct sim *sim, size_t node)
+{
+    struct sim_node *server = &sim->nodes[node];
+    /* Every second run has one revert at most, and is required to recover. */
+    const bool may_revert = sim->options.seed % 2 == 0 || sim->stats.reverts == 0;
+
+    if (server->revert.image.term == 0 || !may_revert || sim_chance(sim, 3333)) {
+        revert_take_image(sim, node);
+        return;
+    }
+    sim_node_crash(sim, node, true);
+    sim_trace(sim, node, "reverted", "to entry %zu", server->revert.image.log.count);
+    revert_copy(&server->disk, &server->revert.image);
+    sim_node_reload(sim, node);
+    server->applied_index = server->disk.snapshot_index;
+    server->rejoin = server->revert.image_rejoin;
+    if (server->rejoin.phase != REJOIN_NONE) {
+        server->rejoin.phase = REJOIN_TRYING; /* Its next run needs a new permission. */
+    }
+    server->revert.reverted = true;
+    sim->stats.reverts++;
+    /* The worst case is that the servers which lack the latest writes all start together. */
+    const bool together = sim_chance(sim, 5000);
+    const uint64_t start_ms =
+        sim->now_ms + sim_between(sim, 2 * sim->parameters.latency_ms + 1,
+                                  REVERT_DOWN_ELECTIONS * (uint64_t)sim->parameters.election_ms);
+
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        if (i == node || (together && sim->nodes[i].raft == NULL)) {
+            sim->nodes[i].down_until_ms = start_ms;
+            sim_schedule(sim, &(struct sim_event){.at_ms = start_ms, .type = SIM_START, .node = i});
+        }
+    }
+}
+
+void sim_revert_started(struct sim *sim, size_t node)
+{
+    struct sim_revert *revert = &sim->nodes[node].revert;
+
+    revert->started_ms = sim->now_ms;
+    revert->campaigns_from_ms = UINT64_MAX;
+    revert->rival = 0;
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        if (i != node) {
+            sim_lost(sim, i, sim->nodes[node].id); /* The old connections are reset by now. */
+        }
+    }
+}
+
+/* --- lost writes --- */
+
+static unsigned revert_voters(const struct sim_node *server)
+{
+    const struct raft_configuration *configuration = raft_configuration(server->raft);
+    unsigned voters = 0;
+
+    for (size_t i = 0; i < configuration->count; i++) {
+        voters |= (unsigned)configuration->servers[i].voter << (configuration->servers[i].id - 1);
+    }
+    return voters;
+}
+
+/* Returns true if a majority of the bit mask `voters` has been able to vote since `since_ms`. */
+static bool revert_has_quorum(const struct sim *sim, unsigned voters, uint64_t since_ms)
+{
     int able = 0;
 
-    for (size_t i = 0; i < revert->count; i++) {
-        const struct revert_server *server = &revert->servers[i];
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        const struct sim_node *server = &sim->nodes[i];
 
-        able += (voters >> i & 1) != 0 && server->raft != NULL && !server->disk.catching_up &&
-                server->started_ms <= since_ms;
+        able += (voters >> i & 1) != 0 && server->raft != NULL && !server->rejoin.catching_up &&
+                server->revert.started_ms <= since_ms;
     }
-    return able > __builtin_popcountll(voters) / 2;
+    return able > __builtin_popcount(voters) / 2;
 }
 
-/* Fails if the election of `leader`, which lacks an acknowledged write, was avoidable. */
-static void revert_check_loss(const struct revert *revert, size_t leader)
+/* Fails if the election of `leader`, which lacks a committed entry, was avoidable. */
+static void revert_check_loss(const struct sim *sim, size_t leader)
 {
-    uint64_t wait_ms = revert->sim->now_ms; /* when the first of the reverted servers started */
-    bool reverted = false;
+    uint64_t wait_ms = sim->now_ms; /* when the first of the reverted servers started */
 
-    for (size_t i = 0; i < revert->count; i++) {
-        const struct revert_server *server = &revert->servers[i];
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        const struct sim_revert *revert = &sim->nodes[i].revert;
 
-        reverted = reverted || server->reverted;
-        if (server->reverted && !revert_has_acknowledged(revert, i) &&
-            server->started_ms < wait_ms) {
-            wait_ms = server->started_ms;
+        if (revert->reverted && !sim_node_has_committed(sim, i) && revert->started_ms < wait_ms) {
+            wait_ms = revert->started_ms;
         }
     }
-    sim_require(revert->sim, reverted, "a write is lost without a revert");
-    for (size_t i = 0; i < revert->count && revert->whole_ms <= wait_ms; i++) {
-        const struct revert_server *server = &revert->servers[i];
+    for (size_t i = 0; i < sim->parameters.node_count && sim->cut_ms < wait_ms; i++) {
+        const struct sim_node *server = &sim->nodes[i];
 
-        if (server->campaigns_from_ms > wait_ms || !revert_has_acknowledged(revert, i)) {
+        if (server->raft == NULL || server->revert.campaigns_from_ms > wait_ms ||
+            !sim_node_has_committed(sim, i)) {
             continue;
         }
+        const unsigned voters = revert_voters(server);
+
         /* An older configuration can have a quorum while the current one has none. */
-        sim_require(revert->sim,
-                    revert_voters(server) != revert_voters(&revert->servers[leader]) &&
-                        !revert_has_quorum(revert, i, wait_ms),
+        sim_require(sim,
+                    voters != revert_voters(&sim->nodes[leader]) &&
+                        !revert_has_quorum(sim, voters, wait_ms),
                     "leader %zu lacks a write, although server %zu has it and was reachable",
                     leader + 1, i + 1);
     }
 }
 
-void revert_check_leader(struct revert *revert, size_t node, bool elected)
+void sim_revert_step(struct sim *sim, size_t node, const struct raft_update *update)
 {
-    const struct revert_server *server = &revert->servers[node];
-    const raft_index index = raft_commit_index(server->raft);
-    const bool commits = raft_term_at(server->raft, index) == raft_term_now(server->raft) &&
-                         index > server->commit_index;
+    struct sim_node *server = &sim->nodes[node];
+    const bool elected = server->role != RAFT_LEADER || server->term != update->term;
+    /* A server that grants its vote waits a whole election timeout for that candidate, which may
+     * fail meanwhile. */
+    const bool grants_vote =
+        update->hard_state_changed && update->vote != 0 && update->vote != server->id;
 
-    revert->sim->stats.elections += elected;
-    revert->servers[node].commit_index = index;
-    if (!elected && !commits) {
+    if (!raft_position(server->raft).may_campaign) {
+        server->revert.campaigns_from_ms = UINT64_MAX;
+    } else if (server->revert.campaigns_from_ms == UINT64_MAX || grants_vote) {
+        server->revert.campaigns_from_ms = sim->now_ms;
+    }
+    if (sim->stats.reverts == 0 || sim->diverged || update->role != RAFT_LEADER ||
+        sim_node_has_committed(sim, node)) {
         return;
     }
-    if (!revert->lost && !revert_has_acknowledged(revert, node)) {
-        sim_trace(revert->sim, node, "loses", "entry %" PRIu64, revert->acknowledged_index);
-        if (elected) {
-            revert_check_loss(revert, node);
-        }
-        revert->lost = true;
-        revert->sim->stats.lost_writes++;
+    if (elected) {
+        revert_check_loss(sim, node);
     }
-    if (commits && (index > revert->acknowledged_index || !revert_has_acknowledged(revert, node))) {
-        revert->acknowledged_index = index;
-        revert->acknowledged_hash = server->disk.log[index].hash;
-        revert->sim->stats.commits++;
+    if (elected || update->commit_index > server->commit_index) {
+        sim_trace(sim, node, "loses", "entry %zu", sim->committed_count);
+        sim->diverged = true;
+        sim->stats.divergences++;
     }
 }
 
-static void revert_check_pair(const struct revert *revert, size_t a, size_t b)
-{
-    const struct revert_server *one = &revert->servers[a];
-    const struct revert_server *other = &revert->servers[b];
-    raft_index index = raft_commit_index(one->raft);
+/* --- a second history, as in server/consensus/storage/consensus_conflict.c --- */
 
-    if (index > raft_commit_index(other->raft)) {
-        index = raft_commit_index(other->raft);
-    }
-    sim_require(revert->sim, one->disk.log[index].hash == other->disk.log[index].hash,
-                "servers %zu and %zu are fit, and differ at entry %" PRIu64, a + 1, b + 1, index);
+bool sim_revert_is_rival(const struct sim_node *server, const struct raft_message *message)
+{
+    return (message->type == RAFT_APPEND_REQUEST || message->type == RAFT_SNAPSHOT_REQUEST) &&
+           message->from == server->revert.rival && message->term == server->revert.rival_term &&
+           message->term >= server->term;
 }
 
-static void revert_check_histories(const struct revert *revert)
+void sim_revert_rejected(struct sim *sim, size_t node, const struct raft_event *event)
 {
-    const uint64_t now_ms = revert->sim->now_ms;
-    size_t fit[REVERT_SERVERS_MAX];
-    size_t count = 0;
+    struct sim_node *server = &sim->nodes[node];
 
-    if (revert->whole_ms == UINT64_MAX || now_ms < revert->whole_ms + REVERT_CONTACT_MS) {
-        return;
-    }
-    for (size_t i = 0; i < revert->count; i++) {
-        if (revert_is_fit(revert, i) &&
-            now_ms >= revert->servers[i].started_ms + REVERT_CONTACT_MS) {
-            fit[count++] = i;
-        }
-    }
-    for (size_t a = 0; a < count; a++) {
-        for (size_t b = a + 1; b < count; b++) {
-            revert_check_pair(revert, fit[a], fit[b]);
-        }
+    if (raft_contradicts(server->raft, event)) {
+        sim_trace(sim, node, "rejects", "leader %" PRIu64, event->message->from);
+        server->revert.rival = event->message->from;
+        server->revert.rival_term = event->message->term;
     }
 }
 
-/* --- faults --- */
-
-/* Blocks the links between the servers in the bit mask `side` and the others. */
-static void revert_partition(struct revert *revert, uint64_t side)
+/* Returns true if the server would call itself fit, as in consensus_fitness.c. */
+static bool revert_is_fit(const struct sim *sim, const struct sim_node *server)
 {
-    bool whole = true;
+    const uint64_t now_ms = sim_clock_shows(&server->clock, sim->now_ms);
 
-    sim_trace(revert->sim, 0, "partition", "%" PRIx64, side);
-    for (size_t from = 0; from < revert->count; from++) {
-        for (size_t to = 0; to < revert->count; to++) {
-            struct revert_link *link = &revert->links[from][to];
-
-            link->blocked = (side >> from & 1) != (side >> to & 1);
-            if (link->blocked) {
-                link->up_ms = UINT64_MAX;
-                link->count = 0;
-                whole = false;
-            }
-        }
+    if (server->raft == NULL || raft_position(server->raft).leader == 0) {
+        return false;
     }
-    if (!whole) {
-        revert->whole_ms = UINT64_MAX;
-        revert->sim->stats.partitions_symmetric++;
-    } else if (revert->whole_ms == UINT64_MAX) {
-        revert->whole_ms = revert->sim->now_ms;
+    if (server->role == RAFT_LEADER) {
+        return raft_lease_valid(server->raft, now_ms);
     }
+    return raft_last_contact_ms(server->raft, now_ms) < sim->parameters.election_ms;
 }
 
-static void revert_crash(struct revert *revert, size_t node)
+/* Returns true if the server is fit, and has had the time to hear of another history. The
+ * followers of a deposed leader stay fit until they miss its heartbeats. */
+static bool revert_is_informed(const struct sim *sim, const struct sim_node *server)
 {
-    struct sim *sim = revert->sim;
+    const uint64_t contact_ms = REVERT_CONTACT_ELECTIONS * (uint64_t)sim->parameters.election_ms;
 
-    sim_trace(sim, node, "crash", "of the machine");
-    revert_stop(revert, node);
-    revert->servers[node].start_due_ms = sim->now_ms + sim_between(sim, 1, 12 * REVERT_ELECTION_MS);
-    sim->stats.crashes++;
+    return sim->now_ms >= sim->cut_ms + contact_ms &&
+           sim->now_ms >= server->revert.started_ms + contact_ms && revert_is_fit(sim, server) &&
+           sim->nodes[server->known_leader - 1].role == RAFT_LEADER;
 }
 
-static void revert_disk(struct revert *revert, size_t node)
+/* By log matching, two logs are equal up to an index at which they have the same term. */
+static void revert_check_history(const struct sim *sim, const struct sim_node *server)
 {
-    struct revert_server *server = &revert->servers[node];
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        const struct sim_node *other = &sim->nodes[i];
+        const raft_index index = server->commit_index;
 
-    revert_crash(revert, node);
-    sim_trace(revert->sim, node, "reverted", "to entry %" PRIu64, server->image.last_index);
-    server->disk = server->image;
-    server->reverted = true;
-    revert->sim->stats.reverts++;
-    /* The worst case is that the servers which lack the latest writes all start together. */
-    if (sim_chance(revert->sim, 5000)) {
-        for (size_t i = 0; i < revert->count; i++) {
-            revert->servers[i].start_due_ms = server->start_due_ms;
+        if (other->commit_index >= index && revert_is_informed(sim, other)) {
+            sim_require(sim,
+                        server->log.entries[index - 1].term == other->log.entries[index - 1].term,
+                        "servers %" PRIu64 " and %" PRIu64 " are fit, and differ at entry %" PRIu64,
+                        server->id, other->id, index);
         }
     }
 }
 
-static void revert_fault(struct revert *revert)
+void sim_revert_sweep(struct sim *sim)
 {
-    struct sim *sim = revert->sim;
-    const size_t node = sim_between(sim, 0, revert->count - 1);
-    struct revert_server *server = &revert->servers[node];
-    const uint64_t choice = sim_between(sim, 0, 9);
-    /* Every second run has one revert at most, and is required to recover. */
-    const bool may_revert = sim->options.seed % 2 == 0 || sim->stats.reverts == 0;
+    sim_schedule(sim,
+                 &(struct sim_event){.at_ms = sim->now_ms + REVERT_SWEEP_MS, .type = SIM_SWEEP});
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        struct sim_node *server = &sim->nodes[i];
+        const struct sim_revert *revert = &server->revert;
 
-    if (choice == 0) {
-        revert_partition(revert, sim_random(sim));
-    } else if (choice <= 2) {
-        revert_partition(revert, 0);
-    } else if (choice <= 5 && server->running) {
-        revert_crash(revert, node);
-    } else if (choice == 6 && server->raft != NULL) {
-        revert_compact(revert, node);
-    } else if (choice == 7) {
-        server->image = server->disk;
-    } else if (choice >= 8 && server->image.term != 0 && may_revert) {
-        revert_disk(revert, node);
+        if (memchr(sim->blocked[i], true, sim->parameters.node_count) != NULL) {
+            sim->cut_ms = sim->now_ms + REVERT_SWEEP_MS;
+        }
+        if (revert->image.term == 0 && server->disk.term != 0) {
+            revert_take_image(sim, i);
+        }
+        if (sim->diverged && revert_is_informed(sim, server)) {
+            revert_check_history(sim, server);
+        }
+        if (server->raft != NULL && revert->rival != 0 &&
+            raft_majority_follows(server->raft, revert->rival, revert->rival_term)) {
+            sim_trace(sim, i, "gives-up", "its log for leader %" PRIu64, revert->rival);
+            sim_damage_files(sim, i);
+        }
     }
 }
 
-/* --- the run --- */
-
-/* Lets a leader append a write, or promote a server that has caught up, as autopilot does. */
-static void revert_lead(struct revert *revert, size_t node)
+bool sim_revert_demand_recovery(struct sim *sim)
 {
-    struct sim *sim = revert->sim;
-    const struct revert_server *server = &revert->servers[node];
-    const size_t other = sim_between(sim, 0, revert->count - 1);
-    const struct revert_server *candidate = &revert->servers[other];
-    const uint64_t voters = revert_voters(server);
-    struct raft_progress progress;
-
-    if ((voters >> other & 1) == 0 && candidate->raft != NULL && !candidate->disk.catching_up &&
-        raft_progress(server->raft, other + 1, sim->now_ms, &progress) &&
-        progress.match_index == server->disk.last_index &&
-        progress.last_contact_ms < REVERT_ELECTION_MS) {
-        revert_propose(revert, node, RAFT_ENTRY_CONFIGURATION, voters | (uint64_t)1 << other);
-    } else {
-        revert_propose(revert, node, RAFT_ENTRY_COMMAND, ++sim->next_value);
+    sim_advance(sim,
+                sim->now_ms + REVERT_RECOVERY_ELECTIONS * (uint64_t)sim->parameters.election_ms);
+    /* A site that began with one voter is exempt after a loss, because no majority of its voters
+     * can outvote that one. */
+    if (sim->stats.reverts > 1 || (sim->parameters.voter_count == 1 && sim->diverged)) {
+        return false;
     }
-}
-
-static void revert_advance(struct revert *revert)
-{
-    struct sim *sim = revert->sim;
-
-    sim->now_ms++;
-    for (size_t i = 0; i < revert->count; i++) {
-        const struct revert_server *server = &revert->servers[i];
-
-        if (!server->running && sim->now_ms >= server->start_due_ms) {
-            revert_start(revert, i);
-        }
-        if (server->running) {
-            revert_tick(revert, i);
-        }
-        if (server->raft != NULL && raft_role(server->raft) == RAFT_LEADER &&
-            sim_between(sim, 1, REVERT_WRITE_MS) == 1) {
-            revert_lead(revert, i);
-        }
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        sim_require(sim, revert_is_fit(sim, &sim->nodes[i]),
+                    "server %zu stays unfit although all faults have stopped", i + 1);
     }
-    if (sim->now_ms % 10 == 0) {
-        revert_check_histories(revert);
-    }
-}
-
-/* Returns true if all servers are fit, and have committed the entry at `index`. */
-static bool revert_all_fit(const struct revert *revert, raft_index index)
-{
-    for (size_t i = 0; i < revert->count; i++) {
-        if (!revert_is_fit(revert, i) || raft_commit_index(revert->servers[i].raft) < index) {
-            return false;
-        }
-    }
+    sim->healed_value = sim->next_value + 1;
     return true;
-}
-
-/* Stops the faults. A site that began with one voter is exempt from recovery after a loss, because
- * no majority of its voters can outvote that one. */
-static void revert_demand_recovery(struct revert *revert, bool grew)
-{
-    struct sim *sim = revert->sim;
-    const uint64_t until_ms = sim->now_ms + REVERT_RECOVERY_ELECTIONS * REVERT_ELECTION_MS;
-
-    revert_partition(revert, 0);
-    while (sim->now_ms < until_ms) {
-        revert_advance(revert);
-    }
-    const raft_index index = revert->acknowledged_index;
-
-    while (sim->now_ms < until_ms + REVERT_ELECTION_MS) {
-        revert_advance(revert);
-    }
-    sim_require(sim,
-                revert_all_fit(revert, index) || sim->stats.reverts > 1 || (grew && revert->lost),
-                "a server stays unfit although all faults have stopped");
-}
-
-void sim_revert(const struct sim_options *options, struct sim_stats *stats)
-{
-    struct sim *sim = calloc(1, sizeof(*sim));
-    struct revert *revert = calloc(1, sizeof(*revert));
-
-    if (sim == NULL || revert == NULL) {
-        fputs("out of memory\n", stderr);
-        exit(3);
-    }
-    sim->options = *options;
-    sim->random = options->seed * 0xD1342543DE82EF95U;
-    revert->sim = sim;
-    revert->count = 3 + 2 * sim_between(sim, 0, 1);
-    const bool grows = sim_chance(sim, 2500); /* The site begins with one voter. */
-    const uint64_t fault_ms = sim_between(sim, REVERT_ELECTION_MS / 2, 2 * REVERT_ELECTION_MS);
-    uint64_t voters = ((uint64_t)1 << revert->count) - 1;
-
-    if (grows) {
-        voters = 1;
-    }
-    for (size_t i = 0; i < revert->count; i++) {
-        revert_bootstrap(revert, i, voters);
-        revert->servers[i].image = revert->servers[i].disk;
-        revert_stop(revert, i);
-    }
-    while (sim->now_ms < REVERT_FAULT_ELECTIONS * REVERT_ELECTION_MS) {
-        if (sim_between(sim, 1, fault_ms) == 1) {
-            revert_fault(revert);
-        }
-        revert_advance(revert);
-    }
-    revert_demand_recovery(revert, grows);
-    for (size_t i = 0; i < revert->count; i++) {
-        raft_free(revert->servers[i].raft);
-    }
-    sim->stats.sim_ms = sim->now_ms;
-    sim_stats_add(stats, &sim->stats);
-    free(revert);
-    free(sim);
 }

@@ -184,6 +184,9 @@ static void sim_dispatch(struct sim *sim, struct sim_event *event)
     case SIM_DAMAGE:
         sim_damage(sim);
         break;
+    case SIM_SWEEP:
+        sim_revert_sweep(sim);
+        break;
     case SIM_POSITION:
         sim_report_position(sim);
         break;
@@ -324,9 +327,11 @@ bool sim_progressed(const struct sim *sim, uint64_t since, size_t but)
         const size_t i = (size_t)configuration->servers[s].id - 1;
         const raft_index applied = sim->nodes[i].applied_index;
         bool fresh = i == but;
-        for (raft_index index = applied; index > 0 && !fresh; index--) {
-            fresh = sim->committed[index - 1].entry.type == RAFT_ENTRY_COMMAND &&
-                    sim->committed[index - 1].entry.value >= since;
+        for (raft_index index = applied; index > 0 && sim->nodes[i].raft != NULL && !fresh;
+             index--) {
+            const struct sim_entry *entry = &sim->nodes[i].log.entries[index - 1];
+
+            fresh = entry->type == RAFT_ENTRY_COMMAND && entry->value >= since;
             if (applied - index > 64) {
                 break;
             }
@@ -514,7 +519,10 @@ static void sim_begin(struct sim *sim)
     if (sim->parameters.change_interval_ms > 0) {
         sim_schedule(sim, &(struct sim_event){.at_ms = election_ms, .type = SIM_CHANGE});
     }
-    if (sim->options.damage) {
+    if (sim->options.revert) {
+        sim_schedule(sim, &(struct sim_event){.at_ms = 1, .type = SIM_SWEEP});
+    }
+    if (sim->options.damage || sim->options.revert) {
         sim_schedule(sim, &(struct sim_event){.at_ms = election_ms, .type = SIM_DAMAGE});
     }
     if (sim->options.listen) {
@@ -539,7 +547,9 @@ size_t sim_run(const struct sim_options *options, struct sim_stats *stats)
         sim_damage_demand_recovery(sim, 25 * (uint64_t)sim->parameters.election_ms +
                                             sim_catch_up_ms(sim));
     }
-    sim_demand_progress(sim);
+    if (!options->revert || sim_revert_demand_recovery(sim)) {
+        sim_demand_progress(sim);
+    }
     if (sim->parameters.repairing == (1U << SIM_NODES_MAX) - 1) {
         sim_demand_riding_out_loss(sim);
     }

@@ -144,6 +144,7 @@ void sim_snapshot_open(struct sim *sim, size_t node)
         snapshot_seen(sim, node, &newest);
     }
     disk->snapshot_index = newest.index;
+    disk->snapshot_term = newest.term;
 }
 
 void sim_snapshot_crash(struct sim *sim, size_t node, bool machine)

@@ -18,7 +18,8 @@
 
 static struct store *stores[SIM_NODES_MAX];
 
-struct store *sim_store_make(struct sim *sim)
+/* Opens a new store and unlinks its files, so that nothing remains after the process exits. */
+static struct store *sim_store_make(struct sim *sim)
 {
     const struct store_options options = {.bytes_max = SIM_STORE_BYTES_MAX};
     struct store *store;

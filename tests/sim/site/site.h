@@ -82,8 +82,9 @@ struct node {
     bool wanted;
     bool terminated; /* The running agent has received SIGTERM. */
     uint64_t started_at;
-    /* Selects the agent's data directory. Incrementing it gives the agent an empty one at its next
-     * start. */
+    /* These two select the agent's data directory, which a renamed host keeps. Incrementing the
+     * generation gives the agent an empty one at its next start. */
+    char first_name[sizeof(hosts->name)];
     unsigned generation;
     unsigned multiplier;         /* the raft_multiplier of a server */
     struct consensus *consensus; /* non-NULL while a server's consensus module runs */
@@ -103,6 +104,7 @@ struct site {
     bool synchronous;        /* Patroni uses synchronous_mode (site_sync.c). */
     bool replicating;        /* Patroni reports WAL positions (site_readers.c). */
     bool changes;            /* The run has the changes of site_change.c. */
+    bool fleet;              /* The run has the changes and the checks of site_fleet.c. */
     enum setup setup;
     bool verbose, summary;
     /* Parameters that the seed determines. */
@@ -115,6 +117,7 @@ struct site {
     bool starved;   /* The servers will lack CPU time, and have Consul's raft_multiplier of 5. */
     bool snapshots; /* The servers take snapshots often, and keep no entries that one contains. */
     bool unlimited; /* limits.state_max_size is larger than the servers' volumes. */
+    uint64_t session_check_grace;
     uint64_t disk_bytes; /* If not 0, the servers have small volumes of this size. */
     struct {
         uint64_t ttl, loop_wait, retry_timeout;
@@ -295,6 +298,9 @@ uint64_t check_lasting(bool condition, uint64_t *since);
  * this: the violation has lasted longer than allowed, and the check is enabled and has not been
  * reported before. */
 bool check_exceeds(enum check check, uint64_t duration);
+/* Returns true during a snapshot restore and shortly afterwards. The catalog may then show outdated
+ * records from the snapshot, until the agents notice the restore and correct them. */
+bool check_restoring(void);
 /* Starts the checks. */
 void check_start(void);
 /* Checks the site after a step of `process`, which may be NULL. */
@@ -357,6 +363,14 @@ void change_saw_member_key(const struct node *member);
 /* Reports a violation if the set of hosts `named`, which is the node's answer for a name, includes
  * another database. Must be called regularly, and whenever the answer changes. */
 void change_check(const struct node *node, enum name name, unsigned named, enum sight sight);
+
+/* --- site_fleet.c --- */
+
+struct store_txn;
+
+/* Compares the machines with the catalog and the sessions in `txn`, which reads the store of
+ * `leader`. Must be called regularly, and after every commit. */
+void fleet_check(struct store_txn *txn, const struct node *leader);
 
 /* --- site_promise.c. These checks run only with site.probes. --- */
 

@@ -320,9 +320,7 @@ static void find_freedom(const struct node *node)
 
 /* --- the catalog --- */
 
-/* Returns true during a snapshot restore and shortly afterwards. The catalog may then show outdated
- * records from the snapshot, until the agents notice the restore and correct them. */
-static bool restoring(void)
+bool check_restoring(void)
 {
     return site.restored_at > now - CONVERGENCE;
 }
@@ -385,7 +383,7 @@ static void read_node(struct store_txn *txn, const struct node *node)
     }
     view->serf = read_health(txn, node, CATALOG_SERF_CHECK_ID);
     const bool returns =
-        serf_before == HEALTH_CRITICAL && view->serf == HEALTH_PASSING && !restoring();
+        serf_before == HEALTH_CRITICAL && view->serf == HEALTH_PASSING && !check_restoring();
 
     if (returns && is_cut_off(node) && view->cut_off_since != 0 &&
         now - view->cut_off_since > CONTACT_TIME_MAX && check_exceeds(CHECK_RETURN, 1)) {
@@ -509,6 +507,9 @@ static void read_catalog(void)
         }
     }
     read_ties(&txn, found);
+    if (site.fleet) {
+        fleet_check(&txn, leader);
+    }
     store_read_end(&txn);
     if (found != holder) {
         trace("the lock belongs to %s", found == NULL ? "nobody" : found->host->name);
@@ -553,9 +554,9 @@ static void check_catalog(const struct node *node)
     const struct patroni *patroni = node->patroni;
     const bool dead = !node_runs(node) && view->serf == HEALTH_PASSING;
 
-    if (check_exceeds(CHECK_DEAD,
-                      check_lasting(dead && leader != NULL && !site.partitioned && !restoring(),
-                                    &view->dead_since))) {
+    if (check_exceeds(CHECK_DEAD, check_lasting(dead && leader != NULL && !site.partitioned &&
+                                                    !check_restoring(),
+                                                &view->dead_since))) {
         fail("dead: %s is still passing", node->host->name);
     }
     if (patroni == NULL || site.setup != SETUP_AGENTS) {

@@ -246,9 +246,7 @@ static void fault_blackout(void)
     outage(nodes | 1U << lost->host->index, lost, pick(SECOND, 40 * SECOND));
 }
 
-/* Restores `snapshot` as an operator would. In half of the cases, Patroni is put into maintenance
- * mode first; in the others, the operator forgets to do that. */
-static void restore(const struct buffer *snapshot)
+void restore(const struct buffer *snapshot)
 {
     trace("a snapshot is being restored");
     site.paused_until = one_in(2) ? now + pick(10 * SECOND, 20 * SECOND) : 0;
@@ -649,7 +647,7 @@ static struct fault server_faults[] = {
     {"forge", fault_forge, KIND_ALONE},     {"unseen", fault_unseen, KIND_ALONE},
     {"damage", fault_damage, KIND_ALONE},   {"errors", fault_errors, KIND_ALONE},
     {"readers", fault_readers, KIND_ALONE}, {"doubt", fault_doubt, KIND_ALONE},
-    {"change", fault_change, KIND_ALONE},
+    {"change", fault_change, KIND_ALONE},   {"fleet", fault_fleet, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last six run only if they are selected. */
@@ -718,6 +716,10 @@ void fault_prepare(void)
     }
     site.changes = fault != NULL && fault->inject == fault_change;
     site.rule |= site.changes;
+    site.fleet = fault != NULL && fault->inject == fault_fleet;
+    if (site.fleet && site.seed % 3 != 0) {
+        site.session_check_grace = 15 * SECOND;
+    }
     site.acl |= fault != NULL && fault->inject == fault_forge;
     site.starved = fault != NULL && fault->inject == fault_starve;
     site.snapshots =

@@ -29,6 +29,9 @@ void endure(uint64_t duration);
 void block(unsigned side, unsigned traffic);
 /* Blocks traffic for `duration`, and then restores it. */
 void partition(unsigned side, unsigned traffic, uint64_t duration);
+/* Restores `snapshot` as an operator would. In half of the cases, Patroni is put into maintenance
+ * mode first; in the others, the operator forgets to do that. */
+void restore(const struct buffer *snapshot);
 /* Gives a server a defect that leaves it within reach of the client agents, or repairs it. */
 void set_defect(struct node *node, enum defect defect, bool on);
 void crash_and_restart(void *context);
@@ -68,6 +71,11 @@ void fault_doubt(void);
 
 /* Changes a host and then a program, and puts the agents into doubt meanwhile. */
 void fault_change(void);
+
+/* --- site_fleet.c --- */
+
+/* Lets hosts die or leave, and return unchanged, reinstalled or under other names. */
+void fault_fleet(void);
 
 /* --- site_damage.c --- */
 

@@ -97,8 +97,8 @@ static int run(const char *rule)
     if (site.only_fault != NULL && strcmp(site.only_fault, "reuse") == 0) {
         site.combined = false;
     }
-    /* The changes apply to client agents. */
-    if (site.changes) {
+    /* The changes apply to client agents, and those of the fleet to hosts without Patroni. */
+    if (site.changes || site.fleet) {
         site.combined = false;
     }
     site.busy = random_from(&site.random, 0, 2) > 0;

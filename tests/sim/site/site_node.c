@@ -56,6 +56,7 @@ void nodes_create(void)
                                       .server = i < servers,
                                       .multiplier = 1,
                                       .patroni = database ? &patronis[i - first] : NULL};
+        memcpy(site.nodes[i].first_name, hosts[i].name, sizeof(hosts[i].name));
     }
 }
 
@@ -157,6 +158,10 @@ static void node_put_config(struct buffer *out, struct node *node)
     if (node->patroni != NULL && site.setup == SETUP_FILES) {
         node_put_services(out, node->host);
     }
+    if (node->server && site.session_check_grace != 0) {
+        buffer_printf(out, "session_check_grace = \"%us\"\n",
+                      (unsigned)(site.session_check_grace / SECOND));
+    }
     if (node->server && site.unlimited) {
         buffer_append_text(out, "limits { state_max_size = 1073741824 }\n");
     }
@@ -219,7 +224,7 @@ void node_start_agent(struct node *node)
         node->consensus = NULL;
         node->started_at = now;
         (void)snprintf(node->host->directory, sizeof(node->host->directory), "%s/%s-%u",
-                       site.directory, node->host->name, node->generation);
+                       site.directory, node->first_name, node->generation);
         node->terminated = false;
         node->agent = process_start(node->host, agent_main, node);
         check_started(node);

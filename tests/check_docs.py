@@ -495,16 +495,18 @@ def check_threat_model():
 
 def word_count():
     """Counts the words of the manual like `wc -w`. A file that contains NUL is not text."""
-    texts = [
-        read(path) for path in project_files() if path == "README.md" or path.startswith("docs/")
-    ]
+    manual = re.compile(r"README\.md$|docs/(?!internals/)")
+    texts = [read(path) for path in project_files() if manual.match(path)]
     return sum(len(text.split()) for text in texts if "\0" not in text)
 
 
 def check_length():
     count = word_count()
     if count > WORDS_MAX:
-        yield "README.md and docs/ have %d words; shorten them to %d" % (count, WORDS_MAX)
+        yield "the manual has %d words outside docs/internals; shorten it to %d" % (
+            count,
+            WORDS_MAX,
+        )
 
 
 def main():

@@ -51,7 +51,9 @@ class Host:
         # These functions find the processes that others have started, such as PostgreSQL's.
         self.descendants: dict[str, Callable[[], set[int]]] = {}
         self.systemd: Systemd | None = None  # is set between boot() and power_off()
-        self.extra_uptime_s = next(EXTRA_UPTIME_DAYS) * 86400
+        self.extra_uptime_s = 0  # what the host's monotonic clock adds to the test's
+        if sandbox.has_time_namespaces():
+            self.extra_uptime_s = next(EXTRA_UPTIME_DAYS) * 86400
         self.namespace = ""
         self.link = "v%d" % len(site.hosts)  # the other end of eth0, in the site's namespace
         self._blocked: set[str] = set()
@@ -113,7 +115,7 @@ class Host:
 
         The command needs root. It therefore takes the user and the group out of the `options` for
         start(), and changes to them itself."""
-        if not sandbox.has_time_namespaces():
+        if self.extra_uptime_s == 0:
             return []
         offset = str(self.extra_uptime_s)
         command = ["unshare", "--time", "--monotonic", offset, "--boottime", offset]

@@ -93,7 +93,8 @@ class ConsulSite:
             "verify_server_hostname": True,
             **acl.settings(tokens, enable_token_replication=bool(primary)),
         }
-        self.site = site = Site(size, extra, CONSUL)
+        # The servers cannot sync until __enter__() has created their token.
+        self.site = site = Site(size, extra, CONSUL, settled=False)
         site.token, self.extra, self.agents = MASTER, site.extra, site.agents
         self.old, self.new, self.primary, self.group = list(site.servers), [], primary, None
         self.servers, self.auto_encrypt = self.old, auto_encrypt

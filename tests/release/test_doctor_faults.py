@@ -151,7 +151,8 @@ def test_other_versions(tmp_path):
         assert finds(cluster.servers[0], "agent-versions")["agent-versions"]["Nodes"] == [
             agent.name
         ]
-    cluster = Site(3, {**STEADY, "feature_level_max": OLD_LEVEL})
+    # Until the next release, this program has the version number of the last one.
+    cluster = Site(3, {**STEADY, "feature_level_max": OLD_LEVEL}, str(later))
     new, old = cluster.servers[0], cluster.servers[2]
     old.binary = former()
     with contextlib.closing(cluster):

@@ -94,8 +94,9 @@ class EmptyHost(GuideHost):
         self.run("systemctl start patroni")
 
     def started(self, unit: str = "proconsul.service") -> int:
-        """Returns when the unit last became active, in microseconds of the monotonic clock."""
-        return int(self.run("systemctl show --value -p ActiveEnterTimestampMonotonic " + unit))
+        """Returns when the unit last became active, in microseconds of the test's monotonic clock."""
+        time_us = int(self.run("systemctl show --value -p ActiveEnterTimestampMonotonic " + unit))
+        return time_us - self.host.extra_uptime_s * 10**6
 
     def keyring(self) -> Any:
         return json.loads(self.run("cat /var/lib/proconsul/serf/local.keyring"))

@@ -48,7 +48,7 @@ proconsul_test(format default COST 20 COMMAND sh tests/lint/c.sh format)
 proconsul_test(ages default COMMAND sh tests/lint/c.sh ages)
 proconsul_test(includes default COMMAND ${PYTHON} tests/check_includes.py)
 proconsul_test(docs default COMMAND ${PYTHON} tests/check_docs.py)
-proconsul_test(lint_python system COST 300 COMMAND ${NICE} sh tests/lint/python.sh)
+proconsul_test(lint_python system COST 90 COMMAND ${NICE} sh tests/lint/python.sh)
 proconsul_test(lint_javascript system COMMAND sh tests/lint/javascript.sh)
 proconsul_test(tidy analysis COST 500
                COMMAND ${NICE} sh tests/lint/c.sh tidy ${PROJECT_BINARY_DIR} 60000)

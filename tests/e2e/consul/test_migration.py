@@ -39,7 +39,7 @@ from harness.topics.wire import Caller, Refused, archive, load, rpc, vector
 from migration import new_server, plain_server, step
 
 gossip_tool = load("../gossip/gossip-tool")
-ALIVE, LEAVING = 1, 2
+ALIVE, LEAVING, LEFT = 1, 2, 3
 MASTER = "aaaaaaaa-0000-0000-0000-000000000001"
 
 
@@ -170,7 +170,7 @@ class FakeConsul(http.server.ThreadingHTTPServer):
             "Member": {
                 "Addr": self.address,
                 "Port": 8301,
-                "Status": 3 if self.left else ALIVE,
+                "Status": LEFT if self.left else ALIVE,
                 "Tags": {"role": "consul", "port": "8300", **self.tags},
             },
             "Stats": {
@@ -341,7 +341,12 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
             assert status == 1 and "THE SITE IS DOWN" in output
         assert {one["Tags"]["role"] for one in members(server).values()} == {"consul"}
         assert "only a copy" in run("back", server)[1]
-        waiting, fake.breaks = Caller(cluster.servers[1]), False
+        # Gossip can lose the announcement of the leave. Only a server that has it holds requests.
+        informed = wait_for(
+            "the leave",
+            lambda: [one for one in cluster.servers if members(one)["old"]["Status"] == LEFT],
+        )
+        waiting, fake.breaks = Caller(informed[-1]), False
         waiting.begin("KVS.Get", Key="a")
         status, output = run("switch", server, accept)
         assert (

@@ -11,7 +11,7 @@ from harness import ROOT, blocks, run_program
 def test_cmake_requires_the_documented_library_versions(tmp_path):
     page = pathlib.Path(ROOT, "docs", "how-to", "install.md").read_text()
     minimums = re.findall(r"(?m)^\| \S+ \| `(\S+)`.* \| ([\d.]+) \|$", page)
-    assert len(minimums) == 10
+    assert len(minimums) == 9
 
     def install(module, version):
         (tmp_path / (module + ".pc")).write_text(

@@ -12,7 +12,7 @@ import threading
 import pytest
 
 from harness import PATIENT, Site, sandbox, wait_for
-from harness.topics.doctor import findings
+from harness.topics.doctor import findings, finds
 from harness.topics.raft import another_leads, leader_besides, raft_stat
 from harness.topics.releases import NEW_LEVEL
 from harness.topics.shims import preload_disk, set_disk
@@ -305,6 +305,7 @@ def test_a_slow_disk_is_reported_and_measured():
         server.store("k", "1")
         set_disk(server, "delay 200")
         wait_for("a warning", lambda: server.put("k", "2") and slow_disk_reports(server) == {True})
+        assert finds(server, "disk-slow", exactly=False)["disk-slow"]["Nodes"] == [server.name]
         assert server.gauge("wal.fsync_max") >= 200
         set_disk(server, None)
         wait_for("its end", lambda: server.put("k", "3") and slow_disk_reports(server) == {False})

@@ -130,13 +130,17 @@ class Agent:
         return str(self.config().get("node_name", self.name))
 
     def denies_by_default(self) -> bool:
+        if self.config_dir is not None:  # Generated files always do.
+            return True
         acl = self.config().get("acl", {})
         return bool(acl.get("enabled")) and acl.get("default_policy") == "deny"
 
     def may_sync(self) -> bool:
         """Returns False if ACLs keep the agent from writing its node, because it has no token."""
+        if self.config_dir is not None or not self.denies_by_default():
+            return True
         tokens = self.config().get("acl", {}).get("tokens", {})
-        return not self.denies_by_default() or "agent" in tokens or "default" in tokens
+        return "agent" in tokens or "default" in tokens
 
     def write_config(self) -> str:
         path = pathlib.Path(self.site.dir, self.host.name + ".json")

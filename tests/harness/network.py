@@ -32,21 +32,20 @@ def enter(namespace: IO[bytes]) -> None:
 
 
 @contextlib.contextmanager
-def entered(namespace: IO[bytes]) -> Iterator[None]:
-    """Like enter(), until the end of the `with` block."""
+def entered(path: str) -> Iterator[None]:
+    """Runs the `with` block in the network namespace that has this path."""
     with open("/proc/thread-self/ns/net", "rb") as before:
-        enter(namespace)
+        with open(path, "rb") as namespace:
+            enter(namespace)
         try:
             yield
         finally:
             enter(before)
 
 
-@contextlib.contextmanager
-def inside(name: str) -> Iterator[None]:
-    """Runs the `with` block in the named network namespace."""
-    with open("/run/netns/" + name, "rb") as namespace, entered(namespace):
-        yield
+def inside(name: str) -> contextlib.AbstractContextManager[None]:
+    """Like entered(), for a namespace that `ip netns` has created."""
+    return entered("/run/netns/" + name)
 
 
 def free_network() -> tuple[str, socket.socket]:

@@ -8,7 +8,6 @@ import functools
 import os
 import subprocess
 from collections.abc import Iterator
-from typing import IO
 
 from . import network
 
@@ -23,12 +22,15 @@ INTERFACES = (
     "link set eth1 up",
 )
 
+# This variable has the path of the network namespace that isolate() has left. It is in the
+# environment, because a script that a test starts may download too.
+MACHINE_NETWORK = "PROCONSUL_MACHINE_NETWORK"
+
 MEMORY_DIR = "/dev/shm"
 MEMORY_BYTES_MIN = 1 << 30  # A container has 64 MiB by default, which one database would fill.
 DISK_DIR = os.environ.get("TMPDIR", "/var/tmp")  # Debian 13 keeps /tmp in memory.
 
 storage_dir = DISK_DIR  # A new Site creates its directory here.
-_machine_network: IO[bytes] | None = None  # is set if this process has left that namespace
 
 
 def fast_storage_dir() -> str:
@@ -52,12 +54,12 @@ def isolate() -> None:
     """Moves this process into network, mount and IPC namespaces of its own, if it has the
     privilege. Its ports and mounts then collide with no others, and they disappear when it ends.
     Call this before any thread starts."""
-    global _machine_network
     probe = ["unshare", "--net", "--mount", "--ipc", "ip", "-batch", "-"]
     script = "\n".join(INTERFACES).encode()
     if subprocess.run(probe, input=script, capture_output=True, check=False).returncode != 0:
         return
-    _machine_network = open("/proc/self/ns/net", "rb")
+    descriptor = os.open("/proc/self/ns/net", os.O_RDONLY)
+    os.environ.setdefault(MACHINE_NETWORK, "/proc/%d/fd/%d" % (os.getpid(), descriptor))
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.unshare(network.CLONE_NEWNET | CLONE_NEWNS | CLONE_NEWIPC) != 0:
         raise OSError(ctypes.get_errno(), "unshare")
@@ -72,8 +74,8 @@ def isolate() -> None:
 def online() -> Iterator[None]:
     """Runs the `with` block in the machine's own network, from which it can download packages."""
     with contextlib.ExitStack() as stack:
-        if _machine_network:
-            stack.enter_context(network.entered(_machine_network))
+        if path := os.environ.get(MACHINE_NETWORK):
+            stack.enter_context(network.entered(path))
         yield
 
 

@@ -73,10 +73,8 @@ class Site:
         self.agents: list[Agent] = []  # the client agents
         self.cleanup = contextlib.ExitStack()  # is closed after the processes have ended
         self._earlier_failures = len(FAILURES)
-        self.dir = tempfile.mkdtemp(prefix="proconsul-e2e-", dir=parent_dir or sandbox.storage_dir)
-        os.chmod(self.dir, 0o755)
+        self.dir = self._create_directory(parent_dir or sandbox.storage_dir, systemd)
         self.log_dir = self.dir  # of the programs other than the agents
-        self.cleanup.callback(shutil.rmtree, self.dir, ignore_errors=True)
         atexit.register(self.close)
         self.namespace = ""
         self.systemd = systemd
@@ -105,6 +103,20 @@ class Site:
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self.close(failed=kind is not None)
+
+    def _create_directory(self, parent: str | os.PathLike[str], systemd: bool) -> str:
+        # When the agent's unit stops, systemd deletes all files of its user in /dev/shm. Such a
+        # site therefore gets a file system of its own, in another place.
+        mounts = systemd and parent == sandbox.MEMORY_DIR
+        if mounts:
+            parent = sandbox.DISK_DIR
+        directory = tempfile.mkdtemp(prefix="proconsul-e2e-", dir=parent)
+        self.cleanup.callback(shutil.rmtree, directory, ignore_errors=True)
+        if mounts:
+            network.run("mount", "-t", "tmpfs", "none", directory)
+            self.cleanup.callback(network.run, "umount", "--lazy", directory)
+        os.chmod(directory, 0o755)
+        return directory
 
     def _create_bridge(self) -> None:
         self.namespace = "pc" + secrets.token_hex(4)

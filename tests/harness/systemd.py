@@ -57,7 +57,6 @@ chmod 1777 root/tmp
 cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty root/dev
 mknod root/dev/ptmx c 5 2
 mkdir root/dev/pts root/dev/shm root/old
-mount -t tmpfs tmpfs root/dev/shm # Otherwise, systemd would mount one over the site's directory.
 mount -t proc proc root/proc
 mount --bind -o ro root/proc/sys root/proc/sys
 mount -t sysfs -o ro sysfs root/sys

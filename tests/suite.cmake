@@ -12,7 +12,8 @@ set(NICE nice -n 10)
 
 # proconsul_test(NAME LABEL... [COST seconds] [NEEDS fixture...] COMMAND ...)
 # Adds a test that runs in the root of the source tree. CTest starts the tests with the highest COST
-# first, so that no long test is still running alone at the end.
+# first, so that no long test is still running alone at the end. The long tests mostly wait, so a few
+# short ones that only compute have a high COST too, and keep the cores busy meanwhile.
 function(proconsul_test name)
   cmake_parse_arguments(PARSE_ARGV 1 test "" COST "NEEDS;COMMAND")
   set(labels ${test_UNPARSED_ARGUMENTS})
@@ -44,9 +45,9 @@ function(proconsul_asan_test name label)
 endfunction()
 
 # --- static checks ---
-proconsul_test(format default COST 20 COMMAND sh tests/lint/c.sh format)
+proconsul_test(format default COST 150 COMMAND sh tests/lint/c.sh format)
 proconsul_test(ages default COMMAND sh tests/lint/c.sh ages)
-proconsul_test(includes default COMMAND ${PYTHON} tests/check_includes.py)
+proconsul_test(includes default COST 150 COMMAND ${PYTHON} tests/check_includes.py)
 proconsul_test(docs default COMMAND ${PYTHON} tests/check_docs.py)
 proconsul_test(lint_python system COST 90 COMMAND ${NICE} sh tests/lint/python.sh)
 proconsul_test(lint_javascript system COMMAND sh tests/lint/javascript.sh)
@@ -71,7 +72,9 @@ string(CONCAT SLOW_UNDER_ASAN "^test_(dns_(cache|classes|mirror|primary|resolver
 foreach(path IN LISTS UNIT_TESTS)
   get_filename_component(name ${path} NAME_WE)
   set(options "")
-  if(name MATCHES "^test_server_(membership|recovery|consensus|http_stream|resolve)$")
+  if(name MATCHES "^test_(server_(snapshot|http_gzip)|patroni_index)$")
+    set(options COST 90)
+  elseif(name MATCHES "^test_server_(membership|recovery|consensus|http_stream|resolve)$")
     set(options COST 60)
   elseif(name MATCHES "^test_(dns_upstream|server_(consensus_.*|feature_level|members|mux_conn))$")
     set(options COST 40)
@@ -285,9 +288,9 @@ endforeach()
 # These files take most of a minute, or more.
 string(CONCAT SLOW_FILES "test_(acl.*|alerts|asking|bootstrap|client_dns|cluster|container|damage|"
               "datacenters|demo|disk|dns_(clients|recipes)|doctor|early_failover|encryption|explain|"
-              "failure_detection|fleet|founding|gossip|growth|harness|membership|migration|network|"
-              "package|partition|patroni|pause|prediction|rejoin|rpc|soak|streaming|tls|tutorial|"
-              "upgrade|wan|.*guides?)[.]py$")
+              "failure_detection|fleet|founding|gossip|growth|harness|manual|membership|migration|"
+              "network|package|partition|patroni|pause|prediction|rejoin|rpc|soak|spool|streaming|"
+              "tls|tutorial|upgrade|wan|.*guides?)[.]py$")
 # The deep, release or dist tests of these files take ten minutes or more.
 string(CONCAT SLOWEST_FILES "/test_(ansible.*|container|etcd_guide|migration_guide|prediction_live|"
               "release_files|schedules)[.]py$")

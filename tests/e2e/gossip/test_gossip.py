@@ -164,6 +164,7 @@ def test_consul_clients_and_proconsul_servers_see_the_same_members():
     with Site(size=3, extra={"encrypt": GOSSIP_KEY}) as cluster:
         cluster.start_agent()
         cluster.binary = CONSUL
+        cluster.settled = False  # Consul's agents cannot prove the gossip key, so they cannot sync.
         leaving, failing = cluster.start_agent(), cluster.start_agent()
         everybody = cluster.servers + cluster.agents
         wait_for(
@@ -193,7 +194,7 @@ def test_consul_clients_and_proconsul_servers_see_the_same_members():
 
 @needs_consul
 def test_a_mixed_pool_agrees_for_ten_minutes_of_kills():
-    with Site(3, {"encrypt": GOSSIP_KEY}) as cluster:
+    with Site(3, {"encrypt": GOSSIP_KEY}, settled=False) as cluster:
         for cluster.binary in (BINARY, CONSUL) * 3:
             cluster.start_agent()
         programs = cluster.servers + cluster.agents

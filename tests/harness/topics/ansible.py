@@ -94,7 +94,7 @@ class EmptyHost(GuideHost):
         self.run("systemctl start patroni")
 
     def started(self, unit: str = "proconsul.service") -> int:
-        """Returns when the unit last became active, in microseconds of the test's monotonic clock."""
+        """Returns when the unit last became active, in microseconds of the test's own clock."""
         time_us = int(self.run("systemctl show --value -p ActiveEnterTimestampMonotonic " + unit))
         return time_us - self.host.extra_uptime_s * 10**6
 

@@ -298,7 +298,7 @@ class PatroniCluster:
                 return found[0]
             return None
 
-        return wait_for("one primary", only_primary, seconds)
+        return require("one primary", only_primary, seconds)
 
     def wait_replicas(self, count: int, seconds: float = 180) -> None:
         """Waits until `count` replicas are streaming, one of them synchronously. Patroni records

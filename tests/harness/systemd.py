@@ -62,6 +62,7 @@ mount --bind -o ro root/proc/sys root/proc/sys
 mount -t sysfs -o ro sysfs root/sys
 mount -t cgroup2 cgroup2 root/sys/fs/cgroup
 cp -r "$1/." files/. root
+rm -f root/var/lib/man-db/auto-update # Each installation would index all manual pages.
 shift
 while [ $# -gt 0 ]; do
     mkdir -p "root$2"

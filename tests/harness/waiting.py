@@ -29,8 +29,11 @@ def wait_for(
     """Polls `condition` until it returns a true value, and returns that value. The `errors` count
     as false. Raises Timeout after `seconds`, with the last value or error.
 
-    Most conditions come true at once, so the pauses start short and grow to `interval`."""
-    deadline = time.monotonic() + seconds
+    Most conditions come true at once, so the pauses start short and grow to `interval`. In a long
+    wait they grow up to fourfold, because polling takes CPU time from the site. That delays the
+    result by at most a thirtieth."""
+    start = time.monotonic()
+    deadline = start + seconds
     pause = interval / 8
     while True:
         is_last = time.monotonic() >= deadline  # A stall of this thread must not fail the test.
@@ -43,7 +46,8 @@ def wait_for(
         if is_last:
             raise Timeout("timed out after %s s waiting for: %s (last: %r)" % (seconds, what, last))
         time.sleep(pause)
-        pause = min(2 * pause, interval)
+        long_pause = min((time.monotonic() - start) / 30, 4 * interval)
+        pause = min(2 * pause, max(interval, long_pause))
 
 
 @contextlib.contextmanager

@@ -104,7 +104,7 @@ def wait_output(host, script, pattern):
             return found
         raise ValueError(output)
 
-    return wait_for(pattern, matches, 180)
+    return wait_for(pattern, matches, 180, interval=0.5)
 
 
 @pytest.fixture(name="image", scope="module")

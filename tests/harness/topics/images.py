@@ -22,7 +22,8 @@ cp packages/proconsul_*.deb opt
 rm -r packages
 export APT_CONFIG=$PWD/etc/apt/apt.conf.d/zz-offline
 echo 'Acquire::Retries 0; APT::Get::Upgrade false; APT::Install-Recommends false;
-    #clear APT::Update::Post-Invoke;' >$APT_CONFIG
+    Dir::Cache::pkgcache pkgcache.bin; Dir::Cache::srcpkgcache srcpkgcache.bin;
+    #clear APT::Update::Post-Invoke; #clear DPkg::Post-Invoke;' >$APT_CONFIG
 set -- -qy -o Dir::Cache=$PWD/var/cache/apt -o Debug::NoLocking=1 --download-only
 set -- "$@" {" ".join(PACKAGES)}
 apt-get install "$@" || {{ apt-get update -q; apt-get install "$@"; }}

@@ -3,7 +3,7 @@ import contextlib
 import shutil
 import time
 
-from harness import Site, wait_for
+from harness import PATIENT, Site, wait_for
 from harness.topics.doctor import findings, finds
 from harness.topics.raft import voters
 from harness.topics.shims import preload_disk, set_disk
@@ -110,12 +110,17 @@ def test_a_bootstrap_needs_more_than_half_of_the_join_addresses():
 
 def test_two_clusters_that_meet_both_report_it_and_keep_their_data():
     """The slow disk delays the new cluster's ID. Until its founder had that ID, it took the old
-    servers for its own, and relayed its first write to them."""
-    with Site(3, prepare=preload_disk) as cluster:
+    servers for its own, and relayed its first write to them.
+
+    The old leader adopts a server that has had no leader for three election timeouts. The old
+    servers' timeouts are long, so that the founder elects itself first."""
+    with Site(3, PATIENT, prepare=preload_disk) as cluster:
         first, second, _ = cluster.servers
         second.store("k", "old")
         cluster.wait_equal()
         first.kill()
+        wait_for("the failure", lambda: "EventMemberFailed: " + first.name in second.log(), 60)
+        cluster.wait_leader()
         shutil.rmtree(first.data_dir)
         cluster.extra = {"bootstrap_expect": 1, "retry_join": []}
         set_disk(first, "crawl")

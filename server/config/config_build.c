@@ -295,11 +295,33 @@ static void build_process(struct config_builder *builder)
     if (log_file[0] != '\0') {
         config->log_file = builder_copy(builder, log_file);
     }
-    config->skip_leave_on_interrupt =
-        builder_bool(builder, "skip_leave_on_interrupt", config->server);
     builder_strings(builder, "http_config.block_endpoints", &config->http_blocked_prefixes,
                     &config->http_blocked_count, CONFIG_ADDRESSES_MAX);
     build_response_headers(builder);
+}
+
+/* Decides which signals make the agent leave the site. Unlike in Consul, none does so on a server.
+ * A shutdown of the whole site would otherwise leave one voter, without which no leader can be
+ * elected. */
+static void build_leaving(struct config_builder *builder)
+{
+    static const char advice[] = "has no effect on a server, which stays a member when it stops; "
+                                 "use `proconsul leave` to remove one";
+    struct config *config = builder->config;
+
+    config->skip_leave_on_interrupt =
+        builder_bool(builder, "skip_leave_on_interrupt", config->server);
+    if (!config->server) {
+        return;
+    }
+    if (config->leave_on_terminate && !builder->settings->quiet) {
+        log_write(LOG_WARN, "agent", "leave_on_terminate = true %s", advice);
+    }
+    if (!config->skip_leave_on_interrupt && !builder->settings->quiet) {
+        log_write(LOG_WARN, "agent", "skip_leave_on_interrupt = false %s", advice);
+    }
+    config->leave_on_terminate = false;
+    config->skip_leave_on_interrupt = true;
 }
 
 static void build_header_limit(struct config_builder *builder)
@@ -376,6 +398,7 @@ void config_build(struct config_settings *settings, bool dev, struct config *con
     config_build_node(&builder);
     config_build_fields(settings, config);
     build_process(&builder);
+    build_leaving(&builder);
     build_log_level(&builder);
     build_limits(&builder);
     build_header_limit(&builder);

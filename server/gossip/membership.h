@@ -276,7 +276,9 @@ void membership_migration(struct membership *membership,
 /* Returns the seconds since a Consul server was last expelled, or -1 if none is known to have been.
  */
 int64_t membership_expelled_age_s(const struct membership *membership);
-/* Returns true if no join address, saved member or current member points to another server. */
+/* Returns true if no saved or current member is another server, and each join address is this
+ * server's own or has responded without listing another server. The addresses are asked only during
+ * the first seconds, and only if the server has a cluster. */
 bool membership_is_only_server(const struct membership *membership);
 /* Returns whether this empty server may help to found a cluster now. That requires that no server
  * with data is known or has ever responded, and that more than half of the join addresses,

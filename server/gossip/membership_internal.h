@@ -49,16 +49,26 @@ struct membership_keys {
 
 /* What one response to a server's scan says. */
 struct scan_response {
-    uint64_t name;    /* a hash of the responder's name */
-    bool has_cluster; /* The responder advertises a cluster ID. */
-    bool has_data;    /* It is a server with Raft state. */
-    bool foreign;     /* It is a server of this datacenter with another cluster ID. */
-    bool objects;     /* It lists a server that keeps this one from bootstrapping. */
+    uint64_t name;     /* a hash of the responder's name */
+    bool has_cluster;  /* The responder advertises a cluster ID. */
+    bool has_data;     /* It is a server with Raft state. */
+    bool foreign;      /* It is a server of this datacenter with another cluster ID. */
+    bool objects;      /* It lists a server that keeps this one from bootstrapping. */
+    bool lists_server; /* It lists any server other than this one, the responder included. */
+};
+
+/* A starting server's attempt to show that its join addresses lead to no other server. */
+struct start_scan {
+    struct pool_scan scan;
+    uint64_t until_ms; /* No round begins after this time. */
+    bool responded;    /* A round has begun, and no address has failed to respond to it so far. */
+    bool found_server; /* A response of any round has listed another server. */
 };
 
 /* The state of membership_server.c. A client agent does not use it. */
 struct membership_server {
     bool joins_others; /* A join address is not literally this server's own. */
+    struct start_scan at_start;
     bool scanning;
     struct pool_scan scan;
     struct scan_response peeked, response; /* the one that is being read, and the last whole one */
@@ -221,7 +231,7 @@ void membership_server_observe(struct membership *membership, const struct gossi
 /* Includes `address`, which is copied, in the next scans for another cluster. A refused join alone
  * proves nothing, because members keep gossiping about the former servers of a rebuilt cluster. */
 void membership_server_contact(struct membership *membership, const char *address);
-/* Scans for another cluster. Call it about once a second. */
+/* Scans for another cluster, and for other servers after the start. Call it about once a second. */
 void membership_server_tick(struct membership *membership);
 
 #endif

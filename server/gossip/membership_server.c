@@ -1,7 +1,8 @@
 /* Lets a server look for clusters, by requesting member lists without joining their pools.
  *
  * An empty server does that before it bootstraps (membership_bootstrap.c). A server that has a
- * cluster scans the addresses at which a second one could be, so that it can report it. */
+ * cluster scans the addresses at which a second one could be, so that it can report it. A
+ * starting server also finds out whether it is its site's only one. */
 
 #include <stdio.h>
 #include <string.h>
@@ -16,6 +17,9 @@ enum {
     SCAN_FOREIGN_MS = 10 * 1000, /* The pause between the scans for another cluster. */
     /* An address is scanned for this long after a join to it or from it. */
     SCAN_CONTACT_MS = 10 * 60 * 1000,
+    /* Silent join addresses are asked again for this long after the start. That outlasts the wait
+     * of an only voter (raft_revert.c). */
+    SCAN_START_MS = 10 * 1000,
 };
 
 /* --- responses --- */
@@ -34,6 +38,17 @@ bool membership_server_precedes(const struct membership *membership, const struc
             memcmp(member->id.bytes, membership->identity.id.bytes, UUID_BYTES) < 0);
 }
 
+/* The address counts too, because a copy of this server's disk has the same ID. */
+static bool is_other_server(const struct membership *membership, const struct member *member)
+{
+    const struct link_identity *self = &membership->identity;
+
+    if (member->server_port == 0 && !member_is_consul_server(member)) {
+        return false;
+    }
+    return !uuid_equal(&member->id, &self->id) || strcmp(member->address, self->address) != 0;
+}
+
 void membership_server_observe(struct membership *membership, const struct gossip_event *event)
 {
     struct scan_response *response = &membership->server.peeked;
@@ -42,6 +57,7 @@ void membership_server_observe(struct membership *membership, const struct gossi
 
     member_describe(&member, event->member);
     response->objects |= membership_server_precedes(membership, &member);
+    response->lists_server |= is_other_server(membership, &member);
     /* A responder may have been reached at another address than it advertises. It is then taken to
      * be the first member, because Proconsul lists itself first. */
     if (response->name != 0 && !gossip_address_equal(&event->member->address, &event->address)) {
@@ -58,6 +74,35 @@ void membership_server_observe(struct membership *membership, const struct gossi
 
 /* --- startup --- */
 
+static bool knows_no_other_server(const struct membership *membership)
+{
+    return membership->saved_server_count == 0 && membership_server_count(membership) == 1;
+}
+
+static void start_scan_on_result(struct pool_scan *scan, const char *address)
+{
+    struct membership_server *server = CONTAINER_OF(scan, struct membership_server, at_start.scan);
+
+    if (address == NULL || server->response.name == 0) {
+        server->at_start.responded = false;
+    } else if (server->response.lists_server) {
+        server->at_start.found_server = true;
+    }
+}
+
+/* Asks all join addresses, unless an earlier round is running or has decided the question. */
+static void start_scan_advance(struct membership *membership)
+{
+    struct start_scan *at_start = &membership->server.at_start;
+
+    if (at_start->scan.pending > 0 || at_start->responded || at_start->found_server ||
+        !knows_no_other_server(membership) || uv_now(membership->loop) >= at_start->until_ms) {
+        return;
+    }
+    at_start->responded = true;
+    pool_scan_joins(membership->pool, &at_start->scan);
+}
+
 void membership_server_init(struct membership *membership, const struct membership_options *options)
 {
     const struct link_identity *self = &membership->identity;
@@ -65,6 +110,8 @@ void membership_server_init(struct membership *membership, const struct membersh
     uint16_t port;
 
     membership->bootstrap.logged_ms = uv_now(membership->loop);
+    membership->server.at_start.scan.on_result = start_scan_on_result;
+    membership->server.at_start.until_ms = uv_now(membership->loop) + SCAN_START_MS;
     for (size_t i = 0; i < options->join_count; i++) {
         membership->server.joins_others |=
             !address_parse(options->join[i], self->serf_port, host, sizeof(host), &port) ||
@@ -74,8 +121,11 @@ void membership_server_init(struct membership *membership, const struct membersh
 
 bool membership_is_only_server(const struct membership *membership)
 {
-    return !membership->server.joins_others && membership->saved_server_count == 0 &&
-           membership_server_count(membership) == 1;
+    const struct start_scan *at_start = &membership->server.at_start;
+    const bool proved =
+        at_start->responded && at_start->scan.pending == 0 && !at_start->found_server;
+
+    return knows_no_other_server(membership) && (proved || !membership->server.joins_others);
 }
 
 /* --- a second cluster --- */
@@ -128,6 +178,7 @@ void membership_server_tick(struct membership *membership)
     if (membership->identity.server_port == 0 || uuid_is_zero(&membership->identity.cluster_id)) {
         return;
     }
+    start_scan_advance(membership);
     if (server->scanning && server->scan.pending == 0) {
         server->scanning = false;
         server->scan_ms = uv_now(membership->loop) + SCAN_FOREIGN_MS;

@@ -159,7 +159,8 @@ class Agent:
         leaves the site, and otherwise 1. Consul's shutdown is not under test."""
         if not is_proconsul(self.binary):
             return []
-        if self.config().get("leave_on_terminate"):
+        config = self.config()
+        if config.get("leave_on_terminate") and not config.get("server"):
             return [0]
         return [1]
 

@@ -75,6 +75,18 @@ def test_hcl_of_consuls_releases_is_valid(directory, release):
     assert done.returncode == 0 and done.stdout.count("no effect") <= 1, done.stdout
 
 
+@pytest.mark.parametrize("server", ["true", "false"])
+@pytest.mark.parametrize("line", ["leave_on_terminate = true", "skip_leave_on_interrupt = false"])
+def test_validate_says_that_a_server_never_leaves_on_a_signal(directory, server, line):
+    (directory / "only").mkdir()
+    (directory / "only/agent.hcl").write_text(
+        'data_dir = "%s"\nbind_addr = "127.0.0.1"\nserver = %s\n%s' % (directory, server, line)
+    )
+    done = run("validate", directory / "only")
+    assert done.returncode == 0
+    assert ("Warning: %s has no effect on a server" % line in done.stdout) == (server == "true")
+
+
 def test_validate_prints_the_warnings_of_an_agent(directory):
     (directory / "acl.conf").write_text("acl { enabled = true }")
     (directory / "more.hcl").write_text('discovery_max_stale = "1h"')

@@ -3,13 +3,16 @@ transferred. Also tests recovery with peers.json after three of five servers are
 acknowledged write may be lost, and reads must stay linearizable."""
 import json
 import os
+import re
 import shutil
+import signal
 import threading
 
 import pytest
 
 from harness import PATIENT, SERVER_PORT, Site, wait_for
 from harness.topics.raft import raft_stat
+from harness.waiting import timed
 from linearizable import check
 from workloads import (
     GROWING,
@@ -239,13 +242,47 @@ def test_a_running_server_is_added_back_after_its_removal():
             cluster.wait_members()
 
 
-@pytest.mark.deep
-def test_leave_on_terminate_removes_a_server():
-    with Site(3, GROWING | PATIENT | {"leave_on_terminate": True}) as cluster:
-        wait_voters(cluster, cluster.servers)
-        stopped = cluster.others(cluster.wait_leader())[0]
-        stopped.stop()
-        wait_voters(cluster, cluster.others(stopped))
+LEAVING = {"leave_on_terminate": True, "skip_leave_on_interrupt": False}
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_two_servers_are_enough_after_a_shutdown(number):
+    """Regression test: all servers got the signal at once, and left until one voter remained."""
+    with Site(3, LEAVING | {"autopilot": {"cleanup_dead_servers": False}}) as site:
+        for server in site.servers:
+            for key in LEAVING:
+                assert re.search(key + r" = \w+ has no effect on a server", server.log())
+            server.process.expect_exit(1)
+            server.process.send_signal(number)
+        for server in site.servers:
+            server.process.wait_exit(1)
+            assert "Gracefully shutting down" not in server.log()
+        for absent in site.servers:
+            others = site.others(absent)
+            for server in others:
+                server.start()
+            wait_for("a leader without " + absent.name, lambda: others[0].put("key", "x"), 60)
+            wait_voters(site, site.servers)
+            for server in others:
+                server.kill()
+
+
+def test_an_only_server_does_not_wait_because_retry_join_lists_a_client_agent():
+    """The wait for other servers would take 6 s in every start. A busy machine can delay a start
+    too, so one fast start is enough."""
+    with Site(1, {"performance": {"raft_multiplier": 5}}) as site:
+        server = site.servers[0]
+        server.extra = {"retry_join": [server.address, site.start_agent().address]}
+
+        def restart_and_write():
+            server.start()
+            server.store("key", "value")
+
+        def starts_without_the_wait():
+            server.stop()
+            return timed(restart_and_write)[1] < 6
+
+        wait_for("a start without the wait", starts_without_the_wait, 90)
 
 
 def test_peers_json_is_refused_by_a_server_without_a_log():

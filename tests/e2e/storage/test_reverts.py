@@ -166,9 +166,12 @@ def grow_and_revert(site):
 
 
 @pytest.mark.deep
-def test_a_reverted_founder_that_knows_of_other_servers_waits_and_catches_up():
+@pytest.mark.parametrize("through_an_agent", [False, True])
+def test_a_reverted_founder_that_knows_of_other_servers_waits_and_catches_up(through_an_agent):
     with Site(1, QUICK_PROMOTION | LONG_WAIT) as site:
         founder = grow_and_revert(site)
+        if through_an_agent:
+            founder.extra = {"retry_join": [founder.address, site.start_agent().address]}
 
         founder.start()
 

@@ -1,5 +1,5 @@
-/* Tests which responses from the entries of retry_join let an empty server found a cluster. The
- * members use real sockets on loopback addresses. */
+/* Tests which responses from the entries of retry_join let an empty server found a cluster, and
+ * which show that a server is the only one. The members use real sockets on loopback addresses. */
 
 #include <string.h>
 #include <unistd.h>
@@ -7,6 +7,8 @@
 #include "kv/util/macros.h"
 #include "server/base/log.h"
 #include "server/gossip/membership.h"
+#include "server/gossip/membership_internal.h"
+#include "server/gossip/pool_internal.h"
 #include "tests/unit/support/unit.h"
 
 enum { HOSTS = 7, ENTRIES_MAX = 12, PORT = 18301, WAIT_MS_MAX = 60 * 1000 };
@@ -194,11 +196,76 @@ static void a_response_with_data_counts_until_the_next_start(void **state)
     network_deinit(&network);
 }
 
+/* Runs the loop until a round of requests to the join addresses has ended. */
+static void finish_round(struct network *network)
+{
+    struct start_scan *at_start = &network->members[0]->server.at_start;
+
+    at_start->until_ms = UINT64_MAX; /* A busy machine must not end the attempts. */
+    membership_server_tick(network->members[0]);
+    while (at_start->scan.pending > 0) {
+        assert_false(membership_is_only_server(network->members[0]));
+        (void)uv_run(&network->loop, UV_RUN_ONCE);
+    }
+}
+
+static void a_server_is_the_only_one_once_every_entry_has_shown_that(void **state)
+{
+    struct network network;
+
+    (void)state;
+    network_init(&network);
+    start(&network, 1, 'c', "");
+    start(&network, 0, 'd', "0 1 2");
+    assert_false(membership_is_only_server(network.members[0]));
+    finish_round(&network);
+    assert_false(membership_is_only_server(network.members[0])); /* Host 2 is silent. */
+
+    start(&network, 2, 'c', "");
+    while (!membership_is_only_server(network.members[0])) {
+        finish_round(&network);
+    }
+
+    start(&network, 3, 'd', "0");
+    while (membership_server_count(network.members[0]) == 1) {
+        (void)uv_run(&network.loop, UV_RUN_ONCE);
+    }
+    assert_false(membership_is_only_server(network.members[0]));
+    network_deinit(&network);
+}
+
+/* A reverted founder may list only a client agent. That agent's response can arrive before gossip
+ * has brought the other servers. */
+static void an_entry_that_is_or_knows_another_server_shows_nothing(void **state)
+{
+    static const char *const lists[] = {"0 1", "0 2", "0 a..b"};
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(lists); i++) {
+        struct network network;
+
+        network_init(&network);
+        start(&network, 1, 'd', "");
+        start(&network, 2, 'c', "1");
+        while (membership_server_count(network.members[2]) == 1) {
+            (void)uv_run(&network.loop, UV_RUN_ONCE);
+        }
+        start(&network, 0, 'd', lists[i]);
+        network.members[0]->pool->join_us = GOSSIP_NEVER;
+        finish_round(&network);
+        assert_int_equal(membership_server_count(network.members[0]), 1);
+        assert_false(membership_is_only_server(network.members[0]));
+        network_deinit(&network);
+    }
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(more_than_half_of_the_entries_must_know_no_data),
         cmocka_unit_test(a_response_with_data_counts_until_the_next_start),
+        cmocka_unit_test(a_server_is_the_only_one_once_every_entry_has_shown_that),
+        cmocka_unit_test(an_entry_that_is_or_knows_another_server_shows_nothing),
     };
 
     log_level_set(LOG_ERROR);

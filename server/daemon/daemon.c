@@ -532,6 +532,7 @@ static int daemon_open_handles(struct daemon_life *life, struct errmsg *err)
     }
     life->daemon->loop = &life->loop;
     daemon_loss_init(life->daemon);
+    handshake_queue_init(&life->daemon->handshakes, &life->loop);
     life->handles_open = true;
     (void)uv_timer_init(&life->loop, &life->close_guard); /* uv_timer_init cannot fail */
     (void)uv_timer_init(&life->loop, &life->watchdog);
@@ -584,6 +585,7 @@ static bool daemon_close_handles(struct daemon_life *life)
     (void)signal(SIGHUP, SIG_IGN);
     uv_close((uv_handle_t *)&life->watchdog, NULL);
     daemon_metrics_stop(life->daemon);
+    handshake_queue_close(&life->daemon->handshakes);
     repairs_close(&life->daemon->loss.repairs);
     reload_socket_close(&life->reload_socket);
     (void)uv_timer_start(&life->close_guard, daemon_on_close_guard, DAEMON_CLOSE_MS_MAX, 0);

@@ -22,6 +22,7 @@
 #include "server/gossip/events.h"
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"
+#include "server/net/handshake.h"
 #include "server/net/pki/certificate_report.h"
 #include "server/net/port.h"
 #include "server/net/repair.h"
@@ -141,6 +142,7 @@ struct daemon {
     struct buffer unapplied; /* the keys whose change at the last reload needs a restart */
     bool reload_failed;
     struct http_tls https;
+    struct handshake_queue handshakes; /* of HTTPS and the server port */
     struct daemon_auto_encrypt auto_encrypt;
     /* ACL tokens set through the API, as saved in acl-tokens.json; NULL if not loaded */
     json_t *tokens;

@@ -256,6 +256,7 @@ int daemon_security_start(struct daemon *daemon, struct errmsg *err)
     (void)stream_address(config->bind_addr, 0, &daemon->trust.source);
     daemon->https.addresses = config->https_address;
     daemon->https.port = config->https_port;
+    daemon->https.handshakes = &daemon->handshakes;
     daemon->trust.lacks_ca = config->auto_encrypt.tls && config->tls_rpc.ca_file == NULL &&
                              config->tls_rpc.ca_path == NULL;
     if (daemon->trust.lacks_ca) {

@@ -15,7 +15,7 @@
 #include "server/base/log.h"
 #include "server/base/rate.h"
 #include "server/net/budget.h"
-#include "server/net/tcp.h"
+#include "server/net/handshake.h"
 
 #define LOG_MODULE "agent.server"
 
@@ -25,12 +25,6 @@ enum {
     PORT_BACKLOG = PORT_WAITING_MAX,
     PORT_BUCKETS = 64,
     PORT_NAME_BYTES = 1024,
-    /* The handshakes get one more share for each such period that other work has taken, up to a
-     * maximum. They would otherwise time out on a server whose iterations are long. */
-    PORT_SHARE_MS = 16,
-    PORT_SHARES_MAX = 16,
-    /* The handshakes pause for at most this long while connections arrive. */
-    PORT_ACCEPT_MS = 2,
 };
 
 /* Each stage has its own limit, so that idle connections cannot displace those that have come
@@ -73,10 +67,9 @@ struct port_guest {
     struct stream stream;
     enum guest_stage stage;
     uint64_t since_ms; /* When the stage began. */
-    TAILQ_ENTRY(port_guest) step_entry;
-    bool step_due; /* The guest is in port->steps. */
-    bool keyed;    /* The peer has proved that it has the gossip key. */
-    size_t size;   /* Number of bytes in `greeting`. */
+    struct handshake handshake;
+    bool keyed;  /* The peer has proved that it has the gossip key. */
+    size_t size; /* Number of bytes in `greeting`. */
     /* The connection's first byte. If that byte is PORT_BYTE_KEY, it is followed by proof that the
      * peer has the gossip key. */
     char greeting[1 + TLS_PROOF_BYTES];
@@ -88,10 +81,7 @@ struct port {
     /* Closes the connections that do not send their protocol byte in time. */
     uv_timer_t timer;
     struct guest_list stages[GUEST_STAGES];
-    TAILQ_HEAD(, port_guest) steps; /* The guests whose handshake has unprocessed input. */
-    uv_idle_t idle;                 /* Advances the handshakes while any of them waits. */
-    bool accepted;                  /* A connection has arrived since `idle` last ran. */
-    uint64_t waiting_since_ms;      /* When `idle` last advanced the handshakes, or was started. */
+    struct handshake_queue *handshakes;               /* See port_queue_handshakes. May be NULL. */
     bool (*is_server)(void *context, const char *ip); /* See port_prefer. May be NULL. */
     void *is_server_context;
     LIST_HEAD(, port_client) clients[PORT_BUCKETS];
@@ -230,27 +220,9 @@ static bool port_admit(struct port *port, struct stream *stream)
 
 /* --- the first byte --- */
 
-static void port_on_idle(uv_idle_t *idle);
-
-static void port_schedule_handshakes(struct port *port)
-{
-    if (!uv_is_active((uv_handle_t *)&port->idle)) {
-        port->waiting_since_ms = uv_now(port->loop);
-        (void)uv_idle_start(&port->idle, port_on_idle); /* Cannot fail. */
-    }
-}
-
-static void guest_leave_steps(struct port_guest *guest)
-{
-    if (guest->step_due) {
-        guest->step_due = false;
-        TAILQ_REMOVE(&guest->port->steps, guest, step_entry);
-    }
-}
-
 static void guest_leave(struct port_guest *guest)
 {
-    guest_leave_steps(guest);
+    handshake_cancel(&guest->handshake);
     if (guest->stage != GUEST_ENDED) {
         struct guest_list *list = &guest->port->stages[guest->stage];
 
@@ -360,90 +332,39 @@ static void guest_secure(struct port_guest *guest)
     }
 }
 
+static bool guest_uses_queue(const struct port_guest *guest)
+{
+    return guest->port->handshakes != NULL && guest->stage != GUEST_SERVER;
+}
+
+static void guest_begin_handshake(struct stream *stream)
+{
+    guest_enter(stream->context, GUEST_HANDSHAKE);
+    guest_secure(stream->context);
+}
+
 /* Begins a server's handshake at once, and queues any other. */
 static void guest_request_handshake(struct port_guest *guest)
 {
     stream_read_stop(&guest->stream);
-    if (guest->stage == GUEST_SERVER) {
+    if (!guest_uses_queue(guest)) {
         guest_secure(guest);
         return;
     }
     guest_enter(guest, GUEST_QUEUED);
-    port_schedule_handshakes(guest->port);
+    handshake_queue_start(guest->port->handshakes, HANDSHAKE_SERVER_PORT, &guest->handshake,
+                          &guest->stream, guest_begin_handshake);
 }
 
 static bool guest_defers_handshake(struct stream *stream)
 {
     struct port_guest *guest = stream->context;
 
-    if (guest->stage == GUEST_SERVER) {
+    if (!guest_uses_queue(guest)) {
         return false;
     }
-    assert(!guest->step_due);
-    guest->step_due = true;
-    TAILQ_INSERT_TAIL(&guest->port->steps, guest, step_entry);
-    port_schedule_handshakes(guest->port);
+    handshake_queue_step(guest->port->handshakes, HANDSHAKE_SERVER_PORT, &guest->handshake, stream);
     return true;
-}
-
-/* Steps and starts have separate limits, so a peer that sends its handshake byte by byte cannot
- * keep new connections out. */
-static void port_advance_handshakes(struct port *port, size_t shares)
-{
-    const struct guest_list *queued = &port->stages[GUEST_QUEUED];
-    size_t steps = shares * PORT_ITERATION_STEPS;
-    size_t starts = shares * PORT_ITERATION_STARTS;
-
-    for (; steps > 0 && !TAILQ_EMPTY(&port->steps); steps--) {
-        struct port_guest *guest = TAILQ_FIRST(&port->steps);
-
-        guest_leave_steps(guest);
-        stream_continue_handshake(&guest->stream);
-    }
-    while (starts > 0 && queued->count > 0) {
-        struct port_guest *guest = TAILQ_FIRST(&queued->guests);
-
-        if (tcp_peer_has_closed(stream_descriptor(&guest->stream))) {
-            guest_end(guest);
-        } else {
-            guest_enter(guest, GUEST_HANDSHAKE);
-            guest_secure(guest);
-            starts--;
-        }
-    }
-}
-
-/* Returns how many shares the handshakes get in this iteration, after `waited_ms` of other work. */
-static size_t port_shares(bool accepted, uint64_t waited_ms)
-{
-    /* Since version 1.45, libuv accepts one connection in each iteration. A server's connection may
-     * be behind those of agents in the kernel's queue, so accepting goes first. */
-    if (accepted && waited_ms < PORT_ACCEPT_MS) {
-        return 0;
-    }
-    if (waited_ms / PORT_SHARE_MS >= PORT_SHARES_MAX) {
-        return PORT_SHARES_MAX;
-    }
-    return 1 + (size_t)(waited_ms / PORT_SHARE_MS);
-}
-
-/* Runs once in each event loop iteration while handshakes wait. */
-static void port_on_idle(uv_idle_t *idle)
-{
-    struct port *port = idle->data;
-    const size_t shares =
-        port_shares(port->accepted, duration_since_ms(port->waiting_since_ms, uv_now(port->loop)));
-
-    port->accepted = false;
-    if (shares == 0) {
-        return;
-    }
-    port_advance_handshakes(port, shares);
-    uv_update_time(port->loop); /* The handshakes' own time must not earn them shares. */
-    port->waiting_since_ms = uv_now(port->loop);
-    if (TAILQ_EMPTY(&port->steps) && port->stages[GUEST_QUEUED].count == 0) {
-        (void)uv_idle_stop(idle); /* Cannot fail. */
-    }
 }
 
 /* Returns the domain of trust->server_name with its leading dot, such as ".consul". */
@@ -644,7 +565,9 @@ static void port_on_connection(struct stream_listener *listener, int status)
     guest->port = port;
     guest->stage = GUEST_ENDED;
     port->references++;
-    port->accepted = true;
+    if (port->handshakes != NULL) {
+        handshake_queue_yield(port->handshakes);
+    }
     if (stream_accept(listener, &guest->stream, &guest_handlers, guest) != 0 ||
         !port_admit(port, &guest->stream) || stream_read_start(&guest->stream) != 0) {
         stream_close(&guest->stream);
@@ -707,16 +630,13 @@ int port_new(uv_loop_t *loop, const char *ip, uint16_t number, struct port **out
     port->loop = loop;
     port->trust = &anybody;
     port->per_address_max = PORT_PER_ADDRESS;
-    port->references = 3;
+    port->references = 2;
     guest_list_init(&port->stages[GUEST_SILENT], PORT_WAITING_MAX);
     guest_list_init(&port->stages[GUEST_QUEUED], PORT_WAITING_MAX);
     guest_list_init(&port->stages[GUEST_HANDSHAKE], PORT_HANDSHAKES_MAX);
     guest_list_init(&port->stages[GUEST_SERVER], PORT_HANDSHAKES_MAX);
-    TAILQ_INIT(&port->steps);
-    (void)uv_timer_init(loop, &port->timer); /* Neither of these calls can fail. */
-    (void)uv_idle_init(loop, &port->idle);
+    (void)uv_timer_init(loop, &port->timer); /* Cannot fail. */
     port->timer.data = port;
-    port->idle.data = port;
     port->listener.on_connection = port_on_connection;
     port->listener.on_close = port_on_listener_closed;
     port->listener.context = port;
@@ -740,6 +660,11 @@ void port_serve(struct port *port, uint8_t first_byte, port_take take, void *con
 void port_guard(struct port *port, const struct trust *trust)
 {
     port->trust = trust != NULL ? trust : &anybody;
+}
+
+void port_queue_handshakes(struct port *port, struct handshake_queue *queue)
+{
+    port->handshakes = queue;
 }
 
 void port_prefer(struct port *port, bool (*is_server)(void *context, const char *ip), void *context)
@@ -777,7 +702,6 @@ void port_free(struct port *port)
     }
     stream_listener_close(&port->listener);
     uv_close((uv_handle_t *)&port->timer, port_on_handle_closed);
-    uv_close((uv_handle_t *)&port->idle, port_on_handle_closed);
 }
 
 /* --- outgoing connections --- */

@@ -3,11 +3,7 @@
 
 /* The server port, a single listener for all protocols between servers and agents. As in Consul,
  * the first byte of a connection selects the protocol. The connection is then passed to the handler
- * that is registered for that byte. All code runs on the event loop thread.
- *
- * A TLS handshake costs about as much as fifty requests. Each event loop iteration therefore
- * advances only a few of them, in the order of arrival, and skips the connections that their peers
- * have closed meanwhile. The handshakes of other servers do not wait (port_prefer). */
+ * that is registered for that byte. All code runs on the event loop thread. */
 
 #include <stdint.h>
 #include <uv.h>
@@ -25,11 +21,6 @@ enum {
      * further one closes the oldest. No stage takes over an eighth of the limit of open files. */
     PORT_WAITING_MAX = 4096,
     PORT_HANDSHAKES_MAX = 512,
-    /* Number of handshakes that begin in one short event loop iteration. */
-    PORT_ITERATION_STARTS = 2,
-    /* Number of times that one iteration processes input of a handshake. A handshake needs two or
-     * three such steps, so the steps keep up with the starts. */
-    PORT_ITERATION_STEPS = 3 * PORT_ITERATION_STARTS,
     /* Default maximum number of connections from one IP address
      * (limits.rpc_max_conns_per_client). */
     PORT_PER_ADDRESS = 100,
@@ -127,6 +118,7 @@ const char *port_link_objection(const struct trust *trust, const struct stream *
 const char *port_remote_objection(const struct trust *trust, const struct stream *stream,
                                   struct slice datacenter);
 
+struct handshake_queue;
 struct port;
 
 /* Receives a new connection. Only the protocol byte has been read from it. The callback must take
@@ -142,6 +134,9 @@ void port_serve(struct port *port, uint8_t first_byte, port_take take, void *con
 /* Sets the authentication requirements for incoming connections. Before this call, or with NULL,
  * everyone is admitted. `trust` is borrowed until the loop has ended. */
 void port_guard(struct port *port, const struct trust *trust);
+/* Makes TLS handshakes wait in `queue` (handshake.h), which is borrowed until port_free. Without a
+ * queue, they run at once. Call it before the loop runs. */
+void port_queue_handshakes(struct port *port, struct handshake_queue *queue);
 /* Lets the connections from the IP addresses for which `is_server` returns true bypass the queue of
  * handshakes. They must authenticate like any other. `context` is borrowed until port_free. */
 void port_prefer(struct port *port, bool (*is_server)(void *context, const char *ip),

@@ -21,6 +21,7 @@
 struct tls_context {
     SSL_CTX *ssl;
     X509_STORE *agents; /* The CAs of tls_context_accept_agents, or NULL. */
+    bool builds_chain;  /* The certificate's file has no intermediate CAs; see tls_build_chain. */
 };
 
 struct tls {
@@ -239,6 +240,15 @@ static int tls_context_load(SSL_CTX *ssl, const struct tls_options *options, str
                : tls_trust_directory(SSL_CTX_get_cert_store(ssl), options->ca_directory, err);
 }
 
+/* Returns the borrowed CAs that are sent after the own certificate, or NULL if none are set. */
+static STACK_OF(X509) * chain_of(const struct tls_context *context)
+{
+    STACK_OF(X509) *chain = NULL;
+
+    (void)SSL_CTX_get0_chain_certs(context->ssl, &chain); /* Cannot fail. */
+    return chain;
+}
+
 int tls_context_new(const struct tls_options *options, struct tls_context **out, struct errmsg *err)
 {
     struct tls_context *context = calloc(1, sizeof(*context));
@@ -251,6 +261,7 @@ int tls_context_new(const struct tls_options *options, struct tls_context **out,
                                   : errmsg_set(err, -1, "out of memory");
 
     if (rc == 0) {
+        context->builds_chain = options->certificate_file != NULL && chain_of(context) == NULL;
         *out = context;
     } else {
         tls_context_free(context);
@@ -263,6 +274,7 @@ void tls_context_replace(struct tls_context *context, struct tls_context *from)
     /* This only drops a reference. Existing TLS sessions keep the old SSL_CTX alive. */
     SSL_CTX_free(context->ssl);
     context->ssl = from->ssl;
+    context->builds_chain = from->builds_chain;
     free(from);
 }
 
@@ -330,6 +342,9 @@ int tls_context_use(struct tls_context *context, struct slice certificate, struc
     const bool good = chain != NULL && pair != NULL &&
                       SSL_CTX_use_cert_and_key(context->ssl, parsed, pair, chain, 1) == 1;
 
+    if (good) {
+        context->builds_chain = false;
+    }
     sk_X509_pop_free(chain, X509_free);
     X509_free(parsed);
     EVP_PKEY_free(pair);
@@ -504,6 +519,31 @@ static bool tls_expect(SSL *ssl, const char *name)
            SSL_ctrl(ssl, SSL_CTRL_SET_TLSEXT_HOSTNAME, TLSEXT_NAMETYPE_host_name, unconst.out) == 1;
 }
 
+static bool chain_is_current(const STACK_OF(X509) * chain)
+{
+    for (int i = 0; i < sk_X509_num(chain); i++) {
+        const struct tls_validity validity = certificate_validity(sk_X509_value(chain, i));
+
+        if (validity.seconds_left <= 0 || validity.not_yet_valid) {
+            return false;
+        }
+    }
+    return chain != NULL;
+}
+
+/* Takes the own certificate's intermediate CAs from the trusted ones, which OpenSSL would do in
+ * every handshake. The root is omitted, because a peer must have it already (RFC 8446, section
+ * 4.4.2). An expired chain is built again, because the trusted CAs may include its successor. */
+static void tls_build_chain(struct tls_context *context)
+{
+    if (context->builds_chain && !chain_is_current(chain_of(context))) {
+        /* The peer decides whether the chain is valid, so errors do not matter here. */
+        (void)SSL_CTX_build_cert_chain(context->ssl, SSL_BUILD_CHAIN_FLAG_NO_ROOT |
+                                                         SSL_BUILD_CHAIN_FLAG_IGNORE_ERROR);
+        ERR_clear_error();
+    }
+}
+
 static struct tls *tls_new(struct tls_context *context)
 {
     struct tls *tls = calloc(1, sizeof(*tls));
@@ -511,6 +551,7 @@ static struct tls *tls_new(struct tls_context *context)
     if (tls == NULL) {
         return NULL;
     }
+    tls_build_chain(context);
     tls->ssl = SSL_new(context->ssl);
     tls->in = BIO_new(BIO_s_mem());
     tls->out = BIO_new(BIO_s_mem());

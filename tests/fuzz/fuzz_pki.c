@@ -11,6 +11,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static struct buffer ca, key;
+    static struct pki_ca signer;
+    struct pki_ca other = {0};
     const struct slice bytes = slice_from((const char *)data, size);
     struct buffer out = {0}, uri = {0};
     struct pki_request request;
@@ -19,15 +21,16 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct errmsg err;
 
     assert(ca.size > 0 || pki_ca_create("fuzz", &ca, &key, &err) == 0);
-    const struct pki_issuer issuer = {buffer_slice(&ca), buffer_slice(&key), SLICE_LITERAL("fuzz"),
-                                      "server.dc1.consul", 60};
+    pki_ca_load(&signer, buffer_slice(&ca), buffer_slice(&key));
+    const struct pki_issuer issuer = {&signer, SLICE_LITERAL("fuzz"), "server.dc1.consul", 60};
 
     if (pki_request_parse(bytes, &request, &err) == 0 &&
         pki_issue(&issuer, &request, &out, &uri, &err) == 0) {
         assert(pki_describe(buffer_slice(&out), &facts));
     }
     pki_request_deinit(&request);
-    (void)pki_describe(bytes, &facts);
+    pki_ca_load(&other, bytes, bytes);
+    pki_ca_deinit(&other);
     buffer_clear(&out);
     if (agent_cas_decode(bytes, &cas)) {
         agent_cas_encode(&out, &cas);

@@ -157,7 +157,9 @@ struct http_tls {
     /* The certificates and keys for HTTPS. If NULL, every handshake fails. */
     struct tls_context *context;
     bool verify_incoming;
+    /* The time for which a handshake may wait in `handshakes`, and which it may then take. */
     uint32_t handshake_ms;
+    struct handshake_queue *handshakes; /* Borrowed until http_server_free. */
 };
 
 /* The names that clients on loopback may send as Host. Each field is a JSON array of strings, or

@@ -117,6 +117,7 @@ void http_conn_close(struct http_conn *conn)
     }
     http_conn_set_state(conn, HTTP_CONN_CLOSED);
     http_deadline_remove(conn->http, conn);
+    handshake_cancel(&conn->handshake);
     http_defer_cancel(conn);
     conn_cancel_request(conn);
     http_share_leave(conn);
@@ -687,8 +688,18 @@ static void conn_on_secure(struct stream *stream, int status)
     }
 }
 
+static bool conn_defers_handshake(struct stream *stream)
+{
+    struct http_conn *conn = stream->context;
+
+    handshake_queue_step(conn->http->options.tls->handshakes, HANDSHAKE_HTTPS, &conn->handshake,
+                         stream);
+    return true;
+}
+
 const struct stream_handlers http_stream_handlers = {
     .on_secure = conn_on_secure,
+    .defers_handshake = conn_defers_handshake,
     .on_alloc = conn_on_alloc,
     .on_read = conn_on_read,
     .on_close = conn_on_closed,

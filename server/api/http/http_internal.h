@@ -11,6 +11,7 @@
 #include "server/api/http/http_gzip.h"
 #include "server/gossip/core/keyring.h"
 #include "server/net/budget.h"
+#include "server/net/handshake.h"
 #include "server/net/http/h2.h"
 #include "server/net/http/http_parser.h"
 #include "server/net/mux_conn.h"
@@ -318,8 +319,9 @@ struct http_conn {
     /* The connection's sort key in the heap of deadlines. It can be earlier than deadline_ms,
      * because extending a deadline does not update the heap. */
     uint64_t heap_key_ms;
-    size_t heap_at;      /* Index in the heap, or SIZE_MAX if the connection is not in it. */
-    size_t write_queued; /* Unsent bytes at the time when the write deadline was set. */
+    size_t heap_at;             /* Index in the heap, or SIZE_MAX if the connection is not in it. */
+    size_t write_queued;        /* Unsent bytes at the time when the write deadline was set. */
+    struct handshake handshake; /* Used only for HTTPS. */
 
     /* Must be the last field. For a yamux channel, only its first STREAM_CHANNEL_BYTES are
      * allocated. */

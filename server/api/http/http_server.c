@@ -338,8 +338,16 @@ static void conn_identify(struct http_conn *conn)
     }
 }
 
-static void conn_secure(struct http_conn *conn)
+static uint64_t conn_handshake_ms(const struct http_conn *conn)
 {
+    const uint32_t configured_ms = conn->http->options.tls->handshake_ms;
+
+    return configured_ms > 0 ? configured_ms : http_idle_ms(conn);
+}
+
+static void conn_secure(struct stream *stream)
+{
+    struct http_conn *conn = stream->context;
     const struct http_tls *https = conn->http->options.tls;
     struct tls *tls =
         https->context == NULL
@@ -354,15 +362,16 @@ static void conn_secure(struct http_conn *conn)
     if (tls == NULL || stream_secure(&conn->stream, tls) != 0) {
         http_conn_close(conn);
     } else {
-        http_conn_set_deadline(conn,
-                               https->handshake_ms > 0 ? https->handshake_ms : http_idle_ms(conn));
+        http_conn_set_deadline(conn, conn_handshake_ms(conn));
     }
 }
 
 void http_conn_start(struct http_conn *conn)
 {
     if (conn->https) {
-        conn_secure(conn);
+        handshake_queue_start(conn->http->options.tls->handshakes, HANDSHAKE_HTTPS,
+                              &conn->handshake, &conn->stream, conn_secure);
+        http_conn_set_deadline(conn, conn_handshake_ms(conn));
     } else if (stream_read_start(&conn->stream) != 0) {
         http_conn_close(conn);
     } else {

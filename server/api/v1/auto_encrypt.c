@@ -29,7 +29,7 @@ static void put_roots(struct buffer *out, const struct agent_cas *cas, const str
         return;
     }
     (void)snprintf(domain, sizeof(domain), "%.*s.consul", (int)cas->domain.size, cas->domain.data);
-    json_member_text(out, "ActiveRootID", ca->active_facts->id);
+    json_member_text(out, "ActiveRootID", ca->parsed_active->facts.id);
     json_member_text(out, "TrustDomain", domain);
     json_member_open(out, "Roots", '[');
     for (size_t i = 0; i < cas->count; i++) {
@@ -44,14 +44,14 @@ static void put_roots(struct buffer *out, const struct agent_cas *cas, const str
 static int roots_run(struct http_request *request, struct store_txn *txn,
                      struct http_read_result *result)
 {
+    struct v1 *v1 = v1_of(request);
     struct agent_cas cas;
-    struct consul_ca ca;
     const int rc = agent_cas_get(txn, &cas);
-    const bool signs = consul_ca_read(&cas, v1_of(request)->config->auto_encrypt.lifetime_s, &ca);
+    const bool signs = consul_ca_read(&cas, v1->config->auto_encrypt.lifetime_s, &v1->agent_ca);
 
     result->status = 200;
     result->index = cas.index;
-    put_roots(&result->body, &cas, signs ? &ca : NULL);
+    put_roots(&result->body, &cas, signs ? &v1->agent_ca : NULL);
     return rc;
 }
 
@@ -67,8 +67,7 @@ static void auto_encrypt_roots(struct http_request *request)
 static int put_issued(struct buffer *out, const struct v1 *v1, const struct consul_ca *ca,
                       const struct pki_request *csr, struct errmsg *err)
 {
-    const struct pki_issuer issuer = {.certificate = ca->signer->certificate,
-                                      .key = ca->signer->key,
+    const struct pki_issuer issuer = {.ca = ca->parsed_signer,
                                       .domain = ca->cas->domain,
                                       .server_name = v1->trust->server_name,
                                       .seconds = v1->config->auto_encrypt.lifetime_s};
@@ -105,23 +104,23 @@ static int put_issued(struct buffer *out, const struct v1 *v1, const struct cons
 }
 
 /* Appends Consul's SignedResponse, or only its IssuedCert if `bare` is set. */
-static int put_signed(struct buffer *out, const struct v1 *v1, const struct agent_cas *cas,
+static int put_signed(struct buffer *out, struct v1 *v1, const struct agent_cas *cas,
                       const struct pki_request *csr, bool bare, struct errmsg *err)
 {
     struct buffer manual = {0};
-    struct consul_ca ca;
+    struct consul_ca *ca = &v1->agent_ca;
 
-    if (!consul_ca_read(cas, v1->config->auto_encrypt.lifetime_s, &ca)) {
+    if (!consul_ca_read(cas, v1->config->auto_encrypt.lifetime_s, ca)) {
         return errmsg_set(err, -1,
                           "the servers have no CA for agents yet; the leader creates one when it "
                           "has auto_encrypt.allow_tls and all servers support it");
     }
     if (bare) {
-        return put_issued(out, v1, &ca, csr, err);
+        return put_issued(out, v1, ca, csr, err);
     }
     buffer_append_char(out, '{');
     json_member(out, "ConnectCARoots");
-    put_roots(out, cas, &ca);
+    put_roots(out, cas, ca);
     tls_context_write_authorities(v1->trust->certified, &manual);
     json_member_open(out, "ManualCARoots", '[');
     json_put_string(out, buffer_slice(&manual));
@@ -130,7 +129,7 @@ static int put_signed(struct buffer *out, const struct v1 *v1, const struct agen
     buffer_deinit(&manual);
     json_member_bool(out, "VerifyServerHostname", v1->trust->verify_server_hostname);
     json_member(out, "IssuedCert");
-    const int rc = put_issued(out, v1, &ca, csr, err);
+    const int rc = put_issued(out, v1, ca, csr, err);
 
     buffer_append_char(out, '}');
     return rc;
@@ -138,7 +137,7 @@ static int put_signed(struct buffer *out, const struct v1 *v1, const struct agen
 
 static void sign_reply(struct http_request *request, const struct pki_request *csr)
 {
-    const struct v1 *v1 = v1_of(request);
+    struct v1 *v1 = v1_of(request);
     struct errmsg err = {"cannot read the CA from the store"};
     struct buffer out = {0};
     struct agent_cas cas;

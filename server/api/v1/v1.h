@@ -11,6 +11,7 @@
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
+#include "server/api/consul/snapshot/consul_ca.h"
 #include "server/api/http/http.h"
 #include "server/base/metrics.h"
 #include "server/cluster/forward/upstream.h"
@@ -71,7 +72,8 @@ struct v1 {
     struct history *history;             /* NULL on a client agent */
     struct subscriptions *subscriptions; /* those of DNS mirrors; NULL on a client agent */
     struct restore_history restores;
-    bool standby; /* This server waits for a migration from Consul to complete. */
+    struct consul_ca agent_ca; /* keeps the CAs of auto_encrypt parsed; the server frees it */
+    bool standby;              /* This server waits for a migration from Consul to complete. */
     /* v1_routes_with_ui builds the web UI's route in `ui`, and the complete list of route tables in
      * `tables`. */
     struct http_route ui[2];

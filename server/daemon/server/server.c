@@ -263,6 +263,7 @@ static int server_start_http(struct server *server, struct errmsg *err)
     if (rc == 0) {
         port_limit(consensus_port(server->consensus),
                    server->daemon.config->reloadable.rpc_conns_per_client_max);
+        port_queue_handshakes(consensus_port(server->consensus), &server->daemon.handshakes);
         http_server_serve_agents(server->daemon.http, consensus_port(server->consensus));
         rpc_port_start(&server->rpc,
                        &(struct rpc_port_options){.config = server->daemon.config,
@@ -437,6 +438,7 @@ static int server_start(void *context, struct errmsg *err)
                                                              .config = daemon->config,
                                                              .consensus = server->consensus,
                                                              .watches = server->watches,
+                                                             .present = &daemon->v1.agent_ca,
                                                              .context = daemon,
                                                              .trust = daemon_trust_agents});
     server->nodes_watch.on_wake = server_on_nodes_changed;
@@ -485,6 +487,7 @@ static void server_stop(void *context)
     daemon_stop_membership(daemon);
     rpc_port_stop(&server->rpc);
     daemon_stop_http(daemon);
+    consul_ca_deinit(&daemon->v1.agent_ca);
     subscriptions_free(daemon->v1.subscriptions);
     daemon->v1.subscriptions = NULL;
     feed_free(server->feed);

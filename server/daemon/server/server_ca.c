@@ -24,7 +24,7 @@ static void ca_refresh(struct server_ca *ca)
     const uint64_t lifetime_s = options->config->auto_encrypt.lifetime_s;
     struct buffer roots = {0};
     uint64_t change_ms = 0;
-    struct consul_ca present;
+    struct consul_ca *present = ca->options.present;
     struct agent_cas cas;
     struct store_txn txn;
 
@@ -36,15 +36,14 @@ static void ca_refresh(struct server_ca *ca)
     }
     const int rc = agent_cas_get(&txn, &cas);
 
-    ca->usable = false;
-    for (const struct agent_ca *item = cas.items; item < cas.items + cas.count; item++) {
-        buffer_append_slice(&roots, item->certificate);
-        buffer_append_char(&roots, '\n');
-        ca->usable =
-            ca->usable || pki_ca_can_sign(item->certificate, item->key, lifetime_s + CA_RENEW_S);
+    if (consul_ca_read(&cas, lifetime_s, present)) {
+        change_ms = present->parsed_signer->facts.not_after_ms - lifetime_s * MS_PER_S;
     }
-    if (consul_ca_read(&cas, lifetime_s, &present)) {
-        change_ms = present.signer_facts->not_after_ms - lifetime_s * MS_PER_S;
+    ca->usable = false;
+    for (size_t i = 0; i < cas.count; i++) {
+        buffer_append_slice(&roots, cas.items[i].certificate);
+        buffer_append_char(&roots, '\n');
+        ca->usable |= pki_ca_can_sign(&present->parsed[i], lifetime_s + CA_RENEW_S);
     }
     store_read_end(&txn);
     if (rc == STORE_OK && !roots.failed &&
@@ -81,16 +80,16 @@ static void ca_encode(const struct server_ca *ca, const char *domain, struct age
                       struct buffer *command)
 {
     struct agent_cas stored, added = {.domain = slice_from_text(domain)};
-    struct consul_ca present;
+    struct consul_ca *present = ca->options.present;
     struct store_txn txn;
 
     if (store_read_begin(consensus_store(ca->options.consensus), &txn) != STORE_OK) {
         return;
     }
     if (agent_cas_get(&txn, &stored) == STORE_OK) {
-        if (consul_ca_read(&stored, ca->options.config->auto_encrypt.lifetime_s, &present)) {
+        if (consul_ca_read(&stored, ca->options.config->auto_encrypt.lifetime_s, present)) {
             added.domain = stored.domain;
-            added.items[added.count++] = *present.signer;
+            added.items[added.count++] = *present->signer;
         }
         added.items[added.count++] = created;
         command_encode_agent_cas(command, &added);

@@ -16,6 +16,7 @@ struct server_ca_options {
     const struct config *config;
     struct consensus *consensus;
     struct watch_table *watches;
+    struct consul_ca *present; /* for consul_ca_read */
     void *context;
     /* Makes the TLS listeners trust the CAs in the PEM text `cas`. `change_ms` is the Unix time at
      * which another CA begins to sign, or 0 if none signs. Returns false on failure. */

@@ -104,9 +104,9 @@ static uint64_t unix_ms(const ASN1_TIME *time)
     return seconds > 0 ? (uint64_t)seconds * 1000 : 0;
 }
 
-bool pki_describe(struct slice certificate, struct pki_facts *out)
+/* Like pki_describe. Accepts NULL. */
+static bool certificate_describe(X509 *parsed, struct pki_facts *out)
 {
-    X509 *parsed = pem_read_certificate(certificate);
     unsigned char digest[EVP_MAX_MD_SIZE];
     unsigned size = 0;
     const bool good = parsed != NULL && X509_digest(parsed, EVP_sha1(), digest, &size) == 1;
@@ -119,8 +119,16 @@ bool pki_describe(struct slice certificate, struct pki_facts *out)
         out->not_before_ms = unix_ms(X509_get0_notBefore(parsed));
         out->not_after_ms = unix_ms(X509_get0_notAfter(parsed));
     }
-    X509_free(parsed);
     ERR_clear_error();
+    return good;
+}
+
+bool pki_describe(struct slice certificate, struct pki_facts *out)
+{
+    X509 *parsed = pem_read_certificate(certificate);
+    const bool good = certificate_describe(parsed, out);
+
+    X509_free(parsed);
     return good;
 }
 
@@ -164,18 +172,42 @@ int pki_site_ca_create(const char *id, struct buffer *certificate, struct buffer
     return good ? 0 : pki_fail(err, "cannot create a CA");
 }
 
-bool pki_ca_can_sign(struct slice certificate, struct slice key, uint64_t seconds)
+void pki_ca_load(struct pki_ca *ca, struct slice certificate, struct slice key)
 {
+    /* A CA that cannot sign is parsed again, because a lack of memory may have been the cause. */
+    if (ca->described && (ca->key != NULL || key.size == 0) &&
+        slice_equal(buffer_slice(&ca->certificate_text), certificate) &&
+        slice_equal(buffer_slice(&ca->key_text), key)) {
+        return;
+    }
+    pki_ca_deinit(ca);
+    buffer_append_slice(&ca->certificate_text, certificate);
+    buffer_append_slice(&ca->key_text, key);
+    ca->certificate = pem_read_certificate(certificate);
+    ca->described = certificate_describe(ca->certificate, &ca->facts);
     EVP_PKEY *pair = pem_read_key(key);
-    X509 *parsed = pair == NULL ? NULL : pem_read_certificate(certificate);
-    const bool can = parsed != NULL && X509_check_ca(parsed) == 1 &&
-                     X509_check_private_key(parsed, pair) == 1 &&
-                     unix_ms(X509_get0_notAfter(parsed)) / 1000 > (uint64_t)time(NULL) + seconds;
 
-    X509_free(parsed);
-    EVP_PKEY_free(pair);
+    if (ca->described && pair != NULL && X509_check_ca(ca->certificate) == 1 &&
+        X509_check_private_key(ca->certificate, pair) == 1) {
+        ca->key = pair;
+    } else {
+        EVP_PKEY_free(pair);
+    }
     ERR_clear_error();
-    return can;
+}
+
+bool pki_ca_can_sign(const struct pki_ca *ca, uint64_t seconds)
+{
+    return ca->key != NULL && ca->facts.not_after_ms / 1000 > (uint64_t)time(NULL) + seconds;
+}
+
+void pki_ca_deinit(struct pki_ca *ca)
+{
+    buffer_deinit(&ca->certificate_text);
+    buffer_deinit(&ca->key_text);
+    X509_free(ca->certificate);
+    EVP_PKEY_free(ca->key);
+    *ca = (struct pki_ca){0};
 }
 
 /* --- an agent's URI --- */
@@ -406,8 +438,6 @@ int pki_issue(const struct pki_issuer *issuer, const struct pki_request *request
         ERR_clear_error();
         return errmsg_set(err, -1, "invalid certificate signing request: its signature is wrong");
     }
-    X509 *ca = pem_read_certificate(issuer->certificate);
-    EVP_PKEY *key = pem_read_key(issuer->key);
     char name[PKI_NAME_BYTES + 8];
 
     /* Old TLS clients match host names against the common name. The space keeps it from being one.
@@ -416,21 +446,18 @@ int pki_issue(const struct pki_issuer *issuer, const struct pki_request *request
     for (char *at = name; *at != '\0'; at++) {
         *at = isprint((unsigned char)*at) && *at != '*' ? *at : '-';
     }
-    X509 *made = ca == NULL || key == NULL ? NULL
-                                           : certificate_new(X509_REQ_get0_pubkey(request->parsed),
-                                                             ca, name, issuer->seconds);
+    X509 *made = certificate_new(X509_REQ_get0_pubkey(request->parsed), issuer->ca->certificate,
+                                 name, issuer->seconds);
     int rc = made != NULL && certificate_mark_leaf(made, true)
                  ? issue_names(issuer, request, made, err)
                  : pki_fail(err, "cannot create the certificate");
 
-    if (rc == 0 &&
-        (X509_sign(made, key, EVP_sha256()) <= 0 || !pem_write(certificate, made, NULL, NULL))) {
+    if (rc == 0 && (X509_sign(made, issuer->ca->key, EVP_sha256()) <= 0 ||
+                    !pem_write(certificate, made, NULL, NULL))) {
         rc = pki_fail(err, "cannot sign the certificate");
     }
     uri_put(uri, issuer->domain, request->datacenter, request->node);
     X509_free(made);
-    EVP_PKEY_free(key);
-    X509_free(ca);
     return rc;
 }
 

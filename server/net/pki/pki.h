@@ -43,9 +43,24 @@ int pki_ca_create(const char *domain, struct buffer *certificate, struct buffer 
  * its name. It must be unique, so that one file can hold both CAs while a CA is being replaced. */
 int pki_site_ca_create(const char *id, struct buffer *certificate, struct buffer *key,
                        struct errmsg *err);
-/* Returns whether `certificate` is a CA that is valid now and for another `seconds`, and `key` is
- * its private key. */
-bool pki_ca_can_sign(struct slice certificate, struct slice key, uint64_t seconds);
+
+/* A parsed CA. Parsing costs more than issuing a certificate, so keep it between requests. A zeroed
+ * struct holds no CA. */
+struct pki_ca {
+    bool described; /* The certificate is readable, and `facts` is set. */
+    struct pki_facts facts;
+    /* The remaining members are private. */
+    struct buffer certificate_text, key_text;
+    struct x509_st *certificate;
+    struct evp_pkey_st *key; /* NULL unless `certificate` is a CA and has this key */
+};
+/* Makes `ca` hold this certificate and key, which may be damaged or empty. Parses them only if they
+ * differ from the previous call's. */
+void pki_ca_load(struct pki_ca *ca, struct slice certificate, struct slice key);
+/* Returns whether `ca` has its private key, and stays valid for another `seconds`. */
+bool pki_ca_can_sign(const struct pki_ca *ca, uint64_t seconds);
+/* Frees what `ca` owns, and zeroes it. */
+void pki_ca_deinit(struct pki_ca *ca);
 
 /* The names that an agent asks for. */
 struct pki_names {
@@ -73,7 +88,7 @@ int pki_request_parse(struct slice text, struct pki_request *out, struct errmsg 
 void pki_request_deinit(struct pki_request *request);
 
 struct pki_issuer {
-    struct slice certificate, key;
+    const struct pki_ca *ca; /* must be able to sign */
     struct slice domain;     /* the trust domain without ".consul" */
     const char *server_name; /* such as "server.dc1.consul" */
     uint64_t seconds;        /* how long the new certificate is valid */

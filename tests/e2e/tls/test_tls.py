@@ -1,6 +1,10 @@
 """Tests HTTPS, and access control on the server port."""
+import contextlib
+import http.client
 import json
 import os
+import re
+import select
 import shutil
 import socket
 import ssl
@@ -8,11 +12,13 @@ import subprocess
 import uuid
 
 import pytest
+from cryptography import x509
 
 from harness import BINARY, PATIENT, Site, run_program, wait_for
 from harness.acl import settings
 from harness.tls import GOSSIP_KEY, HTTPS, STRICT, CertificateAuthority, https
 from harness.topics.server_port import as_agent, as_server, knock
+from harness.topics.shims import preload_clock, set_clock
 
 FRAME_TYPES = (1, 2, *range(16, 32))  # hello, refusal, and all types in server/consensus/message.h
 
@@ -62,6 +68,51 @@ def test_https_requires_a_client_certificate(strict, ours, theirs, version):
     for context in bad:
         with pytest.raises(OSError):
             https(server, context)
+
+
+def client_hello():
+    output = ssl.MemoryBIO()
+    tls = ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), output, server_hostname="server")
+    with contextlib.suppress(ssl.SSLWantReadError):
+        tls.do_handshake()
+    return output.read()
+
+
+def test_a_connected_client_goes_before_new_handshakes(ours):
+    """Regression test: 190 handshakes on the HTTPS port held the event loop for up to 1.6 s. The
+    test counts handshakes, so the load of the machine does not matter."""
+    extra = ours.files("server") | HTTPS | {"limits": {"https_handshake_timeout": "10m"}}
+    with Site(1, extra) as site, contextlib.ExitStack() as stack:
+        server = site.servers[0]
+        guests = [
+            stack.enter_context(socket.create_connection((server.address, 8501), 30))
+            for _ in range(120)
+        ]
+        assert https(server, ours.context())  # The server has accepted the earlier connections.
+        client = http.client.HTTPConnection(*server.endpoint())
+        stack.callback(client.close)
+        client.request("GET", "/v1/status/leader")
+        client.getresponse().read()
+
+        # The pause makes everything arrive in one iteration, as it does on a busy server.
+        server.pause()
+        hello = client_hello()
+        for guest in guests:
+            guest.sendall(hello)
+        client.request("GET", "/v1/status/leader")
+        # The kernel reports the sockets in the order in which they became readable.
+        poller = stack.enter_context(select.epoll())
+        for one in (*guests, client.sock):
+            poller.register(one, select.EPOLLIN | select.EPOLLONESHOT)
+        server.resume()
+
+        order = []
+        while len(order) <= len(guests):
+            events = poller.poll(60)
+            assert events, "the server does not respond"
+            order += [descriptor for descriptor, _ in events]
+        assert order.index(client.sock.fileno()) < len(guests) * 0.9
+        assert {guest.recv(1) for guest in guests} == {b"\x16"}  # a TLS handshake record
 
 
 def test_a_client_without_tls_gets_an_error_or_times_out(strict):
@@ -387,6 +438,50 @@ def test_an_intermediate_ca_in_a_subdirectory_and_rsa_key_encipherment_work(ours
                     until=b"\r\n\r\n",
                 )
             ) == (files is good)
+
+
+def sent_chain(server):
+    """Returns the certificates that the HTTPS port sends."""
+    command = ["openssl", "s_client", "-showcerts", "-connect", server.address + ":8501"]
+    text = run_program(command, input="").stdout
+    pattern = "-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----"
+    return [x509.load_pem_x509_certificate(pem.encode()) for pem in re.findall(pattern, text, re.S)]
+
+
+def test_the_chain_comes_from_the_trusted_cas_and_follows_expiry_and_reloads(tmp_path):
+    def names():
+        return [one.subject.rfc4514_string() for one in sent_chain(server)]
+
+    def trust(*cas):
+        (tmp_path / "cas").write_text("".join((tmp_path / (ca + ".pem")).read_text() for ca in cas))
+
+    issue(tmp_path, "root")
+    issue(tmp_path, "issuing", "root")  # It is valid for 30 days.
+    renew = "openssl req -x509 -key issuing.key -subj /CN=issuing -days 90 -out renewed.pem"
+    renew += " -CA root.pem -CAkey root.key"
+    run_program(renew.split(), cwd=tmp_path, check=True)
+    files = issue(tmp_path, "leaf", "issuing") | {"ca_file": str(tmp_path / "cas")}
+    trust("root", "issuing", "renewed")
+    with Site(1, {"tls": {"https": files}, **HTTPS}, prepare=preload_clock) as site:
+        server = site.servers[0]
+        assert names() == ["CN=leaf", "CN=issuing"]
+        first = sent_chain(server)[1]
+
+        set_clock(server, 45)
+        assert sent_chain(server)[1].not_valid_after > first.not_valid_after
+        set_clock(server, 0)
+
+        issue(tmp_path, "other", "root")
+        issue(tmp_path, "leaf", "other")
+        trust("root", "other")
+        assert server.reload()[0] == 200
+        assert names() == ["CN=leaf", "CN=other"]
+
+        # A chain in the certificate's file is sent as it is.
+        with open(files["cert_file"], "a", encoding="ascii") as file:
+            file.write((tmp_path / "root.pem").read_text())
+        assert server.reload()[0] == 200
+        assert names() == ["CN=leaf", "CN=root"]
 
 
 def test_old_protocols_and_cbc_suites_are_refused_by_default(ours):

@@ -266,13 +266,14 @@ static int put_cas(struct exporter *exporter)
 {
     struct buffer *json = &exporter->json;
     struct agent_cas cas;
-    struct consul_ca ca;
+    struct consul_ca ca = {0};
     bool ok = true;
 
     if (agent_cas_get(&exporter->txn, &cas) != STORE_OK) {
         return SNAPSHOT_EIO;
     }
     if (cas.domain.size == 0 || !consul_ca_read(&cas, CA_LEAF_LIFETIME_S, &ca)) {
+        consul_ca_deinit(&ca);
         return SNAPSHOT_OK;
     }
     buffer_clear(json);
@@ -298,6 +299,7 @@ static int put_cas(struct exporter *exporter)
     json_member_text(json, "Provider", "consul");
     json_member_json(json, "Config", "{\"LeafCertTTL\":\"72h\",\"IntermediateCertTTL\":\"8760h\"}");
     ok = ok && put_ca_record(exporter, CONSUL_CA_CONFIG);
+    consul_ca_deinit(&ca);
     return ok ? SNAPSHOT_OK : SNAPSHOT_ENOMEM;
 }
 

@@ -1,5 +1,5 @@
-/* Tests how the server port shares the event loop among TLS handshakes. The tests count event loop
- * iterations, and do not depend on time. */
+/* Tests how the server port and HTTPS share the event loop among TLS handshakes. The tests count
+ * event loop iterations, and do not depend on time. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -12,13 +12,16 @@
 #include <signal.h>
 #include <unistd.h>
 
-#include "server/net/port.c" /* The tests examine its queues. */
+/* The tests examine the queues of these files. */
+#include "server/net/handshake.c"
+#include "server/net/port.c"
 #include "tests/unit/support/unit.h"
 
 enum { SOCKETS_MAX = 20 };
 
 struct fixture {
     uv_loop_t loop;
+    struct handshake_queue queue;
     struct port *port;
     struct trust trust; /* of both the port and `client` */
     struct sockaddr_storage address;
@@ -65,6 +68,8 @@ static int setup(void **state)
     assert_int_equal(stream_address("127.0.0.1", port_number(fixture->port), &fixture->address), 0);
     port_guard(fixture->port, &fixture->trust);
     port_limit(fixture->port, 0);
+    handshake_queue_init(&fixture->queue, &fixture->loop);
+    port_queue_handshakes(fixture->port, &fixture->queue);
     port_prefer(fixture->port, is_server, NULL);
     port_serve(fixture->port, PORT_BYTE_LINK, take, fixture);
     *state = fixture;
@@ -85,6 +90,7 @@ static int teardown(void **state)
     close_sockets(fixture);
     stream_close(&fixture->client);
     port_free(fixture->port);
+    handshake_queue_close(&fixture->queue);
     assert_int_equal(uv_run(&fixture->loop, UV_RUN_DEFAULT), 0);
     assert_int_equal(uv_loop_close(&fixture->loop), 0);
     tls_context_free(fixture->trust.keyed);
@@ -99,10 +105,10 @@ static size_t stage_count(const struct fixture *fixture, enum guest_stage stage)
 
 static size_t step_count(const struct fixture *fixture)
 {
-    const struct port_guest *guest;
+    const struct handshake *handshake;
     size_t count = 0;
 
-    TAILQ_FOREACH(guest, &fixture->port->steps, step_entry)
+    TAILQ_FOREACH(handshake, &fixture->queue.steps[HANDSHAKE_SERVER_PORT], entry)
     {
         count++;
     }
@@ -114,21 +120,21 @@ static size_t step_count(const struct fixture *fixture)
 static void iterate(struct fixture *fixture)
 {
     (void)uv_timer_stop(&fixture->port->timer);
-    fixture->port->waiting_since_ms = UINT64_MAX;
+    fixture->queue.waiting_since_ms = UINT64_MAX;
     (void)uv_run(&fixture->loop, UV_RUN_NOWAIT);
 }
 
 /* Runs the event loop until `condition` holds, without advancing any queued handshake. */
 #define hold_until(fixture, condition)                                                             \
     while (!(condition)) {                                                                         \
-        (void)uv_idle_stop(&(fixture)->port->idle);                                                \
+        (void)uv_idle_stop(&(fixture)->queue.idle);                                                \
         iterate(fixture);                                                                          \
     }
 
 static void resume_handshakes(struct fixture *fixture)
 {
-    fixture->port->accepted = false;
-    assert_int_equal(uv_idle_start(&fixture->port->idle, port_on_idle), 0);
+    fixture->queue.accepted = false;
+    assert_int_equal(uv_idle_start(&fixture->queue.idle, queue_on_idle), 0);
 }
 
 static void send_to_all(const struct fixture *fixture, char byte)
@@ -187,10 +193,10 @@ static void client_connect(struct fixture *fixture, const char *ip)
 static void test_an_iteration_begins_and_advances_only_a_few_handshakes(void **state)
 {
     struct fixture *fixture = *state;
-    const size_t count = 2 * (size_t)PORT_ITERATION_STEPS;
+    const size_t count = 2 * (size_t)HANDSHAKE_SHARE_STEPS;
 
     queue_sockets(fixture, count);
-    for (size_t begun = PORT_ITERATION_STARTS; begun <= count; begun += PORT_ITERATION_STARTS) {
+    for (size_t begun = HANDSHAKE_SHARE_STARTS; begun <= count; begun += HANDSHAKE_SHARE_STARTS) {
         iterate(fixture);
         assert_int_equal(stage_count(fixture, GUEST_HANDSHAKE), begun);
     }
@@ -198,10 +204,10 @@ static void test_an_iteration_begins_and_advances_only_a_few_handshakes(void **s
     hold_until(fixture, step_count(fixture) == count);
     resume_handshakes(fixture);
     iterate(fixture);
-    assert_int_equal(step_count(fixture), PORT_ITERATION_STEPS);
+    assert_int_equal(step_count(fixture), HANDSHAKE_SHARE_STEPS);
     iterate(fixture);
     assert_int_equal(step_count(fixture), 0);
-    assert_false(uv_is_active((uv_handle_t *)&fixture->port->idle));
+    assert_false(uv_is_active((uv_handle_t *)&fixture->queue.idle));
 }
 
 static void test_an_abandoned_connection_gets_no_handshake(void **state)
@@ -217,7 +223,7 @@ static void test_an_abandoned_connection_gets_no_handshake(void **state)
 
         assert_int_equal(poll(&closed, 1, -1), 1);
     }
-    port_on_idle(&fixture->port->idle);
+    queue_on_idle(&fixture->queue.idle);
     assert_int_equal(stage_count(fixture, GUEST_QUEUED), 0);
     assert_int_equal(stage_count(fixture, GUEST_HANDSHAKE), 0);
 }
@@ -267,24 +273,57 @@ static void test_silent_connections_displace_only_each_other(void **state)
 static void test_neither_new_connections_nor_long_iterations_starve_the_handshakes(void **state)
 {
     struct fixture *fixture = *state;
-    struct port *port = fixture->port;
 
-    assert_int_equal(port_shares(true, PORT_ACCEPT_MS - 1), 0);
-    assert_int_equal(port_shares(true, PORT_ACCEPT_MS), 1);
-    assert_int_equal(port_shares(false, UINT64_MAX), PORT_SHARES_MAX);
+    assert_int_equal(queue_shares(true, HANDSHAKE_YIELD_MS - 1), 0);
+    assert_int_equal(queue_shares(true, HANDSHAKE_YIELD_MS), 1);
+    assert_int_equal(queue_shares(false, UINT64_MAX), HANDSHAKE_SHARES_MAX);
 
     queue_sockets(fixture, 10);
-    port->accepted = true;
-    port->waiting_since_ms = uv_now(&fixture->loop) - 2 * (uint64_t)PORT_SHARE_MS;
-    port_on_idle(&port->idle);
-    assert_int_equal(stage_count(fixture, GUEST_HANDSHAKE), 3 * PORT_ITERATION_STARTS);
+    fixture->queue.accepted = true;
+    fixture->queue.waiting_since_ms = uv_now(&fixture->loop) - 2 * (uint64_t)HANDSHAKE_SHARE_MS;
+    queue_on_idle(&fixture->queue.idle);
+    assert_int_equal(stage_count(fixture, GUEST_HANDSHAKE), 3 * HANDSHAKE_SHARE_STARTS);
+}
+
+static void count_start(struct stream *stream)
+{
+    (*(size_t *)stream->context)++;
+}
+
+/* The HTTPS connections have all arrived before those of the server port. */
+static void test_the_ports_alternate_within_one_limit(void **state)
+{
+    enum { PAIRS = 3, HTTPS_COUNT = (PAIRS + 2) * HANDSHAKE_SHARE_STARTS };
+    struct fixture *fixture = *state;
+    struct handshake https[HTTPS_COUNT] = {0};
+    size_t https_begun = 0;
+    struct stream stream = {.context = &https_begun};
+
+    for (size_t i = 0; i < HTTPS_COUNT; i++) {
+        handshake_queue_start(&fixture->queue, HANDSHAKE_HTTPS, &https[i], &stream, count_start);
+    }
+    queue_sockets(fixture, (size_t)PAIRS * HANDSHAKE_SHARE_STARTS);
+    for (size_t pair = 1; pair <= PAIRS; pair++) {
+        iterate(fixture);
+        assert_int_equal(stage_count(fixture, GUEST_HANDSHAKE), pair * HANDSHAKE_SHARE_STARTS);
+        assert_int_equal(https_begun, (pair - 1) * HANDSHAKE_SHARE_STARTS);
+        iterate(fixture);
+        assert_int_equal(stage_count(fixture, GUEST_HANDSHAKE), pair * HANDSHAKE_SHARE_STARTS);
+        assert_int_equal(https_begun, pair * HANDSHAKE_SHARE_STARTS);
+    }
+    /* A port without waiting handshakes takes no share, and a closed connection gets none. */
+    handshake_cancel(&https[HTTPS_COUNT - 1]);
+    iterate(fixture);
+    iterate(fixture);
+    assert_int_equal(https_begun, HTTPS_COUNT - 1);
+    assert_false(uv_is_active((uv_handle_t *)&fixture->queue.idle));
 }
 
 static void test_a_connection_that_stays_in_one_stage_is_closed(void **state)
 {
     struct fixture *fixture = *state;
 
-    queue_sockets(fixture, PORT_ITERATION_STARTS + 1);
+    queue_sockets(fixture, HANDSHAKE_SHARE_STARTS + 1);
     iterate(fixture);
     open_socket(fixture);
     hold_until(fixture, stage_count(fixture, GUEST_SILENT) == 1);
@@ -314,6 +353,7 @@ int main(int argc, char **argv)
         PORT_TEST(test_any_other_client_waits_but_idle_connections_do_not_block_it),
         PORT_TEST(test_silent_connections_displace_only_each_other),
         PORT_TEST(test_neither_new_connections_nor_long_iterations_starve_the_handshakes),
+        PORT_TEST(test_the_ports_alternate_within_one_limit),
         PORT_TEST(test_a_connection_that_stays_in_one_stage_is_closed),
     };
 

@@ -1,0 +1,146 @@
+/* Spreads the TLS handshakes of incoming connections over the event loop's iterations. */
+
+#include "server/net/handshake.h"
+
+#include <assert.h>
+
+#include "server/base/duration.h"
+#include "server/net/tcp.h"
+
+enum {
+    /* The handshakes get one more share for each such period that other work has taken, up to a
+     * maximum. They would otherwise time out on a server whose iterations are long. */
+    HANDSHAKE_SHARE_MS = 16,
+    HANDSHAKE_SHARES_MAX = 16,
+    /* The handshakes pause for at most this long while connections arrive. */
+    HANDSHAKE_YIELD_MS = 2,
+};
+
+void handshake_cancel(struct handshake *handshake)
+{
+    if (handshake->list != NULL) {
+        TAILQ_REMOVE(handshake->list, handshake, entry);
+        handshake->list = NULL;
+    }
+}
+
+/* Returns the next port in turn that has waiting handshakes, or HANDSHAKE_PORTS if none has. */
+static size_t queue_next_port(const struct handshake_queue *queue)
+{
+    for (size_t i = 0; i < HANDSHAKE_PORTS; i++) {
+        const size_t port = (queue->next_port + i) % HANDSHAKE_PORTS;
+
+        if (!TAILQ_EMPTY(&queue->starts[port]) || !TAILQ_EMPTY(&queue->steps[port])) {
+            return port;
+        }
+    }
+    return HANDSHAKE_PORTS;
+}
+
+/* A whole share goes to one port. If the steps alone were divided, a flood of them on one port
+ * would make the other begin more handshakes than it can complete. */
+static void queue_run_share(struct handshake_queue *queue, size_t port)
+{
+    size_t steps = HANDSHAKE_SHARE_STEPS;
+    size_t starts = HANDSHAKE_SHARE_STARTS;
+    struct handshake *next;
+
+    while (steps > 0 && (next = TAILQ_FIRST(&queue->steps[port])) != NULL) {
+        handshake_cancel(next);
+        next->run(next->stream);
+        steps--;
+    }
+    while (starts > 0 && (next = TAILQ_FIRST(&queue->starts[port])) != NULL) {
+        handshake_cancel(next);
+        if (tcp_peer_has_closed(stream_descriptor(next->stream))) {
+            next->stream->handlers->on_secure(next->stream, UV_EOF);
+        } else {
+            next->run(next->stream);
+            starts--;
+        }
+    }
+}
+
+/* Returns how many shares the handshakes get in this iteration, after `waited_ms` of other work. */
+static size_t queue_shares(bool accepted, uint64_t waited_ms)
+{
+    /* Since version 1.45, libuv accepts only one connection in each iteration. */
+    if (accepted && waited_ms < HANDSHAKE_YIELD_MS) {
+        return 0;
+    }
+    if (waited_ms / HANDSHAKE_SHARE_MS >= HANDSHAKE_SHARES_MAX) {
+        return HANDSHAKE_SHARES_MAX;
+    }
+    return 1 + (size_t)(waited_ms / HANDSHAKE_SHARE_MS);
+}
+
+/* Runs once in each event loop iteration while handshakes wait. */
+static void queue_on_idle(uv_idle_t *idle)
+{
+    struct handshake_queue *queue = idle->data;
+    const uint64_t waited_ms = duration_since_ms(queue->waiting_since_ms, uv_now(idle->loop));
+    size_t shares = queue_shares(queue->accepted, waited_ms);
+    size_t port;
+
+    queue->accepted = false;
+    if (shares == 0) {
+        return;
+    }
+    for (; shares > 0 && (port = queue_next_port(queue)) != HANDSHAKE_PORTS; shares--) {
+        queue->next_port = (port + 1) % HANDSHAKE_PORTS;
+        queue_run_share(queue, port);
+    }
+    uv_update_time(idle->loop); /* The handshakes' own time must not earn them shares. */
+    queue->waiting_since_ms = uv_now(idle->loop);
+    if (queue_next_port(queue) == HANDSHAKE_PORTS) {
+        (void)uv_idle_stop(idle); /* Cannot fail. */
+    }
+}
+
+static void queue_add(struct handshake_queue *queue, struct handshake_list *list,
+                      struct handshake *handshake, struct stream *stream,
+                      void (*run)(struct stream *stream))
+{
+    assert(handshake->list == NULL);
+    *handshake = (struct handshake){.list = list, .stream = stream, .run = run};
+    TAILQ_INSERT_TAIL(list, handshake, entry);
+    if (!uv_is_active((uv_handle_t *)&queue->idle)) {
+        queue->waiting_since_ms = uv_now(queue->idle.loop);
+        (void)uv_idle_start(&queue->idle, queue_on_idle); /* Cannot fail. */
+    }
+}
+
+void handshake_queue_start(struct handshake_queue *queue, enum handshake_port port,
+                           struct handshake *handshake, struct stream *stream,
+                           void (*begin)(struct stream *stream))
+{
+    queue_add(queue, &queue->starts[port], handshake, stream, begin);
+}
+
+void handshake_queue_step(struct handshake_queue *queue, enum handshake_port port,
+                          struct handshake *handshake, struct stream *stream)
+{
+    queue_add(queue, &queue->steps[port], handshake, stream, stream_continue_handshake);
+}
+
+void handshake_queue_yield(struct handshake_queue *queue)
+{
+    queue->accepted = true;
+}
+
+void handshake_queue_init(struct handshake_queue *queue, uv_loop_t *loop)
+{
+    *queue = (struct handshake_queue){0};
+    (void)uv_idle_init(loop, &queue->idle); /* Cannot fail. */
+    queue->idle.data = queue;
+    for (size_t port = 0; port < HANDSHAKE_PORTS; port++) {
+        TAILQ_INIT(&queue->starts[port]);
+        TAILQ_INIT(&queue->steps[port]);
+    }
+}
+
+void handshake_queue_close(struct handshake_queue *queue)
+{
+    assert(queue_next_port(queue) == HANDSHAKE_PORTS);
+    uv_close((uv_handle_t *)&queue->idle, NULL);
+}

@@ -3,6 +3,7 @@ results."""
 import json
 import os
 import platform
+import re
 import resource
 import shutil
 import signal
@@ -11,7 +12,7 @@ import sys
 
 import loads
 import report
-from harness import BINARY, ROOT, run_program
+from harness import BINARY, ROOT, Site, run_program
 from harness.process import ProcessFailure
 from harness.waiting import SetupError
 
@@ -93,6 +94,18 @@ def processor():
             if line.startswith("model name"):
                 return line.partition(":")[2].strip()
     return platform.machine()
+
+
+def tls_fact():
+    """Returns the key exchange that a server negotiates with OpenSSL's client, as (name, text)."""
+    require_tools(["openssl"])
+    with Site(1, tls=True, prepare=lambda server: server.ports.update(https=8501)) as site:
+        command = ["openssl", "s_client", "-connect", site.servers[0].address + ":8501"]
+        output = run_program(command, input="", errors="replace").stdout
+    found = re.search(r"(?:Temp Key|Negotiated TLS1.3 group): (?:ECDH, )?([\w-]+)", output)
+    if not found:
+        raise CannotMeasure("openssl s_client has not named the negotiated group")
+    return "TLS", "OpenSSL's defaults, which negotiate the group " + found[1]
 
 
 def facts(options, found):
@@ -208,6 +221,11 @@ def publish(options, table, known, samples, mark):
 
 def run(main):
     """Exits with the result of `main`, or with status 2 if it could not measure."""
+    # The system's openssl.cnf can make a handshake five times as costly. This process has already
+    # read that file, and may be a TLS client itself, so it starts again.
+    if os.environ.get("OPENSSL_CONF") != os.devnull:
+        os.environ["OPENSSL_CONF"] = os.devnull
+        os.execv(sys.executable, [sys.executable, *sys.argv])
     # Raise an exception on SIGTERM, so that the clusters are stopped.
     signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(2))
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]

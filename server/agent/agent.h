@@ -117,7 +117,7 @@ bool agent_is_synced(const struct agent *agent);
  * service, `ties` has the service ID as written by buffer_put_string, and the enum primary_flag
  * bits as a u32. Returns false and changes nothing if the list is malformed or memory runs out.
  *
- * The agent then applies rules B and D of docs/reference/primary-name.md to these services. */
+ * The agent then applies rules B and D of docs/internals/primary-name.md to these services. */
 bool agent_set_ties(struct agent *agent, struct slice ties);
 /* Returns true if the last list that agent_set_ties has accepted is not empty. Accepts NULL. */
 bool agent_has_ties(const struct agent *agent);
@@ -129,7 +129,7 @@ void agent_await_ties(struct agent *agent);
 bool agent_needs_members(const struct agent *agent);
 /* Gives the agent the Patroni members of its node, as node_members_list encodes them. The list
  * replaces the previous one and is copied. Returns false and changes nothing if the list is
- * malformed or memory runs out. Rule: docs/reference/primary-name.md#automatic-ties. */
+ * malformed or memory runs out. Rule: docs/internals/primary-name.md#automatic-ties. */
 bool agent_set_members(struct agent *agent, struct slice members);
 /* Returns a borrowed instance that the agent leaves in the catalog although it has lost the
  * registration, or NULL if there is none. */

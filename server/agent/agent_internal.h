@@ -544,7 +544,7 @@ bool agent_primary_is_early(const struct agent_check *check, struct slice output
 
 /* Returns whether `output`, the result of a request with the check's settings, comes from another
  * Patroni member than the one that the check's service stands for. Remembers a response of the
- * right member (docs/reference/primary-name.md#ties). Borrows `output`. */
+ * right member (docs/internals/primary-name.md#ties). Borrows `output`. */
 bool agent_sender_is_other(struct agent_check *check, struct slice output);
 /* Returns whether the output of `check`, which belongs to an instance that Patroni has registered,
  * names another member. Borrows `check`. */

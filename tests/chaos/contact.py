@@ -156,7 +156,7 @@ class Contact:
         )
 
     def guarantee_applies(self, host, time, weakest=LATENT):
-        """Follows "Contact" in docs/reference/primary-name.md. The host must have been in contact
+        """Follows "Contact" in docs/internals/primary-name.md. The host must have been in contact
         for 2 s. It needs another 2 s to change its server, or to recover from an agent's fault."""
         active = [
             fault

@@ -32,7 +32,7 @@ def key_may_be_held(history, member, time):
 
 def other_databases(history, key, resolver, host):
     """Yields a Sample for each address of another database in a resolver's responses. Two limits
-    in docs/reference/primary-name.md excuse it:
+    in docs/internals/primary-name.md excuse it:
 
     - An agent that is out of contact keeps its last answer, which was right at the time.
     - A copy has the member's scope and name. An agent cannot tell them apart, unless the member's

@@ -1,7 +1,7 @@
 #ifndef SERVER_AGENT_PATRONI_DOUBT_RULE_H
 #define SERVER_AGENT_PATRONI_DOUBT_RULE_H
 
-/* The decisions of rule E in docs/reference/primary-name.md: an agent in doubt asks Patroni. The
+/* The decisions of rule E in docs/internals/primary-name.md: an agent in doubt asks Patroni. The
  * functions are pure, borrow their arguments, and cannot fail. */
 
 #include "server/cluster/feed/tie_facts.h"

@@ -2,7 +2,7 @@
 #define SERVER_AGENT_PRIMARY_DECLARE_RULE_H
 
 /* The rule that decides which Patroni member a service belongs to, if its definition does not say
- * so (docs/reference/primary-name.md#automatic-ties). The functions are pure, accept any bytes,
+ * so (docs/internals/primary-name.md#automatic-ties). The functions are pure, accept any bytes,
  * borrow their arguments and cannot fail. */
 
 #include <stdbool.h>

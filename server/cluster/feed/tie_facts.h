@@ -2,7 +2,7 @@
 #define SERVER_CLUSTER_FEED_TIE_FACTS_H
 
 /* What an agent must know about a tied instance to ask its Patroni
- * (docs/reference/primary-name.md#e-an-agent-in-doubt-asks-patroni). A server derives these facts
+ * (docs/internals/primary-name.md#e-an-agent-in-doubt-asks-patroni). A server derives these facts
  * from its store. The change feed sends them to the DNS mirrors as a passing check of the instance,
  * so they always agree with the mirror's other records, and older agents ignore them.
  *

@@ -90,6 +90,7 @@ nav:
       - internals/performance.md
       - internals/releasing.md
       - internals/feature-level.md
+      - internals/primary-name.md
       - internals/change-feed.md
       - internals/gossip.md
       - internals/federation.md

@@ -2,7 +2,7 @@
 #define SERVER_STATE_PRIMARY_NODE_MEMBERS_H
 
 /* Lists the Patroni members whose sessions are on one node. The node's agent ties its services with
- * this list (docs/reference/primary-name.md#automatic-ties). The state machine does not use it. */
+ * this list (docs/internals/primary-name.md#automatic-ties). The state machine does not use it. */
 
 #include <stdbool.h>
 

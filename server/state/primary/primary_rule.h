@@ -2,7 +2,7 @@
 #define SERVER_STATE_PRIMARY_PRIMARY_RULE_H
 
 /* The rule that decides which instance of a Patroni cluster has the primary's name
- * (docs/reference/primary-name.md). primary_cluster.c reads the facts from the store, and stores
+ * (docs/internals/primary-name.md). primary_cluster.c reads the facts from the store, and stores
  * the decision. The functions here are pure, borrow their arguments and cannot fail. They are part
  * of the state machine, so a change of their results needs a new feature level. */
 

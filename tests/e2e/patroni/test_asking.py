@@ -1,4 +1,4 @@
-"""Tests that an agent in doubt asks Patroni (rule E in docs/reference/primary-name.md). The members
+"""Tests that an agent in doubt asks Patroni (rule E in docs/internals/primary-name.md). The members
 are stand-ins that give any response. test_asking_patroni.py has the real program."""
 import http.server
 import json

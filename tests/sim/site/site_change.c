@@ -268,7 +268,7 @@ static void undo_changes(void)
         }
     }
     /* The next change must wait, because nothing checks an instance whose registration is lost.
-     * Rule D in docs/reference/primary-name.md states that limit. */
+     * Rule D in docs/internals/primary-name.md states that limit. */
     thread_sleep(2 * site.patroni.loop_wait);
 }
 

@@ -1,4 +1,4 @@
-/* Tests the decisions of an agent that asks Patroni (rule E in docs/reference/primary-name.md). */
+/* Tests the decisions of an agent that asks Patroni (rule E in docs/internals/primary-name.md). */
 
 #include "server/agent/patroni/doubt_rule.h"
 #include "tests/unit/support/unit.h"

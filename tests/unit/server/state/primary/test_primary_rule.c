@@ -73,7 +73,7 @@ static void every_decision_matches_the_formulas(void **state)
     }
 }
 
-/* These are the promises of docs/reference/primary-name.md. */
+/* These are the promises of docs/internals/primary-name.md. */
 static void every_decision_keeps_the_promises(void **state)
 {
     (void)state;

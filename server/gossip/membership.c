@@ -261,7 +261,6 @@ static void on_gossip(void *context, const struct gossip_event *event)
         /* GOSSIP_EVENT_GONE, handled above, is the only event about the local node. */
         assert(entry != membership->self);
         if (entry != NULL && event->type == GOSSIP_EVENT_REAPED) {
-            entry->member.pruned = event->member->pruned;
             member_index_remove(&membership->member_index, entry);
             wake(membership);
         } else if (entry != NULL || (event->type != GOSSIP_EVENT_REAPED &&

@@ -61,7 +61,6 @@ struct member {
     uint32_t bootstrap_expect;
     /* The member has not responded to this server's direct pings; see gossip_member.silent. */
     bool silent;
-    bool pruned;       /* Gossip has forgotten the member because of `force-leave -prune`. */
     struct slice tags; /* encoded tags; read them with member_tag() */
     /* Protocol versions: memberlist's minimum, maximum and current, then the same for Serf. */
     uint8_t versions[GOSSIP_VERSION_BYTES];

@@ -577,28 +577,10 @@ void reconcile_soon(struct reconcile *reconcile)
 
 static void reconcile_add_pruned(struct reconcile *reconcile, const struct member *member)
 {
-    struct reconcile_pruned pruned = {.id = member->id};
-
-    /* The instances on a server belong to other hosts, so they outlast it even then. */
-    if (member->pruned && member->server_port == 0) {
-        pruned.name_hash = reconcile_hash(slice_from_text(member->name));
-    }
-    reconcile->pruned[reconcile->pruned_next] = pruned;
+    reconcile->pruned[reconcile->pruned_next] = member->id;
     reconcile->pruned_next = (reconcile->pruned_next + 1) % RECONCILE_PRUNED_MAX;
     if (reconcile->pruned_count < RECONCILE_PRUNED_MAX) {
         reconcile->pruned_count++;
-    }
-}
-
-/* A member that takes the name of a pruned one must keep its instances when it leaves. */
-static void reconcile_reuse_name(struct reconcile *reconcile, const struct member *member)
-{
-    const uint64_t hash = reconcile_hash(slice_from_text(member->name));
-
-    for (size_t i = 0; i < reconcile->pruned_count; i++) {
-        if (reconcile->pruned[i].name_hash == hash) {
-            reconcile->pruned[i].name_hash = 0;
-        }
     }
 }
 
@@ -607,10 +589,8 @@ void reconcile_member_changed(struct reconcile *reconcile, const struct member *
     if (!reconcile->running) {
         return;
     }
-    if (member->status == MEMBER_ALIVE) {
-        reconcile_reuse_name(reconcile, member);
-    } else if (member->status == MEMBER_LEFT && !uuid_is_zero(&member->id) &&
-               !reconcile_knows(reconcile, &member->id)) {
+    if (member->status == MEMBER_LEFT && !uuid_is_zero(&member->id) &&
+        !reconcile_knows(reconcile, &member->id)) {
         reconcile_add_pruned(reconcile, member);
     }
     reconcile_soon(reconcile);

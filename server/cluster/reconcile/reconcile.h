@@ -81,7 +81,7 @@ struct reconcile {
     size_t seen; /* Number of such unknown nodes that the current comparison has passed so far. */
     /* A ring of the latest members for reconcile_view.pruned. Every server records them, because it
      * may become the leader before the nodes have been removed. */
-    struct reconcile_pruned pruned[RECONCILE_PRUNED_MAX];
+    struct uuid pruned[RECONCILE_PRUNED_MAX];
     size_t pruned_count;
     size_t pruned_next; /* the slot for the next member */
 };

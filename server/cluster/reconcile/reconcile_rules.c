@@ -10,7 +10,6 @@
 #include "server/base/version.h"
 #include "server/state/commands/catalog_register.h"
 #include "server/state/commands/command.h"
-#include "server/state/primary/primary_write.h"
 
 static const char ALIVE_OUTPUT[] = "Agent alive and reachable";
 static const char FAILED_OUTPUT[] = "Agent not live or unreachable";
@@ -61,7 +60,7 @@ struct reconcile_index {
     size_t mask;
 };
 
-uint64_t reconcile_hash(struct slice text)
+static uint64_t reconcile_hash(struct slice text)
 {
     const uint64_t hash = hash_slice_nocase(HASH_INITIAL, text);
 
@@ -372,49 +371,11 @@ static bool reconcile_is_pruned(const struct reconcile_view *view, struct slice 
         return false;
     }
     for (size_t i = 0; i < view->pruned_count; i++) {
-        if (uuid_equal(&view->pruned[i].id, &id)) {
+        if (uuid_equal(&view->pruned[i], &id)) {
             return true;
         }
     }
     return false;
-}
-
-/* Returns whether the retired `node` is the substitute for a client agent that an operator has
- * pruned. The agent's own node must be retired too, so that gossip alone cannot remove the
- * instances from a host whose agent runs. */
-static bool reconcile_substitutes_pruned(const struct reconcile_comparison *comparison,
-                                         const struct catalog_node *node)
-{
-    const struct reconcile_view *view = comparison->view;
-    struct slice name = node->name;
-    struct catalog_node original;
-
-    if (!slice_take_suffix(&name, PRIMARY_SUBSTITUTE_SUFFIX) ||
-        catalog_node_get(comparison->txn, name, &original) != STORE_OK ||
-        !catalog_node_is_retired(comparison->txn, &original)) {
-        return false;
-    }
-    const uint64_t hash = reconcile_hash(name);
-
-    for (size_t i = 0; i < view->pruned_count; i++) {
-        if (view->pruned[i].name_hash == hash) {
-            return true;
-        }
-    }
-    return false;
-}
-
-/* Returns the status for a node without an ID, or 0 if the node must be left alone. */
-static enum catalog_member_status
-reconcile_without_id(const struct reconcile_comparison *comparison, const struct catalog_node *node)
-{
-    if (!catalog_node_is_retired(comparison->txn, node)) {
-        return 0;
-    }
-    if (reconcile_substitutes_pruned(comparison, node)) {
-        return CATALOG_MEMBER_REMOVED;
-    }
-    return CATALOG_MEMBER_GONE;
 }
 
 /* Returns the status for a node that gossip does not know, or 0 if it is too early to decide. The
@@ -464,7 +425,11 @@ static void reconcile_orphan(struct reconcile_comparison *comparison,
         return;
     }
     if (node->id.size == 0) {
-        status = reconcile_without_id(comparison, node);
+        /* A retired node stays only while a session or a running Patroni member needs it. */
+        if (!catalog_node_is_retired(comparison->txn, node)) {
+            return;
+        }
+        status = CATALOG_MEMBER_GONE;
     } else if (heir != 0) {
         /* The host has been replaced. Its new agent can register once the old node is critical. */
         status = CATALOG_MEMBER_FAILED;

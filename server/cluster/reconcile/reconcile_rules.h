@@ -92,16 +92,6 @@ struct reconcile_orphans {
 /* Frees the buffers and leaves `orphans` empty and ready for reuse. */
 void reconcile_orphans_deinit(struct reconcile_orphans *orphans);
 
-/* A member that has left, and that gossip has forgotten. */
-struct reconcile_pruned {
-    struct uuid id;
-    /* reconcile_hash of its name if it is a client agent that an operator has pruned, and if no
-     * member has had that name since. Otherwise 0. */
-    uint64_t name_hash;
-};
-/* Returns a hash of a node's name or id that ignores case. */
-uint64_t reconcile_hash(struct slice text);
-
 struct reconcile_view {
     const char *datacenter;
     uint64_t now_ms;
@@ -110,9 +100,9 @@ struct reconcile_view {
     const struct slice *server_ids; /* ids of the servers in the Raft configuration, as text */
     size_t server_count;
     struct reconcile_orphans *orphans;
-    /* The members that have left and that gossip has forgotten, as after `force-leave
+    /* The ids of the members that have left and that gossip has forgotten, as after `force-leave
      * -prune`. Gossip may forget such a member before any comparison has seen it leave. */
-    const struct reconcile_pruned *pruned;
+    const struct uuid *pruned;
     size_t pruned_count;
     bool leave_ends_sessions;
     uint64_t session_check_grace_ms;

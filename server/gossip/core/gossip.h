@@ -84,7 +84,6 @@ struct gossip_member {
      * first-hand observation. It outlasts a forced leave. It is set only if gossip_options.observe
      * is true. */
     bool silent;
-    bool pruned; /* It is being forgotten because of `force-leave -prune`. */
     /* The shortest of the last three round trips to the member, or 0 before its first ack. */
     uint32_t round_trip_us;
     /* The coordinate in the member's last ack. It is NULL before the first ack, and in a LAN pool,

@@ -215,7 +215,6 @@ void gossip_reap_tick(struct gossip *gossip)
         struct gossip_peer *member = gossip->members[i - 1];
 
         if (is_forgotten(gossip, member)) {
-            member->shown.pruned = member->prune;
             gossip_member_reap(gossip, member);
         }
     }

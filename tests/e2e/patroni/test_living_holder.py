@@ -167,9 +167,18 @@ def test_the_name_outlasts_the_agent_until_patroni_registers_with_the_next(site)
     assert holder.is_named()
 
 
-def test_a_pruned_agent_loses_its_instance(site):
-    holder = Holder(site, "pruned")
+def test_the_instance_of_a_pruned_agent_stays_until_its_session_ends(site):
+    holder, marker = Holder(site, "pruned"), site.start_agent()
+    server, name = holder.server, holder.agent.name
     holder.leave()
-    holder.server.call("PUT", "/v1/agent/force-leave/%s?prune" % holder.agent.name)
+    server.call("PUT", "/v1/agent/force-leave/%s?prune" % name)
+    wait_for(
+        "the pruning", lambda: name not in json.dumps(server.get_json("/v1/agent/members")), 60
+    )
+    marker.leave()
+    path = "/v1/catalog/node/" + marker.name
+    wait_for("a later comparison with gossip", lambda: not server.get_json(path), 60)
+    assert holder.nodes() == [name + "-removed"] and holder.is_named()
+
+    server.call("PUT", "/v1/session/destroy/" + holder.session)
     wait_for("the instance to go", lambda: not holder.nodes(), 60)
-    assert holder.renew()  # The lock stays.

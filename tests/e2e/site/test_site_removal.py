@@ -134,6 +134,42 @@ def test_a_dead_server_is_removed_but_not_one_that_the_quorum_needs():
         wait_for("the leave", lambda: gossip_status(site, dead) not in (ALIVE, FAILED), 60)
 
 
+def test_a_removal_or_a_revocation_ends_an_instance_that_has_outlasted_its_agent():
+    with generated_site(extra={"session_ttl_min": "1s"}) as site:
+        sessions, renewed = {}, {}
+
+        def nodes():
+            """Returns the instances' nodes, after both members have tried to renew."""
+            for name, (token, session) in sessions.items():
+                renewed[name] = site.put(token, "session/renew/" + session) == 200
+            return [one["Node"] for one in site.server.get_json("/v1/catalog/service/pg")]
+
+        for agent in site.agents:
+            agent.start()
+            wait_joined(site, agent)
+        for agent, ttl in zip(site.agents, ("600s", "10s")):
+            name, token = agent.name, site.secret(agent.name, "pg")
+            session = agent.create_session(
+                token, Name="pg-" + name, Checks=[], TTL=ttl, Behavior="delete"
+            )
+            sessions[name] = token, session
+            service = {"Name": "pg", "ID": "pg/" + name, "Port": 5432, "Tags": ["replica"]}
+            agent.call("PUT", "/v1/agent/service/register", service, token=token)
+            member = {"conn_url": "postgres://%s:5432/postgres" % agent.address}
+            member |= {"role": "replica", "state": "running"}
+            assert site.put(token, f"kv/service/pg/members/{name}?acquire={session}", member) == 200
+            wait_for("the instance", lambda: name in nodes(), 60)
+            agent.leave()
+            wait_for("the move", lambda: name + "-removed" in nodes(), 60)
+
+        site.run("site remove db1")
+        wait_for("the first instance to go", lambda: nodes() == ["db2-removed"], 60)
+        site.run("site rotate tokens db2")
+        assert nodes() == ["db2-removed"] and renewed["db2"]
+        site.run("site revoke -force db2")
+        wait_for("the second instance to go", lambda: not nodes(), 60)
+
+
 def test_a_token_in_use_blocks_a_revocation_but_not_a_removal():
     with generated_site() as site:
         for agent in site.agents:

@@ -90,6 +90,10 @@ static void agent_compare_service(struct agent *agent, const struct catalog_serv
 {
     struct agent_service *service = agent_service_find_any(agent, theirs->id);
 
+    /* The catalog ignores case, so a removal would hit the twin. The twin's write replaces it. */
+    if (service == NULL && agent_service_find_twin(agent, theirs->id) != NULL) {
+        return;
+    }
     if (service == NULL || service->inherited) {
         if (agent->awaits_ties && primary_concerns(theirs)) {
             agent->fetch->failure =
@@ -127,6 +131,23 @@ static void agent_check_recall(struct agent_check *check, const struct catalog_c
     }
 }
 
+/* Returns the local service of a check in the catalog, or NULL. A twin counts only once it has
+ * replaced the instance, because until then its own checks may have their former IDs. */
+static const struct agent_service *agent_compare_owner(const struct agent *agent,
+                                                       const struct catalog_check *theirs)
+{
+    const struct agent_service *service = agent_service_find_any(agent, theirs->service_id);
+
+    if (service != NULL) {
+        return service;
+    }
+    service = agent_service_find_twin(agent, theirs->service_id);
+    if (service != NULL && service->sync.seen) {
+        return service;
+    }
+    return NULL;
+}
+
 static void agent_compare_check(struct agent *agent, const struct catalog_check *theirs)
 {
     struct agent_check *check = agent_check_find_any(agent, theirs->id);
@@ -138,7 +159,7 @@ static void agent_compare_check(struct agent *agent, const struct catalog_check 
     if (check == NULL) {
         /* Skip the checks of a service that is being removed, because the catalog removes them with
          * the service. */
-        const struct agent_service *service = agent_service_find_any(agent, theirs->service_id);
+        const struct agent_service *service = agent_compare_owner(agent, theirs);
         if (!slice_equal(theirs->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID)) &&
             (theirs->service_id.size == 0 || (service != NULL && !service->deleted) ||
              (service != NULL && service->inherited &&

@@ -378,6 +378,8 @@ struct agent_check *agent_check_find(const struct agent *agent, struct slice id)
  * catalog. */
 struct agent_service *agent_service_find_any(const struct agent *agent, struct slice id);
 struct agent_check *agent_check_find_any(const struct agent *agent, struct slice id);
+/* Like agent_service_find_any, for a "twin": a service whose id differs from `id` only in case. */
+struct agent_service *agent_service_find_twin(const struct agent *agent, struct slice id);
 /* These functions return the service or check with this id, and insert an empty one if none exists.
  * They return NULL if memory runs out. */
 struct agent_service *agent_service_obtain(struct agent *agent, struct slice id);

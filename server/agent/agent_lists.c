@@ -69,6 +69,18 @@ struct agent_check *agent_check_find(const struct agent *agent, struct slice id)
     return check == NULL || check->deleted ? NULL : check;
 }
 
+struct agent_service *agent_service_find_twin(const struct agent *agent, struct slice id)
+{
+    for (size_t i = 0; i < agent->service_count; i++) {
+        const struct slice other = slice_from_text(agent->services[i]->id);
+
+        if (slice_equal_nocase(other, id) && !slice_equal(other, id)) {
+            return agent->services[i];
+        }
+    }
+    return NULL;
+}
+
 bool agent_has(const struct agent *agent, struct slice id)
 {
     return agent_service_find(agent, id) != NULL || agent_check_find(agent, id) != NULL;

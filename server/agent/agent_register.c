@@ -320,6 +320,23 @@ static bool agent_service_fits(const struct agent *agent, struct slice id, bool 
            agent_count_services(agent, essential) < AGENT_SERVICES_MAX;
 }
 
+/* A Patroni member that is renamed in case leaves its former service behind. The catalog has one
+ * instance for both, so they would keep overwriting each other. The former service is dropped
+ * without a deregistration, which would remove that instance. */
+static void agent_service_drop_twin(struct agent *agent, struct slice id)
+{
+    struct agent_service *twin = agent_service_find_twin(agent, id);
+
+    if (twin == NULL || twin->from_config) {
+        return;
+    }
+    log_write(LOG_INFO, "agent", "Replaced a service whose ID differs only in case: service=%s",
+              twin->id);
+    agent_service_remove(agent, twin);
+    agent_service_drop(agent, twin);
+    agent_catalog_changed(agent); /* The catalog may have further checks of the former service. */
+}
+
 static int agent_service_store(struct agent_service_input *input, const json_t *json)
 {
     static const char *const own[] = {"ID", "Check", "Checks", "Token", NULL};
@@ -346,6 +363,9 @@ static int agent_service_store(struct agent_service_input *input, const json_t *
     struct agent_service *service = agent_service_obtain(agent, input->id);
     if (service == NULL) {
         goto fail;
+    }
+    if (input->keep && agent_primary_resembles(&record)) {
+        agent_service_drop_twin(agent, input->id);
     }
     if (input->from_config && service->from_config && !service->deleted) {
         agent_declare_carry_over(&service->record, &encoded);

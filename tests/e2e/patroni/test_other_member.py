@@ -117,6 +117,32 @@ def test_only_a_stated_difference_fails_the_check(site):
         database.wait_refused()
 
 
+def test_a_member_that_is_renamed_in_case_replaces_its_former_service(site):
+    """The catalog ignores the case of an ID, so two services would overwrite each other."""
+    agent, server = site.start_agent(), site.servers[0]
+    database = Database(agent, "case", name="DB1")
+    database.register("case/DB1", "replica", EnableTagOverride=True)
+    agent.call("PUT", "/v1/agent/service/maintenance/case/DB1?enable=true")
+    wait_for("both checks", lambda: len(server.get_json("/v1/health/checks/case")) == 2, 30)
+    for other in ("Web", "web"):
+        agent.call("PUT", "/v1/agent/service/register", {"Name": "web", "ID": other})
+
+    database.identity["name"] = "db1"
+    database.join()
+    database.register("case/db1", EnableTagOverride=True)
+    for restarts in (False, True):
+        if restarts:
+            agent.stop()
+            agent.start()
+        wanted = ["Web", "case/db1", "web"]
+        wait_for("the services", lambda: sorted(agent.get_json("/v1/agent/services")) == wanted, 30)
+        assert agent.request("PUT", "/v1/agent/service/deregister/case/DB1")[0] == 404
+        database.wait_requests()
+        wait_for("the name", database.named, 30)
+        checks = server.get_json("/v1/health/checks/case")
+        assert [check["CheckID"] for check in checks] == ["service:case/db1"]
+
+
 def test_a_service_that_only_looks_like_a_member_is_left_alone(site):
     database = Database(site.agents[0], "pooler", name="db1")
     database.identity["scope"] = "behind-the-pooler"

@@ -47,3 +47,26 @@ def test_a_dead_primarys_address_passes_to_another_cluster(recent):
         wait_for("a free lock", lambda: not cluster.key("leader"), 90)
         seen += record(5, lambda: named(cluster, server))
         assert all(not names for _, names in seen), seen
+
+
+def test_the_name_stays_after_a_rename_that_changes_only_the_case():
+    """Patroni restarts in a pause, so it does not deregister its former service. The catalog has
+    one instance for both names, and the former service's check would fail it."""
+
+    def prepare(member):
+        member.name = "PG1"
+
+    with real_cluster(1, prepare=prepare, synchronous_mode=False) as cluster:
+        (primary,), server = cluster.members, cluster.site.servers[0]
+        cluster.configure(pause=True)
+        require("the pause", lambda: primary.request("GET", "/patroni").get("pause"))
+        primary.stop()
+        primary.name = "pg1"
+        primary.start()
+        require("the lock", lambda: cluster.holder() and primary.request("GET", "/primary"))
+        cluster.configure(pause=None)
+        require("the name", lambda: named(cluster, server))
+        record(6, lambda: None)  # Every check has now run.
+
+        assert [names for _, names in record(15, lambda: named(cluster, server), 0.1)] == [["pg1"]]
+        assert list(primary.agent.get_json("/v1/agent/services")) == [primary.scope + "/pg1"]

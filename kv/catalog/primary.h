@@ -55,6 +55,9 @@ enum primary_flag {
     PRIMARY_REMOTE = 256,
     /* The instance is remote, and Patroni has replaced or withdrawn it through another node. */
     PRIMARY_OUTDATED = 512,
+    /* The tie is declared, and is or has been live, so its metadata has no typing error. This flag
+     * needs FEATURE_LEVEL_1_0. */
+    PRIMARY_CONFIRMED = 1 << 22,
 
     /* These flags follow from the leader lock (server/state/primary/primary_rule.h). */
     PRIMARY_HOLDER = 4, /* The instance belongs to the member that holds the leader lock. */
@@ -102,7 +105,7 @@ struct primary_tie {
     struct slice service; /* The service's name. */
     struct slice leader_key;
     struct slice member;  /* The instance's name in Patroni. */
-    struct slice holder;  /* The Patroni member that holds the leader lock, or empty. */
+    struct slice holder;  /* The holder of the leader lock if it is recognized, or empty. */
     struct slice address; /* The instance's address and port when it was tied. */
     uint32_t port;
     unsigned flags;

@@ -6,13 +6,7 @@
 #include "server/state/patroni/patroni.h"
 #include "server/state/patroni/patroni_api.h"
 #include "server/state/primary/node_members.h"
-
-enum { HTTP_PORT = 80, HTTPS_PORT = 443 };
-
-struct endpoint {
-    struct slice host;
-    uint32_t port;
-};
+#include "server/state/primary/primary_check.h"
 
 /* --- addresses --- */
 
@@ -34,33 +28,6 @@ bool declare_asks_for_primary(struct slice url)
     return url.size > 0 && memchr(url.data, '/', url.size) == NULL;
 }
 
-static bool endpoint_parse(struct slice url, struct endpoint *out)
-{
-    if (!patroni_url_endpoint(url, &out->host, &out->port)) {
-        return false;
-    }
-    if (out->port == PATRONI_NO_PORT && slice_starts_with(url, SLICE_LITERAL("https://"))) {
-        out->port = HTTPS_PORT;
-    } else if (out->port == PATRONI_NO_PORT) {
-        out->port = HTTP_PORT;
-    }
-    return true;
-}
-
-static bool host_is_this_machine(struct slice host)
-{
-    return slice_equal(host, SLICE_LITERAL("127.0.0.1")) ||
-           slice_equal(host, SLICE_LITERAL("::1")) || slice_equal(host, SLICE_LITERAL("0.0.0.0")) ||
-           slice_equal_nocase(host, SLICE_LITERAL("localhost"));
-}
-
-/* Returns true if a request to `asked` may reach `api`. Patroni often listens on all addresses. */
-static bool endpoint_may_reach(const struct endpoint *asked, const struct endpoint *api)
-{
-    return asked->port == api->port &&
-           (slice_equal_nocase(asked->host, api->host) || host_is_this_machine(asked->host));
-}
-
 /* --- the decision --- */
 
 static bool identity_fits(const struct patroni_identity *identity,
@@ -78,7 +45,7 @@ static bool member_has_responded(const struct declare_facts *facts,
                                  const struct patroni_identity *identity,
                                  const struct node_member *member)
 {
-    struct endpoint asked, api;
+    const struct slice api_host = primary_endpoint_of(member->api_url).host;
 
     /* A part of the scope is not enough, because the permission of the member's token was checked
      * for exactly this scope. */
@@ -90,9 +57,8 @@ static bool member_has_responded(const struct declare_facts *facts,
         return true;
     }
     /* A member on another host can use this agent, and have the same port as the local one. */
-    return endpoint_parse(facts->url, &asked) && endpoint_parse(member->api_url, &api) &&
-           (slice_equal_nocase(api.host, asked.host) ||
-            slice_equal_nocase(api.host, facts->node_address));
+    return slice_equal_nocase(api_host, primary_endpoint_of(facts->url).host) ||
+           slice_equal_nocase(api_host, facts->node_address);
 }
 
 /* Counts the members that the check may reach, and sets `*last` if there is one. */
@@ -100,14 +66,12 @@ static size_t members_reached(const struct declare_facts *facts, struct node_mem
 {
     struct reader it = reader_from(facts->members);
     struct node_member member;
-    struct endpoint asked, api;
     size_t count = 0;
 
-    if (!endpoint_parse(facts->url, &asked)) {
-        return 0;
-    }
     while (node_members_next(&it, &member)) {
-        if (endpoint_parse(member.api_url, &api) && endpoint_may_reach(&asked, &api)) {
+        const struct primary_endpoint api = primary_endpoint_of(member.api_url);
+
+        if (primary_url_asks_api(facts->url, &api, FEATURE_LEVEL_MAX)) {
             *last = member;
             count++;
         }

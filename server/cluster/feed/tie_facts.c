@@ -24,7 +24,7 @@ static unsigned check_facts(const struct catalog_check *check, const struct prim
     if (slice_equal_nocase(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) {
         return hidden | TIE_UNHEARD;
     }
-    if (primary_check_is_of_api(check, tie, api)) {
+    if (primary_check_is_of_api(check, tie, api, FEATURE_LEVEL_MAX)) {
         return hidden | TIE_API_FAILING;
     }
     return critical ? TIE_HIDDEN | TIE_BLOCKED : TIE_WARNING;
@@ -49,13 +49,14 @@ static unsigned flag_facts(const struct primary_tie *tie)
     return facts;
 }
 
-/* Adds TIE_OTHER_HOLDER if it applies. The member key confirms the instance's name, so no typing
- * error can be the reason that the name differs from the holder's. */
-static int facts_compare_holder(struct store_txn *txn, struct tie_facts *facts)
+/* Adds TIE_OTHER_HOLDER if it applies. The member key has confirmed the instance's name, so no
+ * typing error can be the reason that the name differs from the holder's. */
+static int facts_compare_holder(struct store_txn *txn, const struct primary_tie *tie,
+                                struct tie_facts *facts)
 {
     struct patroni_lock lock;
 
-    if ((facts->flags & (TIE_LIVE | TIE_LOCKED)) != TIE_LIVE) {
+    if ((tie->flags & (PRIMARY_LIVE | PRIMARY_CONFIRMED)) == 0 || tie->holder.size > 0) {
         return STORE_OK;
     }
     const int rc = patroni_lock_get(txn, facts->leader_key, &lock);
@@ -118,7 +119,7 @@ int tie_facts_derive(struct store_txn *txn, struct catalog_health *health,
         out->flags &= ~(unsigned)TIE_UNHEARD;
     }
     facts_set_api(out, &api, node, service);
-    return facts_compare_holder(txn, out);
+    return facts_compare_holder(txn, &tie, out);
 }
 
 /* --- the mirror --- */

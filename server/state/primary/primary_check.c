@@ -5,12 +5,13 @@
 #include "server/state/patroni/patroni_api.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
+#include "server/state/tables/feature_level.h"
 
 enum { HTTP_PORT = 80, HTTPS_PORT = 443 };
 
 /* --- the REST API --- */
 
-static struct primary_endpoint endpoint_of(struct slice url)
+struct primary_endpoint primary_endpoint_of(struct slice url)
 {
     struct primary_endpoint endpoint = {.tls = slice_starts_with(url, SLICE_LITERAL("https://"))};
     uint32_t port;
@@ -47,7 +48,7 @@ int primary_member_value(struct store_txn *txn, const struct primary_tie *tie, s
 
 struct primary_endpoint primary_api_endpoint(struct slice value)
 {
-    return endpoint_of(patroni_json_text(patroni_json_get(value, "api_url")));
+    return primary_endpoint_of(patroni_json_text(patroni_json_get(value, "api_url")));
 }
 
 /* Returns the URL in the output of an HTTP check, which begins with `HTTP GET URL: ` or with
@@ -60,15 +61,28 @@ static struct slice output_url(struct slice output)
     return output;
 }
 
-static bool host_is_loopback(struct slice host)
+static bool host_is_this_machine(struct slice host, enum feature_level level)
 {
+    /* A connection to the unspecified address also stays on this machine. */
+    if (slice_equal(host, SLICE_LITERAL("0.0.0.0")) || slice_equal(host, SLICE_LITERAL("::"))) {
+        return level >= FEATURE_LEVEL_1_0;
+    }
     return slice_equal(host, SLICE_LITERAL("127.0.0.1")) ||
            slice_equal(host, SLICE_LITERAL("::1")) ||
            slice_equal_nocase(host, SLICE_LITERAL("localhost"));
 }
 
+bool primary_url_asks_api(struct slice url, const struct primary_endpoint *api,
+                          enum feature_level level)
+{
+    const struct primary_endpoint asked = primary_endpoint_of(url);
+
+    return api->port != 0 && asked.port == api->port &&
+           (slice_equal_nocase(asked.host, api->host) || host_is_this_machine(asked.host, level));
+}
+
 bool primary_check_is_of_api(const struct catalog_check *check, const struct primary_tie *tie,
-                             const struct primary_endpoint *api)
+                             const struct primary_endpoint *api, enum feature_level level)
 {
     const bool http = slice_equal(check->type, SLICE_LITERAL("http"));
     struct slice id = check->id;
@@ -85,10 +99,7 @@ bool primary_check_is_of_api(const struct catalog_check *check, const struct pri
     if (api->port == 0) {
         return check->service_id.size > 0 && patroni_check_body(check->output).size > 0;
     }
-    const struct primary_endpoint asked = endpoint_of(output_url(check->output));
-
-    return asked.port == api->port &&
-           (slice_equal_nocase(asked.host, api->host) || host_is_loopback(asked.host));
+    return primary_url_asks_api(output_url(check->output), api, level);
 }
 
 /* --- failures --- */
@@ -108,14 +119,15 @@ bool primary_output_is_unanswered(struct slice output)
 
 /* Adds a critical check of the tie's instance to `failures`. */
 static void failures_add(struct primary_failures *failures, const struct catalog_check *check,
-                         const struct primary_tie *tie, const struct primary_endpoint *api)
+                         const struct primary_tie *tie, const struct primary_endpoint *api,
+                         enum feature_level level)
 {
     const bool unanswered = primary_output_is_unanswered(check->output);
 
     if (check->modify_index > failures->index) {
         failures->index = check->modify_index;
     }
-    if (unanswered && primary_check_is_of_api(check, tie, api)) {
+    if (unanswered && primary_check_is_of_api(check, tie, api, level)) {
         failures->unanswered = true;
         return;
     }
@@ -133,10 +145,14 @@ int primary_failures_get(struct store_txn *txn, const struct primary_tie *tie,
     struct catalog_scan scan;
     struct catalog_check check;
     struct slice member;
+    enum feature_level level;
     int rc = primary_member_value(txn, tie, &member);
     const struct primary_endpoint api = primary_api_endpoint(member);
 
     *out = (struct primary_failures){.index = 0};
+    if (rc == STORE_OK) {
+        rc = feature_level_get(txn, &level);
+    }
     if (rc == STORE_OK) {
         rc = catalog_checks_begin(&scan, txn, tie->node);
     }
@@ -146,7 +162,7 @@ int primary_failures_get(struct store_txn *txn, const struct primary_tie *tie,
     while ((rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
         if (catalog_check_is_critical(&check) &&
             slice_equal_nocase(check.service_id, tie->service_id)) {
-            failures_add(out, &check, tie, &api);
+            failures_add(out, &check, tie, &api, level);
         }
     }
     catalog_scan_end(&scan);

@@ -9,6 +9,7 @@
 #include <stdint.h>
 
 #include "kv/catalog/primary.h"
+#include "kv/util/feature_level.h"
 
 /* The ID of the check that puts an instance in maintenance mode starts with this text. */
 #define PRIMARY_MAINTENANCE_PREFIX SLICE_LITERAL("_service_maintenance:")
@@ -23,11 +24,19 @@ struct primary_endpoint {
 /* Reads the JSON in the tie's member key. It is empty after an error, and unless the tie has
  * PRIMARY_LIVE. Returns an enum store_error. */
 int primary_member_value(struct store_txn *txn, const struct primary_tie *tie, struct slice *value);
+/* Returns the endpoint of an HTTP or HTTPS URL. */
+struct primary_endpoint primary_endpoint_of(struct slice url);
 /* Returns the endpoint of the api_url in `value`, the JSON in a member key. */
 struct primary_endpoint primary_api_endpoint(struct slice value);
-/* Returns true if `check` asks the REST API of the tie's member, which is at `api`. */
+/* Returns true if a request for `url` from a member's agent goes to that member's REST API at
+ * `api`. The port must agree. The host must be the API's or stand for the agent's own machine,
+ * because Patroni often listens on all addresses. The state machine passes the cluster's `level`,
+ * and any other caller passes FEATURE_LEVEL_MAX. */
+bool primary_url_asks_api(struct slice url, const struct primary_endpoint *api,
+                          enum feature_level level);
+/* Like primary_url_asks_api, for a check of the tie's instance as the catalog has it. */
 bool primary_check_is_of_api(const struct catalog_check *check, const struct primary_tie *tie,
-                             const struct primary_endpoint *api);
+                             const struct primary_endpoint *api, enum feature_level level);
 /* Returns true if `output` is that of an HTTP check that has got no response, for example because
  * of a refused connection, a timeout or an invalid certificate. */
 bool primary_output_is_unanswered(struct slice output);

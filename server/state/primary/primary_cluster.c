@@ -25,6 +25,7 @@ struct instance {
 struct cluster {
     const struct primary_update *update;
     struct store_txn *txn;
+    enum feature_level level;
     struct slice prefix;
     struct buffer records; /* Encoded copies of the stored ties, as packed strings. */
     struct instance *instances;
@@ -84,20 +85,27 @@ int primary_own_check_is_critical(struct store_txn *txn, const struct primary_ti
     return store_ignore_missing(rc);
 }
 
-static int instance_is_healthy(struct store_txn *txn, const struct primary_tie *tie, bool *healthy)
+/* Sets `*working` if the instance's node is healthy, and its checks have reached the member. A
+ * failing response counts too, or a moved copy would stay in DNS despite the tag noloadbalance. */
+static int instance_is_working(const struct cluster *cluster, const struct primary_tie *tie,
+                               bool *working)
 {
+    struct primary_failures failures = {.refused = false};
     uint64_t failed_index;
     bool critical;
-    int rc = node_failed_index(txn, tie->node, &failed_index);
+    int rc = node_failed_index(cluster->txn, tie->node, &failed_index);
 
     if (rc != STORE_OK) {
         return rc;
     }
-    rc = primary_own_check_is_critical(txn, tie, &critical);
+    rc = primary_own_check_is_critical(cluster->txn, tie, &critical);
+    if (rc == STORE_OK && critical && cluster->level >= FEATURE_LEVEL_1_0) {
+        rc = primary_failures_get(cluster->txn, tie, &failures);
+    }
     if (rc != STORE_OK) {
         return rc;
     }
-    *healthy = failed_index == 0 && !critical;
+    *working = failed_index == 0 && (!critical || failures.refused);
     return STORE_OK;
 }
 
@@ -262,6 +270,11 @@ static int instance_read_facts(const struct cluster *cluster, struct instance *i
     if (rc != STORE_OK) {
         return rc;
     }
+    /* A tie that was stored at a lower level has only PRIMARY_LIVE. */
+    if (instance->facts.declared && cluster->level >= FEATURE_LEVEL_1_0) {
+        instance->facts.confirmed =
+            instance->facts.live || (tie->flags & (PRIMARY_LIVE | PRIMARY_CONFIRMED)) != 0;
+    }
     return instance_read_keeping(cluster, instance);
 }
 
@@ -285,7 +298,7 @@ static void cluster_share_proof(struct cluster *cluster, const struct instance *
 }
 
 /* Searches for an instance that replaces the moved one, for example after its server's return. */
-static int cluster_find_healthy_copy(const struct cluster *cluster, struct instance *moved)
+static int cluster_find_working_copy(const struct cluster *cluster, struct instance *moved)
 {
     size_t tried = 0;
 
@@ -297,10 +310,9 @@ static int cluster_find_healthy_copy(const struct cluster *cluster, struct insta
             !slice_equal_nocase(other->tie.service, moved->tie.service)) {
             continue;
         }
-        const int rc =
-            instance_is_healthy(cluster->txn, &other->tie, &moved->facts.has_healthy_copy);
+        const int rc = instance_is_working(cluster, &other->tie, &moved->facts.has_working_copy);
 
-        if (rc != STORE_OK || moved->facts.has_healthy_copy) {
+        if (rc != STORE_OK || moved->facts.has_working_copy) {
             return rc;
         }
         tried++;
@@ -317,7 +329,7 @@ static int cluster_compare_instances(struct cluster *cluster)
             cluster_share_proof(cluster, instance);
         }
         if (instance->facts.moved) {
-            const int rc = cluster_find_healthy_copy(cluster, instance);
+            const int rc = cluster_find_working_copy(cluster, instance);
 
             if (rc != STORE_OK) {
                 return rc;
@@ -335,6 +347,10 @@ static int cluster_read(struct cluster *cluster, struct slice leader_key)
     int rc = cluster_read_ties(cluster, leader_key);
 
     if (rc != STORE_OK || cluster->count == 0) {
+        return rc;
+    }
+    rc = feature_level_get(cluster->txn, &cluster->level);
+    if (rc != STORE_OK) {
         return rc;
     }
     rc = cluster_read_holder(cluster, leader_key);
@@ -366,13 +382,12 @@ static int instance_decide_checks(const struct cluster *cluster, const struct pr
                                   struct primary_tie *tie)
 {
     struct primary_failures failures;
-    enum feature_level level;
-    int rc = feature_level_get(cluster->txn, &level);
 
-    if (rc != STORE_OK || level < FEATURE_LEVEL_0_9) {
-        return rc;
+    if (cluster->level < FEATURE_LEVEL_0_9) {
+        return STORE_OK;
     }
-    rc = primary_failures_get(cluster->txn, tie, &failures);
+    int rc = primary_failures_get(cluster->txn, tie, &failures);
+
     if (rc != STORE_OK) {
         return rc;
     }

@@ -47,7 +47,7 @@ static bool key_contradicts(const struct primary_facts *facts)
 static bool is_outdated(const struct primary_facts *facts)
 {
     /* The member has registered again on a working node, so DNS must drop the moved copy. */
-    if (facts->moved && facts->has_healthy_copy) {
+    if (facts->moved && facts->has_working_copy) {
         return true;
     }
     return key_contradicts(facts);
@@ -102,6 +102,11 @@ static bool is_holder(const struct primary_facts *facts)
 
 static bool is_omitted(const struct primary_facts *facts)
 {
+    /* A confirmed name has no typing error, so the holder need not have an instance. On the lock's
+     * node, the name may merely have stayed in the file of a holder that was renamed. */
+    if (facts->locked && facts->confirmed && !facts->has_holder_name && !facts->on_lock_node) {
+        return true;
+    }
     if (!follows_lock(facts) || is_holder(facts)) {
         return false;
     }
@@ -202,6 +207,7 @@ struct primary_decision primary_decide(const struct primary_facts *facts)
     decision.flags |= flag_if(facts->replica, PRIMARY_REPLICA);
     decision.flags |= flag_if(facts->moved, PRIMARY_MOVED);
     decision.flags |= flag_if(facts->live, PRIMARY_LIVE);
+    decision.flags |= flag_if(facts->confirmed, PRIMARY_CONFIRMED);
     decision.flags |= flag_if(is_remote(facts), PRIMARY_REMOTE);
     decision.flags |= flag_if(is_outdated(facts), PRIMARY_OUTDATED);
     decision.flags |= flag_if(holder, PRIMARY_HOLDER);

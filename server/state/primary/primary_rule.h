@@ -23,6 +23,7 @@ struct primary_facts {
     bool leads;      /* It reports a running member in a leader's role. */
     bool replicates; /* It reports a running replica. */
     bool elsewhere;  /* The instance is on a server, or not on the node of the key's session. */
+    bool confirmed;  /* See PRIMARY_CONFIRMED. */
 
     /* The leader key. */
     bool locked;          /* A member holds it with its own session. */
@@ -33,7 +34,7 @@ struct primary_facts {
      * declared or neither is. */
     bool service_has_proof; /* primary_proves_holder is true for one of them, */
     bool address_has_proof; /* and that one has this instance's address and port. */
-    bool has_healthy_copy;  /* The member has a current, healthy instance on a real node. */
+    bool has_working_copy;  /* The member has a current instance whose checks reach it. */
 
     /* The previous decision. */
     bool was_remote;

@@ -46,6 +46,32 @@ def real_cluster(
         yield cluster
 
 
+@contextlib.contextmanager
+def cluster_with_service_files(count: int, check_host: str, **dcs: Any) -> Iterator[PatroniCluster]:
+    """Yields a cluster whose service is defined as at GitLab. Patroni listens on all addresses, and
+    the check asks `check_host` for /master. The agents have tied all instances automatically."""
+
+    def prepare(member: Member) -> None:
+        member.consul_settings["register_service"] = False
+        api = {"listen": "0.0.0.0:8008", "connect_address": member.address + ":8008"}
+        member.extra["restapi"] = api
+        check = {"http": "http://%s:8008/master" % check_host, "interval": "2s"}
+        service = {"name": "patroni", "id": "patroni-master", "tags": ["master"], "port": 5432}
+        member.agent.extra["services"] = [{**service, "check": check}]
+
+    with real_cluster(count, prepare=prepare, synchronous_mode=False, **dcs) as cluster:
+        server = cluster.site.servers[0]
+
+        def tied() -> bool:
+            instances = server.get_json("/v1/catalog/service/patroni")
+            return sum("patroni-member" in (one["ServiceMeta"] or {}) for one in instances) == count
+
+        with setting_up():
+            wait_for("the ties", tied)
+            wait_for("the name", lambda: server.addresses(MASTER_NAME))
+        yield cluster
+
+
 def named(cluster: PatroniCluster, agent: Agent) -> list[str]:
     """Returns the names of the members whose addresses the agent gives for the primary."""
     addresses = agent.addresses(MASTER_NAME)

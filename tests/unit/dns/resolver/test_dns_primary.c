@@ -8,7 +8,7 @@
  *   reg NODE ID HOST TAGS [KEY NAME]  register an instance of "pg" at 10.0.0.HOST, maybe declared
  *   dereg NODE [ID]                 remove an instance or a node
  *   check NODE ID STATUS            set an instance's check; with the ID serfHealth, the node's
- *   silent NODE ID [PORT]           an instance's HTTP check gets no response, by default at 8008
+ *   silent NODE ID [PORT [HOST]]    an HTTP check gets no response, by default at 127.0.0.1:8008
  *   denies NODE ID                  it gets the status 503
  *   renewed NODE ID SESSION 0|1     like `keep`, for an instance whose check gets no response
  *   session NAME NODE, end NAME     create or destroy a session; "#2" is not part of the name
@@ -25,6 +25,7 @@
  *   noport                          from now on, connect_address has no port
  *   upgrade                         raise the feature level; every script starts with this step
  *   old                             as the first step instead, raise the level to that of 0.8.0
+ *   previous                        like `old`, for the level of 0.9.0
  *   save, restore                   take a backup, and restore it
  *   times N STEP                    repeat a step, with each "%" replaced by a counter
  *   ask TAG HOSTS                   expect these hosts; "-" is no tag or no host
@@ -58,6 +59,11 @@
 /* Like PAIR, after the member key of "a" has reported a running primary. */
 #define RUNNING PAIR "member " P "/members/a pg-a 1 primary; "
 #define A_LEFT "on;" RUNNING "gone n1; keep n1-removed pg/a pg-a 1; "
+/* The instance of "b" is moved. Its new one on n3 has a silent check by the time that it is tied.
+ */
+#define B_RETURNS                                                                                  \
+    RUNNING "gone n2; keep n2-removed pg/b pg-b 1; reg n3 pg/b 9 replica; silent n3 pg/b; reg n3 " \
+            "pg/b 2 replica; "
 #define PAUSE "put " P "/config {\"pause\":true}; "
 #define A_SILENT "silent n1 pg/a; renewed n1 pg/a pg-a 1; "
 #define PROMOTE_B "reg n2 pg/b 2 primary,master; "
@@ -69,6 +75,11 @@
 #define FILES                                                                                      \
     "reg n1 lead 1 master " P "/leader a; reg n2 lead 2 master /" P "/leader b; "                  \
     "session pg-a n1; session pg-b n2; "
+/* Like FILES, with both member keys. "a" holds the lock. */
+#define CONFIRMED                                                                                  \
+    FILES "member " P "/members/a pg-a 1 primary; member " P "/members/b pg-b 2;" LEAD(P, "a")
+/* The lock moves from "a" to "b", and then the agent of "b" leaves. */
+#define B_LEADS_AND_LEAVES "end pg-a;" LEAD(P, "b") "ask - 2; gone n2; "
 #define A_FAILS "check n1 serfHealth critical; "
 /* Like PAIR behind a load balancer. The sessions are on the server s1, and the instances on s2. */
 #define BALANCED                                                                                   \
@@ -212,6 +223,17 @@ static struct script {
     {"silent: only a check of the member's API is excused", "on;" FILES LEAD(P, "a") PAUSE
      "member " P "/members/a pg-a 1 primary; silent n1 lead;"
      "ask - 1; silent n1 lead 6432; ask - -; silent n1 lead; ask - 1; denies n1 lead; ask - -"},
+    {"silent: a check of this machine asks the member's API",
+     "on;" CONFIRMED PAUSE
+     "silent n1 lead 8008 0.0.0.0; ask - 1; silent n1 lead 8008 [::]; ask - 1;"
+     "silent n1 lead 8008 localhost; ask - 1; silent n1 lead 8009 0.0.0.0; ask - -"},
+    {"silent: a check of another host does not",
+     "on;" CONFIRMED PAUSE
+     "silent n1 lead 8008 10.0.0.2; ask - -; silent n1 lead 8008 127.0.0.2; ask - -"},
+    {"silent: the unspecified address is another host at the level of 0.9.0",
+     "previous; on;" CONFIRMED PAUSE "silent n1 lead; ask - 1; silent n1 lead 8008 [::]; ask - -;"
+     "silent n1 lead 8008 0.0.0.0; ask - -; upgrade;"
+     "put " P "/config {\"pause\":true,\"ttl\":9}; ask - 1"},
     {"silent: nothing is excused at the level of 0.8.0",
      "old; on;" RUNNING PAUSE "silent n1 pg/a; ask master -"},
 
@@ -233,6 +255,22 @@ static struct script {
     {"declared: the holder leads once it is promoted",
      "on;" FILES LEAD(P, "a") "member " P "/members/a pg-a 1; flags n1 lead dlh;"
                               "member " P "/members/a pg-a 1 primary; flags n1 lead dlhL"},
+    {"confirmed: a former primary stays omitted after the holder's agent has left",
+     "on;" CONFIRMED B_LEADS_AND_LEAVES "ask - -; reg n1 lead 1 master,x " P "/leader a; ask - -;"
+     "save; restore; ask - -; end pg-b; ask - 1"},
+    {"confirmed: it returns at the level of 0.9.0",
+     "previous; on;" CONFIRMED B_LEADS_AND_LEAVES "ask - 1; flags n1 lead d"},
+    {"confirmed: a member key from before the rise counts",
+     "previous; on;" CONFIRMED "flags n2 lead dlo; upgrade;" B_LEADS_AND_LEAVES "ask - -"},
+    {"confirmed: a holder with a typing error is named alone",
+     "on;" CONFIRMED "reg n2 lead 2 master " P "/leader B; end pg-a;" LEAD(P, "b") "ask - 2"},
+    {"confirmed: a changed declaration needs its own confirmation",
+     "on;" CONFIRMED B_LEADS_AND_LEAVES "reg n1 lead 1 master " P "/leader x; ask - 1"},
+    {"confirmed: a renamed holder keeps its name",
+     "on;" CONFIRMED "end pg-a; session pg-c n1; member " P
+     "/members/c pg-c 1 primary;" LEAD(P, "c") "ask - 1"},
+    {"confirmed: a holder whose session is on another node keeps its name",
+     "on;" CONFIRMED "end pg-a; session pg-a#2 n3; lock " P "/leader pg-a#2 a; ask - 1"},
 
     /* Patroni behind a load balancer. */
     {"balancer: a former primary is omitted",
@@ -301,6 +339,10 @@ static struct script {
      A_LEFT "agent n1 7; check n1 serfHealth passing; ask master 1; pruned n1-removed 1;"
             "reg n1 pg/a 1 master; check n1 pg/a passing; ask master 1; pruned n1-removed 0;"
             "gone n1-removed; ask master 1"},
+    {"leave: a new registration that Patroni fails replaces the moved instance",
+     "on;" B_RETURNS "ask replica 2; denies n3 pg/b; ask replica -; pruned n2-removed 0"},
+    {"leave: only a passing one does at the level of 0.9.0",
+     "previous; on;" B_RETURNS "denies n3 pg/b; ask replica 2; pruned n2-removed 1"},
     {"leave: a switchover ends the moved instance",
      A_LEFT "del " P "/leader; ask master -;" LEAD(P, "b") PROMOTE_B
      "keep n1-removed pg/a pg-a 1; ask master 2; member " P "/members/a pg-a 1; ask - 2;"
@@ -504,7 +546,8 @@ static void encode_failure(struct run *run)
 
     (void)snprintf(id, sizeof(id), "service:%s", run->words[2]);
     if (is(run, "silent")) {
-        (void)snprintf(output, sizeof(output), "Get \"http://127.0.0.1:%s/primary\": EOF",
+        (void)snprintf(output, sizeof(output), "Get \"http://%s:%s/primary\": EOF",
+                       run->words[4] == NULL ? "127.0.0.1" : run->words[4],
                        run->words[3] == NULL ? "8008" : run->words[3]);
     }
     encode_one_check(run, &(struct catalog_check){.id = slice_from_text(id),
@@ -797,6 +840,8 @@ static void run_encode(struct run *run)
         command_encode_feature_level(&run->command, FEATURE_LEVEL_MAX);
     } else if (is(run, "old")) {
         command_encode_feature_level(&run->command, FEATURE_LEVEL_0_8);
+    } else if (is(run, "previous")) {
+        command_encode_feature_level(&run->command, FEATURE_LEVEL_0_9);
     } else if (is(run, "lock")) {
         command_encode_kv(&run->command, COMMAND_KV_LOCK, word(run, 1), word(run, 3), 0, 0, &id);
     } else if (is(run, "put") || is(run, "del")) {
@@ -909,7 +954,8 @@ static void run_script(void **state)
     run.cached->cache = dns_cache_new();
     run.cached_zone = dns_zone_new(&run.config);
     run.plain_zone = dns_zone_new(&run.config);
-    if (strncmp(text, "old;", strlen("old;")) != 0) {
+    if (strncmp(text, "old;", strlen("old;")) != 0 &&
+        strncmp(text, "previous;", strlen("previous;")) != 0) {
         run_step(&run, (char[]){"upgrade"});
     }
     for (char *step; (step = strtok_r(rest, ";", &rest)) != NULL;) {

@@ -46,12 +46,14 @@ static void every_decision_matches_the_formulas(void **state)
         const bool remote = described ? f.moved || f.elsewhere : f.was_remote;
         const bool agrees = leader_tag ? f.leads : f.replicates;
         const bool contradicted = described ? remote && !agrees : f.was_outdated;
-        const bool outdated = contradicted || (f.moved && f.has_healthy_copy);
+        const bool outdated = contradicted || (f.moved && f.has_working_copy);
         const bool named = f.locked && f.has_holder_name;
         const bool proven = named && (f.declared ? f.on_lock_node : f.live);
         const bool follows = f.locked && (!f.declared || proven || f.service_has_proof);
         const bool holder =
             proven || (named && !f.declared && (!f.service_has_proof || f.address_has_proof));
+        const bool omitted = (follows && !holder && (f.declared || f.tagged)) ||
+                             (f.confirmed && f.locked && !named && !f.on_lock_node);
         const bool by_lock = !outdated && holder && (f.on_lock_node || (f.live && remote));
         const bool by_member = !outdated && !holder && f.live && remote && !leader_tag;
         const bool kept = f.node_failed &&
@@ -68,7 +70,7 @@ static void every_decision_matches_the_formulas(void **state)
                            f.live * PRIMARY_LIVE + remote * PRIMARY_REMOTE +
                            outdated * PRIMARY_OUTDATED + holder * PRIMARY_HOLDER +
                            (holder && f.live && f.leads) * PRIMARY_LEADING +
-                           (follows && !holder && (f.declared || f.tagged)) * PRIMARY_OMITTED +
+                           omitted * PRIMARY_OMITTED + f.confirmed * PRIMARY_CONFIRMED +
                            kept * PRIMARY_KEPT));
     }
 }
@@ -92,7 +94,11 @@ static void every_decision_keeps_the_promises(void **state)
             REQUIRE(omitted);
         }
         /* Wrong metadata hides no instance, and an instance without a leader tag is left alone. */
-        if (f.declared ? !f.service_has_proof : !f.tagged) {
+        if (!f.confirmed && (f.declared ? !f.service_has_proof : !f.tagged)) {
+            REQUIRE(!omitted);
+        }
+        /* A renamed holder keeps its name, although its file has the former one. */
+        if (f.declared && f.on_lock_node && !f.service_has_proof) {
             REQUIRE(!omitted);
         }
         /* The rule never starts to ignore a failed node, and stops when the node recovers. */

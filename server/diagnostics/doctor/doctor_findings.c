@@ -10,6 +10,7 @@
 #include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/base/placeholder.h"
+#include "server/diagnostics/patroni/patroni_scan.h"
 
 enum {
     NODES_NAMED_MAX = 5, /* A summary names this many nodes, and counts the rest. */
@@ -225,9 +226,10 @@ static const struct kind {
          "gives the reason."},
     [DOCTOR_REGISTRATION_LOST] =
         {"registration-lost", WARNING, REPORTED,
-         "The agent on {Nodes} has lost the registration of {Detail}, so its check does not run.",
-         "Keep the agent's data_dir across restarts. To make Patroni register again, change its "
-         "consul.service_tags and reload it."},
+         "The registration of {Detail} on {Nodes} is lost, so its instance is missing or "
+         "unchecked. "
+         "Maintenance mode and noloadbalance cannot reach such an instance.",
+         PATRONI_REGISTRATION_ADVICE},
     [DOCTOR_DNS_DENIED] = {"dns-denied", CRITICAL, ASKED | BRIEF | VARYING,
                            "DNS on {Nodes} does not resolve {Detail}.",
                            "The DNS token may not read the service or its node. Set acl.tokens.dns "

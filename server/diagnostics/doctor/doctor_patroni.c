@@ -178,6 +178,19 @@ static bool cluster_is_switching(const struct cluster *cluster)
     return json_object_get(switching, cluster->subject.leader_key) != NULL;
 }
 
+/* The member's agent may report the same loss. The subject has no leader key, so that the two count
+ * as one finding. */
+static void cluster_check_registration(const struct cluster *cluster, const json_t *member)
+{
+    const char *instance = json_get_text(member, "LostInstance");
+    const struct doctor_subject subject = {.node = json_get_text(member, "Node"),
+                                           .needs = cluster->subject.needs};
+
+    if (instance[0] != '\0') {
+        doctor_add(&cluster->round->findings, DOCTOR_REGISTRATION_LOST, subject, "%s", instance);
+    }
+}
+
 static void cluster_check_members(const struct cluster *cluster)
 {
     struct doctor_findings *findings = &cluster->round->findings;
@@ -198,6 +211,7 @@ static void cluster_check_members(const struct cluster *cluster)
         }
         cluster_note_role(cluster, leads, member);
         cluster_need_key(cluster, PATRONI_MEMBERS, name);
+        cluster_check_registration(cluster, member);
         if (patroni_get(cluster->txn, cluster->prefix, PATRONI_MEMBERS, name, &entry) != STORE_OK ||
             session_get(cluster->txn, &entry.session, &session) != STORE_OK) {
             continue;
@@ -282,6 +296,9 @@ static bool cluster_check_status(const struct cluster *cluster)
         const char *status = json_get_text(subject.problem, "Status");
         const bool severe = patroni_can_be_critical(status);
 
+        if (strcmp(json_get_text(subject.problem, "Reason"), "registration-lost") == 0) {
+            continue; /* cluster_check_registration reports it for each member. */
+        }
         if (strcmp(status, "shared-name") == 0) {
             /* The usual advice names the other cluster, whose keys the caller may not see. */
             (void)json_object_set_new(

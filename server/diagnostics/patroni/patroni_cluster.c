@@ -356,6 +356,7 @@ static void cluster_read_member(struct patroni_cluster *cluster, const struct me
         report->node = key->session.node;
         report->value = value;
         report->value_index = key->entry.modify_index;
+        report->session_index = key->session.create_index;
         report->token_expires = cluster_token_expires(cluster, &key->session);
         report->api_on_loopback = cluster_api_is_on_loopback(cluster, report);
         cluster_read_renewal(cluster, &key->session, report);
@@ -383,6 +384,10 @@ static void cluster_put_member(struct patroni_cluster *cluster, const struct mem
     json_member_string(out, "State", patroni_json_text(patroni_json_get(member->value, "state")));
     cluster_put_node(cluster, "Node", member->node);
     put_member_details(out, member->value);
+    if (member != &unexamined && cluster->registrations[member - facts->reports].lost) {
+        json_member_format(out, "LostInstance", "%.*s/%.*s", (int)cluster->scope.size,
+                           cluster->scope.data, (int)member->name.size, member->name.data);
+    }
     if (!slice_equal(member->name, cluster->holder) && facts->count < PREDICT_MEMBERS_MAX) {
         const uint64_t own = patroni_json_number(patroni_json_get(member->value, "xlog_location"));
         const uint64_t leader = patroni_json_number(patroni_json_get(facts->status, "optime"));

@@ -132,6 +132,25 @@ void patroni_history_observe(struct patroni_history *history, struct slice name,
     }
 }
 
+uint64_t patroni_history_unchecked(struct patroni_history *history, struct slice name,
+                                   bool unchecked, uint64_t now_ms)
+{
+    struct patroni_member_history *member = &history->members[history_find(history, hash_of(name))];
+
+    if (member->name != hash_of(name)) {
+        if (!unchecked) {
+            return 0;
+        }
+        *member = (struct patroni_member_history){.name = hash_of(name), .seen_ms = now_ms};
+    }
+    if (!unchecked) {
+        member->unchecked_ms = 0;
+    } else if (member->unchecked_ms == 0) {
+        member->unchecked_ms = now_ms;
+    }
+    return member->unchecked_ms;
+}
+
 struct patroni_member_history patroni_history_of(const struct patroni_history *history,
                                                  struct slice name)
 {

@@ -23,6 +23,7 @@ struct patroni_member_history {
     uint64_t changed_ms;     /* when `phase` last changed, or 0 */
     uint64_t returned_ms[2]; /* when an earlier address took the key again, the latest first */
     uint64_t down_ms;        /* since when it has been down without interruption, or 0 */
+    uint64_t unchecked_ms;   /* since when it has run without a checked instance, or 0 */
     /* The position at which its replay stood with work to do, or 0, and the first such report. */
     struct patroni_position waiting;
     bool blocked; /* A later report has confirmed that position. */
@@ -94,6 +95,9 @@ void patroni_history_add_member(struct patroni_history *history, struct slice na
 /* Records how a member is doing. Repeating an observation changes nothing. */
 void patroni_history_observe(struct patroni_history *history, struct slice name,
                              const struct patroni_observation *seen, uint64_t now_ms);
+/* Records whether a member runs without a checked instance. Returns since when it has, or 0. */
+uint64_t patroni_history_unchecked(struct patroni_history *history, struct slice name,
+                                   bool unchecked, uint64_t now_ms);
 /* Returns a member's history, which is zeroed if there is none. `history` may be NULL. */
 struct patroni_member_history patroni_history_of(const struct patroni_history *history,
                                                  struct slice name);

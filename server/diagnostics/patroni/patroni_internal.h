@@ -25,6 +25,13 @@ enum patroni_reason {
     PATRONI_REASONS
 };
 
+/* What the catalog has of the service that a member's Patroni registers. */
+struct patroni_registration {
+    bool listed;    /* The member has an instance, */
+    bool unchecked; /* and one of its instances has no check. */
+    bool lost;      /* The member runs, and its instance has long been missing or unchecked. */
+};
+
 /* The slices borrow from the transaction or from the leader key. */
 struct patroni_cluster {
     const struct patroni_view *view;
@@ -51,6 +58,9 @@ struct patroni_cluster {
     struct predict_facts facts;
     char names[PREDICT_MEMBERS_MAX * 64]; /* the storage of the members' names in `facts` */
     size_t names_size;
+    struct patroni_registration registrations[PREDICT_MEMBERS_MAX]; /* in the order of `facts` */
+    bool registers;       /* A running Patroni has registered an instance. */
+    char lost_names[256]; /* the storage of facts.lost */
     struct prediction prediction;
     bool has_readers;     /* It has an instance that the rule for readers concerns. */
     char omissions[1024]; /* the storage of the subject of PREDICT_REPLICA_OMITTED */
@@ -97,6 +107,13 @@ void patroni_rate(struct patroni_cluster *cluster);
 /* Records the problems of the primary's name, and appends the instances to the open JSON array.
  * Returns 0 or a store error. */
 int patroni_check_name(struct patroni_cluster *cluster);
+/* Notes an instance of the cluster. If it is not tied, `tie` has only the name of its member.
+ * `checked` means that it has a check of its own. */
+void patroni_registration_add(struct patroni_cluster *cluster, const struct primary_tie *tie,
+                              bool checked);
+/* Finds the members whose registration is lost, after all instances have been noted. Returns 0 or a
+ * store error. */
+int patroni_registration_check(struct patroni_cluster *cluster);
 /* Adds what the checks of the services for readers show to cluster->facts. Returns 0 or a store
  * error. */
 int patroni_readers_read(struct patroni_cluster *cluster);

@@ -5,6 +5,7 @@
 #include "server/base/json.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
 #include "server/state/primary/claim.h"
+#include "server/state/primary/primary_check.h"
 
 /* The DNS names that an instance's tags put it under. */
 enum { NAME_PRIMARY = 1, NAME_MASTER = 2, NAME_STANDBY_LEADER = 4 };
@@ -31,7 +32,8 @@ struct instance {
     struct primary_tie tie; /* Its flags are 0 and its names empty if the instance has no tie. */
     bool foreign;           /* It is tied to another cluster. */
     bool of_holder;
-    bool claims; /* It is under the primary's name, unless it is omitted or unhealthy. */
+    bool checked; /* It has a check of its own, other than maintenance mode. */
+    bool claims;  /* It is under the primary's name, unless it is omitted or unhealthy. */
 };
 
 static unsigned names_of(struct strings tags)
@@ -205,7 +207,7 @@ static void instance_report_check(struct patroni_cluster *cluster, const struct 
 }
 
 /* Sets `*healthy` unless a check counts against the instance, and appends all such checks. */
-static int instance_check_health(struct patroni_cluster *cluster, const struct instance *instance,
+static int instance_check_health(struct patroni_cluster *cluster, struct instance *instance,
                                  struct buffer *out, bool *healthy)
 {
     struct catalog_scan cursor;
@@ -224,6 +226,8 @@ static int instance_check_health(struct patroni_cluster *cluster, const struct i
             primary_ignores_check(instance->tie.flags & PRIMARY_KEPT, &check)) {
             continue;
         }
+        instance->checked |=
+            check.service_id.size > 0 && !slice_starts_with(check.id, PRIMARY_MAINTENANCE_PREFIX);
         if (!instance_report_other(cluster, instance, &check)) {
             instance_report_check(cluster, instance, &check);
         }
@@ -274,7 +278,7 @@ static void instance_put(struct buffer *out, const struct instance *instance)
 }
 
 /* Appends the instance to the report, and records what it means for the primary's name. */
-static int instance_evaluate(struct naming *naming, const struct instance *instance)
+static int instance_evaluate(struct naming *naming, struct instance *instance)
 {
     struct patroni_cluster *cluster = naming->cluster;
     struct buffer *out = cluster->out;
@@ -310,6 +314,9 @@ static int instance_evaluate(struct naming *naming, const struct instance *insta
     } else if (healthy && primary_is_stale_claim(tie->flags) &&
                !instance_is_at_holder(cluster, instance)) {
         patroni_flag(cluster, PATRONI_STALE_CLAIM, who);
+    }
+    if (!instance->foreign) {
+        patroni_registration_add(cluster, tie, instance->checked);
     }
     cluster->facts.excused |= instance->of_holder && (tie->flags & PRIMARY_EXCUSED) != 0;
     naming->holder_named |= named && instance->of_holder;
@@ -543,7 +550,10 @@ int patroni_check_name(struct patroni_cluster *cluster)
     for (size_t i = 0; rc == STORE_OK && i < naming.service_count; i++) {
         rc = naming_check_service(&naming, naming.services[i]);
     }
-    if (naming.service_count == 0 && !naming.registered) {
+    if (rc == STORE_OK) {
+        rc = patroni_registration_check(cluster);
+    }
+    if (naming.service_count == 0 && !naming.registered && cluster->facts.lost.size == 0) {
         return rc != STORE_OK ? rc : naming_check_dismissal(&naming);
     }
     if (naming.service_count > 0 && !naming.holder_known) {

@@ -729,6 +729,9 @@ static void predict_warnings(const struct model *model)
     if (model->facts->excused) {
         note(model, PREDICT_API_SILENT, NULL);
     }
+    if (model->facts->lost.size > 0) {
+        note(model, PREDICT_REGISTRATION_LOST, &(struct member){.name = model->facts->lost});
+    }
     if (leader->nofailover && patroni_json_truthy(setting(model, "slots"))) {
         note(model, PREDICT_SLOTS_DROPPED, NULL);
     }

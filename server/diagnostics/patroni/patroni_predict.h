@@ -16,6 +16,7 @@ struct predict_report {
     struct slice value; /* The JSON in its key. Empty if only its service instance is left. */
     struct slice body;  /* the last response of its REST API to a health check, or empty */
     uint64_t value_index, body_index; /* the Raft indexes at which they were written */
+    uint64_t session_index;           /* the Raft index at which its session was created */
     enum patroni_contact contact;     /* what its checks have shown since it wrote its key */
     /* Its session was renewed at this time or later, on the history's clock. 0 proves nothing. */
     uint64_t renewed_ms;
@@ -28,6 +29,7 @@ struct predict_report {
 struct predict_facts {
     struct slice config, sync, status, failover;
     struct slice holder; /* Empty if the lock is free. */
+    struct slice lost;   /* the names of the members whose registration is lost */
     bool replicated;     /* The cluster has had a replica, and its loss has not been dismissed. */
     bool excused;        /* DNS ignores a check of the holder that gets no response. */
     bool hidden;         /* The caller may not read some of the facts. */

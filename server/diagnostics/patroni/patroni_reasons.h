@@ -122,6 +122,10 @@ REASON(API_SILENT, "api-silent", NONE, UNKNOWN, DEGRADED,
        "The check of {Holder} gets no response, and only the lock keeps that member in DNS.",
        "Check that its Patroni runs, that its PostgreSQL answers queries, and that the certificate "
        "of its REST API is valid.")
+REASON(REGISTRATION_LOST, "registration-lost", NONE, UNKNOWN, DEGRADED,
+       "The registration of {Subject} is lost, so its instance is missing or has no check. "
+       "Maintenance mode and noloadbalance cannot reach such an instance.",
+       PATRONI_REGISTRATION_ADVICE)
 REASON(API_ON_LOOPBACK, "api-on-loopback", NONE, UNKNOWN, DEGRADED,
        "{Subject} advertises its REST API on a loopback address, which other hosts cannot reach.",
        "Correct its restapi.connect_address. Switchovers and the leader race need it.")

@@ -53,6 +53,11 @@ enum patroni_problem {
     PATRONI_PROBLEMS
 };
 
+/* The remedy for "registration-lost", which `status` and `doctor` both give. */
+#define PATRONI_REGISTRATION_ADVICE                                                                \
+    "Keep the agent's data_dir across restarts. To make Patroni register again, change its "       \
+    "consul.service_tags and reload it."
+
 enum patroni_severity { PATRONI_OK, PATRONI_INFO, PATRONI_WARNING, PATRONI_CRITICAL };
 extern const char *const patroni_severity_names[PATRONI_CRITICAL + 1];
 

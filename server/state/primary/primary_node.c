@@ -84,6 +84,19 @@ int primary_node_recall(struct store_txn *txn, struct slice node, struct slice s
     return store_delete(txn, STORE_PRIMARY, at);
 }
 
+int primary_removal_index(struct store_txn *txn, struct slice node, struct slice service_id,
+                          uint64_t *index)
+{
+    struct primary_key key;
+    struct slice value = SLICE_EMPTY;
+    const int rc =
+        store_get(txn, STORE_PRIMARY, primary_key_remembered(&key, node, service_id), &value);
+    struct reader it = reader_from(value);
+
+    *index = reader_u64(&it);
+    return store_ignore_missing(rc);
+}
+
 static int remembered_visit(struct store_txn *txn, store_visit_each visit, void *context)
 {
     return store_visit(txn, STORE_PRIMARY, slice_from(&remembered_prefix, 1), visit, context);

@@ -58,6 +58,10 @@ int primary_node_departs(struct store_txn *txn, uint64_t index, struct slice nod
  * `*needed` and appends nothing. */
 int primary_node_review(struct store_txn *txn, struct slice node, bool *needed,
                         struct buffer *obsolete);
+/* Gets the Raft index at which a tied instance was removed together with its node. It is 0 if that
+ * tie is not remembered. */
+int primary_removal_index(struct store_txn *txn, struct slice node, struct slice service_id,
+                          uint64_t *index);
 /* Sets `*due` if primary_expire would change anything at the Unix time `wall_ms`. */
 int primary_expiry_is_due(struct store_txn *txn, uint64_t wall_ms, bool *due);
 /* Gives the time `wall_ms` to the remembered ties that have none yet, and deletes those that are

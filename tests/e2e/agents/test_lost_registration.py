@@ -7,7 +7,7 @@ import pytest
 
 from harness import PATIENT, Site, wait_for
 from harness.acl import MASTER, READ_CATALOG, grant
-from harness.topics.doctor import findings, finds
+from harness.topics.doctor import findings, finds, run_doctor
 from harness.topics.primary_name import ACL, wait_rule
 
 SETTINGS = {**PATIENT, "telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}
@@ -48,6 +48,16 @@ def services(server, agent):
     }
 
 
+def expect_warning(server, agent):
+    """Waits until the servers report the loss too, which `doctor` must not count twice."""
+    wait_for("the warning", lambda: "is lost" in server.cli("status", "demoted").stdout, 60)
+    text = " ".join(server.cli("status", "demoted").stdout.split())
+    assert "Maintenance mode and noloadbalance cannot" in text and "consul.service_tags" in text
+    found = [one for one in run_doctor(server)["Findings"] if "demoted" in json.dumps(one)]
+    lost = [one for one in found if "is lost" in json.dumps(one)]
+    assert [(one["Code"], one["Nodes"]) for one in lost] == [("registration-lost", [agent.name])]
+
+
 @pytest.mark.parametrize("kind", ["new-id", "same-id", "acl", "server"])
 def test_the_member_key_decides_about_an_instance_that_the_agent_has_lost(kind):
     acl = {"acl": {**ACL, "tokens": {"agent": MASTER, "initial_management": MASTER}}}
@@ -84,6 +94,8 @@ def test_the_member_key_decides_about_an_instance_that_the_agent_has_lost(kind):
         wait_for("the name", lambda: server.get_json(path), 60)
         found = finds(server, "registration-lost", exactly=False)
         assert agent.name in found["registration-lost"]["Summary"]
+        if kind == "new-id":
+            expect_warning(server, agent)
 
         stopped.report(state="start failed")  # This alone changes no tie of a client agent.
         expect(stays=[], demoted=[], expired=[], removed=[], **unnamed)

@@ -1,4 +1,5 @@
 """Tests with real Patroni that a primary keeps its name during routine maintenance."""
+import re
 import shutil
 import signal
 
@@ -6,6 +7,7 @@ import pytest
 
 from harness import Site, run_program, setting_up, wait_for
 from harness.patroni import MASTER_NAME, Member, require
+from harness.topics.doctor import findings
 from harness.topics.patroni_records import clusters
 
 pytestmark = pytest.mark.deep
@@ -35,6 +37,66 @@ def check_of(member):
     return check
 
 
+def recreate(agent, name=None):
+    """Does what `docker compose up --force-recreate` does to an agent without a volume."""
+    agent.stop()
+    shutil.rmtree(agent.data_dir)
+    agent.name = name or agent.name
+    agent.start()
+    wait_for("the new agent", lambda: agent.put("ready", "yes"))
+
+
+def lost(site):
+    """Returns the names of the members about whose registration `status` warns."""
+    text = " ".join(site.servers[0].cli("status").stdout.split())
+    found = re.search(r"WARNING:.* registration of (.*?) is lost.*consul.service_tags", text)
+    return found[1].split(", ") if found else []
+
+
+def test_a_lost_registration_outlasts_pruning_and_is_reported_until_the_remedy():
+    """The primary's agent returns under another name. The replica is drained after its agent has
+    been recreated, which takes effect only when Patroni registers again."""
+    replica_name = MASTER_NAME.replace("master", "replica")
+    with Site(1, namespaces=True) as site:
+        server = site.servers[0]
+        primary, replica = (add_member(site, name, {"leave_on_terminate": True}) for name in "ab")
+        start(primary)
+        start(replica, replica_name)
+        lock, former = (
+            server.get_json("/v1/kv/service/%s/leader" % primary.scope),
+            primary.agent.name,
+        )
+        assert not lost(site)
+
+        recreate(primary.agent, "3f9c2a71b0de")
+        recreate(replica.agent)
+        server.call("PUT", "/v1/agent/force-leave/%s?prune" % former)
+        replica.set_tags(noloadbalance=True)
+        require("the warning", lambda: lost(site) == ["a", "b"])
+        assert named(site) == [primary.address] and named(site, replica_name) == [replica.address]
+        assert "registration-lost" in findings(server)
+
+        for member in (primary, replica):
+            member.consul_settings["service_tags"] = ["again"]
+            member.reload()
+
+        def checks():
+            entries = server.get_json("/v1/health/service/" + primary.scope)
+            return {
+                entry["Node"]["Node"]: [
+                    one["Status"] for one in entry["Checks"] if one["ServiceID"]
+                ]
+                for entry in entries
+            }
+
+        wanted = {primary.agent.name: ["passing"], replica.agent.name: ["critical"]}
+        require("one checked instance of each member", lambda: checks() == wanted)
+        assert named(site) == [primary.address] and not named(site, replica_name)
+        assert not lost(site) and "registration-lost" not in findings(server)
+        assert server.get_json("/v1/kv/service/%s/leader" % primary.scope) == lock
+        assert primary.is_primary(30) and primary.timeline() == 1
+
+
 def test_the_names_return_after_the_agents_have_left_and_follow_a_switchover():
     """The session survives the leave, so Patroni does not register with the new agent."""
     replica_name = MASTER_NAME.replace("master", "replica")
@@ -48,9 +110,7 @@ def test_the_names_return_after_the_agents_have_left_and_follow_a_switchover():
             return {one["Node"] for one in instances}
 
         for member, name in ((old, MASTER_NAME), (new, replica_name)):
-            member.agent.stop()
-            shutil.rmtree(member.agent.data_dir)
-            member.agent.start()
+            recreate(member.agent)
             wait_for("the move", lambda: member.agent.name + "-removed" in nodes(), 60)
             wait_for("the name", lambda: named(site, name) == [member.address], 60)
         assert old.is_primary(30) and old.timeline() == 1

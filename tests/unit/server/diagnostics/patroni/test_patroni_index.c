@@ -111,7 +111,8 @@ static void join(struct site *site, const struct actor *actor)
     command_encode_session_create(&site->command, &(struct session){.id = actor->session,
                                                                     .name = text(name),
                                                                     .node = text(actor->node),
-                                                                    .ttl = text(""),
+                                                                    .ttl = text("15s"),
+                                                                    .ttl_ms = 15000,
                                                                     .behavior = SESSION_DELETE});
     apply(site);
     report(site, actor, "replica");
@@ -625,6 +626,122 @@ static void a_critical_cluster_is_listed_before_a_brief_problem(void **state)
     site_close(&site);
 }
 
+/* --- lost registrations --- */
+
+/* Checks which members the only cluster's warning names, after that many seconds. */
+static void expect_lost(struct site *site, unsigned seconds, const char *members)
+{
+    static const char start[] = "The registration of ";
+    struct buffer out = {0};
+    char found[32] = "";
+
+    elapse(site, seconds);
+    run((struct patroni_scan){.index = site->index}, &out);
+    const char *names = strstr(out.data, start);
+
+    if (names != NULL) {
+        names += strlen(start);
+        (void)snprintf(found, sizeof(found), "%.*s", (int)(strstr(names, " is lost") - names),
+                       names);
+        assert_non_null(strstr(out.data, "\"Reason\":\"registration-lost\""));
+        assert_null(strstr(out.data, "no-service"));
+    }
+    assert_string_equal(found, members);
+    buffer_deinit(&out);
+}
+
+/* Removes the member's instance, or only its check. */
+static void withdraw(struct site *site, const struct actor *actor, bool only_check)
+{
+    char id[32];
+
+    (void)snprintf(id, sizeof(id), "%s/%s", actor->scope, actor->name);
+    command_encode_deregister(&site->command, text(actor->node), text(only_check ? "" : id),
+                              text(only_check ? id : ""));
+    apply(site);
+}
+
+static void leave(struct site *site, const struct actor *actor)
+{
+    command_encode_member(&site->command, CATALOG_MEMBER_GONE,
+                          &(struct catalog_registration){
+                              .node = {.name = text(actor->node), .address = text(actor->node)}});
+    apply(site);
+}
+
+static void a_running_member_without_a_checked_instance_is_a_warning_after_15_s(void **state)
+{
+    struct site site;
+    const struct actor primary = open_healthy(&site), replica = actor_of("service", 0, 1);
+
+    (void)state;
+    join(&site, &replica);
+    put(&site, &replica, COMMAND_KV_LOCK, "members/m1",
+        "{\"role\":\"replica\",\"state\":\"starting\"}");
+    expect_lost(&site, 60, "");
+    report(&site, &replica, "replica");
+    expect_lost(&site, 15, "");
+    expect_lost(&site, 1, "m1");
+    advertise(&site, &replica, "replica", "critical", false);
+    expect_lost(&site, 0, "");
+
+    withdraw(&site, &primary, true);
+    expect_lost(&site, 10, "");
+    withdraw(&site, &replica, false);
+    advertise(&site, &replica, "primary", "critical", true); /* A file does not replace it. */
+    expect_lost(&site, 10, "m0");
+    expect_lost(&site, 10, "m0, m1");
+    expire(&site, &replica);
+    expect_lost(&site, 0, "m0");
+    site_close(&site);
+}
+
+static void a_cluster_without_register_service_has_no_lost_registration(void **state)
+{
+    struct site site;
+    const struct actor primary = open_healthy(&site), replica = actor_of("service", 0, 1);
+
+    (void)state;
+    join(&site, &replica);
+    withdraw(&site, &primary, false); /* Patroni does that when the setting is turned off. */
+    expect_lost(&site, 60, "");
+    advertise(&site, &primary, "primary", "passing", true);
+    expect_lost(&site, 60, "");
+    site_close(&site);
+}
+
+static void the_only_instance_is_missed_if_its_node_took_it_away_during_the_session(void **state)
+{
+    struct site site;
+    const struct actor actor = open_healthy(&site);
+
+    (void)state;
+    report(&site, &actor, "replica");
+    advertise(&site, &actor, "replica", "critical", false);
+    put(&site, &actor, COMMAND_KV_DELETE, "leader", "");
+    leave(&site, &actor); /* A failing replica is not moved. */
+    put(&site, &actor, COMMAND_KV_LOCK, "leader", actor.name);
+    expect_lost(&site, 20, "m0");
+
+    /* Patroni restarts without register_service. */
+    expire(&site, &actor);
+    join(&site, &actor);
+    put(&site, &actor, COMMAND_KV_LOCK, "leader", actor.name);
+    expect_lost(&site, 60, "");
+    site_close(&site);
+}
+
+static void a_member_that_has_stopped_together_with_its_agent_is_not_reported(void **state)
+{
+    struct site site;
+    const struct actor actor = open_healthy(&site);
+
+    (void)state;
+    leave(&site, &actor);
+    expect_lost(&site, 20, "");
+    site_close(&site);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -638,6 +755,10 @@ int main(int argc, char **argv)
         cmocka_unit_test(old_data_gives_no_verdict),
         cmocka_unit_test(a_pause_is_a_warning_after_a_day),
         cmocka_unit_test(a_critical_cluster_is_listed_before_a_brief_problem),
+        cmocka_unit_test(a_running_member_without_a_checked_instance_is_a_warning_after_15_s),
+        cmocka_unit_test(a_cluster_without_register_service_has_no_lost_registration),
+        cmocka_unit_test(the_only_instance_is_missed_if_its_node_took_it_away_during_the_session),
+        cmocka_unit_test(a_member_that_has_stopped_together_with_its_agent_is_not_reported),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

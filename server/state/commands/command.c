@@ -511,11 +511,7 @@ static int apply_command(struct apply *apply, const struct command *command)
     /* Update the links between service instances and Patroni leader keys ("ties") to match the
      * command's changes. A restore rebuilds them itself, because it may write at a higher index
      * than apply->index. */
-    rc = primary_follow(&primary, mark);
-    if (rc != 0) {
-        return rc;
-    }
-    return readers_follow(&primary, mark);
+    return primary_follow(&primary, mark);
 }
 
 static int apply_journaled(struct apply *apply, const struct command *command)

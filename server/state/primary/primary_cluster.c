@@ -413,7 +413,7 @@ static int instance_decide(const struct cluster *cluster, const struct instance 
     const struct primary_decision decision = primary_decide(&instance->facts);
     struct primary_tie tie = instance->tie;
 
-    /* readers_follow decides about PRIMARY_LAGGING. */
+    /* readers_update decides about PRIMARY_LAGGING. */
     tie.flags = decision.flags | (tie.flags & PRIMARY_LAGGING);
     tie.holder = SLICE_EMPTY;
     if (decision.follows_lock) {

@@ -10,8 +10,7 @@
 
 #include "kv/util/macros.h"
 #include "server/state/patroni/patroni_read.h"
-#include "server/state/primary/primary_internal.h"
-#include "server/state/primary/readers.h"
+#include "server/state/primary/readers_internal.h"
 #include "server/state/tables/feature_level.h"
 
 /* --- following a command --- */
@@ -145,6 +144,9 @@ static int follow_change(struct primary_update *update, enum store_topic topic, 
     if (topic == STORE_TOPIC_NODE) {
         return follow_node(update, topic, key);
     }
+    if (topic != STORE_TOPIC_KV) {
+        return STORE_OK;
+    }
     if (patroni_leader_key(key, &prefix)) {
         primary_update_cluster_later(update, key, SLICE_EMPTY);
     }
@@ -170,7 +172,29 @@ static bool change_matters(enum store_topic topic, struct slice key)
                (patroni_leader_key(key, &prefix) || primary_is_member_key(key) ||
                 slice_take_suffix(&key, PATRONI_CONFIG));
     }
-    return topic == STORE_TOPIC_TIE || topic == STORE_TOPIC_NODE || topic == STORE_TOPIC_TIE_HEALTH;
+    return topic == STORE_TOPIC_TIE || topic == STORE_TOPIC_TIE_HEALTH ||
+           topic == STORE_TOPIC_NODE || topic == STORE_TOPIC_CHECK || topic == STORE_TOPIC_PATRONI;
+}
+
+/* Appends to `changes` the relevant changes since `*mark`, and moves the mark behind them. A copy
+ * is needed because updating the ties appends to the transaction's list. */
+static int changes_collect(const struct store_txn *txn, size_t *mark, struct buffer *changes)
+{
+    enum store_topic topic;
+    struct slice key;
+
+    if (txn->changes.failed) {
+        return STORE_ENOMEM;
+    }
+    for (struct reader it = store_changes_since(txn, *mark);
+         store_changes_next(&it, &topic, &key);) {
+        if (change_matters(topic, key)) {
+            buffer_put_u8(changes, (uint8_t)topic);
+            buffer_put_string(changes, key);
+        }
+    }
+    *mark = txn->changes.size;
+    return changes->failed ? STORE_ENOMEM : STORE_OK;
 }
 
 /* The first step: updates the ties of the affected instances, and collects their clusters. */
@@ -200,41 +224,34 @@ static int follow_changes(struct primary_update *update, struct slice changes)
     return STORE_OK;
 }
 
-static int follow_if_on(const struct primary_write *write, struct slice changes)
+/* The rule for readers comes second, because it reads the flags of the primary's ties. It therefore
+ * also follows the changes of those ties. */
+static int follow_if_on(const struct primary_write *write, size_t mark, struct buffer *changes)
 {
     struct primary_update update = {.write = write, .txn = write->txn};
     bool on;
-    const int rc = primary_is_on(write->txn, &on);
+    int rc = primary_is_on(write->txn, &on);
 
     if (rc != STORE_OK || !on) {
         return rc;
     }
-    return primary_update_finish(&update, follow_changes(&update, changes));
+    rc = primary_update_finish(&update, follow_changes(&update, buffer_slice(changes)));
+    if (rc == STORE_OK) {
+        rc = changes_collect(write->txn, &mark, changes);
+    }
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return readers_update(write, buffer_slice(changes));
 }
 
 int primary_follow(const struct primary_write *write, size_t mark)
 {
-    /* A copy of the transaction's relevant changes, because updating the ties appends to the
-     * original list. */
     struct buffer changes = {0};
-    enum store_topic topic;
-    struct slice key;
-    int rc = STORE_OK;
+    int rc = changes_collect(write->txn, &mark, &changes);
 
-    if (write->txn->changes.failed) {
-        return STORE_ENOMEM;
-    }
-    for (struct reader it = store_changes_since(write->txn, mark);
-         store_changes_next(&it, &topic, &key);) {
-        if (change_matters(topic, key)) {
-            buffer_put_u8(&changes, (uint8_t)topic);
-            buffer_put_string(&changes, key);
-        }
-    }
-    if (changes.failed) {
-        rc = STORE_ENOMEM;
-    } else if (changes.size > 0) {
-        rc = follow_if_on(write, buffer_slice(&changes));
+    if (rc == STORE_OK && changes.size > 0) {
+        rc = follow_if_on(write, mark, &changes);
     }
     buffer_deinit(&changes);
     return rc;

@@ -26,7 +26,7 @@ struct primary_write {
     primary_report report; /* May be NULL. */
 };
 
-/* Updates the ties between service instances and Patroni leader keys to match the changes that a
+/* Updates the ties of both kinds (kv/catalog/primary.h and readers.h) to match the changes that a
  * command has made. `mark` is what store_changes_mark returned before the command ran. */
 int primary_follow(const struct primary_write *write, size_t mark);
 

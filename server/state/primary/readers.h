@@ -63,7 +63,7 @@ struct readers_finding {
  * borrows from the transaction. */
 int readers_holder_get(struct store_txn *txn, struct slice leader_key, struct slice *holder);
 /* Replaces the cluster's list, unless the lock has changed hands since the finding. The caller must
- * then call readers_follow. `finding` must not borrow from the store. */
+ * then call primary_follow. `finding` must not borrow from the store. */
 int readers_finding_apply(const struct primary_write *write, const struct readers_finding *finding);
 
 /* --- instances --- */
@@ -78,10 +78,8 @@ int readers_visit(struct store_txn *txn, struct slice leader_key, readers_visit_
 /* Sets `*passes` if all checks of the instance and its node pass. */
 int readers_instance_passes(struct store_txn *txn, const struct primary_tie *tie, bool *passes);
 
-/* --- following commands --- */
+/* --- all instances at once --- */
 
-/* Updates the readers' ties and the omissions. Call it after primary_follow, with the same mark. */
-int readers_follow(const struct primary_write *write, size_t mark);
 /* Forgets all lagging replicas, and recomputes the readers' ties from the catalog. Call it when the
  * ties are rebuilt or turned off, and when the cluster reaches FEATURE_LEVEL_0_9. */
 int readers_rebuild(const struct primary_write *write);

@@ -14,6 +14,9 @@ int readers_tie_put(struct store_txn *txn, const struct primary_tie *tie);
  * and is NULL if it no longer is. `tie` must not borrow from the store. */
 int readers_announce(const struct primary_update *update, const struct primary_tie *tie,
                      const char *cause);
+/* Updates the readers' ties and the omissions after `changes`, a list for store_changes_next that
+ * must not borrow from the transaction. primary_follow calls it. */
+int readers_update(const struct primary_write *write, struct slice changes);
 /* Decides which instances of a cluster are omitted, and stores the changes. */
 int readers_cluster_update(const struct primary_update *update, struct slice leader_key);
 

@@ -338,31 +338,23 @@ static int follow_change(struct primary_update *update, enum store_topic topic, 
 {
     struct slice prefix;
 
+    if (key.size == 0) {
+        return STORE_OK;
+    }
     if (topic == STORE_TOPIC_TIE) {
         return instance_update(update, key);
     }
     if (topic == STORE_TOPIC_CHECK) {
         return follow_checks(update, key);
     }
-    if (topic == STORE_TOPIC_PATRONI || patroni_leader_key(key, &prefix)) {
+    if (topic == STORE_TOPIC_PATRONI ||
+        (topic == STORE_TOPIC_KV && patroni_leader_key(key, &prefix))) {
         primary_update_cluster_later(update, key, SLICE_EMPTY);
     }
     if (topic == STORE_TOPIC_KV && primary_is_member_key(key)) {
         return follow_member_key(update, key);
     }
     return STORE_OK;
-}
-
-static bool change_matters(enum store_topic topic, struct slice key)
-{
-    struct slice prefix;
-
-    if (topic == STORE_TOPIC_KV) {
-        return key.size <= PRIMARY_KEY_BYTES_MAX &&
-               (patroni_leader_key(key, &prefix) || primary_is_member_key(key));
-    }
-    return key.size > 0 &&
-           (topic == STORE_TOPIC_TIE || topic == STORE_TOPIC_CHECK || topic == STORE_TOPIC_PATRONI);
 }
 
 static int readers_is_on(struct store_txn *txn, bool *on)
@@ -377,7 +369,7 @@ static int readers_is_on(struct store_txn *txn, bool *on)
     return primary_is_on(txn, on);
 }
 
-static int follow_changes(const struct primary_write *write, struct slice changes)
+int readers_update(const struct primary_write *write, struct slice changes)
 {
     struct primary_update update = {.write = write, .txn = write->txn};
     struct reader it = reader_from(changes);
@@ -390,33 +382,6 @@ static int follow_changes(const struct primary_write *write, struct slice change
         rc = follow_change(&update, topic, key);
     }
     return primary_update_finish_with(&update, rc, readers_cluster_update);
-}
-
-int readers_follow(const struct primary_write *write, size_t mark)
-{
-    /* A copy of the relevant changes, because the updates append to the original list. */
-    struct buffer changes = {0};
-    enum store_topic topic;
-    struct slice key;
-    int rc = STORE_OK;
-
-    if (write->txn->changes.failed) {
-        return STORE_ENOMEM;
-    }
-    for (struct reader it = store_changes_since(write->txn, mark);
-         store_changes_next(&it, &topic, &key);) {
-        if (change_matters(topic, key)) {
-            buffer_put_u8(&changes, (uint8_t)topic);
-            buffer_put_string(&changes, key);
-        }
-    }
-    if (changes.failed) {
-        rc = STORE_ENOMEM;
-    } else if (changes.size > 0) {
-        rc = follow_changes(write, buffer_slice(&changes));
-    }
-    buffer_deinit(&changes);
-    return rc;
 }
 
 /* --- all instances at once --- */

@@ -37,6 +37,9 @@ foreach(path IN LISTS UNIT_TESTS)
   if(directory MATCHES "^(dns|server/state)/") # These tests prepare their state with commands.
     target_link_libraries(${name} PRIVATE module::server_state_commands)
   endif()
+  if(name MATCHES "^test_dns_primary$") # It also resolves through the records of the change feed.
+    target_link_libraries(${name} PRIVATE module::server_cluster_feed)
+  endif()
   if(name MATCHES "^test_gossip_wire$")
     target_compile_definitions(${name} PRIVATE GOSSIP_VECTORS="${CMAKE_CURRENT_SOURCE_DIR}/gossip/vectors")
   endif()

@@ -7,7 +7,6 @@
 
 #include "dns/resolver/dns_resolver.h"
 #include "kv/catalog/catalog_wan.h"
-#include "kv/catalog/primary.h"
 
 bool dns_store_read_ok(struct dns_resolver *r, int rc)
 {
@@ -209,10 +208,11 @@ static bool bad_checks_grow(struct dns_resolver *r)
 /* Returns the worst state among a node's own health checks. The node's service checks that are not
  * passing are stored in r->bad_checks. Sets r->failed if memory runs out.
  *
- * `flags` is PRIMARY_KEPT if serfHealth must be ignored, and 0 otherwise. */
+ * The node's serfHealth does not count if `ignores_failure` is set. */
 static enum dns_check_state node_read_checks(struct dns_resolver *r, struct slice node,
-                                             unsigned flags)
+                                             bool ignores_failure)
 {
+    const struct instance_view view = {.ignores_node_failure = ignores_failure};
     struct catalog_scan scan;
     struct catalog_check check;
     enum dns_check_state worst = DNS_CHECK_PASSING;
@@ -226,7 +226,7 @@ static enum dns_check_state node_read_checks(struct dns_resolver *r, struct slic
     while ((rc = catalog_checks_next(&scan, &check)) == 0) {
         const enum dns_check_state state = check_state(&check);
 
-        if (state == DNS_CHECK_PASSING || primary_ignores_check(flags, &check)) {
+        if (state == DNS_CHECK_PASSING || instance_view_ignores_check(&view, &check)) {
             continue;
         }
         if (check.service_id.size == 0) {
@@ -272,13 +272,13 @@ static size_t bad_checks_find(const struct dns_bad_check *checks, size_t count, 
 }
 
 /* Returns the worst of `node_state` and the states of the instance's own checks. Its critical
- * checks do not count if `flags` has PRIMARY_EXCUSED.
+ * checks do not count if the view ignores them.
  *
  * Most nodes have one instance of a service, and one pass over the checks is then fastest. A pass
  * for each of many instances would take quadratic time, so the second instance sorts the checks. */
 static enum dns_check_state instance_state(struct dns_resolver *r, struct slice service_id,
-                                           unsigned flags, enum dns_check_state node_state,
-                                           bool first_on_node)
+                                           const struct instance_view *view,
+                                           enum dns_check_state node_state, bool first_on_node)
 {
     struct dns_bad_check *checks = r->bad_checks;
     const size_t count = r->bad_check_count;
@@ -298,7 +298,7 @@ static enum dns_check_state instance_state(struct dns_resolver *r, struct slice 
         if (!own && r->bad_checks_sorted) {
             break;
         }
-        if ((flags & PRIMARY_EXCUSED) != 0 && checks[at].state == DNS_CHECK_CRITICAL) {
+        if (view->ignores_own_checks && checks[at].state == DNS_CHECK_CRITICAL) {
             continue;
         }
         if (own && checks[at].state > worst) {
@@ -355,9 +355,8 @@ static int reading_evaluate(struct dns_reading *reading, struct dns_resolver *r,
                             const struct catalog_service *service, const struct catalog_node *node,
                             struct dns_instance *out)
 {
-    struct slice leader_key, member;
-    unsigned flags;
-    const int rc = primary_flags(r->txn, service, &flags);
+    struct instance_view view;
+    const int rc = instance_view_get(r->txn, service, &view);
 
     if (rc != 0) {
         return rc;
@@ -366,27 +365,26 @@ static int reading_evaluate(struct dns_reading *reading, struct dns_resolver *r,
 
     if (first_on_node) {
         reading->node_name = node->name;
-        reading->node_state = node_read_checks(r, node->name, 0);
+        reading->node_state = node_read_checks(r, node->name, false);
         reading->node_count++;
     }
-    const enum dns_check_state node_state = (flags & PRIMARY_KEPT) != 0
-                                                ? node_read_checks(r, node->name, PRIMARY_KEPT)
-                                                : reading->node_state;
-    enum dns_check_state state = instance_state(r, service->id, flags, node_state, first_on_node);
+    enum dns_check_state state = reading->node_state;
 
-    if (primary_adds_check(flags)) {
+    if (view.ignores_node_failure) {
+        state = node_read_checks(r, node->name, true);
+    }
+    state = instance_state(r, service->id, &view, state, first_on_node);
+    if (view.critical) {
         state = DNS_CHECK_CRITICAL;
     }
-
     reading->service = *service;
     *out = (struct dns_instance){
         .node_index = reading->node_count,
         .port = dns_site_translates(r) ? catalog_translate_service(service).port : service->port,
         .weight = instance_weight(service, state),
         .state = state,
-        .omitted = (flags & PRIMARY_OMITTED) != 0,
-        .lagging = (flags & PRIMARY_LAGGING) != 0,
-        .declared = primary_declared(service, &leader_key, &member),
+        .view = view,
+        .declared = instance_is_declared(service),
         .wan = dns_site_translates(r),
         .tags = service->tags,
         .node = node->name,
@@ -437,11 +435,8 @@ bool dns_instance_is_healthy(const struct dns_resolver *r, const struct dns_inst
  * instance. */
 static bool instance_has_tag(const struct dns_instance *instance, struct slice tag)
 {
-    if (instance->lagging && primary_hides_tag(PRIMARY_LAGGING, tag)) {
-        return false;
-    }
     return tag.size == 0 || (strings_contain_nocase(instance->tags, tag) &&
-                             !(instance->omitted && primary_is_leader_tag(tag)));
+                             !instance_view_hides_tag(&instance->view, tag));
 }
 
 /* Returns true if a lookup with this `tag` includes the instance of a service that has corrections.
@@ -454,7 +449,7 @@ static bool instance_correct(const struct dns_resolver *r, const struct catalog_
 
     if (!instance->declared && slice_equal(tag, SLICE_LITERAL("standby-leader"))) {
         leader = DNS_LEADER_STANDBY;
-    } else if (!instance->declared && primary_is_leader_tag(tag)) {
+    } else if (!instance->declared && instance_is_leader_tag(tag)) {
         leader = DNS_LEADER_PRIMARY;
     }
     if (!dns_correction_find(r->zone->config.corrections, instance->node, record->id, leader,
@@ -463,7 +458,7 @@ static bool instance_correct(const struct dns_resolver *r, const struct catalog_
     }
     instance->state = correction.warning ? DNS_CHECK_WARNING : DNS_CHECK_PASSING;
     instance->weight = instance_weight(record, instance->state);
-    instance->omitted = false;
+    instance->view.hides_leader_tags = false;
     return correction.named && dns_instance_is_healthy(r, instance) &&
            (!instance->declared || instance_has_tag(instance, tag));
 }
@@ -514,7 +509,7 @@ static size_t collect_read(struct dns_resolver *r, struct slice service, struct 
     (void)dns_store_read_ok(r, rc);
     catalog_scan_end(&reading.scan);
     r->look_count += total * DNS_CHAIN_READ_LOOKS;
-    if (declared || (total > 0 && primary_is_leader_tag(tag))) {
+    if (declared || (total > 0 && instance_is_leader_tag(tag))) {
         dns_primary_note(r, service);
     }
     if (r->cache != NULL && !corrected && !r->failed) {
@@ -533,7 +528,7 @@ static size_t collect_cached(struct dns_resolver *r, const struct dns_cache_slot
     size_t index;
 
     r->look_count += slot->healthy_count;
-    if (slot->declared || primary_is_leader_tag(tag)) {
+    if (slot->declared || instance_is_leader_tag(tag)) {
         dns_primary_note(r, slot->service);
     }
     if (tag.size == 0 && slot->healthy_count <= DNS_INSTANCES_MAX - first) {

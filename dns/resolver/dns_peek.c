@@ -175,7 +175,7 @@ int dns_peek_instance(struct dns_peek *peek, struct store_txn *txn,
     }
     const struct dns_address address = dns_instance_address_plain(&instance, DNS_ACCEPT_ANY);
 
-    if (!dns_instance_is_healthy(r, &instance) || instance.omitted ||
+    if (!dns_instance_is_healthy(r, &instance) || instance.view.hides_leader_tags ||
         address.kind == DNS_ADDRESS_NONE) {
         *out = DNS_OFFER_NOTHING;
     } else if (address.kind == DNS_ADDRESS_IP) {

@@ -15,6 +15,7 @@
 #include "dns/dns_wire.h"
 #include "kv/acl/caller.h"
 #include "kv/catalog/catalog.h"
+#include "kv/catalog/instance_view.h"
 #include "kv/catalog/query_result.h"
 #include "kv/store.h"
 #include "kv/util/slice.h"
@@ -213,8 +214,7 @@ struct dns_instance {
     uint32_t port;
     uint32_t weight;
     enum dns_check_state state;
-    bool omitted;  /* Lookups by a leader's tag leave it out (kv/catalog/primary.h). */
-    bool lagging;  /* Lookups by the tag "replica" leave it out. */
+    struct instance_view view;
     bool declared; /* Its definition names a leader key, so every lookup asks for the primary. */
     bool wan;      /* The response has its WAN address (translate_wan_addrs). */
     struct strings tags;

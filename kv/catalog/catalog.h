@@ -148,6 +148,12 @@ void catalog_registration_encode(struct buffer *out,
 /* Decodes and fully validates a registration, including its checks. `out` borrows from `bytes`.
  * Returns false if it is malformed. */
 bool catalog_registration_decode(struct slice bytes, struct catalog_registration *out);
+/* Appends a check to `checks`, which holds the registration's checks so far, and from which the
+ * registration then borrows. Sets checks->failed if memory runs out. */
+void catalog_registration_add_check(struct catalog_registration *registration,
+                                    struct buffer *checks, const struct catalog_check *check);
+/* Takes the next check from a reader over a registration's checks. Returns false at the end. */
+bool catalog_registration_next_check(struct reader *checks, struct catalog_check *out);
 
 /* Returns true if the status is exactly "passing". The catalog accepts any text as a status, so a
  * check may be neither passing, warning nor critical. */

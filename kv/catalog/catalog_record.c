@@ -409,16 +409,30 @@ void catalog_registration_encode(struct buffer *out,
     if (form == SERVICE_REQUIRED_ONLY) {
         catalog_service_encode(out, &registration->service);
     } else if (form == SERVICE_WITH_OPTIONAL) {
-        struct buffer service = {0};
+        const size_t start = buffer_string_begin(out);
 
-        catalog_service_encode(&service, &registration->service);
-        buffer_put_string(out, buffer_slice(&service));
-        out->failed |= service.failed;
-        buffer_deinit(&service);
+        catalog_service_encode(out, &registration->service);
+        buffer_string_end(out, start);
     }
     buffer_put_u32(out, registration->check_count);
     buffer_put_string(out, registration->checks);
     optional_put(out, &catalog_node_schema, &registration->node);
+}
+
+void catalog_registration_add_check(struct catalog_registration *registration,
+                                    struct buffer *checks, const struct catalog_check *check)
+{
+    const size_t start = buffer_string_begin(checks);
+
+    catalog_check_encode(checks, check);
+    buffer_string_end(checks, start);
+    registration->checks = buffer_slice(checks);
+    registration->check_count++;
+}
+
+bool catalog_registration_next_check(struct reader *checks, struct catalog_check *out)
+{
+    return checks->at < checks->end && catalog_check_decode(reader_string(checks), out);
 }
 
 bool catalog_registration_decode(struct slice bytes, struct catalog_registration *out)

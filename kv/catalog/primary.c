@@ -2,26 +2,8 @@
 
 #include "kv/catalog/primary.h"
 
-#include <assert.h>
-
 #include "kv/catalog/catalog_key.h"
 #include "kv/catalog/readers.h"
-
-/* The marker by which a server tells a client agent's DNS mirror that an instance has PRIMARY_KEPT,
- * so that its serfHealth check is ignored. It is sent in catalog_service.extra. Forging the marker
- * gains nothing: a client that can store it on a server can also write the node's serfHealth
- * check. */
-#define MIRROR_KEPT SLICE_LITERAL("{\"HoldsLeaderLock\":true}")
-#define CHECK_ID_PREFIX "_patroni_leader_lock:"
-/* This output does not name the member that holds the lock. That name is the leader key's value,
- * which the client may not be allowed to read. */
-#define OMITTED_OUTPUT SLICE_LITERAL("Another member holds the Patroni leader lock")
-#define READERS_CHECK_ID_PREFIX "_patroni_readers:"
-#define NO_READERS_OUTPUT SLICE_LITERAL("This member is not a current replica")
-/* The marker of an instance that has lost its tag "replica". A prepared query for "!replica" in
- * another datacenter would otherwise take it for the primary. */
-#define MIRROR_LAGGING SLICE_LITERAL("{\"LaggingReplica\":true}")
-#define MIRROR_KEPT_LAGGING SLICE_LITERAL("{\"HoldsLeaderLock\":true,\"LaggingReplica\":true}")
 
 /* --- keys and records --- */
 
@@ -215,7 +197,7 @@ void primary_scan_end(struct primary_scan *scan)
     store_scan_end(&scan->scan);
 }
 
-/* --- lookups --- */
+/* --- instances --- */
 
 bool primary_declared(const struct catalog_service *service, struct slice *leader_key,
                       struct slice *member)
@@ -248,202 +230,9 @@ bool primary_concerns(const struct catalog_service *service)
             primary_declared(service, &leader_key, &member));
 }
 
-unsigned primary_mirror_flags(const struct catalog_service *service)
+bool primary_may_tie(const struct catalog_service *service)
 {
-    if (slice_equal(service->extra, MIRROR_KEPT_LAGGING)) {
-        return PRIMARY_KEPT | PRIMARY_LAGGING;
-    }
-    if (slice_equal(service->extra, MIRROR_LAGGING)) {
-        return PRIMARY_LAGGING;
-    }
-    if (slice_equal(service->extra, MIRROR_KEPT)) {
-        return PRIMARY_KEPT;
-    }
-    return 0;
-}
-
-static int reader_flags(struct store_txn *txn, const struct catalog_service *service,
-                        unsigned *flags)
-{
-    struct primary_tie tie;
-
-    if (readers_mode_of(service) == READERS_MODE_UNSET) {
-        return STORE_OK;
-    }
-    const int rc = readers_tie_get(txn, service->node, service->id, &tie);
-
-    if (rc == STORE_OK) {
-        *flags = tie.flags;
-    }
-    return store_ignore_missing(rc);
-}
-
-int primary_flags(struct store_txn *txn, const struct catalog_service *service, unsigned *flags)
-{
-    struct primary_tie tie;
-
-    *flags = 0;
-    if (!primary_concerns(service)) {
-        return reader_flags(txn, service, flags);
-    }
-    const int rc = primary_tie_get(txn, service->node, service->id, &tie);
-
-    *flags = rc == STORE_OK ? tie.flags : primary_mirror_flags(service);
-    return store_ignore_missing(rc);
-}
-
-bool primary_is_leader_tag(struct slice tag)
-{
-    return slice_equal_nocase(tag, SLICE_LITERAL("primary")) ||
-           slice_equal_nocase(tag, SLICE_LITERAL("master")) ||
-           slice_equal_nocase(tag, SLICE_LITERAL("standby-leader"));
-}
-
-bool primary_hides_tag(unsigned flags, struct slice tag)
-{
-    if ((flags & PRIMARY_OMITTED) != 0 && primary_is_leader_tag(tag)) {
-        return true;
-    }
-    return (flags & PRIMARY_LAGGING) != 0 && slice_equal_nocase(tag, SLICE_LITERAL("replica"));
-}
-
-void primary_check_make(struct primary_check *out, const struct catalog_service *service)
-{
-    struct slice prefix = SLICE_LITERAL(CHECK_ID_PREFIX);
-    struct slice name = SLICE_LITERAL("Patroni Leader Lock");
-    struct slice output = OMITTED_OUTPUT;
-
-    if (readers_mode_of(service) != READERS_MODE_UNSET) {
-        prefix = SLICE_LITERAL(READERS_CHECK_ID_PREFIX);
-        name = SLICE_LITERAL("Patroni Readers");
-        output = NO_READERS_OUTPUT;
-    }
-    const size_t head = prefix.size;
-
-    /* Only an instance with a short ID has flags. */
-    assert(head + service->id.size <= sizeof(out->id));
-    memcpy(out->id, prefix.data, head);
-    memcpy(out->id + head, service->id.data, service->id.size);
-    out->check = (struct catalog_check){
-        .node = service->node,
-        .id = slice_from(out->id, head + service->id.size),
-        .name = name,
-        .status = SLICE_LITERAL("critical"),
-        .output = output,
-        .service_id = service->id,
-        .service_name = service->name,
-        .service_tags = service->tags,
-        .create_index = service->create_index,
-        .modify_index = service->modify_index,
-    };
-}
-
-bool primary_ignores_check(unsigned flags, const struct catalog_check *check)
-{
-    if (check->service_id.size > 0) {
-        return (flags & PRIMARY_EXCUSED) != 0 && catalog_check_is_critical(check);
-    }
-    return (flags & PRIMARY_KEPT) != 0 &&
-           slice_equal_nocase(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID));
-}
-
-struct catalog_check primary_check_shown(unsigned flags, const struct catalog_check *check)
-{
-    struct catalog_check shown = *check;
-
-    if (primary_ignores_check(flags, check) && check->service_id.size > 0) {
-        shown.status = SLICE_LITERAL("passing");
-        shown.output = SLICE_LITERAL("No response from Patroni, but this instance still holds the "
-                                     "Patroni leader lock");
-    } else if (primary_ignores_check(flags, check)) {
-        shown.status = SLICE_LITERAL("passing");
-        shown.output = SLICE_LITERAL("Agent not reachable, but this instance still renews the "
-                                     "session of its Patroni member");
-    } else if (primary_adds_check(flags) && check->service_id.size > 0 &&
-               !catalog_check_is_critical(check)) {
-        shown.status = SLICE_LITERAL("critical");
-        shown.output = OMITTED_OUTPUT;
-        if ((flags & PRIMARY_NO_READERS) != 0) {
-            shown.output = NO_READERS_OUTPUT;
-        }
-    }
-    return shown;
-}
-
-void primary_hide_tags(unsigned flags, struct catalog_service *service, struct buffer *tags)
-{
-    struct reader it = strings_begin(service->tags);
-    struct slice tag;
-    uint32_t count = 0;
-
-    if ((flags & (PRIMARY_OMITTED | PRIMARY_LAGGING)) == 0 || primary_adds_check(flags)) {
-        return;
-    }
-    buffer_clear(tags);
-    while (strings_next(&it, &tag)) {
-        if (!primary_hides_tag(flags, tag)) {
-            strings_pack_add(tags, tag);
-            count++;
-        }
-    }
-    service->tags = strings_from_packed(buffer_slice(tags), tags->failed ? 0 : count);
-}
-
-/* Replaces the encoded checks of the instance itself with what primary_check_shown makes of them.
- * The node's checks stay, because all instances of a node share them in the mirror. `record` is
- * scratch space. */
-static void mirror_show_checks(unsigned flags, struct buffer *checks, struct buffer *record)
-{
-    struct reader it = reader_from(buffer_slice(checks));
-    struct buffer shown = {0};
-    struct catalog_check check;
-
-    while (it.at < it.end && catalog_check_decode(reader_string(&it), &check)) {
-        if (check.service_id.size > 0) {
-            check = primary_check_shown(flags, &check);
-        }
-        buffer_clear(record);
-        catalog_check_encode(record, &check);
-        buffer_put_string(&shown, buffer_slice(record));
-        shown.failed |= record->failed;
-    }
-    shown.failed |= checks->failed;
-    buffer_deinit(checks);
-    *checks = shown;
-}
-
-int primary_mirror_adapt(struct store_txn *txn, struct catalog_registration *registration,
-                         struct buffer *checks, struct buffer *tags)
-{
-    struct catalog_service *service = &registration->service;
-    unsigned flags;
-    const int rc = primary_flags(txn, service, &flags);
-
-    if (primary_adds_check(flags) || (flags & PRIMARY_EXCUSED) != 0) {
-        mirror_show_checks(flags, checks, tags);
-    }
-    buffer_clear(tags);
-    if (primary_adds_check(flags)) {
-        struct primary_check added;
-
-        primary_check_make(&added, service);
-        catalog_check_encode(tags, &added.check);
-        buffer_put_string(checks, buffer_slice(tags));
-        registration->check_count++;
-    }
-    primary_hide_tags(flags, service, tags);
-
-    const bool kept = (flags & (PRIMARY_KEPT | PRIMARY_OMITTED)) == PRIMARY_KEPT;
-    const bool lagging = (flags & PRIMARY_LAGGING) != 0;
-
-    if (kept && lagging) {
-        service->extra = MIRROR_KEPT_LAGGING;
-    } else if (kept) {
-        service->extra = MIRROR_KEPT;
-    } else if (lagging) {
-        service->extra = MIRROR_LAGGING;
-    }
-    return tags->failed || checks->failed ? STORE_ENOMEM : rc;
+    return primary_concerns(service) || readers_mode_of(service) != READERS_MODE_UNSET;
 }
 
 /* --- notes for the state machine --- */
@@ -452,7 +241,7 @@ void primary_note_instance(struct store_txn *txn, const struct catalog_service *
 {
     struct catalog_key key;
 
-    if (!primary_concerns(service) && readers_mode_of(service) == READERS_MODE_UNSET) {
+    if (!primary_may_tie(service)) {
         return;
     }
     if (catalog_key_begin(&key, service->node) && catalog_key_add(&key, service->id)) {

@@ -5,8 +5,8 @@
  * While one Patroni member holds the lock on that key, lookups such as
  * master.<service>.service.consul omit all other tied instances (docs/reference/primary-name.md).
  * The state machine updates the ties with every command (server/state/primary/primary_write.h), so
- * a tie's flags always agree with the keys and the catalog of the same transaction. Readers
- * therefore need neither the keys nor the permission to read them.
+ * a tie's flags always agree with the keys and the catalog of the same transaction. Lookups
+ * therefore need neither the keys nor the permission to read them. They use instance_view.h.
  *
  * Functions that return int return an enum store_error. */
 
@@ -114,34 +114,14 @@ struct primary_tie {
     struct uuid session;
 };
 
-/* --- Lookups --- */
+/* --- Instances --- */
 
 /* Returns true if the instance could belong to a Patroni member, judging by the service record
  * alone. That is the case if its ID contains a '/', as in Patroni's SCOPE/NAME, or if its metadata
  * names a leader key and a member. The ID must also fit PRIMARY_ID_BYTES_MAX. */
 bool primary_concerns(const struct catalog_service *service);
-/* Gets an instance's primary_flag bits, which are 0 if it is not tied to a Patroni leader key. The
- * store is read only if primary_concerns is true, or if the service has opted in to the rule for
- * readers. A client agent's partial store (the mirror) has no ties, so there the result is that of
- * primary_mirror_flags. */
-int primary_flags(struct store_txn *txn, const struct catalog_service *service, unsigned *flags);
-/* Returns the flags of an instance that primary_mirror_adapt has rewritten. */
-unsigned primary_mirror_flags(const struct catalog_service *service);
-/* Returns true for the tags primary, master and standby-leader, ignoring case. */
-bool primary_is_leader_tag(struct slice tag);
-/* Returns true if a lookup by `tag` leaves out an instance with these flags. */
-bool primary_hides_tag(unsigned flags, struct slice tag);
-
-/* Returns true if an instance with these flags is shown with an extra critical check, which
- * primary_check_make builds. That applies if its metadata names a Patroni leader key and another
- * member holds the lock, or if the rule for readers omits it. */
-static inline bool primary_adds_check(unsigned flags)
-{
-    if ((flags & PRIMARY_NO_READERS) != 0) {
-        return true;
-    }
-    return (flags & PRIMARY_OMITTED) != 0 && (flags & PRIMARY_DECLARED) != 0;
-}
+/* Returns true if the instance could have a tie of either kind (see readers.h). */
+bool primary_may_tie(const struct catalog_service *service);
 
 /* Returns true if an instance with these flags is omitted and still claims to be the primary, as a
  * former primary does until it reports its demotion. */
@@ -149,40 +129,6 @@ static inline bool primary_is_stale_claim(unsigned flags)
 {
     return (flags & (PRIMARY_OMITTED | PRIMARY_REPLICA | PRIMARY_OUTDATED)) == PRIMARY_OMITTED;
 }
-
-/* A synthetic health check that appears in responses but is not stored in the catalog. The struct
- * must not be copied, because `check` points into `id`. */
-struct primary_check {
-    struct catalog_check check;
-    char id[PRIMARY_ID_BYTES_MAX + 32];
-};
-/* Builds the synthetic critical check for an instance for whose flags primary_adds_check is true.
- * `out` borrows from `service`. */
-void primary_check_make(struct primary_check *out, const struct catalog_service *service);
-/* Returns true if `check` must be ignored when computing the health of an instance with these
- * flags. `check` must belong to the instance or its node. That applies to serfHealth with
- * PRIMARY_KEPT, and to the instance's own critical checks with PRIMARY_EXCUSED. */
-bool primary_ignores_check(unsigned flags, const struct catalog_check *check);
-/* Returns `check` as it is shown for an instance with these flags. A check that must be ignored
- * appears as passing, because Consul's agents and many clients compute an instance's health from
- * the checks themselves. If primary_adds_check is true, the instance's own checks appear as
- * critical, because some clients read only those. The result borrows from `check`. */
-struct catalog_check primary_check_shown(unsigned flags, const struct catalog_check *check);
-/* Removes the tags for which primary_hides_tag is true, unless the instance gets a
- * critical check instead. This is for readers that filter by tag themselves. `tags` is scratch
- * space from which `service` then borrows; tags->failed is set if memory runs out. */
-void primary_hide_tags(unsigned flags, struct catalog_service *service, struct buffer *tags);
-
-/* Rewrites an instance's registration before it is sent to a client agent's DNS mirror. The mirror
- * knows nothing about Patroni leader locks, so their effect is written into the registration. An
- * instance that is omitted loses tags or gets critical checks, which agents of
- * every version understand. So do the passing checks of an instance with PRIMARY_EXCUSED. An
- * instance with PRIMARY_KEPT or PRIMARY_LAGGING gets a marker that primary_flags recognizes.
- *
- * `checks` holds the registration's encoded checks and may be rewritten; the caller sets
- * registration->checks afterwards. `tags` is scratch space from which the registration borrows. */
-int primary_mirror_adapt(struct store_txn *txn, struct catalog_registration *registration,
-                         struct buffer *checks, struct buffer *tags);
 
 /* --- Ties --- */
 
@@ -220,6 +166,9 @@ enum primary_record {
     PRIMARY_RECORD_READERS = 'q', /* like PRIMARY_RECORD_CLUSTER, for readers' ties */
     /* leader key's size and text -> the lagging replicas (server/state/primary/readers.h) */
     PRIMARY_RECORD_LAGGING = 'b',
+    /* Only in a DNS mirror: as for PRIMARY_RECORD_TIE -> the instance's view (instance_view.h), and
+     * its facts if it has any (server/cluster/feed/tie_facts.h) */
+    PRIMARY_RECORD_VIEW = 'v',
     PRIMARY_RECORD_EARLY =
         'e', /* leader key -> struct early_record (server/state/primary/early.h) */
 };

@@ -2,8 +2,6 @@
 
 #include "kv/catalog/query.h"
 
-#include "kv/catalog/primary.h"
-
 /* The first byte of a key in STORE_QUERY_NAME. The value is always the query's ID. */
 enum {
     LINK_NAME = 'n',    /* The name follows, in lower case. */
@@ -205,39 +203,39 @@ static bool meta_matches(struct strings wanted, struct strings meta)
     return true;
 }
 
-static bool tag_matches(struct slice tag, struct strings tags, unsigned flags)
+static bool tag_matches(struct slice tag, struct strings tags, const struct instance_view *view)
 {
     if (slice_starts_with(tag, SLICE_LITERAL("!"))) {
         const struct slice unwanted = slice_from(tag.data + 1, tag.size - 1);
 
-        /* Another datacenter sends a lagging replica without its tag. */
+        /* A hidden tag counts here, or a lagging replica would pass for the primary. A datacenter
+         * that runs 0.9.0 removes that tag. */
         return !strings_contain_nocase(tags, unwanted) &&
-               !primary_hides_tag(flags & PRIMARY_LAGGING, unwanted);
+               !(view->hides_replica_tag && slice_equal_nocase(unwanted, SLICE_LITERAL("replica")));
     }
-    return strings_contain_nocase(tags, tag) && !primary_hides_tag(flags, tag);
+    return strings_contain_nocase(tags, tag) && !instance_view_hides_tag(view, tag);
 }
 
 bool query_matches(const struct query *query, const struct catalog_node *node,
-                   const struct catalog_service *service, unsigned flags)
+                   const struct catalog_service *service, const struct instance_view *view)
 {
     struct reader it = strings_begin(query->tags);
     struct slice tag;
 
     while (strings_next(&it, &tag)) {
-        if (!tag_matches(tag, service->tags, flags)) {
+        if (!tag_matches(tag, service->tags, view)) {
             return false;
         }
     }
     /* Proconsul has no service mesh, so no instance is capable of Connect. */
-    return !query->connect && !primary_adds_check(flags) &&
-           meta_matches(query->node_meta, node->meta) &&
+    return !query->connect && !view->critical && meta_matches(query->node_meta, node->meta) &&
            meta_matches(query->service_meta, service->meta);
 }
 
-void query_health_add(struct query_health *health, const struct query *query, unsigned flags,
-                      const struct catalog_check *check)
+void query_health_add(struct query_health *health, const struct query *query,
+                      const struct instance_view *view, const struct catalog_check *check)
 {
-    if (catalog_check_is_passing(check) || primary_ignores_check(flags, check)) {
+    if (catalog_check_is_passing(check) || instance_view_ignores_check(view, check)) {
         return;
     }
     const bool critical = catalog_check_is_critical(check);

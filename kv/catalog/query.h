@@ -9,7 +9,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "kv/catalog/catalog.h"
+#include "kv/catalog/instance_view.h"
 #include "kv/util/feature_level.h"
 #include "kv/util/uuid.h"
 
@@ -88,10 +88,10 @@ int query_find(struct store_txn *txn, struct slice name, struct query *out, bool
 
 /* --- Selecting instances --- */
 
-/* Returns true if the instance has the tags and metadata that the query requires. `flags` are its
- * primary_flag bits: a query for a leader's tag follows Patroni's lock like any other lookup. */
+/* Returns true if the instance has the tags and metadata that the query requires. A query
+ * follows the instance's view like any other lookup. */
 bool query_matches(const struct query *query, const struct catalog_node *node,
-                   const struct catalog_service *service, unsigned flags);
+                   const struct catalog_service *service, const struct instance_view *view);
 
 /* The combined status of an instance's checks. Initialize it to zero. */
 struct query_health {
@@ -99,8 +99,8 @@ struct query_health {
     bool critical, warning, unknown; /* Some check has this status, even if it is ignored. */
 };
 /* Adds one of the instance's checks to `health`. */
-void query_health_add(struct query_health *health, const struct query *query, unsigned flags,
-                      const struct catalog_check *check);
+void query_health_add(struct query_health *health, const struct query *query,
+                      const struct instance_view *view, const struct catalog_check *check);
 /* Returns the instance's SRV weight, which is 0 if a critical check was ignored. */
 uint32_t query_health_weight(const struct query_health *health,
                              const struct catalog_service *service);

@@ -3,6 +3,7 @@
 #include "kv/catalog/readers.h"
 
 #include "kv/catalog/catalog_key.h"
+#include "kv/catalog/instance_view.h"
 
 static enum readers_mode mode_parse(struct slice value)
 {
@@ -24,7 +25,7 @@ static bool has_leader_tag(const struct catalog_service *service)
     struct slice tag;
 
     while (strings_next(&it, &tag)) {
-        if (primary_is_leader_tag(tag)) {
+        if (instance_is_leader_tag(tag)) {
             return true;
         }
     }

@@ -182,6 +182,22 @@ void buffer_put_string(struct buffer *buffer, struct slice string)
     buffer_append_slice(buffer, string);
 }
 
+size_t buffer_string_begin(struct buffer *buffer)
+{
+    buffer_put_u32(buffer, 0);
+    return buffer->size;
+}
+
+void buffer_string_end(struct buffer *buffer, size_t start)
+{
+    const uint32_t size = htole32((uint32_t)(buffer->size - start));
+
+    buffer->failed |= buffer->size - start > UINT32_MAX;
+    if (!buffer->failed) {
+        memcpy(buffer->data + start - sizeof(size), &size, sizeof(size));
+    }
+}
+
 /* --- decoding --- */
 
 bool reader_done(const struct reader *reader)

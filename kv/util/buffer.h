@@ -59,6 +59,9 @@ void buffer_put_u64(struct buffer *buffer, uint64_t value);
 /* Appends a u32 size and then the bytes. Sets `failed` if memory runs out or the size exceeds 32
  * bits. */
 void buffer_put_string(struct buffer *buffer, struct slice string);
+/* These make a string of what is appended between them. The first returns `start`. */
+size_t buffer_string_begin(struct buffer *buffer);
+void buffer_string_end(struct buffer *buffer, size_t start);
 
 /* A bounds-checked decoder for untrusted bytes. On truncated or invalid input it sets `failed`, and
  * all later reads return zero or an empty slice. A parser can therefore read all its fields and

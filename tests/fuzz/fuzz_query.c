@@ -36,7 +36,8 @@ static void use_query(const struct query *query, struct slice name)
     compare_matchers(query->regexp, name);
     if (query_template_fill(&out, query, name, &err) && query_decode(buffer_slice(&out), &filled)) {
         (void)query_matches(&filled, &(struct catalog_node){.meta = query->node_meta},
-                            &(struct catalog_service){.tags = query->tags}, 0);
+                            &(struct catalog_service){.tags = query->tags},
+                            &(struct instance_view){0});
     }
     buffer_clear(&out);
     query_put_json(&out, query);

@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "kv/catalog/query_result.h"
+#include "kv/util/feature_level.h"
 #include "kv/util/percent.h"
 #include "server/agent/mirror/mirror.h"
 #include "server/base/duration.h"
@@ -273,8 +274,9 @@ static bool fetch_changes(struct feed_fetch *fetch, const struct mirror_fetch *w
     if (what->stale && options->temporary) {
         return false;
     }
-    buffer_printf(&target, "/v1/internal/feed?subscription=%" PRIu64 "&position=%" PRIu64 "%s%s",
-                  poll->subscription, poll->position, poll->once ? "&once" : "",
+    buffer_printf(&target,
+                  "/v1/internal/feed?level=%d&subscription=%" PRIu64 "&position=%" PRIu64 "%s%s",
+                  FEATURE_LEVEL_MAX, poll->subscription, poll->position, poll->once ? "&once" : "",
                   what->stale ? "&stale" : "");
     if (poll->edits.size > 0) {
         buffer_append_text(&target, "&edits=");
@@ -314,13 +316,12 @@ static bool feed_send(void *context, unsigned slot, const struct mirror_fetch *w
     }
     buffer_printf(&target, "/v1/internal/%s", paths[what->kind]);
     fetch_put_name(&target, what->name);
-    const bool stale = what->stale && !feed->options.temporary;
-
-    if (stale) {
-        buffer_append_text(&target, "?stale");
+    buffer_printf(&target, "?level=%d", FEATURE_LEVEL_MAX);
+    if (what->stale && !feed->options.temporary) {
+        buffer_append_text(&target, "&stale");
     }
     if (what->kind == DNS_MIRROR_QUERY && at_home) {
-        buffer_append_text(&target, stale ? "&agent=" : "?agent=");
+        buffer_append_text(&target, "&agent=");
         fetch_put_name(&target, slice_from_text(feed->options.agent.config->node_name));
     }
     fetch->call = fetch_send(fetch, &request, &target, at_home);

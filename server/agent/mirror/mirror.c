@@ -570,8 +570,11 @@ int mirror_new(const struct mirror_options *options, uint64_t now_ms, struct mir
     TAILQ_INIT(&mirror->absent);
     TAILQ_INIT(&mirror->subscription.behind);
     mirror->housekeeping_ms = now_ms + HOUSEKEEPING_MS;
-    const int rc = mirror_store_each(options->store, load_entry, &load);
+    int rc = mirror_store_upgrade(options->store);
 
+    if (rc == 0) {
+        rc = mirror_store_each(options->store, load_entry, &load);
+    }
     if (rc != 0) {
         mirror_free(mirror);
         return errmsg_set(err, rc, "failed to read the saved DNS mirror: %s", store_strerror(rc));

@@ -2,11 +2,9 @@
 
 #include "server/agent/mirror/mirror_parse.h"
 
-#include <assert.h>
 #include <stdlib.h>
 
 #include "kv/catalog/catalog_key.h"
-#include "server/state/commands/command.h"
 
 static int id_compare(const void *left, const void *right)
 {
@@ -25,42 +23,29 @@ bool mirror_ids_contain(const struct mirror_ids *ids, struct slice node, struct 
            bsearch(&wanted, ids->list, ids->count, sizeof(ids->list[0]), id_compare) != NULL;
 }
 
-bool mirror_parse_next(struct reader *reader, struct catalog_registration *out)
-{
-    if (reader->failed || reader->at == reader->end) {
-        return false;
-    }
-    const struct slice command = reader_string(reader);
-
-    reader->failed = reader->failed || !command_registration(command, out);
-    return !reader->failed;
-}
-
 /* Counts the instances and checks, and also lists them if the lists are allocated. */
 static void contents_list(struct mirror_contents *contents, struct slice records)
 {
     struct reader it = reader_from(records);
-    struct catalog_registration registration;
+    struct feed_record record;
+    const struct catalog_registration *registration = &record.registration;
     struct catalog_check check;
 
     contents->instances.count = contents->checks.count = 0;
-    while (mirror_parse_next(&it, &registration)) {
-        struct reader checks = reader_from(registration.checks);
+    while (feed_record_next(&it, &record)) {
+        struct reader checks = reader_from(registration->checks);
 
-        if (registration.has_service) {
+        if (registration->has_service) {
             if (contents->instances.list != NULL) {
                 contents->instances.list[contents->instances.count] =
-                    (struct mirror_id){registration.node.name, registration.service.id};
+                    (struct mirror_id){registration->node.name, registration->service.id};
             }
             contents->instances.count++;
         }
-        for (uint32_t i = 0; i < registration.check_count; i++) {
-            const bool decoded = catalog_check_decode(reader_string(&checks), &check);
-
-            assert(decoded); /* mirror_parse_next has already validated the checks. */
+        while (catalog_registration_next_check(&checks, &check)) {
             if (contents->checks.list != NULL) {
                 contents->checks.list[contents->checks.count] =
-                    (struct mirror_id){registration.node.name, check.id};
+                    (struct mirror_id){registration->node.name, check.id};
             }
             contents->checks.count++;
         }
@@ -72,14 +57,15 @@ static void contents_list(struct mirror_contents *contents, struct slice records
 static bool records_valid(struct slice records, struct slice service)
 {
     struct reader it = reader_from(records);
-    struct catalog_registration registration;
+    struct feed_record record;
+    const struct catalog_registration *registration = &record.registration;
 
-    while (mirror_parse_next(&it, &registration)) {
-        if (!catalog_name_valid(registration.node.name)) {
+    while (feed_record_next(&it, &record)) {
+        if (!catalog_name_valid(registration->node.name)) {
             return false;
         }
-        if (service.size > 0 && (!registration.has_service ||
-                                 !slice_equal_nocase(registration.service.name, service))) {
+        if (service.size > 0 && (!registration->has_service ||
+                                 !slice_equal_nocase(registration->service.name, service))) {
             return false;
         }
     }

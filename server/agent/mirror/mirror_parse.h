@@ -4,7 +4,7 @@
 /* Validates and reads a server's response for a mirror entry, without using the store. */
 
 #include "server/agent/mirror/mirror_store.h"
-#include "server/state/commands/catalog_register.h"
+#include "server/cluster/feed/feed_record.h"
 
 /* Identifies a service or check in the catalog. The names borrow from the response. */
 struct mirror_id {
@@ -32,8 +32,5 @@ int mirror_parse(const struct mirror_update *update, struct slice service,
 void mirror_contents_deinit(struct mirror_contents *contents);
 /* Returns true if the list has this service or check. Names are compared without case. */
 bool mirror_ids_contain(const struct mirror_ids *ids, struct slice node, struct slice id);
-/* Reads the next registration from a response. `out` borrows from it. Returns false at the end. For
- * anything other than a registration, it also sets reader->failed. */
-bool mirror_parse_next(struct reader *reader, struct catalog_registration *out);
 
 #endif

@@ -12,8 +12,9 @@
 #include "server/state/commands/catalog_register.h"
 
 /* Each fetched entry has a record in STORE_SETTING, called its mark. The record's key is this
- * prefix, a letter for the entry's kind, and the entry's name. */
-#define MARK_PREFIX "mirror "
+ * prefix, a letter for the entry's kind, and the entry's name. Version 0.9.0 has another prefix. It
+ * would ignore the instances' views, so it must find no entry after a downgrade. */
+#define MARK_PREFIX "entry "
 static const char mark_kinds[DNS_MIRROR_KINDS] = {'s', 'n', 'a', 'q', 'f'};
 
 /* Each node and service with an address has a reverse lookup record in STORE_SETTING, whose value
@@ -36,6 +37,9 @@ enum { NODE_KEY_BYTES = sizeof(NODE_PREFIX) + CATALOG_NAME_BYTES_MAX };
 
 /* The key in STORE_SETTING of the time from mirror_stamp_put, a u64. */
 #define STAMP_KEY SLICE_LITERAL("stamp")
+
+/* This record in STORE_INDEX repeats the store's applied index, unless 0.9.0 has written last. */
+#define WRITTEN_KEY SLICE_LITERAL("written")
 
 /* --- marks: records that say that an entry has been fetched --- */
 
@@ -220,6 +224,9 @@ static int response_begin(struct response *response, struct store *store)
     }
     rc = store_applied_get(&response->txn, &term, &applied);
     response->applied = applied + 1;
+    if (rc == 0) {
+        rc = store_index_set(&response->txn, WRITTEN_KEY, response->applied);
+    }
     return rc == 0 ? store_applied_set(&response->txn, 1, response->applied) : rc;
 }
 
@@ -356,32 +363,22 @@ static void registration_keep_checks(struct response *response,
                                      struct catalog_registration *registration, bool of_node,
                                      bool of_service)
 {
-    struct buffer record = {0};
     struct reader it = reader_from(registration->checks);
-    const uint32_t count = registration->check_count;
     struct catalog_check check;
 
     buffer_clear(&response->scratch);
     registration->check_count = 0;
-    for (uint32_t i = 0; i < count; i++) {
-        const struct slice bytes = reader_string(&it);
-
-        if (catalog_check_decode(bytes, &check) &&
-            (check.service_id.size == 0 ? of_node : of_service)) {
+    registration->checks = SLICE_EMPTY;
+    while (catalog_registration_next_check(&it, &check)) {
+        if (check.service_id.size == 0 ? of_node : of_service) {
             check.output = check.notes = check.definition = SLICE_EMPTY;
             /* The records of one node may spell its name in different cases. */
             if (slice_equal_nocase(check.node, registration->node.name)) {
                 check.node = registration->node.name;
             }
-            buffer_clear(&record);
-            catalog_check_encode(&record, &check);
-            buffer_put_string(&response->scratch, buffer_slice(&record));
-            response->scratch.failed = response->scratch.failed || record.failed;
-            registration->check_count++;
+            catalog_registration_add_check(registration, &response->scratch, &check);
         }
     }
-    buffer_deinit(&record);
-    registration->checks = buffer_slice(&response->scratch);
 }
 
 /* Returns true if the response lists the checks of its nodes. The change feed omits them for a node
@@ -391,8 +388,9 @@ static bool response_has_checks(const struct response *response)
     return response->service.size > 0 || response->update.source == MIRROR_FROM_QUERY;
 }
 
-static int response_register(struct response *response, struct catalog_registration *registration)
+static int response_register(struct response *response, struct feed_record *record)
 {
+    struct catalog_registration *registration = &record->registration;
     char key[NODE_KEY_BYTES];
     struct errmsg err = {""};
     bool newer;
@@ -423,6 +421,9 @@ static int response_register(struct response *response, struct catalog_registrat
         return errmsg_set(response->err, MIRROR_EINVAL,
                           "the response contains an invalid record: %s", err.text);
     }
+    if (rc == 0 && registration->has_service) {
+        rc = feed_record_store(&response->txn, response->applied, record);
+    }
     return rc != 0 || newer || !response_has_checks(response)
                ? rc
                : store_index_set(&response->txn, node_key(key, registration->node.name),
@@ -433,17 +434,17 @@ static int response_register(struct response *response, struct catalog_registrat
 static int response_register_all(struct response *response, struct slice *first)
 {
     struct reader it = reader_from(response->update.records);
-    struct catalog_registration registration;
+    struct feed_record record;
     int rc = 0;
 
-    while (rc == 0 && mirror_parse_next(&it, &registration)) {
+    while (rc == 0 && feed_record_next(&it, &record)) {
         if (first->size == 0) {
-            *first = registration.node.name;
+            *first = record.registration.node.name;
         }
         /* The response for a node entry may also list the node's services. Skip them, because each
          * service is stored by its own mirror entry. */
-        if (response->service.size > 0 || !registration.has_service) {
-            rc = response_register(response, &registration);
+        if (response->service.size > 0 || !record.registration.has_service) {
+            rc = response_register(response, &record);
         }
     }
     return rc;
@@ -465,12 +466,12 @@ static void response_note_gone(struct response *response, const struct catalog_s
 static int response_find_removed(struct response *response)
 {
     struct reader it = reader_from(response->update.removed);
-    struct catalog_registration removed;
+    struct feed_record removed;
     struct catalog_service service;
 
-    while (mirror_parse_next(&it, &removed)) {
-        const int rc =
-            catalog_service_get(&response->txn, removed.node.name, removed.service.id, &service);
+    while (feed_record_next(&it, &removed)) {
+        const int rc = catalog_service_get(&response->txn, removed.registration.node.name,
+                                           removed.registration.service.id, &service);
 
         if (rc == 0 && slice_equal_nocase(service.name, response->service)) {
             response_note_gone(response, &service);
@@ -514,6 +515,9 @@ static int response_remove_instances(struct response *response)
         rc = catalog_deregister(&response->txn, response->applied,
                                 (struct session_stamp){.term = 1, .now_ms = 1}, node, id,
                                 SLICE_EMPTY, &response->ended);
+        if (rc == 0) {
+            rc = feed_record_forget(&response->txn, node, id);
+        }
         if (rc == 0) {
             rc = node_release(response, node);
         }
@@ -563,14 +567,14 @@ static int response_find_checks(struct response *response, struct slice node)
 static int response_remove_checks(struct response *response)
 {
     struct reader it = reader_from(response->update.records);
-    struct catalog_registration registration;
+    struct feed_record record;
     struct slice node = SLICE_EMPTY;
     int rc = 0;
 
-    while (rc == 0 && mirror_parse_next(&it, &registration)) {
+    while (rc == 0 && feed_record_next(&it, &record)) {
         /* Repeats of a node name are adjacent, so this visits each node once. */
-        if (!slice_equal(registration.node.name, node)) {
-            node = registration.node.name;
+        if (!slice_equal(record.registration.node.name, node)) {
+            node = record.registration.node.name;
             rc = response_find_checks(response, node);
         }
     }
@@ -648,16 +652,16 @@ static int response_apply_addresses(struct response *response)
 {
     struct reader removed = reader_from(response->update.removed);
     struct reader added = reader_from(response->update.records);
-    struct catalog_registration registration;
+    struct feed_record record;
     int rc = response->update.partial
                  ? 0
                  : remove_all(&response->txn, STORE_SETTING, SLICE_LITERAL(ADDRESS_PREFIX));
 
-    while (rc == 0 && mirror_parse_next(&removed, &registration)) {
-        rc = response_set_address(response, &registration, false);
+    while (rc == 0 && feed_record_next(&removed, &record)) {
+        rc = response_set_address(response, &record.registration, false);
     }
-    while (rc == 0 && mirror_parse_next(&added, &registration)) {
-        rc = response_set_address(response, &registration, true);
+    while (rc == 0 && feed_record_next(&added, &record)) {
+        rc = response_set_address(response, &record.registration, true);
     }
     return rc;
 }
@@ -788,6 +792,23 @@ int mirror_store_forget_indexes(struct store *store)
     if (rc == 0) {
         rc = store_visit(&response.txn, STORE_SETTING, SLICE_LITERAL(MARK_PREFIX),
                          mark_forget_index, NULL);
+    }
+    return response_end(&response, rc);
+}
+
+int mirror_store_upgrade(struct store *store)
+{
+    struct response response = {0};
+    uint64_t term, applied, written;
+    int rc = store_write_begin(store, &response.txn);
+
+    if (rc != 0 || (rc = store_applied_get(&response.txn, &term, &applied)) != 0 ||
+        (rc = store_index_get(&response.txn, WRITTEN_KEY, &written)) != 0 || written == applied) {
+        return response_end(&response, rc);
+    }
+    rc = feed_legacy_convert_mirror(&response.txn, applied, SLICE_LITERAL(MARK_PREFIX));
+    if (rc == 0) {
+        rc = store_index_set(&response.txn, WRITTEN_KEY, applied);
     }
     return response_end(&response, rc);
 }

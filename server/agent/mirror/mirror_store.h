@@ -21,7 +21,7 @@ enum mirror_source {
     MIRROR_FROM_STALE, /* The change feed of a server that may be behind. */
 };
 
-/* A server's response for one entry. Records are registration commands, written as strings. */
+/* A server's response for one entry. feed_record_next reads its records. */
 struct mirror_update {
     enum dns_mirror_kind kind;
     struct slice name;
@@ -39,6 +39,9 @@ int mirror_store_put(struct store *store, const struct mirror_update *update, bo
                      struct errmsg *err);
 /* Removes an entry, and any records that no other entry needs. */
 int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct slice name);
+/* Converts the store if version 0.9.0 has saved it. Call it before any other write. Returns 0 or a
+ * store error. */
+int mirror_store_upgrade(struct store *store);
 /* Resets the Raft indexes recorded for all stored entries, so that any later response counts as
  * newer than the stored data. Returns 0 or a store error. */
 int mirror_store_forget_indexes(struct store *store);

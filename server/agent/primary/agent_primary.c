@@ -3,7 +3,7 @@
  * The service of a member that is still running is not deregistered for being critical or unknown.
  */
 
-#include "kv/catalog/primary.h"
+#include "kv/catalog/instance_view.h"
 #include "kv/util/hash.h"
 #include "server/agent/agent_internal.h"
 #include "server/state/patroni/patroni_api.h"
@@ -107,7 +107,7 @@ bool agent_primary_resembles(const struct catalog_service *service)
         role = tag;
     }
     return primary_concerns(service) &&
-           (primary_is_leader_tag(role) || slice_equal(role, SLICE_LITERAL("replica")));
+           (instance_is_leader_tag(role) || slice_equal(role, SLICE_LITERAL("replica")));
 }
 
 void agent_primary_registered(struct agent *agent, struct agent_service *service, bool by_client)

@@ -2,7 +2,7 @@
  * server port.
  *
  * Catalog data is sent as the Raft registration commands that would recreate it. Each command is
- * preceded by its size as a little-endian u32.
+ * preceded by its size as a little-endian u32. So are the records of a service (feed_record.h).
  *
  * A read with an unknown ACL token gets an empty result instead of an error. A client agent answers
  * DNS queries from its copy of this data. After an error it would keep returning the old data, such
@@ -13,6 +13,7 @@
 #include "server/api/v1/listing.h"
 #include "server/api/v1/v1.h"
 #include "server/base/wall.h"
+#include "server/cluster/feed/feed_record.h"
 #include "server/state/commands/command.h"
 #include "server/state/commands/validate.h"
 #include "server/state/json/catalog_json.h"
@@ -20,51 +21,37 @@
 
 enum { INTERNAL_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS };
 
-/* Appends `registration` to the response as a size-prefixed command, unless ACLs hide its node or
- * service from the caller. The registration's checks must already be encoded in
- * listing->scratch. */
-static void internal_put(struct listing *listing, struct catalog_registration *registration)
+/* Returns true unless ACLs hide the registration's node or service from the caller. */
+static bool internal_shows(struct listing *listing, const struct catalog_registration *registration)
 {
-    struct buffer *out = listing->out;
-    const size_t start = out->size;
-
-    if (!http_shows(listing->request,
-                    caller_sees(&listing->request->caller, registration->node.name,
-                                registration->service.name))) {
-        return;
-    }
-    registration->checks = buffer_slice(&listing->scratch);
-    buffer_put_u32(out, 0);
-    command_encode_register(out, registration);
-    out->failed = out->failed || listing->scratch.failed;
-    if (!out->failed) {
-        const uint32_t size = htole32((uint32_t)(out->size - start - sizeof(uint32_t)));
-
-        memcpy(out->data + start, &size, sizeof(size));
-    }
+    return http_shows(listing->request,
+                      caller_sees(&listing->request->caller, registration->node.name,
+                                  registration->service.name));
 }
 
-/* Encodes the checks of a service instance into listing->scratch, where internal_put expects them,
- * and counts them in `registration`. If `of_node` is set, the node-level checks are included. */
-static int internal_add_checks(struct listing *listing, struct catalog_registration *registration,
-                               struct slice node, struct slice service_id, bool of_node)
+/* Appends `registration` as a size-prefixed command, with the checks of its service, or with those
+ * of its node if it has none. */
+static int internal_put(struct listing *listing, struct catalog_registration *registration)
 {
     const struct catalog_check *check;
-    struct buffer record = {0};
-    const int rc = catalog_health_begin(&listing->health, listing->txn, node, service_id);
+    const int rc = catalog_health_begin(&listing->health, listing->txn, registration->node.name,
+                                        registration->service.id);
 
+    if (rc != STORE_OK || !internal_shows(listing, registration)) {
+        return rc;
+    }
     buffer_clear(&listing->scratch);
-    while (rc == STORE_OK && (check = catalog_health_next(&listing->health)) != NULL) {
-        if (of_node || check->service_id.size > 0) {
-            buffer_clear(&record);
-            catalog_check_encode(&record, check);
-            buffer_put_string(&listing->scratch, buffer_slice(&record));
-            listing->scratch.failed = listing->scratch.failed || record.failed;
-            registration->check_count++;
+    while ((check = catalog_health_next(&listing->health)) != NULL) {
+        if (!registration->has_service || check->service_id.size > 0) {
+            catalog_registration_add_check(registration, &listing->scratch, check);
         }
     }
-    buffer_deinit(&record);
-    return rc;
+    const size_t start = buffer_string_begin(listing->out);
+
+    command_encode_register(listing->out, registration);
+    buffer_string_end(listing->out, start);
+    listing->out->failed |= listing->scratch.failed;
+    return STORE_OK;
 }
 
 /* --- One node with its checks, followed by its services with their checks ---
@@ -100,10 +87,7 @@ static int internal_put_node(struct listing *listing)
     int rc = catalog_node_find(listing->txn, listing->request->rest, &registration.node);
 
     if (rc == STORE_OK) {
-        rc = internal_add_checks(listing, &registration, registration.node.name, SLICE_EMPTY, true);
-    }
-    if (rc == STORE_OK) {
-        internal_put(listing, &registration);
+        rc = internal_put(listing, &registration);
     }
     return rc;
 }
@@ -127,11 +111,7 @@ static int internal_put_node_service(struct listing *listing)
     }
     if (rc == STORE_OK) {
         registration.node.name = registration.service.node;
-        rc = internal_add_checks(listing, &registration, registration.service.node,
-                                 registration.service.id, false);
-    }
-    if (rc == STORE_OK) {
-        internal_put(listing, &registration);
+        rc = internal_put(listing, &registration);
     }
     return rc;
 }
@@ -168,22 +148,27 @@ static void internal_node(struct http_request *request)
 
 static int internal_put_instance(struct listing *listing)
 {
-    struct catalog_registration registration = {.has_service = true};
-    struct buffer tags = {0};
-    int rc = catalog_instances_next(&listing->scan, &registration.service, &registration.node);
+    struct catalog_service service;
+    struct catalog_node node;
+    struct feed_record record;
+    int rc = catalog_instances_next(&listing->scan, &service, &node);
 
     if (rc == STORE_OK) {
-        rc = internal_add_checks(listing, &registration, registration.node.name,
-                                 registration.service.id, true);
+        rc = feed_record_read(listing->txn, &listing->health, &node, &service, false,
+                              &listing->scratch, &record);
     }
-    if (rc == STORE_OK) {
-        rc = primary_mirror_adapt(listing->txn, &registration, &listing->scratch, &tags);
+    if (rc != STORE_OK || !internal_shows(listing, &record.registration)) {
+        return rc;
     }
-    if (rc == STORE_OK) {
-        internal_put(listing, &registration);
+    const size_t start = buffer_string_begin(listing->out);
+
+    if (v1_reader_is_legacy(listing->request)) {
+        feed_legacy_encode(listing->out, &record);
+    } else {
+        feed_record_encode(listing->out, &record);
     }
-    buffer_deinit(&tags);
-    return rc;
+    buffer_string_end(listing->out, start);
+    return STORE_OK;
 }
 
 static void internal_service(struct http_request *request)

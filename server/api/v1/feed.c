@@ -4,6 +4,8 @@
 
 #include <stdlib.h>
 
+#include "kv/util/decimal.h"
+#include "kv/util/feature_level.h"
 #include "kv/util/macros.h"
 #include "server/api/v1/v1.h"
 #include "server/cluster/feed/subscription.h"
@@ -52,13 +54,22 @@ static int feed_run(struct http_request *request, struct store_txn *txn,
     return rc < 0 ? rc : STORE_OK;
 }
 
+bool v1_reader_is_legacy(const struct http_request *request)
+{
+    uint64_t level;
+
+    return !decimal_parse(http_param_value(request, "level"), UINT64_MAX, &level) ||
+           level < FEATURE_LEVEL_1_0;
+}
+
 static bool feed_parse(const struct http_request *request, struct feed_request *out)
 {
     struct errmsg err;
 
     *out = (struct feed_request){.edits = http_param_value(request, "edits"),
                                  .waits = http_wait_index(request) > 0,
-                                 .once = http_has_param(request, "once")};
+                                 .once = http_has_param(request, "once"),
+                                 .legacy = v1_reader_is_legacy(request)};
     return http_parse_u64(http_param_value(request, "subscription"), &out->subscription, &err) &&
            http_parse_u64(http_param_value(request, "position"), &out->position, &err) &&
            http_wait_index(request) <= INDEX_WAITS && feed_edits_valid(out->edits);

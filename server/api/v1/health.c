@@ -2,7 +2,7 @@
  * store. */
 
 #include "kv/catalog/catalog.h"
-#include "kv/catalog/primary.h"
+#include "kv/catalog/instance_view.h"
 #include "server/api/v1/listing.h"
 #include "server/api/v1/v1.h"
 #include "server/state/json/catalog_json.h"
@@ -143,25 +143,25 @@ static bool health_check_excludes(const struct http_request *request,
 /* Adds the instance's checks to `record`, as the response shows them. They borrow from
  * listing->scratch and from `added`. */
 static int health_read_checks(struct listing *listing, struct filter_record *record,
-                              struct primary_check *added)
+                              struct view_check *added)
 {
     struct buffer *checks = &listing->scratch;
     const struct catalog_check *check;
-    unsigned flags;
+    struct instance_view view;
     int rc = catalog_health_begin(&listing->health, listing->txn, record->node->name,
                                   record->service->id);
 
-    if (rc != STORE_OK || (rc = primary_flags(listing->txn, record->service, &flags)) != STORE_OK) {
+    if (rc != STORE_OK ||
+        (rc = instance_view_get(listing->txn, record->service, &view)) != STORE_OK) {
         return rc;
     }
     buffer_clear(checks);
     while ((check = catalog_health_next(&listing->health)) != NULL) {
-        const struct catalog_check shown = primary_check_shown(flags, check);
+        const struct catalog_check shown = instance_view_show_check(&view, check);
 
         buffer_append(checks, &shown, sizeof(shown));
     }
-    if (primary_adds_check(flags)) {
-        primary_check_make(added, record->service);
+    if (instance_view_added_check(&view, record->service, added) != NULL) {
         buffer_append(checks, &added->check, sizeof(added->check));
     }
     record->checks = (const void *)checks->data;
@@ -176,7 +176,7 @@ int v1_put_health(struct listing *listing, const struct catalog_node *node,
     const bool filters_checks = request->filter != NULL && filter_selects_checks(request->filter);
     struct filter_record record = {.node = node, .service = service};
     struct buffer *out = listing->out;
-    struct primary_check added;
+    struct view_check added;
     /* Reading the checks costs most, so it waits for the filter's result whenever possible. */
     int rc = filters_checks ? health_read_checks(listing, &record, &added) : STORE_OK;
 

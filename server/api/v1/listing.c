@@ -9,7 +9,7 @@
 #include <uv.h>
 
 #include "kv/catalog/catalog_wan.h"
-#include "kv/catalog/primary.h"
+#include "kv/catalog/instance_view.h"
 #include "kv/catalog/query.h"
 #include "kv/util/units.h"
 #include "server/api/v1/v1.h"
@@ -427,45 +427,35 @@ void listing_start(struct http_request *request, struct http_read_spec *spec,
 /* --- Instances of one service --- */
 
 /* Returns whether `tags` contains the value of every `tag` parameter, ignoring case. */
-static bool listing_tags_match(const struct http_request *request, struct strings tags)
+static bool listing_tags_match(const struct http_request *request, struct strings tags,
+                               const struct instance_view *view)
 {
     for (size_t i = 0; i < request->param_count; i++) {
         const struct http_param *param = &request->params[i];
 
         if (slice_equal(param->name, SLICE_LITERAL("tag")) &&
-            !strings_contain_nocase(tags, param->value)) {
+            (!strings_contain_nocase(tags, param->value) ||
+             instance_view_hides_tag(view, param->value))) {
             return false;
         }
     }
     return true;
 }
 
-/* Returns true if the request asks for a tag that is hidden for an instance with these flags. */
-static bool listing_asks_for_hidden_tag(const struct http_request *request, unsigned flags)
-{
-    for (size_t i = 0; i < request->param_count; i++) {
-        if (slice_equal(request->params[i].name, SLICE_LITERAL("tag")) &&
-            primary_hides_tag(flags, request->params[i].value)) {
-            return true;
-        }
-    }
-    return false;
-}
-
 int listing_instance_next(struct listing *listing, bool with_checks,
                           struct catalog_service *service, struct catalog_node *node, bool *wanted)
 {
-    unsigned flags;
+    struct instance_view view = {0};
     int rc = catalog_instances_next(&listing->scan, service, node);
 
-    *wanted = rc == STORE_OK && listing_tags_match(listing->request, service->tags) &&
-              listing_meta_matches(listing->request, node->meta);
-    if (*wanted &&
-        listing_asks_for_hidden_tag(listing->request, PRIMARY_OMITTED | PRIMARY_LAGGING)) {
-        rc = primary_flags(listing->txn, service, &flags);
-        *wanted = !listing_asks_for_hidden_tag(listing->request, flags) ||
-                  (with_checks && primary_adds_check(flags));
+    if (rc == STORE_OK && http_has_param(listing->request, "tag")) {
+        rc = instance_view_get(listing->txn, service, &view);
     }
+    if (with_checks && view.critical) {
+        view = (struct instance_view){0};
+    }
+    *wanted = rc == STORE_OK && listing_tags_match(listing->request, service->tags, &view) &&
+              listing_meta_matches(listing->request, node->meta);
     return rc;
 }
 

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 
 #include "kv/catalog/catalog_health.h"
-#include "kv/catalog/primary.h"
+#include "kv/catalog/instance_view.h"
 #include "server/api/v1/listing.h"
 #include "server/api/v1/query.h"
 #include "server/cluster/forward/router.h"
@@ -102,8 +102,8 @@ static int put_instance(struct listing *listing, const struct query_run *run,
     struct catalog_health *checks = &listing->health;
     const struct catalog_node node = listing_node_shown(listing->request, &instance->node);
     const struct catalog_check *check;
-    unsigned flags;
-    int rc = primary_flags(run->txn, &instance->service, &flags);
+    struct instance_view view;
+    int rc = instance_view_get(run->txn, &instance->service, &view);
 
     if (rc != STORE_OK || (rc = catalog_health_begin(checks, run->txn, instance->node.name,
                                                      instance->service.id)) != STORE_OK) {
@@ -116,7 +116,7 @@ static int put_instance(struct listing *listing, const struct query_run *run,
     listing_put_service(listing, &instance->service);
     json_member_open(out, "Checks", '[');
     while ((check = catalog_health_next(checks)) != NULL) {
-        const struct catalog_check shown = primary_check_shown(flags, check);
+        const struct catalog_check shown = instance_view_show_check(&view, check);
 
         listing_put_check(listing, &shown);
     }

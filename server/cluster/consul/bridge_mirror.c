@@ -82,7 +82,6 @@ static void read_service(struct record *record, struct slice service)
 static void read_checks(struct record *record, struct slice checks)
 {
     struct reader it = reader_from(checks);
-    struct buffer encoded = {0};
 
     for (uint64_t left = pack_read_head(&it, PACK_LIST); left > 0 && !it.failed; left--) {
         const struct slice in = pack_read_encoded(&it);
@@ -93,15 +92,9 @@ static void read_checks(struct record *record, struct slice checks)
                                             .service_id = pack_text(in, "ServiceID"),
                                             .service_tags = STRINGS_NULL};
 
-        buffer_clear(&encoded);
-        catalog_check_encode(&encoded, &check);
-        it.failed |= encoded.failed;
-        buffer_put_string(&record->checks, buffer_slice(&encoded));
-        record->registration.check_count++;
+        catalog_registration_add_check(&record->registration, &record->checks, &check);
     }
     record->checks.failed |= it.failed;
-    record->registration.checks = buffer_slice(&record->checks);
-    buffer_deinit(&encoded);
 }
 
 /* Frees the record's memory. Sets out->failed if the record could not be read completely. */

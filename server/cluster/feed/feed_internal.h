@@ -5,9 +5,9 @@
 
 #include "server/cluster/feed/feed.h"
 
-/* The formats for DNS mirrors, by kind. A record is a registration command
- * (state/commands/command.h). */
-extern const struct feed_format feed_dns_formats[FEED_KINDS];
+/* Returns the static format of a kind of topic for DNS mirrors. feed_record_next reads its records.
+ * `legacy` is as in struct feed_request. */
+const struct feed_format *feed_dns_format(enum feed_kind kind, bool legacy);
 
 /* Builds the view of a topic, like feed_reading_end. If `nodes` is not empty, it lists as strings
  * all nodes that have changed since reading->previous, and only those are read. */

@@ -29,8 +29,9 @@ struct feed_request {
     uint64_t subscription; /* 0 creates a subscription. */
     uint64_t position;     /* That of the last response that the mirror has applied. */
     struct slice edits;
-    bool waits; /* The request has no edits, and may wait for a change. */
-    bool once;  /* The server keeps no subscription. */
+    bool waits;  /* The request has no edits, and may wait for a change. */
+    bool once;   /* The server keeps no subscription. */
+    bool legacy; /* The mirror needs the encoding of 0.9.0. */
 };
 
 /* Adds a name to a subscription, or removes it. */
@@ -64,7 +65,7 @@ enum feed_section_type {
     FEED_SECTION_TYPES
 };
 
-/* The records of one name. Each is a registration command, written as a string. */
+/* The records of one name. Each is written as a string (feed_record.h). */
 struct feed_section {
     enum feed_section_type type;
     enum feed_kind kind;

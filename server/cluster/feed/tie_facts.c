@@ -1,13 +1,12 @@
-/* Derives the facts about a tied instance, and carries them to the DNS mirrors. */
+/* Derives the facts about a tied instance, and encodes them for the DNS mirrors. */
 
 #include "server/cluster/feed/tie_facts.h"
 
+#include "kv/catalog/instance_view.h"
 #include "kv/util/macros.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/primary_check.h"
-
-#define CHECK_ID_PREFIX "_patroni_tie:"
 
 /* --- checks --- */
 
@@ -15,10 +14,11 @@
 static unsigned check_facts(const struct catalog_check *check, const struct primary_tie *tie,
                             const struct primary_endpoint *api)
 {
+    const struct instance_view view = instance_view_of(tie->flags);
     const bool critical = catalog_check_is_critical(check);
     const unsigned hidden = critical ? TIE_HIDDEN : 0;
 
-    if (catalog_check_is_passing(check) || primary_ignores_check(tie->flags, check)) {
+    if (catalog_check_is_passing(check) || instance_view_ignores_check(&view, check)) {
         return 0;
     }
     if (slice_equal_nocase(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) {
@@ -124,65 +124,41 @@ int tie_facts_derive(struct store_txn *txn, struct catalog_health *health,
 
 /* --- the mirror --- */
 
-struct check_id {
-    char text[sizeof(CHECK_ID_PREFIX) + PRIMARY_ID_BYTES_MAX];
-};
-
-/* primary_concerns must be true for `service`. */
-static struct slice check_id(struct check_id *id, const struct catalog_service *service)
+void tie_facts_encode(struct buffer *out, const struct tie_facts *facts)
 {
-    const size_t head = strlen(CHECK_ID_PREFIX);
-
-    assert(head + service->id.size <= sizeof(id->text));
-    memcpy(id->text, CHECK_ID_PREFIX, head);
-    memcpy(id->text + head, service->id.data, service->id.size);
-    return slice_from(id->text, head + service->id.size);
+    buffer_put_u32(out, facts->flags);
+    buffer_put_u16(out, facts->api_port);
+    buffer_put_string(out, facts->leader_key);
+    buffer_put_string(out, facts->member);
+    buffer_put_u64(out, facts->timeline);
 }
 
-/* The facts are the check's name. The feed sends no other check with a name, so a registration
- * cannot forge them. */
-void tie_facts_put_check(struct buffer *checks, const struct catalog_service *service,
-                         const struct tie_facts *facts)
+bool tie_facts_decode(struct slice bytes, struct tie_facts *out)
 {
-    struct buffer name = {0}, record = {0};
-    struct check_id id;
-
-    buffer_put_u32(&name, facts->flags);
-    buffer_put_u16(&name, facts->api_port);
-    buffer_put_string(&name, facts->leader_key);
-    buffer_put_string(&name, facts->member);
-    buffer_put_u64(&name, facts->timeline);
-    catalog_check_encode(&record, &(struct catalog_check){.id = check_id(&id, service),
-                                                          .name = buffer_slice(&name),
-                                                          .status = SLICE_LITERAL("passing"),
-                                                          .service_id = service->id});
-    buffer_put_string(checks, buffer_slice(&record));
-    checks->failed |= name.failed || record.failed;
-    buffer_deinit(&record);
-    buffer_deinit(&name);
-}
-
-int tie_facts_read_mirror(struct store_txn *txn, const struct catalog_service *service,
-                          struct tie_facts *out)
-{
-    struct catalog_check check;
-    struct check_id id;
-
-    if (!primary_concerns(service)) {
-        return STORE_ENOTFOUND;
-    }
-    const int rc = catalog_check_get(txn, service->node, check_id(&id, service), &check);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    struct reader it = reader_from(check.name);
+    struct reader it = reader_from(bytes);
 
     out->flags = reader_u32(&it);
     out->api_port = reader_u16(&it);
     out->leader_key = reader_string(&it);
     out->member = reader_string(&it);
     out->timeline = reader_u64(&it);
-    /* A later version may append further fields. */
-    return it.failed ? STORE_ENOTFOUND : STORE_OK;
+    return reader_done(&it);
+}
+
+int tie_facts_read_mirror(struct store_txn *txn, const struct catalog_service *service,
+                          struct tie_facts *out)
+{
+    struct slice stored;
+    const int rc = instance_view_stored(txn, service->node, service->id, &stored);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    struct reader it = reader_from(stored);
+
+    (void)instance_view_decode(&it); /* The facts follow the view. */
+    if (!tie_facts_decode(reader_bytes(&it, (size_t)(it.end - it.at)), out)) {
+        return STORE_ENOTFOUND;
+    }
+    return STORE_OK;
 }

@@ -4,12 +4,11 @@
 
 #include <stdlib.h>
 
-#include "kv/catalog/primary.h"
+#include "server/cluster/feed/feed_record.h"
 #include "server/cluster/forward/router.h"
 #include "server/cluster/query/query.h"
 #include "server/consensus/consensus.h"
 #include "server/net/http/http_writer.h"
-#include "server/state/commands/command.h"
 
 /* Maximum size of a service's records that another datacenter returns for a prepared query. */
 enum { FETCH_RESPONSE_BYTES_MAX = 64 * 1024 * 1024 };
@@ -30,19 +29,19 @@ static void fetch_free(struct query_fetch *fetch)
     free(fetch);
 }
 
-static void put_registration(struct buffer *out, const struct query *query,
-                             const struct catalog_registration *registration)
+static void put_record(struct buffer *out, const struct query *query,
+                       const struct feed_record *record)
 {
-    const unsigned flags = primary_mirror_flags(&registration->service);
+    const struct catalog_registration *registration = &record->registration;
     struct reader it = reader_from(registration->checks);
     struct query_health health = {0};
     struct catalog_check check;
 
-    while (it.at < it.end && catalog_check_decode(reader_string(&it), &check)) {
-        query_health_add(&health, query, flags, &check);
+    while (catalog_registration_next_check(&it, &check)) {
+        query_health_add(&health, query, &record->view, &check);
     }
     if (registration->has_service && !health.excluded &&
-        query_matches(query, &registration->node, &registration->service, flags)) {
+        query_matches(query, &registration->node, &registration->service, &record->view)) {
         query_result_put_instance(
             out, &(struct query_instance){
                      .node = registration->node,
@@ -54,16 +53,13 @@ static void put_registration(struct buffer *out, const struct query *query,
 /* Applies the query to the records of /v1/internal/service/. Returns false if they are invalid. */
 static bool fetch_select(struct query_fetch *fetch, struct slice records)
 {
-    struct catalog_registration registration;
+    struct feed_record record;
     struct reader it = reader_from(records);
     struct query query;
 
     it.failed = !query_decode(buffer_slice(&fetch->query), &query);
-    while (!it.failed && it.at < it.end) {
-        if (!command_registration(reader_string(&it), &registration)) {
-            return false;
-        }
-        put_registration(&fetch->result, &query, &registration);
+    while (feed_record_next(&it, &record)) {
+        put_record(&fetch->result, &query, &record);
     }
     return !it.failed && !fetch->result.failed;
 }
@@ -102,7 +98,7 @@ static void fetch_send(struct query_fetch *fetch, const struct query_fetch_optio
     query_result_put_head(&fetch->result, &(struct query_result){.datacenter = datacenter});
     buffer_append_text(&target, "/v1/internal/service/");
     http_path_escape(&target, run->query.service);
-    buffer_append_text(&target, want->stale ? "?stale" : "");
+    buffer_printf(&target, "?level=%d%s", FEATURE_LEVEL_MAX, want->stale ? "&stale" : "");
     request.target = buffer_slice(&target);
     if (!target.failed && !fetch->query.failed) {
         fetch->call = router_call(options->router, datacenter, &request, fetch_on_response, fetch);

@@ -4,7 +4,6 @@
 #include <stdlib.h>
 
 #include "kv/catalog/catalog_health.h"
-#include "kv/catalog/primary.h"
 #include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/wall.h"
@@ -97,17 +96,17 @@ static int run_consider(const struct query_run *run, struct catalog_health *chec
 {
     struct query_health health = {0};
     const struct catalog_check *check;
-    unsigned flags;
-    int rc = primary_flags(run->txn, &instance->service, &flags);
+    struct instance_view view;
+    int rc = instance_view_get(run->txn, &instance->service, &view);
 
     *selected = false;
-    if (rc != STORE_OK || !query_matches(&run->query, &instance->node, &instance->service, flags) ||
+    if (rc != STORE_OK || !query_matches(&run->query, &instance->node, &instance->service, &view) ||
         (rc = catalog_health_begin(checks, run->txn, instance->node.name, instance->service.id)) !=
             STORE_OK) {
         return rc;
     }
     while ((check = catalog_health_next(checks)) != NULL) {
-        query_health_add(&health, &run->query, flags, check);
+        query_health_add(&health, &run->query, &view, check);
     }
     instance->weight = query_health_weight(&health, &instance->service);
     *selected = !health.excluded;

@@ -2,6 +2,7 @@
  * the rule for that name covers all of them. Unlike the rule, this file may guess: a cluster
  * without ties is assumed to use the service name that Patroni would register. */
 
+#include "kv/catalog/instance_view.h"
 #include "server/base/json.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
 #include "server/state/primary/claim.h"
@@ -213,6 +214,7 @@ static int instance_check_health(struct patroni_cluster *cluster, struct instanc
     struct catalog_scan cursor;
     struct catalog_check check;
     const bool only_passing = dns_peek_config(cluster->view->dns)->only_passing;
+    const struct instance_view view = instance_view_of(instance->tie.flags & PRIMARY_KEPT);
     int rc = catalog_checks_begin(&cursor, cluster->txn, instance->service.node);
 
     *healthy = true;
@@ -223,7 +225,7 @@ static int instance_check_health(struct patroni_cluster *cluster, struct instanc
         cluster->health->records++;
         /* An excused check is reported, because its failure needs attention. */
         if (!catalog_check_concerns(&check, &instance->service) ||
-            primary_ignores_check(instance->tie.flags & PRIMARY_KEPT, &check)) {
+            instance_view_ignores_check(&view, &check)) {
             continue;
         }
         instance->checked |=

@@ -1,5 +1,6 @@
 /* The first step of an update: decides to which leader key a service instance is tied. */
 
+#include "kv/catalog/instance_view.h"
 #include "server/state/primary/primary_internal.h"
 
 #include <assert.h>
@@ -21,7 +22,7 @@ static unsigned primary_tag_flags(struct strings tags)
 
     /* Patroni appends the role to the operator's own tags. */
     while (strings_next(&it, &tag)) {
-        leader = leader || primary_is_leader_tag(tag);
+        leader = leader || instance_is_leader_tag(tag);
         replica = slice_equal_nocase(tag, SLICE_LITERAL("replica"));
     }
     if (leader) {

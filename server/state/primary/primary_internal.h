@@ -55,10 +55,6 @@ int primary_tie_list(struct store_txn *txn, const struct primary_tie *tie);
 /* Stores a tie, unless the same tie is already stored. `tie` may borrow from the store. If the
  * instance already has a stored tie, that must have the same leader key. */
 int primary_tie_put(const struct primary_update *update, struct primary_tie tie);
-/* Advances the catalog's indexes as if the tie's service instance had been written. This wakes
- * blocking queries, updates the client agents' copies of the catalog, and makes the DNS threads
- * reread the instance. */
-int primary_tie_touch_service(const struct primary_update *update, const struct primary_tie *tie);
 /* Removes a stored tie, which must not borrow from the store. */
 int primary_tie_remove(struct primary_update *update, struct primary_tie tie);
 

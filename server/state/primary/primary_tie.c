@@ -6,7 +6,7 @@
 
 #include "server/state/patroni/patroni.h"
 #include "server/state/primary/claim.h"
-#include "server/state/tables/catalog_change.h"
+#include "server/state/tables/catalog_write.h"
 
 /* The flags of a tie that change how its instance appears in catalog and DNS responses. */
 enum { VISIBLE_FLAGS = PRIMARY_OMITTED | PRIMARY_KEPT | PRIMARY_EXCUSED | PRIMARY_LAGGING };
@@ -79,24 +79,6 @@ static int tie_report_admitted(const struct primary_update *update, const struct
     return STORE_OK;
 }
 
-int primary_tie_touch_service(const struct primary_update *update, const struct primary_tie *tie)
-{
-    struct catalog_change change;
-    struct buffer ended = {0};
-
-    catalog_change_init(&change, update->txn, update->write->index, (struct session_stamp){0},
-                        &ended);
-    change.services = true;
-    int rc = catalog_change_touch_service(&change, tie->service);
-
-    if (rc == STORE_OK) {
-        rc = catalog_change_finish(&change, tie->node);
-    }
-    catalog_change_deinit(&change);
-    assert(ended.size == 0); /* No session can have ended, because no check has changed. */
-    return rc;
-}
-
 /* Records the important changes of a tie's flags in the journal and the log. */
 static int tie_report_changes(const struct primary_update *update, const struct primary_tie *tie,
                               unsigned before)
@@ -148,7 +130,7 @@ static int tie_announce(const struct primary_update *update, const struct primar
     if ((tie->flags & VISIBLE_FLAGS) == (before & VISIBLE_FLAGS)) {
         return STORE_OK;
     }
-    return primary_tie_touch_service(update, tie);
+    return catalog_touch_instance(update->txn, update->write->index, tie->node, tie->service);
 }
 
 int primary_tie_list(struct store_txn *txn, const struct primary_tie *tie)

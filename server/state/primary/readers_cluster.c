@@ -4,7 +4,9 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "kv/catalog/instance_view.h"
 #include "server/state/primary/readers_internal.h"
+#include "server/state/tables/catalog_write.h"
 
 struct instance {
     struct primary_tie tie; /* It borrows from cluster.records. */
@@ -91,6 +93,7 @@ int readers_visit(struct store_txn *txn, struct slice leader_key, readers_visit_
 int readers_instance_passes(struct store_txn *txn, const struct primary_tie *tie, bool *passes)
 {
     const struct catalog_service service = {.node = tie->node, .id = tie->service_id};
+    const struct instance_view view = instance_view_of(tie->flags);
     struct catalog_scan scan;
     struct catalog_check check;
     int rc = catalog_checks_begin(&scan, txn, tie->node);
@@ -101,7 +104,7 @@ int readers_instance_passes(struct store_txn *txn, const struct primary_tie *tie
     *passes = true;
     while (*passes && (rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
         *passes = catalog_check_is_passing(&check) || !catalog_check_concerns(&check, &service) ||
-                  primary_ignores_check(tie->flags, &check);
+                  instance_view_ignores_check(&view, &check);
     }
     catalog_scan_end(&scan);
     return store_ignore_missing(rc);
@@ -235,7 +238,7 @@ int readers_announce(const struct primary_update *update, const struct primary_t
         update->write->report(entry.kind, tie);
     }
     store_note(update->txn, STORE_TOPIC_PATRONI, tie->leader_key);
-    return primary_tie_touch_service(update, tie);
+    return catalog_touch_instance(update->txn, update->write->index, tie->node, tie->service);
 }
 
 static int instance_store(const struct cluster *cluster, const struct instance *instance)

@@ -554,6 +554,24 @@ int catalog_remove_node(struct catalog_change *change, struct slice node)
     return 0;
 }
 
+int catalog_touch_instance(struct store_txn *txn, uint64_t index, struct slice node,
+                           struct slice service)
+{
+    struct catalog_change change;
+    struct buffer ended = {0};
+
+    catalog_change_init(&change, txn, index, (struct session_stamp){0}, &ended);
+    change.services = true;
+    int rc = catalog_change_touch_service(&change, service);
+
+    if (rc == STORE_OK) {
+        rc = catalog_change_finish(&change, node);
+    }
+    catalog_change_deinit(&change);
+    assert(ended.size == 0); /* No session can have ended, because no check has changed. */
+    return rc;
+}
+
 int catalog_deregister(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                        struct slice node, struct slice service_id, struct slice check_id,
                        struct buffer *ended)

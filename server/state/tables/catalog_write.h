@@ -30,6 +30,12 @@ int catalog_deregister(struct store_txn *txn, uint64_t index, struct session_sta
                        struct slice node, struct slice service_id, struct slice check_id,
                        struct buffer *ended);
 
+/* Advances the indexes as if an instance of `service` on `node` had been written. This wakes
+ * blocking queries and the change feed, and makes the DNS threads reread the instance. The names
+ * must not borrow from the store. Returns 0 or a store error. */
+int catalog_touch_instance(struct store_txn *txn, uint64_t index, struct slice node,
+                           struct slice service);
+
 /* Returns true if the node's gossip member has left, and the node remains in the catalog only
  * because it still has sessions. */
 bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *node);

@@ -31,8 +31,8 @@ enum { RECORDS_LARGE_BYTES = 70 * 1000 };
 static void records_open(struct http_fixture *fixture)
 {
     static struct http_route internal[32];
-    static const struct http_route *const tables[] = {v1_routes_catalog, v1_routes_health,
-                                                      v1_routes_txn, internal, NULL};
+    static const struct http_route *const tables[] = {
+        v1_routes_catalog, v1_routes_health, v1_routes_query, v1_routes_txn, internal, NULL};
 
     http_fixture_open(fixture, 0);
     for (size_t i = 0; v1_routes_internal[i].path != NULL; i++) {
@@ -70,7 +70,7 @@ static unsigned records_query(struct http_fixture *fixture, const char *line, st
     return status;
 }
 
-static void records_encode(struct slice text, struct buffer *command)
+static inline void records_encode(struct slice text, struct buffer *command)
 {
     struct buffer fields[F_COUNT] = {{0}};
     struct buffer meta = {0}, tags = {0}, tagged = {0}, record = {0}, checks = {0};
@@ -129,8 +129,8 @@ static void records_encode(struct slice text, struct buffer *command)
 }
 
 /* Writes `input` in the given way. Returns the HTTP status, or its equivalent. */
-static unsigned records_write(struct http_fixture *fixture, enum records_way way,
-                              struct slice input)
+static inline unsigned records_write(struct http_fixture *fixture, enum records_way way,
+                                     struct slice input)
 {
     struct buffer body = {0}, out = {0};
     struct command_result result;
@@ -156,7 +156,8 @@ static unsigned records_write(struct http_fixture *fixture, enum records_way way
 
 /* Saves a snapshot and restores it. Appends the restore's report to `report`. Returns false if the
  * snapshot could not be imported. Saving must always succeed. */
-static bool records_restore(struct http_fixture *fixture, bool consul_format, struct buffer *report)
+static inline bool records_restore(struct http_fixture *fixture, bool consul_format,
+                                   struct buffer *report)
 {
     static const struct raft_configuration configuration = {.count = 1,
                                                             .servers = {{.id = 1, .voter = true}}};
@@ -203,7 +204,7 @@ static bool records_restore(struct http_fixture *fixture, bool consul_format, st
 }
 
 /* Returns the number of answers to a DNS question such as "web.service.consul SRV". */
-static unsigned records_lookup(struct http_fixture *fixture, const char *question, bool tcp)
+static inline unsigned records_lookup(struct http_fixture *fixture, const char *question, bool tcp)
 {
     static uint8_t response[DNS_MESSAGE_BYTES_MAX];
     const struct dns_config config = {
@@ -226,7 +227,7 @@ static unsigned records_lookup(struct http_fixture *fixture, const char *questio
 /* Reads the node "n" and the service "web" in every way, and everything else in listings. Each
  * response must be JSON that can also be sent to Consul's agents. The web UI reads the same
  * endpoints. */
-static void records_read_all(struct http_fixture *fixture)
+static inline void records_read_all(struct http_fixture *fixture)
 {
     static const char *const listings[] = {
         "GET /v1/catalog/nodes",        "GET /v1/catalog/services",

@@ -1,83 +1,64 @@
 /* Encodes the views of the change feed, and their differences, as Consul's messages. */
 
-#include "kv/catalog/primary.h"
 #include "server/api/consul/subscribe/subscribe_internal.h"
+#include "server/cluster/feed/feed_record.h"
 #include "server/net/http/protobuf.h"
-#include "server/state/commands/command.h"
 
-/* Encodes an instance into reading->encoded. The agent filters by tags and checks itself and knows
- * nothing about Patroni's leader lock, so the lock's effect is written into those. */
-static int view_encode(struct feed_reading *reading, const struct catalog_node *node,
-                       const struct catalog_service *stored)
+/* Encodes an instance into the empty reading->encoded. The agent filters by tags and checks itself,
+ * so the instance's view is written into those. */
+static int record_encode(struct feed_reading *reading, const struct feed_record *record)
 {
     struct buffer *out = &reading->encoded, *tags = &reading->scratch[0];
-    struct catalog_service service = *stored;
-    const struct catalog_check *check;
-    unsigned flags;
-    int rc = catalog_health_begin(&reading->health, reading->txn, node->name, service.id);
+    struct catalog_service service = record->registration.service;
+    struct reader checks = reader_from(record->registration.checks);
+    struct catalog_check check;
+    struct view_check added;
 
-    if (rc != STORE_OK || (rc = primary_flags(reading->txn, &service, &flags)) != STORE_OK) {
-        return rc;
-    }
-    primary_hide_tags(flags, &service, tags);
-    message_put_node(out, node, reading->datacenter);
+    instance_view_show_tags(&record->view, &service, tags);
+    message_put_node(out, &record->registration.node, reading->datacenter);
     message_put_service(out, &service);
-    while ((check = catalog_health_next(&reading->health)) != NULL) {
-        const struct catalog_check shown = primary_check_shown(flags, check);
-
-        message_put_check(out, &shown);
+    while (catalog_registration_next_check(&checks, &check)) {
+        check = instance_view_show_check(&record->view, &check);
+        message_put_check(out, &check);
     }
-    if (primary_adds_check(flags)) {
-        struct primary_check added;
-
-        primary_check_make(&added, &service);
+    if (instance_view_added_check(&record->view, &service, &added) != NULL) {
         message_put_check(out, &added.check);
     }
     return tags->failed ? STORE_ENOMEM : STORE_OK;
 }
 
-const struct feed_format view_format = {FEED_SERVICE, view_encode};
-
-/* Encodes the instance in a registration command into `out`. */
-static int registration_encode(struct slice command, const char *datacenter,
-                               struct catalog_registration *registration, struct buffer *out)
+static int view_encode(struct feed_reading *reading, const struct catalog_node *node,
+                       const struct catalog_service *service)
 {
-    struct catalog_check check;
+    struct feed_record record;
+    const int rc = feed_record_read(reading->txn, &reading->health, node, service, false,
+                                    &reading->scratch[1], &record);
 
-    if (!command_registration(command, registration) || !registration->has_service) {
-        return STORE_ECORRUPT;
+    if (rc != STORE_OK) {
+        return rc;
     }
-    const unsigned flags = primary_mirror_flags(&registration->service);
-    struct reader checks = reader_from(registration->checks);
-
-    buffer_clear(out);
-    message_put_node(out, &registration->node, datacenter);
-    message_put_service(out, &registration->service);
-    for (uint32_t i = 0; i < registration->check_count; i++) {
-        if (!catalog_check_decode(reader_string(&checks), &check)) {
-            return STORE_ECORRUPT;
-        }
-        check = primary_check_shown(flags, &check);
-        message_put_check(out, &check);
-    }
-    return out->failed ? STORE_ENOMEM : STORE_OK;
+    return record_encode(reading, &record);
 }
+
+const struct feed_format view_format = {FEED_SERVICE, view_encode};
 
 int view_decode(struct slice records, const char *datacenter, struct feed_view *previous,
                 struct feed_view **out)
 {
-    struct feed_reading reading = {.previous = previous};
+    struct feed_reading reading = {.datacenter = datacenter, .previous = previous};
     struct reader it = reader_from(records);
-    struct catalog_registration registration;
+    struct feed_record record;
+    const struct catalog_registration *registration = &record.registration;
     int rc = STORE_OK;
 
-    while (rc == STORE_OK && it.at < it.end) {
-        rc = registration_encode(reader_string(&it), datacenter, &registration, &reading.encoded);
+    while (rc == STORE_OK && feed_record_next(&it, &record)) {
+        buffer_clear(&reading.encoded);
+        rc = registration->has_service ? record_encode(&reading, &record) : STORE_ECORRUPT;
         if (rc == STORE_OK) {
-            rc = feed_reading_add(&reading, registration.node.name, &registration.service);
+            rc = feed_reading_add(&reading, registration->node.name, &registration->service);
         }
     }
-    return feed_reading_end(&reading, rc, out);
+    return feed_reading_end(&reading, it.failed ? STORE_ECORRUPT : rc, out);
 }
 
 void view_put_instance(struct buffer *out, const struct feed_view *view, size_t at,

@@ -1,7 +1,7 @@
 /* Tests that the primary's name follows Patroni's leader lock (docs/reference/primary-name.md).
  *
- * Each case is a script of commands for the state machine. Every query in it is answered three
- * times: from the store, from a DNS thread's cache, and from a mirror. At the end, the same log is
+ * Each case is a script of commands for the state machine. Every query in it is answered from the
+ * store, from a DNS thread's cache, and from a mirror in each encoding. At the end, the same log is
  * applied in one batch to a second store, which must reach the same state.
  *
  *   on, off                         turn the rule on or off
@@ -41,6 +41,7 @@
 #include "dns/resolver/dns_resolver.h"
 #include "kv/catalog/catalog_health.h"
 #include "kv/util/hash.h"
+#include "server/cluster/feed/feed_record.h"
 #include "server/state/commands/command.h"
 #include "server/state/patroni/patroni.h"
 #include "tests/unit/support/dns_fixture.h"
@@ -696,36 +697,43 @@ static void run_save(struct run *run)
 
 /* Returns a new store that models a client agent's DNS mirror. It holds the instances of the
  * service "pg" in the form in which a server would send them to that agent. */
-static struct store *mirror_of(struct store_txn *txn)
+static struct store *mirror_of(struct store_txn *txn, bool legacy)
 {
     struct store *mirror = store_in_memory();
-    struct buffer checks = {0}, tags = {0}, command = {0};
-    struct catalog_registration one = {.has_service = true};
+    struct buffer checks = {0}, sent = {0}, command = {0};
     struct catalog_health health = {0};
-    const struct catalog_check *check;
+    struct catalog_service service;
+    struct catalog_node node;
     struct catalog_scan scan;
+    struct feed_record record;
     struct store_txn into;
 
-    assert_int_equal(store_write_begin(mirror, &into), 0);
     assert_int_equal(catalog_instances_begin(&scan, txn, SLICE_LITERAL("pg")), 0);
-    while (catalog_instances_next(&scan, &one.service, &one.node) == 0) {
-        buffer_clear(&checks);
-        buffer_clear(&command);
-        assert_int_equal(catalog_health_begin(&health, txn, one.node.name, one.service.id), 0);
-        for (one.check_count = 0; (check = catalog_health_next(&health)) != NULL;
-             one.check_count++) {
-            add_check(&checks, check);
+    while (catalog_instances_next(&scan, &service, &node) == 0) {
+        const size_t start = buffer_string_begin(&sent);
+
+        assert_int_equal(feed_record_read(txn, &health, &node, &service, false, &checks, &record),
+                         0);
+        if (legacy) {
+            feed_legacy_encode(&sent, &record);
+        } else {
+            feed_record_encode(&sent, &record);
         }
-        assert_int_equal(primary_mirror_adapt(txn, &one, &checks, &tags), 0);
-        one.checks = buffer_slice(&checks);
-        command_encode_register(&command, &one);
-        apply_in(&into, 1, buffer_slice(&command));
+        buffer_string_end(&sent, start);
     }
     catalog_scan_end(&scan);
+    assert_int_equal(store_write_begin(mirror, &into), 0);
+    for (struct reader it = reader_from(buffer_slice(&sent)); !reader_done(&it);) {
+        assert_true(feed_record_next(&it, &record));
+        buffer_clear(&command);
+        command_encode_register(&command, &record.registration);
+        apply_in(&into, 1, buffer_slice(&command));
+        assert_int_equal(feed_record_store(&into, 1, &record), 0);
+    }
     commit(&into);
     catalog_health_deinit(&health);
     buffer_deinit(&checks);
-    buffer_deinit(&tags);
+    buffer_deinit(&sent);
     buffer_deinit(&command);
     return mirror;
 }
@@ -769,18 +777,20 @@ static void run_query(struct run *run)
     char plain[16], cached[16], mirrored[16];
     struct store_txn txn;
 
-    assert_int_equal(store_read_begin(run->store, &txn), 0);
-    struct store *mirror = mirror_of(&txn);
-
-    store_read_end(&txn);
     resolve(run->plain, run->plain_zone, run->store, run->words[1], plain);
     resolve(run->cached, run->cached_zone, run->store, run->words[1], cached);
-    resolve(run->plain, run->plain_zone, mirror, run->words[1], mirrored);
-    store_close(mirror);
-    if (strcmp(plain, run->words[2]) != 0 || strcmp(cached, plain) != 0 ||
-        strcmp(mirrored, plain) != 0) {
-        fail_msg("ask %s %s: store %s, cache %s, mirror %s", run->words[1], run->words[2], plain,
-                 cached, mirrored);
+    for (int legacy = 0; legacy <= 1; legacy++) {
+        assert_int_equal(store_read_begin(run->store, &txn), 0);
+        struct store *mirror = mirror_of(&txn, legacy);
+
+        store_read_end(&txn);
+        resolve(run->plain, run->plain_zone, mirror, run->words[1], mirrored);
+        store_close(mirror);
+        if (strcmp(plain, run->words[2]) != 0 || strcmp(cached, plain) != 0 ||
+            strcmp(mirrored, plain) != 0) {
+            fail_msg("ask %s %s: store %s, cache %s, mirror %s, legacy %d", run->words[1],
+                     run->words[2], plain, cached, mirrored, legacy);
+        }
     }
 }
 

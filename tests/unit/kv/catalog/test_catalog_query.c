@@ -42,46 +42,23 @@ static void a_query_for_the_leader_tag_omits_a_former_primary(void **state)
 
     (void)state;
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
-        if (query_matches(&cases[i].query, &node, &service, cases[i].flags) != cases[i].matches) {
+        const struct instance_view view = instance_view_of(cases[i].flags);
+
+        if (query_matches(&cases[i].query, &node, &service, &view) != cases[i].matches) {
             fail_msg("%s", cases[i].name);
         }
     }
 }
 
-/* The instance arrives without its tag, so a query for "!replica" depends on these flags. */
-static void another_datacenter_learns_that_a_replica_is_kept_and_lagging(void **state)
+/* A datacenter that runs 0.9.0 sends the instance without its tag. */
+static void a_lagging_replica_does_not_pass_for_a_primary(void **state)
 {
-    static const unsigned cases[] = {0, PRIMARY_KEPT, PRIMARY_LAGGING,
-                                     PRIMARY_KEPT | PRIMARY_LAGGING};
-    struct primary_tie tie = {.node = node.name,
-                              .service_id = service.id,
-                              .service = service.name,
-                              .leader_key = TEXT("service/pg/leader")};
-    struct buffer record = {0}, checks = {0}, tags = {0};
-    struct fixture fixture;
-    struct primary_key key;
-    struct store_txn txn;
+    const struct query query = {.tags = LIST(1, "\10\0\0\0!replica")};
 
     (void)state;
-    fixture_init(&fixture);
-    check_ok(store_write_begin(fixture.store, &txn));
-    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
-        struct catalog_registration sent = {.node = node, .service = service};
-
-        sent.service.node = node.name;
-        tie.flags = cases[i];
-        buffer_clear(&record);
-        primary_tie_encode(&record, &tie);
-        check_ok(store_put(&txn, STORE_PRIMARY, primary_key_of_tie(&key, node.name, service.id),
-                           buffer_slice(&record)));
-        check_ok(primary_mirror_adapt(&txn, &sent, &checks, &tags));
-        assert_int_equal(primary_mirror_flags(&sent.service), cases[i]);
-    }
-    store_write_abort(&txn);
-    fixture_deinit(&fixture);
-    buffer_deinit(&record);
-    buffer_deinit(&checks);
-    buffer_deinit(&tags);
+    assert_true(query_matches(&query, &node, &service, &(struct instance_view){0}));
+    assert_false(
+        query_matches(&query, &node, &service, &(struct instance_view){.hides_replica_tag = true}));
 }
 
 static void a_check_excludes_an_instance_or_lowers_its_weight(void **state)
@@ -108,9 +85,10 @@ static void a_check_excludes_an_instance_or_lowers_its_weight(void **state)
                                     .ignored_checks = LIST(1, "\7\0\0\0ignored")};
         const struct catalog_check check = {.id = slice_from_text(cases[i].id),
                                             .status = slice_from_text(cases[i].status)};
+        const struct instance_view view = instance_view_of(cases[i].flags);
         struct query_health health = {0};
 
-        query_health_add(&health, &query, cases[i].flags, &check);
+        query_health_add(&health, &query, &view, &check);
         if (health.excluded != cases[i].excluded ||
             query_health_weight(&health, &service) != cases[i].weight) {
             fail_msg("case %zu: %s is %s", i, cases[i].id, cases[i].status);
@@ -153,7 +131,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_query_for_the_leader_tag_omits_a_former_primary),
-        cmocka_unit_test(another_datacenter_learns_that_a_replica_is_kept_and_lagging),
+        cmocka_unit_test(a_lagging_replica_does_not_pass_for_a_primary),
         cmocka_unit_test(a_check_excludes_an_instance_or_lowers_its_weight),
         cmocka_unit_test(a_result_is_valid_only_if_it_ends_between_instances),
     };

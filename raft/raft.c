@@ -84,6 +84,7 @@ static int raft_load(struct raft *raft, const struct raft_state *state)
     }
     raft->term = state->term;
     raft->vote = state->vote;
+    raft->catch_up = state->catch_up;
     raft->durable_index = raft->log.last_index;
     raft->commit_index = state->commit_index;
     /* Compacted entries are always committed. */
@@ -177,7 +178,7 @@ int raft_new(const struct raft_options *options, const struct raft_state *state,
     if (raft->term == 0) {
         raft->refuse_until_ms = now_ms + raft->options.lease_guard_ms;
     }
-    raft_revert_init(raft);
+    raft_revert_init(raft, state);
     raft_first_election(raft);
     *out = raft;
     return RAFT_OK;
@@ -210,6 +211,8 @@ void raft_term_set(struct raft *raft, raft_term term, raft_id vote)
         /* Discard the state that refers to the previous term's leader and candidates. */
         raft->vote_response_to = 0;
         raft->term_leader = 0;
+        raft->term_chosen = false;
+        raft->pre_voted_for = 0;
         raft->verified_index = 0;
         raft->acked_index = 0;
         raft->leader_round = 0;
@@ -224,6 +227,11 @@ void raft_term_set(struct raft *raft, raft_term term, raft_id vote)
 bool raft_hard_state_durable(const struct raft *raft)
 {
     return !raft->hard_state_changed && raft->persisted_sequence >= raft->hard_state_sequence;
+}
+
+raft_index raft_apply_index(const struct raft *raft)
+{
+    return raft->commit_index < raft->durable_index ? raft->commit_index : raft->durable_index;
 }
 
 void raft_entry_append(struct raft *raft, const struct raft_entry *entry)
@@ -246,7 +254,7 @@ void raft_entry_append(struct raft *raft, const struct raft_entry *entry)
 
 void raft_entries_truncate(struct raft *raft, raft_index from)
 {
-    assert(from > raft->commit_index);
+    assert(from > raft_known_commit(raft));
     assert(from > raft->verified_index);
     assert(raft->role == RAFT_FOLLOWER);
     assert(raft->entry_count == 0);
@@ -465,6 +473,8 @@ static int raft_event_check(const struct raft *raft, const struct raft_event *ev
         return raft_snapshot_installed_check(raft, &event->snapshot);
     case RAFT_EVENT_POSITION:
         return raft_position_check(raft, event);
+    case RAFT_EVENT_REJECTED:
+        return raft_contradicts(raft, event) ? RAFT_OK : RAFT_EINVAL;
     }
     return RAFT_EINVAL;
 }
@@ -511,7 +521,7 @@ static void raft_receive(struct raft *raft, const struct raft_event *event)
 {
     const struct raft_message *message = event->message;
 
-    if (raft_is_from_lost_server(raft, message)) {
+    if (raft_is_from_lost_server(raft, message) || raft_withholds_vote(raft, message)) {
         return;
     }
     switch (message->type) {
@@ -529,6 +539,9 @@ static void raft_receive(struct raft *raft, const struct raft_event *event)
         break;
     case RAFT_APPEND_REQUEST:
         raft_append_request(raft, event);
+        if (message->term == raft->term) {
+            raft_catch_up_heard(raft, message);
+        }
         break;
     case RAFT_APPEND_RESPONSE:
         raft_append_response(raft, message);
@@ -572,6 +585,9 @@ static void raft_handle(struct raft *raft, const struct raft_event *event)
         break;
     case RAFT_EVENT_POSITION:
         raft_position_heard(raft, event->peer, event->position);
+        break;
+    case RAFT_EVENT_REJECTED:
+        raft_rejected(raft, event->message);
         break;
     }
 }
@@ -681,8 +697,7 @@ static void raft_step_end(struct raft *raft, struct raft_update *update)
         .reads = raft->reads,
         .read_count = raft->read_count,
         .commit_index = raft->commit_index,
-        .apply_index =
-            raft->commit_index < raft->durable_index ? raft->commit_index : raft->durable_index,
+        .apply_index = raft_apply_index(raft),
         .role = raft->role,
         .leader = raft->leader,
         .configuration_changed = raft->configuration_changed,
@@ -709,7 +724,6 @@ int raft_step(struct raft *raft, const struct raft_event *event, struct raft_upd
     const raft_id leader = raft->leader;
 
     raft_step_begin(raft, event->now_ms);
-    raft->catching_up = event->catching_up;
     raft->knows_others = event->knows_others;
     raft_handle(raft, event);
     raft_timers(raft);

@@ -42,7 +42,13 @@
  *    t, use the log as it is; the entry just before the log's first one also counts. If the log
  *    ends before s or has a different term at s, reset it to begin after s. The reset keeps the
  *    term and vote, except that a stored term below t becomes t with no vote. If the log begins
- *    after s + 1, a newer snapshot is missing and the server must not use the log. */
+ *    after s + 1, a newer snapshot is missing and the server must not use the log.
+ *
+ * To cope with lost and reverted disks, the caller also has these duties:
+ *
+ * 10. If a message fails with RAFT_EINVAL, deliver it again as RAFT_EVENT_REJECTED.
+ * 11. Store raft_catch_up() whenever it changes, and each result of raft_commit_to_save(). Pass
+ *     both to the next raft_new(). */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -177,8 +183,7 @@ struct raft_message {
      * should then retry at or before hint_index. hint_term is the term of the follower's entry at
      * hint_index.
      * Append requests: match_index is the highest index that the follower has acknowledged to this
-     * leader. A follower with a shorter log has lost entries, and its caller must keep it out of
-     * elections until it has caught up. */
+     * leader. A follower with a shorter log has lost entries (raft_catch_up.c). */
     raft_index match_index;
     raft_index hint_index;
     raft_term hint_term;
@@ -199,6 +204,21 @@ struct raft_position {
     raft_id leader;
     raft_term leader_term;
     raft_index configuration_index;
+};
+
+/* A server that may have lost entries takes no part in elections (raft_catch_up.c). */
+enum raft_catch_up {
+    RAFT_CAUGHT_UP,
+    RAFT_CATCHING_UP,
+    /* A leader has reported the loss, and may yet turn out to have another history. */
+    RAFT_CATCHING_UP_UNVERIFIED,
+};
+
+/* The last leader that has contradicted this server's log. `leader` is 0 if there is none. */
+struct raft_rival {
+    raft_id leader;
+    raft_term term;
+    uint64_t rejected_ms; /* when its last message was rejected */
 };
 
 enum raft_event_type {
@@ -247,6 +267,9 @@ enum raft_event_type {
     /* The server `peer` of this cluster has reported `position`. With raft_options.listens, the
      * caller must send raft_position() to each server when it connects, and then regularly. */
     RAFT_EVENT_POSITION,
+    /* Repeats a RAFT_EVENT_MESSAGE that has failed. Its sender becomes raft_rival(). Error:
+     * RAFT_EINVAL unless raft_contradicts() is true for the message. */
+    RAFT_EVENT_REJECTED,
 };
 
 /* The last entry that a snapshot covers, and the configuration as of that entry. */
@@ -259,10 +282,7 @@ struct raft_snapshot {
 /* An input to raft_step(), borrowed for the call. The type determines which fields are used. */
 struct raft_event {
     enum raft_event_type type;
-    uint64_t now_ms; /* monotonic; must not decrease between events */
-    /* This server has lost its log and is catching up, so it starts no election. The part of the
-     * log that it has received may end at a time when it was the only voter. */
-    bool catching_up;
+    uint64_t now_ms;   /* monotonic; must not decrease between events */
     bool knows_others; /* The caller knows of other servers, whatever the configuration says. */
     const struct raft_message *message;
     const struct raft_entry *entries;
@@ -367,9 +387,12 @@ struct raft_options {
      * of the others. It supports only the most up-to-date candidates for up to 3 * election_ms
      * (raft_revert.c). */
     bool listens;
-    /* The first election in which the server takes part after its start skips up to this many
-     * terms. The number must be far below RAFT_RECOVERY_TERMS. 0 disables skipping. */
+    /* An election skips up to this many terms if a revert may have made the server forget the next
+     * ones. The number must be far below RAFT_RECOVERY_TERMS. 0 disables skipping. */
     uint32_t term_skip_max;
+    /* The log of a rejected leader gets no pre-vote for this long. The time must exceed the longest
+     * election timeout of any server. */
+    uint32_t withhold_ms;
     size_t append_bytes_max; /* most payload bytes in one append request */
     /* Most unacknowledged append requests per follower. Small requests that wait for the follower's
      * disk count as one if their entries would fit in one. */
@@ -402,6 +425,11 @@ struct raft_state {
     size_t run_count;
     raft_term prev_term;     /* term of entry first_index - 1; 0 if nothing was compacted */
     raft_index commit_index; /* an index known to be committed, such as the applied index, or 0 */
+    /* The last result of raft_commit_to_save() and its term, or 0. They are ignored unless the log
+     * has that entry. Unlike commit_index, they only serve to recognize another history. */
+    raft_index saved_commit_index;
+    raft_term saved_commit_term;
+    enum raft_catch_up catch_up;
     /* The last configuration in the log, committed or not, and the configuration before it. If the
      * log lacks one of them, use the snapshot's configuration. Both must have their `index` set. A
      * pointer is NULL if that configuration does not exist. */
@@ -451,10 +479,22 @@ bool raft_snapshot_wanted(const struct raft *raft, raft_index index, raft_term t
 /* --- reverted disks: none of these can fail --- */
 /* Returns the position that this server reports to the others. */
 struct raft_position raft_position(const struct raft *raft);
+/* Returns whether this server is catching up. */
+enum raft_catch_up raft_catch_up(const struct raft *raft);
+/* Lets a server with an empty log take part in the first election of a new cluster. */
+void raft_catch_up_end(struct raft *raft);
+/* Returns the highest index that this server knows to be committed, also from before its start. */
+raft_index raft_known_commit(const struct raft *raft);
+/* Returns a committed index that the caller must store with its term, or 0 if there is no need. The
+ * core then regards it as stored. Call it often. An index is returned for each new term and after a
+ * rejection, and otherwise only if `due` is set. */
+raft_index raft_commit_to_save(struct raft *raft, bool due);
 /* Returns true if the RAFT_EVENT_MESSAGE `event` comes from a leader with another history: the
- * message contradicts a committed entry, or its term has had another leader. raft_step() rejects
- * such a message with RAFT_EINVAL. */
+ * message contradicts a committed entry, its term has had another leader, or it comes from
+ * raft_rival(). raft_step() rejects such a message with RAFT_EINVAL. */
 bool raft_contradicts(const struct raft *raft, const struct raft_event *event);
+/* Returns the last leader for which RAFT_EVENT_REJECTED has succeeded. */
+struct raft_rival raft_rival(const struct raft *raft);
 /* Returns true if a majority of the voters in this server's configuration have reported that they
  * follow `leader`, which must not be 0, in `term`. This server itself does not count. */
 bool raft_majority_follows(const struct raft *raft, raft_id leader, raft_term term);

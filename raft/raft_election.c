@@ -61,7 +61,9 @@ void raft_election_timer_start(struct raft *raft)
  * latest configuration removes or demotes also may, until that change is committed, but it does not
  * count its own vote. It may be the only server that has the new configuration entry. The others
  * would then still need its vote, but could never get it because their logs are shorter, so nobody
- * else could win (dissertation 4.2.2). */
+ * else could win (dissertation 4.2.2).
+ *
+ * The log of a server that is catching up may end at a time when it was the only voter. */
 bool raft_may_campaign(const struct raft *raft)
 {
     const bool voter = raft_configuration_is_voter(&raft->configuration, raft->options.id);
@@ -69,7 +71,8 @@ bool raft_may_campaign(const struct raft *raft)
         raft_configuration_is_voter(&raft->configuration_before, raft->options.id);
 
     return (voter || (was_voter && raft->configuration.index > raft->commit_index)) &&
-           raft->term < RAFT_TERM_MAX && !raft->catching_up && !raft_is_outdated(raft);
+           raft->term < RAFT_TERM_MAX && raft->catch_up == RAFT_CAUGHT_UP &&
+           !raft_is_outdated(raft);
 }
 
 /* Returns true if this server has voted for itself or another, and the vote is not durable yet. */
@@ -163,8 +166,17 @@ static void raft_pre_votes_won(struct raft *raft)
         RAFT_TERM_MAX - term > raft->options.term_skip_max) {
         term += 1 + raft->pre_vote_skip % raft->options.term_skip_max;
     }
-    raft->term_skip = 0;
     raft_become_candidate(raft, term);
+    raft->term_chosen = true;
+}
+
+/* Returns this server's share of the terms that the next election skips (raft_revert.c). */
+static raft_term raft_term_share(const struct raft *raft)
+{
+    if (raft->term_chosen) {
+        return 0;
+    }
+    return raft->term_skip;
 }
 
 static void raft_become_pre_candidate(struct raft *raft)
@@ -179,7 +191,7 @@ static void raft_become_pre_candidate(struct raft *raft)
     memset(raft->pre_votes, 0, sizeof(raft->pre_votes));
     raft_election_timer_start(raft);
     raft_vote_count(raft, raft->pre_votes, raft->options.id);
-    raft->pre_vote_skip = raft->term_skip;
+    raft->pre_vote_skip = raft_term_share(raft);
     if (raft_votes_won(raft, raft->pre_votes)) {
         raft_pre_votes_won(raft);
     } else {
@@ -342,7 +354,8 @@ void raft_pre_vote_request(struct raft *raft, const struct raft_message *message
 
     response->granted = granted;
     if (granted) {
-        response->term_skip = raft->term_skip;
+        response->term_skip = raft_term_share(raft);
+        raft->pre_voted_for = message->from;
     }
     /* A rejection carries this server's term, so that a candidate with a lower term catches up
      * instead of requesting the same term forever. */
@@ -404,6 +417,16 @@ static void raft_retry_split_vote(struct raft *raft)
     }
 }
 
+/* Returns true if this server has helped to choose the term of a vote request. A transfer skips no
+ * terms, so it only continues an earlier choice. */
+static bool raft_has_chosen(const struct raft *raft, const struct raft_message *message)
+{
+    if (message->transfer) {
+        return raft->term_chosen && message->term == raft->term + 1;
+    }
+    return raft->pre_voted_for == message->from;
+}
+
 void raft_vote_request(struct raft *raft, const struct raft_message *message)
 {
     if (message->term < raft->term) {
@@ -418,7 +441,10 @@ void raft_vote_request(struct raft *raft, const struct raft_message *message)
             raft_vote_refuse(raft, message->from);
             return;
         }
+        const bool chosen = raft_has_chosen(raft, message);
+
         raft_become_follower(raft, message->term, 0);
+        raft->term_chosen = chosen;
     }
     if (raft->role == RAFT_CANDIDATE) {
         raft_retry_split_vote(raft);
@@ -433,9 +459,6 @@ void raft_vote_request(struct raft *raft, const struct raft_message *message)
         assert(raft->role == RAFT_FOLLOWER || raft->role == RAFT_PRE_CANDIDATE);
         raft_become_follower(raft, raft->term, 0);
         raft_term_set(raft, raft->term, message->from);
-        if (!message->transfer) {
-            raft->term_skip = 0;
-        }
         raft->voted_ms = raft->now_ms;
         raft->election_due_ms = raft->now_ms + raft->election_timeout_ms;
     }
@@ -470,8 +493,11 @@ void raft_timeout_now(struct raft *raft, const struct raft_message *message)
     }
     /* Become a candidate directly. A pre-vote would fail, because the voters still hear from the
      * leader that is handing over. */
+    const bool chosen = raft->term_chosen;
+
     raft->transfer_vote = true;
     raft_become_candidate(raft, raft->term + 1);
+    raft->term_chosen = chosen;
 }
 
 /* Postpones the next election if the vote that has just become durable took long to store. The

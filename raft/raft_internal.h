@@ -143,7 +143,6 @@ struct raft {
     uint64_t random;
     uint64_t now_ms;
     uint64_t deadline_ms; /* raft_update.deadline_ms of the last step */
-    bool catching_up;     /* raft_event.catching_up of the current step */
     bool knows_others;    /* raft_event.knows_others of the current step */
 
     /* Persistent state, including writes that are not durable yet. */
@@ -207,10 +206,19 @@ struct raft {
     size_t report_count;
     raft_index later_configuration_index; /* See raft_is_outdated. */
     raft_id term_leader;                  /* like `leader`, but it stays until the term ends */
-    /* This server's share of the terms to skip. It becomes 0 with the first vote that is not
-     * part of a leadership transfer. */
-    raft_term term_skip;
+    struct raft_rival rival;
+    raft_index saved_commit_index; /* See raft_commit_to_save. It is never beyond the log. */
+    raft_term saved_commit_term;
+    raft_term term_skip; /* this server's share of the terms to skip */
+    /* This server has helped to choose the current term, so no earlier run has used the next. */
+    bool term_chosen;
+    raft_id pre_voted_for;   /* the last candidate that got a pre-vote in this term, or 0 */
     raft_term pre_vote_skip; /* the sum of the shares in `pre_votes` */
+
+    /* State of catching up (raft_catch_up.c). */
+    enum raft_catch_up catch_up;
+    raft_term catch_up_term;   /* the term of the leader that this server follows */
+    raft_index catch_up_index; /* that leader's commit index at the first contact */
 
     /* State that is used while this server is a follower. */
     uint64_t contact_ms; /* time of the last message from a leader, or RAFT_NEVER_MS */
@@ -270,6 +278,8 @@ struct raft_message *raft_message_add(struct raft *raft, enum raft_message_type 
 void raft_term_set(struct raft *raft, raft_term term, raft_id vote);
 /* Returns true if the current term and vote are durable. */
 bool raft_hard_state_durable(const struct raft *raft);
+/* Returns the highest index that is both committed and durable on this server. */
+raft_index raft_apply_index(const struct raft *raft);
 /* Appends an entry to the log and to this step's write. raft_step has reserved the space. */
 void raft_entry_append(struct raft *raft, const struct raft_entry *entry);
 /* Drops the entries at and after `from`, which must be above the commit index. */
@@ -322,7 +332,7 @@ void raft_election_flush(struct raft *raft);
 /* --- raft_revert.c --- */
 
 /* Begins to listen. Call it once the persistent state has been loaded. */
-void raft_revert_init(struct raft *raft);
+void raft_revert_init(struct raft *raft, const struct raft_state *state);
 int raft_position_check(const struct raft *raft, const struct raft_event *event);
 void raft_position_heard(struct raft *raft, raft_id id, const struct raft_position *position);
 /* Stops preferring server `id`, because the connection to it was lost. */
@@ -332,6 +342,20 @@ void raft_report_lost(struct raft *raft, raft_id id);
 bool raft_supports(const struct raft *raft, raft_index last_index, raft_term last_term);
 /* Returns when to retry an election that the listening of any server may have prevented. */
 uint64_t raft_retry_due_ms(struct raft *raft);
+/* Returns true if an entry with this index and term cannot be in one log with the entries that this
+ * server knows to be committed. */
+bool raft_entry_contradicts(const struct raft *raft, raft_index index, raft_term term);
+/* Handles RAFT_EVENT_REJECTED. */
+void raft_rejected(struct raft *raft, const struct raft_message *message);
+/* Returns true if `message` asks for a vote or pre-vote that this server must not even consider. */
+bool raft_withholds_vote(const struct raft *raft, const struct raft_message *message);
+
+/* --- raft_catch_up.c --- */
+
+/* Begins or ends the catch-up after an append request of the current leader has been handled. */
+void raft_catch_up_heard(struct raft *raft, const struct raft_message *message);
+/* Ends an unverified catch-up, because a leader has been rejected. */
+void raft_catch_up_rejected(struct raft *raft);
 
 /* --- raft_replication.c --- */
 

@@ -7,13 +7,17 @@
  *    steps expire, because a server may be down, and the best log may be unable to win. Requiring
  *    one more vote instead would be sound, but two of three servers could then elect no leader
  *    after a restart.
- * 2. The first election in which the server takes part skips a random number of terms. The server
- *    may have voted in the next terms already, and the entries of two leaders of one term would
- *    match although they differ.
- * 3. Two histories can still arise. This file recognizes a leader of the other history, and tells
- *    the caller whether a majority follows it.
+ * 2. An election skips a random number of terms, unless the server has helped to choose the current
+ *    term since its start. The server may have voted in the terms after one that it has loaded or
+ *    learned from others, and the entries of two leaders of one term would match although they
+ *    differ.
+ * 3. Two histories can still arise. The server rejects a leader of the other history, withholds its
+ *    pre-vote from that leader's log, and tells the caller whether a majority follows the leader.
+ *    Raft needs no persistent commit index (dissertation 3.8), but this rule does. After a restart,
+ *    such a leader could otherwise overwrite committed entries without anybody noticing.
  *
- * The rules only withhold votes and raise terms, so Raft's safety does not depend on them. */
+ * With one history, the rules only withhold votes and raise terms, so Raft's safety does not depend
+ * on them. */
 
 #include "raft/raft_internal.h"
 
@@ -31,9 +35,14 @@ enum {
     RAFT_RETRY_FRACTION = 8,
 };
 
-void raft_revert_init(struct raft *raft)
+void raft_revert_init(struct raft *raft, const struct raft_state *state)
 {
     raft->started_ms = raft->now_ms;
+    if (state->saved_commit_term != 0 &&
+        raft_log_term_at(&raft->log, state->saved_commit_index) == state->saved_commit_term) {
+        raft->saved_commit_index = state->saved_commit_index;
+        raft->saved_commit_term = state->saved_commit_term;
+    }
     if (raft->term == 0) {
         return; /* The caller keeps a server without any state from voting. */
     }
@@ -235,28 +244,60 @@ bool raft_supports(const struct raft *raft, raft_index last_index, raft_term las
 
 /* --- a second history --- */
 
-/* Returns true if an entry with this index and term cannot be in one log with the entries that this
- * server knows to be committed. Terms never decrease within a log, so the result can be true even
- * for an entry that has been compacted. */
-static bool raft_entry_contradicts(const struct raft *raft, raft_index index, raft_term term)
+raft_index raft_known_commit(const struct raft *raft)
 {
-    const raft_term commit_term = raft_log_term_at(&raft->log, raft->commit_index);
+    raft_index index = raft->commit_index;
 
-    if (index > raft->commit_index) {
+    if (raft->saved_commit_index > index) {
+        index = raft->saved_commit_index;
+    }
+    /* Only one change of the configuration can be uncommitted (dissertation 4.1). */
+    if (raft->configuration_before.index > index) {
+        index = raft->configuration_before.index;
+    }
+    return index;
+}
+
+static bool raft_rejected_recently(const struct raft *raft)
+{
+    return raft->rival.leader != 0 &&
+           raft->now_ms < raft->rival.rejected_ms + raft->options.withhold_ms;
+}
+
+raft_index raft_commit_to_save(struct raft *raft, bool due)
+{
+    const raft_index index = raft_apply_index(raft);
+
+    /* Only leaders of this term and later ones are certain to have the entry (dissertation 3.6.2),
+     * so a restart must not return to an earlier term. */
+    if (index <= raft->saved_commit_index || !raft_hard_state_durable(raft)) {
+        return 0;
+    }
+    const raft_term term = raft_log_term_at(&raft->log, index);
+    /* Another history begins with a new term, so one entry of each term is enough to defend it. */
+    const bool new_term = term != raft->saved_commit_term;
+
+    if (!due && !new_term && !raft_rejected_recently(raft)) {
+        return 0;
+    }
+    raft->saved_commit_index = index;
+    raft->saved_commit_term = term;
+    return index;
+}
+
+/* Terms never decrease within a log, so the result can be true even for a compacted entry. */
+bool raft_entry_contradicts(const struct raft *raft, raft_index index, raft_term term)
+{
+    const raft_index commit_index = raft_known_commit(raft);
+    const raft_term commit_term = raft_log_term_at(&raft->log, commit_index);
+
+    if (index > commit_index) {
         return term < commit_term;
     }
     if (index + 1 < raft->log.first_index) {
         return term > raft->log.prev_term;
     }
     return term != raft_log_term_at(&raft->log, index);
-}
-
-/* A restarted server has forgotten its commit index. Its log is nevertheless committed up to the
- * second-newest configuration, because only one change can be uncommitted (dissertation 4.1). */
-static bool raft_entry_undoes_configuration(const struct raft *raft, const struct raft_entry *entry)
-{
-    return entry->index > raft->commit_index && entry->index <= raft->configuration_before.index &&
-           entry->term != raft_log_term_at(&raft->log, entry->index);
 }
 
 bool raft_contradicts(const struct raft *raft, const struct raft_event *event)
@@ -271,15 +312,48 @@ bool raft_contradicts(const struct raft *raft, const struct raft_event *event)
         raft->term_leader != message->from) {
         return true;
     }
+    /* Some heartbeats show no contradiction, and would keep a leader in office that can commit
+     * nothing. */
+    if (message->from == raft->rival.leader && message->term == raft->rival.term) {
+        return true;
+    }
     for (size_t i = 0; i < event->entry_count && event->entries != NULL; i++) {
-        const struct raft_entry *entry = &event->entries[i];
-
-        if (raft_entry_contradicts(raft, entry->index, entry->term) ||
-            raft_entry_undoes_configuration(raft, entry)) {
+        if (raft_entry_contradicts(raft, event->entries[i].index, event->entries[i].term)) {
             return true;
         }
     }
     return raft_entry_contradicts(raft, message->prev_index, message->prev_term);
+}
+
+void raft_rejected(struct raft *raft, const struct raft_message *message)
+{
+    raft->rival = (struct raft_rival){
+        .leader = message->from, .term = message->term, .rejected_ms = raft->now_ms};
+    raft_catch_up_rejected(raft);
+}
+
+struct raft_rival raft_rival(const struct raft *raft)
+{
+    return raft->rival;
+}
+
+bool raft_withholds_vote(const struct raft *raft, const struct raft_message *message)
+{
+    const struct raft_rival *rival = &raft->rival;
+
+    if (raft->catch_up != RAFT_CAUGHT_UP) {
+        return message->type == RAFT_PRE_VOTE_REQUEST || message->type == RAFT_VOTE_REQUEST;
+    }
+    if (message->type != RAFT_PRE_VOTE_REQUEST || !raft_rejected_recently(raft)) {
+        return false;
+    }
+    /* If both histories have used the term, the candidate may have this server's own history. */
+    if (raft_log_last_term(&raft->log) == rival->term) {
+        return false;
+    }
+    /* A rejected leader with a short election timeout would otherwise win every election, and
+     * commit nothing. Its followers have its log too, and could take turns with it. */
+    return message->last_term == rival->term;
 }
 
 bool raft_majority_follows(const struct raft *raft, raft_id leader, raft_term term)

@@ -29,7 +29,7 @@ int raft_compact(struct raft *raft, raft_index index)
 bool raft_snapshot_wanted(const struct raft *raft, raft_index index, raft_term term)
 {
     if (index <= raft->commit_index || raft->role == RAFT_LEADER ||
-        term < raft_log_term_at(&raft->log, raft->commit_index)) {
+        raft_entry_contradicts(raft, index, term)) {
         return false;
     }
     /* Accept the snapshot unless it conflicts with entries that are known to match the current

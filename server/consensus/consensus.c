@@ -20,6 +20,7 @@
 #include "server/consensus/membership/consensus_operator.h"
 #include "server/consensus/primary/consensus_primary.h"
 #include "server/consensus/primary/consensus_probe.h"
+#include "server/consensus/storage/consensus_conflict.h"
 #include "server/consensus/storage/consensus_open.h"
 #include "server/consensus/storage/consensus_snapshot.h"
 
@@ -148,6 +149,7 @@ void consensus_stop(struct consensus *consensus)
     while (consensus->files != NULL && file_queue_busy(consensus->files)) {
         (void)uv_run(consensus->options.loop, UV_RUN_ONCE);
     }
+    consensus_conflict_stop(consensus);
     assert(!consensus->apply.batch.open);
     peers_free(consensus->peers);
     consensus->peers = NULL;

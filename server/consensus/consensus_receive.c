@@ -38,11 +38,11 @@ static void consensus_on_raft(struct consensus *consensus, raft_id from, struct 
         log_write(LOG_WARN, CONSENSUS_LOG, "dropped a malformed Raft message");
         return;
     }
-    if (consensus->rejoin.active || !consensus_catch_up_accepts(consensus, &message) ||
-        consensus_conflict_withholds_vote(consensus, &message)) {
+    if (consensus->rejoin.active) {
         return;
     }
-    if (message.type == RAFT_TIMEOUT_NOW) {
+    consensus_catch_up_allow_first_vote(consensus, &message);
+    if (message.type == RAFT_TIMEOUT_NOW && !consensus->catch_up.active) {
         consensus_journal_handed_over(consensus);
     } else if (message.type == RAFT_APPEND_RESPONSE) {
         consensus_pace_on_response(consensus, &message);
@@ -52,11 +52,8 @@ static void consensus_on_raft(struct consensus *consensus, raft_id from, struct 
     event.entry_count = message.entry_count;
     const uint64_t start_ns = uv_hrtime();
     const raft_term term_before = consensus->term;
-    int rc = RAFT_EINVAL;
+    const int rc = consensus_step(consensus, &event);
 
-    if (!consensus_conflict_is_known(consensus, &message)) {
-        rc = consensus_step(consensus, &event);
-    }
     if (message.type == RAFT_TIMEOUT_NOW && message.term == term_before &&
         consensus->term == term_before + 1) {
         consensus_succession_accepted(consensus, from);
@@ -65,9 +62,9 @@ static void consensus_on_raft(struct consensus *consensus, raft_id from, struct 
     if (rc == RAFT_EINVAL) {
         consensus_conflict_rejected(consensus, &event);
     } else if (rc == RAFT_OK) {
-        consensus_catch_up_heard(consensus, &message);
         consensus_fitness_heard(consensus, &message);
     }
+    consensus_catch_up_record(consensus, &message, rc == RAFT_EINVAL);
     if (raft_last_index(consensus->raft) > 0) {
         membership_bootstrapped(consensus->membership);
     }

@@ -161,7 +161,6 @@ int consensus_step(struct consensus *consensus, const struct raft_event *event)
     struct raft_event step = *event;
     struct raft_update update = {0};
 
-    step.catching_up = consensus->catch_up.active;
     step.knows_others =
         consensus->membership != NULL && !membership_is_only_server(consensus->membership);
     const int rc = raft_step(consensus->raft, &step, &update);

@@ -21,6 +21,7 @@
  * - sim_duel.c injects faults that take several steps.
  * - sim_damage.c makes files unusable, and replaces them.
  * - sim_revert.c reverts disks, and checks what Raft can still promise then.
+ * - sim_rivals.c checks that one of two histories prevails.
  * - sim_change.c triggers configuration changes and snapshots.
  * - sim_node.c drives one server's Raft core and models its disk.
  * - sim_clock.c models a server's clock.
@@ -45,7 +46,8 @@ enum {
     SIM_STEPS_MAX = 1000000,
     SIM_BATCH_MAX = 4, /* most log entries in one proposal */
     SIM_BUSY_INTERVAL_MS = 60,
-    SIM_ENTRY_BYTES = 128, /* typical command size, for sizing append batches */
+    SIM_WITHHOLD_ELECTIONS = 3, /* raft_options.withhold_ms, as with the largest raft_multiplier */
+    SIM_ENTRY_BYTES = 128,      /* typical command size, for sizing append batches */
 };
 
 enum sim_fault {
@@ -124,6 +126,17 @@ struct sim_write {
     size_t entry_count;
 };
 
+/* What sim_rivals.c requires of a server. It goes back in time with the disk. */
+struct sim_duties {
+    /* The leader `reporter` of lost_term has said that the server has lost entries up to
+     * lost_index. The server must not vote while lost_index is set. */
+    raft_id reporter;
+    raft_term lost_term;
+    raft_index lost_index;
+    bool released;         /* The server has rejected `reporter`, so a majority may count on it. */
+    raft_index kept_index; /* No leader may overwrite the log up to here, even after a restart. */
+};
+
 struct sim_disk {
     raft_term term;
     raft_id vote;
@@ -133,6 +146,11 @@ struct sim_disk {
     raft_index first_index;
     raft_index snapshot_index; /* index of the newest durable snapshot, or 0 */
     raft_term snapshot_term;
+    /* What the server stores beside its log (rule 11 in raft.h). */
+    enum raft_catch_up catch_up;
+    raft_index saved_commit_index;
+    raft_term saved_commit_term;
+    struct sim_duties duties;
     struct sim_write *writes;
     size_t write_first;
     size_t write_count; /* pending writes, starting at write_first */
@@ -167,9 +185,6 @@ struct sim_rejoin {
     size_t leader;             /* the server that has received the request */
     uint64_t read_token;       /* the read with which it confirms its leadership */
     raft_term term;            /* the term of its permission */
-    bool catching_up;
-    raft_term goal_term;
-    raft_index goal_index;
 };
 
 /* What sim_revert.c knows about a server. */
@@ -179,8 +194,6 @@ struct sim_revert {
     bool reverted;
     uint64_t started_ms;
     uint64_t campaigns_from_ms; /* since when it may campaign, or UINT64_MAX */
-    raft_id rival;              /* the last leader that has contradicted the log, or 0 */
-    raft_term rival_term;
 };
 
 struct sim_node {
@@ -387,6 +400,7 @@ struct sim_parameters {
     size_t first_count; /* servers in the first configuration */
     bool bootstrap_all;
     uint32_t election_ms;
+    unsigned hasty; /* bit mask of the servers whose election timeout is only a third as long */
     uint32_t heartbeat_ms;
     uint32_t idle_heartbeat_ms;
     uint32_t lease_ms;
@@ -440,6 +454,7 @@ struct sim_options {
     bool tcp;    /* model TCP in every run (see sim_tcp.c) */
     bool damage; /* make files unusable; only in core mode (see sim_damage.c) */
     bool revert; /* revert disks; only in core mode, and with `listen` (see sim_revert.c) */
+    bool rivals; /* with `revert`: favor two histories (see sim_parameters_revert) */
     bool listen; /* enable the rules of raft/raft_revert.c in every run */
     /* Plants an artificial failure, to test how the simulator itself reports and minimizes
      * failures. If set, the run fails as soon as a server crashes while the network is partitioned.
@@ -499,6 +514,11 @@ struct sim {
     /* A revert has lost a committed entry, so the servers may have several histories. `committed`
      * no longer grows. */
     bool diverged;
+    /* With reverts: the last commit of a command that was proposed after the faults, when it
+     * happened, and the last such commit of a history that has given way. */
+    struct sim_seen prevailing;
+    uint64_t prevailing_ms;
+    struct sim_seen abandoned;
     struct sim_leader *leaders; /* in the order of their elections */
     size_t leader_count;
     size_t leaders_capacity;
@@ -750,9 +770,6 @@ void sim_damage_demand_recovery(struct sim *sim, uint64_t limit_ms);
 void sim_damage_confirmed(struct sim *sim, uint64_t read_token);
 /* Returns false while the server has unusable files or is catching up. */
 bool sim_damage_may_promote(const struct sim *sim, raft_id id);
-/* These functions run before and after the delivery of a message. The first can refuse it. */
-bool sim_damage_accepts(const struct sim_node *server, const struct raft_message *message);
-void sim_damage_heard(struct sim_node *server, const struct raft_message *message);
 
 /* --- sim_revert.c --- */
 
@@ -765,14 +782,20 @@ void sim_revert_started(struct sim *sim, size_t node);
 /* Must be called before sim_check_step. Sets sim->diverged if a leader lacks a committed entry, and
  * fails the run if that was avoidable. */
 void sim_revert_step(struct sim *sim, size_t node, const struct raft_update *update);
-/* Reports that the server's Raft core has rejected a message. */
-void sim_revert_rejected(struct sim *sim, size_t node, const struct raft_event *event);
-/* Returns true if the server ignores `message`, because its sender has contradicted the log. */
-bool sim_revert_is_rival(const struct sim_node *server, const struct raft_message *message);
 /* Handles SIM_SWEEP: compares the histories, and lets outvoted servers give up their logs. */
 void sim_revert_sweep(struct sim *sim);
 /* Waits after the faults have stopped, and checks that all servers are fit. Returns false if the
  * run is exempt from recovery. */
 bool sim_revert_demand_recovery(struct sim *sim);
+/* Returns the voters in the configuration of a running server as a bit mask. */
+unsigned sim_revert_voters(const struct sim_node *server);
+
+/* --- sim_rivals.c --- */
+
+/* Checks an update of a server's Raft core. Must be called before sim_check_step. */
+void sim_rivals_step(struct sim *sim, size_t node, const struct raft_event *event,
+                     const struct raft_update *update);
+/* Runs for `duration_ms` without faults, and requires commits whenever a majority can agree. */
+void sim_rivals_demand_progress(struct sim *sim, uint64_t duration_ms);
 
 #endif

@@ -11,9 +11,9 @@
 
 const char *sim_modes(const struct sim_options *options, char *out)
 {
-    (void)snprintf(out, SIM_MODES_BYTES, "%s%s%s%s%s%s%s", options->full ? "" : " --core",
-                   options->revert ? " --revert" : "", options->listen ? " --listen" : "",
-                   options->damage ? " --damage" : "",
+    (void)snprintf(out, SIM_MODES_BYTES, "%s%s%s%s%s%s%s%s", options->full ? "" : " --core",
+                   options->revert ? " --revert" : "", options->rivals ? " --rivals" : "",
+                   options->listen ? " --listen" : "", options->damage ? " --damage" : "",
                    options->duel    ? " --duel"
                    : options->split ? " --split"
                                     : "",

@@ -120,8 +120,9 @@ static void damage_replace(struct sim *sim, size_t node)
     server->disk.log.count = server->log.count = 0;
     server->disk.first_index = 1;
     server->disk.snapshot_index = server->applied_index = 0;
-    server->rejoin =
-        (struct sim_rejoin){.phase = REJOIN_REPLACED, .granted = true, .catching_up = true};
+    server->disk.catch_up = RAFT_CATCHING_UP;
+    server->disk.duties = (struct sim_duties){0};
+    server->rejoin = (struct sim_rejoin){.phase = REJOIN_REPLACED, .granted = true};
     sim->stats.replaced++;
 }
 
@@ -153,6 +154,13 @@ static void damage_step(struct sim *sim, size_t node)
         sim_node_start(sim, node);
         break;
     }
+}
+
+bool sim_damage_may_promote(const struct sim *sim, raft_id id)
+{
+    const struct sim_node *server = &sim->nodes[id - 1];
+
+    return server->rejoin.phase == REJOIN_NONE && server->disk.catch_up == RAFT_CAUGHT_UP;
 }
 
 /* Promotes a server that has caught up, as autopilot does. */
@@ -349,46 +357,4 @@ void sim_damage_demand_recovery(struct sim *sim, uint64_t limit_ms)
     }
     damage_demand(sim, damage_is_over, limit_ms,
                   "a server stays without files although its storage works");
-}
-
-/* --- catching up, as in server/consensus/membership/consensus_catch_up.c --- */
-
-bool sim_damage_may_promote(const struct sim *sim, raft_id id)
-{
-    const struct sim_rejoin *rejoin = &sim->nodes[id - 1].rejoin;
-
-    return rejoin->phase == REJOIN_NONE && !rejoin->catching_up;
-}
-
-bool sim_damage_accepts(const struct sim_node *server, const struct raft_message *message)
-{
-    return !server->rejoin.catching_up ||
-           (message->type != RAFT_PRE_VOTE_REQUEST && message->type != RAFT_VOTE_REQUEST);
-}
-
-void sim_damage_heard(struct sim_node *server, const struct raft_message *message)
-{
-    struct sim_rejoin *rejoin = &server->rejoin;
-
-    if (server->raft == NULL || message->type != RAFT_APPEND_REQUEST ||
-        message->term != server->term) {
-        return;
-    }
-    if (server->revert.reverted && message->match_index > server->log.count) {
-        /* The server lacks an entry that it has acknowledged. */
-        rejoin->catching_up = true;
-        rejoin->goal_term = 0;
-        return;
-    }
-    if (!rejoin->catching_up) {
-        return;
-    }
-    if (rejoin->goal_term != message->term) {
-        rejoin->goal_term = message->term;
-        rejoin->goal_index = message->commit_index;
-    }
-    if (server->applied_index >= rejoin->goal_index &&
-        raft_term_at(server->raft, server->applied_index) == rejoin->goal_term) {
-        rejoin->catching_up = false;
-    }
 }

@@ -97,6 +97,7 @@ static int usage(void)
           "  --tcp        model the links as TCP connections in every run\n"
           "  --damage     like --core, with damaged files and passing storage errors\n"
           "  --revert     like --core --listen, with disks that are reverted to snapshots\n"
+          "  --rivals     like --revert, with faults that favor two histories\n"
           "  --listen     apply the rules for reverted disks, but revert none\n"
           "options:\n"
           "  -v           print a trace\n"
@@ -118,7 +119,8 @@ static bool arguments_parse(int argc, char **argv, struct arguments *out)
         } else if (strcmp(argv[i], "--damage") == 0) {
             out->options.damage = true;
             out->options.full = false;
-        } else if (strcmp(argv[i], "--revert") == 0) {
+        } else if (strcmp(argv[i], "--revert") == 0 || strcmp(argv[i], "--rivals") == 0) {
+            out->options.rivals |= strcmp(argv[i], "--rivals") == 0;
             out->options.revert = true;
             out->options.listen = true;
             out->options.full = false;

@@ -121,11 +121,10 @@ void sim_deliver(struct sim *sim, struct sim_event *event)
                               .message = message,
                               .entries = entries,
                               .entry_count = message->entry_count};
-    struct sim_node *server = &sim->nodes[event->node];
 
-    if (sim_damage_accepts(server, message) && !sim_revert_is_rival(server, message) &&
-        sim_node_step(sim, event->node, &step)) {
-        sim_damage_heard(server, message);
+    if (!sim_node_step(sim, event->node, &step)) {
+        step.type = RAFT_EVENT_REJECTED;
+        sim_node_step(sim, event->node, &step);
     }
     free(entries);
     sim_message_free(carried);

@@ -245,6 +245,21 @@ static void sim_node_fetch(struct sim *sim, size_t node, const struct raft_updat
     }
 }
 
+/* Follows rule 11 in raft.h. It runs in all modes, because a server with one history must never
+ * reject a leader for what it has saved. */
+static void sim_node_save(struct sim *sim, size_t node)
+{
+    struct sim_node *server = &sim->nodes[node];
+    /* With reverts, the saves that are not due must suffice for the checks of sim_rivals.c. */
+    const raft_index index = raft_commit_to_save(server->raft, !sim->options.revert);
+
+    server->disk.catch_up = raft_catch_up(server->raft);
+    if (index != 0) {
+        server->disk.saved_commit_index = index;
+        server->disk.saved_commit_term = raft_term_at(server->raft, index);
+    }
+}
+
 static void sim_node_update(struct sim *sim, size_t node, const struct raft_event *event,
                             const struct raft_update *update)
 {
@@ -260,8 +275,10 @@ static void sim_node_update(struct sim *sim, size_t node, const struct raft_even
     }
     if (sim->options.revert) {
         sim_revert_step(sim, node, update);
+        sim_rivals_step(sim, node, event, update);
     }
     sim_check_step(sim, node, update);
+    sim_node_save(sim, node);
     for (size_t i = 0; i < update->read_count; i++) {
         sim_check_read(sim, node, &update->reads[i]);
     }
@@ -443,7 +460,7 @@ static void sim_node_model_state(struct sim *sim, size_t node, struct raft_state
         sim_chance(sim, 5000) ? server->applied_index : server->disk.snapshot_index;
 }
 
-static void sim_node_new_core(struct sim *sim, size_t node, const struct raft_state *state)
+static void sim_node_new_core(struct sim *sim, size_t node, struct raft_state *state)
 {
     struct sim_node *server = &sim->nodes[node];
     const struct sim_parameters *parameters = &sim->parameters;
@@ -456,11 +473,19 @@ static void sim_node_new_core(struct sim *sim, size_t node, const struct raft_st
                                    .lease_guard_ms = parameters->lease_guard_ms,
                                    .lost_spread_ms = parameters->lost_spread_ms,
                                    .disk_test_ms = parameters->election_ms / 2,
+                                   .withhold_ms = SIM_WITHHOLD_ELECTIONS * parameters->election_ms,
                                    .append_bytes_max = parameters->batch_max * sizeof(uint64_t),
                                    .inflight_max = parameters->inflight_max,
                                    .uncommitted_max = parameters->uncommitted_max,
                                    .batch_end = sim_batch_end};
 
+    state->catch_up = server->disk.catch_up;
+    state->saved_commit_index = server->disk.saved_commit_index;
+    state->saved_commit_term = server->disk.saved_commit_term;
+    if ((parameters->hasty >> node & 1) != 0) {
+        options.election_ms /= 3;
+        options.disk_test_ms /= 3;
+    }
     if (sim->options.listen) {
         options.listens = true;
         options.term_skip_max = 16; /* Small skips let the terms of rivals meet. */
@@ -588,11 +613,9 @@ bool sim_node_step(struct sim *sim, size_t node, struct raft_event *event)
 
     sim_require(sim, sim->stats.steps < SIM_STEPS_MAX, "the servers keep each other busy for ever");
     event->now_ms = sim_clock_shows(&server->clock, sim->now_ms);
-    event->catching_up = server->rejoin.catching_up;
     const int rc = raft_step(server->raft, event, &update);
     sim->stats.steps++;
-    if (rc == RAFT_EINVAL && event->type == RAFT_EVENT_MESSAGE && sim->diverged) {
-        sim_revert_rejected(sim, node, event);
+    if (rc == RAFT_EINVAL && event->message != NULL && sim->diverged) {
         return false;
     }
     if (rc != 0) {

@@ -7,7 +7,9 @@
  * - No write is lost if a voter that has it could campaign, and was reachable throughout the wait
  *   of the reverted servers and the election.
  * - No server rejects a leader or gives up its log unless a write was lost.
- * - After a single revert, all servers end with one history and no operator has to act. */
+ * - After a single revert, all servers end with one history and no operator has to act.
+ *
+ * sim_rivals.c has the rules for the time while two histories exist. */
 
 #include <inttypes.h>
 #include <string.h>
@@ -20,6 +22,7 @@ enum {
     REVERT_CONTACT_ELECTIONS = 4,
     REVERT_RECOVERY_ELECTIONS = 30,
     REVERT_DOWN_ELECTIONS = 6,
+    REVERT_PAUSE_ELECTIONS = 14,
     REVERT_SWEEP_MS = 10,
 };
 
@@ -55,6 +58,15 @@ void sim_parameters_revert(struct sim *sim)
     parameters->fault_weights[SIM_FAULT_HEAL] = 2;
     parameters->fault_weights[SIM_FAULT_CRASH] = 3;
     parameters->fault_weights[SIM_FAULT_REVERT] = 3;
+    if (!sim->options.rivals) {
+        return;
+    }
+    /* Later faults often resolve a conflict by chance, so the faults must be able to end soon. */
+    parameters->fault_phase_ms = sim_between(sim, 15, 45) * election_ms;
+    parameters->fault_weights[SIM_FAULT_POWER] = 1;
+    if (sim_chance(sim, 5000)) {
+        parameters->hasty = (unsigned)sim_between(sim, 1, (1U << parameters->node_count) - 1);
+    }
 }
 
 /* Copies what is durable on a disk. */
@@ -65,6 +77,10 @@ static void revert_copy(struct sim_disk *to, const struct sim_disk *from)
     to->first_index = from->first_index;
     to->snapshot_index = from->snapshot_index;
     to->snapshot_term = from->snapshot_term;
+    to->catch_up = from->catch_up;
+    to->saved_commit_index = from->saved_commit_index;
+    to->saved_commit_term = from->saved_commit_term;
+    to->duties = from->duties;
     sim_log_copy(&to->log, &from->log);
 }
 
@@ -77,13 +93,68 @@ static void revert_take_image(struct sim *sim, size_t node)
     server->revert.image_rejoin = server->rejoin;
 }
 
+/* Pauses the leader and any other server that has all commits, so that the rest can start another
+ * history. The leader returns without knowing of that. */
+static void revert_pause_intact(struct sim *sim)
+{
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        if (sim_node_awake(sim, i) && sim_node_has_committed(sim, i)) {
+            sim->nodes[i].paused_until_ms =
+                sim->now_ms + sim_between(sim, REVERT_DOWN_ELECTIONS, REVERT_PAUSE_ELECTIONS) *
+                                  sim->parameters.election_ms;
+            sim->stats.pauses++;
+        }
+    }
+}
+
+/* Returns a follower whose revert can lose a commit, because a whole minority is down without it.
+ * Otherwise stops such a minority for a while, and returns SIM_NODES_MAX. */
+static size_t revert_prepare_loss(struct sim *sim)
+{
+    const size_t count = sim->parameters.node_count;
+    const uint64_t start_ms =
+        sim->now_ms + 2 * REVERT_DOWN_ELECTIONS * (uint64_t)sim->parameters.election_ms;
+    size_t follower = SIM_NODES_MAX;
+    size_t down = 0;
+    size_t behind = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        if (sim->nodes[i].raft == NULL) {
+            down++;
+            behind += !sim_node_has_committed(sim, i);
+        } else if (sim->nodes[i].role != RAFT_LEADER) {
+            follower = i;
+        }
+    }
+    if (behind == count / 2) {
+        return follower;
+    }
+    for (size_t i = 0; i < count && down < count / 2; i++) {
+        if (sim->nodes[i].raft != NULL) {
+            down++;
+            sim_node_crash(sim, i, true);
+            sim->nodes[i].down_until_ms = start_ms;
+            sim_schedule(sim, &(struct sim_event){.at_ms = start_ms, .type = SIM_START, .node = i});
+        }
+    }
+    return SIM_NODES_MAX;
+}
+
 void sim_revert(struct sim *sim, size_t node)
 {
+    const bool aims = sim->options.rivals && !sim->diverged;
+
+    if (aims) {
+        node = revert_prepare_loss(sim);
+    }
+    if (node == SIM_NODES_MAX) {
+        return;
+    }
     struct sim_node *server = &sim->nodes[node];
     /* Every second run has one revert at most, and is required to recover. */
     const bool may_revert = sim->options.seed % 2 == 0 || sim->stats.reverts == 0;
 
-    if (server->revert.image.term == 0 || !may_revert || sim_chance(sim, 3333)) {
+    if (server->revert.image.term == 0 || !may_revert || (!aims && sim_chance(sim, 3333))) {
         revert_take_image(sim, node);
         return;
     }
@@ -98,8 +169,11 @@ void sim_revert(struct sim *sim, size_t node)
     }
     server->revert.reverted = true;
     sim->stats.reverts++;
+    if (aims) {
+        revert_pause_intact(sim);
+    }
     /* The worst case is that the servers which lack the latest writes all start together. */
-    const bool together = sim_chance(sim, 5000);
+    const bool together = aims || sim_chance(sim, 5000);
     const uint64_t start_ms =
         sim->now_ms + sim_between(sim, 2 * sim->parameters.latency_ms + 1,
                                   REVERT_DOWN_ELECTIONS * (uint64_t)sim->parameters.election_ms);
@@ -118,17 +192,21 @@ void sim_revert_started(struct sim *sim, size_t node)
 
     revert->started_ms = sim->now_ms;
     revert->campaigns_from_ms = UINT64_MAX;
-    revert->rival = 0;
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
-        if (i != node) {
+        if (i != node && sim_node_awake(sim, i)) {
             sim_lost(sim, i, sim->nodes[node].id); /* The old connections are reset by now. */
+        } else if (i != node && sim->nodes[i].raft != NULL) {
+            sim_schedule(sim, &(struct sim_event){.at_ms = sim->now_ms,
+                                                  .type = SIM_LOST,
+                                                  .node = i,
+                                                  .peer = sim->nodes[node].id});
         }
     }
 }
 
 /* --- lost writes --- */
 
-static unsigned revert_voters(const struct sim_node *server)
+unsigned sim_revert_voters(const struct sim_node *server)
 {
     const struct raft_configuration *configuration = raft_configuration(server->raft);
     unsigned voters = 0;
@@ -147,8 +225,8 @@ static bool revert_has_quorum(const struct sim *sim, unsigned voters, uint64_t s
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
         const struct sim_node *server = &sim->nodes[i];
 
-        able += (voters >> i & 1) != 0 && server->raft != NULL && !server->rejoin.catching_up &&
-                server->revert.started_ms <= since_ms;
+        able += (voters >> i & 1) != 0 && server->raft != NULL &&
+                server->disk.catch_up == RAFT_CAUGHT_UP && server->revert.started_ms <= since_ms;
     }
     return able > __builtin_popcount(voters) / 2;
 }
@@ -172,11 +250,11 @@ static void revert_check_loss(const struct sim *sim, size_t leader)
             !sim_node_has_committed(sim, i)) {
             continue;
         }
-        const unsigned voters = revert_voters(server);
+        const unsigned voters = sim_revert_voters(server);
 
         /* An older configuration can have a quorum while the current one has none. */
         sim_require(sim,
-                    voters != revert_voters(&sim->nodes[leader]) &&
+                    voters != sim_revert_voters(&sim->nodes[leader]) &&
                         !revert_has_quorum(sim, voters, wait_ms),
                     "leader %zu lacks a write, although server %zu has it and was reachable",
                     leader + 1, i + 1);
@@ -201,7 +279,8 @@ void sim_revert_step(struct sim *sim, size_t node, const struct raft_update *upd
         sim_node_has_committed(sim, node)) {
         return;
     }
-    if (elected) {
+    /* Servers with a shorter timeout do not wait long enough for the others. */
+    if (elected && sim->parameters.hasty == 0) {
         revert_check_loss(sim, node);
     }
     if (elected || update->commit_index > server->commit_index) {
@@ -211,25 +290,7 @@ void sim_revert_step(struct sim *sim, size_t node, const struct raft_update *upd
     }
 }
 
-/* --- a second history, as in server/consensus/storage/consensus_conflict.c --- */
-
-bool sim_revert_is_rival(const struct sim_node *server, const struct raft_message *message)
-{
-    return (message->type == RAFT_APPEND_REQUEST || message->type == RAFT_SNAPSHOT_REQUEST) &&
-           message->from == server->revert.rival && message->term == server->revert.rival_term &&
-           message->term >= server->term;
-}
-
-void sim_revert_rejected(struct sim *sim, size_t node, const struct raft_event *event)
-{
-    struct sim_node *server = &sim->nodes[node];
-
-    if (raft_contradicts(server->raft, event)) {
-        sim_trace(sim, node, "rejects", "leader %" PRIu64, event->message->from);
-        server->revert.rival = event->message->from;
-        server->revert.rival_term = event->message->term;
-    }
-}
+/* --- a second history --- */
 
 /* Returns true if the server would call itself fit, as in consensus_fitness.c. */
 static bool revert_is_fit(const struct sim *sim, const struct sim_node *server)
@@ -280,7 +341,8 @@ void sim_revert_sweep(struct sim *sim)
         struct sim_node *server = &sim->nodes[i];
         const struct sim_revert *revert = &server->revert;
 
-        if (memchr(sim->blocked[i], true, sim->parameters.node_count) != NULL) {
+        if (memchr(sim->blocked[i], true, sim->parameters.node_count) != NULL ||
+            server->paused_until_ms > sim->now_ms) {
             sim->cut_ms = sim->now_ms + REVERT_SWEEP_MS;
         }
         if (revert->image.term == 0 && server->disk.term != 0) {
@@ -289,21 +351,63 @@ void sim_revert_sweep(struct sim *sim)
         if (sim->diverged && revert_is_informed(sim, server)) {
             revert_check_history(sim, server);
         }
-        if (server->raft != NULL && revert->rival != 0 &&
-            raft_majority_follows(server->raft, revert->rival, revert->rival_term)) {
-            sim_trace(sim, i, "gives-up", "its log for leader %" PRIu64, revert->rival);
+        if (server->raft == NULL) {
+            continue;
+        }
+        const struct raft_rival rival = raft_rival(server->raft);
+
+        /* This is the moment at which consensus_conflict.c reports lost writes. */
+        if (rival.leader != 0 && raft_majority_follows(server->raft, rival.leader, rival.term)) {
+            sim_trace(sim, i, "gives-up", "its log for leader %" PRIu64, rival.leader);
             sim_damage_files(sim, i);
         }
     }
 }
 
+/* Requires progress while a minority is down. It stops at any point of a conflict. */
+static void revert_demand_progress_without_minority(struct sim *sim, uint64_t duration_ms)
+{
+    const size_t count = sim->parameters.node_count;
+
+    sim_advance(sim, sim->now_ms + sim_between(sim, 0, 3 * (uint64_t)sim->parameters.election_ms));
+    for (size_t i = 0; i < count / 2; i++) {
+        const size_t node = sim_victim(sim);
+
+        sim_node_crash(sim, node, true);
+        sim->nodes[node].down_until_ms = sim->now_ms + duration_ms;
+    }
+    sim_rivals_demand_progress(sim, duration_ms);
+    for (size_t i = 0; i < count; i++) {
+        sim_node_start(sim, i);
+    }
+}
+
+/* Returns true if a site has only two voters, and one of them is catching up. */
+static bool revert_affects_half(const struct sim *sim)
+{
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        const struct sim_node *server = &sim->nodes[i];
+
+        if (server->raft != NULL && __builtin_popcount(sim_revert_voters(server)) == 2 &&
+            !revert_has_quorum(sim, sim_revert_voters(server), sim->now_ms)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 bool sim_revert_demand_recovery(struct sim *sim)
 {
-    sim_advance(sim,
-                sim->now_ms + REVERT_RECOVERY_ELECTIONS * (uint64_t)sim->parameters.election_ms);
+    const uint64_t duration_ms = REVERT_RECOVERY_ELECTIONS * (uint64_t)sim->parameters.election_ms;
+
+    if (sim->options.rivals && sim_chance(sim, 5000)) {
+        revert_demand_progress_without_minority(sim, duration_ms);
+    }
+    sim_rivals_demand_progress(sim, duration_ms);
     /* A site that began with one voter is exempt after a loss, because no majority of its voters
      * can outvote that one. */
-    if (sim->stats.reverts > 1 || (sim->parameters.voter_count == 1 && sim->diverged)) {
+    if (sim->stats.reverts > 1 || (sim->parameters.voter_count == 1 && sim->diverged) ||
+        revert_affects_half(sim)) {
         return false;
     }
     for (size_t i = 0; i < sim->parameters.node_count; i++) {

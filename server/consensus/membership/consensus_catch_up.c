@@ -1,15 +1,6 @@
-/* Prevents a server that may have lost log entries from voting until it has caught up.
- *
- * This applies to a server that starts with an empty log, and to one that lacks an entry that it
- * has acknowledged to the leader, as after a revert to a snapshot of its machine. Such a server has
- * forgotten its votes and the entries that it acknowledged, although other servers may have relied
- * on both. The server therefore receives, acknowledges and applies entries, but neither grants nor
- * requests votes.
- *
- * The server has caught up when it holds two things: a committed entry of the current leader's
- * term, and all entries that were committed when it first heard from that leader. These include
- * every committed entry that the server could have acknowledged before. The file
- * data_dir/catching-up preserves the catching-up state across restarts.
+/* Decides whether a server starts by catching up (raft/raft_catch_up.c), and preserves that state
+ * across restarts in the file data_dir/catching-up. A server that starts with an empty log may have
+ * lost one, so it does not vote.
  *
  * The one exception is the first election of a new cluster. A server may vote for a candidate that
  * it chose to bootstrap the cluster (consensus_bootstrap.c). A server makes such a choice only
@@ -43,6 +34,9 @@ static const char catch_up_text[] =
  * cluster. If the file has this line, the server counts as caught up as soon as it has a log
  * entry. */
 static const char catch_up_voted_text[] = "voted\n";
+
+/* The line that stands for RAFT_CATCHING_UP_UNVERIFIED. Version 0.9.0 ignores it. */
+static const char catch_up_unverified_text[] = "unverified\n";
 
 enum {
     /* Largest size of the file data_dir/catching-up: its explanatory text, one line per chosen
@@ -78,7 +72,7 @@ static int catch_up_write(const struct consensus *consensus, struct errmsg *err)
 }
 
 /* Reads from the catching-up file which servers this one chose to bootstrap the cluster, and
- * whether it has voted. Lines that cannot be parsed are ignored. */
+ * its other lines. Lines that cannot be parsed are ignored. */
 static void catch_up_read(struct consensus *consensus, const char *path)
 {
     FILE *file = fopen(path, "re");
@@ -94,6 +88,9 @@ static void catch_up_read(struct consensus *consensus, const char *path)
         }
         consensus->catch_up.voted =
             consensus->catch_up.voted || strcmp(line, catch_up_voted_text) == 0;
+        if (strcmp(line, catch_up_unverified_text) == 0) {
+            consensus->catch_up.unverified = true;
+        }
     }
     if (file != NULL) {
         (void)fclose(file); /* The file was only read. */
@@ -124,8 +121,8 @@ static void catch_up_remove(const struct consensus *consensus)
     }
 }
 
-int consensus_catch_up_open(struct consensus *consensus, const struct raft_state *state,
-                            struct errmsg *err)
+static int catch_up_load(struct consensus *consensus, const struct raft_state *state,
+                         struct errmsg *err)
 {
     char path[PATH_MAX];
 
@@ -170,6 +167,24 @@ int consensus_catch_up_open(struct consensus *consensus, const struct raft_state
     return catch_up_write(consensus, err);
 }
 
+/* Returns the state that data_dir/catching-up records. */
+static enum raft_catch_up catch_up_recorded(const struct consensus *consensus)
+{
+    if (!consensus->catch_up.active) {
+        return RAFT_CAUGHT_UP;
+    }
+    return consensus->catch_up.unverified ? RAFT_CATCHING_UP_UNVERIFIED : RAFT_CATCHING_UP;
+}
+
+int consensus_catch_up_open(struct consensus *consensus, struct raft_state *state,
+                            struct errmsg *err)
+{
+    const int rc = catch_up_load(consensus, state, err);
+
+    state->catch_up = catch_up_recorded(consensus);
+    return rc;
+}
+
 int consensus_catch_up_save(const struct consensus *consensus)
 {
     return file_replace(consensus->options.data_dir, CATCH_UP_FILE, slice_from_text(catch_up_text),
@@ -180,6 +195,7 @@ void consensus_catch_up_end(struct consensus *consensus)
 {
     if (consensus->catch_up.active) {
         consensus->catch_up.active = false;
+        raft_catch_up_end(consensus->raft);
         catch_up_remove(consensus);
     }
 }
@@ -231,97 +247,77 @@ void consensus_catch_up_chose(struct consensus *consensus, raft_id id)
 static bool catch_up_is_first_election(const struct consensus *consensus,
                                        const struct raft_message *message)
 {
-    return raft_last_index(consensus->raft) == 0 && message->last_index == 1 &&
+    return (message->type == RAFT_PRE_VOTE_REQUEST || message->type == RAFT_VOTE_REQUEST) &&
+           raft_last_index(consensus->raft) == 0 && message->last_index == 1 &&
            catch_up_has_chosen(consensus, message->from);
 }
 
-/* Lets this server vote in a new cluster's first election, and records that in
- * data_dir/catching-up. The file is kept until the log has an entry, because it lists the servers
- * that this one chose to bootstrap the cluster. A server with an empty log may vote only for those.
- * If a majority restarted without that list before the first entry arrived, no leader could ever be
- * elected. */
-static void catch_up_vote(struct consensus *consensus)
+/* The file is kept until the log has an entry, because it lists the servers that this one chose to
+ * bootstrap the cluster. A server with an empty log may vote only for those. If a majority
+ * restarted without that list before the first entry arrived, no leader could ever be elected. */
+void consensus_catch_up_allow_first_vote(struct consensus *consensus,
+                                         const struct raft_message *message)
 {
     struct errmsg err;
 
-    assert(consensus->catch_up.active);
-    assert(raft_last_index(consensus->raft) == 0);
+    if (!consensus->catch_up.active || !catch_up_is_first_election(consensus, message)) {
+        return;
+    }
     consensus->catch_up.active = false;
     consensus->catch_up.voted = true;
+    raft_catch_up_end(consensus->raft);
     if (catch_up_write(consensus, &err) != 0) {
         log_write(LOG_WARN, CONSENSUS_LOG, "%s", err.text);
     }
 }
 
-bool consensus_catch_up_accepts(struct consensus *consensus, const struct raft_message *message)
+/* Records that a server with a log is catching up. */
+static void catch_up_queue_write(struct consensus *consensus, bool unverified)
 {
-    if (!consensus->catch_up.active) {
-        return true;
-    }
-    switch (message->type) {
-    case RAFT_PRE_VOTE_REQUEST:
-    case RAFT_VOTE_REQUEST:
-        if (catch_up_is_first_election(consensus, message)) {
-            catch_up_vote(consensus);
-            return true;
-        }
-        return false;
-    case RAFT_TIMEOUT_NOW:
-        return false;
-    case RAFT_PRE_VOTE_RESPONSE:
-    case RAFT_VOTE_RESPONSE:
-    case RAFT_APPEND_REQUEST:
-    case RAFT_APPEND_RESPONSE:
-    case RAFT_SNAPSHOT_REQUEST:
-        break;
-    }
-    return true;
-}
+    char text[sizeof(catch_up_text) + sizeof(catch_up_unverified_text)];
 
-static void catch_up_begin_again(struct consensus *consensus, raft_index acknowledged)
-{
-    log_write(
-        LOG_WARN, CONSENSUS_LOG,
-        "this server has lost entries of its Raft log, probably because its disk was restored "
-        "from a snapshot; it does not vote until it has caught up: last_index=%" PRIu64
-        " acknowledged=%" PRIu64,
-        raft_last_index(consensus->raft), acknowledged);
-    consensus->catch_up = (struct consensus_catch_up){.active = true};
+    consensus->catch_up = (struct consensus_catch_up){.active = true, .unverified = unverified};
     if (consensus->options.data_dir != NULL) {
+        (void)snprintf(text, sizeof(text), "%s%s", catch_up_text,
+                       unverified ? catch_up_unverified_text : "");
         file_queue_replace(consensus->files, consensus->options.data_dir, CATCH_UP_FILE,
-                           slice_from_text(catch_up_text));
+                           slice_from_text(text));
     }
 }
 
-void consensus_catch_up_heard(struct consensus *consensus, const struct raft_message *message)
+void consensus_catch_up_record(struct consensus *consensus, const struct raft_message *message,
+                               bool rejected)
 {
-    /* Only committed entries that are on this server's disk count. */
-    const raft_index durable_index = raft_durable_index(consensus->raft);
-    const raft_index index =
-        consensus->apply_index < durable_index ? consensus->apply_index : durable_index;
+    const enum raft_catch_up state = raft_catch_up(consensus->raft);
 
-    assert(consensus->catch_up.term <= consensus->term);
-    if (consensus->catch_up.voted && index > 0) {
+    if (consensus->catch_up.voted && consensus->apply_index > 0) {
         consensus->catch_up.voted = false;
         catch_up_remove(consensus);
     }
-    if (message->type != RAFT_APPEND_REQUEST || message->term != raft_term_now(consensus->raft)) {
+    if (state == catch_up_recorded(consensus)) {
         return;
-    }
-    if (!consensus->catch_up.active && message->match_index > raft_last_index(consensus->raft)) {
-        catch_up_begin_again(consensus, message->match_index);
     }
     if (!consensus->catch_up.active) {
+        log_write(
+            LOG_WARN, CONSENSUS_LOG,
+            "this server has lost entries of its Raft log, probably because its disk was restored "
+            "from a snapshot; it does not vote until it has caught up: last_index=%" PRIu64
+            " acknowledged=%" PRIu64,
+            raft_last_index(consensus->raft), message->match_index);
+    }
+    if (state != RAFT_CAUGHT_UP) {
+        catch_up_queue_write(consensus, state == RAFT_CATCHING_UP_UNVERIFIED);
         return;
     }
-    if (consensus->catch_up.term != message->term) {
-        consensus->catch_up.term = message->term;
-        consensus->catch_up.index = message->commit_index;
+    if (rejected) {
+        log_write(LOG_WARN, CONSENSUS_LOG,
+                  "this server votes again, because it cannot catch up with a leader that "
+                  "contradicts its log: term=%" PRIu64,
+                  message->term);
+    } else {
+        log_write(LOG_INFO, CONSENSUS_LOG,
+                  "caught up with the cluster: index=%" PRIu64 " term=%" PRIu64,
+                  consensus->apply_index, message->term);
     }
-    if (index >= consensus->catch_up.index && durable_index >= message->match_index &&
-        raft_term_at(consensus->raft, index) == consensus->catch_up.term) {
-        log_write(LOG_INFO, CONSENSUS_LOG, "caught up with the cluster: index=%llu term=%llu",
-                  (unsigned long long)index, (unsigned long long)consensus->catch_up.term);
-        consensus_catch_up_end(consensus);
-    }
+    consensus_catch_up_end(consensus);
 }

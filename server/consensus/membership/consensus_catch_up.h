@@ -1,7 +1,7 @@
 #ifndef SERVER_CONSENSUS_MEMBERSHIP_CONSENSUS_CATCH_UP_H
 #define SERVER_CONSENSUS_MEMBERSHIP_CONSENSUS_CATCH_UP_H
 
-/* Prevents a server that may have lost log entries from voting until it has caught up. */
+/* Preserves across restarts that a server is catching up, and therefore does not vote. */
 
 #include "raft/raft.h"
 #include "server/consensus/consensus.h"
@@ -12,13 +12,10 @@ enum {
     CATCH_UP_CHOSEN_MAX = 8,
 };
 
-/* State of the catch-up phase. While
- * `active` is set, the server does not vote, because it may have lost a log and forgotten earlier
- * votes. */
+/* The content of data_dir/catching-up. */
 struct consensus_catch_up {
-    bool active;
-    raft_term term;   /* the term of the leader that this server follows */
-    raft_index index; /* the leader's commit index at first contact, which this server must reach */
+    bool active;     /* raft_catch_up() is not RAFT_CAUGHT_UP. */
+    bool unverified; /* It is RAFT_CATCHING_UP_UNVERIFIED. Valid only with `active`. */
     raft_id
         chosen[CATCH_UP_CHOSEN_MAX]; /* the servers that this one chose to bootstrap the cluster */
     size_t chosen_count;
@@ -28,16 +25,20 @@ struct consensus_catch_up {
     bool voted;
 };
 
-int consensus_catch_up_open(struct consensus *consensus, const struct raft_state *state,
+/* Sets state->catch_up for a server whose log has `state`. Returns 0, or STORE_EIO with `err` set.
+ */
+int consensus_catch_up_open(struct consensus *consensus, struct raft_state *state,
                             struct errmsg *err);
-/* Returns whether a received message may be passed to the Raft core. A server that is catching up
- * ignores requests for its vote. */
-bool consensus_catch_up_accepts(struct consensus *consensus, const struct raft_message *message);
+/* Ends the catch-up phase if `message` requests a vote in a new cluster's first election, and this
+ * server has chosen its sender. Call it before the Raft core gets the message. */
+void consensus_catch_up_allow_first_vote(struct consensus *consensus,
+                                         const struct raft_message *message);
 /* Records on disk that this server chose server `id` to bootstrap the cluster. */
 void consensus_catch_up_chose(struct consensus *consensus, raft_id id);
-/* Checks whether this server has lost entries, or has now caught up with the leader
- * and may vote. Call it after the Raft core has accepted `message`. */
-void consensus_catch_up_heard(struct consensus *consensus, const struct raft_message *message);
+/* Logs and stores any change of raft_catch_up(). Call it after the Raft core has accepted or
+ * `rejected` the message. */
+void consensus_catch_up_record(struct consensus *consensus, const struct raft_message *message,
+                               bool rejected);
 /* Records durably that this server is catching up. It blocks, and may run on a worker thread.
  * Returns 0 or an errno value. */
 int consensus_catch_up_save(const struct consensus *consensus);

@@ -6,8 +6,8 @@
  * no further progress, and at most a minority can take this step. The server continues as with
  * damaged files (consensus_rejoin.c), which keeps the old files.
  *
- * A restarted server does not know which of its entries are committed, and would let the leader
- * overwrite them. CONFLICT_FILE therefore keeps it from using the log again. */
+ * COMMIT_FILE lets a restarted server still recognize such a leader. CONFLICT_FILE keeps it from
+ * using a log that it has given up. */
 
 #include "server/consensus/storage/consensus_conflict.h"
 
@@ -18,6 +18,7 @@
 #include <unistd.h>
 
 #include "server/base/duration.h"
+#include "server/base/file.h"
 #include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
@@ -25,6 +26,8 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/storage/consensus_open.h"
 
+/* Holds the index and term of a recently committed entry. */
+#define COMMIT_FILE "committed"
 /* The file has the first name until the log has been replaced, and the second one afterwards. */
 #define CONFLICT_FILE "log-conflict"
 #define CONFLICT_LOST_FILE "lost-writes"
@@ -33,12 +36,64 @@
 
 enum {
     CONFLICT_LOG_MS = 60 * 1000, /* The interval between log messages about a conflict. */
-    /* A rejected log gets no pre-vote for this long. The majority may need a server with the
-     * largest raft_multiplier, which campaigns within 20 s. */
-    CONFLICT_WITHHOLD_MS = 30 * 1000,
+    /* The interval for saving the commit index within a term. Each save costs two syncs. */
+    COMMIT_SAVE_MS = 10 * 1000,
+    COMMIT_FILE_BYTES = 2 * sizeof(uint64_t),
 };
 
-/* --- the file --- */
+/* --- the commit index --- */
+
+void consensus_conflict_load_commit(const struct consensus *consensus, struct raft_state *state)
+{
+    char path[PATH_MAX];
+    struct buffer content = {0};
+
+    /* Without the file, the server only recognizes fewer conflicts. */
+    if (consensus->options.data_dir != NULL &&
+        file_read(consensus_path(consensus, COMMIT_FILE, path), COMMIT_FILE_BYTES, &content) == 0) {
+        struct reader reader = reader_from(buffer_slice(&content));
+
+        state->saved_commit_index = reader_u64(&reader);
+        state->saved_commit_term = reader_u64(&reader);
+    }
+    buffer_deinit(&content);
+}
+
+int consensus_conflict_forget_commit(const struct consensus *consensus, struct errmsg *err)
+{
+    char path[PATH_MAX];
+
+    if (unlink(consensus_path(consensus, COMMIT_FILE, path)) != 0 && errno != ENOENT) {
+        return errmsg_set_errno(err, STORE_EIO, "cannot remove %.300s", path);
+    }
+    return 0;
+}
+
+/* Puts the new content of COMMIT_FILE into consensus->scratch. Returns false if there is none. */
+static bool conflict_encode_commit(struct consensus *consensus, bool due)
+{
+    const raft_index index = raft_commit_to_save(consensus->raft, due);
+
+    if (index == 0 || consensus->options.data_dir == NULL) {
+        return false;
+    }
+    buffer_clear(&consensus->scratch);
+    buffer_put_u64(&consensus->scratch, index);
+    buffer_put_u64(&consensus->scratch, raft_term_at(consensus->raft, index));
+    return !consensus->scratch.failed;
+}
+
+void consensus_conflict_stop(struct consensus *consensus)
+{
+    /* A stalled disk must not delay the exit. After an error, the older index remains valid. */
+    if (consensus->raft != NULL && !consensus->disk.stalled &&
+        conflict_encode_commit(consensus, true)) {
+        (void)file_replace(consensus->options.data_dir, COMMIT_FILE,
+                           buffer_slice(&consensus->scratch), true);
+    }
+}
+
+/* --- the record of lost writes --- */
 
 int consensus_conflict_check_marker(const struct consensus *consensus, struct errmsg *err)
 {
@@ -97,40 +152,14 @@ static bool conflict_may_log(struct consensus *consensus)
     return true;
 }
 
-bool consensus_conflict_is_known(const struct consensus *consensus,
-                                 const struct raft_message *message)
-{
-    /* A leader of an earlier term needs the response that deposes it. */
-    return (message->type == RAFT_APPEND_REQUEST || message->type == RAFT_SNAPSHOT_REQUEST) &&
-           message->from == consensus->conflict.leader &&
-           message->term == consensus->conflict.term && message->term >= consensus->term;
-}
-
-bool consensus_conflict_withholds_vote(const struct consensus *consensus,
-                                       const struct raft_message *message)
-{
-    const struct consensus_conflict *conflict = &consensus->conflict;
-
-    if (message->type != RAFT_PRE_VOTE_REQUEST || conflict->leader == 0) {
-        return false;
-    }
-    /* If both histories have used the term, the candidate may have this server's own history. */
-    if (raft_position(consensus->raft).last_term == conflict->term) {
-        return false;
-    }
-    /* The followers of the rejected leader have its log too, and could take turns with it. */
-    return message->last_term == conflict->term &&
-           duration_since_ms(conflict->rejected_ms, consensus_now_ms(consensus)) <
-               CONFLICT_WITHHOLD_MS;
-}
-
 void consensus_conflict_rejected(struct consensus *consensus, const struct raft_event *event)
 {
     const struct raft_message *message = event->message;
+    struct raft_event rejection = *event;
     char name[GOSSIP_NAME_BYTES_MAX + 1];
 
-    if (!consensus_conflict_is_known(consensus, message) &&
-        !raft_contradicts(consensus->raft, event)) {
+    rejection.type = RAFT_EVENT_REJECTED;
+    if (consensus_step(consensus, &rejection) != RAFT_OK) {
         log_write(LOG_WARN, CONSENSUS_LOG,
                   "rejected an invalid Raft message, which can follow the restore of a server's "
                   "machine: type=%d term=%" PRIu64
@@ -138,9 +167,6 @@ void consensus_conflict_rejected(struct consensus *consensus, const struct raft_
                   (int)message->type, message->term);
         return;
     }
-    consensus->conflict.leader = message->from;
-    consensus->conflict.term = message->term;
-    consensus->conflict.rejected_ms = consensus_now_ms(consensus);
     if (conflict_may_log(consensus)) {
         log_write(
             LOG_ERROR, CONSENSUS_LOG,
@@ -176,23 +202,25 @@ void consensus_conflict_hear(struct consensus *consensus, raft_id from,
 
 bool consensus_conflict_rejects(const struct consensus *consensus)
 {
-    return consensus->conflict.leader != 0 &&
-           duration_since_ms(consensus->conflict.rejected_ms, consensus_now_ms(consensus)) <
-               CONSENSUS_OUTAGE_MS;
+    const struct raft_rival rival = raft_rival(consensus->raft);
+
+    /* Once a later term has begun, the rejected leader is no longer a leader. */
+    return rival.leader != 0 && rival.term >= consensus->term &&
+           duration_since_ms(rival.rejected_ms, consensus_now_ms(consensus)) < CONSENSUS_OUTAGE_MS;
 }
 
 /* --- giving up the log --- */
 
 static void conflict_record(struct consensus *consensus, uint64_t now_ms)
 {
-    const raft_index index = raft_commit_index(consensus->raft);
+    const raft_index index = raft_known_commit(consensus->raft);
     const raft_term term = raft_term_at(consensus->raft, index);
     char text[256];
 
     (void)snprintf(text, sizeof(text),
                    "The leader of term %" PRIu64 " contradicted this server's Raft log, which was "
                    "committed at least up to index %" PRIu64 " of term %" PRIu64 ".\n",
-                   consensus->conflict.term, index, term);
+                   raft_rival(consensus->raft).term, index, term);
     file_queue_replace(consensus->files, consensus->options.data_dir, CONFLICT_FILE,
                        slice_from_text(text));
     log_write(LOG_ERROR, CONSENSUS_LOG,
@@ -215,17 +243,22 @@ static bool conflict_files_are_idle(const struct consensus *consensus)
 void consensus_conflict_sweep(struct consensus *consensus, uint64_t now_ms)
 {
     struct consensus_conflict *conflict = &consensus->conflict;
+    const struct raft_rival rival = raft_rival(consensus->raft);
     struct errmsg cause;
 
+    if (conflict_encode_commit(consensus, now_ms >= conflict->save_ms)) {
+        conflict->save_ms = now_ms + COMMIT_SAVE_MS;
+        file_queue_replace(consensus->files, consensus->options.data_dir, COMMIT_FILE,
+                           buffer_slice(&consensus->scratch));
+    }
     if (conflict->outvoted) {
         /* The previous sweep has made DNS stop using the store, which may therefore be emptied. */
         (void)errmsg_set(&cause, CONSENSUS_EUNUSABLE, CONFLICT_CAUSE);
         if (conflict_files_are_idle(consensus) && consensus_open_give_up(consensus, &cause)) {
             conflict->outvoted = false;
-            conflict->leader = 0;
         }
     } else if (consensus->options.data_dir != NULL && consensus_conflict_rejects(consensus) &&
-               raft_majority_follows(consensus->raft, conflict->leader, conflict->term)) {
+               raft_majority_follows(consensus->raft, rival.leader, rival.term)) {
         conflict_record(consensus, now_ms);
     }
 }

@@ -7,26 +7,21 @@
 #include "server/consensus/consensus.h"
 
 struct consensus_conflict {
-    raft_id leader;       /* the last leader that has contradicted this server's log, or 0 */
-    raft_term term;       /* that leader's term */
-    uint64_t rejected_ms; /* when its last message was rejected */
-    bool outvoted;        /* A majority follows it, and this server is about to give up its log. */
-    uint64_t log_ms;      /* when to repeat the log message */
+    uint64_t save_ms; /* when to save the commit index again */
+    bool outvoted;    /* A majority follows raft_rival(), so this server will give up its log. */
+    uint64_t log_ms;  /* when to repeat the log message */
     uint64_t alarm_until_ms; /* until when the lost writes are reported */
 };
 
 /* Resumes the report of writes that were lost shortly before this start. Cannot fail. */
 void consensus_conflict_open(struct consensus *consensus);
-/* Returns whether `message` comes from a leader that has contradicted this server's log in the same
- * term. It must then be rejected. Some heartbeats show no contradiction, and would keep a leader in
- * office that can commit nothing. */
-bool consensus_conflict_is_known(const struct consensus *consensus,
-                                 const struct raft_message *message);
-/* Returns whether `message` asks for a pre-vote for a log that this server has recently rejected.
- * The caller must then drop it. A rejected leader with a short election timeout would otherwise win
- * every election, and commit nothing. Borrows `message`. */
-bool consensus_conflict_withholds_vote(const struct consensus *consensus,
-                                       const struct raft_message *message);
+/* Adds the saved commit index to `state`, if it can be read. Blocks. */
+void consensus_conflict_load_commit(const struct consensus *consensus, struct raft_state *state);
+/* Removes the saved commit index, because an operator has accepted the loss of writes through
+ * peers.json. Blocks. The caller must sync data_dir. Returns 0, or STORE_EIO with `err` set. */
+int consensus_conflict_forget_commit(const struct consensus *consensus, struct errmsg *err);
+/* Saves the commit index. Blocks. Call it once the file queue is idle. */
+void consensus_conflict_stop(struct consensus *consensus);
 /* Records that the message of `event`, which is borrowed, has been rejected. */
 void consensus_conflict_rejected(struct consensus *consensus, const struct raft_event *event);
 /* Passes the position of server `from` to the Raft core. Borrows `position`. */
@@ -34,7 +29,7 @@ void consensus_conflict_hear(struct consensus *consensus, raft_id from,
                              const struct raft_position *position);
 /* Returns whether this server currently rejects the leader of the other servers. */
 bool consensus_conflict_rejects(const struct consensus *consensus);
-/* Gives up the log if a majority follows a leader that contradicts it. */
+/* Saves the commit index. Gives up the log if a majority follows a leader that contradicts it. */
 void consensus_conflict_sweep(struct consensus *consensus, uint64_t now_ms);
 
 /* The next two functions block, and may run on a worker thread. */

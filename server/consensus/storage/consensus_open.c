@@ -265,6 +265,7 @@ static int open_core(struct consensus *consensus, const struct raft_state *state
         .lost_spread_ms = CONSENSUS_LOST_SPREAD_MS * multiplier,
         .listens = true,
         .term_skip_max = CONSENSUS_TERM_SKIP_MAX,
+        .withhold_ms = CONSENSUS_WITHHOLD_MS,
         .append_bytes_max = CONSENSUS_APPEND_BYTES_MAX,
         .inflight_max = CONSENSUS_INFLIGHT_MAX,
         .uncommitted_max = CONSENSUS_UNCOMMITTED_MAX,
@@ -390,6 +391,7 @@ static int open_storage(struct consensus *consensus, struct consensus_files *fil
 static int open_start(struct consensus *consensus, struct raft_state *state, struct errmsg *err)
 {
     open_complete_state(consensus, state);
+    consensus_conflict_load_commit(consensus, state);
     const int rc = consensus_catch_up_open(consensus, state, err);
 
     if (rc != 0) {

@@ -23,8 +23,10 @@ enum {
     CONSENSUS_INFLIGHT_MAX = 64, /* most unacknowledged append requests to one follower */
     /* Most uncommitted entries in the leader's log before new writes must wait. */
     CONSENSUS_UNCOMMITTED_MAX = 64 * 1024,
-    /* The first election after a server's start skips up to this many terms. */
-    CONSENSUS_TERM_SKIP_MAX = 4096,
+    CONSENSUS_TERM_SKIP_MAX = 4096, /* raft_options.term_skip_max */
+    /* A rejected log gets no pre-vote for this long. The majority may need a server with the
+     * largest raft_multiplier, which campaigns within 20 s. */
+    CONSENSUS_WITHHOLD_MS = 30 * 1000,
 };
 
 static_assert(CONSENSUS_APPEND_BYTES_MAX * CONSENSUS_INFLIGHT_MAX <= (int)LINK_QUEUE_BYTES_MAX / 2,

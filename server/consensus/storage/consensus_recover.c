@@ -28,6 +28,7 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_catch_up.h"
+#include "server/consensus/storage/consensus_conflict.h"
 
 enum {
     RECOVER_PATH_BYTES_MAX = 4096,     /* longest path of peers.json */
@@ -243,10 +244,10 @@ int consensus_recover_end(struct consensus *consensus, struct errmsg *err)
     /* A server that is catching up from an empty log normally may not vote. Lift that restriction:
      * the operator has chosen the voters in peers.json, and there may be no leader left to catch up
      * with. If this server has forgotten any votes, they belong to earlier terms and no longer
-     * matter. */
-    const int rc = consensus_catch_up_forget(consensus, err);
-    if (rc != 0) {
-        return rc;
+     * matter. The saved commit index could make it reject the log that the survivors elect. */
+    if (consensus_conflict_forget_commit(consensus, err) != 0 ||
+        consensus_catch_up_forget(consensus, err) != 0) {
+        return STORE_EIO;
     }
     /* Remove peers.json and sync its directory. If the file reappeared after a power failure, the
      * next start would apply it again and undo later configuration changes. */

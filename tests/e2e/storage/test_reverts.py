@@ -5,6 +5,7 @@ import os
 import pathlib
 import re
 import shutil
+import struct
 
 import pytest
 
@@ -14,12 +15,15 @@ from harness.sources import ROOT
 from harness.topics.doctor import findings, finds
 from harness.topics.raft import leads, raft_stat, voters
 from harness.topics.reverts import (
+    TERM_SKIP_MAX,
     acquire,
     copy_disk,
     elect_without,
     grant_and_revert,
     holder,
+    lead_in_a_late_term,
     revert_disk,
+    start_other_history,
     start_together,
     wait_holder,
 )
@@ -27,7 +31,6 @@ from harness.topics.reverts import (
 QUICK_PROMOTION = {"autopilot": {"cleanup_dead_servers": False, "server_stabilization_time": "1s"}}
 # A busy machine must not use up the time for which a starting server prefers a better log.
 LONG_WAIT = {"performance": {"raft_multiplier": 3}}
-TERM_SKIP_MAX = 4096
 
 
 def status(server):
@@ -148,6 +151,65 @@ def test_a_majority_replaces_a_leader_that_contradicts_it(multipliers):
             wait_for("the new files", lambda: "replaced the contradicted files" in server.log(), 90)
         assert {wait_holder(server) for server in site.servers} == {"db-2"}
         intact[0].store("written", "again")
+
+
+def wait_given_way(site, server):
+    """Waits until `server` has replaced its files, and every server reports the lost writes."""
+    wait_for("the new files", lambda: "replaced the contradicted files" in server.log(), 90)
+    for one in site.servers:
+        assert server.name in finds(one, "writes-lost", exactly=False)["writes-lost"]["Summary"]
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_majority_keeps_its_writes_when_a_former_leader_returns_in_a_later_term(restarts):
+    """The leader is suspended, and the others start a second history after a revert. The leader's
+    next heartbeat tells the reverted server that it has lost entries. That server once stopped
+    voting permanently, although it then rejected the leader. A restart of all three let the former
+    leader overwrite the majority's writes, and nothing reported that."""
+    with Site(3, QUICK_PROMOTION) as site:
+        intact, reverted, behind = site.servers
+        copy = lead_in_a_late_term(site, intact, reverted, behind)
+        wait_for("its saved commit", lambda: has_saved_term(intact))
+        intact.pause()
+        revert_disk(reverted, copy)
+        start_other_history(reverted, behind)
+
+        if restarts:
+            wait_for("the saved commits", lambda: all(map(has_saved_term, (reverted, behind))))
+            for server in site.servers:
+                server.kill()
+            for server in site.servers:
+                server.start()
+        else:
+            intact.resume()
+
+        wait_given_way(site, intact)
+        behind.store("after", "the return")
+        site.wait_equal()
+        assert intact.request("GET", "/v1/kv/other?stale&raw")[2] == b"history"
+
+
+def has_saved_term(server):
+    """Returns whether the server has saved a committed entry of its current term."""
+    saved = pathlib.Path(server.data_dir, "committed")
+    return saved.exists() and struct.unpack("<QQ", saved.read_bytes())[1] == raft_stat(
+        server, "term"
+    )
+
+
+@pytest.mark.deep
+def test_lost_writes_are_reported_by_a_server_that_was_stopped_meanwhile():
+    """The lost writes belong to a term that both histories have."""
+    with Site(3, QUICK_PROMOTION) as site:
+        behind = site.others(site.wait_leader())[0]
+        reverted, intact = grant_and_revert(site, behind)
+        intact.stop()
+        start_other_history(reverted, behind)
+
+        intact.start()
+
+        wait_given_way(site, intact)
 
 
 def grow_and_revert(site):

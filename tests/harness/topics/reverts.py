@@ -5,10 +5,11 @@ import subprocess
 
 from harness.agent import Agent
 from harness.site import Site
-from harness.topics.raft import another_leads, leads
+from harness.topics.raft import another_leads, leads, raft_stat
 from harness.waiting import setting_up, wait_for
 
 LOCK = "service/shop/leader"
+TERM_SKIP_MAX = 4096
 
 
 def copy_disk(server: Agent) -> str:
@@ -79,3 +80,40 @@ def elect_without(site: Site, intact: Agent) -> Agent:
     for server in site.others(intact):
         server.start()
     return another_leads(site, intact)
+
+
+def lead_in_a_late_term(site: Site, intact: Agent, reverted: Agent, behind: Agent) -> str:
+    """Copies the disk of `reverted`, and kills `behind`. Then `intact` leads and commits some
+    writes, in a later term than the other two can choose after a revert. Returns the copy."""
+    with setting_up():
+        site.wait_equal()
+        copy = copy_disk(reverted)
+        first_term = raft_stat(behind, "term")
+        behind.kill()
+
+        def term_is_late() -> bool:
+            for server in (intact, reverted):
+                server.kill()
+                server.start()
+            intact.store("key", "value")
+            return raft_stat(intact, "term") > first_term + TERM_SKIP_MAX + 100
+
+        def intact_leads() -> bool:
+            if not leads(intact):
+                reverted.request("PUT", "/v1/operator/raft/transfer-leader")
+            return leads(intact)
+
+        wait_for("a late term", term_is_late, 180)
+        wait_for("its leadership", intact_leads, interval=1)
+        for number in range(60):
+            intact.store("key", str(number))
+    return copy
+
+
+def start_other_history(reverted: Agent, behind: Agent) -> None:
+    """Starts the two servers, which commit a write without the third."""
+    with setting_up():
+        for server in (reverted, behind):
+            server.start()
+        for server in (reverted, behind):
+            server.store("other", "history")

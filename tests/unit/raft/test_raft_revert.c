@@ -249,7 +249,186 @@ static void only_the_first_election_after_any_supporters_start_skips_terms(void 
     assert_int_not_equal(first[0], first[1]);
 }
 
+/* Regression test: a reverted server led the term after one that it had learned a second time. */
+static void an_election_skips_the_terms_after_one_that_was_learned_from_others(void **state)
+{
+    static const struct {
+        const char *name;
+        struct raft_message message;
+    } cases[] = {
+        {"a response", {.type = RAFT_APPEND_RESPONSE}},
+        {"a heartbeat", {.type = RAFT_APPEND_REQUEST, .prev_index = 3, .prev_term = 2}},
+        {"a vote without a pre-vote", {.type = RAFT_VOTE_REQUEST, .last_index = 3, .last_term = 2}},
+    };
+    struct core core;
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        struct raft_message message = cases[i].message;
+
+        start(&core, 3, 1);
+        message.from = 3;
+        message.term = campaign(&core, 0) + 5;
+        core_receive(&core, message);
+        core_persist(&core, core.update.sequence);
+        assert_int_equal(raft_term_now(core.raft), message.term);
+        if (campaign(&core, 0) == message.term + 1) {
+            fail_msg("no term was skipped after %s", cases[i].name);
+        }
+        core_deinit(&core);
+    }
+}
+
+static void a_vote_after_a_pre_vote_ends_the_skipping(void **state)
+{
+    struct core core;
+
+    (void)state;
+    start(&core, 3, 1);
+    run_until(&core, 3 * CORE_ELECTION_MS);
+    assert_true(pre_vote(&core, 3).granted);
+    core_receive(
+        &core,
+        (struct raft_message){
+            .type = RAFT_VOTE_REQUEST, .from = 2, .term = 500, .last_index = 3, .last_term = 2});
+    core_persist(&core, core.update.sequence);
+    assert_int_equal(campaign(&core, 0), 501);
+    core_deinit(&core);
+}
+
+/* --- catching up --- */
+
+/* A heartbeat of server 2, to which this server has acknowledged more entries than it has. */
+static const struct raft_message loss_report = {.from = 2,
+                                                .term = 7,
+                                                .prev_index = 9,
+                                                .prev_term = 7,
+                                                .commit_index = 9,
+                                                .match_index = 9,
+                                                .round = 1};
+
+/* Returns true if the core grants a pre-vote to server 3, whose last entry has `last_term`. */
+static bool supports(struct core *core, raft_term last_term)
+{
+    core_receive(core, (struct raft_message){.type = RAFT_PRE_VOTE_REQUEST,
+                                             .from = 3,
+                                             .term = 100,
+                                             .last_index = 9,
+                                             .last_term = last_term});
+    return core->update.message_count > 0 && core->update.messages[0].granted;
+}
+
+/* Lets the core reject a leader that has another term at index 3. */
+static void reject(struct core *core, raft_id from, raft_term term)
+{
+    const struct raft_message message = {.type = RAFT_APPEND_REQUEST,
+                                         .from = from,
+                                         .to = 1,
+                                         .term = term,
+                                         .prev_index = 3,
+                                         .prev_term = 1};
+
+    assert_int_equal(core_try_receive(core, message, NULL), RAFT_EINVAL);
+    core_step(core, &(struct raft_event){.type = RAFT_EVENT_REJECTED, .message = &message});
+}
+
+static void
+a_server_withholds_its_vote_after_the_leader_that_reported_its_loss_has_died(void **state)
+{
+    struct core core;
+
+    (void)state;
+    start(&core, 3, 1);
+    core_append(&core, loss_report, NULL);
+    core_step(&core, &(struct raft_event){.type = RAFT_EVENT_PEER_LOST, .peer = 2});
+    core_tick(&core, 1000 * CORE_ELECTION_MS);
+    assert_int_equal(raft_role(core.raft), RAFT_FOLLOWER);
+    assert_false(supports(&core, 2));
+    core_receive(
+        &core,
+        (struct raft_message){
+            .type = RAFT_VOTE_REQUEST, .from = 3, .term = 8, .last_index = 3, .last_term = 2});
+    assert_int_equal(core.update.vote, 0);
+    core_deinit(&core);
+}
+
+/* The rejected leader is the one that has reported the loss, or its successor. */
+static void a_rejection_ends_a_catch_up_that_is_not_verified(void **state)
+{
+    struct core core;
+
+    (void)state;
+    for (raft_id leader = 2; leader <= 3; leader++) {
+        start(&core, 3, 1);
+        core_append(&core, loss_report, NULL);
+        core_tick(&core, 10 * CORE_ELECTION_MS);
+        reject(&core, leader, 5 + leader);
+        assert_int_equal(raft_catch_up(core.raft), RAFT_CAUGHT_UP);
+        assert_true(supports(&core, 2));
+        core_tick(&core, 2 * CORE_ELECTION_MS);
+        assert_int_equal(raft_role(core.raft), RAFT_PRE_CANDIDATE);
+        core_deinit(&core);
+    }
+}
+
+static void a_rejection_does_not_end_a_catch_up_with_a_leader_of_the_own_history(void **state)
+{
+    struct raft_message matching = loss_report;
+    struct core core;
+
+    (void)state;
+    start(&core, 3, 1);
+    core_append(&core, loss_report, NULL);
+    matching.prev_index = 3;
+    matching.prev_term = 2;
+    core_append(&core, matching, NULL);
+    reject(&core, 3, 8);
+    core_tick(&core, 1000 * CORE_ELECTION_MS);
+    assert_int_equal(raft_catch_up(core.raft), RAFT_CATCHING_UP);
+    assert_false(supports(&core, 2));
+    core_deinit(&core);
+}
+
 /* --- a second history --- */
+
+static void the_log_of_a_rejected_leader_gets_no_pre_vote_for_a_while(void **state)
+{
+    struct core core;
+
+    (void)state;
+    start(&core, 3, 1);
+    reject(&core, 2, 7);
+    core_tick(&core, CORE_WITHHOLD_MS - 1);
+    assert_false(supports(&core, 7));
+    assert_true(supports(&core, 2));
+    core_tick(&core, 1);
+    assert_true(supports(&core, 7));
+    core_deinit(&core);
+}
+
+static void the_commit_index_is_saved_in_each_term_and_when_it_is_due(void **state)
+{
+    struct raft_message append = {
+        .from = 2, .term = 2, .prev_index = 3, .prev_term = 2, .commit_index = 4, .round = 1};
+    struct core core;
+
+    (void)state;
+    start(&core, 3, 1);
+    assert_int_equal(raft_commit_to_save(core.raft, false), 3);
+    core_append(&core, append, (raft_term[]){2, 2, 0});
+    assert_int_equal(raft_commit_to_save(core.raft, true), 0); /* The entry is not durable. */
+    core_persist(&core, core.update.sequence);
+    assert_int_equal(raft_commit_to_save(core.raft, false), 0);
+    assert_int_equal(raft_commit_to_save(core.raft, true), 4);
+
+    append.term = 3;
+    append.prev_index = append.commit_index = 5;
+    core_append(&core, append, NULL);
+    assert_int_equal(raft_commit_to_save(core.raft, true), 0); /* The term is not durable. */
+    core_persist(&core, core.update.sequence);
+    assert_int_equal(raft_commit_to_save(core.raft, true), 5);
+    core_deinit(&core);
+}
 
 static bool contradicts(struct core *core, raft_id from, raft_term term, raft_index prev_index,
                         raft_term prev_term)
@@ -286,6 +465,24 @@ static void a_leader_of_another_history_is_recognized(void **state)
     assert_int_equal(raft_leader(core.raft), 0);
     assert_true(contradicts(&core, 3, 7, 3, 2));
     core_deinit(&core);
+}
+
+static void a_saved_commit_index_counts_only_if_the_log_has_its_entry(void **state)
+{
+    struct core core;
+
+    (void)state;
+    for (raft_term term = 1; term <= 2; term++) {
+        core_init(&core, &(struct core_start){.servers = 3,
+                                              .term = 2,
+                                              .log = {1, 2, 2},
+                                              .saved_commit_index = 2,
+                                              .saved_commit_term = term});
+        assert_int_equal(raft_commit_index(core.raft), 0);
+        assert_int_equal(raft_snapshot_wanted(core.raft, 2, 7), term != 2);
+        assert_int_equal(contradicts(&core, 2, 7, 2, 7), term == 2);
+        core_deinit(&core);
+    }
 }
 
 /* The server has restarted, and its log has configurations at the indexes 3 and 5. */
@@ -357,7 +554,16 @@ int main(int argc, char **argv)
         cmocka_unit_test(an_only_voter_waits_if_it_knows_of_other_servers),
         cmocka_unit_test(an_only_voter_stops_for_a_leader_with_a_later_configuration),
         cmocka_unit_test(only_the_first_election_after_any_supporters_start_skips_terms),
+        cmocka_unit_test(an_election_skips_the_terms_after_one_that_was_learned_from_others),
+        cmocka_unit_test(a_vote_after_a_pre_vote_ends_the_skipping),
+        cmocka_unit_test(
+            a_server_withholds_its_vote_after_the_leader_that_reported_its_loss_has_died),
+        cmocka_unit_test(a_rejection_ends_a_catch_up_that_is_not_verified),
+        cmocka_unit_test(a_rejection_does_not_end_a_catch_up_with_a_leader_of_the_own_history),
+        cmocka_unit_test(the_log_of_a_rejected_leader_gets_no_pre_vote_for_a_while),
+        cmocka_unit_test(the_commit_index_is_saved_in_each_term_and_when_it_is_due),
         cmocka_unit_test(a_leader_of_another_history_is_recognized),
+        cmocka_unit_test(a_saved_commit_index_counts_only_if_the_log_has_its_entry),
         cmocka_unit_test(a_leader_that_would_undo_two_configurations_has_another_history),
         cmocka_unit_test(only_the_own_voters_make_a_majority_for_another_leader),
     };

@@ -23,6 +23,7 @@ enum {
     CORE_BATCH_MAX = 4, /* maximum number of entries in one append request */
     CORE_UNCOMMITTED_MAX = 40,
     CORE_LOG_MAX = 64,
+    CORE_WITHHOLD_MS = 30 * CORE_ELECTION_MS,
 };
 
 struct core {
@@ -45,6 +46,8 @@ struct core_start {
     uint32_t disk_test_ms;
     bool listens;
     uint32_t term_skip_max;
+    raft_index saved_commit_index;
+    raft_term saved_commit_term;
 };
 
 static inline struct raft_configuration core_configuration(size_t servers)
@@ -75,6 +78,7 @@ static inline struct raft_options core_options(uint64_t seed)
                                  .election_ms = CORE_ELECTION_MS,
                                  .heartbeat_ms = CORE_HEARTBEAT_MS,
                                  .lease_ms = CORE_LEASE_MS,
+                                 .withhold_ms = CORE_WITHHOLD_MS,
                                  /* Each test command is one byte long, so the byte limit equals the
                                   * entry limit. */
                                  .append_bytes_max = CORE_BATCH_MAX,
@@ -92,7 +96,9 @@ static inline void core_init(struct core *core, const struct core_start *start)
                                .vote = start->vote,
                                .first_index = 1,
                                .runs = runs,
-                               .commit_index = start->commit_index};
+                               .commit_index = start->commit_index,
+                               .saved_commit_index = start->saved_commit_index,
+                               .saved_commit_term = start->saved_commit_term};
 
     memset(core, 0, sizeof(*core));
     core->now_ms = CORE_START_MS;

@@ -13,6 +13,7 @@
 #include <signal.h>
 
 #include "kv/kv.h"
+#include "raft/raft_internal.h"
 #include "tests/unit/support/consensus_fixture.h"
 #include "tests/unit/support/unit.h"
 
@@ -328,8 +329,10 @@ static void a_follower_that_lost_its_log_is_not_a_transfer_target(void **state)
     struct consensus *consensus = cluster->servers[first].consensus;
 
     /* Pretend that the follower has lost its log and has not yet caught up with the leader. */
-    consensus->catch_up =
-        (struct consensus_catch_up){.active = true, .term = consensus->term, .index = UINT64_MAX};
+    consensus->catch_up.active = true;
+    consensus->raft->catch_up = RAFT_CATCHING_UP;
+    consensus->raft->catch_up_term = consensus->term;
+    consensus->raft->catch_up_index = UINT64_MAX;
     cluster->target = first;
     cluster_wait(cluster, leader_sees_that_target_is_catching_up);
     cluster->target = second;

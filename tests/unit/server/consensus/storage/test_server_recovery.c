@@ -11,6 +11,7 @@
 #include <signal.h>
 
 #include "kv/util/macros.h"
+#include "raft/raft_internal.h"
 #include "tests/unit/support/consensus_fixture.h"
 #include "tests/unit/support/unit.h"
 
@@ -157,11 +158,58 @@ static void a_reverted_server_does_not_vote_until_it_has_caught_up(void **state)
     cluster_written(cluster);
     cluster_wait(cluster, target_has_acknowledged);
     /* The ordinary restart has not begun a catch-up phase. */
-    assert_int_equal(cluster->servers[cluster->target].consensus->catch_up.term, 0);
+    assert_int_equal(cluster->servers[cluster->target].consensus->raft->catch_up_term, 0);
 
     restart_target(cluster, "rm -r $d && mv $d.image $d");
     cluster_wait(cluster, target_may_not_vote);
     restart_target(cluster, "test -f $d/catching-up");
+    cluster_wait(cluster, target_has_caught_up);
+    cluster_wait(cluster, all_stores_equal);
+    cluster_free(cluster);
+}
+
+static bool target_campaigns(struct cluster *cluster)
+{
+    return cluster->servers[cluster->target].consensus->role != RAFT_FOLLOWER;
+}
+
+/* Only the dead leader has a write. The reverted server must not help the third one to lose it. */
+static void a_reverted_server_does_not_vote_after_its_leader_has_died(void **state)
+{
+    /* The leader must stay in office while it has no quorum. */
+    struct cluster *cluster =
+        cluster_new_as((struct cluster_plan){.servers = 3, .raft_multiplier = 10});
+
+    (void)state;
+    cluster_fill(cluster);
+    cluster_wait(cluster, target_has_acknowledged);
+    const int leader = leader_of(cluster);
+    const int reverted = cluster->target;
+    const int behind = 3 - leader - reverted;
+
+    restart_target(cluster, "cp -a $d $d.image");
+    cluster_wait(cluster, all_stores_equal);
+    cluster_stop(cluster, behind);
+    cluster_put(cluster, leader, "newer", "1");
+    cluster_written(cluster);
+    cluster->servers[reverted].options.raft_multiplier = 1;
+    cluster->servers[behind].options.raft_multiplier = 1;
+    restart_target(cluster, "rm -r $d && mv $d.image $d");
+    cluster_wait(cluster, target_may_not_vote);
+    cluster_stop(cluster, leader);
+
+    cluster_start(cluster, behind);
+    cluster->target = behind;
+    cluster_wait(cluster, target_campaigns);
+    cluster_run(cluster, 2 * CONSENSUS_ELECTION_MS);
+    assert_int_equal(leader_of(cluster), -1);
+    cluster->target = reverted;
+    restart_target(cluster, "grep -qx unverified $d/catching-up");
+    assert_int_equal(raft_catch_up(cluster->servers[reverted].consensus->raft),
+                     RAFT_CATCHING_UP_UNVERIFIED);
+
+    cluster->servers[leader].options.raft_multiplier = 1;
+    cluster_start(cluster, leader);
     cluster_wait(cluster, target_has_caught_up);
     cluster_wait(cluster, all_stores_equal);
     cluster_free(cluster);
@@ -180,12 +228,12 @@ static void the_bootstrap_choice_gets_the_vote_after_a_restart(void **state)
         raft_id from;
         raft_index last_index;
         enum raft_message_type type;
-        bool takes;
+        bool votes;
     } cases[] = {
         {"another server", 9, 1, RAFT_VOTE_REQUEST, false},
         {"one with more than the first entry", 7, 2, RAFT_VOTE_REQUEST, false},
         {"a hand-over", 7, 1, RAFT_TIMEOUT_NOW, false},
-        {"an append", 9, 5, RAFT_APPEND_REQUEST, true},
+        {"an append", 9, 5, RAFT_APPEND_REQUEST, false},
         {"the chosen one", 7, 1, RAFT_PRE_VOTE_REQUEST, true},
         {"after that, anybody", 9, 2, RAFT_VOTE_REQUEST, true},
     };
@@ -204,9 +252,10 @@ static void the_bootstrap_choice_gets_the_vote_after_a_restart(void **state)
         for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
             const struct raft_message message = {
                 .type = cases[i].type, .from = cases[i].from, .last_index = cases[i].last_index};
+            struct consensus *consensus = cluster->servers[0].consensus;
 
-            if (consensus_catch_up_accepts(cluster->servers[0].consensus, &message) !=
-                cases[i].takes) {
+            consensus_catch_up_allow_first_vote(consensus, &message);
+            if ((raft_catch_up(consensus->raft) == RAFT_CAUGHT_UP) != cases[i].votes) {
                 fail_msg("start %d: %s", start, cases[i].name);
             }
         }
@@ -552,6 +601,7 @@ static void a_contradicted_log_is_kept_and_replaced_even_after_a_restart(void **
     cluster->target = 1;
     cluster_wait(cluster, target_has_no_leader);
     cluster->servers[1].consensus->catch_up.active = true;
+    cluster->servers[1].consensus->raft->catch_up = RAFT_CATCHING_UP;
     cluster_start(cluster, 0);
     cluster_start(cluster, 2);
 
@@ -605,6 +655,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_wiped_server_under_its_old_id_does_not_vote),
         cmocka_unit_test(a_wiped_server_under_its_old_id_catches_up),
         cmocka_unit_test(a_reverted_server_does_not_vote_until_it_has_caught_up),
+        cmocka_unit_test(a_reverted_server_does_not_vote_after_its_leader_has_died),
         cmocka_unit_test(the_bootstrap_choice_gets_the_vote_after_a_restart),
         cmocka_unit_test(a_bootstrap_voter_keeps_voting_once_it_has_an_entry),
         cmocka_unit_test(an_interrupted_recovery_is_not_applied_twice),

@@ -72,8 +72,9 @@ static const struct kind {
     [DOCTOR_LOG_CONFLICT] =
         {"log-conflict", CRITICAL, QUICK | PUBLIC,
          "The Raft log on {Nodes} contradicts that of a leader.",
-         "A server's disk was probably restored from a snapshot. The server rejects that leader's "
-         "writes. Follow docs/how-to/recovery.md#lost-writes."},
+         "A server's disk was probably restored from a snapshot. The named servers may be the ones "
+         "that have the majority's writes, so do not remove their data yet. Start all servers, "
+         "which lets a majority decide, and follow docs/how-to/recovery.md#lost-writes."},
     [DOCTOR_WRITES_LOST] =
         {"writes-lost", CRITICAL, QUICK | PUBLIC,
          "Acknowledged writes were lost within the last hour, as the Raft log on {Nodes} showed.",

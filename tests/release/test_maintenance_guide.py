@@ -274,7 +274,9 @@ def add_cluster(site, scope, spare):
     host.name, host.roles = scope + "-1", set()
     site.app.run("proconsul site add -database %s -scope %s -dbname postgres" % (host.name, scope))
     site.install_files(host)
-    host.configure_patroni(site.generated(host, scope))
+    settings = site.generated(host, scope)
+    del settings["restapi"]  # The tutorial's section already has the generated setting.
+    host.configure_patroni(settings)
     host.run(RESOLVER % site.app.directory + "sed -i s,/15/bin,/17/bin, /etc/patroni/config.yml")
     site.running.append(host)
     return host

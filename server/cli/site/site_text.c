@@ -258,7 +258,8 @@ static void put_yaml(struct buffer *out, const char *key, const char *value)
 }
 
 /* `checks` keeps its default, the empty list, because Patroni 4 reports an explicit empty list as
- * invalid. */
+ * invalid. The file may be concatenated with one that has a `restapi` section. A second such key
+ * would replace that section with its authentication, but a YAML merge key yields to it. */
 static void put_patroni(struct buffer *out, struct site *site, const char *host, const char *scope,
                         const char *token)
 {
@@ -269,6 +270,8 @@ static void put_patroni(struct buffer *out, struct site *site, const char *host,
     put_yaml(out, "  token", token);
     buffer_append_text(out, "  register_service: true   # publish the role of this host in DNS\n"
                             "  service_check_interval: 2s\n");
+    buffer_append_text(out, "# If the same file has a restapi section, move this setting there.\n"
+                            "<<:\n  restapi:\n    thread_pool_size: 64\n");
 }
 
 static const char recommended_dcs_format[] =

@@ -6,6 +6,7 @@ consul:
   service_check_interval: 2s
 restapi:
   listen: 0.0.0.0:8008
+  thread_pool_size: 64
 bootstrap:
   dcs:
     ttl: 30

@@ -391,9 +391,9 @@ class GuideSite:
         shutil.rmtree(host.directory / "files", ignore_errors=True)
         shutil.copytree(self.files(host), host.directory / "files")
         if host.name.startswith("db"):
-            host.configure_patroni(
-                yaml.safe_load((self.files(host) / "patroni-patroni.yml").read_text())
-            )
+            settings = yaml.safe_load((self.files(host) / "patroni-patroni.yml").read_text())
+            del settings["restapi"]  # The tutorial's section already has the generated setting.
+            host.configure_patroni(settings)
 
     def define_replica_service(self, host: GuideHost) -> None:
         host.configure("db-replica.hcl", guide("applications", "db-replica.hcl"))

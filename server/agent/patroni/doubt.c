@@ -33,6 +33,8 @@ struct instance {
     unsigned facts;
     bool primary_tag, standby_tag;
     bool in_doubt;
+    enum doubt_asking asking;
+    uint64_t waiting_ms;   /* since when it has been asked without a response, or 0 */
     uint64_t changed_ms;   /* A response counts only if it was requested at this time or later. */
     uint64_t key_timeline; /* tie_facts.timeline */
     struct doubt_memory memory;
@@ -73,20 +75,37 @@ struct doubt {
 
 /* --- asking Patroni --- */
 
-/* Looks up the host names of the instances that are to be asked. With `sends`, it also asks them,
+/* Asks the instance's member if the rule or doctor wants that. `position` is the index of the
+ * instance in `service`. */
+static void instance_poll(const struct doubt *doubt, const struct service *service, size_t position)
+{
+    struct instance *instance = service->instances[position];
+    const bool asked = instance->asking != DOUBT_LEFT_ALONE;
+
+    /* Silence begins with a request, because the interval of a large site exceeds
+     * DOUBT_SILENCE_MS. A member whose REST API is unknown is silent too. */
+    if (asked && instance->waiting_ms == 0) {
+        instance->waiting_ms = uv_now(doubt->options.loop);
+    }
+    if (instance->endpoint != NULL && (asked || doubt->asks_all)) {
+        doubt_endpoint_poll(instance->endpoint, instance->asking == DOUBT_WATCHED, service,
+                            position);
+    }
+}
+
+/* Looks up the host names of the instances that may have to be asked. With `sends`, it also asks,
  * at the addresses that earlier lookups have found. */
 static void service_poll(const struct doubt *doubt, const struct service *service, bool sends)
 {
     for (size_t i = 0; service->readable && i < service->count; i++) {
         const struct instance *instance = service->instances[i];
 
-        if (instance->endpoint == NULL || !(instance->in_doubt || doubt->asks_all)) {
-            continue;
-        }
         if (sends) {
-            doubt_endpoint_poll(instance->endpoint, service, i);
+            instance_poll(doubt, service, i);
         }
-        doubt_endpoint_resolve(instance->endpoint, i);
+        if (instance->endpoint != NULL && (instance->in_doubt || doubt->asks_all)) {
+            doubt_endpoint_resolve(instance->endpoint, i);
+        }
     }
 }
 
@@ -220,6 +239,7 @@ static struct instance *instance_new(struct doubt *doubt, const struct service *
     instance->endpoint = instance_endpoint(doubt, node, record, facts, before);
     if (before != NULL) {
         instance->in_doubt = before->in_doubt;
+        instance->waiting_ms = before->waiting_ms;
         if (!doubt_outdates(before->facts, instance->facts)) {
             instance->changed_ms = before->changed_ms;
         }
@@ -307,22 +327,63 @@ static void service_read(struct doubt *doubt, struct service *service,
 
 /* --- correcting the answers --- */
 
-/* Returns the response that counts for the instance at the moment, or a zeroed report. */
-static struct patroni_report instance_report(const struct doubt *doubt,
-                                             const struct instance *instance)
+/* Returns true if the last response of the instance's member counts at the moment. */
+static bool instance_has_response(const struct doubt *doubt, const struct instance *instance)
 {
     const struct doubt_endpoint *endpoint = instance->endpoint;
 
     if (!instance->in_doubt || endpoint == NULL || endpoint->requested_ms < instance->changed_ms) {
-        return (struct patroni_report){0};
+        return false;
     }
     /* Silence does not give the address back to the member. */
-    if (!endpoint->report.other_member &&
-        duration_since_ms(endpoint->received_ms, uv_now(doubt->options.loop)) >
-            doubt->interval_ms * 5 / 2) {
-        return (struct patroni_report){0};
+    return endpoint->report.other_member ||
+           duration_since_ms(endpoint->received_ms, uv_now(doubt->options.loop)) <=
+               doubt->interval_ms * 5 / 2;
+}
+
+/* Returns true if the instance has been asked since its member's last response. */
+static bool instance_is_waiting(const struct instance *instance)
+{
+    if (instance->waiting_ms == 0) {
+        return false;
     }
-    return endpoint->report;
+    return instance->endpoint == NULL || instance->endpoint->received_ms < instance->waiting_ms;
+}
+
+/* Returns true if the catalog names the instance in lookups of `role`. */
+static bool instance_is_listed(const struct instance *instance, enum patroni_role role)
+{
+    if ((instance->facts & TIE_HIDDEN) != 0) {
+        return false;
+    }
+    if ((instance->facts & TIE_DECLARED) != 0) {
+        return true;
+    }
+    if (role == PATRONI_ROLE_STANDBY_LEADER) {
+        return instance->standby_tag;
+    }
+    return instance->primary_tag;
+}
+
+/* Returns what the rule must know about the instance. */
+static struct doubt_instance instance_describe(const struct doubt *doubt,
+                                               const struct instance *instance)
+{
+    const uint64_t waited_ms = duration_since_ms(instance->waiting_ms, uv_now(doubt->options.loop));
+    struct doubt_instance input = {
+        .facts = instance->facts,
+        .member = (size_t)(uintptr_t)instance->endpoint,
+        .key_timeline = instance->key_timeline,
+        .listed = instance_is_listed(instance, PATRONI_ROLE_PRIMARY) ||
+                  instance_is_listed(instance, PATRONI_ROLE_STANDBY_LEADER),
+        .responded = instance_has_response(doubt, instance),
+        .silent = instance_is_waiting(instance) && waited_ms >= DOUBT_SILENCE_MS,
+        .memory = instance->memory};
+
+    if (input.responded) {
+        input.report = instance->endpoint->report;
+    }
+    return input;
 }
 
 /* Appends a correction if the decision for lookups of `role` differs from the catalog. */
@@ -332,8 +393,6 @@ static void instance_correct(const struct service *service, const struct instanc
 {
     const bool declared = (instance->facts & TIE_DECLARED) != 0;
     const bool standby = role == PATRONI_ROLE_STANDBY_LEADER;
-    const bool tagged = standby ? instance->standby_tag : instance->primary_tag;
-    const bool listed = (declared || tagged) && (instance->facts & TIE_HIDDEN) == 0;
 
     /* The tags of a declared instance are fixed, and say which of the roles it represents. */
     if (declared && standby != (instance->standby_tag && !instance->primary_tag)) {
@@ -349,7 +408,7 @@ static void instance_correct(const struct service *service, const struct instanc
     if (declared) {
         correction.leader = DNS_LEADER_DECLARED;
     }
-    if (decision != DOUBT_UNCHANGED && correction.named != listed) {
+    if (decision != DOUBT_UNCHANGED && correction.named != instance_is_listed(instance, role)) {
         dns_correction_put(corrections, &correction);
     }
 }
@@ -363,17 +422,19 @@ static void cluster_revise(struct doubt *doubt, struct service *service,
     const uint64_t now_ms = uv_now(doubt->options.loop);
     struct doubt_instance inputs[DOUBT_INSTANCES_MAX];
     enum doubt_decision decisions[DOUBT_INSTANCES_MAX];
+    enum doubt_asking askings[DOUBT_INSTANCES_MAX];
     struct doubt_cluster cluster = {
-        .in_contact = doubt->in_contact, .instances = inputs, .count = count};
+        .in_contact = doubt->in_contact,
+        .long_out_of_contact =
+            !doubt->in_contact && duration_since_ms(doubt->lost_ms, now_ms) >= DOUBT_SILENCE_MS,
+        .instances = inputs,
+        .count = count};
 
     for (size_t i = 0; i < count; i++) {
-        inputs[i] = (struct doubt_instance){.facts = instances[i]->facts,
-                                            .member = (size_t)(uintptr_t)instances[i]->endpoint,
-                                            .key_timeline = instances[i]->key_timeline,
-                                            .report = instance_report(doubt, instances[i]),
-                                            .memory = instances[i]->memory};
+        inputs[i] = instance_describe(doubt, instances[i]);
     }
     doubt_remember(&cluster);
+    doubt_choose_asked(&cluster, askings);
     const bool in_doubt = doubt_exists(&cluster);
 
     service->in_doubt |= in_doubt;
@@ -387,7 +448,11 @@ static void cluster_revise(struct doubt *doubt, struct service *service,
             doubt_endpoint_resolve(instances[i]->endpoint,
                                    (size_t)(instances - service->instances) + i);
         }
+        if (askings[i] == DOUBT_LEFT_ALONE || !instance_is_waiting(instances[i])) {
+            instances[i]->waiting_ms = 0;
+        }
         instances[i]->in_doubt = in_doubt;
+        instances[i]->asking = askings[i];
         instances[i]->memory = inputs[i].memory;
     }
     for (size_t role = 0; role < ARRAY_COUNT(roles); role++) {
@@ -589,8 +654,13 @@ static const char *instance_failure(const struct instance *instance, uint64_t no
     if ((instance->facts & TIE_API_ELSEWHERE) != 0) {
         return "its api_url has the address of neither the instance nor its node";
     }
-    if ((instance->facts & TIE_LIVE) == 0 || endpoint == NULL ||
-        endpoint->failure.text[0] == '\0') {
+    if ((instance->facts & TIE_LIVE) == 0 || endpoint == NULL) {
+        return NULL;
+    }
+    if (doubt_endpoint_is_overdue(endpoint)) {
+        return "it has not responded in time";
+    }
+    if (endpoint->failure.text[0] == '\0') {
         return NULL;
     }
     /* Without an address there is no further request, so the reason stays true. */

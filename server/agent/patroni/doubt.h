@@ -24,8 +24,18 @@ enum {
     DOUBT_REQUESTS_MAX = 512,
     /* The instances of a service beyond this number may use only half of those requests. */
     DOUBT_RESERVED_INSTANCES = 16,
-    /* Timeout for a request to Patroni's REST API. */
+    /* The time in which Patroni's REST API must accept a connection and respond. A later response
+     * is ignored. */
     DOUBT_TIMEOUT_MS = 2000,
+    /* An accepted request stays open for this long. A busy Patroni still executes one that has been
+     * abandoned, so an earlier retry would only lengthen its queue. */
+    DOUBT_OPEN_MS = 10 * 1000,
+    /* The pause after a request without a response. It doubles with each further one. */
+    DOUBT_PAUSE_MS_MIN = 500,
+    DOUBT_PAUSE_MS_MAX = 8000,
+    /* A watched member's pause ends this long after the start of the last request. The next slot
+     * then still notices a demotion within the 4 s of docs/reference/guarantees.md. */
+    DOUBT_WATCHED_RETRY_MS = 2500,
 };
 
 struct tls_context;

@@ -5,6 +5,7 @@
 #include <arpa/inet.h>
 #include <stdlib.h>
 
+#include "server/base/duration.h"
 #include "server/net/address.h"
 #include "server/net/check/probe.h"
 
@@ -140,30 +141,64 @@ static struct slice endpoint_tls_name(const struct doubt_endpoint *endpoint)
     return SLICE_EMPTY;
 }
 
+bool doubt_endpoint_is_overdue(const struct doubt_endpoint *endpoint)
+{
+    const uint64_t now_ms = uv_now(endpoint->poller->options->loop);
+
+    return endpoint->request != NULL &&
+           duration_since_ms(endpoint->request->started_ms, now_ms) > DOUBT_TIMEOUT_MS;
+}
+
+/* Begins the pause after a request that has had no response in time. */
+static void endpoint_back_off(struct doubt_endpoint *endpoint)
+{
+    if (endpoint->pause_ms == 0) {
+        endpoint->pause_ms = DOUBT_PAUSE_MS_MIN;
+    } else if (endpoint->pause_ms < DOUBT_PAUSE_MS_MAX) {
+        endpoint->pause_ms *= 2;
+    }
+    endpoint->resume_ms = uv_now(endpoint->poller->options->loop) + endpoint->pause_ms;
+}
+
 static void endpoint_take_response(struct doubt_endpoint *endpoint, enum probe_status status,
                                    struct slice output)
 {
     const struct slice body = probe_output_body(output);
     const struct doubt_request *request = endpoint->request;
-    const enum patroni_match match =
-        patroni_api_report(status == PROBE_PASSING, body, endpoint->target.leader_key,
-                           endpoint->target.member, &endpoint->report);
+    const bool overdue = doubt_endpoint_is_overdue(endpoint);
     struct errmsg reason;
 
     endpoint->request = NULL;
+    if (body.size == 0) {
+        endpoint->unanswered++;
+        endpoint_fail(endpoint, output);
+        /* A refusal costs Patroni nothing, and a former primary may be restarting as a replica. */
+        if (!slice_take_suffix(&output, SLICE_LITERAL("connection refused"))) {
+            endpoint_back_off(endpoint);
+        }
+        return;
+    }
+    /* The member may have been demoted since it wrote a late response. */
+    if (overdue) {
+        endpoint_back_off(endpoint);
+        endpoint_fail(endpoint, SLICE_LITERAL("it has responded too late"));
+        return;
+    }
+    endpoint->pause_ms = endpoint->resume_ms = 0;
+    const enum patroni_match match =
+        patroni_api_report(status == PROBE_PASSING, body, endpoint->target.leader_key,
+                           endpoint->target.member, &endpoint->report);
+
     if (match != PATRONI_MATCH_UNKNOWN) {
         endpoint->requested_ms = request->started_ms;
         endpoint->received_ms = uv_now(endpoint->poller->options->loop);
     }
     if (match == PATRONI_MATCH_SAME) {
         endpoint->failure.text[0] = '\0';
-    } else if (body.size > 0) {
+    } else {
         (void)errmsg_set(&reason, 0, "the response from port %u of %s is not that member's",
                          request->port, request->ip);
         endpoint_fail(endpoint, slice_from_text(reason.text));
-    } else {
-        endpoint->unanswered++;
-        endpoint_fail(endpoint, output);
     }
 }
 
@@ -192,7 +227,8 @@ static void request_on_response(void *context, enum probe_status status, struct 
 static struct probe *request_send(struct doubt_request *request)
 {
     const struct doubt_options *options = request->poller->options;
-    struct probe_spec spec = {.timeout_ms = DOUBT_TIMEOUT_MS,
+    struct probe_spec spec = {.timeout_ms = DOUBT_OPEN_MS,
+                              .connect_timeout_ms = DOUBT_TIMEOUT_MS,
                               .output_bytes_max = PROBE_OUTPUT_BYTES_MAX,
                               .disable_redirects = true,
                               .tls_server_name =
@@ -270,14 +306,23 @@ static struct doubt_request *request_obtain(const struct doubt_endpoint *endpoin
     return request_start(endpoint, service);
 }
 
-void doubt_endpoint_poll(struct doubt_endpoint *endpoint, const void *service, size_t position)
+void doubt_endpoint_poll(struct doubt_endpoint *endpoint, bool watched, const void *service,
+                         size_t position)
 {
+    const uint64_t now_ms = uv_now(endpoint->poller->options->loop);
+    const bool urgent =
+        watched && duration_since_ms(endpoint->sent_ms, now_ms) >= DOUBT_WATCHED_RETRY_MS;
+
     if (endpoint->request != NULL || endpoint->ip[0] == '\0') {
+        return;
+    }
+    if (now_ms < endpoint->resume_ms && !urgent) {
         return;
     }
     endpoint->request = request_obtain(endpoint, service, position);
     if (endpoint->request != NULL) {
         endpoint->request->waiters++;
+        endpoint->sent_ms = now_ms;
     }
 }
 

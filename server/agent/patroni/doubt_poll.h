@@ -32,6 +32,9 @@ struct doubt_endpoint {
     struct resolve *lookup;        /* the lookup of a host name that is in progress, or NULL */
     bool numeric;                  /* The host is an IP address. */
     size_t unanswered;             /* Counts requests without a response, to select an address. */
+    uint64_t sent_ms;              /* when it began to wait for its last request (uv_now) */
+    uint64_t pause_ms;             /* the pause after that request, or 0 after a response */
+    uint64_t resume_ms;            /* when that pause ends */
 
     struct doubt_target target; /* Its slices point into `text`. */
     char ip[INET6_ADDRSTRLEN];  /* the address to ask, or empty if there is none */
@@ -75,9 +78,13 @@ void doubt_endpoint_release(struct doubt_endpoint *endpoint);
 /* Starts to look up the endpoint's host name, unless it is an IP address. Later requests use the
  * result. `position` is the index of the instance in its service. */
 void doubt_endpoint_resolve(struct doubt_endpoint *endpoint, size_t position);
-/* Asks the member, unless its address is unknown or a limit forbids it. If the same request to that
- * address and port is in progress, the endpoint shares its response. `service` identifies the
- * service that asks, and is only compared. `position` is as above. */
-void doubt_endpoint_poll(struct doubt_endpoint *endpoint, const void *service, size_t position);
+/* Asks the member, unless it has an open request or a pause, its address is unknown, or a limit
+ * forbids it. `watched` shortens the pause. If the same request to that address and port is in
+ * progress, the endpoint shares its response. `service` identifies the service that asks, and is
+ * only compared. `position` is as above. */
+void doubt_endpoint_poll(struct doubt_endpoint *endpoint, bool watched, const void *service,
+                         size_t position);
+/* Returns true if the endpoint waits for a response that would come too late to count. */
+bool doubt_endpoint_is_overdue(const struct doubt_endpoint *endpoint);
 
 #endif

@@ -1,4 +1,4 @@
-/* Decides when an agent is in doubt, whom it then names, and when it may ask. */
+/* Decides when an agent is in doubt, whom it then names, whom it asks, and when. */
 
 #include "server/agent/patroni/doubt_rule.h"
 
@@ -144,6 +144,19 @@ static bool instance_is_superseded(const struct doubt_cluster *cluster,
     return instance->memory.superseded || behind;
 }
 
+/* Silence does not take back what a member has said about itself. */
+static void instance_see_response(struct doubt_instance *instance)
+{
+    const struct patroni_report *report = &instance->report;
+
+    if (!instance->responded) {
+        return;
+    }
+    instance->memory.leads =
+        report->role == PATRONI_ROLE_PRIMARY || report->role == PATRONI_ROLE_STANDBY_LEADER;
+    instance->memory.denies = !report->has_lock || report->role == PATRONI_ROLE_REPLICA;
+}
+
 void doubt_remember(struct doubt_cluster *cluster)
 {
     const bool locked = cluster_has(cluster, TIE_LOCKED);
@@ -153,6 +166,7 @@ void doubt_remember(struct doubt_cluster *cluster)
         if (locked) {
             instance_see_lock(&cluster->instances[i], cluster->in_contact);
         }
+        instance_see_response(&cluster->instances[i]);
         cluster->saw_holder |= cluster->instances[i].memory.last_seen != DOUBT_UNSEEN;
     }
     cluster->timeline = cluster_timeline(cluster);
@@ -200,6 +214,68 @@ void doubt_decide(const struct doubt_cluster *cluster, enum patroni_role role,
             out[i] = DOUBT_OMITTED;
         } else if (leader != NULL && (instance->facts & TIE_BLOCKED) == 0) {
             out[i] = DOUBT_NAMED;
+        }
+    }
+}
+
+/* A member that reports a leader's role stays watched even if it is not named. Otherwise its
+ * response would expire, and leave a rival on the same timeline to be named alone. */
+static bool instance_is_watched(const struct doubt_instance *instance)
+{
+    return instance->memory.last_seen == DOUBT_HOLDER || instance->listed || instance->memory.leads;
+}
+
+/* Returns true if nothing speaks against this watched member being the leader. */
+static bool instance_may_lead(const struct doubt_cluster *cluster,
+                              const struct doubt_instance *instance)
+{
+    if (instance->memory.denies || instance->memory.superseded || instance->silent) {
+        return false;
+    }
+    /* Without a known holder, the listed primary takes its place. In failsafe_mode, that primary
+     * may have lost its member key. */
+    if (!cluster->saw_holder && instance->listed) {
+        return true;
+    }
+    /* A copy at a former member's address must not keep the agent from finding the leader. */
+    return instance_is_eligible(cluster, instance);
+}
+
+/* Returns true if only the replicas can tell who the leader is. */
+static bool cluster_needs_search(const struct doubt_cluster *cluster)
+{
+    bool watches = false;
+
+    /* The servers report the next holder. */
+    if (cluster->in_contact) {
+        return false;
+    }
+    for (size_t i = 0; i < cluster->count; i++) {
+        const struct doubt_instance *instance = &cluster->instances[i];
+
+        if (!instance_is_watched(instance)) {
+            continue;
+        }
+        if (instance_may_lead(cluster, instance)) {
+            return false;
+        }
+        watches = true;
+    }
+    /* A leader that the agent does not know counts as a silent one. */
+    return watches || cluster->long_out_of_contact;
+}
+
+void doubt_choose_asked(const struct doubt_cluster *cluster, enum doubt_asking *out)
+{
+    const bool doubts = doubt_exists(cluster);
+    const bool searches = cluster_needs_search(cluster);
+
+    for (size_t i = 0; i < cluster->count; i++) {
+        out[i] = DOUBT_LEFT_ALONE;
+        if (doubts && instance_is_watched(&cluster->instances[i])) {
+            out[i] = DOUBT_WATCHED;
+        } else if (searches) {
+            out[i] = DOUBT_SEARCHED;
         }
     }
 }

@@ -13,6 +13,9 @@ enum {
     /* Each agent of the site lengthens the interval by this much. A member thus gets fewer than 20
      * requests a second, even if some are late. */
     DOUBT_SLOT_MS = 55,
+    /* A possible leader must be silent for this long before the replicas are asked. Patroni needs
+     * longer to replace a dead one, unless early failover is on. */
+    DOUBT_SILENCE_MS = 15 * 1000,
 };
 
 /* What a member was when the agent last saw the lock held. */
@@ -28,6 +31,8 @@ struct doubt_memory {
     enum doubt_membership last_seen;
     bool superseded;     /* Another member has become the leader after this one. */
     bool maybe_mistyped; /* It is declared, and its check has failed while it had no member key. */
+    bool leads;          /* Its last response had the role of a primary or a standby leader. */
+    bool denies;         /* Its last response did not claim the lock, or was a replica's. */
     uint64_t timeline;   /* doubt_cluster.timeline */
 };
 
@@ -36,13 +41,17 @@ struct doubt_instance {
     unsigned facts;               /* enum tie_fact bits */
     size_t member;                /* The copies of one member's instance have the same number. */
     uint64_t key_timeline;        /* tie_facts.timeline */
-    struct patroni_report report; /* zero if no response counts */
+    bool listed;                  /* Without a correction, DNS names it as a leader. */
+    bool responded;               /* A response counts. */
+    bool silent;                  /* It has been asked in vain for DOUBT_SILENCE_MS. */
+    struct patroni_report report; /* that response, or zero */
     struct doubt_memory memory;
 };
 
 /* The instances of one service that are tied to one leader key. */
 struct doubt_cluster {
     bool in_contact;
+    bool long_out_of_contact; /* That has lasted for DOUBT_SILENCE_MS. */
     struct doubt_instance *instances;
     size_t count;
     /* doubt_remember sets the rest. */
@@ -54,6 +63,13 @@ struct doubt_cluster {
 
 enum doubt_decision { DOUBT_UNCHANGED, DOUBT_OMITTED, DOUBT_NAMED };
 
+/* Whether a member is asked, and why. */
+enum doubt_asking {
+    DOUBT_LEFT_ALONE,
+    DOUBT_SEARCHED, /* The agent is looking for a new leader. */
+    DOUBT_WATCHED,  /* It is or may be named, so its demotion must be noticed in time. */
+};
+
 /* Returns true if the lock cannot tell who the primary is. Ignores the reports. */
 bool doubt_exists(const struct doubt_cluster *cluster);
 /* Updates each instance's memory from its facts and its report. The caller keeps the memory for the
@@ -63,6 +79,10 @@ void doubt_remember(struct doubt_cluster *cluster);
  * `out` must hold cluster->count decisions. */
 void doubt_decide(const struct doubt_cluster *cluster, enum patroni_role role,
                   enum doubt_decision *out);
+/* Decides which instances' members are asked. Patroni's REST API also carries its own decisions, so
+ * replicas are left alone while anything else can tell who leads. Call doubt_remember first. `out`
+ * must hold cluster->count values. */
+void doubt_choose_asked(const struct doubt_cluster *cluster, enum doubt_asking *out);
 /* Returns true if an instance's facts have changed in a way that may be newer than its member's
  * last response. The expiry of a session and the failure of a node say nothing about a role. */
 bool doubt_outdates(unsigned facts_before, unsigned facts_after);

@@ -26,6 +26,7 @@ struct probe {
     uv_loop_t *loop;
     uv_timer_t timer; /* fires once to start the probe, and again at the timeout */
     uint64_t timeout_ms;
+    uint64_t extension_ms; /* The timeout is extended once by this much if there is a connection. */
     bool begun;
     bool over; /* The probe has finished or was cancelled, and libuv is closing its handles. */
 
@@ -439,6 +440,11 @@ static void probe_on_timer(uv_timer_t *timer)
 {
     struct probe *probe = probe_of(timer->data);
 
+    if (probe->extension_ms > 0 && probe_stream_is_accepted(probe->stream)) {
+        (void)uv_timer_start(timer, probe_on_timer, probe->extension_ms, 0); /* Cannot fail. */
+        probe->extension_ms = 0;
+        return;
+    }
     if (probe->begun) {
         probe_timed_out(probe);
         return;
@@ -467,7 +473,7 @@ struct probe *probe_start(uv_loop_t *loop, const struct probe_spec *spec, probe_
 {
     struct probe *probe = calloc(1, sizeof(*probe));
 
-    assert(spec->timeout_ms > 0);
+    assert(spec->timeout_ms > spec->connect_timeout_ms);
     if (probe == NULL) {
         return NULL;
     }
@@ -480,6 +486,10 @@ struct probe *probe_start(uv_loop_t *loop, const struct probe_spec *spec, probe_
     probe->protocol = spec->protocol;
     probe->use_tls = spec->use_tls && spec->protocol != PROBE_UDP;
     probe->timeout_ms = spec->timeout_ms;
+    if (spec->connect_timeout_ms > 0) {
+        probe->timeout_ms = spec->connect_timeout_ms;
+        probe->extension_ms = spec->timeout_ms - spec->connect_timeout_ms;
+    }
     probe->output_bytes_max = probe_output_bytes_max(spec);
     probe->redirects = spec->disable_redirects ? PROBE_REDIRECTS_MAX : 0;
     probe->tls_context = spec->tls;

@@ -46,6 +46,8 @@ struct probe_spec {
     struct slice body;
     const json_t *header; /* JSON object of string arrays, or NULL */
     uint64_t timeout_ms;
+    /* If not 0, an HTTP check fails after this shorter time unless it has a TCP connection. */
+    uint64_t connect_timeout_ms;
     /* size limit of the body in the output; 0 for PROBE_OUTPUT_BYTES_DEFAULT */
     uint64_t output_bytes_max;
     bool disable_redirects;

@@ -20,6 +20,7 @@ struct probe_stream {
     struct stream tcp;
     uv_udp_t udp;
     bool udp_open; /* `udp` has been initialized, and has not finished closing. */
+    bool accepted; /* The TCP connection has been established. */
     bool closed;   /* The caller has closed the stream, but libuv callbacks may still be pending. */
 
     struct probe_stream_target target;
@@ -236,8 +237,14 @@ static void probe_stream_on_connect(struct stream *tcp, int status)
     if (status != 0) {
         probe_stream_address_failed(stream, status);
     } else {
+        stream->accepted = true;
         probe_stream_connected(stream);
     }
+}
+
+bool probe_stream_is_accepted(const struct probe_stream *stream)
+{
+    return stream != NULL && stream->accepted;
 }
 
 static void probe_stream_on_udp_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buffer)

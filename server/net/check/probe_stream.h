@@ -52,6 +52,10 @@ int probe_stream_open(uv_loop_t *loop, const struct probe_stream_target *target,
                       struct buffer *request, const struct probe_stream_events *events,
                       void *context, struct probe_stream **out);
 
+/* Returns true if the peer has accepted the TCP connection. A TLS handshake may still be in
+ * progress. Accepts NULL. */
+bool probe_stream_is_accepted(const struct probe_stream *stream);
+
 /* Returns the TCP connection after on_connect. The caller may move it with stream_take(), and must
  * then close the stream at once. */
 struct stream *probe_stream_connection(struct probe_stream *stream);

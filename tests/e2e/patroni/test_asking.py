@@ -1,6 +1,7 @@
 """Tests that an agent in doubt asks Patroni (rule E in docs/internals/primary-name.md). The members
 are stand-ins that give any response. test_asking_patroni.py has the real program."""
 import http.server
+import itertools
 import json
 import pathlib
 import ssl
@@ -27,6 +28,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         member.headers |= set(self.headers)
         member.paths.add(self.path)
         if (response := member.response) is not None:
+            time.sleep(member.delay)
             identity = {"scope": member.scope, "name": member.name}
             body = {"state": "running", "timeline": 1, "patroni": identity} | response
             self.send_response(body.pop("status"))
@@ -40,7 +42,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 class FakeMember:
     """The records and the REST API of a member. `tag` is its role in the catalog, and `response`
-    overrides the fields of the API's response. With None, the API closes each connection."""
+    overrides the fields of the API's response. With None, the API closes each connection. It
+    takes `delay` seconds to respond."""
+
+    delay = 0
 
     def __init__(self, site, scope, number, tag, response, **options):
         self.server, self.scope, self.name = site.servers[0], scope, "pg%d" % number
@@ -100,8 +105,9 @@ class FakeMember:
 
 
 def pair(site, scope, first, second, **options):
-    """Returns two members that give these responses. The catalog has the first as the primary."""
-    tag = "master" if options.get("declared") else "replica"
+    """Returns two members that give these responses. The catalog has the first as the primary,
+    and with `listed` also the second."""
+    tag = "master" if options.get("declared") or options.get("listed") else "replica"
     return (
         FakeMember(site, scope, 1, "master", first, declared=options.get("declared")),
         FakeMember(site, scope, 2, tag, second, **options),
@@ -137,7 +143,8 @@ def certificate(directory, name, address):
 
 
 def cases(site, trusted, untrusted):
-    """Creates clusters whose lock is free. Returns their members, and the expected answers."""
+    """Creates clusters whose lock is free. Returns their members, and the answers of an agent
+    that has no contact."""
     members, expected = [], {}
 
     def case(scope, first, second, numbers, **options):
@@ -157,8 +164,8 @@ def cases(site, trusted, untrusted):
     case("lockless", None, newer | {"status": 503}, [1])
     case("starting", None, newer | {"state": "starting"}, [1])
     case("paused", None, newer | {"pause": True}, [1])
-    case("newer", LEADS, newer, [2])
-    case("equal", LEADS, LEADS, [1])
+    case("newer", LEADS, newer, [2], listed=True)
+    case("equal", LEADS, LEADS, [1, 2], listed=True)
     case("older", REPLICA | {"timeline": 2}, LEADS, [])
     case("scope", None, newer | {"patroni": {"scope": "other", "name": "pg2"}}, [1])
     case("name", None, newer | {"patroni": {"scope": "name", "name": "pg3"}}, [1])
@@ -168,7 +175,7 @@ def cases(site, trusted, untrusted):
     case("exchanged", REPLICA | {"patroni": {"scope": "exchanged", "name": "pg2"}}, None, [])
     case("redirect", None, newer | {"status": 307}, [1])
     case("foreign", None, newer, [1], api_host=site.address_of(99))
-    case("trusted", None, newer, [2], tls=trusted)
+    case("trusted", None, newer, [2], tls=trusted, listed=True)
     case("untrusted", None, newer, [1], tls=untrusted)
     case("own", None, newer, [2]).fail("service:own/pg2")
     case("other", None, newer, []).fail("disk")
@@ -199,22 +206,37 @@ def test_each_response_has_its_effect_while_the_lock_is_free(tmp_path):
             agent.call("PUT", "/v1/agent/token/dns", {"Token": token})
         members, expected = cases(site, trusted, untrusted)
 
-        def lookups(agent):
-            return {name: named(agent, name) for name in expected}
+        def lookups(agent, names=expected):
+            return {name: named(agent, name) for name in names}
 
-        wait_for("the agent's answers", lambda: lookups(app) == expected)
-        members[0].wait_requests(2)  # Any wrong correction has now been made.
+        # In contact, only the listed members are asked. They decide these cases.
+        scopes = "replica demoted late stopped silent newer equal reused renamed exchanged".split()
+        decided = {"master." + scope: expected["master." + scope] for scope in scopes}
+        decided |= {"master.promoted": [1], "standby-leader.standby": [], "files": []}
+        wait_for("every name", lambda: lookups(app)["promoted"] == [1, 2])
+        for agent in (app, server):
+            wait_for("the answers", lambda agent=agent: lookups(agent, decided) == decided)
+        expect([app], "master.trusted", [2])
+        expect([server], "master.trusted", [1, 2])  # The server does not know that CA.
+        members[0].wait_requests(4)
+        asked = {member.scope for member in members[1::2] if member.requests}
+        assert asked == {"newer", "equal", "renamed", "trusted"}
+        # The catalog is as it was.
+        listed = app.get_json("/v1/health/service/replica?tag=master&passing")
+        assert [one["Service"]["ID"] for one in listed] == ["replica/pg1"]
+
+        server.kill()
+        wait_for("the agent's answers", lambda: lookups(app) == expected, 90)
+        unreachable = ("foreign", "untrusted", "hidden")
+        others = [member for member in members[1::2] if member.scope not in unreachable]
+        # Any wrong correction has been made after these.
+        wait_for("two requests each", lambda: all(len(one.requests) >= 2 for one in others))
         wait_for("the same answers", lambda: lookups(app) == expected)
-        expected["master.trusted"] = [1]  # The server does not know that CA.
-        wait_for("the server's answers", lambda: lookups(server) == expected)
 
         assert set().union(*(member.paths for member in members)) == {"/leader"}
         sent = {name.lower() for member in members for name in member.headers}
         assert not sent & {"authorization", "cookie", "x-consul-token"}
         assert not next(m for m in members if m.id == "foreign/pg2").requests
-        # The catalog is as it was.
-        listed = app.get_json("/v1/health/service/promoted?tag=master&passing")
-        assert [one["Service"]["ID"] for one in listed] == ["promoted/pg1"]
 
 
 def test_a_doubt_begins_and_ends():
@@ -245,7 +267,7 @@ def test_a_doubt_begins_and_ends():
         # Nobody but the holder is named.
         old.response, new.response = REPLICA, LEADS | {"timeline": 5}
         expect(asking, "master.pg", [])
-        new.wait_requests(3)
+        old.wait_requests(4)
         assert named(app, "master.pg") == named(server, "master.pg") == []
 
         # The session expires with its member key, and the agents still know the REST API.
@@ -254,7 +276,8 @@ def test_a_doubt_begins_and_ends():
         old.wait_requests(3)
         expect(asking, "master.pg", [1])
 
-        # A new holder ends the doubt.
+        # A new holder ends the doubt. The whole failover has left it alone.
+        assert not new.requests
         new.lead()
         expect(asking, "master.pg", [])
         assert "DNS is corrected" not in app.cli("status").stdout
@@ -267,11 +290,66 @@ def test_a_doubt_begins_and_ends():
         assert named(off, "master.pg") == []
 
 
+def test_an_agent_without_servers_spares_the_rest_api():
+    """failsafe_mode needs the replicas' REST API during an outage of the servers, and Patroni gives
+    that API few threads."""
+    with Site(1) as site:
+        server, app = site.servers[0], site.start_agent()
+        newer = LEADS | {"timeline": 2}
+        steady, replica = pair(site, "steady", LEADS, REPLICA)
+        slow, _ = pair(site, "slow", REPLICA, None)
+        slow.delay = 3
+        mute, heir = pair(site, "mute", None, newer)
+        first, second = pair(site, "twice", REPLICA, newer)
+        third = FakeMember(site, "twice", 3, "replica", REPLICA)
+        for holder in (steady, slow, mute, first):
+            holder.lead()
+            expect([app], "master." + holder.scope, [1])
+        killed = time.monotonic()
+        server.kill()
+
+        # A denial starts a search, which ends with the new leader. So does that leader's denial.
+        expect([app], "master.twice", [2])
+        second.wait_requests(1)
+        searched = len(third.requests)
+        second.wait_requests(3)
+        assert len(third.requests) == searched
+        second.response, third.response = REPLICA, LEADS | {"timeline": 3}
+        expect([app], "master.twice", [3])
+
+        # A slow member has one request at a time, and its late responses do not count.
+        wait_for("three slow requests", lambda: len(slow.requests) >= 3)
+        assert min(b - a for a, b in itertools.pairwise(slow.requests)) >= slow.delay
+        assert named(app, "master.slow") == [1]
+
+        # A silent member is asked less often, and the others only after 15 s.
+        wait_for("the search", lambda: named(app, "master.mute") == [2], 90)
+        assert heir.requests[0] - killed >= 15
+        assert len(mute.requests) <= 4 + (time.monotonic() - killed) / 2.5
+
+        steady.wait_requests(2)
+        assert named(app, "master.steady") == [1] and not replica.requests
+
+
+def test_a_member_that_refuses_connections_is_asked_at_the_full_rate():
+    """It may be a former primary that is about to restart as a replica."""
+    with Site(1, {"telemetry": {"prometheus_retention_time": "1h"}}) as site:
+        server = site.servers[0]
+        refusing = FakeMember(site, "pg", 1, "master", LEADS)
+        refusing.publish(api_url="http://%s:1/patroni" % refusing.address)
+        clock = FakeMember(site, "pg", 2, "master", LEADS | {"status": 503})
+        expect([server], "master.pg", [1, 2])
+        clock.wait_requests(8)
+        # Each round has two requests. With pauses, these rounds would have four fewer.
+        rounds = len(clock.requests)
+        assert counter(server, "primary_polls") >= 2 * rounds - 2
+
+
 def test_an_agent_in_doubt_does_not_forget_what_it_knew():
     with Site(1) as site:
         server, app = site.servers[0], site.start_agent()
         # The third member of one cluster dies, and a copy of it responds at its address.
-        holder, _ = pair(site, "copied", LEADS, REPLICA)
+        holder, _ = pair(site, "copied", None, REPLICA)
         copy = FakeMember(site, "copied", 3, "replica", LEADS | {"timeline": 2})
         holder.lead()
         # In another, a former primary resumes while the holder is silent.
@@ -289,14 +367,14 @@ def test_an_agent_in_doubt_does_not_forget_what_it_knew():
 
         server.kill()
         old.response, new.response = None, LEADS | {"timeline": 2}
-        expect([app], "master.paused", [2])
+        wait_for("the search", lambda: named(app, "master.paused") == [2], 90)
         new.response |= {"pause": True}
         expect([app], "master.paused", [])
         new.response = None
         new.wait_requests(4)
         assert named(app, "master.paused") == []
+        wait_for("more requests", lambda: min(len(copy.requests), len(resumed.requests)) >= 4)
         assert named(app, "master.copied") == named(app, "master.resumed") == [1]
-        assert len(copy.requests) >= 4 and len(resumed.requests) >= 4
 
         old.response = LEADS | {"timeline": 3}
         expect([app], "master.paused", [1])
@@ -330,8 +408,14 @@ def test_no_other_member_is_named_while_the_holder_has_no_declared_instance():
         expect([server, app], "master.pg", [1])
 
         holder.write("catalog/deregister", {"Node": holder.node, "ServiceID": holder.id})
-        copy.wait_requests(6)
-        assert named(server, "master.pg") == named(app, "master.pg") == []
+        expect([server, app], "master.pg", [])
+        # Only doctor asks such a member. Its response must not name it either.
+        for agent in (server, app):
+            before = len(copy.requests)
+            wait_for("a request", lambda: findings(agent) is not None and copy.requests[before:])
+            for _ in range(10):
+                assert named(agent, "master.pg") == []
+                time.sleep(0.1)
 
 
 def test_a_doubt_does_not_cost_a_member_with_a_typing_error_its_name():
@@ -394,11 +478,11 @@ def test_a_holder_that_stays_silent_after_a_restart_of_all_servers_is_in_doubt()
 
 
 def test_one_clusters_token_cannot_multiply_or_spoil_the_requests_to_another():
-    """billing's token registers members at the REST API of shop's replica, in several spellings and
+    """billing's token registers members at the REST API of shop's leader, in several spellings and
     with both schemes. shop is in doubt too, and still gets its responses."""
     with two_clusters() as (site, app, token):
         server = site.servers[0]
-        _, shop = pair(site, "shop", REPLICA, LEADS | {"timeline": 2})
+        _, shop = pair(site, "shop", REPLICA, LEADS | {"timeline": 2}, listed=True)
         port = shop.api.server_port
         with listener(site.address_of(12)) as clock:
             add_billing_member(server, token, "a", shop.address, port, "https")

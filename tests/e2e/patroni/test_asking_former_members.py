@@ -43,7 +43,9 @@ def test_a_copy_at_a_dead_members_address_does_not_take_the_name():
 
         before = polls(app)
         lose_servers(app)
-        wait_for("five rounds of requests", lambda: polls(app) >= before + 10)
+        # The copy is asked only while the primary's REST API is silent.
+        primary.host.filter("ip saddr %s th dport 8008 drop" % app.address)
+        wait_for("several rounds of the search", lambda: polls(app) >= before + 16, 90)
         assert named(cluster, app) == [primary.name]
         cluster.site.heal()
 

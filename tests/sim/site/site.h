@@ -65,6 +65,7 @@ struct patroni {
     bool switchover_requested; /* A switchover has been requested. */
     bool keeps_database;       /* PostgreSQL is still running when the next process starts. */
     bool registration_lost;    /* Its agent has been recreated since it registered. */
+    unsigned requests;         /* Counts the requests of agents in doubt. */
     uint64_t yields_until;
     /* When its last successful cycle began, and the result of promise_trouble at that time. */
     uint64_t cycle_at, cycle_trouble;
@@ -123,11 +124,12 @@ struct site {
         uint64_t ttl, loop_wait, retry_timeout;
     } patroni; /* the settings of Patroni */
     size_t server_count, node_count;
-    struct node nodes[HOSTS_MAX]; /* the servers, then the databases, then the applications */
+    struct node nodes[ALL_HOSTS]; /* the servers, then the databases, then the applications */
     bool combined;                /* The last three servers are the database hosts. */
     struct node *clients;         /* the first node that is not a server */
     struct node *databases, *applications;
     /* State that changes during the run. */
+    bool failsafe;         /* A primary that cannot use the servers keeps running. */
     uint64_t paused_until; /* The Patroni cluster is in maintenance mode until then. */
     /* When the last snapshot restore ended, or NEVER while one is in progress. */
     uint64_t restored_at;
@@ -157,6 +159,8 @@ bool node_runs(const struct node *node);
 bool node_responds(const struct node *node);
 /* Returns the node's bit in a set of nodes. */
 unsigned node_bit(const struct node *node);
+/* The body of an agent's process. `context` is its node. */
+void node_agent_main(void *context);
 /* Returns the set of the voters in the Raft configuration of a running server. */
 unsigned node_voters(const struct node *server);
 /* Turns the host on, and starts its agent and its Patroni unless they are already running. */
@@ -316,6 +320,9 @@ struct node *check_leader(void);
 const char *check_unsettled(void);
 /* Returns the set of the nodes in the node's last answer for the primary's name. */
 unsigned check_primaries_named(const struct node *node);
+/* Looks up the primary's name through `agent`, and returns the set in its answer. Blocks briefly.
+ */
+unsigned check_look_up_primary(const struct process *agent);
 /* Like check_primaries_named, for the replicas' name. */
 unsigned check_replicas_named(const struct node *node);
 /* Records that the servers were rebuilt without a backup, and have therefore lost all ties. */

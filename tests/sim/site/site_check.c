@@ -753,6 +753,20 @@ unsigned check_primaries_named(const struct node *node)
     return view_of(node)->responses[NAME_MASTER];
 }
 
+unsigned check_look_up_primary(const struct process *agent)
+{
+    struct process client = {.host = agent->host};
+    const int socket = net_open(&client, SOCK_DGRAM);
+    unsigned response = RESPONSE_FAILURE;
+    uint16_t id;
+
+    query(socket, NAME_MASTER, names[NAME_MASTER]);
+    thread_sleep(10 * MS);
+    (void)receive(socket, &id, &response); /* Without a response, the lookup has failed. */
+    net_close(socket);
+    return response;
+}
+
 void check_named(const struct node *node)
 {
     const enum name name = node == holder ? NAME_MASTER : NAME_REPLICA;

@@ -16,7 +16,7 @@ static struct corrections {
     const struct process *agent;
     unsigned added, omitted;
     uint64_t unfounded_since;
-} corrections[HOSTS_MAX];
+} corrections[ALL_HOSTS];
 /* The members that each host's agent may omit because another has been promoted after them. */
 static unsigned superseded[HOSTS_MAX];
 
@@ -71,6 +71,7 @@ bool doubt_corrects(const struct node *node)
 int doubt_respond(const struct node *node, struct buffer *body)
 {
     request_count++;
+    node->patroni->requests++;
     patroni_describe(node, body);
     return node->patroni->role == ROLE_PRIMARY ? 200 : 503;
 }

@@ -648,6 +648,7 @@ static struct fault server_faults[] = {
     {"damage", fault_damage, KIND_ALONE},   {"errors", fault_errors, KIND_ALONE},
     {"readers", fault_readers, KIND_ALONE}, {"doubt", fault_doubt, KIND_ALONE},
     {"change", fault_change, KIND_ALONE},   {"fleet", fault_fleet, KIND_ALONE},
+    {"crowd", fault_crowd, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last six run only if they are selected. */

@@ -67,6 +67,12 @@ void cut_from_servers(const struct node *node, enum traffic traffic);
  * for the primary. It needs `--rule on` and `--layout dedicated`. */
 void fault_doubt(void);
 
+/* --- site_crowd.c --- */
+
+/* Adds a hundred agents, and counts their requests to the replicas during an outage of the servers,
+ * a failover, and a switchover behind their backs. It needs the same options as fault_doubt. */
+void fault_crowd(void);
+
 /* --- site_change.c --- */
 
 /* Changes a host and then a program, and puts the agents into doubt meanwhile. */

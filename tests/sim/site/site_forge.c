@@ -26,7 +26,7 @@ static struct {
     uint8_t versions[GOSSIP_VERSION_BYTES];
 } truths[HOSTS_MAX];
 static enum lie lies[HOSTS_MAX];
-static const struct membership *memberships[HOSTS_MAX];
+static const struct membership *memberships[ALL_HOSTS];
 static uint32_t serial; /* the incarnation and the Lamport time of the last forged message */
 static bool relentless; /* All hosts get the same lie, faster than they can refute it. */
 static int forger_fd;

@@ -42,7 +42,7 @@ struct event {
     void *context;
 };
 
-struct host hosts[HOSTS_MAX];
+struct host hosts[ALL_HOSTS];
 uint64_t now = 1000 * SECOND;
 
 static struct event events[EVENTS_MAX]; /* a binary heap */

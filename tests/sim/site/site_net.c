@@ -171,7 +171,7 @@ void net_set_address(struct host *host, unsigned number)
 
 struct host *net_host(uint32_t ip)
 {
-    for (struct host *host = hosts; host < hosts + HOSTS_MAX; host++) {
+    for (struct host *host = hosts; host < hosts + ALL_HOSTS; host++) {
         if (NETWORK + host->address_number == ip) {
             return host;
         }
@@ -191,7 +191,7 @@ static struct host *host_at(struct host *source, const struct sockaddr_in *addre
 {
     const uint32_t ip = ntohl(address->sin_addr.s_addr);
 
-    assert(ip == INADDR_LOOPBACK || ip - NETWORK < HOSTS_MAX);
+    assert(ip == INADDR_LOOPBACK || ip - NETWORK < ALL_HOSTS);
     return ip == INADDR_LOOPBACK ? source : net_host(ip);
 }
 

@@ -40,7 +40,7 @@ void nodes_create(void)
     site.clients = &site.nodes[servers];
     site.databases = &site.nodes[first];
     site.applications = site.databases + DATABASES;
-    for (unsigned i = 0; i < HOSTS_MAX; i++) {
+    for (unsigned i = 0; i < ALL_HOSTS; i++) {
         const bool database = i >= first && i < first + DATABASES;
         const size_t before = i < servers ? 0 : database ? servers : first + DATABASES;
 
@@ -191,7 +191,7 @@ void node_run_agent(char *argument)
     (void)(config->server ? server_run(config) : client_run(config));
 }
 
-static void agent_main(void *context)
+void node_agent_main(void *context)
 {
     struct buffer argument = {0};
 
@@ -226,7 +226,7 @@ void node_start_agent(struct node *node)
         (void)snprintf(node->host->directory, sizeof(node->host->directory), "%s/%s-%u",
                        site.directory, node->first_name, node->generation);
         node->terminated = false;
-        node->agent = process_start(node->host, agent_main, node);
+        node->agent = process_start(node->host, node_agent_main, node);
         check_started(node);
         if (patroni != NULL) {
             patroni->reported = HEALTH_UNKNOWN;

@@ -26,7 +26,10 @@
 #define SECOND (1000 * MS)
 #define NEVER UINT64_MAX
 
-enum { HOSTS_MAX = 14, PORT_SERVER = 8300, PORT_GOSSIP = 8301, PORT_HTTP = 8500, PORT_DNS = 8600 };
+/* Sets of the first HOSTS_MAX hosts fit into a bit mask. The other hosts form the crowd, which only
+ * site_crowd.c starts. */
+enum { HOSTS_MAX = 14, CROWD_HOSTS = 100, ALL_HOSTS = HOSTS_MAX + CROWD_HOSTS };
+enum { PORT_SERVER = 8300, PORT_GOSSIP = 8301, PORT_HTTP = 8500, PORT_DNS = 8600 };
 
 /* The kinds of traffic that a partition can block. */
 enum traffic { TRAFFIC_SERVER = 1, TRAFFIC_GOSSIP = 2, TRAFFIC_ALL = 3 };
@@ -48,7 +51,7 @@ struct host {
     bool commits_fail;        /* The store cannot commit, although the disk reports free space. */
     /* For each other host, the kinds of traffic (an enum traffic mask) that cannot pass between it
      * and this host. */
-    unsigned blocked[HOSTS_MAX];
+    unsigned blocked[ALL_HOSTS];
     bool committed; /* A store transaction has been committed during this step. */
     uint16_t last_port;
 };
@@ -62,7 +65,7 @@ struct process {
 
 struct thread;
 
-extern struct host hosts[HOSTS_MAX];
+extern struct host hosts[ALL_HOSTS];
 extern uint64_t now;
 
 /* --- site_kernel.c --- */
@@ -109,7 +112,7 @@ void thread_sleep(uint64_t duration);
 
 /* Returns whether `traffic` can pass between two hosts now. */
 bool net_passes(const struct host *a, const struct host *b, enum traffic traffic);
-/* Gives the host and its open sockets an address. Each number below HOSTS_MAX must belong to one
+/* Gives the host and its open sockets an address. Each number below ALL_HOSTS must belong to one
  * host. */
 void net_set_address(struct host *host, unsigned number);
 /* Returns the host that has the IPv4 address `ip`, which is in host byte order, or NULL. */

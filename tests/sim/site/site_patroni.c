@@ -375,7 +375,7 @@ void patroni_main(void *context)
         if (reached) {
             patroni->cycle_at = began;
             patroni->cycle_trouble = trouble;
-        } else if (patroni->role == ROLE_PRIMARY) {
+        } else if (patroni->role == ROLE_PRIMARY && !site.failsafe) {
             promise_demoted(node, "a read or a renewal has failed");
             patroni_become(node, ROLE_REPLICA);
         }

@@ -27,7 +27,7 @@ struct dirty_file {
     struct undo *last;
 };
 
-static struct dirty_file *dirty_files[HOSTS_MAX];
+static struct dirty_file *dirty_files[ALL_HOSTS];
 
 /* Returns the link that points to the file, or the end of the host's list. */
 static struct dirty_file **power_find(const struct host *host, ino_t inode)
@@ -91,7 +91,7 @@ void power_synced(int fd)
         return;
     }
     /* A data directory can move, so another host may have written to the file. */
-    for (size_t i = 0; i < HOSTS_MAX; i++) {
+    for (size_t i = 0; i < ALL_HOSTS; i++) {
         struct dirty_file **link = power_find(&hosts[i], status.st_ino);
 
         if (*link != NULL) {

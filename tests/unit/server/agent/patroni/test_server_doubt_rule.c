@@ -147,10 +147,11 @@ struct step {
     const char *story; /* Begins a story, in which the agent remembers nothing. */
     bool in_contact;
     /* "h2": holds the lock, with timeline 2 in its key. "u2": the same, and its agent is silent.
-     * "m": has a member key. "-": has none. */
+     * "m": has a member key. "-": has none. "l": has one, and is listed as the primary. "L": is
+     * listed without one. "o": has one, and a member without an instance holds the lock. */
     const char *keys;
     /* "p2": the primary on timeline 2, with status 200. "z2": the same in a pause. "n2": the same
-     * with status 503. "r2": a replica. "-": no response. */
+     * with status 503. "r2": a replica. "-": no response. "s": none for DOUBT_SILENCE_MS. */
     const char *responses;
     const char *expected; /* One character each. '+': named. 'x': omitted. '.': unchanged. */
 };
@@ -183,10 +184,14 @@ static void step_apply(struct step step, struct doubt_instance *instances)
         const char response = take_word(&step.responses, &report->timeline);
 
         instance->facts |= locked ? TIE_LOCKED : 0;
-        instance->facts |= key != '-' ? TIE_LIVE : 0;
+        instance->facts |= key != '-' && key != 'L' ? TIE_LIVE : 0;
+        instance->facts |= key == 'o' ? TIE_OTHER_HOLDER : 0;
         instance->facts |= key == 'h' || key == 'u' ? TIE_HOLDER : 0;
         instance->facts |= key == 'u' ? TIE_UNHEARD : 0;
-        if (response != '-') {
+        instance->listed = key == 'h' || key == 'l' || key == 'L';
+        instance->silent = response == 's';
+        instance->responded = response != '-' && response != 's';
+        if (instance->responded) {
             report->role = response == 'r' ? PATRONI_ROLE_REPLICA : PATRONI_ROLE_PRIMARY;
             report->running = true;
             report->has_lock = response == 'p' || response == 'z';
@@ -239,6 +244,7 @@ static const struct step stories[] = {
 
     {"a promotion by hand does not omit the holder", false, "h1 m m", "z1 n2 -", "..."},
     {"neither does a replica that has diverged", false, "h1 m m", "p1 r2 -", ".x."},
+    {"the holder has no instance", true, "o o -", "- p2 -", "..."},
     {"the servers report no timeline", false, "h m m", "p3 r3 -", "+xx"},
 };
 
@@ -271,6 +277,87 @@ static void an_agent_in_doubt_does_not_forget_what_it_knew(void **state)
                      step->keys, step->responses, actual, step->expected);
         }
     }
+}
+
+/* Here, the expected characters are 'w': watched, 's': searched, and '.': left alone. */
+static const struct step searches[] = {
+    {"no doubt", true, "h1 m m", "- - -", "..."},
+
+    {"an ordinary failover", true, "u1 m m", "- - -", "w.."},
+    {NULL, true, "u1 m m", "s - -", "w.."},
+    {NULL, true, "- m m", "s - -", "w.."},
+    {NULL, true, "m m m", "r1 - -", "w.."},
+    {NULL, true, "m h2 m", "- - -", "..."},
+
+    {"a former primary is listed again", true, "m u2 m", "- - -", ".w."},
+    {NULL, true, "l - m", "- s -", "ww."},
+
+    {"the primary survives an outage", false, "h1 m m", "- - -", "w.."},
+    {NULL, false, "h1 m m", "p1 - -", "w.."},
+    {NULL, false, "h1 m m", "z1 - -", "w.."},
+    {NULL, false, "h1 m m", "- - -", "w.."},
+    {NULL, false, "h1 m m", "s - -", "wss"},
+    {NULL, false, "h1 m m", "p1 r2 r1", "w.."},
+
+    {"the holder's loop has stopped", false, "h1 m m", "n1 - -", "wss"},
+
+    {"a denial outlasts its response", false, "h1 m m", "r1 - -", "wss"},
+    {NULL, false, "h1 m m", "- r1 r1", "wss"},
+
+    {"the holder changes twice", false, "h1 m m", "r1 p2 r1", "ww."},
+    {NULL, false, "h1 m m", "r2 - -", "ww."},
+    {NULL, false, "h1 m m", "r2 r2 -", "wss"},
+    {NULL, false, "h1 m m", "r2 r2 p3", "w.w"},
+    {NULL, false, "h1 m m", "r3 - s", "wsw"},
+
+    {"a superseded holder is not believed", false, "h1 m m", "s p2 -", "ww."},
+    {NULL, false, "h1 m m", "p1 s -", "wws"},
+
+    {"rivals are both watched", false, "h1 m m", "r1 p2 n2", "www"},
+    {"a paused successor ends the search", false, "h1 m m", "r1 z2 r1", "ww."},
+    {"a copy does not", false, "h1 m -", "s r1 p2", "wsw"},
+
+    {"contact returns while the lock is free", false, "h1 m m", "s p2 -", "ww."},
+    {NULL, true, "- - m", "s p2 -", "ww."},
+
+    {"no holder is known, but a primary is listed", false, "L m m", "p1 - -", "w.."},
+    {NULL, false, "L m m", "r1 - -", "wss"},
+    {"neither is known", false, "m m m", "- - -", "..."},
+};
+
+static void replicas_are_asked_only_if_nobody_else_can_tell(void **state)
+{
+    static const char signs[] = {
+        [DOUBT_LEFT_ALONE] = '.', [DOUBT_SEARCHED] = 's', [DOUBT_WATCHED] = 'w'};
+    struct doubt_instance instances[STORY_MEMBERS] = {{0}};
+    struct doubt_cluster cluster = {.instances = instances, .count = STORY_MEMBERS};
+    enum doubt_asking askings[STORY_MEMBERS];
+    const char *story = "";
+
+    (void)state;
+    for (const struct step *step = searches; step < searches + ARRAY_COUNT(searches); step++) {
+        char actual[STORY_MEMBERS + 1] = "";
+
+        if (step->story != NULL) {
+            story = step->story;
+            memset(instances, 0, sizeof(instances));
+        }
+        cluster.in_contact = step->in_contact;
+        step_apply(*step, instances);
+        doubt_remember(&cluster);
+        doubt_choose_asked(&cluster, askings);
+        for (size_t i = 0; i < STORY_MEMBERS; i++) {
+            actual[i] = signs[askings[i]];
+        }
+        if (strcmp(actual, step->expected) != 0) {
+            fail_msg("%s: keys \"%s\" and responses \"%s\" give %s instead of %s", story,
+                     step->keys, step->responses, actual, step->expected);
+        }
+    }
+    /* In the last story, the agent knows no leader whose silence it could measure. */
+    cluster.long_out_of_contact = true;
+    doubt_choose_asked(&cluster, askings);
+    assert_int_equal(askings[0], DOUBT_SEARCHED);
 }
 
 static void only_a_change_of_role_outdates_a_response(void **state)
@@ -371,6 +458,7 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(every_combination_follows_the_rule),
         cmocka_unit_test(an_agent_in_doubt_does_not_forget_what_it_knew),
+        cmocka_unit_test(replicas_are_asked_only_if_nobody_else_can_tell),
         cmocka_unit_test(only_a_change_of_role_outdates_a_response),
         cmocka_unit_test(a_member_gets_at_most_twenty_requests_a_second),
         cmocka_unit_test(a_response_must_be_that_of_the_member),

@@ -91,12 +91,26 @@ def may_fail_its_check(history, host, time):
     )
 
 
+def publication_time(history, term):
+    """Returns the seconds from a promotion until the name must exist. A recreated agent lacks the
+    member's registration, so it cannot notice the promotion before Patroni's next cycle. Patroni
+    registers again at that promotion, and at a repair."""
+    events = events_on(history, term.value)
+    registrations = [event["end"] for event in events if event["kind"] == "repair"]
+    registrations += [one.start for one in primaries(history) if one.value == term.value]
+    registered = max((time for time in registrations if time < term.start), default=0)
+    if any(one["kind"] == "recreate" and registered <= one["start"] < term.start for one in events):
+        return PUBLICATION + timers(history).loop_wait
+    return PUBLICATION
+
+
 def times_without_name(history, contact, term, resolver, host):
     """A working primary must be named if its own host and the resolver's are in contact. A latent
     fault, such as a frozen disk, may delay the return of a name, but must not remove it."""
     ends, excused = (host, term.value), term.start > PUBLICATION
+    due = term.start + publication_time(history, term)
     for time, responses in history["names"]:
-        if not term.start + PUBLICATION <= time < term.end - 1:
+        if not due <= time < term.end - 1:
             continue
         if responses.get(resolver):
             excused = False

@@ -197,6 +197,21 @@ def test_a_missing_name_fails(resolver, responds):
     assert_passes(record)
 
 
+def test_a_standby_whose_agent_was_recreated_may_be_named_one_cycle_late():
+    def complaints(seconds, *events):
+        record = failover(*events, loop_wait=3)
+        for time, responses in record["names"]:
+            if MOVE <= time < MOVE + seconds:
+                responses["app"] = []
+        return list(names.check_missing_name(record))
+
+    recreate = event("recreate", "pg2", 10, 12, program="agent")
+    assert not complaints(5, recreate)
+    assert complaints(5.5, recreate)
+    assert complaints(3, recreate | {"hosts": ["pg3"]})
+    assert complaints(3, recreate, event("repair", "pg2", 20, 20))
+
+
 def stay_writable(record, seconds):
     record["roles"][1][0] = MOVE + seconds
     return record

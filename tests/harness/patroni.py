@@ -60,6 +60,7 @@ class Member:
         agent.site.cleanup.callback(self._remove_shared_memory)
         self.extra: Config = {}  # overrides sections of the configuration; None removes one
         self.tags: Config = {}
+        self.api_listens_everywhere = False  # This needs a host with its own network namespace.
         self.connect_options: Config = {}  # overrides arguments of database.connect()
         self.consul_settings: Config = {
             "host": "%s:%d" % agent.endpoint(),
@@ -98,12 +99,13 @@ class Member:
 
     def config(self) -> Config:
         rest_api, listen = self.address + ":8008", "%s:%d" % (self.address, self.port)
+        api_listen = "0.0.0.0:8008" if self.api_listens_everywhere else rest_api
         config = {
             "scope": self.scope,
             "name": self.name,
             "tags": self.tags,
             "consul": self.consul_settings,
-            "restapi": {"listen": rest_api, "connect_address": rest_api},
+            "restapi": {"listen": api_listen, "connect_address": rest_api},
             "bootstrap": {
                 "dcs": self.dcs_settings,
                 "initdb": [{"encoding": "UTF8"}, "data-checksums", "no-sync"],

@@ -88,12 +88,16 @@ def database_pids(host: Host, postgres: bool) -> set[int]:
 
 
 def declare_service(member: Member) -> None:
+    """If the REST API listens on all addresses, the check has the form that GitLab's files have."""
+    url = "http://%s:8008/primary" % member.address
+    if member.api_listens_everywhere:
+        url = "http://0.0.0.0:8008/master"
     member.agent.extra["service"] = {
         "name": "patroni",
         "port": 5432,
         "tags": ["master"],
         "meta": {"patroni-leader-key": "service/db/leader", "patroni-member": member.name},
-        "check": {"http": "http://%s:8008/primary" % member.address, "interval": "5s"},
+        "check": {"http": url, "interval": "5s"},
     }
 
 

@@ -65,6 +65,8 @@ STATE_MACHINE_MODULES = {
     "server/state/" + name for name in ("patroni", "tables", "primary", "commands")
 }
 PURE_BASE_HEADERS = {"server/base/" + name for name in ("duration.h", "json.h", "rune.h")}
+# These headers encode or propose commands for the Raft log.
+WRITING_HEADERS = {"server/state/commands/command.h", "server/cluster/patroni/patroni_proposer.h"}
 TOP_LEVEL = {
     "server",
     "raft",
@@ -108,6 +110,8 @@ def include_violation(path, header, quoted):
         and header not in PURE_BASE_HEADERS
     ):
         return "the state machine must not include %s" % header
+    elif path.startswith("server/diagnostics/") and header in WRITING_HEADERS:
+        return "diagnostics only observe, so they must not include %s" % header
     elif not is_public(header):
         return "%s is private to %s" % (header, target)
     return None

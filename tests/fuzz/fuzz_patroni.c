@@ -6,7 +6,7 @@
 
 #include "server/agent/primary/declare_rule.h"
 #include "server/base/json.h"
-#include "server/diagnostics/patroni/patroni_lag.h"
+#include "server/cluster/patroni/patroni_lag.h"
 #include "server/diagnostics/patroni/patroni_predict.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/commands/command.h"
@@ -80,11 +80,10 @@ static void fuzz_write(struct store_txn *txn, struct slice input)
 }
 
 /* Uses the input as the stored list of lagging replicas too, if it is one. */
-static void fuzz_lag(struct slice input, const struct predict_facts *facts,
-                     const struct prediction *prediction)
+static void fuzz_lag(struct slice input, const struct patroni_facts *facts)
 {
-    struct patroni_lag_input lag = {
-        .facts = facts, .prediction = prediction, .holder = facts->holder, .list = SLICE_EMPTY};
+    struct patroni_lag_history history = {0};
+    struct patroni_lag_input lag = {.facts = facts, .history = &history, .list = SLICE_EMPTY};
     struct buffer list = {0};
     uint64_t expires_ms = 0;
 
@@ -104,7 +103,7 @@ static void fuzz_predict(struct slice input)
     const struct slice body = patroni_check_body(input);
     const struct kv_entry entry = {.value = input};
     struct patroni_history history = {0};
-    const struct predict_facts facts = {
+    const struct patroni_facts facts = {
         .config = input,
         .sync = input,
         .status = input,
@@ -136,7 +135,7 @@ static void fuzz_predict(struct slice input)
     patroni_history_add_member(&history, SLICE_LITERAL("b"), &entry, 1);
     patroni_predict(&facts, &prediction);
     assert(prediction.expires_ms == 0 || prediction.expires_ms > facts.now_ms);
-    fuzz_lag(input, &facts, &prediction);
+    fuzz_lag(input, &facts);
 }
 
 /* Uses the input as a check's URL, as its response and as a server's list of members. */

@@ -304,7 +304,7 @@ static bool patroni_parse(const struct http_request *request, struct patroni_sca
     const bool valid = limit.size == 0 || (decimal_parse(limit, UINT32_MAX, &count) && count > 0);
 
     *scan = (struct patroni_scan){
-        .index = v1_of(request)->patroni,
+        .cache = v1_of(request)->patroni,
         .view = {.caller = &request->caller, .key_access = listing_access(request)},
         .after = http_param_value(request, "after"),
         .limit = (size_t)count,
@@ -321,7 +321,7 @@ static int patroni_chunk(struct http_request *request, struct store_txn *txn,
     int rc = STORE_OK;
 
     if (!chunk->indexed) {
-        rc = patroni_index_version(v1->patroni, &chunk->index);
+        rc = patroni_cache_version(v1->patroni, &chunk->index);
     }
     if (rc != STORE_OK || listing_is_waited_for(request, txn, chunk, NULL, &rc)) {
         return rc;

@@ -424,7 +424,7 @@ static int status_chunk(struct http_request *request, struct store_txn *txn,
         *report =
             (struct report){.request = request, .problems = json_array(), .hosts = json_object()};
         report->scan = (struct patroni_scan){
-            .index = v1->patroni,
+            .cache = v1->patroni,
             .view = {.caller = &request->caller,
                      .key_access = request->caller.key_list ? ACCESS_LIST : ACCESS_READ},
             .limit = STATUS_CLUSTERS_MAX,

@@ -33,7 +33,7 @@ struct listing;
 struct membership;
 struct metrics_stream;
 struct monitor;
-struct patroni_index;
+struct patroni_cache;
 struct snapshot_request;
 struct subscriptions;
 struct trust;
@@ -68,7 +68,7 @@ struct v1 {
     /* keyring requests that wait for the gossip members' responses */
     LIST_HEAD(, keyring_request) keyring_requests;
     struct acl_lookups *acl_lookups;     /* NULL on a client agent */
-    struct patroni_index *patroni;       /* NULL on a client agent */
+    struct patroni_cache *patroni;       /* NULL on a client agent */
     struct history *history;             /* NULL on a client agent */
     struct subscriptions *subscriptions; /* those of DNS mirrors; NULL on a client agent */
     struct restore_history restores;

@@ -399,8 +399,12 @@ static int server_start(void *context, struct errmsg *err)
         consensus_start(server->consensus, daemon->membership, err) != 0) {
         return -1;
     }
-    daemon->v1.patroni = patroni_index_new(server->store, server->watches, &daemon->config->dns,
-                                           PATRONI_CLUSTERS_MAX);
+    server->patroni = (struct patroni_proposer){
+        .index = patroni_index_new(server->store, server->watches, PATRONI_CLUSTERS_MAX),
+        .consensus = server->consensus};
+    if (server->patroni.index != NULL) {
+        daemon->v1.patroni = patroni_cache_new(server->patroni.index, &daemon->config->dns);
+    }
     if (daemon->v1.patroni == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }
@@ -497,8 +501,10 @@ static void server_stop(void *context)
     router_free(server->router);
     server->router = daemon->v1.router = NULL;
     coordinate_batch_free(daemon->v1.coordinates);
-    patroni_index_free(daemon->v1.patroni);
+    patroni_cache_free(daemon->v1.patroni);
     daemon->v1.patroni = NULL;
+    patroni_index_free(server->patroni.index);
+    server->patroni.index = NULL;
     if (server->consensus != NULL) {
         consensus_free(server->consensus);
         server->consensus = NULL;
@@ -599,6 +605,7 @@ static void server_tick(void *context, uint64_t elapsed_ms)
     wan_routes_tick(&server->wan_routes, elapsed_ms);
     server_migration_tick(&server->migration);
     server_report_tick(&server->report, elapsed_ms);
+    patroni_proposer_tick(&server->patroni, elapsed_ms);
     consensus_freshness(server->consensus, &freshness);
     server->rpc.was_led |= freshness.known_leader;
 }

@@ -13,6 +13,7 @@
 #include "server/base/version.h"
 #include "server/cluster/backup/backup.h"
 #include "server/cluster/forward/router.h"
+#include "server/cluster/patroni/patroni_proposer.h"
 #include "server/cluster/reconcile/reconcile.h"
 #include "server/consensus/consensus.h"
 #include "server/daemon/daemon.h"
@@ -51,6 +52,7 @@ struct server {
     struct server_catalog catalog;
     struct server_ties ties;
     struct client_ties relayed_ties; /* replaces `ties` while this server relays */
+    struct patroni_proposer patroni; /* The server owns its index. */
     struct server_report report;
     bool leads; /* this server was the leader after the last leadership change */
     struct rpc_port rpc;

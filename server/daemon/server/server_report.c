@@ -12,7 +12,6 @@
 #include "server/base/log.h"
 #include "server/base/wall.h"
 #include "server/daemon/server/server_periods.h"
-#include "server/daemon/server/server_readers.h"
 #include "session/session.h"
 
 enum {
@@ -181,17 +180,17 @@ static void server_scan_patroni(struct server_report *report, uint64_t elapsed_m
     int rc = consensus_leads_with_state(report->consensus) ? STORE_OK : STORE_ENOTFOUND;
 
     report->scan_age_ms += elapsed_ms;
-    if (rc == STORE_OK && scan->index == NULL) {
+    if (rc == STORE_OK && scan->cache == NULL) {
         if (report->scan_age_ms < SERVER_PATRONI_SCAN_MS) {
             return;
         }
-        rc = patroni_index_version(report->patroni, &version);
+        rc = patroni_cache_version(report->patroni, &version);
         version += report->history.version;
         if (rc == STORE_OK && version == report->scan_version) {
             return;
         }
         report->scan_version = version;
-        *scan = (struct patroni_scan){.index = report->patroni,
+        *scan = (struct patroni_scan){.cache = report->patroni,
                                       .selects = server_see_cluster,
                                       .context = report,
                                       .view = {.caller = &anyone, .key_access = ACCESS_READ}};
@@ -218,7 +217,7 @@ static bool server_session_remaining(void *context, const struct uuid *session,
 
 void server_report_start(struct server_report *report)
 {
-    patroni_index_set_timers(report->patroni,
+    patroni_cache_set_timers(report->patroni,
                              (struct patroni_timers){server_session_remaining, report->consensus});
 }
 
@@ -243,16 +242,9 @@ void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
                                       server_certificate_is_invalid(report->certificates));
     history_update(&report->history, report->store); /* The scan relies on it. */
     server_scan_patroni(report, elapsed_ms);
+    (void)patroni_cache_follow_reload(report->patroni); /* The next scan reports an error. */
     consensus_freshness(report->consensus, &freshness);
-    const uint64_t lag_ms = consensus_lag_ms(report->consensus);
-
-    /* The lag is unknown until the store has been current once, and while it cannot be written. */
-    patroni_index_set_age(report->patroni,
-                          lag_ms != UINT64_MAX ? lag_ms : freshness.last_contact_ms);
-    server_readers_watch(report, elapsed_ms, freshness.known_leader);
     if (freshness.known_leader) {
-        patroni_index_tick(report->patroni, elapsed_ms);
-        server_readers_propose(report, elapsed_ms);
         report->leaderless_ms = report->leaderless_log_ms = 0;
         return;
     }

@@ -15,7 +15,7 @@ enum { SERIES_STATUS, SERIES_PREDICTION, SERIES_TIME, SERIES_OUTAGE, SERIES_OMIT
 /* Set the first seven members, which are borrowed, and zero the rest. */
 struct server_report {
     const struct config *config;
-    struct patroni_index *patroni;
+    struct patroni_cache *patroni;
     struct store *store;
     struct consensus *consensus;
     const struct membership *membership;
@@ -26,20 +26,16 @@ struct server_report {
     /* Controls how often the lack of a leader is logged. The next log line is due when
      * leaderless_ms exceeds this value by SERVER_LEADERLESS_LOG_FIRST_MS. */
     uint64_t leaderless_log_ms;
-    /* counts the Patroni clusters for the patroni.* metrics; its index is NULL between scans */
+    /* counts the Patroni clusters for the patroni.* metrics; its cache is NULL between scans */
     struct patroni_scan scan;
     struct buffer series[SERIES_COUNT]; /* what that scan has found, for metrics_set_series */
     uint64_t scan_version; /* the sum of the versions of `patroni` and `history` at the last scan's
                               start, or 0 */
     uint64_t scan_age_ms;  /* time since the last such scan ended */
-    struct {
-        uint64_t term;    /* the Raft term at the last tick */
-        uint64_t idle_ms; /* time since the last proposals */
-        size_t proposals; /* those that have not ended */
-    } readers;
 };
 
-/* Connects the index of Patroni clusters to the sessions' timers. Call it before the first tick. */
+/* Connects the status of Patroni clusters to the sessions' timers. Call it before the first tick.
+ */
 void server_report_start(struct server_report *report);
 /* Updates the patroni.* gauges, and reports the lack of a leader. Call it at least once a second.
  */

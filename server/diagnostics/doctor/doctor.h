@@ -36,7 +36,7 @@ enum doctor_message {
 struct doctor;
 struct config;
 struct membership;
-struct patroni_index;
+struct patroni_cache;
 struct consensus;
 struct consensus_vitals;
 struct router;
@@ -48,7 +48,7 @@ struct doctor_options {
     struct consensus *consensus;
     struct membership *membership;
     struct router *router;
-    struct patroni_index *patroni;
+    struct patroni_cache *patroni;
 };
 
 /* A request for a run. The caller embeds it in its own state. */

@@ -397,7 +397,7 @@ static int clusters_refill(struct doctor_round *round)
     static const struct caller anyone = {.unrestricted = true};
     struct buffer unused = {0};
 
-    round->scan.index = round->options->patroni;
+    round->scan.cache = round->options->patroni;
     round->scan.view.caller = &anyone;
     round->scan.view.key_access = ACCESS_READ;
     round->scan.matches = cluster_queue;

@@ -14,8 +14,6 @@
 #include "server/state/tables/acl.h"
 #include "session/session.h"
 
-/* Parsing takes most of the time, so a value counts as one record for this many bytes. */
-enum { PARSED_BYTES_PER_RECORD = 64 };
 /* Neither the wall clock nor a session's change of token notifies the index. A cluster with a token
  * that expires is therefore evaluated this often. */
 enum { TOKEN_CHECK_MS = 60000 };
@@ -31,12 +29,7 @@ static struct slice cluster_admit(struct patroni_cluster *cluster, struct slice 
         cluster->facts.hidden = true;
         return SLICE_EMPTY;
     }
-    if (value.size > PATRONI_VALUE_BYTES_MAX) {
-        cluster->facts.too_large = true;
-        return SLICE_EMPTY;
-    }
-    cluster->health->records += value.size / PARSED_BYTES_PER_RECORD;
-    return value;
+    return patroni_facts_admit(&cluster->facts, value, &cluster->health->records);
 }
 
 /* Gets the value of one of the cluster's keys, which is empty if the key is missing. */
@@ -109,53 +102,18 @@ static void cluster_put_former(const struct patroni_cluster *cluster, const stru
     buffer_append_char(out, '}');
 }
 
-/* Returns true if the claim describes the holder's own PostgreSQL. After a rename, the old name
- * keeps the lock until its session expires. */
-static bool cluster_holder_runs_at(const struct patroni_cluster *cluster, const struct claim *claim)
+static void cluster_report_former(void *context, const struct claim *claim)
 {
-    struct patroni_member holder;
+    struct patroni_cluster *cluster = context;
 
-    return claim->address.size > 0 &&
-           patroni_member_get(cluster->txn, cluster->prefix, cluster->holder, &holder) ==
-               STORE_OK &&
-           slice_equal_nocase(holder.node, claim->node) &&
-           slice_equal(patroni_member_address(holder.value), claim->address) &&
-           patroni_member_runs(holder.value);
-}
-
-/* Reports the members other than the holder that have a claim in this state. */
-static int cluster_check_claims(struct patroni_cluster *cluster, enum claim_state state)
-{
-    struct primary_scan scan;
-    struct claim claim;
-    int rc = claim_scan_begin(&scan, cluster->txn, state, cluster->prefix);
-
-    if (rc != STORE_OK) {
-        return rc;
+    cluster->health->records++;
+    if (!cluster->health->has[PATRONI_FORMER_PRIMARY]) {
+        patroni_flag(cluster, PATRONI_FORMER_PRIMARY,
+                     patroni_key(&cluster->former, claim->member, SLICE_EMPTY, SLICE_EMPTY));
     }
-    while ((rc = claim_scan_next(&scan, &claim)) == STORE_OK) {
-        cluster->health->records++;
-        if (slice_equal(claim.member, cluster->holder) || cluster_holder_runs_at(cluster, &claim)) {
-            continue;
-        }
-        if (!cluster->health->has[PATRONI_FORMER_PRIMARY]) {
-            patroni_flag(cluster, PATRONI_FORMER_PRIMARY,
-                         patroni_key(&cluster->former, claim.member, SLICE_EMPTY, SLICE_EMPTY));
-        }
-        if (cluster->out != NULL) {
-            cluster_put_former(cluster, &claim);
-        }
+    if (cluster->out != NULL) {
+        cluster_put_former(cluster, claim);
     }
-    primary_scan_end(&scan);
-    return store_ignore_missing(rc);
-}
-
-static int cluster_check_formers(struct patroni_cluster *cluster)
-{
-    const int rc = cluster_check_claims(cluster, CLAIM_FORMER);
-
-    /* While the lock is free, a member that says that it is the primary is the only one. */
-    return rc != STORE_OK || !cluster->held ? rc : cluster_check_claims(cluster, CLAIM_ACTIVE);
 }
 
 /* --- members --- */
@@ -163,7 +121,7 @@ static int cluster_check_formers(struct patroni_cluster *cluster)
 /* Reads the keys that describe the whole cluster. */
 static int cluster_read_config(struct patroni_cluster *cluster)
 {
-    struct predict_facts *facts = &cluster->facts;
+    struct patroni_facts *facts = &cluster->facts;
     struct claim record;
     int rc = claim_cluster_get(cluster->txn, cluster->prefix, &record);
 
@@ -185,26 +143,6 @@ static int cluster_read_config(struct patroni_cluster *cluster)
     json_member_bool(cluster->out, "SynchronousMode",
                      patroni_sync_mode(facts->config) != PATRONI_SYNC_OFF);
     return patroni_put_early(cluster);
-}
-
-struct predict_report *patroni_report_of(struct patroni_cluster *cluster, struct slice name)
-{
-    struct predict_facts *facts = &cluster->facts;
-
-    for (size_t i = 0; i < facts->count; i++) {
-        if (slice_equal(facts->reports[i].name, name)) {
-            return &facts->reports[i];
-        }
-    }
-    if (facts->count == PREDICT_MEMBERS_MAX ||
-        name.size > sizeof(cluster->names) - cluster->names_size) {
-        facts->too_large = true;
-        return NULL;
-    }
-    memcpy(cluster->names + cluster->names_size, name.data, name.size);
-    facts->reports[facts->count].name = slice_from(cluster->names + cluster->names_size, name.size);
-    cluster->names_size += name.size;
-    return &facts->reports[facts->count++];
 }
 
 /* Appends the member's tags. Each value is given as JSON text, because Patroni treats the string
@@ -286,7 +224,7 @@ static bool cluster_token_expires(const struct patroni_cluster *cluster,
 /* Adds what is known about the last renewal of `session` to its member's report. Even without its
  * timer, a session that exists has been renewed within its lifetime, which is twice its TTL. */
 static void cluster_read_renewal(const struct patroni_cluster *cluster,
-                                 const struct session *session, struct predict_report *report)
+                                 const struct session *session, struct patroni_member_facts *report)
 {
     const struct patroni_view *view = cluster->view;
     uint64_t age_ms = 2 * session->ttl_ms, remaining_ms;
@@ -323,7 +261,7 @@ static bool host_is_loopback(struct slice host)
 
 /* A site that runs on one machine has loopback addresses throughout, and they work. */
 static bool cluster_api_is_on_loopback(const struct patroni_cluster *cluster,
-                                       const struct predict_report *report)
+                                       const struct patroni_member_facts *report)
 {
     const struct slice url = patroni_json_text(patroni_json_find(report->value, "api_url"));
     struct catalog_node node;
@@ -335,17 +273,11 @@ static bool cluster_api_is_on_loopback(const struct patroni_cluster *cluster,
            !host_is_loopback(node.address);
 }
 
-/* A member key that a session holds. */
-struct member_key {
-    struct slice name;
-    struct kv_entry entry;
-    struct session session;
-};
-
-static void cluster_read_member(struct patroni_cluster *cluster, const struct member_key *key)
+static void cluster_read_member(void *context, const struct patroni_member_key *key)
 {
+    struct patroni_cluster *cluster = context;
     const struct slice value = cluster_admit(cluster, key->entry.key, key->entry.value);
-    struct predict_report *report = patroni_report_of(cluster, key->name);
+    struct patroni_member_facts *report = patroni_facts_member(&cluster->facts, key->name);
 
     cluster->members++;
     cluster->empty_members += patroni_json_is(patroni_json_find(value, "role"), "uninitialized");
@@ -364,11 +296,12 @@ static void cluster_read_member(struct patroni_cluster *cluster, const struct me
 }
 
 /* Call it after the checks have been read, because they may have the position of the replay. */
-static void cluster_put_member(struct patroni_cluster *cluster, const struct member_key *key)
+static void cluster_put_member(void *context, const struct patroni_member_key *key)
 {
-    const struct predict_facts *facts = &cluster->facts;
-    const struct predict_report *member = patroni_report_of(cluster, key->name);
-    struct predict_report unexamined = {.name = key->name, .node = key->session.node};
+    struct patroni_cluster *cluster = context;
+    const struct patroni_facts *facts = &cluster->facts;
+    const struct patroni_member_facts *member = patroni_facts_member(&cluster->facts, key->name);
+    struct patroni_member_facts unexamined = {.name = key->name, .node = key->session.node};
     struct buffer *out = cluster->out;
 
     if (member == NULL) {
@@ -388,7 +321,7 @@ static void cluster_put_member(struct patroni_cluster *cluster, const struct mem
         json_member_format(out, "LostInstance", "%.*s/%.*s", (int)cluster->scope.size,
                            cluster->scope.data, (int)member->name.size, member->name.data);
     }
-    if (!slice_equal(member->name, cluster->holder) && facts->count < PREDICT_MEMBERS_MAX) {
+    if (!slice_equal(member->name, cluster->holder) && facts->count < PATRONI_MEMBERS_MAX) {
         const uint64_t own = patroni_json_number(patroni_json_get(member->value, "xlog_location"));
         const uint64_t leader = patroni_json_number(patroni_json_get(facts->status, "optime"));
         const struct slice names = patroni_json_get(facts->sync, "sync_standby");
@@ -415,29 +348,10 @@ static void cluster_put_member(struct patroni_cluster *cluster, const struct mem
 }
 
 static int cluster_visit_members(struct patroni_cluster *cluster,
-                                 void (*visit)(struct patroni_cluster *, const struct member_key *))
+                                 void (*visit)(void *, const struct patroni_member_key *))
 {
-    struct patroni_key bytes;
-    struct kv_scan scan;
-    struct member_key key;
-    const struct slice prefix = patroni_key(&bytes, cluster->prefix, PATRONI_MEMBERS, SLICE_EMPTY);
-    int rc = prefix.size > 0 ? kv_scan_begin(&scan, cluster->txn, prefix) : STORE_ENOTFOUND;
-
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
-    }
-    for (int i = 0; i < PATRONI_RECORDS_MAX && rc == STORE_OK &&
-                    (rc = kv_scan_next(&scan, &key.entry)) == STORE_OK;
-         i++) {
-        cluster->health->records++;
-        key.name = key.entry.key;
-        if (!uuid_is_zero(&key.entry.session) && slice_take_prefix(&key.name, prefix) &&
-            (rc = session_get(cluster->txn, &key.entry.session, &key.session)) == STORE_OK) {
-            visit(cluster, &key);
-        }
-    }
-    kv_scan_end(&scan);
-    return store_ignore_missing(rc);
+    return patroni_members_visit(cluster->txn, cluster->prefix, visit, cluster,
+                                 &cluster->health->records);
 }
 
 /* --- the whole cluster --- */
@@ -501,7 +415,9 @@ int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
     if (out != NULL) {
         json_member_open(out, "FormerPrimaries", '[');
     }
-    rc = rc != STORE_OK || !has_keys ? rc : cluster_check_formers(&cluster);
+    if (rc == STORE_OK && has_keys) {
+        rc = patroni_search_formers(txn, leader_key, cluster_report_former, &cluster);
+    }
     rc = rc != STORE_OK || !has_keys ? rc : cluster_visit_members(&cluster, cluster_read_member);
     rc = rc != STORE_OK ? rc : cluster_read_initialize(&cluster);
     cluster_next_array(&cluster, "Instances");

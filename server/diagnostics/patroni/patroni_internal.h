@@ -2,15 +2,12 @@
 #define SERVER_DIAGNOSTICS_PATRONI_PATRONI_INTERNAL_H
 
 /* The evaluation of one Patroni cluster. patroni_cluster.c reads what Patroni reports,
- * patroni_name.c finds out what DNS returns, patroni_severity.c rates the problems, and
- * patroni_text.c describes them. */
+ * patroni_name.c finds out what DNS returns, patroni_severity.c rates the problems,
+ * patroni_text.c describes them, and patroni_cache.c keeps the result. */
 
 #include "server/diagnostics/patroni/patroni_predict.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/patroni/patroni_read.h"
-
-/* At most this many members of a cluster, and instances of a service, are examined. */
-enum { PATRONI_RECORDS_MAX = 2048 };
 
 /* Why the rule for the primary's name does not protect a cluster. */
 enum patroni_reason {
@@ -55,16 +52,39 @@ struct patroni_cluster {
     /* For each problem, the member, instance or cluster that its description names. */
     struct slice subject[PATRONI_PROBLEMS];
     struct patroni_key former; /* The storage of subject[PATRONI_FORMER_PRIMARY]. */
-    struct predict_facts facts;
-    char names[PREDICT_MEMBERS_MAX * 64]; /* the storage of the members' names in `facts` */
-    size_t names_size;
-    struct patroni_registration registrations[PREDICT_MEMBERS_MAX]; /* in the order of `facts` */
+    struct patroni_facts facts;
+    struct patroni_registration registrations[PATRONI_MEMBERS_MAX]; /* in the order of `facts` */
     bool registers;       /* A running Patroni has registered an instance. */
     char lost_names[256]; /* the storage of facts.lost */
     struct prediction prediction;
     bool has_readers;     /* It has an instance that the rule for readers concerns. */
     char omissions[1024]; /* the storage of the subject of PREDICT_REPLICA_OMITTED */
 };
+
+struct patroni_cache {
+    struct patroni_index *index;
+    const struct dns_config *dns_config;
+    struct dns_peek *dns; /* It has the settings with which the clusters were evaluated. */
+    struct patroni_timers timers;
+};
+
+/* The status of a cluster for a caller who may read everything. It is also that of any caller who
+ * has all of `permissions`. */
+struct patroni_result {
+    struct patroni_health health;
+    bool rendered;            /* The evaluation included the JSON. */
+    bool has_permissions;     /* They were small enough to keep. */
+    struct slice permissions; /* as in struct patroni_inputs */
+    struct slice json;        /* Empty if it was not requested, or is too large to keep. */
+    char bytes[];             /* the storage of both slices */
+};
+
+/* Sets the fields of `*view` that depend neither on the caller nor on the cluster. */
+void patroni_cache_complete_view(const struct patroni_cache *cache, struct patroni_view *view);
+/* Like patroni_index_refresh, but also makes entry->result a current struct patroni_result. With
+ * `render`, it tries to provide the JSON. */
+int patroni_cache_refresh(struct patroni_cache *cache, struct store_txn *txn, size_t position,
+                          bool render, size_t *records);
 
 /* Records a problem, unless the cluster already has it. */
 static inline void patroni_flag(struct patroni_cluster *cluster, enum patroni_problem problem,
@@ -96,9 +116,6 @@ static inline bool patroni_sees(const struct patroni_cluster *cluster, struct sl
     return patroni_may(cluster->view, RESOURCE_KEY, key);
 }
 
-/* Returns the member's element of cluster->facts, and adds it if necessary. Returns NULL if there
- * are too many members. */
-struct predict_report *patroni_report_of(struct patroni_cluster *cluster, struct slice name);
 /* Records the answers and the problems of cluster->prediction in cluster->health. */
 void patroni_flag_prediction(struct patroni_cluster *cluster);
 /* Completes cluster->health with the durations and severities, and records when each state began.
@@ -118,8 +135,7 @@ int patroni_registration_check(struct patroni_cluster *cluster);
  * error. */
 int patroni_readers_read(struct patroni_cluster *cluster);
 /* Adds the warnings about readers to cluster->prediction, and appends the JSON member
- * LaggingReplicas to the cluster's open object. Also fills view->proposal. Returns 0 or a store
- * error. */
+ * LaggingReplicas to the cluster's open object. Returns 0 or a store error. */
 int patroni_readers_evaluate(struct patroni_cluster *cluster);
 /* Appends the JSON member EarlyFailover to the cluster's open object, if the caller may see it. The
  * caller must be allowed to see the key "config". Returns 0 or a store error. */

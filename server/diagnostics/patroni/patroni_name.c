@@ -178,7 +178,8 @@ static void instance_report_check(struct patroni_cluster *cluster, const struct 
         !tie_is_confirmed(cluster, &instance->tie)) {
         return;
     }
-    struct predict_report *report = patroni_report_of(cluster, instance->tie.member);
+    struct patroni_member_facts *report =
+        patroni_facts_member(&cluster->facts, instance->tie.member);
 
     /* A member that has moved leaves its instance behind. */
     if (report == NULL ||

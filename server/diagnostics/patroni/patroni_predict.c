@@ -7,7 +7,6 @@
 
 #include <stdio.h>
 
-#include "kv/util/units.h"
 #include "server/base/json.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/patroni/patroni.h"
@@ -15,11 +14,8 @@
 
 enum {
     DEFAULT_LAG_BYTES_MAX = 1024 * 1024, /* Patroni's default for maximum_lag_on_failover */
-    DEFAULT_LOOP_WAIT_S = 10,
-    CYCLE_SLACK_MS = 5000, /* One of Patroni's cycles may take this much longer than loop_wait. */
     /* The leader's check, which runs every 5 s, lists a new replica within this time. */
     CONNECT_MS = 8000,
-    DUPLICATE_MS = 60000, /* Two returns of an address within this time are not a move. */
     /* A restart ends sooner, and so does a conflict with the default max_standby_streaming_delay.
      */
     LASTING_MS = 45000,
@@ -31,24 +27,22 @@ enum {
 };
 
 struct member {
-    const struct predict_report *report;
+    const struct patroni_member_facts *report;
     struct slice name, tags;
     struct slice replication_state;
     uint64_t version, timeline;
     uint64_t position; /* its WAL position in a leader race, or 0 if that is unknown */
     int64_t priority;
-    enum patroni_outcome follows; /* whether it receives the leader's WAL */
-    enum patroni_outcome listed;  /* whether the leader's check shows that it streams */
-    bool potential;    /* PostgreSQL ignores it while a standby of higher priority is connected. */
-    bool asynchronous; /* The leader's check shows that no commit waits for it. */
-    bool running;      /* It runs as a replica, and its REST API responds. */
-    bool synchronous;  /* The key "sync" lists it. */
-    bool blocked;      /* It has received WAL that it does not replay. */
-    bool nofailover, nosync, cascading, watchdog_failed, old_timeline, lagging;
+    enum patroni_outcome follows;           /* whether it receives the leader's WAL */
+    struct patroni_replication replication; /* It is zero for the leader. */
+    bool running;                           /* It runs as a replica, and its REST API responds. */
+    bool synchronous;                       /* The key "sync" lists it. */
+    bool blocked;                           /* It has received WAL that it does not replay. */
+    bool nofailover, nosync, watchdog_failed, old_timeline, lagging;
 };
 
 struct model {
-    const struct predict_facts *facts;
+    const struct patroni_facts *facts;
     struct prediction *out;
     struct member leader; /* Its `report` is NULL if there is none. */
     struct member *replicas, *end;
@@ -62,10 +56,7 @@ struct model {
     int64_t quorum, lag_bytes_max;
     uint64_t position; /* the leader's position in the key "status" */
     uint64_t cycle_ms; /* A member reports a change within this time. */
-    /* The rows of pg_stat_replication in the leader's check, and the leader's position at that
-     * time. The position is 0 if the rows are unknown. */
-    struct slice senders;
-    uint64_t senders_position;
+    struct patroni_source source;
 };
 
 static void note(const struct model *model, enum predict_reason reason, const struct member *member)
@@ -108,7 +99,7 @@ static bool predates(const struct member *member, uint64_t version)
 
 /* --- members --- */
 
-static struct member member_read(const struct predict_report *report)
+static struct member member_read(const struct patroni_member_facts *report)
 {
     struct member member = {
         .report = report,
@@ -133,29 +124,13 @@ static struct member member_read(const struct predict_report *report)
     member.nosync = patroni_json_truthy(nosync) ||
                     (nosync.size == 0 &&
                      patroni_json_integer(patroni_json_find(member.tags, "sync_priority"), 1) <= 0);
-    member.cascading = patroni_json_find(member.tags, "replicatefrom").size > 0;
     return member;
-}
-
-struct patroni_observation patroni_replay_of(const struct predict_report *report)
-{
-    /* The key has these fields since Patroni 4.1. */
-    const struct patroni_replay in_key = {
-        .received = patroni_json_number(patroni_json_find(report->value, "receive_lsn")),
-        .replayed = patroni_json_number(patroni_json_find(report->value, "replay_lsn"))};
-    const struct patroni_replay in_check = patroni_api_replay(report->body);
-
-    if (in_key.replayed > 0 &&
-        (in_check.replayed == 0 || report->value_index > report->body_index)) {
-        return (struct patroni_observation){.replay = in_key, .replay_index = report->value_index};
-    }
-    return (struct patroni_observation){.replay = in_check, .replay_index = report->body_index};
 }
 
 /* Adds the member's state to the history, and completes it with what the history then shows. */
 static void member_observe(const struct model *model, struct member *member)
 {
-    const struct predict_facts *facts = model->facts;
+    const struct patroni_facts *facts = model->facts;
     struct patroni_observation seen = {0};
 
     if (facts->history == NULL) {
@@ -171,25 +146,6 @@ static void member_observe(const struct model *model, struct member *member)
     }
     patroni_history_observe(facts->history, member->name, &seen, facts->now_ms);
     member->blocked = patroni_history_of(facts->history, member->name).blocked;
-}
-
-/* Looks for the replica in the output of the leader's check. */
-static void replica_find_sender(const struct model *model, struct member *replica)
-{
-    struct patroni_sender sender;
-
-    replica->listed = PATRONI_NO;
-    for (struct slice rows = model->senders; patroni_api_next_sender(&rows, &sender);) {
-        if (slice_equal_nocase(sender.name, replica->name)) {
-            replica->listed = PATRONI_YES;
-            replica->potential = patroni_json_is(sender.sync_state, "potential");
-            replica->asynchronous = patroni_json_is(sender.sync_state, "async");
-            return;
-        }
-        if (sender.garbled) {
-            replica->listed = PATRONI_UNKNOWN;
-        }
-    }
 }
 
 /* Returns true if the replica is more than `bytes` behind a position that the leader reported a
@@ -211,29 +167,12 @@ static bool replica_is_behind(const struct model *model, const struct member *re
     return false;
 }
 
-/* Returns true if the replica's key or the leader's check says that replication is broken. If they
- * disagree, the later one counts. */
+/* Returns true if the replica does not stream, or has not shown that it is on the leader's
+ * timeline. */
 static bool replica_is_disconnected(const struct model *model, const struct member *replica)
 {
-    const enum patroni_outcome listed = replica->listed;
-    const bool check_is_later = model->leader.report->body_index > replica->report->value_index;
-    const bool streaming = patroni_json_is(replica->replication_state, "streaming");
-
-    if (listed == PATRONI_YES && check_is_later) {
-        return false;
-    }
-    if (replica->timeline < model->leader.timeline ||
-        (!streaming && replica->version >= PATRONI_VERSION(3, 0, 4))) {
-        return true;
-    }
-    /* An older agent sends the check's output minutes late. A replica that has passed the position
-     * in that output has connected since, unless it has done so on a timeline of its own. */
-    const bool own_timeline =
-        model->leader.timeline > 0 && replica->timeline > model->leader.timeline;
-    const bool connected_since = replica->position > model->senders_position && !own_timeline;
-
-    return listed == PATRONI_NO && (check_is_later || !streaming) && !connected_since &&
-           !replica->cascading;
+    return replica->replication.disconnected ||
+           (replica->timeline < model->leader.timeline && !replica->replication.confirmed);
 }
 
 static enum patroni_outcome replica_follows(const struct model *model, const struct member *replica)
@@ -279,29 +218,9 @@ static void replica_evaluate(const struct model *model, struct member *replica)
         replica->position = model->position;
     }
     /* With the tag nostream, a replica is meant to read the WAL archive instead. */
-    if (replica->replication_state.size == 0 ||
-        !patroni_json_is(patroni_json_find(replica->tags, "nostream"), PATRONI_JSON_YES)) {
+    if (replica->replication_state.size == 0 || !replica->replication.nostream) {
         note(model, PREDICT_NOT_REPLICATING, replica);
     }
-}
-
-/* Passes the evidence about a member on. Call it before replica_evaluate changes the position. */
-static void member_publish(const struct model *model, struct member replica)
-{
-    struct predict_replication *out =
-        &model->out->replication[replica.report - model->facts->reports];
-
-    *out = (struct predict_replication){
-        .timeline = replica.timeline,
-        .position = replica.position,
-        .cascading = replica.cascading,
-        .nostream = patroni_json_is(patroni_json_find(replica.tags, "nostream"), PATRONI_JSON_YES),
-        .unlisted = replica.listed == PATRONI_NO};
-    /* Patroni omits the timeline if it cannot read it, which says nothing about streaming. */
-    if (replica.timeline == 0) {
-        replica.timeline = model->leader.timeline;
-    }
-    out->disconnected = model->leader.report != NULL && replica_is_disconnected(model, &replica);
 }
 
 static const struct member *replica_find(const struct model *model, struct slice name)
@@ -353,7 +272,7 @@ static bool replica_is_stalled(const struct model *model, const struct member *r
     const struct patroni_history *history = model->facts->history;
     const bool disconnected = replica_is_disconnected(model, replica);
 
-    if (disconnected && replica->listed == PATRONI_NO) {
+    if (disconnected && replica->replication.listed == PATRONI_NO) {
         return true;
     }
     patroni_expire_at(model->facts->now_ms + RENEWAL_POLL_MS, &model->out->expires_ms);
@@ -381,7 +300,7 @@ static bool replica_is_stalled(const struct model *model, const struct member *r
 static enum patroni_outcome replica_acknowledges(const struct model *model,
                                                  const struct member *replica)
 {
-    const enum patroni_outcome listed = replica->listed;
+    const enum patroni_outcome listed = replica->replication.listed;
 
     if (replica->follows == PATRONI_MAYBE) {
         return PATRONI_UNKNOWN;
@@ -391,15 +310,16 @@ static enum patroni_outcome replica_acknowledges(const struct model *model,
      */
     if (replica->nosync && replica->running && model->mode != PATRONI_SYNC_OFF &&
         model->leader.version >= PATRONI_VERSION(4, 1, 3)) {
-        if (replica->asynchronous) {
+        if (patroni_json_is(replica->replication.sync_state, "async")) {
             return PATRONI_NO;
         }
         if (listed == PATRONI_UNKNOWN && replica->follows == PATRONI_YES) {
             return PATRONI_UNKNOWN;
         }
     }
-    if (replica->potential ||
-        (listed == PATRONI_NO && replica->cascading && !replica->synchronous)) {
+    /* PostgreSQL ignores a potential standby while one of higher priority is connected. */
+    if (patroni_json_is(replica->replication.sync_state, "potential") ||
+        (listed == PATRONI_NO && replica->replication.cascading && !replica->synchronous)) {
         return PATRONI_NO;
     }
     if (replica->follows == PATRONI_NO && !replica_is_stalled(model, replica)) {
@@ -442,7 +362,7 @@ static void require_standbys(const struct model *model, struct slice names, int6
         }
     }
     /* A standby such as pg_receivewal is not a member. */
-    for (struct slice rows = model->senders; patroni_api_next_sender(&rows, &sender);) {
+    for (struct slice rows = model->source.senders; patroni_api_next_sender(&rows, &sender);) {
         counts[PATRONI_YES] += patroni_json_is(sender.sync_state, "sync quorum") &&
                                replica_find(model, sender.name) == NULL &&
                                patroni_standbys_match(names, sender.name);
@@ -488,7 +408,7 @@ static void predict_waiting(const struct model *model)
 
 static void predict_commits(const struct model *model)
 {
-    const struct predict_report *leader = model->leader.report;
+    const struct patroni_member_facts *leader = model->leader.report;
     const struct slice value = leader != NULL ? leader->value : SLICE_EMPTY;
     const struct slice role = patroni_json_find(value, "role");
     const struct slice state = patroni_json_find(value, "state");
@@ -745,14 +665,7 @@ static void predict_warnings(const struct model *model)
     }
 }
 
-static void check_syntax(const struct model *model, struct slice value)
-{
-    if (value.size > 0 && !patroni_json_is_object(value)) {
-        note(model, PREDICT_MALFORMED, NULL);
-    }
-}
-
-static bool has_member_elsewhere(const struct predict_facts *facts, struct slice node)
+static bool has_member_elsewhere(const struct patroni_facts *facts, struct slice node)
 {
     for (size_t i = 0; i < facts->count; i++) {
         if (facts->reports[i].value.size > 0 && !slice_equal_nocase(facts->reports[i].node, node)) {
@@ -764,14 +677,12 @@ static bool has_member_elsewhere(const struct predict_facts *facts, struct slice
 
 static void model_read_members(struct model *model)
 {
-    const struct predict_facts *facts = model->facts;
+    const struct patroni_facts *facts = model->facts;
 
     for (size_t i = 0; i < facts->count; i++) {
         struct member member = member_read(&facts->reports[i]);
 
-        check_syntax(model, member.report->value);
-        if (is_recent(model, patroni_history_of(facts->history, member.name).returned_ms[1],
-                      DUPLICATE_MS)) {
+        if (patroni_is_duplicate(facts, member.name, &model->out->expires_ms)) {
             note(model, PREDICT_DUPLICATE_MEMBER, &member);
         }
         if (member.report->token_expires) {
@@ -784,8 +695,8 @@ static void model_read_members(struct model *model)
         member.synchronous = patroni_standbys_match(model->standbys, member.name);
         if (slice_equal(member.name, facts->holder)) {
             model->leader = member;
-            model->senders = patroni_api_senders(member.report->body, &model->senders_position);
         } else {
+            member.replication = patroni_replication_of(member.report, &model->source);
             *model->end++ = member;
         }
     }
@@ -794,14 +705,10 @@ static void model_read_members(struct model *model)
 /* Reads the settings as the leader's version of Patroni does (global_config.py). */
 static void model_read_settings(struct model *model)
 {
-    const struct predict_facts *facts = model->facts;
+    const struct patroni_facts *facts = model->facts;
     const struct slice source = setting(model, "standby_cluster");
-    int64_t loop_wait_s = patroni_json_integer(setting(model, "loop_wait"), DEFAULT_LOOP_WAIT_S);
 
-    if (loop_wait_s < 1 || loop_wait_s > INT32_MAX) {
-        loop_wait_s = DEFAULT_LOOP_WAIT_S;
-    }
-    model->cycle_ms = (uint64_t)(loop_wait_s * MS_PER_S + CYCLE_SLACK_MS);
+    model->cycle_ms = patroni_cycle_ms(facts);
     model->standby_cluster = patroni_json_truthy(patroni_json_find(source, "host")) ||
                              patroni_json_truthy(patroni_json_find(source, "port")) ||
                              patroni_json_truthy(patroni_json_find(source, "restore_command"));
@@ -851,9 +758,9 @@ static struct slice decode(struct slice value, json_t **owner)
     return json_slice(*owner);
 }
 
-void patroni_predict(const struct predict_facts *facts, struct prediction *out)
+void patroni_predict(const struct patroni_facts *facts, struct prediction *out)
 {
-    struct member replicas[PREDICT_MEMBERS_MAX];
+    struct member replicas[PATRONI_MEMBERS_MAX];
     struct model model = {.facts = facts, .out = out, .replicas = replicas, .end = replicas};
     const struct slice parameters = patroni_json_find(setting(&model, "postgresql"), "parameters");
     json_t *standbys = NULL, *names = NULL, *candidate = NULL;
@@ -867,10 +774,10 @@ void patroni_predict(const struct predict_facts *facts, struct prediction *out)
         note(&model, facts->hidden ? PREDICT_HIDDEN : PREDICT_MALFORMED, NULL);
         return;
     }
-    check_syntax(&model, facts->config);
-    check_syntax(&model, facts->sync);
-    check_syntax(&model, facts->status);
-    check_syntax(&model, facts->failover);
+    if (patroni_facts_are_malformed(facts)) {
+        note(&model, PREDICT_MALFORMED, NULL);
+    }
+    model.source = patroni_source_of(facts);
     model.standbys = decode(patroni_json_find(facts->sync, "sync_standby"), &standbys);
     model.candidate = decode(patroni_json_find(facts->failover, "member"), &candidate);
     model.standby_names =
@@ -879,17 +786,7 @@ void patroni_predict(const struct predict_facts *facts, struct prediction *out)
     model_read_members(&model);
     if (!out->applies[PREDICT_MALFORMED] && !out->applies[PREDICT_DUPLICATE_MEMBER]) {
         model_read_settings(&model);
-        out->cycle_ms = model.cycle_ms;
-        out->leader_timeline = model.leader.timeline;
-        out->senders_position = model.senders_position;
-        if (model.leader.report != NULL) {
-            member_publish(&model, model.leader); /* It may return as a replica. */
-        }
         for (struct member *replica = replicas; replica < model.end; replica++) {
-            if (model.senders_position > 0) {
-                replica_find_sender(&model, replica);
-            }
-            member_publish(&model, *replica);
             if (replica->running) {
                 replica_evaluate(&model, replica);
             }

@@ -1,13 +1,12 @@
-/* Reports the lagging replicas of a cluster, and prepares the command that changes their list. The
- * status shows the stored list and the stored omissions, so it always agrees with DNS. */
+/* Reports the lagging replicas of a cluster. The status shows the stored list and the stored
+ * omissions, so it always agrees with DNS. */
 
 #include <stdio.h>
 
 #include "server/base/json.h"
 #include "server/base/wall.h"
+#include "server/cluster/patroni/patroni_lag.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
-#include "server/diagnostics/patroni/patroni_lag.h"
-#include "server/state/commands/command.h"
 
 static const char *const explanations[READERS_REASONS] = {
     [READERS_REASON_NONE] = "",
@@ -23,85 +22,18 @@ static const char *const explanations[READERS_REASONS] = {
 static int instance_report_checks(void *context, const struct primary_tie *tie, bool opted_in)
 {
     struct patroni_cluster *cluster = context;
-    struct catalog_scan scan;
-    struct catalog_check check;
 
     cluster->has_readers = true;
     cluster->health->records++;
     if (!opted_in) {
         return STORE_OK;
     }
-    struct predict_report *report = patroni_report_of(cluster, tie->member);
-
-    /* A member that has moved leaves its instance behind. */
-    if (report == NULL ||
-        (report->value.size > 0 && !slice_equal_nocase(report->node, tie->node))) {
-        return STORE_OK;
-    }
-    int rc = catalog_checks_begin(&scan, cluster->txn, tie->node);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
-        cluster->health->records++;
-        if (check.modify_index <= report->body_index ||
-            !slice_equal_nocase(check.service_id, tie->service_id)) {
-            continue;
-        }
-        const struct slice body = patroni_check_body(check.output);
-
-        if (body.size > 0) {
-            report->body = body;
-            report->body_index = check.modify_index;
-        }
-    }
-    catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
+    return patroni_facts_add_checks(&cluster->facts, cluster->txn, tie, &cluster->health->records);
 }
 
 int patroni_readers_read(struct patroni_cluster *cluster)
 {
     return readers_visit(cluster->txn, cluster->leader_key, instance_report_checks, cluster);
-}
-
-/* Returns true if the lists have the same elements. Their order follows the member keys. */
-static bool lists_agree(struct slice a, struct slice b)
-{
-    struct readers_lag lag;
-
-    for (struct reader it = reader_from(a); readers_lag_next(&it, &lag);) {
-        if (readers_lag_find(b, lag.member).reason != lag.reason) {
-            return false;
-        }
-    }
-    return a.size == b.size;
-}
-
-static int cluster_propose(const struct patroni_cluster *cluster, struct slice stored)
-{
-    struct patroni_lag_input input = {.facts = &cluster->facts,
-                                      .prediction = &cluster->prediction,
-                                      .list = stored,
-                                      .disturbed_ms = cluster->view->disturbed_ms,
-                                      .wall_ms = wall_now_ms()};
-    struct buffer list = {0};
-    int rc = readers_holder_get(cluster->txn, cluster->leader_key, &input.holder);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    patroni_lag_evaluate(&input, &list, &cluster->health->expires_ms);
-    const struct readers_finding finding = {
-        .leader_key = cluster->leader_key, .holder = input.holder, .list = buffer_slice(&list)};
-
-    if (list.failed) {
-        rc = STORE_ENOMEM;
-    } else if (!lists_agree(finding.list, stored) && readers_list_valid(finding.list)) {
-        command_encode_readers(cluster->view->proposal, &finding);
-    }
-    buffer_deinit(&list);
-    return rc;
 }
 
 /* --- the report --- */
@@ -230,11 +162,8 @@ int patroni_readers_evaluate(struct patroni_cluster *cluster)
     if (!cluster->has_readers) {
         return STORE_OK;
     }
-    int rc = readers_list_get(cluster->txn, cluster->leader_key, &list);
+    const int rc = readers_list_get(cluster->txn, cluster->leader_key, &list);
 
-    if (rc == STORE_OK && cluster->view->proposal != NULL) {
-        rc = cluster_propose(cluster, list);
-    }
     if (rc != STORE_OK || list.size == 0) {
         return rc;
     }

@@ -39,7 +39,7 @@ void patroni_registration_add(struct patroni_cluster *cluster, const struct prim
  * own during its present session. */
 static int member_is_missing(struct patroni_cluster *cluster, size_t position, bool *missing)
 {
-    const struct predict_report *report = &cluster->facts.reports[position];
+    const struct patroni_member_facts *report = &cluster->facts.reports[position];
     const struct patroni_registration *registration = &cluster->registrations[position];
     struct patroni_key id;
     uint64_t removed_index;
@@ -85,7 +85,7 @@ static void lost_names_add(struct patroni_cluster *cluster, struct slice name)
 int patroni_registration_check(struct patroni_cluster *cluster)
 {
     for (size_t i = 0; i < cluster->facts.count; i++) {
-        const struct predict_report *report = &cluster->facts.reports[i];
+        const struct patroni_member_facts *report = &cluster->facts.reports[i];
         struct patroni_registration *registration = &cluster->registrations[i];
         /* Patroni registers only in these states. */
         const bool runs =

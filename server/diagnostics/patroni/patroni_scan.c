@@ -1,6 +1,5 @@
 /* Lists and counts the Patroni clusters of the index for one caller. */
 
-#include "server/diagnostics/patroni/patroni_index.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
 
 enum {
@@ -15,12 +14,12 @@ struct row {
     struct slice json;
 };
 
-/* Returns true if the entry's results are also those of this caller. */
-static bool scan_may_reuse(const struct patroni_scan *scan, const struct patroni_entry *entry)
+/* Returns true if a cached result is also that of this caller. */
+static bool scan_may_reuse(const struct patroni_scan *scan, const struct patroni_result *result)
 {
-    struct reader it = reader_from(entry->permissions);
+    struct reader it = reader_from(result->permissions);
 
-    if (scan->view.caller->unrestricted || entry->bytes == NULL) {
+    if (scan->view.caller->unrestricted || !result->has_permissions) {
         return scan->view.caller->unrestricted;
     }
     while (!reader_done(&it)) {
@@ -37,15 +36,16 @@ static bool scan_may_reuse(const struct patroni_scan *scan, const struct patroni
 static int scan_read(struct patroni_scan *scan, struct store_txn *txn, size_t position, bool render,
                      struct row *row)
 {
-    int rc = patroni_index_refresh(scan->index, txn, position, render, &scan->records);
+    int rc = patroni_cache_refresh(scan->cache, txn, position, render, &scan->records);
 
     if (rc != STORE_OK) {
         return rc;
     }
-    struct patroni_entry *entry = scan->index->entries[position];
+    struct patroni_entry *entry = scan->cache->index->entries[position];
+    const struct patroni_result *result = entry->result;
 
-    if ((entry->json.size > 0 || !render) && scan_may_reuse(scan, entry)) {
-        *row = (struct row){entry->health, entry->json};
+    if ((result->json.size > 0 || !render) && scan_may_reuse(scan, result)) {
+        *row = (struct row){result->health, result->json};
         return STORE_OK;
     }
     buffer_clear(&scan->json);
@@ -103,7 +103,7 @@ static void scan_put(struct patroni_scan *scan, struct buffer *out, struct slice
 static int scan_visit(struct patroni_scan *scan, struct store_txn *txn, size_t position,
                       struct buffer *out)
 {
-    const struct slice key = patroni_entry_key(scan->index->entries[position]);
+    const struct slice key = patroni_entry_key(scan->cache->index->entries[position]);
     /* Once the page is full, the JSON is needed only for a cluster that displaces another. */
     const bool render =
         out != NULL && scan->selects == NULL && !scan_is_full(scan, PATRONI_RANK_OK);
@@ -112,7 +112,7 @@ static int scan_visit(struct patroni_scan *scan, struct store_txn *txn, size_t p
     if (!patroni_may(&scan->view, RESOURCE_KEY, key)) {
         scan->counts.hidden += scan->selects != NULL && scan->selects(scan->context, key, NULL);
         /* While any entry is outdated, the change of any service wakes blocking queries. */
-        return patroni_index_refresh(scan->index, txn, position, false, &scan->records);
+        return patroni_cache_refresh(scan->cache, txn, position, false, &scan->records);
     }
     int rc = scan_read(scan, txn, position, render, &row);
 
@@ -147,7 +147,7 @@ static int scan_visit(struct patroni_scan *scan, struct store_txn *txn, size_t p
 static int scan_advance(struct patroni_scan *scan, struct store_txn *txn, size_t until,
                         struct buffer *out, bool *done)
 {
-    const struct patroni_index *index = scan->index;
+    const struct patroni_index *index = scan->cache->index;
     size_t position =
         patroni_index_after(index, scan->last.size > 0 ? buffer_slice(&scan->last) : scan->after);
 
@@ -185,10 +185,10 @@ static void scan_finish(struct patroni_scan *scan, struct buffer *out)
 
 int patroni_scan_step(struct patroni_scan *scan, struct buffer *out, bool *done)
 {
-    struct patroni_index *index = scan->index;
+    struct patroni_index *index = scan->cache->index;
     struct store_txn txn;
     size_t searched = 0;
-    int rc = patroni_index_follow_reload(index);
+    int rc = patroni_cache_follow_reload(scan->cache);
 
     *done = false;
     if (rc != STORE_OK) {
@@ -203,11 +203,7 @@ int patroni_scan_step(struct patroni_scan *scan, struct buffer *out, bool *done)
         buffer_append_char(out, '[');
     }
     scan->begun = true;
-    scan->view.dns = index->dns;
-    scan->view.now_ms = index->now_ms;
-    scan->view.outdated = index->outdated;
-    scan->view.disturbed_ms = index->disturbed_ms;
-    scan->view.timers = index->timers;
+    patroni_cache_complete_view(scan->cache, &scan->view);
     while (rc == STORE_OK && index->search_phase != SEARCH_DONE &&
            searched < PATRONI_STEP_RECORDS) {
         rc = patroni_search_step(index, &txn, &searched);
@@ -228,14 +224,14 @@ int patroni_scan_step(struct patroni_scan *scan, struct buffer *out, bool *done)
 int patroni_scan_render(const struct patroni_scan *scan, struct slice leader_key,
                         struct buffer *out)
 {
-    struct patroni_entry *entry = patroni_index_find(scan->index, leader_key);
+    struct patroni_entry *entry = patroni_index_find(scan->cache->index, leader_key);
     struct patroni_view view = scan->view;
     struct store_txn txn;
 
     if (entry == NULL) {
         return STORE_ENOTFOUND;
     }
-    int rc = store_read_begin(scan->index->store, &txn);
+    int rc = store_read_begin(scan->cache->index->store, &txn);
 
     if (rc != STORE_OK) {
         return rc;

@@ -3,29 +3,18 @@
 
 /* Compares the holder of each Patroni cluster's leader lock with the instances that DNS names as
  * primary. The web UI and the patroni.* metrics show the result (docs/reference/patroni-status.md).
- * It influences lookups only through the lagging replicas that it finds (patroni_lag.h).
+ * It only observes, and never influences a lookup.
  *
- * Each server keeps the results in an index, and evaluates a cluster again only after the cluster's
- * records have changed. A scan lists or counts the clusters of the index. Use both only from the
- * event loop. */
+ * Each server caches the results in its index of the clusters, and evaluates a cluster again only
+ * after the cluster's records have changed. A scan lists or counts the clusters of the index. Use
+ * both only from the event loop. */
 
 #include "dns/dns.h"
 #include "kv/acl/caller.h"
-#include "kv/watch.h"
-#include "server/diagnostics/patroni/patroni_history.h"
+#include "server/cluster/patroni/patroni_index.h"
 
-enum {
-    /* Maximum number of Patroni clusters that the web UI and the metrics report on. A further
-     * cluster is ignored unless it has a former primary. */
-    PATRONI_CLUSTERS_MAX = 4096,
-    /* At most this many services of a cluster are examined. */
-    PATRONI_SERVICES_MAX = 4,
-    PATRONI_VALUE_BYTES_MAX = 64 * 1024, /* A larger value of a key is not parsed. */
-    /* Data of this age gives no verdict, because Patroni may be about to demote its primary. */
-    PATRONI_OUTDATED_MS = 7000,
-    /* An outage of this length is critical. A switchover or a restart normally ends sooner. */
-    PATRONI_OUTAGE_MS = 15000,
-};
+/* An outage of this length is critical. A switchover or a restart normally ends sooner. */
+enum { PATRONI_OUTAGE_MS = 15000 };
 
 /* The problems that a cluster can have, in their order of precedence. Only those up to
  * PATRONI_NO_COMMITS can be critical. */
@@ -68,7 +57,6 @@ enum patroni_question {
     PATRONI_LOSES_COMMITS,
     PATRONI_QUESTIONS
 };
-enum patroni_outcome { PATRONI_UNKNOWN, PATRONI_YES, PATRONI_NO, PATRONI_MAYBE, PATRONI_OUTCOMES };
 extern const char *const patroni_outcome_names[PATRONI_OUTCOMES];
 
 /* --- one cluster --- */
@@ -95,10 +83,7 @@ struct patroni_view {
     struct patroni_history *history; /* The cluster's, or NULL. An evaluation extends it. */
     uint64_t now_ms;                 /* on the clock of patroni_index_tick */
     bool outdated;                   /* The data is at least PATRONI_OUTDATED_MS old. */
-    /* If not NULL, an evaluation appends a COMMAND_READERS if the lagging replicas have changed. It
-     * then needs `history`, and a caller who may read everything. */
-    struct buffer *proposal;
-    uint64_t disturbed_ms; /* when Patroni last may have been unable to report, or 0 */
+    uint64_t disturbed_ms;           /* when Patroni last may have been unable to report, or 0 */
     struct patroni_timers timers;
 };
 
@@ -120,15 +105,10 @@ struct patroni_health {
 /* Evaluates the cluster of `leader_key`, which the caller must be allowed to read. Appends its JSON
  * object to the open array in `out`, unless that is NULL. The result depends only on the cluster's
  * keys, sessions, ties and claims, on the instances of its services, and on whether
- * primary_follows_lock is on. The index relies on this until health->expires_ms.
+ * primary_follows_lock is on. The cache relies on this until health->expires_ms.
  * Sets `*health` in any case. Returns 0 or a store error. */
 int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
                      struct slice leader_key, struct buffer *out, struct patroni_health *health);
-
-/* Returns 0 if `leader_key` belongs to a cluster, and otherwise STORE_ENOTFOUND or an error. The
- * rules are in docs/reference/patroni-status.md#which-clusters-are-found. Adds its work to
- * `*records`. */
-int patroni_search_confirm(struct store_txn *txn, struct slice leader_key, size_t *records);
 
 /* Returns the static name of the cluster's first problem, or "ok". */
 const char *patroni_status(const struct patroni_health *health);
@@ -149,36 +129,24 @@ void patroni_put_worst_fact(struct buffer *out, struct slice leader_key,
 /* Returns the name that people use for a cluster. It borrows from `leader_key`. */
 struct slice patroni_name_of(struct slice leader_key);
 
-/* --- the index --- */
+/* --- the cache --- */
 
-struct patroni_index;
+struct patroni_cache;
 
-/* Creates an index that follows the changes in `watches`. It wakes the waiters for the empty key of
- * STORE_TOPIC_PATRONI whenever a cluster may have changed. It reads nothing before its first use.
- * `store`, `watches` and `dns` are borrowed until patroni_index_free. The index notices when a
- * reload has changed `dns`. `clusters_max` is PATRONI_CLUSTERS_MAX except in tests. Returns NULL if
- * memory runs out. */
-struct patroni_index *patroni_index_new(struct store *store, struct watch_table *watches,
-                                        const struct dns_config *dns, size_t clusters_max);
+/* Creates a cache that keeps each cluster's status in `index`. Every tick of the index then also
+ * evaluates the status of the changed clusters, so that the cache knows when each state began.
+ * `index` and `dns` are borrowed until patroni_cache_free. Returns NULL if memory runs out. */
+struct patroni_cache *patroni_cache_new(struct patroni_index *index, const struct dns_config *dns);
 /* Accepts NULL. */
-void patroni_index_free(struct patroni_index *index);
+void patroni_cache_free(struct patroni_cache *cache);
 /* Sets patroni_view.timers. The context is borrowed while the index is ticked or scanned. */
-void patroni_index_set_timers(struct patroni_index *index, struct patroni_timers timers);
-/* Sets the age of the server's data, from which patroni_view.outdated follows. */
-void patroni_index_set_age(struct patroni_index *index, uint64_t age_ms);
-/* Advances the index's clock, and evaluates changed clusters for a few milliseconds, so that it
- * knows when each state began. Call it at least once a second, but only while the server knows a
- * leader, because Patroni cannot report otherwise. */
-void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms);
-/* Notes that Patroni may have been unable to report until the end of the next tick, which will last
- * `elapsed_ms`. No replica's level changes for one of Patroni's cycles after that. */
-void patroni_index_disturb(struct patroni_index *index, uint64_t elapsed_ms);
-/* Appends a COMMAND_READERS for each cluster whose lagging replicas have changed, as packed
- * strings. Sets commands->failed if memory runs out. */
-void patroni_index_proposals(struct patroni_index *index, struct buffer *commands);
+void patroni_cache_set_timers(struct patroni_cache *cache, struct patroni_timers timers);
+/* Discards all results if a reload has changed a DNS setting on which they depend. Returns 0 or
+ * STORE_ENOMEM. */
+int patroni_cache_follow_reload(struct patroni_cache *cache);
 /* Gets a Raft index that grows whenever a cluster may have changed. A scan that starts afterwards
  * shows all changes up to it. Returns 0 or a store error. */
-int patroni_index_version(struct patroni_index *index, uint64_t *version);
+int patroni_cache_version(struct patroni_cache *cache, uint64_t *version);
 
 /* --- scans --- */
 
@@ -196,8 +164,8 @@ enum { PATRONI_RANK_PAUSED = PATRONI_CRITICAL * PATRONI_PROBLEMS, PATRONI_RANK_O
 
 /* A scan in progress. Set the options, and zero the rest. */
 struct patroni_scan {
-    struct patroni_index *index;
-    struct patroni_view view; /* Set its caller and key_access. The index sets the rest. */
+    struct patroni_cache *cache;
+    struct patroni_view view; /* Set its caller and key_access. The scan sets the rest. */
     struct slice after;       /* Borrowed. Only greater leader keys are included. */
     size_t limit;             /* the maximum number of clusters to list, or 0 for all */
     bool by_status;           /* The most severe status comes first. Equal ones are in key order. */

@@ -198,7 +198,7 @@ void patroni_put_text(const struct patroni_cluster *cluster, const char *name, c
 static struct slice member_to_declare(const struct patroni_cluster *cluster)
 {
     for (size_t i = 0; i < cluster->facts.count && cluster->undeclared_node.size > 0; i++) {
-        const struct predict_report *report = &cluster->facts.reports[i];
+        const struct patroni_member_facts *report = &cluster->facts.reports[i];
 
         if (slice_equal_nocase(report->node, cluster->undeclared_node)) {
             return report->name;

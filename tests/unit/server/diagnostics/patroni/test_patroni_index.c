@@ -14,6 +14,7 @@ struct site {
     struct watch_table *watches;
     struct dns_config dns;
     struct patroni_index *index;
+    struct patroni_cache *cache;
     struct buffer command;
     uint64_t applied;
 };
@@ -48,7 +49,8 @@ static void site_open(struct site *site, size_t clusters_max)
         (struct site){.dns = {.domain = "consul", .datacenter = "dc1", .resolve_host_names = true}};
     fixture_open(&site->fixture);
     assert_int_equal(watch_table_new(&site->watches), 0);
-    site->index = patroni_index_new(site->fixture.store, site->watches, &site->dns, clusters_max);
+    site->index = patroni_index_new(site->fixture.store, site->watches, clusters_max);
+    site->cache = patroni_cache_new(site->index, &site->dns);
     command_encode_feature_level(&site->command, FEATURE_LEVEL_MAX);
     apply(site);
     command_encode_primary_switch(&site->command, true);
@@ -57,6 +59,7 @@ static void site_open(struct site *site, size_t clusters_max)
 
 static void site_close(struct site *site)
 {
+    patroni_cache_free(site->cache);
     patroni_index_free(site->index);
     watch_table_free(site->watches);
     fixture_close(&site->fixture);
@@ -268,10 +271,12 @@ static void change_something(struct site *site, uint64_t *random)
 static void list_slowly(struct site *site, const struct patroni_view *view, struct buffer *out)
 {
     struct patroni_index *fresh =
-        patroni_index_new(site->fixture.store, site->watches, &site->dns, PATRONI_CLUSTERS_MAX);
+        patroni_index_new(site->fixture.store, site->watches, PATRONI_CLUSTERS_MAX);
+    struct patroni_cache *cache = patroni_cache_new(fresh, &site->dns);
     struct store_txn txn;
 
-    run((struct patroni_scan){.index = fresh}, out);
+    run((struct patroni_scan){.cache = cache}, out);
+    patroni_cache_free(cache);
     patroni_index_free(fresh);
     json_t *clusters = json_loads(out->data, 0, NULL);
 
@@ -316,11 +321,11 @@ static void follow_changes(uint64_t seed, const struct caller *caller)
         const bool woken = watch_table_count(site.watches) == 0;
 
         watch_remove(site.watches, &watch);
-        assert_int_equal(patroni_index_version(site.index, &version), 0);
+        assert_int_equal(patroni_cache_version(site.cache, &version), 0);
         if (draw(&random, 4) == 0) {
-            run((struct patroni_scan){.index = site.index}, NULL); /* as for the metrics */
+            run((struct patroni_scan){.cache = site.cache}, NULL); /* as for the metrics */
         }
-        run((struct patroni_scan){.index = site.index, .view.caller = caller}, &listed);
+        run((struct patroni_scan){.cache = site.cache, .view.caller = caller}, &listed);
         list_slowly(&site, &view, &expected);
         if (strcmp(listed.data, expected.data) != 0) {
             (void)fprintf(stderr, "listed:   %s\nexpected: %s\n", listed.data, expected.data);
@@ -396,18 +401,19 @@ static void only_a_changed_cluster_is_evaluated_again(void **state)
     for (unsigned i = 0; i < CLUSTERS; i++) {
         create(&site, i);
     }
-    const struct patroni_scan scan = {.index = site.index};
+    const struct patroni_scan scan = {.cache = site.cache};
     const struct actor first = actor_of("service", 0, 0), other = actor_of("app", 0, 0);
 
     assert_true(run(scan, NULL) > 10 * (size_t)CLUSTERS);
-    assert_int_equal(patroni_index_version(site.index, &before), 0);
+    assert_int_equal(patroni_cache_version(site.cache, &before), 0);
     put(&site, &first, COMMAND_KV_SET, "history", "[]");
     put(&site, &other, COMMAND_KV_SET, "config", "{}");
-    assert_int_equal(patroni_index_version(site.index, &after), 0);
+    assert_int_equal(patroni_cache_version(site.cache, &after), 0);
     assert_int_equal(after, before);
     assert_int_equal(run(scan, NULL), CLUSTERS); /* Passing a cluster counts as one record. */
     report(&site, &first, "primary");
-    assert_in_range(run(scan, NULL), CLUSTERS + 1, 3 * CLUSTERS);
+    /* The levels and the status each read the checks of a node that all clusters share. */
+    assert_in_range(run(scan, NULL), CLUSTERS + 1, 4 * CLUSTERS);
     watch_table_wake_all(site.watches);
     assert_true(run(scan, NULL) > 10 * (size_t)CLUSTERS);
     site_close(&site);
@@ -427,12 +433,12 @@ static void pages_are_in_the_order_of_keys_or_of_statuses(void **state)
     put(&site, &actors[3], COMMAND_KV_SET, "config", "{}");
     expire(&site, &actors[3]);
     depose(&site, 4);
-    struct patroni_scan scan = {.index = site.index, .by_status = true, .limit = 2};
+    struct patroni_scan scan = {.cache = site.cache, .by_status = true, .limit = 2};
 
     expect_listed(scan, "pg4 pg3 ");
     scan.limit = 0;
     expect_listed(scan, "pg4 pg3 pg1 pg0 pg2 ");
-    scan = (struct patroni_scan){.index = site.index, .limit = 3};
+    scan = (struct patroni_scan){.cache = site.cache, .limit = 3};
     expect_listed(scan, "pg0 pg1 pg2 ");
     scan.after = text("service/pg2/leader");
     expect_listed(scan, "pg3 pg4 ");
@@ -445,7 +451,7 @@ static void a_full_index_admits_former_primaries_and_refills(void **state)
 
     (void)state;
     site_open(&site, 2);
-    const struct patroni_scan scan = {.index = site.index};
+    const struct patroni_scan scan = {.cache = site.cache};
     const struct actor first = actor_of("other", 0, 0);
 
     join(&site, &first);
@@ -494,7 +500,7 @@ static bool describe(void *context, struct slice leader_key, const struct patron
 /* Checks the severity, the answer for commits and the worst fact of the only cluster. */
 static void expect_verdict(struct site *site, const char *expected)
 {
-    struct patroni_scan scan = {.index = site->index, .view.caller = &anyone, .selects = describe};
+    struct patroni_scan scan = {.cache = site->cache, .view.caller = &anyone, .selects = describe};
 
     scan.context = &scan;
     for (bool done = false; !done;) {
@@ -622,7 +628,7 @@ static void a_critical_cluster_is_listed_before_a_brief_problem(void **state)
     report(&site, &lasting, "promoted");
     elapse(&site, 20);
     expire(&site, &brief);
-    expect_listed((struct patroni_scan){.index = site.index, .by_status = true}, "pg1 pg0 ");
+    expect_listed((struct patroni_scan){.cache = site.cache, .by_status = true}, "pg1 pg0 ");
     site_close(&site);
 }
 
@@ -636,7 +642,7 @@ static void expect_lost(struct site *site, unsigned seconds, const char *members
     char found[32] = "";
 
     elapse(site, seconds);
-    run((struct patroni_scan){.index = site->index}, &out);
+    run((struct patroni_scan){.cache = site->cache}, &out);
     const char *names = strstr(out.data, start);
 
     if (names != NULL) {

@@ -12,7 +12,7 @@
 /* The primary "a", its synchronous standby "b", and whatever else a test adds. */
 struct scene {
     struct patroni_history history;
-    struct predict_facts facts;
+    struct patroni_facts facts;
     struct prediction prediction;
     uint64_t index;
     char texts[8192];
@@ -41,7 +41,7 @@ __attribute__((format(printf, 2, 3))) static struct slice json(struct scene *sce
 static void scene_open(struct scene *scene, const char *config)
 {
     *scene = (struct scene){0};
-    scene->facts = (struct predict_facts){
+    scene->facts = (struct patroni_facts){
         .config = json(scene, "%s", config),
         .sync = json(scene, "{'leader':'a','sync_standby':'b'}"),
         .status = json(scene, "{'optime':9000}"),
@@ -182,7 +182,7 @@ static void a_nosync_replica_satisfies_strict_mode_only_if_postgresql_waits_for_
 
     (void)state;
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        struct predict_report *reports = scene.facts.reports;
+        struct patroni_member_facts *reports = scene.facts.reports;
 
         scene_open(&scene, "{'synchronous_mode':true,'synchronous_mode_strict':true}");
         scene.facts.sync = json(&scene, "{'leader':'a'}");

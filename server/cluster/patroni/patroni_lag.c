@@ -2,7 +2,7 @@
  * a replica that reports a false position affects no other. The age of a position is the time since
  * this server first saw it, which needs no synchronized clocks and is 0 on an idle primary. */
 
-#include "server/diagnostics/patroni/patroni_lag.h"
+#include "server/cluster/patroni/patroni_lag.h"
 
 #include "kv/util/hash.h"
 #include "kv/util/units.h"
@@ -15,6 +15,7 @@ enum { LIMIT_MS_MIN = 1000, LIMIT_MS_MAX = 24 * 3600 * MS_PER_S };
 struct evaluation {
     const struct patroni_lag_input *input;
     struct patroni_lag_history *history;
+    struct patroni_source source;
     uint64_t now_ms, limit_ms;
     uint64_t cycle_ms; /* A member reports a change within this time. */
     uint64_t span_ms;  /* the longer of the limit and a cycle */
@@ -74,7 +75,7 @@ static bool has_lasted(const struct evaluation *run, uint64_t since_ms, uint64_t
 static void history_follow_holder(const struct evaluation *run)
 {
     struct patroni_lag_history *history = run->history;
-    const uint64_t holder = hash_slice(HASH_INITIAL, run->input->holder);
+    const uint64_t holder = hash_slice(HASH_INITIAL, run->input->facts->holder);
 
     if (holder == history->holder) {
         return;
@@ -151,8 +152,8 @@ static struct patroni_lag_replica *replica_find(const struct evaluation *run, st
 }
 
 /* A member keeps what it has last reported when its key expires. */
-static void replica_observe(const struct evaluation *run, const struct predict_report *report,
-                            const struct predict_replication *replication,
+static void replica_observe(const struct evaluation *run, const struct patroni_member_facts *report,
+                            const struct patroni_replication *replication,
                             struct patroni_lag_replica *replica)
 {
     const struct patroni_observation seen = patroni_replay_of(report);
@@ -182,19 +183,17 @@ static void replica_observe(const struct evaluation *run, const struct predict_r
 
 static bool has_old_timeline(const struct evaluation *run, uint64_t timeline)
 {
-    return timeline > 0 && timeline < run->input->prediction->leader_timeline;
+    return timeline > 0 && timeline < run->source.timeline;
 }
 
 static bool has_later_timeline(const struct evaluation *run, uint64_t timeline)
 {
-    const uint64_t leader_timeline = run->input->prediction->leader_timeline;
-
-    return leader_timeline > 0 && timeline > leader_timeline;
+    return run->source.timeline > 0 && timeline > run->source.timeline;
 }
 
 static bool replica_is_disconnected(const struct evaluation *run,
-                                    const struct predict_report *report,
-                                    const struct predict_replication *replication,
+                                    const struct patroni_member_facts *report,
+                                    const struct patroni_replication *replication,
                                     const struct patroni_lag_replica *replica)
 {
     if (patroni_member_replicates(report->value)) {
@@ -203,8 +202,8 @@ static bool replica_is_disconnected(const struct evaluation *run,
     }
     /* Only the primary's check is left. Consul's agents send its output minutes late, so a replica
      * that has passed the position in that output may have connected since. */
-    return replication->unlisted && !replica->indirect &&
-           (replica->position <= run->input->prediction->senders_position ||
+    return replication->listed == PATRONI_NO && !replica->indirect &&
+           (replica->position <= run->source.senders_position ||
             has_old_timeline(run, replica->timeline) || has_later_timeline(run, replica->timeline));
 }
 
@@ -221,7 +220,7 @@ static bool replica_replays_late(const struct evaluation *run,
 
 /* Returns what the evidence says about the replica at present. */
 static enum readers_reason replica_reason(const struct evaluation *run,
-                                          const struct predict_report *report,
+                                          const struct patroni_member_facts *report,
                                           const struct patroni_lag_replica *replica)
 {
     const bool disconnected = replica->disconnected_ms != 0;
@@ -275,13 +274,13 @@ static bool history_is_too_short(const struct evaluation *run,
 
 static bool has_current_replica(const struct evaluation *run)
 {
-    const struct predict_facts *facts = run->input->facts;
+    const struct patroni_facts *facts = run->input->facts;
 
     for (size_t i = 0; i < facts->count; i++) {
-        const struct predict_report *report = &facts->reports[i];
+        const struct patroni_member_facts *report = &facts->reports[i];
 
         if (patroni_member_replicates(report->value) &&
-            !slice_equal(report->name, run->input->holder) &&
+            !slice_equal(report->name, run->input->facts->holder) &&
             readers_lag_find(run->input->list, report->name).reason == READERS_REASON_NONE) {
             return true;
         }
@@ -293,7 +292,7 @@ static bool has_current_replica(const struct evaluation *run)
  * recovered replicas then return together, because the first could otherwise displace the rest. */
 static bool hold_has_ended(const struct evaluation *run)
 {
-    const struct predict_facts *facts = run->input->facts;
+    const struct patroni_facts *facts = run->input->facts;
 
     for (size_t i = 0; i < facts->count; i++) {
         const uint64_t cleared_ms = replica_find(run, facts->reports[i].name)->cleared_ms;
@@ -310,7 +309,7 @@ static bool hold_has_ended(const struct evaluation *run)
 static bool is_settled(const struct evaluation *run)
 {
     const struct patroni_member_history holder =
-        patroni_history_of(run->input->facts->history, run->input->holder);
+        patroni_history_of(run->input->facts->history, run->input->facts->holder);
 
     return has_lasted(run, run->history->holder_ms, run->cycle_ms) &&
            has_lasted(run, holder.changed_ms, run->cycle_ms) &&
@@ -320,17 +319,17 @@ static bool is_settled(const struct evaluation *run)
 /* Returns the element that the member at `index` of the facts should have in the list. */
 static struct readers_lag replica_evaluate(const struct evaluation *run, size_t index)
 {
-    const struct predict_report *report = &run->input->facts->reports[index];
-    const struct predict_replication *replication = &run->input->prediction->replication[index];
+    const struct patroni_member_facts *report = &run->input->facts->reports[index];
+    const struct patroni_replication replication = patroni_replication_of(report, &run->source);
     struct patroni_lag_replica *replica = replica_find(run, report->name);
     struct readers_lag lag = readers_lag_find(run->input->list, report->name);
 
-    replica_observe(run, report, replication, replica);
-    if (slice_equal(report->name, run->input->holder)) {
+    replica_observe(run, report, &replication, replica);
+    if (slice_equal(report->name, run->input->facts->holder)) {
         lag.reason = READERS_REASON_NONE;
         return lag;
     }
-    if (!replica_is_disconnected(run, report, replication, replica)) {
+    if (!replica_is_disconnected(run, report, &replication, replica)) {
         replica->disconnected_ms = 0;
     } else if (replica->disconnected_ms == 0) {
         replica->disconnected_ms = run->now_ms;
@@ -362,14 +361,27 @@ static struct readers_lag replica_evaluate(const struct evaluation *run, size_t 
     return lag;
 }
 
+static bool facts_are_usable(const struct evaluation *run)
+{
+    const struct patroni_facts *facts = run->input->facts;
+
+    for (size_t i = 0; i < facts->count; i++) {
+        if (patroni_is_duplicate(facts, facts->reports[i].name, run->expires_ms)) {
+            return false;
+        }
+    }
+    return !patroni_facts_are_malformed(facts);
+}
+
 void patroni_lag_evaluate(const struct patroni_lag_input *input, struct buffer *out,
                           uint64_t *expires_ms)
 {
-    const struct predict_facts *facts = input->facts;
+    const struct patroni_facts *facts = input->facts;
     struct evaluation run = {.input = input,
-                             .history = &facts->history->lag,
+                             .history = input->history,
+                             .source = patroni_source_of(facts),
                              .now_ms = facts->now_ms,
-                             .cycle_ms = input->prediction->cycle_ms};
+                             .cycle_ms = patroni_cycle_ms(facts)};
 
     run.expires_ms = expires_ms;
     (void)patroni_lag_limit(facts->config, &run.limit_ms); /* The status reports a bad value. */
@@ -378,7 +390,7 @@ void patroni_lag_evaluate(const struct patroni_lag_input *input, struct buffer *
         return;
     }
     history_follow_holder(&run);
-    if (input->holder.size == 0 || run.cycle_ms == 0) {
+    if (facts->holder.size == 0 || !facts_are_usable(&run)) {
         buffer_append_slice(out, input->list);
         return;
     }
@@ -387,7 +399,7 @@ void patroni_lag_evaluate(const struct patroni_lag_input *input, struct buffer *
         run.span_ms = run.cycle_ms;
     }
     /* The replicas need as long to follow a new timeline as to follow a new holder. */
-    if (input->prediction->leader_timeline > replica_find(&run, input->holder)->timeline) {
+    if (run.source.timeline > replica_find(&run, facts->holder)->timeline) {
         run.history->holder_ms = run.now_ms;
     }
     history_add_position(&run);

@@ -1,5 +1,5 @@
-#ifndef SERVER_DIAGNOSTICS_PATRONI_PATRONI_HISTORY_H
-#define SERVER_DIAGNOSTICS_PATRONI_PATRONI_HISTORY_H
+#ifndef SERVER_CLUSTER_PATRONI_PATRONI_HISTORY_H
+#define SERVER_CLUSTER_PATRONI_PATRONI_HISTORY_H
 
 /* Remembers the recent values of a Patroni cluster's keys. Their current values cannot show that a
  * replica has stalled, or that two hosts use one name. Each server keeps its own history in memory.
@@ -7,9 +7,8 @@
 
 #include "kv/kv.h"
 #include "server/state/patroni/patroni_api.h"
-#include "server/state/primary/readers.h"
 
-enum { PATRONI_HISTORY_POSITIONS = 12, PATRONI_HISTORY_MEMBERS = 16, PATRONI_LAG_POSITIONS = 32 };
+enum { PATRONI_HISTORY_POSITIONS = 12, PATRONI_HISTORY_MEMBERS = 16 };
 
 /* A WAL position that the leader has written to the key "status". */
 struct patroni_position {
@@ -46,39 +45,12 @@ enum patroni_state {
 
 enum { PATRONI_CRITICAL_PROBLEMS = 7 }; /* So many of enum patroni_problem can be critical. */
 
-/* What patroni_lag.c remembers about a member. The Raft indexes tell a new report from an old one,
- * and the times say when this server first saw it. */
-struct patroni_lag_replica {
-    uint64_t name; /* a hash */
-    uint64_t seen_ms;
-    uint64_t timeline;
-    uint64_t position, position_index, position_ms; /* as in its key */
-    uint64_t waiting_at; /* the position of its replay if that has work to do, or 0 */
-    uint64_t replay_index, replay_ms;
-    uint64_t disconnected_ms; /* since when it has not streamed, or 0 */
-    uint64_t cleared_ms;      /* since when the evidence has been better than its level, or 0 */
-    bool indirect;            /* Its tags say that it does not stream from the primary. */
-};
-
-struct patroni_lag_position {
-    uint64_t bytes, seen_ms;
-};
-
-/* The history from which the replicas' levels follow. Its length depends on max_replica_lag. */
-struct patroni_lag_history {
-    uint64_t holder, holder_ms; /* a hash of the holder's name, and when that was first seen */
-    size_t position_count;
-    struct patroni_lag_position positions[PATRONI_LAG_POSITIONS]; /* the oldest first */
-    struct patroni_lag_replica replicas[READERS_MEMBERS_MAX];
-};
-
 /* A zeroed history is empty. */
 struct patroni_history {
     uint64_t since_ms[PATRONI_STATES];            /* when each current state was first seen, or 0 */
     uint64_t began_ms[PATRONI_CRITICAL_PROBLEMS]; /* the same for each of these problems */
     struct patroni_position positions[PATRONI_HISTORY_POSITIONS]; /* the latest first */
     struct patroni_member_history members[PATRONI_HISTORY_MEMBERS];
-    struct patroni_lag_history lag;
 };
 
 /* Brings `*expires_ms` forward to `end_ms`, if that is sooner. In both, 0 stands for never. */

@@ -1,6 +1,6 @@
 /* Remembers the recent values of a Patroni cluster's keys. */
 
-#include "server/diagnostics/patroni/patroni_history.h"
+#include "server/cluster/patroni/patroni_history.h"
 
 #include "kv/util/hash.h"
 #include "server/state/patroni/patroni.h"

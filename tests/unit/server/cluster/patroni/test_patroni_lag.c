@@ -5,7 +5,7 @@
 #include <stdio.h>
 
 #include "kv/util/macros.h"
-#include "server/diagnostics/patroni/patroni_lag.h"
+#include "server/cluster/patroni/patroni_lag.h"
 #include "tests/unit/support/unit.h"
 
 enum { LOOP_WAIT_S = 10, CHECK_S = 5, TEXT_BYTES = 512, SECONDS_MAX = 4096 };
@@ -30,6 +30,7 @@ struct scene {
     struct replica b, c, d;
     bool has_d;
     struct patroni_history history;
+    struct patroni_lag_history lag;
     struct buffer list;
 };
 
@@ -110,12 +111,12 @@ static void primary_step(void)
     }
 }
 
-static struct predict_report report_of(const char *name, const struct replica *replica)
+static struct patroni_member_facts report_of(const char *name, const struct replica *replica)
 {
-    struct predict_report report = {.name = slice_from_text(name),
-                                    .value = SLICE_EMPTY,
-                                    .body = slice_from_text(replica->body),
-                                    .body_index = replica->body_index};
+    struct patroni_member_facts report = {.name = slice_from_text(name),
+                                          .value = SLICE_EMPTY,
+                                          .body = slice_from_text(replica->body),
+                                          .body_index = replica->body_index};
 
     if (!replica->keyless) {
         report.value = slice_from_text(replica->value);
@@ -127,12 +128,11 @@ static struct predict_report report_of(const char *name, const struct replica *r
 static void evaluate(void)
 {
     char config[TEXT_BYTES];
-    struct prediction prediction;
     struct buffer list = {0};
     uint64_t expires_ms = 0;
 
     (void)snprintf(config, sizeof(config), "{\"proconsul\":{\"max_replica_lag\":%s}}", scene.limit);
-    const struct predict_facts facts = {.config = slice_from_text(config),
+    const struct patroni_facts facts = {.config = slice_from_text(config),
                                         .status = slice_from_text(scene.status),
                                         .holder = slice_from_text(scene.holder),
                                         .history = &scene.history,
@@ -146,10 +146,8 @@ static void evaluate(void)
                                                     report_of("c", &scene.c),
                                                     report_of("d", &scene.d)}};
 
-    patroni_predict(&facts, &prediction);
     patroni_lag_evaluate(&(struct patroni_lag_input){.facts = &facts,
-                                                     .prediction = &prediction,
-                                                     .holder = facts.holder,
+                                                     .history = &scene.lag,
                                                      .list = buffer_slice(&scene.list),
                                                      .disturbed_ms = scene.disturbed_ms,
                                                      .wall_ms = facts.now_ms},
@@ -375,6 +373,7 @@ static void a_free_lock_and_a_lost_history_change_no_level(void **state)
     scene.c.frozen = false;
     run(100);
     scene.history = (struct patroni_history){0};
+    scene.lag = (struct patroni_lag_history){0};
     run(100);
     assert_string_equal(reason_of("b"), "behind");
     assert_int_equal(scene.writes, 1);

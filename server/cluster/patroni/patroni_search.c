@@ -1,9 +1,7 @@
 /* Decides which Patroni clusters exist. The search fills an empty index with the leader keys that
  * have a record in the state. From then on, the index learns of new clusters from the changes. */
 
-#include "server/diagnostics/patroni/patroni_index.h"
-#include "server/diagnostics/patroni/patroni_internal.h"
-#include "server/state/primary/claim.h"
+#include "server/cluster/patroni/patroni_index.h"
 
 /* --- one cluster --- */
 
@@ -32,6 +30,64 @@ int patroni_search_confirm(struct store_txn *txn, struct slice leader_key, size_
     }
     for (int state = CLAIM_CLUSTER; rc == STORE_ENOTFOUND && state <= CLAIM_FORMER; state++) {
         rc = find_claim(txn, (enum claim_state)state, prefix);
+    }
+    return rc;
+}
+
+/* Returns true if the claim describes the holder's own PostgreSQL. After a rename, the old name
+ * keeps the lock until its session expires. */
+static bool holder_runs_at(struct store_txn *txn, struct slice name, const struct claim *claim)
+{
+    struct patroni_member holder;
+
+    return claim->address.size > 0 &&
+           patroni_member_get(txn, claim->prefix, name, &holder) == STORE_OK &&
+           slice_equal_nocase(holder.node, claim->node) &&
+           slice_equal(patroni_member_address(holder.value), claim->address) &&
+           patroni_member_runs(holder.value);
+}
+
+/* Visits the members other than the holder that have a claim in this state. */
+static int visit_claims(struct store_txn *txn, enum claim_state state, struct slice prefix,
+                        struct slice holder, void (*visit)(void *, const struct claim *),
+                        void *context)
+{
+    struct primary_scan scan;
+    struct claim claim;
+    int rc = claim_scan_begin(&scan, txn, state, prefix);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = claim_scan_next(&scan, &claim)) == STORE_OK) {
+        if (!slice_equal(claim.member, holder) && !holder_runs_at(txn, holder, &claim)) {
+            visit(context, &claim);
+        }
+    }
+    primary_scan_end(&scan);
+    return store_ignore_missing(rc);
+}
+
+int patroni_search_formers(struct store_txn *txn, struct slice leader_key,
+                           void (*visit)(void *context, const struct claim *claim), void *context)
+{
+    struct patroni_lock lock;
+    struct slice prefix;
+
+    if (!patroni_leader_key(leader_key, &prefix)) {
+        return STORE_OK;
+    }
+    int rc = patroni_lock_get(txn, leader_key, &lock);
+
+    /* While the lock is free, a member that says that it is the primary is the only one. */
+    if (rc == STORE_ENOTFOUND) {
+        return visit_claims(txn, CLAIM_FORMER, prefix, SLICE_EMPTY, visit, context);
+    }
+    if (rc == STORE_OK) {
+        rc = visit_claims(txn, CLAIM_FORMER, prefix, lock.holder, visit, context);
+    }
+    if (rc == STORE_OK) {
+        rc = visit_claims(txn, CLAIM_ACTIVE, prefix, lock.holder, visit, context);
     }
     return rc;
 }

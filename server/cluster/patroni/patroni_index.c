@@ -1,9 +1,9 @@
-/* Keeps the status of each Patroni cluster until one of its records changes.
+/* Keeps the results about each Patroni cluster until one of its records changes.
  *
  * A change only discards the affected entries and extends their history. The next scan or sweep
  * evaluates them again, so a burst of changes costs one evaluation. */
 
-#include "server/diagnostics/patroni/patroni_index.h"
+#include "server/cluster/patroni/patroni_index.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -12,8 +12,6 @@
 #include "kv/util/macros.h"
 #include "server/state/patroni/patroni_read.h"
 
-/* A cluster with more JSON and permissions is evaluated for each request that lists it. */
-enum { ENTRY_BYTES_MAX = 16384 };
 enum {
     SWEEP_MS = 1000, /* the minimum time between the starts of two sweeps */
     SWEEP_RECORDS = 4 * PATRONI_STEP_RECORDS, /* the work of a sweep in one tick */
@@ -100,10 +98,10 @@ int patroni_index_add(struct patroni_index *index, struct slice leader_key)
 static void entry_forget(struct patroni_index *index, struct patroni_entry *entry)
 {
     index->current_count -= entry->current;
-    free(entry->bytes);
     buffer_deinit(&entry->proposal);
-    entry->bytes = NULL;
-    entry->permissions = entry->json = (struct slice){0};
+    free(entry->result);
+    entry->result = NULL;
+    entry->expires_ms = 0;
     entry->current = false;
 }
 
@@ -152,107 +150,89 @@ static uint32_t index_hash(const struct patroni_index *index, struct slice servi
     return (uint32_t)(hash ^ hash >> 32);
 }
 
-static int entry_link(struct patroni_index *index, struct patroni_entry *entry, struct slice names)
+int patroni_index_depend(struct patroni_index *index, struct patroni_entry *entry,
+                         struct slice service)
 {
-    entry_unlink(index, entry);
-    for (struct reader it = reader_from(names); !reader_done(&it);) {
-        assert(entry->service_count < ARRAY_COUNT(entry->services));
-        struct patroni_dependency *dependency = &entry->services[entry->service_count];
+    const uint32_t hash = index_hash(index, service);
 
-        if (!hash_table_reserve(&index->services)) {
-            return STORE_ENOMEM;
+    for (size_t i = 0; i < entry->service_count; i++) {
+        if (entry->services[i].link.hash == hash) {
+            return STORE_OK;
         }
-        dependency->entry = entry;
-        hash_table_insert(&index->services, &dependency->link,
-                          index_hash(index, reader_string(&it)));
-        entry->service_count++;
     }
+    assert(entry->service_count < ARRAY_COUNT(entry->services));
+    if (!hash_table_reserve(&index->services)) {
+        return STORE_ENOMEM;
+    }
+    struct patroni_dependency *dependency = &entry->services[entry->service_count++];
+
+    dependency->entry = entry;
+    hash_table_insert(&index->services, &dependency->link, hash);
     return STORE_OK;
 }
 
-/* Copies the results into one allocation of the exact size. */
-static int entry_keep(struct patroni_entry *entry, struct slice permissions, struct slice json)
+void patroni_index_expire_at(struct patroni_index *index, struct patroni_entry *entry,
+                             uint64_t end_ms)
 {
-    if (permissions.size + json.size > ENTRY_BYTES_MAX) {
-        json = SLICE_EMPTY;
-    }
-    if (permissions.size > ENTRY_BYTES_MAX) {
-        return STORE_OK;
-    }
-    char *bytes = malloc(permissions.size + json.size + 1);
-
-    if (bytes == NULL) {
-        return STORE_ENOMEM;
-    }
-    memcpy(bytes, permissions.data, permissions.size);
-    memcpy(bytes + permissions.size, json.data, json.size);
-    entry->bytes = bytes;
-    entry->permissions = slice_from(bytes, permissions.size);
-    entry->json = slice_from(bytes + permissions.size, json.size);
-    return STORE_OK;
+    patroni_expire_at(end_ms, &entry->expires_ms);
+    index->expiring |= end_ms != 0;
 }
 
 static int entry_evaluate(struct patroni_index *index, struct store_txn *txn,
-                          struct patroni_entry *entry, bool render)
+                          struct patroni_entry *entry, size_t *records)
 {
-    static const struct caller anyone = {.unrestricted = true};
-    struct patroni_inputs inputs = {0};
-    struct buffer json = {0};
-    const struct patroni_view view = {.caller = &anyone,
-                                      .key_access = ACCESS_READ,
-                                      .dns = index->dns,
-                                      .inputs = &inputs,
-                                      .history = &entry->history,
-                                      .now_ms = index->now_ms,
-                                      .outdated = index->outdated,
-                                      .proposal = &entry->proposal,
-                                      .disturbed_ms = index->disturbed_ms,
-                                      .timers = index->timers};
-
     entry_record(index, txn, entry, SLICE_EMPTY); /* The key may be older than the entry. */
     entry_forget(index, entry);
-    int rc = patroni_evaluate(&view, txn, patroni_entry_key(entry), render ? &json : NULL,
-                              &entry->health);
+    entry_unlink(index, entry);
+    const int rc = patroni_levels_evaluate(index, txn, entry, records);
 
-    if (json.failed || entry->proposal.failed || inputs.permissions.failed ||
-        inputs.services.failed) {
-        rc = STORE_ENOMEM;
-    }
-    rc = rc != STORE_OK ? rc : entry_link(index, entry, buffer_slice(&inputs.services));
-    if (rc == STORE_OK) {
-        rc = entry_keep(entry, buffer_slice(&inputs.permissions), buffer_slice(&json));
-    }
     entry->current = rc == STORE_OK;
-    entry->rendered = render;
     index->proposing |= entry->proposal.size > 0;
-    index->expiring |= entry->health.expires_ms != 0;
     index->current_count += entry->current;
-    buffer_deinit(&json);
-    buffer_deinit(&inputs.permissions);
-    buffer_deinit(&inputs.services);
+    return rc;
+}
+
+static void entry_on_former(void *context, const struct claim *claim)
+{
+    struct patroni_entry *entry = context;
+
+    (void)claim;
+    entry->listed = true;
+}
+
+/* Lists a new cluster. Returns STORE_ENOTFOUND if it must be ignored. */
+static int entry_list(struct patroni_index *index, struct store_txn *txn,
+                      struct patroni_entry *entry)
+{
+    int rc = STORE_OK;
+
+    entry->listed = index->listed_count < index->listed_max;
+    if (!entry->listed) {
+        rc = patroni_search_formers(txn, patroni_entry_key(entry), entry_on_former, entry);
+    }
+    index->listed_count += entry->listed;
+    if (rc == STORE_OK && !entry->listed) {
+        index->overflowed = true;
+        return STORE_ENOTFOUND;
+    }
     return rc;
 }
 
 int patroni_index_refresh(struct patroni_index *index, struct store_txn *txn, size_t position,
-                          bool render, size_t *records)
+                          size_t *records)
 {
     struct patroni_entry *entry = index->entries[position];
 
-    if (entry->current && (entry->rendered || !render)) {
+    if (entry->current) {
         return STORE_OK;
     }
     int rc = patroni_search_confirm(txn, patroni_entry_key(entry), records);
 
-    if (rc == STORE_OK) {
-        rc = entry_evaluate(index, txn, entry, render);
-        *records += entry->health.records;
-    }
     if (rc == STORE_OK && !entry->listed) {
-        entry->listed =
-            index->listed_count < index->listed_max || entry->health.has[PATRONI_FORMER_PRIMARY];
-        index->listed_count += entry->listed;
-        index->overflowed |= !entry->listed;
-        rc = entry->listed ? STORE_OK : STORE_ENOTFOUND;
+        rc = entry_list(index, txn, entry);
+    }
+    if (rc == STORE_OK) {
+        rc = entry_evaluate(index, txn, entry, records);
     }
     if (rc == STORE_ENOTFOUND) {
         if (entry->listed && index->overflowed) {
@@ -383,7 +363,7 @@ static void index_on_replaced(struct watch_observer *observer)
 /* --- the whole index --- */
 
 struct patroni_index *patroni_index_new(struct store *store, struct watch_table *watches,
-                                        const struct dns_config *dns, size_t clusters_max)
+                                        size_t clusters_max)
 {
     struct patroni_index *index = malloc(sizeof(*index));
 
@@ -392,7 +372,6 @@ struct patroni_index *patroni_index_new(struct store *store, struct watch_table 
             .observer = {.on_change = index_on_change, .on_replaced = index_on_replaced},
             .store = store,
             .watches = watches,
-            .dns_config = dns,
             .listed_max = clusters_max,
             .now_ms = 1,
             .changed = true};
@@ -407,57 +386,37 @@ void patroni_index_free(struct patroni_index *index)
         watch_table_ignore(index->watches, &index->observer);
         patroni_index_reset(index);
         hash_table_deinit(&index->services);
-        dns_peek_free(index->dns);
         free((void *)index->entries);
         free(index);
     }
 }
 
-static bool dns_settings_equal(const struct dns_config *a, const struct dns_config *b)
+void patroni_index_observe(struct patroni_index *index, patroni_observer *observe, void *context)
 {
-    return a->only_passing == b->only_passing && a->resolve_host_names == b->resolve_host_names &&
-           a->recursor_count == b->recursor_count;
+    index->observe = observe;
+    index->observe_context = context;
 }
 
-int patroni_index_follow_reload(struct patroni_index *index)
+void patroni_index_discard(struct patroni_index *index)
 {
-    if (index->dns != NULL && dns_settings_equal(dns_peek_config(index->dns), index->dns_config)) {
-        return STORE_OK;
-    }
-    struct dns_config config = *index->dns_config;
-
-    config.restricted = false;
-    struct dns_peek *dns = dns_peek_new(&config, NULL, NULL);
-
-    if (dns == NULL) {
-        return STORE_ENOMEM;
-    }
-    dns_peek_free(index->dns);
-    index->dns = dns;
-    patroni_index_reset(index);
-    return STORE_OK;
-}
-
-void patroni_index_set_timers(struct patroni_index *index, struct patroni_timers timers)
-{
-    index->timers = timers;
-}
-
-void patroni_index_set_age(struct patroni_index *index, uint64_t age_ms)
-{
-    if (index->outdated == (age_ms >= PATRONI_OUTDATED_MS)) {
-        return;
-    }
-    index->outdated = !index->outdated;
     for (size_t i = 0; i < index->count; i++) {
         entry_forget(index, index->entries[i]);
     }
     index->changed = true;
-    watch_table_wake_key(index->watches, STORE_TOPIC_PATRONI, SLICE_EMPTY);
 }
 
-/* Evaluates the next clusters that have changed. Every server does so, because any of them may be
- * asked how long a state has lasted. The next sweep repeats an evaluation that fails. */
+void patroni_index_set_age(struct patroni_index *index, uint64_t age_ms)
+{
+    if (index->outdated != (age_ms >= PATRONI_OUTDATED_MS)) {
+        index->outdated = !index->outdated;
+        patroni_index_discard(index);
+        watch_table_wake_key(index->watches, STORE_TOPIC_PATRONI, SLICE_EMPTY);
+    }
+}
+
+/* Evaluates the next clusters that have changed. Every server does so, because any of them may
+ * become the leader, or be asked how long a state has lasted. The next sweep repeats an evaluation
+ * that fails. */
 static void index_sweep(struct patroni_index *index, struct store_txn *txn)
 {
     size_t records = 0;
@@ -468,8 +427,12 @@ static void index_sweep(struct patroni_index *index, struct store_txn *txn)
     }
     while (index->sweep_at < index->count && records < SWEEP_RECORDS) {
         records++;
-        if (patroni_index_refresh(index, txn, index->sweep_at, false, &records) !=
-            STORE_ENOTFOUND) {
+        const int rc = patroni_index_refresh(index, txn, index->sweep_at, &records);
+
+        if (rc == STORE_OK && index->observe != NULL) {
+            index->observe(index->observe_context, txn, index->entries[index->sweep_at], &records);
+        }
+        if (rc != STORE_ENOTFOUND) {
             index->sweep_at++;
         }
     }
@@ -484,9 +447,9 @@ static void index_expire(struct patroni_index *index)
     for (size_t i = 0; index->expiring && i < index->count; i++) {
         struct patroni_entry *entry = index->entries[i];
 
-        if (entry->health.expires_ms > index->now_ms) {
+        if (entry->expires_ms > index->now_ms) {
             expiring = true;
-        } else if (entry->health.expires_ms != 0) {
+        } else if (entry->expires_ms != 0) {
             entry_forget(index, entry);
         }
     }
@@ -504,8 +467,7 @@ void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms)
     index->now_ms += elapsed_ms;
     index_expire(index);
     /* The next scan reports an error. */
-    if (patroni_index_follow_reload(index) != STORE_OK ||
-        (index->search_phase == SEARCH_DONE && index->current_count == index->count) ||
+    if ((index->search_phase == SEARCH_DONE && index->current_count == index->count) ||
         store_read_begin(index->store, &txn) != STORE_OK) {
         return;
     }
@@ -547,10 +509,9 @@ int patroni_index_version(struct patroni_index *index, uint64_t *version)
 {
     struct store_txn txn;
     uint64_t term, applied;
-    int rc = patroni_index_follow_reload(index);
+    int rc = STORE_OK;
 
-    if (rc == STORE_OK && index->changed &&
-        (rc = store_read_begin(index->store, &txn)) == STORE_OK) {
+    if (index->changed && (rc = store_read_begin(index->store, &txn)) == STORE_OK) {
         if ((rc = store_applied_get(&txn, &term, &applied)) == STORE_OK) {
             /* The applied index alone may not have grown: a worker commits its command before the
              * event loop reports the command's changes. */

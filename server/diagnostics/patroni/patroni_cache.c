@@ -1,0 +1,167 @@
+/* Keeps the status of each Patroni cluster in its entry of the index. The index discards it when
+ * one of the cluster's records changes. */
+
+#include <stdlib.h>
+
+#include "server/diagnostics/patroni/patroni_internal.h"
+
+/* A cluster with more JSON and permissions is evaluated for each request that lists it. */
+enum { RESULT_BYTES_MAX = 16384 };
+
+/* Copies the results into one allocation of the exact size. */
+static int entry_keep(struct patroni_entry *entry, struct patroni_result *kept)
+{
+    kept->has_permissions = kept->permissions.size <= RESULT_BYTES_MAX;
+    if (kept->permissions.size + kept->json.size > RESULT_BYTES_MAX) {
+        kept->json = SLICE_EMPTY;
+    }
+    if (!kept->has_permissions) {
+        kept->permissions = SLICE_EMPTY;
+    }
+    struct patroni_result *result =
+        malloc(sizeof(*kept) + kept->permissions.size + kept->json.size);
+
+    if (result == NULL) {
+        return STORE_ENOMEM;
+    }
+    *result = *kept;
+    result->permissions.data =
+        memcpy(result->bytes, kept->permissions.data, kept->permissions.size);
+    result->json.data =
+        memcpy(result->bytes + kept->permissions.size, kept->json.data, kept->json.size);
+    free(entry->result);
+    entry->result = result;
+    return STORE_OK;
+}
+
+void patroni_cache_complete_view(const struct patroni_cache *cache, struct patroni_view *view)
+{
+    view->dns = cache->dns;
+    view->timers = cache->timers;
+    view->now_ms = cache->index->now_ms;
+    view->outdated = cache->index->outdated;
+    view->disturbed_ms = cache->index->disturbed_ms;
+}
+
+/* Evaluates the status of a current entry, unless the entry already has it. */
+static int cache_fill(struct patroni_cache *cache, struct store_txn *txn,
+                      struct patroni_entry *entry, bool render, size_t *records)
+{
+    static const struct caller anyone = {.unrestricted = true};
+    const struct patroni_result *known = entry->result;
+    struct patroni_result result = {.rendered = render};
+    struct patroni_inputs inputs = {0};
+    struct buffer json = {0};
+    struct patroni_view view = {.caller = &anyone,
+                                .key_access = ACCESS_READ,
+                                .inputs = &inputs,
+                                .history = &entry->history};
+
+    if (known != NULL && (known->rendered || !render)) {
+        return STORE_OK;
+    }
+    patroni_cache_complete_view(cache, &view);
+    int rc = patroni_evaluate(&view, txn, patroni_entry_key(entry), render ? &json : NULL,
+                              &result.health);
+
+    *records += result.health.records;
+    patroni_index_expire_at(cache->index, entry, result.health.expires_ms);
+    if (json.failed || inputs.permissions.failed || inputs.services.failed) {
+        rc = STORE_ENOMEM;
+    }
+    for (struct reader it = reader_from(buffer_slice(&inputs.services));
+         rc == STORE_OK && !reader_done(&it);) {
+        rc = patroni_index_depend(cache->index, entry, reader_string(&it));
+    }
+    if (rc == STORE_OK) {
+        result.permissions = buffer_slice(&inputs.permissions);
+        result.json = buffer_slice(&json);
+        rc = entry_keep(entry, &result);
+    }
+    buffer_deinit(&json);
+    buffer_deinit(&inputs.permissions);
+    buffer_deinit(&inputs.services);
+    return rc;
+}
+
+int patroni_cache_refresh(struct patroni_cache *cache, struct store_txn *txn, size_t position,
+                          bool render, size_t *records)
+{
+    const int rc = patroni_index_refresh(cache->index, txn, position, records);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return cache_fill(cache, txn, cache->index->entries[position], render, records);
+}
+
+static void cache_observe(void *context, struct store_txn *txn, struct patroni_entry *entry,
+                          size_t *records)
+{
+    (void)cache_fill(context, txn, entry, false, records); /* The next scan reports an error. */
+}
+
+static bool dns_settings_equal(const struct dns_config *a, const struct dns_config *b)
+{
+    return a->only_passing == b->only_passing && a->resolve_host_names == b->resolve_host_names &&
+           a->recursor_count == b->recursor_count;
+}
+
+int patroni_cache_follow_reload(struct patroni_cache *cache)
+{
+    if (cache->dns != NULL && dns_settings_equal(dns_peek_config(cache->dns), cache->dns_config)) {
+        return STORE_OK;
+    }
+    struct dns_config config = *cache->dns_config;
+
+    config.restricted = false;
+    struct dns_peek *dns = dns_peek_new(&config, NULL, NULL);
+
+    if (dns == NULL) {
+        return STORE_ENOMEM;
+    }
+    dns_peek_free(cache->dns);
+    cache->dns = dns;
+    patroni_index_discard(cache->index);
+    return STORE_OK;
+}
+
+struct patroni_cache *patroni_cache_new(struct patroni_index *index, const struct dns_config *dns)
+{
+    struct patroni_cache *cache = malloc(sizeof(*cache));
+
+    if (cache == NULL) {
+        return NULL;
+    }
+    *cache = (struct patroni_cache){.index = index, .dns_config = dns};
+    if (patroni_cache_follow_reload(cache) != STORE_OK) {
+        free(cache);
+        return NULL;
+    }
+    patroni_index_observe(index, cache_observe, cache);
+    return cache;
+}
+
+void patroni_cache_free(struct patroni_cache *cache)
+{
+    if (cache != NULL) {
+        patroni_index_observe(cache->index, NULL, NULL);
+        dns_peek_free(cache->dns);
+        free(cache);
+    }
+}
+
+void patroni_cache_set_timers(struct patroni_cache *cache, struct patroni_timers timers)
+{
+    cache->timers = timers;
+}
+
+int patroni_cache_version(struct patroni_cache *cache, uint64_t *version)
+{
+    const int rc = patroni_cache_follow_reload(cache);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    return patroni_index_version(cache->index, version);
+}

@@ -285,7 +285,7 @@ function clusterCard(cluster) {
         h("dt", "Sync standby"),
         h("dd", synchronous ? state("passing", synchronous) : state("warning", "none")),
       ],
-      cluster.LaggingReplicas && [
+      cluster.LaggingReplicas?.length > 0 && [
         h("dt", "Readers"),
         h(
           "dd",

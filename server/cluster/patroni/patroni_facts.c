@@ -152,12 +152,16 @@ uint64_t patroni_cycle_ms(const struct patroni_facts *facts)
     return (uint64_t)(loop_wait_s * MS_PER_S + CYCLE_SLACK_MS);
 }
 
+struct patroni_replay patroni_key_replay(struct slice value)
+{
+    return (struct patroni_replay){
+        .received = patroni_json_number(patroni_json_find(value, "receive_lsn")),
+        .replayed = patroni_json_number(patroni_json_find(value, "replay_lsn"))};
+}
+
 struct patroni_observation patroni_replay_of(const struct patroni_member_facts *report)
 {
-    /* The key has these fields since Patroni 4.1. */
-    const struct patroni_replay in_key = {
-        .received = patroni_json_number(patroni_json_find(report->value, "receive_lsn")),
-        .replayed = patroni_json_number(patroni_json_find(report->value, "replay_lsn"))};
+    const struct patroni_replay in_key = patroni_key_replay(report->value);
     const struct patroni_replay in_check = patroni_api_replay(report->body);
 
     if (in_key.replayed > 0 &&

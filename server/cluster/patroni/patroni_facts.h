@@ -24,6 +24,7 @@ struct patroni_member_facts {
     struct slice value; /* The JSON in its key. Empty if only its service instance is left. */
     struct slice body;  /* the last response of its REST API to a health check, or empty */
     uint64_t value_index, body_index; /* the Raft indexes at which they were written */
+    bool serves; /* An instance of it for readers passes its checks. Only the levels use this. */
 
     /* Only the status of the cluster sets and reads the remaining fields. */
     uint64_t session_index;       /* the Raft index at which its session was created */
@@ -85,6 +86,8 @@ bool patroni_is_duplicate(const struct patroni_facts *facts, struct slice member
                           uint64_t *expires_ms);
 /* Returns the time within which a member reports a change. It follows from loop_wait. */
 uint64_t patroni_cycle_ms(const struct patroni_facts *facts);
+/* Returns the replay positions in `value`, the JSON in a member key. Patroni has them since 4.1. */
+struct patroni_replay patroni_key_replay(struct slice value);
 /* Returns the replay positions in the member's key, or in its check if that is more recent. */
 struct patroni_observation patroni_replay_of(const struct patroni_member_facts *report);
 

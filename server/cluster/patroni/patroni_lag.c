@@ -12,6 +12,22 @@
 
 enum { LIMIT_MS_MIN = 1000, LIMIT_MS_MAX = 24 * 3600 * MS_PER_S };
 
+enum {
+    ARCHIVE_HOLD_SPANS = 10, /* An idle primary archives nothing, so the wait for that must end. */
+    RECHECK_MS = 1000,
+};
+
+/* A replica during one evaluation. */
+struct replica {
+    struct patroni_lag_replica *past;
+    struct readers_lag lag; /* its element of the list, which is at first the stored one */
+    uint64_t age_ms;        /* the age of the oldest position that it is known to lack, or 0 */
+    uint64_t visible;       /* the position up to which its readers are known to see */
+    bool serves;            /* as in struct patroni_member_facts */
+    bool diverged;          /* It does not stream, and is on another timeline than the holder. */
+    bool recovered;         /* Its level may fall when a hold ends. */
+};
+
 struct evaluation {
     const struct patroni_lag_input *input;
     struct patroni_lag_history *history;
@@ -20,6 +36,7 @@ struct evaluation {
     uint64_t cycle_ms; /* A member reports a change within this time. */
     uint64_t span_ms;  /* the longer of the limit and a cycle */
     uint64_t *expires_ms;
+    struct replica *replicas, *end; /* all members except the holder */
 };
 
 /* --- the setting --- */
@@ -85,6 +102,7 @@ static void history_follow_holder(const struct evaluation *run)
     history->position_count = 0;
     for (size_t i = 0; i < READERS_MEMBERS_MAX; i++) {
         history->replicas[i].disconnected_ms = history->replicas[i].cleared_ms = 0;
+        history->replicas[i].reason = READERS_REASON_NONE;
     }
 }
 
@@ -129,7 +147,38 @@ static uint64_t lacks_since(const struct evaluation *run, uint64_t bytes)
     return 0;
 }
 
+/* Returns when the first position was seen that a replica's replay has not reached, or 0. */
+static uint64_t replay_lacks_since(const struct evaluation *run, struct patroni_replay replay)
+{
+    if (patroni_replay_is_due(replay)) {
+        return lacks_since(run, replay.replayed);
+    }
+    /* The backlog may be a part of one record, unless the primary's position shows otherwise. */
+    for (size_t i = 0; patroni_replay_backlog(replay) > 0 && i < run->history->position_count;
+         i++) {
+        const struct patroni_lag_position *position = &run->history->positions[i];
+
+        if (patroni_replay_is_due((struct patroni_replay){position->bytes, replay.replayed})) {
+            return position->seen_ms;
+        }
+    }
+    return 0;
+}
+
 /* --- one replica --- */
+
+struct patroni_lag_replica patroni_lag_find(const struct patroni_lag_history *history,
+                                            struct slice member)
+{
+    const uint64_t hash = hash_slice(HASH_INITIAL, member);
+
+    for (size_t i = 0; history != NULL && i < READERS_MEMBERS_MAX; i++) {
+        if (history->replicas[i].name == hash) {
+            return history->replicas[i];
+        }
+    }
+    return (struct patroni_lag_replica){0};
+}
 
 /* Returns the member's history. A new member replaces the one that was seen least recently. */
 static struct patroni_lag_replica *replica_find(const struct evaluation *run, struct slice name)
@@ -147,37 +196,34 @@ static struct patroni_lag_replica *replica_find(const struct evaluation *run, st
             oldest = replica;
         }
     }
-    *oldest = (struct patroni_lag_replica){.name = hash};
+    *oldest = (struct patroni_lag_replica){.name = hash, .seen_ms = run->now_ms};
     return oldest;
 }
 
-/* A member keeps what it has last reported when its key expires. */
+/* A member keeps its last position, timeline and tags when its key expires. */
 static void replica_observe(const struct evaluation *run, const struct patroni_member_facts *report,
                             const struct patroni_replication *replication,
                             struct patroni_lag_replica *replica)
 {
-    const struct patroni_observation seen = patroni_replay_of(report);
-
     replica->seen_ms = run->now_ms;
-    if (replication->position > 0 && report->value_index != replica->position_index) {
+    if (replication->position > 0 && report->value_index != replica->key.index) {
         replica->position = replication->position;
-        replica->position_index = report->value_index;
-        replica->position_ms = run->now_ms;
+        replica->key = (struct patroni_lag_report){patroni_key_replay(report->value),
+                                                   report->value_index, run->now_ms};
+    }
+    /* When a check gets no response, the older output of another check takes its place. */
+    if (report->body_index > replica->check.index) {
+        replica->check = (struct patroni_lag_report){patroni_api_replay(report->body),
+                                                     report->body_index, run->now_ms};
     }
     if (report->value.size > 0) {
-        replica->indirect = replication->cascading || replication->nostream;
+        replica->cascading = replication->cascading;
+        replica->nostream = replication->nostream;
+    } else {
+        replica->key.replay = (struct patroni_replay){0}; /* Replay continues without Patroni. */
     }
     if (replication->timeline > 0 || patroni_member_replicates(report->value)) {
         replica->timeline = replication->timeline;
-    }
-    if (seen.replay_index > replica->replay_index) {
-        replica->replay_index = seen.replay_index;
-        replica->replay_ms = run->now_ms;
-    }
-    replica->waiting_at = 0;
-    /* When a check gets no response, the older output of another check takes its place. */
-    if (seen.replay_index == replica->replay_index && patroni_replay_is_due(seen.replay)) {
-        replica->waiting_at = seen.replay.replayed;
     }
 }
 
@@ -202,102 +248,182 @@ static bool replica_is_disconnected(const struct evaluation *run,
     }
     /* Only the primary's check is left. Consul's agents send its output minutes late, so a replica
      * that has passed the position in that output may have connected since. */
-    return replication->listed == PATRONI_NO && !replica->indirect &&
+    return replication->listed == PATRONI_NO && !replica->cascading && !replica->nostream &&
            (replica->position <= run->source.senders_position ||
             has_old_timeline(run, replica->timeline) || has_later_timeline(run, replica->timeline));
 }
 
-/* No agent sends another output while all is well, so a report counts for only one cycle. */
-static bool replica_replays_late(const struct evaluation *run,
-                                 const struct patroni_lag_replica *replica)
+/* Returns the age of a position that was seen at `lacks_ms`, and that the replica's key lacks. A
+ * member writes its key within a cycle after a change. Until then, only the time of the last write
+ * is known to count. */
+static uint64_t key_age_ms(const struct evaluation *run, const struct patroni_lag_replica *past,
+                           uint64_t lacks_ms)
 {
-    const uint64_t lacks_ms = lacks_since(run, replica->waiting_at);
-
-    return replica->waiting_at > 0 && lacks_ms != 0 &&
-           replica->replay_ms > lacks_ms + run->limit_ms &&
-           !has_lasted(run, replica->replay_ms, run->cycle_ms);
+    if (lacks_ms == 0) {
+        return 0;
+    }
+    if (!has_lasted(run, lacks_ms, run->cycle_ms) ||
+        !has_lasted(run, past->key.seen_ms, run->cycle_ms)) {
+        return duration_since_ms(lacks_ms, past->key.seen_ms);
+    }
+    (void)has_lasted(run, lacks_ms, run->limit_ms); /* The result expires at the limit. */
+    return run->now_ms - lacks_ms;
 }
 
-/* Returns what the evidence says about the replica at present. */
-static enum readers_reason replica_reason(const struct evaluation *run,
-                                          const struct patroni_member_facts *report,
-                                          const struct patroni_lag_replica *replica)
+/* Returns the age of the oldest position that the replica has not replayed, and lowers
+ * replica->visible to the position of that replay. */
+static uint64_t replay_age_ms(const struct evaluation *run, struct replica *replica)
 {
-    const bool disconnected = replica->disconnected_ms != 0;
-    uint64_t lacks_ms = lacks_since(run, replica->position);
+    const struct patroni_lag_report *key = &replica->past->key, *check = &replica->past->check;
+    const bool key_is_later = key->replay.replayed > 0 && key->index > check->index;
+    /* No agent sends another output while all is well, so an output counts for only one cycle. */
+    const bool use_check = !key_is_later && check->replay.replayed > 0 &&
+                           !has_lasted(run, check->seen_ms, run->cycle_ms);
+    const struct patroni_replay replay = use_check ? check->replay : key->replay;
+    const uint64_t lacks_ms = replay_lacks_since(run, replay);
+
+    if (lacks_ms == 0) {
+        return 0;
+    }
+    replica->visible = replay.replayed;
+    if (use_check) {
+        return duration_since_ms(lacks_ms, check->seen_ms);
+    }
+    return key_age_ms(run, replica->past, lacks_ms);
+}
+
+/* Returns what the replica's own evidence says at present, and sets its age and its position. */
+static enum readers_reason replica_measure(const struct evaluation *run,
+                                           const struct patroni_member_facts *report,
+                                           struct replica *replica)
+{
+    const struct patroni_lag_replica *past = replica->past;
+    const bool disconnected = past->disconnected_ms != 0;
+    uint64_t lacks_ms = lacks_since(run, past->position);
 
     /* A running replica that has never stated a position gives no evidence. */
-    if (replica->position == 0 && patroni_member_replicates(report->value)) {
+    if (past->position == 0 && patroni_member_replicates(report->value)) {
         lacks_ms = 0;
     }
-    if (disconnected && has_old_timeline(run, replica->timeline)) {
+    const uint64_t receipt_age_ms = key_age_ms(run, past, lacks_ms);
+
+    replica->visible = past->position;
+    replica->age_ms = replay_age_ms(run, replica);
+    if (replica->age_ms < receipt_age_ms) {
+        replica->age_ms = receipt_age_ms;
+    }
+    replica->diverged = disconnected && (has_old_timeline(run, past->timeline) ||
+                                         has_later_timeline(run, past->timeline));
+    if (disconnected && has_old_timeline(run, past->timeline)) {
         return READERS_REASON_TIMELINE;
     }
     /* A member that was once promoted by hand has WAL of its own, so its position proves nothing.
      * A healthy replica can report a new timeline up to a cycle before the holder does. */
-    if (disconnected && has_later_timeline(run, replica->timeline) &&
-        has_lasted(run, replica->disconnected_ms, run->span_ms)) {
+    if (replica->diverged && has_lasted(run, past->disconnected_ms, run->span_ms)) {
         return READERS_REASON_DISCONNECTED;
     }
     if (disconnected && lacks_ms != 0 &&
-        (has_lasted(run, replica->disconnected_ms, run->limit_ms) ||
+        (has_lasted(run, past->disconnected_ms, run->limit_ms) ||
          has_lasted(run, lacks_ms, run->limit_ms))) {
         return READERS_REASON_DISCONNECTED;
     }
-    /* A healthy replica needs up to a cycle to report a position. */
-    if (lacks_ms != 0 && (replica->position_ms > lacks_ms + run->limit_ms ||
-                          has_lasted(run, lacks_ms, run->span_ms))) {
+    if (receipt_age_ms > run->limit_ms) {
         return READERS_REASON_BEHIND;
     }
-    if (replica_replays_late(run, replica)) {
+    if (replica->age_ms > run->limit_ms) {
         return READERS_REASON_REPLAY;
     }
     return READERS_REASON_NONE;
 }
 
+/* Adds a member's reports to its history. Appends it to run->replicas unless it is the holder. */
+static void evaluation_add(struct evaluation *run, const struct patroni_member_facts *report)
+{
+    const struct patroni_replication replication = patroni_replication_of(report, &run->source);
+    struct patroni_lag_replica *past = replica_find(run, report->name);
+
+    replica_observe(run, report, &replication, past);
+    if (report == run->source.report) {
+        return;
+    }
+    if (!replica_is_disconnected(run, report, &replication, past)) {
+        past->disconnected_ms = 0;
+    } else if (past->disconnected_ms == 0) {
+        past->disconnected_ms = run->now_ms;
+    }
+    struct replica *replica = run->end++;
+
+    *replica = (struct replica){.past = past,
+                                .lag = readers_lag_find(run->input->list, report->name),
+                                .serves = report->serves};
+    replica->lag.member = report->name;
+    past->reason = replica_measure(run, report, replica);
+}
+
+/* Replicas that are equally late cross the limit at different times, because they report at
+ * different times. A replica therefore counts as current while the best one is within the limit,
+ * and more than half as late. */
+static void excuse_equally_late(const struct evaluation *run)
+{
+    uint64_t best_ms = UINT64_MAX;
+
+    for (const struct replica *one = run->replicas; one < run->end; one++) {
+        /* With the tag nostream, the age rises and falls with each archived segment. */
+        if (one->serves && one->past->reason == READERS_REASON_NONE && !one->past->nostream &&
+            one->age_ms < best_ms) {
+            best_ms = one->age_ms;
+        }
+    }
+    for (struct replica *one = run->replicas; best_ms != UINT64_MAX && one < run->end; one++) {
+        if (!one->diverged && one->age_ms > run->limit_ms && one->age_ms < 2 * best_ms) {
+            one->past->reason = READERS_REASON_NONE;
+            patroni_expire_at(run->now_ms + RECHECK_MS, run->expires_ms);
+        }
+    }
+}
+
 /* Returns true if the replica lacks the oldest known position, whose true age is not known yet. */
-static bool history_is_too_short(const struct evaluation *run,
-                                 const struct patroni_lag_replica *replica)
+static bool history_is_too_short(const struct evaluation *run, const struct replica *replica)
 {
     const struct patroni_lag_position *oldest = &run->history->positions[0];
 
-    if (run->history->position_count == 0) {
-        return false;
-    }
-    const bool lacks = replica->position < oldest->bytes ||
-                       (replica->waiting_at > 0 && replica->waiting_at < oldest->bytes);
+    return run->history->position_count > 0 && replica->visible < oldest->bytes &&
+           !has_lasted(run, oldest->seen_ms, run->span_ms);
+}
 
-    return lacks && !has_lasted(run, oldest->seen_ms, run->span_ms);
+/* Notes since when the replica's evidence has been better than its level. */
+static void replica_follow_recovery(const struct evaluation *run, struct replica *replica)
+{
+    struct patroni_lag_replica *past = replica->past;
+
+    if (readers_level_of(past->reason) >= readers_level_of(replica->lag.reason) ||
+        history_is_too_short(run, replica)) {
+        past->cleared_ms = 0;
+        return;
+    }
+    if (past->cleared_ms == 0) {
+        past->cleared_ms = run->now_ms;
+        past->cleared_position = past->position;
+    }
+    /* Each archived segment makes a replica with the tag nostream current for a while. It has
+     * recovered only if the next segment arrives in time too. Two reports within a cycle may be
+     * about the same segment. */
+    const bool advanced = past->position > past->cleared_position &&
+                          past->key.seen_ms > past->cleared_ms + run->cycle_ms;
+
+    replica->recovered = !past->nostream || advanced ||
+                         has_lasted(run, past->cleared_ms, ARCHIVE_HOLD_SPANS * run->span_ms);
 }
 
 /* --- the list --- */
 
-static bool has_current_replica(const struct evaluation *run)
-{
-    const struct patroni_facts *facts = run->input->facts;
-
-    for (size_t i = 0; i < facts->count; i++) {
-        const struct patroni_member_facts *report = &facts->reports[i];
-
-        if (patroni_member_replicates(report->value) &&
-            !slice_equal(report->name, run->input->facts->holder) &&
-            readers_lag_find(run->input->list, report->name).reason == READERS_REASON_NONE) {
-            return true;
-        }
-    }
-    return false;
-}
-
-/* Returns true if a replica's evidence has been better than its level for PATRONI_LAG_HOLD_MS. All
- * recovered replicas then return together, because the first could otherwise displace the rest. */
+/* Returns true if a replica has been better than its level for a cycle, in which all others have
+ * reported. All recovered replicas then return together, because the first could otherwise displace
+ * the rest. */
 static bool hold_has_ended(const struct evaluation *run)
 {
-    const struct patroni_facts *facts = run->input->facts;
-
-    for (size_t i = 0; i < facts->count; i++) {
-        const uint64_t cleared_ms = replica_find(run, facts->reports[i].name)->cleared_ms;
-
-        if (cleared_ms != 0 && has_lasted(run, cleared_ms, PATRONI_LAG_HOLD_MS)) {
+    for (const struct replica *one = run->replicas; one < run->end; one++) {
+        if (one->recovered && has_lasted(run, one->past->cleared_ms, run->cycle_ms)) {
             return true;
         }
     }
@@ -316,49 +442,47 @@ static bool is_settled(const struct evaluation *run)
            has_lasted(run, run->input->disturbed_ms, run->cycle_ms);
 }
 
-/* Returns the element that the member at `index` of the facts should have in the list. */
-static struct readers_lag replica_evaluate(const struct evaluation *run, size_t index)
+static void change_levels(const struct evaluation *run)
 {
-    const struct patroni_member_facts *report = &run->input->facts->reports[index];
-    const struct patroni_replication replication = patroni_replication_of(report, &run->source);
-    struct patroni_lag_replica *replica = replica_find(run, report->name);
-    struct readers_lag lag = readers_lag_find(run->input->list, report->name);
+    const bool may_fall = hold_has_ended(run);
 
-    replica_observe(run, report, &replication, replica);
-    if (slice_equal(report->name, run->input->facts->holder)) {
-        lag.reason = READERS_REASON_NONE;
-        return lag;
-    }
-    if (!replica_is_disconnected(run, report, &replication, replica)) {
-        replica->disconnected_ms = 0;
-    } else if (replica->disconnected_ms == 0) {
-        replica->disconnected_ms = run->now_ms;
-    }
-    const enum readers_reason reason = replica_reason(run, report, replica);
-    const enum readers_level before = readers_level_of(lag.reason);
-    const enum readers_level level = readers_level_of(reason);
-    const bool improves = level < before && !history_is_too_short(run, replica);
+    for (struct replica *one = run->replicas; one < run->end; one++) {
+        const enum readers_reason reason = one->past->reason;
+        /* The reason otherwise stays with the level, so that mixed evidence causes no writes. */
+        const bool rises = readers_level_of(reason) > readers_level_of(one->lag.reason) ||
+                           reason == READERS_REASON_TIMELINE;
 
-    if (!improves) {
-        replica->cleared_ms = 0;
-    } else if (replica->cleared_ms == 0) {
-        replica->cleared_ms = run->now_ms;
+        if (one->lag.reason == READERS_REASON_NONE) {
+            one->lag.since_ms = run->input->wall_ms;
+        }
+        if (rises || (one->recovered && may_fall)) {
+            one->lag.reason = reason;
+        }
     }
-    /* The reason otherwise stays with the level, so that mixed evidence causes no writes. */
-    const bool worsens =
-        level > before || (reason == READERS_REASON_TIMELINE && lag.reason != reason);
+}
 
-    if ((!worsens && !improves) || !is_settled(run)) {
-        return lag;
+/* Without a current replica, a name leads only to those that are behind. A broken replica that has
+ * newer data than all of them is therefore only behind too. */
+static void spare_newer_replicas(const struct evaluation *run)
+{
+    uint64_t newest = 0;
+
+    for (const struct replica *one = run->replicas; one < run->end; one++) {
+        const enum readers_level level = readers_level_of(one->lag.reason);
+
+        if (one->serves && level == READERS_CURRENT) {
+            return;
+        }
+        if (one->serves && level == READERS_BEHIND && one->visible > newest) {
+            newest = one->visible;
+        }
     }
-    if (improves && has_current_replica(run) && !hold_has_ended(run)) {
-        return lag;
+    for (struct replica *one = run->replicas; newest > 0 && one < run->end; one++) {
+        if (one->serves && !one->diverged && one->visible > newest &&
+            readers_level_of(one->lag.reason) == READERS_BROKEN) {
+            one->lag.reason = READERS_REASON_BEHIND;
+        }
     }
-    if (before == READERS_CURRENT) {
-        lag.since_ms = run->input->wall_ms;
-    }
-    lag.reason = reason;
-    return lag;
 }
 
 static bool facts_are_usable(const struct evaluation *run)
@@ -377,7 +501,10 @@ void patroni_lag_evaluate(const struct patroni_lag_input *input, struct buffer *
                           uint64_t *expires_ms)
 {
     const struct patroni_facts *facts = input->facts;
+    struct replica replicas[READERS_MEMBERS_MAX];
     struct evaluation run = {.input = input,
+                             .replicas = replicas,
+                             .end = replicas,
                              .history = input->history,
                              .source = patroni_source_of(facts),
                              .now_ms = facts->now_ms,
@@ -404,10 +531,19 @@ void patroni_lag_evaluate(const struct patroni_lag_input *input, struct buffer *
     }
     history_add_position(&run);
     for (size_t i = 0; i < facts->count; i++) {
-        const struct readers_lag lag = replica_evaluate(&run, i);
-
-        if (lag.reason != READERS_REASON_NONE) {
-            readers_lag_put(out, &lag);
+        evaluation_add(&run, &facts->reports[i]);
+    }
+    excuse_equally_late(&run);
+    for (struct replica *one = replicas; one < run.end; one++) {
+        replica_follow_recovery(&run, one);
+    }
+    if (is_settled(&run)) {
+        change_levels(&run);
+        spare_newer_replicas(&run);
+    }
+    for (const struct replica *one = replicas; one < run.end; one++) {
+        if (one->lag.reason != READERS_REASON_NONE) {
+            readers_lag_put(out, &one->lag);
         }
     }
 }

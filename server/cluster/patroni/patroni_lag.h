@@ -1,7 +1,7 @@
 #ifndef SERVER_CLUSTER_PATRONI_PATRONI_LAG_H
 #define SERVER_CLUSTER_PATRONI_PATRONI_LAG_H
 
-/* Finds the replicas of a cluster that have fallen behind (docs/reference/readers.md#evidence). The
+/* Finds the replicas of a cluster that have fallen behind (docs/internals/replica-levels.md). The
  * functions read no clock and no store, and borrow their arguments. */
 
 #include "server/cluster/patroni/patroni_facts.h"
@@ -9,22 +9,27 @@
 
 enum {
     PATRONI_LAG_DEFAULT_MS = 30000,
-    PATRONI_LAG_HOLD_MS = 10000, /* A level falls after this long without evidence. */
     PATRONI_LAG_POSITIONS = 32,
 };
 
-/* What a server remembers about a member. The Raft indexes tell a new report from an old one,
- * and the times say when this server first saw it. */
+/* What a member has reported. The Raft index tells a new report from an old one. */
+struct patroni_lag_report {
+    struct patroni_replay replay;
+    uint64_t index;
+    uint64_t seen_ms; /* when this server first saw it */
+};
+
+/* What a server remembers about a member. */
 struct patroni_lag_replica {
     uint64_t name; /* a hash */
     uint64_t seen_ms;
-    uint64_t timeline;
-    uint64_t position, position_index, position_ms; /* as in its key */
-    uint64_t waiting_at; /* the position of its replay if that has work to do, or 0 */
-    uint64_t replay_index, replay_ms;
-    uint64_t disconnected_ms; /* since when it has not streamed, or 0 */
-    uint64_t cleared_ms;      /* since when the evidence has been better than its level, or 0 */
-    bool indirect;            /* Its tags say that it does not stream from the primary. */
+    uint64_t timeline, position; /* as in its key */
+    struct patroni_lag_report key, check;
+    uint64_t disconnected_ms;   /* since when it has not streamed, or 0 */
+    uint64_t cleared_ms;        /* since when the evidence has been better than its level, or 0 */
+    uint64_t cleared_position;  /* its position at that time */
+    enum readers_reason reason; /* what the evidence says at present, whatever its level is */
+    bool cascading, nostream;   /* as in struct patroni_replication */
 };
 
 struct patroni_lag_position {
@@ -43,6 +48,11 @@ struct patroni_lag_history {
  * `*limit_ms`, which is 0 if the rule is off. For an invalid value, it sets the default and returns
  * false. */
 bool patroni_lag_limit(struct slice config, uint64_t *limit_ms);
+
+/* Returns what the last evaluation has found about a member, or a zeroed struct. `history` may be
+ * NULL. */
+struct patroni_lag_replica patroni_lag_find(const struct patroni_lag_history *history,
+                                            struct slice member);
 
 struct patroni_lag_input {
     const struct patroni_facts *facts;   /* Its holder is the result of readers_holder_get. */

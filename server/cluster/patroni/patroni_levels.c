@@ -73,16 +73,21 @@ static int reading_add_ties(struct reading *reading)
     return store_ignore_missing(rc);
 }
 
-/* A service from a file may have the only checks that call Patroni's REST API. */
 static int reading_add_reader(void *context, const struct primary_tie *tie, bool opted_in)
 {
     struct reading *reading = context;
+    struct patroni_member_facts *report = patroni_facts_member(&reading->facts, tie->member);
+    int rc = STORE_OK;
 
     reading->has_readers = true;
-    if (!opted_in) {
-        return STORE_OK;
+    /* A service from a file may have the only checks that call Patroni's REST API. */
+    if (opted_in) {
+        rc = patroni_facts_add_checks(&reading->facts, reading->txn, tie, &reading->records);
     }
-    return patroni_facts_add_checks(&reading->facts, reading->txn, tie, &reading->records);
+    if (rc == STORE_OK && report != NULL && !report->serves) {
+        rc = readers_instance_serves(reading->txn, tie, opted_in, &report->serves);
+    }
+    return rc;
 }
 
 static int reading_run(struct reading *reading)

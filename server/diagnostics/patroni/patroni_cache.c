@@ -55,7 +55,8 @@ static int cache_fill(struct patroni_cache *cache, struct store_txn *txn,
     struct patroni_view view = {.caller = &anyone,
                                 .key_access = ACCESS_READ,
                                 .inputs = &inputs,
-                                .history = &entry->history};
+                                .history = &entry->history,
+                                .lag = &entry->lag};
 
     if (known != NULL && (known->rendered || !render)) {
         return STORE_OK;

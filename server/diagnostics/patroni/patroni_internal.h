@@ -57,8 +57,8 @@ struct patroni_cluster {
     bool registers;       /* A running Patroni has registered an instance. */
     char lost_names[256]; /* the storage of facts.lost */
     struct prediction prediction;
-    bool has_readers;     /* It has an instance that the rule for readers concerns. */
-    char omissions[1024]; /* the storage of the subject of PREDICT_REPLICA_OMITTED */
+    bool has_readers;   /* It has an instance that the rule for readers concerns. */
+    char late[2][1024]; /* the storage of the subjects of the two warnings about late replicas */
 };
 
 struct patroni_cache {

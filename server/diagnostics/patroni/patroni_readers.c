@@ -1,5 +1,6 @@
 /* Reports the lagging replicas of a cluster. The status shows the stored list and the stored
- * omissions, so it always agrees with DNS. */
+ * omissions, so it always agrees with DNS. Its sentences and warnings follow the present evidence,
+ * because a level outlasts its cause. */
 
 #include <stdio.h>
 
@@ -9,7 +10,6 @@
 #include "server/diagnostics/patroni/patroni_internal.h"
 
 static const char *const explanations[READERS_REASONS] = {
-    [READERS_REASON_NONE] = "",
     [READERS_REASON_BEHIND] = "it has not reported WAL that is older than max_replica_lag",
     [READERS_REASON_REPLAY] = "it has not replayed WAL that is older than max_replica_lag",
     [READERS_REASON_DISCONNECTED] = "it lacks WAL and does not stream",
@@ -41,22 +41,42 @@ int patroni_readers_read(struct patroni_cluster *cluster)
 struct omission {
     struct patroni_cluster *cluster;
     struct slice member;
-    bool omitted; /* The rule omits one of the member's instances. */
-    bool matters; /* That instance would otherwise be named. */
+    bool omitted; /* The rule omits an instance of the member that would otherwise be named. */
+    bool named;   /* A name for readers returns an instance of the member. */
 };
 
 static int omission_add_instance(void *context, const struct primary_tie *tie, bool opted_in)
 {
     struct omission *omission = context;
+    bool serves = false;
+    int rc = STORE_OK;
 
-    (void)opted_in;
     omission->cluster->health->records++;
-    if (omission->matters || !slice_equal(tie->member, omission->member) ||
-        (tie->flags & (PRIMARY_LAGGING | PRIMARY_NO_READERS)) == 0) {
-        return STORE_OK;
+    if (slice_equal(tie->member, omission->member)) {
+        rc = readers_instance_serves(omission->cluster->txn, tie, opted_in, &serves);
     }
-    omission->omitted = true;
-    return readers_instance_passes(omission->cluster->txn, tie, &omission->matters);
+    if ((tie->flags & (PRIMARY_LAGGING | PRIMARY_NO_READERS)) != 0) {
+        omission->omitted |= serves;
+    } else {
+        omission->named |= serves;
+    }
+    return rc;
+}
+
+/* Returns why a replica that has a level is late, or NULL if nothing shows that at present. */
+static const char *explain(struct patroni_cluster *cluster, struct slice member)
+{
+    const struct patroni_lag_replica replica = patroni_lag_find(cluster->view->lag, member);
+    const struct patroni_member_facts *report = patroni_facts_member(&cluster->facts, member);
+
+    /* The check of a replica that has just started can pass before its key says that it runs. */
+    if (report != NULL && report->value.size > 0 && !patroni_member_replicates(report->value)) {
+        return NULL;
+    }
+    if (replica.nostream && replica.reason == READERS_REASON_NONE) {
+        return "the WAL archive has reached it later than max_replica_lag allows";
+    }
+    return explanations[replica.reason];
 }
 
 static void put_lag(struct buffer *out, const struct readers_lag *lag, bool omitted,
@@ -76,21 +96,27 @@ static void put_lag(struct buffer *out, const struct readers_lag *lag, bool omit
 }
 
 /* Adds a sentence to the subject of the warning, as far as there is space. */
-static void cluster_warn(struct patroni_cluster *cluster, const char *summary)
+static void cluster_warn(struct patroni_cluster *cluster, bool named, const char *summary)
 {
-    struct slice *subject = &cluster->prediction.member[PREDICT_REPLICA_OMITTED];
+    const enum predict_reason reason = named ? PREDICT_REPLICA_LATE : PREDICT_REPLICA_OMITTED;
+    struct slice *subject = &cluster->prediction.member[reason];
+    char *text = cluster->late[named];
     const size_t size = strlen(summary);
     size_t at = subject->size;
 
-    cluster->prediction.applies[PREDICT_REPLICA_OMITTED] = true;
-    if (at + 1 + size > sizeof(cluster->omissions)) {
+    /* The names are then as they would be without the rule, and one warning is enough. */
+    if (named && cluster->prediction.applies[PREDICT_NOT_REPLICATING]) {
+        return;
+    }
+    cluster->prediction.applies[reason] = true;
+    if (at + 1 + size > sizeof(cluster->late[0])) {
         return;
     }
     if (at > 0) {
-        cluster->omissions[at++] = ' ';
+        text[at++] = ' ';
     }
-    memcpy(cluster->omissions + at, summary, size);
-    *subject = slice_from(cluster->omissions, at + size);
+    memcpy(text + at, summary, size);
+    *subject = slice_from(text, at + size);
 }
 
 static int cluster_report_lag(struct patroni_cluster *cluster, const struct readers_lag *lag)
@@ -98,12 +124,14 @@ static int cluster_report_lag(struct patroni_cluster *cluster, const struct read
     enum { NAME_BYTES_SHOWN = 128 };
     struct omission omission = {.cluster = cluster, .member = lag->member};
     char since[WALL_TEXT_BYTES], summary[NAME_BYTES_SHOWN + 256];
-    const char *effect = "No name omits it, because too few other replicas are available.";
+    const char *effect = "It still gets readers.";
     int name_bytes = NAME_BYTES_SHOWN;
     const int rc =
         readers_visit(cluster->txn, cluster->leader_key, omission_add_instance, &omission);
 
-    if (rc != STORE_OK) {
+    /* The level of a member that is down, or has just been promoted, concerns no reader. */
+    if (rc != STORE_OK || (!omission.omitted && !omission.named) ||
+        slice_equal(lag->member, cluster->holder)) {
         return rc;
     }
     if (omission.omitted) {
@@ -113,11 +141,17 @@ static int cluster_report_lag(struct patroni_cluster *cluster, const struct read
     if (lag->member.size < NAME_BYTES_SHOWN) {
         name_bytes = (int)lag->member.size;
     }
-    (void)snprintf(summary, sizeof(summary), "%.*s has not been current since %s: %s. %s",
-                   name_bytes, lag->member.data, wall_format(lag->since_ms, since),
-                   explanations[lag->reason], effect);
-    if (omission.matters) {
-        cluster_warn(cluster, summary);
+    const char *explanation = explain(cluster, lag->member);
+
+    (void)wall_format(lag->since_ms, since);
+    if (explanation == NULL) {
+        (void)snprintf(summary, sizeof(summary),
+                       "%.*s fell behind at %s, and has yet to prove that it stays current. %s",
+                       name_bytes, lag->member.data, since, effect);
+    } else {
+        (void)snprintf(summary, sizeof(summary), "%.*s has not been current since %s: %s. %s",
+                       name_bytes, lag->member.data, since, explanation, effect);
+        cluster_warn(cluster, !omission.omitted, summary);
     }
     if (cluster->out != NULL) {
         put_lag(cluster->out, lag, omission.omitted, summary);

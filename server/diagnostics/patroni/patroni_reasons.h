@@ -138,6 +138,9 @@ REASON(MEMBER_DOWN, "member-down", NONE, UNKNOWN, DEGRADED,
 REASON(REPLAY_BLOCKED, "replay-blocked", NONE, UNKNOWN, DEGRADED,
        "{Subject} has stopped replaying WAL, and its promotion could wait without end.",
        "End the queries that block its replay, or limit max_standby_streaming_delay.")
+REASON(REPLICA_LATE, "replica-late", NONE, UNKNOWN, DEGRADED, "{Subject}",
+       "Check its load and its PostgreSQL log. If that is expected, raise "
+       "proconsul.max_replica_lag.")
 REASON(REPLICA_OMITTED, "replica-omitted", NONE, UNKNOWN, DEGRADED, "{Subject}",
        "Check its PostgreSQL log. If it is late on purpose, give it the tag noloadbalance.")
 REASON(INVALID_REPLICA_LAG, "invalid-replica-lag", NONE, UNKNOWN, DEGRADED,

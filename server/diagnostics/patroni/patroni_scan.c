@@ -50,6 +50,7 @@ static int scan_read(struct patroni_scan *scan, struct store_txn *txn, size_t po
     }
     buffer_clear(&scan->json);
     scan->view.history = &entry->history;
+    scan->view.lag = &entry->lag;
     rc = patroni_evaluate(&scan->view, txn, patroni_entry_key(entry), render ? &scan->json : NULL,
                           &row->health);
     scan->records += row->health.records;
@@ -237,6 +238,7 @@ int patroni_scan_render(const struct patroni_scan *scan, struct slice leader_key
         return rc;
     }
     view.history = &entry->history;
+    view.lag = &entry->lag;
     rc = patroni_evaluate(&view, &txn, leader_key, out, &(struct patroni_health){0});
     store_read_end(&txn);
     return out->failed ? STORE_ENOMEM : rc;

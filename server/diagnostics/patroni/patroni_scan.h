@@ -76,14 +76,15 @@ struct patroni_timers {
 
 /* Whose view of the clusters is computed. */
 struct patroni_view {
-    const struct caller *caller;     /* Borrowed. What this caller may not read is omitted. */
-    enum caller_access key_access;   /* the access that the caller needs to see a key */
-    struct dns_peek *dns;            /* Borrowed. It says what DNS answers for an instance. */
-    struct patroni_inputs *inputs;   /* If not NULL, an evaluation appends to it. */
-    struct patroni_history *history; /* The cluster's, or NULL. An evaluation extends it. */
-    uint64_t now_ms;                 /* on the clock of patroni_index_tick */
-    bool outdated;                   /* The data is at least PATRONI_OUTDATED_MS old. */
-    uint64_t disturbed_ms;           /* when Patroni last may have been unable to report, or 0 */
+    const struct caller *caller;           /* Borrowed. What this caller may not read is omitted. */
+    enum caller_access key_access;         /* the access that the caller needs to see a key */
+    struct dns_peek *dns;                  /* Borrowed. It says what DNS answers for an instance. */
+    struct patroni_inputs *inputs;         /* If not NULL, an evaluation appends to it. */
+    struct patroni_history *history;       /* The cluster's, or NULL. An evaluation extends it. */
+    const struct patroni_lag_history *lag; /* The cluster's, or NULL. */
+    uint64_t now_ms;                       /* on the clock of patroni_index_tick */
+    bool outdated;                         /* The data is at least PATRONI_OUTDATED_MS old. */
+    uint64_t disturbed_ms; /* when Patroni last may have been unable to report, or 0 */
     struct patroni_timers timers;
 };
 

@@ -92,6 +92,7 @@ nav:
       - internals/feature-level.md
       - internals/primary-name.md
       - internals/change-feed.md
+      - internals/replica-levels.md
       - internals/gossip.md
       - internals/federation.md
       - internals/migration.md

@@ -11,6 +11,8 @@
 enum { APPLICATION_NAME_BYTES_MAX = 63 }; /* PostgreSQL's limit */
 enum {
     WAL_PAGE_BYTES = 8192,
+    /* A WAL record changes at most 32 pages. Only rare kinds of record are larger than that. */
+    WAL_RECORD_BYTES_MAX = 32 * WAL_PAGE_BYTES,
     BACKLOG_BYTES_MIN =
         16 << 20, /* A smaller backlog of replay comes and goes on a busy replica. */
 };
@@ -251,8 +253,13 @@ uint64_t patroni_replay_backlog(struct patroni_replay replay)
 
 bool patroni_replay_is_due(struct patroni_replay replay)
 {
+    const uint64_t backlog = patroni_replay_backlog(replay);
+
     /* During an open transaction, the primary flushes whole pages, and so only part of a record. */
-    return patroni_replay_backlog(replay) > 0 && replay.received % WAL_PAGE_BYTES != 0;
+    if (replay.received % WAL_PAGE_BYTES == 0) {
+        return backlog > WAL_RECORD_BYTES_MAX;
+    }
+    return backlog > 0;
 }
 
 bool patroni_check_is_blocked(struct slice earlier, struct slice later, bool was_blocked)
@@ -265,14 +272,19 @@ bool patroni_check_is_blocked(struct slice earlier, struct slice later, bool was
 
 bool patroni_check_is_late(struct slice output, uint64_t now_ms, struct patroni_replay_goal *goal)
 {
-    enum { LATE_MS = 5000 };
+    /* Patroni's check runs every 5 s, and its next run must count even if it is a little early. */
+    enum { LATE_MS = 4500 };
     const struct patroni_replay replay = patroni_api_replay(patroni_check_body(output));
 
-    if (patroni_replay_backlog(replay) > 0 && replay.replayed < goal->received) {
+    if (patroni_replay_backlog(replay) == 0) {
+        *goal = (struct patroni_replay_goal){0};
+        return false;
+    }
+    if (replay.replayed < goal->received) {
         return duration_since_ms(goal->seen_ms, now_ms) >= LATE_MS;
     }
-    *goal = (struct patroni_replay_goal){0};
-    if (patroni_replay_is_due(replay)) {
+    /* A backlog that has never been empty may be late, even if it now ends at a page boundary. */
+    if (goal->received > 0 || patroni_replay_is_due(replay)) {
         *goal = (struct patroni_replay_goal){.received = replay.received, .seen_ms = now_ms};
     }
     return false;

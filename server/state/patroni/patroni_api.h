@@ -82,7 +82,8 @@ struct patroni_replay {
 struct patroni_replay patroni_api_replay(struct slice body);
 /* Returns the bytes that have been received, but not replayed. */
 uint64_t patroni_replay_backlog(struct patroni_replay replay);
-/* Returns true if a complete WAL record has been received, but not replayed. */
+/* Returns true if a complete WAL record has been received, but not replayed. A small backlog that
+ * ends at a page boundary may be a part of one record, and does not count. */
 bool patroni_replay_is_due(struct patroni_replay replay);
 /* Returns true if a replica's replay has been blocked between two outputs of its check.
  * `was_blocked` is the result for the output before those. */
@@ -92,7 +93,7 @@ struct patroni_replay_goal {
     uint64_t received, seen_ms;
 };
 /* Returns true if the `output` of a replica's check shows that its replay has not reached what it
- * had received at least 5 s earlier. Sets a new `*goal` once the last one has been reached. */
+ * had received about 5 s earlier. Sets a new `*goal` once the last one has been reached. */
 bool patroni_check_is_late(struct slice output, uint64_t now_ms, struct patroni_replay_goal *goal);
 
 enum patroni_contact {

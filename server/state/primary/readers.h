@@ -75,8 +75,10 @@ typedef int (*readers_visit_each)(void *context, const struct primary_tie *tie, 
  * those of the services that have opted in. */
 int readers_visit(struct store_txn *txn, struct slice leader_key, readers_visit_each visit,
                   void *context);
-/* Sets `*passes` if all checks of the instance and its node pass. */
-int readers_instance_passes(struct store_txn *txn, const struct primary_tie *tie, bool *passes);
+/* Sets `*serves` if a name for readers would return the instance without the rule. It must then be
+ * under such a name, and all checks of it and its node must pass. */
+int readers_instance_serves(struct store_txn *txn, const struct primary_tie *tie, bool opted_in,
+                            bool *serves);
 
 /* --- all instances at once --- */
 

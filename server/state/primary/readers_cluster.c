@@ -90,7 +90,8 @@ int readers_visit(struct store_txn *txn, struct slice leader_key, readers_visit_
 }
 
 /* A warning does not pass, because dns_config.only_passing and ?passing would drop the instance. */
-int readers_instance_passes(struct store_txn *txn, const struct primary_tie *tie, bool *passes)
+static int readers_instance_passes(struct store_txn *txn, const struct primary_tie *tie,
+                                   bool *passes)
 {
     const struct catalog_service service = {.node = tie->node, .id = tie->service_id};
     const struct instance_view view = instance_view_of(tie->flags);
@@ -108,6 +109,16 @@ int readers_instance_passes(struct store_txn *txn, const struct primary_tie *tie
     }
     catalog_scan_end(&scan);
     return store_ignore_missing(rc);
+}
+
+int readers_instance_serves(struct store_txn *txn, const struct primary_tie *tie, bool opted_in,
+                            bool *serves)
+{
+    *serves = false;
+    if (!opted_in && (tie->flags & PRIMARY_REPLICA) == 0) {
+        return STORE_OK;
+    }
+    return readers_instance_passes(txn, tie, serves);
 }
 
 static int cluster_copy_tie(void *context, const struct primary_tie *tie, bool opted_in)

@@ -76,6 +76,16 @@ class Cluster:
     def status(self):
         return clusters(self.server)[self.primary.prefix + "/leader"]
 
+    def warnings(self):
+        """Returns the warnings about late replicas."""
+        found = {problem.get("Reason") for problem in self.status()["Problems"]}
+        return found & {"replica-late", "replica-omitted"}
+
+    def report_replay(self, member, replayed):
+        """The member has received everything, and its key has the fields of Patroni 4.1."""
+        positions = {"xlog_location": self.position, "receive_lsn": self.position}
+        member.report("replica", **REPLICA | positions, replay_lsn=replayed)
+
     def wait_reasons(self, **wanted):
         def reasons():
             return {one["Name"]: one["Reason"] for one in self.status().get("LaggingReplicas", [])}
@@ -114,6 +124,7 @@ def make_clusters(site):
     """No level changes during a cluster's first cycle, so all tests share that wait."""
     server = site.servers[0]
     made = {scope: Cluster(server, scope) for scope in ("asked", "modes", "shown", "off", "moved")}
+    made |= {scope: Cluster(server, scope) for scope in ("late", "newer", "gone", "promoted")}
     made["half"] = Cluster(server, "half", replicas=4)
     made["paused"] = Cluster(server, "paused", pause=True)
     source = {"host": "10.9.0.1"}
@@ -241,6 +252,59 @@ def test_operators_see_who_is_omitted_why_and_since_when(made):
     ] == [("reader-omitted", "pg3", "old-timeline")]
 
 
+def test_the_warning_follows_the_state_of_the_replicas(made):
+    """The positions are at page boundaries, as during a bulk load."""
+    cluster = made["late"]
+    pg2, pg3 = cluster.replicas
+    for member in cluster.replicas:
+        cluster.report_replay(member, cluster.position - MIB)
+    cluster.wait_reasons(pg2="replay-late", pg3="replay-late")
+    assert named(cluster.server, cluster.name) == addresses([pg2, pg3])
+    assert cluster.warnings() == {"replica-late"}
+
+    # The levels stay for a cycle, which is now too long for this test.
+    key = "kv/%s/config" % cluster.primary.prefix
+    cluster.primary.write(key, loop_wait=3600, proconsul={"max_replica_lag": "1s"})
+    for member in cluster.replicas:
+        cluster.report_replay(member, cluster.position)
+    status = cluster.status()
+    assert not status["Problems"]
+    assert ["has yet to prove" in one["Summary"] for one in status["LaggingReplicas"]] == [True] * 2
+
+
+def test_a_disconnected_replica_is_named_beside_an_older_one(made):
+    cluster = made["newer"]
+    older, newer = cluster.replicas
+    cluster.advance(newer)
+    newer.report("replica", **LEADER | {"xlog_location": cluster.position})
+    cluster.advance()
+    cluster.wait_reasons(pg2="behind", pg3="behind")
+    assert named(cluster.server, cluster.name) == addresses([older, newer])
+
+    cluster.advance(older)
+    wait_named(cluster.server, cluster.name, [older])
+
+
+def test_the_status_says_nothing_about_the_readers_of_a_dead_member(made):
+    cluster = made["gone"]
+    cluster.diverge(cluster.replicas[0])
+    cluster.wait_reasons(pg2="old-timeline")
+    for member in cluster.replicas:
+        member.register("replica", failure="connection refused")
+        assert not cluster.status()["LaggingReplicas"] and not cluster.warnings()
+    assert "has not been current" not in cluster.server.cli("status", "gone", check=False).stdout
+
+
+def test_the_status_says_nothing_about_the_level_of_a_new_primary(made):
+    cluster = made["promoted"]
+    new, other = cluster.replicas
+    cluster.advance(other)
+    cluster.wait_reasons(pg2="behind")
+    cluster.primary.expire()
+    new.lead()
+    assert not cluster.status().get("LaggingReplicas") and not cluster.warnings()
+
+
 def test_an_invalid_limit_warns_and_off_ends_all_omissions(made):
     cluster = made["off"]
     cluster.configure("soon")
@@ -321,7 +385,7 @@ def test_levels_outlast_an_election_and_a_restart_and_return_after_a_restore():
         witness = Cluster(server, "witness")
         witness.advance()
         witness.wait_reasons(pg2="behind", pg3="behind")
-        assert cluster.status()["LaggingReplicas"] == lagging
+        wait_for("the same report", lambda: cluster.status()["LaggingReplicas"] == lagging, 60)
         entries = server.get_json("/v1/operator/journal")
         assert "reader-admitted" not in [entry["Kind"] for entry in entries]
 

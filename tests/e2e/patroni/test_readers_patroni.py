@@ -1,12 +1,13 @@
 """Tests the names for readers with real Patroni and PostgreSQL."""
 import contextlib
+import time
 
 import pytest
 
 from harness import wait_for
 from harness.patroni import require
 from harness.topics.patroni_records import clusters
-from harness.topics.readers import DB_REPLICA, QUICK, REPLICAS, file_service, readers
+from harness.topics.readers import DB_REPLICA, DEFAULTS, QUICK, REPLICAS, file_service, readers
 from harness.topics.recent_patroni import recent_patroni
 
 pytestmark = pytest.mark.deep
@@ -31,6 +32,11 @@ def choose_patroni(request):
 def reasons(scene):
     cluster = clusters(scene.server)["service/patroni/leader"]
     return {one["Name"]: one["Reason"] for one in cluster.get("LaggingReplicas", [])}
+
+
+def problems(scene):
+    cluster = clusters(scene.server)["service/patroni/leader"]
+    return [one.get("Reason") or one["Status"] for one in cluster["Problems"]]
 
 
 def wait_reasons(scene, wanted):
@@ -94,6 +100,52 @@ def test_a_replica_that_replays_late_is_only_the_last_resort():
             scene.wait_named([other], *NAMES)
             other.die()
             scene.wait_named([late], *NAMES)
+
+
+def test_late_replay_shows_during_a_bulk_load():
+    """A primary that writes without committing flushes only whole pages, so every position that a
+    replica receives is at a page boundary."""
+    with readers(SETTINGS) as scene:
+        _, late, other = scene.roles()
+        wait_current(scene)
+        with scene.bulk_load(), scene.blocked_replay(late):
+            scene.padding = None
+            scene.wait_named([other], REPLICAS)
+            wait_reasons(scene, {late.name: "replay-late"})
+
+
+def test_equally_late_replicas_share_the_readers_and_cause_a_warning():
+    """Replicas with the same hardware are equally late under a load that is too heavy for them."""
+    with readers(SETTINGS) as scene:
+        _, *replicas = scene.roles()
+        names = sorted(replica.name for replica in replicas)
+        wait_current(scene)
+        with scene.delayed_replay(replicas, "20s"):
+            wait_reasons(scene, dict.fromkeys(names, "replay-late"))
+            scene.wait_named(replicas, REPLICAS)
+            wait_for("the warning", lambda: "replica-late" in problems(scene), 60)
+            with scene.bulk_load():
+                for _ in range(100):
+                    assert scene.named() == names
+                    time.sleep(0.5)
+
+
+def test_a_replica_that_has_returned_causes_no_warning():
+    """It is omitted for another cycle, but a rolling restart can continue."""
+    with readers(SETTINGS | DEFAULTS) as scene:
+        _, replica, _ = scene.roles()
+        wait_current(scene)
+        replica.stop()
+        wait_for("its level", lambda: replica.name in ever_omitted(scene), 120)
+        assert not reasons(scene)
+        replica.start()
+
+        def is_ok_while_omitted():
+            cluster = clusters(scene.server)["service/patroni/leader"]
+            return cluster.get("LaggingReplicas") and not cluster["Problems"]
+
+        wait_for("a status without problems", is_ok_while_omitted, 120)
+        scene.wait_named(scene.roles()[1:], REPLICAS)
 
 
 def test_a_diverged_former_primary_is_omitted():

@@ -24,6 +24,10 @@ DB_REPLICA = "db-replica.service.consul"
 QUICK = {"ttl": 20, "loop_wait": 2, "retry_timeout": 9}
 DEFAULTS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}
 WRITE = "INSERT INTO t SELECT 'w', %s FROM pg_logical_emit_message(true, 'w', repeat('x', %s))"
+# Each step writes about 25 kB of WAL, and then sleeps.
+LOAD = """INSERT INTO bulk
+SELECT repeat('x', 500) || pg_sleep(CASE WHEN g % 50 = 0 THEN 0.05 ELSE 0 END)
+FROM generate_series(1, 1000000) g"""
 READ_AGE_MAX_S = 3  # A member that has not responded for this long counts as failing.
 
 Services = Callable[[str], list[Config]]
@@ -73,6 +77,7 @@ class Readers:
             }
         # The bytes of WAL that each of four commits a second adds. None stops the writer.
         self.padding: int | None = 0
+        self.commit_pause_s = 0.0  # an additional pause after each commit
         self.numbers: list[int] = []  # of the acknowledged commits
         self.times: list[float] = []
         self.reads: dict[str, tuple[float, int, bool]] = {}  # the last read on each member
@@ -113,6 +118,7 @@ class Readers:
                     cursor.execute(WRITE, (number, self.padding))
                     self.times.append(time.monotonic())
                     self.numbers.append(number)
+                    time.sleep(self.commit_pause_s)
             except (*database.EXPECTED, IndexError, dns.exception.DNSException):
                 cursor = None
             yield
@@ -164,6 +170,29 @@ class Readers:
         """Returns the primary, and then the replicas."""
         primary = require("a holder of the lock", self.cluster.holder)
         return [primary, *(member for member in self.members if member is not primary)]
+
+    @contextlib.contextmanager
+    def bulk_load(self) -> Iterator[None]:
+        """Runs one long INSERT, which writes about 500 kB of WAL a second. The primary then flushes
+        only whole pages, except at a commit. The writer therefore commits only every 2 s."""
+        primary = self.roles()[0]
+        primary.sql("CREATE TABLE IF NOT EXISTS bulk (pad text)")
+        connection = primary.connect()
+
+        def run() -> None:
+            with contextlib.suppress(*database.EXPECTED), contextlib.closing(connection):
+                connection.cursor().execute(LOAD)
+
+        thread = threading.Thread(target=run, daemon=True)
+        thread.start()
+        self.commit_pause_s = 1.75
+        try:
+            yield
+        finally:
+            self.commit_pause_s = 0
+            if thread.is_alive():
+                connection.cancel()
+            thread.join(10)
 
     # --- faults ---
 

@@ -8,11 +8,17 @@
 #include "server/cluster/patroni/patroni_lag.h"
 #include "tests/unit/support/unit.h"
 
-enum { LOOP_WAIT_S = 10, CHECK_S = 5, TEXT_BYTES = 512, SECONDS_MAX = 4096 };
+enum { LOOP_WAIT_S = 10, CYCLE_S = 15, CHECK_S = 5, TEXT_BYTES = 512, SECONDS_MAX = 4096 };
+enum { PAGE_BYTES = 8192, SEGMENT_BYTES = 16 << 20 };
 
 struct replica {
     bool disconnected, stalled, frozen, keyless, unlisted;
+    bool fails_check, unchecked, blocked;
     unsigned timeline, replay_delay_s;
+    unsigned phase; /* the second of each loop in which it writes its key and runs its check */
+    uint64_t replayed;
+    struct patroni_replay_goal goal;
+    bool was_late;
     uint64_t position, false_position;
     const char *tags;
     char value[TEXT_BYTES], body[TEXT_BYTES];
@@ -22,6 +28,8 @@ struct replica {
 struct scene {
     unsigned second, writes;
     bool idle;
+    unsigned step;      /* the bytes of WAL that the primary writes in a second */
+    unsigned displaced; /* the seconds in which only one of "b" and "c" was current */
     const char *holder, *limit, *version;
     uint64_t wal[SECONDS_MAX]; /* the primary's position in each second */
     uint64_t index, disturbed_ms, senders_index;
@@ -41,36 +49,70 @@ static bool predates_replication_state(void)
     return strcmp(scene.version, "3.0.2") == 0;
 }
 
-static void replica_step(struct replica *replica, unsigned phase)
+static void replica_write_key(struct replica *replica)
 {
     const char *state = "\"replication_state\":\"streaming\",";
+    char value[TEXT_BYTES], replay[80] = "";
 
-    if (!replica->disconnected && !replica->stalled) {
-        replica->position = scene.wal[scene.second];
-    }
     if (replica->disconnected || predates_replication_state()) {
         state = "";
     }
-    if (scene.second % LOOP_WAIT_S == phase && !replica->frozen) {
-        char value[TEXT_BYTES];
-
-        (void)snprintf(value, sizeof(value),
-                       "{\"role\":\"replica\",\"state\":\"running\",\"version\":\"%s\",%s"
-                       "\"timeline\":%u,\"xlog_location\":%" PRIu64 ",\"tags\":{%s}}",
-                       scene.version, state, replica->timeline,
-                       replica->position + replica->false_position, replica->tags);
-        if (strcmp(value, replica->value) != 0) {
-            memcpy(replica->value, value, sizeof(value));
-            replica->value_index = ++scene.index;
-        }
+    if (strcmp(scene.version, "4.1.0") == 0) {
+        (void)snprintf(replay, sizeof(replay),
+                       "\"receive_lsn\":%" PRIu64 ",\"replay_lsn\":%" PRIu64 ",", replica->position,
+                       replica->replayed);
     }
-    /* The agent sends an output while replay is late, and once after that. */
-    if (scene.second % CHECK_S == 0 && (replica->replay_delay_s > 0 || replica->body_index > 0)) {
-        (void)snprintf(replica->body, sizeof(replica->body),
-                       "{\"xlog\":{\"received_location\":%" PRIu64 ",\"replayed_location\":%" PRIu64
-                       "}}",
-                       replica->position, scene.wal[scene.second - replica->replay_delay_s]);
-        replica->body_index = ++scene.index;
+    (void)snprintf(value, sizeof(value),
+                   "{\"role\":\"replica\",\"state\":\"running\",\"version\":\"%s\",%s%s"
+                   "\"timeline\":%u,\"xlog_location\":%" PRIu64 ",\"tags\":{%s}}",
+                   scene.version, state, replay, replica->timeline,
+                   replica->position + replica->false_position, replica->tags);
+    if (strcmp(value, replica->value) != 0) {
+        memcpy(replica->value, value, sizeof(value));
+        replica->value_index = ++scene.index;
+    }
+}
+
+static void replica_send_output(struct replica *replica, const char *output)
+{
+    (void)snprintf(replica->body, sizeof(replica->body), "%s", output);
+    replica->body_index = ++scene.index;
+}
+
+/* The agent sends an output while replay is late, and once after that. */
+static void replica_run_check(struct replica *replica)
+{
+    char output[TEXT_BYTES];
+
+    (void)snprintf(
+        output, sizeof(output),
+        "{\"state\":\"running\",\"role\":\"replica\",\"xlog\":{\"received_location\":%" PRIu64
+        ",\"replayed_location\":%" PRIu64 "}}",
+        replica->position, replica->replayed);
+    const bool late = patroni_check_is_late(slice_from_text(output), UINT64_C(1000) * scene.second,
+                                            &replica->goal);
+
+    if (late || replica->was_late) {
+        replica_send_output(replica, output);
+    }
+    replica->was_late = late;
+}
+
+static void replica_step(struct replica *replica)
+{
+    if (!replica->disconnected && !replica->stalled) {
+        replica->position = scene.wal[scene.second];
+    }
+    const uint64_t due = scene.wal[scene.second - replica->replay_delay_s];
+
+    if (!replica->blocked && due > replica->replayed) {
+        replica->replayed = due < replica->position ? due : replica->position;
+    }
+    if (scene.second % LOOP_WAIT_S == replica->phase && !replica->frozen) {
+        replica_write_key(replica);
+    }
+    if (scene.second % CHECK_S == replica->phase % CHECK_S && !replica->unchecked) {
+        replica_run_check(replica);
     }
 }
 
@@ -116,7 +158,8 @@ static struct patroni_member_facts report_of(const char *name, const struct repl
     struct patroni_member_facts report = {.name = slice_from_text(name),
                                           .value = SLICE_EMPTY,
                                           .body = slice_from_text(replica->body),
-                                          .body_index = replica->body_index};
+                                          .body_index = replica->body_index,
+                                          .serves = !replica->fails_check};
 
     if (!replica->keyless) {
         report.value = slice_from_text(replica->value);
@@ -158,25 +201,26 @@ static void evaluate(void)
     scene.list = list;
 }
 
-static void run(unsigned seconds)
-{
-    for (unsigned i = 0; i < seconds; i++) {
-        scene.second++;
-        assert_true(scene.second < SECONDS_MAX);
-        scene.wal[scene.second] = scene.wal[scene.second - 1] + UINT64_C(1001) * !scene.idle;
-        replica_step(&scene.b, 9);
-        replica_step(&scene.c, 1);
-        replica_step(&scene.d, 5);
-        primary_step();
-        evaluate();
-    }
-}
-
 static const char *reason_of(const char *name)
 {
     const struct slice list = buffer_slice(&scene.list);
 
     return readers_reason_names[readers_lag_find(list, slice_from_text(name)).reason];
+}
+
+static void run(unsigned seconds)
+{
+    for (unsigned i = 0; i < seconds; i++) {
+        scene.second++;
+        assert_true(scene.second < SECONDS_MAX);
+        scene.wal[scene.second] = scene.wal[scene.second - 1] + (uint64_t)scene.step * !scene.idle;
+        replica_step(&scene.b);
+        replica_step(&scene.c);
+        replica_step(&scene.d);
+        primary_step();
+        evaluate();
+        scene.displaced += (*reason_of("b") == 0) != (*reason_of("c") == 0);
+    }
 }
 
 static int teardown(void **state)
@@ -195,11 +239,30 @@ static void start(const char *version)
     scene.limit = "\"10s\"";
     scene.version = version;
     scene.wal[0] = 1;
+    scene.step = 1002; /* No position is at a page boundary. */
     scene.d = (struct replica){.timeline = 2, .tags = "\"replicatefrom\":\"c\""};
     scene.b = scene.c = (struct replica){.timeline = 2, .tags = ""};
+    scene.b.phase = 9;
+    scene.c.phase = 1;
+    scene.d.phase = 5;
     primary_write_key("running", 2);
     run(60);
 }
+
+/* Lets the primary flush its WAL up to the next multiple of `bytes`. */
+static void flush_to(uint64_t bytes)
+{
+    scene.wal[scene.second] += bytes - scene.wal[scene.second] % bytes;
+}
+
+/* From now on, one open transaction writes, so every position is at a page boundary. */
+static void start_bulk_load(void)
+{
+    flush_to(PAGE_BYTES);
+    scene.step = 64 * PAGE_BYTES;
+}
+
+static const char *const versions[] = {"4.0.7", "4.1.0"};
 
 static void a_healthy_cluster_causes_no_write_with_any_limit(void **state)
 {
@@ -233,7 +296,7 @@ static void a_disconnected_replica_is_broken_only_once_it_lacks_wal(void **state
         assert_string_equal(reason_of("b"), "disconnected");
 
         scene.b.disconnected = false;
-        run(PATRONI_LAG_HOLD_MS / 1000);
+        run(CYCLE_S);
         assert_string_equal(reason_of("b"), "disconnected");
         run(2 * LOOP_WAIT_S);
         assert_string_equal(reason_of("b"), "");
@@ -267,7 +330,7 @@ static void late_replay_counts_only_beyond_the_limit(void **state)
     run(200);
     assert_string_equal(reason_of("b"), "replay-late");
     scene.b.replay_delay_s = 0;
-    run(20);
+    run(CHECK_S + CYCLE_S + 1);
     assert_string_equal(reason_of("b"), "");
     assert_int_equal(scene.writes, 2);
 }
@@ -449,15 +512,267 @@ static void an_older_output_is_no_evidence_of_late_replay(void **state)
 {
     (void)state;
     start("4.0.7");
-    scene.b.replay_delay_s = 1;
-    run(CHECK_S);
+    scene.b.replay_delay_s = 8;
+    run(60);
     const struct replica earlier = scene.b;
 
+    assert_true(earlier.body_index > 0);
     run(60);
+    scene.b.unchecked = true;
     memcpy(scene.b.body, earlier.body, sizeof(earlier.body));
     scene.b.body_index = earlier.body_index;
     run(60);
     assert_int_equal(scene.writes, 0);
+}
+
+static void late_replay_shows_during_a_bulk_load(void **state)
+{
+    (void)state;
+    for (size_t i = 0; i < 4; i++) {
+        start(versions[i % 2]);
+        start_bulk_load();
+        run(100);
+        assert_int_equal(scene.writes, 0);
+        scene.b.blocked = i < 2;
+        scene.b.replay_delay_s = 25;
+        run(300);
+        assert_string_equal(reason_of("b"), "replay-late");
+        assert_int_equal(scene.writes, 1);
+    }
+}
+
+static void a_part_of_one_record_is_not_late_replay(void **state)
+{
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(versions); i++) {
+        start(versions[i]);
+        scene.idle = scene.b.blocked = true;
+        flush_to(32 * (uint64_t)PAGE_BYTES);
+        run(200);
+        assert_int_equal(scene.writes, 0);
+    }
+}
+
+/* The backlog stays small after the flush of one page, and becomes large after a segment switch. */
+static void no_boundary_brings_a_late_replica_back(void **state)
+{
+    (void)state;
+    for (size_t i = 0; i < 8; i++) {
+        start(versions[i % 2]);
+        scene.b.blocked = i % 4 < 2;
+        scene.b.replay_delay_s = 55;
+        run(45);
+        assert_string_equal(reason_of("b"), "replay-late");
+        scene.idle = true;
+        flush_to(i < 4 ? PAGE_BYTES : SEGMENT_BYTES);
+        run(scene.b.blocked ? 300 : 50);
+        assert_int_equal(scene.writes, 1);
+    }
+}
+
+/* Patroni writes a key only when it changes, and Consul's agents send an output minutes late. */
+static void a_key_shows_late_replay_for_as_long_as_it_is_unchanged(void **state)
+{
+    (void)state;
+    start("4.1.0");
+    scene.b.unchecked = scene.b.blocked = true;
+    run(2);
+    scene.idle = true;
+    run(300);
+    assert_string_equal(reason_of("b"), "replay-late");
+    assert_int_equal(scene.writes, 1);
+}
+
+/* Lets both replicas become late, stay so and recover, with the default limit. */
+static void run_equally_late(unsigned delay_s, bool slow_links)
+{
+    scene.limit = "null";
+    run(100);
+    for (unsigned second = 0; second < 500; second++) {
+        /* The delay grows, stays, and then shrinks by a second in each second. */
+        unsigned late_s = second < delay_s ? second : delay_s;
+
+        if (second + late_s > 400) {
+            late_s = second < 400 ? 400 - second : 0;
+        }
+        if (slow_links) {
+            scene.b.stalled = scene.c.stalled = true;
+            scene.b.position = scene.c.position = scene.wal[scene.second - late_s];
+        } else {
+            scene.b.replay_delay_s = scene.c.replay_delay_s = late_s;
+        }
+        run(1);
+        if (second == 250 && delay_s > 45) {
+            assert_string_not_equal(reason_of("b"), "");
+        }
+    }
+}
+
+static void equally_late_replicas_never_displace_each_other(void **state)
+{
+    (void)state;
+    for (unsigned delay_s = 28; delay_s < 90; delay_s += delay_s < 42 ? 2 : 20) {
+        for (unsigned i = 0; i < 8; i++) {
+            start(versions[i % 2]);
+            scene.c.phase = (delay_s + i) % LOOP_WAIT_S;
+            scene.b.unchecked = scene.c.unchecked = i == 3;
+            if (i % 4 >= 2) {
+                start_bulk_load();
+            }
+            run_equally_late(delay_s, i >= 4);
+            if (scene.displaced > 0 || scene.list.size > 0) {
+                fail_msg("delay %u, variant %u: %u s displaced", delay_s, i, scene.displaced);
+            }
+        }
+    }
+}
+
+static void a_replica_that_is_twice_as_late_as_the_best_is_behind(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    scene.limit = "null";
+    scene.b.blocked = true;
+    scene.c.replay_delay_s = 28;
+    run(80);
+    assert_string_equal(reason_of("b"), "replay-late");
+    run(300);
+    assert_string_equal(reason_of("c"), "");
+    assert_int_equal(scene.writes, 1);
+}
+
+static void a_replica_that_gets_no_readers_is_not_the_best(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    scene.has_d = scene.d.fails_check = true;
+    run_equally_late(60, false);
+    assert_int_equal(scene.displaced, 0);
+}
+
+static void a_disconnected_replica_is_only_behind_while_it_has_the_newest_data(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    run(100);
+    scene.has_d = scene.c.blocked = true;
+    run(60);
+    scene.b.disconnected = true;
+    run(60);
+    assert_string_equal(reason_of("b"), "disconnected");
+
+    scene.d.fails_check = true;
+    scene.writes = 0;
+    run(1);
+    assert_string_equal(reason_of("b"), "behind");
+    run(100);
+    assert_string_equal(reason_of("c"), "replay-late");
+    assert_int_equal(scene.writes, 1);
+
+    scene.c.blocked = false;
+    scene.c.replay_delay_s = 40;
+    run(LOOP_WAIT_S);
+    assert_string_equal(reason_of("b"), "disconnected");
+}
+
+static void a_replica_on_another_timeline_never_has_the_newest_data(void **state)
+{
+    (void)state;
+    for (unsigned timeline = 1; timeline <= 3; timeline += 2) {
+        start("4.0.7");
+        scene.c.blocked = true;
+        run(60);
+        scene.b.disconnected = true;
+        scene.b.timeline = timeline;
+        run(60);
+        assert_string_equal(reason_of("b"), timeline == 1 ? "old-timeline" : "disconnected");
+    }
+}
+
+static void archive_segments(unsigned count, unsigned interval_s)
+{
+    for (unsigned i = 0; i < count; i++) {
+        run(interval_s);
+        flush_to(SEGMENT_BYTES);
+        scene.b.position = scene.wal[scene.second];
+    }
+}
+
+static void a_replica_with_nostream_returns_only_if_the_next_segment_is_in_time(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    scene.limit = "null";
+    scene.b.tags = "\"nostream\":true";
+    scene.b.disconnected = true;
+    archive_segments(10, 63);
+    /* The replica reports once in the middle of a segment. */
+    scene.b.position -= PAGE_BYTES;
+    run(LOOP_WAIT_S);
+    scene.b.position += PAGE_BYTES;
+    archive_segments(3, 300);
+    assert_string_equal(reason_of("b"), "behind");
+    assert_int_equal(scene.writes, 1);
+    archive_segments(4, 15);
+    assert_string_equal(reason_of("b"), "");
+
+    archive_segments(1, 100);
+    assert_string_equal(reason_of("b"), "behind");
+    scene.idle = true;
+    run(10 * 30 + CYCLE_S);
+    assert_string_equal(reason_of("b"), "");
+}
+
+/* Returns the number of seconds until the level of "b" has changed. */
+static unsigned run_until_changed(void)
+{
+    const unsigned first = scene.second, writes = scene.writes;
+
+    while (scene.writes == writes) {
+        run(1);
+    }
+    return scene.second - first - 1;
+}
+
+static void the_delays_are_those_in_the_manual(void **state)
+{
+    (void)state;
+    for (unsigned i = 0; i < 4 * LOOP_WAIT_S; i++) {
+        start(versions[i / LOOP_WAIT_S % 2]);
+        scene.limit = "null";
+        run(i);
+        scene.b.blocked = i < 2 * LOOP_WAIT_S;
+        scene.b.disconnected = !scene.b.blocked;
+        assert_in_range(run_until_changed(), 30, scene.b.blocked ? 50 : 40);
+        run(i);
+        scene.b.blocked = scene.b.disconnected = false;
+        assert_in_range(run_until_changed(), 15, 25);
+    }
+}
+
+static void the_evidence_ends_before_the_level(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    scene.b.disconnected = true;
+    run(60);
+    assert_int_equal(patroni_lag_find(&scene.lag, SLICE_LITERAL("b")).reason,
+                     READERS_REASON_DISCONNECTED);
+    scene.b.disconnected = false;
+    run(LOOP_WAIT_S);
+    assert_string_equal(reason_of("b"), "disconnected");
+    assert_int_equal(patroni_lag_find(&scene.lag, SLICE_LITERAL("b")).reason, READERS_REASON_NONE);
+}
+
+static void a_new_holder_loses_its_level_at_once(void **state)
+{
+    (void)state;
+    start("4.0.7");
+    scene.b.stalled = true;
+    run(60);
+    scene.holder = "b";
+    run(1);
+    assert_int_equal(scene.list.size, 0);
 }
 
 static void the_limit_is_read_as_an_operator_would_write_it(void **state)
@@ -517,6 +832,11 @@ static void an_agent_reports_replay_that_is_five_seconds_late(void **state)
     /* An open transaction leaves part of a record at the end of a page. */
     assert_false(is_late(&goal, 112, 4 * 8192, 30004));
     assert_false(is_late(&goal, 200, 4 * 8192, 30004));
+    assert_false(is_late(&goal, 202, 40 * 8192, 30004));
+    assert_true(is_late(&goal, 207, 41 * 8192, 30004));
+    /* What is left of a late backlog may be late too. */
+    assert_false(is_late(&goal, 212, 41 * 8192, 40 * 8192));
+    assert_true(is_late(&goal, 217, 41 * 8192, 40 * 8192));
 }
 
 int main(int argc, char **argv)
@@ -538,6 +858,19 @@ int main(int argc, char **argv)
         cmocka_unit_test(members_get_a_cycle_to_reconnect_to_a_holder_that_was_down),
         cmocka_unit_test(replicas_that_have_recovered_become_current_together),
         cmocka_unit_test(an_older_output_is_no_evidence_of_late_replay),
+        cmocka_unit_test(late_replay_shows_during_a_bulk_load),
+        cmocka_unit_test(a_part_of_one_record_is_not_late_replay),
+        cmocka_unit_test(no_boundary_brings_a_late_replica_back),
+        cmocka_unit_test(a_key_shows_late_replay_for_as_long_as_it_is_unchanged),
+        cmocka_unit_test(equally_late_replicas_never_displace_each_other),
+        cmocka_unit_test(a_replica_that_is_twice_as_late_as_the_best_is_behind),
+        cmocka_unit_test(a_replica_that_gets_no_readers_is_not_the_best),
+        cmocka_unit_test(a_disconnected_replica_is_only_behind_while_it_has_the_newest_data),
+        cmocka_unit_test(a_replica_on_another_timeline_never_has_the_newest_data),
+        cmocka_unit_test(a_replica_with_nostream_returns_only_if_the_next_segment_is_in_time),
+        cmocka_unit_test(the_delays_are_those_in_the_manual),
+        cmocka_unit_test(the_evidence_ends_before_the_level),
+        cmocka_unit_test(a_new_holder_loses_its_level_at_once),
         cmocka_unit_test(the_limit_is_read_as_an_operator_would_write_it),
         cmocka_unit_test(an_agent_reports_replay_that_is_five_seconds_late),
     };

@@ -94,6 +94,32 @@ def bulk(_, primary, replicas):
     primary.host.run("tc", "qdisc", "del", "dev", "eth0", "root")
 
 
+def load(scene, *_):
+    """One transaction loads a table, and the replicas keep up."""
+    with scene.bulk_load():
+        time.sleep(FAULT_S)
+
+
+def load_blocked(scene, _, replicas):
+    """A replica's replay is blocked, and only a bulk load writes from then on."""
+    with scene.bulk_load(), scene.blocked_replay(replicas[0]):
+        time.sleep(3)
+        scene.padding = None
+        time.sleep(75)
+
+
+def load_all_late(scene, _, replicas):
+    """All replicas replay 50 s late during a bulk load."""
+    with scene.bulk_load(), scene.delayed_replay(replicas, "50s"):
+        time.sleep(100)
+
+
+def load_near_limit(scene, _, replicas):
+    """All replicas replay 34 s late, so only some of their reports exceed the default limit."""
+    with scene.bulk_load(), scene.delayed_replay(replicas, "34s"):
+        time.sleep(85)
+
+
 def frozen(_, __, replicas):
     """A replica's Patroni is frozen, and replication continues."""
     replicas[0].process.pause()
@@ -160,6 +186,10 @@ SECONDS = {
     blocked_quiet: 65,
     slow_replay: 105,
     bulk: 75,
+    load: 50,
+    load_blocked: 105,
+    load_all_late: 130,
+    load_near_limit: 115,
     frozen: 55,
     agent_cut: 95,
     all_down: 60,
@@ -168,7 +198,7 @@ SECONDS = {
     diverged: 125,
 }
 SCENES = {scene.__name__: scene for scene in SECONDS}
-HEALTHY = ("healthy", "idle", "open_transaction")
+HEALTHY = ("healthy", "idle", "open_transaction", "load")
 
 
 def distribute(names, sites):

@@ -6,7 +6,25 @@ import collections
 
 STALE_S = 10  # A read is stale if it lacks a commit of this age.
 CURRENT_S = 2  # A replica is current if its reads are younger.
-MEASURES = ("stale", "avoidable", "failed", "no name", "on the primary", "left out", "changes")
+MEASURES = (
+    "stale",
+    "avoidable",
+    "failed",
+    "no name",
+    "on the primary",
+    "left out",
+    "one of equals",
+    "changes",
+)
+
+
+def is_one_of_equals(response, reads):
+    """Returns whether all readers go to one late replica, although another is equally late."""
+    ages = {name: read[0] for name, read in reads.items() if read and read[1]}
+    if len(response) != 1 or ages.get(response[0], 0) < CURRENT_S:
+        return False
+    named_age = ages.pop(response[0])
+    return any(abs(age - named_age) < CURRENT_S for age in ages.values())
 
 
 def add_sample(total, response, reads, seconds):
@@ -14,6 +32,7 @@ def add_sample(total, response, reads, seconds):
     current = {name for name, read in reads.items() if read and read[1] and read[0] < CURRENT_S}
     total["no name"] += seconds * (not response)
     total["left out"] += seconds * len(current - set(response))
+    total["one of equals"] += seconds * is_one_of_equals(response, reads)
     for member in response:
         share = seconds / len(response)
         if not reads[member]:

@@ -503,6 +503,8 @@ size_t consensus_vitals(const struct consensus *consensus, struct consensus_vita
 enum feature_level consensus_feature_level(struct consensus *consensus);
 /* Returns the cluster's size limit for the state in bytes, or this server's if there is none. */
 uint64_t consensus_state_limit(const struct consensus *consensus);
+/* Returns the expected size of a snapshot of the current state in bytes. */
+uint64_t consensus_snapshot_bytes(const struct consensus *consensus);
 struct consensus_stats {
     uint64_t term, commit_index, applied_index, last_index;
     const char *state; /* "Leader", "Follower" or "Candidate" */

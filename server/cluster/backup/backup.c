@@ -3,6 +3,7 @@
 #include "server/cluster/backup/backup.h"
 
 #include <ctype.h>
+#include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,7 +12,6 @@
 #include <unistd.h>
 
 #include "kv/util/decimal.h"
-#include "kv/util/macros.h"
 #include "kv/util/volume.h"
 #include "server/base/duration.h"
 #include "server/base/file_queue.h"
@@ -46,8 +46,12 @@ struct backup_archive {
     struct raft_configuration configuration;
     struct buffer servers;
     uint8_t acl_restrictions;
-    uint64_t time_ms, index, bytes, reserve_bytes;
-    int fd; /* -1 if there is no archive */
+    uint64_t time_ms, index, reserve_bytes;
+    uint64_t bytes; /* the size of the archive; until that is written, the size of the data */
+    int fd;         /* -1 if there is no archive */
+    /* There was no space to write the archive. `fd` is then the directory in which it is missing.
+     */
+    bool lacks_space;
     struct errmsg err;
 };
 
@@ -60,6 +64,9 @@ struct backup {
     uint8_t spread;                /* a random number that keeps the servers' schedules apart */
     uint64_t enabled_ms;           /* when the directory was set (uv_now) */
     uint64_t paused_ms;            /* no attempt starts before this time (uv_now) */
+    /* The last attempt has only freed space, and the next one follows without a pause. That happens
+     * only once in a row, because a file system may report the freed space late. */
+    bool continues;
     bool working;
     uv_work_t work;
     struct backup_archive archive;
@@ -67,16 +74,24 @@ struct backup {
     bool reported;         /* The helper has exited or timed out. */
 };
 
-/* A lasting failure is logged once, and then shows in the status and the metrics. */
-static void backup_fail(struct backup *backup, struct slice reason)
+/* Puts a problem into the status, or an empty text for none. Returns true if it is a new problem. A
+ * lasting one is logged only once. */
+static bool backup_set_error(struct backup *backup, struct slice reason)
 {
     char *error = backup->status.error;
+    const bool changed = !slice_equal(reason, slice_from_text(error));
 
+    (void)snprintf(error, sizeof(backup->status.error), "%.*s", (int)reason.size, reason.data);
+    return changed && reason.size > 0;
+}
+
+static void backup_fail(struct backup *backup, struct slice reason)
+{
     metrics_count(backup->options.metrics, METRIC_BACKUP_FAILURES, 1);
-    if (!slice_equal(reason, slice_from_text(error))) {
-        (void)snprintf(error, sizeof(backup->status.error), "%.*s", (int)reason.size, reason.data);
+    backup->continues = false;
+    if (backup_set_error(backup, reason)) {
         log_write(LOG_ERROR, BACKUP_LOG, "the scheduled backup failed and will be retried: %s",
-                  error);
+                  backup->status.error);
     }
 }
 
@@ -85,6 +100,9 @@ static void backup_finish(struct backup *backup)
 {
     file_close_later(backup->options.loop, backup->archive.fd);
     backup->archive.fd = -1;
+    if (backup->continues) {
+        return;
+    }
     backup->paused_ms =
         uv_now(backup->options.loop) + (backup->settings.interval_ms / 2 < BACKUP_PAUSE_MS
                                             ? backup->settings.interval_ms / 2
@@ -115,8 +133,10 @@ static void helper_on_report(void *context, enum probe_status result, struct sli
     struct errmsg err;
 
     backup->reported = true;
+    backup->continues = archive->lacks_space && result == PROBE_PASSING && !backup->continues;
     output.size -= output.size > 0 && output.data[output.size - 1] == '\n';
-    const bool saved = helper_read_newest(backup, &output) && archive->fd >= 0;
+    const bool saved =
+        helper_read_newest(backup, &output) && archive->fd >= 0 && !archive->lacks_space;
 
     if (saved) {
         log_write(LOG_INFO, BACKUP_LOG,
@@ -133,11 +153,8 @@ static void helper_on_report(void *context, enum probe_status result, struct sli
         (void)errmsg_set(&err, -1, "the process that writes to %.200s did not finish: %.*s",
                          backup->settings.directory, (int)output.size, output.data);
         backup_fail(backup, slice_from_text(err.text));
-    } else if (saved && archive->bytes > ARCHIVE_BYTES_MAX) {
-        backup_fail(backup, SLICE_LITERAL("the backup was saved, but is too large for `snapshot "
-                                          "restore`; delete unused keys"));
-    } else {
-        backup->status.error[0] = '\0';
+    } else if (backup_set_error(backup, output)) {
+        log_write(LOG_WARN, BACKUP_LOG, "%s", backup->status.error);
     }
 }
 
@@ -166,7 +183,12 @@ static json_t *helper_owner(const struct backup *backup)
     return json_sprintf("%s-%.8s", node, cluster);
 }
 
-/* Starts the helper. It stores the archive if there is one, and otherwise only lists the files. */
+static bool helper_add_number(json_t *args, uint64_t number)
+{
+    return json_array_append_new(args, json_sprintf("%" PRIu64, number)) == 0;
+}
+
+/* Starts the helper. It stores the archive, frees the space for one, or only lists the files. */
 static void helper_start(struct backup *backup)
 {
     const struct backup_archive *archive = &backup->archive;
@@ -174,8 +196,6 @@ static void helper_start(struct backup *backup)
     /* /proc names the running program even after an upgrade, but a bare root has no /proc. */
     const char *program =
         access("/proc/self/exe", F_OK) == 0 ? "/proc/self/exe" : (const char *)getauxval(AT_EXECFN);
-    const uint64_t numbers[] = {settings->retain, archive->time_ms, archive->index,
-                                archive->reserve_bytes};
     json_t *args = json_pack("[s, s, s, o]", program, BACKUP_HELPER_OPTION, settings->directory,
                              helper_owner(backup));
     const struct script_spec spec = {.args = args,
@@ -184,10 +204,15 @@ static void helper_start(struct backup *backup)
                                                        ? settings->interval_ms
                                                        : BACKUP_TIMEOUT_MS_MIN,
                                      .output_bytes_max = 2 * ERRMSG_BYTES_MAX};
-    bool built = true;
+    bool built = helper_add_number(args, settings->retain);
 
-    for (size_t i = 0; i < (archive->fd < 0 ? 1 : ARRAY_COUNT(numbers)); i++) {
-        built &= json_array_append_new(args, json_sprintf("%" PRIu64, numbers[i])) == 0;
+    if (archive->fd >= 0 && archive->lacks_space) {
+        built = built && helper_add_number(args, archive->bytes) &&
+                helper_add_number(args, archive->reserve_bytes);
+    } else if (archive->fd >= 0) {
+        built = built && helper_add_number(args, archive->time_ms) &&
+                helper_add_number(args, archive->index) &&
+                helper_add_number(args, archive->reserve_bytes);
     }
     backup->reported = false;
     if (built) {
@@ -231,15 +256,15 @@ static void archive_on_work(uv_work_t *work)
     struct archive *verified = NULL;
     struct snapshot_meta meta;
     const struct volume volume = volume_measure(directory);
-    struct store_usage usage;
 
-    store_usage(archive->store, &usage);
-    archive->reserve_bytes = BACKUP_RESERVE_COPIES * usage.used_bytes +
+    archive->reserve_bytes = BACKUP_RESERVE_COPIES * archive->bytes +
                              BACKUP_RESERVE_UNITS * volume_unit_bytes(volume.size_bytes);
-    if (volume.free_bytes < archive->reserve_bytes) {
-        (void)errmsg_set(&archive->err, -1,
-                         "the server needs the remaining space in %s; free some space there",
-                         directory);
+    archive->lacks_space = volume.free_bytes < archive->reserve_bytes;
+    if (archive->lacks_space) {
+        archive->fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+        if (archive->fd < 0) {
+            (void)errmsg_set_errno(&archive->err, -1, "cannot open %s", directory);
+        }
         return;
     }
     if (archive_save(archive->store, &archive->configuration, &cluster, NULL, directory, &meta,
@@ -247,6 +272,10 @@ static void archive_on_work(uv_work_t *work)
         return;
     }
     archive->index = meta.index;
+    /* The archive is one of the temporary files, so it has taken a part of the reserve. */
+    if (archive->bytes < archive->reserve_bytes) {
+        archive->reserve_bytes -= archive->bytes;
+    }
     if (archive_open(archive->fd, directory, meta.bytes, NULL, &verified, &archive->err) !=
         SNAPSHOT_OK) {
         (void)close(archive->fd); /* The file has no name, so closing deletes it. */
@@ -288,6 +317,7 @@ static void archive_start(struct backup *backup, uint64_t wall_ms)
     archive->store = consensus_store(consensus);
     archive->acl_restrictions = acl_restrictions(&backup->options.config->acl);
     archive->time_ms = wall_ms;
+    archive->bytes = consensus_snapshot_bytes(consensus);
     backup_put_servers(&archive->servers, consensus);
     random_bytes(&backup->spread, sizeof(backup->spread));
     backup->working = true;

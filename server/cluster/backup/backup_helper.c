@@ -32,11 +32,16 @@ enum {
     /* The copy is synced in steps of this size, because a large sync on the server's own disk would
      * delay the Raft log. */
     HELPER_SYNC_BYTES = 64 * HELPER_CHUNK_BYTES,
+    HELPER_KEPT_MIN = 3, /* This many of the newest backups are never removed to free space. */
+    /* A file takes up to this much more than its size, for its last block and its metadata. */
+    HELPER_OVERHEAD_BYTES = 16 * 1024,
 };
 
 struct helper {
     const char *directory, *owner;
     uint64_t retain, reserve_bytes;
+    uint64_t backup_bytes; /* the size of the next backup, or its upper bound */
+    size_t fitting;        /* If it is not 0, there is space for only this many backups. */
     struct errmsg err;
 };
 
@@ -78,8 +83,8 @@ static int file_compare(const void *left, const void *right)
     return (a->time_ms < b->time_ms) - (a->time_ms > b->time_ms);
 }
 
-/* Appends a struct backup_file to `files` for each backup other than `skipped`, and removes the
- * partial files that an interrupted helper has left. */
+/* Fills `files` with a struct backup_file for each backup other than `skipped`, newest first. Also
+ * removes the partial files that an interrupted helper has left. */
 static int helper_list(struct helper *helper, const char *skipped, struct buffer *files)
 {
     DIR *directory = opendir(".");
@@ -98,7 +103,28 @@ static int helper_list(struct helper *helper, const char *skipped, struct buffer
         }
     }
     (void)closedir(directory); /* The directory was only read. */
-    return files->failed ? errmsg_set(&helper->err, -1, "out of memory") : 0;
+    if (files->failed) {
+        return errmsg_set(&helper->err, -1, "out of memory");
+    }
+    if (files->size > 0) {
+        qsort(files->data, files->size / sizeof(struct backup_file), sizeof(struct backup_file),
+              file_compare);
+    }
+    return 0;
+}
+
+static int helper_remove(struct helper *helper, const struct backup_file *files, size_t first,
+                         size_t count)
+{
+    int rc = 0;
+
+    for (size_t i = first; i < count; i++) {
+        if (unlink(files[i].name) != 0 && errno != ENOENT) {
+            rc = errmsg_set_errno(&helper->err, -1, "cannot remove %s/%s", helper->directory,
+                                  files[i].name);
+        }
+    }
+    return rc;
 }
 
 /* Removes all but the newest backups. `newest` is the one just stored, which is always kept. If its
@@ -112,34 +138,93 @@ static int helper_prune(struct helper *helper, struct backup_file *newest)
     const size_t count = rc == 0 ? list.size / sizeof(*files) : 0;
 
     if (count > 0) {
-        qsort(files, count, sizeof(*files), file_compare);
         *newest = stored ? *newest : files[0];
+        rc = helper_remove(helper, files, helper->retain - stored, count);
     }
-    for (size_t i = helper->retain - stored; i < count; i++) {
-        if (unlink(files[i].name) != 0 && errno != ENOENT) {
-            rc = errmsg_set_errno(&helper->err, -1, "cannot remove %s/%s", helper->directory,
-                                  files[i].name);
-        }
+    buffer_deinit(&list);
+    return rc;
+}
+
+/* --- freeing space --- */
+
+/* Returns the space that the removal of a file frees, which is none if it has another name. */
+static uint64_t file_freed_bytes(const struct backup_file *file)
+{
+    struct stat status;
+
+    if (lstat(file->name, &status) != 0 || !S_ISREG(status.st_mode) || status.st_nlink > 1) {
+        return 0;
+    }
+    return (uint64_t)status.st_blocks * S_BLKSIZE;
+}
+
+/* Returns how many of the `count` backups can stay if `*free_bytes` is to reach `wanted_bytes`, and
+ * adds the space of the others to `*free_bytes`. That may still be too little. */
+static size_t files_keep(const struct backup_file *files, size_t count, uint64_t wanted_bytes,
+                         uint64_t *free_bytes)
+{
+    while (*free_bytes < wanted_bytes && count > HELPER_KEPT_MIN) {
+        *free_bytes += file_freed_bytes(&files[--count]);
+    }
+    return count;
+}
+
+static int helper_fail_full(struct helper *helper, bool shared)
+{
+    if (shared) {
+        return errmsg_set(&helper->err, -1,
+                          "%s shares its file system with data_dir, which needs the remaining "
+                          "space; free some space",
+                          helper->directory);
+    }
+    return errmsg_set(&helper->err, -1, "no space left for the backup: free disk space in %s",
+                      helper->directory);
+}
+
+/* Removes old backups until the next one fits, or fails and removes none. If `stores` is false, the
+ * size of that backup is not known yet, so only the reserve is freed. */
+static int helper_free_space(struct helper *helper, bool stores)
+{
+    struct stat directory, input;
+
+    if (stat(".", &directory) != 0 || fstat(STDIN_FILENO, &input) != 0) {
+        return errmsg_set_errno(&helper->err, -1, "cannot examine %s", helper->directory);
+    }
+    const bool shared = directory.st_dev == input.st_dev;
+
+    if (!stores && !shared) {
+        return errmsg_set(
+            &helper->err, -1,
+            "the server needs the remaining space in data_dir; free some space there");
+    }
+    struct buffer list = {0};
+    int rc = helper_list(helper, "", &list);
+    const struct backup_file *files = (struct backup_file *)(void *)list.data;
+    const size_t count = rc == 0 ? list.size / sizeof(*files) : 0;
+    const uint64_t reserve_bytes = shared ? helper->reserve_bytes : 0;
+    const uint64_t needed_bytes = reserve_bytes + helper->backup_bytes + HELPER_OVERHEAD_BYTES;
+    /* The space is measured only once, because some file systems report a removal late. */
+    uint64_t free_bytes = volume_measure(".").free_bytes, reached_bytes = free_bytes;
+    size_t kept = files_keep(files, count, needed_bytes, &reached_bytes);
+
+    if (rc == 0 && reached_bytes < needed_bytes) {
+        rc = helper_fail_full(helper, shared);
+    }
+    if (rc == 0 && kept + 1 < helper->retain &&
+        (kept < count || reached_bytes - needed_bytes < helper->backup_bytes)) {
+        helper->fitting = kept + 1;
+    }
+    if (rc == 0 && !stores) {
+        kept = files_keep(files, count, reserve_bytes, &free_bytes);
+    }
+    if (rc == 0) {
+        rc = helper_remove(helper, files, kept, count);
     }
     buffer_deinit(&list);
     return rc;
 }
 
 /* --- storing a backup --- */
-
-static int helper_check_space(struct helper *helper, const struct stat *archive)
-{
-    struct stat directory;
-
-    if (stat(".", &directory) == 0 && directory.st_dev == archive->st_dev &&
-        volume_measure(".").free_bytes < (uint64_t)archive->st_size + helper->reserve_bytes) {
-        return errmsg_set(&helper->err, -1,
-                          "%s shares its file system with data_dir, which needs the remaining "
-                          "space; free some space or lower backup.retain",
-                          helper->directory);
-    }
-    return 0;
-}
 
 static int helper_copy(struct helper *helper, int fd, off_t size)
 {
@@ -195,7 +280,8 @@ static int helper_store(struct helper *helper, struct backup_file *file)
     if (gmtime_r(&seconds, &fields) == NULL || fstat(STDIN_FILENO, &archive) != 0) {
         return errmsg_set_errno(&helper->err, -1, "cannot examine the snapshot");
     }
-    if (helper_check_space(helper, &archive) != 0) {
+    helper->backup_bytes = (uint64_t)archive.st_size;
+    if (helper_free_space(helper, true) != 0) {
         return -1;
     }
     (void)strftime(time_text, sizeof(time_text), TIME_FORMAT, &fields);
@@ -221,8 +307,9 @@ static int helper_store(struct helper *helper, struct backup_file *file)
 
 /* --- the process --- */
 
-/* `added` is NULL if there is no archive to store. Returns the exit status. */
-static int helper_run(struct helper *helper, struct backup_file *added)
+/* `added` is NULL if there is no archive to store, and `frees` selects the third form of the
+ * command. Returns the exit status. */
+static int helper_run(struct helper *helper, struct backup_file *added, bool frees)
 {
     struct backup_file newest = {0};
 
@@ -234,16 +321,21 @@ static int helper_run(struct helper *helper, struct backup_file *added)
      * that cannot be removed does not prevent a new backup. */
     int rc = helper_prune(helper, &newest);
 
+    if ((frees && helper_free_space(helper, false) != 0) ||
+        (added != NULL && helper_store(helper, added) != 0)) {
+        (void)puts(helper->err.text);
+        return 1;
+    }
     if (added != NULL) {
-        if (helper_store(helper, added) != 0) {
-            (void)puts(helper->err.text);
-            return 1;
-        }
         newest = *added;
         rc = helper_prune(helper, &newest);
     }
     if (rc != 0) {
         (void)puts(helper->err.text);
+    } else if (helper->fitting > 0) {
+        (void)printf("fewer backups are kept than configured: only %zu of %" PRIu64
+                     " fit in %s; free some space or lower backup.retain\n",
+                     helper->fitting, helper->retain, helper->directory);
     }
     (void)printf(BACKUP_HELPER_NEWEST "%" PRIu64 "\n", newest.time_ms);
     return rc == 0 ? 0 : 1;
@@ -261,15 +353,18 @@ int backup_helper_main(int argc, char **argv)
     const bool stores = argc == 6 && number_parse(argv[3], &added.time_ms) &&
                         number_parse(argv[4], &added.index) &&
                         number_parse(argv[5], &helper.reserve_bytes);
+    const bool frees = argc == 5 && number_parse(argv[3], &helper.backup_bytes) &&
+                       number_parse(argv[4], &helper.reserve_bytes);
 
     /* The process ends with the server, and a core dump would contain tokens. */
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     (void)prctl(PR_SET_DUMPABLE, 0);
     (void)prctl(PR_SET_NAME, "proconsul-backup");
-    if ((stores || argc == 3) && number_parse(argv[2], &helper.retain) && helper.retain > 0) {
+    if ((stores || frees || argc == 3) && number_parse(argv[2], &helper.retain) &&
+        helper.retain > 0) {
         helper.directory = argv[0];
         helper.owner = argv[1];
-        return helper_run(&helper, stores ? &added : NULL);
+        return helper_run(&helper, stores ? &added : NULL, frees);
     }
     (void)puts(BACKUP_HELPER_OPTION " is an internal option that only a server can use");
     return 1;

@@ -3,15 +3,22 @@
 
 /* The helper process that does all work in the backup directory. A server starts it as
  *
- *     proconsul --backup-helper DIRECTORY OWNER RETAIN [TIME_MS INDEX RESERVE_BYTES]
+ *     proconsul --backup-helper DIRECTORY OWNER RETAIN
+ *     proconsul --backup-helper DIRECTORY OWNER RETAIN TIME_MS INDEX RESERVE_BYTES
+ *     proconsul --backup-helper DIRECTORY OWNER RETAIN BACKUP_BYTES RESERVE_BYTES
  *
  * A backup is named TIME-OWNER-INDEX.snap. OWNER identifies the server and its cluster, and the
- * helper touches no file of another owner. With the last three arguments, it stores the archive on
- * its standard input as a new backup. It leaves RESERVE_BYTES free if the directory is on the same
- * file system as that archive. In both cases it keeps only the newest RETAIN backups.
+ * helper touches no file of another owner. Each form keeps only the newest RETAIN backups.
  *
- * The helper prints any error. Unless it has failed to store the archive, it then prints
- * BACKUP_HELPER_NEWEST and the Unix time of the newest backup in milliseconds, or 0. */
+ * The second form stores the archive on its standard input as a new backup. It leaves RESERVE_BYTES
+ * free if the directory is on the same file system as that archive. The third form is for a server
+ * that lacks the space to write an archive. Its standard input is data_dir, and it frees
+ * RESERVE_BYTES there. Both remove as few of the oldest backups as necessary, and none unless the
+ * new backup then fits. That backup has at most BACKUP_BYTES.
+ *
+ * The helper prints any error, and then exits with status 1. Otherwise it prints a warning if fewer
+ * than RETAIN backups fit. Unless it has failed to store the archive or to free the space, it then
+ * prints BACKUP_HELPER_NEWEST and the Unix time of the newest backup in milliseconds, or 0. */
 
 #define BACKUP_HELPER_OPTION "--backup-helper"
 #define BACKUP_HELPER_NEWEST "newest="

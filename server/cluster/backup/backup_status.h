@@ -15,7 +15,8 @@ struct backup_status {
     uint64_t last_ms; /* the Unix time of the newest verified backup; 0 if there is none */
     uint64_t age_ms;  /* the time since that backup, or else since backups were enabled */
     bool overdue;     /* Two backups in a row are missing. */
-    char error[ERRMSG_BYTES_MAX]; /* why the last attempt failed; empty if it did not */
+    /* why the last attempt failed, or that too few backups fit; empty if neither is the case */
+    char error[ERRMSG_BYTES_MAX];
 };
 
 /* Appends the status as a JSON object. Sets out->failed if memory runs out. */

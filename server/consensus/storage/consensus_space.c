@@ -104,6 +104,11 @@ uint64_t consensus_state_limit(const struct consensus *consensus)
     return limit_bytes != 0 ? limit_bytes : consensus_space_own_limit(consensus);
 }
 
+uint64_t consensus_snapshot_bytes(const struct consensus *consensus)
+{
+    return atomic_load(&consensus->volume.state_bytes);
+}
+
 void consensus_space_read_state(struct consensus *consensus)
 {
     struct consensus_space *space = &consensus->space;

@@ -204,9 +204,10 @@ static const struct kind {
     [DOCTOR_BACKUP_OVERDUE] = {"backup-overdue", CRITICAL, REPORTED,
                                "The backup on {Nodes} is overdue.",
                                "Check backup.directory and its free space. {Detail}"},
-    [DOCTOR_BACKUP_FAILED] = {"backup-failed", WARNING, REPORTED,
-                              "The last backup on {Nodes} failed.",
-                              "Check backup.directory and its free space. {Detail}"},
+    [DOCTOR_BACKUP_FAILED] =
+        {"backup-failed", WARNING, REPORTED,
+         "The last backup on {Nodes} failed, or fewer are kept than configured.",
+         "Check backup.directory and its free space. {Detail}"},
     [DOCTOR_TOKEN_UNKNOWN] = {"token-unknown", CRITICAL, ASKED | BRIEF,
                               "The {Detail} token of {Nodes} does not exist or has expired.",
                               "Set a valid one in acl.tokens.{Detail} and reload, or use proconsul "

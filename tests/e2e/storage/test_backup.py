@@ -2,12 +2,16 @@
 import json
 import os
 import pathlib
+import shutil
 
 import pytest
 
 from harness import BINARY, run_program, wait_for
 from harness.topics.backups import backups, change, scheduled, status, wait_backups
-from harness.topics.storage import SmallDisk, frozen, mounted
+from harness.topics.doctor import findings
+from harness.topics.storage import SmallDisk, frozen, mounted, store_encrypted
+
+FEWER = "fewer backups are kept than configured"
 
 
 def test_backups_are_rotated_and_restore_a_rebuilt_cluster(tmp_path):
@@ -59,6 +63,55 @@ def test_a_full_disk_keeps_the_old_backups_and_the_servers_reserve():
         data.fill(12 * 1024)
         wait_for("the error", lambda: "needs the remaining space" in status(server)["Error"], 60)
         assert server.put("k", "v")
+
+
+def test_the_oldest_backups_make_space_on_the_data_volume():
+    """The volume cannot hold `retain` backups. Later, it cannot even hold the temporary files of
+    the next one."""
+    cluster = scheduled("", retain=48)
+    server = cluster.servers[0]
+    disk = SmallDisk(server, "", 128)
+    directory = pathlib.Path(disk.path, "backups")
+    with cluster:
+        assert store_encrypted(server, 2)
+        change(server, directory=str(directory))
+        wait_backups(server)
+        first = backups(directory, server)[0]
+        owner = first.name.split("-", 1)[1].rpartition("-")[0]
+        old = [directory / ("20200101T000000Z-%s-%d.snap" % (owner, n)) for n in range(1, 12)]
+        for path in old:
+            shutil.copy(first, path)
+        # The server keeps 32 MiB free, and five copies of the data.
+        disk.fill(43 << 10)
+        wait_for("the first removal", lambda: not old[0].exists())
+        wait_for(
+            "the finding", lambda: "of 48 fit in" in str(findings(server).get("backup-failed"))
+        )
+        with open(os.path.join(disk.path, "more"), "wb") as file:
+            os.posix_fallocate(file.fileno(), 0, 6 << 20)
+        wait_backups(server, 2)
+        wait_for("the warning", lambda: FEWER in status(server)["Error"])
+        disk.clear()
+        wait_for("the end of the finding", lambda: not status(server)["Error"])
+
+
+@pytest.mark.deep
+def test_backups_and_a_restore_work_on_a_volume_of_the_advised_size():
+    """The site has an eighth of the size that docs/how-to/deploy.md advises."""
+    cluster = scheduled("", retain=48)
+    server = cluster.servers[0]
+    directory = os.path.join(SmallDisk(server, "", 256).path, "backups")
+    with cluster:
+        for _ in range(20):  # Overwrites make the log as long as the volume allows.
+            assert store_encrypted(server, 8)
+        change(server, directory=directory)
+        for _ in range(32):  # The volume cannot hold that many.
+            wait_backups(server)
+            assert store_encrypted(server, 2)
+        wait_for("the warning", lambda: FEWER in status(server)["Error"])
+        change(server, interval="1h")
+        newest = backups(directory, server)[-1]
+        assert server.request("PUT", "/v1/snapshot", newest.read_bytes(), timeout=60)[0] == 200
 
 
 def test_a_frozen_disk_affects_neither_requests_nor_a_restart(tmp_path):
@@ -123,6 +176,53 @@ def test_backups_on_the_data_volume_leave_the_reserve(tmp_path):
     with open(tmp_path / "archive", "rb") as archive:
         result = run_program(command, stdin=archive)
     assert "shares its file system" in result.stdout and os.listdir(tmp_path) == ["archive"]
+
+
+@pytest.mark.parametrize(
+    "form, missing_mib, removed",
+    [
+        ("stores", 0, []),
+        ("stores", 1, [1]),
+        ("stores", 2, [1, 2, 3]),  # The second backup has another name, and frees nothing.
+        ("stores", 3, [1, 2, 3, 4]),
+        ("stores", 4, None),
+        # The size of the new backup is only an upper bound, so nothing is removed for it yet.
+        ("frees", 1, []),
+        ("frees", 3, [1, 2, 3]),
+        ("frees", 4, None),
+    ],
+)
+def test_as_few_backups_as_necessary_are_removed_and_only_if_that_helps(form, missing_mib, removed):
+    cluster = scheduled("")
+    with cluster.cleanup:
+        directory = pathlib.Path(SmallDisk(cluster.servers[0], "", 16).path)
+        own = {index: "20200101T000000Z-a-1-%d.snap" % index for index in range(1, 8)}
+        for name in [*own.values(), "20100101T000000Z-b-1-1.snap", "archive"]:
+            (directory / name).write_bytes(bytes(1 << 20))
+        os.link(directory / own[2], directory / "kept")
+        before = set(os.listdir(directory))
+        # The new backup takes 1 MiB.
+        reserve = shutil.disk_usage(directory).free + int((missing_mib - 1.5) * 2**20)
+        numbers = [5000, 8, reserve] if form == "stores" else [1 << 20, reserve]
+        command = [BINARY, "--backup-helper", directory, "a-1", "48", *map(str, numbers)]
+        with open(directory / "archive", "rb") as archive:
+            result = run_program(command, stdin=archive)
+        assert before - set(os.listdir(directory)) == {own[index] for index in removed or []}
+        assert result.returncode == (removed is None)
+        assert (FEWER in result.stdout) == (removed is not None)
+
+
+def test_the_oldest_backups_make_space_on_a_volume_of_their_own(tmp_path):
+    cluster = scheduled("")
+    (tmp_path / "archive").write_bytes(bytes(900 << 10))
+    with cluster.cleanup, open(tmp_path / "archive", "rb") as archive:
+        directory = SmallDisk(cluster.servers[0], "", 5).path
+        for index in range(1, 8):
+            numbers = ["48", "5000", str(index), str(1 << 60)]
+            command = [BINARY, "--backup-helper", directory, "a-1", *numbers]
+            result = run_program(command, stdin=archive, check=True)
+        assert sorted(name[-6] for name in os.listdir(directory)) == list("34567")
+        assert "only 5 of 48 fit" in result.stdout
 
 
 @pytest.mark.parametrize(

@@ -165,6 +165,15 @@ class SmallDisk:
         os.unlink(self.filler())
 
 
+def store_encrypted(server: Agent, megabytes: int, prefix: str = "vault/") -> bool:
+    """Stores data that cannot be compressed, as Vault's cannot, in values of half a megabyte.
+    Returns False as soon as a write is refused."""
+    return all(
+        server.put("%s%d" % (prefix, number), os.urandom(500_000), timeout=60)
+        for number in range(2 * megabytes)
+    )
+
+
 def write_until_refused(
     server: Agent, text: bytes, value: bytes, writes: int, keys: int = 0
 ) -> int:

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/decimal.h"
 #include "server/base/rune.h"
 
 static const char HEX[] = "0123456789abcdef";
@@ -255,12 +256,21 @@ static void json_indent_line(struct buffer *out, size_t depth, size_t blanks)
 /* Returns the index just past the string literal that starts at `at`. */
 static size_t json_string_end(struct slice json, size_t at)
 {
-    for (at++; at < json.size && json.data[at] != '"'; at++) {
-        if (json.data[at] == '\\') {
-            at++;
+    const char *const end = json.data + json.size;
+    const char *quote = json.data + at;
+
+    while ((quote = memchr(quote + 1, '"', (size_t)(end - quote - 1))) != NULL) {
+        const char *escapes = quote;
+
+        /* The opening quote ends this loop at the latest. */
+        while (escapes[-1] == '\\') {
+            escapes--;
+        }
+        if ((quote - escapes) % 2 == 0) {
+            return (size_t)(quote + 1 - json.data);
         }
     }
-    return at < json.size ? at + 1 : json.size;
+    return json.size;
 }
 
 void json_indent(struct buffer *out, struct slice json)
@@ -437,4 +447,86 @@ struct slice json_cut_member(struct slice json, struct slice prefix)
         }
     }
     return SLICE_EMPTY;
+}
+
+/* Returns true if `literal` is a long string in quotes that means exactly what it says. */
+static bool json_is_long_and_plain(struct slice literal)
+{
+    enum { LONG_BYTES = 64 };
+    bool plain = literal.size > LONG_BYTES && literal.data[literal.size - 1] == '"' &&
+                 memchr(literal.data, '\\', literal.size) == NULL;
+
+    for (size_t i = 0; plain && i < literal.size; i++) {
+        plain = literal.data[i] >= ' ' && literal.data[i] <= '~';
+    }
+    return plain;
+}
+
+/* A reference is a NUL and the offset of the string. No other value may therefore contain a NUL. */
+bool json_abbreviate(struct buffer *out, struct slice json, struct slice prefix, size_t depth)
+{
+    size_t level = 0, copied = 0;
+
+    for (size_t at = 0; at < json.size; at++) {
+        const char c = json.data[at];
+
+        if (c == '{' || c == '[') {
+            level++;
+        } else if (c == '}' || c == ']') {
+            level--;
+        } else if (c == '"') {
+            const struct slice literal = slice_from(json.data + at, json_string_end(json, at) - at);
+
+            if (level == depth && at >= prefix.size &&
+                slice_equal(slice_from(literal.data - prefix.size, prefix.size), prefix) &&
+                json_is_long_and_plain(literal)) {
+                buffer_append(out, json.data + copied, at - copied);
+                buffer_printf(out, "\"\\u0000%zu\"", at);
+                copied = at + literal.size;
+            } else if (memmem(literal.data, literal.size, "\\u0000", 6) != NULL) {
+                return false;
+            }
+            at += literal.size - 1;
+        }
+    }
+    if (copied > 0) {
+        buffer_append(out, json.data + copied, json.size - copied);
+    }
+    return copied > 0 && !out->failed;
+}
+
+struct slice json_expand(struct slice json, struct slice value)
+{
+    uint64_t at;
+
+    if (!slice_take_prefix(&value, slice_from("", 1))) {
+        return value;
+    }
+    const bool parsed = decimal_parse(value, json.size - 1, &at);
+
+    assert(parsed); /* Only json_abbreviate writes a NUL. */
+    return slice_from(json.data + at + 1, json_string_end(json, at) - at - 2);
+}
+
+struct slice json_take_object(struct slice *list)
+{
+    const char *start = memchr(list->data, '{', list->size);
+    size_t depth = 1, at = 1;
+
+    if (start == NULL) {
+        return SLICE_EMPTY;
+    }
+    const struct slice rest = slice_from(start, list->size - (size_t)(start - list->data));
+
+    for (; at < rest.size && depth > 0; at++) {
+        if (start[at] == '"') {
+            at = json_string_end(rest, at) - 1;
+        } else if (start[at] == '{') {
+            depth++;
+        } else if (start[at] == '}') {
+            depth--;
+        }
+    }
+    *list = slice_from(start + at, rest.size - at);
+    return slice_from(start, at);
 }

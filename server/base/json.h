@@ -168,5 +168,16 @@ size_t json_tree_bytes(struct slice json);
  * checked, so this is fast enough for a large response that is passed on. The result borrows from
  * `json`. */
 struct slice json_cut_member(struct slice json, struct slice prefix);
+/* Spares jansson the long strings of a document, which it reads slowly. Appends a copy of `json` to
+ * `out`, in which such a string is replaced by a short reference if it follows `prefix` inside
+ * `depth` brackets. `prefix` is a quoted name and a colon. Returns false if the copy must not be
+ * used. Otherwise each value of such a member must go through json_expand. */
+bool json_abbreviate(struct buffer *out, struct slice json, struct slice prefix, size_t depth);
+/* Returns the string of `json` to which `value` refers, or `value` if it is no reference. */
+struct slice json_expand(struct slice json, struct slice value);
+/* Removes the next object from `*list`, which is the rest of a list of objects, and returns it
+ * unparsed. An object without an end extends to the end of `*list`. The result is empty if no
+ * object is left. */
+struct slice json_take_object(struct slice *list);
 
 #endif

@@ -128,6 +128,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     const struct slice cut = json_cut_member(body, SLICE_LITERAL("\"Node\":"));
 
     assert(cut.size == 0 || (cut.data > body.data && cut.data + cut.size < body.data + body.size));
+    for (struct slice list = body, object; (object = json_take_object(&list)).size > 0;) {
+        assert(object.data[0] == '{' && object.data + object.size == list.data);
+        assert(list.data + list.size == body.data + body.size);
+    }
     const int head_size =
         snprintf(head, sizeof(head), "PUT %s HTTP/1.1\r\nHost: x\r\nContent-Length: %zu\r\n\r\n",
                  paths[data[0] % PATH_COUNT], body.size);

@@ -93,6 +93,8 @@ struct txn_read {
     const struct config *config;
     struct buffer ops;
     bool writes;
+    bool reads_trees;
+    bool abbreviated; /* The operations were parsed from the result of json_abbreviate. */
     struct errmsg err;
     /* the error message for the first KV value that exceeds kv_max_value_size, or empty */
     struct buffer too_large;
@@ -124,6 +126,7 @@ static void txn_put_op(struct txn_read *read, struct txn_op *op, struct slice ve
     }
     op->verb_text = op->verb == TXN_UNKNOWN ? verb : SLICE_EMPTY;
     read->writes = read->writes || txn_verb_writes(op->kind, op->verb);
+    read->reads_trees = read->reads_trees || op->verb == TXN_GET_TREE;
     txn_op_encode(&read->ops, op);
 }
 
@@ -154,6 +157,9 @@ static bool txn_read_kv(struct txn_read *read, const json_t *json)
     }
     if (input.key.size > COMMAND_KEY_BYTES_MAX) {
         return errmsg_fail(&read->err, "Key is longer than %d bytes", COMMAND_KEY_BYTES_MAX);
+    }
+    if (read->abbreviated) {
+        input.value = json_expand(read->request->body, input.value);
     }
     if (!json_base64_decode(&value, input.value, &read->err)) {
         buffer_deinit(&value);
@@ -588,28 +594,51 @@ static bool txn_check_caller(struct http_request *request, struct slice ops)
     return may;
 }
 
-static void txn_start_write(struct http_request *request, const struct buffer *ops)
+static void txn_start_write(struct http_request *request, const struct txn_read *read)
 {
     struct buffer *command = http_command(request);
+    const struct slice ops = buffer_slice(&read->ops);
+    /* A needless check is expensive, because its read commits the store's open transaction. */
+    const bool checks = !request->caller.unrestricted || read->reads_trees;
 
-    if (!http_check_datacenter(request, 0) || !txn_check_caller(request, buffer_slice(ops))) {
+    if (!http_check_datacenter(request, 0) || (checks && !txn_check_caller(request, ops))) {
         return;
     }
-    command_encode_txn(command, buffer_slice(ops));
+    command_encode_txn(command, ops);
     http_write_start(request, command, txn_on_applied);
+}
+
+/* Like http_body_json. The values of keys make up most of a body, and bypass the parser. No other
+ * operation accepts a member of that name and depth. */
+static json_t *txn_parse(struct http_request *request, struct txn_read *read)
+{
+    enum { VALUE_DEPTH = 3 }; /* the list, an operation, and its member "KV" */
+    struct buffer shorter = {0};
+    json_t *list = NULL;
+
+    if (!http_body_json_admit(request)) {
+        return NULL;
+    }
+    if (json_abbreviate(&shorter, request->body, SLICE_LITERAL("\"Value\":"), VALUE_DEPTH)) {
+        list = json_loadb(shorter.data, shorter.size, JSON_ALLOW_NUL, NULL);
+    }
+    buffer_deinit(&shorter);
+    read->abbreviated = list != NULL;
+    /* The original body gives the error message, and may still be acceptable. */
+    return list != NULL ? list : http_body_json(request, "Failed to parse body");
 }
 
 static void txn_handle(struct http_request *request)
 {
     struct txn_read read = {.request = request, .config = v1_of(request)->config};
-    json_t *list = http_body_json(request, "Failed to parse body");
+    json_t *list = txn_parse(request, &read);
 
     if (list == NULL) {
         return;
     }
     if (txn_read_all(request, list, &read)) {
         if (read.writes) {
-            txn_start_write(request, &read.ops);
+            txn_start_write(request, &read);
         } else if (http_request_keep(request, &read.ops)) {
             http_read_start(request, &(struct http_read_spec){.flags = HTTP_READ_LEADER_HEADERS,
                                                               .chunk = txn_chunk});

@@ -430,8 +430,8 @@ static int apply_type(struct apply *apply, const struct command *command,
     return STORE_ECORRUPT;
 }
 
-/* Applies a command in a savepoint if it may have to be undone. That is the case for a transaction,
- * and for a command that might exceed the size limit of the state. */
+/* Applies a command in a savepoint if it may have to be undone. That is the case for most
+ * transactions, and for a command that might exceed the size limit of the state. */
 static int apply_atomically(struct apply *apply, const struct command *command,
                             const struct primary_write *primary)
 {
@@ -443,7 +443,8 @@ static int apply_atomically(struct apply *apply, const struct command *command,
     if (rc != 0) {
         return rc;
     }
-    if (!growth.near_limit && command->type != COMMAND_TXN) {
+    if (!growth.near_limit &&
+        (command->type != COMMAND_TXN || !txn_may_need_undo(command->txn_ops))) {
         return apply_type(apply, command, primary);
     }
     rc = store_savepoint_begin(apply->txn, &savepoint);

@@ -4,6 +4,8 @@
 
 #include <assert.h>
 
+#include "server/state/commands/command.h"
+
 static int txn_op_verify(struct txn_run_state *run, const struct txn_op *op)
 {
     switch (op->kind) {
@@ -19,8 +21,43 @@ static int txn_op_verify(struct txn_run_state *run, const struct txn_op *op)
     return 0;
 }
 
+static bool txn_op_checks(const struct txn_op *op)
+{
+    return op->kind == TXN_KV && (op->verb == TXN_CHECK_INDEX || op->verb == TXN_CHECK_SESSION ||
+                                  op->verb == TXN_CHECK_NOT_EXISTS);
+}
+
+/* Returns true for the writes that txn_op_run never rejects. */
+static bool txn_op_is_unconditional(const struct txn_op *op)
+{
+    return op->kind == TXN_KV && (op->verb == TXN_SET || op->verb == TXN_DELETE);
+}
+
+/* The results of these operations have a key and no value, so they cannot become too large. */
+static_assert(TXN_OPS_MAX * COMMAND_KEY_BYTES_MAX < TXN_RESPONSE_BYTES_MAX / 2, "see above");
+
+bool txn_may_need_undo(struct slice ops)
+{
+    struct reader it = reader_from(ops);
+    struct txn_op op;
+    bool written = false;
+
+    while (txn_op_next(&it, &op)) {
+        if (txn_op_is_unconditional(&op)) {
+            written = true;
+        } else if (written || !txn_op_checks(&op)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static int txn_op_run(struct txn_run_state *run, const struct txn_op *op)
 {
+    /* After a failed check, such a write would add no error, and nothing would undo it. */
+    if (run->failed && txn_op_is_unconditional(op) && !txn_may_need_undo(run->ops)) {
+        return 0;
+    }
     switch (op->kind) {
     case TXN_KV:
         return txn_kv_run(run, op);
@@ -43,10 +80,10 @@ static int txn_limit_results(struct txn_run_state *run, bool *stop)
     return *stop && !run->failed ? txn_refuse_text(run, "Result too large") : 0;
 }
 
-static int txn_run_pass(struct txn_run_state *run, struct slice ops,
+static int txn_run_pass(struct txn_run_state *run,
                         int (*each)(struct txn_run_state *run, const struct txn_op *op))
 {
-    struct reader it = reader_from(ops);
+    struct reader it = reader_from(run->ops);
     struct txn_op op;
 
     for (run->op = 0; txn_op_next(&it, &op); run->op++) {
@@ -62,13 +99,12 @@ static int txn_run_pass(struct txn_run_state *run, struct slice ops,
     return 0;
 }
 
-static int txn_run_both(struct txn_run_state *run, struct slice ops, struct buffer *response,
-                        bool *ok)
+static int txn_run_both(struct txn_run_state *run, struct buffer *response, bool *ok)
 {
-    int rc = txn_run_pass(run, ops, txn_op_verify);
+    int rc = txn_run_pass(run, txn_op_verify);
 
     if (rc == 0 && !run->failed) {
-        rc = txn_run_pass(run, ops, txn_op_run);
+        rc = txn_run_pass(run, txn_op_run);
     }
     if (rc == 0 && (run->results.failed || run->errors.failed)) {
         rc = STORE_ENOMEM;
@@ -86,14 +122,15 @@ static int txn_run_both(struct txn_run_state *run, struct slice ops, struct buff
 int txn_run(struct store_txn *txn, uint64_t index, struct session_stamp stamp, struct slice ops,
             struct buffer *ended, struct buffer *response, bool *ok)
 {
-    struct txn_run_state run = {.txn = txn, .index = index, .stamp = stamp, .ended = ended};
+    struct txn_run_state run = {
+        .txn = txn, .ops = ops, .index = index, .stamp = stamp, .ended = ended};
 
-    return txn_run_both(&run, ops, response, ok);
+    return txn_run_both(&run, response, ok);
 }
 
 int txn_run_dry(struct store_txn *txn, struct slice ops, struct buffer *response, bool *ok)
 {
-    struct txn_run_state run = {.txn = txn, .dry = true};
+    struct txn_run_state run = {.txn = txn, .ops = ops, .dry = true};
 
-    return txn_run_both(&run, ops, response, ok);
+    return txn_run_both(&run, response, ok);
 }

@@ -107,12 +107,15 @@ bool txn_error_next(struct reader *it, uint32_t *op, uint8_t *part_count);
  * response. Returns false on malformed input. */
 bool txn_error_part(struct reader *it, enum txn_part *part, struct slice *text);
 
+/* Returns false if the operations are checks of keys, followed by sets and deletes of keys. txn_run
+ * then fails only before its first write. Vault's writes have that form. */
+bool txn_may_need_undo(struct slice ops);
 /* Runs the operations in order and appends the response to `response`. Each operation sees the
  * effects of the earlier ones. As in Consul, a first pass checks each operation on its own (key
  * present, no lock-delay, well-formed IDs), and nothing runs unless all pass.
  *
  * If any operation is rejected, `*ok` is false, the response lists all errors, and the caller must
- * undo the writes with store_savepoint_rollback. Invalidated sessions are appended to `ended` (see
+ * undo any writes with store_savepoint_rollback. Invalidated sessions are appended to `ended` (see
  * catalog_ended_next).
  *
  * If any operation writes, `txn` must be a write transaction and `index` must be positive. Returns

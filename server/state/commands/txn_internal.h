@@ -9,6 +9,7 @@
 /* The state of a running transaction. */
 struct txn_run_state {
     struct store_txn *txn;
+    struct slice ops;
     uint64_t index;
     struct session_stamp stamp;
     struct buffer *ended;

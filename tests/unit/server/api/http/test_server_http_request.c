@@ -335,6 +335,25 @@ static void test_pretty_output_matches_go(void **state)
     }
 }
 
+static void test_objects_are_taken_from_a_list_one_by_one(void **state)
+{
+    static const char *const objects[] = {"{}", "{\"a\":{\"b\":[{}]}}", "{\"a\":\"}\\\"}\"}",
+                                          "{\"a\":\"\\\\\"}", "{\"cut\":\"}"};
+    struct buffer text = {0};
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(objects); i++) {
+        buffer_printf(&text, "%s%s", i == 0 ? "[" : ",\n ", objects[i]);
+    }
+    struct slice list = buffer_slice(&text);
+
+    for (size_t i = 0; i < ARRAY_COUNT(objects); i++) {
+        assert_true(slice_equal(json_take_object(&list), slice_from_text(objects[i])));
+    }
+    assert_int_equal(json_take_object(&list).size, 0);
+    buffer_deinit(&text);
+}
+
 static void test_commas_appear_only_between_members_and_items(void **state)
 {
     struct buffer out = {0};
@@ -419,6 +438,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_base64_encodes_all_remainders),
         cmocka_unit_test(base64_agrees_with_openssl),
         cmocka_unit_test(test_pretty_output_matches_go),
+        cmocka_unit_test(test_objects_are_taken_from_a_list_one_by_one),
         cmocka_unit_test(test_commas_appear_only_between_members_and_items),
         cmocka_unit_test(test_members_match_without_case_and_the_last_wins),
     };

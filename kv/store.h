@@ -177,6 +177,9 @@ struct store_txn {
     struct store_work work; /* What this write transaction has done, even if it was rolled back. */
     /* If the caller sets this field, operations fail once `work` exceeds either of its members. */
     struct store_work work_max;
+    /* The caller sets this field while it inserts many records in key order. They then fill LMDB's
+     * pages completely if they sort after the existing ones. */
+    bool ascending;
     int64_t growth_bytes;        /* The change of store_size_get since the transaction began. */
     int64_t staged_growth_bytes; /* The same for store_staged_size_get. */
     /* The remaining fields are private to the store. */

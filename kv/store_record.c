@@ -660,9 +660,9 @@ int store_put_parts(struct store_txn *txn, enum store_table table, struct slice 
     }
     const struct store_level level = store_level_table(txn->store, table);
     /* A restore stages most records in key order, and appending fills the pages completely. */
-    const unsigned flags = table == STORE_STAGED ? MDB_APPEND : 0;
+    const bool appends = table == STORE_STAGED || (txn->ascending && rc == STORE_ENOTFOUND);
 
-    return store_level_put_parts(txn, &level, key, head, tail, flags);
+    return store_level_put_parts(txn, &level, key, head, tail, appends ? MDB_APPEND : 0);
 }
 
 int store_append(struct store_txn *txn, enum store_table table, struct slice key,

@@ -15,22 +15,23 @@
 #include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_inspect.h"
-#include "server/cli/core/cli_client.h"
+#include "server/cli/core/cli_download.h"
 #include "server/state/snapshot/archive.h"
 
-/* maximum uncompressed size of the state in a snapshot file that a command verifies or inspects */
-#define SNAPSHOT_STATE_BYTES_MAX ((uint64_t)64 << 30)
-
-/* maximum length of the path that `snapshot save` writes */
-enum { SNAPSHOT_PATH_BYTES_MAX = 4096 };
+enum {
+    SNAPSHOT_PATH_BYTES_MAX = 4096, /* maximum length of the path that `snapshot save` writes */
+    /* A server sends nothing while it saves or restores, which takes long for a large state. */
+    SNAPSHOT_SILENCE_S = 15 * 60,
+};
 
 /* --- files --- */
 
-static const char *temporary_directory(void)
+/* Calls archive_open for a file of either format. `import` must outlive `*out`. */
+static bool file_unpack(int fd, struct consul_import *import, struct archive **out,
+                        struct errmsg *err)
 {
-    const char *directory = getenv("TMPDIR");
-
-    return directory == NULL || directory[0] == '\0' ? "/tmp" : directory;
+    return archive_open(fd, cli_temporary_directory(), cli_temporary_bytes_max(), &import->archive,
+                        out, err) == SNAPSHOT_OK;
 }
 
 /* Prints an error about a snapshot file in Go's words, and returns the exit status. */
@@ -152,6 +153,7 @@ static int save_fetch(const struct cli_call *call, int fd)
                                                     : "/v1/snapshot",
                                         .body_fd = -1,
                                         .response_fd = fd,
+                                        .silence_s = SNAPSHOT_SILENCE_S,
                                         .progress = "KiB received"};
     struct errmsg err = {""};
 
@@ -172,8 +174,7 @@ static int save_verify(int fd, const char *path)
 
     if (fsync(fd) != 0) {
         status = file_fail("writing", path, errno);
-    } else if (archive_open(fd, temporary_directory(), SNAPSHOT_STATE_BYTES_MAX, &import.archive,
-                            &archive, &err) != SNAPSHOT_OK) {
+    } else if (!file_unpack(fd, &import, &archive, &err)) {
         (void)fprintf(stderr, "Error verifying snapshot: %s\n", err.text);
     } else if (rename(save_name, path) != 0) {
         status = file_fail("writing", path, errno);
@@ -240,9 +241,8 @@ static bool contents_of_file(int fd, struct cli_contents *out, struct errmsg *er
 {
     struct consul_import import = consul_import_begin("");
     struct archive *archive = NULL;
-    const bool done = archive_open(fd, temporary_directory(), SNAPSHOT_STATE_BYTES_MAX,
-                                   &import.archive, &archive, err) == SNAPSHOT_OK &&
-                      cli_contents_read(archive, out, err);
+    const bool done =
+        file_unpack(fd, &import, &archive, err) && cli_contents_read(archive, out, err);
 
     archive_free(archive);
     return done;
@@ -253,16 +253,19 @@ static bool contents_of_file(int fd, struct cli_contents *out, struct errmsg *er
 static bool contents_of_cluster(const struct cli_call *call, struct cli_contents *out,
                                 struct errmsg *err)
 {
-    struct cli_request request = {
-        .method = "GET", .path = "/v1/snapshot", .body_fd = -1, .progress = "KiB received"};
+    const struct cli_request request = {.method = "GET",
+                                        .path = "/v1/snapshot",
+                                        .body_fd = -1,
+                                        .silence_s = SNAPSHOT_SILENCE_S,
+                                        .progress = "KiB received"};
+    const int fd = cli_download(call, request, NULL, err);
 
-    if (archive_file_open(temporary_directory(), &request.response_fd, err) != SNAPSHOT_OK) {
+    if (fd < 0) {
         return false;
     }
-    const bool done =
-        cli_send(call, &request, NULL, err) == 0 && contents_of_file(request.response_fd, out, err);
+    const bool done = contents_of_file(fd, out, err);
 
-    (void)close(request.response_fd); /* The file is temporary, so an error loses nothing. */
+    (void)close(fd); /* The file is temporary, so an error loses nothing. */
     return done;
 }
 
@@ -414,6 +417,7 @@ int cli_snapshot_restore(const struct cli_call *call)
         .path = cli_option_on(call, "without-acls") ? "/v1/snapshot?without-acls" : "/v1/snapshot",
         .body_fd = open(path, O_RDONLY | O_CLOEXEC),
         .response_fd = -1,
+        .silence_s = SNAPSHOT_SILENCE_S,
     };
     struct cli_response response = {0};
     struct errmsg err = {""};
@@ -512,8 +516,7 @@ int cli_snapshot_inspect(const struct cli_call *call)
     if (fd < 0) {
         return file_fail("opening", path, errno);
     }
-    if (archive_open(fd, temporary_directory(), SNAPSHOT_STATE_BYTES_MAX, &import.archive, &archive,
-                     &err) != SNAPSHOT_OK) {
+    if (!file_unpack(fd, &import, &archive, &err)) {
         (void)fprintf(stderr, "Error verifying snapshot: %s\n", err.text);
     } else if (strcmp(call->command->name, "decode") == 0) {
         status = cli_decode(archive) ? 0 : 1;

@@ -108,8 +108,8 @@ struct http_route {
     /* Optional check that runs before the body is read, so that a client need not send a body for a
      * request that will be rejected. Returns false if it has sent a response. */
     bool (*check)(struct http_request *request);
-    /* Returns the maximum body size. If NULL, the default applies (1 MiB unless `spooled` is
-     * set). */
+    /* Returns the maximum body size. If NULL, it is 1 MiB, or only the free space limits it if
+     * `spooled` is set. */
     uint64_t (*body_bytes_max)(const struct http_request *request);
     /* The Consul option that sets the maximum body size. The 413 response names this option. May be
      * NULL. */

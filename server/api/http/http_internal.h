@@ -148,6 +148,10 @@ struct http_body {
 
 struct http_conn;
 struct http_file;
+/* The limit for a body that is not kept in memory. The free disk space bounds a spooled body. The
+ * value can be multiplied by the overhead of chunks without an overflow. */
+#define HTTP_BODY_UNLIMITED (UINT64_MAX / 64)
+
 struct http_spool;
 struct http_stream;
 

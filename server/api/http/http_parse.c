@@ -318,7 +318,7 @@ static bool conn_step_body(struct http_conn *conn)
     const bool drain = conn->state == HTTP_CONN_DRAIN;
     const size_t fed = conn_body_at(conn);
     const uint64_t limit = drain                         ? HTTP_DRAIN_BYTES_MAX
-                           : conn->private.relay != NULL ? UINT64_MAX / CHUNK_OVERHEAD_MAX / 2
+                           : conn->private.relay != NULL ? HTTP_BODY_UNLIMITED
                                                          : http_route_body_max(&conn->request);
     const size_t count = conn->in.size - fed;
 

@@ -9,7 +9,6 @@
 #include "kv/util/macros.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/url_path.h"
-#include "server/state/snapshot/archive.h"
 
 enum { ROUTE_PATH_BYTES = 48 }; /* Maximum length of a route's path. */
 
@@ -386,7 +385,7 @@ uint64_t http_route_body_max(const struct http_request *request)
     if (route->body_bytes_max != NULL) {
         return route->body_bytes_max(request);
     }
-    return route->spooled ? ARCHIVE_BYTES_MAX : HTTP_BODY_BYTES_MAX;
+    return route->spooled ? HTTP_BODY_UNLIMITED : HTTP_BODY_BYTES_MAX;
 }
 
 bool http_archive_admit(struct http_request *request)

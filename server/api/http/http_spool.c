@@ -6,7 +6,6 @@
 #include <assert.h>
 #include <inttypes.h>
 #include <stdlib.h>
-#include <sys/statvfs.h>
 #include <unistd.h>
 
 #include "server/api/http/http_internal.h"
@@ -19,8 +18,6 @@ enum {
     /* Size of one write to the file. Reading from the client pauses while this many bytes are
      * waiting for the next write. */
     SPOOL_CHUNK_BYTES = 128 * 1024,
-    /* A spool may use a quarter of the free disk space, which leaves space for the Raft log. */
-    SPOOL_DISK_DIVISOR = 4,
 };
 
 struct http_spool {
@@ -109,27 +106,15 @@ bool http_spool_busy(const struct http_spool *spool)
 
 /* --- on a worker thread --- */
 
-static int spool_open(struct http_spool *spool)
-{
-    struct statvfs disk;
-    const int rc = archive_file_open(spool->directory, &spool->fd, &spool->err);
-
-    if (rc != SNAPSHOT_OK) {
-        return rc;
-    }
-    spool->bytes_max = fstatvfs(spool->fd, &disk) == 0
-                           ? (uint64_t)disk.f_bavail * disk.f_frsize / SPOOL_DISK_DIVISOR
-                           /* The free space is unknown. If the disk is full, a write will report
-                            * that. */
-                           : UINT64_MAX;
-    return SNAPSHOT_OK;
-}
-
 static int spool_write(struct http_spool *spool)
 {
     const uint64_t end = spool->bytes + spool->writing.size;
-    int rc = spool->fd >= 0 ? SNAPSHOT_OK : spool_open(spool);
+    int rc = SNAPSHOT_OK;
 
+    if (spool->fd < 0) {
+        spool->bytes_max = archive_file_bytes_max(spool->directory);
+        rc = archive_file_open(spool->directory, &spool->fd, &spool->err);
+    }
     if (rc == SNAPSHOT_OK && spool->writing.failed) {
         rc = errmsg_set(&spool->err, SNAPSHOT_ENOMEM, "out of memory");
     }

@@ -41,8 +41,6 @@ enum {
     /* The state in an uploaded snapshot may unpack to at most this many times the size of
      * limits.state_max_size. */
     SNAPSHOT_STATE_BYTES_MAX_FACTOR = 2,
-    /* The state in an uploaded snapshot may unpack to at most 1/4 of the free disk space. */
-    SNAPSHOT_DISK_DIVISOR = 4,
 };
 
 enum snapshot_step {
@@ -91,6 +89,7 @@ struct snapshot_request {
     char bootstrap[sizeof(uint64_t)];
     /* set by ?takeover: the serial number that the migration record must have, or 0 */
     uint64_t migration_serial;
+    uint64_t first_serial; /* the serial number of that record when the staging began */
     struct archive *archive;
     struct uuid id;
     enum command_restore_step proposed; /* the step of the latest command */
@@ -180,10 +179,6 @@ static void snapshot_save(struct snapshot_request *snapshot)
     snapshot->rc = archive_save(snapshot->v1->store, &snapshot->configuration, &cluster,
                                 snapshot->exporter, snapshot->v1->spool_dir, &snapshot->meta,
                                 &snapshot->fd, &snapshot->bytes, &snapshot->err);
-    if (snapshot->rc == SNAPSHOT_OK && snapshot->bytes > ARCHIVE_BYTES_MAX) {
-        snapshot->rc = errmsg_set(&snapshot->err, SNAPSHOT_EINVAL,
-                                  "the snapshot exceeds the maximum size of an HTTP response");
-    }
 }
 
 /* Returns the size limit for the unpacked state. A small archive can expand to a huge file, which
@@ -192,8 +187,7 @@ static uint64_t restore_bytes_max(const struct snapshot_request *snapshot)
 {
     const uint64_t limit =
         SNAPSHOT_STATE_BYTES_MAX_FACTOR * consensus_state_limit(snapshot->v1->consensus);
-    const uint64_t disk_bytes =
-        volume_measure(snapshot->v1->spool_dir).free_bytes / SNAPSHOT_DISK_DIVISOR;
+    const uint64_t disk_bytes = archive_file_bytes_max(snapshot->v1->spool_dir);
 
     return disk_bytes < limit ? disk_bytes : limit;
 }
@@ -285,19 +279,41 @@ static void restore_done(struct snapshot_request *snapshot)
     snapshot_free(snapshot);
 }
 
-/* Returns whether a copy for `proconsul migrate` has been overtaken by another run of that command.
- * A change of the migration record aborts a restore, but not one that begins later. */
-static bool restore_is_overtaken(const struct snapshot_request *snapshot)
+/* Returns the migration record. Its serial number is 0 if the store cannot be read. */
+static struct migration_record restore_read_migration(const struct snapshot_request *snapshot)
 {
     struct migration_record record = {0};
     struct store_txn txn;
 
-    if (snapshot->migration_serial != 0 &&
-        store_read_begin(snapshot->v1->store, &txn) == STORE_OK) {
-        (void)migration_get(&txn, &record); /* An error leaves the serial number at 0. */
+    if (store_read_begin(snapshot->v1->store, &txn) == STORE_OK) {
+        (void)migration_get(&txn, &record);
         store_read_end(&txn);
     }
-    return record.serial != snapshot->migration_serial;
+    return record;
+}
+
+/* Returns whether a copy for `proconsul migrate` has been overtaken by another run of that command.
+ * A change of the migration record aborts a restore, but not one that begins later. */
+static bool restore_is_overtaken(const struct snapshot_request *snapshot)
+{
+    return snapshot->migration_serial != 0 &&
+           restore_read_migration(snapshot).serial != snapshot->migration_serial;
+}
+
+/* Fails a restore whose command was refused. Only this server can tell that a migration has
+ * discarded the staged records, because it knows the record from the start of the restore. */
+static void restore_refused(struct snapshot_request *snapshot, struct errmsg reason)
+{
+    const struct migration_record record = restore_read_migration(snapshot);
+
+    if (strcmp(reason.text, RESTORE_DISCARDED_MESSAGE) == 0 &&
+        record.serial != snapshot->first_serial && record.phase != MIGRATION_ESTABLISHED) {
+        (void)errmsg_set(&reason, 0,
+                         "the restore was cancelled because the migration from Consul has entered "
+                         "the phase \"%s\"; see docs/how-to/migration.md",
+                         migration_phase_name(record.phase));
+    }
+    restore_fail(snapshot, reason.text);
 }
 
 static struct restore_proposal *restore_find(struct snapshot_request *snapshot,
@@ -323,7 +339,7 @@ static void restore_on_proposed(void *context, enum consensus_error error,
     } else if (error != CONSENSUS_OK) {
         restore_fail(snapshot, consensus_strerror(error));
     } else if (result->status == COMMAND_REFUSED) {
-        restore_fail(snapshot, result->error.text);
+        restore_refused(snapshot, result->error);
     } else if (snapshot->proposed == COMMAND_RESTORE_FINISH) {
         restore_done(snapshot);
         return;
@@ -562,6 +578,7 @@ static void snapshot_work_done(uv_work_t *work, int status)
         log_write(LOG_INFO, SNAPSHOT_HTTP_LOG, "restoring a snapshot: index=%llu records=%llu",
                   (unsigned long long)archive_meta(snapshot->archive)->index,
                   (unsigned long long)archive_record_count(snapshot->archive));
+        snapshot->first_serial = restore_read_migration(snapshot).serial;
         restore_propose(snapshot, COMMAND_RESTORE_BEGIN);
     }
 }

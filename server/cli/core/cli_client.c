@@ -530,11 +530,11 @@ int cli_write(const struct cli_call *call, const char *method, struct buffer *pa
 /* Copies the JSON response and puts quotes around the number in every "Flags" member, because KV
  * flags can exceed jansson's signed 64-bit integers. A plain text search for `"Flags":` is safe,
  * because quotes inside JSON strings are escaped. */
-static void client_quote_flags(const struct buffer *response, struct buffer *out)
+static void client_quote_flags(struct slice response, struct buffer *out)
 {
     static const char mark[] = "\"Flags\":";
-    const char *at = response->data;
-    const char *const end = response->data + response->size;
+    const char *at = response.data;
+    const char *const end = response.data + response.size;
 
     while (at < end) {
         const char *found = memmem(at, (size_t)(end - at), mark, sizeof(mark) - 1);
@@ -553,25 +553,33 @@ static void client_quote_flags(const struct buffer *response, struct buffer *out
     buffer_append(out, at, (size_t)(end - at));
 }
 
+json_t *cli_parse_response(struct slice response, struct errmsg *err)
+{
+    struct buffer quoted = {0};
+
+    client_quote_flags(response, &quoted);
+    json_t *root = json_loadb(quoted.data, quoted.size, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
+
+    if (root == NULL) {
+        (void)errmsg_set(err, -1, "the response is not valid JSON");
+    }
+    buffer_deinit(&quoted);
+    return root;
+}
+
 json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned silence_s,
                        struct cli_response *response, struct errmsg *err)
 {
     const struct cli_request request = {
         .method = "GET", .path = path, .body_fd = -1, .response_fd = -1, .silence_s = silence_s};
-    struct buffer quoted = {0};
     json_t *root = NULL;
 
     if (cli_send(call, &request, response, err) == 0) {
-        client_quote_flags(&response->body, &quoted);
-        root = json_loadb(quoted.data, quoted.size, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
-        if (root == NULL) {
-            (void)errmsg_set(err, -1, "the response is not valid JSON");
-        }
+        root = cli_parse_response(buffer_slice(&response->body), err);
     } else if (response->status == 404) {
         root = json_array();
         err->text[0] = 0;
     }
-    buffer_deinit(&quoted);
     buffer_deinit(&response->body);
     return root;
 }

@@ -46,6 +46,7 @@ struct cli_request {
     struct slice body; /* may be empty */
     int body_fd;       /* file to send as the body instead of `body`, or -1 */
     int response_fd; /* file that receives the body of a 200 response, or -1 to keep it in memory */
+    uint64_t file_bytes_max; /* limit for the body in `response_fd`, or 0 */
     /* label for cli_progress() while a file is transferred, or NULL to show no progress */
     const char *progress;
     unsigned silence_s;    /* inactivity timeout in seconds; 0 means CLI_TIMEOUT_S */
@@ -81,6 +82,10 @@ bool cli_has_token(const struct cli_call *call);
 void cli_suggest_remedy(void);
 /* Returns true if the last request failed because of its TLS settings. */
 bool cli_has_tls_advice(void);
+
+/* Parses the body of a response as cli_fetch_next does. Returns a value to release with
+ * json_decref(), or NULL with a message in `err`. */
+json_t *cli_parse_response(struct slice response, struct errmsg *err);
 
 /* Sends one request to the agent and reads the response into `out`. The agent's address comes from
  * the options or the environment. The caller must free `out->body`, even after a failure. `out` may

@@ -75,6 +75,7 @@ static int exchange_take_body(struct exchange *exchange)
 {
     struct slice body = http_response_body(&exchange->parser);
     const int fd = exchange->request->response_fd;
+    const uint64_t bytes_max = exchange->request->file_bytes_max;
 
     if (!http_response_has_status(&exchange->parser) || body.size == 0) {
         return 0;
@@ -87,7 +88,12 @@ static int exchange_take_body(struct exchange *exchange)
                    ? errmsg_set(exchange->err, -1, "the response is too large")
                    : 0;
     }
-    cli_progress((exchange->file_bytes += body.size) / 1024, exchange->request->progress);
+    exchange->file_bytes += body.size;
+    if (bytes_max > 0 && exchange->file_bytes > bytes_max) {
+        return errmsg_set(exchange->err, -1,
+                          "the response is too large for the temporary directory; set TMPDIR");
+    }
+    cli_progress(exchange->file_bytes / 1024, exchange->request->progress);
     while (body.size > 0) {
         const ssize_t count = write(fd, body.data, body.size);
 

@@ -2,8 +2,9 @@
  * with the original. */
 
 #include <inttypes.h>
+#include <openssl/sha.h>
 #include <stdlib.h>
-#include <sys/mman.h>
+#include <string.h>
 #include <unistd.h>
 
 #include "kv/util/macros.h"
@@ -11,6 +12,7 @@
 #include "server/api/consul/snapshot/consul_state.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
+#include "server/cli/core/cli_download.h"
 #include "server/cli/migrate/cli_migrate_internal.h"
 
 enum {
@@ -23,32 +25,32 @@ enum {
     MIGRATE_SETTLE_US = 100 * 1000,
 };
 
-/* Replaces the contents of the file `fd` with a snapshot of Consul, or of Proconsul if `back` is
- * true. */
-static bool download(struct migration *migration, bool back, int fd)
+/* Replaces the file `*fd`, which may be -1, by a temporary file with a snapshot of Consul, or of
+ * Proconsul if `back` is true. */
+static bool download(struct migration *migration, bool back, int *fd)
 {
     const uint64_t began_ms = wall_now_ms();
     const struct cli_request save = {.method = "GET",
                                      .path =
                                          back ? "/v1/snapshot?format=consul" : "/v1/snapshot?stale",
                                      .body_fd = -1,
-                                     .response_fd = fd,
                                      .progress = "KiB received"};
     struct cli_response saved = {0};
-    const bool ok = ftruncate(fd, 0) == 0 &&
-                    cli_send(back ? migration->proconsul : &migration->consul, &save, &saved,
-                             &migration->err) == 0 &&
-                    lseek(fd, 0, SEEK_SET) == 0;
 
+    if (*fd >= 0) {
+        (void)close(*fd); /* The file is temporary, so an error loses nothing. */
+    }
+    *fd = cli_download(back ? migration->proconsul : &migration->consul, save, &saved,
+                       &migration->err);
     migration->index = saved.index;
     migration->save_ms = wall_now_ms() - began_ms;
     buffer_deinit(&saved.body);
-    return ok;
+    return *fd >= 0;
 }
 
 /* Downloads the final snapshot. A write that Consul admitted at the last moment may commit after a
  * snapshot was taken. */
-static bool download_last(struct migration *migration, int fd)
+static bool download_last(struct migration *migration, int *fd)
 {
     bool whole = false;
 
@@ -88,17 +90,12 @@ static void print_report(struct migration *migration, char *report)
 
 bool migration_copy(struct migration *migration, bool back)
 {
-    /* The snapshot contains secrets, so it is kept in memory instead of on disk. */
-    const int fd = memfd_create("snapshot", MFD_CLOEXEC);
     const uint64_t began_ms = wall_now_ms();
     struct cli_response restored = {0};
     char path[64];
+    int fd = -1;
+    bool ok = migration->frozen ? download_last(migration, &fd) : download(migration, back, &fd);
 
-    if (fd < 0) {
-        (void)errmsg_set_errno(&migration->err, 0,
-                               "failed to create an in-memory file for the snapshot");
-        return false;
-    }
     (void)snprintf(path, sizeof(path), "/v1/snapshot?takeover=%" PRIu64, migration->serial);
     const struct cli_request restore = {.method = "PUT",
                                         .path = back ? "/v1/snapshot" : path,
@@ -106,23 +103,23 @@ bool migration_copy(struct migration *migration, bool back)
                                         .response_fd = -1,
                                         .progress = "KiB sent"};
     const struct cli_call *target = back ? &migration->consul : migration->proconsul;
-    const bool ok =
-        (migration->frozen ? download_last(migration, fd) : download(migration, back, fd)) &&
-        cli_send(target, &restore, &restored, &migration->err) == 0;
 
+    ok = ok && cli_send(target, &restore, &restored, &migration->err) == 0;
     migration->copy_ms = wall_now_ms() - began_ms;
     buffer_append_char(&restored.body, '\0');
     if (ok && !restored.body.failed) {
         print_report(migration, restored.body.data);
     }
     buffer_deinit(&restored.body);
-    (void)close(fd); /* Closing an in-memory file cannot lose data. */
+    if (fd >= 0) {
+        (void)close(fd); /* The file is temporary, so an error loses nothing. */
+    }
     return ok;
 }
 
-/* Serializes the fields of a record that must be equal in Consul and Proconsul. The resulting
- * string serves as a lookup key, and the caller frees it. */
-static char *essence(const json_t *record)
+/* Hashes the fields of a record that must be equal in Consul and Proconsul. Returns false if memory
+ * runs out. */
+static bool essence(const json_t *record, char digest[SHA256_DIGEST_LENGTH])
 {
     static const char *const members[] = {"Key",
                                           "Value",
@@ -146,9 +143,12 @@ static char *essence(const json_t *record)
         (void)json_array_append(list, json_object_get(record, members[i]));
     }
     char *text = json_dumps(list, JSON_COMPACT);
+    const bool ok = text != NULL && SHA256((const unsigned char *)text, strlen(text),
+                                           (unsigned char *)digest) != NULL;
 
     json_decref(list);
-    return text;
+    free(text);
+    return ok;
 }
 
 /* Reports what would not work with a record of Consul's after the switch. Returns false if the
@@ -210,46 +210,58 @@ static bool record_is_left_out(const struct migration *migration, const json_t *
     return found;
 }
 
+/* The comparison of one list of records. */
+struct comparison {
+    struct migration *migration;
+    const char *path, *name;
+    json_t *known; /* has a member for the essence of each of Proconsul's records */
+    unsigned same;
+};
+
+static void compare_on_copy(void *context, json_t *record)
+{
+    struct comparison *comparison = context;
+    char digest[SHA256_DIGEST_LENGTH];
+
+    /* If this fails, the matching Consul record is reported as different. */
+    if (essence(record, digest)) {
+        (void)json_object_setn_new_nocheck(comparison->known, digest, sizeof(digest), json_true());
+    }
+}
+
+static void compare_on_original(void *context, json_t *record)
+{
+    struct comparison *comparison = context;
+    struct migration *migration = comparison->migration;
+    const char *name = migration_text(record, comparison->name);
+    char digest[SHA256_DIGEST_LENGTH];
+
+    if (!record_survives(migration, record, name)) {
+        return;
+    }
+    if (essence(record, digest) &&
+        json_object_getn(comparison->known, digest, sizeof(digest)) != NULL) {
+        comparison->same++;
+    } else if (!record_is_left_out(migration, record) &&
+               json_get_u64(record, "ModifyIndex") <= migration->index &&
+               migration->differences++ < MIGRATE_DIFFERENCES_SHOWN) {
+        migration_say(migration, "Mismatch: %s in %s", name, comparison->path);
+    }
+}
+
 /* Fetches the list at `path` from both clusters and looks up each Consul record in Proconsul's
  * list. Adds the number of matches to `*same`. `name` is the JSON member that identifies a record
  * in messages. Returns false if a request fails. */
 static bool compare_list(struct migration *migration, const char *path, const char *name,
                          unsigned *same)
 {
-    json_t *consul = cli_fetch(&migration->consul, path, &migration->err);
-    json_t *proconsul =
-        consul == NULL ? NULL : cli_fetch(migration->proconsul, path, &migration->err);
-    json_t *known = json_object(), *record;
-    const bool ok = proconsul != NULL;
-    size_t i;
+    struct comparison comparison = {migration, path, name, json_object(), 0};
+    const bool ok =
+        cli_fetch_each(migration->proconsul, path, compare_on_copy, &comparison, &migration->err) &&
+        cli_fetch_each(&migration->consul, path, compare_on_original, &comparison, &migration->err);
 
-    json_array_foreach(proconsul, i, record)
-    {
-        char *text = essence(record);
-
-        /* If this insertion fails, the matching Consul record is not found below and is reported as
-         * different. */
-        (void)json_object_set_new(known, text, json_true());
-        free(text);
-    }
-    for (i = 0; ok && (record = json_array_get(consul, i)) != NULL; i++) {
-        if (!record_survives(migration, record, migration_text(record, name))) {
-            continue;
-        }
-        char *text = essence(record);
-
-        if (json_object_get(known, text) != NULL) {
-            ++*same;
-        } else if (!record_is_left_out(migration, record) &&
-                   json_get_u64(record, "ModifyIndex") <= migration->index &&
-                   migration->differences++ < MIGRATE_DIFFERENCES_SHOWN) {
-            migration_say(migration, "Mismatch: %s in %s", migration_text(record, name), path);
-        }
-        free(text);
-    }
-    json_decref(known);
-    json_decref(consul);
-    json_decref(proconsul);
+    *same += comparison.same;
+    json_decref(comparison.known);
     return ok;
 }
 
@@ -289,35 +301,45 @@ bool migration_compare(struct migration *migration)
     return ok;
 }
 
+struct name_list {
+    const char *name; /* the JSON member that names a record */
+    json_t *names;    /* NULL once memory has run out */
+};
+
+static void list_on_record(void *context, json_t *record)
+{
+    struct name_list *list = context;
+    json_t *index = json_object_get(record, "CreateIndex");
+
+    if (json_object_set(list->names, migration_text(record, list->name),
+                        index != NULL ? index : json_null()) != 0) {
+        json_decref(list->names);
+        list->names = NULL;
+    }
+}
+
 /* Returns an owned JSON object that maps the name of each record at `path` to its CreateIndex, or
  * NULL on failure. `name` is the JSON member that names a record. It is NULL for the list of
  * services, which already is an object, and maps each name to the service's tags. */
 static json_t *list_names(struct migration *migration, const struct cli_call *side,
                           const char *path, const char *name)
 {
-    json_t *records = cli_fetch(side, path, &migration->err), *record;
-    size_t i;
+    if (name == NULL) {
+        json_t *services = cli_fetch(side, path, &migration->err);
 
-    if (records == NULL || name == NULL) {
-        (void)json_object_del(records, "consul"); /* Every cluster has this service. */
-        return records;
+        (void)json_object_del(services, "consul"); /* Every cluster has this service. */
+        return services;
     }
-    json_t *names = json_object();
-    bool ok = names != NULL;
+    struct name_list list = {name, json_object()};
 
-    json_array_foreach(records, i, record)
-    {
-        json_t *index = json_object_get(record, "CreateIndex");
-
-        ok = ok && json_object_set(names, migration_text(record, name),
-                                   index != NULL ? index : json_null()) == 0;
+    if (!cli_fetch_each(side, path, list_on_record, &list, &migration->err)) {
+        json_decref(list.names);
+        return NULL;
     }
-    json_decref(records);
-    if (!ok) {
-        json_decref(names);
+    if (list.names == NULL) {
         (void)errmsg_set(&migration->err, 0, "out of memory");
     }
-    return ok ? names : NULL;
+    return list.names;
 }
 
 bool migration_check_empty(struct migration *migration, bool resumes)

@@ -296,6 +296,7 @@ static void server_start_migration(struct server *server)
     const struct server_migration_options options = {.loop = daemon->loop,
                                                      .config = daemon->config,
                                                      .trust = &daemon->trust,
+                                                     .spool_dir = daemon->v1.spool_dir,
                                                      .store = server->store,
                                                      .watches = server->watches,
                                                      .consensus = server->consensus,

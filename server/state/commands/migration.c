@@ -3,6 +3,7 @@
 #include "server/state/commands/migration.h"
 
 #include "server/state/commands/restore.h"
+#include "server/state/tables/feature_level.h"
 
 #define MIGRATION_KEY SLICE_LITERAL("takeover")
 
@@ -53,8 +54,12 @@ int migration_set(struct store_txn *txn, const struct migration_record *change, 
 {
     struct migration_record before = {0};
     struct buffer record = {0};
+    enum feature_level level = FEATURE_LEVEL_0_4;
     int rc = migration_get(txn, &before);
 
+    if (rc == STORE_OK) {
+        rc = feature_level_get(txn, &level);
+    }
     *done = rc == STORE_OK && before.serial == change->serial;
     if (!*done) {
         return rc;
@@ -65,5 +70,14 @@ int migration_set(struct store_txn *txn, const struct migration_record *change, 
     rc = store_put_buffer(txn, STORE_SETTING, MIGRATION_KEY, &record);
     store_note(txn, STORE_TOPIC_MIGRATION, SLICE_EMPTY);
     /* A server records MIGRATION_ESTABLISHED by itself, which must not disturb an operator. */
-    return rc != STORE_OK || change->phase == MIGRATION_ESTABLISHED ? rc : restore_abort(txn, NULL);
+    if (rc != STORE_OK || change->phase == MIGRATION_ESTABLISHED) {
+        return rc;
+    }
+    /* A server also enters the standby by itself, when a restored catalog has led it to a Consul
+     * server. No copy of a migration can be in progress before that. */
+    if (level >= FEATURE_LEVEL_1_0 && change->phase == MIGRATION_STANDBY &&
+        (before.phase == MIGRATION_NONE || before.phase == MIGRATION_ESTABLISHED)) {
+        return STORE_OK;
+    }
+    return restore_abort(txn, NULL);
 }

@@ -42,7 +42,8 @@ enum migration_phase migration_phase_parse(struct slice name);
 int migration_get(struct store_txn *txn, struct migration_record *out);
 /* Sets the phase to change->phase if the serial number is still change->serial, and sets `*done`
  * accordingly. A successful write also aborts any restore in progress, so that a copy from Consul
- * cannot replace the state after the switch. Returns 0 or a store error. */
+ * cannot replace the state after the switch. The changes that a cluster makes by itself before a
+ * migration abort nothing. Returns 0 or a store error. */
 int migration_set(struct store_txn *txn, const struct migration_record *change, bool *done);
 
 #endif

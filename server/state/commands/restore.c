@@ -160,8 +160,7 @@ static int head_expect(struct store_txn *txn, const struct uuid *id, struct rest
     const int rc = head_get(txn, out);
 
     if (rc == STORE_ENOTFOUND) {
-        return errmsg_set(err, RESTORE_EINVAL,
-                          "the restore timed out and was discarded; run it again");
+        return errmsg_set(err, RESTORE_EINVAL, RESTORE_DISCARDED_MESSAGE);
     }
     if (rc == 0 && !uuid_equal(&out->id, id)) {
         return errmsg_set(err, RESTORE_EINVAL,
@@ -547,9 +546,11 @@ static int table_replace(struct store_txn *txn, const struct restore_table *rule
     if (rules->secondary != STORE_META) {
         rc = store_table_clear(txn, rules->secondary);
     }
+    txn->ascending = true;
     while (rc == STORE_OK && !reader_done(&keys)) {
         rc = record_replace(txn, rules, reader_string(&keys), index, adopts, scratch);
     }
+    txn->ascending = false;
     buffer_deinit(&scratch[0]);
     buffer_deinit(&scratch[1]);
     for (size_t i = 0; rc == STORE_OK && i < RESTORE_INDEXES_MAX && rules->indexes[i] != NULL;

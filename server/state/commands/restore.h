@@ -37,6 +37,10 @@ enum restore_error {
 
 /* A restore that receives no command for this long is discarded. */
 enum { RESTORE_IDLE_MS = 10 * 60 * 1000 };
+/* The error for a restore whose staged records are gone. The state does not record why. */
+#define RESTORE_DISCARDED_MESSAGE                                                                  \
+    "the restore was cancelled because another restore has started, or because it made no "        \
+    "progress for ten minutes; run it again"
 
 /* Returns true if a restore transfers this table. The other tables are derived or are not
  * restored. */

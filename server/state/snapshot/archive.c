@@ -143,7 +143,8 @@ static int archive_member_begin(struct archive *archive)
                           " bytes, the limit is %" PRIu64 " bytes%s",
                           name, archive->left, limit[archive->member],
                           archive->member == MEMBER_STATE
-                              ? "; free disk space or raise limits.state_max_size"
+                              ? "; free disk space or raise limits.state_max_size, or for a "
+                                "command's own check, set TMPDIR"
                               : "");
     }
     archive->seen[archive->member] = true;

@@ -24,12 +24,14 @@ enum {
      * versions 0 and 1, so this value makes Consul reject the archive before it changes anything.
      * Older Proconsul archives have version 1, and Proconsul can still read them. */
     ARCHIVE_VERSION = 2,
-    ARCHIVE_BYTES_MAX = 256 * 1024 * 1024, /* maximum compressed size, to save or restore */
-    ARCHIVE_META_BYTES_MAX = 256 * 1024,   /* maximum size of meta.json */
-    ARCHIVE_SUMS_BYTES_MAX = 4 * 1024,     /* maximum size of SHA256SUMS */
+    ARCHIVE_META_BYTES_MAX = 256 * 1024, /* maximum size of meta.json */
+    ARCHIVE_SUMS_BYTES_MAX = 4 * 1024,   /* maximum size of SHA256SUMS */
     ARCHIVE_REPORT_LINES_MAX = 100, /* Maximum number of invalid records that a restore names. */
 };
 
+/* Returns how large a file with an untrusted archive or its content may become in `directory`. That
+ * is a quarter of the free space, because the Raft log needs space too. May wait for the disk. */
+uint64_t archive_file_bytes_max(const char *directory);
 /* Creates an unlinked temporary file in the directory `directory`. The file disappears when it is
  * closed or the process exits. The caller owns `*fd`. Fails with SNAPSHOT_EFULL or SNAPSHOT_EIO. */
 int archive_file_open(const char *directory, int *fd, struct errmsg *err);

@@ -10,6 +10,10 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "kv/util/volume.h"
+
+enum { ARCHIVE_DISK_DIVISOR = 4 };
+
 int archive_code(int error)
 {
     return error == ENOSPC || error == EDQUOT || error == EFBIG ? SNAPSHOT_EFULL : SNAPSHOT_EIO;
@@ -23,6 +27,11 @@ int archive_say_full(int rc, const char *directory, struct errmsg *err)
                ? rc
                : errmsg_set(err, rc, "no space left for the snapshot: free disk space in %s (%s)",
                             directory, cause.text);
+}
+
+uint64_t archive_file_bytes_max(const char *directory)
+{
+    return volume_measure(directory).free_bytes / ARCHIVE_DISK_DIVISOR;
 }
 
 int archive_file_open(const char *directory, int *fd, struct errmsg *err)
@@ -57,6 +66,14 @@ int archive_file_write(const char *directory, int fd, struct slice bytes, uint64
     return archive_say_full(rc, directory, err);
 }
 
+/* A temporary file need not survive a crash. Without syncs, it usually never reaches the disk. */
+static int scratch_skip_sync(void *context, int file)
+{
+    (void)context;
+    (void)file;
+    return 0;
+}
+
 int archive_scratch_open(struct archive_scratch *scratch, const char *directory, struct errmsg *err)
 {
     const int size = snprintf(scratch->path, sizeof(scratch->path), "%s/archive-XXXXXX", directory);
@@ -67,7 +84,9 @@ int archive_scratch_open(struct archive_scratch *scratch, const char *directory,
         return errmsg_set_errno(err, archive_code(errno), "cannot create a directory in %s",
                                 directory);
     }
-    return snapshot_dir_open(scratch->path, &scratch->dir, err);
+    scratch->files = wal_files_default;
+    scratch->files.fsync = scratch_skip_sync;
+    return snapshot_dir_open_with(scratch->path, &scratch->files, &scratch->dir, err);
 }
 
 static int scratch_remove_file(void *context, const char *name, struct errmsg *err)

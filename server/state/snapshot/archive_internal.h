@@ -25,6 +25,7 @@ enum {
 struct archive_scratch {
     char path[ARCHIVE_PATH_BYTES_MAX];
     struct snapshot_dir *dir;
+    struct wal_files files; /* the system calls of `dir` */
 };
 
 /* Converts an errno value to SNAPSHOT_EFULL or SNAPSHOT_EIO. */

@@ -16,38 +16,89 @@
 #include "server/base/wall.h"
 #include "server/state/snapshot/sha256.h"
 
+/* Encrypted data does not shrink, and the attempt would take most of a save's time. The writer
+ * therefore compresses only samples of a run of such data, and stores the rest. */
+enum {
+    SAMPLE_BYTES = 16 * 1024,
+    /* Data counts as incompressible if it shrinks by less than this fraction. */
+    SAMPLE_GAIN_DIVISOR = 6,
+    /* The gap between two samples is this fraction of the run so far. The compressible data that is
+     * stored after the end of a run is therefore small in proportion to the run. */
+    SAMPLE_GAP_DIVISOR = 8,
+    SAMPLE_GAP_BYTES_MAX = 1024 * 1024,
+};
+
 struct archive_writer {
     int fd;
     uint64_t offset;
     struct snapshot_file state;
     unsigned version;
     z_stream stream;
+    uint64_t run_bytes; /* the length of the current run of incompressible data */
+    uint64_t gap_bytes; /* how much of it is stored before the next sample */
     struct errmsg *err;
     uint8_t out[ARCHIVE_CHUNK_BYTES];
 };
 
+/* Writes zlib's output to the file, and gives zlib the whole buffer again. */
+static int writer_drain(struct archive_writer *writer)
+{
+    const size_t made = sizeof(writer->out) - writer->stream.avail_out;
+    const int error =
+        snapshot_write_all(&wal_files_default, writer->fd, writer->out, made, writer->offset);
+
+    if (error != 0) {
+        errno = -error;
+        return errmsg_set_errno(writer->err, archive_code(-error), "cannot write the snapshot");
+    }
+    writer->offset += made;
+    writer->stream.next_out = writer->out;
+    writer->stream.avail_out = sizeof(writer->out);
+    return SNAPSHOT_OK;
+}
+
 static int writer_deflate(struct archive_writer *writer, const void *data, size_t size, int flush)
 {
+    bool full = true;
+    int rc = SNAPSHOT_OK;
+
     writer->stream.next_in = (Bytef *)(uintptr_t)data; /* zlib does not modify the input. */
     writer->stream.avail_in = (uInt)size;
     assert(size <= UINT32_MAX);
-    do {
-        writer->stream.next_out = writer->out;
-        writer->stream.avail_out = sizeof(writer->out);
+    while (rc == SNAPSHOT_OK && full) {
         if (deflate(&writer->stream, flush) == Z_STREAM_ERROR) {
             return errmsg_set(writer->err, SNAPSHOT_EIO, "cannot compress the snapshot");
         }
-        const size_t made = sizeof(writer->out) - writer->stream.avail_out;
-        const int error =
-            snapshot_write_all(&wal_files_default, writer->fd, writer->out, made, writer->offset);
+        full = writer->stream.avail_out == 0;
+        rc = writer_drain(writer);
+    }
+    return rc;
+}
 
-        if (error != 0) {
-            errno = -error;
-            return errmsg_set_errno(writer->err, archive_code(-error), "cannot write the snapshot");
-        }
-        writer->offset += made;
-    } while (writer->stream.avail_out == 0);
-    return SNAPSHOT_OK;
+/* Adds a chunk of state.bin, and decides from a compressed one how much to store after it. */
+static int writer_state_chunk(struct archive_writer *writer, const void *data, size_t size)
+{
+    const bool stores = writer->gap_bytes >= size;
+    const uint64_t offset = writer->offset;
+
+    /* A failure keeps the previous level, which also gives a valid archive. */
+    (void)deflateParams(&writer->stream, stores ? Z_NO_COMPRESSION : Z_BEST_SPEED,
+                        Z_DEFAULT_STRATEGY);
+    /* Z_BLOCK makes zlib emit all of the chunk, so that its compressed size is known. */
+    const int rc = writer_deflate(writer, data, size, Z_BLOCK);
+
+    writer->run_bytes += size;
+    if (stores) {
+        writer->gap_bytes -= size;
+    } else if (writer->offset - offset < size - size / SAMPLE_GAIN_DIVISOR) {
+        writer->run_bytes = 0;
+        writer->gap_bytes = 0;
+    } else if (writer->run_bytes / SAMPLE_GAP_DIVISOR < SAMPLE_GAP_BYTES_MAX) {
+        writer->gap_bytes = writer->run_bytes / SAMPLE_GAP_DIVISOR;
+    } else {
+        writer->gap_bytes = SAMPLE_GAP_BYTES_MAX;
+    }
+    return rc;
 }
 
 /* Builds the tar header of a regular file with mode 0600 and owner 0. Source: POSIX.1-1988
@@ -121,13 +172,18 @@ static int writer_state(struct archive_writer *writer, int64_t now_ms,
     tar_header(header, "state.bin", file.bytes, now_ms);
     int rc = writer_deflate(writer, header, sizeof(header), Z_NO_FLUSH);
     while (rc == SNAPSHOT_OK && offset < file.bytes) {
-        rc = snapshot_file_read(&file, offset, chunk, sizeof(chunk), &got, writer->err);
+        /* Larger chunks compress better, because each has its own code tables. */
+        const size_t size = writer->run_bytes > 0 && writer->gap_bytes < sizeof(chunk)
+                                ? SAMPLE_BYTES
+                                : sizeof(chunk);
+
+        rc = snapshot_file_read(&file, offset, chunk, size, &got, writer->err);
         if (rc == SNAPSHOT_OK && got == 0) {
             rc = errmsg_set(writer->err, SNAPSHOT_EIO, "the snapshot file is truncated");
         }
         if (rc == SNAPSHOT_OK) {
             sha256_add(&sha256, chunk, got);
-            rc = writer_deflate(writer, chunk, got, Z_NO_FLUSH);
+            rc = writer_state_chunk(writer, chunk, got);
             offset += got;
         }
     }
@@ -218,6 +274,8 @@ static int archive_write(struct snapshot_file state, unsigned version,
 
     if (writer != NULL && deflateInit2(&writer->stream, Z_BEST_SPEED, Z_DEFLATED, GZIP_WINDOW_BITS,
                                        8, Z_DEFAULT_STRATEGY) == Z_OK) {
+        writer->stream.next_out = writer->out;
+        writer->stream.avail_out = sizeof(writer->out);
         writer->fd = fd;
         writer->err = err;
         writer->state = state;

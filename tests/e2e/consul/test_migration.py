@@ -1,11 +1,13 @@
 """Tests `proconsul migrate` and the standby of the servers against a fake Consul server.
 test_migration_from_consul.py and tests/release run the same guide against real servers if
 CONSUL_BINARY is set."""
+import base64
 import collections
 import contextlib
 import http.server
 import itertools
 import json
+import os
 import pathlib
 import re
 import socket
@@ -197,7 +199,7 @@ class FakeConsul(http.server.ThreadingHTTPServer):
 
 class FakeServerPort(socketserver.BaseRequestHandler):
     """Imitates the calls that a Proconsul server makes for its final copy. A test sets the
-    iterators `stats` and `snapshots`."""
+    iterators `stats` and `snapshots`, and may supply the snapshot as `data`."""
 
     def call(self, method):
         port = self.server
@@ -212,10 +214,8 @@ class FakeServerPort(socketserver.BaseRequestHandler):
             if self.request.recv(1) == b"\5":
                 self.server.calls.append("snapshot")
                 index = next(self.server.snapshots)
-                self.request.sendall(
-                    rpc.encode({"Error": "", "Index": index})
-                    + archive([(2, {"Key": "a", "ModifyIndex": index})], index)
-                )
+                data = self.server.data or archive([(2, {"Key": "a", "ModifyIndex": index})], index)
+                self.request.sendall(rpc.encode({"Error": "", "Index": index}) + data)
                 self.request.shutdown(socket.SHUT_WR)
                 self.request.makefile("rb").read()
             while data := self.request.recv(65536):
@@ -557,6 +557,7 @@ def begun_switch():
             itertools.repeat(("0", 1, 900)),
             itertools.repeat(900),
         )
+        port.data = None
         threading.Thread(target=port.serve_forever, args=(0.05,), daemon=True).start()
         fake.start()
         assert run("join", server)[0] == 0 and "Ready" in run("rehearse", server)[1]
@@ -622,6 +623,36 @@ def test_the_servers_complete_a_switch_if_gossip_reports_the_leaving_server_as_f
     port.refuses = True
     fake.kill()
     assert wait_for("the switch", lambda: server.get_json("/v1/kv/a"), 60)[0]["ModifyIndex"] == 900
+
+
+@pytest.fixture(name="encrypted", params=[3, pytest.param(280, marks=pytest.mark.deep)])
+def encrypted_snapshot(request):
+    """Returns so many megabytes of random values, and a snapshot of them."""
+    values = [os.urandom(500_000) for _ in range(2 * request.param)]
+    keys = [{"Key": str(n), "Value": value, "ModifyIndex": 7} for n, value in enumerate(values)]
+    return values, archive([(2, key) for key in keys], 900)
+
+
+def test_the_servers_complete_a_switch_with_a_snapshot_of_any_size(encrypted, switching):
+    (values, data), (server, fake, port) = encrypted, switching
+    port.data, port.refuses = data, True
+    fake.member.terminate()
+    wait_for("the switch", lambda: server.get_json("/v1/kv/0"), 120)
+    for number, value in enumerate(values):
+        assert server.request("GET", "/v1/kv/%d?raw" % number)[2] == value
+
+
+@pytest.mark.deep
+def test_the_rehearsal_compares_keys_whose_list_exceeds_256_mib():
+    with Site(1, prepare=new_server) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        server, value = cluster.servers[0], bytes(500_000)
+        keys = [{"Key": str(n), "Flags": 0, "LockIndex": 0, "ModifyIndex": 7} for n in range(420)]
+        fake.records = [(2, {**key, "Value": value}) for key in keys]
+        encoded = base64.b64encode(value).decode()
+        fake.lists = {"/v1/kv/": [{**key, "Value": encoded} for key in keys]}
+        fake.start()
+        assert run("join", server)[0] == 0
+        assert "420 keys, 0 sessions" in run("rehearse", server)[1]
 
 
 def test_the_rehearsal_keeps_consuls_leader_and_removes_failed_servers_first():

@@ -16,7 +16,7 @@ from harness import BINARY, SERVER_PORT, Site, wait_for
 from harness.topics.patroni_records import MemberRecords, clusters
 from harness.topics.raft import DELEGATES, RETURNS, take_snapshot
 from harness.topics.releases import NEW_LEVEL, OLD_LEVEL, data_format, former
-from harness.topics.storage import TEXT, flip_in_memory
+from harness.topics.storage import TEXT, flip_in_memory, store_encrypted
 
 pytestmark = pytest.mark.deep
 
@@ -148,6 +148,7 @@ def test_every_server_can_return_to_the_last_release_with_its_data():
                 cluster.wait_equal()
 
         install(BINARY)
+        assert store_encrypted(one, 1)  # A backup stores such data without compression.
         take_snapshot(one)
         backup = one.request("GET", "/v1/snapshot")[2]
         install(former())

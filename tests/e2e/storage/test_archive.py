@@ -6,16 +6,20 @@ import hashlib
 import io
 import json
 import os
+import pathlib
 import tarfile
 import threading
 import time
+import zlib
 
 import pytest
 
-from harness import PATIENT, Site, wait_for
+from harness import BINARY, PATIENT, Site, run_program, wait_for
+from harness.topics.backups import backups
+from harness.topics.backups import status as backup_status
 from harness.topics.catalog import register
 from harness.topics.raft import raft_stat
-from harness.topics.storage import slow_syncs
+from harness.topics.storage import SmallDisk, slow_syncs, store_encrypted
 
 pytestmark = pytest.mark.default
 
@@ -145,6 +149,83 @@ def test_an_incomplete_archive_changes_nothing():
         assert keys_of(server) == {"k/a": b"1"}
 
 
+@pytest.mark.parametrize("query", ["", "?format=consul"])
+def test_only_data_that_shrinks_is_compressed(query):
+    """Encrypted data is stored. Text, base64 and repeated random values lie between its runs."""
+    repeated = os.urandom(8000)
+    values = [lambda: b"a line of text\n" * 30_000, lambda: repeated * 60]
+    values.append(lambda: base64.b64encode(os.urandom(360_000)))
+    with Site(1) as cluster:
+        server = cluster.servers[0]
+        for number, value in enumerate(values):
+            assert store_encrypted(server, 1, "k/%d/a/" % number)
+            for copy in range(3):
+                server.store("k/%d/b/%d" % (number, copy), value())
+        # Random digits to the base 200 shrink by a few percent, which is not worth the time.
+        noise = os.urandom(500_000).translate(bytes(byte % 200 for byte in range(256)))
+        assert store_encrypted(server, 1, "k/z/a/") and server.put("k/z/b", noise)
+        saved, data = keys_of(server), server.request("GET", "/v1/snapshot" + query)[2]
+        assert len(data) < 1.1 * len(zlib.compress(gzip.decompress(data), 1))
+        assert sum(noise[at : at + 1000] in data for at in range(0, 500_000, 10_000)) > 30
+        server.request("DELETE", "/v1/kv/k/?recurse")
+        assert server.request("PUT", "/v1/snapshot", data)[0] == 200
+        assert keys_of(server) == saved
+
+
+def test_a_small_archive_cannot_fill_a_disk():
+    cluster = Site(1, {"limits": {"state_max_size": 1 << 30}})
+    server = cluster.servers[0]
+    disk = SmallDisk(server, "", 64)
+    member = tarfile.TarInfo("state.bin")
+    member.size = 50 << 20
+    bomb = gzip.compress(member.tobuf() + bytes(member.size), 1)
+    with cluster:
+        status, _, text = server.request("PUT", "/v1/snapshot", bomb)
+        assert status == 500 and b"state.bin is too large" in text
+        path = pathlib.Path(cluster.dir, "bomb")
+        path.write_bytes(bomb)
+        env = {**os.environ, "TMPDIR": disk.path}
+        done = run_program([BINARY, "snapshot", "inspect", path], env=env)
+        assert "state.bin is too large" in done.stderr
+
+
+@pytest.mark.deep
+@pytest.mark.disk
+def test_400_mib_that_do_not_compress_are_saved_and_restored():
+    """The snapshot passes through a client agent, and a new site restores a scheduled backup."""
+
+    def digests(server):
+        return [
+            hashlib.sha256(server.request("GET", "/v1/kv/%s?raw" % key)[2]).digest()
+            for key in server.get_json("/v1/kv/vault/?keys")
+        ]
+
+    def run(agent, *arguments):
+        done = agent.cli("snapshot", *arguments, timeout=600)
+        assert done.returncode == 0, done.stderr
+
+    config = {**PATIENT, "limits": {"state_max_size": 1 << 30}}
+    with Site(1, config) as cluster, Site(1, config) as rebuilt:
+        server, agent = cluster.servers[0], cluster.start_agent()
+        assert store_encrypted(server, 420)
+        saved = digests(server)
+        run(agent, "save", "large.snap")
+        assert os.path.getsize(cluster.dir + "/large.snap") > 400 << 20
+        run(agent, "inspect", "large.snap")
+        server.extra["backup"] = {"directory": cluster.dir + "/backups"}
+        assert server.reload()[0] == 200
+        wait_for("a backup", lambda: backup_status(server)["Last"], 600)
+        assert not backup_status(server)["Error"]
+        server.request("DELETE", "/v1/kv/vault/1?recurse", timeout=60)
+        run(agent, "restore", "large.snap")
+        assert digests(server) == saved
+        (backup,) = backups(cluster.dir + "/backups", server)
+        agent.stop()
+        server.stop()
+        run(rebuilt.servers[0], "restore", backup)
+        assert digests(rebuilt.servers[0]) == saved
+
+
 def with_version(data, version):
     """Returns a copy of the archive with a different Version in meta.json."""
     files, packed = {}, io.BytesIO()
@@ -215,6 +296,32 @@ def test_a_restore_is_interrupted_while_several_chunks_are_in_flight(fault):
             follower.process.wait_exit(1)
         else:
             assert b"another restore has started" in body
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    "level, phase, survives", [(9, "standby", True), (8, "standby", False), (9, "switched", False)]
+)
+def test_only_a_migration_that_has_begun_cancels_a_restore(level, phase, survives):
+    """A server enters the standby by itself if a restored catalog leads it to a Consul server. That
+    can happen during the next restore."""
+    with Site(1, {**PATIENT, "feature_level_max": level}) as cluster:
+        server = cluster.servers[0]
+        for number in range(40):
+            server.store("k/%d" % number, bytes([number]) * 300_000)
+        data = server.request("GET", "/v1/snapshot", timeout=60)[2]
+        with slow_syncs(server.process.pid, 2):
+            restoring, restored = background(
+                lambda: server.request("PUT", "/v1/snapshot", data, timeout=90)
+            )
+            wait_for("the first command", lambda: "restoring a snapshot" in server.log())
+            assert server.call("PUT", "/v1/operator/takeover?cas=0&phase=" + phase) is True
+        restoring.join(100)
+        status, _, body = restored[0]
+        assert status == (200 if survives else 500), body
+        assert (
+            survives or 'migration from Consul has entered the phase "%s"' % phase in body.decode()
+        )
 
 
 @pytest.mark.deep

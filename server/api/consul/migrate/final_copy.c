@@ -11,6 +11,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "server/api/consul/migrate/snapshot_relay.h"
 #include "server/base/handle.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
@@ -40,7 +41,7 @@ struct final_copy {
     uv_timer_t timer;
     enum final_copy_step step;
     uint64_t term; /* the Raft term in which the Consul server leads */
-    struct buffer snapshot;
+    struct snapshot_relay *snapshot;
     uint64_t index; /* the Raft index of `snapshot` */
     unsigned downloads;
     uint64_t serial; /* the serial number that the next change of the record expects */
@@ -124,15 +125,9 @@ static void final_copy_on_response(void *context, const struct upstream_response
         final_copy_schedule(copy, STEP_REFUSES, FINAL_COPY_POLL_MS);
         break;
     case STEP_DOWNLOAD:
-        buffer_deinit(&copy->snapshot);
-        buffer_append_slice(&copy->snapshot, response->body);
         copy->index = response->index;
         copy->downloads++;
-        if (copy->snapshot.failed) {
-            final_copy_fail(copy, SLICE_LITERAL("out of memory"));
-        } else {
-            final_copy_schedule(copy, STEP_VERIFY, 0);
-        }
+        final_copy_schedule(copy, STEP_VERIFY, 0);
         break;
     case STEP_RESTORE:
         final_copy_schedule(copy, STEP_SWITCH, 0);
@@ -177,12 +172,21 @@ static void final_copy_send(uv_timer_t *timer)
         .method = own ? "PUT" : "GET",
         .target = slice_from_text(own ? target : targets[copy->step]),
         .token = slice_from_text(copy->options.config->acl.tokens[ACL_USE_MANAGEMENT]),
-        .body = copy->step == STEP_RESTORE ? buffer_slice(&copy->snapshot) : SLICE_EMPTY,
-        .timeout_ms = own || copy->step == STEP_DOWNLOAD ? 0 : FINAL_COPY_REPLY_MS,
-        .response_bytes_max = FINAL_COPY_BYTES_MAX};
+        .timeout_ms = own ? 0 : FINAL_COPY_REPLY_MS};
+    struct upstream *upstream = own ? copy->self : copy->consul;
+    bool sent;
 
-    if (upstream_call(own ? copy->self : copy->consul, &request, final_copy_on_response, copy) ==
-        NULL) {
+    if (copy->step == STEP_DOWNLOAD) {
+        snapshot_relay_free(copy->snapshot);
+        copy->snapshot = snapshot_relay_new(copy->options.loop, copy->options.spool_dir,
+                                            final_copy_on_response, copy);
+        sent = copy->snapshot != NULL && snapshot_relay_send(copy->snapshot, upstream, &request);
+    } else if (copy->step == STEP_RESTORE) {
+        sent = snapshot_relay_send(copy->snapshot, upstream, &request);
+    } else {
+        sent = upstream_call(upstream, &request, final_copy_on_response, copy) != NULL;
+    }
+    if (!sent) {
         final_copy_fail(copy, SLICE_LITERAL("out of memory"));
     }
 }
@@ -234,12 +238,17 @@ struct final_copy *final_copy_new(const struct final_copy_options *options,
     return copy;
 }
 
+bool final_copy_is_restoring(const struct final_copy *copy)
+{
+    return copy != NULL && copy->step > STEP_CLAIM;
+}
+
 void final_copy_free(struct final_copy *copy)
 {
     if (copy != NULL) {
+        snapshot_relay_free(copy->snapshot);
         upstream_free(copy->consul);
         upstream_free(copy->self);
-        buffer_deinit(&copy->snapshot);
         uv_close((uv_handle_t *)&copy->timer, handle_free_data);
     }
 }

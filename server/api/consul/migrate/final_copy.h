@@ -16,8 +16,6 @@
 enum {
     /* The command has this long after Consul's last write to complete the switch itself. */
     FINAL_COPY_DELAY_MS = 1000,
-    /* The largest snapshot of Consul's that a server downloads. It is kept in memory. */
-    FINAL_COPY_BYTES_MAX = 256 * 1024 * 1024,
 };
 
 /* The pointers are borrowed until final_copy_free. */
@@ -25,6 +23,7 @@ struct final_copy_options {
     uv_loop_t *loop;
     const struct config *config;
     const struct trust *trust;
+    const char *spool_dir;                 /* the directory for the snapshot */
     const struct migration_record *record; /* The owner keeps it current. */
 };
 
@@ -35,6 +34,9 @@ struct final_copy;
  * out. */
 struct final_copy *final_copy_new(const struct final_copy_options *options,
                                   const struct member *source, const struct member *self);
+/* Returns true if the server has cancelled the restore of `proconsul migrate` and is doing its own.
+ * Abandoning the copy would then leave nobody to complete the switch. Accepts NULL. */
+bool final_copy_is_restoring(const struct final_copy *copy);
 /* Abandons the copy. Call it as soon as the phase is no longer MIGRATION_SWITCHING, or a Consul
  * server has returned. Accepts NULL. */
 void final_copy_free(struct final_copy *copy);

@@ -540,10 +540,12 @@ static const struct member *migration_leaving_server(const struct server_migrati
     const struct member *last = membership_find_name(migration->options.membership,
                                                      slice_from_text(migration->consul.last));
 
-    return last != NULL && member_is_consul_server(last) &&
-                   duration_since_ms(last->changed_ms, now_ms) < MIGRATION_HANDOVER_MS
-               ? last
-               : NULL;
+    if (last == NULL || !member_is_consul_server(last)) {
+        return NULL;
+    }
+    const bool recent = duration_since_ms(last->changed_ms, now_ms) < MIGRATION_HANDOVER_MS;
+
+    return recent || final_copy_is_restoring(migration->final_copy) ? last : NULL;
 }
 
 /* Makes the leader complete a switch in place of `proconsul migrate`, and reports a switch that
@@ -563,6 +565,7 @@ static void migration_watch_switch(struct server_migration *migration)
             final_copy_new(&(struct final_copy_options){.loop = options->loop,
                                                         .config = options->config,
                                                         .trust = options->trust,
+                                                        .spool_dir = options->spool_dir,
                                                         .record = &migration->record},
                            source, membership_at(options->membership, 0));
     }

@@ -18,6 +18,7 @@ struct server_migration_options {
     uv_loop_t *loop;
     const struct config *config;
     const struct trust *trust;
+    const char *spool_dir; /* the directory for temporary files */
     struct store *store;
     struct watch_table *watches;
     struct consensus *consensus;

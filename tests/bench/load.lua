@@ -1,6 +1,8 @@
 -- The wrk script for the HTTP loads. If BENCH_OPERATION is "get", it requests the URL unchanged. If
 -- it is "put", it writes 128 bytes to one of 10,000 keys. The value contains a counter, so every
--- PUT changes its key. At the end, the script prints the line "RESULT {json}" for loads.py.
+-- PUT changes its key. If it is "template", it sends BENCH_BODY to the URL's path, and replaces
+-- "@KEY" in both by one of 20,000 keys and "@COUNT" by twelve digits that differ each time. At the
+-- end, the script prints the line "RESULT {json}" for loads.py.
 
 local KEY_COUNT = 10000
 local VALUE_BYTES = 128
@@ -36,6 +38,21 @@ if operation == "put" then
         else
             refused = refused + 1
         end
+    end
+end
+
+if operation == "template" then
+    local body = os.getenv("BENCH_BODY")
+    local count = tonumber(stamp:sub(-9))
+
+    function request()
+        count = count + 1
+        local fields = {
+            KEY = string.format("vault/sys/token/id/h%064d", math.random(2 * KEY_COUNT)),
+            COUNT = string.format("%012d", count),
+        }
+        return wrk.format("PUT", (wrk.path:gsub("@(KEY)", fields)), nil,
+            (body:gsub("@(KEY)", fields):gsub("@(COUNT)", fields)))
     end
 end
 

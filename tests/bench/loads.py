@@ -139,6 +139,22 @@ def wrk_once(server, operation, connections, threads, seconds):
     return parse_wrk(output)
 
 
+def template_cpu_us(cluster, path, body, connections, seconds):
+    """Sends the template of load.lua to the leader. Returns the servers' CPU time per request."""
+    url = "http://%s:%d%s" % (cluster.wait_leader().address, HTTP_PORT, path)
+    command = f"wrk -t 1 -c {connections} -d {int(seconds)}s --timeout 20s -s".split()
+    variables = {
+        "BENCH_OPERATION": "template",
+        "BENCH_STAMP": str(time.time_ns()),
+        "BENCH_BODY": body,
+    }
+    clock = CpuClock(cluster)
+    result = parse_wrk(
+        run_tool([*command, os.path.join(HERE, "load.lua"), url], seconds, variables)
+    )
+    return rates(result["operations"], result["errors"], seconds, clock, {})["cpu_us"]
+
+
 def parse_wrk(output):
     for line in output.splitlines():
         if line.startswith("RESULT "):

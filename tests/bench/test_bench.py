@@ -12,7 +12,7 @@ import naming
 import reader_scenes
 import reader_scores
 import report
-from harness import ROOT, run_program
+from harness import BINARY, ROOT, run_program
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 PAGE = pathlib.Path(ROOT, "docs/internals/performance.md")
@@ -149,6 +149,15 @@ def test_the_scripts_of_the_speed_page_run(command, row, tmp_path):
     done = run_program(command, timeout=300)
     assert done.returncode == ("target missed" in done.stdout) and row in done.stdout, done
     assert "error: " not in done.stderr  # A process has failed, which also gives the status 1.
+
+
+@pytest.mark.deep
+def test_the_storage_benchmark_runs():
+    arguments = "--only change transactions large --rounds=1 --seconds=1 --scale=0.01".split()
+    done = run_program(
+        [sys.executable, HERE + "/storage", "--before", BINARY, *arguments], timeout=300
+    )
+    assert done.returncode == 0 and "`change_peak_mib`" in done.stdout, done
 
 
 @pytest.mark.parametrize(

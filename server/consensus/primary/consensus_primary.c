@@ -296,40 +296,6 @@ void consensus_primary_report(enum journal_kind kind, const struct primary_tie *
               tie->holder.data);
 }
 
-/* Sets a gauge for a service instance that is omitted from the primary's DNS name because another
- * member holds the lock. Metrics can never be unregistered, so only the first
- * CONSENSUS_OMITTED_SERIES_MAX such instances get a gauge. */
-static void primary_gauge_instance(struct consensus *consensus, const struct primary_tie *tie)
-{
-    struct consensus_primary *primary = &consensus->primary;
-    char label[sizeof(primary->series[0].label)];
-    size_t at = 0;
-
-    (void)snprintf(label, sizeof(label), "member=%.*s/%.*s", (int)tie->node.size, tie->node.data,
-                   /* Truncating a long label is acceptable. */
-                   (int)tie->service_id.size, tie->service_id.data);
-    for (char *c = strchr(label, '=') + 1; *c != '\0'; c++) {
-        if (*c <= ' ' || *c > '~' || strchr(":|,#@", *c) != NULL) {
-            *c = '_'; /* The statsd protocol has no way to escape these characters. */
-        }
-    }
-    assert(primary->series_count <= CONSENSUS_OMITTED_SERIES_MAX);
-    while (at < primary->series_count && strcmp(primary->series[at].label, label) != 0) {
-        at++;
-    }
-    if (at == CONSENSUS_OMITTED_SERIES_MAX) {
-        return;
-    }
-    if (at == primary->series_count) {
-        memcpy(primary->series[at].label, label, sizeof(label));
-        primary->series[at].metric =
-            metrics_add(consensus->options.metrics, METRIC_GAUGE, "primary.not_holder", label,
-                        "1 while this instance is omitted because another member holds the lock");
-        primary->series_count++;
-    }
-    metrics_gauge(consensus->options.metrics, primary->series[at].metric, 1);
-}
-
 void consensus_primary_metrics(struct consensus *consensus)
 {
     struct metrics *metrics = consensus->options.metrics;
@@ -344,15 +310,9 @@ void consensus_primary_metrics(struct consensus *consensus)
     }
     if (primary_is_on(&txn, &on) == STORE_OK &&
         primary_scan_cluster(&scan, &txn, SLICE_EMPTY) == STORE_OK) {
-        for (size_t i = 0; i < consensus->primary.series_count; i++) {
-            metrics_gauge_end(metrics, consensus->primary.series[i].metric);
-        }
         while (primary_scan_next(&scan, &tie) == STORE_OK) {
             kept += (tie.flags & PRIMARY_KEPT) != 0;
-            if (primary_is_stale_claim(tie.flags)) {
-                omitted++;
-                primary_gauge_instance(consensus, &tie);
-            }
+            omitted += primary_is_stale_claim(tie.flags);
         }
         primary_scan_end(&scan);
         metrics_gauge(metrics, METRIC_PRIMARY_FOLLOWS_LOCK, on ? 1 : 0);

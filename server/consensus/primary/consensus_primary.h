@@ -4,13 +4,7 @@
 /* Implements the parts of primary_follows_lock that need the leader or the clock. */
 
 #include "kv/watch.h"
-#include "server/base/metrics.h"
 #include "server/consensus/consensus.h"
-
-/* With primary_follows_lock, a service instance is omitted from the primary's DNS name while
- * another member holds the leader lock. This is the most omitted instances that get a gauge of
- * their own. */
-enum { CONSENSUS_OMITTED_SERIES_MAX = 64 };
 
 struct consensus_primary {
     uint64_t next_ms; /* when the leader next checks whether primary_follows_lock needs a command */
@@ -20,11 +14,6 @@ struct consensus_primary {
      * neither a tie nor a node's health has changed since. `observer` clears it. */
     bool none_failed;
     struct watch_observer observer;
-    struct {
-        char label[METRICS_NAME_BYTES_MAX];
-        int metric;
-    } series[CONSENSUS_OMITTED_SERIES_MAX];
-    size_t series_count;
 };
 
 /* Starts following the changes of the state. */

@@ -79,7 +79,7 @@ def test_a_former_primary_is_omitted_and_the_reason_is_recorded(cluster):
             'holds the lock: node=failover-n1 service_id="failover/m1" '
             'key="service/failover/leader" holder="m2"' in server.log()
         )
-        assert gauges(server)['consul_primary_not_holder{member="failover-n1/failover/m1"}'] == 1
+        assert gauges(server)["consul_primary_omitted"] >= 1
 
     def omissions(token):
         entries = agent.get_json("/v1/operator/journal?service=failover", token=token)

@@ -13,6 +13,7 @@
 #include "kv/util/units.h"
 #include "server/base/monitor.h"
 #include "server/base/usage.h"
+#include "server/base/wall.h"
 #include "server/daemon/daemon_internal.h"
 #include "server/net/address.h"
 #include "server/net/resolve.h"
@@ -104,10 +105,21 @@ static void metrics_read_members(const struct daemon *daemon)
     metrics_gauge(daemon->metrics, METRIC_MEMBERS_CLIENTS, (double)(alive - servers));
 }
 
+/* Moves the time of the mirror's last failure out of the future, after the clock was set back. */
+static void metrics_follow_clock(struct metrics *metrics)
+{
+    const double now_s = (double)wall_now_ms() / 1000;
+
+    if (metrics_value(metrics, METRIC_DNS_MIRROR_FAILURE_TIME) > now_s) {
+        metrics_gauge(metrics, METRIC_DNS_MIRROR_FAILURE_TIME, now_s);
+    }
+}
+
 void daemon_metrics_read(void *context)
 {
     struct daemon *daemon = context;
 
+    metrics_follow_clock(daemon->metrics);
     metrics_read_runtime(daemon->metrics);
     metrics_read_members(daemon);
     daemon_certificates_watch(daemon);
@@ -248,6 +260,7 @@ void daemon_metrics_tick(struct daemon *daemon, uint64_t now_ms)
         !LIST_EMPTY(&daemon->v1.metrics_streams)) {
         daemon_metrics_read(daemon);
     } else {
+        metrics_follow_clock(daemon->metrics);
         daemon_certificates_watch(daemon);
     }
     metrics_rotate(daemon->metrics, now_ms, (int64_t)time(NULL));

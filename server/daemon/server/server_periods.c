@@ -111,7 +111,11 @@ static uint64_t period_wall_ms(const struct period *period, uint64_t seen_ms)
     if (changed_ms == 0) {
         changed_ms = json_get_u64(period->record, "Ended");
     }
-    return ms > changed_ms ? ms : changed_ms;
+    /* A change that a wrong clock has dated in the future must not delay the periods until then. */
+    if (changed_ms > ms && changed_ms <= wall_now_ms()) {
+        return changed_ms;
+    }
+    return ms;
 }
 
 /* Returns true if the journal does not agree with the cluster's health yet. */

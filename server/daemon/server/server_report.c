@@ -88,6 +88,9 @@ static void series_add_omitted(struct server_report *report, struct slice leader
 
             buffer_append_text(out, ",member=\"");
             percent_encode(out, json_get_slice(member, "Name"), PERCENT_UNRESERVED "/");
+            if (since_ms > report->scan_wall_ms) {
+                since_ms = report->scan_wall_ms; /* A clock was wrong. */
+            }
             buffer_printf(out, "\",reason=\"%s\"} %.3f%c", json_get_text(member, "Reason"),
                           (double)since_ms / 1000, 0);
         }
@@ -118,7 +121,11 @@ static bool server_see_cluster(void *context, struct slice key, const struct pat
                   patroni_outcome_names[health->outcomes[PATRONI_COMMITS]],
                   patroni_outcome_names[health->outcomes[PATRONI_FAILS_OVER]],
                   patroni_outcome_names[health->outcomes[PATRONI_LOSES_COMMITS]], 0);
-    if (json_object_get(change, "To") != NULL) {
+    /* A time from the future would keep the alert firing, and hide the next failovers from it. A
+     * later scan looks again, because the last leader's clock may be only a little ahead. */
+    if (json_get_u64(record, "Acquired") > report->scan_wall_ms) {
+        report->scan_version = 0;
+    } else if (json_object_get(change, "To") != NULL) {
         buffer_printf(series_begin(report, SERIES_TIME, key), ",kind=\"%s\",cause=\"%s\"} %.3f%c",
                       json_get_text(change, "Kind"), json_get_text(change, "Cause"),
                       (double)json_get_u64(record, "Acquired") / 1000, 0);
@@ -186,7 +193,9 @@ static void server_scan_patroni(struct server_report *report, uint64_t elapsed_m
         }
         rc = patroni_cache_version(report->patroni, &version);
         version += report->history.version;
-        if (rc == STORE_OK && version == report->scan_version) {
+        /* If the clock has been set back, the published times may now be in the future. */
+        if (rc == STORE_OK && version == report->scan_version &&
+            wall_now_ms() >= report->scan_wall_ms) {
             return;
         }
         report->scan_version = version;
@@ -195,6 +204,7 @@ static void server_scan_patroni(struct server_report *report, uint64_t elapsed_m
                                       .context = report,
                                       .view = {.caller = &anyone, .key_access = ACCESS_READ}};
     }
+    report->scan_wall_ms = wall_now_ms();
     for (int i = 0; i < SERVER_PATRONI_STEPS && rc == STORE_OK && !done; i++) {
         rc = patroni_scan_step(scan, NULL, &done);
     }

@@ -32,6 +32,7 @@ struct server_report {
     uint64_t scan_version; /* the sum of the versions of `patroni` and `history` at the last scan's
                               start, or 0 */
     uint64_t scan_age_ms;  /* time since the last such scan ended */
+    uint64_t scan_wall_ms; /* the Unix time of its last step */
 };
 
 /* Connects the status of Patroni clusters to the sessions' timers. Call it before the first tick.

@@ -156,6 +156,7 @@ static void round_find_switchovers(struct doctor_round *round, struct store_txn 
     if (journal_scan_begin(&scan, txn, 0, wall_now_ms() - DOCTOR_SETTLE_MS) != STORE_OK) {
         return;
     }
+    scan.to_ms = wall_now_ms() + DOCTOR_SETTLE_MS; /* A wrong clock has dated any later entry. */
     for (int i = 0; i < JOURNAL_ENTRIES_MAX && journal_scan_next(&scan, &entry) == STORE_OK; i++) {
         if (entry.cause == JOURNAL_SWITCHOVER &&
             slice_copy_text(entry.text[JOURNAL_KEY], key, sizeof(key))) {

@@ -4,7 +4,10 @@
  * A single scan of the journal collects two lists. "Events" are the entries about the requested
  * key, node or service. "Clues" are all entries that involve no session, such as changes of
  * members, checks and leaders. To find the cause of an event, the event is then matched with the
- * clues recorded shortly before and after it. */
+ * clues recorded shortly before and after it.
+ *
+ * A server with a wrong clock can give an entry any time. The IDs show the true order of writing,
+ * so one entry's time never ends a search. */
 
 #include <stdlib.h>
 
@@ -23,6 +26,8 @@ enum {
      * examined before it, and as many after it. */
     CLUES_REACH = 4096,
     RECENT_MS = 2 * 60 * 1000,
+    /* A scan for one entry ends after this many entries that seem too late to concern it. */
+    LATE_ENTRIES_MAX = 1024,
 };
 
 struct event {
@@ -41,8 +46,11 @@ struct inquiry {
     size_t reported;        /* number of events processed for `response` so far */
     struct buffer clues; /* array of struct clue: the journal entries that may explain an event */
     /* The journal entries to explain. During the scan this is a ring buffer that keeps the newest
-     * ones. Afterwards it is sorted. */
+     * ones. Afterwards it is sorted by ID. */
     struct event events[EXPLAIN_EVENTS_MAX];
+    const struct event *by_time[EXPLAIN_EVENTS_MAX]; /* the order in which they are shown */
+    uint64_t last_ms;                                /* the time of the entry question.last_id */
+    size_t late;   /* number of entries that inquiry_is_late has skipped */
     size_t count;  /* number of events found; capped at EXPLAIN_EVENTS_MAX after the scan */
     bool missed;   /* The journal lacks the current holder's acquisition, so outages are unknown. */
     bool filtered; /* The caller may not see a change of the lock. */
@@ -175,13 +183,19 @@ static bool inquiry_redact(const struct inquiry *inquiry, struct journal_entry *
 /* Returns the time of the first entry that can matter. */
 static uint64_t question_from_ms(const struct explain_question *question)
 {
-    if (question->target == EXPLAIN_SERVERS) {
+    if (question->only_id != 0) {
         return question->since_ms;
     }
-    if (question->until_ms != 0) {
-        return question->since_ms - EXPLAIN_BEFORE_MS;
-    }
     return journal_horizon_ms(question->now_ms);
+}
+
+/* Returns true if the entry follows question.last_id, and is dated too long after it to matter. */
+static bool inquiry_is_late(struct inquiry *inquiry, const struct journal_entry *entry)
+{
+    if (entry->id <= inquiry->question.last_id) {
+        inquiry->last_ms = entry->time_ms;
+    }
+    return inquiry->question.last_id != 0 && entry->time_ms > inquiry->last_ms + EXPLAIN_AFTER_MS;
 }
 
 /* Scans up to STEP_ENTRIES more journal entries. Returns STORE_ENOTFOUND when the scan is
@@ -200,12 +214,17 @@ static int inquiry_collect(struct inquiry *inquiry)
         const bool is_clue = entry.text[JOURNAL_SESSION].size == 0;
         const bool wanted = inquiry_wants(inquiry, &entry);
 
-        if (question->until_ms != 0 && entry.time_ms > question->until_ms) {
+        inquiry->after = entry.id;
+        if (inquiry_is_late(inquiry, &entry)) {
+            if (++inquiry->late < LATE_ENTRIES_MAX) {
+                continue;
+            }
             rc = STORE_ENOTFOUND;
             break;
         }
-        inquiry->after = entry.id;
-        inquiry->begins_ms = inquiry->begins_ms != 0 ? inquiry->begins_ms : entry.time_ms;
+        if (inquiry->begins_ms == 0 && !explain_is_after(entry.time_ms, question->now_ms)) {
+            inquiry->begins_ms = entry.time_ms;
+        }
         if (!(is_clue || wanted) || !inquiry_redact(inquiry, &entry)) {
             inquiry->filtered |= wanted && explain_moves_lock(&entry);
             continue;
@@ -305,6 +324,12 @@ static void inquiry_match(struct inquiry *inquiry, const struct event *event,
         const struct clue *clue = &clues[i];
         const bool recent = clue->time_ms + RECENT_MS > entry->time_ms;
 
+        /* The leader dates an entry about a session when it writes it, so a clue that precedes such
+         * an entry with a later time has a wrong one. */
+        if (entry->text[JOURNAL_SESSION].size > 0 && clue->id < entry->id &&
+            explain_is_after(clue->time_ms, entry->time_ms)) {
+            continue;
+        }
         if (clue->kind == JOURNAL_LEADER_ELECTED && recent && clue->time_ms <= entry->time_ms) {
             election = clue->id;
         } else if (clue->kind == JOURNAL_LEADER_MISSED && clue->since_ms < entry->time_ms &&
@@ -534,13 +559,32 @@ static int compare_ids(const void *left, const void *right)
  * while there is no leader, the event is written to the journal only after the next election. */
 static int compare_times(const void *left, const void *right)
 {
-    const struct event *a = left, *b = right;
+    const struct event *a = *(const struct event *const *)left;
+    const struct event *b = *(const struct event *const *)right;
 
     return a->time_ms == b->time_ms ? compare_ids(a, b) : a->time_ms > b->time_ms ? 1 : -1;
 }
 
+/* Fills `by_time`. An event from the future is placed before the next one that was written, because
+ * it would otherwise appear to be the latest until its time has come. */
+static void inquiry_sort_by_time(struct inquiry *inquiry)
+{
+    uint64_t next_ms = inquiry->question.now_ms;
+
+    for (size_t i = inquiry->count; i-- > 0;) {
+        struct event *event = &inquiry->events[i];
+
+        if (explain_is_after(event->time_ms, inquiry->question.now_ms)) {
+            event->time_ms = next_ms;
+        }
+        next_ms = event->time_ms;
+        inquiry->by_time[i] = event;
+    }
+    qsort((void *)inquiry->by_time, inquiry->count, sizeof(const struct event *), compare_times);
+}
+
 /* Returns the time since which the explanation lacks nothing that the journal has recorded. For a
- * cluster, that refers to its incidents. The events must be sorted by ID. */
+ * cluster, that refers to its incidents. */
 static uint64_t inquiry_reach_ms(const struct inquiry *inquiry, bool truncated)
 {
     uint64_t reach_ms = inquiry->begins_ms;
@@ -554,7 +598,7 @@ static uint64_t inquiry_reach_ms(const struct inquiry *inquiry, bool truncated)
     return reach_ms;
 }
 
-/* Appends the part of the response that precedes the events, and sorts the events by time. */
+/* Appends the part of the response that precedes the events, and sorts the events. */
 static void inquiry_put_head(struct inquiry *inquiry, struct buffer *out)
 {
     const struct explain_question *question = &inquiry->question;
@@ -562,6 +606,7 @@ static void inquiry_put_head(struct inquiry *inquiry, struct buffer *out)
 
     inquiry->count = more ? EXPLAIN_EVENTS_MAX : inquiry->count;
     qsort(inquiry->events, inquiry->count, sizeof(struct event), compare_ids);
+    inquiry_sort_by_time(inquiry);
     json_open(out, '{');
     explain_put_time(out, "Now", question->now_ms);
     json_member_bool(out, "KnownLeader", question->known_leader);
@@ -573,7 +618,6 @@ static void inquiry_put_head(struct inquiry *inquiry, struct buffer *out)
         inquiry_put_spans(inquiry, out);
     }
     buffer_append_char(out, ']');
-    qsort(inquiry->events, inquiry->count, sizeof(struct event), compare_times);
     json_member_bool(out, "Summarized", question->of_cluster && !inquiry->missed);
     json_member_open(out, "Events", '[');
 }
@@ -607,9 +651,11 @@ int explain_step(struct inquiry *inquiry, struct store_txn *txn, struct buffer *
         inquiry_put_head(inquiry, &inquiry->response);
     }
     for (int i = 0; i < STEP_EVENTS && inquiry->reported < inquiry->count; i++) {
-        const struct event *event = &inquiry->events[inquiry->reported++];
+        const struct event *event = inquiry->by_time[inquiry->reported++];
+        const struct explain_question *question = &inquiry->question;
 
-        if (event->time_ms >= inquiry->question.since_ms) {
+        if (event->id == question->only_id ||
+            (question->only_id == 0 && event->time_ms >= question->since_ms)) {
             inquiry_put_event(inquiry, event, &inquiry->response);
         }
     }

@@ -25,8 +25,9 @@ struct explain_question {
     /* Whether this server knows a Raft leader, reported as KnownLeader. Without a leader, the
      * journal may be out of date. */
     bool known_leader;
-    /* If not 0, only the journal from shortly before `since_ms` up to this time is read. */
-    uint64_t until_ms;
+    /* If not 0, only the entry with this ID is explained. The journal is then read from `since_ms`
+     * until shortly after the entry `last_id`, which is the same one or a later one. */
+    uint64_t only_id, last_id;
     bool of_cluster; /* `name` is the leader key of a Patroni cluster. */
 };
 

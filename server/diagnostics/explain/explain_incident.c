@@ -45,12 +45,16 @@ static struct slice member_of(const struct journal_entry *entry, struct slice *s
     return entry->text[JOURNAL_NODE];
 }
 
-static void timeline_see_old(struct timeline *line, const struct clue *clue, bool of_service)
+/* Takes a clue about the old primary that was written before its lock ended at `end_ms`. */
+static void timeline_see_old(struct timeline *line, const struct clue *clue, bool of_service,
+                             uint64_t end_ms)
 {
+    const uint64_t time_ms = explain_is_after(clue->time_ms, end_ms) ? 0 : clue->time_ms;
+
     if (clue->kind == JOURNAL_CHECK_CHANGED && of_service) {
-        line->critical_ms = clue->critical ? clue->time_ms : 0;
+        line->critical_ms = clue->critical ? time_ms : 0;
     } else if (clue->kind == JOURNAL_MEMBER_FAILED) {
-        line->failed_ms = clue->time_ms;
+        line->failed_ms = time_ms;
     } else if (clue->kind == JOURNAL_MEMBER_ALIVE || clue->kind == JOURNAL_PRIMARY_KEPT) {
         line->failed_ms = 0;
     }
@@ -83,7 +87,7 @@ static struct timeline timeline_of(const struct explain_case *found, struct slic
 
         if (clue->index <= end->index && clue->time_ms + EXPLAIN_BEFORE_MS > end->time_ms &&
             slice_equal_nocase(clue->node, end->text[JOURNAL_NODE])) {
-            timeline_see_old(&line, clue, of_service);
+            timeline_see_old(&line, clue, of_service, end->time_ms);
         } else if (of_service && clue->publishes && clue->id > next->id &&
                    clue->id < found->next_end_id &&
                    clue->time_ms < next->time_ms + EXPLAIN_AFTER_MS &&

@@ -107,6 +107,12 @@ static inline bool explain_moves_lock(const struct journal_entry *entry)
     return entry->kind >= JOURNAL_LOCK_ACQUIRED && entry->kind <= JOURNAL_LOCK_LOST;
 }
 
+/* Returns true if `time_ms` is later than `limit_ms` by more than two right clocks can differ. */
+static inline bool explain_is_after(uint64_t time_ms, uint64_t limit_ms)
+{
+    return time_ms > limit_ms + SLACK_MS;
+}
+
 /* Returns the name of the problem whose period the entry begins or ends, as in a cluster's status.
  * It is empty if journal_redact has hidden it. */
 static inline struct slice explain_problem_of(const struct journal_entry *entry)

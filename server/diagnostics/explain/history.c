@@ -4,6 +4,7 @@
 #include "server/diagnostics/explain/history.h"
 
 #include "kv/kv.h"
+#include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/diagnostics/explain/explain_internal.h"
@@ -40,11 +41,14 @@ static void history_see_lock(struct history *history, const struct journal_entry
 {
     const struct slice key = entry->text[JOURNAL_KEY];
     const json_t *old = history_find(history, key);
-    json_t *record = json_pack("{s:I}", entry->kind == JOURNAL_LOCK_ACQUIRED ? "Acquired" : "Ended",
-                               (json_int_t)entry->time_ms);
+    const json_int_t id = (json_int_t)entry->id, time_ms = (json_int_t)entry->time_ms;
+    json_t *record;
 
     if (entry->kind == JOURNAL_LOCK_ACQUIRED) {
-        (void)json_object_set(record, "Ended", json_object_get(old, "Ended"));
+        record = json_pack("{s:I,s:I,s:O*,s:O*}", "LockID", id, "Acquired", time_ms, "EndedID",
+                           json_object_get(old, "EndedID"), "Ended", json_object_get(old, "Ended"));
+    } else {
+        record = json_pack("{s:I,s:I,s:I}", "LockID", id, "EndedID", id, "Ended", time_ms);
     }
     if (json_object_get(record, "Ended") != NULL) {
         (void)json_object_setn_nocheck(history->pending, key.data, key.size, record);
@@ -71,7 +75,7 @@ static void record_see_commits(json_t *record, const struct journal_entry *entry
 {
     if (entry->kind == JOURNAL_COMMITS_BLOCKED) {
         (void)json_object_set_new(record, "LastBlock", block_incident(entry));
-        (void)json_object_set_new(record, "Blocked", json_integer((json_int_t)entry->time_ms));
+        (void)json_object_set_new(record, "BlockedID", json_integer((json_int_t)entry->id));
         (void)json_object_set_new(record, "BlockedSince",
                                   json_integer((json_int_t)entry->since_ms));
     } else if (entry->kind == JOURNAL_COMMITS_UNBLOCKED) {
@@ -114,46 +118,50 @@ static void history_see_period(struct history *history, const struct journal_ent
     history->version++;
 }
 
-/* Returns the owned explanation, or NULL on an error. */
-static json_t *history_explain(struct store_txn *txn, const struct explain_question *question)
+/* Sets `*incident` to the owned Incident of the entry question->only_id, or to NULL if it has none.
+ * Returns false on an error. */
+static bool history_explain(struct store_txn *txn, const struct explain_question *question,
+                            json_t **incident)
 {
     struct inquiry *inquiry = explain_begin(question);
     struct buffer json = {0};
     bool done = false;
 
     if (inquiry == NULL) {
-        return NULL;
+        return false;
     }
     while (!done && explain_step(inquiry, txn, &json, &(uint64_t){0}, &done) == STORE_OK) {
     }
     json_t *response = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
+    const json_t *event = json_array_get(json_object_get(response, "Events"), 0);
 
+    done = response != NULL;
+    *incident = json_incref(json_object_get(event, "Incident"));
+    json_decref(response);
     buffer_deinit(&json);
     explain_free(inquiry);
-    return response;
+    return done;
 }
 
-/* Looks whether the election at about `time_ms` has ended a long outage of the servers. */
-static void history_see_election(struct history *history, struct store_txn *txn, uint64_t time_ms)
+/* Looks whether the last election has ended a long outage of the servers. */
+static void history_see_election(struct history *history, struct store_txn *txn)
 {
     const struct explain_question question = {.target = EXPLAIN_SERVERS,
                                               .caller = &anyone,
-                                              .since_ms = time_ms - SLACK_MS,
+                                              .since_ms =
+                                                  duration_since_ms(SLACK_MS, history->election_ms),
                                               .now_ms = wall_now_ms(),
-                                              .until_ms = time_ms + SLACK_MS};
-    json_t *response = history_explain(txn, &question);
-    const json_t *events = json_object_get(response, "Events");
+                                              .only_id = history->election_id,
+                                              .last_id = history->election_id};
+    json_t *incident = NULL;
 
-    for (size_t i = 0; i < json_array_size(events); i++) {
-        json_t *incident = json_object_get(json_array_get(events, i), "Incident");
-
-        if (json_number_value(json_object_get(incident, "OutageSeconds")) >= SERVERS_OUTAGE_S_MIN) {
-            json_decref(history->servers);
-            history->servers = json_incref(incident);
-            history->servers_ms = time_ms;
-        }
+    if (history_explain(txn, &question, &incident) &&
+        json_number_value(json_object_get(incident, "OutageSeconds")) >= SERVERS_OUTAGE_S_MIN) {
+        json_decref(history->servers);
+        history->servers = json_incref(incident);
+        history->servers_id = history->election_id;
     }
-    json_decref(response);
+    json_decref(incident);
 }
 
 /* Returns true if the entry may be about the end of a long time without a leader. */
@@ -184,8 +192,12 @@ static void history_read(struct history *history, struct store_txn *txn)
             history->restored = entry.id;
             break;
         }
-        if (may_end_outage(&entry)) {
-            history_see_election(history, txn, entry.time_ms);
+        if (entry.kind == JOURNAL_LEADER_ELECTED) {
+            history->election_id = entry.id;
+            history->election_ms = entry.time_ms;
+        }
+        if (may_end_outage(&entry) && history->election_id != 0) {
+            history_see_election(history, txn);
         }
         if (!patroni_leader_key(key, &(struct slice){0}) ||
             memchr(key.data, '\0', key.size) != NULL) {
@@ -205,31 +217,32 @@ static bool history_describe(struct store_txn *txn, struct slice key, json_t *re
 {
     const uint64_t ended_ms = json_get_u64(record, "Ended");
     const uint64_t acquired_ms = json_get_u64(record, "Acquired");
-    const struct explain_question question = {
-        .target = JOURNAL_KEY,
-        .name = key,
-        .caller = &anyone,
-        .of_cluster = true,
-        .since_ms = ended_ms,
-        .now_ms = wall_now_ms(),
-        .until_ms = (acquired_ms != 0 ? acquired_ms : ended_ms) + EXPLAIN_AFTER_MS};
-    json_t *response = history_explain(txn, &question);
-    const json_t *events = json_object_get(response, "Events");
-    const bool done = response != NULL;
+    const uint64_t first_ms = acquired_ms != 0 && acquired_ms < ended_ms ? acquired_ms : ended_ms;
+    const struct explain_question question = {.target = JOURNAL_KEY,
+                                              .name = key,
+                                              .caller = &anyone,
+                                              .of_cluster = true,
+                                              .since_ms =
+                                                  duration_since_ms(EXPLAIN_BEFORE_MS, first_ms),
+                                              .now_ms = wall_now_ms(),
+                                              .only_id = json_get_u64(record, "EndedID"),
+                                              .last_id = json_get_u64(record, "LockID")};
+    json_t *incident = NULL;
 
-    for (size_t i = 0; i < json_array_size(events); i++) {
-        json_t *incident = json_object_get(json_array_get(events, i), "Incident");
-
-        /* The steps are dropped to save memory, and the summary because it can go out of date. */
-        if (json_object_get(incident, "From") != NULL) {
-            (void)json_object_del(incident, "Steps");
-            (void)json_object_del(incident, "Summary");
-            (void)json_object_set(record, "LastChange", incident);
-        }
+    if (!history_explain(txn, &question, &incident)) {
+        return false;
     }
-    json_decref(response);
-    return done && (acquired_ms == 0 || question.now_ms > question.until_ms ||
-                    json_object_get(json_object_get(record, "LastChange"), "Published") != NULL);
+    const bool published = json_object_get(incident, "Published") != NULL;
+
+    /* The steps are dropped to save memory, and the summary because it can go out of date. */
+    if (incident != NULL) {
+        (void)json_object_del(incident, "Steps");
+        (void)json_object_del(incident, "Summary");
+        (void)json_object_set_new(record, "LastChange", incident);
+    }
+    /* A change from the future would otherwise stay pending until its time has come. */
+    return published || question.now_ms > acquired_ms + EXPLAIN_AFTER_MS ||
+           acquired_ms > question.now_ms + EXPLAIN_AFTER_MS;
 }
 
 /* Returns true if no key of the cluster is left. Its configuration outlasts any outage. */
@@ -331,11 +344,10 @@ json_t *history_last_outage(const struct history *history, const json_t *record)
     json_t *block = record_critical_block(record);
 
     if (block != NULL && (json_object_get(block, "OutageSeconds") == NULL ||
-                          json_get_u64(record, "Blocked") > history->servers_ms)) {
+                          json_get_u64(record, "BlockedID") > history->servers_id)) {
         return block;
     }
-    if (history->servers_ms > json_get_u64(record, "Acquired") &&
-        history->servers_ms > json_get_u64(record, "Ended")) {
+    if (history->servers_id > json_get_u64(record, "LockID")) {
         return history->servers;
     }
     return block;

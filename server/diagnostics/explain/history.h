@@ -15,10 +15,11 @@ struct history {
     json_t *clusters;    /* maps leader keys to records, the least recently changed one first */
     json_t *pending;     /* the records whose description is missing or may still change */
     json_t *servers;     /* the Incident of the servers' last long outage, or NULL */
-    uint64_t servers_ms; /* the time of the election that ended it */
-    uint64_t after;      /* the ID of the last journal entry that was read */
-    uint64_t restored;   /* the ID of the last entry about a restore */
-    uint64_t forget_interval; /* the minute of the last search for removed clusters */
+    uint64_t servers_id; /* the ID of the entry about the election that ended it */
+    uint64_t election_id, election_ms; /* the ID and the time of the last election's entry */
+    uint64_t after;                    /* the ID of the last journal entry that was read */
+    uint64_t restored;                 /* the ID of the last entry about a restore */
+    uint64_t forget_interval;          /* the minute of the last search for removed clusters */
 };
 
 /* Catches up with the journal for a few milliseconds. After an error, the next call tries again.
@@ -28,9 +29,10 @@ void history_update(struct history *history, struct store *store);
  * optional members:
  * - Ended: when the lock last ended, in Unix milliseconds.
  * - Acquired: when the current holder took it.
+ * - EndedID, LockID: the IDs of the entries about that end, and about the lock's last change.
  * - LastChange: the Incident of that change, as in an explanation without ACLs.
  * - LastBlock: the Incident of the last period without commits since that change.
- * - Blocked, BlockedSince: when the journal recorded that period, and when it began.
+ * - BlockedID, BlockedSince: the ID of the entry about that period, and when it began.
  * - Open: maps the name of each problem whose period has not ended to the node in its entry. */
 const json_t *history_find(const struct history *history, struct slice leader_key);
 /* Returns the member `problem` of the record's Open, or NULL. `record` may be NULL. */

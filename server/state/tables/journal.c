@@ -1,6 +1,7 @@
 /* Storage of the journal. An entry's key is its ID in big-endian order. IDs are derived from the
  * time, so a reader can seek to a time without scanning, and entries restored from a backup sort
- * correctly among the existing ones. */
+ * correctly among the existing ones. IDs never fall. After an entry from the future they are
+ * therefore ahead of the time, and a seek ends before that entry. */
 
 #include "server/state/tables/journal.h"
 
@@ -244,6 +245,7 @@ int journal_scan_begin(struct journal_scan *scan, struct store_txn *txn, uint64_
     uint64_t key;
 
     scan->from_ms = from_ms;
+    scan->to_ms = UINT64_MAX;
     return store_scan_from(&scan->scan, txn, STORE_JOURNAL, SLICE_EMPTY,
                            journal_key_behind(after, from_ms, &key));
 }
@@ -257,7 +259,7 @@ int journal_scan_next(struct journal_scan *scan, struct journal_entry *out)
         if (!journal_record_decode(key, value, out)) {
             return STORE_ECORRUPT;
         }
-        if (out->time_ms >= scan->from_ms) {
+        if (out->time_ms >= scan->from_ms && out->time_ms <= scan->to_ms) {
             break;
         }
     }
@@ -376,17 +378,6 @@ static enum journal_rank tier_of(const struct tier tiers[JOURNAL_RANKS], uint64_
     return tier;
 }
 
-int journal_thinned_ms(struct store_txn *txn, enum journal_rank rank, uint64_t *out)
-{
-    uint64_t id = 0;
-    const int rc = store_index_get(txn, slice_from_text(tier_rules[rank].after), &id);
-
-    *out = id / JOURNAL_IDS_PER_MS;
-    return rc;
-}
-
-/* --- writing --- */
-
 /* Reads the first entry with an ID above `after`, and its weight. */
 static int journal_first(struct store_txn *txn, uint64_t after, struct journal_entry *out,
                          uint64_t *weight)
@@ -407,6 +398,22 @@ static int journal_first(struct store_txn *txn, uint64_t after, struct journal_e
     *weight = record_weight(value.size);
     return journal_record_decode(key, value, out) ? STORE_OK : STORE_ECORRUPT;
 }
+
+int journal_thinned_ms(struct store_txn *txn, enum journal_rank rank, uint64_t *out)
+{
+    struct journal_entry kept;
+    uint64_t id = 0;
+    const int rc = store_index_get(txn, slice_from_text(tier_rules[rank].after), &id);
+
+    *out = id / JOURNAL_IDS_PER_MS;
+    /* The ID may be ahead of the time, so the tier's oldest entry sets a limit too. */
+    if (journal_first(txn, id, &kept, &(uint64_t){0}) == STORE_OK && kept.time_ms < *out) {
+        *out = kept.time_ms;
+    }
+    return rc;
+}
+
+/* --- writing --- */
 
 /* Passes the oldest entry of a tier to the next tier, or drops it. */
 static int journal_evict(struct store_txn *txn, struct tier tiers[JOURNAL_RANKS],

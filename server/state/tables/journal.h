@@ -243,6 +243,7 @@ struct slice journal_key_behind(uint64_t after, uint64_t from_ms, uint64_t *byte
 struct journal_scan {
     struct store_scan scan; /* Pass this to store_scan_end. */
     uint64_t from_ms;
+    uint64_t to_ms; /* The caller may lower this to skip the entries with a later time. */
 };
 /* Begins a scan of the entries with an ID above `after` and a time of `from_ms` or later. On
  * success, the caller must call store_scan_end on scan->scan. Returns 0 or a store error. */

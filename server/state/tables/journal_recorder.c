@@ -160,10 +160,16 @@ static bool refusal_repeats(struct store_txn *txn, const struct journal_entry *r
     const uint64_t now_ms = recorder_of(txn)->origin.time_ms;
     struct journal_scan scan;
     struct journal_entry entry;
+    enum feature_level level;
     bool repeats = false;
 
-    if (!recorder_found(txn, journal_scan_begin(&scan, txn, 0, now_ms - REPEAT_MS))) {
+    if (!recorder_found(txn, feature_level_get(txn, &level)) ||
+        !recorder_found(txn, journal_scan_begin(&scan, txn, 0, now_ms - REPEAT_MS))) {
         return false;
+    }
+    /* Entries from the future would otherwise count as recent, and could fill the search. */
+    if (level >= FEATURE_LEVEL_1_0) {
+        scan.to_ms = now_ms + REPEAT_MS;
     }
     for (int i = 0; i < REPEAT_ENTRIES && recorder_found(txn, journal_scan_next(&scan, &entry));
          i++) {

@@ -1,11 +1,13 @@
 """Tests that a running server finds and repairs damage to its files and to its state."""
 import os
 import pathlib
+import time
 
 import pytest
 
 from harness import PATIENT, Site, wait_for
 from harness.topics.raft import SNAPSHOTS, take_snapshot
+from harness.topics.shims import preload_clock, set_clock
 from harness.topics.storage import TEXT, flip, flip_in_memory
 
 
@@ -55,12 +57,16 @@ def test_a_changed_bit_in_memory_is_repaired_also_in_the_snapshot():
 
 
 def test_an_agent_reports_a_record_that_it_cannot_store():
-    with Site(1) as cluster:
+    with Site(1, prepare=preload_clock) as cluster:
         server, agent = cluster.wait_leader(), cluster.start_agent()
         agent.store("ready", "1")
         body = '{"Node": "db", "Address": "192.0.2.1", "Service": {"ID": "a", "Service": "Marked"}}'
         assert server.request("PUT", "/v1/catalog/register", body)[0] == 200
         flip_in_memory(server, b"Marked")
+        set_clock(agent, 1)
         assert not agent.addresses("marked.service.consul", 30)
         wait_for("the finding", lambda: doctor_finds(server, "dns-dropped"), 60)
         wait_for("the metric", lambda: agent.gauge("dns.mirror_failure_time"), 60)
+        # The alert must not last until a wrong time has come.
+        set_clock(agent, 0)
+        assert agent.gauge("dns.mirror_failure_time") <= time.time()

@@ -1,9 +1,11 @@
-/* Tests which clusters the history remembers. */
+/* Tests which clusters the history remembers, and what wrong times in the journal do to it. */
 
 #include "tests/unit/support/state_fixture.h"
 
 #include "kv/kv.h"
+#include "server/base/json.h"
 #include "server/base/wall.h"
+#include "server/diagnostics/explain/explain.h"
 #include "server/diagnostics/explain/history.h"
 #include "server/state/tables/journal.h"
 #include "tests/unit/support/unit.h"
@@ -53,9 +55,165 @@ static void a_removed_cluster_is_forgotten(void **state)
     store_close(store);
 }
 
+#define LEADER_KEY "service/shop/leader"
+#define HOUR_MS (INT64_C(3600) * 1000)
+#define YEAR_MS (365 * 24 * HOUR_MS)
+
+/* Appends an entry about the member `node` of the cluster "shop". */
+static void append(struct fixture *fixture, enum journal_kind kind, const char *node,
+                   const char *status, int64_t time_ms)
+{
+    struct journal_entry entry = {
+        .kind = kind,
+        .index = 1,
+        .time_ms = (uint64_t)time_ms,
+        .text = {[JOURNAL_NODE] = text(node), [JOURNAL_STATUS] = text(status)}};
+    char name[32];
+
+    (void)snprintf(name, sizeof(name), "shop-%s", node);
+    if (kind == JOURNAL_LOCK_ACQUIRED || kind == JOURNAL_LOCK_LOST) {
+        entry.text[JOURNAL_KEY] = text(LEADER_KEY);
+        entry.text[JOURNAL_SESSION] = entry.text[JOURNAL_SESSION_NAME] = text(name);
+        entry.text[JOURNAL_TTL] = text("10s");
+    } else if (kind == JOURNAL_CHECK_CHANGED) {
+        entry.text[JOURNAL_SERVICE] = entry.text[JOURNAL_CHECK] = text("shop");
+    } else if (kind == JOURNAL_LEADER_ELECTED) {
+        entry.since_ms = entry.time_ms - 60 * 1000;
+    }
+    if (kind == JOURNAL_LOCK_LOST) {
+        entry.cause = JOURNAL_TTL_EXPIRED;
+        entry.since_ms = entry.time_ms - 20 * 1000;
+    }
+    assert_int_equal(journal_append(&fixture->txn, &entry), STORE_OK);
+}
+
+static const struct {
+    enum journal_kind kind;
+    const char *node, *status;
+    int64_t at_s;
+} failover[] = {
+    {JOURNAL_LOCK_ACQUIRED, "a", "", -7200}, {JOURNAL_CHECK_CHANGED, "a", "passing", -7000},
+    {JOURNAL_MEMBER_FAILED, "a", "", 7},     {JOURNAL_LOCK_LOST, "a", "", 20},
+    {JOURNAL_LOCK_ACQUIRED, "b", "", 21},    {JOURNAL_CHECK_CHANGED, "b", "passing", 24},
+};
+
+struct wrong_entry {
+    size_t before; /* the step of `failover` that follows it */
+    enum journal_kind kind;
+    const char *node;
+    int64_t error_ms;
+};
+
+/* Opens a store with the journal of a failover that began at `start_ms`. `wrong` may be NULL. */
+static void open_failover(struct fixture *fixture, int64_t start_ms,
+                          const struct wrong_entry *wrong)
+{
+    fixture_open(fixture);
+    fixture_begin(fixture);
+    assert_int_equal(kv_set(&fixture->txn, 1, text("service/shop/config"), SLICE_EMPTY, 0), 0);
+    for (size_t i = 0; i < ARRAY_COUNT(failover); i++) {
+        const int64_t time_ms = start_ms + failover[i].at_s * 1000;
+
+        if (wrong != NULL && wrong->before == i) {
+            append(fixture, wrong->kind, wrong->node, "critical", time_ms + wrong->error_ms);
+        }
+        append(fixture, failover[i].kind, failover[i].node, failover[i].status, time_ms);
+    }
+    fixture_commit(fixture);
+}
+
+/* Returns the owned LastChange of that failover, which must also be the cluster's last outage. */
+static json_t *last_change(int64_t start_ms, const struct wrong_entry *wrong)
+{
+    struct history history = {0};
+    struct fixture fixture;
+
+    open_failover(&fixture, start_ms, wrong);
+    history_update(&history, fixture.store);
+    const json_t *record = history_find(&history, text(LEADER_KEY));
+    json_t *change = json_incref(json_object_get(record, "LastChange"));
+
+    assert_null(history_last_outage(&history, record));
+    history_deinit(&history);
+    fixture_close(&fixture);
+    return change;
+}
+
+/* Regression test: one entry from the future hid all later failovers. */
+static void a_wrong_time_does_not_change_the_description_of_a_failover(void **state)
+{
+    /* The time of the second error has come by now. */
+    static const int64_t errors_ms[] = {YEAR_MS, 3 * HOUR_MS, -YEAR_MS};
+    const int64_t start_ms = (int64_t)wall_now_ms() - 24 * HOUR_MS;
+    json_t *expected = last_change(start_ms, NULL);
+
+    (void)state;
+    assert_string_equal(json_get_text(expected, "Kind"), "failover");
+    assert_non_null(json_object_get(expected, "Published"));
+    for (size_t i = 0; i < ARRAY_COUNT(errors_ms); i++) {
+        const struct wrong_entry rows[] = {
+            {0, JOURNAL_NODE_PAUSED, "other", errors_ms[i]},
+            {3, JOURNAL_NODE_PAUSED, "other", errors_ms[i]},
+            {4, JOURNAL_NODE_PAUSED, "other", errors_ms[i]},
+            {5, JOURNAL_NODE_PAUSED, "other", errors_ms[i]},
+            {1, JOURNAL_CHECK_CHANGED, "a", errors_ms[i]},
+            {0, JOURNAL_LOCK_LOST, "b", errors_ms[i]},
+            {0, JOURNAL_LEADER_ELECTED, "server", errors_ms[i]},
+        };
+
+        for (size_t k = 0; k < ARRAY_COUNT(rows); k++) {
+            json_t *change = last_change(start_ms, &rows[k]);
+
+            if (!json_equal(change, expected)) {
+                fail_msg("error %zu, row %zu: %s instead of %s", i, k, json_dumps(change, 0),
+                         json_dumps(expected, 0));
+            }
+            json_decref(change);
+        }
+    }
+    json_decref(expected);
+}
+
+static void an_entry_from_the_future_is_neither_the_journals_beginning_nor_its_end(void **state)
+{
+    const struct explain_question question = {.target = JOURNAL_KEY,
+                                              .name = text(LEADER_KEY),
+                                              .caller = &(struct caller){.unrestricted = true},
+                                              .now_ms = wall_now_ms(),
+                                              .of_cluster = true};
+    struct inquiry *inquiry = explain_begin(&question);
+    struct buffer out = {0};
+    struct fixture fixture;
+    uint64_t begins_ms;
+
+    (void)state;
+    open_failover(&fixture, (int64_t)question.now_ms - HOUR_MS,
+                  &(struct wrong_entry){0, JOURNAL_LOCK_LOST, "b", YEAR_MS});
+    fixture_begin(&fixture);
+    for (bool done = false; !done;) {
+        assert_int_equal(explain_step(inquiry, &fixture.txn, &out, &(uint64_t){0}, &done), 0);
+    }
+    fixture_commit(&fixture);
+    json_t *response = json_loadb(out.data, out.size, 0, NULL);
+    const json_t *first = json_array_get(json_object_get(response, "Events"), 0);
+
+    assert_true(wall_parse(json_get_slice(response, "JournalBegins"), &begins_ms));
+    assert_int_equal(begins_ms, question.now_ms - 3 * HOUR_MS);
+    assert_string_equal(json_get_text(json_object_get(first, "Incident"), "From"), "b");
+    assert_string_equal(json_get_text(json_object_get(first, "Incident"), "To"), "a");
+    json_decref(response);
+    buffer_deinit(&out);
+    explain_free(inquiry);
+    fixture_close(&fixture);
+}
+
 int main(int argc, char **argv)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(a_removed_cluster_is_forgotten)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_removed_cluster_is_forgotten),
+        cmocka_unit_test(a_wrong_time_does_not_change_the_description_of_a_failover),
+        cmocka_unit_test(an_entry_from_the_future_is_neither_the_journals_beginning_nor_its_end),
+    };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

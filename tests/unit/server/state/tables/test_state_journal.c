@@ -5,6 +5,7 @@
 
 #include "server/state/commands/command.h"
 #include "server/state/tables/feature_level.h"
+#include "session/session.h"
 #include "tests/unit/support/unit.h"
 
 #define NOW_MS UINT64_C(1800000000000)
@@ -156,6 +157,69 @@ static void entries_have_no_rank_below_level_7(void **state)
     fixture_close(&fixture);
 }
 
+/* Regression test: IDs stay ahead after such an entry, and every explanation then claimed that the
+ * journal lacked its period. */
+static void an_entry_from_the_future_does_not_move_the_thinned_period(void **state)
+{
+    struct fixture fixture;
+    uint64_t thinned_ms;
+
+    (void)state;
+    begin_failover(&fixture, FEATURE_LEVEL_0_8);
+    add(&fixture, NOW_MS + 10 * DAY_MS, 10);
+    flood(&fixture, JOURNAL_CHECK_CHANGED, "", 2 * JOURNAL_BYTES_MAX);
+    assert_int_equal(journal_thinned_ms(&fixture.txn, JOURNAL_RANK_ROUTINE, &thinned_ms), 0);
+    assert_int_equal(thinned_ms, NOW_MS);
+    fixture_commit(&fixture);
+    fixture_close(&fixture);
+}
+
+/* Applies and clears `command`. */
+static void apply_now(struct fixture *fixture, struct buffer *command)
+{
+    struct buffer journaled = {0};
+    struct command_result result;
+
+    command_encode_journaled(&journaled, &(struct journal_entry){.time_ms = NOW_MS},
+                             buffer_slice(command));
+    assert_int_equal(command_apply(&fixture->txn, 1, 2, buffer_slice(&journaled), NULL, &result),
+                     0);
+    buffer_deinit(&journaled);
+    buffer_deinit(command);
+}
+
+static void entries_from_the_future_do_not_hide_a_repeated_refusal_from_level_9_on(void **state)
+{
+    (void)state;
+    for (enum feature_level level = FEATURE_LEVEL_0_9; level <= FEATURE_LEVEL_1_0; level++) {
+        struct buffer command = {0};
+        struct fixture fixture;
+
+        begin_failover(&fixture, level);
+        for (int i = 0; i < 300; i++) {
+            add(&fixture, NOW_MS + DAY_MS, 10);
+        }
+        command_encode_register(&command, &(struct catalog_registration){
+                                              .node = {.name = text("n"), .address = text("1")}});
+        apply_now(&fixture, &command);
+        for (uint8_t id = 1; id <= 2; id++) {
+            const struct session session = {.id = {{id}}, .node = text("n")};
+
+            command_encode_session_create(&command, &session);
+            apply_now(&fixture, &command);
+            for (int i = 0; i < 3; i++) {
+                command_encode_kv(&command, COMMAND_KV_LOCK, text("k"), SLICE_EMPTY, 0, 0,
+                                  &session.id);
+                apply_now(&fixture, &command);
+            }
+        }
+        assert_int_equal(count_kind(&fixture, JOURNAL_LOCK_REFUSED, "k"),
+                         level == FEATURE_LEVEL_1_0 ? 1 : 3);
+        fixture_commit(&fixture);
+        fixture_close(&fixture);
+    }
+}
+
 static void a_restore_adds_old_incidents_to_a_full_journal(void **state)
 {
     static const char *const keys[] = {"pg/leader", "web/leader"};
@@ -290,6 +354,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(old_entries_expire_but_a_clock_jump_removes_few),
         cmocka_unit_test(no_entry_displaces_one_of_a_higher_rank),
         cmocka_unit_test(entries_have_no_rank_below_level_7),
+        cmocka_unit_test(an_entry_from_the_future_does_not_move_the_thinned_period),
+        cmocka_unit_test(entries_from_the_future_do_not_hide_a_repeated_refusal_from_level_9_on),
         cmocka_unit_test(a_restore_adds_old_incidents_to_a_full_journal),
         cmocka_unit_test(a_backup_with_blocked_commits_needs_level_7),
         cmocka_unit_test(entries_about_commits_need_access_to_the_key_and_the_session),

@@ -32,6 +32,10 @@ enum {
      * one, up to SAVE_MS_MAX. */
     SAVE_BYTES_PER_MS = 64,
     SAVE_MS_MAX = 30 * 1000,
+    /* A saved DNS mirror is not loaded if its last contact with the servers is longer ago. */
+    SAVED_DAYS_MAX = 30,
+    /* A mirror that does not change is saved this often, to record that it is still in contact. */
+    STAMP_MS = 3600 * 1000,
     /* A blocking query to another datacenter fails at most this long after the link has failed. */
     REMOTE_SILENCE_MS = 10 * 1000,
 };
@@ -52,7 +56,8 @@ struct dns_feed {
     bool current;          /* The mirror was up to date at the last dns_feed_tick. */
     /* When the entries that this mirror has not fetched itself were last known to be up to date. */
     int64_t loaded_fresh_ms;
-    uv_timer_t timer; /* fires when the mirror has work to do */
+    uint64_t stamp_ms; /* the Unix time of the last contact that the store records, or 0 */
+    uv_timer_t timer;  /* fires when the mirror has work to do */
     uv_timer_t save_timer;
     unsigned handles; /* number of open libuv handles */
     /* directory in which the cached DNS data is saved; NULL if it is not saved */
@@ -75,6 +80,16 @@ static void feed_on_timer(uv_timer_t *timer)
 
 static void feed_on_save_timer(uv_timer_t *timer);
 
+/* Returns true if the mirror is current, and its saved time of contact is outdated. */
+static bool feed_stamp_is_due(const struct dns_feed *feed)
+{
+    const uint64_t wall_ms = wall_now_ms();
+
+    return feed->stamp_ms != 0 &&
+           (wall_ms < feed->stamp_ms || wall_ms - feed->stamp_ms >= STAMP_MS) &&
+           dns_feed_fresh_ms(feed) == DNS_FRESH_NOW;
+}
+
 void dns_feed_tick(struct dns_feed *feed)
 {
     const uint64_t now_ms = dns_feed_now_ms();
@@ -87,7 +102,7 @@ void dns_feed_tick(struct dns_feed *feed)
         (void)uv_timer_start(&feed->timer, feed_on_timer, duration_until_ms(next_ms, now_ms), 0);
         /* The start of an outage is saved too, because the age of the data counts from there. */
         feed->unsaved = feed->unsaved || feed->version != mirror_version(feed->mirror) ||
-                        (feed->current && !current);
+                        (feed->current && !current) || feed_stamp_is_due(feed);
         feed->version = mirror_version(feed->mirror);
         feed->current = current;
     }
@@ -422,8 +437,8 @@ void dns_feed_discard_saved(const struct config *config)
     (void)closedir(dir);
 }
 
-/* Prepares a save. Records the age of another datacenter's data in the store, so that max_stale
- * still applies to it after a restart. */
+/* Prepares a save. Records the age of the data in the store, so that SAVED_DAYS_MAX and another
+ * datacenter's max_stale still apply to it after a restart. */
 static void save_prepare(struct dns_feed *feed)
 {
     const int64_t fresh_ms = dns_feed_fresh_ms(feed);
@@ -432,9 +447,10 @@ static void save_prepare(struct dns_feed *feed)
                                : (int64_t)dns_feed_now_ms() - fresh_ms;
 
     feed->unsaved = false;
-    if (feed->options.datacenter != NULL && fresh_ms != DNS_FRESH_NEVER) {
+    if (fresh_ms != DNS_FRESH_NEVER) {
+        feed->stamp_ms = wall_now_ms() - (uint64_t)age_ms;
         /* After a failure the store keeps an earlier time, which is safe. */
-        (void)mirror_stamp_put(feed->store, wall_now_ms() - (uint64_t)age_ms);
+        (void)mirror_stamp_put(feed->store, feed->stamp_ms);
     }
 }
 
@@ -541,18 +557,27 @@ static int feed_open(struct dns_feed *feed, struct errmsg *err)
         feed_path(feed->options.agent.config, feed->options.datacenter, path)) {
         feed_load(feed, path);
     }
-    const uint64_t stamp_ms = mirror_stamp_get(feed->store);
-
+    feed->stamp_ms = mirror_stamp_get(feed->store);
+    const uint64_t age_ms = duration_since_ms(feed->stamp_ms, wall_now_ms());
     /* A time in the future means that the clock was set back, so the age is not known. */
-    feed->loaded_fresh_ms =
-        stamp_ms == 0 || stamp_ms > wall_now_ms()
-            ? DNS_FRESH_NEVER
-            : (int64_t)dns_feed_now_ms() - (int64_t)duration_since_ms(stamp_ms, wall_now_ms());
-    if (feed_start_mirror(feed, err) == 0) {
-        return 0;
+    const bool dated = feed->stamp_ms != 0 && feed->stamp_ms <= wall_now_ms();
+
+    /* The own datacenter's time can be STAMP_MS old, which is too coarse for max_stale. */
+    feed->loaded_fresh_ms = DNS_FRESH_NEVER;
+    if (dated && feed->options.datacenter != NULL) {
+        feed->loaded_fresh_ms = (int64_t)dns_feed_now_ms() - (int64_t)age_ms;
     }
-    log_write(LOG_WARN, "agent.dns",
-              "discarding the saved DNS mirror, which another version wrote: %s", err->text);
+    if (dated && age_ms > SAVED_DAYS_MAX * UINT64_C(24) * 3600 * MS_PER_S) {
+        log_write(LOG_WARN, "agent.dns",
+                  "discarding the saved DNS mirror, whose last contact with the servers was more "
+                  "than %d days ago",
+                  SAVED_DAYS_MAX);
+    } else if (feed_start_mirror(feed, err) == 0) {
+        return 0;
+    } else {
+        log_write(LOG_WARN, "agent.dns",
+                  "discarding the saved DNS mirror, which another version wrote: %s", err->text);
+    }
     return store_load_begin(feed->store, &nothing) != 0 || store_load_commit(&nothing, 0, 0) != 0
                ? errmsg_set(err, -1, "cannot clear the DNS mirror")
                : feed_start_mirror(feed, err);
@@ -588,6 +613,7 @@ void dns_feed_pause(struct dns_feed *feed)
     if (feed->mirror == NULL) {
         return;
     }
+    feed->unsaved = feed->unsaved || feed_stamp_is_due(feed);
     feed->loaded_fresh_ms = fresh_ms == DNS_FRESH_NOW ? (int64_t)dns_feed_now_ms() : fresh_ms;
     feed->unsaved = feed->unsaved || feed->current || feed->version != mirror_version(feed->mirror);
     feed->current = false;

@@ -64,8 +64,9 @@ bool dns_feed_is_saved(const struct config *config, const char *datacenter);
 /* Deletes the mirrors of all datacenters that earlier runs have saved. Call it before any feed is
  * created. Failures are logged. */
 void dns_feed_discard_saved(const struct config *config);
-/* Creates a feed with the entries that an earlier run has saved. Nothing is fetched before the
- * first dns_feed_tick. Returns NULL and sets `err` on failure. */
+/* Creates a feed with the entries that an earlier run has saved, unless their last contact with
+ * the servers was over 30 days ago. Nothing is fetched before the first dns_feed_tick. Returns NULL
+ * and sets `err` on failure. */
 struct dns_feed *dns_feed_new(const struct dns_feed_options *options, struct errmsg *err);
 /* Cancels the requests, saves the mirror and frees the feed in a later loop iteration. The DNS
  * threads must have stopped. Accepts NULL. */

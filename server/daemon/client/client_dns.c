@@ -92,6 +92,7 @@ static void dns_tick(void *context, struct dns_server *responder)
         dns_server_set_fresh(responder,
                              fresh_ms == DNS_FRESH_NOW ? dns_feed_now_ms() : (uint64_t)fresh_ms);
     }
+    dns_feed_tick(dns->feed); /* It notices a step of the wall clock. */
     remote_dns_metrics(dns->remotes);
 }
 

@@ -15,6 +15,7 @@ import pytest
 
 from harness import DNS_PORT, PATIENT, Site, wait_for
 from harness.topics.catalog import register, wait_serving
+from harness.topics.shims import preload_clock, set_clock
 
 MASTER = "master.patroni.service.consul"
 
@@ -208,6 +209,48 @@ def test_dns_keeps_working_without_servers(cluster, agent):
         60,
     )
     assert seen <= {"['10.3.0.1']", "['10.3.0.2']"}
+
+
+def test_a_saved_mirror_is_used_for_30_days_after_its_last_contact():
+    """Regression test: a host that had been off for a year named the primary of that time."""
+
+    def saved():
+        return {pathlib.Path(path).name for path in glob.glob(agent.data_dir + "/dns/*.snapshot")}
+
+    def restart(days):
+        agent.kill()
+        set_clock(agent, days)
+        agent.start()
+        wait_serving(agent)
+
+    def wait_answer():
+        wait_for("the answer", lambda: agent.resolve(MASTER) == ["10.9.0.1"])
+
+    with Site(1, PATIENT, prepare=preload_clock) as site:
+        server, agent = site.servers[0], site.start_agent(
+            {"performance": {"rpc_hold_timeout": "1s"}}
+        )
+        register(server, "db1", "10.9.0.1")
+        wait_answer()
+        wait_for("the first save", saved)
+
+        # Nothing changes for 100 days. The save after the first step may have begun before it.
+        for days in (99, 100):
+            earlier = saved()
+            set_clock(agent, days)
+            wait_for("a save", lambda: saved() - earlier)
+        server.kill()
+        for days in (50, 128):
+            restart(days)
+            wait_answer()
+
+        # A running agent keeps answering. Neither that nor a restart counts as a contact.
+        set_clock(agent, 131)
+        wait_answer()
+        agent.stop()
+        restart(131)
+        assert agent.resolve(MASTER) == "SERVFAIL"
+        assert "more than 30 days ago" in agent.log()
 
 
 def test_a_damaged_mirror_file_does_not_prevent_a_start(cluster, agent):

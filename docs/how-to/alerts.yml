@@ -179,7 +179,14 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has a certificate that is invalid, cannot be renewed, or expires within 30 days."
+          summary: "{{ $labels.instance }} has a certificate that is invalid, cannot be renewed, or expires soon."
+          page: docs/how-to/troubleshooting.md#a-certificate-or-gossip-key-needs-attention
+      - alert: ProconsulCertificate
+        expr: consul_agent_tls_critical > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has a certificate that is invalid, or is about to expire. Run proconsul doctor."
           page: docs/how-to/troubleshooting.md#a-certificate-or-gossip-key-needs-attention
       - alert: ProconsulBackupOverdue
         expr: consul_backup_age > 2 * consul_backup_interval

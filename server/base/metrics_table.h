@@ -15,8 +15,10 @@ METRIC(AGENT_CHECKS_UNREPORTED, GAUGE, "agent.checks.unreported", "",
        "Critical checks of this agent whose status has not reached the catalog")
 METRIC(AGENT_TLS_CERT_EXPIRY, GAUGE, "agent.tls.cert.expiry", "",
        "Seconds until this agent's certificate or its CA certificate expires")
+METRIC(AGENT_TLS_CRITICAL, GAUGE, "agent.tls.critical", "",
+       "Certificates that are missing or invalid, or in their last days")
 METRIC(AGENT_TLS_FAULTS, GAUGE, "agent.tls.faults", "",
-       "Certificates that are missing or invalid, fail to renew, or expire within 30 days")
+       "Certificates that are missing or invalid, fail to renew, or expire soon")
 METRIC(AUTOPILOT_FAILURE_TOLERANCE, GAUGE, "autopilot.failure_tolerance", "",
        "Number of servers that can fail without loss of quorum")
 METRIC(AUTOPILOT_HEALTHY, GAUGE, "autopilot.healthy", "",

@@ -16,6 +16,7 @@
 #include "kv/util/slice.h"
 #include "kv/util/uuid.h"
 #include "server/net/link.h"
+#include "server/net/pki/certificate_report.h"
 #include "server/state/commands/command.h"
 #include "server/state/tables/autopilot.h"
 
@@ -490,10 +491,10 @@ struct consensus_vitals {
     bool conflict;     /* It rejects a leader, because their histories differ. */
     bool lost_writes;  /* Within the last hour, it has given up committed entries. */
     bool unresponsive; /* This server leads, and the peer has not responded to it for seconds. */
-    bool certificate_invalid; /* Its certificate or CA makes new connections to its port fail. */
+    enum certificate_alarm certificate_alarm;
 };
-/* Sets this server's consensus_vitals.certificate_invalid, which affects only diagnostics. */
-void consensus_set_certificate_invalid(struct consensus *consensus, bool invalid);
+/* Sets this server's consensus_vitals.certificate_alarm, which affects only diagnostics. */
+void consensus_set_certificate_alarm(struct consensus *consensus, enum certificate_alarm alarm);
 /* Like consensus_peers, but adds each server's last reported condition. It uses only local data, so
  * it works without a leader. */
 size_t consensus_vitals(const struct consensus *consensus, struct consensus_vitals *out,

@@ -282,7 +282,9 @@ void message_put_state_report(struct buffer *out, const struct message_state_rep
     buffer_put_u64(out, report->position.leader);
     buffer_put_u64(out, report->position.leader_term);
     buffer_put_u64(out, report->position.configuration_index);
-    buffer_put_u8(out, report->certificate_invalid);
+    /* Version 0.9.0 writes and reads only the first of these two bytes. */
+    buffer_put_u8(out, report->certificate_alarm == CERTIFICATE_ALARM_INVALID);
+    buffer_put_u8(out, (uint8_t)report->certificate_alarm);
 }
 
 bool message_get_state_report(struct slice payload, struct message_state_report *out)
@@ -308,7 +310,16 @@ bool message_get_state_report(struct slice payload, struct message_state_report 
     report.position.leader = reader_u64(&reader);
     report.position.leader_term = reader_u64(&reader);
     report.position.configuration_index = reader_u64(&reader);
-    report.certificate_invalid = reader_u8(&reader) != 0;
+    if (reader_u8(&reader) != 0) {
+        report.certificate_alarm = CERTIFICATE_ALARM_INVALID;
+    }
+    if (reader.at < reader.end) {
+        const uint8_t alarm = reader_u8(&reader);
+
+        if (alarm <= CERTIFICATE_ALARM_INVALID) {
+            report.certificate_alarm = (enum certificate_alarm)alarm;
+        }
+    }
     if (!reader.failed) {
         *out = report;
     }

@@ -23,6 +23,7 @@
 #include "raft/raft.h"
 #include "server/consensus/consensus.h"
 #include "server/net/link.h"
+#include "server/net/pki/certificate_report.h"
 
 enum message_type {
     MESSAGE_RAFT = LINK_TYPE_FIRST,
@@ -270,8 +271,9 @@ struct message_state_report {
     /* The sender needs a snapshot with at least this index, unless it is 0. */
     raft_index wanted_index;
     uint64_t limit_bytes; /* The size limit that the sender would choose for the state. */
-    bool mismatch, damage, unusable;                 /* As in struct consensus_vitals. */
-    bool conflict, lost_writes, certificate_invalid; /* As in struct consensus_vitals. */
+    bool mismatch, damage, unusable; /* As in struct consensus_vitals. */
+    bool conflict, lost_writes;      /* As in struct consensus_vitals. */
+    enum certificate_alarm certificate_alarm;
     struct uuid cluster_id; /* the cluster to which `position` refers, or zero if unknown */
     struct raft_position position;
 };

@@ -194,6 +194,7 @@ int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id
         .rejoin_after_leave = config->rejoin_after_leave,
         .acls = config->acl.enabled,
         .tls = tls_context_has_certificate(daemon->trust.certified),
+        .uses_agent_ca = daemon_uses_agent_ca(daemon),
         .token_id = site_token_accessor(acl_secret_for(&config->acl, ACL_USE_AGENT)),
         .hidden = config->takeover,
         .bootstrap = config->bootstrap,
@@ -363,6 +364,7 @@ int daemon_reload(void *context, struct errmsg *err)
         membership_set_key(daemon->membership, &config->encrypt);
         membership_set_tls(daemon->membership,
                            tls_context_has_certificate(daemon->trust.certified));
+        membership_set_uses_agent_ca(daemon->membership, daemon_uses_agent_ca(daemon));
     }
     daemon->role->reload(daemon->context, config);
     /* Other components hold pointers into daemon->config, so do not replace it. Move the reloadable

@@ -78,6 +78,12 @@ int daemon_use_issued(struct daemon *daemon, const struct issued_certificate *is
     return rc;
 }
 
+bool daemon_uses_agent_ca(const struct daemon *daemon)
+{
+    return daemon->config->auto_encrypt.tls && daemon->config->https_port >= 0 &&
+           !daemon->auto_encrypt.https_has_file;
+}
+
 /* --- a server's own certificate --- */
 
 /* Appends a new certificate for the server that `config` describes, and its key. */

@@ -40,7 +40,8 @@ static void inspect_certificates(const struct certificate_report *report,
             (void)snprintf(left, sizeof(left), ", and has %lld full days left",
                            (long long)(status->seconds_left / DAY_S));
         }
-        doctor_add(findings, works ? DOCTOR_CERTIFICATE_EXPIRING : DOCTOR_CERTIFICATE_INVALID, host,
+        doctor_add(findings, works ? DOCTOR_CERTIFICATE_EXPIRING : DOCTOR_CERTIFICATE_INVALID,
+                   (struct doctor_subject){.critical = status->critical},
                    "%c%s. It is used on the %s port%s.", toupper((unsigned char)status->problem[0]),
                    status->problem + 1, status->port, left);
     }

@@ -14,6 +14,7 @@ static void report_add(const struct daemon *daemon, struct certificate_report *r
 {
     const struct tls_validity validity = tls_context_validity(context, status.ca);
     struct certificate_facts facts = {.not_yet_valid = validity.not_yet_valid,
+                                      .lifetime_s = validity.lifetime_s,
                                       .renewal_error = daemon->auto_encrypt.error.text};
 
     if (validity.seconds_left == INT64_MAX && !needed) {
@@ -27,14 +28,31 @@ static void report_add(const struct daemon *daemon, struct certificate_report *r
     report->items[report->count++] = status;
 }
 
+/* Returns true if a client agent may serve HTTPS with a certificate of the agents' CA. The agents
+ * of Consul and of version 0.9.0 do not say whether they do. */
+static bool agent_ca_may_have_clients(const struct membership *membership)
+{
+    for (size_t i = 0; membership != NULL && i < membership_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+
+        if (member->status != MEMBER_LEFT && member->server_port == 0 &&
+            member_tag(member, MEMBER_TAG_AGENT_CA).size == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Reports it if the CA for agents' certificates changes soon. The servers and agents follow by
- * themselves, but a Patroni that rejects its agent's next certificate demotes the primary. */
+ * themselves, but a Patroni that rejects its agent's next certificate demotes the primary. This is
+ * never critical, because it lasts even after the operator has acted. */
 static void report_add_agent_ca(const struct daemon *daemon, struct certificate_report *report)
 {
     const int64_t left_s =
         ((int64_t)daemon->auto_encrypt.ca_change_ms - (int64_t)wall_now_ms()) / MS_PER_S;
 
-    if (left_s > 0 && left_s < CERTIFICATE_WARN_DAYS * DAY_S) {
+    if (left_s > 0 && left_s < CERTIFICATE_WARN_DAYS * DAY_S &&
+        agent_ca_may_have_clients(daemon->membership)) {
         report->items[report->count++] = (struct certificate_status){
             .port = "https",
             .ca = true,
@@ -84,8 +102,9 @@ void daemon_certificates_watch(struct daemon *daemon)
     const bool repeats = uv_now(daemon->loop) >= daemon->certificates_due_ms;
     struct certificate_report report = {0};
     int64_t least_s = INT64_MAX;
-    unsigned faults = 0;
+    unsigned faults = 0, critical = 0;
 
+    daemon_auto_encrypt_tick(daemon); /* A renewal that a step of the clock made due is no fault. */
     report_build(daemon, &report);
     for (size_t i = 0; i < report.count; i++) {
         const struct certificate_status *status = &report.items[i];
@@ -98,6 +117,7 @@ void daemon_certificates_watch(struct daemon *daemon)
         }
         if (status->state != CERTIFICATE_OK) {
             faults++;
+            critical += status->critical;
             if (repeats || status->state != daemon->certificates.items[i].state) {
                 status_log(status);
             }
@@ -111,4 +131,5 @@ void daemon_certificates_watch(struct daemon *daemon)
         metrics_gauge(daemon->metrics, METRIC_AGENT_TLS_CERT_EXPIRY, (double)least_s);
     }
     metrics_gauge(daemon->metrics, METRIC_AGENT_TLS_FAULTS, faults);
+    metrics_gauge(daemon->metrics, METRIC_AGENT_TLS_CRITICAL, critical);
 }

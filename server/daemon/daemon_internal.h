@@ -109,6 +109,8 @@ void daemon_auto_encrypt_take(struct daemon *daemon, const struct config *config
                               struct buffer ca_key);
 /* Renews the certificate that this server issues to itself, if that is due. */
 void daemon_auto_encrypt_tick(struct daemon *daemon);
+/* Returns true if this agent serves HTTPS with a certificate that the agents' CA has signed. */
+bool daemon_uses_agent_ca(const struct daemon *daemon);
 /* Frees daemon->auto_encrypt. */
 void daemon_auto_encrypt_stop(struct daemon *daemon);
 

@@ -106,6 +106,9 @@ static void own_tags(const struct membership *membership, const struct member *s
         if (!uuid_is_zero(&identity->cluster_id)) {
             tag_add(out, GOSSIP_TAG_MEMBER_OF, out->cluster);
         }
+        if (!membership->uses_agent_ca) {
+            tag_add(out, MEMBER_TAG_AGENT_CA, "unused");
+        }
         return;
     }
     (void)snprintf(out->port, sizeof(out->port), "%u", identity->server_port);
@@ -460,6 +463,14 @@ void membership_set_tls(struct membership *membership, bool tls)
     }
 }
 
+void membership_set_uses_agent_ca(struct membership *membership, bool uses)
+{
+    if (membership->uses_agent_ca != uses) {
+        membership->uses_agent_ca = uses;
+        self_announce(membership);
+    }
+}
+
 void membership_synced(struct membership *membership)
 {
     self_set_synced(membership, true);
@@ -682,6 +693,7 @@ int membership_new(const struct membership_options *options, struct membership *
     membership->keys.setting = options->encrypt;
     membership->acls = options->acls;
     membership->tls = options->tls;
+    membership->uses_agent_ca = options->uses_agent_ca;
     (void)slice_copy_text(options->token_id, membership->token_id, sizeof(membership->token_id));
     membership->migration.hidden = options->hidden;
     membership->policy = options->policy;

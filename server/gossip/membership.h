@@ -38,6 +38,9 @@ enum member_status {
 #define MEMBER_TAG_CLUSTER GOSSIP_TAG_CLUSTER
 /* The accessor ID of the member's agent token, if that is a site token. It is not secret. */
 #define MEMBER_TAG_TOKEN "token_id"
+/* A client agent has this tag, with the value "unused", unless it serves HTTPS with a certificate
+ * of auto_encrypt. */
+#define MEMBER_TAG_AGENT_CA "agent_ca"
 /* The port on which a server listens for WAN gossip. */
 #define MEMBER_TAG_WAN_PORT "wan_join_port"
 /* A gossip tag of Proconsul servers: the phase of a migration from Consul. */
@@ -125,6 +128,7 @@ struct membership_options {
     bool rejoin_after_leave; /* Rejoin the saved members even after a graceful leave. */
     bool acls;               /* ACLs are enabled. This is advertised in a tag, as in Consul. */
     bool tls;                /* the initial value for membership_set_tls */
+    bool uses_agent_ca;      /* the initial value for membership_set_uses_agent_ca */
     struct slice token_id;   /* the initial value of MEMBER_TAG_TOKEN */
     bool hidden;             /* the initial value of membership_migration.hidden */
     bool bootstrap;
@@ -258,6 +262,8 @@ void membership_client_tick(struct membership *membership, bool connected, bool 
 /* Sets whether this server advertises TLS on its server port, with Consul's tag use_tls. Without
  * the tag, Consul's agents subscribe in plain text even with verify_outgoing. Cannot fail. */
 void membership_set_tls(struct membership *membership, bool tls);
+/* Removes or sets a client agent's MEMBER_TAG_AGENT_CA. Cannot fail. */
+void membership_set_uses_agent_ca(struct membership *membership, bool uses);
 /* Advertises the port of this server's WAN pool, so that the other servers can join it there. */
 void membership_wan_port(struct membership *membership, uint16_t port);
 /* What a server advertises about a migration from Consul. */

@@ -136,6 +136,7 @@ struct membership {
     struct link_identity identity;
     bool acls;
     bool tls;
+    bool uses_agent_ca;
     char reconnect[16];                 /* The value of GOSSIP_TAG_RECONNECT, or empty. */
     char token_id[UUID_TEXT_BYTES + 1]; /* The value of MEMBER_TAG_TOKEN, or empty. */
     bool synced;

@@ -395,14 +395,18 @@ void tls_context_write_authorities(const struct tls_context *context, struct buf
 
 static struct tls_validity certificate_validity(const X509 *certificate)
 {
-    int days, seconds;
+    int days, seconds, lifetime_days, lifetime_seconds;
 
     if (certificate == NULL ||
-        ASN1_TIME_diff(&days, &seconds, NULL, X509_get0_notAfter(certificate)) != 1) {
+        ASN1_TIME_diff(&days, &seconds, NULL, X509_get0_notAfter(certificate)) != 1 ||
+        ASN1_TIME_diff(&lifetime_days, &lifetime_seconds, X509_get0_notBefore(certificate),
+                       X509_get0_notAfter(certificate)) != 1) {
         return (struct tls_validity){.seconds_left = INT64_MAX};
     }
-    return (struct tls_validity){(int64_t)days * 86400 + seconds,
-                                 X509_cmp_current_time(X509_get0_notBefore(certificate)) > 0};
+    return (struct tls_validity){.seconds_left = (int64_t)days * 86400 + seconds,
+                                 .lifetime_s = (int64_t)lifetime_days * 86400 + lifetime_seconds,
+                                 .not_yet_valid =
+                                     X509_cmp_current_time(X509_get0_notBefore(certificate)) > 0};
 }
 
 struct tls_validity tls_context_validity(const struct tls_context *context, bool ca)

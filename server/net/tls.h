@@ -61,6 +61,7 @@ void tls_context_write_authorities(const struct tls_context *context, struct buf
 
 struct tls_validity {
     int64_t seconds_left; /* negative after the expiry; INT64_MAX if there is no certificate */
+    int64_t lifetime_s;   /* the length of the whole period of validity */
     bool not_yet_valid;
 };
 /* Returns the validity of the context's own certificate, or of its CA if `ca` is true. That is the

@@ -13,7 +13,7 @@ from harness.topics.renewal import (
     states,
     use_ca,
 )
-from harness.topics.shims import set_clock
+from harness.topics.shims import days_ago, set_clock
 from harness.topics.storage import frozen, mounted
 
 
@@ -23,10 +23,10 @@ def test_a_site_runs_for_three_years_in_small_steps(tmp_path):
 
 
 def test_the_ca_is_replaced_in_a_running_site_and_in_one_that_was_off_past_the_expiry(tmp_path):
-    old, new, last = (
-        create_ca(tmp_path / name, "-days", days)
-        for name, days in (("old", "20"), ("new", "1000"), ("last", "2000"))
-    )
+    with days_ago(980):
+        old = create_ca(tmp_path / "old", "-days", "1000")
+    new = create_ca(tmp_path / "new", "-days", "1000")
+    last = create_ca(tmp_path / "last", "-days", "2000")
     both = tmp_path / "both.pem"
     both.write_text(old[0].read_text() + new[0].read_text())
     with renewing_site(2, old) as site:

@@ -228,7 +228,8 @@ static json_t *servers_summary(const struct consensus *consensus)
 
     for (size_t i = 0; i < count; i++) {
         up += servers[i].heard;
-        can_return &= !(servers[i].heard && servers[i].certificate_invalid);
+        can_return &=
+            !(servers[i].heard && servers[i].certificate_alarm == CERTIFICATE_ALARM_INVALID);
         leader = servers[i].peer.leader ? servers[i].peer.name : leader;
     }
     if (leader == NULL) {

@@ -39,9 +39,9 @@ static struct consensus_condition peer_status_condition(const struct consensus *
                                         .disk_stalled = consensus->disk.stalled};
 }
 
-void consensus_set_certificate_invalid(struct consensus *consensus, bool invalid)
+void consensus_set_certificate_alarm(struct consensus *consensus, enum certificate_alarm alarm)
 {
-    consensus->peer_statuses.certificate_invalid = invalid;
+    consensus->peer_statuses.certificate_alarm = alarm;
 }
 
 struct message_state_report consensus_state_report(const struct consensus *consensus)
@@ -56,7 +56,7 @@ struct message_state_report consensus_state_report(const struct consensus *conse
     report.unusable = consensus->rejoin.active;
     report.conflict = consensus_conflict_rejects(consensus);
     report.lost_writes = consensus_now_ms(consensus) < consensus->conflict.alarm_until_ms;
-    report.certificate_invalid = consensus->peer_statuses.certificate_invalid;
+    report.certificate_alarm = consensus->peer_statuses.certificate_alarm;
     report.cluster_id = consensus->cluster.id;
     report.position = raft_position(consensus->raft);
     return report;
@@ -403,7 +403,7 @@ size_t consensus_vitals(const struct consensus *consensus, struct consensus_vita
         out[i].unusable = state.unusable;
         out[i].conflict = state.conflict;
         out[i].lost_writes = state.lost_writes;
-        out[i].certificate_invalid = state.certificate_invalid;
+        out[i].certificate_alarm = state.certificate_alarm;
         out[i].unresponsive = peer_is_unresponsive(consensus, peers_id(&id));
     }
     return count;

@@ -54,7 +54,7 @@ struct consensus_peer_statuses {
     raft_id choice;         /* the server that this one chose to bootstrap the cluster, or 0 */
     /* earliest time at which `choice` may be set again after it was withdrawn */
     uint64_t choose_from_ms;
-    bool certificate_invalid; /* as in this server's struct consensus_vitals */
+    enum certificate_alarm certificate_alarm; /* as in this server's struct consensus_vitals */
 };
 
 /* Returns the last status that server `id` reported, or NULL if it has reported none. The pointer

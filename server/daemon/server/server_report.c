@@ -231,25 +231,12 @@ void server_report_start(struct server_report *report)
                              (struct patroni_timers){server_session_remaining, report->consensus});
 }
 
-/* Returns true if new connections to the server port fail because of a certificate or CA. */
-static bool server_certificate_is_invalid(const struct certificate_report *certificates)
-{
-    for (size_t i = 0; i < certificates->count; i++) {
-        const struct certificate_status *status = &certificates->items[i];
-
-        if (status->state >= CERTIFICATE_EXPIRED && strcmp(status->port, "server") == 0) {
-            return true;
-        }
-    }
-    return false;
-}
-
 void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
 {
     struct consensus_freshness freshness;
 
-    consensus_set_certificate_invalid(report->consensus,
-                                      server_certificate_is_invalid(report->certificates));
+    consensus_set_certificate_alarm(report->consensus,
+                                    certificate_report_alarm(report->certificates));
     history_update(&report->history, report->store); /* The scan relies on it. */
     server_scan_patroni(report, elapsed_ms);
     (void)patroni_cache_follow_reload(report->patroni); /* The next scan reports an error. */

@@ -329,6 +329,9 @@ static struct slice problem_text(const json_t *finding, const char *name)
 
 static enum severity severity_of(const json_t *finding)
 {
+    if (json_object_get(finding, "Critical") != NULL) {
+        return CRITICAL;
+    }
     for (int i = 0; i < SEVERITIES; i++) {
         if (slice_equal(problem_text(finding, "Severity"), slice_from_text(severity_names[i]))) {
             return (enum severity)i;
@@ -375,6 +378,9 @@ void doctor_add(struct doctor_findings *findings, enum doctor_kind kind,
     finding_set(finding, "Detail", detail);
     if (subject.is_server) {
         (void)json_object_set_new(finding, "Public", json_true());
+    }
+    if (subject.critical) {
+        (void)json_object_set_new(finding, "Critical", json_true());
     }
     buffer_printf(&id, "%d\n%s\n%s\n%s%c", kind, json_get_text(finding, "Node"),
                   json_get_text(finding, "LeaderKey"), kinds[kind].flags & VARYING ? "" : detail,
@@ -437,6 +443,9 @@ void doctor_put_reported(const struct doctor_findings *findings, struct buffer *
         json_open(out, '{');
         json_member_text(out, "Code", kind_of(finding)->code);
         json_member_string(out, "Detail", json_get_slice(finding, "Detail"));
+        if (json_object_get(finding, "Critical") != NULL) {
+            json_member_bool(out, "Critical", true);
+        }
         json_member_open(out, "Needs", '[');
         for (size_t i = 0; i < json_array_size(needs); i++) {
             const json_t *need = json_array_get(needs, i);
@@ -480,9 +489,10 @@ void doctor_add_reported(struct doctor_findings *findings, const char *node, con
             doctor_need(needs, (enum caller_resource)resource, name);
         }
     }
-    doctor_add(findings, (enum doctor_kind)kind,
-               (struct doctor_subject){.node = node, .needs = needs}, "%s",
-               json_get_text(reported, "Detail"));
+    const struct doctor_subject subject = {
+        .node = node, .needs = needs, .critical = json_object_get(reported, "Critical") != NULL};
+
+    doctor_add(findings, (enum doctor_kind)kind, subject, "%s", json_get_text(reported, "Detail"));
     json_decref(needs);
 }
 

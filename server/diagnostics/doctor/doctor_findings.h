@@ -99,6 +99,7 @@ enum doctor_kind {
 struct doctor_subject {
     const char *node;
     bool is_server;         /* `node` is a server, so operator:read is enough to see the finding. */
+    bool critical;          /* The finding is critical, although its kind is a warning. */
     const char *leader_key; /* of a Patroni cluster */
     /* What a caller must be allowed to read to see the finding, apart from `node`. The finding
      * keeps a reference to this array, which doctor_need fills. */

@@ -237,12 +237,26 @@ void doctor_check_certificates(const struct doctor_options *options,
     const size_t count = consensus_vitals(options->consensus, servers, CONSENSUS_HEALTH_MAX);
 
     for (const struct consensus_vitals *server = servers; server < servers + count; server++) {
-        if (server->heard && server->certificate_invalid) {
-            doctor_add(findings, DOCTOR_CERTIFICATE_INVALID,
-                       (struct doctor_subject){.node = server->peer.name, .is_server = true}, "%s",
+        const enum certificate_alarm alarm = server->certificate_alarm;
+        const struct doctor_subject subject = {.node = server->peer.name,
+                                               .is_server = true,
+                                               .critical = alarm == CERTIFICATE_ALARM_LAST_DAYS};
+
+        if (!server->heard || alarm == CERTIFICATE_ALARM_NONE) {
+            continue;
+        }
+        if (alarm == CERTIFICATE_ALARM_INVALID) {
+            doctor_add(findings, DOCTOR_CERTIFICATE_INVALID, subject, "%s",
                        "It has expired or is otherwise invalid, so a restarted server could not "
                        "connect again. Restart no server or agent. proconsul doctor gives the "
                        "reason and the remedy.");
+        } else if (alarm == CERTIFICATE_ALARM_HTTPS_EXPIRED) {
+            doctor_add(findings, DOCTOR_CERTIFICATE_INVALID, subject, "%s",
+                       "The certificate or the CA of the HTTPS port has expired. proconsul doctor "
+                       "gives the remedy.");
+        } else {
+            doctor_add(findings, DOCTOR_CERTIFICATE_EXPIRING, subject, "%s",
+                       "proconsul doctor names it, and gives the time left and the remedy.");
         }
     }
 }

@@ -4,6 +4,7 @@
 
 #include <stdarg.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "server/base/json.h"
 
@@ -26,7 +27,11 @@ void certificate_evaluate(struct certificate_status *status, const struct certif
     const char *remedy = status->renews ? "check the clocks of this host and of the servers"
                                         : "replace it and reload";
     const bool missing = status->seconds_left == INT64_MAX;
+    int64_t warn_s = facts->lifetime_s / 5;
 
+    if (warn_s > CERTIFICATE_WARN_DAYS * DAY_S) {
+        warn_s = CERTIFICATE_WARN_DAYS * DAY_S;
+    }
     if (status->renews && facts->renewal_error[0] != '\0') {
         enum certificate_state state = missing ? CERTIFICATE_MISSING : CERTIFICATE_RENEWAL_FAILING;
 
@@ -47,12 +52,50 @@ void certificate_evaluate(struct certificate_status *status, const struct certif
         status_set(status, CERTIFICATE_EXPIRED,
                    "%s has expired, so new connections fail and no agent should be restarted; %s",
                    what, remedy);
-    } else if (!status->renews && status->seconds_left < CERTIFICATE_WARN_DAYS * DAY_S) {
+    } else if (!status->renews && status->seconds_left < warn_s) {
         status_set(status, CERTIFICATE_EXPIRING, "%s expires soon; %s", what, remedy);
     } else {
         status->state = CERTIFICATE_OK;
         status->problem[0] = '\0';
     }
+    status->critical = status->state >= CERTIFICATE_EXPIRED ||
+                       (status->state != CERTIFICATE_OK && status->seconds_left < warn_s / 4);
+}
+
+static enum certificate_alarm alarm_of(const struct certificate_status *status)
+{
+    switch (status->state) {
+    case CERTIFICATE_OK:
+        return CERTIFICATE_ALARM_NONE;
+    case CERTIFICATE_EXPIRING:
+    case CERTIFICATE_RENEWAL_FAILING:
+        return status->critical ? CERTIFICATE_ALARM_LAST_DAYS : CERTIFICATE_ALARM_EXPIRING;
+    case CERTIFICATE_EXPIRED:
+    case CERTIFICATE_NOT_YET_VALID:
+    case CERTIFICATE_MISSING:
+    case CERTIFICATE_WRONG_NAME:
+        break;
+    }
+    if (strcmp(status->port, "server") == 0) {
+        return CERTIFICATE_ALARM_INVALID;
+    }
+    /* An HTTPS port that has never worked may be unused, but an expiry must not end its alarm. */
+    if (status->state == CERTIFICATE_EXPIRED) {
+        return CERTIFICATE_ALARM_HTTPS_EXPIRED;
+    }
+    return CERTIFICATE_ALARM_NONE;
+}
+
+enum certificate_alarm certificate_report_alarm(const struct certificate_report *report)
+{
+    enum certificate_alarm worst = CERTIFICATE_ALARM_NONE;
+
+    for (size_t i = 0; i < report->count; i++) {
+        if (alarm_of(&report->items[i]) > worst) {
+            worst = alarm_of(&report->items[i]);
+        }
+    }
+    return worst;
 }
 
 void certificate_report_put_json(struct buffer *out, const struct certificate_report *report)

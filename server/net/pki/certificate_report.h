@@ -12,7 +12,8 @@
 #include "kv/util/errmsg.h"
 
 enum {
-    /* A certificate that does not renew itself is reported this long before it expires. */
+    /* A certificate that does not renew itself is reported this long before it expires, or in the
+     * last fifth of its lifetime if that is shorter. */
     CERTIFICATE_WARN_DAYS = 30,
     /* A certificate and a CA for each of the two ports, and the CA of auto_encrypt. */
     CERTIFICATE_REPORT_MAX = 5,
@@ -35,6 +36,8 @@ struct certificate_status {
     bool renews;          /* The agent renews the certificate itself. */
     int64_t seconds_left; /* negative after the expiry; INT64_MAX if the certificate is missing */
     enum certificate_state state;
+    bool
+        critical; /* The certificate is invalid, or in the last quarter of its period of warning. */
     char problem[ERRMSG_BYTES_MAX]; /* what is wrong and what to do; empty if nothing is */
 };
 
@@ -46,12 +49,25 @@ struct certificate_report {
 /* What certificate_evaluate needs to know beyond the status itself. */
 struct certificate_facts {
     bool not_yet_valid;
+    int64_t lifetime_s;
     const char *lacked_name;   /* a name that the certificate needs but lacks, or NULL */
     const char *renewal_error; /* why renewals fail, or "" */
 };
 
-/* Sets the state and the problem of `status` from its other members and from `facts`. */
+/* The worst problem of a server's certificates. Servers send these numbers to each other. */
+enum certificate_alarm {
+    CERTIFICATE_ALARM_NONE,
+    CERTIFICATE_ALARM_EXPIRING,
+    CERTIFICATE_ALARM_LAST_DAYS,
+    CERTIFICATE_ALARM_HTTPS_EXPIRED,
+    CERTIFICATE_ALARM_INVALID, /* New connections to the server port fail. */
+};
+
+/* Sets `state`, `critical` and `problem` of `status` from its other members and from `facts`. */
 void certificate_evaluate(struct certificate_status *status, const struct certificate_facts *facts);
+
+/* Returns the worst problem in the report. */
+enum certificate_alarm certificate_report_alarm(const struct certificate_report *report);
 
 /* Appends the report as a JSON array. Sets out->failed if memory runs out. */
 void certificate_report_put_json(struct buffer *out, const struct certificate_report *report);

@@ -13,7 +13,7 @@ from harness.patroni import SCOPE, PatroniCluster, require
 from harness.tls import CertificateAuthority
 from harness.topics.monitoring import DOCS, prometheus
 from harness.topics.patroni_records import LEADER, MemberRecords, healthy
-from harness.topics.shims import preload_disk, set_disk
+from harness.topics.shims import days_ago, preload_disk, set_disk
 from harness.topics.storage import TEXT, SmallDisk, flip, flip_in_memory
 
 
@@ -24,7 +24,8 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(tmp_path):
     left -= {"AclReplicationStopped", "AclReplicationFailing"}
     left -= {"PatroniPaused"}  # It needs a day, so the next test gives Prometheus its series.
     ca = CertificateAuthority(tmp_path)
-    ca.run("proconsul tls cert create -server -days 10")
+    with days_ago(360):
+        ca.run("proconsul tls cert create -server")
     extra = json.loads(blocks("how-to/monitoring.md")["telemetry.json"]) | ca.files("server")
     extra.update(
         raft_snapshot_interval="2s", limits={"state_max_size": 100 << 20}, ports={"serf_wan": 8302}
@@ -102,6 +103,10 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(tmp_path):
         )
         assert two.reload()[0] == 200
         fire("Certificate BackupOverdue")
+        critical = (
+            'ALERTS{alertname="ProconsulCertificate",alertstate="firing",severity="critical"}'
+        )
+        wait_for("the critical alert", lambda: send_query(critical), 120)
         two.store("marked", TEXT)
         cluster.wait_equal(60)
         flip_in_memory(two)

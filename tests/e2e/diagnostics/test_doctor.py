@@ -17,6 +17,7 @@ from harness.tls import CertificateAuthority
 from harness.topics.browser import Browser
 from harness.topics.doctor import OF_LOAD, acl, findings, finds, pair, remove, run_doctor
 from harness.topics.patroni_records import MemberRecords, wait_ties
+from harness.topics.shims import days_ago
 
 KEY, SECOND_KEY, THIRD_KEY = (
     base64.b64encode(bytes([number]) * 32).decode() for number in (1, 2, 3)
@@ -330,7 +331,8 @@ def test_gossip_keys_and_a_host_that_cannot_connect(site, tmp_path):
 def test_certificates_and_backups(site, tmp_path):
     server = site.servers[0]
     ca = CertificateAuthority(tmp_path)
-    ca.run("proconsul tls cert create -client -days 10")
+    with days_ago(355):
+        ca.run("proconsul tls cert create -client")
     files = ca.files("client", len(list(tmp_path.glob("dc1-client-*-key.pem"))) - 1)
     late = site.start_agent(
         {"leave_on_terminate": True, "ports": {"https": 8501}, "tls": {"https": {"ca_file": ca.ca}}}

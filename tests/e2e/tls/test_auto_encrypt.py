@@ -253,6 +253,25 @@ def test_a_secondary_datacenter_keeps_its_intermediate_ca_and_announces_the_next
         assert https_trusts(agent.address, both) and not https_trusts(agent.address, root)
 
 
+def test_the_next_ca_is_announced_only_while_an_agent_serves_https_with_the_present_one(files):
+    """Regression test: every site had an alarm for a month, although nobody had to act."""
+    with site(files, 1) as cluster:
+        server, agent = cluster.servers[0], cluster.add_agent()
+        restore_secondary(cluster, 20)
+        assert server.gauge("tls.faults") == 0
+        agent.extra |= {"cert_file": None, "key_file": None, "auto_encrypt": {"tls": True}}
+        agent.start()
+        wait_for("the agent", lambda: len(server.get_json("/v1/agent/members")) == 2)
+        assert server.gauge("tls.faults") == 0
+
+        certify(agent)
+        wait_for("the warning", lambda: server.gauge("tls.faults") == 1)
+        assert server.gauge("tls.critical") == 0
+        agent.extra["tls"] = {"https": files}
+        assert agent.reload()[0] == 200
+        wait_for("the end of the warning", lambda: server.gauge("tls.faults") == 0)
+
+
 def test_a_new_ca_does_not_sign_while_the_present_one_can(files):
     """Regression test: the new CA signed at once, before any client could trust it."""
 

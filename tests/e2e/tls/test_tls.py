@@ -18,7 +18,7 @@ from harness import BINARY, PATIENT, Site, run_program, wait_for
 from harness.acl import settings
 from harness.tls import GOSSIP_KEY, HTTPS, STRICT, CertificateAuthority, https
 from harness.topics.server_port import as_agent, as_server, knock
-from harness.topics.shims import preload_clock, set_clock
+from harness.topics.shims import days_ago, preload_clock, set_clock
 
 FRAME_TYPES = (1, 2, *range(16, 32))  # hello, refusal, and all types in server/consensus/message.h
 
@@ -26,7 +26,9 @@ FRAME_TYPES = (1, 2, *range(16, 32))  # hello, refusal, and all types in server/
 @pytest.fixture(scope="module")
 def ours(tmp_path_factory):
     ca = CertificateAuthority(tmp_path_factory.mktemp("ours"))
-    ca.run("proconsul tls cert create -server -days 10; proconsul tls cert create -server -days 0")
+    with days_ago(355):
+        ca.run("proconsul tls cert create -server")
+    ca.run("proconsul tls cert create -server -days 0")
     return ca
 
 

@@ -2,6 +2,7 @@
 
 Pass preload_disk or preload_clock to a Site as `prepare`. The fault can then change at any time."""
 import atexit
+import contextlib
 import functools
 import os
 import pathlib
@@ -9,6 +10,8 @@ import shutil
 import struct
 import subprocess
 import tempfile
+from collections.abc import Iterator
+from unittest import mock
 
 from harness.agent import Agent
 from harness.host import Host
@@ -60,6 +63,16 @@ def set_host_clock(host: Host, seconds: float) -> None:
     # The library has mapped the file, so it must not be truncated.
     with open(host.directory + "/clock", "r+b") as file:
         file.write(struct.pack("q", int(seconds)))
+
+
+@contextlib.contextmanager
+def days_ago(days: float) -> Iterator[None]:
+    """Sets back the wall clock of the commands that run in the `with` block."""
+    library = build("clock_shim.c")
+    with tempfile.NamedTemporaryFile(buffering=0) as file:
+        file.write(struct.pack("q", int(-days * DAY)))
+        with mock.patch.dict(os.environ, LD_PRELOAD=library, CLOCK_SHIM_FILE=file.name):
+            yield
 
 
 def clock_days(agent: Agent) -> float:

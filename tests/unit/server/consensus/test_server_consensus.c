@@ -418,10 +418,32 @@ static void status_messages_may_have_extra_bytes(void **state)
     buffer_deinit(&out);
 }
 
+/* Version 0.9.0 ends the report with a flag for an invalid certificate, and ignores further bytes.
+ */
+static void a_certificate_alarm_begins_with_the_flag_of_the_last_release(void **state)
+{
+    (void)state;
+    for (enum certificate_alarm alarm = 0; alarm <= CERTIFICATE_ALARM_INVALID; alarm++) {
+        const bool invalid = alarm == CERTIFICATE_ALARM_INVALID;
+        enum { OLD_BYTES = 104 };
+        struct message_state_report report = {.certificate_alarm = alarm};
+        struct buffer out = {0};
+
+        message_put_state_report(&out, &report);
+        assert_int_equal(out.data[OLD_BYTES - 1], invalid);
+        assert_true(message_get_state_report(buffer_slice(&out), &report));
+        assert_int_equal(report.certificate_alarm, alarm);
+        assert_true(message_get_state_report(slice_from(out.data, OLD_BYTES), &report));
+        assert_int_equal(report.certificate_alarm, invalid ? alarm : CERTIFICATE_ALARM_NONE);
+        buffer_deinit(&out);
+    }
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(status_messages_may_have_extra_bytes),
+        cmocka_unit_test(a_certificate_alarm_begins_with_the_flag_of_the_last_release),
         cmocka_unit_test(a_write_through_any_server_is_read_through_every_other),
         cmocka_unit_test(many_writes_through_all_servers_leave_equal_stores),
         cmocka_unit_test(the_cluster_continues_without_the_leader_which_then_catches_up),

@@ -12,11 +12,11 @@ from unittest import mock
 import pytest
 import yaml
 
-from harness import ROOT, database, run_program, wait_for
-from harness.sandbox import online
+from harness import database, wait_for
 from harness.topics.doctor import IGNORE_LOAD, OF_LOAD
 from harness.topics.guides import LOGIN, TUTORIAL, GuideHost, GuideSite, guide
 from harness.topics.recent_patroni import recent_patroni
+from harness.topics.recent_postgresql import conda_directory
 
 ALIAS = "master.shop.service.consul"
 CONDA = "/usr/lib/postgresql/17"
@@ -142,9 +142,7 @@ class MaintainedSite(GuideSite):
 
 @contextlib.contextmanager
 def running_site():
-    script = ["sh", "tests/get_conda.sh", "build/conda"]
-    with online():
-        conda = run_program(script, cwd=ROOT, stderr=None, check=True, timeout=900).stdout.strip()
+    conda = conda_directory()
     with recent_patroni() as modules, mock.patch.dict(os.environ, PYTHONPATH=UPGRADED):
         with MaintainedSite({conda: CONDA, modules: "/opt/patroni"}) as site:
             site.deploy()

@@ -1,11 +1,19 @@
 """Tests the advice on replication slots in docs/how-to/applications.md, with real Patroni."""
+import contextlib
+import json
+import os
+import signal
+
+import psycopg2
 import pytest
 import yaml
 
 from harness import Site
-from harness.patroni import require
+from harness.database import PASSWORD
+from harness.patroni import PatroniCluster, require
 from harness.sources import blocks
 from harness.topics.recent_patroni import recent_patroni
+from harness.topics.recent_postgresql import recent_postgresql
 
 pytestmark = pytest.mark.deep
 
@@ -50,3 +58,116 @@ def test_only_a_slot_in_patronis_configuration_survives_switchovers():
             for member in cluster.members:
                 require("only the listed slot", lambda: logical_slots(member) == {listed})
             old, new = new, old
+
+
+@contextlib.contextmanager
+def frozen(pid):
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def is_shutting_down(member):
+    try:
+        member.sql("SELECT 1")
+    except psycopg2.OperationalError as error:
+        return "shutting down" in str(error)
+    return False
+
+
+def declare_slot(cluster, replicas):
+    """A frozen backend holds up each shutdown, so a replica that waited for another would never
+    begin its own."""
+    with contextlib.ExitStack() as stack:
+        for member in replicas:
+            connection = stack.enter_context(contextlib.closing(member.connect()))
+            stack.enter_context(frozen(connection.get_backend_pid()))
+        cluster.configure(**yaml.safe_load(blocks("how-to/applications.md")["slots"]))
+        require("all replicas to be down together", lambda: all(map(is_shutting_down, replicas)))
+    require("the slot's copies", lambda: all(logical_slots(one) == {"orders"} for one in replicas))
+    require("a healthy cluster", cluster.healthy)
+
+
+def slot_value(member, column):
+    return member.sql("SELECT %s FROM pg_replication_slots WHERE slot_name = 'orders'" % column)[0][
+        0
+    ]
+
+
+def subscribe(cluster, primary):
+    """The subscriber is another database of the same cluster."""
+    hosts = ",".join(member.address for member in cluster.members)
+    source = f"host={hosts} port={cluster.port} user=postgres password={PASSWORD}"
+    primary.sql(
+        "CREATE TABLE orders (n int PRIMARY KEY); CREATE PUBLICATION orders FOR TABLE orders"
+    )
+    primary.sql("CREATE DATABASE copy")
+    primary.sql("CREATE TABLE orders (n int PRIMARY KEY)", dbname="copy")
+    primary.sql(
+        f"CREATE SUBSCRIPTION orders CONNECTION '{source} dbname=postgres"
+        " target_session_attrs=primary' PUBLICATION orders"
+        " WITH (create_slot = false, copy_data = false)",
+        dbname="copy",
+    )
+
+
+def has_row(primary, number):
+    return (number,) in primary.sql("SELECT n FROM orders", dbname="copy")
+
+
+def make_failover_slot(primary):
+    disable, *others = blocks("how-to/applications.md")["failover"].splitlines()
+    primary.sql(disable, dbname="copy")
+    require("an idle slot", lambda: not slot_value(primary, "active"))
+    for statement in others:
+        primary.sql(statement, dbname="copy")
+
+
+def walreceiver(member):
+    return member.sql("SELECT pid FROM pg_stat_wal_receiver")[0][0]
+
+
+def test_what_declaring_a_slot_does_and_when_a_subscriber_waits_for_a_standby():
+    with recent_postgresql(), recent_patroni(), Site(1) as site:
+        cluster = PatroniCluster(site, site.servers * 3, pgbouncer=False)
+        for member in cluster.members:
+            member.dcs_settings.update(synchronous_mode=False, ttl=60, retry_timeout=25)
+            member.dcs_settings["postgresql"]["parameters"]["wal_level"] = "logical"
+            member.start()
+        primary = require("a healthy cluster", cluster.healthy)
+        standby, other = (member for member in cluster.members if member is not primary)
+        declare_slot(cluster, (standby, other))
+        subscribe(cluster, primary)
+
+        cluster.configure(postgresql={"parameters": {"synchronized_standby_slots": standby.name}})
+        setting = "SHOW synchronized_standby_slots"
+        require("the setting", lambda: primary.sql(setting) == [(standby.name,)])
+        with frozen(walreceiver(standby)):
+            primary.sql("INSERT INTO orders VALUES (1)")
+            require("a row that the standby lacks", lambda: has_row(primary, 1))
+
+        make_failover_slot(primary)
+        with frozen(walreceiver(standby)):
+            primary.sql("INSERT INTO orders VALUES (2)")
+            waiting = (
+                "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'WaitForStandbyConfirmation'"
+            )
+            require("the sender to wait", lambda: primary.sql(waiting))
+            assert not has_row(primary, 2)
+        require("the row", lambda: has_row(primary, 2))
+
+        # The replicas advance their copies to the position in the key "status".
+        ((written,),) = primary.sql("SELECT pg_current_wal_lsn() - '0/0'")
+        primary.sql("INSERT INTO orders VALUES (3)")
+        require("a newer status", lambda: json.loads(cluster.key("status"))["optime"] > written)
+        is_4_0 = primary.request("GET", "/patroni")["patroni"]["version"].startswith("4.0.")
+        assert ("orders" in json.loads(cluster.key("status"))["slots"]) == is_4_0
+
+        body = {"leader": primary.name, "candidate": other.name}
+        primary.request("POST", "/switchover", body, timeout=120)
+        assert cluster.wait_primary(other_than=primary) is other
+        assert not slot_value(other, "failover")
+        make_failover_slot(other)
+        assert slot_value(other, "failover")

@@ -543,11 +543,28 @@ static int feed_start_mirror(struct dns_feed *feed, struct errmsg *err)
     return mirror_new(&options, dns_feed_now_ms(), &feed->mirror, err);
 }
 
+/* Empties the store and deletes its saved copies. Their indexes are higher than those of the next
+ * saves, so a later start would prefer them. Returns 0 or a store error. */
+static int feed_clear(struct dns_feed *feed)
+{
+    struct store_load nothing;
+    struct errmsg err;
+
+    if (feed->snapshots != NULL && snapshot_prune(feed->snapshots, 0, &err) != 0) {
+        log_write(LOG_WARN, "agent.dns", "failed to delete the saved DNS mirror: %s", err.text);
+    }
+    const int rc = store_load_begin(feed->store, &nothing);
+
+    if (rc != 0) {
+        return rc;
+    }
+    return store_load_commit(&nothing, 0, 0);
+}
+
 /* Opens the mirror's store and loads the saved copy into it. */
 static int feed_open(struct dns_feed *feed, struct errmsg *err)
 {
     const struct store_options options = {.bytes_max = MIRROR_STORE_BYTES_MAX};
-    struct store_load nothing;
     char path[PATH_MAX];
 
     if (store_open(&options, &feed->store, err) != 0) {
@@ -578,9 +595,10 @@ static int feed_open(struct dns_feed *feed, struct errmsg *err)
         log_write(LOG_WARN, "agent.dns",
                   "discarding the saved DNS mirror, which another version wrote: %s", err->text);
     }
-    return store_load_begin(feed->store, &nothing) != 0 || store_load_commit(&nothing, 0, 0) != 0
-               ? errmsg_set(err, -1, "cannot clear the DNS mirror")
-               : feed_start_mirror(feed, err);
+    if (feed_clear(feed) != 0) {
+        return errmsg_set(err, -1, "cannot clear the DNS mirror");
+    }
+    return feed_start_mirror(feed, err);
 }
 
 struct dns_feed *dns_feed_new(const struct dns_feed_options *options, struct errmsg *err)

@@ -248,9 +248,19 @@ def test_a_saved_mirror_is_used_for_30_days_after_its_last_contact():
         set_clock(agent, 131)
         wait_answer()
         agent.stop()
+        earlier = saved()
         restart(131)
         assert agent.resolve(MASTER) == "SERVFAIL"
         assert "more than 30 days ago" in agent.log()
+
+        # The discarded copy does not displace the next one.
+        assert not saved() & earlier
+        server.start()
+        wait_answer()
+        agent.stop()
+        server.kill()
+        restart(132)
+        wait_answer()
 
 
 def test_a_damaged_mirror_file_does_not_prevent_a_start(cluster, agent):

@@ -78,7 +78,9 @@ class MaintainedSite(GuideSite):
 
     def generated(self, host, scope):
         """Returns the host's generated settings for Patroni."""
-        return yaml.safe_load((self.files(host) / ("patroni-%s.yml" % scope)).read_text())
+        settings = yaml.safe_load((self.files(host) / ("patroni-%s.yml" % scope)).read_text())
+        del settings["restapi"]  # The tutorial's section already has the generated setting.
+        return settings
 
     def primary(self, scope=None):
         name = "master.%s.service.consul" % (scope or self.scope)
@@ -272,9 +274,7 @@ def add_cluster(site, scope, spare):
     host.name, host.roles = scope + "-1", set()
     site.app.run("proconsul site add -database %s -scope %s -dbname postgres" % (host.name, scope))
     site.install_files(host)
-    settings = site.generated(host, scope)
-    del settings["restapi"]  # The tutorial's section already has the generated setting.
-    host.configure_patroni(settings)
+    host.configure_patroni(site.generated(host, scope))
     host.run(RESOLVER % site.app.directory + "sed -i s,/15/bin,/17/bin, /etc/patroni/config.yml")
     site.running.append(host)
     return host

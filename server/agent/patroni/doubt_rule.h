@@ -13,8 +13,9 @@ enum {
     /* Each agent of the site lengthens the interval by this much. A member thus gets fewer than 20
      * requests a second, even if some are late. */
     DOUBT_SLOT_MS = 55,
-    /* A possible leader must be silent for this long before the replicas are asked. Patroni needs
-     * longer to replace a dead one, unless early failover is on. */
+    /* A possible leader must be silent for this long before the replicas are asked. Its lock
+     * outlasts that time, unless early failover is on. A Patroni that stops releases it sooner, but
+     * gives no other sign than one that restarts. */
     DOUBT_SILENCE_MS = 15 * 1000,
 };
 

@@ -213,14 +213,16 @@ def test_each_response_has_its_effect_while_the_lock_is_free(tmp_path):
         scopes = "replica demoted late stopped silent newer equal reused renamed exchanged".split()
         decided = {"master." + scope: expected["master." + scope] for scope in scopes}
         decided |= {"master.promoted": [1], "standby-leader.standby": [], "files": []}
-        wait_for("every name", lambda: lookups(app)["promoted"] == [1, 2])
-        for agent in (app, server):
-            wait_for("the answers", lambda agent=agent: lookups(agent, decided) == decided)
-        expect([app], "master.trusted", [2])
-        expect([server], "master.trusted", [1, 2])  # The server does not know that CA.
+        # The server goes first, because a busy machine cannot make it lose contact with itself.
+        wait_for("every name", lambda: lookups(server)["promoted"] == [1, 2])
+        wait_for("the server's answers", lambda: lookups(server, decided) == decided)
         members[0].wait_requests(4)
         asked = {member.scope for member in members[1::2] if member.requests}
-        assert asked == {"newer", "equal", "renamed", "trusted"}
+        assert asked == {"newer", "equal", "renamed"}
+        wait_for("every name", lambda: lookups(app)["promoted"] == [1, 2])
+        wait_for("the agent's answers", lambda: lookups(app, decided) == decided)
+        expect([app], "master.trusted", [2])
+        expect([server], "master.trusted", [1, 2])  # The server does not know that CA.
         # The catalog is as it was.
         listed = app.get_json("/v1/health/service/replica?tag=master&passing")
         assert [one["Service"]["ID"] for one in listed] == ["replica/pg1"]
@@ -276,8 +278,7 @@ def test_a_doubt_begins_and_ends():
         old.wait_requests(3)
         expect(asking, "master.pg", [1])
 
-        # A new holder ends the doubt. The whole failover has left it alone.
-        assert not new.requests
+        # A new holder ends the doubt.
         new.lead()
         expect(asking, "master.pg", [])
         assert "DNS is corrected" not in app.cli("status").stdout

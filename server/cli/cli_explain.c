@@ -121,8 +121,8 @@ static void print_response(const json_t *response, const char *target, const cha
             "Only the latest events are shown. See /v1/operator/journal for earlier events.\n");
     }
     if (json_object_get(response, "JournalBegins") == NULL) {
-        (void)printf("The journal is empty. Either disable_journal is set, or a server runs a "
-                     "version that has no journal.\n");
+        (void)printf("The journal is empty. It keeps no entry for more than 30 days, and none if "
+                     "disable_journal is set.\n");
     } else if (json_array_size(strcmp(target, "key") == 0 ? spans : events) == 0) {
         (void)printf(
             "The journal (kept since %s) has no history of %s %s in this time range.\nCheck the "

@@ -66,7 +66,7 @@ export function findingsCard(view, site, current, failing) {
     rows.push([
       "warning",
       `${count(failing.length, "critical check")}.`,
-      "Instances with a critical check are excluded from DNS. See the check output below.",
+      "DNS normally omits instances with a critical check. See the check output below.",
     ]);
   rows.sort((a, b) => SEVERITIES.indexOf(a[0]) - SEVERITIES.indexOf(b[0]));
   return card(

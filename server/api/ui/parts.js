@@ -202,7 +202,7 @@ export class View {
         this.#report(
           source,
           response.leaderless &&
-            "The servers have no leader. This page shows the last state known to one server.",
+            "The server that responded knows no leader. This page shows its last known state.",
         );
         take(response.data);
       } catch (error) {

@@ -45,15 +45,16 @@ static const struct kind {
          "and follow docs/how-to/recovery.md#two-sets-of-servers."},
     [DOCTOR_NO_CLUSTER] = {"no-cluster", CRITICAL, QUICK | PUBLIC | BRIEF | VARYING,
                            "The servers have not bootstrapped yet.", "{Detail}"},
-    [DOCTOR_NO_LEADER] =
-        {"no-leader", CRITICAL, QUICK | PUBLIC | BRIEF, "The servers have no leader.",
-         "All writes fail, and Patroni will demote its primaries. Make sure that "
-         "more than half of the servers are running and can reach each other. If they are "
-         "permanently lost, follow docs/how-to/recovery.md#recover-from-a-lost-majority."},
+    [DOCTOR_NO_LEADER] = {"no-leader", CRITICAL, QUICK | PUBLIC | BRIEF,
+                          "The server that responded knows no leader.",
+                          "Unless only that server is cut off, all writes fail, and Patroni may "
+                          "demote its primaries. Make sure that more than half of the servers are "
+                          "running and can reach each other. If they are permanently lost, follow "
+                          "docs/how-to/recovery.md#recover-from-a-lost-majority."},
     [DOCTOR_PATRONI_STATUS] = {"patroni-", CRITICAL, SWITCHOVER, NULL, NULL},
     [DOCTOR_ADDRESS_CHANGED] =
         {"address-changed", CRITICAL, REPORTED | BRIEF, "The address of {Detail}.",
-         "The other members cannot reach that host. Correct its bind_addr and advertise_addr "
+         "The other members may not reach that host. Correct its bind_addr and advertise_addr "
          "unless they are templates, and restart its agent."},
     [DOCTOR_SERVER_DOWN] =
         {"server-down", CRITICAL, QUICK | PUBLIC | BRIEF, "{Detail} is not responding.",
@@ -118,8 +119,8 @@ static const struct kind {
                           "A sync takes more than 50 ms on average. Reduce other load on the disk, "
                           "or move data_dir to a dedicated one."},
     [DOCTOR_SERVER_BEHIND] = {"server-behind", WARNING, QUICK | PUBLIC | BRIEF,
-                              "{Detail} is catching up.",
-                              "Do not stop another server until it has caught up."},
+                              "{Detail} has not caught up.",
+                              "Do not stop another server until it has."},
     [DOCTOR_SERVER_UNFIT] = {"server-unfit", WARNING, REPORTED | PUBLIC | BRIEF | LEADERLESS,
                              "The data on {Nodes} is out of date, or cannot be written.",
                              "Agents and lookups use the other servers meanwhile. Check the "
@@ -128,7 +129,7 @@ static const struct kind {
                                 "The servers run different versions.",
                                 "Finish the upgrade. The versions are {Detail}."},
     [DOCTOR_AGENT_VERSIONS] = {"agent-versions", WARNING, 0,
-                               "The agent on {Nodes} runs another version than the servers.",
+                               "The agent on {Nodes} runs another version than this server.",
                                "Finish the upgrade. The agent's version is {Detail}."},
     [DOCTOR_SETTING_DIFFERS] = {"setting-differs", WARNING, PUBLIC,
                                 "The servers disagree on {Detail}.",
@@ -139,7 +140,7 @@ static const struct kind {
                                        "Check its servers and the WAN link. If it is permanently "
                                        "lost, remove its servers with proconsul force-leave -wan."},
     [DOCTOR_MEMBER_FAILED] =
-        {"member-failed", WARNING, QUICK | BRIEF, "The agent on {Nodes} has failed.",
+        {"member-failed", WARNING, QUICK | BRIEF, "The agent on {Nodes} is unreachable.",
          "Start the agent or fix its network. If the host is permanently lost, "
          "remove it with proconsul force-leave."},
     [DOCTOR_HOST_REMOVED] =
@@ -154,10 +155,10 @@ static const struct kind {
                                     "The agent on {Nodes} cannot open a connection to a server.",
                                     "Check the firewall for the server port, the path's MTU, and "
                                     "the certificates of both hosts. The error was: {Detail}"},
-    [DOCTOR_NO_SERVER] = {"no-server", CRITICAL, REPORTED | BRIEF | LEADERLESS,
-                          "The agent on {Nodes} is not connected to any server.",
-                          "Patroni on that host will demote its primary. The agent's log gives the "
-                          "reason."},
+    [DOCTOR_NO_SERVER] =
+        {"no-server", CRITICAL, REPORTED | BRIEF | LEADERLESS,
+         "The agent on {Nodes} is not connected to any server.",
+         "A Patroni that uses it may demote its primary. The agent's log gives the reason."},
     [DOCTOR_PACKET_LOSS] = {"packet-loss", WARNING, REPORTED,
                             "Packets from {Detail} to {Nodes} are being lost.",
                             "Check the network between these hosts. The metric net.packet_loss "
@@ -190,7 +191,7 @@ static const struct kind {
     [DOCTOR_CERTIFICATE_EXPIRING] = {"certificate-expiring", WARNING, REPORTED,
                                      "A certificate on {Nodes} is about to expire.", "{Detail}"},
     [DOCTOR_KEYRING_DIFFERS] = {"keyring-differs", WARNING, 0,
-                                "The gossip keys on {Nodes} differ from those of most members.",
+                                "The gossip keys on {Nodes} differ from those of other members.",
                                 "Repeat the last step of the rotation before you remove a key. See "
                                 "docs/how-to/security.md#the-gossip-key."},
     [DOCTOR_KEYRING_ROTATION] =
@@ -236,10 +237,10 @@ static const struct kind {
                            "DNS on {Nodes} does not resolve {Detail}.",
                            "The DNS token may not read the service or its node. Set acl.tokens.dns "
                            "to a token with service:read and node:read, and reload."},
-    [DOCTOR_DNS_WRONG] = {"dns-wrong", CRITICAL, REPORTED | BRIEF,
-                          "DNS on {Nodes} answers {Detail}.",
-                          "Applications on that host do not reach the primary. Compare the agent's "
-                          "domain and dns_config with those of the servers, and check its log."},
+    [DOCTOR_DNS_WRONG] =
+        {"dns-wrong", CRITICAL, REPORTED | BRIEF, "DNS on {Nodes} answers {Detail}.",
+         "Applications on that host may not reach the primary. Compare the agent's "
+         "domain and dns_config with those of the servers, and check its log."},
     [DOCTOR_DNS_STALE] = {"dns-stale", CRITICAL, REPORTED | BRIEF | LEADERLESS,
                           "DNS on {Nodes} answers from data that is more than 10 seconds old.",
                           "It may name a former primary. Check that host's connection to the "
@@ -250,7 +251,7 @@ static const struct kind {
                             "log has the name and the reason."},
     [DOCTOR_DNS_TTL] = {"dns-ttl", WARNING, REPORTED,
                         "DNS on {Nodes} lets resolvers cache {Detail}.",
-                        "They name the former primary for that long after a failover. Lower "
+                        "They can name the former primary for that long after a failover. Lower "
                         "dns_config.service_ttl for this service, and reload."},
     [DOCTOR_DNS_CANNOT_ASK] =
         {"dns-cannot-ask-patroni", INFO, REPORTED,
@@ -260,18 +261,18 @@ static const struct kind {
     [DOCTOR_PATRONI_SERF_HEALTH] =
         {"patroni-serf-health", WARNING, 0,
          "Patroni cluster {Cluster} has sessions that depend on serfHealth.",
-         "A brief network outage or agent failure then causes a failover. Set consul.checks to [] "
-         "in Patroni on {Detail}. It applies to the next session of each member."},
+         "A brief network outage or agent failure can then cause a failover. Set consul.checks to "
+         "[] in Patroni on {Detail}. It applies to the next session of each member."},
     [DOCTOR_PATRONI_TIMING] =
         {"patroni-timing", WARNING, 0,
          "Patroni cluster {Cluster} has a ttl below loop_wait + 2 * retry_timeout.",
          "The lock can expire while the primary is still running. Raise ttl to at least {Detail} "
          "with patronictl edit-config."},
-    [DOCTOR_PATRONI_DENIED] =
-        {"patroni-denied", WARNING, REPORTED,
-         "Requests that Patroni sends to the agent on {Detail} are denied.",
-         "That member cannot hold the lock or register its service. Correct consul.token in "
-         "Patroni, or the token's policy. The log of {Nodes} names the missing permission."},
+    [DOCTOR_PATRONI_DENIED] = {"patroni-denied", WARNING, REPORTED,
+                               "Requests that Patroni sends to the agent on {Detail} are denied.",
+                               "That member may be unable to hold the lock or to register its "
+                               "service. Correct consul.token in Patroni, or the token's policy. "
+                               "The log of {Nodes} names the missing permission."},
     [DOCTOR_PATRONI_PAUSED] = {"patroni-paused", INFO, 0, "Patroni cluster {Cluster} is paused.",
                                "Patroni does not fail over until you run patronictl resume."},
     [DOCTOR_PATRONI_SLOW_DETECTION] =
@@ -290,7 +291,7 @@ static const struct kind {
          "alone. See docs/how-to/applications.md#citus."},
     [DOCTOR_READERS_UNFILTERED] =
         {"readers-unfiltered", INFO, 0,
-         "The service {Detail} on {Nodes} leads to replicas, however old their data is.",
+         "The service {Detail} on {Nodes} does not omit replicas by the age of their data.",
          "Add patroni-readers = \"stale\" to its meta. See docs/reference/readers.md."},
     [DOCTOR_EARLY_NOT_ARMED] =
         {"early-failover-not-armed", WARNING, SWITCHOVER,
@@ -302,7 +303,7 @@ static const struct kind {
                             "The lock ends early if the primary is out of service."},
     [DOCTOR_CHECK_CRITICAL] = {"check-critical", WARNING, SWITCHOVER,
                                "The check {Detail} is critical on {Nodes}.",
-                               "Instances with a critical check are excluded from DNS. Run "
+                               "DNS normally omits instances with a critical check. Run "
                                "proconsul explain node NAME, or see the output in the web UI."},
     [DOCTOR_INCOMPLETE] = {"incomplete", WARNING, PUBLIC | BRIEF,
                            "The audit is incomplete: {Detail}.",

@@ -50,7 +50,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Cluster {{ $labels.scope }} has no primary. Run proconsul status {{ $labels.scope }}."
+          summary: "Cluster {{ $labels.scope }} has no primary that holds the lock. Run proconsul status {{ $labels.scope }}."
           page: docs/how-to/troubleshooting.md#a-patroni-cluster-has-no-primary
       - alert: ProconsulPatroniNameMismatch
         expr: max by (job, scope) (consul_patroni_status{status=~"wrong-name|shared-name|not-in-dns|stale-claim"})

@@ -94,13 +94,11 @@ function dismissal(cluster, question, which) {
   );
 }
 
-function formerPrimary(cluster, { Name, Node, Address, Since, Reporting }) {
+function formerPrimary(cluster, { Name, Address, Since, Reporting }) {
   return h(
     "p",
     h("strong.critical", `${Name} may still accept writes.`),
-    Address && ` Its PostgreSQL is at ${Address}`,
-    Node && [", on ", link("nodes", Node)],
-    Address && ".",
+    Address && ` Its PostgreSQL is at ${Address}.`,
     Reporting
       ? " It reports that it is a primary, but does not hold the lock."
       : [
@@ -121,12 +119,13 @@ function dnsOf(cluster, instance) {
     ? "Belongs to another cluster."
     : ruling(cluster, instance) || (instance.Tied === false && "Not tied to the lock.");
   const wrong = instance.Foreign || (instance.Member && instance.Member !== cluster.Holder);
+  const role = instance.Tags?.includes("standby-leader") ? "standby leader" : "primary";
   const named = instance.Primary
-    ? state(wrong ? "critical" : "passing", "primary")
+    ? state(wrong ? "critical" : "passing", role)
     : isStale(instance)
       ? state("warning", "omitted")
       : instance.Checks.length
-        ? state("critical", "not in DNS")
+        ? state("critical", "fails a check")
         : instance.Lagging
           ? state("warning", "omitted for readers")
           : state("passing", "in DNS");
@@ -230,7 +229,7 @@ function clusterCard(cluster) {
     Problems.some((problem) => problem.Reason === "no-replica") &&
       h(
         "p",
-        h("strong.warning", "No replica is running."),
+        h("strong.warning", "No replica has a member key."),
         " ",
         dismissal(cluster, "Is this cluster meant to have only one member?", { "no-replica": "" }),
       ),
@@ -254,7 +253,7 @@ function clusterCard(cluster) {
             link("services", one.Service, dnsName(one)),
           ),
         ),
-        has("unknown")
+        Problems.some((problem) => problem.Reason === "hidden")
           ? h("small", "This token may not read all instances.")
           : !named.length &&
               (Instances.length || has("not-in-dns")

@@ -250,7 +250,8 @@ static void report_put_verdict(const struct report *report, struct buffer *text)
     if (counts->clusters == 0) {
         buffer_append_text(text, "No cluster is known.");
     } else if (counts->healthy == counts->clusters) {
-        buffer_append_text(text, "Every cluster has a primary.");
+        buffer_printf(text, "Every cluster has a primary%s.",
+                      counts->standby > 0 ? " or a standby leader" : "");
     } else {
         patroni_put_worst_fact(text, buffer_slice(&report->worst_key), &report->worst,
                                report->scan.view.now_ms);

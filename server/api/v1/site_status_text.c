@@ -47,6 +47,13 @@ static bool is_holder(const json_t *cluster, const json_t *member)
     return slice_equal(json_get_slice(member, "Name"), json_get_slice(cluster, "Holder"));
 }
 
+static bool is_standby_cluster(const json_t *cluster)
+{
+    const json_t *commits = json_object_get(json_object_get(cluster, "Prediction"), "Commits");
+
+    return has_text(commits, "Reason", "standby-cluster");
+}
+
 /* --- the last change --- */
 
 /* Appends the kind and the length of an incident. It is null if there has been none, and NULL if
@@ -54,8 +61,13 @@ static bool is_holder(const json_t *cluster, const json_t *member)
 static void put_incident(struct buffer *out, const json_t *incident, uint64_t now_ms)
 {
     const json_t *seconds = json_object_get(incident, "OutageSeconds");
-    const char *sign = json_is_true(json_object_get(incident, "AtLeast")) ? ">" : "~";
+    const char *sign = "~";
 
+    if (json_is_true(json_object_get(incident, "AtLeast"))) {
+        sign = ">";
+    } else if (json_is_true(json_object_get(incident, "AtMost"))) {
+        sign = "<";
+    }
     if (incident == NULL) {
         buffer_append_text(out, "-");
     } else if (json_is_null(incident)) {
@@ -66,8 +78,10 @@ static void put_incident(struct buffer *out, const json_t *incident, uint64_t no
         buffer_printf(out, "no commits for %s", age_of(incident, "Time", now_ms).text);
     } else if (has_text(incident, "Kind", "no-commits")) {
         buffer_printf(out, "no commits, ~%s", round_seconds(seconds).text);
+    } else if (has_text(incident, "Kind", "demotion")) {
+        buffer_append_text(out, "demoted to standby");
     } else if (seconds == NULL) {
-        buffer_printf(out, "no primary for %s", age_of(incident, "Time", now_ms).text);
+        buffer_printf(out, "no primary for %s%s", sign, age_of(incident, "Time", now_ms).text);
     } else {
         buffer_printf(out, "%s, %s%s down", json_get_text(incident, "Kind"), sign,
                       round_seconds(seconds).text);
@@ -108,6 +122,8 @@ void site_status_add_row(json_t *cluster, uint64_t now_ms)
 
     if (has_text(cluster, "Severity", "ok") && json_is_true(json_object_get(cluster, "Paused"))) {
         status = "paused";
+    } else if (has_text(cluster, "Severity", "ok") && is_standby_cluster(cluster)) {
+        status = "standby";
     }
     if (json_object_get(cluster, "Holder") != NULL) {
         primary = json_get_text(cluster, "Holder");
@@ -215,6 +231,7 @@ static void add_incident_line(json_t *lines, const char *label, const json_t *in
 void site_status_add_details(json_t *cluster, uint64_t now_ms)
 {
     const json_t *outage = json_object_get(cluster, "LastOutage");
+    const char *leader = is_standby_cluster(cluster) ? "Standby leader" : "Primary";
     json_t *lines = json_array();
     struct buffer text = {0};
     const json_t *item;
@@ -223,7 +240,7 @@ void site_status_add_details(json_t *cluster, uint64_t now_ms)
     json_array_foreach(json_object_get(cluster, "Members"), i, item)
     {
         put_member(&text, item);
-        add_line(lines, is_holder(cluster, item) ? "Primary" : "Member", &text);
+        add_line(lines, is_holder(cluster, item) ? leader : "Member", &text);
     }
     json_array_foreach(json_object_get(cluster, "FormerPrimaries"), i, item)
     {

@@ -32,6 +32,7 @@ struct patroni_member_facts {
     /* Its session was renewed at this time or later, on the history's clock. 0 proves nothing. */
     uint64_t renewed_ms;
     uint64_t silent_ms;   /* Its session has not been renewed for at least this long. */
+    bool unconfirmed;     /* No renewal is known since the servers last elected a leader. */
     bool token_expires;   /* The token of its session has reached its acl_warning_ms. */
     bool api_on_loopback; /* Its api_url has a loopback address, and its node has another kind. */
 };

@@ -284,6 +284,7 @@ void consensus_primary_report(enum journal_kind kind, const struct primary_tie *
         [JOURNAL_FORMER_DEMOTED] = {LOG_INFO, "a former primary has reported its demotion"},
         [JOURNAL_FORMER_RETURNED] = {LOG_INFO, "a former primary is reporting again"},
         [JOURNAL_FORMER_DISMISSED] = {LOG_INFO, "the warning about a former primary was dismissed"},
+        [JOURNAL_CLUSTER_DEMOTED] = {LOG_WARN, "a Patroni cluster has become a standby cluster"},
     };
     const bool former = journal_is_of_former(kind);
     const struct slice name = former ? tie->member : tie->service_id;

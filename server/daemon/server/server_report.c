@@ -129,6 +129,8 @@ static bool server_see_cluster(void *context, struct slice key, const struct pat
         buffer_printf(series_begin(report, SERIES_TIME, key), ",kind=\"%s\",cause=\"%s\"} %.3f%c",
                       json_get_text(change, "Kind"), json_get_text(change, "Cause"),
                       (double)json_get_u64(record, "Acquired") / 1000, 0);
+    }
+    if (json_object_get(change, "OutageSeconds") != NULL) {
         buffer_printf(series_begin(report, SERIES_OUTAGE, key), "} %.1f%c",
                       json_number_value(json_object_get(change, "OutageSeconds")), 0);
     }

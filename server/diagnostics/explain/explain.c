@@ -12,7 +12,6 @@
 #include <stdlib.h>
 
 #include "kv/kv.h"
-#include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
@@ -26,6 +25,7 @@ enum {
      * examined before it, and as many after it. */
     CLUES_REACH = 4096,
     RECENT_MS = 2 * 60 * 1000,
+    DEMOTION_MS = 60 * 1000, /* the time that a primary may take to stop when it is demoted */
     /* A scan for one entry ends after this many entries that seem too late to concern it. */
     LATE_ENTRIES_MAX = 1024,
 };
@@ -150,17 +150,26 @@ static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_en
                : entry->kind == JOURNAL_SENDER_MUTED && !(question->of_cluster && inquiry->muted);
 }
 
-static bool entry_publishes(const struct journal_entry *entry)
+static bool entry_registers_tag(const struct journal_entry *entry, const char *tag)
 {
-    static const char *const tags[] = {"primary", "master", "standby-leader"};
-    const struct slice detail = entry->text[JOURNAL_DETAIL];
+    const struct slice tags = entry->text[JOURNAL_DETAIL];
 
-    for (size_t i = 0; i < ARRAY_COUNT(tags) && entry->kind == JOURNAL_SERVICE_REGISTERED; i++) {
-        if (detail.size > 0 && memmem(detail.data, detail.size, tags[i], strlen(tags[i])) != NULL) {
-            return true;
-        }
+    return entry->kind == JOURNAL_SERVICE_REGISTERED && tags.size > 0 &&
+           memmem(tags.data, tags.size, tag, strlen(tag)) != NULL;
+}
+
+static enum clue_shows entry_shows(const struct journal_entry *entry)
+{
+    if (entry_registers_tag(entry, "standby-leader")) {
+        return SHOWS_STANDBY_LEADER;
     }
-    return slice_equal(entry->text[JOURNAL_STATUS], SLICE_LITERAL("passing"));
+    if (entry_registers_tag(entry, "primary") || entry_registers_tag(entry, "master")) {
+        return SHOWS_PRIMARY;
+    }
+    if (slice_equal(entry->text[JOURNAL_STATUS], SLICE_LITERAL("passing"))) {
+        return SHOWS_HEALTH;
+    }
+    return SHOWS_NOTHING;
 }
 
 /* Like journal_redact, but shows a host the history of a cluster, without sessions and tokens. */
@@ -240,7 +249,7 @@ static int inquiry_collect(struct inquiry *inquiry)
                 .node = text[JOURNAL_NODE],
                 .check = text[JOURNAL_CHECK],
                 .service = text[JOURNAL_SERVICE],
-                .publishes = entry_publishes(&entry),
+                .shows = entry_shows(&entry),
                 .kind = entry.kind,
                 .critical = slice_equal(text[JOURNAL_STATUS], SLICE_LITERAL("critical")),
                 .from_agent = text[JOURNAL_AGENT].size > 0 &&
@@ -385,6 +394,34 @@ static void inquiry_follow(const struct inquiry *inquiry, struct explain_case *f
     }
 }
 
+/* Returns true if the member that `demotion` names has given up its lock in `end` as a part of that
+ * demotion. Patroni reports its new role just before or after it deletes the key. */
+static bool demotion_ends_lock(const struct journal_entry *demotion,
+                               const struct journal_entry *end)
+{
+    return demotion->kind == JOURNAL_CLUSTER_DEMOTED &&
+           (end->cause == JOURNAL_STEPPED_DOWN || end->cause == JOURNAL_DELETED) &&
+           slice_equal(explain_member(end, &(struct slice){0}), demotion->text[JOURNAL_STATUS]) &&
+           end->time_ms < demotion->time_ms + DEMOTION_MS &&
+           demotion->time_ms < end->time_ms + DEMOTION_MS;
+}
+
+/* Returns true if `entry` and another event are a demotion and the end of the lock in it. */
+static bool inquiry_pairs_demotion(const struct inquiry *inquiry, const struct journal_entry *entry)
+{
+    if (entry->kind != JOURNAL_CLUSTER_DEMOTED && !explain_moves_lock(entry)) {
+        return false;
+    }
+    for (size_t i = 0; i < inquiry->count; i++) {
+        const struct journal_entry other = inquiry_get(inquiry, inquiry->events[i].id);
+
+        if (demotion_ends_lock(entry, &other) || demotion_ends_lock(&other, entry)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Returns true if `entry` begins or ends a period of the problem. A change of the lock ends all. */
 static bool bounds_period(const struct journal_entry *entry, struct slice problem)
 {
@@ -449,9 +486,13 @@ static void inquiry_put_event(struct inquiry *inquiry, const struct event *event
     struct explain_case found = {.entry = inquiry_get(inquiry, event->id)};
 
     inquiry_match(inquiry, event, &found);
+    found.demoted = inquiry_pairs_demotion(inquiry, &found.entry);
     json_open(out, '{');
     explain_put_time(out, "Time", found.entry.time_ms);
     explain_put_words(out, &found);
+    if (found.entry.kind == JOURNAL_CLUSTER_DEMOTED && !found.demoted) {
+        explain_put_demotion(out, &found);
+    }
     if (inquiry->question.of_cluster && !inquiry->filtered && !inquiry->missed &&
         (found.entry.kind == JOURNAL_LOCK_RELEASED || found.entry.kind == JOURNAL_LOCK_LOST)) {
         inquiry_follow(inquiry, &found);

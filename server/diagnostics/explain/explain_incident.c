@@ -26,10 +26,10 @@ struct timeline {
     uint64_t critical_ms;  /* The old primary's check became critical, and stayed so. */
     uint64_t failed_ms;    /* Its node was marked as failed, and nothing refuted that. */
     uint64_t published_ms; /* The new primary registered its role, or passed its check. */
+    enum clue_shows shown; /* which of these it was */
 };
 
-/* Splits Patroni's session name SCOPE-MEMBER. Returns the member, or else the session's node. */
-static struct slice member_of(const struct journal_entry *entry, struct slice *scope)
+struct slice explain_member(const struct journal_entry *entry, struct slice *scope)
 {
     const struct slice name = entry->text[JOURNAL_SESSION_NAME];
     struct slice prefix;
@@ -42,7 +42,32 @@ static struct slice member_of(const struct journal_entry *entry, struct slice *s
             return member;
         }
     }
-    return entry->text[JOURNAL_NODE];
+    return SLICE_EMPTY;
+}
+
+/* Like explain_member, but returns the session's node if the session is not Patroni's. */
+static struct slice member_of(const struct journal_entry *entry, struct slice *scope)
+{
+    const struct slice member = explain_member(entry, scope);
+
+    return member.size > 0 ? member : entry->text[JOURNAL_NODE];
+}
+
+/* Returns true if the clue comes from the node of the entry's session, and is not about another
+ * member there. Members can share an agent, and Patroni calls its check service:SCOPE/MEMBER. */
+static bool clue_is_of_member(const struct clue *clue, const struct journal_entry *entry)
+{
+    struct slice scope = SLICE_EMPTY, check = clue->check;
+
+    if (!slice_equal_nocase(clue->node, entry->text[JOURNAL_NODE])) {
+        return false;
+    }
+    const struct slice member = explain_member(entry, &scope);
+    const bool names_member = slice_take_prefix(&check, SLICE_LITERAL("service:")) &&
+                              slice_take_prefix(&check, scope) &&
+                              slice_take_prefix(&check, SLICE_LITERAL("/"));
+
+    return !names_member || slice_equal(check, member);
 }
 
 /* Takes a clue about the old primary that was written before its lock ended at `end_ms`. */
@@ -86,13 +111,14 @@ static struct timeline timeline_of(const struct explain_case *found, struct slic
                                        slice_equal_nocase(clue->service, found->tied_service));
 
         if (clue->index <= end->index && clue->time_ms + EXPLAIN_BEFORE_MS > end->time_ms &&
-            slice_equal_nocase(clue->node, end->text[JOURNAL_NODE])) {
+            clue_is_of_member(clue, end)) {
             timeline_see_old(&line, clue, of_service, end->time_ms);
-        } else if (of_service && clue->publishes && clue->id > next->id &&
+        } else if (of_service && clue->shows != SHOWS_NOTHING && clue->id > next->id &&
                    clue->id < found->next_end_id &&
                    clue->time_ms < next->time_ms + EXPLAIN_AFTER_MS &&
-                   slice_equal_nocase(clue->node, next->text[JOURNAL_NODE])) {
+                   clue_is_of_member(clue, next)) {
             line.published_ms = clue->time_ms;
+            line.shown = clue->shows;
         }
     }
     buffer_deinit(&service);
@@ -175,6 +201,9 @@ static void put_step(struct buffer *out, uint64_t start_ms, uint64_t ms, struct 
 
 static const char *kind_of(const struct explain_case *found, struct slice from, struct slice to)
 {
+    if (found->demoted) {
+        return "demotion";
+    }
     if (found->acquired.id == 0) {
         return "ongoing";
     }
@@ -186,6 +215,10 @@ static const char *kind_of(const struct explain_case *found, struct slice from, 
 
 void explain_put_change(struct buffer *out, const struct explain_case *found, uint64_t now_ms)
 {
+    static const char *const publications[] = {[SHOWS_HEALTH] = "passed its health check",
+                                               [SHOWS_PRIMARY] = "was published as the primary",
+                                               [SHOWS_STANDBY_LEADER] =
+                                                   "was published as the standby leader"};
     const struct journal_entry *end = &found->entry, *next = &found->acquired;
     struct slice scope = SLICE_EMPTY;
     const struct slice from = member_of(end, &scope);
@@ -194,12 +227,22 @@ void explain_put_change(struct buffer *out, const struct explain_case *found, ui
     const uint64_t start_ms = estimate_start_ms(found, &line);
     /* Patroni's check keeps passing after a crash of PostgreSQL, until Patroni's next cycle. */
     const bool at_least = end->cause == JOURNAL_STEPPED_DOWN && start_ms == end->time_ms;
+    /* A primary outlasts its lock in a pause, in failsafe_mode, and if Patroni hangs. Unless
+     * another member has replaced it, it may have served all along. */
+    const bool at_most = end->kind == JOURNAL_LOCK_LOST && (next->id == 0 || slice_equal(from, to));
+    const char *bound = "about";
     uint64_t over_ms = now_ms;
 
+    if (at_least) {
+        bound = "at least";
+    } else if (at_most) {
+        bound = "up to";
+    }
     json_member_open(out, "Incident", '{');
     json_member_text(out, "Kind", kind_of(found, from, to));
     explain_put_time(out, "Time", start_ms);
     json_member_bool(out, "AtLeast", at_least);
+    json_member_bool(out, "AtMost", at_most);
     json_member_string(out, "From", from);
     json_member_string(out, "Node", end->text[JOURNAL_NODE]);
     if (next->id != 0) {
@@ -207,15 +250,24 @@ void explain_put_change(struct buffer *out, const struct explain_case *found, ui
         json_member_string(out, "To", to);
         explain_put_time(out, "Acquired", next->time_ms);
         explain_put_time(out, "Published", line.published_ms);
+    }
+    if (next->id != 0 && !found->demoted) {
         json_member_double(out, "OutageSeconds", explain_seconds(start_ms, over_ms));
     }
-    json_member_format(out, "Summary", "%.*s -> %.*s: %s %s without a primary%s", (int)from.size,
-                       from.data, (int)to.size, to.data, at_least ? "at least" : "about",
-                       duration_round(duration_since_ms(start_ms, over_ms)).text,
-                       next->id != 0 ? "" : " so far");
+    if (found->demoted) {
+        json_member_format(out, "Summary", "%.*s -> %.*s: the cluster has become a standby cluster",
+                           (int)from.size, from.data, (int)to.size, to.data);
+    } else {
+        json_member_format(out, "Summary", "%.*s -> %.*s: %s %s without a %s%s", (int)from.size,
+                           from.data, (int)to.size, to.data, bound,
+                           duration_round(duration_since_ms(start_ms, over_ms)).text,
+                           line.shown == SHOWS_STANDBY_LEADER ? "standby leader" : "primary",
+                           next->id != 0 ? "" : " so far");
+    }
     explain_put_reason(out, found, fell_with_site(found, &line));
     json_member_open(out, "Steps", '[');
-    put_step(out, start_ms, start_ms, from, "stopped serving (estimated)");
+    put_step(out, start_ms, start_ms, from,
+             at_most ? "may have stopped serving" : "stopped serving (estimated)");
     if (line.critical_ms != 0) {
         put_step(out, start_ms, line.critical_ms, from, "failed its health check");
     } else {
@@ -224,8 +276,18 @@ void explain_put_change(struct buffer *out, const struct explain_case *found, ui
     put_step(out, start_ms, end->time_ms, from,
              end->kind == JOURNAL_LOCK_LOST ? "lost the lock" : "gave up the lock");
     put_step(out, start_ms, next->time_ms, to, "took the lock");
-    put_step(out, start_ms, line.published_ms, to, "was published as the primary");
+    put_step(out, start_ms, line.published_ms, to, publications[line.shown]);
     buffer_append_text(out, "]}");
+}
+
+void explain_put_demotion(struct buffer *out, const struct explain_case *found)
+{
+    json_member_open(out, "Incident", '{');
+    json_member_text(out, "Kind", "demotion");
+    explain_put_time(out, "Time", found->entry.time_ms);
+    json_member_text(out, "Summary", "The cluster has become a standby cluster");
+    explain_put_reason(out, found, false);
+    buffer_append_char(out, '}');
 }
 
 /* Describes how a period has ended. */
@@ -253,7 +315,7 @@ static const char *period_title(struct slice problem)
     } titles[] = {
         {"former-primary", "Possibly two primaries"},
         {"duplicate-member", "Two members with one name"},
-        {"no-primary", "No primary"},
+        {"no-primary", "No lock holder"},
         {"wrong-name", "The wrong primary in DNS"},
         {"shared-name", "Another cluster's primary in DNS"},
         {"not-in-dns", "No primary in DNS"},

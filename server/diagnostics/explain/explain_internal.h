@@ -15,6 +15,9 @@ enum {
     SLACK_MS = 3000, /* tolerated difference between the clocks of two machines */
 };
 
+/* What an entry shows about a member that has just taken a leader lock. */
+enum clue_shows { SHOWS_NOTHING, SHOWS_HEALTH, SHOWS_PRIMARY, SHOWS_STANDBY_LEADER };
+
 /* A summary of a journal entry that may explain an event, such as a node's failure or a change of a
  * check. It holds only the fields that are needed to decide whether the two are related. */
 struct clue {
@@ -26,8 +29,8 @@ struct clue {
      * reach a server at that time. */
     bool from_agent;
     bool of_server; /* The member that the entry is about is a server, not a client agent. */
-    bool publishes; /* A check has passed, or an instance was registered with a primary's tag. */
-    bool loss;      /* The entry reports packet loss from the node. */
+    enum clue_shows shows;
+    bool loss; /* The entry reports packet loss from the node. */
 };
 
 /* The inferred reason why a node stopped responding, or why a client stopped renewing its
@@ -75,6 +78,7 @@ struct explain_case {
     bool remote;    /* The session's client is known to run on another host than its node. */
     bool restarted; /* `election` ended a period in which the servers were not running. */
     bool sees_node; /* No entry about the node's state was hidden by ACLs, or has been dropped. */
+    bool demoted;   /* The lock has ended because its cluster became a standby cluster. */
     /* The remaining fields are for explain_put_change. */
     struct journal_entry acquired; /* the next acquisition of the lock */
     uint64_t next_end_id;      /* the ID of the entry that ends that acquisition, or UINT64_MAX */
@@ -90,6 +94,11 @@ void explain_put_reason(struct buffer *out, const struct explain_case *found, bo
 /* These two append the member Incident, for the end of a leader lock and for an election. */
 void explain_put_change(struct buffer *out, const struct explain_case *found, uint64_t now_ms);
 void explain_put_outage(struct buffer *out, const struct explain_case *found);
+/* Appends the member Incident for a cluster's demotion in which the lock has kept its holder. */
+void explain_put_demotion(struct buffer *out, const struct explain_case *found);
+/* Returns the Patroni member whose session has the entry's leader key, and sets `*scope`. Returns
+ * an empty slice if the session is not Patroni's. The results borrow from the entry. */
+struct slice explain_member(const struct journal_entry *entry, struct slice *scope);
 /* Returns the estimated Unix time in milliseconds at which that change of primary began. */
 uint64_t explain_change_start_ms(const struct explain_case *found);
 /* Appends the JSON object for a period in which a cluster had a problem. `end` is the entry that

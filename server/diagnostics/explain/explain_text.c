@@ -3,6 +3,8 @@
  * The sentences have these placeholders (placeholder.h):
  * - {Node}, {Key} and other field names insert that field of the entry.
  * - {Holder} inserts the session's name or ID.
+ * - {Member} inserts the name of its Patroni member, or else the same as {Holder}. Advice about
+ *   Patroni or PostgreSQL uses it, because {Node} is the agent, which members can share.
  * - {Span} inserts the duration from the entry's Since to its Time.
  * - {When} inserts how long before or after the explained entry this entry occurred. */
 
@@ -33,7 +35,7 @@ static const char *const summaries[JOURNAL_KINDS] = {
         "Service {Service} was registered on {Node}[ with tags {Detail}]",
     [JOURNAL_SERVICE_REMOVED] = "Service {Service} was deregistered from {Node}",
     [JOURNAL_MEMBER_ALIVE] = "{Node} joined the site or became reachable again",
-    [JOURNAL_MEMBER_FAILED] = "{Node} was marked as failed, and its services were removed from DNS",
+    [JOURNAL_MEMBER_FAILED] = "{Node} was marked as failed",
     [JOURNAL_MEMBER_LEFT] = "{Node} left the site",
     [JOURNAL_NODE_PAUSED] = "{Node} resumed after a pause of {Span}",
     [JOURNAL_AGENT_STOPPED] = "The agent on {Node} received a shutdown request",
@@ -55,20 +57,19 @@ static const char *const summaries[JOURNAL_KINDS] = {
                                  "not respond to its check, because its member holds the lock"),
     [JOURNAL_PRIMARY_REMOVED] = ("Instance {Check} on {Node} was deregistered while it was omitted "
                                  "from the primary's name"),
-    [JOURNAL_FORMER_SILENT] = ("The former primary {Status} on {Node} has NOT reported its "
+    [JOURNAL_FORMER_SILENT] = ("The former primary {Status} has NOT reported its "
                                "demotion[, and {Detail} now holds {Key}]"),
-    [JOURNAL_FORMER_DEMOTED] = "The former primary {Status} on {Node} reported its demotion",
-    [JOURNAL_FORMER_RETURNED] =
-        "The former primary {Status} on {Node} returned, and may be accepting writes",
+    [JOURNAL_FORMER_DEMOTED] = "The former primary {Status} reported its demotion",
+    [JOURNAL_FORMER_RETURNED] = "The former primary {Status} returned, and may be accepting writes",
     [JOURNAL_FORMER_DISMISSED] = ("The warning about the former primary {Status} was dismissed"
                                   "[, because {Detail} runs at its address]"),
-    [JOURNAL_COMMITS_BLOCKED] =
-        "The primary on {Node} had been unable to commit[ for {Span}][ ({Status})]",
-    [JOURNAL_COMMITS_UNBLOCKED] = "The prediction for commits on {Node} changed to {Status}",
+    [JOURNAL_COMMITS_BLOCKED] = "The primary had been unable to commit[ for {Span}][ ({Status})]",
+    [JOURNAL_COMMITS_UNBLOCKED] = "The prediction for commits changed to {Status}",
     [JOURNAL_READER_OMITTED] = "Instance {Check} on {Node} was omitted for readers[ ({Detail})]",
     [JOURNAL_READER_ADMITTED] = "Instance {Check} on {Node} is no longer omitted for readers",
     [JOURNAL_PROBLEM_BEGAN] = "The cluster had a problem[ ({Status})]",
     [JOURNAL_PROBLEM_ENDED] = "The cluster's problem[ ({Status})] ended",
+    [JOURNAL_CLUSTER_DEMOTED] = "The primary {Status} was demoted",
 };
 
 static const char fence_advice[] =
@@ -91,18 +92,19 @@ static const struct diagnosis causes[JOURNAL_CAUSES] = {
                          "Find out who sent the request[ from {Address}]. Use `patronictl "
                          "switchover` to move a primary safely, and use ACLs to protect the key."},
     [JOURNAL_STEPPED_DOWN] = {NULL, "Patroni gave up the lock, and no switchover was due",
-                              "Check the Patroni log on {Node}. Patroni steps down when it is "
+                              "Check the Patroni log of {Member}. Patroni steps down when it is "
                               "stopped or cannot run PostgreSQL."},
     [JOURNAL_SWITCHOVER] = {NULL, "a switchover was requested",
-                            "No action is needed if the switchover was planned. The Patroni log on "
-                            "{Node} shows the request."},
+                            "No action is needed if the switchover was planned. The Patroni log of "
+                            "{Member} shows the request."},
     [JOURNAL_HELD] = {NULL, "another session held the lock", NULL},
     [JOURNAL_LOCK_DELAY] = {NULL, "the previous holder's lock-delay had not expired",
                             "To shorten this wait, create the sessions with a shorter LockDelay."},
     [JOURNAL_HANDED_OVER] = {NULL, "{Detail} transferred leadership", NULL},
     [JOURNAL_CONNECTION_LOST] =
-        {"raft-leader-gone", "the previous leader, {Detail}, exited or crashed",
-         "Check the log of {Detail} and restart it. A Raft election does not release any locks."},
+        {"raft-leader-gone", "the connection to the previous leader, {Detail}, was closed",
+         "Check that {Detail} is running, and read its log. A Raft election does not release any "
+         "locks."},
     [JOURNAL_SILENCE] = {"raft-leader-gone", "the previous leader, {Detail}, stopped responding",
                          "Check that {Detail} is running and reachable. A Raft election does not "
                          "release any locks."},
@@ -112,8 +114,10 @@ static const struct diagnosis causes[JOURNAL_CAUSES] = {
          "Check the agent on {Node}. Patroni cannot renew its session without it."},
     [JOURNAL_EARLY_FAILOVER] =
         {NULL, "the primary was out of service, and its cluster has turned on early failover",
-         "Check {Node} and its network. If the host kept running, PostgreSQL may have served stale "
-         "reads until Patroni demoted it, and commits that did not wait for a standby are lost."},
+         "Check the host of {Member} and its network. If the host kept running, PostgreSQL may "
+         "have "
+         "served stale reads until Patroni demoted it, and commits that did not wait for a standby "
+         "may be lost."},
 };
 
 /* The following causes are not recorded in the journal. They are inferred from related entries. */
@@ -136,20 +140,22 @@ static const struct diagnosis unreachable = {
 static const struct diagnosis silent = {
     "holder-stopped",
     "the client stopped renewing the session, although the agent on {Node} was still running",
-    "The client process (for example, Patroni) crashed or hung. Patroni also hangs while "
-    "PostgreSQL "
-    "does, as on a stalled disk. Check their logs on {Node}, and check the kernel log for I/O "
-    "errors "
-    "and out-of-memory kills."};
+    "The client process (for example, Patroni) crashed, hung or could not reach its agent. "
+    "Patroni also hangs while PostgreSQL does, as on a stalled disk. Check the logs of {Member}, "
+    "and check its host's kernel log for I/O errors and out-of-memory kills."};
 static const struct diagnosis stopped_in_pause = {
     "patroni-paused", "Patroni stopped renewing the session while its cluster was paused",
     "This is expected if Patroni was stopped on purpose: during a pause, it leaves PostgreSQL "
-    "running and lets its keys expire. Start Patroni on {Node} before you resume the cluster. If "
+    "running and lets its keys expire. Start Patroni on {Member} before you resume the cluster. If "
     "nobody stopped it, check its log."};
 static const struct diagnosis not_demoted = {"not-demoted", NULL, fence_advice};
+static const struct diagnosis demoted = {
+    "cluster-demoted", "standby_cluster was set in the cluster's configuration",
+    "A standby cluster takes no writes. If that was not intended, remove standby_cluster with "
+    "`patronictl edit-config`."};
 static const struct diagnosis blocked = {
     "no-commits", NULL,
-    "Check the logs of Patroni and PostgreSQL on {Node} and on its synchronous standbys."};
+    "Check the logs of Patroni and PostgreSQL on the primary and on its synchronous standbys."};
 static const struct diagnosis troubled = {
     "cluster-problem", NULL,
     "If the problem lasts, `proconsul status` gives the remedy.[ `proconsul explain node {Node}` "
@@ -159,12 +165,12 @@ static const struct diagnosis lossy = {
     "Check the network of {Node}. The metric consul.net.packet_loss shows the affected hosts."};
 static const struct diagnosis unknown = {
     "unknown", "the session was not renewed in time, for an unknown reason",
-    "Check the log of the session's client on {Node}, starting at the last renewal. If that is "
+    "Check the log of {Member}, starting at the last renewal. If that client is "
     "Patroni, it may have been waiting for a hung PostgreSQL."};
 static const struct diagnosis omitted = {
     "not-lock-holder", NULL,
     "This is normal after a change of primary. If the instance stays omitted, check that "
-    "PostgreSQL on {Node} is stopped or read-only."};
+    "its PostgreSQL is stopped or read-only."};
 static const struct diagnosis flapping = {
     "check-flapping", "check {Check} is flapping",
     "Increase the check's timeout or failures_before_critical, "
@@ -185,7 +191,8 @@ static const struct diagnosis site_down = {
 static void say(struct buffer *out, const char *sentence, const struct journal_entry *entry,
                 uint64_t at_ms)
 {
-    struct placeholder values[JOURNAL_FIELDS + 3];
+    const struct slice member = explain_member(entry, &(struct slice){0});
+    struct placeholder values[JOURNAL_FIELDS + 4];
     char span[32] = "", when[32] = "";
     size_t count = 0;
 
@@ -200,6 +207,8 @@ static void say(struct buffer *out, const char *sentence, const struct journal_e
         (void)snprintf(when, sizeof(when), "%.1f s later", explain_seconds(at_ms, entry->time_ms));
     }
     values[count++] = (struct placeholder){"Holder", explain_holder(entry)};
+    values[count++] =
+        (struct placeholder){"Member", member.size > 0 ? member : explain_holder(entry)};
     values[count++] = (struct placeholder){"Span", slice_from_text(span)};
     values[count++] = (struct placeholder){"When", slice_from_text(when)};
     for (int field = 0; field < JOURNAL_FIELDS; field++) {
@@ -254,6 +263,9 @@ static const struct diagnosis *diagnose(const struct explain_case *found)
     if (found->restarted && entry->since_ms == 0 &&
         (entry->kind == JOURNAL_LEADER_ELECTED || entry->cause == JOURNAL_TTL_EXPIRED)) {
         return &site_down;
+    }
+    if (entry->kind == JOURNAL_CLUSTER_DEMOTED || found->demoted) {
+        return &demoted;
     }
     if (entry->kind == JOURNAL_PRIMARY_OMITTED) {
         return &omitted;

@@ -239,6 +239,7 @@ static void cluster_read_renewal(const struct patroni_cluster *cluster,
     if (view->now_ms > view->disturbed_ms + TIMERS_RESTART_MS + age_ms) {
         report->renewed_ms = view->now_ms - age_ms;
     }
+    report->unconfirmed = report->renewed_ms == 0;
 }
 
 static bool host_is_loopback(struct slice host)

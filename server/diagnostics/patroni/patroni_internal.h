@@ -140,6 +140,9 @@ int patroni_readers_evaluate(struct patroni_cluster *cluster);
 /* Appends the JSON member EarlyFailover to the cluster's open object, if the caller may see it. The
  * caller must be allowed to see the key "config". Returns 0 or a store error. */
 int patroni_put_early(const struct patroni_cluster *cluster);
+/* Returns the member whose fault keeps WAL from `member` in a cascade, or an empty slice. Call it
+ * after the prediction. */
+struct slice patroni_upstream_of(const struct patroni_cluster *cluster, struct slice member);
 /* Appends the JSON member `name` with the expansion of a template (patroni_text.c). */
 void patroni_put_text(const struct patroni_cluster *cluster, const char *name, const char *template,
                       struct slice subject);

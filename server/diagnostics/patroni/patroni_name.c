@@ -193,7 +193,13 @@ static void instance_report_check(struct patroni_cluster *cluster, const struct 
         report->body = body;
         report->body_index = check->modify_index;
     }
-    if (!catalog_check_is_critical(check) || check->modify_index < report->value_index ||
+    /* A later key shows that Patroni runs, but not that its REST API has stopped hanging. The other
+     * replicas need that API to get this one's vote. */
+    const bool hangs = !instance->of_holder && check->service_id.size > 0 &&
+                       patroni_check_contact(check->output) == PATRONI_SILENT;
+
+    if (!catalog_check_is_critical(check) ||
+        (check->modify_index < report->value_index && !hangs) ||
         (report->value.size > 0 && !slice_equal_nocase(check->node, report->node))) {
         return;
     }

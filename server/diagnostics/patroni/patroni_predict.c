@@ -36,6 +36,7 @@ struct member {
     enum patroni_outcome follows;           /* whether it receives the leader's WAL */
     struct patroni_replication replication; /* It is zero for the leader. */
     bool running;                           /* It runs as a replica, and its REST API responds. */
+    bool silent;                            /* Its key says that it runs, but no check does. */
     bool synchronous;                       /* The key "sync" lists it. */
     bool blocked;                           /* It has received WAL that it does not replay. */
     bool nofailover, nosync, watchdog_failed, old_timeline, lagging;
@@ -79,6 +80,12 @@ static bool is_recent(const struct model *model, uint64_t since_ms, uint64_t spa
 static bool is_lasting(const struct model *model, uint64_t since_ms)
 {
     return since_ms != 0 && !is_recent(model, since_ms, LASTING_MS);
+}
+
+/* Makes the prediction expire soon, because the renewal of a session would change it. */
+static void expect_renewal(const struct model *model)
+{
+    patroni_expire_at(model->facts->now_ms + RENEWAL_POLL_MS, &model->out->expires_ms);
 }
 
 static struct slice setting(const struct model *model, const char *name)
@@ -125,6 +132,25 @@ static struct member member_read(const struct patroni_member_facts *report)
                     (nosync.size == 0 &&
                      patroni_json_integer(patroni_json_find(member.tags, "sync_priority"), 1) <= 0);
     return member;
+}
+
+/* Returns true if the member's key says that it runs as a replica, and its failed check does not
+ * refute that. A member needs no REST API of its own to stream, or to win the leader race. A
+ * refused connection counts only until the member renews its session, which shows that Patroni
+ * runs. */
+static bool member_is_silent(const struct model *model, const struct member *member)
+{
+    const struct patroni_member_facts *report = member->report;
+    const uint64_t down_ms = patroni_history_of(model->facts->history, member->name).down_ms;
+
+    if (report->contact == PATRONI_RESPONDS || !patroni_member_replicates(report->value)) {
+        return false;
+    }
+    if (report->contact == PATRONI_SILENT) {
+        return true;
+    }
+    expect_renewal(model);
+    return down_ms != 0 && report->renewed_ms > down_ms + RENEWAL_SLACK_MS;
 }
 
 /* Adds the member's state to the history, and completes it with what the history then shows. */
@@ -190,7 +216,53 @@ static enum patroni_outcome replica_follows(const struct model *model, const str
                   model->cycle_ms)) {
         return PATRONI_MAYBE;
     }
+    /* While the servers had no leader, the replica could not report that it has recovered. */
+    if (replica->report->unconfirmed &&
+        !(replica->replication.disconnected && replica->replication.listed == PATRONI_NO)) {
+        expect_renewal(model);
+        return PATRONI_MAYBE;
+    }
     return PATRONI_NO;
+}
+
+static const struct member *replica_find(const struct model *model, struct slice name)
+{
+    for (const struct member *replica = model->replicas; replica < model->end; replica++) {
+        if (slice_equal_nocase(replica->name, name)) {
+            return replica;
+        }
+    }
+    return NULL;
+}
+
+/* Returns the name of the member nearest to the leader whose fault keeps WAL from a replica in a
+ * cascade, or an empty slice. A replica follows the leader if its tag replicatefrom names no member
+ * that has a key (_get_node_to_follow). */
+static struct slice replica_find_upstream(const struct model *model, const struct member *replica)
+{
+    struct slice found = SLICE_EMPTY;
+    const struct member *next = replica;
+
+    /* The tags can form a cycle. */
+    for (size_t i = 0; i < model->facts->count; i++) {
+        next =
+            replica_find(model, patroni_json_text(patroni_json_find(next->tags, "replicatefrom")));
+        if (next == NULL || next == replica || next->report->value.size == 0 ||
+            ((next->running || next->silent) && replica_follows(model, next) == PATRONI_YES)) {
+            break;
+        }
+        found = next->name;
+    }
+    return found;
+}
+
+/* Returns true if the leader's key or its check suggests that it is not working. */
+static bool leader_is_suspect(const struct model *model)
+{
+    const struct patroni_member_facts *leader = model->leader.report;
+
+    return leader->contact != PATRONI_RESPONDS ||
+           (leader->value.size > 0 && !patroni_member_runs(leader->value));
 }
 
 /* Completes a running replica with its place in the WAL. */
@@ -217,20 +289,14 @@ static void replica_evaluate(const struct model *model, struct member *replica)
     if (!replica->old_timeline && replica->position > model->position) {
         replica->position = model->position;
     }
-    /* With the tag nostream, a replica is meant to read the WAL archive instead. */
-    if (replica->replication_state.size == 0 || !replica->replication.nostream) {
+    model->out->upstream[replica->report - model->facts->reports] =
+        replica_find_upstream(model, replica);
+    /* Healthy replicas also stop streaming when the leader dies. With the tag nostream, a replica
+     * is meant to read the WAL archive instead. */
+    if (!leader_is_suspect(model) &&
+        (replica->replication_state.size == 0 || !replica->replication.nostream)) {
         note(model, PREDICT_NOT_REPLICATING, replica);
     }
-}
-
-static const struct member *replica_find(const struct model *model, struct slice name)
-{
-    for (const struct member *replica = model->replicas; replica < model->end; replica++) {
-        if (slice_equal_nocase(replica->name, name)) {
-            return replica;
-        }
-    }
-    return NULL;
 }
 
 /* --- commits --- */
@@ -275,7 +341,7 @@ static bool replica_is_stalled(const struct model *model, const struct member *r
     if (disconnected && replica->replication.listed == PATRONI_NO) {
         return true;
     }
-    patroni_expire_at(model->facts->now_ms + RENEWAL_POLL_MS, &model->out->expires_ms);
+    expect_renewal(model);
     if (disconnected && replica->report->silent_ms <= model->cycle_ms) {
         return true;
     }
@@ -324,6 +390,11 @@ static enum patroni_outcome replica_acknowledges(const struct model *model,
     }
     if (replica->follows == PATRONI_NO && !replica_is_stalled(model, replica)) {
         return PATRONI_MAYBE;
+    }
+    /* Only the leader's check shows whether a replica in a cascade streams from the leader. */
+    if (replica->follows == PATRONI_YES && replica->replication.cascading &&
+        !replica->synchronous && listed == PATRONI_UNKNOWN) {
+        return PATRONI_UNKNOWN;
     }
     if (replica->running) {
         return replica->follows;
@@ -416,9 +487,7 @@ static void predict_commits(const struct model *model)
     if (model->standby_cluster) {
         note(model, PREDICT_STANDBY_CLUSTER, NULL);
     } else if (model->facts->holder.size == 0) {
-        const bool may_run = model->paused || is_on(model, "failsafe_mode");
-
-        note(model, may_run ? PREDICT_UNLOCKED : PREDICT_NO_PRIMARY, NULL);
+        note(model, PREDICT_UNLOCKED, NULL);
     } else if (leader == NULL || state.size == 0) {
         note(model, PREDICT_COMMITS_UNREPORTED, NULL);
     } else if (!patroni_json_is(state, "running") ||
@@ -502,12 +571,15 @@ static enum predict_reason race_enter(const struct model *model, const struct me
     if (replica->nofailover) {
         return PREDICT_NOFAILOVER;
     }
-    if (!replica->running) {
+    if (!replica->running && !replica->silent) {
         return PREDICT_REPLICA_DOWN;
     }
     if (model->sync_active && !replica->synchronous &&
         (switchover || (model->mode == PATRONI_SYNC_ON && replica != candidate))) {
         return PREDICT_NOT_SYNCHRONOUS;
+    }
+    if (replica->silent) {
+        return PREDICT_REPLICA_SILENT;
     }
     if (replica == candidate) {
         return PREDICT_CANDIDATE;
@@ -575,6 +647,12 @@ static void predict_delay(const struct model *model, const struct member *winner
     }
 }
 
+/* Returns true if a replica with this result of race_enter may or may not win. */
+static bool may_win(enum predict_reason reason)
+{
+    return reason == PREDICT_REPLICA_SILENT || reason == PREDICT_NEGATIVE_LAG_LIMIT;
+}
+
 static void predict_failover(const struct model *model)
 {
     const bool requested = race_follows_request(model);
@@ -594,7 +672,7 @@ static void predict_failover(const struct model *model)
         }
         if (reason == PREDICT_NO_REPLICA) {
             gone = replica;
-        } else if (reason == PREDICT_NEGATIVE_LAG_LIMIT) {
+        } else if (may_win(reason)) {
             predict_loss(model, replica);
         } else if (reason == PREDICT_CANDIDATE && !replica->watchdog_failed) {
             note(model, PREDICT_CANDIDATE, replica);
@@ -622,7 +700,7 @@ static void predict_failover(const struct model *model)
     if (model->paused) {
         note(model, PREDICT_PAUSED, NULL);
     }
-    if (model->paused || (blocked && obstacle != PREDICT_NEGATIVE_LAG_LIMIT)) {
+    if (model->paused || (blocked && !may_win(obstacle))) {
         note(model, PREDICT_NO_FAILOVER, NULL);
     }
 }
@@ -633,9 +711,16 @@ static void predict_warnings(const struct model *model)
 {
     const struct member *leader = &model->leader;
 
+    if (model->facts->excused) {
+        note(model, PREDICT_API_SILENT, leader);
+    }
     for (const struct member *replica = model->replicas; replica < model->end; replica++) {
-        if (!model->out->applies[PREDICT_REPLICA_DOWN] &&
-            is_lasting(model, patroni_history_of(model->facts->history, replica->name).down_ms)) {
+        if (!is_lasting(model, patroni_history_of(model->facts->history, replica->name).down_ms)) {
+            continue;
+        }
+        if (replica->silent && !model->out->applies[PREDICT_REPLICA_SILENT]) {
+            note(model, PREDICT_API_SILENT, replica);
+        } else if (!replica->silent && !model->out->applies[PREDICT_REPLICA_DOWN]) {
             note(model, PREDICT_MEMBER_DOWN, replica);
         }
     }
@@ -646,9 +731,6 @@ static void predict_warnings(const struct model *model)
         !competes(replica_find(model, model->candidate))) {
         note(model, PREDICT_CANDIDATE_GONE, NULL);
     }
-    if (model->facts->excused) {
-        note(model, PREDICT_API_SILENT, NULL);
-    }
     if (model->facts->lost.size > 0) {
         note(model, PREDICT_REGISTRATION_LOST, &(struct member){.name = model->facts->lost});
     }
@@ -656,7 +738,7 @@ static void predict_warnings(const struct model *model)
         note(model, PREDICT_SLOTS_DROPPED, NULL);
     }
     /* A standby cluster without a host reads only the WAL archive. */
-    if (leader->version >= PATRONI_VERSION(3, 0, 4) &&
+    if (model->standby_cluster && leader->version >= PATRONI_VERSION(3, 0, 4) &&
         patroni_json_truthy(patroni_json_find(setting(model, "standby_cluster"), "host")) &&
         !patroni_json_is(leader->replication_state, "streaming") &&
         !is_recent(model, patroni_history_of(model->facts->history, leader->name).changed_ms,
@@ -692,6 +774,7 @@ static void model_read_members(struct model *model)
             note(model, PREDICT_API_ON_LOOPBACK, &member);
         }
         member_observe(model, &member);
+        member.silent = member_is_silent(model, &member);
         member.synchronous = patroni_standbys_match(model->standbys, member.name);
         if (slice_equal(member.name, facts->holder)) {
             model->leader = member;
@@ -706,12 +789,13 @@ static void model_read_members(struct model *model)
 static void model_read_settings(struct model *model)
 {
     const struct patroni_facts *facts = model->facts;
-    const struct slice source = setting(model, "standby_cluster");
 
     model->cycle_ms = patroni_cycle_ms(facts);
-    model->standby_cluster = patroni_json_truthy(patroni_json_find(source, "host")) ||
-                             patroni_json_truthy(patroni_json_find(source, "port")) ||
-                             patroni_json_truthy(patroni_json_find(source, "restore_command"));
+    model->paused = is_on(model, "pause");
+    /* Patroni does not demote the primary of a paused cluster. */
+    model->standby_cluster = patroni_is_standby_cluster(facts->config) &&
+                             !(model->paused && model->leader.report != NULL &&
+                               patroni_member_writes(model->leader.report->value, false));
     model->mode = patroni_sync_mode(facts->config);
     if ((model->standby_cluster && !predates(&model->leader, PATRONI_VERSION(3, 1, 0))) ||
         (model->mode == PATRONI_SYNC_QUORUM &&
@@ -721,7 +805,6 @@ static void model_read_settings(struct model *model)
     model->sync_active = model->mode != PATRONI_SYNC_OFF &&
                          patroni_json_truthy(patroni_json_find(facts->sync, "leader"));
     model->quorum = patroni_json_integer(patroni_json_find(facts->sync, "quorum"), 0);
-    model->paused = is_on(model, "pause");
     model->check_timeline = is_on(model, "check_timeline") && !model->standby_cluster;
     model->lag_bytes_max =
         patroni_json_integer(setting(model, "maximum_lag_on_failover"),

@@ -17,6 +17,8 @@ enum predict_reason {
 struct prediction {
     bool applies[PREDICT_REASONS];
     struct slice member[PREDICT_REASONS]; /* the member that each reason is about, if any */
+    /* For each of the facts' reports, the member whose fault keeps WAL from it in a cascade. */
+    struct slice upstream[PATRONI_MEMBERS_MAX];
     uint64_t expires_ms; /* when the same facts may give another result, or 0 for never */
 };
 

@@ -123,7 +123,7 @@ static int cluster_report_lag(struct patroni_cluster *cluster, const struct read
 {
     enum { NAME_BYTES_SHOWN = 128 };
     struct omission omission = {.cluster = cluster, .member = lag->member};
-    char since[WALL_TEXT_BYTES], summary[NAME_BYTES_SHOWN + 256];
+    char since[WALL_TEXT_BYTES], summary[2 * NAME_BYTES_SHOWN + 256];
     const char *effect = "It still gets readers.";
     int name_bytes = NAME_BYTES_SHOWN;
     const int rc =
@@ -142,6 +142,7 @@ static int cluster_report_lag(struct patroni_cluster *cluster, const struct read
         name_bytes = (int)lag->member.size;
     }
     const char *explanation = explain(cluster, lag->member);
+    const struct slice upstream = patroni_upstream_of(cluster, lag->member);
 
     (void)wall_format(lag->since_ms, since);
     if (explanation == NULL) {
@@ -151,6 +152,13 @@ static int cluster_report_lag(struct patroni_cluster *cluster, const struct read
     } else {
         (void)snprintf(summary, sizeof(summary), "%.*s has not been current since %s: %s. %s",
                        name_bytes, lag->member.data, since, explanation, effect);
+        if (upstream.size > 0 && upstream.size < NAME_BYTES_SHOWN) {
+            const size_t size = strlen(summary);
+
+            (void)snprintf(summary + size, sizeof(summary) - size,
+                           " It gets its WAL through %.*s, so check that member first.",
+                           (int)upstream.size, upstream.data);
+        }
         cluster_warn(cluster, !omission.omitted, summary);
     }
     if (cluster->out != NULL) {

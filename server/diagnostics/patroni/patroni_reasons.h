@@ -3,7 +3,8 @@
  *
  *     REASON(id, name, questions, outcome, problem, summary, advice)
  *
- * The texts have the placeholders of patroni_text.c. {Subject} is the member concerned. */
+ * The texts have the placeholders of patroni_text.c. {Subject} is the member concerned. An answer
+ * needs evidence (docs/internals/diagnostics.md), so "maybe" precedes "no" for a failover. */
 
 REASON(OUTDATED, "outdated", ALL, UNKNOWN, UNCLEAR, "This server has no current data.",
        "Make sure that it reaches a majority of the servers.")
@@ -18,8 +19,7 @@ REASON(DUPLICATE_MEMBER, "duplicate-member", ALL, UNKNOWN, DUPLICATE_MEMBER,
 
 REASON(STANDBY_CLUSTER, "standby-cluster", COMMITS, NO, NONE, "A standby cluster is read-only.", "")
 REASON(UNLOCKED, "unlocked", COMMITS, MAYBE, NONE,
-       "The lock is free, but a primary can keep running during a pause or in failsafe_mode.", "")
-REASON(NO_PRIMARY, "no-primary", COMMITS, NO, NONE, "Nobody holds the leader lock.", "")
+       "Nobody holds the leader lock, but a primary can keep running without it.", "")
 REASON(PROMOTING, "promoting", COMMITS, NO, NO_COMMITS, "{Holder} has not finished its promotion.",
        "If this lasts, end the queries that block its replay of WAL.")
 REASON(PRIMARY_DOWN, "primary-down", COMMITS, NO, NO_COMMITS,
@@ -56,6 +56,12 @@ REASON(NO_OBSTACLE, "no-obstacle", COMMITS, YES, NONE, "No obstacle to commits i
 
 REASON(PAUSED, "paused", FAILS_OVER, NO, NONE, "The cluster is paused.", "Run patronictl resume.")
 REASON(SINGLE_MEMBER, "single-member", FAILS_OVER, NO, NONE, "The cluster has one member.", "")
+REASON(REPLICA_SILENT, "api-silent", FAILS_OVER, MAYBE, DEGRADED,
+       "{Subject} still has its session and may take over, but no check confirms that it runs.",
+       "Check its host, its agent and its REST API.")
+REASON(NEGATIVE_LAG_LIMIT, "negative-lag-limit", FAILS_OVER, MAYBE, DEGRADED,
+       "maximum_lag_on_failover is negative, which excludes every replica of an idle primary.",
+       "Set it to a number of bytes.")
 REASON(SWITCHOVER_BLOCKS, "switchover-blocks", FAILS_OVER, NO, NO_REPLICA,
        "{Subject} would defer to a switchover's candidate, which may not lead.",
        "Cancel the switchover with patronictl flush.")
@@ -65,28 +71,25 @@ REASON(OUTRANKED, "outranked", FAILS_OVER, NO, NO_REPLICA,
 REASON(NO_QUORUM, "no-quorum", FAILS_OVER, NO, NO_REPLICA,
        "{Subject} would lack the votes of other synchronous standbys.",
        "Start those standbys, and check their tags and watchdogs.")
-REASON(NEGATIVE_LAG_LIMIT, "negative-lag-limit", FAILS_OVER, MAYBE, NO_REPLICA,
-       "maximum_lag_on_failover is negative, which excludes every replica of an idle primary.",
-       "Set it to a number of bytes.")
 REASON(OLD_TIMELINE, "old-timeline", FAILS_OVER, NO, NO_REPLICA,
        "check_timeline excludes {Subject}, which is not on the primary's timeline.",
-       "Check its PostgreSQL log.")
+       CHECK_REPLICATION)
 REASON(LAGGING, "lagging", FAILS_OVER, NO, NO_REPLICA,
-       "{Subject} is further behind than maximum_lag_on_failover.", "Check its PostgreSQL log.")
+       "{Subject} is further behind than maximum_lag_on_failover.", CHECK_REPLICATION)
 REASON(WATCHDOG, "watchdog", FAILS_OVER, NO, NO_REPLICA,
        "{Subject} cannot use its required watchdog.",
        "Make the device writable, and restart its Patroni.")
 REASON(REPLICA_DOWN, "replica-down", FAILS_OVER, NO, NO_REPLICA,
-       "{Subject} is unreachable, or is not running as a replica.",
-       "Check its host and its Patroni log.")
+       "{Subject} does not report that it runs as a replica.",
+       "Check its host, its agent and its Patroni log.")
 REASON(NOT_SYNCHRONOUS, "not-synchronous", FAILS_OVER, NO, NO_REPLICA,
        "{Subject} is not a synchronous standby.",
-       "Check that it is streaming, and does not have the tag nosync.")
+       "Check that it streams from {Holder}, and does not have the tag nosync.")
 REASON(NOFAILOVER, "nofailover", FAILS_OVER, NO, NO_REPLICA,
        "Only replicas with the tag nofailover or a failover_priority of 0 are left, such as "
        "{Subject}.",
        "Start or add a replica that may be promoted. Even the string \"false\" turns the tag on.")
-REASON(NO_REPLICA, "no-replica", FAILS_OVER, NO, NO_REPLICA, "No replica is left.",
+REASON(NO_REPLICA, "no-replica", FAILS_OVER, NO, NO_REPLICA, "No replica has a member key.",
        "Start or rebuild a replica. If one member is intended, run proconsul operator patroni "
        "dismiss -no-replica {Key}")
 REASON(CONNECTING, "connecting", FAILOVER, UNKNOWN, UNCLEAR,
@@ -108,18 +111,17 @@ REASON(SWITCHOVER_IGNORES_SYNC, "switchover-ignores-sync", LOSES_COMMITS, MAYBE,
        "A scheduled switchover lets {Subject} take over even if another standby has later commits.",
        "Cancel the switchover with patronictl flush.")
 REASON(CANDIDATE_BEHIND, "candidate-behind", LOSES_COMMITS, YES, NONE,
-       "Patroni could promote {Subject}, which does not follow {Holder}.",
-       "Check its PostgreSQL log.")
+       "Patroni could promote {Subject}, which does not follow {Holder}.", CHECK_REPLICATION)
 REASON(LOCAL_COMMIT, "local-commit", LOSES_COMMITS, MAYBE, LOSSY_FAILOVER,
        "synchronous_commit keeps commits from waiting for the synchronous standbys.",
        "Set it to on, or turn synchronous_mode off.")
 REASON(ASYNCHRONOUS, "asynchronous", LOSES_COMMITS, MAYBE, NONE,
-       "Without synchronous_mode, a failover can lose the latest commits.", "")
+       "Replication is asynchronous, so a failover can lose the latest commits.", "")
 REASON(SYNCHRONOUS, "synchronous", LOSES_COMMITS, NO, NONE,
-       "The new primary would have every acknowledged commit.", "")
+       "The new primary would have every commit that has waited for a synchronous standby.", "")
 
 REASON(API_SILENT, "api-silent", NONE, UNKNOWN, DEGRADED,
-       "The check of {Holder} gets no response, and only the lock keeps that member in DNS.",
+       "The check of {Subject} gets no response that confirms that it runs, but its session lasts.",
        "Check that its Patroni runs, that its PostgreSQL answers queries, and that the certificate "
        "of its REST API is valid.")
 REASON(REGISTRATION_LOST, "registration-lost", NONE, UNKNOWN, DEGRADED,
@@ -130,8 +132,7 @@ REASON(API_ON_LOOPBACK, "api-on-loopback", NONE, UNKNOWN, DEGRADED,
        "{Subject} advertises its REST API on a loopback address, which other hosts cannot reach.",
        "Correct its restapi.connect_address. Switchovers and the leader race need it.")
 REASON(NOT_REPLICATING, "not-replicating", NONE, UNKNOWN, DEGRADED,
-       "{Subject} does not report that it receives the current WAL of {Holder}.",
-       "Check its PostgreSQL and Patroni logs.")
+       "{Subject} does not report that it receives the current WAL of {Holder}.", CHECK_REPLICATION)
 REASON(MEMBER_DOWN, "member-down", NONE, UNKNOWN, DEGRADED,
        "{Subject} stays down, and a replication slot may retain WAL for it.",
        "Check its host, and its PostgreSQL and Patroni logs.")
@@ -152,8 +153,8 @@ REASON(TOKEN_EXPIRING, "token-expiring", NONE, UNKNOWN, DEGRADED,
 REASON(SOURCE_LOST, "source-lost", NONE, UNKNOWN, DEGRADED,
        "The standby leader {Holder} does not stream from its source.", "Check its PostgreSQL log.")
 REASON(CANDIDATE_GONE, "candidate-gone", NONE, UNKNOWN, DEGRADED,
-       "A scheduled switchover's candidate cannot take over, so {Holder} would keep the lock if "
-       "its PostgreSQL did not start.",
+       "A scheduled switchover's candidate is down, unreachable or may not lead, so {Holder} could "
+       "keep the lock if its PostgreSQL did not start.",
        "Cancel the switchover with patronictl flush.")
 REASON(SLOTS_DROPPED, "slots-dropped", NONE, UNKNOWN, DEGRADED,
        "{Holder} has the tag nofailover, so Patroni drops its permanent slots.",

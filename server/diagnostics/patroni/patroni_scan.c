@@ -71,6 +71,7 @@ static void scan_count(struct patroni_counts *counts, const struct patroni_healt
     counts->no_replica += has[PATRONI_NO_REPLICA];
     counts->healthy += health->severity == PATRONI_OK;
     counts->failsafe += health->failsafe;
+    counts->standby += health->standby;
     counts->hidden += has[PATRONI_HIDDEN];
     counts->paused += health->paused;
 }

@@ -97,7 +97,7 @@ struct patroni_health {
     uint64_t since_ms[PATRONI_STATES]; /* when this server first saw each current state, or 0 */
     uint64_t began_ms[PATRONI_CRITICAL_PROBLEMS]; /* the same for each of these problems */
     bool commit_outage; /* PATRONI_STATE_NO_COMMITS has lasted long enough to be critical. */
-    bool paused, failsafe;
+    bool paused, failsafe, standby;
     unsigned omitted_replicas; /* the number of replicas that a name for readers omits */
     uint64_t expires_ms;       /* when the result may change by itself, or 0 for never */
     size_t records;            /* the number of records read, as a measure of the work done */
@@ -155,7 +155,7 @@ int patroni_cache_version(struct patroni_cache *cache, uint64_t *version);
 struct patroni_counts {
     unsigned clusters, former_primary, no_primary, name_mismatch, unprotected, no_replica, paused;
     /* These are for `proconsul status`. */
-    unsigned healthy, failsafe;
+    unsigned healthy, failsafe, standby;
     unsigned hidden; /* The caller may not read the cluster, or some of its instances. */
 };
 

@@ -65,10 +65,16 @@ void patroni_rate(struct patroni_cluster *cluster)
     struct patroni_health *health = cluster->health;
     struct patroni_history *history = cluster->view->history;
     const bool *has = health->has;
-    const bool blocked = health->outcomes[PATRONI_COMMITS] == PATRONI_NO &&
-                         !cluster->prediction.applies[PREDICT_STANDBY_CLUSTER];
+    const bool standby = cluster->prediction.applies[PREDICT_STANDBY_CLUSTER];
+    const bool blocked = health->outcomes[PATRONI_COMMITS] == PATRONI_NO && !standby;
     const bool unnamed = has[PATRONI_NO_PRIMARY] || has[PATRONI_WRONG_NAME] ||
                          has[PATRONI_SHARED_NAME] || has[PATRONI_NOT_IN_DNS];
+
+    /* An outage of commits must not seem to begin again when its holder loses the lock. */
+    if (history != NULL && has[PATRONI_NO_PRIMARY] &&
+        history->since_ms[PATRONI_STATE_NO_NAME] == 0) {
+        history->since_ms[PATRONI_STATE_NO_NAME] = history->since_ms[PATRONI_STATE_NO_COMMITS];
+    }
     const bool no_commits =
         state_lasts(cluster, PATRONI_STATE_NO_COMMITS, blocked, PATRONI_OUTAGE_MS);
     const bool no_name = state_lasts(cluster, PATRONI_STATE_NO_NAME, unnamed, PATRONI_OUTAGE_MS);
@@ -78,6 +84,7 @@ void patroni_rate(struct patroni_cluster *cluster)
         patroni_flag(cluster, PATRONI_LONG_PAUSE, SLICE_EMPTY);
     }
     health->commit_outage = no_commits;
+    health->standby = standby;
     for (size_t i = 0; history != NULL && i < PATRONI_CRITICAL_PROBLEMS; i++) {
         health->began_ms[i] = condition_since_ms(cluster, has[i], &history->began_ms[i]);
     }
@@ -89,8 +96,6 @@ void patroni_rate(struct patroni_cluster *cluster)
         }
         if (problem == PATRONI_FORMER_PRIMARY || problem == PATRONI_DUPLICATE_MEMBER) {
             severity = PATRONI_CRITICAL;
-        } else if (problem == PATRONI_NO_PRIMARY) {
-            severity = critical_if(no_commits || no_name);
         } else if (patroni_state_of(problem) == PATRONI_STATE_NO_NAME) {
             severity = critical_if(no_name);
         } else if (patroni_state_of(problem) == PATRONI_STATE_NO_COMMITS) {

@@ -1,7 +1,8 @@
 /* Describes the problems of a Patroni cluster in English, for the web UI and the command line. The
  * texts have the placeholders (placeholder.h) {Cluster}, {Key} for its leader key, {Holder} for the
- * holder of its lock, and {Subject} for what the problem is about. {Node} and {Scope} belong to
- * PATRONI_OTHER_CLUSTER. */
+ * holder of its lock, and {Subject} for what the problem is about. {Upstream} is the member whose
+ * fault keeps WAL from the subject, and {Culprit} is that member or else the subject. {Node} and
+ * {Scope} belong to PATRONI_OTHER_CLUSTER. */
 
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
@@ -27,10 +28,10 @@ static const struct words problems[PATRONI_PROBLEMS] = {
          "demotion.",
          "Its PostgreSQL may still accept writes. Check that it is stopped or read-only. The "
          "warning ends when that member reports its demotion. If the member is gone, dismiss it."},
-    [PATRONI_NO_PRIMARY] = {"no-primary", "has no primary",
-                            "Patroni cluster {Cluster} has no primary.",
-                            "Nobody holds the leader lock. Run patronictl list, and check the "
-                            "Patroni log of each member."},
+    [PATRONI_NO_PRIMARY] = {"no-primary", "has no primary that holds the lock",
+                            "Patroni cluster {Cluster} has no primary that holds the lock.",
+                            "The last primary may still be running. Run patronictl list, and check "
+                            "the Patroni log of each member."},
     [PATRONI_WRONG_NAME] =
         {"wrong-name", "has the wrong primary in DNS",
          "Patroni cluster {Cluster}: DNS and the lock disagree.",
@@ -93,6 +94,9 @@ enum {
     ABOUT_ALL = ABOUT_COMMITS | ABOUT_FAILOVER,
 };
 #define PATRONI_NONE PATRONI_PROBLEMS
+#define CHECK_REPLICATION                                                                          \
+    "Check the PostgreSQL and Patroni logs of {Culprit}.[ {Subject} gets its WAL through "         \
+    "{Upstream}.]"
 
 static const struct {
     const char *name;
@@ -147,7 +151,8 @@ static const struct words reasons[PATRONI_REASONS] = {
 static const char *no_primary_advice(const struct patroni_cluster *cluster)
 {
     if (cluster->initialized && cluster->empty_members == cluster->members) {
-        return "No running member has data, and the key initialize keeps Patroni from creating a "
+        return "No member reports that it has data, and the key initialize keeps Patroni from "
+               "creating a "
                "new database. Start the member that has the data, or restore a backup. Only if no "
                "member has data that you need, run patronictl remove.";
     }
@@ -156,7 +161,7 @@ static const char *no_primary_advice(const struct patroni_cluster *cluster)
                "running. Start Patroni on the primary before you resume the cluster. After a "
                "rebuild, follow docs/how-to/recovery.md#bring-back-a-patroni-cluster.";
     }
-    if (cluster->prediction.applies[PREDICT_UNLOCKED]) {
+    if (cluster->health->failsafe) {
         return "Nobody holds the leader lock. With failsafe_mode, the primary keeps committing "
                "while it reaches all members. Check its agent and its Patroni log.";
     }
@@ -164,9 +169,10 @@ static const char *no_primary_advice(const struct patroni_cluster *cluster)
         return "Nobody holds the leader lock, but DNS still names {Subject}. Check whether that "
                "member accepts writes.";
     }
-    return cluster->members > 0 ? problems[PATRONI_NO_PRIMARY].advice
-                                : "No member is running. Start Patroni. If the cluster no longer "
-                                  "exists, delete it with patronictl remove.";
+    return cluster->members > 0
+               ? problems[PATRONI_NO_PRIMARY].advice
+               : "No member reports. Start Patroni and its agent. If the cluster no longer "
+                 "exists, delete it with patronictl remove.";
 }
 
 struct slice patroni_name_of(struct slice leader_key)
@@ -176,13 +182,26 @@ struct slice patroni_name_of(struct slice leader_key)
     return leader_key;
 }
 
+struct slice patroni_upstream_of(const struct patroni_cluster *cluster, struct slice member)
+{
+    for (size_t i = 0; i < cluster->facts.count; i++) {
+        if (slice_equal(cluster->facts.reports[i].name, member)) {
+            return cluster->prediction.upstream[i];
+        }
+    }
+    return SLICE_EMPTY;
+}
+
 void patroni_put_text(const struct patroni_cluster *cluster, const char *name, const char *template,
                       struct slice subject)
 {
+    const struct slice upstream = patroni_upstream_of(cluster, subject);
     const struct placeholder values[] = {{"Cluster", patroni_name_of(cluster->leader_key)},
                                          {"Key", cluster->leader_key},
                                          {"Holder", cluster->holder},
                                          {"Subject", subject},
+                                         {"Upstream", upstream},
+                                         {"Culprit", upstream.size > 0 ? upstream : subject},
                                          {"Node", cluster->other_node},
                                          {"Scope", cluster->other_scope}};
     struct buffer text = {0};
@@ -295,9 +314,6 @@ bool patroni_can_be_critical(const char *name)
  * name it, which the servers cannot see. */
 static const char *worst_fact(const struct patroni_health *health)
 {
-    if (health->worst == PATRONI_NO_PRIMARY && health->outcomes[PATRONI_COMMITS] == PATRONI_MAYBE) {
-        return "has no lock holder, but its primary may still be running";
-    }
     if (health->worst == PATRONI_NOT_IN_DNS && health->failsafe) {
         return "has no healthy primary in the catalog, so DNS may name none";
     }
@@ -343,9 +359,10 @@ void patroni_flag_prediction(struct patroni_cluster *cluster)
     for (int question = 0; question < PATRONI_QUESTIONS; question++) {
         cluster->health->outcomes[question] = predictions[reason_for(cluster, question)].outcome;
     }
-    /* A replica that has all commits could win the leader race too. */
+    /* A replica that has all commits could win the leader race too, or nobody could. */
     if (cluster->health->outcomes[PATRONI_LOSES_COMMITS] == PATRONI_YES &&
-        (cluster->prediction.applies[PREDICT_SYNCHRONOUS] ||
+        (cluster->health->outcomes[PATRONI_FAILS_OVER] == PATRONI_MAYBE ||
+         cluster->prediction.applies[PREDICT_SYNCHRONOUS] ||
          cluster->prediction.applies[PREDICT_ASYNCHRONOUS])) {
         cluster->health->outcomes[PATRONI_LOSES_COMMITS] = PATRONI_MAYBE;
     }

@@ -93,6 +93,7 @@ nav:
       - internals/primary-name.md
       - internals/change-feed.md
       - internals/replica-levels.md
+      - internals/diagnostics.md
       - internals/gossip.md
       - internals/federation.md
       - internals/migration.md

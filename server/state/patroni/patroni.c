@@ -235,6 +235,15 @@ bool patroni_is_paused(struct slice value)
     return patroni_json_is(patroni_json_get(value, "pause"), PATRONI_JSON_YES);
 }
 
+bool patroni_is_standby_cluster(struct slice config)
+{
+    const struct slice source = patroni_json_get_last(config, "standby_cluster");
+
+    return patroni_json_truthy(patroni_json_get_last(source, "host")) ||
+           patroni_json_truthy(patroni_json_get_last(source, "port")) ||
+           patroni_json_truthy(patroni_json_get_last(source, "restore_command"));
+}
+
 void patroni_config_pause(struct buffer *out, struct slice config)
 {
     const struct slice old = patroni_json_get(config, "pause");

@@ -69,6 +69,9 @@ uint64_t patroni_member_version(struct slice value);
 struct slice patroni_member_address(struct slice value);
 /* Returns true if `value`, the JSON in a member key or in the "config" key, turns on "pause". */
 bool patroni_is_paused(struct slice value);
+/* Returns true if `config`, the JSON in a "config" key, makes the cluster a standby cluster. The
+ * rule is is_standby_cluster in Patroni's global_config.py. */
+bool patroni_is_standby_cluster(struct slice config);
 /* Appends `config`, the JSON in a "config" key, with "pause" turned on. Sets out->failed if memory
  * runs out. */
 void patroni_config_pause(struct buffer *out, struct slice config);

@@ -393,6 +393,26 @@ static int member_yield(const struct cluster *cluster, struct claim *claim)
     return store_ignore_missing(rc);
 }
 
+/* Adjusts a claim that begins or ends in a standby cluster. A replica that takes the lock there
+ * does not promote, so only a real primary has a claim, and its end is the cluster's demotion. */
+static int member_follow_standby(const struct cluster *cluster, const struct patroni_member *report,
+                                 struct claim *claim, struct slice holder)
+{
+    struct kv_entry config;
+    const int rc =
+        patroni_get(cluster->write->txn, cluster->prefix, PATRONI_CONFIG, SLICE_EMPTY, &config);
+
+    if (rc != STORE_OK || !patroni_is_standby_cluster(config.value)) {
+        return store_ignore_missing(rc);
+    }
+    if (claim->state != CLAIM_ACTIVE) {
+        (void)member_announce(cluster, JOURNAL_CLUSTER_DEMOTED, claim, holder);
+    } else if (!patroni_member_writes(report->value, false)) {
+        claim->state = CLAIM_NONE;
+    }
+    return STORE_OK;
+}
+
 /* Brings the claim of `member` in line with the cluster's keys. `member` must not borrow from the
  * store. Sets `*running` if the member holds its member key. */
 static int member_update(const struct cluster *cluster, struct slice member, bool *running)
@@ -422,9 +442,12 @@ static int member_update(const struct cluster *cluster, struct slice member, boo
     if (cluster->level >= FEATURE_LEVEL_0_9 && report == NULL && old.state == CLAIM_ACTIVE &&
         claim.state != CLAIM_ACTIVE) {
         rc = member_yield(cluster, &claim);
-        if (rc != STORE_OK) {
-            return rc;
-        }
+    } else if (cluster->level >= FEATURE_LEVEL_1_0 && report != NULL &&
+               (old.state == CLAIM_ACTIVE) != (claim.state == CLAIM_ACTIVE)) {
+        rc = member_follow_standby(cluster, report, &claim, holder);
+    }
+    if (rc != STORE_OK) {
+        return rc;
     }
     return member_store(cluster, &old, claim, holder);
 }

@@ -62,6 +62,7 @@ const char *const journal_kind_names[JOURNAL_KINDS] = {
     "reader-admitted",
     "problem-began",
     "problem-ended",
+    "cluster-demoted",
 };
 const char *const journal_cause_names[JOURNAL_CAUSES] = {
     "",
@@ -198,6 +199,9 @@ enum feature_level journal_record_level(struct slice value)
 
     if (!journal_decode(value, &entry)) {
         return FEATURE_LEVEL_0_4;
+    }
+    if (entry.kind >= JOURNAL_CLUSTER_DEMOTED) {
+        return FEATURE_LEVEL_1_0;
     }
     if (entry.kind >= JOURNAL_PRIMARY_EXCUSED) {
         return FEATURE_LEVEL_0_9;

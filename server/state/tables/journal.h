@@ -81,6 +81,9 @@ enum journal_kind {
      * cluster had another problem that is critical if it lasts. Their Status names the problem. */
     JOURNAL_PROBLEM_BEGAN,
     JOURNAL_PROBLEM_ENDED,
+    /* A primary has stepped down while its cluster was configured as a standby cluster (claim.h).
+     * This needs FEATURE_LEVEL_1_0. */
+    JOURNAL_CLUSTER_DEMOTED,
     JOURNAL_KINDS
 };
 
@@ -171,7 +174,8 @@ static inline bool journal_is_of_cluster(enum journal_kind kind)
 /* Returns true if entries of this kind concern a former primary rather than a service instance. */
 static inline bool journal_is_of_former(enum journal_kind kind)
 {
-    return kind >= JOURNAL_FORMER_SILENT && kind <= JOURNAL_FORMER_DISMISSED;
+    return (kind >= JOURNAL_FORMER_SILENT && kind <= JOURNAL_FORMER_DISMISSED) ||
+           kind == JOURNAL_CLUSTER_DEMOTED;
 }
 
 /* Returns true if entries of this kind begin a period in which a Patroni cluster had a problem. */

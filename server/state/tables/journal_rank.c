@@ -82,6 +82,7 @@ int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
     case JOURNAL_COMMITS_UNBLOCKED:
     case JOURNAL_PROBLEM_BEGAN:
     case JOURNAL_PROBLEM_ENDED:
+    case JOURNAL_CLUSTER_DEMOTED:
         rank = JOURNAL_RANK_INCIDENT;
         break;
     case JOURNAL_CHECK_CHANGED:

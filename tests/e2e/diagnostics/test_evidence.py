@@ -18,6 +18,7 @@ from harness.topics.patroni_records import (
     clusters,
     healthy,
     incidents,
+    response,
     wait_ties,
     write_check,
 )
@@ -87,6 +88,147 @@ def test_postgresql_is_a_possible_cause_of_a_check_without_a_response(server):
     status = status_of(primary)
     assert "PostgreSQL" in status["Prediction"]["Commits"]["Summary"]
     assert "PostgreSQL" in status["Problems"][0]["Advice"]
+
+
+def outcomes_of(member):
+    return " ".join(one["Answer"] for one in status_of(member)["Prediction"].values())
+
+
+def explained(member):
+    return " ".join(member.server.cli("explain", member.scope).stdout.split())
+
+
+@pytest.mark.default
+def test_a_streaming_replica_with_a_silent_api_may_take_over(server):
+    """A member needs no REST API of its own to win the leader race. Patroni would promote this
+    asynchronous replica, so the status must not promise that no commit can be lost."""
+    primary, replica = healthy(server, "silent")
+    write_check(primary, response("pg2"))
+    write_check(
+        replica, 'Get "http://10.0.0.2:8008/replica": context deadline exceeded', "critical"
+    )
+    assert (outcomes_of(replica), problems(replica)) == ("yes maybe maybe", "api-silent")
+    replica.report("replica", **REPLICA, pending_restart=True)
+    assert outcomes_of(replica) == "yes maybe maybe"
+    replica.expire()
+    assert outcomes_of(replica) == "yes no no"
+
+
+@pytest.mark.default
+def test_a_free_lock_does_not_show_that_commits_have_stopped(server):
+    primary, _ = healthy(server, "free")
+    primary.expire()
+    assert status_of(primary)["Prediction"]["Commits"]["Answer"] == "maybe"
+    primary.start("primary")
+    primary.lead()
+    assert "pg1 -> pg1: up to" in explained(primary)
+
+
+@pytest.mark.default
+def test_the_advice_for_a_cascade_names_the_member_at_fault(server):
+    def advice():
+        found = status_of(primary)["Problems"]
+        return " ".join(one["Advice"] for one in found if one.get("Reason") == "not-replicating")
+
+    primary, upstream = healthy(server, "cascade")
+    last = MemberRecords(server, "cascade", 3)
+    last.report("replica", **LEADER, tags={"replicatefrom": "pg2"})
+    assert "logs of pg3." in wait_for("the warning", advice, 60)
+    upstream.report("replica", "stopped")
+    assert "logs of pg2. pg3 gets its WAL through pg2." in advice()
+    upstream.expire()  # Patroni now makes pg3 follow the leader.
+    assert "pg2" not in advice() and "logs of pg3." in advice()
+
+
+@pytest.mark.default
+def test_a_demoted_cluster_has_not_failed_over(server):
+    """After `patronictl demote-cluster`, the primary stops, and a replica takes the lock as the
+    standby leader. No member takes writes from then on."""
+
+    def hand_over(old, new, role):
+        old.register(role, failure="503")
+        server.call("DELETE", "/v1/kv/service/demoted/leader")
+        new.lead()
+        new.report("standby_leader", **REPLICA)
+        new.register("standby-leader")
+        old.report("replica", **REPLICA)
+        old.register("replica")
+
+    first, second = healthy(server, "demoted")
+    first.write("kv/service/demoted/config", loop_wait=1, standby_cluster={"host": "other-site"})
+    first.report("demoted", "stopped")
+    hand_over(first, second, "primary")
+    assert kinds(first) == ["demotion"]
+    assert "pg1 -> pg2: the cluster has become a standby cluster" in explained(first)
+    assert "as the primary" not in explained(first)
+    assert "Standby leader: pg2" in server.cli("status", "demoted").stdout
+    wait_for("the change", lambda: "demoted to standby" in server.cli("status", "demoted").stdout)
+    hand_over(second, first, "standby-leader")
+    assert kinds(first) == ["demotion", "failover"]
+    assert "without a standby leader" in incidents(server, "demoted")[1]["Summary"]
+
+
+@pytest.mark.default
+def test_a_demotion_is_explained_although_the_lock_keeps_its_holder(server):
+    primary, _ = healthy(server, "archived")
+    primary.write(
+        "kv/service/archived/config", standby_cluster={"restore_command": "a"}, pause=True
+    )
+    assert outcomes_of(primary).startswith("yes") and not kinds(primary)
+    primary.write("kv/service/archived/config", standby_cluster={"restore_command": "a"})
+    primary.report("standby_leader", **LEADER)
+    assert kinds(primary) == ["demotion"] and "has become a standby cluster" in explained(primary)
+
+
+@pytest.mark.default
+def test_members_that_share_an_agent_are_not_mistaken_for_its_node(server):
+    """Many Compose files give all members one agent in a container of its own."""
+    old, new = (MemberRecords(server, "compose", number, register=False) for number in (1, 2))
+    for member in old, new:
+        member.expire()
+        member.node = server.name
+        member.start("replica")
+        member.register("replica")
+    old.lead()
+    new.register("replica", failure="connection refused")
+    key = "/v1/kv/service/compose/leader"
+    server.call("DELETE", "%s?cas=%d" % (key, server.call("GET", key)[0]["ModifyIndex"]))
+    new.lead()
+    text = explained(old)
+    assert "Patroni log of pg1" in text and "on " + server.name not in text
+    assert "pg1 failed its health check" not in text
+
+
+@pytest.mark.deep
+def test_the_advice_for_an_expired_lock_does_not_name_the_shared_agent(server):
+    MemberRecords(server, "expired", 2, register=False)
+    member = MemberRecords(server, "expired", 1, "primary", register=False, ttl="10s")
+    member.lead()
+    wait_for("the lock's end", lambda: kinds(member), 120)
+    advice = explained(member).partition("To do:")[2].partition("Lock holder")[0]
+    assert "log of pg1" in advice and member.node not in advice
+
+
+@pytest.mark.deep
+def test_an_old_report_of_a_disconnection_blames_no_standby_after_an_election():
+    with Site(3) as site:
+        leader = site.wait_leader()
+        wait_ties(leader)
+        primary, standby = healthy(leader, "shop", synchronous_mode=True)
+        restart(standby, "replica", TTL="300s")
+        primary.write("kv/service/shop/sync", leader="pg1", sync_standby="pg2")
+        standby.report("replica", **LEADER)
+
+        def blamed(renews):
+            if renews:
+                standby.write("session/renew/" + standby.session)
+            return "standby-lost" in problems(standby)
+
+        wait_for("the warning", lambda: blamed(renews=True), 60, interval=1)
+        leader.stop()
+        standby.server = site.wait_leader()
+        wait_for("the doubt", lambda: problems(standby) == "connecting", 60)
+        wait_for("the warning", lambda: blamed(renews=True), 60, interval=1)
 
 
 @pytest.mark.default

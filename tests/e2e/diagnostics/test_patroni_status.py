@@ -191,9 +191,7 @@ def test_a_silent_former_primary_is_shown_until_it_is_dismissed(one):
         "deregistered while it was omitted from the primary's name: "
         "pg1 had not reported its demotion" in history(old)
     )
-    assert "pg1 on frozen-1 has NOT reported" in history(
-        old
-    ) and "no longer omitted" not in history(old)
+    assert "pg1 has NOT reported" in history(old) and "no longer omitted" not in history(old)
     status = one.cli("operator", "patroni", "status", key)
     assert status.returncode == 2 and "(former-primary)" in status.stdout
     # Nothing else is left of the cluster.
@@ -423,7 +421,7 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             MemberRecords(server, "billing", 3),
         )
         with Browser(server) as page:
-            page.sees("Patroni cluster billing has no primary.")
+            page.sees("Patroni cluster billing has no primary that holds the lock.")
             # As in the tutorial, the service for replicas fails its check on the primary.
             new.register(
                 "",

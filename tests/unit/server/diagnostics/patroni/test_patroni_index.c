@@ -546,7 +546,7 @@ static void an_outage_of_commits_is_critical_after_15_s_whatever_its_reasons(voi
     expect_verdict(&site, "critical, no: pg0 has been unable to commit for at least 15 s.");
     expire(&site, &actor);
     elapse(&site, 5);
-    expect_verdict(&site, "critical, no: pg0 has been unable to commit for at least 20 s.");
+    expect_verdict(&site, "critical, maybe: pg0 has no primary that holds the lock.");
     site_close(&site);
 }
 
@@ -578,8 +578,7 @@ static void failsafe_mode_leaves_open_whether_the_primary_runs(void **state)
     expect_verdict(&site, "warning, yes: pg0 has no healthy primary in the catalog, so DNS may "
                           "name none.");
     expire(&site, &actor);
-    expect_verdict(&site,
-                   "warning, maybe: pg0 has no lock holder, but its primary may still be running.");
+    expect_verdict(&site, "warning, maybe: pg0 has no primary that holds the lock.");
     site_close(&site);
 }
 
@@ -599,7 +598,7 @@ static void old_data_gives_no_verdict(void **state)
     patroni_index_set_age(site.index, 7000);
     expect_verdict(&site, "info, unknown: pg0 was not fully checked.");
     patroni_index_set_age(site.index, 0);
-    expect_verdict(&site, "critical, no: pg0 has been unable to commit for at least 20 s.");
+    expect_verdict(&site, "critical, maybe: pg0 has no primary that holds the lock.");
     site_close(&site);
 }
 

@@ -286,6 +286,63 @@ static void the_standbys_are_not_blamed_while_the_primary_does_not_respond(void 
         scene.facts.reports[0].contact = PATRONI_SILENT;
         assert_false(after(&scene, 0)[cases[i].reason]);
         assert_true(scene.prediction.applies[PREDICT_REPLICATION_LOST]);
+        assert_false(scene.prediction.applies[PREDICT_NOT_REPLICATING]);
+    }
+}
+
+static void an_old_report_of_a_disconnection_counts_for_nothing_after_an_election(void **state)
+{
+    struct scene scene;
+
+    (void)state;
+    scene_open(&scene, "{'synchronous_mode':true,'maximum_lag_on_failover':100}");
+    scene.facts.status = json(&scene, "{'optime':9900}");
+    scene.facts.reports[1].value = json(&scene, "{'role':'replica','version':'4.0.7'," RUNNING "}");
+    for (int unconfirmed = 0; unconfirmed <= 1; unconfirmed++) {
+        scene.facts.reports[1].unconfirmed = unconfirmed;
+        const bool *applies = after(&scene, 0);
+
+        assert_int_equal(applies[PREDICT_STANDBY_LOST], !unconfirmed);
+        assert_int_equal(applies[PREDICT_NO_FAILOVER], !unconfirmed);
+        assert_int_equal(applies[PREDICT_NOT_REPLICATING], !unconfirmed);
+    }
+    scene.facts.reports[0].body = json(&scene, "{'xlog':{'location':9900},'replication':[]}");
+    assert_true(after(&scene, 0)[PREDICT_STANDBY_LOST]);
+}
+
+static void a_failed_check_excludes_a_replica_only_if_it_shows_that_it_is_down(void **state)
+{
+    static const struct {
+        const char *name, *config, *standby, *tags;
+        enum patroni_contact contact;
+        bool renews;
+        enum predict_reason reason;
+    } cases[] = {
+        {"a timeout", "{}", "b", "", PATRONI_SILENT, false, PREDICT_REPLICA_SILENT},
+        {"a refusal", "{}", "b", "", PATRONI_DOWN, false, PREDICT_REPLICA_DOWN},
+        {"a refusal and a renewal", "{}", "b", "", PATRONI_DOWN, true, PREDICT_REPLICA_SILENT},
+        {"a tag", "{}", "b", "'nofailover':true", PATRONI_SILENT, true, PREDICT_NOFAILOVER},
+        {"another standby", "{'synchronous_mode':true}", "c", "", PATRONI_SILENT, true,
+         PREDICT_NOT_SYNCHRONOUS},
+    };
+    struct scene scene;
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        scene_open(&scene, cases[i].config);
+        scene.facts.sync = json(&scene, "{'leader':'a','sync_standby':'%s'}", cases[i].standby);
+        scene.facts.reports[1].value = json(&scene, REPLICA ",'tags':{%s}}", cases[i].tags);
+        scene.facts.reports[1].contact = cases[i].contact;
+        after(&scene, 0);
+        if (cases[i].renews) {
+            scene.facts.reports[1].renewed_ms = 50000;
+        }
+        const bool *applies = after(&scene, 60);
+
+        if (!applies[cases[i].reason] || applies[PREDICT_MEMBER_DOWN] ||
+            applies[PREDICT_NO_FAILOVER] == (cases[i].reason == PREDICT_REPLICA_SILENT)) {
+            fail_msg("%s", cases[i].name);
+        }
     }
 }
 
@@ -301,6 +358,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_standby_is_stalled_only_if_it_was_reported_behind),
         cmocka_unit_test(an_old_report_of_a_disconnection_needs_the_primarys_check),
         cmocka_unit_test(the_standbys_are_not_blamed_while_the_primary_does_not_respond),
+        cmocka_unit_test(an_old_report_of_a_disconnection_counts_for_nothing_after_an_election),
+        cmocka_unit_test(a_failed_check_excludes_a_replica_only_if_it_shows_that_it_is_down),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -171,6 +171,9 @@ static void run_step(struct run *run, const char *step)
     } else if (strcmp(verb, "upgrade") == 0) {
         command_encode_feature_level(&run->command, FEATURE_LEVEL_0_9);
         run_apply(run, JOURNAL_NO_CAUSE);
+    } else if (strcmp(verb, "upgrade-to-9") == 0) {
+        command_encode_feature_level(&run->command, FEATURE_LEVEL_1_0);
+        run_apply(run, JOURNAL_NO_CAUSE);
     } else if (strcmp(verb, "put") == 0) {
         run_kv(run, COMMAND_KV_SET, name, first, NULL);
     } else if (strcmp(verb, "del") == 0) {
@@ -278,6 +281,23 @@ static void a_cluster_lasts_as_long_as_its_keys_and_a_successor_ends_a_claim(voi
     run_cases(upgraded_cases, ARRAY_COUNT(upgraded_cases));
 }
 
+static void only_a_primary_that_steps_down_demotes_its_cluster(void **state)
+{
+#define STANDBY "put config {\"standby_cluster\":{\"port\":1}}; "
+    static const struct claim_case table[] = {
+        {"demotion", "upgrade-to-9; " PAIR STANDBY "say a demoted stopped", "2", "demoted "},
+        {"demotion at level 8", "upgrade; " PAIR STANDBY "say a demoted stopped", "2", ""},
+        {"ordinary stop", "upgrade-to-9; " PAIR "say a demoted stopped", "2", ""},
+        {"new standby leader",
+         "upgrade-to-9; " STANDBY "join a; join b; lead a; say a standby_leader", "2", ""},
+        {"its lock at level 8", "upgrade; " STANDBY "join a; join b; lead a", "2a", ""},
+    };
+#undef STANDBY
+
+    (void)state;
+    run_cases(table, ARRAY_COUNT(table));
+}
+
 static void abandoned_clusters_do_not_displace_a_former_primary(void **state)
 {
     struct run run;
@@ -325,6 +345,7 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_claim_lasts_until_its_member_reports_a_demotion),
         cmocka_unit_test(a_cluster_lasts_as_long_as_its_keys_and_a_successor_ends_a_claim),
+        cmocka_unit_test(only_a_primary_that_steps_down_demotes_its_cluster),
         cmocka_unit_test(abandoned_clusters_do_not_displace_a_former_primary),
         cmocka_unit_test(settings_are_read_as_patroni_reads_them),
     };

@@ -5,7 +5,7 @@
 prints a record of the state of each seed, and reports each wrong prediction or severity. Two of
 five states are healthy, and one of ten loses its quorum. It runs the installed Patroni, or the one
 in PYTHONPATH. test_prediction.py replays the records in patroni_states.jsonl, which cannot include
-states that are busy, lose their quorum or pause a replay."""
+states that are busy, lose their quorum or pause a replay. SCENES has states that no seed gives."""
 import base64
 import concurrent.futures
 import contextlib
@@ -15,6 +15,7 @@ import random
 import re
 import select
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -27,6 +28,7 @@ from harness import Site, sandbox, wait_for
 from harness.database import EXPECTED, PASSWORD, pg_bin
 from harness.host import run_as_owner, send_signal
 from harness.patroni import Member
+from harness.topics.patroni_records import incidents
 
 PREFIX, PORT = "service/pg/", 15432
 QUIET_S = 10  # longer than any period for which the servers wait with a loop_wait of 2
@@ -57,6 +59,35 @@ TAGS = [
 FAULTS = "stopped killed patroni-killed frozen host-dead stalled refused password diverged".split()
 FAULTS += ["replay-paused", "replay-paused"]
 NEVER_STREAMING = ("password", "diverged")
+# The member works, but its REST API never responds at the advertised address, or is not there.
+API_FAULTS = ("api-silent", "api-refused")
+
+
+def scene(mode, choices=(), **replicas):
+    """Returns a plan as draw() does. `replicas` has the choices for each replica."""
+    return {"config": MODES[mode], "parameters": {}, "replicas": replicas} | dict(choices)
+
+
+SILENT, CASCADING = {"fault": "api-silent"}, {"tags": {"replicatefrom": "pg2"}}
+SCENES = {
+    "silent-replica": scene("asynchronous", pg2=SILENT),
+    "silent-standby": scene("strict", pg2=SILENT),
+    "silent-voters": scene("quorum", pg2=SILENT, pg3=SILENT),
+    "silent-primary": scene("synchronous", {"primary": "api-silent"}, pg2={}),
+    "refused-api": scene("asynchronous", pg2={"fault": "api-refused"}),
+    "shared-agent": scene("synchronous", {"shared": True, "healthy": True}, pg2={}, pg3={}),
+    "shared-agent-killed": scene("asynchronous", {"shared": True}, pg2={"fault": "killed"}, pg3={}),
+    "cascade": scene("strict", {"healthy": True}, pg2={}, pg3=CASCADING),
+    "cascade-killed": scene(
+        "asynchronous", {"lag": True, "culprit": "pg2"}, pg2={"fault": "killed"}, pg3=CASCADING
+    ),
+    "cascade-refused": scene(
+        "strict", {"lag": True, "culprit": "pg2"}, pg2={"fault": "refused"}, pg3=CASCADING
+    ),
+    "demoted": scene("asynchronous", {"change": "demote"}, pg2={}),
+    "demoted-in-a-pause": scene("asynchronous", {"change": "demote", "pause": True}, pg2={}),
+    "promoted": scene("synchronous", {"change": "promote", "standby": "connected"}, pg2={}),
+}
 
 # Creates the data directories "current" on timeline 2, and "diverged" with more WAL on timeline 1.
 TEMPLATES = """
@@ -98,9 +129,13 @@ def eventually(what, condition, seconds=180):
     return wait_for(what, attempt, seconds)
 
 
-def add_member(site, name):
-    """Returns a member with a client agent and a replication user of its own."""
-    member = Member(name, site.start_agent())
+def add_member(site, name, agent=None):
+    """Returns a member with a replication user of its own. It runs beside a new client agent, or
+    uses `agent` from another host."""
+    if agent:
+        member = Member(name, agent, site.add_host(name, 100 + int(name[-1])))
+    else:
+        member = Member(name, site.start_agent())
     member.scope, member.port, member.extra["watchdog"] = "pg", PORT, {"mode": "off"}
     member.consul_settings["checks"] = []
     rules = ["local all,replication all trust", "host all all all trust"]
@@ -132,17 +167,18 @@ def commits(member, statement):
 
 
 @contextlib.contextmanager
-def databases(template, members, config, servers=1):
+def databases(template, members, config, servers=1, shared=False):
     with Site(servers) as site:
-        yield Databases(site, template, members, config)
+        yield Databases(site, template, members, config, site.start_agent() if shared else None)
 
 
 class Databases:
-    """A Patroni cluster with the members pg1, pg2 and so on, each with a client agent."""
+    """A Patroni cluster with the members pg1, pg2 and so on. Each has a client agent of its own,
+    unless all use `agent`."""
 
-    def __init__(self, site, template, members, config):
+    def __init__(self, site, template, members, config, agent=None):
         self.site, self.template, self.server, self.source = site, template, site.servers[0], None
-        self.nodes = [add_member(site, "pg%d" % (number + 1)) for number in range(members)]
+        self.nodes = [add_member(site, "pg%d" % (number + 1), agent) for number in range(members)]
         self.primary, *self.replicas = self.nodes
         self.busy = False
         self.parameters = {"fsync": "off", "autovacuum": "off", "max_connections": 30}
@@ -174,7 +210,38 @@ class Databases:
             eventually("a leader", lambda: self.key("status") and self.holder() is self.primary)
         count = sum(faults.get(node.name) not in NEVER_STREAMING for node in self.replicas)
         eventually("the instances", lambda: len(self.status()["Instances"]) == len(self.nodes))
-        eventually("replication", lambda: len(self.primary.streaming()) == count)
+        eventually(
+            "replication", lambda: sum(len(node.streaming()) for node in self.nodes) == count
+        )
+
+    def misadvertise(self, node, fault):
+        """Makes a member that has not started advertise another port than that of its REST API."""
+        listen, advertised = node.address + ":8008", node.address + ":8009"
+        node.extra["restapi"] = {"listen": listen, "connect_address": advertised}
+        if fault == "api-silent":
+            self.site.cleanup.enter_context(socket.create_server((node.address, 8009)))
+
+    def demote(self):
+        """Makes it a standby cluster with an empty archive, as patronictl demote-cluster does."""
+        self.configure(standby_cluster={"restore_command": "false"})
+        if self.config["pause"]:
+            return
+
+        def standby_leader():
+            holder = self.holder()
+            return (
+                holder and holder.request("GET", "/patroni")["role"] == "standby_leader" and holder
+            )
+
+        self.primary = eventually("a standby leader", standby_leader)
+        self.replicas = [node for node in self.nodes if node is not self.primary]
+        eventually("replication", lambda: len(self.primary.streaming()) == len(self.replicas))
+
+    def promote(self):
+        """Ends a standby cluster, as patronictl promote-cluster does."""
+        self.configure(standby_cluster=None)
+        eventually("the promotion", self.primary.is_primary)
+        self.source = None
 
     def configure(self, **change):
         self.config.update(change)
@@ -353,6 +420,10 @@ def build(cluster, plan):
             node.extra["watchdog"] = {"mode": "required", "device": node.directory + "/missing"}
         if faults[node.name] == "password":
             node.postgresql_settings["authentication"]["replication"]["password"] = "wrong"
+        if faults[node.name] in API_FAULTS:
+            cluster.misadvertise(node, faults[node.name])
+    if "primary" in plan:
+        cluster.misadvertise(cluster.primary, plan["primary"])
     cluster.start_members(faults)
     cluster.settle(5)
     cluster.configure(**plan["config"], pause="pause" in plan)
@@ -372,7 +443,17 @@ def build(cluster, plan):
     if plan.get("standby") == "lost":
         cluster.settle(3)
         cluster.source.host.kill("postgres")
+    if "change" in plan:
+        cluster.settle(3)
+        getattr(cluster, plan["change"])()
     return rows
+
+
+def ends_as_standby(plan):
+    """Returns whether the planned cluster is a standby cluster, which is read-only by design."""
+    if "change" in plan:
+        return plan["change"] == "demote" and "pause" not in plan
+    return "standby" in plan
 
 
 def fail_over(cluster, plan):
@@ -380,8 +461,8 @@ def fail_over(cluster, plan):
     racing = [
         node
         for node in cluster.replicas
-        if plan["replicas"][node.name].get("fault")
-        in (None, "stalled", "refused", "replay-paused", *NEVER_STREAMING)
+        if plan["replicas"].get(node.name, {}).get("fault")
+        in (None, "stalled", "refused", "replay-paused", *NEVER_STREAMING, *API_FAULTS)
     ]
     cluster.primary.die()
     cluster.expire(cluster.primary)
@@ -403,9 +484,9 @@ def fail_over(cluster, plan):
     return eventually("the end of the leader race", decided)[0]
 
 
-def wait_severity(cluster, committed):
+def wait_severity(cluster, outage):
     """Returns the cluster's status with its severity, after an outage has had time to count."""
-    deadline = time.monotonic() + (0 if committed or cluster.source else CRITICAL_S)
+    deadline = time.monotonic() + (CRITICAL_S if outage else 0)
     while True:
         (status,) = cluster.verdict()["Clusters"]
         if status["Severity"] == "critical" or time.monotonic() >= deadline:
@@ -427,13 +508,15 @@ def lose_quorum(cluster):
 
 
 def run_state(template, seed):
-    """Returns the record of a state, and what is wrong with the server's status for it."""
-    plan = draw(seed)
+    """Returns the record of a state, and what is wrong with the server's status for it. `seed` is a
+    number, or the name of one of the SCENES."""
+    plan = SCENES.get(seed) or draw(seed)
     config = plan["config"] | {"ttl": 900, "loop_wait": 2, "retry_timeout": 30}
     config.pop("maximum_lag_on_failover", None)  # A negative one would prevent the first election.
     size = 3 if "quorum-lost" in plan else 1
     with contextlib.ExitStack() as stack:
-        cluster = stack.enter_context(databases(template, 1 + len(plan["replicas"]), config, size))
+        members = 1 + len(plan["replicas"])
+        cluster = stack.enter_context(databases(template, members, config, size, "shared" in plan))
         rows = build(cluster, plan)
         # A standby cluster that has lost its source has no server that could write.
         if "busy" in plan and plan.get("standby") != "lost":
@@ -443,7 +526,8 @@ def run_state(template, seed):
         if committed:
             rows.add(2)
         cluster.settle(4)
-        rated = wait_severity(cluster, committed)
+        rated = wait_severity(cluster, not committed and not ends_as_standby(plan))
+        history = [one["Kind"] for one in incidents(cluster.server, "pg")]
         state = {"seed": seed, "plan": plan, "severity": rated["Severity"], "records": records}
         if "quorum-lost" in plan:
             state["outcome"] = lose_quorum(cluster)
@@ -453,7 +537,12 @@ def run_state(template, seed):
     state["outcome"] = {"commits": committed, "successor": successor and successor.name}
     state["outcome"].update(acknowledged=len(rows), lost=len(lost))
     # The lag in a busy cluster keeps changing, so only its last status counts.
-    return state, misses(state, rated if "busy" in plan else status) + severity_misses(state, rated)
+    found = misses(state, rated if "busy" in plan else status) + severity_misses(state, rated)
+    # Nothing but a demotion moves the lock before the primary is killed.
+    changes = [kind for kind in history if kind in ("failover", "restart", "ongoing", "demotion")]
+    if "change" in plan and changes != ["demotion"] * ends_as_standby(plan):
+        found.append("History: %r" % history)
+    return state, found
 
 
 def quorum_misses(state):
@@ -471,10 +560,12 @@ def quorum_misses(state):
 def severity_misses(state, status):
     """Returns what is wrong with the severity, given the state's real outcome."""
     plan, outcome = state["plan"], state["outcome"]
-    if not outcome["commits"] and "standby" not in plan:
+    if not outcome["commits"] and not ends_as_standby(plan):
         # misses() judges whether the servers could have known more.
         certain = status["Prediction"]["Commits"]["Answer"] != "maybe"
         right = {"critical" if certain else "warning"}
+    elif "change" in plan and "pause" in plan:
+        right = {"warning", "critical"}  # Patroni fails the primary's check, so DNS omits it.
     elif "healthy" in plan:
         right = {"ok"}
     elif outcome["lost"] or not (outcome["successor"] or "pause" in plan):
@@ -496,40 +587,55 @@ def misses(state, status):
         "LosesCommits": outcome["lost"] > 0,
     }
     # "maybe" is right only where the outcome depends on something that the servers cannot see.
+    silent = faults & {"frozen", "host-dead", *API_FAULTS}
     uncertain = {
-        "Commits": faults & {"frozen", "host-dead"},
-        "FailsOver": plan["config"].get("maximum_lag_on_failover") == -1,
+        "Commits": silent,
+        "FailsOver": silent or plan["config"].get("maximum_lag_on_failover") == -1,
         "LosesCommits": True,
     }
     for question, predicted in status["Prediction"].items():
         right = {"yes" if real[question] else "no"}
         if uncertain[question]:
             right.add("maybe")
+        if question == "Commits" and "primary" in plan:
+            right.add("unknown")
         if question == "LosesCommits" and outcome["acknowledged"] == 0:
             right.add("yes")  # No row was at stake.
         if predicted["Answer"] not in right:
             found.append("%s: %s (%s)" % (question, predicted["Answer"], predicted["Reason"]))
     healthy = (
-        (real["Commits"] or "standby" in plan)
+        (real["Commits"] or ends_as_standby(plan))
         and (real["FailsOver"] or "pause" in plan)
         and not real["LosesCommits"]
     )
     if not healthy and status["Status"] in ("ok", "unknown"):
         found.append("Status: " + status["Status"])
+    for problem in status["Problems"]:
+        if (
+            "culprit" in plan
+            and "pg3" in problem["Advice"]
+            and plan["culprit"] not in problem["Advice"]
+        ):
+            found.append("Advice: " + problem["Advice"])
     return found
 
 
-def main(first, last, parallel=4):
+def judge(names, parallel=4):
+    """Runs the states with these seeds or names. Returns 1 if a status was wrong, and else 0."""
     failed = False
     with templates() as template, concurrent.futures.ThreadPoolExecutor(parallel) as pool:
-        seeds = {pool.submit(run_state, template, seed): seed for seed in range(first, last + 1)}
+        seeds = {pool.submit(run_state, template, seed): seed for seed in names}
         for future in concurrent.futures.as_completed(seeds):
             wrong = future.exception() or future.result()[1]
             if not future.exception():
                 print(json.dumps(future.result()[0], separators=(",", ":")), flush=True)
-            print("seed %d: %r" % (seeds[future], wrong or "right"), file=sys.stderr, flush=True)
+            print("seed %s: %r" % (seeds[future], wrong or "right"), file=sys.stderr, flush=True)
             failed = failed or bool(wrong)
     return int(failed)
+
+
+def main(first, last, parallel=4):
+    return judge(range(first, last + 1), parallel)
 
 
 if __name__ == "__main__":

@@ -39,6 +39,16 @@ def test_random_states_with_the_installed_patroni():
     assert patroni_states.main(1001, 1040) == 0
 
 
+def test_the_scenes_with_the_installed_patroni():
+    assert patroni_states.judge(patroni_states.SCENES, 7) == 0
+
+
+@pytest.mark.release
+def test_the_scenes_with_patroni_4():
+    with recent_patroni():
+        assert patroni_states.judge(patroni_states.SCENES, 7) == 0
+
+
 def test_two_replicas_with_one_name_are_critical():
     with templates() as template, databases(template, 3, {"loop_wait": 2}) as cluster:
         cluster.start_members()

@@ -1,0 +1,184 @@
+/* Stores the claims of Patroni members. A record's key is the state, the size and text of the
+ * cluster's prefix, and the member's name. Its value is the time, the node and the address. In a
+ * cluster's own record, the flag `single` takes the place of the time. */
+
+#include "server/state/primary/claim_record.h"
+
+#include "server/state/patroni/patroni_read.h"
+
+enum { CLAIM_KEY_HEAD_BYTES = 3 };
+
+struct slice claim_key(struct primary_key *key, enum claim_state state, struct slice prefix,
+                       struct slice member)
+{
+    key->data[0] = CLAIM_NONE;
+    key->size = 1;
+    if (prefix.size + member.size <= PRIMARY_KEY_BYTES_MAX) {
+        key->data[0] = (char)state;
+        key->data[1] = (char)prefix.size;
+        key->data[2] = (char)(prefix.size >> 8);
+        memcpy(key->data + CLAIM_KEY_HEAD_BYTES, prefix.data, prefix.size);
+        memcpy(key->data + CLAIM_KEY_HEAD_BYTES + prefix.size, member.data, member.size);
+        /* Without a prefix, the key is the start of all records in this state. */
+        if (prefix.size > 0) {
+            key->size = CLAIM_KEY_HEAD_BYTES + prefix.size + member.size;
+        }
+    }
+    return slice_from(key->data, key->size);
+}
+
+static void claim_encode(struct buffer *out, const struct claim *claim)
+{
+    if (claim->state == CLAIM_CLUSTER) {
+        buffer_put_u64(out, claim->single);
+    } else {
+        buffer_put_u64(out, claim->since_ms);
+    }
+    buffer_put_string(out, journal_cut(claim->node));
+    buffer_put_string(out, journal_cut(claim->address));
+}
+
+bool claim_decode(struct slice key, struct slice value, struct claim *out)
+{
+    struct reader name = reader_from(key), it = reader_from(value);
+
+    out->state = (enum claim_state)reader_u8(&name);
+    const size_t low = reader_u8(&name);
+
+    out->prefix = reader_bytes(&name, low | (size_t)reader_u8(&name) << 8);
+    out->member = reader_bytes(&name, (size_t)(name.end - name.at));
+    out->since_ms = reader_u64(&it);
+    out->single = out->state == CLAIM_CLUSTER && out->since_ms != 0;
+    out->node = reader_string(&it);
+    out->address = reader_string(&it);
+    return reader_done(&name) && reader_done(&it) && out->prefix.size > 0 &&
+           out->prefix.size + PATRONI_MEMBERS.size + out->member.size <= PRIMARY_KEY_BYTES_MAX &&
+           out->state >= CLAIM_SILENT && out->state <= CLAIM_FORMER &&
+           (out->member.size == 0) == (out->state == CLAIM_CLUSTER) &&
+           out->node.size <= JOURNAL_TEXT_BYTES_MAX && out->address.size <= JOURNAL_TEXT_BYTES_MAX;
+}
+
+bool claim_record_valid(struct slice key, struct slice value)
+{
+    return claim_decode(key, value, &(struct claim){0});
+}
+
+int claim_scan_begin(struct primary_scan *scan, struct store_txn *txn, enum claim_state state,
+                     struct slice prefix)
+{
+    return store_scan_begin(&scan->scan, txn, STORE_CLAIM,
+                            claim_key(&scan->prefix, state, prefix, SLICE_EMPTY));
+}
+
+int claim_scan_next(struct primary_scan *scan, struct claim *out)
+{
+    struct slice key, value;
+    const int rc = store_scan_next(&scan->scan, &key, &value);
+
+    if (rc == STORE_OK && !claim_decode(key, value, out)) {
+        return STORE_ECORRUPT;
+    }
+    return rc;
+}
+
+int claim_find(struct store_txn *txn, enum claim_state state, struct slice prefix,
+               struct slice member)
+{
+    struct primary_key key;
+    struct slice value;
+
+    return store_get(txn, STORE_CLAIM, claim_key(&key, state, prefix, member), &value);
+}
+
+int claim_cluster_get(struct store_txn *txn, struct slice prefix, struct claim *out)
+{
+    struct primary_key bytes;
+    struct slice value;
+    const struct slice key = claim_key(&bytes, CLAIM_CLUSTER, prefix, SLICE_EMPTY);
+    const int rc = store_get(txn, STORE_CLAIM, key, &value);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (!claim_decode(key, value, out)) {
+        return STORE_ECORRUPT;
+    }
+    out->prefix = prefix;
+    out->member = SLICE_EMPTY;
+    return STORE_OK;
+}
+
+void claims_note(struct store_txn *txn, struct slice prefix)
+{
+    struct patroni_key key;
+
+    store_note(txn, STORE_TOPIC_PATRONI, patroni_key(&key, prefix, PATRONI_LEADER, SLICE_EMPTY));
+}
+
+/* Deletes the first record, which is the least important one. */
+static int claims_drop_first(struct store_txn *txn)
+{
+    struct primary_scan scan;
+    struct primary_key bytes;
+    struct claim first;
+    int rc = store_scan_begin(&scan.scan, txn, STORE_CLAIM, SLICE_EMPTY);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    rc = claim_scan_next(&scan, &first);
+    if (rc != STORE_OK) {
+        primary_scan_end(&scan);
+        return rc;
+    }
+    const struct slice key = claim_key(&bytes, first.state, first.prefix, first.member);
+
+    claims_note(txn, first.prefix);
+    primary_scan_end(&scan);
+    return store_delete(txn, STORE_CLAIM, key);
+}
+
+/* Drops the least important records until one more fits. */
+static int claims_trim(struct store_txn *txn)
+{
+    uint64_t count;
+    int rc = store_table_count(txn, STORE_CLAIM, &count);
+
+    for (; rc == STORE_OK && count >= CLAIMS_MAX; count--) {
+        rc = claims_drop_first(txn);
+    }
+    return rc;
+}
+
+/* Like claim_replace. `value` is the encoded claim. */
+static int claim_replace_encoded(struct store_txn *txn, enum claim_state before,
+                                 const struct claim *claim, struct slice value)
+{
+    struct primary_key key;
+    int rc;
+
+    claims_note(txn, claim->prefix);
+    if (before == CLAIM_NONE) {
+        rc = claims_trim(txn);
+    } else {
+        rc = store_delete(txn, STORE_CLAIM, claim_key(&key, before, claim->prefix, claim->member));
+    }
+    if (rc != STORE_OK || claim->state == CLAIM_NONE) {
+        return rc;
+    }
+    return store_put(txn, STORE_CLAIM, claim_key(&key, claim->state, claim->prefix, claim->member),
+                     value);
+}
+
+int claim_replace(struct store_txn *txn, enum claim_state before, const struct claim *claim)
+{
+    struct buffer value = {0};
+    int rc = STORE_ENOMEM;
+
+    claim_encode(&value, claim);
+    if (!value.failed) {
+        rc = claim_replace_encoded(txn, before, claim, buffer_slice(&value));
+    }
+    buffer_deinit(&value);
+    return rc;
+}

@@ -64,8 +64,9 @@ struct backup {
     uint8_t spread;                /* a random number that keeps the servers' schedules apart */
     uint64_t enabled_ms;           /* when the directory was set (uv_now) */
     uint64_t paused_ms;            /* no attempt starts before this time (uv_now) */
-    /* The last attempt has only freed space, and the next one follows without a pause. That happens
-     * only once in a row, because a file system may report the freed space late. */
+    uint64_t awaited_bytes;        /* passes from one helper to the next (backup_helper.h) */
+    /* The last attempt has only freed space, and the next one follows without a pause. If that one
+     * lacks space too, it has failed. */
     bool continues;
     bool working;
     uv_work_t work;
@@ -111,19 +112,19 @@ static void backup_finish(struct backup *backup)
 
 /* --- the helper process --- */
 
-/* Takes the time of the newest backup from the last line of the helper's output, and removes that
- * line. Returns false if there is none. */
-static bool helper_read_newest(struct backup *backup, struct slice *output)
+/* Takes the number after `prefix` from the last line of the helper's output, and removes that line.
+ * Returns false if there is none. */
+static bool helper_take_number(struct slice *output, const char *prefix, uint64_t *number)
 {
     const char *newline = memrchr(output->data, '\n', output->size);
     const size_t start = newline == NULL ? 0 : (size_t)(newline + 1 - output->data);
     struct slice line = slice_from(output->data + start, output->size - start);
 
-    if (!slice_take_prefix(&line, SLICE_LITERAL(BACKUP_HELPER_NEWEST)) || line.size == 0) {
+    if (!slice_take_prefix(&line, slice_from_text(prefix)) || line.size == 0) {
         return false;
     }
     output->size = start > 0 ? start - 1 : 0;
-    return decimal_parse(line, UINT64_MAX, &backup->status.last_ms);
+    return decimal_parse(line, UINT64_MAX, number);
 }
 
 static void helper_on_report(void *context, enum probe_status result, struct slice output)
@@ -133,11 +134,12 @@ static void helper_on_report(void *context, enum probe_status result, struct sli
     struct errmsg err;
 
     backup->reported = true;
-    backup->continues = archive->lacks_space && result == PROBE_PASSING && !backup->continues;
     output.size -= output.size > 0 && output.data[output.size - 1] == '\n';
-    const bool saved =
-        helper_read_newest(backup, &output) && archive->fd >= 0 && !archive->lacks_space;
+    const bool saved = helper_take_number(&output, BACKUP_HELPER_NEWEST, &backup->status.last_ms) &&
+                       archive->fd >= 0 && !archive->lacks_space;
 
+    backup->awaited_bytes = 0;
+    (void)helper_take_number(&output, BACKUP_HELPER_AWAITED, &backup->awaited_bytes);
     if (saved) {
         log_write(LOG_INFO, BACKUP_LOG,
                   "saved and verified a backup: directory=%s index=%" PRIu64 " bytes=%" PRIu64,
@@ -153,8 +155,13 @@ static void helper_on_report(void *context, enum probe_status result, struct sli
         (void)errmsg_set(&err, -1, "the process that writes to %.200s did not finish: %.*s",
                          backup->settings.directory, (int)output.size, output.data);
         backup_fail(backup, slice_from_text(err.text));
-    } else if (backup_set_error(backup, output)) {
-        log_write(LOG_WARN, BACKUP_LOG, "%s", backup->status.error);
+    } else if (archive->lacks_space && backup->continues) {
+        backup_fail(backup, SLICE_LITERAL(BACKUP_HELPER_DATA_DIR_FULL));
+    } else {
+        backup->continues = archive->fd >= 0 && archive->lacks_space;
+        if (!backup->continues && backup_set_error(backup, output)) {
+            log_write(LOG_WARN, BACKUP_LOG, "%s", backup->status.error);
+        }
     }
 }
 
@@ -206,13 +213,13 @@ static void helper_start(struct backup *backup)
                                      .output_bytes_max = 2 * ERRMSG_BYTES_MAX};
     bool built = helper_add_number(args, settings->retain);
 
-    if (archive->fd >= 0 && archive->lacks_space) {
-        built = built && helper_add_number(args, archive->bytes) &&
-                helper_add_number(args, archive->reserve_bytes);
-    } else if (archive->fd >= 0) {
+    if (archive->fd >= 0 && !archive->lacks_space) {
         built = built && helper_add_number(args, archive->time_ms) &&
-                helper_add_number(args, archive->index) &&
-                helper_add_number(args, archive->reserve_bytes);
+                helper_add_number(args, archive->index);
+    }
+    if (archive->fd >= 0) {
+        built = built && helper_add_number(args, archive->reserve_bytes) &&
+                helper_add_number(args, backup->awaited_bytes);
     }
     backup->reported = false;
     if (built) {
@@ -353,6 +360,7 @@ static void backup_configure(struct backup *backup)
         backup->enabled_ms = uv_now(backup->options.loop);
         backup->listed = false;
         backup->paused_ms = 0;
+        backup->continues = false;
     }
     backup->settings = *wanted;
 }

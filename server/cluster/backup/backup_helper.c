@@ -40,8 +40,8 @@ enum {
 struct helper {
     const char *directory, *owner;
     uint64_t retain, reserve_bytes;
-    uint64_t backup_bytes; /* the size of the next backup, or its upper bound */
-    size_t fitting;        /* If it is not 0, there is space for only this many backups. */
+    uint64_t awaited_bytes; /* No backup is removed for space until this much is free. */
+    size_t fitting;         /* If it is not 0, there is space for only this many backups. */
     struct errmsg err;
 };
 
@@ -147,6 +147,14 @@ static int helper_prune(struct helper *helper, struct backup_file *newest)
 
 /* --- freeing space --- */
 
+/* Returns the size of a file, or 0 if it does not exist. */
+static uint64_t file_bytes(const struct backup_file *file)
+{
+    struct stat status;
+
+    return stat(file->name, &status) == 0 ? (uint64_t)status.st_size : 0;
+}
+
 /* Returns the space that the removal of a file frees, which is none if it has another name. */
 static uint64_t file_freed_bytes(const struct backup_file *file)
 {
@@ -156,17 +164,6 @@ static uint64_t file_freed_bytes(const struct backup_file *file)
         return 0;
     }
     return (uint64_t)status.st_blocks * S_BLKSIZE;
-}
-
-/* Returns how many of the `count` backups can stay if `*free_bytes` is to reach `wanted_bytes`, and
- * adds the space of the others to `*free_bytes`. That may still be too little. */
-static size_t files_keep(const struct backup_file *files, size_t count, uint64_t wanted_bytes,
-                         uint64_t *free_bytes)
-{
-    while (*free_bytes < wanted_bytes && count > HELPER_KEPT_MIN) {
-        *free_bytes += file_freed_bytes(&files[--count]);
-    }
-    return count;
 }
 
 static int helper_fail_full(struct helper *helper, bool shared)
@@ -181,9 +178,9 @@ static int helper_fail_full(struct helper *helper, bool shared)
                       helper->directory);
 }
 
-/* Removes old backups until the next one fits, or fails and removes none. If `stores` is false, the
- * size of that backup is not known yet, so only the reserve is freed. */
-static int helper_free_space(struct helper *helper, bool stores)
+/* Removes old backups until one of `backup_bytes` fits, or fails and removes none. `stores` says
+ * whether that backup already exists as the archive on the standard input. */
+static int helper_free_space(struct helper *helper, uint64_t backup_bytes, bool stores)
 {
     struct stat directory, input;
 
@@ -193,32 +190,43 @@ static int helper_free_space(struct helper *helper, bool stores)
     const bool shared = directory.st_dev == input.st_dev;
 
     if (!stores && !shared) {
-        return errmsg_set(
-            &helper->err, -1,
-            "the server needs the remaining space in data_dir; free some space there");
+        return errmsg_set(&helper->err, -1, BACKUP_HELPER_DATA_DIR_FULL);
     }
     struct buffer list = {0};
     int rc = helper_list(helper, "", &list);
     const struct backup_file *files = (struct backup_file *)(void *)list.data;
     const size_t count = rc == 0 ? list.size / sizeof(*files) : 0;
     const uint64_t reserve_bytes = shared ? helper->reserve_bytes : 0;
-    const uint64_t needed_bytes = reserve_bytes + helper->backup_bytes + HELPER_OVERHEAD_BYTES;
-    /* The space is measured only once, because some file systems report a removal late. */
-    uint64_t free_bytes = volume_measure(".").free_bytes, reached_bytes = free_bytes;
-    size_t kept = files_keep(files, count, needed_bytes, &reached_bytes);
+    const uint64_t needed_bytes = reserve_bytes + backup_bytes + HELPER_OVERHEAD_BYTES;
+    const uint64_t free_bytes = volume_measure(".").free_bytes;
+    /* The archive is temporary, so its space counts as free when attempts are compared. */
+    const uint64_t archive_bytes = stores && shared ? backup_bytes : 0;
+    uint64_t freed_bytes = 0;
+    size_t kept = count;
 
-    if (rc == 0 && reached_bytes < needed_bytes) {
+    while (free_bytes + freed_bytes < needed_bytes && kept > HELPER_KEPT_MIN) {
+        freed_bytes += file_freed_bytes(&files[--kept]);
+    }
+    if (free_bytes + archive_bytes >= helper->awaited_bytes) {
+        helper->awaited_bytes = 0;
+    }
+    if (rc == 0 && kept < count && helper->awaited_bytes > 0) {
+        rc = errmsg_set(&helper->err, -1,
+                        "removing old backups has not freed their space in %s; free some space, "
+                        "or release the file system snapshots or open files that hold it",
+                        helper->directory);
+    } else if (rc == 0 && free_bytes + freed_bytes < needed_bytes) {
         rc = helper_fail_full(helper, shared);
-    }
-    if (rc == 0 && kept + 1 < helper->retain &&
-        (kept < count || reached_bytes - needed_bytes < helper->backup_bytes)) {
-        helper->fitting = kept + 1;
-    }
-    if (rc == 0 && !stores) {
-        kept = files_keep(files, count, reserve_bytes, &free_bytes);
-    }
-    if (rc == 0) {
+    } else if (rc == 0 && kept < count) {
         rc = helper_remove(helper, files, kept, count);
+        /* Other files change meanwhile, so half of the expected space counts as success. Less is no
+         * error yet, because some file systems report a removal late. */
+        if (volume_measure(".").free_bytes < free_bytes + freed_bytes / 2) {
+            helper->awaited_bytes = free_bytes + freed_bytes / 2 + archive_bytes;
+        }
+    }
+    if (kept + 1 < helper->retain && (kept < count || free_bytes < needed_bytes + backup_bytes)) {
+        helper->fitting = kept + 1;
     }
     buffer_deinit(&list);
     return rc;
@@ -280,8 +288,7 @@ static int helper_store(struct helper *helper, struct backup_file *file)
     if (gmtime_r(&seconds, &fields) == NULL || fstat(STDIN_FILENO, &archive) != 0) {
         return errmsg_set_errno(&helper->err, -1, "cannot examine the snapshot");
     }
-    helper->backup_bytes = (uint64_t)archive.st_size;
-    if (helper_free_space(helper, true) != 0) {
+    if (helper_free_space(helper, (uint64_t)archive.st_size, true) != 0) {
         return -1;
     }
     (void)strftime(time_text, sizeof(time_text), TIME_FORMAT, &fields);
@@ -307,6 +314,13 @@ static int helper_store(struct helper *helper, struct backup_file *file)
 
 /* --- the process --- */
 
+static void helper_print_awaited(const struct helper *helper)
+{
+    if (helper->awaited_bytes > 0) {
+        (void)printf(BACKUP_HELPER_AWAITED "%" PRIu64 "\n", helper->awaited_bytes);
+    }
+}
+
 /* `added` is NULL if there is no archive to store, and `frees` selects the third form of the
  * command. Returns the exit status. */
 static int helper_run(struct helper *helper, struct backup_file *added, bool frees)
@@ -321,13 +335,15 @@ static int helper_run(struct helper *helper, struct backup_file *added, bool fre
      * that cannot be removed does not prevent a new backup. */
     int rc = helper_prune(helper, &newest);
 
-    if ((frees && helper_free_space(helper, false) != 0) ||
+    if ((frees && helper_free_space(helper, file_bytes(&newest), false) != 0) ||
         (added != NULL && helper_store(helper, added) != 0)) {
         (void)puts(helper->err.text);
+        helper_print_awaited(helper);
         return 1;
     }
     if (added != NULL) {
         newest = *added;
+        helper->awaited_bytes = 0;
         rc = helper_prune(helper, &newest);
     }
     if (rc != 0) {
@@ -337,6 +353,7 @@ static int helper_run(struct helper *helper, struct backup_file *added, bool fre
                      " fit in %s; free some space or lower backup.retain\n",
                      helper->fitting, helper->retain, helper->directory);
     }
+    helper_print_awaited(helper);
     (void)printf(BACKUP_HELPER_NEWEST "%" PRIu64 "\n", newest.time_ms);
     return rc == 0 ? 0 : 1;
 }
@@ -350,11 +367,14 @@ int backup_helper_main(int argc, char **argv)
 {
     struct helper helper = {0};
     struct backup_file added = {0};
+
+    if ((argc == 5 || argc == 7) && number_parse(argv[argc - 1], &helper.awaited_bytes)) {
+        argc--;
+    }
     const bool stores = argc == 6 && number_parse(argv[3], &added.time_ms) &&
                         number_parse(argv[4], &added.index) &&
                         number_parse(argv[5], &helper.reserve_bytes);
-    const bool frees = argc == 5 && number_parse(argv[3], &helper.backup_bytes) &&
-                       number_parse(argv[4], &helper.reserve_bytes);
+    const bool frees = argc == 4 && number_parse(argv[3], &helper.reserve_bytes);
 
     /* The process ends with the server, and a core dump would contain tokens. */
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);

@@ -4,8 +4,8 @@
 /* The helper process that does all work in the backup directory. A server starts it as
  *
  *     proconsul --backup-helper DIRECTORY OWNER RETAIN
- *     proconsul --backup-helper DIRECTORY OWNER RETAIN TIME_MS INDEX RESERVE_BYTES
- *     proconsul --backup-helper DIRECTORY OWNER RETAIN BACKUP_BYTES RESERVE_BYTES
+ *     proconsul --backup-helper DIRECTORY OWNER RETAIN TIME_MS INDEX RESERVE_BYTES [AWAITED_BYTES]
+ *     proconsul --backup-helper DIRECTORY OWNER RETAIN RESERVE_BYTES [AWAITED_BYTES]
  *
  * A backup is named TIME-OWNER-INDEX.snap. OWNER identifies the server and its cluster, and the
  * helper touches no file of another owner. Each form keeps only the newest RETAIN backups.
@@ -14,7 +14,12 @@
  * free if the directory is on the same file system as that archive. The third form is for a server
  * that lacks the space to write an archive. Its standard input is data_dir, and it frees
  * RESERVE_BYTES there. Both remove as few of the oldest backups as necessary, and none unless the
- * new backup then fits. That backup has at most BACKUP_BYTES.
+ * new backup then fits. The third form expects that backup to be as large as the newest one.
+ *
+ * A removal frees nothing while a file system snapshot or an open descriptor holds the file. If the
+ * space has not appeared and no backup was stored, the helper prints BACKUP_HELPER_AWAITED and a
+ * number after its message. The server passes that to the next helper as AWAITED_BYTES, which
+ * removes no backup for space until so much is free.
  *
  * The helper prints any error, and then exits with status 1. Otherwise it prints a warning if fewer
  * than RETAIN backups fit. Unless it has failed to store the archive or to free the space, it then
@@ -22,6 +27,9 @@
 
 #define BACKUP_HELPER_OPTION "--backup-helper"
 #define BACKUP_HELPER_NEWEST "newest="
+#define BACKUP_HELPER_AWAITED "awaited="
+#define BACKUP_HELPER_DATA_DIR_FULL                                                                \
+    "the server needs the remaining space in data_dir; free some space there"
 
 /* Runs the helper with the arguments after BACKUP_HELPER_OPTION, and returns the exit status. */
 int backup_helper_main(int argc, char **argv);

@@ -1,8 +1,10 @@
 """Tests scheduled backups: the schedule, the files, and backup disks that are full or frozen."""
+import contextlib
 import json
 import os
 import pathlib
 import shutil
+import time
 
 import pytest
 
@@ -74,13 +76,7 @@ def test_the_oldest_backups_make_space_on_the_data_volume():
     directory = pathlib.Path(disk.path, "backups")
     with cluster:
         assert store_encrypted(server, 2)
-        change(server, directory=str(directory))
-        wait_backups(server)
-        first = backups(directory, server)[0]
-        owner = first.name.split("-", 1)[1].rpartition("-")[0]
-        old = [directory / ("20200101T000000Z-%s-%d.snap" % (owner, n)) for n in range(1, 12)]
-        for path in old:
-            shutil.copy(first, path)
+        old = add_old_backups(directory, server)
         # The server keeps 32 MiB free, and five copies of the data.
         disk.fill(43 << 10)
         wait_for("the first removal", lambda: not old[0].exists())
@@ -93,6 +89,59 @@ def test_the_oldest_backups_make_space_on_the_data_volume():
         wait_for("the warning", lambda: FEWER in status(server)["Error"])
         disk.clear()
         wait_for("the end of the finding", lambda: not status(server)["Error"])
+
+
+def add_old_backups(directory, server):
+    """Waits for the first backup, and returns the paths of eleven older copies of it."""
+    change(server, directory=str(directory))
+    wait_backups(server)
+    first = backups(directory, server)[0]
+    owner = first.name.split("-", 1)[1].rpartition("-")[0]
+    old = [directory / ("20200101T000000Z-%s-%d.snap" % (owner, n)) for n in range(1, 12)]
+    for path in old:
+        shutil.copy(first, path)
+    return old
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("volume, left_kib", [("", 36 << 10), ("other", 100)])
+def test_removals_that_free_nothing_are_not_repeated(volume, left_kib):
+    """Open files keep their space, as those in a snapshot of the file system do. The data volume
+    has a reserve of 37 MiB."""
+    cluster = scheduled("", retain=48)
+    server = cluster.servers[0]
+    disk = SmallDisk(server, volume, 128)
+    directory = pathlib.Path(disk.path, "backups")
+    with cluster, contextlib.ExitStack() as held:
+        assert store_encrypted(server, 1)
+        old = add_old_backups(directory, server)
+        for path in old:
+            held.enter_context(open(path, "rb"))
+        disk.fill(left_kib)
+        wait_for("the failure", lambda: "has not freed" in status(server)["Error"])
+        kept = backups(directory, server)
+        assert not old[0].exists() and old[-4].exists()
+        time.sleep(2)  # The server makes four more attempts.
+        assert backups(directory, server) == kept
+        held.close()
+        wait_backups(server, 2)
+
+
+@pytest.mark.deep
+def test_small_backups_of_large_data_make_space():
+    """All backups together are smaller than the data."""
+    cluster = scheduled("", retain=48)
+    server = cluster.servers[0]
+    disk = SmallDisk(server, "", 256)
+    with cluster:
+        for number in range(16):
+            server.store("text/%d" % number, bytes(500_000))
+        server.store("random", os.urandom(400_000))
+        old = add_old_backups(pathlib.Path(disk.path, "backups"), server)
+        # The server keeps 64 MiB free, and five copies of the data. About 1 MiB of that is missing.
+        disk.fill((64 << 10) + 5 * 8_400_000 // 1024 - 1024)
+        wait_for("the first removal", lambda: not old[0].exists())
+        wait_backups(server, 2)
 
 
 @pytest.mark.deep
@@ -186,9 +235,8 @@ def test_backups_on_the_data_volume_leave_the_reserve(tmp_path):
         ("stores", 2, [1, 2, 3]),  # The second backup has another name, and frees nothing.
         ("stores", 3, [1, 2, 3, 4]),
         ("stores", 4, None),
-        # The size of the new backup is only an upper bound, so nothing is removed for it yet.
-        ("frees", 1, []),
-        ("frees", 3, [1, 2, 3]),
+        ("frees", 1, [1]),
+        ("frees", 3, [1, 2, 3, 4]),
         ("frees", 4, None),
     ],
 )
@@ -203,7 +251,7 @@ def test_as_few_backups_as_necessary_are_removed_and_only_if_that_helps(form, mi
         before = set(os.listdir(directory))
         # The new backup takes 1 MiB.
         reserve = shutil.disk_usage(directory).free + int((missing_mib - 1.5) * 2**20)
-        numbers = [5000, 8, reserve] if form == "stores" else [1 << 20, reserve]
+        numbers = [5000, 8, reserve] if form == "stores" else [reserve]
         command = [BINARY, "--backup-helper", directory, "a-1", "48", *map(str, numbers)]
         with open(directory / "archive", "rb") as archive:
             result = run_program(command, stdin=archive)

@@ -22,9 +22,9 @@ enum {
     SAMPLE_BYTES = 16 * 1024,
     /* Data counts as incompressible if it shrinks by less than this fraction. */
     SAMPLE_GAIN_DIVISOR = 6,
-    /* The gap between two samples is this fraction of the run so far. The compressible data that is
-     * stored after the end of a run is therefore small in proportion to the run. */
-    SAMPLE_GAP_DIVISOR = 8,
+    /* Storing may waste this fraction of the archive. That makes it 9.1 % larger, and leaves a
+     * margin to 10 % for the error of the samples. */
+    SAMPLE_WASTE_DIVISOR = 12,
     SAMPLE_GAP_BYTES_MAX = 1024 * 1024,
 };
 
@@ -34,8 +34,10 @@ struct archive_writer {
     struct snapshot_file state;
     unsigned version;
     z_stream stream;
-    uint64_t run_bytes; /* the length of the current run of incompressible data */
-    uint64_t gap_bytes; /* how much of it is stored before the next sample */
+    bool sampling;         /* The last compressed chunk was incompressible. */
+    uint64_t gap_bytes;    /* how much may be stored before the next sample */
+    uint64_t stored_bytes; /* how much has been stored since the last sample */
+    uint64_t wasted_bytes; /* what compression would have saved before that, by the samples */
     struct errmsg *err;
     uint8_t out[ARCHIVE_CHUNK_BYTES];
 };
@@ -87,15 +89,23 @@ static int writer_state_chunk(struct archive_writer *writer, const void *data, s
     /* Z_BLOCK makes zlib emit all of the chunk, so that its compressed size is known. */
     const int rc = writer_deflate(writer, data, size, Z_BLOCK);
 
-    writer->run_bytes += size;
     if (stores) {
         writer->gap_bytes -= size;
-    } else if (writer->offset - offset < size - size / SAMPLE_GAIN_DIVISOR) {
-        writer->run_bytes = 0;
-        writer->gap_bytes = 0;
-    } else if (writer->run_bytes / SAMPLE_GAP_DIVISOR < SAMPLE_GAP_BYTES_MAX) {
-        writer->gap_bytes = writer->run_bytes / SAMPLE_GAP_DIVISOR;
-    } else {
+        writer->stored_bytes += size;
+        return rc;
+    }
+    const uint64_t made = writer->offset - offset, gain = made < size ? size - made : 0;
+    const uint64_t allowed_bytes = writer->offset / SAMPLE_WASTE_DIVISOR;
+
+    writer->wasted_bytes += writer->stored_bytes * gain / size;
+    writer->stored_bytes = 0;
+    writer->sampling = gain < size / SAMPLE_GAIN_DIVISOR;
+    writer->gap_bytes = 0;
+    /* The data may become compressible at any point, so all of the gap may be wasted. */
+    if (writer->sampling && allowed_bytes > writer->wasted_bytes) {
+        writer->gap_bytes = allowed_bytes - writer->wasted_bytes;
+    }
+    if (writer->gap_bytes > SAMPLE_GAP_BYTES_MAX) {
         writer->gap_bytes = SAMPLE_GAP_BYTES_MAX;
     }
     return rc;
@@ -173,9 +183,8 @@ static int writer_state(struct archive_writer *writer, int64_t now_ms,
     int rc = writer_deflate(writer, header, sizeof(header), Z_NO_FLUSH);
     while (rc == SNAPSHOT_OK && offset < file.bytes) {
         /* Larger chunks compress better, because each has its own code tables. */
-        const size_t size = writer->run_bytes > 0 && writer->gap_bytes < sizeof(chunk)
-                                ? SAMPLE_BYTES
-                                : sizeof(chunk);
+        const size_t size =
+            writer->sampling && writer->gap_bytes < sizeof(chunk) ? SAMPLE_BYTES : sizeof(chunk);
 
         rc = snapshot_file_read(&file, offset, chunk, size, &got, writer->err);
         if (rc == SNAPSHOT_OK && got == 0) {

@@ -172,6 +172,23 @@ def test_only_data_that_shrinks_is_compressed(query):
         assert keys_of(server) == saved
 
 
+def test_data_that_shrinks_a_little_enlarges_the_archive_by_at_most_a_tenth():
+    """Small encrypted values shrink by about an eighth, because of their keys and metadata."""
+
+    def operation():
+        key = "vault/sys/token/id/h" + os.urandom(32).hex()
+        value = base64.b64encode(os.urandom(420)).decode()
+        return {"KV": {"Verb": "set", "Key": key, "Value": value}}
+
+    with Site(1) as cluster:
+        server = cluster.servers[0]
+        for _ in range(100):
+            body = json.dumps([operation() for _ in range(60)])
+            assert server.request("PUT", "/v1/txn", body)[0] == 200
+        data = server.request("GET", "/v1/snapshot")[2]
+        assert len(data) < 1.1 * len(zlib.compress(gzip.decompress(data), 1))
+
+
 def test_a_small_archive_cannot_fill_a_disk():
     cluster = Site(1, {"limits": {"state_max_size": 1 << 30}})
     server = cluster.servers[0]

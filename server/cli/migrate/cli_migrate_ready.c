@@ -8,6 +8,7 @@
 #include <stdlib.h>
 
 #include "kv/util/units.h"
+#include "server/api/consul/migrate/server_migration.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/cli/migrate/cli_migrate_internal.h"
@@ -59,6 +60,27 @@ static unsigned advise_drain_time(const struct migration *migration, bool switch
                   "s on every Consul server, to allow time for the download. Run `patronictl "
                   "pause --wait` before you restart them, because that causes an election",
                   1 + needed_ms * 3 / 1000);
+    return 1;
+}
+
+/* The servers stop waiting for the final copy after MIGRATION_HANDOVER_MS. That copy may repeat its
+ * download, so it gets twice the time of this one. The rehearsal asks for a further margin, so that
+ * a somewhat slower copy does not stop the switch. */
+static unsigned advise_copy_time(const struct migration *migration, bool switches)
+{
+    const uint64_t rehearsal_ms_max = (MIGRATION_HANDOVER_MS - READY_LEAVE_MS) / 3;
+    const uint64_t switch_ms_max = (MIGRATION_HANDOVER_MS - READY_LEAVE_MS) / 2;
+
+    if (migration->copy_ms <= (switches ? switch_ms_max : rehearsal_ms_max)) {
+        return 0;
+    }
+    migration_say(migration,
+                  "Next: shorten the copy from %" PRIu64 " s to at most %" PRIu64
+                  " s, because the servers wait only %d s for the switch. Delete keys that you do "
+                  "not need, or move "
+                  "large ones separately with `kv export` and `kv import`",
+                  (migration->copy_ms + 500) / 1000, rehearsal_ms_max / 1000,
+                  MIGRATION_HANDOVER_MS / 1000);
     return 1;
 }
 
@@ -154,6 +176,7 @@ bool migration_is_ready(struct migration *migration, bool switches)
                       : "");
     unsigned steps = advise_leader(migration);
 
+    steps += advise_copy_time(migration, switches);
     steps += advise_drain_time(migration, switches);
     steps += advise_losses(migration);
     steps += advise_pause(migration);

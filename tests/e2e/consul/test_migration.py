@@ -15,6 +15,7 @@ import socketserver
 import ssl
 import sys
 import threading
+import time
 import types
 
 import dns.message
@@ -68,6 +69,7 @@ class FakeConsulApi(http.server.BaseHTTPRequestHandler):
         elif path == "/v1/agent/self":
             self.reply(200, fake.describe())
         elif path == "/v1/snapshot":
+            time.sleep(fake.snapshot_seconds)
             self.reply(
                 *(
                     (500, b"broken")
@@ -155,6 +157,7 @@ class FakeConsul(http.server.ThreadingHTTPServer):
             {},
         )
         self.lag = 0  # The number of requests that get an empty member list.
+        self.snapshot_seconds = 0  # The time that a download takes.
         self.lists = None  # If set, maps paths to responses. Any other list is empty.
         self.default_token = (403, b"ACL not found")
         self.config = {**vector("debug-config")["DebugConfig"], "LeaveDrainTime": "60s"}
@@ -683,6 +686,22 @@ def test_the_rehearsal_keeps_consuls_leader_and_removes_failed_servers_first():
                 steps() == ["run `consul force-leave gone`", "run `consul leave` on follower"]
                 and not fake.left
             )
+
+
+@pytest.mark.deep
+def test_a_copy_that_takes_too_long_prevents_the_switch():
+    with Site(1, prepare=new_server) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        server = cluster.servers[0]
+        fake.start()
+        assert run("join", server)[0] == 0
+        fake.snapshot_seconds = 9
+        output = run("rehearse", server)[1]
+        assert "Next: shorten the copy" in output and "Ready" not in output
+        fake.snapshot_seconds = 14
+        code, output = run("switch", server)
+        assert code != 0 and "Next: shorten the copy" in output and not fake.left
+        fake.snapshot_seconds = 0
+        assert run("switch", server)[0] == 0 and fake.left
 
 
 def test_a_server_that_is_still_starting_is_not_reported_as_an_outage():

@@ -31,9 +31,6 @@ static const char migration_remedy[] =
 enum {
     /* A switch counts as failed this long after the last Consul server has left. */
     MIGRATION_STRANDED_MS = 10 * 1000,
-    /* If the switch is not complete this long after the last Consul server has left, it has failed.
-     * Requests then no longer wait for it, and stale reads are refused. */
-    MIGRATION_HANDOVER_MS = 30 * 1000,
     /* The copy is too old for a handover once the switch began this long ago. */
     MIGRATION_SWITCH_MS = 60 * 1000,
     /* A cluster is established once it has had client agents for this long without a Consul server.

@@ -13,6 +13,12 @@
 #include "server/api/http/http.h"
 #include "server/state/commands/migration.h"
 
+enum {
+    /* If the switch is not complete this long after the last Consul server has left, it has failed.
+     * Requests then no longer wait for it, and stale reads are refused. */
+    MIGRATION_HANDOVER_MS = 30 * 1000,
+};
+
 /* All pointers are borrowed until server_migration_stop. */
 struct server_migration_options {
     uv_loop_t *loop;

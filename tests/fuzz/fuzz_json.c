@@ -1,6 +1,6 @@
 /* Fuzzes the request bodies of the endpoints that decode JSON. Accepted requests are applied to the
  * store. The first byte selects the endpoint. Agent service and check definitions are parsed and
- * validated but not registered. */
+ * validated but not registered. The shortcuts around jansson are compared with jansson. */
 
 #define HTTP_FIXTURE_AGENT
 #include "server/agent/agent_definition.h"
@@ -106,6 +106,68 @@ const struct http_route fake_routes_agent[] = {
     {.path = NULL},
 };
 
+/* Replaces each reference in `tree` by the string of `body` to which it refers. A reference may
+ * only be the value of a member "Value". */
+static void fuzz_expand(json_t *tree, struct slice body)
+{
+    json_t *value = json_object_get(tree, "Value");
+    const char *name;
+    size_t index;
+
+    if (json_is_string(value)) {
+        const struct slice text = json_expand(body, json_slice(value));
+        const int rc = json_string_setn(value, text.data, text.size);
+
+        assert(rc == 0);
+    }
+    json_object_foreach(tree, name, value)
+    {
+        fuzz_expand(value, body);
+    }
+    json_array_foreach(tree, index, value)
+    {
+        fuzz_expand(value, body);
+    }
+}
+
+/* `plain` is jansson's tree of `body`, or NULL if jansson rejects it. */
+static void fuzz_abbreviate(struct slice body, const json_t *plain)
+{
+    enum { VALUE_DEPTH = 3 }; /* as in a transaction */
+    struct buffer shorter = {0};
+
+    if (json_abbreviate(&shorter, body, SLICE_LITERAL("\"Value\":"), VALUE_DEPTH)) {
+        json_t *tree = json_loadb(shorter.data, shorter.size, JSON_ALLOW_NUL, NULL);
+
+        fuzz_expand(tree, body);
+        assert(tree == NULL || json_equal(tree, plain));
+        json_decref(tree);
+    }
+    buffer_deinit(&shorter);
+}
+
+/* Any input is cut within its bounds, and a valid list of objects is cut into its elements. */
+static void fuzz_take_objects(struct slice body, const json_t *plain)
+{
+    bool compares = json_is_array(plain);
+    size_t count = 0;
+
+    for (size_t i = 0; i < json_array_size(plain); i++) {
+        compares = compares && json_is_object(json_array_get(plain, i));
+    }
+    for (struct slice list = body, object; (object = json_take_object(&list)).size > 0; count++) {
+        assert(object.data[0] == '{' && object.data + object.size == list.data);
+        assert(list.data + list.size == body.data + body.size);
+        if (compares) {
+            json_t *tree = json_loadb(object.data, object.size, JSON_ALLOW_NUL, NULL);
+
+            assert(json_equal(tree, json_array_get(plain, count)));
+            json_decref(tree);
+        }
+    }
+    assert(!compares || count == json_array_size(plain));
+}
+
 static void fuzz_run_loop(void)
 {
     for (int i = 0; i < FUZZ_ITERATIONS; i++) {
@@ -128,10 +190,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     const struct slice cut = json_cut_member(body, SLICE_LITERAL("\"Node\":"));
 
     assert(cut.size == 0 || (cut.data > body.data && cut.data + cut.size < body.data + body.size));
-    for (struct slice list = body, object; (object = json_take_object(&list)).size > 0;) {
-        assert(object.data[0] == '{' && object.data + object.size == list.data);
-        assert(list.data + list.size == body.data + body.size);
-    }
+    json_t *plain = json_loadb(body.data, body.size, JSON_ALLOW_NUL, NULL);
+
+    fuzz_abbreviate(body, plain);
+    fuzz_take_objects(body, plain);
+    json_decref(plain);
     const int head_size =
         snprintf(head, sizeof(head), "PUT %s HTTP/1.1\r\nHost: x\r\nContent-Length: %zu\r\n\r\n",
                  paths[data[0] % PATH_COUNT], body.size);

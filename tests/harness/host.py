@@ -122,6 +122,11 @@ class Host:
         if "user" in options:
             command += ["--setuid", str(pwd.getpwnam(options.pop("user")).pw_uid)]
             command += ["--setgid", str(options.pop("group"))]
+            # Under root, libfaketime would create a semaphore that the other user cannot open.
+            variables = {**self.environment, **options.get("env", {})}
+            if "LD_PRELOAD" in variables:
+                options["env"] = {**variables, "LD_PRELOAD": ""}
+                command += ["env", "LD_PRELOAD=" + variables["LD_PRELOAD"]]
         return command
 
     def runs(self, program: str) -> bool:

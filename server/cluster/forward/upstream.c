@@ -368,6 +368,11 @@ bool upstream_take_refusal(struct upstream *upstream)
     return refused;
 }
 
+bool upstream_has_failed(const struct upstream *upstream)
+{
+    return upstream->problem[0] != '\0' || upstream->refused;
+}
+
 static void line_on_status(struct mux_conn *mux_conn, uint32_t status)
 {
     struct line *line = mux_conn_context(mux_conn);

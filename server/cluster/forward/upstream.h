@@ -116,6 +116,9 @@ bool upstream_is_displaced(const struct upstream *upstream);
 /* Returns true if, since the last call, a server has responded but the connection to it has not
  * succeeded. */
 bool upstream_take_refusal(struct upstream *upstream);
+/* Returns true if a connection has ever failed or timed out, or if upstream_take_refusal would
+ * return true. An attempt that is merely slow does not count. */
+bool upstream_has_failed(const struct upstream *upstream);
 /* Call this function when the network is back after an outage. Unless the current connection is
  * healthy, the function closes all connections and dials again without delay. Requests that are
  * safe to repeat move to the new connection. Any other request that was already sent fails. */

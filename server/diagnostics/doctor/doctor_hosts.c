@@ -20,8 +20,9 @@ enum {
     CALLS_AT_FIRST = 16,
     CALLS_PER_STEP = 2,
     CALL_REPEAT_MS = 500,
-    SILENCE_MS = 3 * 1000, /* A host has this long for its first request. */
-    REPORT_MS = 15 * 1000, /* It then has this long to send its report. */
+    /* A host has this long to report. It may first need MUX_CONN_STALLED_MS to find that it cannot
+     * connect. */
+    REPORT_MS = 15 * 1000,
     CLOCK_TOLERANCE_MS = 2000,
     HOST_FINDINGS_MAX = 32, /* Further findings in a report are ignored. */
     SETTINGS_MAX = 128,     /* A report with more settings is refused. */
@@ -101,12 +102,18 @@ static void host_call(const struct doctor_round *round, struct doctor_host *host
                        slice_from(message, sizeof(message)));
 }
 
-static void host_give_up(struct doctor_round *round, struct doctor_host *host)
+/* Calls a host that has not reported, or gives up on it. The calls continue until the report
+ * arrives, because an agent that restarts forgets them. */
+static void host_poll(struct doctor_round *round, struct doctor_host *host, uint64_t now_ms)
 {
     const struct member *member =
         membership_find_name(round->options->membership, slice_from_text(host->name));
 
-    host->state = DOCTOR_HOST_DONE;
+    if (member != NULL && member->status == MEMBER_ALIVE && now_ms < host->deadline_ms) {
+        host_call(round, host, now_ms);
+        return;
+    }
+    host->done = true;
     if (member != NULL && member->status != MEMBER_LEAVING && member->status != MEMBER_LEFT) {
         doctor_add(&round->findings, DOCTOR_HOST_SILENT,
                    (struct doctor_subject){.node = host->name}, "%s",
@@ -122,17 +129,15 @@ bool doctor_hosts_step(struct doctor_round *round)
 
     for (; calls > 0 && round->called_count < round->host_count; calls--) {
         round->hosts[round->called_count].asked_wall_ms = wall_now_ms();
-        round->hosts[round->called_count++].deadline_ms = now_ms + SILENCE_MS;
+        round->hosts[round->called_count++].deadline_ms = now_ms + REPORT_MS;
     }
     for (size_t i = 0; i < round->called_count; i++) {
         struct doctor_host *host = &round->hosts[i];
 
-        if (host->state != DOCTOR_HOST_DONE && now_ms >= host->deadline_ms) {
-            host_give_up(round, host);
-        } else if (host->state == DOCTOR_HOST_CALLED && now_ms >= host->call_ms) {
-            host_call(round, host, now_ms);
+        if (!host->done && now_ms >= host->call_ms) {
+            host_poll(round, host, now_ms);
         }
-        done = done && host->state == DOCTOR_HOST_DONE;
+        done = done && host->done;
     }
     return done && round->called_count == round->host_count;
 }
@@ -143,7 +148,7 @@ static struct doctor_host *host_of(const struct doctor_round *round, const struc
     uint16_t position;
 
     memcpy(&position, ticket, sizeof(position));
-    if (position >= round->called_count || round->hosts[position].state == DOCTOR_HOST_DONE ||
+    if (position >= round->called_count || round->hosts[position].done ||
         !uuid_equal(&round->hosts[position].ticket, ticket)) {
         return NULL;
     }
@@ -247,10 +252,6 @@ bool doctor_hosts_check_token(struct doctor_round *round, const struct uuid *tic
     if (host == NULL) {
         return false;
     }
-    if (host->state == DOCTOR_HOST_CALLED) {
-        host->state = DOCTOR_HOST_CONNECTED;
-        host->deadline_ms = uv_now(round->options->loop) + REPORT_MS;
-    }
     buffer_append_char(out, '[');
     /* An outdated store may lack a valid token. A host cannot make this server repeat the work. */
     if (round->current && (host->checked_uses & 1U << use) == 0) {
@@ -303,7 +304,7 @@ bool doctor_hosts_take_report(struct doctor_round *round, const struct uuid *tic
     if (host->server && strcmp(host->version, PROCONSUL_VERSION) == 0) {
         host->settings = json_incref(settings);
     }
-    host->state = DOCTOR_HOST_DONE;
+    host->done = true;
     round->report_count++;
     (void)json_object_set(round->tokens, host->name, host->token_ids);
     json_decref(root);

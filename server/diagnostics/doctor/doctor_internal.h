@@ -9,15 +9,13 @@
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/gossip/membership.h"
 
-enum doctor_host_state { DOCTOR_HOST_CALLED, DOCTOR_HOST_CONNECTED, DOCTOR_HOST_DONE };
-
 struct doctor_host {
     char name[GOSSIP_NAME_BYTES_MAX + 1];
     bool server;
     /* A random number that only this host is told. Its first two bytes are the host's position. It
      * authorizes the host's requests, because the host's tokens may be the problem. */
     struct uuid ticket;
-    enum doctor_host_state state;
+    bool done;              /* It has reported, or the server has given up on it. */
     unsigned checked_uses;  /* one bit for each token that has been checked */
     uint64_t call_ms;       /* when to send the datagram again */
     uint64_t deadline_ms;   /* 0 until the host has been asked */

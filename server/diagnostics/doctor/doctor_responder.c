@@ -23,11 +23,7 @@
 
 enum {
     SESSIONS_MAX = 16,
-    /* The report of a failure must arrive before the server gives up on this host. */
-    CONNECT_MS = 1700,
-    /* The server repeats its call twice a second until this host connects. A longer gap means
-     * that one of the two was stalled, so a timeout says nothing about the connection. */
-    CALL_GAP_MS = 1200,
+    CONNECT_MS = 1000, /* A failed attempt to connect is repeated for up to this long. */
     CALL_MS = 8000,
     NAMES_BYTES_MAX = 2 * 1024 * 1024, /* maximum size of the list of the primaries' names */
     STEP_NAMES = 128,
@@ -59,7 +55,6 @@ struct doctor_session {
     struct uuid ticket;
     enum session_state state;
     struct upstream *upstream;
-    uint64_t called_ms; /* the time of the server's last call before any gap */
     size_t next_use;
     struct buffer names; /* the JSON array from doctor_check_token */
     size_t names_at;     /* the offset of the bracket or comma before the next name */
@@ -74,11 +69,6 @@ static void session_continue(struct doctor_session *session, enum session_state 
 {
     session->state = state;
     (void)uv_timer_start(&session->timer, session_on_timer, 1, 0); /* The handle is open. */
-}
-
-static bool session_was_stalled(const struct doctor_session *session)
-{
-    return uv_now(session->responder->loop) >= session->called_ms + CALL_GAP_MS;
 }
 
 static void session_free(struct doctor_session *session)
@@ -143,13 +133,18 @@ static void session_on_checked(void *context, const struct upstream_response *re
     if (response->status == 200) {
         buffer_clear(&session->names);
         buffer_append_slice(&session->names, response->body);
+        session->next_use++;
         session_continue(session, SESSION_TOKENS);
     } else if (response->status == 403) {
         /* A server in standby for a migration refuses the tokens, which it cannot check yet. */
+        session->next_use++;
         session_continue(session, SESSION_TOKENS);
-    } else if (response->status == 404 ||
-               (upstream_server_name(session->upstream) == NULL && session_was_stalled(session))) {
+    } else if (response->status != 0 || upstream_server_name(session->upstream) != NULL) {
         session_continue(session, SESSION_OVER); /* The server calls again if it still waits. */
+    } else if (!upstream_has_failed(session->upstream)) {
+        /* A busy host or server can need seconds for the handshake. The attempt continues, and has
+         * the same timeouts as a connection for Patroni's requests. */
+        session_continue(session, SESSION_TOKENS);
     } else {
         doctor_add(&session->findings, DOCTOR_HOST_CANNOT_CONNECT, (struct doctor_subject){0},
                    "%.*s", (int)(response->body.size < 200 ? response->body.size : 200),
@@ -179,7 +174,7 @@ static void session_check_token(struct doctor_session *session)
         session_continue(session, SESSION_NAMES);
         return;
     }
-    const enum acl_use use = uses[session->next_use++];
+    const enum acl_use use = uses[session->next_use];
 
     (void)snprintf(path, sizeof(path), DOCTOR_CHECK_PATH "?stale&use=%s&", acl_use_name(use));
     session_call(session, path,
@@ -404,12 +399,7 @@ void doctor_responder_call(struct doctor_responder *responder, struct slice serv
 
     LIST_FOREACH(session, &responder->sessions, entry)
     {
-        const bool repeated = slice_equal(slice_from_text(session->server), server);
-
-        if (repeated && !session_was_stalled(session)) {
-            session->called_ms = uv_now(responder->loop);
-        }
-        if (repeated || ++count == SESSIONS_MAX) {
+        if (slice_equal(slice_from_text(session->server), server) || ++count == SESSIONS_MAX) {
             return;
         }
     }
@@ -420,7 +410,6 @@ void doctor_responder_call(struct doctor_responder *responder, struct slice serv
     }
     session->responder = responder;
     session->ticket = *ticket;
-    session->called_ms = uv_now(responder->loop);
     (void)uv_timer_init(responder->loop, &session->timer); /* Cannot fail. */
     session->timer.data = session;
     LIST_INSERT_HEAD(&responder->sessions, session, entry);

@@ -396,3 +396,16 @@ def test_a_stalled_server_is_not_reported_as_a_failure_to_connect():
         concurrent.futures.wait([found], 2)  # The agent's attempt to connect times out.
         server.resume()
         assert "host-cannot-connect" not in found.result()
+
+
+def test_a_slow_connection_is_no_failure_to_connect_but_a_firewall_is():
+    with Site(1, namespaces=True) as cluster:
+        server, agent = cluster.servers[0], cluster.start_agent()
+        connects = "ip saddr %s tcp dport 8300 tcp flags == syn" % agent.address
+        # The third SYN arrives after two or three seconds, as if the server's backlog were full.
+        server.host.filter(connects + " numgen inc mod 1000000 < 2 drop")
+        assert "host-cannot-connect" not in findings(server)
+
+        server.host.filter(connects + " drop")
+        found = finds(server, "host-cannot-connect")["host-cannot-connect"]
+        assert found["Nodes"] == [agent.name] and "timed out" in found["Advice"]

@@ -332,14 +332,22 @@ bool consensus_vitals_forget(struct consensus *consensus, raft_id id)
     return had;
 }
 
+/* Returns true just after an election, when a healthy peer may not have responded to the leader or
+ * reported it yet. */
+static bool leader_is_new(const struct consensus *consensus)
+{
+    return duration_since_ms(consensus->writes.leader_changed_ms, consensus_now_ms(consensus)) <
+           CONSENSUS_PEER_STATUS_ANNOUNCE_MS;
+}
+
 static bool peer_is_cut_off(const struct consensus *consensus, raft_id id,
                             const struct consensus_peer_status *peer_status)
 {
     const struct raft_configuration *configuration = raft_configuration(consensus->raft);
 
     if (consensus->role != RAFT_LEADER) {
-        return consensus->leader != 0 && consensus_peer_status_is_recent(consensus, peer_status) &&
-               !peer_status->status.led;
+        return consensus->leader != 0 && !leader_is_new(consensus) &&
+               consensus_peer_status_is_recent(consensus, peer_status) && !peer_status->status.led;
     }
     /* The followers need some time to report that they have lost the peer too. */
     if (consensus_now_ms(consensus) - peer_status->heard_ms < 2 * CONSENSUS_PEER_STATUS_MS) {
@@ -361,7 +369,7 @@ static bool peer_is_unresponsive(const struct consensus *consensus, raft_id id)
 {
     struct raft_progress progress;
 
-    return consensus->role == RAFT_LEADER &&
+    return consensus->role == RAFT_LEADER && !leader_is_new(consensus) &&
            raft_progress(consensus->raft, id, consensus_now_ms(consensus), &progress) &&
            progress.last_contact_ms >= CONSENSUS_OUTAGE_MS;
 }
@@ -372,6 +380,10 @@ size_t consensus_vitals(const struct consensus *consensus, struct consensus_vita
     struct consensus_peer peers[RAFT_SERVERS_MAX];
     const size_t count =
         consensus_peers(consensus, peers, out_max < RAFT_SERVERS_MAX ? out_max : RAFT_SERVERS_MAX);
+    /* With a leader, a status is sent only every two seconds. If this server is busy, it may then
+     * read the next one after more than CONSENSUS_OUTAGE_MS. */
+    const uint64_t silence_ms =
+        consensus->leader != 0 ? CONSENSUS_PEER_STATUS_MS : CONSENSUS_OUTAGE_MS;
 
     for (size_t i = 0; i < count; i++) {
         struct uuid id;
@@ -389,9 +401,8 @@ size_t consensus_vitals(const struct consensus *consensus, struct consensus_vita
             out[i].condition = peer_status_condition(consensus);
             state = consensus_state_report(consensus);
         } else if (peer_status != NULL) {
-            out[i].heard =
-                peers[i].connected &&
-                consensus_now_ms(consensus) - peer_status->heard_ms < CONSENSUS_OUTAGE_MS;
+            out[i].heard = peers[i].connected &&
+                           consensus_now_ms(consensus) - peer_status->heard_ms < silence_ms;
             out[i].condition = peer_status->condition;
             state = peer_status->state;
             out[i].catching_up = peer_status->status.catching_up;

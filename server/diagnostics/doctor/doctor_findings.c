@@ -45,7 +45,7 @@ static const struct kind {
          "and follow docs/how-to/recovery.md#two-sets-of-servers."},
     [DOCTOR_NO_CLUSTER] = {"no-cluster", CRITICAL, QUICK | PUBLIC | BRIEF | VARYING,
                            "The servers have not bootstrapped yet.", "{Detail}"},
-    [DOCTOR_NO_LEADER] = {"no-leader", CRITICAL, QUICK | PUBLIC | BRIEF,
+    [DOCTOR_NO_LEADER] = {"no-leader", WARNING, QUICK | PUBLIC | BRIEF,
                           "The server that responded knows no leader.",
                           "Unless only that server is cut off, all writes fail, and Patroni may "
                           "demote its primaries. Make sure that more than half of the servers are "
@@ -57,10 +57,10 @@ static const struct kind {
          "The other members may not reach that host. Correct its bind_addr and advertise_addr "
          "unless they are templates, and restart its agent."},
     [DOCTOR_SERVER_DOWN] =
-        {"server-down", CRITICAL, QUICK | PUBLIC | BRIEF, "{Detail} is not responding.",
+        {"server-down", WARNING, QUICK | PUBLIC | BRIEF, "{Detail} is not responding.",
          "Start the server or fix its network. If it is permanently lost, remove "
          "it with proconsul force-leave."},
-    [DOCTOR_SERVER_LINK] = {"server-link", CRITICAL, QUICK | PUBLIC | BRIEF,
+    [DOCTOR_SERVER_LINK] = {"server-link", WARNING, QUICK | PUBLIC | BRIEF,
                             "{Detail} is running, but has no link to the leader.",
                             "It relays its requests through another server. Check the network and "
                             "the firewall between it and the leader."},
@@ -98,7 +98,7 @@ static const struct kind {
         {"autopilot-too-strict", WARNING, QUICK | PUBLIC,
          "Autopilot may never promote a new server, because its configuration is too strict.",
          "Run `proconsul operator autopilot set-config {Detail}`."},
-    [DOCTOR_DISK_STALLED] = {"disk-stalled", CRITICAL, QUICK | PUBLIC | BRIEF,
+    [DOCTOR_DISK_STALLED] = {"disk-stalled", WARNING, QUICK | PUBLIC | BRIEF,
                              "Disk writes on {Nodes} are stalled.",
                              "Check the kernel log and the storage of data_dir."},
     [DOCTOR_DISK_SPACE] = {"disk-space", CRITICAL, QUICK | PUBLIC,

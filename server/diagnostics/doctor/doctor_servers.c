@@ -19,12 +19,14 @@ enum {
 
 static const struct doctor_subject site = {0};
 
+/* `has_spare` says that the site could lose a further server. */
 static void check_server(struct doctor_findings *findings, const struct consensus_vitals *server,
-                         uint64_t newest_index)
+                         uint64_t newest_index, bool has_spare)
 {
     const struct consensus_condition *condition = &server->condition;
     const char *name = server->peer.name[0] != '\0' ? server->peer.name : server->peer.address;
     const struct doctor_subject subject = {.node = name};
+    const struct doctor_subject outage = {.node = name, .critical = !has_spare};
 
     if (server->lost_writes) {
         doctor_add(findings, DOCTOR_WRITES_LOST, subject, "%s", "");
@@ -38,15 +40,15 @@ static void check_server(struct doctor_findings *findings, const struct consensu
         return;
     }
     if (server->cut_off) {
-        doctor_add(findings, DOCTOR_SERVER_LINK, subject, "%s", name);
+        doctor_add(findings, DOCTOR_SERVER_LINK, outage, "%s", name);
         return;
     }
     if (!server->heard) {
-        doctor_add(findings, DOCTOR_SERVER_DOWN, subject, "%s", name);
+        doctor_add(findings, DOCTOR_SERVER_DOWN, outage, "%s", name);
         return;
     }
     if (condition->disk_stalled) {
-        doctor_add(findings, DOCTOR_DISK_STALLED, subject, "%s", "");
+        doctor_add(findings, DOCTOR_DISK_STALLED, outage, "%s", "");
     } else if (condition->sync_us > CONSENSUS_SLOW_SYNC_US) {
         doctor_add(findings, DOCTOR_DISK_SLOW, subject, "%s", "");
     }
@@ -129,7 +131,12 @@ static void check_quorum(const struct doctor_options *options, struct doctor_fin
     } else if (count == 0) {
         add_no_cluster(options->membership, findings);
     } else if (!led) {
-        doctor_add(findings, DOCTOR_NO_LEADER, site, "%s", "");
+        /* A transfer of leadership leaves no leader for a moment, and writes wait meanwhile. */
+        const bool critical = doctor_spare_servers(servers, count) <= 0 ||
+                              consensus_lag_ms(options->consensus) >= DOCTOR_BRIEF_MS;
+
+        doctor_add(findings, DOCTOR_NO_LEADER, (struct doctor_subject){.critical = critical}, "%s",
+                   "");
     } else if (voters > 1 && doctor_spare_servers(servers, count) <= 0) {
         /* A cluster with a single server has no tolerance by design. */
         doctor_add(findings, DOCTOR_NO_TOLERANCE, site, "%s", "");
@@ -212,6 +219,7 @@ void doctor_check_servers(const struct doctor_options *options, struct doctor_fi
 {
     struct consensus_vitals servers[CONSENSUS_HEALTH_MAX];
     const size_t count = consensus_vitals(options->consensus, servers, CONSENSUS_HEALTH_MAX);
+    const bool has_spare = doctor_spare_servers(servers, count) > 0;
     uint64_t newest_index = 0;
 
     for (size_t i = 0; i < count; i++) {
@@ -220,7 +228,7 @@ void doctor_check_servers(const struct doctor_options *options, struct doctor_fi
         }
     }
     for (size_t i = 0; i < count; i++) {
-        check_server(findings, &servers[i], newest_index);
+        check_server(findings, &servers[i], newest_index, has_spare);
     }
     check_quorum(options, findings, servers, count);
     check_versions(findings, servers, count);

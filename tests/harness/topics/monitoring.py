@@ -27,7 +27,14 @@ def prometheus(cluster: Site, directory: pathlib.Path) -> Iterator[Callable[[str
         blocks("how-to/monitoring.md")["prometheus.yml"].replace("10.0.0.", cluster.network)
         + "global: {scrape_interval: 1s, evaluation_interval: 1s}\n"
     )
-    address = cluster.network + "90:9090"
+    with run_prometheus(directory, cluster.network + "90") as send_query:
+        yield send_query
+
+
+@contextlib.contextmanager
+def run_prometheus(directory: pathlib.Path, ip: str) -> Iterator[Callable[[str], Any]]:
+    """Runs Prometheus with the directory's prometheus.yml. Yields a function that runs a query."""
+    address = ip + ":9090"
 
     def send_query(query: str) -> Any:
         with urllib.request.urlopen(

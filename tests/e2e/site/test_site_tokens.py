@@ -108,7 +108,9 @@ def test_a_former_primarys_declared_service_still_counts(site):
     declare("db1")
     assert site.put(None, "session/destroy/" + session) == 200
     site.lead(None, "pg", "db2")
-    wait_for("the wrong name", lambda: "wrong-name" in problems(), 30)
+    # Its member key has confirmed the tie, so DNS omits it before the holder has an instance.
+    wait_for("the stale claim", lambda: "stale-claim" in problems(), 30)
+    assert "wrong-name" not in problems()
     declare("db2")
     assert "stale-claim" in problems() and "wrong-name" not in problems()
 

@@ -256,4 +256,11 @@ def test_a_stale_read_is_avoidable_only_while_another_replica_is_current():
         sample(11, [], 0),
     ]
     total = reader_scores.score([samples])["one"]["name"]
-    assert [total[measure] for measure in reader_scores.MEASURES] == [5, 2, 3, 1, 0, 1, 2]
+    assert [total[measure] for measure in reader_scores.MEASURES] == [5, 2, 3, 1, 0, 1, 0, 2]
+
+
+def test_one_of_two_equally_late_replicas_is_recognized():
+    reads = {"one": (40, True), "equal": (41, True), "down": None}
+    assert reader_scores.is_one_of_equals(["one"], reads)
+    assert not reader_scores.is_one_of_equals(["one", "equal"], reads)
+    assert not reader_scores.is_one_of_equals(["one"], reads | {"equal": (200, True)})

@@ -10,6 +10,8 @@
 
 /* The DNS names that an instance's tags put it under. */
 enum { NAME_PRIMARY = 1, NAME_MASTER = 2, NAME_STANDBY_LEADER = 4 };
+/* A check, which runs every 5 s, notices within this time that its member has started. */
+enum { NEXT_CHECK_MS = 8000 };
 
 struct naming {
     struct patroni_cluster *cluster;
@@ -170,6 +172,29 @@ static bool instance_report_other(struct patroni_cluster *cluster, const struct 
     return true;
 }
 
+/* Returns true if a replica's failed check still counts, although the replica has written its key
+ * since. That key shows that Patroni runs, but not that its REST API responds. The other replicas
+ * need that API to get this one's vote. */
+static bool check_outlasts_key(const struct patroni_cluster *cluster,
+                               const struct patroni_member_facts *report,
+                               const struct catalog_check *check)
+{
+    const enum patroni_contact contact = patroni_check_contact(check->output);
+
+    if (check->service_id.size == 0 || patroni_check_body(check->output).size > 0) {
+        return false;
+    }
+    if (contact != PATRONI_DOWN) {
+        return contact == PATRONI_SILENT;
+    }
+    /* Patroni creates a session when it starts, and opens its port only afterwards. */
+    const uint64_t changed_ms = patroni_history_of(cluster->facts.history, report->name).changed_ms;
+
+    return check->modify_index > report->session_index &&
+           (changed_ms == 0 || patroni_is_over(changed_ms + NEXT_CHECK_MS, cluster->facts.now_ms,
+                                               &cluster->health->expires_ms));
+}
+
 /* Adds what a check shows about the instance's member to the facts for the prediction. */
 static void instance_report_check(struct patroni_cluster *cluster, const struct instance *instance,
                                   const struct catalog_check *check)
@@ -193,13 +218,10 @@ static void instance_report_check(struct patroni_cluster *cluster, const struct 
         report->body = body;
         report->body_index = check->modify_index;
     }
-    /* A later key shows that Patroni runs, but not that its REST API has stopped hanging. The other
-     * replicas need that API to get this one's vote. */
-    const bool hangs = !instance->of_holder && check->service_id.size > 0 &&
-                       patroni_check_contact(check->output) == PATRONI_SILENT;
+    const bool before_key = check->modify_index < report->value_index;
 
     if (!catalog_check_is_critical(check) ||
-        (check->modify_index < report->value_index && !hangs) ||
+        (before_key && (instance->of_holder || !check_outlasts_key(cluster, report, check))) ||
         (report->value.size > 0 && !slice_equal_nocase(check->node, report->node))) {
         return;
     }
@@ -210,7 +232,7 @@ static void instance_report_check(struct patroni_cluster *cluster, const struct 
     if (slice_equal(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) {
         report->contact = PATRONI_SILENT;
     } else if (of_patroni && report->contact == PATRONI_RESPONDS) {
-        report->contact = patroni_check_contact(check->output);
+        report->contact = before_key ? PATRONI_SILENT : patroni_check_contact(check->output);
     }
 }
 

@@ -2,7 +2,8 @@
  * texts have the placeholders (placeholder.h) {Cluster}, {Key} for its leader key, {Holder} for the
  * holder of its lock, and {Subject} for what the problem is about. {Upstream} is the member whose
  * fault keeps WAL from the subject, and {Culprit} is that member or else the subject. {Node} and
- * {Scope} belong to PATRONI_OTHER_CLUSTER. */
+ * {Scope} belong to PATRONI_OTHER_CLUSTER. {Role} is "primary" or "standby leader", and is the only
+ * placeholder that a `fact` may have. */
 
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
@@ -28,12 +29,12 @@ static const struct words problems[PATRONI_PROBLEMS] = {
          "demotion.",
          "Its PostgreSQL may still accept writes. Check that it is stopped or read-only. The "
          "warning ends when that member reports its demotion. If the member is gone, dismiss it."},
-    [PATRONI_NO_PRIMARY] = {"no-primary", "has no primary that holds the lock",
-                            "Patroni cluster {Cluster} has no primary that holds the lock.",
-                            "The last primary may still be running. Run patronictl list, and check "
+    [PATRONI_NO_PRIMARY] = {"no-primary", "has no {Role} that holds the lock",
+                            "Patroni cluster {Cluster} has no {Role} that holds the lock.",
+                            "The last {Role} may still be running. Run patronictl list, and check "
                             "the Patroni log of each member."},
     [PATRONI_WRONG_NAME] =
-        {"wrong-name", "has the wrong primary in DNS",
+        {"wrong-name", "has the wrong {Role} in DNS",
          "Patroni cluster {Cluster}: DNS and the lock disagree.",
          "{Holder} holds the lock, but DNS names {Subject}. Writes may reach the wrong member."},
     [PATRONI_SHARED_NAME] =
@@ -42,10 +43,10 @@ static const struct words problems[PATRONI_PROBLEMS] = {
          "DNS also returns the primary of {Subject}, so writes may reach the wrong database. Give "
          "one of the clusters another scope or service name. Patroni's service names ignore the "
          "namespace and the case, and treat '_', '.' and '-' alike."},
-    [PATRONI_NOT_IN_DNS] = {"not-in-dns", "has no primary in DNS",
-                            "Patroni cluster {Cluster} has no primary in DNS.",
+    [PATRONI_NOT_IN_DNS] = {"not-in-dns", "has no {Role} in DNS",
+                            "Patroni cluster {Cluster} has no {Role} in DNS.",
                             "{Holder} holds the lock, but its instance is missing, fails a check, "
-                            "or lacks the primary's tag or a valid address."},
+                            "or lacks the {Role}'s tag or a valid address."},
     [PATRONI_STALE_CLAIM] =
         {"stale-claim", "has a former primary in the catalog",
          "Patroni cluster {Cluster}: the catalog still lists {Subject} as primary.",
@@ -57,8 +58,8 @@ static const struct words problems[PATRONI_PROBLEMS] = {
          "That host or address has passed to another cluster. On {Node}, run proconsul services "
          "deregister -id {Subject}, or correct the file that defines the service."},
     [PATRONI_BARE_CNAME] =
-        {"bare-cname", "has a primary without an address in DNS",
-         "Patroni cluster {Cluster}: DNS gives no address for its primary.",
+        {"bare-cname", "has a {Role} without an address in DNS",
+         "Patroni cluster {Cluster}: DNS gives no address for its {Role}.",
          "The response is only a CNAME for {Subject}, which most clients do not follow. Check that "
          "name, and set dns_config.resolve_host_names or recursors on all agents and servers."},
     [PATRONI_UNPROTECTED] = {"unprotected", "is unprotected", NULL, NULL},
@@ -158,10 +159,10 @@ static const char *no_primary_advice(const struct patroni_cluster *cluster)
     }
     if (cluster->health->paused) {
         return "The cluster is paused, so no replica will take over, and PostgreSQL may still be "
-               "running. Start Patroni on the primary before you resume the cluster. After a "
+               "running. Start Patroni on the {Role} before you resume the cluster. After a "
                "rebuild, follow docs/how-to/recovery.md#bring-back-a-patroni-cluster.";
     }
-    if (cluster->health->failsafe) {
+    if (cluster->health->failsafe && !cluster->health->standby) {
         return "Nobody holds the leader lock. With failsafe_mode, the primary keeps committing "
                "while it reaches all members. Check its agent and its Patroni log.";
     }
@@ -192,6 +193,12 @@ struct slice patroni_upstream_of(const struct patroni_cluster *cluster, struct s
     return SLICE_EMPTY;
 }
 
+static struct placeholder role_of(const struct patroni_health *health)
+{
+    return (struct placeholder){"Role",
+                                slice_from_text(health->standby ? "standby leader" : "primary")};
+}
+
 void patroni_put_text(const struct patroni_cluster *cluster, const char *name, const char *template,
                       struct slice subject)
 {
@@ -199,6 +206,7 @@ void patroni_put_text(const struct patroni_cluster *cluster, const char *name, c
     const struct placeholder values[] = {{"Cluster", patroni_name_of(cluster->leader_key)},
                                          {"Key", cluster->leader_key},
                                          {"Holder", cluster->holder},
+                                         role_of(cluster->health),
                                          {"Subject", subject},
                                          {"Upstream", upstream},
                                          {"Culprit", upstream.size > 0 ? upstream : subject},
@@ -315,7 +323,7 @@ bool patroni_can_be_critical(const char *name)
 static const char *worst_fact(const struct patroni_health *health)
 {
     if (health->worst == PATRONI_NOT_IN_DNS && health->failsafe) {
-        return "has no healthy primary in the catalog, so DNS may name none";
+        return "has no healthy {Role} in the catalog, so DNS may name none";
     }
     return problems[health->worst].fact;
 }
@@ -331,7 +339,11 @@ void patroni_put_worst_fact(struct buffer *out, struct slice leader_key,
         buffer_printf(out, " has been unable to commit for at least %s.",
                       duration_round(duration_since_ms(since_ms, now_ms)).text);
     } else {
-        buffer_printf(out, " %s.", worst_fact(health));
+        const struct placeholder role = role_of(health);
+
+        buffer_append_char(out, ' ');
+        placeholder_expand(out, worst_fact(health), &role, 1);
+        buffer_append_char(out, '.');
     }
 }
 

@@ -68,13 +68,15 @@ def scene(mode, choices=(), **replicas):
     return {"config": MODES[mode], "parameters": {}, "replicas": replicas} | dict(choices)
 
 
-SILENT, CASCADING = {"fault": "api-silent"}, {"tags": {"replicatefrom": "pg2"}}
+SILENT, REFUSING = {"fault": "api-silent"}, {"fault": "api-refused"}
+CASCADING = {"tags": {"replicatefrom": "pg2"}}
 SCENES = {
     "silent-replica": scene("asynchronous", pg2=SILENT),
     "silent-standby": scene("strict", pg2=SILENT),
     "silent-voters": scene("quorum", pg2=SILENT, pg3=SILENT),
     "silent-primary": scene("synchronous", {"primary": "api-silent"}, pg2={}),
-    "refused-api": scene("asynchronous", pg2={"fault": "api-refused"}),
+    "refused-api": scene("asynchronous", pg2=REFUSING),
+    "refused-voters": scene("quorum", {"busy": True}, pg2=REFUSING, pg3=REFUSING),
     "shared-agent": scene("synchronous", {"shared": True, "healthy": True}, pg2={}, pg3={}),
     "shared-agent-killed": scene("asynchronous", {"shared": True}, pg2={"fault": "killed"}, pg3={}),
     "cascade": scene("strict", {"healthy": True}, pg2={}, pg3=CASCADING),

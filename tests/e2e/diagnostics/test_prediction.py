@@ -176,7 +176,12 @@ def test_only_some_failed_checks_mean_that_a_replica_is_down(server):
     ]:
         write_check(replica, output, "critical")
         assert problems(replica) == expected, output
+    # A later key shows that Patroni runs, but only a restart may have opened its port.
     replica.report("replica", **REPLICA, pending_restart=True)
+    wait_for("the doubt", lambda: problems(replica) == "api-silent", 60)
+    replica.expire()
+    replica.start("replica")
+    replica.report("replica", **REPLICA)
     assert problems(replica) == ""
 
 

@@ -561,9 +561,9 @@ static void a_standby_cluster_is_critical_only_without_its_name(void **state)
     expect_verdict(&site, "ok, no");
     advertise(&site, &actor, "primary", "critical", false);
     elapse(&site, 15);
-    expect_verdict(&site, "warning, no: pg0 has no primary in DNS.");
+    expect_verdict(&site, "warning, no: pg0 has no standby leader in DNS.");
     elapse(&site, 1);
-    expect_verdict(&site, "critical, no: pg0 has no primary in DNS.");
+    expect_verdict(&site, "critical, no: pg0 has no standby leader in DNS.");
     site_close(&site);
 }
 
@@ -628,6 +628,63 @@ static void a_critical_cluster_is_listed_before_a_brief_problem(void **state)
     elapse(&site, 20);
     expire(&site, &brief);
     expect_listed((struct patroni_scan){.cache = site.cache, .by_status = true}, "pg1 pg0 ");
+    site_close(&site);
+}
+
+/* Makes the check of the member's instance fail with a refused connection. */
+static void refuse(struct site *site, const struct actor *actor)
+{
+    struct buffer check = {0}, checks = {0};
+    char id[32];
+
+    (void)snprintf(id, sizeof(id), "%s/%s", actor->scope, actor->name);
+    catalog_check_encode(&check, &(struct catalog_check){.name = text(id),
+                                                         .service_id = text(id),
+                                                         .status = text("critical"),
+                                                         .output = text("connection refused")});
+    buffer_put_string(&checks, buffer_slice(&check));
+    command_encode_register(&site->command,
+                            &(struct catalog_registration){
+                                .node = {.name = text(actor->node), .address = text(actor->node)},
+                                .check_count = 1,
+                                .checks = buffer_slice(&checks)});
+    apply(site);
+    buffer_deinit(&check);
+    buffer_deinit(&checks);
+}
+
+/* Returns true if the only cluster has the reason api-silent after that many seconds. */
+static bool is_silent_after(struct site *site, unsigned seconds)
+{
+    struct buffer out = {0};
+
+    elapse(site, seconds);
+    run((struct patroni_scan){.cache = site->cache}, &out);
+    const bool silent = strstr(out.data, "api-silent") != NULL;
+
+    buffer_deinit(&out);
+    return silent;
+}
+
+static void a_later_key_excuses_a_refused_check_only_around_a_start(void **state)
+{
+    struct site site;
+    const struct actor replica = actor_of("service", 0, 1);
+
+    (void)state;
+    open_healthy(&site);
+    join(&site, &replica);
+    advertise(&site, &replica, "replica", "passing", false);
+    refuse(&site, &replica);
+    put(&site, &replica, COMMAND_KV_LOCK, "members/m1",
+        "{\"conn_url\":\"postgres://s1:5432/db\",\"role\":\"replica\",\"state\":\"starting\"}");
+    elapse(&site, 30);
+    report(&site, &replica, "replica");
+    assert_false(is_silent_after(&site, 6));
+    assert_true(is_silent_after(&site, 4));
+    expire(&site, &replica);
+    join(&site, &replica);
+    assert_false(is_silent_after(&site, 60));
     site_close(&site);
 }
 
@@ -759,6 +816,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(failsafe_mode_leaves_open_whether_the_primary_runs),
         cmocka_unit_test(old_data_gives_no_verdict),
         cmocka_unit_test(a_pause_is_a_warning_after_a_day),
+        cmocka_unit_test(a_later_key_excuses_a_refused_check_only_around_a_start),
         cmocka_unit_test(a_critical_cluster_is_listed_before_a_brief_problem),
         cmocka_unit_test(a_running_member_without_a_checked_instance_is_a_warning_after_15_s),
         cmocka_unit_test(a_cluster_without_register_service_has_no_lost_registration),

@@ -16,6 +16,7 @@
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/diagnostics/explain/explain_internal.h"
+#include "server/state/patroni/patroni_read.h"
 #include "session/session.h"
 
 enum {
@@ -395,15 +396,18 @@ static void inquiry_follow(const struct inquiry *inquiry, struct explain_case *f
 }
 
 /* Returns true if the member that `demotion` names has given up its lock in `end` as a part of that
- * demotion. Patroni reports its new role just before or after it deletes the key. */
-static bool demotion_ends_lock(const struct journal_entry *demotion,
+ * demotion. Patroni reports its new role just before or after it deletes the key. A member that has
+ * become the standby leader has completed its demotion, and steps down for another reason. */
+static bool demotion_ends_lock(const struct inquiry *inquiry, const struct journal_entry *demotion,
                                const struct journal_entry *end)
 {
     return demotion->kind == JOURNAL_CLUSTER_DEMOTED &&
            (end->cause == JOURNAL_STEPPED_DOWN || end->cause == JOURNAL_DELETED) &&
            slice_equal(explain_member(end, &(struct slice){0}), demotion->text[JOURNAL_STATUS]) &&
            end->time_ms < demotion->time_ms + DEMOTION_MS &&
-           demotion->time_ms < end->time_ms + DEMOTION_MS;
+           demotion->time_ms < end->time_ms + DEMOTION_MS &&
+           !explain_was_standby_leader(end, (const void *)inquiry->clues.data,
+                                       inquiry->clues.size / sizeof(struct clue));
 }
 
 /* Returns true if `entry` and another event are a demotion and the end of the lock in it. */
@@ -415,7 +419,8 @@ static bool inquiry_pairs_demotion(const struct inquiry *inquiry, const struct j
     for (size_t i = 0; i < inquiry->count; i++) {
         const struct journal_entry other = inquiry_get(inquiry, inquiry->events[i].id);
 
-        if (demotion_ends_lock(entry, &other) || demotion_ends_lock(&other, entry)) {
+        if (demotion_ends_lock(inquiry, entry, &other) ||
+            demotion_ends_lock(inquiry, &other, entry)) {
             return true;
         }
     }
@@ -445,11 +450,12 @@ static bool inquiry_change_covers(struct inquiry *inquiry, const struct event *e
     return explain_change_start_ms(&change) <= since_ms + SLACK_MS;
 }
 
-/* Appends the Incident for the period that `begin` opens. It appends nothing if the period was
+/* Appends the Incident for the period that found->entry opens. It appends nothing if the period was
  * already open, because a leader repeats its entry until it sees it in the journal. */
-static void inquiry_put_period(struct inquiry *inquiry, const struct journal_entry *begin,
+static void inquiry_put_period(struct inquiry *inquiry, const struct explain_case *found,
                                struct buffer *out)
 {
+    const struct journal_entry *begin = &found->entry;
     const struct slice problem = explain_problem_of(begin);
     struct journal_entry before = {0}, end = {0};
     const struct event *ending = NULL;
@@ -477,7 +483,17 @@ static void inquiry_put_period(struct inquiry *inquiry, const struct journal_ent
         return;
     }
     json_member(out, "Incident");
-    explain_put_period(out, begin, &end, inquiry->question.now_ms);
+    explain_put_period(out, found, &end, inquiry->question.now_ms);
+}
+
+static bool inquiry_is_of_standby_cluster(const struct inquiry *inquiry)
+{
+    struct slice prefix;
+    struct kv_entry config;
+
+    return inquiry->question.of_cluster && patroni_leader_key(inquiry->question.name, &prefix) &&
+           patroni_get(inquiry->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) == STORE_OK &&
+           patroni_is_standby_cluster(config.value);
 }
 
 static void inquiry_put_event(struct inquiry *inquiry, const struct event *event,
@@ -487,6 +503,7 @@ static void inquiry_put_event(struct inquiry *inquiry, const struct event *event
 
     inquiry_match(inquiry, event, &found);
     found.demoted = inquiry_pairs_demotion(inquiry, &found.entry);
+    found.standby = inquiry_is_of_standby_cluster(inquiry);
     json_open(out, '{');
     explain_put_time(out, "Time", found.entry.time_ms);
     explain_put_words(out, &found);
@@ -500,7 +517,7 @@ static void inquiry_put_event(struct inquiry *inquiry, const struct event *event
     }
     if (inquiry->question.of_cluster && !inquiry->filtered &&
         journal_begins_period(found.entry.kind)) {
-        inquiry_put_period(inquiry, &found.entry, out);
+        inquiry_put_period(inquiry, &found, out);
     }
     json_member(out, "Entry");
     explain_put_entry(out, &found.entry);

@@ -70,6 +70,28 @@ static bool clue_is_of_member(const struct clue *clue, const struct journal_entr
     return !names_member || slice_equal(check, member);
 }
 
+bool explain_was_standby_leader(const struct journal_entry *end, const struct clue *clues,
+                                size_t count)
+{
+    struct slice scope = SLICE_EMPTY;
+    struct buffer service = {0};
+    enum clue_shows role = SHOWS_NOTHING;
+
+    (void)explain_member(end, &scope); /* Only the scope is needed. */
+    patroni_service_name(&service, scope);
+    for (size_t i = 0; i < count && clues[i].id < end->id; i++) {
+        const struct clue *clue = &clues[i];
+
+        if ((clue->shows == SHOWS_PRIMARY || clue->shows == SHOWS_STANDBY_LEADER) &&
+            slice_equal_nocase(clue->service, buffer_slice(&service)) &&
+            clue_is_of_member(clue, end)) {
+            role = clue->shows;
+        }
+    }
+    buffer_deinit(&service);
+    return role == SHOWS_STANDBY_LEADER;
+}
+
 /* Takes a clue about the old primary that was written before its lock ended at `end_ms`. */
 static void timeline_see_old(struct timeline *line, const struct clue *clue, bool of_service,
                              uint64_t end_ms)
@@ -213,6 +235,16 @@ static const char *kind_of(const struct explain_case *found, struct slice from, 
     return found->entry.cause == JOURNAL_SWITCHOVER ? "switchover" : "failover";
 }
 
+/* Returns what the cluster lacked during a change. Only a registration shows a member's role at
+ * that time, but a primary and a standby leader are both leaders. */
+static const char *role_of(const struct explain_case *found, const struct timeline *line)
+{
+    if (line->shown == SHOWS_STANDBY_LEADER) {
+        return "standby leader";
+    }
+    return found->standby && line->shown != SHOWS_PRIMARY ? "leader" : "primary";
+}
+
 void explain_put_change(struct buffer *out, const struct explain_case *found, uint64_t now_ms)
 {
     static const char *const publications[] = {[SHOWS_HEALTH] = "passed its health check",
@@ -261,8 +293,7 @@ void explain_put_change(struct buffer *out, const struct explain_case *found, ui
         json_member_format(out, "Summary", "%.*s -> %.*s: %s %s without a %s%s", (int)from.size,
                            from.data, (int)to.size, to.data, bound,
                            duration_round(duration_since_ms(start_ms, over_ms)).text,
-                           line.shown == SHOWS_STANDBY_LEADER ? "standby leader" : "primary",
-                           next->id != 0 ? "" : " so far");
+                           role_of(found, &line), next->id != 0 ? "" : " so far");
     }
     explain_put_reason(out, found, fell_with_site(found, &line));
     json_member_open(out, "Steps", '[');
@@ -308,31 +339,33 @@ static const char *period_ending(const struct journal_entry *end)
     return "the servers could no longer tell whether commits work";
 }
 
-static const char *period_title(struct slice problem)
+static const char *period_title(struct slice problem, bool standby)
 {
     static const struct {
-        const char *problem, *title;
+        const char *problem, *title, *standby_title; /* The last is NULL if they are equal. */
     } titles[] = {
-        {"former-primary", "Possibly two primaries"},
-        {"duplicate-member", "Two members with one name"},
-        {"no-primary", "No lock holder"},
-        {"wrong-name", "The wrong primary in DNS"},
-        {"shared-name", "Another cluster's primary in DNS"},
-        {"not-in-dns", "No primary in DNS"},
-        {"no-commits", "No commits"},
+        {"former-primary", "Possibly two primaries", NULL},
+        {"duplicate-member", "Two members with one name", NULL},
+        {"no-primary", "No lock holder", NULL},
+        {"wrong-name", "The wrong primary in DNS", "The wrong leader in DNS"},
+        {"shared-name", "Another cluster's primary in DNS", NULL},
+        {"not-in-dns", "No primary in DNS", "No leader in DNS"},
+        {"no-commits", "No commits", NULL},
     };
 
     for (size_t i = 0; i < ARRAY_COUNT(titles); i++) {
         if (slice_equal(problem, slice_from_text(titles[i].problem))) {
-            return titles[i].title;
+            return standby && titles[i].standby_title != NULL ? titles[i].standby_title
+                                                              : titles[i].title;
         }
     }
     return "A critical problem";
 }
 
-void explain_put_period(struct buffer *out, const struct journal_entry *begin,
+void explain_put_period(struct buffer *out, const struct explain_case *found,
                         const struct journal_entry *end, uint64_t now_ms)
 {
+    const struct journal_entry *begin = &found->entry;
     const struct slice problem = explain_problem_of(begin);
     const bool ongoing = end->id == 0;
     const uint64_t over_ms = ongoing ? now_ms : end->time_ms;
@@ -344,7 +377,7 @@ void explain_put_period(struct buffer *out, const struct journal_entry *begin,
     if (!ongoing) {
         json_member_double(out, "OutageSeconds", explain_seconds(begin->since_ms, over_ms));
     }
-    json_member_format(out, "Summary", "%s for about %s%s", period_title(problem),
+    json_member_format(out, "Summary", "%s for about %s%s", period_title(problem, found->standby),
                        duration_round(duration_since_ms(begin->since_ms, over_ms)).text,
                        ongoing ? " so far" : "");
     json_member_string(out, "Cause", begin->text[JOURNAL_STATUS]);

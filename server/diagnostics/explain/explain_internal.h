@@ -79,6 +79,7 @@ struct explain_case {
     bool restarted; /* `election` ended a period in which the servers were not running. */
     bool sees_node; /* No entry about the node's state was hidden by ACLs, or has been dropped. */
     bool demoted;   /* The lock has ended because its cluster became a standby cluster. */
+    bool standby;   /* The cluster is a standby cluster now, and so may have been one then. */
     /* The remaining fields are for explain_put_change. */
     struct journal_entry acquired; /* the next acquisition of the lock */
     uint64_t next_end_id;      /* the ID of the entry that ends that acquisition, or UINT64_MAX */
@@ -99,11 +100,14 @@ void explain_put_demotion(struct buffer *out, const struct explain_case *found);
 /* Returns the Patroni member whose session has the entry's leader key, and sets `*scope`. Returns
  * an empty slice if the session is not Patroni's. The results borrow from the entry. */
 struct slice explain_member(const struct journal_entry *entry, struct slice *scope);
-/* Returns the estimated Unix time in milliseconds at which that change of primary began. */
+/* Returns true if the member whose lock `end` ends was last registered as the standby leader. */
+bool explain_was_standby_leader(const struct journal_entry *end, const struct clue *clues,
+                                size_t count);
+/* Returns the estimated Unix time in milliseconds at which a change of primary began. */
 uint64_t explain_change_start_ms(const struct explain_case *found);
-/* Appends the JSON object for a period in which a cluster had a problem. `end` is the entry that
- * has ended it, or is zeroed if it lasts until `now_ms`. */
-void explain_put_period(struct buffer *out, const struct journal_entry *begin,
+/* Appends the JSON object for a period in which a cluster had a problem. found->entry has begun it.
+ * `end` is the entry that has ended it, or is zeroed if it lasts until `now_ms`. */
+void explain_put_period(struct buffer *out, const struct explain_case *found,
                         const struct journal_entry *end, uint64_t now_ms);
 /* Appends a member with the Unix time `ms`, unless that is 0. */
 void explain_put_time(struct buffer *out, const char *name, uint64_t ms);

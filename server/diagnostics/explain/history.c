@@ -61,7 +61,8 @@ static json_t *block_incident(const struct journal_entry *begin)
 {
     struct buffer json = {0};
 
-    explain_put_period(&json, begin, &(struct journal_entry){0}, begin->time_ms);
+    explain_put_period(&json, &(struct explain_case){.entry = *begin}, &(struct journal_entry){0},
+                       begin->time_ms);
     json_t *incident = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
 
     (void)json_object_del(incident, "Steps");

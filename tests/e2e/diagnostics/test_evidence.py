@@ -181,6 +181,35 @@ def test_a_demotion_is_explained_although_the_lock_keeps_its_holder(server):
 
 
 @pytest.mark.default
+def test_a_standby_leader_that_steps_down_soon_after_its_demotion_has_failed_over(server):
+    old, new = healthy(server, "soon")
+    old.write("kv/service/soon/config", standby_cluster={"restore_command": "a"})
+    old.register("standby-leader")  # Patroni updates its service before its key.
+    old.report("standby_leader", **LEADER)
+    server.call("DELETE", "/v1/kv/service/soon/leader")
+    new.lead()
+    assert kinds(old) == ["demotion", "failover"]
+
+
+@pytest.mark.default
+def test_a_standby_cluster_is_not_said_to_lack_a_primary(server):
+    def said():
+        found = status_of(old)["Problems"][0]
+        return found["Summary"] + " " + found["Advice"]
+
+    server.store("service/copy/config", json.dumps({"standby_cluster": {"host": "other-site"}}))
+    old, new = (MemberRecords(server, "copy", number) for number in (1, 2))
+    old.lead()
+    old.report("standby_leader", **REPLICA)
+    assert "has no standby leader in DNS" in said() and "primary" not in said()
+    old.expire()
+    assert "The last standby leader may" in said() and "primary" not in said()
+    assert "without a leader so far" in explained(old)
+    new.lead()
+    assert "without a leader" in explained(old) and "without a primary" not in explained(old)
+
+
+@pytest.mark.default
 def test_members_that_share_an_agent_are_not_mistaken_for_its_node(server):
     """Many Compose files give all members one agent in a container of its own."""
     old, new = (MemberRecords(server, "compose", number, register=False) for number in (1, 2))
@@ -296,6 +325,10 @@ def test_explain_shows_every_problem_that_status_has_called_critical(server):
     wrong, _ = healthy(server, "wrong")
     shared, _ = healthy(server, "sha-red")
     leaderless = MemberRecords(server, "leaderless", 1)
+    server.store("service/remote/config", json.dumps({"standby_cluster": {"host": "other-site"}}))
+    remote = MemberRecords(server, "remote", 1, "standby_leader")
+    remote.register("standby-leader", failure="connection refused")
+    remote.lead()
 
     maintenance = {"CheckID": "_service_maintenance:unnamed/pg1", "ServiceID": "unnamed/pg1"}
     check = maintenance | {"Name": "Service Maintenance Mode", "Status": "critical"}
@@ -316,6 +349,7 @@ def test_explain_shows_every_problem_that_status_has_called_critical(server):
         wrong: "wrong-name",
         shared: "shared-name",
         leaderless: "no-primary",
+        remote: "not-in-dns",
     }
 
     def is_critical(member):
@@ -331,6 +365,7 @@ def test_explain_shows_every_problem_that_status_has_called_critical(server):
         wait_for(kind, lambda: (member is unnamed or is_critical(member)) and kind in kinds(member))
     wait_for("the end", lambda: "OutageSeconds" in incidents(server, "unnamed")[0], 60)
     assert "No primary in DNS for about" in server.cli("explain", "unnamed").stdout
+    assert "No leader in DNS for about" in explained(remote)
 
     # The failover of a dead primary includes the time in which it had no name.
     dead.expire()
@@ -348,12 +383,21 @@ def test_every_server_needs_a_renewal_to_call_a_standby_stalled():
         primary, standby = healthy(leader, "shop", synchronous_mode=True)
         restart(standby, "replica", TTL="300s")
         primary.write("kv/service/shop/sync", leader="pg1", sync_standby="pg2")
-        primary.write("kv/service/shop/status", optime=200 * MIB)
 
         def outcomes():
             found = (status_of(primary, one)["Prediction"]["Commits"] for one in site.live())
             return {one["Answer"] for one in found}
 
+        def renewed_outcomes():
+            standby.write("session/renew/" + standby.session)
+            return outcomes()
+
+        # Just after the first election, the servers cannot tell a renewal from a restarted timer.
+        # They believe a report of a disconnection only when they have seen a renewal.
+        standby.report("replica", **LEADER)
+        wait_for("a known renewal", lambda: renewed_outcomes() == {"no"}, 60, interval=1)
+        standby.report("replica", **REPLICA)
+        primary.write("kv/service/shop/status", optime=200 * MIB)
         wait_for("the answer maybe", lambda: outcomes() == {"maybe"}, 60)
         # A new leader restarts the session's timer, which is no renewal.
         leader.stop()
@@ -362,11 +406,6 @@ def test_every_server_needs_a_renewal_to_call_a_standby_stalled():
         while time.monotonic() < end:
             assert "no" not in outcomes()
             time.sleep(0.2)
-
-        def renewed_outcomes():
-            standby.write("session/renew/" + standby.session)
-            return outcomes()
-
         wait_for("the answer no", lambda: renewed_outcomes() == {"no"}, 60, interval=1)
 
 

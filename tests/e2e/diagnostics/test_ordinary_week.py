@@ -50,6 +50,7 @@ STANDBY_DOWN = REPLICA_DOWN | {
 SERVER_DOWN = {
     "server-down",
     "server-link",
+    "host-silent",  # It has stopped after doctor listed the hosts.
     "no-leader",  # The leader is transferring its leadership.
     "ProconsulDown",
     "ProconsulServerUnhealthy",
@@ -374,11 +375,19 @@ class Week:
 
     def restart_servers(self):
         """The first server stays down for as long as a reboot takes. The leader comes last."""
+
+        def doctor_has_noticed():
+            samples = [one for one in self.samples if one.source == "doctor"]
+            return any(alarm.name == "server-down" for alarm in samples[-1].alarms)
+
         leader = self.site.wait_leader()
         for server, down_s in zip([*self.site.others(leader), leader], (15, 0, 0, 0, 0)):
             with self.event("a restart of a server", server):
                 server.stop()
-                time.sleep(down_s)
+                if down_s:
+                    time.sleep(down_s)
+                    # A run of doctor that has listed the server can spend all that time on it.
+                    wait_for("a report of doctor", doctor_has_noticed, 60)
                 server.start()
                 self.sample("status", server)
                 wait_for(

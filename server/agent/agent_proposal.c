@@ -25,7 +25,8 @@ struct agent_proposal {
     LIST_ENTRY(agent_proposal) link;
     enum agent_proposal_kind kind;
     uint64_t sent_ms;
-    struct slice token; /* ACL token for the write; borrowed until the write has been sent */
+    uint64_t backoff_ms; /* the agent's at that time */
+    struct slice token;  /* ACL token for the write; borrowed until the write has been sent */
     /* the service or check being written; object.id is NULL if the node record is written */
     struct agent_proposal_object object;
     /* checks sent together with a service */
@@ -328,6 +329,11 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
     /* The records of an outdated write stay dirty. They are sent again at once, because the catalog
      * is working. */
     agent_proposal_complete(agent, proposal, outdated ? AGENT_OUTCOME_FAILED : outcome);
+    /* The loss of a leader fails all open writes. They count as one failure, or the backoff would
+     * delay a new primary's registration although the next leader works. */
+    if (outcome == AGENT_OUTCOME_FAILED && error != 0) {
+        agent->backoff_ms = proposal->backoff_ms;
+    }
     agent_proposal_free(proposal);
     switch (outcome) {
     case AGENT_OUTCOME_DONE:
@@ -359,6 +365,7 @@ static void agent_propose(struct agent *agent, struct agent_proposal *proposal)
 {
     proposal->agent = agent;
     proposal->sent_ms = uv_now(agent->loop);
+    proposal->backoff_ms = agent->backoff_ms;
     LIST_INSERT_HEAD(&agent->proposals, proposal, link);
     agent->proposals_in_flight++;
 }

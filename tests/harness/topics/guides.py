@@ -392,7 +392,8 @@ class GuideSite:
         shutil.copytree(self.files(host), host.directory / "files")
         if host.name.startswith("db"):
             settings = yaml.safe_load((self.files(host) / "patroni-patroni.yml").read_text())
-            del settings["restapi"]  # The tutorial's section already has the generated setting.
+            # The tutorial's section already has this setting, which 0.9.0 does not generate.
+            settings.pop("restapi", None)
             host.configure_patroni(settings)
 
     def define_replica_service(self, host: GuideHost) -> None:

@@ -329,7 +329,7 @@ static void a_follower_that_lost_its_log_is_not_a_transfer_target(void **state)
     struct consensus *consensus = cluster->servers[first].consensus;
 
     /* Pretend that the follower has lost its log and has not yet caught up with the leader. */
-    consensus->catch_up.active = true;
+    consensus->catch_up = (struct consensus_catch_up){.active = true};
     consensus->raft->catch_up = RAFT_CATCHING_UP;
     consensus->raft->catch_up_term = consensus->term;
     consensus->raft->catch_up_index = UINT64_MAX;

@@ -600,7 +600,7 @@ static void a_contradicted_log_is_kept_and_replaced_even_after_a_restart(void **
     /* The others do not prefer a server that cannot campaign, and it ignores their requests. */
     cluster->target = 1;
     cluster_wait(cluster, target_has_no_leader);
-    cluster->servers[1].consensus->catch_up.active = true;
+    cluster->servers[1].consensus->catch_up = (struct consensus_catch_up){.active = true};
     cluster->servers[1].consensus->raft->catch_up = RAFT_CATCHING_UP;
     cluster_start(cluster, 0);
     cluster_start(cluster, 2);

@@ -312,7 +312,7 @@ def everywhere(cluster, what, condition):
 
 
 def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
-    with Site(3, prepare=new_server) as cluster, FakeConsul(cluster.servers[0]) as fake:
+    with Site(3, PATIENT, prepare=new_server) as cluster, FakeConsul(cluster.servers[0]) as fake:
         server = cluster.servers[0]
         everywhere(cluster, "the standby before the join", in_standby)
         assert "have not joined a Consul cluster" in run("switch", server)[1]
@@ -550,7 +550,7 @@ def test_a_switch_stops_if_another_consul_server_takes_over():
 def begun_switch():
     """Yields a server, a fake Consul and its server port, at the moment at which the command asks
     Consul to leave."""
-    with Site(1, prepare=new_server) as cluster, FakeConsul(
+    with Site(1, PATIENT, prepare=new_server) as cluster, FakeConsul(
         cluster.servers[0]
     ) as fake, socketserver.ThreadingTCPServer((fake.address, SERVER_PORT), FakeServerPort) as port:
         server, port.daemon_threads, port.block_on_close = cluster.servers[0], True, False
@@ -611,6 +611,21 @@ def test_the_servers_complete_a_switch_only_with_a_copy_from_after_consuls_last_
     assert "Switched" in run("switch", server)[1]
     # Consul closes the whole connection if the channel that accompanies a download stays empty.
     assert "Status.Ping" in port.calls
+
+
+def test_a_request_keeps_waiting_if_consuls_server_is_pruned_before_the_switch_arrives(switching):
+    """`migrate` prunes that server right after the switch. Gossip can bring this to a follower
+    sooner than Raft brings the switch."""
+    server, fake, _ = switching
+    fake.member.terminate()
+    wait_for("the leave", lambda: members(server)["old"]["Status"] == LEFT)
+    waiting = Caller(server)
+    waiting.begin("KVS.Get", Key="a")
+    server.call("PUT", "/v1/agent/force-leave/old?prune")
+    wait_for("the removal", lambda: "old" not in members(server))
+    serial = server.get_json("/v1/operator/takeover")["Serial"]
+    server.call("PUT", "/v1/operator/takeover?phase=switched&cas=%d" % serial)
+    assert waiting.reply()["Entries"]
 
 
 @pytest.mark.deep

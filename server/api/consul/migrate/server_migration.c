@@ -24,9 +24,8 @@ static const char migration_tag_in_use[] = "in-use";
 /* What the operator must do if server_migration.stranded is set. */
 static const char migration_remedy[] =
     "the last Consul server has left, but the switch is not complete. Start that server again with "
-    "its data directory and with -retry-join set to a Proconsul server, then run `proconsul "
-    "migrate "
-    "-switch` again";
+    "its data directory and with -retry-join set to a Proconsul server, then run "
+    "`proconsul migrate -switch` again";
 
 enum {
     /* A switch counts as failed this long after the last Consul server has left. */
@@ -458,10 +457,15 @@ static void migration_decide(struct server_migration *migration)
     }
     migration->standby = standby;
     migration->options.set_standby(migration->options.context, standby);
-    migration->handover =
-        now_ms < migration->switch_end_ms && !*migration->options.stopping &&
-        migration->consul.any && migration->consul.left_ms != UINT64_MAX &&
-        duration_since_ms(migration->consul.left_ms, now_ms) < MIGRATION_HANDOVER_MS;
+    /* `migrate` prunes Consul's servers right after the switch, and gossip can bring that to a
+     * follower before Raft brings the switch. The handover therefore outlasts the last member. */
+    if (migration->consul.left_ms == UINT64_MAX) {
+        migration->handover_end_ms = 0;
+    } else if (migration->consul.any) {
+        migration->handover_end_ms = migration->consul.left_ms + MIGRATION_HANDOVER_MS;
+    }
+    migration->handover = now_ms < migration->switch_end_ms &&
+                          now_ms < migration->handover_end_ms && !*migration->options.stopping;
     /* A blocking query would wait on this store for minutes, and miss the changes in Consul. */
     if (served && standby && !migration->handover) {
         http_server_end_waits(migration->options.http);

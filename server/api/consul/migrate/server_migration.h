@@ -53,6 +53,7 @@ struct server_migration {
     /* The last Consul server has just left as part of a switch. The store holds a copy that is a
      * few seconds old, and the final copy is on its way. */
     bool handover;
+    uint64_t handover_end_ms;      /* when the handover expires; 0 while Consul has not left */
     struct final_copy *final_copy; /* owned; NULL unless Consul has just left in a switch */
     uint64_t served_ms; /* the last time at which Consul or Proconsul may have served the site */
     bool stranded; /* The switch has failed, and neither Consul nor Proconsul serves the site. */

@@ -10,7 +10,7 @@
 - Each test that a page names exists.
 - Each guarantee has a test with a mutant, and all mutants still apply to the sources.
 - Each path, function and constant that docs/internals/architecture.md cites exists.
-- README.md and the text files in docs/ together have at most 85,000 words.
+- README.md and the text files in docs/, except docs/internals, have at most 85,000 words.
 
     check_docs.py           prints one line per problem, then "N passed, M failed" (checks)
     check_docs.py --write   regenerates the tables first
@@ -432,14 +432,16 @@ def check_named_tests():
 
 
 def check_guarantees():
-    """A guarantee is a list item that ends with lines of tests. A name without "::" is that of a
-    test in suite.cmake. The first test must be the guarantee's own, and must have a mutant."""
+    """A guarantee is a list item that ends with lines of tests, which may begin with "Tests:". A
+    name without "::" is that of a test in suite.cmake. The first test must be the guarantee's own,
+    and must have a mutant."""
     mutants = tomllib.loads(read(MUTANTS + "mutants.toml"))["mutant"]
     mutated = {mutant["test"] for mutant in mutants if "test" in mutant}
     suite = re.findall(r"(?m)^proconsul_(?:test|simulation)\((\w+) ", read("tests/suite.cmake"))
     named = set()
-    for item in re.findall(r"(?m)^- .*\n(?:  .*\n)*", read(GUARANTEES_PAGE)):
-        tests = re.findall(r"`([^`]+)`", "".join(re.findall(r"(?m)^  (?:`[\w.:]+`,? ?)+$", item)))
+    for item in re.findall(r"(?m)^- .*\n(?:\n?  .*\n)*", read(GUARANTEES_PAGE)):
+        lines = re.findall(r"(?m)^  (?:Tests: )?(?:`[\w.:]+`,? ?)+$", item)
+        tests = re.findall(r"`([^`]+)`", "".join(lines))
         if not tests or tests[0] not in mutated - named:
             yield "%s: no test with its own mutant comes first for: %s" % (
                 GUARANTEES_PAGE,

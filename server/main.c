@@ -90,6 +90,9 @@ int main(int argc, char **argv)
     if (argc > 1 && strcmp(argv[1], BACKUP_HELPER_OPTION) == 0) {
         return backup_helper_main(argc - 2, argv + 2);
     }
+    if (cli_autocomplete(argc, argv)) {
+        return 0;
+    }
     cli_fork_if_init();
     return cli_run(cli_commands, argc, argv);
 }

@@ -6,6 +6,12 @@
 
 #include "server/cli/core/cli_client.h"
 
+/* Handles the calls with which Consul provides shell completion, and returns true if this is one.
+ * The program must then exit with status 0. If COMP_LINE is set, as by bash's `complete -C`, the
+ * function prints the matching words. -autocomplete-install and -autocomplete-uninstall only print
+ * a hint. Unlike in Consul, they never edit the user's files, and never fail. */
+bool cli_autocomplete(int argc, char **argv);
+
 /* Acts as an init process if this is process 1 of a PID namespace, and otherwise does nothing. As
  * init, the function forks and returns only in the child. The parent forwards signals, reaps
  * orphans and exits with the child's status. Call this function before any thread starts. */

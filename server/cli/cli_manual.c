@@ -1,8 +1,10 @@
-/* Generates the manual page and the shell completion scripts from the command tables. */
+/* Generates the manual page and the shell completion from the command tables. */
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/decimal.h"
 #include "kv/util/macros.h"
 #include "server/base/version.h"
 #include "server/cli/cli.h"
@@ -117,20 +119,33 @@ int cli_manual(const struct cli_call *call)
 
 /* --- completion --- */
 
-/* Prints the subcommands and options that can follow `command`, each preceded by a space. */
-static void completion_words(const struct cli_command *command)
+static const struct cli_command completion_root = {.commands = cli_commands, .local = true};
+
+static void completion_word(const char *dash, const char *name, struct slice prefix, char end)
+{
+    char word[64];
+
+    (void)snprintf(word, sizeof(word), "%s%s", dash, name);
+    if (strncmp(word, prefix.data, prefix.size) == 0) {
+        (void)printf("%s%c", word, end);
+    }
+}
+
+/* Prints the subcommands and options that can follow `command` and start with `prefix`. Each is
+ * followed by `end`. */
+static void completion_words(const struct cli_command *command, struct slice prefix, char end)
 {
     const struct cli_option *const lists[] = {command->options,
                                               command->local ? NULL : cli_client_options};
 
     for (const struct cli_command *next = command->commands; next != NULL && next->name != NULL;
          next++) {
-        (void)printf(" %s", next->name);
+        completion_word("", next->name, prefix, end);
     }
     for (size_t i = 0; command->run != NULL && i < ARRAY_COUNT(lists); i++) {
         for (const struct cli_option *option = lists[i]; option != NULL && option->name != NULL;
              option++) {
-            (void)printf(" -%s", option->name);
+            completion_word("-", option->name, prefix, end);
         }
     }
 }
@@ -138,7 +153,6 @@ static void completion_words(const struct cli_command *command)
 /* Prints the bash completion script, which zsh also uses through bashcompinit. */
 static int completion_bash(void)
 {
-    const struct cli_command root = {.commands = cli_commands, .local = true};
     struct manual_walk walk = {0};
     const struct cli_command *command;
 
@@ -151,12 +165,12 @@ static int completion_bash(void)
     }
     (void)printf(") path=\"$path$word \" ;;\n        esac\n    done\n"
                  "    case \"$path\" in\n        \"\") words=\"");
-    completion_words(&root);
+    completion_words(&completion_root, SLICE_LITERAL(""), ' ');
     (void)printf("\" ;;\n");
     walk = (struct manual_walk){0};
     while ((command = manual_next(&walk)) != NULL) {
         (void)printf("        \"%s \") words=\"", walk.name);
-        completion_words(command);
+        completion_words(command, SLICE_LITERAL(""), ' ');
         (void)printf("\" ;;\n");
     }
     (void)printf("    esac\n"
@@ -205,4 +219,66 @@ int cli_completion(const struct cli_call *call)
         return completion_fish();
     }
     return cli_misuse(call, "A shell must be specified: bash, zsh or fish");
+}
+
+/* Returns the subcommand of `command` that is named `word`, or `command` if there is none. */
+static const struct cli_command *completion_descend(const struct cli_command *command,
+                                                    struct slice word)
+{
+    for (const struct cli_command *next = command->commands; next != NULL && next->name != NULL;
+         next++) {
+        if (slice_equal(word, slice_from_text(next->name))) {
+            return next;
+        }
+    }
+    return command;
+}
+
+/* Prints the words that complete `line` at the cursor, as the script of completion_bash does. */
+static void completion_line(const char *line)
+{
+    const char *point = getenv("COMP_POINT");
+    const struct cli_command *command = &completion_root;
+    uint64_t cursor;
+
+    if (point == NULL || !decimal_parse(slice_from_text(point), strlen(line), &cursor)) {
+        cursor = strlen(line);
+    }
+    size_t start = 0; /* where the current word starts */
+
+    for (size_t at = 0; at < cursor; at++) {
+        if (line[at] == ' ') {
+            command = completion_descend(command, slice_from(line + start, at - start));
+            start = at + 1;
+        }
+    }
+    completion_words(command, slice_from(line + start, (size_t)cursor - start), '\n');
+}
+
+bool cli_autocomplete(int argc, char **argv)
+{
+    const char *line = getenv("COMP_LINE");
+
+    if (line != NULL && line[0] != 0) {
+        completion_line(line);
+        return true;
+    }
+    if (argc != 2 || argv[1][0] != '-') {
+        return false;
+    }
+    const char *option = argv[1] + strspn(argv[1], "-");
+
+    if (strcmp(option, "autocomplete-install") == 0) {
+        (void)fprintf(stderr,
+                      "Nothing was changed, because Proconsul's packages install the completion.\n"
+                      "Without a package, see `%s completion -h`.\n",
+                      basename(argv[0]));
+        return true;
+    }
+    if (strcmp(option, "autocomplete-uninstall") == 0) {
+        (void)fprintf(stderr, "Nothing was changed. If Consul has added a `complete` line to your "
+                              "shell's startup file, you can delete it.\n");
+        return true;
+    }
+    return false;
 }

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/units.h"
 #include "server/agent/agent.h"
 #include "server/api/v1/listing.h"
 #include "server/api/v1/v1.h"
@@ -212,6 +213,21 @@ static void agent_put_self_counts(struct buffer *out, const struct agent *agent)
     buffer_append_char(out, '}');
 }
 
+/* Appends the time since this server last heard from a leader, in the three forms of Consul. */
+static void agent_put_last_contact(struct buffer *out, const struct consensus *consensus)
+{
+    struct consensus_freshness freshness;
+
+    consensus_freshness(consensus, &freshness);
+    if (consensus_is_leader(consensus)) {
+        json_member_text(out, "last_contact", "0");
+    } else if (!freshness.known_leader && freshness.last_contact_ms == 0) {
+        json_member_text(out, "last_contact", "never");
+    } else {
+        json_member_duration(out, "last_contact", (int64_t)freshness.last_contact_ms * NS_PER_MS);
+    }
+}
+
 /* Appends the Raft statistics, which only a server has. */
 static void agent_put_self_raft(struct buffer *out, const struct v1 *v1)
 {
@@ -223,6 +239,7 @@ static void agent_put_self_raft(struct buffer *out, const struct v1 *v1)
     json_member_open(out, "raft", '{');
     json_member_quoted(out, "applied_index", stats.applied_index);
     json_member_quoted(out, "commit_index", stats.commit_index);
+    agent_put_last_contact(out, v1->consensus);
     json_member_quoted(out, "last_log_index", stats.last_index);
     json_member_quoted(out, "num_peers", peer_count == 0 ? 0 : peer_count - 1);
     json_member_text(out, "protocol_version", "3");
@@ -268,20 +285,47 @@ static void agent_put_self_role(struct buffer *out, const struct v1 *v1)
     buffer_append_char(out, '}');
 }
 
-static void agent_put_self_wan(struct buffer *out, const struct wan *wan)
+/* The numbers of members in a gossip pool. */
+struct member_counts {
+    uint64_t members, failed, left;
+};
+
+static void member_counts_add(struct member_counts *counts, const struct member *member)
 {
-    uint64_t members = 0, failed = 0, left = 0;
+    counts->members++;
+    counts->failed += member->status == MEMBER_FAILED;
+    counts->left += member->status == MEMBER_LEFT;
+}
+
+static void agent_put_self_pool(struct buffer *out, const char *name, struct pool *pool,
+                                const struct member_counts *counts)
+{
+    const bool encrypted = gossip_keyring(pool_gossip(pool))->count > 0;
+
+    json_member_open(out, name, '{');
+    json_member_text(out, "encrypted", encrypted ? "true" : "false");
+    json_member_quoted(out, "failed", counts->failed);
+    json_member_quoted(out, "left", counts->left);
+    json_member_quoted(out, "members", counts->members);
+    buffer_append_char(out, '}');
+}
+
+static void agent_put_self_pools(struct buffer *out, const struct v1 *v1)
+{
+    struct member_counts lan = {0}, wan = {0};
     struct wan_server server;
 
-    for (size_t position = 0; wan_next(wan, &position, &server); members++) {
-        failed += server.member.status == MEMBER_FAILED;
-        left += server.member.status == MEMBER_LEFT;
+    for (size_t i = 0; i < membership_count(v1->membership); i++) {
+        member_counts_add(&lan, membership_at(v1->membership, i));
     }
-    json_member_open(out, "serf_wan", '{');
-    json_member_quoted(out, "failed", failed);
-    json_member_quoted(out, "left", left);
-    json_member_quoted(out, "members", members);
-    buffer_append_char(out, '}');
+    agent_put_self_pool(out, "serf_lan", membership_pool(v1->membership), &lan);
+    if (v1->wan == NULL || wan_pool(v1->wan) == NULL) {
+        return;
+    }
+    for (size_t position = 0; wan_next(v1->wan, &position, &server);) {
+        member_counts_add(&wan, &server.member);
+    }
+    agent_put_self_pool(out, "serf_wan", wan_pool(v1->wan), &wan);
 }
 
 static void agent_put_self_stats(struct buffer *out, const struct v1 *v1)
@@ -298,12 +342,7 @@ static void agent_put_self_stats(struct buffer *out, const struct v1 *v1)
         agent_put_self_raft(out, v1);
     }
     v1_agent_put_runtime(out);
-    json_member_open(out, "serf_lan", '{');
-    json_member_quoted(out, "members", membership_count(v1->membership));
-    buffer_append_char(out, '}');
-    if (v1->wan != NULL && wan_pool(v1->wan) != NULL) {
-        agent_put_self_wan(out, v1->wan);
-    }
+    agent_put_self_pools(out, v1);
     buffer_append_char(out, '}');
 }
 

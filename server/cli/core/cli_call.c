@@ -504,11 +504,13 @@ int cli_run(const struct cli_command *commands, int argc, char **argv)
     if (argc >= 1 && *basename(argv[0]) != 0) {
         cli_name = basename(argv[0]);
     }
-    if (argc >= 2 && is_one_of(argv[1], help)) {
+    const bool help_option = argc >= 2 && is_one_of(argv[1], help);
+
+    if (help_option && (argc == 2 || argv[2][0] == '-')) {
         help_print_all(stdout, commands);
         return 0;
     }
-    const bool helps = argc > 2 && strcmp(argv[1], "help") == 0;
+    const bool helps = help_option || (argc > 2 && strcmp(argv[1], "help") == 0);
 
     argc -= helps;
     argv += helps;
@@ -538,7 +540,7 @@ int cli_run(const struct cli_command *commands, int argc, char **argv)
         at++;
     }
     call.command = command;
-    if ((helps && (at == argc || command->run != NULL)) ||
+    if (help_option || (helps && (at == argc || command->run != NULL)) ||
         wants_help(command, argc - at, argv + at)) {
         cli_help(&call, stdout);
         return 0;

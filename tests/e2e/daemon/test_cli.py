@@ -1,5 +1,6 @@
 """Tests the commands and flags that Consul 1.8 lacks, such as snapshot file names, snapshot
 inspection and JSON output (docs/reference/compatibility.md). Also tests interrupted commands."""
+import contextlib
 import gzip
 import http.client
 import http.server
@@ -280,6 +281,7 @@ def test_every_command_and_group_has_help():
         ("membres", 'Unknown command "membres". Did you mean "members"?'),
         ("kv gte a", 'Unknown command "gte". Did you mean "get"?'),
         ("operator raft list", 'Unknown command "list". Did you mean "list-peers"?'),
+        ("--help membres", 'Unknown command "membres". Did you mean "members"?'),
         ("xy", 'Unknown command "xy".'),
         ("nonsense", 'Unknown command "nonsense".'),
     ],
@@ -330,6 +332,64 @@ def test_bash_completes_commands_and_options(words, expected, tmp_path):
     )
     done = run_program(["bash", "-c", line, str(script), *words], check=True)
     assert done.stdout.split() == expected
+
+    # Consul installs `complete -C`, with which bash calls the program itself.
+    typed = " ".join(words)
+    for variables in (
+        {"COMP_LINE": typed},
+        {"COMP_LINE": typed, "COMP_POINT": "999"},
+        {"COMP_LINE": typed + " later words", "COMP_POINT": str(len(typed))},
+    ):
+        done = run_program([BINARY, words[0], words[-1], words[-2]], env=os.environ | variables)
+        assert (done.returncode, done.stdout.splitlines(), done.stderr) == (0, expected, "")
+
+
+@pytest.mark.parametrize("option", ["-autocomplete-install", "--autocomplete-uninstall"])
+def test_an_installation_script_continues_after_autocomplete(option, tmp_path):
+    """Provisioning scripts for Consul run this under `set -e`."""
+    (tmp_path / ".bashrc").touch()
+    environment = os.environ | {"HOME": str(tmp_path)}
+    done = run_program(["consul", option], executable=BINARY, env=environment)
+    assert (done.returncode, done.stdout) == (0, "") and "Nothing was changed" in done.stderr
+    assert (tmp_path / ".bashrc").read_text() == ""
+
+
+@pytest.mark.parametrize(
+    "typed, same_as",
+    [("--help kv", "kv"), ("-h kv get", "kv get"), ("-help agent", "agent"), ("-h kv x", "kv")],
+)
+def test_the_help_option_may_precede_the_command(typed, same_as):
+    expected = run_program([BINARY, *same_as.split(), "-h"], check=True).stdout
+    assert run_program([BINARY, *typed.split()], check=True).stdout == expected
+
+
+def info(agent):
+    """Returns {"section.key": value} for the output of `info`."""
+    sections = re.findall(r"(?m)^(\w+):\n((?:\t.*\n)*)", agent.cli("info").stdout)
+    return {
+        name + "." + key: value
+        for name, lines in sections
+        for key, value in re.findall(r"\t(\w+) = (.*)", lines)
+    }
+
+
+def test_info_has_the_fields_that_scripts_read(server):
+    wanted = {"raft.last_contact": "0", "serf_lan.encrypted": "false", "serf_lan.failed": "0"}
+    assert wanted.items() <= info(server).items()
+
+    encrypted = {"encrypt": "A" * 43 + "=", "gossip_lan": {"probe_interval": "200ms"}}
+    with contextlib.closing(Site(2, encrypted)) as site:
+        first, second = site.servers
+        first.start()
+        alone = wait_for("the first server", lambda: info(first))
+        assert (alone["raft.last_contact"], alone["serf_lan.encrypted"]) == ("never", "true")
+        second.start()
+        leader = site.wait_leader()
+        (follower,) = site.others(leader)
+        leader.kill()
+        wait_for("the failure", lambda: info(follower)["serf_lan.failed"] == "1")
+        duration = re.compile(r"[\d.m]+s")
+        wait_for("a duration", lambda: duration.fullmatch(info(follower)["raft.last_contact"]))
 
 
 def test_an_installation_brings_manual_page_and_completion(tmp_path):

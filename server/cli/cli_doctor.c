@@ -7,6 +7,7 @@
 #include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
+#include "server/cluster/forward/upstream.h"
 
 enum {
     DOCTOR_UNKNOWN = 3, /* The exit statuses are those of Nagios plugins. */
@@ -91,6 +92,10 @@ int cli_fail_diagnosis(const struct cli_call *call, const char *action, int stat
     if (obstacle != NULL) {
         reason = "the servers have not bootstrapped yet";
         advice = json_string_value(obstacle);
+    } else if (strstr(reason, UPSTREAM_ONLY_CONSUL) != NULL) {
+        reason = "the site's servers run Consul; see docs/how-to/migration.md";
+        advice = "Proconsul's client agent cannot use them. Run Consul's agent on this host until "
+                 "they are migrated.";
     } else if (status == 404) {
         reason = "the agent or server that responded runs Consul or an older version";
         advice = "Use -http-addr to ask a server that has been upgraded.";

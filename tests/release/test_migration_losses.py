@@ -39,6 +39,14 @@ RULES = """
     query_prefix "near" { policy = "read" }
     operator = "read"
 """
+# What a Nomad server needs if its workloads use ordinary tokens.
+NOMAD_RULES = """
+    agent_prefix "" { policy = "read" }
+    node_prefix "" { policy = "read" }
+    service_prefix "" { policy = "write" }
+    acl = "write"
+    mesh = "write"
+"""
 # Each list of the API, and the members that identify its records.
 LISTS = {
     "kv/?recurse": ["Key"],
@@ -141,6 +149,7 @@ def add_tokens(server, name):
         "service": {"ServiceIdentities": services},
         "node": {"NodeIdentities": [{"NodeName": "external", "Datacenter": "dc1"}]},
         "local": {"Policies": [policy], "Local": True},
+        "nomad": {"Policies": [{"ID": acl.create_policy(server, NOMAD_RULES)}]},
         "expiring": {"Policies": [policy], "ExpirationTTL": "1h"},
     }
     return {

@@ -717,8 +717,21 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
     }
     if (old_count == 0 && upstream->server_count > 0) {
         upstream->lost_ms = uv_now(upstream->options.loop); /* The new servers get their chance. */
+        upstream->only_consul = false;
     }
     upstream_look(upstream, 0);
+}
+
+void upstream_set_only_consul(struct upstream *upstream, bool only_consul)
+{
+    const bool was_so = upstream->only_consul;
+
+    upstream->only_consul = only_consul && upstream->server_count == 0;
+    if (upstream->only_consul && !was_so) {
+        log_write(LOG_ERROR, upstream_log_module(upstream),
+                  "the site's servers run Consul, which this agent cannot use; run Consul's agent "
+                  "on this host until they are migrated: see=docs/how-to/migration.md");
+    }
 }
 
 void upstream_reconnect(struct upstream *upstream)

@@ -55,6 +55,12 @@ enum {
 #define UPSTREAM_UNREACHABLE "Remote DC has no server currently reachable"
 #define UPSTREAM_SURPLUS_FORMAT "too many requests are waiting for datacenter %s; try again later"
 
+/* Why a request fails after upstream_set_only_consul. It starts with Consul's text, for which
+ * clients search. */
+#define UPSTREAM_ONLY_CONSUL                                                                       \
+    "No known Consul servers that this agent can use: the site's servers run Consul, and must be " \
+    "migrated to Proconsul first; see docs/how-to/migration.md"
+
 /* The request header that asks another datacenter for WAN addresses (translate_wan_addrs). */
 #define UPSTREAM_TRANSLATE_HEADER "X-Proconsul-Translate"
 
@@ -104,6 +110,10 @@ void upstream_free(struct upstream *upstream);
  * safe. If a server's `doubtful` changes, its connection is closed only if it is unresponsive. */
 void upstream_set_servers(struct upstream *upstream, const struct upstream_server *servers,
                           size_t count);
+/* Sets whether the site has only servers that run Consul, and logs an error when that begins. While
+ * it is so and no server is listed, requests wait at most UPSTREAM_HOLD_MS_MIN, and fail with
+ * UPSTREAM_ONLY_CONSUL. */
+void upstream_set_only_consul(struct upstream *upstream, bool only_consul);
 /* Sets the number of agents in the datacenter. The more there are, the longer an agent without a
  * waiting client may pause before it tries a failed server again. */
 void upstream_set_agent_count(struct upstream *upstream, size_t count);

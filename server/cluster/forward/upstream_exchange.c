@@ -39,6 +39,9 @@ static const char *exchange_problem(const struct upstream_exchange *exchange, ch
     if (upstream_is_remote(upstream)) {
         return upstream->options.datacenter[0] == '\0' ? UPSTREAM_NO_PATH : UPSTREAM_UNREACHABLE;
     }
+    if (upstream->only_consul) {
+        return UPSTREAM_ONLY_CONSUL;
+    }
     if (upstream->server_count == 0) {
         return "No known Consul servers";
     }
@@ -427,6 +430,11 @@ void upstream_give_up(struct upstream *upstream, uint64_t now_ms)
 
     /* NOLINTBEGIN(clang-analyzer-unix.Malloc): it does not see that TAILQ_REMOVE unlinks. */
     while (exchange != NULL) {
+        /* No server will appear at a site that runs Consul. A client whose timeout is shorter than
+         * rpc_hold_timeout, such as `status`, must still learn the reason. */
+        if (upstream->only_consul && exchange->give_up_ms > now_ms + UPSTREAM_HOLD_MS_MIN) {
+            exchange->give_up_ms = now_ms + UPSTREAM_HOLD_MS_MIN;
+        }
         if (exchange->give_up_ms > now_ms) {
             exchange = TAILQ_NEXT(exchange, entry);
             continue;

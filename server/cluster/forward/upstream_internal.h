@@ -121,6 +121,7 @@ struct upstream {
     uint32_t cluster; /* This agent's hello_cluster_bits, or 0 to accept any server. */
     bool displaced;   /* See upstream_is_displaced. */
     bool refused;     /* See upstream_take_refusal. */
+    bool only_consul; /* See upstream_set_only_consul. */
     struct upstream_peer servers[UPSTREAM_SERVERS_MAX];
     size_t server_count;
     LIST_HEAD(, line) lines;

@@ -274,6 +274,8 @@ static void client_tick(void *context, uint64_t elapsed_ms)
         client_send_heartbeat(client);
     }
     upstream_set_agent_count(client->upstream, membership_count(client->daemon.membership));
+    upstream_set_only_consul(client->upstream,
+                             contact_finds_only_consul(client->daemon.membership));
     upstream_tick(client->upstream);
     membership_client_tick(client->daemon.membership,
                            upstream_server_name(client->upstream) != NULL,

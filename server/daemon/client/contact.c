@@ -4,6 +4,7 @@
 
 #include "kv/util/hash.h"
 #include "server/net/address.h"
+#include "server/state/commands/migration.h"
 
 struct contact_list {
     struct uuid self;
@@ -59,6 +60,34 @@ void contact_set_servers(struct upstream *upstream, const struct membership *mem
         contact_add(&list, &members[i]);
     }
     upstream_set_servers(upstream, list.servers, list.count);
+}
+
+bool contact_finds_only_consul(const struct membership *membership)
+{
+    bool returned = false, found = false;
+
+    /* A Proconsul server counts even if it has failed, or is in standby during a migration. */
+    for (size_t i = 1; i < membership_server_count(membership); i++) {
+        const struct member *server = membership_at(membership, i);
+
+        if (server->status != MEMBER_LEFT) {
+            return false;
+        }
+        returned |=
+            migration_phase_parse(member_tag(server, MEMBER_TAG_MIGRATION)) == MIGRATION_RETURNED;
+    }
+    for (size_t i = 0; i < membership_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+
+        /* An agent that starts while the servers are down does not hear of them, and a former
+         * Consul server may be running again. The agents' tags still name the Proconsul cluster,
+         * which is the site unless it has given its data back to Consul. */
+        if (!returned && member_tag(member, GOSSIP_TAG_MEMBER_OF).size > 0) {
+            return false;
+        }
+        found |= member->status == MEMBER_ALIVE && member_is_consul_server(member);
+    }
+    return found;
 }
 
 bool contact_sends_heartbeats(const struct daemon *daemon)

@@ -25,6 +25,7 @@ import pytest
 
 from harness import (
     BINARY,
+    CONSUL,
     DNS_PORT,
     HTTP_PORT,
     PATIENT,
@@ -36,7 +37,7 @@ from harness import (
     wait_for,
 )
 from harness.topics.auto_encrypt import call, connect, secondary_archive
-from harness.topics.peers import TOOL
+from harness.topics.peers import TOOL, needs_consul
 from harness.topics.streaming import sends_away
 from harness.topics.wire import Caller, Refused, archive, load, rpc, vector
 from migration import new_server, plain_server, step
@@ -44,6 +45,7 @@ from migration import new_server, plain_server, step
 gossip_tool = load("../gossip/gossip-tool")
 ALIVE, LEAVING, LEFT = 1, 2, 3
 MASTER = "aaaaaaaa-0000-0000-0000-000000000001"
+IMPATIENT = {"performance": {"rpc_hold_timeout": "100ms"}}
 
 
 class FakeConsulApi(http.server.BaseHTTPRequestHandler):
@@ -734,6 +736,94 @@ def test_a_server_that_is_still_starting_is_not_reported_as_an_outage():
         wait_for("the join", lambda: run("join", server)[0] == 0, 60)
         command.wait_exit(0)
         assert "Ready" in command.log()
+
+
+def blames_consul(agent):
+    """Returns whether a request fails because the servers run Consul."""
+    status, _, body = agent.request("GET", "/v1/kv/key")
+    assert status == 500, body
+    return b"run Consul" in body
+
+
+def assert_points_to_the_migration(agent):
+    wait_for("the reason in the error", lambda: blames_consul(agent))
+    assert agent.request("GET", "/v1/kv/key")[2].startswith(b"No known Consul servers")
+    for command, status in (("kv get key", 1), ("doctor", 3), ("status", 3)):
+        done = agent.cli(*command.split())
+        assert done.returncode == status and "recovery.md" not in done.stderr, done
+        assert "servers run Consul" in done.stderr and "how-to/migration.md" in done.stderr, done
+    assert "servers run Consul" in json.loads(agent.cli("doctor", "-format=json").stdout)["Error"]
+    wait_for("the log line", lambda: "run Consul's agent on this host" in agent.log())
+    assert agent.log().count("run Consul's agent on this host") == 1
+
+
+def sees_consul_for_a_while(agent):
+    """Returns once the agent has had time to draw conclusions, which it does once a second."""
+    wait_for("the Consul server", lambda: members(agent).get("old", {}).get("Status") == ALIVE)
+    time.sleep(2)
+
+
+@needs_consul
+@pytest.mark.parametrize("secured", [False, True])
+def test_an_agent_that_is_replaced_before_the_servers_points_to_the_migration(secured):
+    """A careful newcomer tries Proconsul on one client first, and must not be told that the servers
+    are lost."""
+    with Site(1, binary=CONSUL, acl=secured, tls=secured) as site:
+        agent = site.add_agent()
+        if secured:
+            trust = {"ca_file": agent.config()["ca_file"], "auto_encrypt": {"tls": True}}
+            agent.extra |= trust | {"cert_file": None, "key_file": None, "verify_incoming": None}
+        agent.binary = BINARY
+        agent.start()
+        assert_points_to_the_migration(agent)
+
+
+def test_an_agent_blames_consul_only_until_a_proconsul_server_joins():
+    with contextlib.closing(Site(1, prepare=new_server)) as site:
+        (server,) = site.servers
+        with gossip(site, "old", 1, "-", "--server"):
+            agent = site.start_agent(
+                IMPATIENT | {"retry_join": [site.network + "1"]}, settled=False
+            )
+            assert_points_to_the_migration(agent)
+            site.start()
+            assert run("join", server)[0] == 0
+            wait_for("the standby", lambda: b"standby" in agent.request("GET", "/v1/kv/key")[2])
+            server.kill()
+            sees_consul_for_a_while(agent)
+            assert not blames_consul(agent)
+
+
+def test_a_returning_consul_server_is_not_blamed_while_proconsuls_servers_are_down():
+    """Neither agent lists Proconsul's server, because both start after it has died."""
+    with Site(1) as site:
+        restarted = site.start_agent(IMPATIENT)
+        restarted.stop()
+        site.servers[0].kill()
+        restarted.start()
+        new = site.start_agent(IMPATIENT | {"retry_join": [restarted.address]}, settled=False)
+        wait_for("the other agent", lambda: restarted.name in members(new))
+        with gossip(site, "old", 50, new.address, "--server"):
+            sees_consul_for_a_while(restarted)
+            for agent in (restarted, new):
+                assert not blames_consul(agent) and "run Consul" not in agent.log()
+            assert "recovery.md" in new.cli("doctor").stderr
+
+
+@pytest.mark.deep
+def test_an_agent_that_was_forgotten_on_the_way_back_points_to_the_migration():
+    with Site(1, prepare=new_server) as site, FakeConsul(site.servers[0]) as fake:
+        (server,) = site.servers
+        fake.start()
+        assert run("join", server)[0] == run("switch", server)[0] == 0
+        agent = site.start_agent()
+        fake.start()
+        fake.apart, fake.lists = True, {}
+        assert run("back", server, " -accept-loss=agents")[0] == 0
+        sees_consul_for_a_while(agent)
+        assert "run Consul" not in agent.log()
+        server.leave()
+        assert_points_to_the_migration(agent)
 
 
 def test_servers_hide_before_they_join_consul_and_stay_in_standby():

@@ -27,9 +27,9 @@ mkdocs-material python3-markdown-it"
 packages_deep="clang clang-tidy libclang-rt-dev podman podman-compose crun netavark aardvark-dns
 iptables debootstrap git etcd-server etcd-client python3-etcd jq ansible-core ansible-lint
 openssh-server sudo libfaketime python3-matplotlib dbus dnf rpm"
-packages_drivers="python3-sqlalchemy ruby-activerecord ruby-pg default-jdk-headless
-libpostgresql-jdbc-java libhikaricp-java golang-go golang-github-lib-pq-dev
-golang-github-jackc-pgx-v4-dev"
+packages_drivers="python3-sqlalchemy python3-psycopg python3-psycopg-pool python3-asyncpg
+ruby-activerecord ruby-pg default-jdk-headless libpostgresql-jdbc-java libhikaricp-java golang-go
+golang-github-lib-pq-dev golang-github-jackc-pgx-v4-dev"
 
 fail() {
     echo "run.sh: $*" >&2

@@ -3,12 +3,13 @@ import contextlib
 import json
 import os
 import signal
+import sys
 
 import psycopg2
 import pytest
 import yaml
 
-from harness import Site
+from harness import Site, run_program
 from harness.database import PASSWORD
 from harness.patroni import PatroniCluster, require
 from harness.sources import blocks
@@ -16,6 +17,22 @@ from harness.topics.recent_patroni import recent_patroni
 from harness.topics.recent_postgresql import recent_postgresql
 
 pytestmark = pytest.mark.deep
+
+GUIDE = blocks("how-to/applications.md")
+
+
+def patronictl(member, block):
+    """Runs a block of the guide that has one call of patronictl. Returns its output."""
+    program, *arguments = GUIDE[block].replace("SCOPE", member.scope).split()
+    assert program == "patronictl"
+    command = [sys.executable, "-c", "from patroni.ctl import ctl; ctl()"]
+    command += ["-c", member.write_config(), *arguments]
+    return run_program(command, check=True, timeout=300).stdout
+
+
+def wait_query(member, block):
+    """Repeats a query of the guide until it returns true."""
+    require(block + " on " + member.name, lambda: member.sql(GUIDE[block]) == [(True,)])
 
 
 def logical_slots(member):
@@ -31,17 +48,18 @@ def create_slot(member, name):
 
 
 def test_only_a_slot_in_patronis_configuration_survives_switchovers():
-    config = yaml.safe_load(blocks("how-to/applications.md")["slots"])
+    config = yaml.safe_load(GUIDE["slots"])
     (listed,) = config["slots"]
     with recent_patroni(), Site(1) as site:
         cluster = site.start_patroni(2)
         cluster.configure(**config)
+        first = cluster.members[0]
+        require("pending restarts", lambda: patronictl(first, "list").count("| * ") == 2)
+        assert patronictl(first, "restart").count("Success") == 2
         for member in cluster.members:
-            require("the setting", lambda: member.request("GET", "/patroni")["pending_restart"])
-            member.request("POST", "/restart", {}, timeout=120)
+            wait_query(member, "slot-exists")
         old = require("a healthy cluster", cluster.healthy)
         (new,) = set(cluster.members) - {old}
-        require("the standby's copy", lambda: logical_slots(new) == {listed})
         old.sql("CREATE PUBLICATION everything FOR ALL TABLES")
         create_slot(old, "unlisted")
         changes = (
@@ -84,9 +102,10 @@ def declare_slot(cluster, replicas):
         for member in replicas:
             connection = stack.enter_context(contextlib.closing(member.connect()))
             stack.enter_context(frozen(connection.get_backend_pid()))
-        cluster.configure(**yaml.safe_load(blocks("how-to/applications.md")["slots"]))
+        cluster.configure(**yaml.safe_load(GUIDE["slots"]))
         require("all replicas to be down together", lambda: all(map(is_shutting_down, replicas)))
-    require("the slot's copies", lambda: all(logical_slots(one) == {"orders"} for one in replicas))
+    for member in cluster.members:
+        wait_query(member, "slot-exists")
     require("a healthy cluster", cluster.healthy)
 
 
@@ -97,7 +116,8 @@ def slot_value(member, column):
 
 
 def subscribe(cluster, primary):
-    """The subscriber is another database of the same cluster."""
+    """The subscriber is another database of the same cluster. It copies nothing, so that every row
+    that it gets has come through the slot."""
     hosts = ",".join(member.address for member in cluster.members)
     source = f"host={hosts} port={cluster.port} user=postgres password={PASSWORD}"
     primary.sql(
@@ -118,9 +138,9 @@ def has_row(primary, number):
 
 
 def make_failover_slot(primary):
-    disable, *others = blocks("how-to/applications.md")["failover"].splitlines()
+    disable, *others = GUIDE["failover"].splitlines()
     primary.sql(disable, dbname="copy")
-    require("an idle slot", lambda: not slot_value(primary, "active"))
+    wait_query(primary, "slot-idle")
     for statement in others:
         primary.sql(statement, dbname="copy")
 

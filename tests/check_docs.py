@@ -6,6 +6,7 @@
 - Each finding and each alert links to a remedy in a how-to guide.
 - Each value in docs/reference/limits.md equals the constant that its row names.
 - Each relative link in a Markdown file leads to an existing file and heading.
+- docs/README.md lists every page once, with the questions that it answers.
 - Each source path in a Markdown file, and each docs/ path in any file, exists.
 - Each test that a page names exists.
 - Each guarantee has a test with a mutant, and all mutants still apply to the sources.
@@ -31,6 +32,7 @@ import yaml
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 SOURCE_DIRECTORIES = ("raft", "kv", "session", "dns", "server")
+INDEX_PAGE = "docs/README.md"
 LIMITS_PAGE = "docs/reference/limits.md"
 SETTINGS_PAGE = "docs/reference/configuration.md"
 METRICS_PAGE = "docs/reference/metrics.md"
@@ -402,6 +404,22 @@ def check_links():
                 yield "%s: %s does not exist" % (source, pattern)
 
 
+def check_index():
+    """An entry is a list item of the form "- [Title](page.md): Which question does it answer?". A
+    link elsewhere on the page does not count, because it does not say what the page is for."""
+    entries = re.findall(r"(?m)^- \[[^]]+\]\(([^)#]+)\)(.*(?:\n  .*)*)", prose_of(INDEX_PAGE))
+    listed = ["docs/" + link for link, _ in entries]
+    for page in project_files():
+        if page.startswith("docs/") and page.endswith(".md") and page != INDEX_PAGE:
+            if page not in listed:
+                yield "%s does not list %s" % (INDEX_PAGE, page)
+            elif listed.count(page) > 1:
+                yield "%s lists %s more than once" % (INDEX_PAGE, page)
+    for link, description in entries:
+        if not re.fullmatch(r"(?s): \w.*\?", description):
+            yield "%s does not say which questions %s answers" % (INDEX_PAGE, link)
+
+
 def check_docs_paths():
     for source in project_files():
         text = read(source)
@@ -522,7 +540,7 @@ def main():
     checks = [check_settings(write), check_metrics(write), check_findings(), check_alerts(write)]
     checks += [check_limits(), check_links(), check_docs_paths(), check_threat_model()]
     checks += [check_named_tests(), check_guarantees(), check_mutants()]
-    checks += [check_architecture(), check_length()]
+    checks += [check_index(), check_architecture(), check_length()]
     failed = 0
     for check in checks:
         problems = list(check)

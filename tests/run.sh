@@ -23,9 +23,9 @@ packages_system="black python3-flake8 mypy curl ldnsutils nftables musl-tools pg
 unbound prometheus bind9 dnsdist haproxy knot-resolver libnginx-mod-stream nginx pdns-recursor
 pgpool2 libsystemd-shared systemd strace ca-certificates file lintian e2fsprogs chromium
 chromium-driver fonts-dejavu-core python3-psutil python3-requests python3-aiodns python3-protobuf
-mkdocs-material python3-markdown-it"
+mkdocs-material python3-markdown-it jq"
 packages_deep="clang clang-tidy libclang-rt-dev podman podman-compose crun netavark aardvark-dns
-iptables debootstrap git etcd-server etcd-client python3-etcd jq ansible-core ansible-lint
+iptables debootstrap git etcd-server etcd-client python3-etcd ansible-core ansible-lint
 openssh-server sudo libfaketime python3-matplotlib dbus dnf rpm"
 packages_drivers="python3-sqlalchemy python3-psycopg python3-psycopg-pool python3-asyncpg
 ruby-activerecord ruby-pg default-jdk-headless libpostgresql-jdbc-java libhikaricp-java golang-go

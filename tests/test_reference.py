@@ -14,6 +14,7 @@ from check_docs import (
     ALERT_RULES,
     ARCHITECTURE_PAGE,
     FINDINGS_PAGE,
+    INDEX_PAGE,
     LIMITS_PAGE,
     METRICS_PAGE,
     SETTINGS_PAGE,
@@ -131,6 +132,10 @@ def test_an_additional_entry_is_reported(monkeypatch, check, path, name):
         (check_docs.check_findings, FINDINGS_PAGE, r"(\| `dns-ttl`.*\n)", r"\1\1", "than once"),
         (check_docs.check_settings, SETTINGS_PAGE, "`takeover`", "`invented`", "not supported"),
         (check_docs.check_metrics, "server/daemon/daemon_loss.c", '"net[^"]*"', "x", "computes"),
+        (check_docs.check_index, INDEX_PAGE, r"- \[Gossip.*\n", "", "not list docs/internals/gos"),
+        (check_docs.check_index, INDEX_PAGE, r"- \[Try it.*\n", "", "not list docs/tutorial/demo"),
+        (check_docs.check_index, INDEX_PAGE, r"- \[Gossip.*\n", r"\g<0>\g<0>", "more than once"),
+        (check_docs.check_index, INDEX_PAGE, r"(gossip.md\)).*", r"\1", "which questions"),
         (check_docs.check_limits, LIMITS_PAGE, r"4096(?= \| `AGENT)", "4095", "code says 4096"),
         (check_docs.check_architecture, ARCHITECTURE_PAGE, "`kv_lock`", "`kv_gone`", "kv_gone is"),
         (check_docs.check_architecture, ARCHITECTURE_PAGE, "_GUARDED`", "_GONE`", "_GONE is"),
@@ -140,6 +145,13 @@ def test_an_additional_entry_is_reported(monkeypatch, check, path, name):
 )
 def test_a_wrong_entry_is_reported(monkeypatch, check, path, pattern, replacement, message):
     assert message in problems_after(monkeypatch, check, path, pattern, replacement)
+
+
+def test_a_new_page_must_be_in_the_index(monkeypatch):
+    page = "docs/how-to/invented" + ".md"  # In one piece, this path would have to exist.
+    files = [*check_docs.project_files(), page]
+    monkeypatch.setattr(check_docs, "project_files", lambda: files)
+    assert list(check_docs.check_index()) == ["%s does not list %s" % (INDEX_PAGE, page)]
 
 
 def test_a_row_of_an_unexpected_form_is_not_skipped(monkeypatch):

@@ -25,8 +25,10 @@ INCIDENT_PAGE = "how-to/troubleshooting.md"
 FINDINGS_PAGE = "reference/doctor.md"
 ALERT_RULES = "how-to/alerts.yml"
 FINDING_ROW = re.compile(r"^\| \[?`([a-z0-9-]+)`.*\]\(\.\./(how-to/[^)]+)\)", re.M)
-# On the incident page, code that consists of several plain words and is no command.
-ERROR_TEXT = re.compile(r"(?!proconsul |patronictl |systemctl )\w[\w',-]*( \w[\w',-]*)+")
+# On the incident page, code that is an error of DNS, or several plain words that are no command.
+ERROR_TEXT = re.compile(
+    r"NXDOMAIN|SERVFAIL|(?!proconsul |patronictl |systemctl )\w[\w',-]*( \w[\w',-]*)+"
+)
 # The theme's copyright file names the Apache license of its icons, but does not include it.
 NOTICES = ("/usr/share/doc/mkdocs-material/copyright", "/usr/share/common-licenses/Apache-2.0")
 

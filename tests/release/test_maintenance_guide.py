@@ -2,6 +2,7 @@
 writes through PgBouncer. Each procedure begins where the previous one has ended. Run pytest with -s
 to see the pauses."""
 import contextlib
+import json
 import os
 import re
 import shutil
@@ -28,10 +29,12 @@ DOCTOR = "proconsul doctor -settle=0s" + IGNORE_LOAD
 RESOLVER = """rm -f /etc/resolv.conf; echo 'nameserver 127.0.0.1' >/etc/resolv.conf
 dnsmasq -C %s/site/dnsmasq.conf
 """
+# This program brings its own libraries, in its own directory.
+OTHER_PGBOUNCER = os.environ.get("PGBOUNCER")
 PGBOUNCER = f"""echo '"postgres" "PASSWORD"' >/etc/pgbouncer/userlist.txt
 install -m 0644 site/hosts/app-21/pgbouncer.ini /etc/pgbouncer/
-LD_PRELOAD={CONDA}/lib/libcares.so.2 pgbouncer -u postgres /etc/pgbouncer/pgbouncer.ini \
-    >pgbouncer.log 2>&1 &
+{OTHER_PGBOUNCER or f"LD_PRELOAD={CONDA}/lib/libcares.so.2 pgbouncer"} \
+    -u postgres /etc/pgbouncer/pgbouncer.ini >pgbouncer.log 2>&1 &
 """
 
 
@@ -123,9 +126,9 @@ class MaintainedSite(GuideSite):
         wait_for("no findings", no_findings, 90)
 
     @contextlib.contextmanager
-    def procedure(self, name, errors=False):
+    def procedure(self, name, errors=False, others=()):
         """Writes during the block. Fails if a row is lost, if the status is not OK afterwards, or
-        if an insert fails unless `errors` is set."""
+        if an insert fails unless `errors` is set. `others` are the further clusters at the end."""
 
         def connect():
             return database.connect(self.app.host, "127.0.0.1", port=6432, **LOGIN)
@@ -135,7 +138,7 @@ class MaintainedSite(GuideSite):
             began = time.monotonic()
             yield writer
             writer.wait_progress()
-            self.wait_ok()
+            self.wait_ok(*others)
             print("%s: the longest pause was %.1f s" % (name, writer.longest_gap(began)))
         stored = set(map(int, self.primary().sql("SELECT n FROM t").split()))
         assert [commit.number for commit in self.commits if commit.number not in stored] == []
@@ -146,7 +149,10 @@ class MaintainedSite(GuideSite):
 def running_site():
     conda = conda_directory()
     with recent_patroni() as modules, mock.patch.dict(os.environ, PYTHONPATH=UPGRADED):
-        with MaintainedSite({conda: CONDA, modules: "/opt/patroni"}) as site:
+        programs = {conda: CONDA, modules: "/opt/patroni"}
+        if OTHER_PGBOUNCER:
+            programs[os.path.dirname(OTHER_PGBOUNCER)] = os.path.dirname(OTHER_PGBOUNCER)
+        with MaintainedSite(programs) as site:
             site.deploy()
             primary = site.wait_primary()
             primary.sql("CREATE TABLE t (writer text, n int, id serial PRIMARY KEY)")
@@ -160,8 +166,9 @@ def running_site():
                 stdin="admin_users = postgres\nquery_wait_timeout = 0\n",
             )
             wait_for("PgBouncer", lambda: site.app.attempt(TUTORIAL["primary"]).returncode == 0, 60)
-            libraries = site.app.run("grep libcares /proc/$(pidof pgbouncer)/maps")
-            assert all(CONDA in line for line in libraries.splitlines())
+            if not OTHER_PGBOUNCER:
+                libraries = site.app.run("grep libcares /proc/$(pidof pgbouncer)/maps")
+                assert all(CONDA in line for line in libraries.splitlines())
             site.wait_ok()
             yield site
 
@@ -209,8 +216,9 @@ def upgrade_postgresql(site):
         print("Starting the old replicas has added %.1f s" % (time.monotonic() - began))
 
         primary.run(assignments("check-upgrade") + block("upgrade-primary"))
-        assert site.primary() is primary
+        site.app.run(block("wait-primary"))
         site.pgbouncer("RESUME")
+        assert site.primary() is primary
         primary.sql("ANALYZE")
         for host in replicas:
             host.run(block("upgrade-replica"))
@@ -269,10 +277,14 @@ def rename_a_member_and_its_host(site):
 
 
 def add_cluster(site, scope, spare):
-    """Makes a spare host the only one of a new cluster, and returns it. Patroni is not started."""
+    """Makes a spare host the only one of a new cluster, and returns it. Patroni is not started.
+    The cluster is described as the guide describes `green`."""
     host = site.named[spare]
     host.name, host.roles = scope + "-1", set()
-    site.app.run("proconsul site add -database %s -scope %s -dbname postgres" % (host.name, scope))
+    description = block("green.hcl", green=scope)
+    if scope != "green":
+        description = re.sub(r"(?m)^ *alias.*\n", "", description)
+    site.app.run("cat >>site/description.hcl; proconsul site generate", stdin=description)
     site.install_files(host)
     host.configure_patroni(site.generated(host, scope))
     host.run(RESOLVER % site.app.directory + "sed -i s,/15/bin,/17/bin, /etc/patroni/config.yml")
@@ -280,37 +292,103 @@ def add_cluster(site, scope, spare):
     return host
 
 
-def move_to_a_new_cluster(site):
-    green, blue = add_cluster(site, "green", "db-14"), site.primary()
-    site.edit_description(r'(cluster "green" {)', r'\1\n  alias = "shop"')
-    green.run("systemctl start patroni")
+def prepare_the_old_cluster(site):
+    def pending():
+        members = json.loads(blue.run("patronictl list -f json"))
+        return all(member.get("Pending restart") for member in members)
+
+    def add_rules(config):
+        config["postgresql"]["pg_hba"][:0] = yaml.safe_load(block("pg_hba"))
+
+    blue = site.primary()
     blue.run("patronictl edit-config --force --apply -", stdin=block("logical"))
-    wait_for("the setting", lambda: "wal_level" in blue.run("patronictl list"), 60)
+    wait_for("the pending restart", pending, 120)
     blue.run("patronictl restart --force patroni")
+    for host in site.of("db"):
+        host.edit_patroni(add_rules)
+        with host.patroni_logs("Reloading PostgreSQL configuration"):
+            host.run("systemctl reload patroni")
     site.wait_ok("green")
     assert site.primary() is blue
 
-    with site.procedure("Move to a new cluster") as writer:
-        site.app.run(TOOLS + block("subscribe"))
-        copied = "SELECT bool_and(srsubstate = $$r$$) FROM pg_subscription_rel"
-        wait_for("the copy", lambda: green.sql(copied) == "t", 60)
-        # This client bypasses PgBouncer, and must not be able to write after the fence.
-        direct = database.connect(site.app.host, blue.address, **LOGIN).cursor()
+
+def assert_fenced(site, member):
+    """The tutorial's application is Patroni's superuser. `admin` is another superuser."""
+    for host, user in (site.app, "postgres"), (member, "admin"):
+        with pytest.raises(database.psycopg2.OperationalError, match="pg_hba.conf rejects"):
+            database.connect(host.host, member.address, user=user, dbname="postgres", **LOGIN)
+    assert "read-only" in member.attempt("psql -h 127.0.0.1 -c 'DELETE FROM t'").stderr
+
+
+def fail_over_behind_the_fence(site):
+    """The old primary writes WAL while it is cut off, so it can return only through pg_rewind."""
+    old = site.primary()
+    with old.patroni_logs("pg_rewind exit code=0"):
+        old.host.cut()
+        assert old.sql("CHECKPOINT") == "CHECKPOINT"
+        others = [[host.address] for host in site.of("db") if host is not old]
+        wait_for("a new primary", lambda: site.app.lookup() in others, 180)
+        assert_fenced(site, site.primary())
+        old.host.reconnect()
+    site.wait_successor(old)
+    for host in site.of("db"):
+        assert_fenced(site, host)
+
+
+def move_to_a_new_cluster(site):
+    def run(*names):
+        return green.run(TOOLS + assignments("subscribe") + "".join(map(block, names)))
+
+    green, blue = add_cluster(site, "green", "db-14"), site.primary()
+    green.run("systemctl start patroni")
+    prepare_the_old_cluster(site)
+    for host in (blue, green):
+        assert host.sql("CREATE ROLE admin LOGIN SUPERUSER PASSWORD $$PASSWORD$$") == "CREATE ROLE"
+
+    with site.procedure("Go back from a cut-over", others=["green"]) as writer, site.undisturbed():
+        run("subscribe", "wait-copy")
         site.pgbouncer("PAUSE")
-        site.app.run(TOOLS + assignments("subscribe") + block("fence"))
-        site.app.run(block("alias", patroni="green") + block("wait-alias"))
+        run("fence")
+        assert_fenced(site, blue)
+        run("unfence")
         site.pgbouncer("RESUME")
         writer.wait_progress()
-        with pytest.raises(database.psycopg2.OperationalError):
-            direct.execute("SELECT 1")
-        assert "read-only" in blue.attempt("psql -h 127.0.0.1 -c 'DELETE FROM t'").stderr
+        run("unsubscribe")
+    start_over(site, green, "green")
+    assert green.sql("CREATE ROLE admin LOGIN SUPERUSER PASSWORD $$PASSWORD$$") == "CREATE ROLE"
+
+    with site.procedure("Move to a new cluster") as writer:
+        with site.undisturbed():
+            run("subscribe", "wait-copy")
+            # These clients bypass PgBouncer.
+            direct = [
+                database.connect(site.app.host, one.address, **LOGIN) for one in site.of("db")
+            ]
+            site.pgbouncer("PAUSE")
+            run("fence", "move-alias")
+            site.app.run(block("wait-alias"))
+            site.pgbouncer("RESUME")
+            writer.wait_progress()
+            for connection in direct:
+                with pytest.raises(database.psycopg2.OperationalError):
+                    connection.cursor().execute("SELECT 1")
+            assert_fenced(site, blue)
+        fail_over_behind_the_fence(site)
         site.edit_description(r'uses = \["patroni"\]', 'uses = ["green"]')
-        remove_a_cluster(site, "patroni", [*site.replicas(), blue])
+        remove_a_cluster(site, "patroni", [*site.replicas(), site.primary()])
         site.scope, green.roles = "green", {"db"}
 
 
 def delete_keys(host, scope):
     host.run(block("remove", SCOPE=scope), stdin=scope + "\nYes I am aware\n")
+
+
+def start_over(site, host, scope):
+    host.run("systemctl stop patroni; rm -r /var/lib/postgresql/patroni")
+    delete_keys(host, scope)
+    host.run("systemctl start patroni")
+    assert site.primary(scope).sql("SELECT to_regclass($$t$$) IS NULL") == "t"
+    site.wait_ok(scope)
 
 
 def remove_a_cluster(site, scope, members):
@@ -333,11 +411,7 @@ def make_a_staging_copy_and_start_over(site):
         site.wait_ok("staging")
         assert host.sql("DELETE FROM t").splitlines()[-1] != "DELETE 0"
 
-        host.run("systemctl stop patroni; rm -r /var/lib/postgresql/patroni")
-        delete_keys(host, "staging")
-        host.run("systemctl start patroni")
-        assert site.primary("staging").sql("SELECT to_regclass($$t$$) IS NULL") == "t"
-        site.wait_ok("staging")
+        start_over(site, host, "staging")
         remove_a_cluster(site, "staging", [host])
 
 
@@ -348,5 +422,13 @@ def test_all_procedures_keep_every_row_and_end_with_a_good_status():
         fail_over_behind_the_alias(site)
         rename_a_member_and_its_host(site)
         upgrade_postgresql(site)  # The cluster is now on timeline 3, and pg_upgrade resets that.
+        site.primary().run(block("drop-slots"))  # The renamed member has left a slot.
         move_to_a_new_cluster(site)
         make_a_staging_copy_and_start_over(site)
+
+
+def test_the_tutorials_site_moves_to_a_new_cluster():
+    """The old cluster still has Debian's Patroni and PostgreSQL."""
+    with running_site() as site:
+        create_an_alias(site)
+        move_to_a_new_cluster(site)

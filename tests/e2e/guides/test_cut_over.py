@@ -1,0 +1,289 @@
+"""Runs the cut-over of docs/how-to/maintenance.md between two PostgreSQL servers without Patroni.
+The shell goes on after an error, as an operator's does. tests/release/test_maintenance_guide.py
+covers Patroni, the alias and the failover."""
+import contextlib
+import os
+import re
+import subprocess
+import tempfile
+
+import psycopg2
+import pytest
+
+from harness import blocks, run_program, setting_up, wait_for
+from harness.database import pg_bin
+from harness.host import run_as_owner
+
+OLD, NEW, POOL = "127.0.0.2", "127.0.0.3", "127.0.0.4"
+READY = "Ready to move the alias"
+SCHEMA = """CREATE TABLE t (id serial PRIMARY KEY); ALTER TABLE t OWNER TO app;
+INSERT INTO t DEFAULT VALUES"""
+ROLES = """CREATE ROLE app LOGIN; CREATE ROLE admin LOGIN SUPERUSER REPLICATION; CREATE ROLE former;
+CREATE ROLE replicator LOGIN REPLICATION; CREATE ROLE rewinder LOGIN;
+GRANT EXECUTE ON FUNCTION pg_read_binary_file(text) TO rewinder"""
+INSERT = "INSERT INTO t DEFAULT VALUES RETURNING id"
+LOGINS = "SELECT string_agg(rolname, ' ' ORDER BY rolname) FROM pg_roles WHERE rolcanlogin"
+
+
+def connect(address, user="postgres", dbname="postgres"):
+    connection = psycopg2.connect(host=address, user=user, dbname=dbname)
+    connection.autocommit = True
+    return contextlib.closing(connection)
+
+
+def sql(address, statement, **login):
+    """Returns the first value of the result, if there is one."""
+    with connect(address, **login) as connection:
+        cursor = connection.cursor()
+        cursor.execute(statement)
+        return cursor.fetchone()[0] if cursor.description else None
+
+
+class Clusters:
+    """Two servers with the same roles. The old one has the table `t` with one row."""
+
+    def __init__(self, directory):
+        self.directory = directory
+        path = "%s/bin:%s:/usr/sbin:/usr/bin:/bin" % (directory, pg_bin())
+        self.env = {"PATH": path, "PGUSER": "postgres", "PGPASSWORD": "unused"}
+        self.options = {"cwd": directory, "env": self.env, **run_as_owner(directory)}
+
+    def program(self, *command):
+        run_program(command, check=True, timeout=300, **self.options)
+
+    def start(self, address):
+        settings = "-h %s -k '' -c wal_level=logical -c fsync=off" % address
+        settings += " -c max_prepared_transactions=1 -c wal_retrieve_retry_interval=200ms"
+        self.program("pg_ctl", "-D", address, "-l", address + ".log", "-o", settings, "start")
+
+    def stop(self, address):
+        run_program(["pg_ctl", "-D", address, "-m", "immediate", "stop"], **self.options)
+
+    def paste(self, *names, database="postgres", seconds=200):
+        """Runs the guide's blocks, and returns all output. `seconds` limits the script's waits."""
+        guide = blocks("how-to/maintenance.md")
+        script = "".join(re.findall(r"(?m)^(?:export |old=).*\n", guide["subscribe"]))
+        script += "".join(guide[name] for name in names)
+        script = script.replace("master.patroni.service.consul", OLD)
+        script = script.replace("master.green.service.consul", NEW)
+        script = script.replace("PGDATABASE=postgres\n", "PGDATABASE=%s\n" % database)
+        script = script.replace("+ 30))", "+ %d))" % seconds)
+        script = script.replace("PGCONNECT_TIMEOUT=10", "PGCONNECT_TIMEOUT=200")
+        shell = "curl() { echo 'the alias is registered'; }\n" + script
+        done = run_program(["bash"], input=shell, env=self.env, timeout=300, check=False)
+        return done.stdout + done.stderr
+
+    def intercept(self, pattern, statement, address=OLD):
+        """Runs a statement just before the first psql whose arguments match the pattern."""
+        os.mkdir(self.directory + "/bin")
+        with open(self.directory + "/bin/psql", "w", encoding="utf-8") as script:
+            script.write(
+                '#!/bin/sh\ncase "$*" in %s) rm "$0.once" 2>/dev/null && %s/psql -qh %s -c "%s";; '
+                'esac\nexec %s/psql "$@"\n' % (pattern, pg_bin(), address, statement, pg_bin())
+            )
+        os.chmod(script.name, 0o755)
+        os.close(os.open(script.name + ".once", os.O_CREAT))
+
+    def assert_stops_before_the_fence(self, message, seconds=200):
+        logins = sql(OLD, LOGINS)
+        output = self.paste("fence", "move-alias", seconds=seconds)
+        assert message in output and READY not in output and "registered" not in output, output
+        assert sql(OLD, LOGINS) == logins and sql(OLD, INSERT, user="app")
+
+
+@pytest.fixture(name="clusters")
+def two_clusters():
+    if os.geteuid() != 0:
+        pytest.skip("because the fixed addresses need a network namespace, and therefore root")
+    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
+        clusters = Clusters(directory)
+        with setting_up():
+            clusters.program("initdb", "-N", "-A", "trust", "-U", "postgres", OLD)
+            clusters.program("cp", "-a", OLD, NEW)
+            for address in (OLD, NEW):
+                stack.callback(clusters.stop, address)
+                clusters.start(address)
+                sql(address, ROLES)
+            sql(OLD, SCHEMA)
+        yield clusters
+
+
+@contextlib.contextmanager
+def pooler(clusters):
+    """Runs a PgBouncer at POOL that stays with the old cluster. PGBOUNCER can name the program."""
+    files = {
+        "users": '"app" ""\n"admin" ""\n"postgres" ""\n',
+        "pgbouncer.ini": "[databases]\npostgres = host=%s\n[pgbouncer]\nlisten_addr = %s\n"
+        "listen_port = 5432\nunix_socket_dir =\nauth_type = trust\nauth_file = users\n"
+        "pool_mode = transaction\nquery_wait_timeout = 3\nserver_login_retry = 0.1\n" % (OLD, POOL),
+    }
+    for name, text in files.items():
+        with open(os.path.join(clusters.directory, name), "w", encoding="utf-8") as file:
+            file.write(text)
+    command = [os.environ.get("PGBOUNCER", "pgbouncer"), "-q", "pgbouncer.ini"]
+    with subprocess.Popen(command, **clusters.options) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+def test_no_application_writes_after_the_fence(clusters):
+    """PgBouncer 1.26 restores a session's settings, so a fence must not be a mere default."""
+    users = ("app", "admin", "postgres")
+    with pooler(clusters), connect(OLD, "admin") as direct:
+        for user in users:
+            wait_for("the pool", lambda: sql(POOL, INSERT, user=user), errors=(psycopg2.Error,))
+        clusters.paste("subscribe", "wait-copy")
+        direct.cursor().execute(INSERT + "; BEGIN; " + INSERT)
+        output = clusters.paste("fence", "move-alias")
+        assert READY in output and "registered" in output, output
+        with pytest.raises(psycopg2.OperationalError):
+            direct.cursor().execute("SELECT 1")
+        for user in users * 2:
+            with pytest.raises(psycopg2.Error):
+                sql(POOL, INSERT, user=user)
+    assert sql(OLD, LOGINS) == "postgres replicator rewinder"
+    for statement in (INSERT, "DELETE FROM t", "TRUNCATE t", "CREATE TABLE u ()"):
+        with pytest.raises(psycopg2.errors.ReadOnlySqlTransaction):
+            sql(OLD, "SET session_replication_role = replica; " + statement)
+    rows = "SELECT array_agg(id ORDER BY id) FROM t"
+    assert sql(NEW, rows) == sql(OLD, rows)
+    assert sql(NEW, INSERT, user="app") > max(sql(OLD, rows))
+    assert "the alias has moved" in clusters.paste("unfence")
+    assert sql(OLD, LOGINS) == "postgres replicator rewinder"
+
+
+def test_a_table_whose_copy_fails_stops_the_cut_over(clusters):
+    """The subscription's slot advances although one table is still empty."""
+    sql(OLD, "CREATE TABLE u AS SELECT 0 n; ALTER TABLE u ADD CHECK (n > 0) NOT VALID")
+    clusters.paste("subscribe")
+    wait_for("the other table", lambda: sql(NEW, "SELECT count(*) FROM t") == 1, 120)
+    clusters.assert_stops_before_the_fence("public.u|")
+
+
+@pytest.mark.deep
+def test_whatever_green_would_lack_stops_the_cut_over(clusters):
+    clusters.assert_stops_before_the_fence("public.t|")
+    clusters.paste("subscribe", "wait-copy")
+    table, drop = "CREATE TABLE u (n int)", "DROP TABLE u"
+    publish = "ALTER PUBLICATION cutover SET (publish = 'insert, update, %struncate')"
+    subscription = "ALTER SUBSCRIPTION cutover_postgres "
+    for addresses, change, undo, message in [
+        ([OLD], table, drop, "public.u|"),
+        ([OLD, NEW], table, drop, "public.u|"),
+        ([OLD, NEW], "CREATE UNLOGGED TABLE u (n int)", drop, "unlogged table public.u"),
+        ([OLD], "CREATE MATERIALIZED VIEW u AS TABLE t", "DROP MATERIALIZED VIEW u", "public.u|"),
+        ([NEW], "ALTER TABLE t ADD n int", "ALTER TABLE t DROP n", "public.t|"),
+        ([OLD], "SELECT lo_create(1)", "SELECT lo_unlink(1)", "large objects"),
+        ([OLD], "BEGIN; PREPARE TRANSACTION 'x'", "COMMIT PREPARED 'x'", "transaction x"),
+    ]:
+        for address in addresses:
+            sql(address, change)
+        clusters.assert_stops_before_the_fence(message)
+        for address in addresses:
+            sql(address, undo)
+
+    sql(OLD, publish % "")
+    clusters.assert_stops_before_the_fence("not caught up:\ngreen", 5)
+    sql(OLD, publish % "delete, ")
+
+    sql(OLD, "SELECT pg_create_physical_replication_slot('absent', true)")
+    clusters.assert_stops_before_the_fence("not caught up:\nabsent", 30)
+    sql(OLD, "SELECT pg_drop_replication_slot('absent')")
+
+    sql(NEW, subscription + "DISABLE")
+    active = "SELECT active FROM pg_replication_slots"
+    wait_for("the end of the subscription", lambda: not sql(OLD, active), 120)
+    sql(OLD, INSERT)
+    clusters.assert_stops_before_the_fence("not caught up:\ngreen", 5)
+    sql(NEW, subscription + "ENABLE")
+
+    clusters.stop(NEW)
+    clusters.assert_stops_before_the_fence("Connection refused")
+    clusters.program("touch", NEW + "/standby.signal")
+    clusters.start(NEW)
+    clusters.program("pg_ctl", "-D", NEW, "promote")
+    clusters.assert_stops_before_the_fence("green has failed over")
+
+
+@pytest.mark.deep
+def test_the_remedy_for_a_new_table_and_a_second_attempt(clusters):
+    clusters.paste("subscribe", "wait-copy")
+    clusters.intercept("*pg_terminate*", "CREATE TABLE u AS SELECT 1 n")
+    assert "public.u|" in clusters.paste("fence", "unfence")
+    sql(OLD, INSERT, user="app")
+    sql(NEW, "CREATE TABLE u (n int)")
+    sql(NEW, "ALTER SUBSCRIPTION cutover_postgres REFRESH PUBLICATION")
+    assert READY in clusters.paste("wait-copy", "fence")
+    assert sql(NEW, "SELECT count(*) FROM t, u") == 2
+
+
+@pytest.mark.deep
+def test_all_databases_move_with_their_views_and_sequences(clusters):
+    schema = """CREATE SCHEMA "It's"; SET search_path = "It's";
+    CREATE TABLE p (n int) PARTITION BY LIST (n); CREATE TABLE q PARTITION OF p DEFAULT;
+    CREATE VIEW v AS SELECT 1 n; CREATE MATERIALIZED VIEW a AS TABLE v;
+    CREATE MATERIALIZED VIEW b AS TABLE p; CREATE OR REPLACE VIEW v AS TABLE b;
+    CREATE MATERIALIZED VIEW unused AS SELECT 1 / (n - 7) FROM p WITH NO DATA;
+    CREATE SEQUENCE s; ALTER SEQUENCE s RESTART 100; INSERT INTO p VALUES (7)"""
+    for address in (OLD, NEW):
+        sql(address, "CREATE DATABASE shop")
+        sql(address, "CREATE DATABASE empty")
+    sql(OLD, schema, dbname="shop")
+    clusters.paste("subscribe", "wait-copy")
+    clusters.assert_stops_before_the_fence("Stopped in shop")
+    output = clusters.paste("subscribe", "wait-copy", "fence", database="shop")
+    assert READY in output, output
+    query = """SET search_path = "It's"; SELECT ARRAY[n, nextval('s')] FROM a"""
+    assert sql(NEW, query, dbname="shop") == [7, 100]
+    assert sql(NEW, "SELECT count(*) FROM t") == 2
+    assert sql(NEW, "SELECT count(*) FROM pg_subscription") == 0
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    "moment, address, statement, message",
+    [
+        ("*pg_terminate*", OLD, "CREATE TABLE u ()", "public.u|"),
+        (
+            "*client_addr*",
+            OLD,
+            "DROP EVENT TRIGGER cutover_fence; ALTER TABLE t DISABLE TRIGGER ALL",
+            "t still accepts writes",
+        ),
+        ("*relispopulated*", NEW, "DROP FUNCTION f CASCADE", "does not exist"),
+    ],
+    ids=["late table", "fence with a hole", "failed refresh"],
+)
+def test_the_way_back_from_the_middle(clusters, moment, address, statement, message):
+    sql(OLD, "CREATE FUNCTION f() RETURNS int RETURN 1; CREATE MATERIALIZED VIEW m AS SELECT f()")
+    logins = sql(OLD, LOGINS)
+    clusters.paste("subscribe", "wait-copy")
+    clusters.intercept(moment, statement, address)
+    output = clusters.paste("fence", "move-alias")
+    assert message in output and READY not in output and "registered" not in output, output
+    assert sql(OLD, LOGINS) != logins
+
+    assert "ERROR" not in clusters.paste("unfence", "unfence")
+    assert sql(OLD, LOGINS) == logins
+    sql(OLD, "CREATE TABLE later ()")
+    last = sql(OLD, INSERT, user="app")
+    wait_for("the subscription", lambda: sql(NEW, "SELECT max(id) FROM t") == last, 120)
+
+    assert "ERROR" not in clusters.paste("unsubscribe")
+    assert sql(NEW, "SELECT count(*) FROM pg_subscription") == 0
+    for view in ("pg_replication_slots", "pg_publication"):
+        assert sql(OLD, "SELECT count(*) FROM " + view) == 0
+
+
+@pytest.mark.deep
+def test_the_way_back_after_the_script_and_without_green(clusters):
+    """Rows that arrive after the way back are not replicated, so the alias must not move."""
+    assert READY in clusters.paste("subscribe", "wait-copy", "fence")
+    assert "registered" not in clusters.paste("unfence", "move-alias")
+    clusters.assert_stops_before_the_fence("public.t|")
+    sql(OLD, "SELECT pg_create_logical_replication_slot('cutover_postgres', 'pgoutput')")
+    clusters.stop(NEW)
+    clusters.paste("unsubscribe")
+    assert sql(OLD, "SELECT count(*) FROM pg_replication_slots") == 0

@@ -102,7 +102,6 @@ METRIC(HTTP_CONNECTIONS, GAUGE, "http.connections", "", "Open HTTP connections")
 METRIC(GRPC_CONNECTIONS, GAUGE, "grpc.server.connections", "",
        "gRPC connections from Consul agents")
 METRIC(GRPC_STREAMS, GAUGE, "grpc.server.streams", "", "Health subscriptions of Consul agents")
-METRIC(HTTP_PARKED, GAUGE, "http.parked", "", "Blocking queries that are currently waiting")
 METRIC(KVS_APPLY, SAMPLE, "kvs.apply", "", "Milliseconds to complete a key-value write")
 METRIC(LEADER_RECONCILE, SAMPLE, "leader.reconcile", "",
        "Milliseconds the leader takes to compare the member list with the catalog")
@@ -260,7 +259,7 @@ METRIC(STATE_MISMATCH, GAUGE, "state.mismatch", "",
        "1 for an hour after this server's state has differed from that of other servers")
 METRIC(STATE_FULL, GAUGE, "state.full", "",
        "1 while committed writes cannot be applied because the state has no space")
-METRIC(STATE_SNAPSHOT_WAITING, GAUGE, "state.snapshot_waiting", "",
+METRIC(STATE_SNAPSHOT_WAITING_BYTES, GAUGE, "state.snapshot_waiting_bytes", "",
        "Size in bytes of a snapshot that cannot be loaded for lack of space, or 0")
 METRIC(TXN_APPLY, SAMPLE, "txn.apply", "", "Milliseconds to complete a transaction that writes")
 METRIC(TXN_READ, SAMPLE, "txn.read", "", "Milliseconds to complete a read-only transaction")

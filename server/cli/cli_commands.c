@@ -551,8 +551,6 @@ static const struct cli_option migrate_options[] = {
      "cluster that has no data and no client agents."},
     {"accept-loss", CLI_TEXT, "kind",
      "Goes on despite one kind of loss, as named in the command's output. May be repeated."},
-    {"accept-losses", CLI_SWITCH, NULL,
-     "Has no effect. Accept each kind of loss with -accept-loss."},
     CLI_END,
 };
 static const struct cli_option monitor_options[] = {

@@ -133,7 +133,7 @@ void consensus_metrics(struct consensus *consensus)
     metrics_gauge(metrics, METRIC_STATE_DAMAGE, report.damage);
     metrics_gauge(metrics, METRIC_STATE_MISMATCH, report.mismatch);
     metrics_gauge(metrics, METRIC_STATE_FULL, consensus->apply.failed ? 1 : 0);
-    metrics_gauge(metrics, METRIC_STATE_SNAPSHOT_WAITING,
+    metrics_gauge(metrics, METRIC_STATE_SNAPSHOT_WAITING_BYTES,
                   (double)consensus->snapshots.load_waits.bytes);
     consensus_metrics_wal(consensus, metrics);
     consensus_metrics_catalog(consensus->store, metrics);

@@ -120,6 +120,5 @@ void http_server_metrics(struct http_server *http)
         parked += conn->private.phase == HTTP_PHASE_PARKED ? 1 : 0;
     }
     metrics_gauge(metrics, METRIC_HTTP_CONNECTIONS, (double)http->conn_count);
-    metrics_gauge(metrics, METRIC_HTTP_PARKED, (double)parked);
     metrics_gauge(metrics, METRIC_RPC_QUERIES_BLOCKING, (double)parked);
 }

@@ -329,7 +329,7 @@ def test_a_switch_survives_interruptions_and_is_undone_only_on_request():
         fake.value, fake.records = None, [(12, {}), (27, {}), (15, {"Provider": "consul"})]
         status, output = run("rehearse", server)
         assert status == 0 and output.count("Left out") == 2
-        for more, missing in ((" -accept-losses", "mesh"), (" -accept-loss=mesh", "auth-methods")):
+        for more, missing in (("", "mesh"), (" -accept-loss=mesh", "auth-methods")):
             status, output = run("switch", server, more)
             assert (
                 status == 1

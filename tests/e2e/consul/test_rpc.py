@@ -408,7 +408,7 @@ def parked(server):
     return int(
         float(
             re.search(
-                rb"(?m)^consul_http_parked (.*)",
+                rb"(?m)^consul_rpc_queries_blocking (.*)",
                 server.request("GET", "/v1/agent/metrics?format=prometheus")[2],
             )[1]
         )

@@ -1,7 +1,6 @@
 """Compares the reference with the built program, and tests that check_docs.py notices when the
 reference and the sources differ. RECORD=1 regenerates the list of commands."""
 
-import functools
 import json
 import os
 import re
@@ -20,6 +19,7 @@ from check_docs import (
     SETTINGS_PAGE,
 )
 from harness import BINARY, Site
+from harness.topics.manual import commands
 
 pytestmark = pytest.mark.default
 
@@ -29,18 +29,6 @@ COMMANDS_PAGE = "docs/reference/commands.md"
 def output_of(*arguments):
     result = subprocess.run([BINARY, *arguments], capture_output=True, text=True, timeout=60)
     return result.stdout + result.stderr
-
-
-@functools.cache
-def commands():
-    """Returns the name, purpose and manual text of each command that has no subcommands."""
-    manual = output_of("manual")
-    sections = re.findall(
-        r'^\.SS "([a-z -]+?)(?: [^a-z].*| \w+\|.*| )"\n(.*)\n((?:(?!\.S[SH]).*\n)*)', manual, re.M
-    )
-    assert sections and len(sections) == manual.count("\n.SS ")
-    groups = {name.rpartition(" ")[0] for name, _, _ in sections}
-    return [section for section in sections if section[0] not in groups]
 
 
 def check_commands(write=False):

@@ -79,6 +79,7 @@ nav:
       - reference/streaming.md
       - reference/compatibility.md
       - reference/threat-model.md
+      - reference/stability.md
       - reference/changes.md
       - reference/glossary.md
   - Internals:

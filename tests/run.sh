@@ -86,8 +86,9 @@ if [ ! -e /etc/hosts ] && [ -w /etc ]; then
     echo "127.0.0.1 localhost" >/etc/hosts
 fi
 if [ $label = release ]; then
-    git cat-file -e "$(cat tests/last-release)" ||
-        fail "--release needs the last release in this copy's git history"
+    for commit in $(awk '/^[0-9]/ { print $3 }' tests/releases); do
+        git cat-file -e $commit || fail "--release needs the commit $commit in this copy's git history"
+    done
     sh tests/get_conda.sh build/conda >/dev/null || fail "--release needs PostgreSQL 17"
 fi
 if [ $label = release ] || [ $label = consul ]; then

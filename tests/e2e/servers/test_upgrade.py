@@ -1,5 +1,6 @@
-"""Tests the upgrade and downgrade paths in docs/how-to/upgrade.md, with this version and the last
-release in one cluster."""
+"""Tests the upgrade and downgrade paths in docs/how-to/upgrade.md, with this version and an earlier
+release in one cluster. The tests that take `release` show what docs/reference/stability.md promises
+for every release in tests/releases."""
 import contextlib
 import functools
 import io
@@ -13,9 +14,10 @@ import dns.exception
 import pytest
 
 from harness import BINARY, SERVER_PORT, Site, wait_for
-from harness.topics.patroni_records import MemberRecords, clusters
+from harness.acl import grant, status
+from harness.topics.patroni_records import MemberRecords, clusters, healthy
 from harness.topics.raft import DELEGATES, RETURNS, take_snapshot
-from harness.topics.releases import NEW_LEVEL, OLD_LEVEL, data_format, former
+from harness.topics.releases import NEW_LEVEL, OLD_LEVEL, data_format, each_release, former
 from harness.topics.storage import TEXT, flip_in_memory, store_encrypted
 
 pytestmark = pytest.mark.deep
@@ -132,8 +134,9 @@ def lock(server, key="leader"):
     return session
 
 
-def test_every_server_can_return_to_the_last_release_with_its_data():
-    with Site(3, {**CALM, "feature_level_max": OLD_LEVEL}, binary=former()) as cluster:
+@each_release
+def test_every_server_can_return_to_an_earlier_release_with_its_data(release):
+    with Site(3, {**CALM, "feature_level_max": release.level}, binary=release.program()) as cluster:
         one, two, three = cluster.servers
         session = lock(one)
 
@@ -151,7 +154,7 @@ def test_every_server_can_return_to_the_last_release_with_its_data():
         assert store_encrypted(one, 1)  # A backup stores such data without compression.
         take_snapshot(one)
         backup = one.request("GET", "/v1/snapshot")[2]
-        install(former())
+        install(release.program())
         assert "loading the state" in recent_log(one)
         assert not any("differ" in server.log() for server in cluster.servers)
         assert three.request("PUT", "/v1/snapshot", backup)[0] == 200
@@ -201,9 +204,10 @@ def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data():
         assert cluster.servers[0].get_json("/v1/kv/leader")[0]["Session"] == session
 
 
-def test_a_rolling_upgrade_with_leader_changes_in_each_mixed_state_loses_no_write():
+@each_release
+def test_a_rolling_upgrade_with_leader_changes_in_each_mixed_state_loses_no_write(release):
     """In each mixed state, every server is killed while it leads, and then all are restarted."""
-    with Site(3, binary=former()) as cluster:
+    with Site(3, binary=release.program()) as cluster:
         session = lock(cluster.servers[0])
         written = set()
 
@@ -380,6 +384,43 @@ def test_all_servers_are_upgraded_at_once_and_an_earlier_backup_restores(first_l
         wait_identical(cluster.servers)
 
 
+@each_release
+def test_a_backup_of_each_release_restores_on_empty_servers(release):
+    paths = ("kv/app?recurse", "catalog/service/web", "query", "acl/policies", "acl/tokens")
+
+    def contents(server):
+        """Leaves out the indexes, which a restore adapts to the new log."""
+        indexes = dict.fromkeys(("CreateIndex", "ModifyIndex", "RaftIndex"))
+        return [[item | indexes for item in server.get_json("/v1/" + path)] for path in paths]
+
+    with Site(1, acl=True, binary=release.program()) as cluster:
+        server = cluster.servers[0]
+        wait_for("the level", lambda: data_format(server) == release.level)
+        primary, _ = healthy(server, "pg")
+        server.store(primary.prefix + "/initialize", "7000000000000000001")
+        assert accepts_unusual_writes(server)
+        web = {"Node": "app", "Address": "192.0.2.2", "Service": {"Service": "web", "Port": 80}}
+        server.call("PUT", "/v1/catalog/register", web)
+        server.store("app/value", bytes(range(256)))
+        session = lock(server, "app/lock")
+        token = grant(server, 'key_prefix "app/" { policy = "read" }')
+        saved, backup = contents(server), server.request("GET", "/v1/snapshot")[2]
+        assert all(saved)
+
+    with Site(3, CALM, acl=True) as cluster:
+        wait_raised(cluster.servers)
+        server = cluster.wait_leader()
+        server.call("PUT", "/v1/snapshot", backup)
+        assert contents(server) == saved
+        assert server.get_json("/v1/session/info/" + session)
+        assert status(server, "/v1/kv/app/value", token) == 200
+        assert status(server, "/v1/kv/app/value", token, "PUT") == 403
+        # A restored Patroni cluster keeps its settings, and waits for the operator.
+        config = server.get_json("/v1/kv/%s/config?raw" % primary.prefix)
+        assert config == {"loop_wait": 1, "pause": True}
+        wait_identical(cluster.servers)
+
+
 @pytest.mark.parametrize("old_count", [1, 2])
 def test_both_versions_found_a_site_together(old_count):
     cluster = Site(3, CALM)
@@ -457,8 +498,9 @@ def test_an_old_server_that_an_operator_has_removed_does_not_count(command):
         wait_raised(cluster.servers)
 
 
-def test_a_client_agent_can_be_upgraded_before_or_after_the_servers():
-    with Site(1, CALM, binary=former()) as cluster:
+@each_release
+def test_a_client_agent_can_be_upgraded_before_or_after_the_servers(release):
+    with Site(1, CALM, binary=release.program()) as cluster:
         server, early, late = cluster.servers[0], cluster.start_agent(), cluster.start_agent()
         for name, address in (("a", "10.0.0.1"), ("b", "10.0.0.2")):
             service = {"ID": "pg/" + name, "Service": "pg", "Port": 5432, "Tags": ["master"]}
@@ -496,7 +538,7 @@ def test_a_client_agent_can_be_upgraded_before_or_after_the_servers():
         check_agents("before")
         restart(server, BINARY)
         wait_raised([server])
-        restart(late, former())  # The mirror must now be read from the upgraded server.
+        restart(late, release.program())  # The mirror must now be read from the upgraded server.
         check_agents("after")
 
         # The upgraded agent keeps what the old one saved, so the session that depends on its check
@@ -511,10 +553,11 @@ def test_a_client_agent_can_be_upgraded_before_or_after_the_servers():
         assert late.request("PUT", "/v1/session/renew/" + session)[0] == 200
 
 
-def test_each_version_installs_the_snapshots_of_the_other():
+@each_release
+def test_each_version_installs_the_snapshots_of_the_other(release):
     """A server that is down during its upgrade, or during that of the others, may need a snapshot
     to catch up."""
-    with Site(3, {**CALM, **SHORT_LOG}, binary=former()) as cluster:
+    with Site(3, {**CALM, **SHORT_LOG}, binary=release.program()) as cluster:
         first, second, last = cluster.servers
         session = lock(first)
 
@@ -537,7 +580,7 @@ def test_each_version_installs_the_snapshots_of_the_other():
 
         return_late(first, BINARY)
         restart(second, BINARY)
-        return_late(last, former())
+        return_late(last, release.program())
 
 
 @pytest.mark.deep

@@ -4,14 +4,34 @@ import functools
 import os
 import pathlib
 import subprocess
+from typing import NamedTuple
 
 import pytest
 
 from harness.agent import Agent
 from harness.sources import ROOT
 
-LAST_RELEASE = pathlib.Path(ROOT, "tests", "last-release").read_text().strip()  # a commit id
 OLD_LEVEL, NEW_LEVEL = 8, 9
+
+
+class Release(NamedTuple):
+    version: str
+    level: int
+    commit: str
+
+    def program(self) -> str:
+        return build_release(self.commit)
+
+
+def read_releases() -> list[Release]:
+    lines = pathlib.Path(ROOT, "tests", "releases").read_text().splitlines()
+    rows = [line.split() for line in lines if line and not line.startswith("#")]
+    return [Release(version, int(level), commit) for version, level, commit in rows]
+
+
+RELEASES = read_releases()
+# Runs a test once for each release, which it gets as the argument `release`.
+each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.version)
 
 
 @functools.cache
@@ -27,7 +47,7 @@ def build_release(commit: str) -> str:
             return str(binary)
         lookup = subprocess.run(["git", "-C", ROOT, "cat-file", "-e", commit], check=False)
         if lookup.returncode != 0:
-            pytest.skip("because this copy's git history lacks the last release")
+            pytest.skip("because this copy's git history lacks the release " + commit)
         sources = subprocess.run(
             ["git", "-C", ROOT, "archive", commit], capture_output=True, check=True
         )
@@ -46,8 +66,9 @@ def build_release(commit: str) -> str:
 
 
 def former() -> str:
-    """Returns the path of the last release's program."""
-    return build_release(LAST_RELEASE)
+    """Returns the path of the program of the last release that has OLD_LEVEL, for the tests in
+    which the level rises."""
+    return [release for release in RELEASES if release.level == OLD_LEVEL][-1].program()
 
 
 def data_format(server: Agent) -> int:

@@ -1,61 +1,117 @@
 """Follows docs/how-to/upgrade.md by hand, on a site with TLS, ACLs and real Patroni that the last
 release has created. See tests/harness/topics/guides.py."""
+import concurrent.futures
 import re
 
 import pytest
 
 from harness import BINARY, run_program, wait_for
+from harness.topics.doctor import IGNORE_LOAD
 from harness.topics.guides import GuideSite, guide
 from harness.topics.releases import NEW_LEVEL, OLD_LEVEL, former
 
 pytestmark = pytest.mark.deep
 
 
-def offer(site, host, binary):
-    """Makes the program the package that the guide's apt-get installs on the host."""
+def step(block):
+    return guide("upgrade", block)
+
+
+def install(site, host, binary):
+    """Runs the guide's apt-get and restart with this program as the package."""
     package = host.directory / "proconsul_0.deb"
     package.unlink(missing_ok=True)
     package.symlink_to(site.program(binary))
+    host.run(step("install"))
+    running = host.run("/proc/$(systemctl show --value -p MainPID proconsul)/exe version")
+    assert running == run_program([binary, "version"], check=True).stdout
 
 
-def install(site, binary):
-    """Installs the program everywhere, and checks that each agent runs it."""
-    site.restart_all(guide("upgrade", "install"), lambda host: offer(site, host, binary))
-    expected = run_program([binary, "version"], check=True).stdout
-    for host in site.running:
-        running = host.run("/proc/$(systemctl show --value -p MainPID proconsul)/exe version")
-        assert running == expected
+def leader_last(site):
+    def leader():
+        return re.findall(r"(?m)^(\S+) .* leader ", site.app.attempt(step("leader")).stdout)
+
+    names = wait_for("a leader", leader)
+    return sorted(site.of("server"), key=lambda host: host.name in names)
 
 
-def wait_level(site, level):
-    def reached():
-        return re.search(r'"Value": %d\b' % level, site.leader().run(guide("upgrade", "level")))
+def check(site, options=""):
+    """Waits until `status` and `doctor` find no problem."""
 
-    wait_for("feature level %d" % level, reached, 60)
+    def passes():
+        done = site.app.attempt(step("check").strip() + IGNORE_LOAD + options)
+        if done.returncode != 0:
+            raise ValueError(done.stdout + done.stderr)
+        return True
+
+    wait_for("a healthy site", passes, 120)
 
 
-def test_upgrade_roll_back_and_upgrade_again_under_a_writer():
-    with GuideSite() as site:
+def switch_to(site, binary):
+    """Follows the guide from "Upgrade the servers" to the check of the result."""
+    for host in leader_last(site):
+        install(site, host, binary)
+        host.run(step("wait"))
+
+    # The commands of one version now query the servers of the other.
+    check(site, " -ignore=agent-versions")
+    assert "[agent-versions]" in site.app.attempt("proconsul doctor").stdout
+
+    clients = [host for host in site.running if "server" not in host.roles]
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        list(pool.map(lambda host: install(site, host, binary), clients))
+    check(site)
+
+
+def update_generated_files(site):
+    """Does what `site generate` asks for, as deploy.md describes."""
+    for name, actions in re.findall(r"(?m)^==> (\S+): (.*)", site.app.run(step("generate"))):
+        host = site.named[name]
+        site.install_agent(host)
+        for action, command in (
+            ("reload the agent", "systemctl reload proconsul"),
+            ("restart the agent", "systemctl restart proconsul.service"),
+            ("update Patroni's settings", "systemctl reload patroni"),
+        ):
+            if action in actions:
+                host.run(command)
+
+
+def assert_level(site, level):
+    for host in site.of("server"):
+        shown = wait_for("the metric", lambda: host.attempt(step("level")).stdout)
+        assert re.search(r'"Value": %d\b' % level, shown)
+
+
+@pytest.mark.parametrize("dedicated", [False, True], ids=["on servers", "on client agents"])
+def test_upgrade_roll_back_and_upgrade_again_under_a_writer(dedicated):
+    """The parameter says where Patroni runs."""
+    with GuideSite(dedicated) as site:
         for host in site.running:
-            offer(site, host, former())
-            host.run("apt-get install ./proconsul_0.deb")
+            host.run("apt-get install %s" % site.program(former()))
         site.deploy()
-        wait_level(site, OLD_LEVEL)
+        site.operator = site.management  # The guide uses this token throughout.
 
         with site.writing(pooled=False):
+            assert_level(site, OLD_LEVEL)
+            check(site)
+            site.app.run(step("backup"))
             for host in site.of("server"):
-                host.configure("trial.hcl", guide("upgrade", "trial.hcl"))
-            install(site, BINARY)
-            wait_level(site, OLD_LEVEL)
+                host.configure("trial.hcl", step("trial.hcl"))
 
-            install(site, former())
+            switch_to(site, BINARY)
+            update_generated_files(site)
+            assert_level(site, OLD_LEVEL)
 
+            switch_to(site, former())
+            switch_to(site, BINARY)
+
+            for host in leader_last(site):
+                host.run(step("end-trial"))
+                host.run(step("wait"))
             for host in site.of("server"):
-                (host.config_dir / "trial.hcl").unlink()
-            install(site, BINARY)
-            wait_level(site, NEW_LEVEL)
-
-            site.app.run("proconsul site generate")
-            site.restart_all(prepare=site.install_agent)
+                host.run(step("wait-level"))
+            assert_level(site, NEW_LEVEL)
+            check(site)
 
         site.wait_primary(site.switch_over())

@@ -1,6 +1,6 @@
 # Builds the proconsul program, its module libraries and, optionally, the tests.
 cmake_minimum_required(VERSION 3.25)
-project(proconsul VERSION 0.9.0 LANGUAGES C)
+project(proconsul VERSION 1.0.0 LANGUAGES C)
 
 set(CMAKE_C_STANDARD 17)
 set(CMAKE_C_STANDARD_REQUIRED ON)

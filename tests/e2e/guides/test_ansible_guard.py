@@ -60,11 +60,9 @@ def levels(site):
 
 def test_upgrade_a_site_of_the_last_release_and_go_back():
     with ManagedSite() as site:
-        old, final = site.site.dir + "/former.deb", site.site.dir + "/final.deb"
+        old = site.site.dir + "/former.deb"
         site.app.run(
             f"""dpkg-deb -R proconsul_*.deb former
-            sed -i 's/^Version: .*/Version: 1.0.0/' former/DEBIAN/control
-            dpkg-deb -Znone -b former {final}
             install -s {site.program(former())} former/usr/bin/proconsul
             sed -i 's/^Version: .*/Version: 0.9.0~former/' former/DEBIAN/control
             dpkg-deb -Znone -b former {old}"""
@@ -93,7 +91,7 @@ def test_upgrade_a_site_of_the_last_release_and_go_back():
 
             server, set_format = site.of("server")[-1], "echo %d >/var/lib/proconsul/format"
             server.run(set_format % (OLD_LEVEL - 1))
-            assert "First deploy the release before it" in refusal(site, use_package(final))
+            assert "First deploy the release before it" in refusal(site, "")
             server.run(set_format % OLD_LEVEL)
 
             (site.path / "local/servers.hcl").write_text(SERVERS)

@@ -4,7 +4,7 @@
 - The reference lists exactly the settings, metrics and findings of the sources, and the rules of
   alerts.yml. test_reference.py checks the commands, because that needs the program.
 - Each finding and each alert links to a remedy in a how-to guide.
-- Each value in docs/reference/limits.md equals the constant that its row names.
+- Each value on the two pages of limits equals the constant that its row names.
 - Each relative link in a Markdown file leads to an existing file and heading.
 - docs/README.md lists every page once, with the questions that it answers.
 - Each source path in a Markdown file, and each docs/ path in any file, exists.
@@ -34,7 +34,9 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 SOURCE_DIRECTORIES = ("raft", "kv", "session", "dns", "server")
 INDEX_PAGE = "docs/README.md"
 LIMITS_PAGE = "docs/reference/limits.md"
+INTERNAL_LIMITS_PAGE = "docs/internals/limits.md"
 SETTINGS_PAGE = "docs/reference/configuration.md"
+DIFFERENCES_PAGE = "docs/internals/differences.md"
 METRICS_PAGE = "docs/reference/metrics.md"
 FINDINGS_PAGE = "docs/reference/doctor.md"
 GUARANTEES_PAGE = "docs/reference/guarantees.md"
@@ -160,12 +162,12 @@ def check_settings(write=False):
             supported[section, kind].append("`%s`" % key)
         else:
             unsupported[status, note].append("`%s`" % key)
-    for name, header, groups in (
-        ("supported keys", ("Section", "Type", "Keys"), supported),
-        ("unsupported keys", ("Status", "Reason", "Keys"), unsupported),
+    for page, name, header, groups in (
+        (SETTINGS_PAGE, "supported keys", ("Section", "Type", "Keys"), supported),
+        (DIFFERENCES_PAGE, "unsupported keys", ("Status", "Reason", "Keys"), unsupported),
     ):
         rows = [(*group, ", ".join(keys)) for group, keys in sorted(groups.items())]
-        yield from check_table(SETTINGS_PAGE, name, header, rows, write)
+        yield from check_table(page, name, header, rows, write)
 
     known = {key for keys in supported.values() for key in keys}
     for heading in ("## Common keys", "## Keys that only Proconsul has"):
@@ -329,28 +331,33 @@ UNITS = {
 }
 
 
-def check_limits():
+def check_limits_on(page):
     """Checks each row of the form | what | 64 KiB | optional effect | `CONSTANT` |."""
-    rows = re.findall(r"^\|[^|]*\| ([^|]*) \|.* `([A-Z][A-Z0-9_]*)` \|$", read(LIMITS_PAGE), re.M)
+    rows = re.findall(r"^\|[^|]*\| ([^|]*) \|.* `([A-Z][A-Z0-9_]*)` \|$", read(page), re.M)
     if not rows:
-        yield "%s: no row names a constant" % LIMITS_PAGE
+        yield "%s: no row names a constant" % page
     for shown, name in rows:
         constant = find_constant(name)
         units = next((UNITS[word] for word in name.split("_") if word in UNITS), {"": 1})
         number, _, unit = shown.replace(",", "").partition(" ")
         if constant is None:
-            yield "%s: %s is not in the code" % (LIMITS_PAGE, name)
+            yield "%s: %s is not in the code" % (page, name)
         elif (
             not number.isdigit()
             or unit not in units
             or int(number) * units[unit] != value_of(constant)
         ):
             yield "%s: %s is shown as %s, but the code says %s" % (
-                LIMITS_PAGE,
+                page,
                 name,
                 shown,
                 value_of(constant),
             )
+
+
+def check_limits():
+    yield from check_limits_on(LIMITS_PAGE)
+    yield from check_limits_on(INTERNAL_LIMITS_PAGE)
 
 
 # --- Links and paths ---
@@ -504,7 +511,7 @@ def check_architecture():
 
 
 def check_threat_model():
-    page = "docs/reference/threat-model.md"
+    page = "docs/internals/attacks.md"
     for statement, tests in re.findall(r"^\| (.+?) \|(.*)\|$", read(page), re.M):
         if tests != " Test " and "`" not in tests:
             yield "%s: no test is named for: %s" % (page, statement)

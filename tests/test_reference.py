@@ -44,7 +44,9 @@ def test_every_command_is_listed_and_has_an_example():
 
 
 def test_the_program_knows_every_listed_setting(tmp_path):
-    cells = re.findall(r"\| (`[^|]*) \|\n", check_docs.section_of(SETTINGS_PAGE, "## All keys"))
+    tables = check_docs.section_of(SETTINGS_PAGE, "## All keys")
+    tables += check_docs.section_of(check_docs.DIFFERENCES_PAGE, "## Unsupported keys")
+    cells = re.findall(r"\| (`[^|]*) \|\n", tables)
     keys = re.findall(r"`([^`]+)`", " ".join(cells))
     assert sorted(keys) == sorted(setting.key for setting in check_docs.settings())
     invented = ["check.invented", "limits.invented", "service.invented"]
@@ -84,7 +86,7 @@ def problems_after(monkeypatch, check, path, pattern, replacement):
 ENTRIES = [
     (check_commands, COMMANDS_PAGE, "operator raft list-peers"),
     (check_docs.check_settings, SETTINGS_PAGE, "ports.https"),
-    (check_docs.check_settings, SETTINGS_PAGE, "audit.enabled"),
+    (check_docs.check_settings, check_docs.DIFFERENCES_PAGE, "audit.enabled"),
     (check_docs.check_settings, "server/config/config_keys.c", "alt_domain"),
     (check_docs.check_metrics, METRICS_PAGE, "raft.term"),
     (check_docs.check_metrics, METRICS_PAGE, "net.packet_loss"),
@@ -125,6 +127,7 @@ def test_an_additional_entry_is_reported(monkeypatch, check, path, name):
         (check_docs.check_index, INDEX_PAGE, r"- \[Gossip.*\n", r"\g<0>\g<0>", "more than once"),
         (check_docs.check_index, INDEX_PAGE, r"(gossip.md\)).*", r"\1", "which questions"),
         (check_docs.check_limits, LIMITS_PAGE, r"4096(?= \| `AGENT)", "4095", "code says 4096"),
+        (check_docs.check_limits, check_docs.INTERNAL_LIMITS_PAGE, "96 MiB", "9 MiB", "as 9 MiB"),
         (check_docs.check_architecture, ARCHITECTURE_PAGE, "`kv_lock`", "`kv_gone`", "kv_gone is"),
         (check_docs.check_architecture, ARCHITECTURE_PAGE, "_GUARDED`", "_GONE`", "_GONE is"),
         (check_docs.check_architecture, ARCHITECTURE_PAGE, "`cli/site`", "`cli/gone`", "gone is"),

@@ -95,6 +95,13 @@ nav:
       - internals/change-feed.md
       - internals/replica-levels.md
       - internals/diagnostics.md
+      - internals/diagnostic-api.md
+      - internals/early-failover.md
+      - internals/limits.md
+      - internals/attacks.md
+      - internals/differences.md
+      - internals/prepared-queries.md
+      - internals/streaming.md
       - internals/gossip.md
       - internals/federation.md
       - internals/migration.md

@@ -9,6 +9,7 @@
 #include "server/config/config.h"
 #include "server/daemon/preflight.h"
 #include "server/daemon/role.h"
+#include "server/net/check/script.h"
 
 static void cli_agent_usage(FILE *out)
 {
@@ -66,6 +67,7 @@ int cli_agent(const struct cli_call *call)
         cli_agent_usage(stdout);
         return 0;
     }
+    script_dedicate_thread();
     struct config *config = cli_load_config(call->argc, call->argv, true, "==> ");
 
     if (config == NULL) {

@@ -120,10 +120,11 @@ static void process_on_idle_signal(int number)
  * the exit status of a script check, and with SIGTERM blocked we could not be stopped. */
 void process_reset_signals(void)
 {
-    sigset_t none;
+    sigset_t signals;
 
-    (void)sigemptyset(&none); /* These calls cannot fail with these arguments. */
-    (void)pthread_sigmask(SIG_SETMASK, &none, NULL);
+    (void)sigfillset(&signals);         /* These calls cannot fail with these arguments. */
+    (void)sigdelset(&signals, SIGCHLD); /* script_dedicate_thread has chosen who receives it. */
+    (void)pthread_sigmask(SIG_UNBLOCK, &signals, NULL);
     (void)signal(SIGCHLD, SIG_DFL);
     /* Make a write to a closed connection return an error instead of killing the process. */
     (void)signal(SIGPIPE, SIG_IGN);

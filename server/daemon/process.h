@@ -26,7 +26,7 @@ void process_trim(void);
  * pages are needed only at startup. A page that is used again comes back from the page cache. This
  * halves the resident memory of an idle agent. */
 void process_drop_start(void);
-/* Unblocks all signals and restores the default action of SIGCHLD, in case the parent process
+/* Restores the default action of SIGCHLD and unblocks all other signals, in case the parent process
  * changed them. Also ignores SIGPIPE. Cannot fail. */
 void process_reset_signals(void);
 /* Raises the limit on open files to the hard limit, because every connection and blocking query

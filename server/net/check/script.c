@@ -5,18 +5,20 @@
 #include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <pthread.h>
 #include <signal.h>
 #include <spawn.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/queue.h>
 #include <sys/resource.h>
-#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include "kv/util/buffer.h"
 #include "kv/util/units.h"
 #include "server/base/duration.h"
+#include "server/base/handle.h"
 
 #define SCRIPT_MAGIC 0x53435250u
 
@@ -24,12 +26,12 @@ enum { SCRIPT_READ_BYTES = 4096 };
 
 struct script {
     uint32_t magic;
+    LIST_ENTRY(script) link; /* in script_children.list, until `gone` is set */
     uv_loop_t *loop;
     uv_work_t work;
     uv_timer_t timer;
-    uv_poll_t exit;   /* polls the pidfd, which becomes readable when the process exits */
     uv_poll_t output; /* polls the read end of the output pipe */
-    unsigned handles; /* how many of the three handles above are open */
+    unsigned handles; /* how many of the two handles above are open */
     bool working;     /* A worker thread is starting the process. */
     bool reported;
     bool cancelled;
@@ -42,11 +44,10 @@ struct script {
     uint64_t open_files;
     struct script_handlers handlers;
 
-    /* The worker thread sets the next four fields. */
+    /* The worker thread sets the next three fields. */
     /* the script's process id, which is also its process group id; 0 until it has started */
     pid_t pid;
     int pipe_fd;
-    int pid_fd;
     int error; /* errno value if the process could not be started */
 
     /* The script's output so far. When it exceeds twice output_bytes_max, all but the last
@@ -55,7 +56,31 @@ struct script {
     uint64_t written; /* total number of output bytes received */
 };
 
+/* The scripts that are starting or running. Only the thread of their event loop uses this.
+ *
+ * They share one handle for SIGCHLD. libuv writes a message to a pipe for each signal and handle,
+ * and drops what does not fit. With a handle for each script, a hundred scripts that end together
+ * could therefore displace a SIGTERM. */
+static struct {
+    LIST_HEAD(, script) list;
+    uv_signal_t *signal; /* NULL while the list is empty, so that the event loop can end */
+} script_children;
+
 /* --- cleanup and cancellation --- */
+
+/* Stops waiting for the process. Its pid may belong to another process afterwards. */
+static void script_forget(struct script *script)
+{
+    if (script->gone) {
+        return;
+    }
+    script->gone = true;
+    LIST_REMOVE(script, link);
+    if (LIST_EMPTY(&script_children.list)) {
+        uv_close((uv_handle_t *)script_children.signal, handle_free_data);
+        script_children.signal = NULL;
+    }
+}
 
 static void script_free(struct script *script)
 {
@@ -76,9 +101,6 @@ static void script_free_when_idle(struct script *script)
     if (script->pipe_fd >= 0) {
         /* Errors are ignored, because a read-only descriptor has no data to lose. */
         (void)close(script->pipe_fd);
-    }
-    if (script->pid_fd >= 0) {
-        (void)close(script->pid_fd);
     }
     const struct script_handlers handlers = script->handlers;
     const bool cancelled = script->cancelled;
@@ -109,9 +131,8 @@ static void script_close(uv_handle_t *handle)
 /* Closes the handles once the process has exited and its output has been read. */
 static void script_end(struct script *script)
 {
-    script->gone = true;
+    script_forget(script);
     script_close((uv_handle_t *)&script->timer);
-    script_close((uv_handle_t *)&script->exit);
     script_close((uv_handle_t *)&script->output);
     script_free_when_idle(script);
 }
@@ -223,21 +244,84 @@ static void script_report_status(struct script *script, int status)
     buffer_deinit(&output);
 }
 
-static void script_on_exit(uv_poll_t *poll, int status, int events)
+/* Reports the result and ends the script if its process has exited. It waits only for that pid,
+ * because libuv collects the processes of the watches in the same way. */
+static void script_reap(struct script *script)
 {
-    struct script *script = poll->data;
-    int result = 0;
+    int status = 0;
 
-    (void)status;
-    (void)events;
-    assert(script->magic == SCRIPT_MAGIC);
-    const pid_t pid = waitpid(script->pid, &result, WNOHANG);
-    if (pid == 0 || (pid < 0 && errno == EINTR)) {
-        return; /* The process has not exited yet. */
+    if (script->working || script->gone) {
+        return;
     }
-    script->gone = pid == script->pid;
-    script_report_status(script, pid == script->pid ? result : -1);
+    const pid_t pid = waitpid(script->pid, &status, WNOHANG);
+    if (pid == 0) {
+        return;
+    }
+    if (pid < 0) {
+        status = -1; /* The status is lost, so the check is critical. */
+    }
+    script_forget(script); /* The handler may cancel the script, which must then kill nothing. */
+    script_report_status(script, status);
     script_end(script);
+}
+
+/* The kernel merges pending signals, so one SIGCHLD can stand for any number of processes. */
+static void script_on_signal(uv_signal_t *handle, int number)
+{
+    (void)handle;
+    (void)number;
+    /* A script that ends here stays allocated until its handles have closed. */
+    for (struct script *script = LIST_FIRST(&script_children.list), *next; script != NULL;
+         script = next) {
+        next = LIST_NEXT(script, link);
+        script_reap(script);
+    }
+}
+
+static void *script_receive_signals(void *context)
+{
+    sigset_t others;
+
+    (void)sigfillset(&others); /* These calls cannot fail with these arguments. */
+    (void)sigdelset(&others, SIGCHLD);
+    (void)pthread_setname_np(pthread_self(), "proconsul-child");
+    for (;;) {
+        (void)sigsuspend(&others); /* libuv's handler runs here, and wakes the event loop. */
+    }
+    return context;
+}
+
+void script_dedicate_thread(void)
+{
+    sigset_t child;
+    pthread_t thread;
+
+    (void)sigemptyset(&child); /* These calls cannot fail with these arguments. */
+    (void)sigaddset(&child, SIGCHLD);
+    (void)pthread_sigmask(SIG_BLOCK, &child, NULL);
+    if (pthread_create(&thread, NULL, script_receive_signals, NULL) != 0) {
+        (void)pthread_sigmask(SIG_UNBLOCK, &child, NULL);
+    }
+}
+
+/* Adds a script to script_children. Returns false if memory runs out. */
+static bool script_remember(uv_loop_t *loop, struct script *script)
+{
+    if (script_children.signal == NULL) {
+        uv_signal_t *handle = malloc(sizeof(*handle));
+
+        if (handle == NULL) {
+            return false;
+        }
+        /* These calls cannot fail for SIGCHLD and an initialized event loop. */
+        (void)uv_signal_init(loop, handle);
+        (void)uv_signal_start(handle, script_on_signal, SIGCHLD);
+        handle->data = handle;
+        script_children.signal = handle;
+    }
+    assert(script_children.signal->loop == loop);
+    LIST_INSERT_HEAD(&script_children.list, script, link);
+    return true;
 }
 
 static void script_on_timer(uv_timer_t *timer)
@@ -316,16 +400,6 @@ static void script_spawn(uv_work_t *work)
     script_limit_files(script);
     script->pipe_fd = fds[0];
     (void)fcntl(script->pipe_fd, F_SETFL, O_NONBLOCK);
-    script->pid_fd = (int)syscall(SYS_pidfd_open, script->pid, 0);
-    /* pidfd_open() fails if the kernel is older than Linux 5.3 or no descriptor is free. Without a
-     * pidfd the event loop cannot notice when the process exits, so kill the process and report the
-     * error. */
-    if (script->pid_fd < 0) {
-        script->error = errno;
-        (void)kill(-script->pid, SIGKILL);
-        (void)waitpid(script->pid, NULL, 0);
-        script->pid = 0;
-    }
 }
 
 /* Reports that the program could not be started, using Go's error messages. */
@@ -347,18 +421,6 @@ static void script_report_error(struct script *script)
     buffer_deinit(&text);
 }
 
-static int script_watch(struct script *script, uv_poll_t *poll, int fd, uv_poll_cb callback)
-{
-    int rc = uv_poll_init(script->loop, poll, fd);
-
-    if (rc == 0) {
-        poll->data = script;
-        script->handles++;
-        rc = uv_poll_start(poll, UV_READABLE, callback);
-    }
-    return rc;
-}
-
 static void script_on_spawned(uv_work_t *work, int status)
 {
     struct script *script = work->data;
@@ -376,17 +438,14 @@ static void script_on_spawned(uv_work_t *work, int status)
     if (script->cancelled || script->reported) {
         script_kill(script); /* The script was cancelled or timed out while it was being started. */
     }
-    if (script_watch(script, &script->exit, script->pid_fd, script_on_exit) != 0) {
-        script_kill(script);
-        /* The process was just killed, so this blocking waitpid() returns quickly. */
-        (void)waitpid(script->pid, NULL, 0);
-        script_report(script, PROBE_CRITICAL, SLICE_LITERAL("out of memory"));
-        script_end(script);
-        return;
-    }
     /* Poll the output pipe, and ignore a failure to do so. The pipe is still read once when the
      * process exits, which yields as much output as the pipe can hold. */
-    (void)script_watch(script, &script->output, script->pipe_fd, script_on_output);
+    if (uv_poll_init(script->loop, &script->output, script->pipe_fd) == 0) {
+        script->output.data = script;
+        script->handles++;
+        (void)uv_poll_start(&script->output, UV_READABLE, script_on_output);
+    }
+    script_reap(script); /* Its SIGCHLD may have arrived while the worker thread had the pid. */
 }
 
 static bool script_copy_args(struct script *script, const json_t *args)
@@ -413,7 +472,7 @@ struct script *script_start(uv_loop_t *loop, const struct script_spec *spec,
 
     assert(spec->output_bytes_max > 0);
     assert(spec->output_bytes_max <= SCRIPT_OUTPUT_BYTES_MAX);
-    if (script == NULL || !script_copy_args(script, spec->args)) {
+    if (script == NULL || !script_copy_args(script, spec->args) || !script_remember(loop, script)) {
         if (script != NULL) {
             script_free(script);
         }
@@ -427,7 +486,6 @@ struct script *script_start(uv_loop_t *loop, const struct script_spec *spec,
     script->output_bytes_max = spec->output_bytes_max;
     script->open_files = spec->open_files;
     script->pipe_fd = -1;
-    script->pid_fd = -1;
     script->work.data = script;
     (void)uv_timer_init(loop, &script->timer); /* uv_timer_init() cannot fail. */
     script->timer.data = script;

@@ -3,7 +3,10 @@
 
 /* One run of a script check. The program runs in its own process group. Its exit status determines
  * the check's status, and its combined stdout and stderr become the check's output. A worker thread
- * starts the program, because loading it may wait for the disk. */
+ * starts the program, because loading it may wait for the disk.
+ *
+ * The exit is noticed through SIGCHLD, which at least one thread must leave unblocked. All scripts
+ * that run at the same time must use the same event loop. */
 
 #include <jansson.h>
 #include <stdint.h>
@@ -43,6 +46,13 @@ struct script_handlers {
 };
 
 struct script;
+
+/* Blocks SIGCHLD, and starts a thread that does nothing but receive it. Call this once, before
+ * other threads start. If the thread cannot be created, it unblocks the signal instead.
+ *
+ * Linux assigns a signal to one thread, even if that is waiting for a frozen disk, and merges later
+ * ones into it. All script checks would then time out until that disk responds. */
+void script_dedicate_thread(void);
 
 /* Starts a script, copying `spec` and `handlers`. No handler is called before this function
  * returns. The script frees itself when it ends. Returns NULL if memory runs out, or if spec->args

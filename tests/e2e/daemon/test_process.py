@@ -2,6 +2,7 @@
 signals, and a second server that is started by mistake."""
 import json
 import os
+import pathlib
 import signal
 import subprocess
 import sys
@@ -11,7 +12,7 @@ from harness import BINARY, PATIENT, Site, run_program, wait_for
 DEAF = """
 import os, signal, sys
 signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM, signal.SIGHUP])
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD, signal.SIGTERM, signal.SIGHUP])
 os.execvp(sys.argv[1], sys.argv[1:])
 """
 
@@ -39,7 +40,7 @@ def close_standard_streams(server):
 
 
 def disable_signals(server):
-    """The server starts with SIGCHLD ignored, and SIGTERM and SIGHUP blocked."""
+    """The server starts with SIGCHLD ignored, and SIGCHLD, SIGTERM and SIGHUP blocked."""
     server.wrapper = [sys.executable, "-c", DEAF]
 
 
@@ -64,12 +65,28 @@ def test_closed_standard_streams_are_not_reused_for_files():
         assert os.path.getsize(os.path.join(server.data_dir, ".lock")) == 0
 
 
+def test_only_an_idle_thread_receives_sigchld():
+    """The signal would stay pending in a thread that waits for a frozen disk, and every script
+    check would time out meanwhile."""
+
+    def receivers():
+        for thread in pathlib.Path("/proc/%d/task" % server.process.pid).iterdir():
+            lines = (thread / "status").read_text().splitlines()
+            fields = dict(line.split(":", 1) for line in lines)
+            if not int(fields["SigBlk"], 16) >> (signal.SIGCHLD - 1) & 1:
+                yield fields["Name"].strip()
+
+    with Site(size=1) as cluster:
+        server = cluster.servers[0]
+        wait_for("the signal masks", lambda: list(receivers()) == ["proconsul-child"], 60)
+
+
 def test_signals_that_the_parent_ignored_or_blocked_work():
     """Regression test: with SIGCHLD ignored, every script check was critical regardless of its exit
     status."""
     with Site(size=1, extra={"enable_script_checks": True}, prepare=disable_signals) as cluster:
         server = cluster.servers[0]
-        check = {"Name": "script", "Args": ["true"], "Interval": "1s", "Status": "warning"}
+        check = {"Name": "script", "Args": ["sleep", "0.1"], "Interval": "1s", "Status": "warning"}
         status, _, body = server.request("PUT", "/v1/agent/check/register", json.dumps(check))
         assert status == 200, body
         wait_for(

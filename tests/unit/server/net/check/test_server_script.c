@@ -8,7 +8,9 @@
 
 #include <cmocka.h>
 
+#include <fcntl.h>
 #include <jansson.h>
+#include <signal.h>
 #include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -273,6 +275,122 @@ static void a_cancelled_script_reports_nothing(void **state)
     }
 }
 
+/* Blocks until a child has exited, and leaves it to be collected. */
+static void wait_until_exited(pid_t pid)
+{
+    siginfo_t info;
+
+    assert_int_equal(waitid(P_PID, (id_t)pid, &info, WEXITED | WNOWAIT), 0);
+}
+
+static void set_signal_blocked(bool blocked)
+{
+    sigset_t signals;
+
+    assert_int_equal(sigemptyset(&signals), 0);
+    assert_int_equal(sigaddset(&signals, SIGCHLD), 0);
+    assert_int_equal(pthread_sigmask(blocked ? SIG_BLOCK : SIG_UNBLOCK, &signals, NULL), 0);
+}
+
+static void do_nothing(uv_work_t *work)
+{
+    (void)work;
+}
+
+/* Starts libuv's worker threads with SIGCHLD blocked, so that a test can hold that signal back. */
+static void start_workers(void)
+{
+    uv_work_t work;
+
+    set_signal_blocked(true);
+    assert_int_equal(uv_queue_work(uv_default_loop(), &work, do_nothing, NULL), 0);
+    assert_int_equal(uv_run(uv_default_loop(), UV_RUN_DEFAULT), 0);
+    assert_int_equal(uv_loop_close(uv_default_loop()), 0);
+    set_signal_blocked(false);
+}
+
+static void on_process_exit(uv_process_t *process, int64_t status, int signal_number)
+{
+    (void)signal_number;
+    *(int64_t *)process->data = status;
+    uv_close((uv_handle_t *)process, NULL);
+}
+
+/* The processes exit while SIGCHLD is blocked, so the kernel delivers it only once. One of them
+ * belongs to libuv, like that of a watch. */
+static void one_signal_ends_all_scripts_and_leaves_other_children_alone(void **state)
+{
+    enum { COUNT = 6 };
+    static struct outcome outcomes[COUNT];
+    char program[] = "false";
+    const uv_process_options_t options = {
+        .exit_cb = on_process_exit, .file = program, .args = (char *[]){program, NULL}};
+    int64_t process_status = -1;
+    uv_process_t process;
+    uv_loop_t loop;
+    int input[2], pids[2];
+
+    (void)state;
+    assert_int_equal(uv_loop_init(&loop), 0);
+    assert_int_equal(pipe2(input, O_CLOEXEC), 0);
+    assert_int_equal(pipe2(pids, O_CLOEXEC), 0);
+    set_signal_blocked(true);
+    for (int i = 0; i < COUNT; i++) {
+        json_t *args = json_pack(
+            "[s,s,o]", "sh", "-c",
+            json_sprintf("printf %%9d $$ >/proc/%d/fd/%d; cat; exit %d", getpid(), pids[1], i % 2));
+        const struct script_spec spec = {
+            .args = args, .input_fd = input[0], .timeout_ms = 60000, .output_bytes_max = 100};
+        const struct script_handlers handlers = {&outcomes[i], on_report, on_ended};
+
+        assert_non_null(script_start(&loop, &spec, &handlers));
+        json_decref(args);
+    }
+    while (loop.active_reqs.count > 0) {
+        (void)uv_run(&loop, UV_RUN_ONCE);
+    }
+    assert_int_equal(close(input[1]), 0);
+    for (int i = 0; i < COUNT; i++) {
+        char text[10] = "";
+
+        assert_int_equal(read(pids[0], text, sizeof(text) - 1), sizeof(text) - 1);
+        wait_until_exited((pid_t)strtol(text, NULL, 10));
+    }
+    assert_int_equal(uv_spawn(&loop, &process, &options), 0);
+    process.data = &process_status;
+    wait_until_exited(process.pid);
+    set_signal_blocked(false);
+
+    assert_int_equal(uv_run(&loop, UV_RUN_DEFAULT), 0);
+    for (int i = 0; i < COUNT; i++) {
+        assert_int_equal(outcomes[i].ends, 1);
+        assert_int_equal(outcomes[i].status, i % 2 == 0 ? PROBE_PASSING : PROBE_WARNING);
+    }
+    assert_int_equal(process_status, 1);
+    assert_int_equal(uv_loop_close(&loop), 0);
+    assert_int_equal(close(input[0]) | close(pids[0]) | close(pids[1]), 0);
+}
+
+/* A process can exit before the event loop knows its pid. Its signal is then of no use. */
+static void a_script_that_ends_during_its_start_needs_no_signal(void **state)
+{
+    struct outcome outcome;
+    siginfo_t info;
+    uv_loop_t loop;
+
+    (void)state;
+    assert_int_equal(uv_loop_init(&loop), 0);
+    set_signal_blocked(true);
+    assert_non_null(start(&loop, &outcome, shell("echo done"), 60000, 100));
+    while (waitid(P_ALL, 0, &info, WEXITED | WNOWAIT) != 0) {
+        (void)usleep(1000); /* The worker thread has not created the process yet. */
+    }
+    assert_int_equal(uv_run(&loop, UV_RUN_DEFAULT), 0);
+    set_signal_blocked(false);
+    assert_string_equal(outcome.output, "done\n");
+    assert_int_equal(uv_loop_close(&loop), 0);
+}
+
 static void an_oversized_command_is_not_started(void **state)
 {
     uv_loop_t loop;
@@ -299,8 +417,11 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_timeout_kills_the_whole_process_group),
         cmocka_unit_test(a_background_child_is_not_waited_for),
         cmocka_unit_test(a_cancelled_script_reports_nothing),
+        cmocka_unit_test(one_signal_ends_all_scripts_and_leaves_other_children_alone),
+        cmocka_unit_test(a_script_that_ends_during_its_start_needs_no_signal),
         cmocka_unit_test(an_oversized_command_is_not_started),
     };
 
+    start_workers();
     return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

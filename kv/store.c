@@ -123,7 +123,6 @@ int store_open(const struct store_options *options, struct store **out, struct e
     if (options->bytes_max == 0) {
         store->options.bytes_max = STORE_BYTES_MAX_DEFAULT;
     }
-    store->page_bytes = (size_t)sysconf(_SC_PAGESIZE);
     const int rc = store_env_open(store, &store->env);
 
     if (rc != 0) {
@@ -133,6 +132,10 @@ int store_open(const struct store_options *options, struct store **out, struct e
                           "the memory limits, and that /dev/shm or /tmp is writable",
                           mdb_strerror(rc));
     }
+    /* LMDB's pages have at most 32 KiB, even if the kernel's are larger. */
+    MDB_stat stat;
+    (void)mdb_env_stat(store->env->mdb, &stat); /* Fails only for a NULL environment. */
+    store->page_bytes = stat.ms_psize;
     (void)pthread_mutex_init(&store->lock, NULL); /* This cannot fail on Linux. */
     *out = store;
     return STORE_OK;

@@ -125,12 +125,13 @@ int store_env_open(struct store *store, struct store_env **out)
     if (!store->options.unlimited) {
         map_bytes = 2 * map_bytes + ENV_RESERVE_BYTES;
     }
+    map_bytes -= map_bytes % (size_t)sysconf(_SC_PAGESIZE); /* A map has whole kernel pages. */
     env->references = 1;
     /* These calls cannot fail before the environment is open. */
     (void)mdb_env_set_userctx(env->mdb, env);
     (void)mdb_env_set_maxdbs(env->mdb, STORE_DBI_COUNT);
     (void)mdb_env_set_maxreaders(env->mdb, STORE_READERS_MAX);
-    (void)mdb_env_set_mapsize(env->mdb, map_bytes - map_bytes % store->page_bytes);
+    (void)mdb_env_set_mapsize(env->mdb, map_bytes);
     int rc = env_open_files(store, env->mdb);
 
     if (rc == 0) {

@@ -1,6 +1,7 @@
-"""Tests what the Ansible role does for Patroni and for name resolution, its final check, the RPM,
-and the removal of hosts. The tests share one site, and each leaves it healthy. app-21 has a plain
-/etc/resolv.conf, and app-22 uses systemd-resolved."""
+"""Tests what the Ansible role does for Patroni, name resolution and PgBouncer, its final check, the
+RPM, and the removal of hosts. The tests share one site, and each leaves it healthy. app-21 has a
+plain /etc/resolv.conf, and app-22 uses systemd-resolved."""
+import contextlib
 import json
 import re
 import shutil
@@ -67,6 +68,16 @@ for program in /usr/bin/apt* /usr/bin/dpkg*; do
     chmod +x $program
 done
 """
+PGBOUNCER_INI = "/etc/pgbouncer/pgbouncer.ini"
+PGBOUNCER_STATE = f"""
+cat {PGBOUNCER_INI}; stat -c %U:%G:%a {PGBOUNCER_INI}; ls -A /etc/pgbouncer
+systemctl show -p MainPID -p UnitFileState -p ActiveState pgbouncer
+"""
+SET_PGBOUNCER_UNIT = """
+mkdir -p /etc/systemd/system/pgbouncer.service.d
+printf '[Service]\\n%s\\n' >/etc/systemd/system/pgbouncer.service.d/test.conf
+systemctl daemon-reload
+"""
 
 
 def resolve(host, name):
@@ -78,6 +89,25 @@ def last_task(site, hosts, options="", fails=False):
     directory = json.dumps({"proconsul_host_dir": "%s/hosts/{{ inventory_hostname }}" % site.path})
     start = "--start-at-task 'Connect Patroni*' --limit %s -e '%s' " % (hosts, directory)
     return site.play(start + options, fails)
+
+
+@contextlib.contextmanager
+def own_pgbouncer_file(site, setting):
+    """Gives app-21 a working file of its own, and adds `setting` to the generated one."""
+    generated = site.path / "hosts/app-21/pgbouncer.ini"
+    text = generated.read_text()
+    generated.write_text(text + setting + "\n")
+    site.app.run(
+        f"""cp -p {PGBOUNCER_INI} saved.ini
+        echo pidfile = /run/postgresql/pgbouncer.pid >>{PGBOUNCER_INI}
+        chgrp adm {PGBOUNCER_INI}; systemctl restart pgbouncer"""
+    )
+    try:
+        yield
+    finally:
+        generated.write_text(text)
+        site.app.run(SET_PGBOUNCER_UNIT % "" + "mv saved.ini " + PGBOUNCER_INI)
+        site.app.run("for verb in enable reset-failed restart; do systemctl $verb pgbouncer; done")
 
 
 @pytest.fixture(name="site", scope="module")
@@ -171,6 +201,42 @@ def test_a_wrong_address_fails_the_check(site):
     host.run("cp hosts /etc/hosts")
     assert "at %s, but the primary is at %s" % (WIKI, primary.address) in output
     wait_for("the name", lambda: resolve(host, PRIMARY) == [primary.address], 60)
+
+
+@pytest.mark.parametrize(
+    "state, unit, setting, reason",
+    [
+        ("active", "", "pool_mode = none", "pool_mode"),
+        # A reload ignores this setting, so only the next start would fail.
+        ("active", "", "pidfile = /missing/pgbouncer.pid", "/missing/pgbouncer.pid"),
+        ("active", "Type=forking", "", "needs a pidfile"),
+        ("inactive", "", "pool_mode = none", "`systemctl start pgbouncer` failed"),
+        ("inactive", "Type=simple", "pool_mode = none", "journalctl"),
+    ],
+)
+def test_a_file_that_stops_pgbouncer_does_not_stay(site, state, unit, setting, reason):
+    host = site.app
+    with own_pgbouncer_file(site, setting):
+        if state == "inactive":
+            host.run("systemctl disable --now pgbouncer")
+        host.run(SET_PGBOUNCER_UNIT % unit)
+        before = host.run(PGBOUNCER_STATE)
+        output = last_task(site, host.name, fails=True)
+        assert "ActiveState=" + state in before and host.run(PGBOUNCER_STATE) == before
+    assert re.search("PgBouncer does not start with the new .*" + reason, output)
+
+
+def test_the_hosts_own_file_is_kept_and_pgbouncer_is_not_restarted(site):
+    host = site.app
+    with own_pgbouncer_file(site, "listen_port = 6432\npidfile = /run/postgresql/pgbouncer.pid"):
+        host.run("rm -f /etc/pgbouncer/*~")
+        own, started = host.run("cat " + PGBOUNCER_INI), host.started("pgbouncer")
+        last_task(site, host.name)
+        assert host.run("cat %s.*~" % PGBOUNCER_INI) == own
+        generated = (site.path / "hosts/app-21/pgbouncer.ini").read_text()
+        assert host.run("cat " + PGBOUNCER_INI) == generated
+        assert host.started("pgbouncer") == started
+        assert "trial" not in host.run("ls -A /etc/pgbouncer /run/postgresql; pgrep -a pgbouncer")
 
 
 def test_a_rejected_token_fails_the_check(site):

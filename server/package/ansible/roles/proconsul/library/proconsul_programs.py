@@ -10,24 +10,17 @@ import socket
 import time
 import urllib.parse
 
-from ansible.module_utils import proconsul, proconsul_patroni, proconsul_resolver
+from ansible.module_utils import (
+    proconsul,
+    proconsul_patroni,
+    proconsul_pgbouncer,
+    proconsul_resolver,
+)
 from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.proconsul import Failure, NotReady
-from ansible.module_utils.proconsul_system import System, read
+from ansible.module_utils.proconsul_system import System
 
-PGBOUNCER, PGBOUNCER_INI = "pgbouncer", "/etc/pgbouncer/pgbouncer.ini"
 SERVERS_NAME = "consul.service.consul"
-
-
-def set_up_pgbouncer(system, settings):
-    installed = system.install(PGBOUNCER)
-    if read(PGBOUNCER_INI) not in (None, settings) and not system.module.check_mode:
-        system.module.backup_local(PGBOUNCER_INI)
-    owner = system.show(PGBOUNCER, "User") or "root"
-    system.write(PGBOUNCER_INI, settings, PGBOUNCER, owner, mode=0o640)
-    # Debian's package has started PgBouncer with settings that a reload cannot all change.
-    system.apply(PGBOUNCER, "restart" if installed else "reload")
-    system.start(PGBOUNCER)
 
 
 def check_token(module, scope, settings):
@@ -130,7 +123,7 @@ def main():
         if "dnsmasq.conf" in files:
             proconsul_resolver.set_up(system, files["dnsmasq.conf"])
         if "pgbouncer.ini" in files:
-            set_up_pgbouncer(system, files["pgbouncer.ini"])
+            proconsul_pgbouncer.set_up(system, files["pgbouncer.ini"])
         if not module.check_mode:
             for scope, settings in sorted(patroni.items()):
                 checked.append(wait(module, check_token, scope, settings))

@@ -1,8 +1,11 @@
 # Builds the proconsul program, its module libraries and, optionally, the tests.
-cmake_minimum_required(VERSION 3.25)
+cmake_minimum_required(VERSION 3.20...3.25)
 project(proconsul VERSION 1.0.0 LANGUAGES C)
 
 set(CMAKE_C_STANDARD 17)
+if(CMAKE_VERSION VERSION_LESS 3.21) # It does not know C17, which only corrects the text of C11.
+  set(CMAKE_C_STANDARD 11)
+endif()
 set(CMAKE_C_STANDARD_REQUIRED ON)
 set(CMAKE_C_EXTENSIONS OFF)
 set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
@@ -46,7 +49,11 @@ endif()
 # removes the level that some compilers define by default.
 if(CMAKE_BUILD_TYPE MATCHES "^(Release|RelWithDebInfo|MinSizeRel)$" AND NOT PROCONSUL_SANITIZE)
   if(NOT CMAKE_C_FLAGS MATCHES "_FORTIFY_SOURCE")
-    add_compile_options("SHELL:-U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=3")
+    set(level 3)
+    if(CMAKE_C_COMPILER_ID STREQUAL "GNU" AND CMAKE_C_COMPILER_VERSION VERSION_LESS 12)
+      set(level 2) # Level 3 would only cause a warning for each file.
+    endif()
+    add_compile_options("SHELL:-U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=${level}")
   endif()
   include(CheckCCompilerFlag)
   foreach(flag -fstack-clash-protection -fcf-protection -mbranch-protection=standard)
@@ -73,14 +80,27 @@ endif()
 find_package(Threads REQUIRED)
 find_package(PkgConfig)
 if(NOT PKG_CONFIG_FOUND)
-  message(FATAL_ERROR "pkg-config is missing. Debian: apt-get install pkg-config")
+  message(FATAL_ERROR "pkg-config is missing. See docs/how-to/install.md.")
 endif()
 
-function(proconsul_require_version name version minimum)
-  if(version VERSION_LESS minimum)
-    message(FATAL_ERROR "Proconsul needs ${name} ${minimum} or later, but found version ${version}. "
-                        "See docs/how-to/install.md.")
+# Adds a line to the list of unmet requirements, unless `version` is at least `minimum`. An empty
+# `version` means that the library is missing.
+function(proconsul_require_version name module minimum version)
+  if(version STREQUAL "")
+    set(version none)
+  elseif(version VERSION_GREATER_EQUAL minimum)
+    return()
   endif()
+  set_property(GLOBAL APPEND_STRING PROPERTY PROCONSUL_UNMET
+               "  ${name}: needs ${module} ${minimum} or later, found ${version}\n")
+endfunction()
+
+# Sets `variable` to the version in a header's macros <prefix>_MAJOR, _MINOR and _PATCH.
+function(proconsul_header_version variable header prefix)
+  file(STRINGS ${header} lines REGEX "^#define ${prefix}_(MAJOR|MINOR|PATCH)[ \t]")
+  string(REGEX MATCHALL "[0-9]+" numbers "${lines}")
+  list(JOIN numbers . version)
+  set(${variable} ${version} PARENT_SCOPE)
 endfunction()
 
 # Names the libraries of PkgConfig::<target> by -l options instead of paths. The linker then takes
@@ -92,17 +112,16 @@ macro(proconsul_allow_static target)
   endif()
 endmacro()
 
-# Defines PkgConfig::<target> from the first of `modules` that is installed. Stops if none is
-# installed, or if its version is below `minimum`.
-function(proconsul_require target modules minimum debian_package)
+# Defines PkgConfig::<target> from the first of `modules` that is installed, and sets
+# <target>_VERSION. That is empty if none is installed.
+function(proconsul_find target modules)
   # Search again on every run, so that an upgraded library is noticed.
   unset(${target}_FOUND CACHE)
+  unset(${target}_VERSION CACHE)
   pkg_search_module(${target} QUIET IMPORTED_TARGET GLOBAL ${modules})
   if(NOT ${target}_FOUND)
-    list(JOIN modules " or " names)
-    message(FATAL_ERROR "pkg-config cannot find ${names}. Debian: apt-get install ${debian_package}")
+    return()
   endif()
-  proconsul_require_version(${${target}_MODULE_NAME} "${${target}_VERSION}" ${minimum})
   # Debian 13's msgpack-c.pc names the relative directory "include", which CMake rejects. The
   # headers are on the compiler's default path.
   list(FILTER ${target}_INCLUDE_DIRS INCLUDE REGEX "^/")
@@ -110,38 +129,73 @@ function(proconsul_require target modules minimum debian_package)
                ${${target}_INCLUDE_DIRS})
   proconsul_allow_static(${target})
 endfunction()
+
+function(proconsul_require target name modules minimum)
+  proconsul_find(${target} "${modules}")
+  list(GET modules 0 module)
+  proconsul_require_version(${name} ${module} ${minimum} "${${target}_VERSION}")
+endfunction()
+
+# The sources use closefrom and posix_spawn_file_actions_addclosefrom_np. The compiler's headers
+# decide, because it may be building for another system.
+execute_process(COMMAND sh -c "echo __GLIBC__ __GLIBC_MINOR__ | \"$0\" $1 -E -P -include features.h -"
+                        ${CMAKE_C_COMPILER} "${CMAKE_C_COMPILER_ARG1} ${CMAKE_C_FLAGS}"
+                OUTPUT_VARIABLE glibc_macros)
+string(REGEX MATCH "[0-9]+ [0-9]+" GLIBC_VERSION "${glibc_macros}")
+string(REPLACE " " . GLIBC_VERSION "${GLIBC_VERSION}")
+proconsul_require_version("The GNU C Library" glibc 2.34 "${GLIBC_VERSION}")
+
 # A comment names the newest function that the sources use. docs/how-to/install.md lists the same
 # versions.
-proconsul_require(LIBUV   libuv               1.43   libuv1-dev)     # uv_ip_name
-proconsul_require(LMDB    lmdb                0.9.17 liblmdb-dev)    # mdb_txn_id
-proconsul_require(JANSSON jansson             2.14   libjansson-dev) # json_object_getn
-proconsul_require(CARES   libcares            1.16   libc-ares-dev)  # ares_getaddrinfo
-proconsul_require(OPENSSL openssl             3.0    libssl-dev)     # EVP_PKEY_is_a
-proconsul_require(NGHTTP2 libnghttp2          1.20   libnghttp2-dev) # ..._set_no_closed_streams
-proconsul_require(ZLIB    zlib                1.2.11 zlib1g-dev)     # crc32_z
+proconsul_require(LIBUV   libuv   libuv      1.41)   # the oldest version that is tested
+proconsul_require(JANSSON Jansson jansson    2.14)   # json_object_getn
+proconsul_require(CARES   c-ares  libcares   1.16)   # ares_getaddrinfo
+proconsul_require(OPENSSL OpenSSL openssl    3.0)    # EVP_PKEY_is_a
+proconsul_require(NGHTTP2 nghttp2 libnghttp2 1.20)   # nghttp2_option_set_no_closed_streams
+proconsul_require(ZLIB    zlib    zlib       1.2.11) # crc32_z
 # Version 6 renamed this module.
-proconsul_require(MSGPACK "msgpack-c;msgpack" 3.0    libmsgpack-dev)
-set(LLHTTP_MINIMUM 8.1) # the oldest version whose parsing is tested
+proconsul_require(MSGPACK msgpack-c "msgpack-c;msgpack" 3.0)
+if(PROCONSUL_TESTS)
+  proconsul_require(CMOCKA "cmocka (not with -DPROCONSUL_TESTS=OFF)" cmocka 1.1)
+endif()
+
+# LMDB's own installation has no lmdb.pc. Only some distributions add one.
+proconsul_find(LMDB lmdb)
+if(NOT LMDB_FOUND)
+  find_file(LMDB_HEADER lmdb.h)
+  find_library(LMDB_LIBRARY lmdb)
+  if(LMDB_HEADER AND LMDB_LIBRARY)
+    proconsul_header_version(LMDB_VERSION ${LMDB_HEADER} MDB_VERSION)
+    get_filename_component(directory ${LMDB_HEADER} DIRECTORY)
+    add_library(PkgConfig::LMDB INTERFACE IMPORTED GLOBAL)
+    target_include_directories(PkgConfig::LMDB INTERFACE ${directory})
+    target_link_libraries(PkgConfig::LMDB INTERFACE ${LMDB_LIBRARY})
+  endif()
+endif()
+proconsul_require_version(LMDB lmdb 0.9.17 "${LMDB_VERSION}") # mdb_txn_id
 
 # Use the distribution's llhttp library if it has one. Debian 12 ships only the sources, in
 # node-llhttp, so they are compiled into the program there.
-unset(LLHTTP_FOUND CACHE)
-pkg_check_modules(LLHTTP QUIET IMPORTED_TARGET GLOBAL libllhttp)
-if(LLHTTP_FOUND)
-  proconsul_require_version(llhttp "${LLHTTP_VERSION}" ${LLHTTP_MINIMUM})
-  proconsul_allow_static(LLHTTP)
-  add_library(llhttp ALIAS PkgConfig::LLHTTP)
-else()
+proconsul_find(LLHTTP libllhttp)
+if(NOT LLHTTP_FOUND)
   find_path(LLHTTP_INCLUDE llhttp.h PATHS /usr/share/include/llhttp NO_DEFAULT_PATH)
   find_path(LLHTTP_SOURCES llhttp.c PATHS /usr/share/llhttp NO_DEFAULT_PATH)
-  if(NOT LLHTTP_INCLUDE OR NOT LLHTTP_SOURCES)
-    message(FATAL_ERROR "llhttp is missing. Debian 13: apt-get install libllhttp-dev; "
-                        "Debian 12: apt-get install node-llhttp")
+  if(LLHTTP_INCLUDE AND LLHTTP_SOURCES)
+    proconsul_header_version(LLHTTP_VERSION ${LLHTTP_INCLUDE}/llhttp.h LLHTTP_VERSION)
   endif()
-  file(STRINGS ${LLHTTP_INCLUDE}/llhttp.h llhttp_version REGEX "^#define LLHTTP_VERSION_")
-  string(REGEX MATCHALL "[0-9]+" llhttp_version "${llhttp_version}")
-  list(JOIN llhttp_version . llhttp_version)
-  proconsul_require_version(llhttp "${llhttp_version}" ${LLHTTP_MINIMUM})
+endif()
+# This is the oldest version whose parsing is tested.
+proconsul_require_version(llhttp libllhttp 8.1 "${LLHTTP_VERSION}")
+
+get_property(unmet GLOBAL PROPERTY PROCONSUL_UNMET)
+if(unmet)
+  message(FATAL_ERROR "These libraries are missing or too old:\n${unmet}"
+                      "Install them with their headers. See docs/how-to/install.md.")
+endif()
+
+if(LLHTTP_FOUND)
+  add_library(llhttp ALIAS PkgConfig::LLHTTP)
+else()
   add_library(llhttp_sources STATIC ${LLHTTP_SOURCES}/api.c ${LLHTTP_SOURCES}/http.c
                                     ${LLHTTP_SOURCES}/llhttp.c)
   target_include_directories(llhttp_sources SYSTEM PUBLIC ${LLHTTP_INCLUDE})

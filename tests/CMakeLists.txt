@@ -1,10 +1,5 @@
 # Builds the tests that are written in C. Each test_*.c under tests/unit is one cmocka program.
 # suite.cmake registers them and all other tests with CTest.
-pkg_check_modules(CMOCKA QUIET IMPORTED_TARGET cmocka)
-if(NOT CMOCKA_FOUND)
-  message(FATAL_ERROR "cmocka is missing. Debian: apt-get install libcmocka-dev "
-                      "(or configure with -DPROCONSUL_TESTS=OFF)")
-endif()
 
 # The tests link the fortified modules. Their own code is not fortified, because it replaces some of
 # the C library's functions.

@@ -78,7 +78,7 @@ static const struct interface *find_source(const struct address_facts *facts,
     }
     const bool routed = connect(fd, (const struct sockaddr *)server, sizeof(*server)) == 0 &&
                         getsockname(fd, (struct sockaddr *)&source, &size) == 0 &&
-                        uv_ip_name((struct sockaddr *)&source, ip, sizeof(ip)) == 0;
+                        address_format_ip((struct sockaddr *)&source, ip, sizeof(ip)) == 0;
 
     (void)close(fd); /* Nothing was sent. */
     return routed ? interfaces_find(&facts->host, ip) : NULL;

@@ -14,6 +14,7 @@
 #include "server/cluster/backup/backup_status.h"
 #include "server/daemon/daemon_internal.h"
 #include "server/diagnostics/doctor/doctor.h"
+#include "server/net/address.h"
 
 enum {
     DOCTOR_LOSS_MS = 60 * 1000, /* Packet loss is reported for this long after it was seen. */
@@ -201,7 +202,7 @@ static void inspect_clients(const struct daemon *daemon, struct doctor_findings 
 
         if (member->status == MEMBER_FAILED &&
             http_server_agent_address(daemon->http, member->name, &from) &&
-            uv_ip_name((struct sockaddr *)&from, ip, sizeof(ip)) == 0 &&
+            address_format_ip((struct sockaddr *)&from, ip, sizeof(ip)) == 0 &&
             strcmp(ip, member->address) != 0) {
             (void)snprintf(text, sizeof(text), "%s has changed from %s to %s", member->name,
                            member->address, ip);

@@ -6,6 +6,7 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/daemon/daemon_internal.h"
+#include "server/net/address.h"
 #include "server/state/tables/journal.h"
 
 enum {
@@ -71,7 +72,7 @@ static void loss_on_packet(void *context, const struct sockaddr_storage *from, u
     struct daemon *daemon = context;
     char ip[INET6_ADDRSTRLEN] = "unknown";
 
-    (void)uv_ip_name((const struct sockaddr *)from, ip, sizeof(ip));
+    (void)address_format_ip((const struct sockaddr *)from, ip, sizeof(ip));
     struct daemon_loss_peer *peer = loss_peer(daemon, ip);
 
     metrics_count(daemon->metrics, METRIC_NET_REPAIR_LOST, lost);

@@ -7,6 +7,7 @@
 
 #include "server/base/log.h"
 #include "server/config/config.h"
+#include "server/net/address.h"
 #include "server/net/link.h"
 #include "server/net/resolve.h"
 
@@ -102,7 +103,7 @@ static void recursor_on_resolved(void *context, int status, const struct resolve
         return;
     }
     /* The first address is an IPv4 address if there is one, which Consul also prefers. */
-    (void)uv_ip_name(&result->addresses[0].any, ip, sizeof(ip)); /* Any address fits. */
+    (void)address_format_ip(&result->addresses[0].any, ip, sizeof(ip)); /* Any address fits. */
     link_endpoint(address, sizeof(address), ip, recursor->port);
     /* If the DNS server lacks the memory for the new address, keep the old one and retry later. */
     if (strcmp(address, recursor->address) == 0 ||

@@ -13,6 +13,7 @@
 #include <uv.h>
 
 #include "server/base/log.h"
+#include "server/net/address.h"
 #include "server/net/stream.h"
 
 enum {
@@ -99,7 +100,7 @@ static void address_describe(const struct sockaddr *address, int type,
 {
     char ip[64];
 
-    if (uv_ip_name(address, ip, sizeof(ip)) != 0) {
+    if (address_format_ip(address, ip, sizeof(ip)) != 0) {
         (void)snprintf(out, ACTIVATION_ADDRESS_BYTES, "a socket without an IP address");
         return;
     }

@@ -65,6 +65,19 @@ bool address_parse(const char *text, uint16_t default_port, char *host, size_t h
     return true;
 }
 
+int address_format_ip(const struct sockaddr *address, char *out, size_t out_bytes)
+{
+    const void *any = address;
+
+    if (address->sa_family == AF_INET) {
+        return uv_ip4_name(any, out, out_bytes);
+    }
+    if (address->sa_family == AF_INET6) {
+        return uv_ip6_name(any, out, out_bytes);
+    }
+    return UV_EAFNOSUPPORT;
+}
+
 bool address_is_foreign(const char *ip)
 {
     struct sockaddr_storage address;

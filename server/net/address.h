@@ -7,6 +7,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <sys/socket.h>
 
 #include "kv/util/slice.h"
 
@@ -20,6 +21,10 @@ bool address_split(struct slice text, struct slice *host, struct slice *port);
  * or if the port is not between 1 and 65535. */
 bool address_parse(const char *text, uint16_t default_port, char *host, size_t host_bytes,
                    uint16_t *port);
+
+/* Writes the IP address of `address` as text, without the port. Returns 0, UV_ENOSPC, or
+ * UV_EAFNOSUPPORT if it is neither IPv4 nor IPv6. libuv has such a function only from 1.43 on. */
+int address_format_ip(const struct sockaddr *address, char *out, size_t out_bytes);
 
 /* Returns true if `ip` is no address of this host. Returns false after an error. */
 bool address_is_foreign(const char *ip);

@@ -725,7 +725,8 @@ static void link_admit(struct link *link, int status)
         return;
     }
     if (stream_peer(&link->stream, &peer) == 0) {
-        (void)uv_ip_name((const struct sockaddr *)&peer, link->address, sizeof(link->address));
+        (void)address_format_ip((const struct sockaddr *)&peer, link->address,
+                                sizeof(link->address));
     }
     link_greet(link);
 }

@@ -14,6 +14,7 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/rate.h"
+#include "server/net/address.h"
 #include "server/net/budget.h"
 #include "server/net/handshake.h"
 
@@ -115,7 +116,7 @@ static void port_log_refusal(struct port *port, const struct stream *stream, con
 
     if (rate_take(&port->refusals, &lines, uv_hrtime())) {
         if (stream_peer(stream, &from) == 0) {
-            (void)uv_ip_name((const struct sockaddr *)&from, ip, sizeof(ip));
+            (void)address_format_ip((const struct sockaddr *)&from, ip, sizeof(ip));
         }
         log_write(LOG_WARN, LOG_MODULE,
                   "refused a connection to the server port: from=%s reason=\"%s\"", ip, reason);
@@ -209,7 +210,7 @@ static bool port_admit(struct port *port, struct stream *stream)
     }
     if (!client->refused) {
         client->refused = true;
-        (void)uv_ip_name((const struct sockaddr *)&from, ip, sizeof(ip));
+        (void)address_format_ip((const struct sockaddr *)&from, ip, sizeof(ip));
         log_write(LOG_WARN, LOG_MODULE,
                   "refused a connection to the server port, the address exceeds "
                   "limits.rpc_max_conns_per_client: from=%s limit=%u",
@@ -543,7 +544,7 @@ static bool guest_has_server_address(const struct port_guest *guest)
     char ip[INET6_ADDRSTRLEN];
 
     return port->is_server != NULL && stream_peer(&guest->stream, &from) == 0 &&
-           uv_ip_name((const struct sockaddr *)&from, ip, sizeof(ip)) == 0 &&
+           address_format_ip((const struct sockaddr *)&from, ip, sizeof(ip)) == 0 &&
            port->is_server(port->is_server_context, ip);
 }
 

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 
 #include "kv/util/errmsg.h"
+#include "server/net/address.h"
 #include "server/net/resolve.h"
 
 #define PROBE_STREAM_MAGIC 0x50535452u
@@ -210,7 +211,7 @@ static void probe_stream_explain(const struct probe_stream *stream, int uv_code,
     const char *text = probe_stream_errno_text(uv_code);
     char name[INET6_ADDRSTRLEN + 1] = "";
 
-    (void)uv_ip_name(&address->any, name, sizeof(name));
+    (void)address_format_ip(&address->any, name, sizeof(name));
     if (address->any.sa_family == AF_INET6) {
         (void)errmsg_set(err, uv_code, "dial %s [%s]:%u: connect: %s", network, name,
                          (unsigned)ntohs(address->v6.sin6_port), text);

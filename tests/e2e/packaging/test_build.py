@@ -8,28 +8,42 @@ import pytest
 from harness import ROOT, blocks, run_program
 
 
-def test_cmake_requires_the_documented_library_versions(tmp_path):
+def configure(directory, *options):
+    """Runs CMake, whose pkg-config sees only the modules in `directory`. Returns a map from each
+    library that it rejects to the required and the found version."""
+    command = ["cmake", "-S", ROOT, "-B", directory / "build", "-G", "Ninja"]
+    command += ["-DPROCONSUL_TESTS=OFF", "-DCMAKE_BUILD_TYPE=None", *options]
+    done = run_program(command, env={**os.environ, "PKG_CONFIG_LIBDIR": str(directory)})
+    unmet = re.findall(r"(?m)^ +(.+): needs \S+ (\S+) or later, found (\S+)$", done.stderr)
+    assert (done.returncode != 0) == bool(unmet), done.stderr
+    return {name: (minimum, found) for name, minimum, found in unmet}
+
+
+def test_cmake_lists_all_libraries_that_lack_the_documented_version(tmp_path):
     page = pathlib.Path(ROOT, "docs", "how-to", "install.md").read_text()
-    minimums = re.findall(r"(?m)^\| \S+ \| `(\S+)`.* \| ([\d.]+) \|$", page)
-    assert len(minimums) == 9
+    libraries = re.findall(r"(?m)^\| (\S+) \| `(\S+)`.* \| ([\d.]+) \|$", page)
+    assert len(libraries) == 9 and "glibc 2.34" in page
 
     def install(module, version):
         (tmp_path / (module + ".pc")).write_text(
             "Name: %s\nDescription: test\nVersion: %s\n" % (module, version)
         )
 
-    for module, _ in minimums:
+    # CMake must not find this machine's LMDB and llhttp without pkg-config either.
+    hidden = ["-DCMAKE_FIND_ROOT_PATH=%s" % tmp_path, "-DCMAKE_FIND_ROOT_PATH_MODE_INCLUDE=ONLY"]
+    assert configure(tmp_path, *hidden) == {name: (least, "none") for name, _, least in libraries}
+
+    for _, module, _ in libraries:
         install(module, "0.1")
-    # Each run stops at the first library that has not been upgraded yet.
-    for module, minimum in minimums:
-        command = ["cmake", "-S", ROOT, "-B", tmp_path / "build", "-G", "Ninja"]
-        command += ["-DPROCONSUL_TESTS=OFF", "-DCMAKE_BUILD_TYPE=None"]
-        done = run_program(command, env={**os.environ, "PKG_CONFIG_PATH": str(tmp_path)})
-        assert (
-            done.returncode != 0
-            and "%s %s or later" % (module.removeprefix("lib"), minimum) in done.stderr
-        ), done.stderr
-        install(module, minimum)
+    (tmp_path / "features.h").write_text("#define __GLIBC__ 2\n#define __GLIBC_MINOR__ 28\n")
+    expected = {name: (least, "0.1") for name, _, least in libraries}
+    expected["The GNU C Library"] = ("2.34", "2.28")
+    assert configure(tmp_path, "-DCMAKE_C_FLAGS=-I%s" % tmp_path) == expected
+
+    for _, module, least in libraries:
+        install(module, least)
+    (tmp_path / "lmdb.pc").unlink()  # LMDB's own installation has no such file.
+    assert not configure(tmp_path, "-DCMAKE_C_FLAGS=", "-DCMAKE_FIND_ROOT_PATH_MODE_INCLUDE=BOTH")
 
 
 @pytest.mark.release

@@ -13,6 +13,7 @@
 #include <sys/stat.h>
 
 #include "kv/util/macros.h"
+#include "server/net/address.h"
 #include "server/net/resolve.h"
 #include "tests/unit/support/name_server.h"
 #include "tests/unit/support/unit.h"
@@ -127,7 +128,7 @@ static void on_resolved(void *context, int status, const struct resolve_result *
         char ip[INET6_ADDRSTRLEN];
 
         assert_int_equal(ntohs(result->addresses[i].v4.sin_port), PORT);
-        assert_int_equal(uv_ip_name(&result->addresses[i].any, ip, sizeof(ip)), 0);
+        assert_int_equal(address_format_ip(&result->addresses[i].any, ip, sizeof(ip)), 0);
         size += (size_t)snprintf(outcome->text + size, sizeof(outcome->text) - size, "%s%s",
                                  i > 0 ? " " : "", ip);
     }

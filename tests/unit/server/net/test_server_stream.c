@@ -12,6 +12,7 @@
 #include <signal.h>
 #include <sys/un.h>
 
+#include "server/net/address.h"
 #include "tests/unit/support/stream_fixture.h"
 #include "tests/unit/support/unit.h"
 
@@ -384,7 +385,7 @@ static void a_connection_leaves_from_its_source_if_that_can_reach_the_target(voi
         loop_until(&pair.loop, pair.client.status != 0 || (pair.client.up && pair.server.up));
         assert_int_equal(pair.client.status, 0);
         assert_int_equal(stream_peer(&pair.server.stream, &peer), 0);
-        assert_int_equal(uv_ip_name((struct sockaddr *)&peer, seen, sizeof(seen)), 0);
+        assert_int_equal(address_format_ip((struct sockaddr *)&peer, seen, sizeof(seen)), 0);
         assert_string_equal(seen, cases[i].seen);
         pair_shut(&pair);
     }

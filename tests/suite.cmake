@@ -377,7 +377,8 @@ endforeach()
 proconsul_fixture(unpack_resolvers COMMAND sh tests/e2e/dns/unpack_resolvers.sh build/unpacked)
 
 # --- minimal Debian systems: this machine's release, and the other supported one ---
-cmake_host_system_information(RESULT this_release QUERY DISTRIB_VERSION_CODENAME)
+execute_process(COMMAND sh -c [[. /etc/os-release; printf %s "$VERSION_CODENAME"]]
+                OUTPUT_VARIABLE this_release)
 set(other_release trixie)
 if(NOT this_release STREQUAL bookworm)
   set(this_release trixie)
@@ -400,6 +401,11 @@ proconsul_fixture(build_dist
 proconsul_fixture(build_arm64 NEEDS build_dist COMMAND ${NICE} ${arm64} build)
 proconsul_test(arm64_unit dist uncounted COST 500 NEEDS build_arm64 COMMAND ${arm64} unit)
 proconsul_test(static_e2e dist uncounted NEEDS build_dist COMMAND sh tests/dist/static_e2e.sh)
+proconsul_test(static_rhel_8 dist uncounted COST 400 NEEDS build_dist
+               COMMAND sh tests/dist/static_e2e.sh rhel-8)
+
+# --- a build with the compiler and the libraries of RHEL 9 ---
+proconsul_test(build_rhel_9 release uncounted COST 400 COMMAND sh tests/release/rhel_9.sh)
 
 # --- early failover, and federation with real Consul ---
 proconsul_test(early_failover_scenarios release COMMAND tests/bench/early-failover --parallel 2

@@ -194,9 +194,10 @@ static int tls_no_password(char *out, int size, int writing, void *context)
 static void tls_trust_system(SSL_CTX *ssl)
 {
     static const char *const bundles[] = {
-        "/etc/ssl/certs/ca-certificates.crt", /* Debian, Alpine */
-        "/etc/pki/tls/certs/ca-bundle.crt",   /* RHEL */
-        "/etc/ssl/ca-bundle.pem",             /* SUSE */
+        "/etc/ssl/certs/ca-certificates.crt",                /* Debian, Alpine */
+        "/etc/pki/tls/certs/ca-bundle.crt",                  /* RHEL 9 and earlier */
+        "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem", /* RHEL 10 */
+        "/etc/ssl/ca-bundle.pem",                            /* SUSE */
     };
     /* A statically linked OpenSSL knows only the directory of the system on which it was built. */
     bool found = access(X509_get_default_cert_dir(), F_OK) == 0 ||

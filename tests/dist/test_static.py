@@ -3,6 +3,7 @@
 import base64
 import pathlib
 import shutil
+import struct
 import urllib.parse
 
 import pytest
@@ -12,7 +13,8 @@ from harness.patroni import PatroniCluster
 from harness.tls import CertificateAuthority
 from harness.topics.drill import drill
 from harness.topics.name_server import name_server
-from release_files import CPUS, NATIVE, install_program
+from harness.topics.platforms import RHEL_9_BUNDLE, RHEL_10_BUNDLE
+from release_files import CPUS, NATIVE, archived, install_program
 
 
 def confine(server, architecture=NATIVE):
@@ -122,7 +124,17 @@ def test_a_data_directory_and_a_backup_move_to_the_other_architecture(writer, re
         ]
 
 
-def test_the_program_uses_the_files_of_rhel_and_loads_no_modules(tmp_path):
+def test_the_arm64_program_can_be_loaded_into_pages_of_64_kib():
+    """RHEL 8 has such pages on arm64, and its kernel rejects a program with less alignment."""
+    program = archived("arm64", "proconsul")
+    (offset,) = struct.unpack_from("<Q", program, 32)  # e_phoff
+    size, count = struct.unpack_from("<HH", program, 54)  # e_phentsize and e_phnum
+    headers = [struct.unpack_from("<I44xQ", program, offset + i * size) for i in range(count)]
+    assert {alignment for kind, alignment in headers if kind == 1} == {65536}  # PT_LOAD
+
+
+@pytest.mark.parametrize("bundle", [RHEL_9_BUNDLE, RHEL_10_BUNDLE], ids=["RHEL 9", "RHEL 10"])
+def test_the_program_uses_the_files_of_rhel_and_loads_no_modules(tmp_path, bundle):
     files = CertificateAuthority(tmp_path).files("server")
     cluster = Site(1, prepare=confine)
     server = cluster.servers[0]
@@ -136,7 +148,7 @@ def test_the_program_uses_the_files_of_rhel_and_loads_no_modules(tmp_path):
     for path, key in (
         ("cert.pem", "cert_file"),
         ("key.pem", "key_file"),
-        ("etc/pki/tls/certs/ca-bundle.crt", "ca_file"),
+        (bundle, "ca_file"),
     ):
         write(server, path, pathlib.Path(files[key]).read_text(encoding="utf-8"))
     # An attempt to load either of these missing modules makes the start fail.

@@ -30,7 +30,7 @@ describe() {
 mkdir -p "$top/other/include" "$top/other/lib/pkgconfig"
 install_packages "$top/install.log" node-llhttp
 fetch tools cmake=3.20 gcc_impl_linux-64=11 sysroot_linux-64=2.34
-fetch baseos libuv=1.41 c-ares=1.17.1 jansson=2.14 lmdb=0.9.29 openssl=3.0.7 zlib=1.2.11
+fetch baseos libuv=1.41 c-ares=1.19.1 jansson=2.14 lmdb=0.9.29 openssl=3.0.7 zlib=1.2.11
 fetch http2 --no-deps libnghttp2=1.43
 fetch msgpack --no-deps msgpack-c=3.3
 compiler=$top/tools/bin/x86_64-conda-linux-gnu-gcc

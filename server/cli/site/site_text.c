@@ -297,7 +297,8 @@ static const char recommended_dcs_format[] =
 const char site_pgbouncer_settings[] =
     "[pgbouncer]\n"
     "listen_addr = 127.0.0.1\n"
-    "unix_socket_dir = /run/postgresql\n"
+    "; The directory that PgBouncer's user may write to differs between distributions.\n"
+    "unix_socket_dir =\n"
     "auth_type = scram-sha-256\n"
     "auth_file = /etc/pgbouncer/userlist.txt\n"
     "pool_mode = transaction\n"

@@ -166,6 +166,8 @@ void resolve_cancel(struct resolve *lookup)
     assert(resolve_of(lookup)->done != NULL);
     lookup->done = NULL;
     if (lookup->channel != NULL) {
+        /* Every supported version of c-ares ends the remaining queries in the same way here. */
+        ares_cancel(lookup->channel);
         ares_destroy(lookup->channel);
     }
     assert(LIST_EMPTY(&lookup->watchers));
@@ -178,7 +180,7 @@ static void resolve_finish(struct resolve *lookup, int failure)
     resolve_callback *const done = lookup->done;
 
     /* This comes first because it can add addresses. If a name server responded to only one of the
-     * A and AAAA queries, c-ares 1.18 delivers that response when the channel is destroyed. */
+     * A and AAAA queries, c-ares 1.18 delivers that response when the lookup is cancelled. */
     resolve_cancel(lookup);
     done(lookup->context, lookup->result.count > 0 ? 0 : failure, &lookup->result);
 }

@@ -31,6 +31,7 @@ mkdir -p "$top/other/include" "$top/other/lib/pkgconfig"
 install_packages "$top/install.log" node-llhttp
 fetch tools cmake=3.20 gcc_impl_linux-64=11 sysroot_linux-64=2.34
 fetch baseos libuv=1.41 c-ares=1.19.1 jansson=2.14 lmdb=0.9.29 openssl=3.0.7 zlib=1.2.11
+fetch first-c-ares --no-deps c-ares=1.17.1
 fetch http2 --no-deps libnghttp2=1.43
 fetch msgpack --no-deps msgpack-c=3.3
 compiler=$top/tools/bin/x86_64-conda-linux-gnu-gcc
@@ -52,6 +53,11 @@ nice ninja -C "$top/build" -j "$(nproc)" proconsul $unit_tests
 
 for name in $unit_tests; do
     "$top/build/tests/$name"
+done
+# RHEL 9 began with an older c-ares.
+for name in a_cancelled_lookup_closes_its_socket_and_calls_nothing \
+    a_lookup_times_out_and_delays_no_other ipv4_addresses_survive_a_server_that_ignores_aaaa; do
+    LD_PRELOAD=$top/first-c-ares/lib/libcares.so.2 "$top/build/tests/test_server_resolve" $name
 done
 PROCONSUL_BINARY=$top/build/proconsul /usr/bin/python3 -m pytest -q \
     tests/e2e/agents/test_check_types.py tests/e2e/daemon/test_host_names.py \

@@ -8,6 +8,18 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
+/* A server must store the kinds and fields of a later release as that release does. */
+static void check_reencoding(const struct journal_entry *entry)
+{
+    struct buffer bytes = {0};
+    struct journal_entry again;
+
+    journal_encode(&bytes, entry);
+    assert(journal_decode(buffer_slice(&bytes), &again));
+    assert(again.kind == entry->kind && slice_equal(again.later_fields, entry->later_fields));
+    buffer_deinit(&bytes);
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static const enum journal_field targets[] = {JOURNAL_KEY, JOURNAL_NODE, JOURNAL_SERVICE};
@@ -26,6 +38,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     rc = rc != 0 ? rc : store_write_begin(store, &txn);
     while (rc == 0 && journal_decode(reader_bytes(&it, reader_u8(&it)), &entry) &&
            entry.kind != JOURNAL_ORIGIN) {
+        check_reencoding(&entry);
         rc = journal_append(&txn, &entry);
     }
     struct inquiry *inquiry = explain_begin(&question);

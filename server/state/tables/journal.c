@@ -130,6 +130,7 @@ void journal_encode(struct buffer *out, const struct journal_entry *entry)
             buffer_append_slice(out, text);
         }
     }
+    buffer_append_slice(out, entry->later_fields);
 }
 
 void journal_encode_effect(struct buffer *out, const struct journal_entry *entry,
@@ -140,6 +141,24 @@ void journal_encode_effect(struct buffer *out, const struct journal_entry *entry
     effect.time_ms = origin->time_ms;
     effect.since_ms = encoded_since_ms(origin);
     journal_encode(out, &effect);
+}
+
+/* Reads the fields of later releases, up to the end. Their numbers must rise, and none is empty. */
+static struct slice decode_later_fields(struct reader *it)
+{
+    const struct slice fields = slice_from(it->at, (size_t)(it->end - it->at));
+
+    for (int last = JOURNAL_FIELDS - 1; !it->failed && it->at < it->end;) {
+        const int field = reader_u8(it);
+        const struct slice text = reader_bytes(it, reader_u8(it));
+
+        it->failed |= field <= last || text.size == 0;
+        last = field;
+    }
+    if (it->failed) {
+        return SLICE_EMPTY;
+    }
+    return fields;
 }
 
 bool journal_decode(struct slice bytes, struct journal_entry *out)
@@ -159,7 +178,8 @@ bool journal_decode(struct slice bytes, struct journal_entry *out)
             out->text[field] = reader_bytes(&it, reader_u8(&it));
         }
     }
-    if (!reader_done(&it) || out->kind >= JOURNAL_KINDS || out->cause >= JOURNAL_CAUSES) {
+    out->later_fields = decode_later_fields(&it);
+    if (it.failed || out->cause >= JOURNAL_CAUSES) {
         return false;
     }
     if (out->kind == JOURNAL_ORIGIN && out->since_ms == NOT_DUE_SINCE_MS) {
@@ -200,7 +220,7 @@ enum feature_level journal_record_level(struct slice value)
     if (!journal_decode(value, &entry)) {
         return FEATURE_LEVEL_0_4;
     }
-    if (entry.kind >= JOURNAL_CLUSTER_DEMOTED) {
+    if (entry.kind >= JOURNAL_CLUSTER_DEMOTED || entry.later_fields.size > 0) {
         return FEATURE_LEVEL_1_0;
     }
     if (entry.kind >= JOURNAL_PRIMARY_EXCUSED) {
@@ -250,6 +270,7 @@ int journal_scan_begin(struct journal_scan *scan, struct store_txn *txn, uint64_
 
     scan->from_ms = from_ms;
     scan->to_ms = UINT64_MAX;
+    scan->all_kinds = false;
     return store_scan_from(&scan->scan, txn, STORE_JOURNAL, SLICE_EMPTY,
                            journal_key_behind(after, from_ms, &key));
 }
@@ -263,7 +284,8 @@ int journal_scan_next(struct journal_scan *scan, struct journal_entry *out)
         if (!journal_record_decode(key, value, out)) {
             return STORE_ECORRUPT;
         }
-        if (out->time_ms >= scan->from_ms && out->time_ms <= scan->to_ms) {
+        if (out->time_ms >= scan->from_ms && out->time_ms <= scan->to_ms &&
+            (scan->all_kinds || !journal_is_unknown(out->kind))) {
             break;
         }
     }
@@ -277,7 +299,16 @@ int journal_get(struct store_txn *txn, uint64_t id, struct journal_entry *out)
     struct slice value;
     const int rc = store_get(txn, STORE_JOURNAL, key, &value);
 
-    return rc != STORE_OK || journal_record_decode(key, value, out) ? rc : STORE_ECORRUPT;
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (!journal_record_decode(key, value, out)) {
+        return STORE_ECORRUPT;
+    }
+    if (journal_is_unknown(out->kind)) {
+        return STORE_ENOTFOUND;
+    }
+    return STORE_OK;
 }
 
 /* Returns true if the caller may read `name`. If the name was truncated, the full name might match
@@ -295,6 +326,9 @@ bool journal_redact(const struct caller *caller, struct journal_entry *entry)
 {
     struct slice *text = entry->text;
 
+    if (journal_is_unknown(entry->kind)) {
+        return false; /* This version does not know which permission the entry needs. */
+    }
     if (!redact_may(caller, RESOURCE_ACL, SLICE_EMPTY)) {
         text[JOURNAL_ACCESSOR] = text[JOURNAL_TOKEN] = SLICE_EMPTY;
     }

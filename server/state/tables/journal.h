@@ -150,7 +150,15 @@ struct journal_entry {
      * or outage began. */
     uint64_t since_ms;
     struct slice text[JOURNAL_FIELDS];
+    struct slice later_fields; /* The fields that only later releases know, still encoded. */
 };
+
+/* Returns true for a kind of a later release. Such an entry is stored, restored and dropped like
+ * any other, so that the states of all servers stay equal. Only readers skip it. */
+static inline bool journal_is_unknown(enum journal_kind kind)
+{
+    return kind >= JOURNAL_KINDS;
+}
 
 /* Returns `text` truncated to JOURNAL_TEXT_BYTES_MAX, as the journal stores it. */
 struct slice journal_cut(struct slice text);
@@ -162,7 +170,7 @@ void journal_encode(struct buffer *out, const struct journal_entry *entry);
 void journal_encode_effect(struct buffer *out, const struct journal_entry *entry,
                            const struct journal_entry *origin);
 /* Decodes the output of journal_encode, and sets the ID to 0. `out` borrows from `bytes`. Returns
- * false if the entry is malformed. */
+ * false if the entry is malformed or has an unknown cause. The kind may be unknown. */
 bool journal_decode(struct slice bytes, struct journal_entry *out);
 
 /* Returns true if entries of this kind concern the whole cluster rather than a node or session. */
@@ -248,6 +256,7 @@ struct journal_scan {
     struct store_scan scan; /* Pass this to store_scan_end. */
     uint64_t from_ms;
     uint64_t to_ms; /* The caller may lower this to skip the entries with a later time. */
+    bool all_kinds; /* The state machine sets this to get the unknown kinds too. */
 };
 /* Begins a scan of the entries with an ID above `after` and a time of `from_ms` or later. On
  * success, the caller must call store_scan_end on scan->scan. Returns 0 or a store error. */
@@ -255,7 +264,8 @@ int journal_scan_begin(struct journal_scan *scan, struct store_txn *txn, uint64_
                        uint64_t from_ms);
 /* Reads the next entry, which borrows from the transaction. Returns STORE_ENOTFOUND at the end. */
 int journal_scan_next(struct journal_scan *scan, struct journal_entry *out);
-/* Looks up an entry by ID. `out` borrows from `txn`. Returns STORE_ENOTFOUND if there is none. */
+/* Looks up an entry by ID. `out` borrows from `txn`. Returns STORE_ENOTFOUND if there is none,
+ * or if its kind is unknown. */
 int journal_get(struct store_txn *txn, uint64_t id, struct journal_entry *out);
 
 /* Clears the fields of `entry` that the caller may not read. Returns false if the caller may not

@@ -112,7 +112,7 @@ int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
     case JOURNAL_SESSION_ENDED:
     case JOURNAL_LOCK_REFUSED:
     case JOURNAL_SENDER_MUTED:
-    case JOURNAL_KINDS:
+    case JOURNAL_KINDS: /* The kinds of later releases have this rank too. */
         break;
     }
     *out = rc == STORE_OK ? rank : JOURNAL_RANK_ROUTINE;

@@ -49,6 +49,7 @@ static void recorder_add(struct store_txn *txn, struct journal_entry *entry)
     for (int field = JOURNAL_ADDRESS; field < JOURNAL_FIELDS; field++) {
         entry->text[field] = origin->text[field];
     }
+    entry->later_fields = origin->later_fields;
     if (origin->text[JOURNAL_ACCESSOR].size > 0 &&
         recorder_found(txn, acl_get(txn, ACL_TOKEN, origin->text[JOURNAL_ACCESSOR], &token))) {
         entry->text[JOURNAL_TOKEN] = token.description;
@@ -167,6 +168,7 @@ static bool refusal_repeats(struct store_txn *txn, const struct journal_entry *r
         !recorder_found(txn, journal_scan_begin(&scan, txn, 0, now_ms - REPEAT_MS))) {
         return false;
     }
+    scan.all_kinds = true;
     /* Entries from the future would otherwise count as recent, and could fill the search. */
     if (level >= FEATURE_LEVEL_1_0) {
         scan.to_ms = now_ms + REPEAT_MS;

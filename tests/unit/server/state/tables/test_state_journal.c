@@ -347,6 +347,84 @@ static void a_switchover_that_is_not_due_keeps_its_encoding(void **state)
     buffer_deinit(&expected);
 }
 
+/* --- entries of later releases --- */
+
+#define LATER_KIND ((enum journal_kind)200)
+#define LATER_FIELDS SLICE_LITERAL("\100\3one\101\3two")
+
+static void later_entries_are_restored_unchanged_and_never_shown(void **state)
+{
+    struct journal_entry entry = {
+        .kind = LATER_KIND, .index = 2, .time_ms = NOW_MS, .later_fields = LATER_FIELDS};
+    struct buffer record = {0};
+    struct fixture fixture;
+    struct slice stored;
+    uint64_t bytes;
+    const struct slice key = journal_key_behind(0, NOW_MS, &bytes);
+
+    (void)state;
+    fixture_open(&fixture);
+    fixture_begin(&fixture);
+    journal_encode(&record, &entry);
+    assert_true(journal_record_valid(key, buffer_slice(&record)));
+    assert_int_equal(journal_merge(&fixture.txn, 2, key, buffer_slice(&record)), 0);
+    assert_int_equal(store_get(&fixture.txn, STORE_JOURNAL, key, &stored), 0);
+    assert_true(slice_equal(stored, buffer_slice(&record)));
+    assert_int_equal(count_kind(&fixture, LATER_KIND, ""), 0);
+    assert_false(journal_redact(&(struct caller){.unrestricted = true}, &entry));
+    assert_int_equal(journal_get(&fixture.txn, NOW_MS * 1000, &entry), STORE_ENOTFOUND);
+    fixture_commit(&fixture);
+    fixture_close(&fixture);
+    buffer_deinit(&record);
+}
+
+static void later_entries_are_dropped_like_routine_ones(void **state)
+{
+    struct fixture fixture;
+
+    (void)state;
+    begin_failover(&fixture, FEATURE_LEVEL_1_0);
+    flood(&fixture, LATER_KIND, "", JOURNAL_BYTES_MAX);
+    const uint64_t full = count(&fixture);
+
+    flood(&fixture, LATER_KIND, "", JOURNAL_BYTES_MAX / 4);
+    assert_int_equal(count(&fixture), full);
+    assert_int_equal(count_kind(&fixture, JOURNAL_LOCK_LOST, "pg/leader"), 1);
+    fixture_commit(&fixture);
+    fixture_close(&fixture);
+}
+
+/* Version 0.9.0 rejects all of these, so a restore must not give them to a site at level 8. */
+static void only_well_formed_later_fields_are_accepted_from_level_9_on(void **state)
+{
+    const struct {
+        const char *name;
+        struct journal_entry entry;
+        bool valid;
+    } cases[] = {
+        {"a kind", {.kind = LATER_KIND}, true},
+        {"fields", {.kind = JOURNAL_LOCK_LOST, .later_fields = LATER_FIELDS}, true},
+        {"a cause", {.kind = JOURNAL_LOCK_LOST, .cause = JOURNAL_CAUSES}, false},
+        {"a truncated field", {.later_fields = SLICE_LITERAL("\100\3on")}, false},
+        {"an empty field", {.later_fields = SLICE_LITERAL("\100\0")}, false},
+        {"a repeated field", {.later_fields = SLICE_LITERAL("\100\1a\100\1b")}, false},
+        {"a known field out of order", {.later_fields = SLICE_LITERAL("\2\1a\1\1b")}, false},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        struct buffer record = {0};
+        struct journal_entry read;
+
+        journal_encode(&record, &cases[i].entry);
+        if (journal_decode(buffer_slice(&record), &read) != cases[i].valid ||
+            (cases[i].valid && journal_record_level(buffer_slice(&record)) != FEATURE_LEVEL_1_0)) {
+            fail_msg("%s", cases[i].name);
+        }
+        buffer_deinit(&record);
+    }
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -361,6 +439,9 @@ int main(int argc, char **argv)
         cmocka_unit_test(entries_about_commits_need_access_to_the_key_and_the_session),
         cmocka_unit_test(a_journaled_command_is_not_nested_and_gets_the_leaders_time),
         cmocka_unit_test(a_switchover_that_is_not_due_keeps_its_encoding),
+        cmocka_unit_test(later_entries_are_restored_unchanged_and_never_shown),
+        cmocka_unit_test(later_entries_are_dropped_like_routine_ones),
+        cmocka_unit_test(only_well_formed_later_fields_are_accepted_from_level_9_on),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

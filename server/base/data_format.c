@@ -13,16 +13,23 @@
 
 #include "server/base/file.h"
 #include "server/base/log.h"
+#include "server/base/version.h"
+#include "server/base/written_by.h"
 
 #define FORMAT_FILE "format"
 /* Consul 0.5 kept its log under this name, and later servers refuse a data_dir that has it. */
 #define GUARD_FILE "mdb"
 
-enum { FORMAT_BYTES_MAX = 32 };
+enum { FORMAT_BYTES_MAX = 256 };
 
 static struct slice format_text(enum feature_level level, char out[FORMAT_BYTES_MAX])
 {
-    (void)snprintf(out, FORMAT_BYTES_MAX, "%d\n", (int)level);
+    /* The version is for a program that must refuse the level. None before 1.0.0 reads it. */
+    if (level > FEATURE_LEVEL_1_0) {
+        (void)snprintf(out, FORMAT_BYTES_MAX, "%d %s\n", (int)level, PROCONSUL_VERSION);
+    } else {
+        (void)snprintf(out, FORMAT_BYTES_MAX, "%d\n", (int)level);
+    }
     return slice_from_text(out);
 }
 
@@ -81,22 +88,38 @@ enum data_content data_format_content(const char *data_dir)
     return DATA_NONE;
 }
 
-/* Sets `*format` to the number in the file, or to 0 if there is no file. */
-static int format_read(const char *data_dir, long *format, struct errmsg *err)
+/* Parses the level, and the version that may follow it after a space. */
+static struct written_by format_parse(const char *text)
+{
+    char *rest;
+    long level = strtol(text, &rest, 10);
+
+    /* A damaged file names no level. The log's entries are checked too. A rise rewrites it. */
+    if (level <= 0) {
+        level = FEATURE_LEVEL_MIN;
+    } else if (level > UINT8_MAX) {
+        level = UINT8_MAX;
+    }
+    return written_by_other(slice_from_text(rest + strspn(rest, " ")), (uint8_t)level);
+}
+
+/* Reads the file. The level is 0 if there is none. */
+static int format_read(const char *data_dir, struct written_by *format, struct errmsg *err)
 {
     struct buffer content = {0};
     char path[PATH_MAX];
 
     (void)snprintf(path, sizeof(path), "%s/" FORMAT_FILE, data_dir);
-    const int error = file_read(path, FORMAT_BYTES_MAX, &content);
+    int error = file_read(path, FORMAT_BYTES_MAX, &content);
 
     buffer_append_char(&content, '\0');
-    *format = content.failed ? 0 : strtol(content.data, NULL, 10);
-    buffer_deinit(&content);
-    /* A damaged file names no format. The log's entries are checked too. A rise rewrites it. */
-    if (error == 0 && *format == 0) {
-        *format = FEATURE_LEVEL_MIN;
+    *format = (struct written_by){0};
+    if (content.failed) {
+        error = ENOMEM;
+    } else if (error == 0) {
+        *format = format_parse(content.data);
     }
+    buffer_deinit(&content);
     if (error != 0 && error != ENOENT) {
         errno = error;
         return errmsg_set_errno(err, -1, "cannot read %.300s", path);
@@ -153,7 +176,7 @@ static void format_keep_consul_out(const char *data_dir)
 
 int data_format_check(const char *data_dir, struct errmsg *err)
 {
-    long format;
+    struct written_by format;
 
     if (format_check_consul(data_dir, err) != 0) {
         return -1;
@@ -161,15 +184,12 @@ int data_format_check(const char *data_dir, struct errmsg *err)
     if (format_read(data_dir, &format, err) != 0) {
         return -1;
     }
-    if (format > FEATURE_LEVEL_MAX) {
-        return errmsg_set(err, -1,
-                          "%.300s was written by a later version (format %ld, this version "
-                          "uses %d): run the later version; see docs/reference/changes.md",
-                          data_dir, format, FEATURE_LEVEL_MAX);
+    if (written_by_check(&format, data_dir, -1, err) != 0) {
+        return -1;
     }
     const enum data_content content = data_format_content(data_dir);
 
-    if (content != DATA_NONE && format < FEATURE_LEVEL_MIN) {
+    if (content != DATA_NONE && format.level < FEATURE_LEVEL_MIN) {
         return errmsg_set(err, -1,
                           "%.200s has not reached feature level %d: upgrade all servers to 0.9.0 "
                           "first, one release at a time, and run them without feature_level_max; "
@@ -177,7 +197,7 @@ int data_format_check(const char *data_dir, struct errmsg *err)
                           data_dir, FEATURE_LEVEL_MIN);
     }
     format_keep_consul_out(data_dir);
-    if (content == DATA_NONE && format != FEATURE_LEVEL_MIN) {
+    if (content == DATA_NONE && format.level != FEATURE_LEVEL_MIN) {
         return format_write(data_dir, FEATURE_LEVEL_MIN, err);
     }
     return 0;
@@ -193,11 +213,11 @@ void data_format_save(struct file_queue *queue, const char *data_dir, enum featu
 enum feature_level data_format_load(const char *data_dir)
 {
     struct errmsg ignored;
-    long format;
+    struct written_by format;
 
     if (data_dir == NULL || format_read(data_dir, &format, &ignored) != 0 ||
-        format < FEATURE_LEVEL_MIN || format > FEATURE_LEVEL_MAX) {
+        format.level < FEATURE_LEVEL_MIN || format.level > FEATURE_LEVEL_MAX) {
         return FEATURE_LEVEL_MIN;
     }
-    return (enum feature_level)format;
+    return (enum feature_level)format.level;
 }

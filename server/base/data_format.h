@@ -2,8 +2,8 @@
 #define SERVER_BASE_DATA_FORMAT_H
 
 /* The file data_dir/format of a server. It holds the feature level that a version must support to
- * use the directory, so that any other version stops before it changes anything. All functions
- * borrow their arguments. */
+ * use the directory, so that any other version stops before it changes anything. Above level 9, the
+ * version that wrote the file follows after a space. All functions borrow their arguments. */
 
 #include "kv/util/errmsg.h"
 #include "kv/util/feature_level.h"

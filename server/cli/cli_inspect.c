@@ -271,8 +271,13 @@ static bool print_pretty(const struct archive *archive, const struct inspect *in
     const struct snapshot_meta *meta = archive_meta(archive);
 
     (void)printf(" ID           %s\n Size         %" PRIu64 "\n Index        %" PRIu64
-                 "\n Term         %" PRIu64 "\n Version      %" PRId64 "\n\n",
+                 "\n Term         %" PRIu64 "\n Version      %" PRId64 "\n",
                  inspect->id, meta->bytes, meta->index, meta->term, inspect->version);
+    if (meta->written_by.level != 0) {
+        (void)printf(" Written by   Proconsul %s at feature level %d\n", meta->written_by.version,
+                     meta->written_by.level);
+    }
+    (void)printf("\n");
     if (!print_sums("Type", &inspect->types)) {
         return false;
     }
@@ -310,6 +315,10 @@ static bool print_json(const struct archive *archive, const struct inspect *insp
     json_member_u64(&json, "Index", meta->index);
     json_member_u64(&json, "Term", meta->term);
     json_member_i64(&json, "Version", inspect->version);
+    if (meta->written_by.level != 0) {
+        json_member_text(&json, "ProconsulVersion", meta->written_by.version);
+        json_member_u64(&json, "FeatureLevel", meta->written_by.level);
+    }
     buffer_append_char(&json, '}');
     json_member(&json, "Stats");
     put_json_sums(&json, &inspect->types);

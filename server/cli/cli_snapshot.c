@@ -27,11 +27,11 @@ enum {
 /* --- files --- */
 
 /* Calls archive_open for a file of either format. `import` must outlive `*out`. */
-static bool file_unpack(int fd, struct consul_import *import, struct archive **out,
-                        struct errmsg *err)
+static int file_unpack(int fd, struct consul_import *import, struct archive **out,
+                       struct errmsg *err)
 {
     return archive_open(fd, cli_temporary_directory(), cli_temporary_bytes_max(), &import->archive,
-                        out, err) == SNAPSHOT_OK;
+                        out, err);
 }
 
 /* Prints an error about a snapshot file in Go's words, and returns the exit status. */
@@ -173,11 +173,19 @@ static int save_verify(int fd, const char *path)
     int status = 1;
 
     if (fsync(fd) != 0) {
-        status = file_fail("writing", path, errno);
-    } else if (!file_unpack(fd, &import, &archive, &err)) {
+        return file_fail("writing", path, errno);
+    }
+    const int rc = file_unpack(fd, &import, &archive, &err);
+
+    /* A host may keep its version for years after the servers' upgrade. Its backups must go on. */
+    if (rc != SNAPSHOT_OK && rc != SNAPSHOT_ELEVEL) {
         (void)fprintf(stderr, "Error verifying snapshot: %s\n", err.text);
     } else if (rename(save_name, path) != 0) {
         status = file_fail("writing", path, errno);
+    } else if (rc == SNAPSHOT_ELEVEL) {
+        (void)printf("Saved snapshot and verified its checksums\n");
+        (void)fprintf(stderr, "Its records were not verified, because %s\n", err.text);
+        status = 0;
     } else {
         (void)printf("Saved and verified snapshot to index %" PRIu64 "\n",
                      archive_meta(archive)->index);
@@ -241,8 +249,8 @@ static bool contents_of_file(int fd, struct cli_contents *out, struct errmsg *er
 {
     struct consul_import import = consul_import_begin("");
     struct archive *archive = NULL;
-    const bool done =
-        file_unpack(fd, &import, &archive, err) && cli_contents_read(archive, out, err);
+    const bool done = file_unpack(fd, &import, &archive, err) == SNAPSHOT_OK &&
+                      cli_contents_read(archive, out, err);
 
     archive_free(archive);
     return done;
@@ -516,7 +524,7 @@ int cli_snapshot_inspect(const struct cli_call *call)
     if (fd < 0) {
         return file_fail("opening", path, errno);
     }
-    if (!file_unpack(fd, &import, &archive, &err)) {
+    if (file_unpack(fd, &import, &archive, &err) != SNAPSHOT_OK) {
         (void)fprintf(stderr, "Error verifying snapshot: %s\n", err.text);
     } else if (strcmp(call->command->name, "decode") == 0) {
         status = cli_decode(archive) ? 0 : 1;

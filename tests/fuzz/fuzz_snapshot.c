@@ -13,6 +13,7 @@
 
 #include "server/base/log.h"
 #include "server/state/snapshot/snapshot_internal.h"
+#include "server/state/tables/feature_level.h"
 #include "tests/fuzz/snapshot_repair.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
@@ -92,6 +93,19 @@ static uint64_t fuzz_checksum(void)
     return checksum;
 }
 
+/* A snapshot takes its level from the state, in which the fuzzer may have put any record. */
+static bool fuzz_level_is_supported(void)
+{
+    enum feature_level level;
+    struct store_txn txn;
+    int rc = store_read_begin(fuzz.store, &txn);
+
+    assert(rc == STORE_OK);
+    rc = feature_level_get(&txn, &level);
+    store_read_end(&txn);
+    return rc == STORE_OK && level <= FEATURE_LEVEL_MAX;
+}
+
 /* Gives the fuzzed snapshot file the name that matches its metadata, and tries to load it. If that
  * succeeds, writes the state as a new snapshot and checks that loading it gives the same state. */
 static void fuzz_use(const struct snapshot_meta *meta)
@@ -111,7 +125,8 @@ static void fuzz_use(const struct snapshot_meta *meta)
     if (rc != SNAPSHOT_OK) {
         assert(err.text[0] != '\0');
         assert(loaded == before);
-    } else {
+    } else if (fuzz_level_is_supported()) {
+        assert(meta->written_by.level <= FEATURE_LEVEL_MAX);
         rc = snapshot_write(fuzz.dir, fuzz.store, &meta->configuration, NULL, &again, &err);
         assert(rc == SNAPSHOT_OK);
         assert(again.index == meta->index);

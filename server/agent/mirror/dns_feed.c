@@ -411,11 +411,11 @@ static void saved_discard(const struct config *config, const char *datacenter)
     if (!feed_path(config, datacenter, path)) {
         return;
     }
-    if (snapshot_dir_open(path, &dir, &err) != 0 || snapshot_prune(dir, 0, &err) != 0) {
+    if (snapshot_dir_open(path, &dir, &err) != 0 || snapshot_remove_all(dir, &err) != 0) {
         log_write(LOG_WARN, "agent.dns", "failed to delete the saved DNS mirror: %s", err.text);
     }
     snapshot_dir_close(dir);
-    (void)rmdir(path); /* Damaged files may remain, but they cannot be loaded. */
+    (void)rmdir(path); /* An empty directory does no harm. */
 }
 
 void dns_feed_discard_saved(const struct config *config)
@@ -454,6 +454,19 @@ static void save_prepare(struct dns_feed *feed)
     }
 }
 
+/* Sets feed->writer. The records have the level that this program names in its requests. */
+static int save_begin(struct dns_feed *feed)
+{
+    save_prepare(feed);
+    const int rc =
+        snapshot_writer_begin(feed->snapshots, feed->store, &no_servers, &feed->writer, NULL);
+
+    if (rc == 0) {
+        snapshot_writer_set_level(feed->writer, FEATURE_LEVEL_MAX);
+    }
+    return rc;
+}
+
 static void save_run(uv_work_t *work)
 {
     struct dns_feed *feed = work->data;
@@ -485,10 +498,8 @@ static void feed_on_save_timer(uv_timer_t *timer)
     struct dns_feed *feed = timer->data;
 
     assert(feed->writer == NULL);
-    save_prepare(feed);
     feed->save.data = feed;
-    if (snapshot_writer_begin(feed->snapshots, feed->store, &no_servers, &feed->writer, NULL) ==
-            0 &&
+    if (save_begin(feed) == 0 &&
         uv_queue_work(timer->loop, &feed->save, save_run, save_on_done) != 0) {
         snapshot_writer_free(feed->writer);
         feed->writer = NULL;
@@ -502,9 +513,18 @@ static void feed_load(struct dns_feed *feed, const char *path)
     struct snapshot_meta metas[SNAPSHOT_KEPT];
     struct errmsg err = {""};
     size_t count = 0;
+    int rc = snapshot_dir_open(path, &feed->snapshots, &err);
 
-    if (snapshot_dir_open(path, &feed->snapshots, &err) != 0 ||
-        snapshot_list(feed->snapshots, metas, SNAPSHOT_KEPT, &count, &err) != 0) {
+    if (rc == 0) {
+        rc = snapshot_list(feed->snapshots, metas, SNAPSHOT_KEPT, &count, &err);
+    }
+    /* After a downgrade, the later version's copy would become outdated, and that version would
+     * still prefer it for its higher index. */
+    if (rc == SNAPSHOT_ELEVEL) {
+        log_write(LOG_WARN, "agent.dns", "discarding the saved DNS mirror: %s", err.text);
+        rc = snapshot_remove_all(feed->snapshots, &err);
+    }
+    if (rc != 0) {
         log_write(LOG_WARN, "agent.dns", "failed to load the saved DNS mirror: %s", err.text);
     }
     for (size_t i = 0; i < count; i++) {
@@ -550,7 +570,7 @@ static int feed_clear(struct dns_feed *feed)
     struct store_load nothing;
     struct errmsg err;
 
-    if (feed->snapshots != NULL && snapshot_prune(feed->snapshots, 0, &err) != 0) {
+    if (feed->snapshots != NULL && snapshot_remove_all(feed->snapshots, &err) != 0) {
         log_write(LOG_WARN, "agent.dns", "failed to delete the saved DNS mirror: %s", err.text);
     }
     const int rc = store_load_begin(feed->store, &nothing);
@@ -678,8 +698,11 @@ void dns_feed_free(struct dns_feed *feed)
     if (feed->snapshots != NULL && feed->writer == NULL && feed->unsaved) {
         /* Save the DNS data one last time. If this fails, the next start loads an older
          * snapshot. */
-        save_prepare(feed);
-        (void)snapshot_write(feed->snapshots, feed->store, &no_servers, NULL, &meta, NULL);
+        if (save_begin(feed) == 0) {
+            (void)snapshot_writer_run(feed->writer, NULL, &meta, NULL);
+            snapshot_writer_free(feed->writer);
+            feed->writer = NULL;
+        }
     }
     feed->stopped = true;
     uv_close((uv_handle_t *)&feed->timer, feed_on_closed);

@@ -15,6 +15,7 @@
 #include <jansson.h>
 #include <sys/mman.h>
 
+#include "server/base/json.h"
 #include "server/state/commands/validate.h"
 #include "server/state/snapshot/sha256.h"
 
@@ -350,11 +351,14 @@ static int archive_check_meta(struct archive *archive)
         return archive_bad(archive->err,
                            "failed to decode snapshot metadata: meta.json is not a JSON object");
     }
-    /* Take the snapshot's index and term from meta.json. If state.bin is in Proconsul's format, the
-     * values in its own header replace them later. */
+    /* If state.bin is in Proconsul's format, the values in its own header replace these later.
+     * Consul's format can be read whatever the level is. */
     archive->reader.meta.index = (uint64_t)json_integer_value(json_object_get(root, "Index"));
     archive->reader.meta.term = (uint64_t)json_integer_value(json_object_get(root, "Term"));
     archive->reader.meta.bytes = archive->state_bytes;
+    archive->reader.meta.written_by =
+        written_by_other(json_get_slice(root, "ProconsulVersion"),
+                         (uint8_t)json_integer_value(json_object_get(root, "FeatureLevel")));
     archive->acls.restrictions =
         (uint8_t)json_integer_value(json_object_get(root, "ACLRestrictions"));
     json_decref(root);
@@ -371,6 +375,10 @@ static int archive_open_state(struct archive *archive)
                                             NULL, archive->err);
 
         archive->reader_open = rc == SNAPSHOT_OK;
+        if (rc == SNAPSHOT_ELEVEL) { /* The reader's message names a temporary file. */
+            return written_by_check(&archive->reader.meta.written_by, "the snapshot", rc,
+                                    archive->err);
+        }
         return rc;
     }
     if (archive->import == NULL || archive->state_bytes == 0) {

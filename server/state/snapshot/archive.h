@@ -86,7 +86,8 @@ struct archive;
  * regardless of its file position. The caller frees `*out` with archive_free.
  *
  * Fails with SNAPSHOT_ECORRUPT or SNAPSHOT_EFORMAT if the archive cannot be restored. The message
- * is Consul's if Consul has the same error. Fails with SNAPSHOT_EFULL like archive_save. */
+ * is Consul's if Consul has the same error. Fails with SNAPSHOT_EFULL like archive_save. Fails with
+ * SNAPSHOT_ELEVEL if the archive's checksums are right, but its records need a later release. */
 int archive_open(int from, const char *directory, uint64_t state_bytes_max,
                  struct archive_import *import /* NULL: reject Consul's format */,
                  struct archive **out, struct errmsg *err);
@@ -107,8 +108,8 @@ const struct archive_acls *archive_acls(const struct archive *archive);
 struct slice archive_agent_cas(const struct archive *archive);
 /* Returns the unmodified content of meta.json. The result is valid until archive_free. */
 struct slice archive_description(const struct archive *archive);
-/* Returns the metadata of state.bin. For Consul's format, only index, term and size are set. The
- * result is valid until archive_free. */
+/* Returns the metadata of state.bin. For Consul's format, only index, term, size and
+ * written_by are set. The result is valid until archive_free. */
 const struct snapshot_meta *archive_meta(const struct archive *archive);
 /* Appends the next records to `out`, about `bytes_max` bytes in total. They are encoded with
  * restore_record_put_compact. Tables that a restore does not replace are skipped. Returns

@@ -221,6 +221,9 @@ static void put_meta(struct buffer *out, unsigned version, const struct snapshot
     buffer_append_char(out, '}');
     json_member_u64(out, "ConfigurationIndex", meta->configuration.index);
     json_member_u64(out, "Size", meta->bytes);
+    /* Consul ignores members that it does not know. */
+    json_member_text(out, "ProconsulVersion", meta->written_by.version);
+    json_member_u64(out, "FeatureLevel", meta->written_by.level);
     if (version == ARCHIVE_VERSION && cluster->acl_restrictions != 0) {
         json_member_u64(out, "ACLRestrictions", cluster->acl_restrictions);
     }
@@ -301,6 +304,22 @@ static int archive_write(struct snapshot_file state, unsigned version,
     return rc;
 }
 
+/* Consul's format has no header for these facts, so only meta.json has them. */
+static int export_describe(struct store *store, struct snapshot_meta *meta, struct errmsg *err)
+{
+    struct store_txn txn;
+    int rc = store_read_begin(store, &txn);
+
+    if (rc == STORE_OK) {
+        rc = snapshot_written_by(&txn, &meta->written_by);
+        store_read_end(&txn);
+    }
+    if (rc != STORE_OK) {
+        return errmsg_set(err, SNAPSHOT_EIO, "cannot read the state: %s", store_strerror(rc));
+    }
+    return SNAPSHOT_OK;
+}
+
 int archive_save(struct store *store, const struct raft_configuration *configuration,
                  const struct archive_cluster *cluster, archive_export exporter,
                  const char *directory, struct snapshot_meta *meta, int *fd, uint64_t *bytes,
@@ -318,6 +337,9 @@ int archive_save(struct store *store, const struct raft_configuration *configura
                (rc = archive_file_open(directory, &state.fd, err)) == SNAPSHOT_OK) {
         *meta = (struct snapshot_meta){.configuration = *configuration};
         rc = exporter(store, directory, state.fd, meta, err);
+        if (rc == SNAPSHOT_OK) {
+            rc = export_describe(store, meta, err);
+        }
         state.bytes = meta->bytes;
     }
     if (rc == SNAPSHOT_OK) {

@@ -60,9 +60,14 @@ static void inspect_header(const struct snapshot_meta *meta, const char *name, F
 {
     (void)fprintf(out,
                   "snapshot %s index=%" PRIu64 " term=%" PRIu64 " bytes=%" PRIu64
-                  " checksum=%08" PRIx32 " configuration-index=%" PRIu64 "\n",
+                  " checksum=%08" PRIx32 " configuration-index=%" PRIu64,
                   name, meta->index, meta->term, meta->bytes, meta->checksum,
                   meta->configuration.index);
+    if (meta->written_by.level != 0) {
+        (void)fprintf(out, " version=%s feature-level=%d", meta->written_by.version,
+                      meta->written_by.level);
+    }
+    (void)fputc('\n', out);
     for (size_t i = 0; i < meta->configuration.count; i++) {
         const struct raft_server *server = &meta->configuration.servers[i];
         (void)fprintf(out, "  server %016" PRIx64 " %s\n", server->id,
@@ -116,6 +121,8 @@ static int inspect_file(struct snapshot_dir *dir, const char *name, bool records
     }
     if (rc == SNAPSHOT_OK) {
         (void)fprintf(out, "  valid: all checksums match\n");
+    } else if (rc == SNAPSHOT_ELEVEL) {
+        (void)fprintf(out, "  not verified: %s\n", err->text);
     } else {
         (void)fprintf(out, "  INVALID: %s\n", err->text);
     }

@@ -3,7 +3,7 @@
 
 /* Raft snapshots. A snapshot is one file that holds the replicated state at one Raft index.
  * Snapshots are used to truncate the log, to bring a lagging server up to date and to rebuild a
- * lost state. The file is a logical dump, so equal states produce equal bytes on every machine.
+ * lost state. The file is a logical dump, so equal states and versions produce equal bytes.
  * docs/internals/snapshot-format.md describes the layout.
  *
  * A snapshot gets its final name only when it is completely on disk. It is written under a
@@ -24,6 +24,7 @@
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
 #include "raft/raft.h"
+#include "server/base/written_by.h"
 
 enum snapshot_error {
     SNAPSHOT_OK = 0,
@@ -32,11 +33,14 @@ enum snapshot_error {
     SNAPSHOT_EFULL = -3, /* The disk or the store is full. Nothing has changed. */
     /* The file is damaged or is not the expected one. The message names the file and offset. */
     SNAPSHOT_ECORRUPT = -4,
-    SNAPSHOT_EFORMAT = -5,   /* The file was written by a newer version. */
+    SNAPSHOT_EFORMAT =
+        -5, /* The file names a newer layout, so not even its header can be verified. */
     SNAPSHOT_ENOTFOUND = -6, /* The snapshot does not exist. */
     SNAPSHOT_EINVAL = -7,    /* A limit was exceeded, or a chunk arrived out of order. */
     SNAPSHOT_ECANCELLED = -8,
     SNAPSHOT_EDENIED = -9, /* The process lacks a permission. */
+    /* The header is intact, but names a later feature level. The message names the release. */
+    SNAPSHOT_ELEVEL = -10,
 };
 
 enum {
@@ -57,6 +61,7 @@ struct snapshot_meta {
     uint64_t bytes;   /* file size */
     uint32_t checksum;
     struct raft_configuration configuration; /* the Raft configuration in effect at `index` */
+    struct written_by written_by;
 };
 
 /* Lets another thread throttle, watch and cancel a worker's snapshot operation. Initialize it to
@@ -79,7 +84,8 @@ void snapshot_dir_close(struct snapshot_dir *dir);
 /* Stores up to `out_max` snapshots in `out`, newest first (by term, then index), and their number
  * in `*count`. The call is fast because it reads only each file's header and trailer. A file that
  * is damaged or has a newer format is logged, skipped and left on disk. Fails with SNAPSHOT_EIO or
- * SNAPSHOT_ENOMEM. */
+ * SNAPSHOT_ENOMEM. Fails with SNAPSHOT_ELEVEL if any file has a later feature level, because the
+ * other files are then outdated. */
 int snapshot_list(struct snapshot_dir *dir, struct snapshot_meta *out, size_t out_max,
                   size_t *count, struct errmsg *err);
 /* Stores the newest snapshot that snapshot_list would report in `*out`. Fails with
@@ -92,6 +98,8 @@ int snapshot_check_skipped(struct snapshot_dir *dir, struct errmsg *err);
  * unfinished file that a crashed writer left. Damaged snapshots are not removed. This function must
  * not be called while a snapshot is being written. Stops at the first I/O error. */
 int snapshot_prune(struct snapshot_dir *dir, size_t keep, struct errmsg *err);
+/* Removes all snapshots, including unfinished and unreadable ones. Stops at the first I/O error. */
+int snapshot_remove_all(struct snapshot_dir *dir, struct errmsg *err);
 /* Removes the snapshot that `meta` identifies, if it exists. Fails with SNAPSHOT_EIO. */
 int snapshot_remove(struct snapshot_dir *dir, const struct snapshot_meta *meta, struct errmsg *err);
 
@@ -105,6 +113,8 @@ struct snapshot_writer;
 int snapshot_writer_begin(struct snapshot_dir *dir, struct store *store,
                           const struct raft_configuration *configuration,
                           struct snapshot_writer **out, struct errmsg *err);
+/* Makes the snapshot name `level` instead of the state's feature level. A DNS mirror has none. */
+void snapshot_writer_set_level(struct snapshot_writer *writer, uint8_t level);
 /* Writes the snapshot, makes it durable and prunes the directory to SNAPSHOT_KEPT snapshots. An
  * existing snapshot with the same term and index is replaced. Worker thread only, and only one
  * writer may run per directory. `task` may be NULL.
@@ -130,7 +140,7 @@ int snapshot_write(struct snapshot_dir *dir, struct store *store,
 int snapshot_load(struct snapshot_dir *dir, const struct snapshot_meta *meta, struct store *store,
                   struct snapshot_task *task, struct errmsg *err);
 /* Verifies every byte of the snapshot that `meta` identifies, bypassing the page cache. Fails with
- * SNAPSHOT_ECORRUPT if the file is damaged, SNAPSHOT_EFORMAT if its format is newer, or
+ * SNAPSHOT_ECORRUPT if the file is damaged, SNAPSHOT_EFORMAT or SNAPSHOT_ELEVEL if it is newer, or
  * SNAPSHOT_ENOTFOUND if it is missing. Worker thread only. `task` may be NULL. */
 int snapshot_verify(struct snapshot_dir *dir, const struct snapshot_meta *meta,
                     struct snapshot_task *task, struct errmsg *err);

@@ -269,7 +269,7 @@ static int snapshot_list_visit(void *context, const char *name, struct errmsg *e
     if (rc == SNAPSHOT_ENOTFOUND) {
         return SNAPSHOT_OK; /* The file was deleted, by pruning, after the directory was listed. */
     }
-    if (rc == SNAPSHOT_ENOMEM) {
+    if (rc == SNAPSHOT_ENOMEM || rc == SNAPSHOT_ELEVEL) {
         return errmsg_set(err, rc, "%s", reason.text);
     }
     if (rc != SNAPSHOT_OK) {
@@ -361,6 +361,21 @@ int snapshot_remove(struct snapshot_dir *dir, const struct snapshot_meta *meta, 
 
     snapshot_name(meta, SNAPSHOT_NAME_WHOLE, name);
     return snapshot_dir_remove(dir, name, err);
+}
+
+static int snapshot_remove_visit(void *context, const char *name, struct errmsg *err)
+{
+    struct snapshot_meta meta;
+
+    if (snapshot_name_parse(name, &meta) == SNAPSHOT_NAME_OTHER) {
+        return SNAPSHOT_OK;
+    }
+    return snapshot_dir_remove(context, name, err);
+}
+
+int snapshot_remove_all(struct snapshot_dir *dir, struct errmsg *err)
+{
+    return snapshot_dir_visit(dir, snapshot_remove_visit, dir, err);
 }
 
 int snapshot_prune(struct snapshot_dir *dir, size_t keep, struct errmsg *err)

@@ -15,7 +15,6 @@ static void snapshot_set_u32(char *at, uint32_t value)
 void snapshot_header_encode(const struct crc32c *crc32c, const struct snapshot_meta *meta,
                             struct buffer *out)
 {
-    static const char zeros[SNAPSHOT_HEAD_BYTES];
     char configuration[RAFT_CONFIGURATION_BYTES_MAX];
     const size_t size = raft_configuration_encode(&meta->configuration, configuration);
 
@@ -26,9 +25,9 @@ void snapshot_header_encode(const struct crc32c *crc32c, const struct snapshot_m
     buffer_put_u64(out, meta->index);
     buffer_put_u64(out, meta->term);
     buffer_put_u64(out, meta->configuration.index);
-    if (!out->failed) {
-        buffer_append(out, zeros, SNAPSHOT_HEAD_BYTES - out->size);
-    }
+    buffer_put_u8(out, meta->written_by.level);
+    buffer_append(out, meta->written_by.version, WRITTEN_BY_VERSION_BYTES);
+    assert(out->failed || out->size == SNAPSHOT_HEAD_BYTES);
     buffer_append(out, configuration, size);
     if (!out->failed) {
         buffer_put_u32(out, crc32c_update(crc32c, 0, out->data, out->size));

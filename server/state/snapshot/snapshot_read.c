@@ -5,6 +5,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "server/state/snapshot/snapshot_internal.h"
@@ -77,8 +78,20 @@ static int snapshot_reader_head(struct snapshot_reader *reader, uint64_t file_by
     reader->meta.index = reader_u64(&head);
     reader->meta.term = reader_u64(&head);
     reader->meta.configuration.index = reader_u64(&head);
+    const uint8_t level = reader_u8(&head);
+
+    reader->meta.written_by =
+        written_by_other(reader_bytes(&head, WRITTEN_BY_VERSION_BYTES), level);
     *configuration_size = size;
     return SNAPSHOT_OK;
+}
+
+static int snapshot_reader_check_level(const struct snapshot_reader *reader)
+{
+    char path[ERRMSG_BYTES_MAX];
+
+    (void)snprintf(path, sizeof(path), "%s/%s", reader->dir->path, reader->name);
+    return written_by_check(&reader->meta.written_by, path, SNAPSHOT_ELEVEL, reader->err);
 }
 
 static int snapshot_reader_header(struct snapshot_reader *reader, uint64_t file_bytes)
@@ -104,6 +117,12 @@ static int snapshot_reader_header(struct snapshot_reader *reader, uint64_t file_
     struct reader end = reader_from(slice_from(bytes + checked, SNAPSHOT_HEAD_END_BYTES));
     if (reader_u32(&end) != crc32c_update(&reader->dir->crc32c, 0, bytes, checked)) {
         return snapshot_reader_corrupt(reader, 0, "the header is damaged");
+    }
+    /* The level is checked after the checksum, so that damage does not pass for a later release. It
+     * is checked before everything else, which that release may encode differently. */
+    rc = snapshot_reader_check_level(reader);
+    if (rc != SNAPSHOT_OK) {
+        return rc;
     }
     const raft_index configuration_index = reader->meta.configuration.index;
     if (reader->meta.index == 0 || reader->meta.index > UINT64_MAX / 4 || reader->meta.term == 0 ||

@@ -260,7 +260,7 @@ int snapshot_receive_finish(struct snapshot_receive *receive, struct snapshot_me
         return snapshot_error_errno(err, error, dir, receive->name, "sync");
     }
     int rc = snapshot_receive_check(receive, &found, err);
-    if (rc == SNAPSHOT_ECORRUPT || rc == SNAPSHOT_EFORMAT) {
+    if (rc == SNAPSHOT_ECORRUPT || rc == SNAPSHOT_EFORMAT || rc == SNAPSHOT_ELEVEL) {
         /* Remove the invalid file. If the removal fails, the transfer of a later snapshot removes
          * it. */
         (void)snapshot_dir_remove(dir, receive->name, &ignored);

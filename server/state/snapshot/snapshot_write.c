@@ -9,6 +9,7 @@
 #include "server/base/log.h"
 #include "server/base/wall.h"
 #include "server/state/snapshot/snapshot_internal.h"
+#include "server/state/tables/feature_level.h"
 
 enum {
     /* The writer syncs after this many bytes. That keeps the final sync short and avoids delaying
@@ -35,6 +36,17 @@ struct snapshot_writer {
     struct buffer content; /* the encoded file */
 };
 
+int snapshot_written_by(struct store_txn *txn, struct written_by *out)
+{
+    enum feature_level level;
+    const int rc = feature_level_get(txn, &level);
+
+    if (rc == STORE_OK) {
+        *out = written_by_self((uint8_t)level);
+    }
+    return rc;
+}
+
 int snapshot_writer_begin(struct snapshot_dir *dir, struct store *store,
                           const struct raft_configuration *configuration,
                           struct snapshot_writer **out, struct errmsg *err)
@@ -51,6 +63,9 @@ int snapshot_writer_begin(struct snapshot_dir *dir, struct store *store,
     if (rc == STORE_OK) {
         rc = store_applied_get(&writer->txn, &writer->meta.term, &writer->meta.index);
     }
+    if (rc == STORE_OK) {
+        rc = snapshot_written_by(&writer->txn, &writer->meta.written_by);
+    }
     if (rc != STORE_OK) {
         snapshot_writer_free(writer);
         return errmsg_set(err, rc == STORE_ENOMEM ? SNAPSHOT_ENOMEM : SNAPSHOT_EIO,
@@ -66,6 +81,11 @@ int snapshot_writer_begin(struct snapshot_dir *dir, struct store *store,
     assert(configuration->index <= writer->meta.index);
     *out = writer;
     return SNAPSHOT_OK;
+}
+
+void snapshot_writer_set_level(struct snapshot_writer *writer, uint8_t level)
+{
+    writer->meta.written_by.level = level;
 }
 
 void snapshot_writer_free(struct snapshot_writer *writer)

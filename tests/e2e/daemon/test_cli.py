@@ -15,9 +15,11 @@ import threading
 import pytest
 
 from harness import BINARY, HTTP_PORT, Process, Site, run_program, wait_for
+from harness.topics.releases import NEW_LEVEL, OLD_LEVEL
 
 pytestmark = pytest.mark.default
 
+WRITTEN_BY = ("ProconsulVersion", "FeatureLevel")
 KEYS = {
     "service/pg/leader": 100,
     "service/pg/members/a": 4000,
@@ -125,10 +127,18 @@ def test_inspect_without_flags_prints_as_consul_1_8(server, directory):
     )
 
 
+def test_inspect_with_a_format_names_the_release(server, directory):
+    release = run(server, directory, "version").stdout.split("Proconsul v")[1].strip()
+    meta = json.loads(inspect(server, directory, "-format=json"))["Meta"]
+    assert meta["ProconsulVersion"] == release and meta["FeatureLevel"] in (OLD_LEVEL, NEW_LEVEL)
+    line = " Written by   Proconsul %s at feature level %d\n" % (release, meta["FeatureLevel"])
+    assert line in inspect(server, directory, "-format=pretty")
+
+
 def test_inspect_as_json_lists_types_and_totals(server, directory):
     shown = json.loads(inspect(server, directory, "-format=json"))
     assert list(shown) == ["Meta", "Stats", "StatsKV", "TotalSize", "TotalSizeKV"]
-    assert list(shown["Meta"]) == ["ID", "Size", "Index", "Term", "Version"]
+    assert list(shown["Meta"]) == ["ID", "Size", "Index", "Term", "Version", *WRITTEN_BY]
     assert shown["Meta"]["Version"] == 2
     sums = [one["Sum"] for one in shown["Stats"]]
     assert sums == sorted(sums, reverse=True)

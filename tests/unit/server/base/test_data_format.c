@@ -1,4 +1,5 @@
-/* Tests how a server treats a data_dir that Consul has used, or might use. */
+/* Tests how a server treats a data_dir of another version, or one that Consul has used or might
+ * use. */
 
 #include <string.h>
 #include <unistd.h>
@@ -29,6 +30,10 @@ static void consul_is_kept_out_of_the_directories_that_proconsul_accepts(void **
         {"of 0.9.0", "echo 8 >format; touch raft/1.wal", NULL, true},
         {"below level 8", "echo 7 >format; touch raft/1.wal", "to 0.9.0", false},
         {"below level 8, without a log", "echo 6 >format", NULL, true},
+        {"of a later release", "echo 99 1.99.0 more >format; touch raft/1.wal",
+         "use Proconsul 1.99.0 or later", false},
+        {"of a later release without a version", "echo 264 >format", "a later version", false},
+        {"a later version at our level", "echo 9 1.99.0 >format; touch raft/1.wal", NULL, true},
         {"the file cannot be written", "echo 8 >format; touch raft/1.wal; mkdir mdb.tmp", NULL,
          false},
         {"Consul's", "touch raft/raft.db", foreign, false},

@@ -8,7 +8,10 @@
 
 #include <cmocka.h>
 
+#include "server/base/file.h"
 #include "server/base/log.h"
+#include "server/base/version.h"
+#include "server/state/tables/feature_level.h"
 #include "tests/unit/support/snapshot_fixture.h"
 #include "tests/unit/support/unit.h"
 
@@ -392,6 +395,64 @@ static void test_a_newer_format_is_named_as_such(void **state)
     free(bytes.data);
 }
 
+static void test_a_snapshot_names_its_version_and_level(void **state)
+{
+    (void)state;
+    struct snapshot_meta found;
+    struct store_txn txn;
+
+    snapshot_fill(fixture.store.store, 5, 0, false, 2, 50);
+    assert_int_equal(store_write_begin(fixture.store.store, &txn), 0);
+    assert_int_equal(feature_level_raise(&txn, FEATURE_LEVEL_MIN), 0);
+    assert_int_equal(store_write_commit(&txn), 0);
+    store_changes_free(&txn);
+    (void)take();
+    check_snapshot(&fixture, snapshot_latest(fixture.dir, &found, &fixture.err), SNAPSHOT_OK);
+    assert_string_equal(found.written_by.version, PROCONSUL_VERSION);
+    assert_int_equal(found.written_by.level, FEATURE_LEVEL_MIN);
+}
+
+/* An older snapshot must not take the place of one that is merely too new. */
+static void test_a_later_level_names_the_release_that_it_needs(void **state)
+{
+    (void)state;
+    struct snapshot_receive *receive;
+    struct snapshot_writer *writer;
+    struct snapshot_meta meta, found;
+
+    snapshot_fill(fixture.store.store, 5, 2, false, 2, 40);
+    (void)take();
+    snapshot_fill(fixture.store.store, 6, 2, false, 2, 50);
+    assert_int_equal(snapshot_writer_begin(fixture.dir, fixture.store.store, &fixture.configuration,
+                                           &writer, NULL),
+                     0);
+    snapshot_writer_set_level(writer, FEATURE_LEVEL_MAX + 1);
+    assert_int_equal(snapshot_writer_run(writer, NULL, &meta, &fixture.err), 0);
+    snapshot_writer_free(writer);
+    check_snapshot(&fixture, snapshot_latest(fixture.dir, &found, &fixture.err), SNAPSHOT_ELEVEL);
+    assert_non_null(strstr(fixture.err.text, "use Proconsul " PROCONSUL_VERSION " or later"));
+    check_snapshot(&fixture,
+                   snapshot_load(fixture.dir, &meta, fixture.store.store, NULL, &fixture.err),
+                   SNAPSHOT_ELEVEL);
+
+    /* A server that receives the file does not keep it. */
+    struct buffer bytes = {0};
+    char name[SNAPSHOT_NAME_BYTES_MAX], path[PATH_MAX];
+
+    snapshot_name(&meta, SNAPSHOT_NAME_WHOLE, name);
+    (void)snprintf(path, sizeof(path), "%s/%s", fixture.dir->path, name);
+    assert_int_equal(file_read(path, meta.bytes, &bytes), 0);
+    assert_int_equal(snapshot_remove_all(fixture.dir, &fixture.err), 0);
+    assert_int_equal(snapshot_receive_begin(fixture.dir, &meta, &receive, &fixture.err), 0);
+    assert_int_equal(snapshot_receive_chunk(receive, 0, buffer_slice(&bytes), NULL), 0);
+    check_snapshot(&fixture, snapshot_receive_finish(receive, &found, &fixture.err),
+                   SNAPSHOT_ELEVEL);
+    snapshot_receive_free(receive);
+    check_snapshot(&fixture, snapshot_latest(fixture.dir, &found, &fixture.err),
+                   SNAPSHOT_ENOTFOUND);
+    buffer_deinit(&bytes);
+}
+
 /* --- the snapshot directory --- */
 
 static void test_the_newest_two_are_kept_and_damaged_ones_never_removed(void **state)
@@ -510,6 +571,8 @@ int main(int argc, char **argv)
         TEST(test_a_snapshot_cut_at_any_byte_is_refused),
         TEST(test_any_flipped_bit_is_noticed),
         TEST(test_a_newer_format_is_named_as_such),
+        TEST(test_a_snapshot_names_its_version_and_level),
+        TEST(test_a_later_level_names_the_release_that_it_needs),
         TEST(test_the_newest_two_are_kept_and_damaged_ones_never_removed),
         TEST(test_file_names_round_trip),
         TEST(test_cancelling_leaves_nothing_behind),

@@ -8,6 +8,7 @@
 
 #include "kv/util/ascii.h"
 #include "kv/util/feature_level.h"
+#include "server/base/version.h"
 
 /* Returns true if `text` is an IPv4 or IPv6 address. A hello with any other address is
  * malformed. */
@@ -71,8 +72,8 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
     if (peer->supported_level < self->required_level) {
         (void)snprintf(reason, reason_bytes,
                        "server %s is too old for the cluster of server %s, which has reached "
-                       "feature level %d; upgrade it, one release at a time",
-                       peer->name, self->name, self->required_level);
+                       "feature level %d; upgrade it to %s",
+                       peer->name, self->name, self->required_level, PROCONSUL_VERSION);
         return false;
     }
     if (uuid_is_zero(&self->cluster_id) || uuid_is_zero(&peer->cluster_id) ||
@@ -95,8 +96,6 @@ uint32_t hello_cluster_bits(const struct uuid *id)
     return reader_u32(&reader) & HELLO_SERVER_CLUSTER_MASK;
 }
 
-enum { HELLO_AGENT_VERSION = 2 };
-
 static void hello_put_text(struct buffer *out, const char *text)
 {
     const size_t size = strnlen(text, UINT8_MAX);
@@ -107,7 +106,7 @@ static void hello_put_text(struct buffer *out, const char *text)
 
 void hello_agent_put(struct buffer *out, const char *datacenter, const char *node)
 {
-    buffer_put_u8(out, HELLO_AGENT_VERSION);
+    buffer_put_u8(out, FEATURE_LEVEL_MAX);
     hello_put_text(out, datacenter);
     hello_put_text(out, node);
 }
@@ -121,9 +120,9 @@ static bool hello_is_bad_text(struct slice text)
 int hello_agent_get(struct slice bytes, struct hello_agent *out)
 {
     struct reader reader = reader_from(bytes);
-    const uint8_t version = reader_u8(&reader);
 
-    if (version == 0 && !reader.failed) {
+    out->level = reader_u8(&reader);
+    if (out->level == 0 && !reader.failed) {
         return -1;
     }
     out->datacenter = reader_bytes(&reader, reader_u8(&reader));

@@ -64,6 +64,21 @@ static void fuzz_response(struct store *store, struct slice response)
     mirror_free(mirror);
 }
 
+/* No section of a later release may reach the mirror. */
+static void fuzz_sections(struct slice response)
+{
+    struct feed_section section;
+    struct feed_head head;
+    struct reader sections;
+
+    if (feed_response_get(response, &head, &sections)) {
+        while (feed_section_next(&sections, &section)) {
+            assert(section.type < FEED_SECTION_TYPES && section.kind < FEED_KINDS);
+        }
+        assert(reader_done(&sections));
+    }
+}
+
 static void fuzz_edits(struct store *store, struct slice edits)
 {
     struct subscription_poll poll = {.request.edits = edits};
@@ -103,6 +118,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         abort();
     }
     fuzz_edits(store, input);
+    fuzz_sections(input);
     fuzz_response(store, input);
     return 0;
 }

@@ -76,7 +76,7 @@ static int on_hello(struct mux_conn *mux_conn, struct slice bytes)
     assert(remote_size <= (int)bytes.size);
     assert(remote_size <= 0 || (size > 0 && remote_size == size + 1 + (int)origin.size));
     assert(size <= (int)bytes.size);
-    assert(size <= 0 || (hello.datacenter.size > 0 && hello.node.size > 0));
+    assert(size <= 0 || (hello.level > 0 && hello.datacenter.size > 0 && hello.node.size > 0));
     return size < 0 ? -MUX_BAD_HELLO : size;
 }
 

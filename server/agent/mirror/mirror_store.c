@@ -75,7 +75,7 @@ static bool mark_decode(struct slice value, struct mark *out)
     out->exists = reader_u8(&reader) != 0;
     out->of_service = reader_u8(&reader) != 0;
     out->name = reader_string(&reader);
-    return reader_done(&reader);
+    return !reader.failed; /* A later release may append optional fields. */
 }
 
 static int mark_get(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,

@@ -5,9 +5,11 @@
  * server and caches them for acl.token_ttl. An unknown token is never cached, because it may be
  * created a moment later. */
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/feature_level.h"
 #include "kv/util/macros.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/wall.h"
@@ -644,9 +646,12 @@ static void server_on_cancel(struct http_request *request)
 static struct upstream_call *server_call(const struct http_request *request, upstream_done done,
                                          void *context)
 {
+    char target[64];
+
+    (void)snprintf(target, sizeof(target), "/v1/internal/rights?stale&level=%d", FEATURE_LEVEL_MAX);
     const struct upstream_request question = {
         .method = "GET",
-        .target = SLICE_LITERAL("/v1/internal/rights?stale"),
+        .target = slice_from_text(target),
         .token = http_token_secret(request),
         .timeout_ms = server_is_optional(request) ? TOKEN_RENEWAL_MS : 0,
         .for_client = true};

@@ -1,8 +1,8 @@
 /* Serves the requests that client agents forward to the server port.
  *
  * Each agent uses one multiplexed connection for all its requests. The connection starts with a
- * hello, which has a u8 version, the datacenter and the agent's node name. Each name is a u8 length
- * followed by the text.
+ * hello, which has a u8 feature level, the datacenter and the agent's node name. Each name is a u8
+ * length followed by the text.
  *
  * Each channel carries one request and its response. The request is preceded by the address of the
  * original client, as a u8 length and 4 or 16 bytes. The response ends when the channel ends. If
@@ -329,6 +329,8 @@ static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
                   agent->node);
         return -HELLO_HOST_REMOVED;
     }
+    log_write(LOG_DEBUG, LOG_MODULE, "an agent has connected: node=%s feature_level=%d",
+              agent->node, hello.level);
     agent_report_fitness(agent, consensus_fitness(agent->http->options.consensus));
     return size;
 }

@@ -13,13 +13,9 @@ static void name_put(struct buffer *out, unsigned kind, struct slice name)
     buffer_append_slice(out, name);
 }
 
-static struct slice name_get(struct reader *it, unsigned kind)
+static bool name_valid(unsigned kind, struct slice name)
 {
-    const struct slice name = reader_bytes(it, reader_u8(it));
-
-    it->failed = it->failed || kind >= FEED_KINDS ||
-                 (kind == FEED_ADDRESSES && !slice_equal(name, FEED_ALL));
-    return name;
+    return kind < FEED_KINDS && (kind != FEED_ADDRESSES || slice_equal(name, FEED_ALL));
 }
 
 bool feed_edit_put(struct buffer *out, const struct feed_edit *edit)
@@ -46,7 +42,8 @@ bool feed_edit_next(struct reader *it, struct feed_edit *out)
 
     out->removes = (first & EDIT_REMOVES) != 0;
     out->kind = (enum feed_kind)(first & EDIT_KIND_MASK);
-    out->name = name_get(it, first & EDIT_KIND_MASK);
+    out->name = reader_bytes(it, reader_u8(it));
+    it->failed |= !name_valid(first & EDIT_KIND_MASK, out->name);
     out->digest = (first & EDIT_HAS_DIGEST) != 0 ? reader_u64(it) : 0;
     return !it->failed;
 }
@@ -81,20 +78,23 @@ void feed_section_put(struct buffer *out, const struct feed_section *section)
 
 bool feed_section_next(struct reader *it, struct feed_section *out)
 {
-    if (it->failed || it->at == it->end) {
-        return false;
-    }
-    const unsigned type = reader_u8(it);
-    const unsigned kind = reader_u8(it);
+    while (!it->failed && it->at < it->end) {
+        const unsigned type = reader_u8(it);
+        const unsigned kind = reader_u8(it);
 
-    out->type = (enum feed_section_type)type;
-    out->kind = (enum feed_kind)kind;
-    out->name = name_get(it, kind);
-    out->digest = reader_u64(it);
-    out->removed = reader_string(it);
-    out->added = reader_string(it);
-    it->failed = it->failed || type >= FEED_SECTION_TYPES;
-    return !it->failed;
+        out->type = (enum feed_section_type)type;
+        out->kind = (enum feed_kind)kind;
+        out->name = reader_bytes(it, reader_u8(it));
+        out->digest = reader_u64(it);
+        out->removed = reader_string(it);
+        out->added = reader_string(it);
+        if (type < FEED_SECTION_TYPES) {
+            it->failed |= !name_valid(kind, out->name);
+            return !it->failed;
+        }
+        it->failed |= (type & FEED_REQUIRED) != 0;
+    }
+    return false;
 }
 
 bool feed_response_get(struct slice response, struct feed_head *head, struct reader *sections)

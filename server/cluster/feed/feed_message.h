@@ -13,6 +13,8 @@ enum {
     FEED_NAME_BYTES_MAX = 255, /* Maximum length of a name in a subscription. */
     /* The HTTP status for a subscription that the server does not have, or no longer has. */
     FEED_STATUS_GONE = 410,
+    /* A reader skips an unknown section or field, unless its number has this bit. */
+    FEED_REQUIRED = 0x80,
 };
 
 enum feed_kind {
@@ -80,7 +82,8 @@ void feed_section_put(struct buffer *out, const struct feed_section *section);
 /* Reads the head of a response, and sets `*sections` to an iterator for feed_section_next. Returns
  * false if any part is malformed. The records are not examined. */
 bool feed_response_get(struct slice response, struct feed_head *head, struct reader *sections);
-/* Reads the next section. Returns false at the end, and also sets it->failed if it is malformed. */
+/* Reads the next section of a known type. Returns false at the end. For a section that is
+ * malformed, or required and unknown, it also sets it->failed. */
 bool feed_section_next(struct reader *it, struct feed_section *out);
 
 #endif

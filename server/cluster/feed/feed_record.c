@@ -2,13 +2,12 @@
 
 #include "server/cluster/feed/feed_record.h"
 
+#include "server/cluster/feed/feed_message.h"
 #include "server/state/tables/catalog_write.h"
 
 enum {
     RECORD_START = 0, /* The first byte of a record. That of a command is never 0. */
-    /* A reader must reject a record with an unknown field whose number has this bit. */
-    FIELD_REQUIRED = 0x80,
-    FIELD_FACTS = FIELD_REQUIRED | 1,
+    FIELD_FACTS = FEED_REQUIRED | 1,
 };
 
 int feed_record_read(struct store_txn *txn, struct catalog_health *health,
@@ -71,7 +70,7 @@ static bool record_decode(struct slice bytes, struct feed_record *out)
 
         if (field == FIELD_FACTS && tie_facts_decode(value, &out->facts)) {
             out->has_facts = true;
-        } else if ((field & FIELD_REQUIRED) != 0) {
+        } else if ((field & FEED_REQUIRED) != 0) {
             return false;
         }
     }

@@ -142,7 +142,7 @@ bool tie_facts_decode(struct slice bytes, struct tie_facts *out)
     out->leader_key = reader_string(&it);
     out->member = reader_string(&it);
     out->timeline = reader_u64(&it);
-    return reader_done(&it);
+    return !it.failed; /* A later release may append optional fields. */
 }
 
 int tie_facts_read_mirror(struct store_txn *txn, const struct catalog_service *service,

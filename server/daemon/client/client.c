@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "kv/util/feature_level.h"
 #include "server/cluster/forward/upstream.h"
 #include "server/cluster/reconcile/coordinate_batch.h"
 #include "server/daemon/client/client_catalog.h"
@@ -91,8 +92,8 @@ static void client_send_heartbeat(struct client *client)
         return;
     }
     uuid_format(&daemon->node_id, id);
-    (void)snprintf(target, sizeof(target), "/v1/internal/heartbeat?id=%s&state=%d", id,
-                   (int)contact_state(daemon));
+    (void)snprintf(target, sizeof(target), "/v1/internal/heartbeat?id=%s&state=%d&level=%d", id,
+                   (int)contact_state(daemon), FEATURE_LEVEL_MAX);
     const struct upstream_request request = {
         .method = "GET",
         .target = slice_from_text(target),

@@ -2,6 +2,10 @@
 
 #include "server/daemon/primary/client_probes.h"
 
+#include <stdio.h>
+
+#include "kv/util/feature_level.h"
+
 enum {
     /* The pause between two reports: while nothing is probed, normally, and while a primary does
      * not accept connections. */
@@ -84,7 +88,9 @@ static void probes_on_timer(uv_timer_t *timer)
     struct client_probes *probes = timer->data;
     const uint64_t prober = early_prober_of(slice_from_text(probes->config->node_name));
     struct buffer body = {0};
+    char target[64];
 
+    (void)snprintf(target, sizeof(target), "/v1/internal/probes?level=%d", FEATURE_LEVEL_MAX);
     buffer_put_u64(&body, probes->stamp);
     for (size_t i = 0; i < probes->count; i++) {
         const struct early_report report = early_probe_report(probes->probes[i].probe, prober);
@@ -93,7 +99,7 @@ static void probes_on_timer(uv_timer_t *timer)
     }
     const struct upstream_request request = {
         .method = "PUT",
-        .target = SLICE_LITERAL("/v1/internal/probes"),
+        .target = slice_from_text(target),
         .token = acl_secret_for(&probes->config->acl, ACL_USE_AGENT),
         .body = buffer_slice(&body),
         .timeout_ms = REPORT_TIMEOUT_MS,

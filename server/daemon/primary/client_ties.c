@@ -3,6 +3,7 @@
 
 #include "server/daemon/primary/client_ties.h"
 
+#include "kv/util/feature_level.h"
 #include "server/net/http/http_writer.h"
 
 enum {
@@ -15,12 +16,18 @@ enum {
     MEMBERS_RETRY_MS = 10 * 1000, /* The pause after a request has failed. */
 };
 
+static void put_target(struct buffer *out, const char *path, const struct config *config)
+{
+    buffer_append_text(out, path);
+    http_path_escape(out, slice_from_text(config->node_name));
+    buffer_printf(out, "?level=%d", FEATURE_LEVEL_MAX);
+}
+
 static struct slice ties_prepare(void *context, struct buffer *target)
 {
     const struct client_ties *ties = context;
 
-    buffer_append_text(target, "/v1/internal/ties/");
-    http_path_escape(target, slice_from_text(ties->config->node_name));
+    put_target(target, "/v1/internal/ties/", ties->config);
     return acl_secret_for(&ties->config->acl, ACL_USE_AGENT);
 }
 
@@ -56,8 +63,7 @@ static void members_poll(struct client_ties *ties)
         !agent_needs_members(ties->agent)) {
         return;
     }
-    buffer_append_text(&target, "/v1/internal/patroni-members/");
-    http_path_escape(&target, slice_from_text(ties->config->node_name));
+    put_target(&target, "/v1/internal/patroni-members/", ties->config);
     const struct upstream_request request = {.method = "GET",
                                              .target = buffer_slice(&target),
                                              .token =

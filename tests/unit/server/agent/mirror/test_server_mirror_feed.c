@@ -700,9 +700,71 @@ static void the_mirror_converges_to_the_catalog(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
+/* --- later releases --- */
+
+static void only_optional_sections_are_skipped(void **state)
+{
+    static const unsigned types[] = {FEED_SECTION_TYPES, FEED_REQUIRED - 1, FEED_REQUIRED};
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(types); i++) {
+        struct feed_section section = {.type = types[i], .kind = FEED_KINDS, .added = FEED_ALL};
+        struct feed_head head = {.index = 1};
+        struct buffer response = {0};
+        struct reader sections;
+
+        feed_head_put(&response, &head);
+        feed_section_put(&response, &section);
+        feed_section_put(&response, &(struct feed_section){.name = SLICE_LITERAL("pg")});
+        const bool valid = feed_response_get(buffer_slice(&response), &head, &sections);
+
+        assert_int_equal(valid, types[i] < FEED_REQUIRED);
+        if (valid) {
+            assert_true(feed_section_next(&sections, &section));
+            assert_true(slice_equal(section.name, SLICE_LITERAL("pg")));
+        }
+        buffer_deinit(&response);
+    }
+}
+
+static int append_later_field(struct store_txn *txn, struct slice key, struct slice value,
+                              void *count)
+{
+    struct buffer longer = {0};
+
+    buffer_append_slice(&longer, value);
+    buffer_append_text(&longer, "a later field");
+    ++*(int *)count;
+    return store_put_buffer(txn, STORE_SETTING, key, &longer);
+}
+
+static void a_saved_entry_may_have_later_fields(void **state)
+{
+    const struct mirror_update update = {
+        .kind = DNS_MIRROR_SERVICE, .name = SLICE_LITERAL("pg"), .index = 5};
+    struct dns_mirrored found;
+    struct store *store;
+    struct store_txn txn;
+    bool exists;
+    int count = 0;
+
+    (void)state;
+    assert_int_equal(store_open(&(struct store_options){0}, &store, NULL), 0);
+    assert_int_equal(mirror_store_put(store, &update, &exists, NULL), 0);
+    assert_int_equal(store_write_begin(store, &txn), 0);
+    assert_int_equal(
+        store_visit(&txn, STORE_SETTING, SLICE_LITERAL("entry "), append_later_field, &count), 0);
+    assert_int_equal(count, 1);
+    assert_true(mirror_find(&txn, update.kind, update.name, &found));
+    store_write_abort(&txn);
+    store_close(store);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(only_optional_sections_are_skipped),
+        cmocka_unit_test(a_saved_entry_may_have_later_fields),
         TEST(only_differences_are_sent),
         TEST(another_server_sends_only_the_names_that_differ),
         TEST(a_missed_response_is_repeated),

@@ -487,6 +487,13 @@ def check_mutants():
         yield "%smutants.toml needs an update: %s" % (MUTANTS, done.stderr.strip())
 
 
+def check_later_release():
+    command = [sys.executable, ROOT / "tests/later/build.py", "--check"]
+    done = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
+    if done.returncode != 0:
+        yield "tests/later/changes.toml needs an update: %s" % done.stderr.strip()
+
+
 def check_architecture():
     """A path is relative to the root or to server/, or in a table's last column to tests/e2e. A
     file may also be cited by its name alone."""
@@ -546,7 +553,7 @@ def main():
     write = parser.parse_args().write
     checks = [check_settings(write), check_metrics(write), check_findings(), check_alerts(write)]
     checks += [check_limits(), check_links(), check_docs_paths(), check_threat_model()]
-    checks += [check_named_tests(), check_guarantees(), check_mutants()]
+    checks += [check_named_tests(), check_guarantees(), check_mutants(), check_later_release()]
     checks += [check_index(), check_architecture(), check_length()]
     failed = 0
     for check in checks:

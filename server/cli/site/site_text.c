@@ -1,6 +1,7 @@
 /* Generates the contents of all files from the description, the secrets and the local settings. */
 
 #include <arpa/inet.h>
+#include <string.h>
 
 #include "server/base/hcl.h"
 #include "server/cli/site/site_internal.h"
@@ -503,13 +504,34 @@ static bool add_host(struct site *site, const char *name, const json_t *host,
            add_local(site, name, "user-3-host.hcl", site_format(site, "local/hosts/%s.hcl", name));
 }
 
+/* Sets `*content` as site_read does. At a second heading of its section, PgBouncer silently resets
+ * all earlier settings, including those that keep it away from a former primary. */
+static bool read_local_pgbouncer(struct site *site, json_t **content)
+{
+    static const char name[] = "local/pgbouncer.ini";
+
+    if (!site_read(site, name, false, content)) {
+        return false;
+    }
+    for (const char *line = json_string_value(*content); line != NULL; line = strchr(line, '\n')) {
+        line += strspn(line, " \t\r\n");
+        if (slice_starts_with(slice_from_text(line), SLICE_LITERAL("[pgbouncer]"))) {
+            return site_error(site,
+                              "%s: delete the line [pgbouncer], after which PgBouncer would "
+                              "forget the generated settings",
+                              site_path(site, name));
+        }
+    }
+    return true;
+}
+
 bool site_generate(struct site *site)
 {
     json_t *host, *local_pgbouncer;
     const char *name;
 
     if (!site_validate(site) || !site_secrets_update(site) ||
-        !site_read(site, "local/pgbouncer.ini", false, &local_pgbouncer)) {
+        !read_local_pgbouncer(site, &local_pgbouncer)) {
         return false;
     }
     site->files = site_keep(site, json_object());

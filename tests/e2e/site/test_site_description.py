@@ -236,6 +236,13 @@ def test_local_settings_reach_their_hosts(example):
     assert "local/all.hcl:1:" in example.refuse("generate")
 
 
+def test_a_local_heading_cannot_reset_pgbouncers_settings(example):
+    example.write("local/pgbouncer.ini", "; These follow [pgbouncer].\n[users]\n")
+    example.run("generate")
+    example.write("local/pgbouncer.ini", "; Ours\n\n  [pgbouncer]\npool_mode = session\n")
+    assert "delete the line [pgbouncer]" in example.refuse("generate")
+
+
 def test_a_new_cluster_changes_no_route_and_gets_no_guessed_port(example):
     routes = {
         ("shop", "shop", "5432", "shop"),

@@ -228,7 +228,9 @@ def test_a_file_that_stops_pgbouncer_does_not_stay(site, state, unit, setting, r
 
 def test_the_hosts_own_file_is_kept_and_pgbouncer_is_not_restarted(site):
     host = site.app
-    with own_pgbouncer_file(site, "listen_port = 6432\npidfile = /run/postgresql/pgbouncer.pid"):
+    host.run("echo listen_port = 6432 >/etc/pgbouncer/port.ini")
+    settings = "%include /etc/pgbouncer/port.ini\npidfile = /run/postgresql/pgbouncer.pid"
+    with own_pgbouncer_file(site, settings):
         host.run("rm -f /etc/pgbouncer/*~")
         own, started = host.run("cat " + PGBOUNCER_INI), host.started("pgbouncer")
         last_task(site, host.name)

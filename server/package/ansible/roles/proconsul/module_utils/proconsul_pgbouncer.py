@@ -11,6 +11,7 @@ from ansible.module_utils.proconsul import Failure
 from ansible.module_utils.proconsul_system import read
 
 PGBOUNCER, INI = "pgbouncer", "/etc/pgbouncer/pgbouncer.ini"
+SECTION = r"(?ms)^\[pgbouncer\]$.*?(?=^[ \t]*\[|\Z)"
 PIDFILE = r"(?m)^[ \t]*pidfile[ \t]*=[ \t]*\S+"
 TRIAL_S = 30
 
@@ -20,8 +21,8 @@ def trial_settings(settings):
     with socket.socket() as unused:
         unused.bind(("", 0))
         port = unused.getsockname()[1]
-    settings = re.sub(r"(?m)^[ \t]*listen_port[ \t]*=[ \t]*\d+[ \t]*$", "", settings)
-    settings = re.sub(r"(?m)^\[pgbouncer\]$", r"\g<0>\nlisten_port = %d" % port, settings)
+    # The section's last value counts, so this also overrides a port in an included file.
+    settings = re.sub(SECTION, r"\g<0>\nlisten_port = %d\n" % port, settings)
     return re.sub(PIDFILE, r"\g<0>.trial", settings)
 
 

@@ -19,7 +19,16 @@ from harness.topics.backups import backups, scheduled, wait_backups
 from harness.topics.peers import needs_consul
 from harness.topics.primary_name import Patroni, let_anyone_read_the_catalog, wait_rule
 from harness.topics.raft import SNAPSHOTS, take_snapshot
-from harness.topics.releases import NEW_LEVEL, OLD_LEVEL, former
+from harness.topics.releases import (
+    NEW_LEVEL,
+    OLD_LEVEL,
+    former,
+    recent_log,
+    refusal,
+    restart,
+    state_of,
+    wait_identical,
+)
 
 pytestmark = pytest.mark.deep
 
@@ -42,18 +51,6 @@ def later():
 
 def own_version():
     return run_program([BINARY, "version"]).stdout.split("Proconsul v")[1].strip()
-
-
-def restart(agent, binary):
-    if agent.alive():
-        agent.stop()
-    agent.binary = binary
-    agent.start()
-    agent.store("through", agent.name)
-
-
-def recent_log(agent):
-    return agent.log().rpartition("---- started")[2]
 
 
 def wait_level(site, level):
@@ -79,16 +76,6 @@ def written_by(backup):
     return meta["ProconsulVersion"], meta["FeatureLevel"]
 
 
-def records(server):
-    """Returns the blocks of the server's own state, without the snapshot's header and trailer."""
-    state = member(save(server, "?stale"), "state.bin")
-    return state[64 + int.from_bytes(state[12:16], "little") : -40]
-
-
-def wait_same_records(site):
-    wait_for("equal states", lambda: len({records(server) for server in site.servers}) == 1)
-
-
 def journal(server):
     return server.get_json("/v1/operator/journal?stale")
 
@@ -106,14 +93,6 @@ def write_later_entry(server):
 
 def files(directory):
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
-
-
-def refusal(server):
-    """Starts this version on a server's data_dir, which it must refuse. Returns its log."""
-    server.binary = BINARY
-    server.start()
-    server.process.wait_exit(1)
-    return recent_log(server)
 
 
 # --- this release, Consul and the last release ---
@@ -183,8 +162,8 @@ def test_servers_of_two_releases_keep_equal_states_with_later_journal_entries():
         session = write_later_entry(new)
         for server in site.servers:  # The later field is also in a renewal's sender.
             wait_for("a renewal", lambda: server.call("PUT", "/v1/session/renew/" + session))
-        wait_same_records(site)
-        assert b"a later field" in records(old[0])
+        wait_identical(site.servers)
+        assert b"a later field" in wait_for("the state", lambda: state_of(old[0]))
         assert "later-kind" in kinds(new)
         for server in old:
             assert "lock-acquired" in kinds(server) and "later-kind" not in kinds(server)
@@ -197,10 +176,10 @@ def test_servers_of_two_releases_keep_equal_states_with_later_journal_entries():
         for server in (new, old[0]):
             wait_for("a restore", lambda: server.request("PUT", "/v1/snapshot", backup)[0] == 200)
         take_snapshot(new)
-        wait_same_records(site)
+        wait_identical(site.servers)
         wait_level(site, NEW_LEVEL)
         restart(new, BINARY)
-        wait_same_records(site)
+        wait_identical(site.servers)
 
         for server in site.servers:
             restart(server, later())
@@ -318,7 +297,7 @@ def test_files_of_a_later_level_are_refused_with_the_release_that_they_need():
         new.stop()
         data_dir = pathlib.Path(new.data_dir)
         before = files(data_dir)
-        assert NEEDS_LATER in refusal(new)
+        assert NEEDS_LATER in refusal(new, BINARY)
         assert files(data_dir) == before
         done = run_program([BINARY, "operator", "snapshot", "verify", "-data-dir", data_dir])
         assert done.returncode != 0 and NEEDS_LATER in done.stdout and "INVALID" not in done.stdout
@@ -326,7 +305,7 @@ def test_files_of_a_later_level_are_refused_with_the_release_that_they_need():
         # The write of the file `format` may have failed. The snapshot then protects the directory.
         (data_dir / "format").write_text("%d\n" % NEW_LEVEL)
         before = files(data_dir / "snapshots")
-        assert NEEDS_LATER in refusal(new)
+        assert NEEDS_LATER in refusal(new, BINARY)
         assert files(data_dir / "snapshots") == before
         restart(new, later())
         assert new.get_json("/v1/kv/lock")

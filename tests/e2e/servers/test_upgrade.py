@@ -3,11 +3,9 @@ release in one cluster. The tests that take `release` show what docs/reference/s
 for every release in tests/releases."""
 import contextlib
 import functools
-import io
 import pathlib
 import re
 import shutil
-import tarfile
 import uuid
 
 import dns.exception
@@ -16,8 +14,18 @@ import pytest
 from harness import BINARY, SERVER_PORT, Site, wait_for
 from harness.acl import grant, status
 from harness.topics.patroni_records import MemberRecords, clusters, healthy
-from harness.topics.raft import DELEGATES, RETURNS, take_snapshot
-from harness.topics.releases import NEW_LEVEL, OLD_LEVEL, data_format, each_release, former
+from harness.topics.raft import take_snapshot
+from harness.topics.releases import (
+    NEW_LEVEL,
+    OLD_LEVEL,
+    data_format,
+    each_release,
+    former,
+    recent_log,
+    refusal,
+    restart,
+    wait_identical,
+)
 from harness.topics.storage import TEXT, flip_in_memory, store_encrypted
 
 pytestmark = pytest.mark.deep
@@ -32,36 +40,10 @@ SHORT_LOG = {
 }
 
 
-def restart(server, binary, **settings):
-    """Restarts an agent with another program, and waits until it can write. `settings` apply only
-    to this start."""
-    if server.alive():
-        server.stop()
-    server.binary, server.extra = binary, settings
-    server.start()
-    server.extra = {}
-    server.store("through", server.name)
-    wait_for(
-        "the end of relaying", lambda: DELEGATES not in recent_log(server).rpartition(RETURNS)[2]
-    )
-
-
-def refusal(server, binary):
-    """Starts a server that must exit with an error, and returns its log."""
-    server.binary = binary
-    server.start()
-    server.process.wait_exit(1)
-    return recent_log(server)
-
-
 def erase(server):
     """Deletes the log and the state of a stopped server. It keeps its node ID."""
     for name in ("raft", "snapshots", "state"):
         shutil.rmtree(pathlib.Path(server.data_dir, name), ignore_errors=True)
-
-
-def recent_log(server):
-    return server.log().rpartition("---- started")[2]
 
 
 def level(server):
@@ -268,17 +250,6 @@ def test_the_last_old_server_can_return_after_autopilot_has_removed_it():
         wait_for("its vote", lambda: last.name in voters(others[0]), 90)
         restart(last, BINARY)
         wait_raised(cluster.servers)
-
-
-def state_of(server):
-    """Returns the snapshot in a backup of the server's own state. Equal states have equal bytes."""
-    backup = server.request("GET", "/v1/snapshot?stale")[2]
-    with tarfile.open(fileobj=io.BytesIO(backup)) as archive:
-        return archive.extractfile("state.bin").read()
-
-
-def wait_identical(servers):
-    wait_for("identical states", lambda: len({state_of(server) for server in servers}) == 1)
 
 
 def write_history(server, scope):

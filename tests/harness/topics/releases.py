@@ -1,15 +1,21 @@
-"""Builds earlier releases from the git history, for the tests of upgrades."""
+"""Builds earlier releases from the git history, and changes the program that an agent runs, for the
+tests of upgrades."""
 import fcntl
 import functools
+import io
 import os
 import pathlib
 import subprocess
-from typing import NamedTuple
+import tarfile
+from collections.abc import Sequence
+from typing import Any, NamedTuple
 
 import pytest
 
 from harness.agent import Agent
 from harness.sources import ROOT
+from harness.topics.raft import DELEGATES, RETURNS
+from harness.waiting import wait_for
 
 OLD_LEVEL, NEW_LEVEL = 8, 9
 
@@ -73,3 +79,47 @@ def former() -> str:
 
 def data_format(server: Agent) -> int:
     return int(pathlib.Path(server.data_dir, "format").read_text())
+
+
+def recent_log(agent: Agent) -> str:
+    """Returns what the agent has logged since its last start."""
+    return agent.log().rpartition("---- started")[2]
+
+
+def restart(agent: Agent, binary: str, **settings: Any) -> None:
+    """Restarts an agent with another program, and waits until it can write. `settings` apply only
+    to this start."""
+    if agent.alive():
+        agent.stop()
+    agent.binary, agent.extra = binary, settings
+    agent.start()
+    agent.extra = {}
+    agent.store("through", agent.name)
+    wait_for(
+        "the end of relaying", lambda: DELEGATES not in recent_log(agent).rpartition(RETURNS)[2]
+    )
+
+
+def refusal(server: Agent, binary: str) -> str:
+    """Starts a server that must exit with an error, and returns its log."""
+    server.binary = binary
+    server.start()
+    server.process.wait_exit(1)
+    return recent_log(server)
+
+
+def state_of(server: Agent) -> bytes:
+    """Returns the records of the server's own state. Equal states have equal bytes. The snapshot's
+    header and trailer are left out, because they depend on the version that wrote them."""
+    status, _, backup = server.request("GET", "/v1/snapshot?stale")
+    if status != 200:
+        raise ValueError(backup)
+    with tarfile.open(fileobj=io.BytesIO(backup)) as archive:
+        file = archive.extractfile("state.bin")
+        assert file is not None
+        state = file.read()
+    return state[64 + int.from_bytes(state[12:16], "little") : -40]
+
+
+def wait_identical(servers: Sequence[Agent]) -> None:
+    wait_for("identical states", lambda: len({state_of(server) for server in servers}) == 1)

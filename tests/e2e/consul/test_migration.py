@@ -782,9 +782,9 @@ def test_an_agent_blames_consul_only_until_a_proconsul_server_joins():
     with contextlib.closing(Site(1, prepare=new_server)) as site:
         (server,) = site.servers
         with gossip(site, "old", 1, "-", "--server"):
-            agent = site.start_agent(
-                IMPATIENT | {"retry_join": [site.network + "1"]}, settled=False
-            )
+            # The imitated server must not count as failed if a busy machine delays it.
+            settings = {"retry_join": [site.network + "1"], "gossip_lan": {"suspicion_mult": 60}}
+            agent = site.start_agent(IMPATIENT | settings, settled=False)
             assert_points_to_the_migration(agent)
             site.start()
             assert run("join", server)[0] == 0

@@ -132,8 +132,8 @@ def test_a_healthy_cluster_shows_no_cause(server):
     reader = Reader(server, "well")
     reader.finds(member.address)
     assert entry_of(member.node, reader.run("ask-checks")) == 'well-3 well/pg3 tags=["replica"]\n'
-    status = " ".join(reader.run("ask-status").split())
-    assert "Primary: pg1" in status
+    output = reader.wait_output("ask-status", "the primary", lambda text: "Primary: pg1" in text)
+    status = " ".join(output.split())
     assert not [sign for sign in signs_of("ask-status") if sign in status]
 
 

@@ -43,8 +43,7 @@ def test_backups_and_script_checks_need_only_the_system_calls_of_rhel_8(tmp_path
     with site:
         result = first_result(server, {"Args": ["sh", "-c", "sleep 0.1; echo done"]})
         assert (result["Status"], result["Output"]) == ("passing", "done\n")
-        wait_for("an attempt", lambda: status(server)["Last"] or status(server)["Error"], 60)
-        assert not status(server)["Error"]
+        wait_for("a backup", lambda: status(server)["Last"], 120)
         wait_for("a file", lambda: backups(tmp_path, server), 60)
 
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ContextManager, final
 
 from . import network, sandbox
+from .current import check_releases
 from .process import Process, run_program
 from .systemd import ENV, Systemd
 from .waiting import wait_for
@@ -167,6 +168,7 @@ class Host:
         assert self.site.systemd, "the site lacks the option systemd"
         self.systemd = Systemd(self, mounts or {})
         wait_for("systemd", self.systemd.has_booted, errors=(OSError, IndexError))
+        check_releases(self.name, lambda script: self.shell(script).stdout)
 
     def power_off(self) -> None:
         if self.systemd:

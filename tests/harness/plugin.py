@@ -1,5 +1,6 @@
 """Makes pytest isolate its tests, fail each test during which a process or a thread has failed, and
 keep the logs of that test."""
+import subprocess
 import threading
 from collections.abc import Generator
 from typing import Any
@@ -7,6 +8,7 @@ from typing import Any
 import pytest
 
 from . import sandbox
+from .current import check_releases
 from .logs import LOGS
 from .process import FAILURES, check_processes
 from .waiting import SetupError
@@ -23,6 +25,7 @@ def pytest_sessionstart(session: Any) -> None:
     session.config.pluginmanager.set_blocked("threadexception")  # It would only warn.
     threading.excepthook = record_thread_error
     sandbox.isolate()
+    check_releases("this machine", subprocess.getoutput)
 
 
 @pytest.hookimpl(tryfirst=True)

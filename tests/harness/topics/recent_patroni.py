@@ -8,29 +8,18 @@ from collections.abc import Iterator
 from unittest import mock
 
 from harness.sandbox import online
-
-# apt verifies Debian's signature. Nothing is installed, and the machine's apt state is left alone.
-UNPACK = """
-mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | grep -m 1 ^http || true)
-keyring=/usr/share/keyrings/debian-archive-keyring.gpg
-echo "deb [signed-by=$keyring] ${mirror:-http://deb.debian.org/debian} trixie main" >sources.list
-mkdir -p lists/partial cache/archives/partial
-set -- -qq -o Dir::Etc::sourcelist="$PWD/sources.list" -o Dir::Etc::sourceparts=- \
-    -o Dir::State::lists="$PWD/lists" -o Dir::Cache="$PWD/cache" -o APT::Sandbox::User="$(id -un)"
-apt-get "$@" update >&2
-apt-get "$@" download "$0" >&2
-dpkg-deb -x "$0"_*.deb .
-/usr/bin/python3 -m compileall -q usr/lib >&2
-"""
+from harness.sources import ROOT
 
 
 @contextlib.contextmanager
 def unpacked_from_debian_13(package: str) -> Iterator[str]:
     """Yields a directory with the files of one package, which all users can read."""
-    with tempfile.TemporaryDirectory() as directory:
-        os.chmod(directory, 0o755)
+    with tempfile.TemporaryDirectory() as parent:
+        os.chmod(parent, 0o755)
+        directory = os.path.join(parent, package)
+        command = ["sh", ROOT + "/tests/get_debian.sh", directory, "trixie", package]
         with online():
-            subprocess.run(["sh", "-ec", UNPACK, package], cwd=directory, check=True, timeout=600)
+            subprocess.run(command, check=True, timeout=600)
         yield directory
 
 

@@ -1,10 +1,17 @@
 # Builds the tests that are written in C. Each test_*.c under tests/unit is one cmocka program.
 # suite.cmake registers them and all other tests with CTest.
+if(CMOCKA_VERSION VERSION_GREATER_EQUAL 2)
+  # Version 2 deprecates assert_in_range, but version 1 lacks its successors. The second spelling is
+  # that of 2.0.1.
+  target_compile_definitions(PkgConfig::CMOCKA INTERFACE CMOCKA_DISABLE_DEPRECATION_WARNINGS
+                                                         CMOCKA_DISABLE_DEPRECTATION_WARNINGS)
+endif()
 
 # The tests link the fortified modules. Their own code is not fortified, because it replaces some of
 # the C library's functions.
 add_compile_options(-U_FORTIFY_SOURCE)
-if(CMAKE_CROSSCOMPILING)
+option(PROCONSUL_OPTIMIZE_TESTS "Compile the tests' own code like the modules" ON)
+if(CMAKE_CROSSCOMPILING OR NOT PROCONSUL_OPTIMIZE_TESTS)
   # Only the modules must be the released code. This shortens the build of the tests considerably.
   add_compile_options(-O0 -g0)
   add_link_options(-s)

@@ -404,10 +404,12 @@ static struct tls_validity certificate_validity(const X509 *certificate)
                        X509_get0_notAfter(certificate)) != 1) {
         return (struct tls_validity){.seconds_left = INT64_MAX};
     }
-    return (struct tls_validity){.seconds_left = (int64_t)days * 86400 + seconds,
-                                 .lifetime_s = (int64_t)lifetime_days * 86400 + lifetime_seconds,
-                                 .not_yet_valid =
-                                     X509_cmp_current_time(X509_get0_notBefore(certificate)) > 0};
+    const int64_t seconds_left = (int64_t)days * 86400 + seconds;
+    const int64_t lifetime_s = (int64_t)lifetime_days * 86400 + lifetime_seconds;
+
+    return (struct tls_validity){.seconds_left = seconds_left,
+                                 .lifetime_s = lifetime_s,
+                                 .not_yet_valid = seconds_left > lifetime_s};
 }
 
 struct tls_validity tls_context_validity(const struct tls_context *context, bool ca)

@@ -5,6 +5,7 @@
 #include <openssl/ssl.h>
 #include <openssl/x509v3.h>
 #include <sys/socket.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "kv/util/decimal.h"
@@ -91,8 +92,10 @@ static const char *certificate_objection(X509 *old, X509 *new, const char *serve
         X509_check_host(new, server_name, 0, 0, NULL) != 1) {
         return "its certificate lacks the name server.DATACENTER.DOMAIN";
     }
-    return X509_cmp_current_time(X509_get0_notAfter(new)) > 0 ? NULL
-                                                              : "its certificate has expired";
+    if (ASN1_TIME_cmp_time_t(X509_get0_notAfter(new), time(NULL)) <= 0) {
+        return "its certificate has expired";
+    }
+    return NULL;
 }
 
 static bool is_consul_server(const json_t *member)

@@ -123,6 +123,8 @@ def test_a_certificate_from_a_file_is_only_monitored_until_a_reload_replaces_it(
     site.extra["auto_encrypt"] = {"allow_tls": True}
     with site:
         server = site.servers[0]
+        set_clock(server, -2)
+        assert states(server) == ["not-yet-valid", "not-yet-valid"]
         for days, state, line in (
             (340, "expiring", "the certificate expires soon"),
             (366, "expired", "the certificate has expired"),

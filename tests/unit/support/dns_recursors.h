@@ -208,7 +208,7 @@ static inline int open_recursors(void **state)
     return 0;
 }
 
-static inline int stop(void **state)
+static inline int close_recursors(void **state)
 {
     (void)state;
     dns_server_stop(server);
@@ -242,6 +242,6 @@ static inline int teardown(void **state)
     return 0;
 }
 
-#define TEST(name) cmocka_unit_test_setup_teardown(name, open_recursors, stop)
+#define TEST(name) cmocka_unit_test_setup_teardown(name, open_recursors, close_recursors)
 
 #endif

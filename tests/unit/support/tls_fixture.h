@@ -31,11 +31,13 @@ static inline void tls_peer_open(struct tls_peer *peer, const char *name)
     assert_non_null(X509_gmtime_adj(X509_getm_notBefore(peer->certificate), -60));
     assert_non_null(X509_gmtime_adj(X509_getm_notAfter(peer->certificate), 3600));
     assert_int_equal(X509_set_pubkey(peer->certificate, peer->key), 1);
-    subject = X509_get_subject_name(peer->certificate);
+    subject = X509_NAME_new();
     assert_int_equal(X509_NAME_add_entry_by_txt(subject, "CN", MBSTRING_ASC,
                                                 (const unsigned char *)"peer", -1, -1, 0),
                      1);
+    assert_int_equal(X509_set_subject_name(peer->certificate, subject), 1);
     assert_int_equal(X509_set_issuer_name(peer->certificate, subject), 1);
+    X509_NAME_free(subject);
     (void)snprintf(alternative, sizeof(alternative), "DNS:%s", name);
     X509_EXTENSION *extension = X509V3_EXT_conf_nid(NULL, NULL, NID_subject_alt_name, alternative);
     assert_non_null(extension);

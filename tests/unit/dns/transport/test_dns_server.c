@@ -170,7 +170,7 @@ static int start(void **state)
     return start_threads(1);
 }
 
-static int stop(void **state)
+static int stop_server(void **state)
 {
     (void)state;
     dns_server_stop(server);
@@ -579,7 +579,7 @@ static void the_ipv6_wildcard_accepts_ipv4_too(void **state)
         tcp_expect(fd, N1_RESPONSE);
         (void)close(fd);
         udp_expect(N1_QUESTION, N1_RESPONSE);
-        (void)stop(NULL);
+        (void)stop_server(NULL);
     }
 }
 
@@ -639,7 +639,7 @@ static void port_zero_selects_an_unused_port(void **state)
         for (size_t i = 0; i < OTHERS; i++) {
             assert_int_not_equal(dns_server_port(server), ports[i]);
         }
-        (void)stop(NULL);
+        (void)stop_server(NULL);
     }
     for (size_t i = 0; i < OTHERS; i++) {
         (void)close(fds[i]);
@@ -664,25 +664,28 @@ static int teardown(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(udp_and_tcp_share_one_port, start, stop),
-        cmocka_unit_test_setup_teardown(queries_may_arrive_whole_or_byte_by_byte, start, stop),
-        cmocka_unit_test_setup_teardown(a_malformed_query_closes_the_connection, start, stop),
-        cmocka_unit_test_setup_teardown(datagrams_of_all_sizes_get_a_response, start, stop),
-        cmocka_unit_test_setup_teardown(a_slow_reader_delays_only_itself, start, stop),
-        cmocka_unit_test_setup_teardown(connections_are_limited_per_client, start, stop),
+        cmocka_unit_test_setup_teardown(udp_and_tcp_share_one_port, start, stop_server),
+        cmocka_unit_test_setup_teardown(queries_may_arrive_whole_or_byte_by_byte, start,
+                                        stop_server),
+        cmocka_unit_test_setup_teardown(a_malformed_query_closes_the_connection, start,
+                                        stop_server),
+        cmocka_unit_test_setup_teardown(datagrams_of_all_sizes_get_a_response, start, stop_server),
+        cmocka_unit_test_setup_teardown(a_slow_reader_delays_only_itself, start, stop_server),
+        cmocka_unit_test_setup_teardown(connections_are_limited_per_client, start, stop_server),
         cmocka_unit_test_setup_teardown(a_new_connection_replaces_the_longest_idle_one, start,
-                                        stop),
+                                        stop_server),
         cmocka_unit_test_setup_teardown(without_descriptors_a_new_connection_is_closed, start,
-                                        stop),
+                                        stop_server),
         cmocka_unit_test_setup_teardown(
-            without_descriptors_a_new_connection_replaces_one_idle_connection, start, stop),
-        cmocka_unit_test_setup_teardown(a_reload_applies_to_the_next_query, start, stop),
-        cmocka_unit_test_setup_teardown(registrations_appear_in_the_next_response, start, stop),
+            without_descriptors_a_new_connection_replaces_one_idle_connection, start, stop_server),
+        cmocka_unit_test_setup_teardown(a_reload_applies_to_the_next_query, start, stop_server),
+        cmocka_unit_test_setup_teardown(registrations_appear_in_the_next_response, start,
+                                        stop_server),
         cmocka_unit_test(a_flood_blocks_neither_tcp_nor_shutdown),
         cmocka_unit_test(the_ipv6_wildcard_accepts_ipv4_too),
         cmocka_unit_test(port_zero_selects_an_unused_port),
         cmocka_unit_test_setup_teardown(a_taken_port_is_an_error_that_names_the_address, start,
-                                        stop),
+                                        stop_server),
     };
 
     return RUN_TESTS(argc, argv, tests, setup, teardown);

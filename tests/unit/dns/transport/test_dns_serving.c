@@ -82,7 +82,7 @@ static bool machine_has_ipv6(void)
     return has;
 }
 
-static int stop(void **state)
+static int stop_server(void **state)
 {
     (void)state;
     dns_server_stop(server);
@@ -254,7 +254,7 @@ static void queries_fail_without_a_confirmation(void **state)
     assert_int_equal(stats.confirmed, 1);
     assert_int_equal(stats.unconfirmed, 1);
     assert_int_equal(atomic_load(&confirmations), 1);
-    (void)stop(NULL);
+    (void)stop_server(NULL);
     start(&config, false, 0, "127.0.0.1", NULL);
     exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, FAILURE);
 }
@@ -326,7 +326,7 @@ static void a_disconnect_drops_the_waiting_queries(void **state)
     expect(staying, SOCK_STREAM, N1_RESPONSE);
     send_query(staying, SOCK_STREAM, N1_QUESTION);
     wait_for_confirmations(3);
-    (void)stop(NULL);
+    (void)stop_server(NULL);
     (void)close(staying);
 }
 
@@ -357,7 +357,7 @@ static void only_a_store_that_is_too_old_is_confirmed(void **state)
     (void)close(fd);
     exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_RESPONSE);
     assert_int_equal(atomic_load(&confirmations), 1);
-    (void)stop(NULL);
+    (void)stop_server(NULL);
 
     /* Now the store is older than max_stale. */
     const uint64_t old_ms = now_ms();
@@ -525,7 +525,7 @@ static int teardown(void **state)
     return 0;
 }
 
-#define TEST(name) cmocka_unit_test_teardown(name, stop)
+#define TEST(name) cmocka_unit_test_teardown(name, stop_server)
 
 int main(int argc, char **argv)
 {

@@ -110,7 +110,7 @@ static int setup(void **state)
     return 0;
 }
 
-static void stop(struct one *one)
+static void stop_one(struct one *one)
 {
     membership_free(one->membership);
     one->membership = NULL;
@@ -122,7 +122,7 @@ static int teardown(void **state)
     char command[96];
 
     for (int i = 0; i < MEMBERS; i++) {
-        stop(&pond->ones[i]);
+        stop_one(&pond->ones[i]);
     }
     uv_close((uv_handle_t *)&pond->tick, NULL);
     (void)uv_run(&pond->loop, UV_RUN_DEFAULT);
@@ -248,7 +248,7 @@ static void a_node_is_identified_by_its_id_not_its_name(void **state)
     start(&pond->ones[0]);
     start(moving);
     WAIT(pond, status(watcher, 2) == MEMBER_ALIVE);
-    stop(moving);
+    stop_one(moving);
     (void)strcpy(moving->options.self.name, "renamed");
     start(moving);
     WAIT(pond, membership_find_name(watcher->membership, SLICE_LITERAL("renamed")) != NULL);
@@ -260,7 +260,7 @@ static void a_node_is_identified_by_its_id_not_its_name(void **state)
     assert_int_equal(status(watcher, 2), MEMBER_ALIVE);
 
     /* The node returns on another port with its original name. */
-    stop(moving);
+    stop_one(moving);
     (void)strcpy(moving->options.self.name, "m2");
     moving->options.self.serf_port++;
     start(moving);
@@ -286,7 +286,7 @@ static void the_first_of_two_live_nodes_with_one_id_wins(void **state)
         assert_int_equal(membership_count(watcher->membership), 2);
         assert_string_equal(membership_at(watcher->membership, 1)->name, "m2");
     }
-    stop(&pond->ones[2]);
+    stop_one(&pond->ones[2]);
     WAIT(pond, strcmp(membership_at(watcher->membership, 1)->name, "m3") == 0);
     assert_int_equal(membership_count(watcher->membership), 2);
 }
@@ -300,7 +300,7 @@ static void members_are_persisted_until_the_agent_leaves(void **state)
     start(one);
     WAIT(pond, status(one, 0) == MEMBER_ALIVE);
     WAIT(pond, remembers(one, "alive: m0 "));
-    stop(one);
+    stop_one(one);
     one->options.join_count = 0;
     start(one);
     /* The saved server is known only until gossip has found one. */
@@ -319,13 +319,13 @@ static void members_are_persisted_until_the_agent_leaves(void **state)
     membership_leave(one->membership, on_left, one);
     WAIT(pond, one->left);
     WAIT(pond, status(&pond->ones[0], 2) == MEMBER_LEFT);
-    stop(one);
+    stop_one(one);
     WAIT(pond, remembers(one, "leave\n"));
     start(one);
     run(pond, 2500);
     assert_int_equal(membership_count(one->membership), 1);
     assert_int_equal(membership_saved_servers(one->membership, &saved), 0);
-    stop(one);
+    stop_one(one);
     one->options.rejoin_after_leave = true;
     start(one);
     WAIT(pond, status(one, 0) == MEMBER_ALIVE);
@@ -340,7 +340,7 @@ static void a_failed_member_is_reaped(void **state)
         start(&pond->ones[i]);
     }
     WAIT(pond, status(watcher, 2) == MEMBER_ALIVE && status(&pond->ones[0], 2) == MEMBER_ALIVE);
-    stop(&pond->ones[2]);
+    stop_one(&pond->ones[2]);
     WAIT(pond, status(watcher, 2) == MEMBER_FAILED);
     assert_false(membership_force_leave(pond->ones[0].membership, SLICE_LITERAL("nobody"), false));
     assert_true(membership_force_leave(pond->ones[0].membership, SLICE_LITERAL("m2"), false));
@@ -420,13 +420,13 @@ static void an_agent_keeps_its_cluster_until_its_join_address_changes(void **sta
     WAIT(pond, status(agent, 0) == MEMBER_ALIVE && remembers(agent, "# cluster: 01"));
     assert_false(joins(pond, agent, &pond->ones[1]));
     assert_false(joins(pond, &pond->ones[1], agent));
-    stop(agent);
+    stop_one(agent);
     start(agent);
     assert_int_equal(cluster_of(agent), 1);
-    stop(agent);
+    stop_one(agent);
 
     /* The former cluster reaches the agent before the new one is up. */
-    stop(&pond->ones[1]);
+    stop_one(&pond->ones[1]);
     (void)strcpy(agent->join, pond->ones[1].options.self.address);
     start(agent);
     assert_false(joins(pond, &pond->ones[0], agent));
@@ -455,14 +455,14 @@ static void an_agent_without_join_addresses_follows_a_rebuild(void **state)
     start(agent);
     assert_true(joins(pond, &pond->ones[0], agent));
     WAIT(pond, cluster_of(agent) == 1);
-    stop(&pond->ones[0]);
+    stop_one(&pond->ones[0]);
     pond->ones[0].options.self.cluster_id.bytes[0] = 3;
     start(&pond->ones[0]);
     WAIT(pond, cluster_after_tick(agent) == 3);
     WAIT(pond, status(agent, 0) == MEMBER_ALIVE && status(&pond->ones[0], 2) == MEMBER_ALIVE);
 
     /* Only a request leads it to new addresses. */
-    stop(&pond->ones[0]);
+    stop_one(&pond->ones[0]);
     WAIT(pond, status(agent, 0) == MEMBER_FAILED);
     assert_false(joins(pond, &pond->ones[1], agent));
     assert_true(joins(pond, agent, &pond->ones[1]));
@@ -495,18 +495,18 @@ static void persisted_keys_override_the_configured_key(void **state)
 
     /* It has never joined, so a corrected key takes effect. */
     WAIT(pond, file_read(&pond->ones[2], "untried.keyring", text) == 0600);
-    stop(&pond->ones[2]);
+    stop_one(&pond->ones[2]);
     pond->ones[2].options.encrypt = KEY;
     start(&pond->ones[2]);
     WAIT(pond, status(&pond->ones[2], 0) == MEMBER_ALIVE);
 
     (void)snprintf(path, sizeof(path), "%s/serf/untried.keyring", one->dir);
     WAIT(pond, access(path, F_OK) != 0);
-    stop(one);
+    stop_one(one);
     one->options.encrypt = OTHER_KEY;
     start(one);
     WAIT(pond, status(one, 0) == MEMBER_ALIVE);
-    stop(one);
+    stop_one(one);
     (void)snprintf(path, sizeof(path), "%s/serf/local.keyring", one->dir);
     assert_int_equal(truncate(path, 5), 0);
     one->options.encrypt.key.size = 0; /* Damage must not turn encryption off. */

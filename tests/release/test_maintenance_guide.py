@@ -253,7 +253,10 @@ def fail_over_behind_the_alias(site):
 
 def stop_member(host, scope):
     member = yaml.safe_load((host.directory / "etc/patroni/config.yml").read_text())["name"]
-    host.run(block("stop", SCOPE=scope, MEMBER=member))
+    host.run(block("stop"))
+    if host.run("python3 -c 'import consul; print(consul.__version__)'").startswith("0.7."):
+        host.run(block("deregister", SCOPE=scope, MEMBER=member))
+    assert "%s/%s" % (scope, member) not in host.api("/v1/agent/services")
 
 
 def rename_a_member_and_its_host(site):

@@ -155,6 +155,7 @@ def throttled(agent):
 class Week:
     def __init__(self, stack):
         self.samples, self.events = [], []
+        self.stopped = []  # the processes of client agents that the test has restarted
         self.site = site = Site(5, namespaces=True)
         databases = [site.add_agent(name="db%d" % n, number=10 + n) for n in (1, 2, 3)]
         self.app = site.add_agent(name="app1", number=21)
@@ -221,8 +222,11 @@ class Week:
     def run_command(self, command, agent):
         """Returns the alarms of `status` or `doctor` on one host."""
         token = (self.files / "monitoring.token").read_text().strip()
+        process = agent.process
         done = agent.cli(command, "-format=json", token=token)
         result = json.loads(done.stdout)
+        if "Error" in result and process in self.stopped:
+            return []  # The test has stopped this host's agent in the middle of the command.
         if "Error" in result:
             return [Alarm("no-result", text="%s: %s" % (agent.name, result["Error"]))]
         alarms = list(alarms_in(result["Problems" if command == "status" else "Findings"]))
@@ -368,6 +372,7 @@ class Week:
     def restart_agents(self):
         for agent in self.site.agents:
             with self.event("a restart of an agent", agent):
+                self.stopped.append(agent.process)
                 agent.stop()
                 agent.start()
                 self.sample("status", agent)

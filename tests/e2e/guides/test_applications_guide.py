@@ -41,10 +41,15 @@ def logical_slots(member):
 
 
 def create_slot(member, name):
-    """From PostgreSQL 17 on, the slot is a failover slot."""
+    """Returns whether the slot is a failover slot, which it is from PostgreSQL 17 on."""
     ((version,),) = member.sql("SELECT current_setting('server_version_num')::int")
     options = ", failover => true" if version >= 170000 else ""
     member.sql("SELECT pg_create_logical_replication_slot('%s', 'pgoutput'%s)" % (name, options))
+    return bool(options)
+
+
+def is_patroni_4_0(member):
+    return member.request("GET", "/patroni")["patroni"]["version"].startswith("4.0.")
 
 
 def test_only_a_slot_in_patronis_configuration_survives_switchovers():
@@ -61,7 +66,9 @@ def test_only_a_slot_in_patronis_configuration_survives_switchovers():
         old = require("a healthy cluster", cluster.healthy)
         (new,) = set(cluster.members) - {old}
         old.sql("CREATE PUBLICATION everything FOR ALL TABLES")
-        create_slot(old, "unlisted")
+        expected = {old: {listed}, new: {listed}}
+        if create_slot(old, "unlisted") and not is_patroni_4_0(old):
+            expected[old].add("unlisted")  # Later releases neither drop nor copy a failover slot.
         changes = (
             "SELECT data FROM pg_logical_slot_peek_binary_changes('%s', NULL, NULL,"
             " 'proto_version', '1', 'publication_names', 'everything')" % listed
@@ -74,7 +81,7 @@ def test_only_a_slot_in_patronis_configuration_survives_switchovers():
             assert cluster.wait_primary(other_than=old) is new
             assert any(row in bytes(data) for (data,) in new.sql(changes))
             for member in cluster.members:
-                require("only the listed slot", lambda: logical_slots(member) == {listed})
+                require("the slots", lambda: logical_slots(member) == expected[member])
             old, new = new, old
 
 
@@ -182,8 +189,7 @@ def test_what_declaring_a_slot_does_and_when_a_subscriber_waits_for_a_standby():
         ((written,),) = primary.sql("SELECT pg_current_wal_lsn() - '0/0'")
         primary.sql("INSERT INTO orders VALUES (3)")
         require("a newer status", lambda: json.loads(cluster.key("status"))["optime"] > written)
-        is_4_0 = primary.request("GET", "/patroni")["patroni"]["version"].startswith("4.0.")
-        assert ("orders" in json.loads(cluster.key("status"))["slots"]) == is_4_0
+        assert ("orders" in json.loads(cluster.key("status"))["slots"]) == is_patroni_4_0(primary)
 
         body = {"leader": primary.name, "candidate": other.name}
         primary.request("POST", "/switchover", body, timeout=120)

@@ -132,7 +132,9 @@ def test_equally_late_replicas_share_the_readers_and_cause_a_warning():
 
 def test_a_replica_that_has_returned_causes_no_warning():
     """It is omitted for another cycle, but a rolling restart can continue."""
-    with readers(SETTINGS | DEFAULTS) as scene:
+    # With a recent python3-consul, a Patroni that stops deregisters its service. Only the services
+    # from files then show the level.
+    with readers(SETTINGS | DEFAULTS, services) as scene:
         _, replica, _ = scene.roles()
         wait_current(scene)
         replica.stop()

@@ -1,5 +1,6 @@
 # Builds the tests that are written in C. Each test_*.c under tests/unit is one cmocka program.
 # suite.cmake registers them and all other tests with CTest.
+
 if(CMOCKA_VERSION VERSION_GREATER_EQUAL 2)
   # Version 2 deprecates assert_in_range, but version 1 lacks its successors. The second spelling is
   # that of 2.0.1.

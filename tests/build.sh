@@ -1,12 +1,12 @@
 #!/bin/sh
 # Builds the program and its tests in build/PRESET, with the settings of tests/presets/PRESET.cmake:
-#   sh tests/build.sh dev|debug|release|asan|tsan|coverage|fuzz [TARGET...]
+#   sh tests/build.sh dev|debug|release|asan|tsan|coverage|fuzz|current [TARGET...]
 set -eu
 
 cd "$(dirname "$0")/.."
 preset=${1:-}
 if [ ! -f "tests/presets/$preset.cmake" ]; then
-    echo "usage: build.sh dev|debug|release|asan|tsan|coverage|fuzz [TARGET...]" >&2
+    echo "usage: build.sh dev|debug|release|asan|tsan|coverage|fuzz|current [TARGET...]" >&2
     exit 2
 fi
 shift

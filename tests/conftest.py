@@ -7,12 +7,12 @@ import pytest
 pytest.register_assert_rewrite("harness")
 pytest_plugins = ["harness.plugin"]
 
-LABELS = ("default", "system", "deep", "release", "dist")
+LABELS = ("default", "system", "deep", "release", "dist", "current")
 
 
 def label_of(item):
     """Returns the one label of a test. If its markers name several, the last of LABELS applies."""
-    if item.path.parent.name in ("release", "dist"):
+    if item.path.parent.name in ("release", "dist", "current"):
         return item.path.parent.name
     if item.get_closest_marker("consul"):
         return "release"

@@ -6,6 +6,7 @@
 #   sh tests/run.sh --analysis  repeats under the sanitizers, fuzzers and clang-tidy; needs root
 #   sh tests/run.sh --release   real Consul and the longer guides; needs root
 #   sh tests/run.sh --dist      builds and tests the release files; needs root
+#   sh tests/run.sh --current   the newest Patroni, PostgreSQL, PgBouncer and compiler; needs root
 #   sh tests/run.sh --consul    only the tests with real Consul, from CONSUL_BINARY; needs root
 # Further arguments go to ctest, as in `sh tests/run.sh -R patroni`. The last line of the output is
 # "N passed, M failed", and the exit status agrees with it. See docs/internals/testing.md.
@@ -54,12 +55,12 @@ require_privileges() {
 
 label=default
 case ${1:-} in
---system | --deep | --analysis | --release | --dist | --consul)
+--system | --deep | --analysis | --release | --dist | --current | --consul)
     label=${1#--}
     shift
     ;;
 '' | -[A-Zj]*) ;;
-*) fail "usage: run.sh [--system|--deep|--analysis|--release|--dist|--consul] [-R PATTERN]" ;;
+*) fail "usage: run.sh [--system|--deep|--analysis|--release|--dist|--current|--consul] [-R PATTERN]" ;;
 esac
 
 packages="$(build_packages) $packages_default"
@@ -73,6 +74,7 @@ else
     command -v npm >/dev/null || packages="$packages nodejs npm"
     [ $label = system ] || packages="$packages $packages_deep"
     [ $label != deep ] || packages="$packages $packages_drivers"
+    [ $label != current ] || packages="$packages $packages_drivers" targets=proconsul
     [ $label != deep ] || targets="programs sim_mutants proconsul_mutants regex_compare"
     [ $label != analysis ] || targets="all replay_allocations"
 fi
@@ -89,7 +91,13 @@ if [ $label = release ]; then
     for commit in $(awk '/^[0-9]/ { print $3 }' tests/releases); do
         git cat-file -e $commit || fail "--release needs the commit $commit in this copy's git history"
     done
-    sh tests/get_conda.sh build/conda >/dev/null || fail "--release needs PostgreSQL 17"
+fi
+if [ $label = release ] || [ $label = current ]; then
+    sh tests/get_conda.sh build/conda >/dev/null || fail "--$label needs PostgreSQL 17"
+fi
+if [ $label = current ]; then
+    echo "Fetching the current releases. Testing with:"
+    sh tests/current.sh fetch || fail "--current needs Debian's testing release and conda-forge"
 fi
 if [ $label = release ] || [ $label = consul ]; then
     CONSUL_BINARY=$(sh tests/get_consul.sh build/consul) || fail "--$label needs real Consul"

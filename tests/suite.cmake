@@ -1,5 +1,6 @@
 # Registers all tests with CTest. Each test has one of the labels default, system, deep, analysis,
-# release and dist, which docs/internals/testing.md describes. tally.py explains the label uncounted.
+# release, dist and current, which docs/internals/testing.md describes. tally.py explains the label
+# uncounted.
 
 # Debian's Python modules are installed for /usr/bin/python3, which may not be first in the PATH.
 find_program(PYTHON python3 HINTS /usr/bin REQUIRED)
@@ -327,7 +328,7 @@ function(proconsul_pytest_labels path)
   if(text MATCHES "@needs_consul")
     list(APPEND found release)
   endif()
-  if(path MATCHES "^(release|dist)/")
+  if(path MATCHES "^(release|dist|current)/")
     set(found ${CMAKE_MATCH_1})
   endif()
   list(REMOVE_DUPLICATES found)
@@ -408,11 +409,80 @@ proconsul_test(static_rhel_8 dist uncounted COST 400 NEEDS build_dist
 proconsul_test(build_rhel_9 release uncounted COST 400 COMMAND sh tests/release/rhel_9.sh)
 
 # --- early failover, and federation with real Consul ---
-proconsul_test(early_failover_scenarios release COMMAND tests/bench/early-failover --parallel 2
-               --only host-dies,host-cut,agent-dies,patroni-upgrade,cut-8s-async,new-connections-fail,sync-write-in-flight)
+set(early_failover_scenarios tests/bench/early-failover --parallel 2
+    --only host-dies,host-cut,agent-dies,patroni-upgrade,cut-8s-async,new-connections-fail,sync-write-in-flight)
+proconsul_test(early_failover_scenarios release COMMAND ${early_failover_scenarios})
 set(datacenters ${PYTEST} tests/conformance/test_datacenters.py)
 proconsul_test(consul_secondary release consul uncounted
                COMMAND sh -uc [[DC2_BINARY=$CONSUL_BINARY "$@"]] sh ${datacenters})
 proconsul_test(consul_primary release consul uncounted
                COMMAND sh -uc [[DC2_BINARY=$PROCONSUL_BINARY PROCONSUL_BINARY=$CONSUL_BINARY "$@"]]
                        sh ${datacenters})
+
+# --- the current releases of other software, which `run.sh --current` has fetched ---
+# proconsul_current_test(PATH COST [PYTEST_ARGUMENT...])
+# Repeats the tests in tests/PATH.py with the current Patroni, PostgreSQL and PgBouncer.
+function(proconsul_current_test path cost)
+  string(REGEX REPLACE ".*/test_" "current_" name ${path})
+  proconsul_test(${name} current COST ${cost}
+                 COMMAND sh tests/current.sh all ${PYTEST} tests/${path}.py ${ARGN})
+endfunction()
+
+# Some tests run with both the installed and a recent Patroni, which are the same here. The patterns
+# select one of the two.
+# Failovers
+proconsul_current_test(e2e/patroni/test_patroni 200)
+proconsul_current_test(e2e/patroni/test_partition 50)
+proconsul_current_test(e2e/patroni/test_client_timeouts 60 -k pgbouncer)
+proconsul_current_test(e2e/patroni/test_steady_primary 220)
+proconsul_current_test(e2e/patroni/test_server_restart 30)
+proconsul_current_test(e2e/patroni/test_refused_patroni 100)
+proconsul_current_test(e2e/patroni/test_rejoin_patroni 150)
+proconsul_current_test(e2e/patroni/test_restore_patroni 220)
+proconsul_current_test(e2e/patroni/test_fencing 80 -m deep)
+proconsul_current_test(e2e/api/test_clients 10 -k python_consul)
+# Names
+proconsul_current_test(e2e/patroni/test_asking_patroni 150 -k "not installed")
+proconsul_current_test(e2e/patroni/test_asking_former_members 250 -k "not False")
+proconsul_current_test(e2e/patroni/test_other_member_patroni 200 -k "not False")
+proconsul_current_test(e2e/patroni/test_readers_patroni 310 -k "not installed")
+proconsul_current_test(e2e/patroni/test_living_holder_patroni 70)
+proconsul_current_test(e2e/patroni/test_maintenance_patroni 40)
+proconsul_current_test(e2e/patroni/test_service_files_patroni 80)
+proconsul_current_test(e2e/patroni/test_unsaved_registration 40)
+proconsul_current_test(e2e/patroni/test_autobase 60 -k real_patroni)
+proconsul_current_test(e2e/dns/test_dns_recipes 70 -k PgBouncer)
+set_tests_properties(current_dns_recipes PROPERTIES FIXTURES_REQUIRED unpack_resolvers)
+# Early failover
+proconsul_current_test(release/test_early_failover_guide 360)
+proconsul_test(current_early_failover_scenarios current COST 300
+               COMMAND sh tests/current.sh all ${early_failover_scenarios})
+# The status
+proconsul_current_test(e2e/diagnostics/test_prediction_live 260 -k "scenes_with_patroni_4 or one_name")
+proconsul_current_test(e2e/diagnostics/test_evidence_patroni 400 -k "not without")
+proconsul_current_test(e2e/diagnostics/test_explain 100)
+proconsul_current_test(e2e/diagnostics/test_ordinary_week 230)
+# The guides
+proconsul_current_test(e2e/guides/test_tutorial 270 -m "not default")
+proconsul_current_test(e2e/guides/test_applications_guide 70)
+proconsul_current_test(e2e/guides/test_standby_guide 60)
+proconsul_current_test(e2e/guides/test_drivers 200)
+proconsul_current_test(e2e/guides/test_cut_over 200)
+proconsul_current_test(e2e/guides/test_etcd_guide 100 -k recent_patroni)
+proconsul_current_test(e2e/guides/test_live_guides 500)
+proconsul_current_test(release/test_site_guides 470)
+# This guide upgrades Patroni and PostgreSQL, so it begins with the installed releases.
+proconsul_test(current_maintenance_guide current COST 460
+               COMMAND sh tests/current.sh pgbouncer ${PYTEST} tests/release/test_maintenance_guide.py)
+
+# The newest compiler and libraries
+proconsul_fixture(build_current COMMAND ${NICE} sh tests/current.sh build)
+foreach(path IN LISTS UNIT_TESTS)
+  get_filename_component(name ${path} NAME_WE)
+  proconsul_test(current_${name} current NEEDS build_current COMMAND ${BUILDS}/current/tests/${name})
+endforeach()
+foreach(name tls auto_encrypt renewal)
+  proconsul_test(current_${name} current COST 100 NEEDS build_current
+                 COMMAND env PROCONSUL_BINARY=${BUILDS}/current/proconsul
+                         ${PYTEST} tests/e2e/tls/test_${name}.py -m "not consul")
+endforeach()

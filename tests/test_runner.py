@@ -16,7 +16,7 @@ from harness import BINARY
 pytestmark = pytest.mark.default
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-LABELS = {"default", "system", "deep", "analysis", "release", "dist"}
+LABELS = {"default", "system", "deep", "analysis", "release", "dist", "current"}
 
 # Reports a failure when it runs for the first time in a directory.
 ONCE = "test -e %%(name)s || { touch %%(name)s; %s; exit 1; }"

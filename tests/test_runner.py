@@ -284,7 +284,7 @@ def test_run_sh_installs_every_python_module_that_a_test_imports():
         "grpc": "python3-grpcio",
         "patroni": "patroni",
     }
-    needed = {exceptions.get(module, "python3-" + module) for module in modules}
+    needed = {exceptions.get(module, "python3-" + module.replace("_", "-")) for module in modules}
     lists = re.findall(
         r'^packages_\w+="(.*?)"',
         pathlib.Path(HERE, "run.sh").read_text(encoding="utf-8"),

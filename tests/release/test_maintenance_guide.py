@@ -353,7 +353,7 @@ def move_to_a_new_cluster(site):
         site.pgbouncer("PAUSE")
         run("fence")
         assert_fenced(site, blue)
-        run("unfence")
+        blue.run("old=localhost\n" + block("unfence"))
         site.pgbouncer("RESUME")
         writer.wait_progress()
         run("unsubscribe")

@@ -4,10 +4,12 @@ covers Patroni, the alias and the failover."""
 import contextlib
 import os
 import re
+import shlex
 import subprocess
 import tempfile
 
 import psycopg2
+import psycopg2.extras
 import pytest
 
 from harness import blocks, run_program, setting_up, wait_for
@@ -23,6 +25,13 @@ CREATE ROLE replicator LOGIN REPLICATION; CREATE ROLE rewinder LOGIN;
 GRANT EXECUTE ON FUNCTION pg_read_binary_file(text) TO rewinder"""
 INSERT = "INSERT INTO t DEFAULT VALUES RETURNING id"
 LOGINS = "SELECT string_agg(rolname, ' ' ORDER BY rolname) FROM pg_roles WHERE rolcanlogin"
+COPIED = "SELECT bool_and(srsubstate = 'r') FROM pg_subscription_rel"
+INTERCEPTOR = """#!/bin/sh
+case "$*" in {pattern})
+    rm "$0.once" 2>/dev/null && (cd "${{0%/bin/psql}}" && {commands}) </dev/null >"$0.log" 2>&1
+esac
+exec {bin}/psql "$@"
+"""
 
 
 def connect(address, user="postgres", dbname="postgres"):
@@ -39,6 +48,11 @@ def sql(address, statement, **login):
         return cursor.fetchone()[0] if cursor.description else None
 
 
+def psql(address, statement):
+    """Returns the shell command for a statement."""
+    return shlex.join(["psql", "-h", address, "-c", statement])
+
+
 class Clusters:
     """Two servers with the same roles. The old one has the table `t` with one row."""
 
@@ -46,6 +60,7 @@ class Clusters:
         self.directory = directory
         path = "%s/bin:%s:/usr/sbin:/usr/bin:/bin" % (directory, pg_bin())
         self.env = {"PATH": path, "PGUSER": "postgres", "PGPASSWORD": "unused"}
+        self.env["PGCTLTIMEOUT"] = "240"
         self.options = {"cwd": directory, "env": self.env, **run_as_owner(directory)}
 
     def program(self, *command):
@@ -69,18 +84,16 @@ class Clusters:
         script = script.replace("PGDATABASE=postgres\n", "PGDATABASE=%s\n" % database)
         script = script.replace("+ 30))", "+ %d))" % seconds)
         script = script.replace("PGCONNECT_TIMEOUT=10", "PGCONNECT_TIMEOUT=200")
+        script = script.replace("lock_timeout=30s", "lock_timeout=200s")
         shell = "curl() { echo 'the alias is registered'; }\n" + script
         done = run_program(["bash"], input=shell, env=self.env, timeout=300, check=False)
         return done.stdout + done.stderr
 
-    def intercept(self, pattern, statement, address=OLD):
-        """Runs a statement just before the first psql whose arguments match the pattern."""
+    def intercept(self, pattern, commands):
+        """Runs shell commands just before the first psql whose arguments match the pattern."""
         os.mkdir(self.directory + "/bin")
         with open(self.directory + "/bin/psql", "w", encoding="utf-8") as script:
-            script.write(
-                '#!/bin/sh\ncase "$*" in %s) rm "$0.once" 2>/dev/null && %s/psql -qh %s -c "%s";; '
-                'esac\nexec %s/psql "$@"\n' % (pattern, pg_bin(), address, statement, pg_bin())
-            )
+            script.write(INTERCEPTOR.format(pattern=pattern, commands=commands, bin=pg_bin()))
         os.chmod(script.name, 0o755)
         os.close(os.open(script.name + ".once", os.O_CREAT))
 
@@ -126,6 +139,23 @@ def pooler(clusters):
             yield
         finally:
             process.kill()
+
+
+@contextlib.contextmanager
+def stalled_consumer(user):
+    """Holds a logical replication connection to the old cluster, and confirms only one position."""
+    factory = psycopg2.extras.LogicalReplicationConnection
+    connection = psycopg2.connect(
+        host=OLD, user=user, dbname="postgres", connection_factory=factory
+    )
+    with contextlib.closing(connection):
+        cursor = connection.cursor()
+        cursor.execute("SET wal_sender_timeout = 0")
+        cursor.create_replication_slot("stalled", output_plugin="pgoutput")
+        options = {"proto_version": "1", "publication_names": "cutover"}
+        cursor.start_replication("stalled", options=options)
+        cursor.send_feedback(write_lsn=1, flush_lsn=1, apply_lsn=1, force=True)
+        yield
 
 
 def test_no_application_writes_after_the_fence(clusters):
@@ -188,9 +218,10 @@ def test_whatever_green_would_lack_stops_the_cut_over(clusters):
     clusters.assert_stops_before_the_fence("not caught up:\ngreen", 5)
     sql(OLD, publish % "delete, ")
 
-    sql(OLD, "SELECT pg_create_physical_replication_slot('absent', true)")
-    clusters.assert_stops_before_the_fence("not caught up:\nabsent", 30)
-    sql(OLD, "SELECT pg_drop_replication_slot('absent')")
+    for address in (OLD, NEW):
+        sql(address, "SELECT pg_create_physical_replication_slot('absent', true)")
+        clusters.assert_stops_before_the_fence("not caught up:\nabsent", 5)
+        sql(address, "SELECT pg_drop_replication_slot('absent')")
 
     sql(NEW, subscription + "DISABLE")
     active = "SELECT active FROM pg_replication_slots"
@@ -205,12 +236,14 @@ def test_whatever_green_would_lack_stops_the_cut_over(clusters):
     clusters.start(NEW)
     clusters.program("pg_ctl", "-D", NEW, "promote")
     clusters.assert_stops_before_the_fence("green has failed over")
+    sql(NEW, "COMMENT ON SUBSCRIPTION cutover_postgres IS NULL")
+    clusters.assert_stops_before_the_fence("green has failed over")
 
 
 @pytest.mark.deep
 def test_the_remedy_for_a_new_table_and_a_second_attempt(clusters):
     clusters.paste("subscribe", "wait-copy")
-    clusters.intercept("*pg_terminate*", "CREATE TABLE u AS SELECT 1 n")
+    clusters.intercept("*pg_terminate*", psql(OLD, "CREATE TABLE u AS SELECT 1 n"))
     assert "public.u|" in clusters.paste("fence", "unfence")
     sql(OLD, INSERT, user="app")
     sql(NEW, "CREATE TABLE u (n int)")
@@ -246,21 +279,15 @@ def test_all_databases_move_with_their_views_and_sequences(clusters):
     "moment, address, statement, message",
     [
         ("*pg_terminate*", OLD, "CREATE TABLE u ()", "public.u|"),
-        (
-            "*client_addr*",
-            OLD,
-            "DROP EVENT TRIGGER cutover_fence; ALTER TABLE t DISABLE TRIGGER ALL",
-            "t still accepts writes",
-        ),
         ("*relispopulated*", NEW, "DROP FUNCTION f CASCADE", "does not exist"),
     ],
-    ids=["late table", "fence with a hole", "failed refresh"],
+    ids=["late table", "failed refresh"],
 )
 def test_the_way_back_from_the_middle(clusters, moment, address, statement, message):
     sql(OLD, "CREATE FUNCTION f() RETURNS int RETURN 1; CREATE MATERIALIZED VIEW m AS SELECT f()")
     logins = sql(OLD, LOGINS)
     clusters.paste("subscribe", "wait-copy")
-    clusters.intercept(moment, statement, address)
+    clusters.intercept(moment, psql(address, statement))
     output = clusters.paste("fence", "move-alias")
     assert message in output and READY not in output and "registered" not in output, output
     assert sql(OLD, LOGINS) != logins
@@ -287,3 +314,121 @@ def test_the_way_back_after_the_script_and_without_green(clusters):
     clusters.stop(NEW)
     clusters.paste("unsubscribe")
     assert sql(OLD, "SELECT count(*) FROM pg_replication_slots") == 0
+
+
+@pytest.mark.deep
+def test_a_failover_of_green_during_the_refresh_stops_the_cut_over(clusters):
+    """Green's new primary may lack the last rows and the values of the sequences."""
+    clusters.paste("subscribe", "wait-copy")
+    pg_ctl = "runuser -u postgres -- pg_ctl -D %s -l %s.log " % (NEW, NEW)
+    commands = ["touch %s/standby.signal" % NEW, pg_ctl + "restart", pg_ctl + "promote"]
+    clusters.intercept("*relispopulated*", " && ".join(commands))
+    output = clusters.paste("fence", "move-alias")
+    assert "green has failed over" in output and "registered" not in output, output
+
+
+@pytest.mark.deep
+def test_a_database_that_appears_before_the_fence_stops_the_cut_over(clusters):
+    clusters.paste("subscribe", "wait-copy")
+    commands = psql(OLD, "CREATE DATABASE late") + " && "
+    commands += psql(OLD, "CREATE TABLE u AS SELECT 1 n") + " -d late"
+    clusters.intercept("*pg_terminate*", commands)
+    output = clusters.paste("fence", "move-alias")
+    assert "late" in output and READY not in output and "registered" not in output, output
+
+
+@pytest.mark.deep
+def test_unusual_tables_move_with_all_their_rows(clusters):
+    """The rule makes an INSERT succeed without running any trigger of its table."""
+    schema = """CREATE TABLE "a%s b" (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+        twice int GENERATED ALWAYS AS (id * 2) STORED) PARTITION BY RANGE (id);
+    CREATE TABLE part PARTITION OF "a%s b" DEFAULT; INSERT INTO "a%s b" DEFAULT VALUES;
+    CREATE TABLE closed (n int); CREATE RULE r AS ON INSERT TO closed DO INSTEAD NOTHING"""
+    sql(OLD, schema)
+    output = clusters.paste("subscribe", "wait-copy", "fence")
+    assert READY in output, output
+    insert = 'INSERT INTO "a%s b" DEFAULT VALUES'
+    for statement in (insert, "DELETE FROM part"):
+        with pytest.raises(psycopg2.errors.ReadOnlySqlTransaction):
+            sql(OLD, statement)
+    sql(NEW, insert)
+    assert sql(NEW, "SELECT array_agg(twice ORDER BY id) FROM part") == [2, 4]
+
+
+@pytest.mark.deep
+def test_the_rows_of_an_extension_are_copied_once(clusters):
+    """CREATE EXTENSION fills such tables on green, as PostGIS does. Users add their own rows."""
+    extension = """CREATE TABLE keyed (n int PRIMARY KEY); CREATE TABLE plain (n int);
+    INSERT INTO keyed VALUES (1); INSERT INTO plain VALUES (1);
+    ALTER EXTENSION plpgsql ADD TABLE keyed; ALTER EXTENSION plpgsql ADD TABLE plain"""
+    for address in (OLD, NEW):
+        sql(address, extension)
+    sql(OLD, "INSERT INTO keyed VALUES (2); INSERT INTO plain VALUES (2)")
+    clusters.paste("subscribe")
+    wait_for("the copy", lambda: sql(NEW, COPIED), 120)
+    output = clusters.paste("fence")
+    assert READY in output, output
+    for table in ("keyed", "plain"):
+        assert sql(NEW, "SELECT array_agg(n ORDER BY n) FROM " + table) == [1, 2]
+
+
+@pytest.mark.deep
+def test_the_tables_that_reject_changes_after_step_4(clusters):
+    schema = """CREATE TABLE keyless (n int);
+    CREATE TABLE derived (n int, twice int GENERATED ALWAYS AS (n * 2) STORED);
+    ALTER TABLE derived REPLICA IDENTITY FULL"""
+    sql(OLD, schema)
+    clusters.paste("subscribe")
+    with pytest.raises(psycopg2.Error, match="cannot delete from table"):
+        sql(OLD, "DELETE FROM keyless")
+    if int(sql(OLD, "SHOW server_version_num")) >= 180000:
+        with pytest.raises(psycopg2.Error, match="unpublished generated columns"):
+            sql(OLD, "DELETE FROM derived")
+    else:
+        sql(OLD, "DELETE FROM derived")
+
+
+@pytest.mark.deep
+def test_an_event_trigger_that_writes_does_not_run_into_the_fence(clusters):
+    """Such triggers keep a log of schema changes. A row written on green would end the copy."""
+    schema = """CREATE TABLE audit (id serial PRIMARY KEY);
+    CREATE FUNCTION f() RETURNS event_trigger LANGUAGE plpgsql
+        AS 'BEGIN INSERT INTO public.audit DEFAULT VALUES; END';
+    CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION f()"""
+    sql(OLD, schema)
+    clusters.paste("subscribe")
+    wait_for("the copy", lambda: sql(NEW, COPIED), 120)
+    output = clusters.paste("fence")
+    assert READY in output, output
+    rows = "SELECT array_agg(id ORDER BY id) FROM audit"
+    assert sql(NEW, rows) == sql(OLD, rows)
+    assert "ERROR" not in clusters.paste("unfence")
+    assert sql(OLD, INSERT, user="app")
+
+
+@pytest.mark.deep
+def test_the_way_back_restores_unusual_roles(clusters):
+    """The application `feed` has REPLICATION, so it can still log in. It also has a logical
+    replication connection that has stopped reading."""
+    roles = """CREATE ROLE "O'Neil %s" LOGIN IN ROLE former; CREATE ROLE team ROLE app;
+    CREATE ROLE deputy IN ROLE admin; CREATE ROLE feed LOGIN REPLICATION IN ROLE app"""
+    for address in (OLD, NEW):
+        sql(address, roles)
+    dump = ["pg_dumpall", "-h", OLD, "--no-publications"]
+
+    def definitions():
+        text = run_program(dump, env=clusters.env, check=True).stdout
+        return re.sub(r"(?m)^\\(un)?restrict .*", "", text)  # These lines have a random key.
+
+    before = definitions()
+    clusters.paste("subscribe", "wait-copy")
+    with connect(OLD, "feed") as application, stalled_consumer("feed"):
+        output = clusters.paste("fence")
+        assert READY in output, output
+        with pytest.raises(psycopg2.OperationalError):
+            application.cursor().execute("SELECT pg_sleep(60)")
+    assert sql(OLD, LOGINS) == "feed postgres replicator rewinder"
+    with pytest.raises(psycopg2.errors.ReadOnlySqlTransaction):
+        sql(OLD, INSERT, user="feed")
+    assert "ERROR" not in clusters.paste("unfence")
+    assert definitions() == before

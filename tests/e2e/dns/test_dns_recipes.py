@@ -185,7 +185,7 @@ PROXIES = {
         """global
     maxconn 100
 defaults
-    mode tcp
+    mode http  # as in Debian's file
     timeout connect 3s
     timeout client 60s
     timeout server 60s

@@ -70,6 +70,7 @@ nav:
       - reference/early-failover.md
       - reference/patroni-status.md
       - reference/journal.md
+      - reference/diagnostic-api.md
       - reference/cluster.md
       - reference/agent.md
       - reference/dns.md
@@ -95,7 +96,6 @@ nav:
       - internals/change-feed.md
       - internals/replica-levels.md
       - internals/diagnostics.md
-      - internals/diagnostic-api.md
       - internals/early-failover.md
       - internals/limits.md
       - internals/attacks.md

@@ -262,7 +262,7 @@ static const struct kind {
         {"patroni-serf-health", WARNING, 0,
          "Patroni cluster {Cluster} has sessions that depend on serfHealth.",
          "A brief network outage or agent failure can then cause a failover. Set consul.checks to "
-         "[] in Patroni on {Detail}. It applies to the next session of each member."},
+         "[] in Patroni on {Detail}. Then restart Patroni, on the primary after a switchover."},
     [DOCTOR_PATRONI_TIMING] =
         {"patroni-timing", WARNING, 0,
          "Patroni cluster {Cluster} has a ttl below loop_wait + 2 * retry_timeout.",

@@ -8,7 +8,7 @@ import subprocess
 import psutil
 import pytest
 
-from harness import ROOT, blocks, wait_for
+from harness import ROOT, Process, blocks, run_program, wait_for
 
 # Logs its call and the version of the sources. If a file in $CONTROL is named after the number of
 # the call, the stand-in then runs that file.
@@ -18,6 +18,7 @@ script=$CONTROL/$(wc -l <"$CONTROL/calls")
 [ ! -e "$script" ] || . "$script"
 echo "7 passed, 0 failed"
 """
+SCRIPT = ["sh", "tests/release.sh"]
 FAIL = "echo 6 passed, 1 failed; exit 1"
 HANG = 'sleep 600 & echo $! >"$CONTROL/pid"; wait'
 ROOTS = ["bookworm demo", "trixie demo", "bookworm tests", "trixie tests"]
@@ -66,16 +67,13 @@ class Repository:
     def at_call(self, number, script):
         (self.control / str(number)).write_text(script)
 
-    def start(self, *arguments):
-        command = ["sh", "tests/release.sh", *arguments]
-        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-        return subprocess.Popen(command, **pipes, **self.options)
+    def start(self):
+        return Process("release.sh", SCRIPT, self.control / "log", **self.options)
 
     def run(self, status, *arguments):
-        with self.start(*arguments) as process:
-            output = process.communicate()[0]
-        assert process.returncode == status, output
-        return output
+        done = run_program([*SCRIPT, *arguments], stderr=subprocess.STDOUT, **self.options)
+        assert done.returncode == status, done.stdout
+        return done.stdout
 
     def calls(self, version="one"):
         text = (self.control / "calls").read_text()
@@ -153,14 +151,11 @@ def has_ended(pid):
 @pytest.mark.deep
 def test_it_continues_after_it_was_killed_in_a_step(repository):
     repository.at_call(5, "echo damaged >version; touch .git/index.lock; " + HANG)
-    with repository.start() as process:
-        try:
-            pid = wait_for("the step", lambda: int((repository.control / "pid").read_text()))
-            repository.options["env"]["RELEASE_LOCK_WAIT_S"] = "0"
-            assert "another release.sh" in repository.run(2)
-            repository.options["env"]["RELEASE_LOCK_WAIT_S"] = "60"
-        finally:
-            process.kill()
+    with repository.start():  # The end of the block sends SIGKILL.
+        pid = wait_for("the step", lambda: int((repository.control / "pid").read_text()))
+        repository.options["env"]["RELEASE_LOCK_WAIT_S"] = "0"
+        assert "another release.sh" in repository.run(2)
+        repository.options["env"]["RELEASE_LOCK_WAIT_S"] = "60"
     wait_for("the end of the step's processes", lambda: has_ended(pid))
 
     repository.commit("two")

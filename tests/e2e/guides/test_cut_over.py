@@ -5,14 +5,13 @@ import contextlib
 import os
 import re
 import shlex
-import subprocess
 import tempfile
 
 import psycopg2
 import psycopg2.extras
 import pytest
 
-from harness import blocks, run_program, setting_up, wait_for
+from harness import Process, blocks, run_program, setting_up, wait_for
 from harness.database import pg_bin
 from harness.host import run_as_owner
 
@@ -134,11 +133,8 @@ def pooler(clusters):
         with open(os.path.join(clusters.directory, name), "w", encoding="utf-8") as file:
             file.write(text)
     command = [os.environ.get("PGBOUNCER", "pgbouncer"), "-q", "pgbouncer.ini"]
-    with subprocess.Popen(command, **clusters.options) as process:
-        try:
-            yield
-        finally:
-            process.kill()
+    with Process("pgbouncer", command, clusters.directory + "/pgbouncer.log", **clusters.options):
+        yield
 
 
 @contextlib.contextmanager

@@ -1,10 +1,9 @@
 """Tests what differs on RHEL and its relatives, with stand-ins on Debian."""
 import socket
-import subprocess
 
 import pytest
 
-from harness import PATIENT, Site, wait_for
+from harness import PATIENT, Process, Site, wait_for
 from harness.tls import CertificateAuthority
 from harness.topics.backups import backups, scheduled, status
 from harness.topics.platforms import (
@@ -66,15 +65,8 @@ def test_pgbouncer_starts_as_any_user(tmp_path, owner):
     """userlist.txt is the only path in the file, and even that need not be readable. PgBouncer 1.24
     exits if it cannot create a socket, but 1.18 only warns. PGBOUNCER names another program."""
     succeed(tmp_path, "create -server db=10.0.0.1 -database db -scope pg -dbname postgres -app app")
-    log, command = tmp_path / "log", ["unshare", "--mount", "sh", "-ec", PGBOUNCER_HOST, owner]
-    with log.open("w") as out:
-        process = subprocess.Popen(command, cwd=tmp_path, stderr=out)
-    try:
-        wait_for(
-            "the start", lambda: process.poll() is not None or "process up" in log.read_text(), 60
-        )
-        assert process.poll() is None and "cannot listen" not in log.read_text(), log.read_text()
+    command = ["unshare", "--mount", "sh", "-ec", PGBOUNCER_HOST, owner]
+    with Process("pgbouncer", command, tmp_path / "log", cwd=tmp_path) as process:
+        wait_for("the start", lambda: not process.alive() or "process up" in process.log(), 60)
+        assert process.alive() and "cannot listen" not in process.log(), process.log()
         socket.create_connection(("127.0.0.1", 6432), 30).close()
-    finally:
-        process.kill()
-        process.wait()

@@ -56,9 +56,10 @@ def test_two_replicas_with_one_name_are_critical():
         twin.stop()
         twin.name = "pg2"
         # Later versions refuse to start while a member of the same name responds.
-        cluster.nodes[1].process.kill()
+        cluster.nodes[1].process.pause()
         twin.start()
-        cluster.nodes[1].start()
+        eventually("the second Patroni", lambda: twin.request("GET", "/patroni"))
+        cluster.nodes[1].process.resume()
         eventually("the status", lambda: cluster.status()["Status"] == "duplicate-member")
 
 

@@ -314,7 +314,7 @@ def test_an_agent_without_servers_spares_the_rest_api():
         second.wait_requests(1)
         searched = len(third.requests)
         second.wait_requests(3)
-        assert len(third.requests) == searched
+        assert len(third.requests) == searched, "a replica is still being asked"
         second.response, third.response = REPLICA, LEADS | {"timeline": 3}
         expect([app], "master.twice", [3])
 

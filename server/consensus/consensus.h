@@ -446,8 +446,9 @@ void consensus_store_hold(struct consensus *consensus);
 void consensus_store_release(struct consensus *consensus);
 struct raft_configuration;
 /* Copies the Raft configuration as of the last applied entry to `*out`. Returns false if that
- * configuration is not available, which can happen while the configuration is changing. */
-bool consensus_configuration(const struct consensus *consensus, struct raft_configuration *out);
+ * configuration is not available, which can happen while the configuration is changing. From then
+ * on, other threads also see that entry in the store. */
+bool consensus_configuration(struct consensus *consensus, struct raft_configuration *out);
 
 /* --- status --- */
 

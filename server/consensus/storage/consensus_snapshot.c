@@ -240,8 +240,11 @@ void consensus_store_release(struct consensus *consensus)
     consensus->snapshots.store_holds--;
 }
 
-bool consensus_configuration(const struct consensus *consensus, struct raft_configuration *out)
+bool consensus_configuration(struct consensus *consensus, struct raft_configuration *out)
 {
+    /* A backup's worker thread cannot see the open transaction, which may end with a change of the
+     * configuration. After a failure, apply.index is that of the store again. */
+    (void)consensus_apply_flush(consensus);
     const struct raft_configuration *configuration =
         raft_configuration_at(consensus->raft, consensus->apply.index);
 

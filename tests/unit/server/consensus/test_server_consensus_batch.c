@@ -98,6 +98,19 @@ static void a_write_is_committed_before_a_read_or_after_a_delay_and_survives_a_s
     cluster_free(cluster);
 }
 
+/* A backup reads the store on a worker thread, and its configuration must not be newer. */
+static void a_worker_sees_the_entries_up_to_the_configuration_of_its_backup(void **state)
+{
+    struct cluster *cluster = cluster_new(1);
+    const uint64_t keys = put_uncommitted(cluster);
+    struct raft_configuration configuration;
+
+    (void)state;
+    assert_true(consensus_configuration(cluster->servers[0].consensus, &configuration));
+    assert_int_equal(records(cluster, STORE_KV, true), keys);
+    cluster_free(cluster);
+}
+
 static void dns_data_is_committed_before_the_write_is_acknowledged(void **state)
 {
     const struct catalog_registration node = {
@@ -375,6 +388,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_batch_of_writes_is_one_message),
         cmocka_unit_test(a_commit_waits_only_for_an_expected_batch_and_less_than_5_ms),
         cmocka_unit_test(a_write_is_committed_before_a_read_or_after_a_delay_and_survives_a_stop),
+        cmocka_unit_test(a_worker_sees_the_entries_up_to_the_configuration_of_its_backup),
         cmocka_unit_test(dns_data_is_committed_before_the_write_is_acknowledged),
         cmocka_unit_test(an_acknowledged_write_outlives_a_failed_commit_and_no_read_misses_it),
         cmocka_unit_test(batched_reads_see_all_earlier_writes),

@@ -129,6 +129,38 @@ def routes():
                     yield "%s %s" % (route, method)
 
 
+# The functions that read the query parameter whose name follows the request.
+PARAMETER_READERS = (
+    "http_param http_param_value http_has_param doctor_read_duration kv_check_number "
+    "kv_lock_session range_time"
+).split()
+# These files and parameters serve only other agents and `proconsul migrate`.
+INTERNAL_FILES = ("client_api.c", "client_node.c", "feed.c", "migration.c", "query_dns.c")
+INTERNAL_PARAMETERS = (
+    "agent",
+    "forwarded",
+    "health-filter",
+    "source-ip",
+    "takeover",
+    "ticket",
+    "use",
+)
+
+
+def parameters():
+    """The first word of a file's name identifies the paths, and `http` stands for all of them."""
+    call = r'\b(?:%s)\([\w>.-]+, "([\w-]+)"' % "|".join(PARAMETER_READERS)
+    for path in sources("server/api/v1/*", "server/api/http/*"):
+        file = os.path.basename(path)
+        if file in INTERNAL_FILES:
+            continue
+        for name in re.findall(call, code_of(path)):
+            if name not in INTERNAL_PARAMETERS:
+                yield "%s %s" % (re.match("[a-z]+", file)[0], name)
+    for name in re.findall(r'\{"(\w+)", JOURNAL_', code_of("server/api/v1/journal.c")):
+        yield "journal " + name
+
+
 # The files that write Proconsul's own documents, and their words that are not fields: placeholders
 # in texts, units, and members that only pass between agents.
 OWN_DOCUMENTS = {
@@ -333,6 +365,7 @@ KINDS = {
     "journal": journal_values,
     "metric": metrics,
     "option": options,
+    "parameter": parameters,
     "route": routes,
     "setting": settings,
     "site-attribute": site_attributes,

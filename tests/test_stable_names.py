@@ -98,6 +98,7 @@ RENAMES = [
     ("journal kind lock-lost", "server/state/tables/journal.c", '"lock-lost'),
     ("metric raft.term gauge", "server/base/metrics_table.h", '"raft.term'),
     ("option agent -bind", "server/config/config_flags.c", 'FLAG("bind'),
+    ("parameter kv recurse", "server/api/v1/kv.c", '"recurse'),
     ("route /v1/operator/doctor GET", "server/api/v1/doctor.c", '"/v1/operator/doctor'),
     ("setting alt_domain accepted", "server/config/config_keys.c", '{"alt_domain'),
     ("site-attribute host.uses", "server/cli/site/site_description.c", '"host", "uses'),

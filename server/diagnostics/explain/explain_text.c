@@ -115,9 +115,8 @@ static const struct diagnosis causes[JOURNAL_CAUSES] = {
     [JOURNAL_EARLY_FAILOVER] =
         {NULL, "the primary was out of service, and its cluster has turned on early failover",
          "Check the host of {Member} and its network. If the host kept running, PostgreSQL may "
-         "have "
-         "served stale reads until Patroni demoted it, and commits that did not wait for a standby "
-         "may be lost."},
+         "have served stale reads until Patroni demoted it, and commits that did not wait for a "
+         "standby may be lost."},
 };
 
 /* The following causes are not recorded in the journal. They are inferred from related entries. */

@@ -48,8 +48,8 @@ static const struct words problems[PATRONI_PROBLEMS] = {
                             "{Holder} holds the lock, but its instance is missing, fails a check, "
                             "or lacks the {Role}'s tag or a valid address."},
     [PATRONI_STALE_CLAIM] =
-        {"stale-claim", "has a former primary in the catalog",
-         "Patroni cluster {Cluster}: the catalog still lists {Subject} as primary.",
+        {"stale-claim", "has a former {Role} in the catalog",
+         "Patroni cluster {Cluster}: the catalog still lists {Subject} as {Role}.",
          "DNS omits that member, because {Holder} holds the lock. Check that it is read-only and "
          "that its agent can reach the servers."},
     [PATRONI_OTHER_CLUSTER] =

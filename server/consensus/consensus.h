@@ -438,9 +438,10 @@ bool consensus_health_decode(struct slice bytes, struct consensus_health *out);
 
 /* --- support for worker threads of other modules --- */
 
-/* Keeps the store open for a worker thread: consensus_stop will wait until the matching
- * consensus_store_release. Call it on the event loop before starting a worker thread that reads the
- * store. Also call it if the worker's completion callback uses the consensus module. */
+/* Keeps the store open for a worker thread until the matching consensus_store_release. Meanwhile,
+ * consensus_stop waits, and the server does not give up its files. Call it on the event loop before
+ * starting a worker thread that reads the store. Also call it if the worker's completion callback
+ * uses the consensus module. */
 void consensus_store_hold(struct consensus *consensus);
 /* Releases one hold that consensus_store_hold took. */
 void consensus_store_release(struct consensus *consensus);

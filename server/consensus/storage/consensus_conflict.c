@@ -236,8 +236,8 @@ static void conflict_record(struct consensus *consensus, uint64_t now_ms)
 static bool conflict_files_are_idle(const struct consensus *consensus)
 {
     return consensus->role != RAFT_LEADER && !consensus->apply.held &&
-           consensus->snapshots.work == NULL && !file_queue_busy(consensus->files) &&
-           wal_oldest_us(consensus->wal) == 0;
+           consensus->snapshots.work == NULL && consensus->snapshots.store_holds == 0 &&
+           !file_queue_busy(consensus->files) && wal_oldest_us(consensus->wal) == 0;
 }
 
 void consensus_conflict_sweep(struct consensus *consensus, uint64_t now_ms)

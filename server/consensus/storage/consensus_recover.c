@@ -151,6 +151,23 @@ static int recover_read(const struct consensus *consensus, const struct raft_con
 
 /* --- writing --- */
 
+/* Returns whether the log ends with an entry from peers.json. Unlike an ordinary configuration
+ * change, its term is exactly RECOVER_TERM_STEP higher than that of the previous entry. */
+static bool recover_ends_log(const struct raft_state *state)
+{
+    if (state->configuration == NULL || state->configuration->index != state->last_index ||
+        state->run_count == 0) {
+        return false;
+    }
+    const struct raft_term_run *last = &state->runs[state->run_count - 1];
+    raft_term previous_term = state->prev_term;
+
+    if (state->run_count > 1) {
+        previous_term = last[-1].term;
+    }
+    return last->first == state->last_index && last->term == previous_term + RECOVER_TERM_STEP;
+}
+
 /* Returns whether the log already ends with the recovery entry for `wanted`. This happens if the
  * server stopped before it removed peers.json. */
 static bool recover_is_written(const struct raft_state *state,
@@ -159,16 +176,7 @@ static bool recover_is_written(const struct raft_state *state,
     uint8_t found_bytes[RAFT_CONFIGURATION_BYTES_MAX];
     uint8_t wanted_bytes[RAFT_CONFIGURATION_BYTES_MAX];
 
-    if (state->configuration == NULL || state->configuration->index != state->last_index ||
-        state->run_count == 0) {
-        return false;
-    }
-    const struct raft_term_run *last = &state->runs[state->run_count - 1];
-    if (last->first != state->last_index ||
-        last->term !=
-            RECOVER_TERM_STEP + (state->run_count > 1 ? last[-1].term : state->prev_term)) {
-        /* The last entry is an ordinary configuration change. An entry written from peers.json has
-         * a term that is exactly RECOVER_TERM_STEP higher than that of the previous entry. */
+    if (!recover_ends_log(state)) {
         return false;
     }
     const size_t size = raft_configuration_encode(wanted, wanted_bytes);
@@ -269,7 +277,7 @@ void consensus_recover_complete(struct consensus *consensus, struct raft_state *
 {
     const raft_index certain = consensus->apply.index > 0 ? consensus->apply.index : 1;
 
-    if (!consensus->recovery.done || state->configuration_before == NULL ||
+    if (!recover_ends_log(state) || state->configuration_before == NULL ||
         state->configuration_before->index <= certain) {
         return;
     }

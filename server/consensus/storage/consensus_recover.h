@@ -14,8 +14,9 @@ struct consensus_recovery {
     struct raft_configuration before;
 };
 
-/* If this start applied peers.json, adjusts `state` so that the Raft core keeps the configuration
- * from that file even if a leader later overwrites its log entry. */
+/* If the log ends with an entry from peers.json, adjusts `state` so that the Raft core keeps that
+ * configuration even if a leader later overwrites the entry. An earlier start may have written it.
+ */
 void consensus_recover_complete(struct consensus *consensus, struct raft_state *state);
 /* Writes the path of raft/peers.json to `out` and returns whether the file exists. */
 bool consensus_recover_path(const struct consensus *consensus, char *out, size_t out_bytes);

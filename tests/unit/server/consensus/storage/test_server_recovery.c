@@ -12,6 +12,7 @@
 
 #include "kv/util/macros.h"
 #include "raft/raft_internal.h"
+#include "server/base/file_queue.h"
 #include "tests/unit/support/consensus_fixture.h"
 #include "tests/unit/support/unit.h"
 
@@ -384,7 +385,7 @@ static void log_append(struct consensus *consensus, const struct raft_configurat
 
 /* Regression test: a leader replicated a configuration change to only one follower and was then
  * lost. After recovery with peers.json, that follower rejected all entries from the new leader. */
-static void a_recovered_server_gives_up_a_configuration_that_only_it_has(void **state)
+static void expect_unshared_configuration_to_be_replaced(bool restarts)
 {
     struct cluster *cluster = cluster_new(3);
     struct raft_configuration change;
@@ -395,7 +396,6 @@ static void a_recovered_server_gives_up_a_configuration_that_only_it_has(void **
     struct consensus *consensus;
     int rc;
 
-    (void)state;
     cluster_fill(cluster);
     cluster_stop_all(cluster);
     cluster_start(cluster, 0);
@@ -408,6 +408,10 @@ static void a_recovered_server_gives_up_a_configuration_that_only_it_has(void **
     cluster_stop(cluster, 0);
     write_peers(cluster, 0, 2);
     cluster_start(cluster, 0);
+    if (restarts) {
+        cluster_stop(cluster, 0);
+        cluster_start(cluster, 0);
+    }
     consensus = cluster->servers[0].consensus;
     assert_int_equal(raft_last_index(consensus->raft), message.prev_index + 2);
     /* Simulate that server 1 has won the election, because its log has entries of a later term. It
@@ -423,6 +427,19 @@ static void a_recovered_server_gives_up_a_configuration_that_only_it_has(void **
     assert_int_equal(raft_last_index(consensus->raft), message.prev_index + 1);
     assert_int_equal(raft_configuration(consensus->raft)->count, 2);
     cluster_free(cluster);
+}
+
+static void a_recovered_server_gives_up_a_configuration_that_only_it_has(void **state)
+{
+    (void)state;
+    expect_unshared_configuration_to_be_replaced(false);
+}
+
+/* The first start deletes peers.json, so the second has only the log to show the recovery. */
+static void a_recovered_server_gives_it_up_after_a_restart_too(void **state)
+{
+    (void)state;
+    expect_unshared_configuration_to_be_replaced(true);
 }
 
 /* A server that peers.json lists must vote even if it has not caught up with a leader. Regression
@@ -582,6 +599,14 @@ static bool target_has_given_up(struct cluster *cluster)
     return !target_has_usable_files(cluster);
 }
 
+/* Returns whether the server has been outvoted, and has recorded that on its disk. */
+static bool target_could_give_up(struct cluster *cluster)
+{
+    const struct consensus *consensus = cluster->servers[cluster->target].consensus;
+
+    return consensus->conflict.outvoted && !file_queue_busy(consensus->files);
+}
+
 /* Server 0 is reverted and server 2 was down, so they elect a leader that lacks a write. */
 static void a_contradicted_log_is_kept_and_replaced_even_after_a_restart(void **state)
 {
@@ -602,8 +627,15 @@ static void a_contradicted_log_is_kept_and_replaced_even_after_a_restart(void **
     cluster_wait(cluster, target_has_no_leader);
     cluster->servers[1].consensus->catch_up = (struct consensus_catch_up){.active = true};
     cluster->servers[1].consensus->raft->catch_up = RAFT_CATCHING_UP;
+    /* A backup is reading the store, which must not be emptied until it has finished. */
+    struct consensus *outvoted = cluster->servers[1].consensus;
+    consensus_store_hold(outvoted);
     cluster_start(cluster, 0);
     cluster_start(cluster, 2);
+    cluster_wait(cluster, target_could_give_up);
+    consensus_conflict_sweep(outvoted, consensus_now_ms(outvoted));
+    assert_true(target_has_usable_files(cluster));
+    consensus_store_release(outvoted);
 
     cluster_wait(cluster, target_has_given_up);
     restart_target(cluster, "test -f $d/log-conflict");
@@ -660,6 +692,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_bootstrap_voter_keeps_voting_once_it_has_an_entry),
         cmocka_unit_test(an_interrupted_recovery_is_not_applied_twice),
         cmocka_unit_test(a_recovered_server_gives_up_a_configuration_that_only_it_has),
+        cmocka_unit_test(a_recovered_server_gives_it_up_after_a_restart_too),
         cmocka_unit_test(a_server_in_peers_json_votes_before_it_has_caught_up),
         cmocka_unit_test(a_mistake_in_peers_json_changes_nothing),
         cmocka_unit_test(a_server_with_unusable_files_rejoins_as_a_non_voter),

@@ -19,7 +19,7 @@ void agent_service_set_record(struct agent *agent, struct agent_service *service
     *encoded = (struct buffer){0};
     const bool decoded = catalog_service_decode(buffer_slice(&service->encoded), &service->record);
     assert(decoded); /* The agent encoded this record itself. */
-    agent_wake(agent, UINT64_MAX);
+    agent_wake_soon(agent);
 }
 
 uint64_t agent_service_hash(const struct agent_service *service)
@@ -141,7 +141,7 @@ void agent_service_remove(struct agent *agent, struct agent_service *service)
     agent_sync_note(agent, &service->sync, AGENT_SYNC_DIRTY);
     agent_sync_kick(agent);
     agent_check_kick_aliases(agent);
-    agent_wake(agent, UINT64_MAX);
+    agent_wake_soon(agent);
 }
 
 void agent_service_note_foreign(struct agent *agent, struct slice id)

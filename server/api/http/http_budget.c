@@ -144,15 +144,14 @@ static bool work_has_time(struct http_server *http)
     return now_ns < http->work_until_ns;
 }
 
-bool http_defer(struct http_conn *conn, void (*resume)(struct http_conn *conn))
+bool http_enqueue(struct http_conn *conn, void (*resume)(struct http_conn *conn))
 {
     struct http_server *http = conn->http;
     void **home = queue_home(conn);
 
     assert(conn->resume == NULL);
     assert(conn->state != HTTP_CONN_CLOSED);
-    /* New work must not overtake the peer's queue. */
-    if (home == NULL || ((*home == NULL || http->resuming == conn) && work_has_time(http))) {
+    if (home == NULL) {
         return false;
     }
     struct http_queue *queue = *home;
@@ -170,6 +169,20 @@ bool http_defer(struct http_conn *conn, void (*resume)(struct http_conn *conn))
     TAILQ_INSERT_TAIL(&queue->conns, conn, deferred);
     http_scheduler_start(http);
     return true;
+}
+
+bool http_defer(struct http_conn *conn, void (*resume)(struct http_conn *conn))
+{
+    struct http_server *http = conn->http;
+    void **home = queue_home(conn);
+
+    assert(conn->resume == NULL);
+    assert(conn->state != HTTP_CONN_CLOSED);
+    /* New work must not overtake the peer's queue. */
+    if (home == NULL || ((*home == NULL || http->resuming == conn) && work_has_time(http))) {
+        return false;
+    }
+    return http_enqueue(conn, resume);
 }
 
 void http_defer_cancel(struct http_conn *conn)

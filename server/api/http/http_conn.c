@@ -329,9 +329,11 @@ void http_conn_next(struct http_conn *conn)
         http_conn_set_deadline(conn, http_idle_ms(conn));
     }
     http_conn_resume(conn);
-    /* One read can hold hundreds of pipelined requests. Agents do not pipeline theirs. */
+    /* A pipelined request always waits in the queue. The previous response may come from a module
+     * that is in the middle of a change, and one read can hold hundreds of requests. Agents do not
+     * pipeline theirs. */
     if (conn->in.size > 0 && conn->agent == NULL && conn->state == HTTP_CONN_HEAD &&
-        http_defer(conn, conn_take_deferred_input)) {
+        http_enqueue(conn, conn_take_deferred_input)) {
         conn->unread_bytes = conn->in.size;
     }
 }

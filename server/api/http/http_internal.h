@@ -589,6 +589,9 @@ bool http_body_charge(struct http_body *body, const struct http_conn *conn);
 /* Returns false if the caller may work on the connection now. Otherwise queues `resume`, which is
  * called in a later event loop iteration unless the connection closes first. */
 bool http_defer(struct http_conn *conn, void (*resume)(struct http_conn *conn));
+/* Like http_defer, but queues `resume` even if there is time now. Returns false only if the
+ * connection has no peer, or if memory has run out. */
+bool http_enqueue(struct http_conn *conn, void (*resume)(struct http_conn *conn));
 /* Removes the connection from its peer's queue, if it is in it. */
 void http_defer_cancel(struct http_conn *conn);
 /* Runs deferred work for up to HTTP_WORK_US_MAX. */

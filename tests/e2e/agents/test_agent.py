@@ -63,6 +63,36 @@ def test_an_event_reaches_every_server_that_its_filters_name(cluster):
     assert sorted(names(third)) == ["deploy", "last"]
 
 
+@pytest.mark.parametrize("changed_id", ["shop/A", "shop/a"])
+def test_a_pipelined_request_does_not_run_inside_another_registration(changed_id):
+    """The registration ends a blocking query, whose connection has a further request waiting. That
+    request removes the service that is being registered, or registers its twin."""
+    service = {"ID": "shop/A", "Name": "shop", "Tags": ["replica"]}
+    body = json.dumps(service)
+    following = {
+        "shop/A": "PUT /v1/agent/service/deregister/shop/A HTTP/1.1\r\n%s\r\n",
+        "shop/a": "PUT /v1/agent/service/register HTTP/1.1\r\n%%sContent-Length: %d\r\n\r\n%s"
+        % (len(body), body),
+    }[changed_id] % "Host: a\r\nConnection: close\r\n"
+    with Site(1) as site:
+        server = site.servers[0]
+        server.call("PUT", "/v1/agent/service/register", service)
+        known = server.get_json("/v1/agent/service/shop/A")["ContentHash"]
+        blocking = "GET /v1/agent/service/shop/A?hash=%s HTTP/1.1\r\nHost: a\r\n\r\n" % known
+        with socket.create_connection((server.address, HTTP_PORT), 60) as connection:
+            # The first response shows that the agent has received all three requests.
+            first = "GET /v1/status/leader HTTP/1.1\r\nHost: a\r\n\r\n"
+            connection.sendall((first + blocking + following).encode())
+            received = connection.recv(65536)
+            server.call(
+                "PUT", "/v1/agent/service/register", service | {"ID": changed_id, "Port": 1}
+            )
+            received += b"".join(iter(lambda: connection.recv(65536), b""))
+        assert received.count(b"HTTP/1.1 ") == 3
+        expected = {"shop/A": [], "shop/a": ["shop/A"]}[changed_id]
+        assert list(server.get_json("/v1/agent/services")) == expected
+
+
 def test_an_agent_change_is_in_the_catalog_when_the_request_returns(cluster):
     """A change through the agent API is in the catalog by the time the request returns. Consul
     behaves this way, and the tests of its Go client rely on it."""

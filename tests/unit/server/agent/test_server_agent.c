@@ -240,6 +240,7 @@ static void a_changed_service_wakes_its_waiters(void **state)
     struct waiting due = {.waiter = {.on_wake = on_wake, .deadline_ms = 1}};
 
     must_register_service(fixture, "{\"Name\":\"s\",\"Port\":1}");
+    (void)uv_run(&fixture->http.loop, UV_RUN_NOWAIT); /* This change must not wake the waiters. */
     const uint64_t hash =
         agent_service_hash(agent_service_find(fixture->agent, SLICE_LITERAL("s")));
     agent_wait(fixture->agent, &a.waiter);
@@ -251,6 +252,8 @@ static void a_changed_service_wakes_its_waiters(void **state)
     }
     assert_int_equal(a.wakes, 0);
     must_register_service(fixture, "{\"Name\":\"s\",\"Port\":2}");
+    assert_int_equal(a.wakes, 0); /* No waiter runs in the middle of a change. */
+    (void)uv_run(&fixture->http.loop, UV_RUN_NOWAIT);
     assert_int_equal(a.wakes, 1);
     assert_int_equal(b.wakes, 0);
     assert_true(hash != agent_service_hash(agent_service_find(fixture->agent, SLICE_LITERAL("s"))));

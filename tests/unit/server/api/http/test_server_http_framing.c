@@ -481,8 +481,9 @@ static void each_connection_state_has_a_timeout(void **state)
                                  (only_conn(fixture)->in.size > 0) == states[i].begun));
         struct http_conn *conn = only_conn(fixture);
 
-        /* A query gets its deadline only after the server has confirmed its first read. */
-        step_until(fixture, conn->deadline_ms != UINT64_MAX);
+        /* A query gets its deadline only after the server has confirmed its first read, and a
+         * pipelined request only after it has left the queue. */
+        step_until(fixture, conn->deadline_ms != UINT64_MAX && conn->unread_bytes == 0);
         if (conn->deadline_ms > uv_now(&fixture->loop) + states[i].ms_max) {
             fail_msg("%s: closed too late", states[i].name);
         }

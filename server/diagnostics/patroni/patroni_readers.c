@@ -101,7 +101,7 @@ static void cluster_warn(struct patroni_cluster *cluster, bool named, const char
     const enum predict_reason reason = named ? PREDICT_REPLICA_LATE : PREDICT_REPLICA_OMITTED;
     struct slice *subject = &cluster->prediction.member[reason];
     char *text = cluster->late[named];
-    const size_t size = strlen(summary);
+    const struct slice added = slice_from_text(summary);
     size_t at = subject->size;
 
     /* The names are then as they would be without the rule, and one warning is enough. */
@@ -109,14 +109,14 @@ static void cluster_warn(struct patroni_cluster *cluster, bool named, const char
         return;
     }
     cluster->prediction.applies[reason] = true;
-    if (at + 1 + size > sizeof(cluster->late[0])) {
+    if (at + 1 + added.size > sizeof(cluster->late[0])) {
         return;
     }
     if (at > 0) {
         text[at++] = ' ';
     }
-    memcpy(text + at, summary, size);
-    *subject = slice_from(text, at + size);
+    memcpy(text + at, added.data, added.size);
+    *subject = slice_from(text, at + added.size);
 }
 
 static int cluster_report_lag(struct patroni_cluster *cluster, const struct readers_lag *lag)

@@ -52,6 +52,7 @@ SERVER_DOWN = {
     "server-link",
     "host-silent",  # It has stopped after doctor listed the hosts.
     "no-leader",  # The leader is transferring its leadership.
+    "ProconsulNoLeaderMetrics",  # The scrapes have missed both the old and the new leader.
     "ProconsulDown",
     "ProconsulServerUnhealthy",
     "ProconsulMemberFailed",

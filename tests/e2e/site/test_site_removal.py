@@ -44,7 +44,7 @@ def wait_joined(site, host):
 def wait_called_removed(site, host):
     finds(site.server, "host-removed", exactly=False)
     wait_for("no other finding", lambda: findings(site, host) == ["host-removed"], 60)
-    assert host.name not in peers(site) and host.name not in site.run("catalog nodes")
+    assert host.name not in peers(site) and host.name not in site.run("catalog nodes").split()
 
 
 def test_a_running_leader_is_removed_and_returns_only_with_new_files():
@@ -130,7 +130,7 @@ def test_a_dead_server_is_removed_but_not_one_that_the_quorum_needs():
         assert known(site.server, site.secret(needed.name))
         for _ in range(2):
             site.run("site remove " + dead.name)
-        assert len(peers(site)) == 2 and dead.name not in site.run("catalog nodes")
+        assert len(peers(site)) == 2 and dead.name not in site.run("catalog nodes").split()
         wait_for("the leave", lambda: gossip_status(site, dead) not in (ALIVE, FAILED), 60)
 
 

@@ -203,7 +203,7 @@ def test_a_removal_outlasts_a_restore_and_a_rebuild(site, form):
     site.run("snapshot save %s old.snap" % form)
     for command in ("remove db2", "reissue operator", "reissue monitoring"):
         assert "site:" not in site.run("site " + command)
-    assert not list(site.path.rglob("db2")) and "db2" not in site.run("catalog nodes")
+    assert not list(site.path.rglob("db2")) and "db2" not in site.run("catalog nodes").split()
     check()
     site.run("snapshot restore old.snap")
     check()
@@ -235,7 +235,7 @@ def test_a_removed_host_cannot_rejoin_the_catalog(site):
     # The leader has handled the removed host once it has handled a later one.
     other.start()
     wait_for("a later node's health", lambda: site.server.get_json("/v1/health/node/db1"), 60)
-    assert "db2" not in site.run("catalog nodes")
+    assert "db2" not in site.run("catalog nodes").split()
 
 
 def test_old_files_do_not_bring_back_a_key_or_a_management_token(site):

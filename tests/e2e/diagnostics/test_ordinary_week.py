@@ -66,6 +66,14 @@ OVERLOAD = {
     "ProconsulDown",
     "ProconsulServerUnhealthy",
 }
+THROTTLED = OVERLOAD | {
+    "server-down",
+    "server-link",
+    "host-silent",
+    "no-result",
+    "ProconsulMemberFailed",
+    "disk-stalled",  # A server cannot tell a slow disk from a log writer that gets no CPU time.
+}
 EXPECTED = {
     "a quiet day": set(),
     "a bulk load": set(),
@@ -75,6 +83,8 @@ EXPECTED = {
     "a restart of the synchronous standby": STANDBY_DOWN,
     "a restart of an agent": set(),
     "a restart of a server": SERVER_DOWN,
+    # A new leader counts a follower as healthy only once it has caught up in the new term.
+    "a restart of the leader": SERVER_DOWN | {"ProconsulNoServerToSpare"},
     "a switchover": STANDBY_DOWN
     | {
         "patroni-no-commits/primary-down",
@@ -86,7 +96,7 @@ EXPECTED = {
         "ProconsulPatroniNoPrimary",
     },
     "a backup": set(),
-    "a busy CPU": OVERLOAD | {"server-down", "server-link", "host-silent", "no-result"},
+    "a busy CPU": THROTTLED,
 }
 
 
@@ -388,7 +398,10 @@ class Week:
 
         leader = self.site.wait_leader()
         for server, down_s in zip([*self.site.others(leader), leader], (15, 0, 0, 0, 0)):
-            with self.event("a restart of a server", server):
+            name = "a restart of a server"
+            if server is leader:
+                name = "a restart of the leader"
+            with self.event(name, server):
                 server.stop()
                 if down_s:
                     time.sleep(down_s)

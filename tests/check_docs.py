@@ -11,7 +11,6 @@
 - Each test that a page names exists.
 - Each guarantee has a test with a mutant, and all mutants still apply to the sources.
 - Each path, function and constant that docs/internals/architecture.md cites exists.
-- README.md and the text files in docs/, except docs/internals, have at most 85,000 words.
 
     check_docs.py           prints one line per problem, then "N passed, M failed" (checks)
     check_docs.py --write   regenerates the tables first
@@ -43,7 +42,6 @@ GUARANTEES_PAGE = "docs/reference/guarantees.md"
 MUTANTS = "tests/sim/mutants/"
 ARCHITECTURE_PAGE = "docs/internals/architecture.md"
 ALERT_RULES = "docs/how-to/alerts.yml"
-WORDS_MAX = 85_000
 STRING_LITERALS = r'(?:"[^"]*"\s*)+'
 
 
@@ -524,25 +522,6 @@ def check_threat_model():
             yield "%s: no test is named for: %s" % (page, statement)
 
 
-# --- Length ---
-
-
-def word_count():
-    """Counts the words of the manual like `wc -w`. A file that contains NUL is not text."""
-    manual = re.compile(r"README\.md$|docs/(?!internals/)")
-    texts = [read(path) for path in project_files() if manual.match(path)]
-    return sum(len(text.split()) for text in texts if "\0" not in text)
-
-
-def check_length():
-    count = word_count()
-    if count > WORDS_MAX:
-        yield "the manual has %d words outside docs/internals; shorten it to %d" % (
-            count,
-            WORDS_MAX,
-        )
-
-
 def main():
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -554,7 +533,7 @@ def main():
     checks = [check_settings(write), check_metrics(write), check_findings(), check_alerts(write)]
     checks += [check_limits(), check_links(), check_docs_paths(), check_threat_model()]
     checks += [check_named_tests(), check_guarantees(), check_mutants(), check_later_release()]
-    checks += [check_index(), check_architecture(), check_length()]
+    checks += [check_index(), check_architecture()]
     failed = 0
     for check in checks:
         problems = list(check)

@@ -209,6 +209,9 @@ static void file_forget(void *context, int file)
 static void file_close(void *context, int handle)
 {
     (void)context;
+    /* A child process that is just starting has a copy of the descriptor. That copy would keep the
+     * lock, and this process could then not open its own log again. */
+    (void)flock(handle, LOCK_UN);
     /* A close error is harmless, because all data that must be durable has been synced. */
     (void)close(handle);
 }

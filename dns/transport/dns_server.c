@@ -532,6 +532,14 @@ static int worker_watch(struct dns_worker *worker, struct dns_source *source)
     return epoll_ctl(worker->epoll_fd, EPOLL_CTL_ADD, source->fd, &event);
 }
 
+void dns_source_close(const struct dns_worker *worker, struct dns_source *source)
+{
+    /* The removal fails only for a socket that was never added. */
+    (void)epoll_ctl(worker->epoll_fd, EPOLL_CTL_DEL, source->fd, NULL);
+    (void)close(source->fd);
+    source->fd = -1;
+}
+
 /* --- starting and stopping --- */
 
 static void worker_deinit(struct dns_worker *worker)

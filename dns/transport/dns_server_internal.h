@@ -245,6 +245,9 @@ size_t dns_worker_respond(struct dns_worker *worker, const struct dns_sender *se
                           const void *query, size_t size, void *out, size_t out_bytes);
 /* Renews the worker's read transaction, so that the next queries see the latest state. */
 void dns_worker_renew(struct dns_worker *worker);
+/* Removes a socket from the worker's epoll set, closes it, and sets its `fd` to -1. close() alone
+ * would leave it in the set while a starting child process has a copy of it; see epoll(7). */
+void dns_source_close(const struct dns_worker *worker, struct dns_source *source);
 static inline void dns_worker_count_by(struct dns_worker *worker, unsigned which, uint64_t by)
 {
     _Atomic uint64_t *count = &worker->counts[which];

@@ -45,7 +45,7 @@ static void conn_close(struct dns_worker *worker, struct dns_conn *conn)
     assert(TAILQ_FIRST(&worker->conns) != conn);
     worker->conn_count--;
     count_open(worker);
-    (void)close(conn->source.fd); /* This also removes it from epoll. Errors are ignored. */
+    dns_source_close(worker, &conn->source);
     conn->source.magic = 0;
     free(conn->out);
     free(conn);

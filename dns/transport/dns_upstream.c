@@ -74,8 +74,7 @@ void dns_upstream_init(struct dns_upstream *upstream)
 static void upstream_close_socket(struct dns_upstream *upstream)
 {
     if (upstream->source.fd >= 0) {
-        (void)close(upstream->source.fd); /* This also removes it from epoll. */
-        upstream->source.fd = -1;
+        dns_source_close(upstream->worker, &upstream->source);
     }
 }
 

@@ -574,11 +574,16 @@ static enum agent_rank agent_rank_of(const json_t *definition, bool essential)
     return AGENT_RANK_OTHER;
 }
 
+/* Returns whether the catalog can take another write. Every write must pass this test. */
+static bool agent_may_propose(const struct agent *agent)
+{
+    return agent->proposals_in_flight < AGENT_PROPOSALS_MAX;
+}
+
 /* Sends the changed records of one rank. */
 static void agent_send_records(struct agent *agent, enum agent_rank rank)
 {
-    for (size_t i = 0; i < agent->service_count && agent->proposals_in_flight < AGENT_PROPOSALS_MAX;
-         i++) {
+    for (size_t i = 0; i < agent->service_count && agent_may_propose(agent); i++) {
         struct agent_service *service = agent->services[i];
 
         if (agent_rank_of(service->definition, service->essential) == rank &&
@@ -586,8 +591,7 @@ static void agent_send_records(struct agent *agent, enum agent_rank rank)
             agent_send_service(agent, service);
         }
     }
-    for (size_t i = 0; i < agent->check_count && agent->proposals_in_flight < AGENT_PROPOSALS_MAX;
-         i++) {
+    for (size_t i = 0; i < agent->check_count && agent_may_propose(agent); i++) {
         struct agent_check *check = agent->checks[i];
 
         if (agent_rank_of(check->definition, check->essential) == rank &&
@@ -600,7 +604,7 @@ static void agent_send_records(struct agent *agent, enum agent_rank rank)
 void agent_send_changes(struct agent *agent)
 {
     if (agent->node.state != AGENT_SYNC_DONE) {
-        if (!agent->node.in_flight) {
+        if (!agent->node.in_flight && agent_may_propose(agent)) {
             agent_send_node(agent);
         }
         return; /* Send services and checks only after the catalog has the node's record. */

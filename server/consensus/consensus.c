@@ -125,12 +125,8 @@ void consensus_set_limits(struct consensus *consensus, const struct consensus_li
 
 /* --- closing --- */
 
-void consensus_stop(struct consensus *consensus)
+static void consensus_fail_requests(struct consensus *consensus)
 {
-    if (consensus->stopping) {
-        return;
-    }
-    consensus->stopping = true;
     /* Failing a request runs its callback, which may submit a new request. Repeat until none is
      * left. */
     do {
@@ -142,6 +138,15 @@ void consensus_stop(struct consensus *consensus)
         consensus_operator_stop(consensus);
     } while (consensus_write_pending(consensus) || consensus_read_pending(consensus) ||
              consensus_session_pending(consensus) || !TAILQ_EMPTY(&consensus->operators.requests));
+}
+
+void consensus_stop(struct consensus *consensus)
+{
+    if (consensus->stopping) {
+        return;
+    }
+    consensus->stopping = true;
+    consensus_fail_requests(consensus);
     /* Commit the store's open transaction. If that fails, the next start applies its entries again
      * from the Raft log. */
     (void)consensus_apply_flush(consensus);
@@ -149,6 +154,8 @@ void consensus_stop(struct consensus *consensus)
     while (consensus->files != NULL && file_queue_busy(consensus->files)) {
         (void)uv_run(consensus->options.loop, UV_RUN_ONCE);
     }
+    /* These waits have run the event loop, in which any other module may have made a request. */
+    consensus_fail_requests(consensus);
     consensus_conflict_stop(consensus);
     assert(!consensus->apply.batch.open);
     peers_free(consensus->peers);

@@ -7,6 +7,7 @@
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/file.h>
 #include <sysexits.h>
 #include <unistd.h>
 
@@ -337,6 +338,12 @@ int daemon_reload(void *context, struct errmsg *err)
     struct config *config;
     struct errmsg cause;
 
+    /* Some of the components that a reload changes may have been freed already. */
+    if (daemon->stopping) {
+        (void)errmsg_set(err, -1, "the agent is stopping, and reads its files at the next start");
+        log_write(LOG_INFO, "agent", "Not reloading: %s", err->text);
+        return -1;
+    }
     log_write(LOG_INFO, "agent", "Reloading configuration...");
     daemon->reload_failed = true;
     if (config_reload(daemon->config, &config, err) != 0) {
@@ -380,7 +387,7 @@ int daemon_reload(void *context, struct errmsg *err)
     daemon_metrics_reload(daemon, config);
     daemon_reload_http(daemon, config);
     daemon_files_reload(daemon, config);
-    daemon_watches_set(daemon, daemon->stopping ? NULL : config);
+    daemon_watches_set(daemon, config);
     config->services = services;
     config->checks = checks;
     daemon_report_unapplied(daemon, config);
@@ -684,6 +691,22 @@ static void daemon_notify_failure(const struct errmsg *err)
     process_notify(status);
 }
 
+/* Stops all components. A server runs the event loop meanwhile, to wait for its worker threads. No
+ * periodic work, reload or request may then begin, because it would use freed components. A signal
+ * has arranged that already, but a failed start or an exit after retry_max has not. */
+static void daemon_stop(struct daemon *daemon)
+{
+    daemon->stopping = true;
+    daemon_watches_set(daemon, NULL);
+    daemon_files_stop(daemon);
+    daemon_stop_doctor(daemon);
+    if (daemon->http != NULL) {
+        http_server_refuse_requests(daemon->http);
+    }
+    daemon->role->stop(daemon->context);
+    buffer_deinit(&daemon->unapplied);
+}
+
 int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *context,
                struct config *config)
 {
@@ -719,11 +742,7 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
     }
 
     const bool guarded = process_guard_start(daemon_stop_signalled, &life);
-    daemon_watches_set(daemon, NULL);
-    daemon_files_stop(daemon);
-    daemon_stop_doctor(daemon);
-    role->stop(context);
-    buffer_deinit(&daemon->unapplied);
+    daemon_stop(daemon);
     if (guarded) {
         process_guard_end();
     }
@@ -735,7 +754,9 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
     log_write(LOG_INFO, "agent", "Exit code: code=%d", life.exit_status);
     log_flush();
     if (life.lock_fd >= 0) {
-        (void)close(life.lock_fd); /* releases the lock */
+        /* A child process that is just starting has a copy, which would keep the lock. */
+        (void)flock(life.lock_fd, LOCK_UN);
+        (void)close(life.lock_fd);
     }
     if (!closed) {
         (void)fflush(stdout);

@@ -174,7 +174,7 @@ static void files_on_worked(uv_work_t *work, int status)
         const bool stable = files->fingerprint == files->previous;
 
         files->previous = files->fingerprint;
-        if (stable && files->fingerprint != files->applied && !files->daemon->stopping) {
+        if (stable && files->fingerprint != files->applied) {
             files->applied = files->fingerprint;
             log_write(LOG_INFO, "agent", "a configuration or TLS file has changed");
             (void)daemon_reload(files->daemon, &ignored); /* daemon_reload logs any error. */

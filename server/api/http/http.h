@@ -299,6 +299,9 @@ void http_server_end_waits(struct http_server *http);
  * them have finished, or after `timeout_ms` at the latest. Call http_server_free afterwards. */
 void http_server_drain(struct http_server *http, uint64_t timeout_ms, void (*done)(void *context),
                        void *context);
+/* Closes the listeners, and every connection on which a further request could begin, before it
+ * returns. The requests that are being served can still get their responses. */
+void http_server_refuse_requests(struct http_server *http);
 /* Closes all listeners and connections and cancels their requests. The memory is released later,
  * once the event loop has closed the server's handles. Accepts NULL. */
 void http_server_free(struct http_server *http);

@@ -708,6 +708,15 @@ void http_server_drain(struct http_server *http, uint64_t timeout_ms, void (*don
     (void)uv_timer_start(&http->drain_timer, server_on_drain_timer, 0, DRAIN_POLL_MS);
 }
 
+void http_server_refuse_requests(struct http_server *http)
+{
+    if (!http->draining) {
+        http_server_drain(http, 0, NULL, NULL);
+    }
+    http_agents_hang_up(http);
+    server_close_incomplete(http);
+}
+
 void http_server_free(struct http_server *http)
 {
     struct http_conn *next;

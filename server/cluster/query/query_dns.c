@@ -30,6 +30,8 @@ static bool queries_execute(void *context, struct store_txn *txn, const struct c
         buffer_deinit(&queries->unknown_token);
         queries->unknown_token = unknown;
         (void)pthread_mutex_unlock(&queries->lock);
+    } else {
+        buffer_deinit(&unknown); /* An empty buffer can own memory too. */
     }
     buffer_deinit(&names);
     return ok;

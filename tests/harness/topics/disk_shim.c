@@ -5,6 +5,7 @@
  * - "crawl": each sync of the Raft log takes an extra 1.5 s.
  * - "once": only the first such sync of the process does.
  * - "stall": each sync of the Raft log blocks until the file is removed or changed.
+ * - "snapshots": each sync of a snapshot blocks in the same way.
  * - "keys": each replacement of a gossip keyring takes an extra 0.5 s.
  * - "suspend": CLOCK_BOOTTIME jumps 40 s ahead, as if the machine had been suspended.
  * All other calls pass through unchanged. */
@@ -36,7 +37,7 @@ static const char *shim_mode(char out[16])
     return out;
 }
 
-static int shim_is_log(int fd)
+static int shim_is_in(int fd, const char *directory)
 {
     char link[64];
     char name[4096];
@@ -48,21 +49,24 @@ static int shim_is_log(int fd)
         return 0;
     }
     name[size] = 0;
-    return strstr(name, "/raft/") != NULL;
+    return strstr(name, directory) != NULL;
 }
 
-static void shim_delay(void)
+static void shim_delay(int fd)
 {
     char mode[16];
 
-    if (strncmp(shim_mode(mode), "delay ", 6) == 0) {
+    while (strcmp(shim_mode(mode), "snapshots") == 0 && shim_is_in(fd, "/snapshots/")) {
+        (void)usleep(20 * 1000);
+    }
+    if (strncmp(mode, "delay ", 6) == 0) {
         (void)usleep((useconds_t)strtoul(mode + 6, NULL, 10) * 1000);
     }
 }
 
 int fsync(int fd)
 {
-    shim_delay();
+    shim_delay(fd);
     return (int)syscall(SYS_fsync, fd);
 }
 
@@ -71,8 +75,8 @@ int fdatasync(int fd)
     static atomic_int done;
     char mode[16];
 
-    shim_delay();
-    if (shim_is_log(fd)) {
+    shim_delay(fd);
+    if (shim_is_in(fd, "/raft/")) {
         while (strncmp(shim_mode(mode), "stall", 5) == 0) {
             (void)usleep(20 * 1000);
         }

@@ -165,7 +165,7 @@ def test_a_stopping_server_ends_late_writes_and_refuses_a_reload():
 def test_a_server_that_exits_by_itself_serves_no_further_request():
     with Site(1, SNAPSHOTS, prepare=preload_disk) as site:
         server = site.servers[0]
-        server.stop()
+        server.kill()
         server.extra |= {"retry_join": ["127.0.0.1:1"], "retry_max": 15}
         server.start()
         server.process.expect_exit(1)

@@ -60,20 +60,20 @@ int agent_authorize_check(const struct agent *agent, const struct agent_client *
 int agent_authorize_spellings(const struct agent *agent, const struct agent_client *client,
                               bool of_check, struct slice id, struct errmsg *err)
 {
-    const size_t count = of_check ? agent->check_count : agent->service_count;
-    int rc = AGENT_OK;
+    if (of_check) {
+        const struct agent_check *check = agent_check_find_any(agent, id);
 
-    for (size_t i = 0; !client_may_all(client) && rc == AGENT_OK && i < count; i++) {
-        const struct slice other =
-            slice_from_text(of_check ? agent->checks[i]->id : agent->services[i]->id);
-        const bool deleted = of_check ? agent->checks[i]->deleted : agent->services[i]->deleted;
-
-        if (!deleted && slice_equal_nocase(other, id)) {
-            rc = of_check ? agent_authorize_check(agent, client, other, err)
-                          : agent_authorize_service(agent, client, other, err);
+        if (check == NULL || check->deleted || client_may_all(client)) {
+            return AGENT_OK;
         }
+        return agent_authorize_check(agent, client, slice_from_text(check->id), err);
     }
-    return rc;
+    const struct agent_service *service = agent_service_find_any(agent, id);
+
+    if (service == NULL || (service->deleted && !service->inherited)) {
+        return AGENT_OK;
+    }
+    return agent_authorize_name(agent, client, service->record.name, err);
 }
 
 struct slice agent_token_given(const struct agent_client *client, const json_t *definition)

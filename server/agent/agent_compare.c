@@ -33,7 +33,6 @@ static bool agent_check_equal(const struct catalog_check *local, const struct ca
     struct catalog_check other = *theirs;
 
     other.node = local->node;
-    other.id = local->id;
     other.definition = local->definition;
     /* The catalog fills in the service's name and tags. */
     other.service_name = local->service_name;
@@ -90,10 +89,6 @@ static void agent_compare_service(struct agent *agent, const struct catalog_serv
 {
     struct agent_service *service = agent_service_find_any(agent, theirs->id);
 
-    /* The catalog ignores case, so a removal would hit the twin. The twin's write replaces it. */
-    if (service == NULL && agent_service_find_twin(agent, theirs->id) != NULL) {
-        return;
-    }
     if (service == NULL || service->inherited) {
         if (agent->awaits_ties && primary_concerns(theirs)) {
             agent->fetch->failure =
@@ -111,6 +106,11 @@ static void agent_compare_service(struct agent *agent, const struct catalog_serv
     }
     if (service->deleted) {
         service->sync.state = AGENT_SYNC_DIRTY;
+        return;
+    }
+    /* The catalog still has a twin, whose tags and tie must not be adopted. */
+    if (!slice_equal(theirs->id, service->record.id)) {
+        agent_compare_result(agent, &service->sync, false);
         return;
     }
     if (!agent->compared) {
@@ -131,23 +131,6 @@ static void agent_check_recall(struct agent_check *check, const struct catalog_c
     }
 }
 
-/* Returns the local service of a check in the catalog, or NULL. A twin counts only once it has
- * replaced the instance, because until then its own checks may have their former IDs. */
-static const struct agent_service *agent_compare_owner(const struct agent *agent,
-                                                       const struct catalog_check *theirs)
-{
-    const struct agent_service *service = agent_service_find_any(agent, theirs->service_id);
-
-    if (service != NULL) {
-        return service;
-    }
-    service = agent_service_find_twin(agent, theirs->service_id);
-    if (service != NULL && service->sync.seen) {
-        return service;
-    }
-    return NULL;
-}
-
 static void agent_compare_check(struct agent *agent, const struct catalog_check *theirs)
 {
     struct agent_check *check = agent_check_find_any(agent, theirs->id);
@@ -159,7 +142,7 @@ static void agent_compare_check(struct agent *agent, const struct catalog_check 
     if (check == NULL) {
         /* Skip the checks of a service that is being removed, because the catalog removes them with
          * the service. */
-        const struct agent_service *service = agent_compare_owner(agent, theirs);
+        const struct agent_service *service = agent_service_find_any(agent, theirs->service_id);
         if (!slice_equal(theirs->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID)) &&
             (theirs->service_id.size == 0 || (service != NULL && !service->deleted) ||
              (service != NULL && service->inherited &&
@@ -178,7 +161,7 @@ static void agent_compare_check(struct agent *agent, const struct catalog_check 
         check->sync.state = AGENT_SYNC_DIRTY;
         return;
     }
-    if (check->awaits_result) {
+    if (check->awaits_result && slice_equal(theirs->id, slice_from_text(check->id))) {
         agent_check_recall(check, theirs);
     }
     agent_check_record(agent, check, &local);

@@ -374,14 +374,17 @@ int agent_authorize_spellings(const struct agent *agent, const struct agent_clie
 /* Returns the check with this id, or NULL if it does not exist or is marked as deleted. */
 struct agent_check *agent_check_find(const struct agent *agent, struct slice id);
 /* These functions look up a service or check by id. Unlike agent_service_find() and
- * agent_check_find(), they also return one that is deregistered but not yet removed from the
- * catalog. */
+ * agent_check_find(), they ignore case, and also return one that is deregistered but not yet
+ * removed from the catalog. */
 struct agent_service *agent_service_find_any(const struct agent *agent, struct slice id);
 struct agent_check *agent_check_find_any(const struct agent *agent, struct slice id);
-/* Like agent_service_find_any, for a "twin": a service whose id differs from `id` only in case. */
+/* These functions return the "twin" of `id`, or NULL. That is a registered service or check whose
+ * id differs from `id` only in case. */
 struct agent_service *agent_service_find_twin(const struct agent *agent, struct slice id);
+struct agent_check *agent_check_find_twin(const struct agent *agent, struct slice id);
 /* These functions return the service or check with this id, and insert an empty one if none exists.
- * They return NULL if memory runs out. */
+ * An existing entry takes the spelling of `id`, so the caller must have removed any twin. They
+ * return NULL if memory runs out. */
 struct agent_service *agent_service_obtain(struct agent *agent, struct slice id);
 struct agent_check *agent_check_obtain(struct agent *agent, struct slice id);
 /* These functions count the essential services or checks, or the others. They include those that
@@ -453,7 +456,8 @@ struct agent_check_input {
     bool keep; /* Save the check to disk. */
 };
 /* Adds or replaces a check whose input has been validated. A replaced check retains its status and
- * output (see tests/conformance/NOTES.md). */
+ * output (see tests/conformance/NOTES.md). A twin is removed, unless both checks come from the
+ * configuration. The new one is then ignored with a warning. */
 int agent_check_add(struct agent *agent, const struct agent_check_input *input, struct errmsg *err);
 /* Validates and registers a check from a client, a configuration file or data_dir. */
 int agent_check_add_json(struct agent *agent, const struct agent_client *client, const json_t *json,
@@ -471,6 +475,7 @@ struct agent_service_input {
     bool from_config;
     bool keep;
     bool replace_checks;
+    bool ignored; /* Set if nothing was registered, because a twin takes precedence. */
     struct errmsg *err;
     /* State used while the service's checks are registered one by one. */
     size_t check_total;

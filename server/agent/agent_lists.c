@@ -1,4 +1,5 @@
-/* The agent's lists of services and checks. Both lists are sorted by id. */
+/* The agent's lists of services and checks. Both lists are sorted by id. Like the catalog, they
+ * ignore its case, so that each record in the catalog has one entry, and one write in flight. */
 
 #include "server/agent/agent.h"
 
@@ -25,7 +26,7 @@ static size_t agent_position(const struct agent *agent, bool of_check, struct sl
     while (low < high) {
         const size_t middle = low + (high - low) / 2;
         const char *other = of_check ? agent->checks[middle]->id : agent->services[middle]->id;
-        const int order = slice_compare(slice_from_text(other), id);
+        const int order = slice_compare_nocase(slice_from_text(other), id);
         if (order == 0) {
             *found = true;
             return middle;
@@ -59,26 +60,40 @@ struct agent_service *agent_service_find(const struct agent *agent, struct slice
 {
     struct agent_service *service = agent_service_find_any(agent, id);
 
-    return service == NULL || service->deleted ? NULL : service;
+    if (service == NULL || service->deleted || !slice_equal(slice_from_text(service->id), id)) {
+        return NULL;
+    }
+    return service;
 }
 
 struct agent_check *agent_check_find(const struct agent *agent, struct slice id)
 {
     struct agent_check *check = agent_check_find_any(agent, id);
 
-    return check == NULL || check->deleted ? NULL : check;
+    if (check == NULL || check->deleted || !slice_equal(slice_from_text(check->id), id)) {
+        return NULL;
+    }
+    return check;
 }
 
 struct agent_service *agent_service_find_twin(const struct agent *agent, struct slice id)
 {
-    for (size_t i = 0; i < agent->service_count; i++) {
-        const struct slice other = slice_from_text(agent->services[i]->id);
+    struct agent_service *service = agent_service_find_any(agent, id);
 
-        if (slice_equal_nocase(other, id) && !slice_equal(other, id)) {
-            return agent->services[i];
-        }
+    if (service == NULL || service->deleted || slice_equal(slice_from_text(service->id), id)) {
+        return NULL;
     }
-    return NULL;
+    return service;
+}
+
+struct agent_check *agent_check_find_twin(const struct agent *agent, struct slice id)
+{
+    struct agent_check *check = agent_check_find_any(agent, id);
+
+    if (check == NULL || check->deleted || slice_equal(slice_from_text(check->id), id)) {
+        return NULL;
+    }
+    return check;
 }
 
 bool agent_has(const struct agent *agent, struct slice id)
@@ -102,6 +117,7 @@ struct agent_service *agent_service_obtain(struct agent *agent, struct slice id)
     const size_t position = agent_position(agent, false, id, &found);
 
     if (found) {
+        memmove(agent->services[position]->id, id.data, id.size);
         return agent->services[position];
     }
     void *list =
@@ -141,6 +157,7 @@ struct agent_check *agent_check_obtain(struct agent *agent, struct slice id)
     const size_t position = agent_position(agent, true, id, &found);
 
     if (found) {
+        memmove(agent->checks[position]->id, id.data, id.size);
         return agent->checks[position];
     }
     void *list = reallocarray(agent->checks, agent->check_count + 1, sizeof(struct agent_check *));

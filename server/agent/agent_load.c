@@ -57,6 +57,9 @@ void agent_load_service(void *context, const json_t *document)
     if (agent_service_add(&input, json, AGENT_ORIGIN_FILE) != AGENT_OK) {
         log_write(LOG_ERROR, "agent", "skipping service %s saved in data_dir: %s", id, err.text);
     }
+    if (input.ignored) {
+        agent_store_remove(agent->store, AGENT_STORE_SERVICES, slice_from_text(id));
+    }
     struct agent_service *service = agent_service_find(agent, slice_from_text(id));
 
     if (service != NULL) {
@@ -113,10 +116,11 @@ void agent_load_check(void *context, const json_t *document)
         log_write(LOG_ERROR, "agent", "skipping a check saved in data_dir: it has no CheckID");
         return;
     }
-    if (agent_check_find(agent, slice_from_text(id)) != NULL) {
+    /* The configuration or a twin has taken the place of the check, or of its service. */
+    if (agent_check_find(agent, slice_from_text(id)) != NULL ||
+        agent_check_find_twin(agent, slice_from_text(id)) != NULL ||
+        agent_service_find_twin(agent, json_slice(json_object_get(json, "ServiceID"))) != NULL) {
         agent_store_remove(agent->store, AGENT_STORE_CHECKS, slice_from_text(id));
-        /* The configuration defines a check with the same id, and takes precedence over the saved
-         * one. */
         return;
     }
     int rc;

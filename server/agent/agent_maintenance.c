@@ -26,6 +26,12 @@ static int agent_maintenance_set(struct agent *agent, const struct agent_client 
     if (check != NULL || !enable) {
         return AGENT_OK; /* If maintenance was already enabled, its reason stays unchanged. */
     }
+    const int authorization =
+        agent_authorize_spellings(agent, client, true, slice_from_text(check_id), err);
+
+    if (authorization != AGENT_OK) {
+        return authorization;
+    }
     const struct slice notes = reason.size > 0 ? reason : slice_from_text(no_reason);
     json_t *json = json_pack("{s:s%, s:s}", "Notes", notes.data, notes.size, "Status", "critical");
     if (json == NULL) {

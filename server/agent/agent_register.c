@@ -97,6 +97,14 @@ static bool agent_check_fits(const struct agent *agent, struct slice id, bool es
            agent_count_checks(agent, essential) < AGENT_CHECKS_MAX;
 }
 
+static void agent_log_twins(const char *kind, struct slice kept, struct slice dropped)
+{
+    log_write(LOG_WARN, "agent",
+              "Dropped a %s, because the catalog cannot have IDs that differ only in case; rename "
+              "one if you need both: dropped=%.*s kept=%.*s",
+              kind, (int)dropped.size, dropped.data, (int)kept.size, kept.data);
+}
+
 int agent_check_add(struct agent *agent, const struct agent_check_input *input, struct errmsg *err)
 {
     struct agent_check_definition spec;
@@ -111,6 +119,12 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
     if (slice_equal_nocase(input->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) {
         return errmsg_set(err, AGENT_EINVAL, "Invalid check: " AGENT_SERF_CHECK_RESERVED);
     }
+    struct agent_check *twin = agent_check_find_twin(agent, input->id);
+
+    if (twin != NULL && input->from_config && twin->from_config && !twin->stale) {
+        agent_log_twins("check", slice_from_text(twin->id), input->id);
+        return AGENT_OK;
+    }
     const bool found = agent_check_find_any(agent, input->id) != NULL;
     const struct agent_service *service = agent_service_find(agent, input->service_id);
     const bool essential = input->from_config || (service != NULL && service->essential);
@@ -124,6 +138,10 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
         agent_definition_read_check(definition, AGENT_ORIGIN_FILE, &spec, err) != AGENT_OK) {
         json_decref(definition);
         return agent_no_memory(err);
+    }
+    if (twin != NULL) {
+        agent_log_twins("check", input->id, slice_from_text(twin->id));
+        agent_check_remove(agent, twin);
     }
     struct agent_check *check = agent_check_obtain(agent, input->id);
     if (check == NULL) {
@@ -320,21 +338,16 @@ static bool agent_service_fits(const struct agent *agent, struct slice id, bool 
            agent_count_services(agent, essential) < AGENT_SERVICES_MAX;
 }
 
-/* A Patroni member that is renamed in case leaves its former service behind. The catalog has one
- * instance for both, so they would keep overwriting each other. The former service is dropped
- * without a deregistration, which would remove that instance. */
-static void agent_service_drop_twin(struct agent *agent, struct slice id)
+/* Returns whether a service replaces its twin. A client's request always does. At a start or a
+ * reload, Patroni's registration has precedence, because Patroni would not repeat it. The first
+ * definition in the files comes next. */
+static bool agent_service_displaces(const struct agent_service_input *input, bool essential,
+                                    const struct agent_service *twin)
 {
-    struct agent_service *twin = agent_service_find_twin(agent, id);
-
-    if (twin == NULL || twin->from_config) {
-        return;
+    if (input->keep || twin->stale || !twin->essential) {
+        return true;
     }
-    log_write(LOG_INFO, "agent", "Replaced a service whose ID differs only in case: service=%s",
-              twin->id);
-    agent_service_remove(agent, twin);
-    agent_service_drop(agent, twin);
-    agent_catalog_changed(agent); /* The catalog may have further checks of the former service. */
+    return essential && !input->from_config;
 }
 
 static int agent_service_store(struct agent_service_input *input, const json_t *json)
@@ -360,12 +373,23 @@ static int agent_service_store(struct agent_service_input *input, const json_t *
         return errmsg_set(input->err, AGENT_EINTERNAL,
                           "too many services on this agent (limit: %d)", AGENT_SERVICES_MAX);
     }
+    struct agent_service *twin = agent_service_find_twin(agent, input->id);
+
+    if (twin != NULL && !agent_service_displaces(input, essential, twin)) {
+        agent_log_twins("service", twin->record.id, input->id);
+        input->ignored = true;
+        json_decref(definition);
+        buffer_deinit(&encoded);
+        return AGENT_OK;
+    }
+    if (twin != NULL) {
+        agent_log_twins("service", input->id, twin->record.id);
+        agent_service_remove(agent, twin);
+        agent_catalog_changed(agent); /* The instance is overwritten, which leaves its checks. */
+    }
     struct agent_service *service = agent_service_obtain(agent, input->id);
     if (service == NULL) {
         goto fail;
-    }
-    if (input->keep && agent_primary_resembles(&record)) {
-        agent_service_drop_twin(agent, input->id);
     }
     if (input->from_config && service->from_config && !service->deleted) {
         agent_declare_carry_over(&service->record, &encoded);
@@ -435,7 +459,7 @@ int agent_service_add(struct agent_service_input *input, const json_t *json,
     if (rc == AGENT_OK) {
         rc = agent_service_store(input, json);
     }
-    if (rc != AGENT_OK) {
+    if (rc != AGENT_OK || input->ignored) {
         return rc;
     }
     input->check_ids = json_object();
@@ -468,7 +492,8 @@ int agent_service_deregister(struct agent *agent, const struct agent_client *cli
                              struct slice id, struct errmsg *err)
 {
     struct agent_service *service = agent_service_find_any(agent, id);
-    const bool listed = service != NULL && (!service->deleted || service->inherited);
+    const bool listed = service != NULL && (!service->deleted || service->inherited) &&
+                        slice_equal(service->record.id, id);
     const int authorization = listed
                                   ? agent_authorize_name(agent, client, service->record.name, err)
                                   : agent_authorize_service(agent, client, id, err);
@@ -511,6 +536,13 @@ int agent_check_add_json(struct agent *agent, const struct agent_client *client,
     rc = agent_definition_check_type(&check, &type, err);
     if (rc == AGENT_OK) {
         rc = agent_definition_refuse_kinds(&check, &agent->scripts, from_config, err);
+    }
+    if (rc == AGENT_OK && from_config && agent_service_find_twin(agent, check.service_id) != NULL) {
+        log_write(LOG_WARN, "agent",
+                  "Ignored a check, because the ID of its service is registered in another case; "
+                  "correct its service_id: service=%.*s",
+                  (int)check.service_id.size, check.service_id.data);
+        return AGENT_OK;
     }
     if (rc == AGENT_OK && check.service_id.size > 0 &&
         agent_service_find(agent, check.service_id) == NULL) {

@@ -134,7 +134,7 @@ def test_a_member_that_is_renamed_in_case_replaces_its_former_service(site):
         if restarts:
             agent.stop()
             agent.start()
-        wanted = ["Web", "case/db1", "web"]
+        wanted = ["case/db1", "web"]
         wait_for("the services", lambda: sorted(agent.get_json("/v1/agent/services")) == wanted, 30)
         assert agent.request("PUT", "/v1/agent/service/deregister/case/DB1")[0] == 404
         database.wait_requests()

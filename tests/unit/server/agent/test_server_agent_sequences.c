@@ -1,0 +1,208 @@
+/* Tests properties of the agent after random sequences of requests, edits of the configuration,
+ * reloads and restarts. The few IDs collide often, and some differ only in case. */
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "kv/util/macros.h"
+#include "server/base/log.h"
+#include "tests/unit/support/agent_steps.h"
+#include "tests/unit/support/unit.h"
+
+enum { SEEDS = 150, STEPS = 30 };
+
+static const char *const SERVICE_IDS[] = {"web", "Web", "db", "shop/pg1", "shop/PG1"};
+static const char *const CHECK_IDS[] = {"disk", "Disk", "pool", "service:web"};
+
+struct sequence {
+    struct fixture *fixture;
+    unsigned random;
+    /* The definitions in the files. The agent sees them at its next reload or restart. */
+    json_t *services, *checks;
+};
+
+static unsigned draw(struct sequence *sequence, size_t bound)
+{
+    return (unsigned)rand_r(&sequence->random) % (unsigned)bound;
+}
+
+static const char *draw_service_id(struct sequence *sequence)
+{
+    return SERVICE_IDS[draw(sequence, ARRAY_COUNT(SERVICE_IDS))];
+}
+
+static const char *draw_check_id(struct sequence *sequence)
+{
+    return CHECK_IDS[draw(sequence, ARRAY_COUNT(CHECK_IDS))];
+}
+
+static json_t *draw_service(struct sequence *sequence)
+{
+    json_t *service = json_pack("{s:s, s:s, s:[s], s:[]}", "Name", "shop", "ID",
+                                draw_service_id(sequence), "Tags", "replica", "Checks");
+
+    json_object_set_new(service, "Port", json_integer(draw(sequence, 1000)));
+    for (unsigned count = draw(sequence, 3); count > 0; count--) {
+        json_array_append_new(json_object_get(service, "Checks"), json_pack("{s:s}", "TTL", "1h"));
+    }
+    return service;
+}
+
+static json_t *draw_check(struct sequence *sequence)
+{
+    json_t *check = json_pack("{s:s, s:s}", "Name", draw_check_id(sequence), "TTL", "1h");
+
+    json_object_set_new(check, "Notes", json_sprintf("%u", draw(sequence, 1000)));
+    if (draw(sequence, 3) > 0) {
+        json_object_set_new(check, "ServiceID", json_string(draw_service_id(sequence)));
+    }
+    return check;
+}
+
+/* Adds `definition` to a file, or removes another one. Takes `definition`. */
+static void edit(struct sequence *sequence, json_t *file, json_t *definition)
+{
+    if (json_array_remove(file, draw(sequence, 4)) != 0) {
+        json_array_append(file, definition);
+    }
+    json_decref(definition);
+}
+
+static void read_files(struct sequence *sequence)
+{
+    struct config *config = &sequence->fixture->http.config;
+
+    json_decref(config->services);
+    json_decref(config->checks);
+    config->services = json_deep_copy(sequence->services);
+    config->checks = json_deep_copy(sequence->checks);
+}
+
+static void reload(struct sequence *sequence)
+{
+    struct config config = sequence->fixture->http.config;
+    struct errmsg err;
+
+    config.services = sequence->services;
+    config.checks = sequence->checks;
+    assert_int_equal(agent_reload(sequence->fixture->agent, &config, &err), AGENT_OK);
+    read_files(sequence);
+}
+
+/* Makes one request, which may be refused because it names something that does not exist. */
+static void request(struct sequence *sequence)
+{
+    struct agent *agent = sequence->fixture->agent;
+    const struct slice service_id = slice_from_text(draw_service_id(sequence));
+    const struct slice check_id = slice_from_text(draw_check_id(sequence));
+    const bool option = draw(sequence, 3) > 0;
+    json_t *service = draw_service(sequence);
+    json_t *check = draw_check(sequence);
+    struct errmsg err;
+
+    switch (draw(sequence, 8)) {
+    case 0:
+    case 1:
+        assert_int_equal(agent_service_register(agent, NULL, service, !option, &err), AGENT_OK);
+        break;
+    case 2:
+        (void)agent_check_register(agent, NULL, check, &err);
+        break;
+    case 3:
+        (void)agent_service_deregister(agent, NULL, service_id, &err);
+        break;
+    case 4:
+        (void)agent_check_deregister(agent, NULL, check_id, &err);
+        break;
+    case 5:
+        (void)agent_service_maintenance(agent, NULL, service_id, option, SLICE_EMPTY, &err);
+        break;
+    case 6:
+        (void)agent_node_maintenance(agent, NULL, option, SLICE_EMPTY, &err);
+        break;
+    default:
+        (void)agent_check_update_ttl(agent, NULL, check_id, "passing", SLICE_EMPTY, &err);
+        break;
+    }
+    json_decref(service);
+    json_decref(check);
+}
+
+static void step(struct sequence *sequence)
+{
+    switch (draw(sequence, 12)) {
+    case 0:
+    case 1:
+        edit(sequence, sequence->services, draw_service(sequence));
+        break;
+    case 3:
+    case 4:
+        reload(sequence);
+        break;
+    default:
+        request(sequence);
+        break;
+    }
+    /* The next step may find writes in flight. */
+    for (unsigned count = draw(sequence, 4); count > 0; count--) {
+        (void)uv_run(&sequence->fixture->http.loop, UV_RUN_NOWAIT);
+    }
+}
+
+/* Starts an agent, and takes it through the steps of `seed`. */
+static struct sequence sequence_run(unsigned seed)
+{
+    struct fixture *fixture = fixture_new();
+    struct sequence sequence = {fixture, seed, json_array(), json_array()};
+
+    /* Thousands of syncs would take too long on a disk. */
+    strcpy(fixture->data_dir, "/dev/shm/proconsul-agent-XXXXXX");
+    assert_non_null(mkdtemp(fixture->data_dir));
+    fixture->http.config.data_dir = fixture->data_dir;
+    agent_open(fixture);
+    for (unsigned i = 0; i < STEPS; i++) {
+        step(&sequence);
+    }
+    return sequence;
+}
+
+static void sequence_end(struct sequence *sequence)
+{
+    json_decref(sequence->services);
+    json_decref(sequence->checks);
+    fixture_free(sequence->fixture);
+}
+
+/* Regression test: IDs that differed only in case overwrote each other after each comparison. */
+static void the_writes_to_the_catalog_end(void **state)
+{
+    (void)state;
+    for (unsigned seed = 1; seed <= SEEDS; seed++) {
+        struct sequence sequence = sequence_run(seed);
+        struct fixture *fixture = sequence.fixture;
+
+        wait_idle(fixture);
+        compare_now(fixture);
+        const uint64_t index = fixture->http.consensus.index;
+
+        compare_now(fixture);
+        if (fixture->http.consensus.index != index || !agent_is_synced(fixture->agent)) {
+            fail_msg("seed %u: the agent has not settled", seed);
+        }
+        sequence_end(&sequence);
+    }
+}
+
+int main(int argc, char **argv)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(the_writes_to_the_catalog_end),
+    };
+
+    log_level_set(LOG_ERROR);
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
+}

@@ -564,10 +564,6 @@ static int wal_scan_resume(struct wal_scan *scan)
         wal_synced_decode(&scan->wal->crc32c, scan->header.salt, scan->bytes + WAL_SYNCED_OFFSET)) {
         return wal_scan_corrupt(scan, scan->damage, "records that were synced are missing");
     }
-    if (scan->end + WAL_RECORD_BYTES > scan->header.bytes) {
-        return wal_scan_corrupt(scan, scan->end,
-                                "the segment has no space left for its seal record");
-    }
     int rc = wal_scan_cut(scan);
     if (rc == WAL_OK) {
         rc = wal_scan_rewrite(scan);
@@ -634,6 +630,10 @@ static int wal_scan_segment(struct wal_scan *scan, struct wal_scan *before, uint
     rc = wal_scan_batches(scan);
     if (rc != WAL_OK) {
         return rc;
+    }
+    if (scan->end + WAL_RECORD_BYTES > scan->header.bytes) {
+        return wal_scan_corrupt(scan, scan->end,
+                                "the segment has no space left for its seal record");
     }
     atomic_fetch_add(&scan->wal->shared.disk_bytes, scan->header.bytes);
     if (position > 0 && !before->sealed) {

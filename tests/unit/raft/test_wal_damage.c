@@ -629,6 +629,44 @@ static void test_a_failed_read_is_not_taken_for_the_end_of_the_log(void **state)
     test_image_free(&image);
 }
 
+/* All checksums are valid, and an empty second segment suggests an interrupted roll. */
+static void test_a_segment_without_space_for_its_seal_is_refused(void **state)
+{
+    (void)state;
+    struct test_log log;
+    struct crc32c crc32c;
+    struct wal_header header;
+    uint8_t next[WAL_SEGMENT_BYTES_MIN] = {0};
+    const raft_index last = WAL_SEGMENT_BYTES_MIN / WAL_RECORD_BYTES;
+
+    init(&log);
+    log.options.segment_bytes = 1024 * 1024;
+    test_log_open_ok(&log);
+    test_log_batch(&log, 1, last, 1);
+    struct test_image image = test_image_take();
+    test_log_close(&log);
+    const uint64_t end = layout_of(&image.files[0]).ends[0];
+
+    crc32c_init(&crc32c);
+    assert_int_equal(wal_header_decode(&crc32c, image.files[0].data, end, &header), WAL_OK);
+    header.bytes = end;
+    wal_header_encode(&crc32c, &header, image.files[0].data);
+    test_file_write(1, image.files[0].data, end);
+    check_refused("full last segment", end, 1);
+
+    header.id = 2;
+    header.bytes = sizeof(next);
+    header.next = last + 1;
+    header.prev_term = 1;
+    header.prev_end = end;
+    wal_header_encode(&crc32c, &header, next);
+    test_file_write(2, next, sizeof(next));
+    init(&log);
+    assert_int_equal(test_log_open(&log), WAL_ECORRUPT);
+    assert_non_null(strstr(log.message, "no space left for its seal record"));
+    test_image_free(&image);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -656,6 +694,7 @@ int main(int argc, char **argv)
         TEST(test_an_entry_damaged_on_disk_is_not_returned),
         TEST(test_verification_finds_a_flip_and_names_the_first_intact_entry),
         TEST(test_a_failed_read_is_not_taken_for_the_end_of_the_log),
+        TEST(test_a_segment_without_space_for_its_seal_is_refused),
 #undef TEST
     };
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

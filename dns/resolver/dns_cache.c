@@ -349,7 +349,8 @@ static void keep_compare(struct dns_cache *cache, const struct dns_instance *lis
 }
 
 /* Reads all instances of the service into `list`. Returns false if the cache is full or the read
- * fails. */
+ * fails. Also returns false if an earlier query has counted another number of instances, because
+ * the repair of a damaged state can change a service without changing any Raft index. */
 static bool cache_read(struct dns_cache *cache, struct dns_resolver *r,
                        const struct dns_cache_slot *slot, struct dns_instance *list)
 {
@@ -362,20 +363,14 @@ static bool cache_read(struct dns_cache *cache, struct dns_resolver *r,
         return false;
     }
     while ((rc = dns_reading_next(&reading, r, &instance)) == 0) {
-        /* The list is large enough, because an earlier query counted the instances and no node or
-         * service has changed since. */
-        assert(count < slot->instance_count);
-        if (!keep_instance(cache, r, count == 0 ? NULL : &list[count - 1], &instance)) {
+        if (count == slot->instance_count ||
+            !keep_instance(cache, r, count == 0 ? NULL : &list[count - 1], &instance)) {
             break;
         }
         list[count++] = instance;
     }
     catalog_scan_end(&reading.scan);
-    if (rc != STORE_ENOTFOUND || r->failed) {
-        return false;
-    }
-    assert(count == slot->instance_count);
-    return true;
+    return rc == STORE_ENOTFOUND && !r->failed && count == slot->instance_count;
 }
 
 static void cache_list_healthy(const struct dns_resolver *r, struct dns_cache_slot *slot)

@@ -479,6 +479,29 @@ static void services_that_do_not_fit_are_read_from_the_store(void **state)
     dns_zone_free(zone);
 }
 
+/* The repair of a damaged state can change a service without changing any Raft index. The count
+ * that an earlier query has noted is then wrong. */
+static void a_repaired_state_may_have_another_number_of_instances(void **state)
+{
+    struct dns_zone *zone = dns_zone_new(&fixture.config);
+    struct dns_zone *other = dns_zone_new(&fixture.config);
+
+    (void)state;
+    dns_fixture_register(&fixture, &(struct dns_fixture_entry){
+                                       .node = "r1", .address = "10.0.0.1", .service = "repaired"});
+    dns_fixture_register(&fixture, &(struct dns_fixture_entry){
+                                       .node = "r2", .address = "10.0.0.2", .service = "repaired"});
+    renew();
+    for (size_t count = 1; count <= 3; count++) {
+        dns_cache_flush(cached->cache);
+        dns_cache_note(cached->cache, SLICE_LITERAL("repaired"), count);
+        expect_equal_response(zone, other, "repaired.service.consul SRV", count);
+    }
+    store_read_end(&fixture.txn);
+    dns_zone_free(zone);
+    dns_zone_free(other);
+}
+
 static int setup(void **state)
 {
     (void)state;
@@ -510,6 +533,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(large_services_are_cached),
         cmocka_unit_test(cached_cname_targets_are_examined_within_a_bound),
         cmocka_unit_test(services_that_do_not_fit_are_read_from_the_store),
+        cmocka_unit_test(a_repaired_state_may_have_another_number_of_instances),
     };
 
     return RUN_TESTS(argc, argv, tests, setup, teardown);

@@ -160,7 +160,11 @@ int patroni_index_depend(struct patroni_index *index, struct patroni_entry *entr
             return STORE_OK;
         }
     }
-    assert(entry->service_count < ARRAY_COUNT(entry->services));
+    /* The services of one state always fit. There are more only if a worker has committed other
+     * ties since the evaluation. The report of that change will make the entry outdated anyway. */
+    if (entry->service_count == ARRAY_COUNT(entry->services)) {
+        return STORE_OK;
+    }
     if (!hash_table_reserve(&index->services)) {
         return STORE_ENOMEM;
     }

@@ -804,6 +804,60 @@ static void a_member_that_has_stopped_together_with_its_agent_is_not_reported(vo
     site_close(&site);
 }
 
+/* Ties many services to the actor's lock. The first half names an absent member, so the levels and
+ * the status depend on different services. Each `generation` has other service names. */
+static void declare_services(struct site *site, const struct actor *actor, unsigned generation)
+{
+    char leader[48];
+
+    (void)snprintf(leader, sizeof(leader), "%s/leader", actor->prefix);
+    for (unsigned i = 0; i < 2 * PATRONI_SERVICES_MAX; i++) {
+        struct buffer meta = {0};
+        char id[16], name[32];
+
+        (void)snprintf(id, sizeof(id), "a%u", i);
+        (void)snprintf(name, sizeof(name), "a%u-%u", i, generation);
+        strings_pack_add(&meta, text(PRIMARY_META_KEY));
+        strings_pack_add(&meta, text(leader));
+        strings_pack_add(&meta, text(PRIMARY_META_MEMBER));
+        if (i < PATRONI_SERVICES_MAX) {
+            strings_pack_add(&meta, text("absent"));
+        } else {
+            strings_pack_add(&meta, text(actor->name));
+        }
+        command_encode_register(
+            &site->command, &(struct catalog_registration){
+                                .node = {.name = text(actor->node), .address = text(actor->node)},
+                                .has_service = true,
+                                .service = {.id = text(id),
+                                            .name = text(name),
+                                            .port = 5432,
+                                            .meta = strings_from_packed(buffer_slice(&meta), 4)}});
+        apply(site);
+        buffer_deinit(&meta);
+    }
+}
+
+/* A worker thread commits a restore before the event loop reports it. A request in between finds a
+ * current entry, but reads the new services. */
+static void services_may_be_replaced_before_the_change_is_reported(void **state)
+{
+    struct site site;
+    const struct actor actor = open_healthy(&site);
+
+    (void)state;
+    declare_services(&site, &actor, 1);
+    run((struct patroni_scan){.cache = site.cache}, NULL);
+    watch_table_ignore(site.watches, &site.index->observer);
+    declare_services(&site, &actor, 2);
+    watch_table_observe(site.watches, &site.index->observer);
+    expect_listed((struct patroni_scan){.cache = site.cache}, "pg0 ");
+    const struct patroni_entry *entry = site.index->entries[0];
+
+    assert_int_equal(entry->service_count, ARRAY_COUNT(entry->services));
+    site_close(&site);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -822,6 +876,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_cluster_without_register_service_has_no_lost_registration),
         cmocka_unit_test(the_only_instance_is_missed_if_its_node_took_it_away_during_the_session),
         cmocka_unit_test(a_member_that_has_stopped_together_with_its_agent_is_not_reported),
+        cmocka_unit_test(services_may_be_replaced_before_the_change_is_reported),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

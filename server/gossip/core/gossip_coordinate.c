@@ -61,6 +61,7 @@ bool gossip_coordinate_read(struct slice payload, struct gossip_coordinate *out)
 {
     struct reader reader = reader_from(payload);
 
+    *out = (struct gossip_coordinate){0}; /* The sender may omit a field. */
     if (reader_u8(&reader) != COORDINATE_VERSION) {
         return false;
     }

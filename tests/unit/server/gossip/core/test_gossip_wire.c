@@ -313,6 +313,26 @@ static void test_keys_are_installed_used_and_removed(void **state)
     assert_string_equal(keyring_use(&keyring, first), "Requested key is not in the keyring");
 }
 
+/* The fields must not keep their previous values, because JSON cannot represent all of them. */
+static void test_missing_fields_of_a_coordinate_are_zero(void **state)
+{
+    static const char *const names[] = {"Adjustment", "Error", "Height"};
+    struct gossip_coordinate coordinate = {.error = 1, .adjustment = 1, .height = 1};
+    struct buffer bytes = {0};
+
+    (void)state;
+    gossip_coordinate_write(&coordinate, &bytes);
+    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
+        char *name = memmem(bytes.data, bytes.size, names[i], strlen(names[i]));
+
+        assert_non_null(name);
+        name[0] = 'X';
+    }
+    assert_true(gossip_coordinate_read(buffer_slice(&bytes), &coordinate));
+    assert_true(coordinate.error == 0 && coordinate.adjustment == 0 && coordinate.height == 0);
+    buffer_deinit(&bytes);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -321,6 +341,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_malformed_messages_are_refused),
         cmocka_unit_test(test_a_decompression_bomb_is_refused),
         cmocka_unit_test(test_keys_are_installed_used_and_removed),
+        cmocka_unit_test(test_missing_fields_of_a_coordinate_are_zero),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

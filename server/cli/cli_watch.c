@@ -290,8 +290,9 @@ static int watch_post(const json_t *http, const struct buffer *result, uint64_t 
 
     /* Add the handler's configured headers. The call fails harmlessly if there are none. */
     (void)json_object_update(header, json_object_get(http, "header"));
-    if (duration_parse(slice_from_text(json_get_text(http, "timeout")), &ns, NULL)) {
-        spec.timeout_ms = (uint64_t)ns / NS_PER_MS;
+    if (duration_parse(slice_from_text(json_get_text(http, "timeout")), &ns, NULL) && ns > 0) {
+        /* Round up, because a probe needs a timeout of at least one millisecond. */
+        spec.timeout_ms = ((uint64_t)ns + NS_PER_MS - 1) / NS_PER_MS;
     }
     if (slice_starts_with(spec.http, SLICE_LITERAL("https"))) {
         /* If this fails, the HTTP request to the handler reports an error. */

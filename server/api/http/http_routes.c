@@ -10,7 +10,9 @@
 #include "server/api/http/http_internal.h"
 #include "server/base/url_path.h"
 
-enum { ROUTE_PATH_BYTES = 48 }; /* Maximum length of a route's path. */
+/* Maximum length of a route's path. The longest is that of the web UI, for which the configuration
+ * allows 100 characters between two slashes. */
+enum { ROUTE_PATH_BYTES = 102 };
 
 /* Returns the slot in http->routes that holds the route with this path, or the empty slot where it
  * belongs. */

@@ -51,6 +51,32 @@ foreach(path IN LISTS UNIT_TESTS)
   endif()
 endforeach()
 
+# Writes NAME.inc, which has ENUMERATOR(CONSTANT) for each constant of `enum NAME` in the header. With
+# it, the test `target` notices a constant that it does not cover.
+function(proconsul_list_enumerators target name header)
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/${header})
+  file(READ ${PROJECT_SOURCE_DIR}/${header} text)
+  string(REGEX MATCH "enum ${name} {[^}]*" body "${text}")
+  string(REGEX MATCHALL "\n    [A-Z0-9_]+" constants "${body}")
+  if(NOT constants)
+    message(FATAL_ERROR "${header} has no enum ${name}, which ${target} needs.")
+  endif()
+  list(TRANSFORM constants REPLACE "\n +(.+)" "ENUMERATOR(\\1)\n")
+  list(JOIN constants "" content)
+  file(CONFIGURE OUTPUT ${name}.inc CONTENT "${content}")
+  target_include_directories(${target} PRIVATE ${CMAKE_CURRENT_BINARY_DIR})
+endfunction()
+
+# These tests compare the formats with those of the releases. See compatibility/README.md.
+proconsul_list_enumerators(test_state_releases command_type server/state/commands/command.h)
+target_compile_definitions(test_state_releases PRIVATE RELEASE_FIXTURES="${CMAKE_CURRENT_SOURCE_DIR}/compatibility")
+proconsul_list_enumerators(test_server_message_bytes message_type server/consensus/message.h)
+target_link_options(test_server_message_bytes PRIVATE
+                    LINKER:--wrap=uv_now,--wrap=peers_send,--wrap=peers_send_all,--wrap=peers_send_all_lazily)
+# compatibility/record links these files with a release. This target only keeps them compiling.
+add_library(compatibility_tools OBJECT compatibility/capture.c compatibility/outcomes.c)
+target_link_libraries(compatibility_tools PRIVATE module::server_state_commands)
+
 file(GLOB SIM_SOURCES CONFIGURE_DEPENDS sim/*.c)
 add_executable(sim ${SIM_SOURCES})
 target_link_libraries(sim PRIVATE module::server_state_snapshot)

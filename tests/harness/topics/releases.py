@@ -5,6 +5,7 @@ import functools
 import io
 import os
 import pathlib
+import re
 import subprocess
 import tarfile
 from collections.abc import Sequence
@@ -17,7 +18,15 @@ from harness.sources import ROOT
 from harness.topics.raft import DELEGATES, RETURNS
 from harness.waiting import wait_for
 
-OLD_LEVEL, NEW_LEVEL = 8, 9
+
+def read_level(name: str) -> int:
+    """Returns the value of a constant that is an alias in `enum feature_level`."""
+    header = pathlib.Path(ROOT, "kv", "util", "feature_level.h").read_text()
+    values = dict(re.findall(r"(\w+) = (\w+),", header))
+    return int(values[values[name]])
+
+
+OLD_LEVEL, NEW_LEVEL = read_level("FEATURE_LEVEL_MIN"), read_level("FEATURE_LEVEL_MAX")
 
 
 class Release(NamedTuple):
@@ -71,6 +80,11 @@ def build_release(commit: str) -> str:
     return str(binary)
 
 
+def latest() -> str:
+    """Returns the path of the program of the newest release, from which most upgrades start."""
+    return RELEASES[-1].program()
+
+
 def former() -> str:
     """Returns the path of the program of the last release that has OLD_LEVEL, for the tests in
     which the level rises."""
@@ -78,7 +92,7 @@ def former() -> str:
 
 
 def data_format(server: Agent) -> int:
-    return int(pathlib.Path(server.data_dir, "format").read_text())
+    return int(pathlib.Path(server.data_dir, "format").read_text().partition(" ")[0])
 
 
 def recent_log(agent: Agent) -> str:

@@ -1,0 +1,106 @@
+"""Starts this version on the files that each release has written, and expects it to serve what that
+release served. See tests/compatibility/README.md."""
+import json
+import pathlib
+import subprocess
+import time
+
+import pytest
+
+from harness import ROOT, Site, wait_for
+from harness.topics import shims
+from harness.topics.releases import NEW_LEVEL, RELEASES, data_format
+
+pytestmark = pytest.mark.default
+
+FIXTURES = pathlib.Path(ROOT, "tests", "compatibility")
+ADVICE = "%s differs from the release. Keep the old format; see docs/internals/feature-level.md"
+INDEXES = ("CreateIndex", "ModifyIndex", "RaftIndex")
+
+each_archive = pytest.mark.parametrize(
+    "archive",
+    sorted(FIXTURES.glob("[0-9]*/site-*.tar.gz")),
+    ids=lambda path: "%s-%s" % (path.parent.name, path.name.partition(".")[0]),
+)
+
+
+@pytest.fixture(name="site")
+def create_site():
+    """The site has no server yet. Its clocks can be set, because tokens and mirrors expire."""
+    with Site(0, {"bootstrap_expect": 1}, acl=True, prepare=shims.preload_clock) as site:
+        yield site
+
+
+def start(agent, archive, name):
+    """Unpacks the entry `name`, and starts the agent a minute after the time of the recording.
+    Returns what the release has served."""
+    command = ["tar", "--no-same-owner", "-xf", archive, name, "served.json"]
+    subprocess.run(command, cwd=agent.site.dir, check=True)
+    served = json.loads(pathlib.Path(agent.site.dir, "served.json").read_text())
+    shims.set_host_clock(agent.host, served["time"] + 60 - time.time())
+    agent.start()
+    return served
+
+
+def known_part(value, recorded, ignored):
+    """Returns `value` without the JSON fields that later releases have added."""
+    if isinstance(value, dict) and isinstance(recorded, dict):
+        names = [name for name in value if name in recorded and name not in ignored]
+        return {name: known_part(value[name], recorded[name], ignored) for name in names}
+    if isinstance(value, list) and isinstance(recorded, list) and len(value) == len(recorded):
+        return [known_part(*pair, ignored) for pair in zip(value, recorded)]
+    return value
+
+
+def expect_responses(agent, responses, ignored=()):
+    for path, recorded in responses.items():
+        found = known_part(agent.call("GET", path), recorded, ignored)
+        assert found == known_part(recorded, recorded, ignored), ADVICE % path
+
+
+def expect_names(agent, served):
+    for name, kind, records in served["dns"]:
+        assert agent.resolve(name, kind) == records, ADVICE % name
+
+
+def test_each_stable_release_has_its_fixtures():
+    for release in RELEASES:
+        if not release.version.startswith("0."):
+            path = FIXTURES / release.version / ("site-level-%d.tar.gz" % release.level)
+            assert path.exists(), "record it as tests/compatibility/README.md describes"
+
+
+@each_archive
+def test_a_server_starts_from_the_snapshot_and_the_log_of_a_release(site, archive):
+    server = site.add_server()
+    served = start(server, archive, server.name)
+    server.store("written", "now")
+    wait_for("the highest level", lambda: data_format(server) == NEW_LEVEL)
+    assert "loading the state" in server.log() and "unreadable" not in server.log()
+    expect_responses(server, served["server"] | served["unrestored"])
+    expect_names(server, served)
+
+
+@each_archive
+def test_a_backup_of_a_release_restores(site, archive):
+    server = site.add_server()
+    served = start(server, archive, "backup.snap")
+    server.store("app/replaced", "by the restore")
+    wait_for("the highest level", lambda: data_format(server) == NEW_LEVEL)
+    server.call("PUT", "/v1/snapshot", pathlib.Path(site.dir, "backup.snap").read_bytes())
+    expect_responses(server, served["server"], INDEXES)
+
+
+@each_archive
+def test_an_agent_without_servers_has_the_dns_mirror_and_the_services_of_a_release(site, archive):
+    agent = site.add_agent({"leave_on_terminate": False})
+    served = start(agent, archive, agent.name)
+    wait_for("the start", lambda: agent.request("GET", "/"))
+    expect_names(agent, served)
+
+    # Without a server, the agent cannot look up the test's token.
+    agent.stop()
+    agent.extra["acl"] = None
+    agent.start()
+    wait_for("the start", lambda: agent.request("GET", "/"))
+    expect_responses(agent, served["agent"])

@@ -7,6 +7,7 @@
 
 #include "server/cluster/acl/acl_difference.h"
 #include "server/state/commands/command.h"
+#include "tests/unit/support/founding.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -17,8 +18,11 @@ static struct store *fuzz_store(void)
     const struct store_options options = {.bytes_max = 64 << 20};
     struct errmsg err;
 
-    if (store == NULL && store_open(&options, &store, &err) != 0) {
-        abort();
+    if (store == NULL) {
+        if (store_open(&options, &store, &err) != 0) {
+            abort();
+        }
+        found_store(store);
     }
     return store;
 }

@@ -9,25 +9,39 @@
 #include <string.h>
 
 #include "server/state/commands/command.h"
+#include "tests/unit/support/founding.h"
 
 enum { FUZZ_STORE_BYTES = 64 << 20, FUZZ_COMMANDS_MAX = 32 };
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-/* Returns the store shared by all inputs. It stays empty because every transaction is aborted. */
-static struct store *fuzz_store(void)
+/* Returns the highest feature level, unless the input's first command asks for another. */
+static enum feature_level fuzz_level(struct reader input)
 {
-    static struct store *store;
+    const struct slice first = reader_bytes(&input, reader_u16(&input));
+
+    if (command_valid(first) && command_type_of(first) == COMMAND_FEATURE_LEVEL) {
+        return command_feature_level(first);
+    }
+    return FEATURE_LEVEL_MAX;
+}
+
+/* Returns the store for all inputs of a level. It stays empty because every transaction is aborted.
+ */
+static struct store *fuzz_store(enum feature_level level)
+{
+    static struct store *stores[FEATURE_LEVEL_MAX + 1];
     struct errmsg err = {""};
 
-    if (store == NULL) {
+    if (stores[level] == NULL) {
         const struct store_options options = {.bytes_max = FUZZ_STORE_BYTES};
-        if (store_open(&options, &store, &err) != 0) {
+        if (store_open(&options, &stores[level], &err) != 0) {
             (void)fprintf(stderr, "%s\n", err.text);
             abort();
         }
+        found_store_at(stores[level], level);
     }
-    return store;
+    return stores[level];
 }
 
 static uint64_t fuzz_checksum(struct store_txn *txn)
@@ -44,7 +58,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct store_txn txn = {0};
     struct command_result result;
     struct reader reader = reader_from(slice_from((const char *)data, size));
-    int rc = store_write_begin(fuzz_store(), &txn);
+    int rc = store_write_begin(fuzz_store(fuzz_level(reader)), &txn);
 
     assert(rc == 0);
     for (uint64_t index = 1; index <= FUZZ_COMMANDS_MAX && !reader_done(&reader); index++) {

@@ -10,6 +10,7 @@
 #include "kv/kv.h"
 #include "session/session.h"
 #include "tests/sim/sim_full.h"
+#include "tests/unit/support/founding.h"
 
 /* Size limit of one server's store. */
 #define SIM_STORE_BYTES_MAX ((size_t)64 << 20)
@@ -63,6 +64,7 @@ void sim_state_wipe(struct sim *sim, size_t node)
     sim_txn_init(sim, node);
     state_require(sim, node, store_load_begin(server->store, &load), "wipe");
     state_require(sim, node, store_load_commit(&load, 0, 0), "wipe");
+    found_store(server->store);
     server->applied = 0;
     server->applied_term = 0;
 }

@@ -24,9 +24,11 @@
 #include "server/api/v1/v1.h"
 #include "server/base/random.h"
 #include "server/cluster/reconcile/coordinate_batch.h"
+#include "server/config/config_builder.h"
 #include "server/gossip/events.h"
 #include "server/state/commands/catalog_register.h"
 #include "session/timers.h"
+#include "tests/unit/support/founding.h"
 
 struct fake_proposal {
     struct fake_proposal *next;
@@ -49,6 +51,7 @@ struct fake_server {
 };
 
 struct consensus {
+    enum feature_level level; /* A test lowers it to get the refusals of an upgrade. */
     struct fake_server *server;
     uint64_t index;
     struct fake_proposal *first, **last;
@@ -427,8 +430,7 @@ bool consensus_acl_is_known(const struct consensus *consensus)
 
 enum feature_level consensus_feature_level(struct consensus *consensus)
 {
-    (void)consensus;
-    return FEATURE_LEVEL_MIN;
+    return consensus->level;
 }
 
 bool consensus_forget_removed_server(struct consensus *consensus, struct slice server)
@@ -645,20 +647,20 @@ static void http_fixture_open(struct http_fixture *fixture, int port)
     assert(rc == 0);
     rc = store_open(&options, &fixture->server.store, &err);
     assert(rc == 0);
+    found_store(fixture->server.store);
     rc = watch_table_new(&fixture->server.watches);
     assert(rc == 0);
-    fixture->config = (struct config){
-        .server = true,
-        .datacenter = datacenter,
-        .primary_datacenter = datacenter,
-        .node_name = node_name,
-        .session_ttl_min_ns = 5000000000ULL,
-        .reloadable = {.kv_value_bytes_max = 512 * 1024, .txn_request_bytes_max = 512 * 1024},
-    };
+    config_build_fields(&(struct config_settings){0}, &fixture->config); /* sets the defaults */
+    fixture->config.server = true;
+    fixture->config.datacenter = datacenter;
+    fixture->config.primary_datacenter = datacenter;
+    fixture->config.node_name = node_name;
+    fixture->config.session_ttl_min_ns = 5000000000ULL;
     fixture->server.loop = &fixture->loop;
     fixture->server.config = &fixture->config;
     fixture->server.consensus = &fixture->consensus;
     fixture->consensus.server = &fixture->server;
+    fixture->consensus.level = FEATURE_LEVEL_MAX;
     fixture->consensus.last = &fixture->consensus.first;
     TAILQ_INIT(&fixture->consensus.reads);
     rc = session_timers_new(&fixture->consensus.timers);

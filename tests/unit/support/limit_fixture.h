@@ -75,6 +75,7 @@ static inline void machine_open(struct machine *machine, uint64_t limit_bytes)
 
     *machine = (struct machine){0};
     assert_int_equal(store_open(&options, &machine->store, NULL), 0);
+    found_store(machine->store);
     assert_int_equal(store_write_begin(machine->store, &machine->txn), 0);
     if (limit_bytes > 0) {
         command_encode_state_limit(&machine->command, FEATURE_LEVEL_MAX, limit_bytes);

@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 #include "kv/store.h"
+#include "tests/unit/support/founding.h"
 
 enum { FIXTURE_STORE_BYTES = 64 << 20 };
 
@@ -25,7 +26,8 @@ struct fixture {
     struct store_txn txn;
 };
 
-static inline void fixture_open(struct fixture *fixture)
+/* Use this only to test the rules of a lower level, or a rise. */
+static inline void fixture_open_at(struct fixture *fixture, enum feature_level level)
 {
     struct errmsg err = {""};
 
@@ -36,6 +38,12 @@ static inline void fixture_open(struct fixture *fixture)
     if (store_open(&options, &fixture->store, &err) != 0) {
         fail_msg("%s", err.text);
     }
+    found_store_at(fixture->store, level);
+}
+
+static inline void fixture_open(struct fixture *fixture)
+{
+    fixture_open_at(fixture, FEATURE_LEVEL_MAX);
 }
 
 static inline void fixture_close(struct fixture *fixture)

@@ -254,7 +254,7 @@ static void a_server_stops_at_an_unknown_command_and_continues_after_an_upgrade(
     static const struct unknown cases[] = {
         {"a type", "format=1 type=99", COMMAND_VERSION, 99, {0}, 0},
         {"the same, started again", "format=1 type=99", COMMAND_VERSION, 99, {0}, 0},
-        {"a level", "format=10 type=1", FEATURE_LEVEL_MAX + 1, COMMAND_LEADER_START, {0}, 0},
+        {"a level", "format=99 type=1", 99, COMMAND_LEADER_START, {0}, 0},
         {"a field", "format=1 type=7", COMMAND_VERSION, COMMAND_REAP, {0}, 9},
         {"for a worker", "type=10", COMMAND_VERSION, COMMAND_RESTORE, {COMMAND_RESTORE_FINISH}, 1},
     };

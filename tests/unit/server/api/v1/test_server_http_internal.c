@@ -263,7 +263,8 @@ static void writes_say_whether_they_were_refused_or_failed(void **state)
         send_request(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out), 500);
     fixture->consensus.failure = CONSENSUS_OK;
 
-    command.data[0] = FEATURE_LEVEL_MAX; /* The fixture's cluster has not reached this level. */
+    fixture->consensus.level = FEATURE_LEVEL_MIN;
+    command.data[0] = FEATURE_LEVEL_MAX;
     assert_int_equal(
         send_request(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out), 409);
 

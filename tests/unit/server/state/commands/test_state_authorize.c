@@ -6,7 +6,6 @@
 #include "kv/util/macros.h"
 #include "server/state/commands/authorize.h"
 #include "server/state/commands/command.h"
-#include "server/state/tables/feature_level.h"
 #include "tests/unit/support/unit.h"
 
 #define ID_1 "11111111-1111-4111-8111-111111111111"
@@ -46,12 +45,11 @@ static struct permissions *permissions_of(const char *node)
     return permissions;
 }
 
-/* Discards the state, and begins a new one at `level`. */
-static void site_reset(struct site *site, enum feature_level level)
+/* Discards the state, and begins a new one. */
+static void site_reset(struct site *site)
 {
     store_write_abort(&site->fixture.txn);
     fixture_begin(&site->fixture);
-    assert_int_equal(feature_level_raise(&site->fixture.txn, level), 0);
 }
 
 static int site_open(void **state)
@@ -60,7 +58,6 @@ static int site_open(void **state)
 
     fixture_open(&site->fixture);
     fixture_begin(&site->fixture);
-    site_reset(site, FEATURE_LEVEL_0_5);
     site->tenant = permissions_of(NULL);
     site->host = permissions_of("a");
     site->random = 1;
@@ -268,7 +265,7 @@ static void no_interleaving_lets_a_token_exceed_its_permissions(void **state)
         struct buffer command = {0};
 
         if (round % 16 == 0) {
-            site_reset(site, FEATURE_LEVEL_0_5);
+            site_reset(site);
         }
         encode(&command, &write);
         const bool authorized = authorize(site, permissions, &command) == 0;

@@ -8,7 +8,9 @@
 #include "server/state/patroni/patroni.h"
 #include "tests/unit/support/unit.h"
 
-/* A script has steps that are separated by semicolons. Members are single letters. */
+/* A script has steps that are separated by semicolons. Members are single letters. A script runs at
+ * the highest feature level, unless its first step is "level N". The step "upgrade" then raises the
+ * level. */
 #define PAIR "join a; lead a; say a primary running; join b; "
 #define FAILOVER PAIR "expire a; lead b; say b primary running; "
 /* The step "on" chooses the node and the address for the following steps. */
@@ -27,13 +29,16 @@ struct claim_case {
 
 static const struct claim_case cases[] = {
     {"healthy", PAIR, "2a", ""},
-    {"one member", "join a; lead a", "a", ""},
+    {"one member", "join a; lead a", "1a", ""},
+    {"one member at the old level", "level 7; join a; lead a", "a", ""},
     {"the lock is still free", PAIR "expire a", "?a2", ""},
     {"frozen", FAILOVER, "2bA", "silent "},
-    {"the successor goes too", FAILOVER "expire b", "?b2A", "silent "},
-    {"two in a row", FAILOVER "expire b; join c; lead c", "2cAB", "silent silent "},
-    {"frozen before it reported its promotion", PAIR "expire a; lead b; expire b; join a; lead a",
-     "2aB", "silent demoted silent "},
+    {"the successor goes too", FAILOVER "put initialize 1; expire b", "?b2A", "silent "},
+    {"two in a row", FAILOVER "put initialize 1; expire b; join c; lead c", "2cAB",
+     "silent silent "},
+    {"frozen before it reported its promotion",
+     PAIR "put initialize 1; expire a; lead b; expire b; join a; lead a", "2aB",
+     "silent demoted silent "},
     {"returns as a replica", FAILOVER "join a", "2b", "silent demoted "},
     {"returns with PostgreSQL stopped", FAILOVER "session a; say a primary stopped", "2b",
      "silent demoted "},
@@ -52,7 +57,8 @@ static const struct claim_case cases[] = {
     {"another program's election", "session a; lead a; expire a; session b; lead b", "", ""},
     {"dismissed", FAILOVER "dismiss a; say b primary running", "2b", "silent dismissed "},
     {"a running member cannot be dismissed", PAIR "dismiss a; dismiss c", "2a", ""},
-    {"one member is accepted", PAIR "expire b; dismiss; say a primary running", "a", ""},
+    {"one member is accepted at the old level",
+     "level 7; " PAIR "expire b; dismiss; say a primary running", "a", ""},
     {"the cluster is removed", FAILOVER "put initialize 1; put config {}; del", "",
      "silent dismissed "},
     {"a major upgrade", FAILOVER "put initialize 1; put config {}; del initialize", "2bA",
@@ -63,39 +69,35 @@ static const struct claim_case cases[] = {
     {"resumed", PAIR "put config {\"pause\":false,\"x\":{\"pause\":true}}; expire b", "2a", ""},
 };
 
-/* The step "upgrade" raises the feature level to FEATURE_LEVEL_0_9. */
-static const struct claim_case upgraded_cases[] = {
-    {"the first member key", "upgrade; join a", "1", ""},
-    {"keys without a member", "upgrade; put initialize " SYSTEM_ID "; put config {}", "", ""},
-    {"the second member", "upgrade;" PAIR "expire b", "2a", ""},
-    {"one member is accepted", "upgrade;" PAIR "expire b; dismiss; say a primary running", "1a",
-     ""},
-    {"a replica after that", "upgrade;" PAIR "expire b; dismiss; join b", "2a", ""},
-    {"stopped", "upgrade; join a; put initialize 1; expire a", "1", ""},
-    {"never initialized", "upgrade; join a; expire a", "", ""},
-    {"a failed bootstrap", "upgrade; join a; put initialize 1; del initialize", "1", ""},
-    {"removed while it runs", "upgrade;" PAIR "put initialize 1; put config {}; del", "", ""},
-    {"removed without initialize", "upgrade;" REPLACED_A "del", "", "silent dismissed "},
-    {"the old level needs initialize", REPLACED_A "del config", "bA", "silent "},
-    {"running at the upgrade", "join a; upgrade", "1", ""},
-    {"stopped at the upgrade", "put initialize " SYSTEM_ID "; upgrade", "1", ""},
-    {"listed before the upgrade", "put initialize 1; put config {}; upgrade", "1", ""},
-    {"another program's key", "put initialize 1; upgrade", "", ""},
-    {"removed before the upgrade", "join a; join b; put config {}; del; upgrade", "", ""},
+static const struct claim_case lifetime_cases[] = {
+    {"the first member key", "join a", "1", ""},
+    {"keys without a member", "put initialize " SYSTEM_ID "; put config {}", "", ""},
+    {"the second member", PAIR "expire b", "2a", ""},
+    {"one member is accepted", PAIR "expire b; dismiss; say a primary running", "1a", ""},
+    {"a replica after that", PAIR "expire b; dismiss; join b", "2a", ""},
+    {"stopped", "join a; put initialize 1; expire a", "1", ""},
+    {"never initialized", "join a; expire a", "", ""},
+    {"a failed bootstrap", "join a; put initialize 1; del initialize", "1", ""},
+    {"removed while it runs", PAIR "put initialize 1; put config {}; del", "", ""},
+    {"removed without initialize", REPLACED_A "del", "", "silent dismissed "},
+    {"the old level needs initialize", "level 7; " REPLACED_A "del config", "bA", "silent "},
+    {"running at the upgrade", "level 7; join a; upgrade", "1", ""},
+    {"stopped at the upgrade", "level 7; put initialize " SYSTEM_ID "; upgrade", "1", ""},
+    {"listed before the upgrade", "level 7; put initialize 1; put config {}; upgrade", "1", ""},
+    {"another program's key", "level 7; put initialize 1; upgrade", "", ""},
+    {"removed before the upgrade", "level 7; join a; join b; put config {}; del; upgrade", "", ""},
 
-    {"renamed", "upgrade;" LEADING_A "expire a; join c; lead c", "1c", ""},
-    {"renamed within the TTL", "upgrade;" LEADING_A "join c; expire a; lead c", "1c", ""},
-    {"renamed after a failover", "upgrade;" REPLACED_A "on n h:1; join c", "2b",
+    {"renamed", LEADING_A "expire a; join c; lead c", "1c", ""},
+    {"renamed within the TTL", LEADING_A "join c; expire a; lead c", "1c", ""},
+    {"renamed after a failover", REPLACED_A "on n h:1; join c", "2b", "silent dismissed "},
+    {"renamed before the upgrade", "level 7; " LEADING_A "expire a; join c; lead c; upgrade", "1c",
      "silent dismissed "},
-    {"renamed before the upgrade", LEADING_A "expire a; join c; lead c; upgrade", "1c",
-     "silent dismissed "},
-    {"renamed at the old level", LEADING_A "expire a; join c; lead c", "cA", "silent "},
-    {"another node", "upgrade;" REPLACED_A "on m h:1; join c", "2bA", "silent "},
-    {"another address", "upgrade;" REPLACED_A "on n j:1; join c", "2bA", "silent "},
-    {"another port", "upgrade;" REPLACED_A "on n h:2; join c", "2bA", "silent "},
-    {"no address", "upgrade;" FAILOVER, "2bA", "silent "},
-    {"the port may be occupied", "upgrade;" REPLACED_A "on n h:1; join c replica starting", "2bA",
-     "silent "},
+    {"renamed at the old level", "level 7; " LEADING_A "expire a; join c; lead c", "cA", "silent "},
+    {"another node", REPLACED_A "on m h:1; join c", "2bA", "silent "},
+    {"another address", REPLACED_A "on n j:1; join c", "2bA", "silent "},
+    {"another port", REPLACED_A "on n h:2; join c", "2bA", "silent "},
+    {"no address", FAILOVER, "2bA", "silent "},
+    {"the port may be occupied", REPLACED_A "on n h:1; join c replica starting", "2bA", "silent "},
 };
 
 struct run {
@@ -169,10 +171,7 @@ static void run_step(struct run *run, const char *step)
     } else if (strcmp(verb, "on") == 0) {
         run_move(run, name, first);
     } else if (strcmp(verb, "upgrade") == 0) {
-        command_encode_feature_level(&run->command, FEATURE_LEVEL_0_9);
-        run_apply(run, JOURNAL_NO_CAUSE);
-    } else if (strcmp(verb, "upgrade-to-9") == 0) {
-        command_encode_feature_level(&run->command, FEATURE_LEVEL_1_0);
+        command_encode_feature_level(&run->command, FEATURE_LEVEL_MAX);
         run_apply(run, JOURNAL_NO_CAUSE);
     } else if (strcmp(verb, "put") == 0) {
         run_kv(run, COMMAND_KV_SET, name, first, NULL);
@@ -198,12 +197,18 @@ static void run_script(struct run *run, const char *script)
     free(copy);
 }
 
-static void run_begin(struct run *run)
+static void run_begin(struct run *run, const char *script)
 {
+    enum feature_level level = FEATURE_LEVEL_MAX;
+
+    if (strncmp(script, "level ", strlen("level ")) == 0) {
+        level = (enum feature_level)strtoul(script + strlen("level "), NULL, 10);
+    }
     *run = (struct run){.prefix = "service/pg"};
-    fixture_open(&run->fixture);
+    fixture_open_at(&run->fixture, level);
     fixture_begin(&run->fixture);
     run_move(run, "n", "");
+    run_script(run, script);
 }
 
 static void run_end(struct run *run)
@@ -254,8 +259,7 @@ static void run_cases(const struct claim_case *table, size_t count)
         struct buffer claims = {0}, journal = {0};
         struct run run;
 
-        run_begin(&run);
-        run_script(&run, table[i].script);
+        run_begin(&run, table[i].script);
         describe_claims(&run, &claims);
         describe_journal(&run, &journal);
         if (!slice_equal(buffer_slice(&claims), text(table[i].claims)) ||
@@ -278,19 +282,18 @@ static void a_claim_lasts_until_its_member_reports_a_demotion(void **state)
 static void a_cluster_lasts_as_long_as_its_keys_and_a_successor_ends_a_claim(void **state)
 {
     (void)state;
-    run_cases(upgraded_cases, ARRAY_COUNT(upgraded_cases));
+    run_cases(lifetime_cases, ARRAY_COUNT(lifetime_cases));
 }
 
 static void only_a_primary_that_steps_down_demotes_its_cluster(void **state)
 {
 #define STANDBY "put config {\"standby_cluster\":{\"port\":1}}; "
     static const struct claim_case table[] = {
-        {"demotion", "upgrade-to-9; " PAIR STANDBY "say a demoted stopped", "2", "demoted "},
-        {"demotion at level 8", "upgrade; " PAIR STANDBY "say a demoted stopped", "2", ""},
-        {"ordinary stop", "upgrade-to-9; " PAIR "say a demoted stopped", "2", ""},
-        {"new standby leader",
-         "upgrade-to-9; " STANDBY "join a; join b; lead a; say a standby_leader", "2", ""},
-        {"its lock at level 8", "upgrade; " STANDBY "join a; join b; lead a", "2a", ""},
+        {"demotion", PAIR STANDBY "say a demoted stopped", "2", "demoted "},
+        {"demotion at level 8", "level 8; " PAIR STANDBY "say a demoted stopped", "2", ""},
+        {"ordinary stop", PAIR "say a demoted stopped", "2", ""},
+        {"new standby leader", STANDBY "join a; join b; lead a; say a standby_leader", "2", ""},
+        {"its lock at level 8", "level 8; " STANDBY "join a; join b; lead a", "2a", ""},
     };
 #undef STANDBY
 
@@ -304,8 +307,7 @@ static void abandoned_clusters_do_not_displace_a_former_primary(void **state)
     uint64_t count;
 
     (void)state;
-    run_begin(&run);
-    run_script(&run, "upgrade;" FAILOVER "session c");
+    run_begin(&run, FAILOVER "session c");
     for (int i = 0; i < CLAIMS_MAX + 10; i++) {
         (void)snprintf(run.prefix, sizeof(run.prefix), "n%d/pg", i);
         run_script(&run, "say c primary running; put config {}; del members/c");

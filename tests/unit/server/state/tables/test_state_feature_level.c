@@ -36,7 +36,7 @@ static void the_level_rises_and_never_falls(void **state)
     struct fixture fixture;
 
     (void)state;
-    fixture_open(&fixture);
+    fixture_open_at(&fixture, FEATURE_LEVEL_0_4);
     assert_int_equal(stored_level(&fixture), FEATURE_LEVEL_0_4);
     command_encode_feature_level(&command, FEATURE_LEVEL_0_5);
     apply(&fixture, 2, &command);
@@ -73,7 +73,7 @@ static void only_a_rise_to_level_9_or_higher_records_its_index(void **state)
         struct store_txn txn;
         uint64_t rise_index;
 
-        fixture_open(&fixture);
+        fixture_open_at(&fixture, FEATURE_LEVEL_0_4);
         for (uint64_t index = 1; index <= 3; index++) {
             command_encode_feature_level(&command, cases[i].levels[index - 1]);
             apply(&fixture, index, &command);
@@ -178,7 +178,7 @@ static void a_log_without_a_level_may_only_found_the_cluster(void **state)
     struct fixture fixture;
 
     (void)state;
-    fixture_open(&fixture);
+    fixture_open_at(&fixture, FEATURE_LEVEL_0_4);
     command_encode_leader_start(&command);
     assert_false(needs_old_rules(&fixture, &command));
     command_encode_feature_level(&command, FEATURE_LEVEL_0_5);
@@ -207,7 +207,7 @@ static void level_5_is_replayed_until_its_rules_could_differ(void **state)
         struct fixture fixture;
         uint64_t index = 0;
 
-        fixture_open(&fixture);
+        fixture_open_at(&fixture, FEATURE_LEVEL_0_4);
         command_encode_state_limit(&command, FEATURE_LEVEL_0_5, LIMIT_BYTES);
         apply(&fixture, ++index, &command);
         encode_service(&command, 0);

@@ -106,9 +106,8 @@ static void begin_failover(struct fixture *fixture, enum feature_level level)
     struct command_result result;
     struct buffer command = {0};
 
-    fixture_open(fixture);
+    fixture_open_at(fixture, level);
     fixture_begin(fixture);
-    assert_int_equal(feature_level_raise(&fixture->txn, level), 0);
     command_encode_kv(&command, COMMAND_KV_SET, SLICE_LITERAL("pg/initialize"), SLICE_EMPTY, 0, 0,
                       NULL);
     assert_int_equal(command_apply(&fixture->txn, 1, 1, buffer_slice(&command), NULL, &result), 0);

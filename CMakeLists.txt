@@ -173,6 +173,10 @@ if(NOT LMDB_FOUND)
   endif()
 endif()
 proconsul_require_version(LMDB lmdb 0.9.17 "${LMDB_VERSION}") # mdb_txn_id
+if("${LMDB_VERSION}" VERSION_GREATER_EQUAL 1.0)
+  message(FATAL_ERROR "Found LMDB ${LMDB_VERSION}, but versions 1.0 and later are untested. "
+                      "Install LMDB 0.9. See docs/how-to/install.md.")
+endif()
 
 # Use the distribution's llhttp library if it has one. Debian 12 ships only the sources, in
 # node-llhttp, so they are compiled into the program there.

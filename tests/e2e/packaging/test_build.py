@@ -46,6 +46,15 @@ def test_cmake_lists_all_libraries_that_lack_the_documented_version(tmp_path):
     assert not configure(tmp_path, "-DCMAKE_C_FLAGS=", "-DCMAKE_FIND_ROOT_PATH_MODE_INCLUDE=BOTH")
 
 
+@pytest.mark.parametrize("version", ["1.0.0", "1.0.1"])
+def test_cmake_refuses_an_untested_lmdb(tmp_path, version):
+    (tmp_path / "lmdb.pc").write_text("Name: lmdb\nDescription: test\nVersion: %s\n" % version)
+    command = ["cmake", "-S", ROOT, "-B", tmp_path / "build", "-DCMAKE_BUILD_TYPE=None"]
+    done = run_program(command, env={**os.environ, "PKG_CONFIG_PATH": str(tmp_path)})
+    assert done.returncode != 0
+    assert "LMDB %s, but versions 1.0 and later are untested" % version in done.stderr
+
+
 @pytest.mark.release
 def test_the_readme_builds_the_program(tmp_path):
     script = blocks("../README.md")["build"].replace("build/plain", str(tmp_path))

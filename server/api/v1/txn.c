@@ -314,7 +314,7 @@ static bool txn_read_all(struct http_request *request, const json_t *list, struc
     }
     json_array_foreach(list, i, item)
     {
-        if (json_is_null(item)) { /* Consul panics on a null operation. */
+        if (json_is_null(item)) {
             http_reply_error(request, 400, "Failed to parse body: operation %zu is null", i);
             return false;
         }

@@ -284,10 +284,14 @@ def test_a_changed_key_is_applied_or_reported(server, path, kind, use):
         # The generic value is invalid for this key, or the key is refused. Neither is silent.
         assert "Reload failed" in log and (
             use == "REFUSED" or not re.fullmatch(SECURITY, path)
-        ), log
+        ), "Add a valid value for %s to VALUES in this file. The log:\n%s" % (path, log)
     else:
         what = "only after a restart" if use == "HONOURED" else "without effect"
-        assert re.search(r"\[WARN\].*%s.* %s( |$)" % (what, re.escape(path)), log, re.M), log
+        assert re.search(r"\[WARN\].*%s.* %s( |$)" % (what, re.escape(path)), log, re.M), (
+            "The reload did not warn that it ignores %s. If a reload applies this key, add a row to"
+            " probe() in this file, or add the key to ELSEWHERE and name the test that shows its"
+            " effect. The log:\n%s" % (path, log)
+        )
 
 
 def test_settings_that_cannot_take_effect_are_reported(server):

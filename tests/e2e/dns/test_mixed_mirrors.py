@@ -1,4 +1,4 @@
-"""Tests that this version and the last release understand each other's records of tied instances:
+"""Tests that this version and version 0.9.0 understand each other's records of tied instances:
 in the change feed, between datacenters, and in a saved mirror (docs/internals/change-feed.md)."""
 import contextlib
 import http.server

@@ -17,7 +17,7 @@ from harness.topics.ansible import (
     changed_hosts,
 )
 from harness.topics.guides import TUTORIAL, guide
-from harness.topics.releases import former
+from harness.topics.releases import latest
 
 pytestmark = pytest.mark.deep
 
@@ -49,7 +49,7 @@ def test_upgrade_a_site_of_the_last_release():
     with ManagedSite() as site:
         site.app.run(
             f"""dpkg-deb -R proconsul_*.deb former
-            install -s {site.program(former())} former/usr/bin/proconsul
+            install -s {site.program(latest())} former/usr/bin/proconsul
             sed -i 's/^Version: .*/&~former/' former/DEBIAN/control
             dpkg-deb -Znone -b former {site.site.dir}/former.deb"""
         )

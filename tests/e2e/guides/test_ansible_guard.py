@@ -58,7 +58,7 @@ def levels(site):
     return {int(host.run("cat /var/lib/proconsul/format")) for host in site.of("server")}
 
 
-def test_upgrade_a_site_of_the_last_release_and_go_back():
+def test_upgrade_a_site_of_version_0_9_and_go_back():
     with ManagedSite() as site:
         old = site.site.dir + "/former.deb"
         site.app.run(

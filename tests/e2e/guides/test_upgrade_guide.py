@@ -1,4 +1,4 @@
-"""Follows docs/how-to/upgrade.md by hand, on a site with TLS, ACLs and real Patroni that the last
+"""Follows docs/how-to/upgrade.md by hand, on a site with TLS, ACLs and real Patroni that an earlier
 release has created. See tests/harness/topics/guides.py."""
 import concurrent.futures
 import re
@@ -8,7 +8,7 @@ import pytest
 from harness import BINARY, run_program, wait_for
 from harness.topics.doctor import IGNORE_LOAD
 from harness.topics.guides import GuideSite, guide
-from harness.topics.releases import NEW_LEVEL, OLD_LEVEL, former
+from harness.topics.releases import NEW_LEVEL, each_release
 
 pytestmark = pytest.mark.deep
 
@@ -55,7 +55,9 @@ def switch_to(site, binary):
 
     # The commands of one version now query the servers of the other.
     check(site, " -ignore=agent-versions")
-    assert "[agent-versions]" in site.app.attempt("proconsul doctor").stdout
+    # Until its release, the next version has the number of the last one.
+    mixed = site.app.run("proconsul version") != run_program([binary, "version"], check=True).stdout
+    assert ("[agent-versions]" in site.app.attempt("proconsul doctor").stdout) == mixed
 
     clients = [host for host in site.running if "server" not in host.roles]
     with concurrent.futures.ThreadPoolExecutor() as pool:
@@ -83,27 +85,28 @@ def assert_level(site, level):
         assert re.search(r'"Value": %d\b' % level, shown)
 
 
+@each_release
 @pytest.mark.parametrize("dedicated", [False, True], ids=["on servers", "on client agents"])
-def test_upgrade_roll_back_and_upgrade_again_under_a_writer(dedicated):
-    """The parameter says where Patroni runs."""
+def test_upgrade_roll_back_and_upgrade_again_under_a_writer(release, dedicated):
+    """`dedicated` says where Patroni runs."""
     with GuideSite(dedicated) as site:
         for host in site.running:
-            host.run("apt-get install %s" % site.program(former()))
+            host.run("apt-get install %s" % site.program(release.program()))
         site.deploy()
         site.operator = site.management  # The guide uses this token throughout.
 
         with site.writing(pooled=False):
-            assert_level(site, OLD_LEVEL)
+            assert_level(site, release.level)
             check(site)
             site.app.run(step("backup"))
             for host in site.of("server"):
-                host.configure("trial.hcl", step("trial.hcl"))
+                host.configure("trial.hcl", re.sub(r"\d+", str(release.level), step("trial.hcl")))
 
             switch_to(site, BINARY)
             update_generated_files(site)
-            assert_level(site, OLD_LEVEL)
+            assert_level(site, release.level)
 
-            switch_to(site, former())
+            switch_to(site, release.program())
             switch_to(site, BINARY)
 
             for host in leader_last(site):

@@ -1,4 +1,4 @@
-"""Tests the formats against the last release, and against a program that pretends to be a later
+"""Tests the formats against version 0.9.0, and against a program that pretends to be a later
 release (tests/later). docs/internals/feature-level.md has the rules."""
 import functools
 import io
@@ -95,7 +95,7 @@ def files(directory):
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-# --- this release, Consul and the last release ---
+# --- this release, Consul and version 0.9.0 ---
 
 
 def test_a_scheduled_backup_names_its_release(tmp_path):
@@ -120,7 +120,7 @@ def test_consul_restores_an_archive_that_names_our_release():
         assert wait_for("the key", lambda: consul.get_json("/v1/kv/saved"))[0]["Value"] == "MQ=="
 
 
-def test_the_last_release_reads_our_hello_snapshots_and_backups_below_the_new_level():
+def test_version_0_9_reads_our_hello_snapshots_and_backups_below_the_new_level():
     with Site(1, {**SETTINGS, "feature_level_max": OLD_LEVEL}) as site:
         server = site.servers[0]
         server.store("saved", "1")
@@ -140,7 +140,7 @@ def test_the_last_release_reads_our_hello_snapshots_and_backups_below_the_new_le
             assert server.request("PUT", "/v1/snapshot", backup)[0] == 200
             assert agent.get_json("/v1/kv/saved")
 
-        # A backup of the last release names no version, and none is claimed for it.
+        # A backup of version 0.9.0 names no version, and none is claimed for it.
         assert agent.cli("snapshot", "save", "old.snap").returncode == 0
         shown = agent.cli("snapshot", "inspect", "-format=json", "old.snap").stdout
         assert "FeatureLevel" not in json.loads(shown)["Meta"]

@@ -1,6 +1,6 @@
 """Tests the upgrade and downgrade paths in docs/how-to/upgrade.md, with this version and an earlier
 release in one cluster. The tests that take `release` show what docs/reference/stability.md promises
-for every release in tests/releases."""
+for every release in tests/releases. Those that need a program with a lower level use former()."""
 import contextlib
 import functools
 import pathlib
@@ -21,6 +21,7 @@ from harness.topics.releases import (
     data_format,
     each_release,
     former,
+    latest,
     recent_log,
     refusal,
     restart,
@@ -225,6 +226,26 @@ def test_a_rolling_upgrade_with_leader_changes_in_each_mixed_state_loses_no_writ
         assert not any(re.search("rejected an|contradicts", one.log()) for one in cluster.servers)
 
 
+def test_the_level_rises_beside_the_latest_release_when_its_trial_ends():
+    with Site(3, {**CALM, "feature_level_max": OLD_LEVEL}, binary=latest()) as cluster:
+        replaying, empty, old = cluster.servers
+        write_history(old, "early")
+        session = lock(old)
+        cluster.extra = CALM
+        restart(replaying, BINARY)
+        empty.stop()
+        erase(empty)
+        restart(empty, BINARY)
+        wait_held(cluster, "server server-3 has feature_level_max set")
+        wait_identical(cluster.servers)
+
+        restart(old, latest())
+        wait_for("the rise", lambda: all(level(server) > OLD_LEVEL for server in cluster.servers))
+        write_history(replaying, "late")
+        wait_identical(cluster.servers)
+        assert empty.get_json("/v1/kv/leader?stale")[0]["Session"] == session
+
+
 def test_all_writes_are_accepted_while_a_server_is_down():
     with Site(3, {**CALM, "primary_follows_lock": False}) as cluster:
         cluster.wait_leader().kill()
@@ -270,8 +291,8 @@ def has_former_primary(server, scope):
 
 
 @pytest.mark.parametrize("first_level", [6, 7, OLD_LEVEL])
-def test_each_entry_of_the_last_release_is_applied_under_the_rules_of_its_level(first_level):
-    """The last release starts at level 6 if a server is late, and at level 7 if it was upgraded.
+def test_each_entry_of_version_0_9_is_applied_under_the_rules_of_its_level(first_level):
+    """Version 0.9.0 starts at level 6 if a server is late, and at level 7 if it was upgraded.
     One server replays its own log, and one returns empty and receives the log of an old leader."""
     with Site(3, {**CALM, "feature_level_max": first_level}, binary=former()) as cluster:
         old, replaying, empty = cluster.servers
@@ -393,18 +414,19 @@ def test_a_backup_of_each_release_restores_on_empty_servers(release):
 
 
 @pytest.mark.parametrize("old_count", [1, 2])
-def test_both_versions_found_a_site_together(old_count):
+@each_release
+def test_both_versions_found_a_site_together(release, old_count):
     cluster = Site(3, CALM)
     for server in cluster.servers[:old_count]:
-        server.binary = former()
+        server.binary = release.program()
     with cluster:
         cluster.wait_members()
-        wait_for("the level", lambda: {data_format(s) for s in cluster.servers} == {OLD_LEVEL})
+        wait_for("the level", lambda: {data_format(s) for s in cluster.servers} == {release.level})
         write_history(cluster.servers[-1], "pg")
         wait_identical(cluster.servers)
 
 
-def test_a_new_leader_raises_a_site_that_the_last_release_is_founding_at_a_lower_level():
+def test_a_new_leader_raises_a_site_that_version_0_9_is_founding_at_a_lower_level():
     """The setting prolongs the moment in which a server is late."""
     cluster = Site(3, CALM)
     *others, new = cluster.servers
@@ -424,14 +446,15 @@ def test_a_new_leader_raises_a_site_that_the_last_release_is_founding_at_a_lower
         wait_identical(cluster.servers)
 
 
-def test_an_older_release_can_join_a_cluster_that_this_version_has_started():
-    with Site(3, {**CALM, "feature_level_max": OLD_LEVEL}) as cluster:
+@each_release
+def test_an_older_release_can_join_a_cluster_that_this_version_has_started(release):
+    with Site(3, {**CALM, "feature_level_max": release.level}) as cluster:
         one, _, last = cluster.servers
         MemberRecords(one, "pg", 1, "primary").lead()
         assert accepts_unusual_writes(one)
         last.stop()
         erase(last)
-        restart(last, former())
+        restart(last, release.program())
         cluster.wait_equal()
 
 
@@ -556,7 +579,7 @@ def test_each_version_installs_the_snapshots_of_the_other(release):
 
 @pytest.mark.deep
 def test_servers_that_rebuild_in_different_ways_have_the_same_hash():
-    """One server loads a snapshot of the last release, and two replay the whole log. The damage at
+    """One server loads a snapshot of version 0.9.0, and two replay the whole log. The damage at
     the end is repaired only if the hashes of the first two servers are equal."""
     often = {"raft_snapshot_interval": "100ms"}
     with Site(3, {**CALM, **often}, binary=former()) as cluster:

@@ -112,7 +112,7 @@ EXEMPT_ROUTES = ("/v1/internal/", "/v1/operator/vitals")
 ROUTE = r'"(/[^"]*)",\s*([^,]+),'
 
 
-def routes():
+def routes(exempt=EXEMPT_ROUTES):
     served = set(re.findall(r"(v1_routes_\w+),", code_of("server/api/v1/v1.c")))
     for path in sources("server/api/v1/*"):
         for table, body in re.findall(r"(?s)http_route (\w+)\[\] = \{(.*?)\n\};", code_of(path)):
@@ -121,7 +121,7 @@ def routes():
             # The rows that have a macro as their path serve only other agents.
             rows = check_docs.parse_rows(path, body, r'^    \{(?=")', ROUTE)
             for route, methods in rows:
-                if route.startswith(EXEMPT_ROUTES):
+                if route.startswith(exempt):
                     continue
                 # The macro ONE stands for the methods of a single ACL object.
                 methods = methods.replace("ONE", "GET PUT DELETE")

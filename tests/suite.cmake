@@ -110,7 +110,7 @@ proconsul_fixture(build_asan COMMAND sh tests/build.sh asan ${asan_targets} proc
 proconsul_fixture(build_asan_analysis NEEDS build_asan
                   COMMAND ${NICE} sh tests/build.sh asan ${asan_analysis_targets} sim gossip_sim
                           gossip_member bench_clients)
-proconsul_fixture(build_tsan COMMAND ${NICE} sh tests/build.sh tsan ${tsan_targets})
+proconsul_fixture(build_tsan COMMAND ${NICE} sh tests/build.sh tsan ${tsan_targets} proconsul)
 
 # --- simulators and the model ---
 function(proconsul_simulation name label simulator)
@@ -215,6 +215,16 @@ proconsul_test(mutants deep COST 500 COMMAND ${NICE} ${PYTHON} tests/sim/mutants
                                              ${CMAKE_CURRENT_BINARY_DIR}/sim_mutants)
 proconsul_test(guarantees deep COST 500 COMMAND ${PYTHON} tests/sim/mutants/run --tests
                                                 ${CMAKE_CURRENT_BINARY_DIR}/proconsul_mutants)
+
+# --- the swarm ---
+function(proconsul_swarm preset build)
+  proconsul_test(swarm_${preset} analysis COST 500 NEEDS ${build} COMMAND tests/swarm/run ${ARGN})
+  set_tests_properties(swarm_${preset} PROPERTIES PROCESSORS 3
+                       ENVIRONMENT PROCONSUL_BINARY=${BUILDS}/${preset}/proconsul)
+endfunction()
+
+proconsul_swarm(asan build_asan --minutes 15)
+proconsul_swarm(tsan build_tsan --minutes 5 --seed 1001)
 
 # --- fuzzers ---
 proconsul_fixture(build_fuzz COMMAND ${NICE} sh tests/build.sh fuzz fuzzers)

@@ -88,6 +88,7 @@ nav:
       - internals/contributing.md
       - internals/testing.md
       - internals/simulator.md
+      - internals/swarm.md
       - internals/chaos.md
       - internals/performance.md
       - internals/releasing.md

@@ -1,0 +1,1 @@
+"""The swarm test. docs/internals/swarm.md describes it and its modules."""

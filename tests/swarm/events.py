@@ -1,0 +1,234 @@
+"""The events. Each listed function does to one agent what operators and machines do.
+
+An agent has one event at a time. If the event leaves it stopped, Swarm.disturb() starts it."""
+import asyncio
+import contextlib
+import pathlib
+import resource
+import shutil
+import signal
+import socket
+import time
+
+from harness.topics import descriptors, shims
+
+from . import api, settings
+from .dice import listed
+from .request import get
+
+EVENTS = {}
+
+
+# --- Configuration ---
+
+
+def request_reload(dice, agent):
+    if dice.chance(0.7):
+        agent.process.send_signal(signal.SIGHUP)
+        return
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as link:  # as systemd's unit does
+        link.sendto(b"r", socket.MSG_DONTWAIT, agent.options["env"]["PROCONSUL_RELOAD_SOCKET"])
+
+
+@listed(EVENTS, 6)
+async def reload(swarm, dice, agent):
+    settings.write(swarm, agent, settings.any_settings(swarm, dice, agent))
+    request_reload(dice, agent)
+
+
+@listed(EVENTS)
+async def invalid_reload(swarm, dice, agent):
+    mistake = dice.one(
+        {"no_such_key": 1},
+        {"tls.https.cert_file": "/missing", "tls.https.key_file": "/missing"},
+        {"services": [{"name": "web", "check": {"http": "http://a.example"}}]},
+        {"domain": "other"},  # This needs a restart.
+    )
+    chosen = settings.harmless_settings(swarm, dice, agent)
+    settings.write(swarm, agent, chosen | mistake)
+    agent.process.send_signal(signal.SIGHUP)
+    await asyncio.sleep(1)
+    settings.write(swarm, agent, chosen)
+
+
+# --- Processes ---
+
+
+@listed(EVENTS, 5)
+async def freeze(swarm, dice, agent):
+    """Whatever arrives meanwhile then meets in one iteration of the event loop."""
+    agent.process.send_signal(signal.SIGSTOP)
+    swarm.burst(dice, agent, 10)
+    await asyncio.sleep(dice.one(0.05, 0.3, 1.5, 4))
+    agent.resume()
+
+
+@listed(EVENTS, 4)
+async def restart(swarm, dice, agent):
+    swarm.burst(dice, agent, 15)
+    await dice.pause(0.3)
+    await swarm.stop(agent)
+    await dice.pause(8)
+
+
+@listed(EVENTS)
+async def second_signal(swarm, dice, agent):
+    """An impatient operator does not wait for the shutdown."""
+    swarm.burst(dice, agent, 15)
+    agent.process.terminate()
+    await dice.pause(2)
+    agent.process.expect_exit(-signal.SIGINT)  # The agent may have removed its handler already.
+    agent.process.send_signal(signal.SIGINT)
+    await swarm.wait_exit(agent, reloads=False)
+
+
+@listed(EVENTS)
+async def crash(swarm, dice, agent):
+    await asyncio.to_thread(agent.kill)
+    if not agent.is_server and dice.chance(0.3):
+        for name in ("services", "checks", "dns"):
+            shutil.rmtree(pathlib.Path(agent.data_dir, name), ignore_errors=True)
+    await dice.pause(10)
+
+
+@listed(EVENTS)
+async def failed_start(swarm, dice, agent):
+    """Another program has one of the ports, so the agent stops when it is partly started."""
+    await swarm.stop(agent)
+    ports = ["https", "serf_lan"] + ([] if agent.sockets else ["http", "dns"])
+    with socket.create_server(agent.endpoint(dice.choice(ports))):
+        agent.start()
+        agent.process.expect_exit(1)
+        await swarm.wait_exit(agent, reloads=False)
+
+
+@listed(EVENTS)
+async def slow_child(swarm, dice, agent):
+    """On a busy machine, a starting script holds its copies of the descriptors for long."""
+    swarm.burst(dice, agent, 15)
+    await dice.pause(0.3)
+    with descriptors.copied(agent.process.pid):
+        await asyncio.sleep(dice.one(0.1, 1))
+
+
+@listed(EVENTS)
+async def few_descriptors(swarm, dice, agent):
+    pid = agent.process.pid
+    limits = resource.prlimit(pid, resource.RLIMIT_NOFILE)
+    allowed = len(descriptors.targets(pid)) + dice.one(0, 5)
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, (allowed, limits[1]))
+    swarm.burst(dice, agent, 20)
+    await asyncio.sleep(dice.one(0.3, 3))
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
+
+
+# --- Networks and disks ---
+
+
+@contextlib.asynccontextmanager
+async def filtered(swarm, agent, others, action):
+    """Applies an action of nftables to the packets between the agent and the `others`."""
+    table = "t%d" % swarm.agents.index(agent)
+    ends = agent.address, "{%s}" % ",".join(one.address for one in others if one is not agent)
+    rules = ["ip saddr %s ip daddr %s %s" % (*pair, action) for pair in (ends, ends[::-1])]
+    await asyncio.to_thread(agent.host.filter, "tcp flags rst accept", *rules, table=table)
+    try:
+        yield
+    finally:
+        await asyncio.to_thread(agent.host.filter, table=table)
+
+
+@listed(EVENTS, 2)
+async def partition(swarm, dice, agent):
+    """Cuts the agent off from some or all others. Its clients still reach it."""
+    others = dice.one(swarm.agents, dice.sample(swarm.agents, 2))
+    action = dice.one("drop", "meta l4proto tcp reject with tcp reset")
+    async with filtered(swarm, agent, others, action):
+        await asyncio.sleep(dice.one(0.3, 2, 9))
+        if dice.chance(0.3):
+            await restart(swarm, dice, agent)
+
+
+@listed(EVENTS)
+async def packet_loss(swarm, dice, agent):
+    action = "numgen random mod 100 < %d drop" % dice.one(5, 25)
+    async with filtered(swarm, agent, swarm.agents, action):
+        await asyncio.sleep(dice.one(4, 12))
+
+
+@listed(EVENTS)
+async def outage(swarm, dice, agent):
+    """Takes the majority away."""
+    for server in set(dice.sample(swarm.sites[0].servers, 2)) - swarm.busy:
+        swarm.disturb(dice.fork(), server, dice.one(restart, crash, partition))
+    await asyncio.sleep(10)
+
+
+@listed(EVENTS, 2)
+async def disk_stall(swarm, dice, agent):
+    shims.set_disk(agent, dice.one("stall", "snapshots", "delay 700"))
+    await asyncio.sleep(dice.one(1, 3, 8))
+    if dice.chance(0.4):
+        shims.set_disk(agent, "delay 150")
+        await restart(swarm, dice, agent)
+    shims.set_disk(agent, swarm.disk)
+
+
+# --- Membership ---
+
+
+async def back_up_repeatedly(swarm, dice, agent):
+    """A backup is the only request that reads both the list of the servers and the store."""
+    deadline = time.monotonic() + 4
+    while time.monotonic() < deadline:
+        await swarm.call(agent, get("snapshot", stale=""))
+        await dice.pause(0.2)
+
+
+async def begin_removal(swarm, dice, agent):
+    """Returns whether the agent may be removed. A careful operator removes a server only while all
+    three are healthy voters."""
+    if not agent.is_server:
+        return True
+    health = await swarm.call(agent, get("operator/autopilot/health"))
+    if not health or not health["FailureTolerance"] or time.monotonic() < swarm.next_removal:
+        return False
+    swarm.next_removal = time.monotonic() + 20
+    for server in dice.some(agent.site.others(agent)):
+        swarm.spawn(back_up_repeatedly(swarm, dice.fork(), server))
+    return True
+
+
+@listed(EVENTS, 2)
+async def leave(swarm, dice, agent):
+    if await begin_removal(swarm, dice, agent):
+        swarm.burst(dice, agent, 10)
+        agent.process.expect_exit(0)
+        await swarm.call(agent, api.leave_request())
+        await swarm.stop(agent)
+
+
+@listed(EVENTS)
+async def removal(swarm, dice, agent):
+    if await begin_removal(swarm, dice, agent):
+        await swarm.stop(agent)
+        await asyncio.sleep(dice.one(0, 7))
+        request = api.force_leave_request(dice, agent.name)
+        # A server that was removed from Raft is banned for 60 s, which must end in time.
+        if agent.is_server and time.monotonic() < swarm.storm_end - 30:
+            request = api.remove_peer_request(agent.node_id())
+        await swarm.call(dice.choice(agent.site.others(agent)), request)
+
+
+@listed(EVENTS, 2)
+async def emptied_server(swarm, dice, agent):
+    """The server gets a new disk. Its operator restores the gossip keys, and perhaps its ID."""
+    if agent.is_server and await begin_removal(swarm, dice, agent):
+        await dice.one(crash, restart)(swarm, dice, agent)
+        directory = pathlib.Path(agent.data_dir)
+        paths = [*directory.rglob("*.keyring"), *dice.some([directory / "node-id"])]
+        restored = {path: path.read_bytes() for path in paths}
+        shutil.rmtree(directory)
+        for path, content in restored.items():
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(content)

@@ -1,0 +1,98 @@
+"""What must hold after the storm. Each oracle returns what is still wrong, or a false value."""
+import collections
+import contextlib
+import json
+import os
+import re
+import time
+
+import dns.message
+import dns.query
+import psutil
+
+from harness.topics import descriptors
+
+from .names import SERVICES
+
+STATE_PATHS = ("kv/?recurse&", "session/list?", "health/state/any?", "catalog/nodes?", "query?")
+
+
+def cpu_seconds(pid):
+    """Returns the CPU time of a process and of its children that have ended."""
+    with contextlib.suppress(psutil.Error):
+        return sum(psutil.Process(pid).cpu_times()[:4])
+    return 0
+
+
+def open_files(agent):
+    """Counts the agent's descriptors by kind, which is the target's name without its numbers."""
+    names = map(os.path.basename, descriptors.targets(agent.process.pid).values())
+    return collections.Counter(re.sub(r"\[?[\da-f]*\d[\da-f]*\]?", "", name) for name in names)
+
+
+def servers_are_missing(swarm):
+    for site in swarm.sites:
+        health = site.servers[0].get_json("/v1/operator/autopilot/health")
+        if sum(server["Voter"] for server in health["Servers"]) != site.size:
+            return health
+        site.wait_members(1)
+    return [agent.name for agent in swarm.agents if not agent.put("probe", "")]
+
+
+def states_differ(swarm):
+    for path in STATE_PATHS:
+        states = [server.get_json("/v1/%sstale" % path) for server in swarm.sites[0].servers]
+        if any(state != states[0] for state in states):
+            return path
+
+
+def catalog_differs_from_agent(swarm):
+    if "acl" in swarm.variants:
+        return None  # The token of a registration may have lost its permissions.
+    for agent in swarm.agents:
+        checks = agent.get_json("/v1/health/node/" + agent.name)
+        stored = {(check["CheckID"], check["Status"]) for check in checks}
+        stored |= {*agent.get_json("/v1/catalog/node/" + agent.name)["Services"]}
+        checks = agent.get_json("/v1/agent/checks").values()
+        local = {(check["CheckID"], check["Status"]) for check in checks}
+        local |= {*agent.get_json("/v1/agent/services"), ("serfHealth", "passing")}
+        # The servers keep the instance of a running Patroni member, whose ID has a slash.
+        surplus = [item for item in stored - local - {"consul"} if "/" not in str(item)]
+        if surplus or local - stored:
+            return agent.name, surplus, local - stored
+
+
+def dns_differs(swarm):
+    names = [tag + name + ".service" for name in SERVICES for tag in ("", "primary.", "replica.")]
+    for site in swarm.sites:
+        for name in names + ["q1.query", "q2.query", "geo-web.query"]:
+            query = dns.message.make_query("%s.%s.consul" % (name, site.extra["datacenter"]), "SRV")
+            answers = {}
+            for agent in swarm.agents:
+                response = dns.query.tcp(query, agent.address, 15, agent.ports["dns"])
+                records = [str(record) for rrset in response.answer for record in rrset]
+                answers[agent.name] = tuple(sorted(records))
+            if len(set(answers.values())) > 1:
+                return str(query.question[0]), answers
+
+
+def blocking_query_missed_a_change(swarm):
+    for (agent, target), (index, value) in list(swarm.watched.items()):
+        _, headers, body = agent.request("GET", target)
+        if json.loads(body or "null") != value:
+            return agent.name, target, index, headers["X-Consul-Index"], value, body
+
+
+def descriptors_leak(swarm, baseline):
+    """`baseline` has the open_files() of each agent before the storm."""
+    for agent in swarm.agents:
+        growth = open_files(agent) - baseline[agent]
+        del growth["memfd:proconsul-store (deleted)"]  # Each mirror has a store.
+        if growth["socket:"] > 8 or growth.total() - growth["socket:"] > 3:
+            return agent.name, growth
+
+
+def idle_agent_spins(swarm):
+    before = {agent: cpu_seconds(agent.process.pid) for agent in swarm.agents}
+    time.sleep(2)
+    return [one.name for one in swarm.agents if cpu_seconds(one.process.pid) - before[one] > 0.3]

@@ -1,0 +1,201 @@
+"""Runs one seed: it starts a site, overlaps operations in a storm, and checks that the site then
+converges. series.py starts this module as a process, with the path of a file of options."""
+import argparse
+import asyncio
+import contextlib
+import faulthandler
+import json
+import logging
+import os
+import pathlib
+import signal
+import sys
+import time
+
+from harness import network, process, sandbox
+
+from . import evidence, oracles, settings, sites
+from .names import SERVICES, TARGET_PORT
+from .outside import Outside, serve
+from .request import BROKEN, get
+from .state import HANG_S, Swarm
+
+CONVERGE_S = 90  # A removed server is banned for 60 s.
+TASKS_MAX = 250
+WATCHED_PATHS = ["kv/a", "kv/lock", "session/list", "catalog/services", "catalog/service/web"]
+WATCHED_PATHS += ["health/state/critical", *("health/service/" + name for name in SERVICES)]
+
+
+async def watch(swarm, agent, path, query):
+    """Follows a path with blocking queries. A lost wake-up leaves an old value in swarm.watched."""
+    index = 0
+    target = get(path, **query).target()
+    while True:
+        with contextlib.suppress(*BROKEN):
+            request = get(path, **query, index=index, wait="10m")
+            status, headers, body = await swarm.exchange(agent, request)
+            if status in (200, 404):
+                new = int(headers["x-consul-index"])
+                index = new if new >= index else 0
+                swarm.watched[agent, target] = index, json.loads(body or "null")
+        await asyncio.sleep(0.5)
+
+
+def start_lasting_tasks(swarm):
+    """Starts the watches and the Patroni members, and returns their tasks."""
+    dice = swarm.dice
+    for agent in swarm.agents:
+        for path in dice.sample(WATCHED_PATHS, 2):
+            swarm.spawn(watch(swarm, agent, path, dice.fields(stale="", passing="", tag="primary")))
+        for member in dice.some(swarm.members_of[agent]):
+            swarm.spawn(member.run(dice.fork()))
+    return set(swarm.tasks)
+
+
+async def storm(swarm, seconds, cores):
+    """Starts clients and events at random. It starts fewer clients while the site and the test
+    together use more CPU time than `cores`."""
+
+    def cpu_seconds():
+        pids = [os.getpid(), *(agent.process.pid for agent in swarm.agents)]
+        return sum(map(oracles.cpu_seconds, pids))
+
+    dice = swarm.dice.fork()
+    share_of_events, overlap = dice.one(0.03, 0.1, 0.2), dice.one(1, 2, 3)
+    start, used_before = time.monotonic(), cpu_seconds()
+    swarm.storming, swarm.storm_end = True, start + seconds
+    while time.monotonic() < swarm.storm_end:
+        await asyncio.sleep(0.05)
+        swarm.position += 1
+        agent = dice.choice(swarm.agents)
+        has_time = cpu_seconds() - used_before < (time.monotonic() - start) * cores
+        if (has_time or dice.chance(0.2)) and len(swarm.tasks) < TASKS_MAX:
+            swarm.burst(dice, agent, 12)
+        if agent in swarm.busy:
+            continue
+        if not agent.alive():
+            break  # It has crashed, and further operations would only bury the cause.
+        if swarm.events and len(swarm.busy) < overlap and dice.chance(share_of_events):
+            swarm.disturb(dice.fork(), agent, dice.weighted(swarm.events))
+    swarm.storming = False
+
+
+def all_alive(swarm):
+    return all(agent.alive() or agent in swarm.busy for agent in swarm.agents)
+
+
+async def operations_end(swarm, lasting):
+    """Waits for the operations of the storm. Returns False after a crash or a hang."""
+    while all_alive(swarm) and (running := swarm.tasks - lasting):
+        done, stuck = await asyncio.wait(
+            running, timeout=HANG_S + 10, return_when=asyncio.FIRST_COMPLETED
+        )
+        if not done:
+            for task in stuck:
+                task.print_stack()
+            swarm.fail_with_stacks("operations never end", [task.get_name() for task in stuck])
+            return False
+    return all_alive(swarm)
+
+
+def settings_remain(swarm):
+    """Undoes the tokens with which a site cannot converge, and ends the checks that flap. Like an
+    oracle, it is repeated until it succeeds."""
+    for agent in swarm.agents:
+        if "acl" in swarm.variants:
+            for use in settings.TOKEN_USES:
+                agent.call("PUT", "/v1/agent/token/" + use, {"Token": swarm.management_token})
+        for name, check in agent.get_json("/v1/agent/checks").items():
+            if "/" not in name and check["Type"] not in ("ttl", "alias"):
+                agent.request("PUT", "/v1/agent/check/deregister/" + name)
+
+
+async def expect_no(swarm, oracle, *arguments):
+    """Repeats an oracle until it finds nothing. Returns whether that has happened in time."""
+    deadline = time.monotonic() + CONVERGE_S
+    while all_alive(swarm):
+        try:
+            wrong = await asyncio.to_thread(oracle, swarm, *arguments)
+        except Exception as error:  # Any request can fail until the site has recovered.
+            wrong = repr(error)
+        swarm.note(None, "ORACLE %s: %.3000s" % (oracle.__name__, wrong))
+        if not wrong:
+            return True
+        if time.monotonic() > deadline:
+            swarm.fail_with_stacks(oracle.__name__.replace("_", " "), wrong)
+            break
+        await asyncio.sleep(1)
+    return False
+
+
+async def converge(swarm, lasting, baseline):
+    for agent in swarm.agents:
+        settings.write(swarm, agent, {})
+        agent.process.send_signal(signal.SIGHUP)
+    for step in (settings_remain, oracles.servers_are_missing):
+        if not await expect_no(swarm, step):
+            return
+    await asyncio.gather(
+        expect_no(swarm, oracles.states_differ),
+        expect_no(swarm, oracles.catalog_differs_from_agent),
+        expect_no(swarm, oracles.dns_differs),
+        expect_no(swarm, oracles.blocking_query_missed_a_change),
+    )
+    for task in lasting:
+        task.cancel()
+    await asyncio.gather(
+        expect_no(swarm, oracles.descriptors_leak, baseline),
+        expect_no(swarm, oracles.idle_agent_spins),
+    )
+
+
+async def play(swarm, options):
+    logging.getLogger("asyncio").disabled = True  # Connections break on purpose.
+    outside = Outside(swarm)
+    await asyncio.get_running_loop().create_datagram_endpoint(lambda: outside, (swarm.outside, 53))
+    await serve(outside.answer_over_tcp, swarm.outside, 53)
+    await serve(outside.respond, "0.0.0.0", TARGET_PORT)
+    try:
+        await asyncio.to_thread(sites.start, swarm)
+    except (AssertionError, OSError, ValueError) as error:
+        swarm.fail_with_stacks("the site did not start", error)
+        return
+    baseline = {agent: oracles.open_files(agent) for agent in swarm.agents}
+    lasting = start_lasting_tasks(swarm)
+    await storm(swarm, options.seconds, options.cores)
+    if await operations_end(swarm, lasting):
+        await converge(swarm, lasting, baseline)
+
+
+def finish(swarm):
+    """Stops all agents at once, and examines their logs."""
+    for agent in swarm.agents:
+        # After a crash, the events of the other agents have not run to their end.
+        if agent in swarm.busy:
+            agent.kill()
+    process.close_processes(agent.process for agent in swarm.agents)
+    evidence.examine_logs(swarm)
+
+
+def main():
+    path = pathlib.Path(sys.argv[1])
+    options = argparse.Namespace(**json.loads(path.read_text()))
+    faulthandler.register(signal.SIGUSR1)  # series.py sends it if this process hangs.
+    sandbox.isolate()
+    if sandbox.MACHINE_NETWORK not in os.environ:
+        sys.exit("cannot create a network namespace; run the test as root")
+    sandbox.select_storage(real_disk=False)
+    swarm = Swarm(options.seed, path.parent, options.include, options.exclude)
+    with contextlib.ExitStack() as stack:
+        sites.build(swarm, stack)
+        resolver = swarm.agents[0].host.write("resolv.conf", "nameserver %s\n" % swarm.outside)
+        network.run("mount", "--bind", resolver, "/etc/resolv.conf")  # only in this namespace
+        # Not asyncio.run(): at its end, it waits for tasks that may ignore their cancellation.
+        asyncio.new_event_loop().run_until_complete(play(swarm, options))
+        finish(swarm)
+    result = dict(variants=sorted(swarm.variants), counts=swarm.counts, failures=swarm.failures)
+    path.with_name("result.json").write_text(json.dumps(result))
+
+
+if __name__ == "__main__":
+    main()

@@ -149,8 +149,9 @@ void daemon_reload_http(struct daemon *daemon, const struct config *config)
 
 void daemon_stop_monitor(struct daemon *daemon)
 {
-    daemon->v1.monitor = NULL; /* Prevent new log streams. */
+    /* This delivers the last lines. A stream that breaks meanwhile still needs v1.monitor. */
     monitor_free(daemon->monitor);
+    daemon->v1.monitor = NULL; /* Prevent new log streams. */
     daemon->monitor = NULL;
 }
 

@@ -76,4 +76,7 @@ def examine_logs(swarm):
         exits = list(filter(ending.search, process.FAILURES))
         if len(exits) > reports:
             swarm.fail("a wrong exit without a report", exits)
+    for failure in process.FAILURES:
+        if not re.match(r"agent on \S+ has (logged|ended|not ended)", failure):
+            swarm.fail("the harness has found a fault", failure)
     process.FAILURES.clear()

@@ -65,13 +65,15 @@ def catalog_differs_from_agent(swarm):
 def dns_differs(swarm):
     names = [tag + name + ".service" for name in SERVICES for tag in ("", "primary.", "replica.")]
     for site in swarm.sites:
-        for name in names + ["q1.query", "q2.query", "geo-web.query"]:
+        for name in names + ["consul.service", "q1.query", "q2.query", "geo-web.query"]:
             query = dns.message.make_query("%s.%s.consul" % (name, site.extra["datacenter"]), "SRV")
             answers = {}
             for agent in swarm.agents:
                 response = dns.query.tcp(query, agent.address, 15, agent.ports["dns"])
                 records = [str(record) for rrset in response.answer for record in rrset]
-                answers[agent.name] = tuple(sorted(records))
+                answers[agent.name] = response.rcode(), tuple(sorted(records))
+                if name == "consul.service" and not records:
+                    return agent.name, "does not list the servers"
             if len(set(answers.values())) > 1:
                 return str(query.question[0]), answers
 

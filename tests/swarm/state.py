@@ -132,7 +132,8 @@ class Swarm:
     def prepare(self, agent, request):
         """Counts and logs a request, and gives it the management token unless it has a token."""
         request.headers.setdefault("x-consul-token", self.management_token)
-        self.counts["http"] += 1
+        if agent.alive():
+            self.counts["http"] += 1
         self.note(agent, "%s %s %s" % (request.method, request.target(), request.payload()[:400]))
 
     def make_blocking(self, dice, agent, request):

@@ -127,6 +127,23 @@ def test_failed_lookups_of_a_prepared_query_leak_nothing():
             assert not server.addresses("servers.query.consul")
 
 
+# --- A stopping agent ends its streams ---
+
+
+def test_a_log_stream_may_break_at_its_last_lines(tmp_path_factory):
+    path = str(tmp_path_factory.mktemp("http") / "socket")
+
+    def listen(agent):
+        agent.extra["addresses"] = {"http": "%s unix://%s" % (agent.address, path)}
+
+    with Site(1, prepare=listen) as site, socket.socket(socket.AF_UNIX) as link:
+        link.connect(path)
+        link.sendall(b"GET /v1/agent/monitor HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert link.recv(4096).startswith(b"HTTP/1.1 200")
+        link.shutdown(socket.SHUT_RD)  # The agent notices this only when it writes.
+        assert site.servers[0].stop() == 1
+
+
 # --- A stopping server runs its event loop while it waits for a snapshot ---
 
 

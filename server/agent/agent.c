@@ -47,18 +47,6 @@ void agent_set_config(struct agent *agent, const struct config *config)
                                             .local = config->reloadable.local_script_checks};
 }
 
-/* Marks the checks as having had no result since startup (`awaits_result`). Until such a check
- * runs, it takes the status that the catalog recorded before the restart. */
-static void agent_await_results(struct agent *agent)
-{
-    for (size_t i = 0; i < agent->check_count; i++) {
-        struct agent_check *check = agent->checks[i];
-
-        check->awaits_result =
-            check->type != AGENT_CHECK_NONE && check->type != AGENT_CHECK_MAINTENANCE;
-    }
-}
-
 int agent_new(const struct agent_options *options, struct agent **out, struct errmsg *err)
 {
     struct agent *agent = calloc(1, sizeof(*agent));
@@ -86,22 +74,7 @@ int agent_new(const struct agent_options *options, struct agent **out, struct er
     agent_start_timer(agent, &agent->wait_timer, agent_on_wait_timer, 0, 0);
     (void)uv_timer_stop(&agent->wait_timer);
 
-    int rc = agent_load_config(agent, agent->config, err);
-    if (rc == AGENT_OK && agent->config->data_dir != NULL) {
-        agent->store = agent_store_new(agent->loop, agent->config->data_dir);
-        if (agent->store == NULL) {
-            rc = errmsg_set(err, AGENT_EINTERNAL, "out of memory");
-        }
-    }
-    if (agent->store != NULL) {
-        file_queue_watch(agent_store_queue(agent->store), agent_on_stored, agent);
-        agent_store_load(agent->store, AGENT_STORE_SERVICES, agent_load_service, agent);
-        agent_store_load(agent->store, AGENT_STORE_CHECKS, agent_load_check, agent);
-    }
-    agent_await_results(agent);
-    if (agent->store != NULL) {
-        agent_store_load(agent->store, AGENT_STORE_STATES, agent_load_state, agent);
-    }
+    const int rc = agent_load(agent, err);
     if (rc != AGENT_OK) {
         agent_free(agent);
         return rc;
@@ -143,6 +116,7 @@ void agent_free(struct agent *agent)
     while (agent->service_count > 0) {
         agent_service_drop(agent, agent->services[agent->service_count - 1]);
     }
+    json_decref(agent->saved_checks);
     free(agent->checks);
     free(agent->services);
     buffer_deinit(&agent->ties);

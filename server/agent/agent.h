@@ -166,6 +166,7 @@ double agent_checks_used(const struct agent *agent);
 void agent_leader_changed(struct agent *agent);
 
 /* Replaces the services and checks of the previous configuration with those of `config` (SIGHUP).
+ * The result is that of a restart, but unchanged checks keep running.
  * Registrations from clients remain, unless `config` defines the same id. Returns AGENT_OK, or an
  * agent_error with a message in `err`. On failure the agent restores the definitions from
  * options->config. The caller must therefore leave the previous configuration in options->config

@@ -112,6 +112,7 @@ void agent_check_remove(struct agent *agent, struct agent_check *check)
     agent_check_kick_aliases(agent);
     agent_check_forget(agent, check);
     check->deleted = true;
+    check->stale = false;
     agent_sync_note(agent, &check->sync, AGENT_SYNC_DIRTY);
     agent_sync_kick(agent);
 }
@@ -120,6 +121,11 @@ void agent_service_remove(struct agent *agent, struct agent_service *service)
 {
     const struct slice id = slice_from_text(service->id);
 
+    /* The service's file goes first. After a crash, a service without its checks would count as
+     * healthy. */
+    if (agent->store != NULL && !service->from_config) {
+        agent_store_remove(agent->store, AGENT_STORE_SERVICES, id);
+    }
     /* The catalog removes a service's checks with the service, so they need no separate
      * deregistration. */
     for (size_t i = agent->check_count; i > 0; i--) {
@@ -130,9 +136,6 @@ void agent_service_remove(struct agent *agent, struct agent_service *service)
             }
             agent_check_drop(agent, check);
         }
-    }
-    if (agent->store != NULL && !service->from_config) {
-        agent_store_remove(agent->store, AGENT_STORE_SERVICES, id);
     }
     agent_promotion_stop(service);
     service->deleted = true;

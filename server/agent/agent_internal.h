@@ -241,6 +241,10 @@ struct agent {
     size_t check_count;
     uint64_t next_generation;
     struct agent_store *store; /* NULL if nothing is saved to disk */
+    /* The documents of the saved checks that are not registered yet, by id; NULL without a store.
+     * After the start, it has only those whose service may be in a skipped file. */
+    json_t *saved_checks;
+    bool skipped_files; /* A saved registration could not be read at the start. */
     uint64_t check_update_interval_ms;
     uint64_t output_bytes_max; /* output size limit in bytes, unless a check sets a lower limit */
     bool discard_output;
@@ -428,17 +432,13 @@ void agent_wake(struct agent *agent, uint64_t now_ms);
 
 /* --- agent_load.c --- */
 
-/* Registers the services and checks in the configuration. Returns an error at the first invalid
- * definition. */
-int agent_load_config(struct agent *agent, const struct config *config, struct errmsg *err);
-/* These functions register a service or check that was saved to disk. An invalid service is logged
- * and skipped. A check that cannot run is registered as critical, with the reason. `context` is the
- * agent. */
-void agent_load_service(void *context, const json_t *document);
-void agent_load_check(void *context, const json_t *document);
-/* Restores the last status that a client sent for a TTL check, unless the TTL has expired. For
- * another check, restores `matched`. */
-void agent_load_state(void *context, const json_t *document);
+/* Registers the services and checks in the configuration and in data_dir, when the agent starts. A
+ * saved file that cannot be used is logged and left in place. Returns AGENT_EINVAL for an invalid
+ * configuration, or AGENT_EINTERNAL if memory runs out. */
+int agent_load(struct agent *agent, struct errmsg *err);
+/* Registers the checks that have waited for a client to register this service. They replace no
+ * other check. Errors are logged. */
+void agent_attach_checks(struct agent *agent, struct slice service_id);
 /* Saves the status and output of a TTL check to disk, together with its expiry time. */
 void agent_check_keep_state(const struct agent_check *check, struct slice output);
 
@@ -459,9 +459,11 @@ struct agent_check_input {
  * output (see tests/conformance/NOTES.md). A twin is removed, unless both checks come from the
  * configuration. The new one is then ignored with a warning. */
 int agent_check_add(struct agent *agent, const struct agent_check_input *input, struct errmsg *err);
-/* Validates and registers a check from a client, a configuration file or data_dir. */
-int agent_check_add_json(struct agent *agent, const struct agent_client *client, const json_t *json,
-                         enum agent_origin origin, bool from_config, bool keep, struct errmsg *err);
+/* Validates input->json, a check that is defined on its own, and fills in the token, ids, name and
+ * type of `input`. They borrow from the definition. It does not look for the check's service.
+ * Returns AGENT_OK, or an agent_error with Consul's message in `err`. */
+int agent_check_validate(struct agent_check_input *input, const struct agent_scripts *scripts,
+                         enum agent_origin origin, struct errmsg *err);
 
 /* A service to register, and its origin. */
 struct agent_service_input {
@@ -487,9 +489,9 @@ struct agent_service_input {
  * agent's limits is reached later, the service may be left without some of its checks. */
 int agent_service_add(struct agent_service_input *input, const json_t *json,
                       enum agent_origin origin);
-/* Validates one check of a service. This is a callback for agent_definition_visit_checks(), and
- * `input` is a struct agent_service_input. */
-int agent_service_validate_check(void *input, const json_t *json);
+/* Does only the validation of agent_service_add. It needs no agent and no client in `input`. */
+int agent_service_validate(struct agent_service_input *input, const json_t *json,
+                           enum agent_origin origin);
 /* Saves the service to disk, unless it comes from the configuration. Errors are logged. */
 void agent_service_keep(struct agent *agent, const struct agent_service *service);
 int agent_no_memory(struct errmsg *err);

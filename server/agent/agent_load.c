@@ -1,5 +1,6 @@
-/* Loads services and checks from the configuration and from data_dir at startup, and applies
- * configuration reloads. */
+/* Builds the agent's services and checks from the configuration and from the registrations of
+ * clients. A start reads those registrations from data_dir, and a reload has them in memory. Both
+ * then call agent_build. */
 
 #include "server/agent/agent.h"
 
@@ -11,32 +12,9 @@
 #include "server/base/json.h"
 #include "server/base/log.h"
 
-int agent_load_config(struct agent *agent, const struct config *config, struct errmsg *err)
-{
-    size_t i;
-    json_t *item;
-    struct errmsg cause;
+/* --- the files in data_dir --- */
 
-    json_array_foreach(config->services, i, item)
-    {
-        struct agent_service_input input = {
-            .agent = agent, .scripts = agent->scripts, .from_config = true, .err = &cause};
-        if (agent_service_add(&input, item, AGENT_ORIGIN_FILE) != AGENT_OK) {
-            return errmsg_set(err, AGENT_EINVAL, "service definition %zu (%.100s): %.300s", i + 1,
-                              input.name.data, cause.text);
-        }
-    }
-    json_array_foreach(config->checks, i, item)
-    {
-        if (agent_check_add_json(agent, NULL, item, AGENT_ORIGIN_FILE, true, false, &cause) !=
-            AGENT_OK) {
-            return errmsg_set(err, AGENT_EINVAL, "check definition %zu: %s", i + 1, cause.text);
-        }
-    }
-    return AGENT_OK;
-}
-
-void agent_load_service(void *context, const json_t *document)
+static void agent_load_service(void *context, const json_t *document)
 {
     struct agent *agent = context;
     struct errmsg err = {""};
@@ -46,24 +24,29 @@ void agent_load_service(void *context, const json_t *document)
 
     if (id == NULL) {
         log_write(LOG_ERROR, "agent", "skipping a service saved in data_dir: it has no ID");
-        return;
-    }
-    if (agent_service_find(agent, slice_from_text(id)) != NULL) {
-        agent_store_remove(agent->store, AGENT_STORE_SERVICES, slice_from_text(id));
-        /* The configuration defines a service with the same id, and takes precedence over the saved
-         * one. */
-        return;
-    }
-    if (agent_service_add(&input, json, AGENT_ORIGIN_FILE) != AGENT_OK) {
+        agent->skipped_files = true;
+    } else if (agent_service_add(&input, json, AGENT_ORIGIN_FILE) != AGENT_OK) {
         log_write(LOG_ERROR, "agent", "skipping service %s saved in data_dir: %s", id, err.text);
-    }
-    if (input.ignored) {
-        agent_store_remove(agent->store, AGENT_STORE_SERVICES, slice_from_text(id));
-    }
-    struct agent_service *service = agent_service_find(agent, slice_from_text(id));
+        agent->skipped_files = true;
+    } else if (input.ignored) {
+        agent_store_remove(agent->store, AGENT_STORE_SERVICES, input.id);
+    } else {
+        struct agent_service *service = agent_service_find(agent, input.id);
 
-    if (service != NULL) {
         service->unconfirmed = json_is_true(json_object_get(document, "Unconfirmed"));
+    }
+}
+
+static void agent_load_check(void *context, const json_t *document)
+{
+    struct agent *agent = context;
+    const json_t *json = json_object_get(document, "Check");
+    const char *id = json_string_value(json_object_get(json, "CheckID"));
+
+    if (id == NULL) {
+        log_write(LOG_ERROR, "agent", "skipping a check saved in data_dir: it has no CheckID");
+    } else if (json_object_set(agent->saved_checks, id, json_unconst(document)) != 0) {
+        log_write(LOG_ERROR, "agent", "skipping check %s saved in data_dir: out of memory", id);
     }
 }
 
@@ -89,8 +72,7 @@ static void agent_load_substitute(struct agent *agent, const json_t *saved, cons
                      "The saved check cannot run; register it again or deregister it: %s", reason);
     /* The notes repeat the reason, because discard_check_output removes the output. */
     (void)json_object_set_new(json, "Notes", json_string(output.text));
-    if ((input.service_id.size > 0 && agent_service_find(agent, input.service_id) == NULL) ||
-        agent_check_add(agent, &input, &err) != AGENT_OK) {
+    if (agent_check_add(agent, &input, &err) != AGENT_OK) {
         log_write(LOG_ERROR, "agent", "skipping check %s saved in data_dir: %s", id.data, reason);
     } else {
         log_write(LOG_ERROR, "agent",
@@ -103,50 +85,32 @@ static void agent_load_substitute(struct agent *agent, const json_t *saved, cons
     json_decref(json);
 }
 
-void agent_load_check(void *context, const json_t *document)
+/* Registers a saved check. Its service must exist, and its id must be free. */
+static void agent_restore_check(struct agent *agent, struct slice id, const json_t *document)
 {
-    struct agent *agent = context;
-    struct errmsg err = {""};
     const json_t *json = json_object_get(document, "Check");
-    const char *id = json_string_value(json_object_get(json, "CheckID"));
     const char *type = json_string_value(json_object_get(document, "Type"));
-    struct agent_check_definition spec;
-
-    if (id == NULL) {
-        log_write(LOG_ERROR, "agent", "skipping a check saved in data_dir: it has no CheckID");
-        return;
-    }
-    /* The configuration or a twin has taken the place of the check, or of its service. */
-    if (agent_check_find(agent, slice_from_text(id)) != NULL ||
-        agent_check_find_twin(agent, slice_from_text(id)) != NULL ||
-        agent_service_find_twin(agent, json_slice(json_object_get(json, "ServiceID"))) != NULL) {
-        agent_store_remove(agent->store, AGENT_STORE_CHECKS, slice_from_text(id));
-        return;
-    }
+    struct agent_check_input input = {.json = json, .id = id};
+    struct errmsg err = {""};
     int rc;
+
     if (type != NULL && strcmp(type, agent_check_type_text(AGENT_CHECK_MAINTENANCE)) == 0) {
+        struct agent_check_definition spec;
+
         rc = agent_definition_read_check(json, AGENT_ORIGIN_FILE, &spec, &err);
-        const struct agent_check_input input = {
-            .json = json,
-            .token = agent_token_given(NULL, json),
-            .id = slice_from_text(id),
-            .name = spec.name,
-            .service_id = spec.service_id,
-            .type = AGENT_CHECK_MAINTENANCE,
-        };
-        rc = rc == AGENT_OK ? agent_check_add(agent, &input, &err) : rc;
+        input.token = agent_token_given(NULL, json);
+        input.name = spec.name;
+        input.service_id = spec.service_id;
+        input.type = AGENT_CHECK_MAINTENANCE;
     } else {
-        rc = agent_check_add_json(agent, NULL, json, AGENT_ORIGIN_FILE, false, false, &err);
+        rc = agent_check_validate(&input, &agent->scripts, AGENT_ORIGIN_FILE, &err);
+    }
+    if (rc == AGENT_OK) {
+        rc = agent_check_add(agent, &input, &err);
     }
     if (rc != AGENT_OK) {
         agent_load_substitute(agent, json, err.text);
-        return;
     }
-    struct agent_check *check = agent_check_find(agent, slice_from_text(id));
-    /* Ignore the initial status in the saved definition, because it dates from when the check was
-     * first registered. Start as critical instead. The catalog may still have the latest status,
-     * which the agent adopts when it first compares its records. */
-    check->status = PROBE_CRITICAL;
 }
 
 void agent_check_keep_state(const struct agent_check *check, struct slice output)
@@ -171,7 +135,7 @@ void agent_check_keep_state(const struct agent_check *check, struct slice output
     json_decref(document);
 }
 
-void agent_load_state(void *context, const json_t *document)
+static void agent_load_state(void *context, const json_t *document)
 {
     struct agent *agent = context;
     const char *id = json_string_value(json_object_get(document, "CheckID"));
@@ -187,6 +151,9 @@ void agent_load_state(void *context, const json_t *document)
             "skipping a TTL check state saved in data_dir: CheckID, Status or Output is missing");
         return;
     }
+    if (check == NULL && agent->skipped_files) {
+        return;
+    }
     if (check != NULL && matched != NULL) {
         buffer_append_text(&check->matched, matched);
         return;
@@ -198,52 +165,68 @@ void agent_load_state(void *context, const json_t *document)
     agent_check_update(check, agent_status_from(slice_from_text(status)), slice_from_text(output));
 }
 
-/* Validates one service or check definition without applying it. */
-static int agent_validate_definition(const struct config *config, bool service, json_t *item,
-                                     struct errmsg *err)
+/* --- validating the configuration --- */
+
+/* Validates one service or check definition without applying it. Adds the number of its checks to
+ * `*check_count`. */
+static int agent_validate_definition(const struct config *config, bool service, size_t position,
+                                     size_t *check_count, struct errmsg *err)
 {
-    struct agent_check_definition check;
-    enum agent_check_type type;
-    struct agent_service_input input = {
-        .scripts = {.remote = config->reloadable.script_checks,
-                    .local = config->reloadable.local_script_checks},
-        .from_config = true,
-        .err = err};
+    const struct agent_scripts scripts = {.remote = config->reloadable.script_checks,
+                                          .local = config->reloadable.local_script_checks};
+    int rc;
 
     if (service) {
-        int rc = agent_definition_read_service(item, AGENT_ORIGIN_FILE, &input.spec, err);
-        rc = rc == AGENT_OK ? agent_definition_check_service(&input.spec, AGENT_ORIGIN_FILE, err)
-                            : rc;
-        return rc == AGENT_OK ? agent_definition_visit_checks(&input.spec,
-                                                              agent_service_validate_check, &input)
-                              : rc;
+        struct agent_service_input input = {.scripts = scripts, .from_config = true, .err = err};
+
+        rc = agent_service_validate(&input, json_array_get(config->services, position),
+                                    AGENT_ORIGIN_FILE);
+        *check_count += input.check_total;
+    } else {
+        struct agent_check_input input = {.json = json_array_get(config->checks, position),
+                                          .from_config = true};
+
+        rc = agent_check_validate(&input, &scripts, AGENT_ORIGIN_FILE, err);
+        *check_count += 1;
     }
-    int rc = agent_definition_read_check(item, AGENT_ORIGIN_FILE, &check, err);
-    rc = rc == AGENT_OK ? agent_definition_check_type(&check, &type, err) : rc;
-    return rc == AGENT_OK ? agent_definition_refuse_kinds(&check, &input.scripts, true, err) : rc;
+    if ((service && position >= AGENT_SERVICES_MAX) || *check_count > AGENT_CHECKS_MAX) {
+        return errmsg_set(err, AGENT_EINVAL,
+                          "too many services or checks on this agent (limits: %d and %d)",
+                          AGENT_SERVICES_MAX, AGENT_CHECKS_MAX);
+    }
+    return rc;
 }
 
 /* Validates all definitions in `config`. If `problems` is NULL, returns the first error. Otherwise
- * appends all errors to `problems`. */
+ * appends all errors to `problems`. The result does not depend on what clients have registered, so
+ * a start accepts whatever a reload has accepted. */
 static int agent_validate_config(const struct config *config, struct buffer *problems,
                                  struct errmsg *err)
 {
     const size_t services = json_array_size(config->services);
+    size_t check_count = 0;
 
     for (size_t i = 0; i < services + json_array_size(config->checks); i++) {
         const bool service = i < services;
         const size_t position = service ? i : i - services;
-        const int rc = agent_validate_definition(
-            config, service, json_array_get(service ? config->services : config->checks, position),
-            err);
+        struct errmsg cause;
 
-        if (rc != AGENT_OK && problems == NULL) {
-            return rc;
+        if (agent_validate_definition(config, service, position, &check_count, &cause) ==
+            AGENT_OK) {
+            continue;
         }
-        if (rc != AGENT_OK) {
+        if (problems != NULL) {
             buffer_printf(problems, "%s: %s\n",
                           config_origin(config, service ? "services" : "checks", position),
-                          err->text);
+                          cause.text);
+        } else if (service) {
+            const json_t *name = json_find(json_array_get(config->services, position), "Name");
+
+            return errmsg_set(err, AGENT_EINVAL, "service definition %zu (%.100s): %.300s",
+                              position + 1, json_slice(name).data, cause.text);
+        } else {
+            return errmsg_set(err, AGENT_EINVAL, "check definition %zu: %s", position + 1,
+                              cause.text);
         }
     }
     return AGENT_OK;
@@ -256,20 +239,193 @@ void agent_examine_config(const struct config *config, struct buffer *problems)
     (void)agent_validate_config(config, problems, &err);
 }
 
-/* Applies the definitions in `config`. Services and checks that only the previous configuration
- * defined are left marked as stale. */
-static int agent_apply_config(struct agent *agent, const struct config *config, struct errmsg *err)
+/* --- building the registrations --- */
+
+/* Returns whether a check with this ServiceID has the node or a lasting service to belong to. */
+static bool agent_has_owner(const struct agent *agent, struct slice service_id)
+{
+    const struct agent_service *service = agent_service_find(agent, service_id);
+
+    return service_id.size == 0 || (service != NULL && !service->stale);
+}
+
+static bool agent_check_id_is_taken(const struct agent *agent, struct slice id)
+{
+    const struct agent_check *check = agent_check_find_any(agent, id);
+
+    return check != NULL && !check->deleted;
+}
+
+/* Registers the saved checks whose services exist, and deletes those that are obsolete. */
+static void agent_add_saved_checks(struct agent *agent)
+{
+    const char *key;
+    json_t *document;
+    void *next;
+
+    json_object_foreach_safe(agent->saved_checks, next, key, document)
+    {
+        const struct slice id = slice_from_text(key);
+        const json_t *json = json_object_get(document, "Check");
+
+        if (agent_check_id_is_taken(agent, id)) {
+            agent_store_remove(agent->store, AGENT_STORE_CHECKS, id);
+        } else if (agent_has_owner(agent, json_slice(json_object_get(json, "ServiceID")))) {
+            agent_restore_check(agent, id, document);
+        } else if (agent->skipped_files) {
+            continue; /* Its service may be in a file that could not be read. */
+        } else {
+            log_write(LOG_INFO, "agent",
+                      "Deleted a saved check, because its service no longer exists: check=%s", key);
+            agent_store_remove(agent->store, AGENT_STORE_CHECKS, id);
+        }
+        (void)json_object_del(agent->saved_checks, key);
+    }
+}
+
+void agent_attach_checks(struct agent *agent, struct slice service_id)
+{
+    for (size_t i = 0; i < json_array_size(agent->config->checks); i++) {
+        struct agent_check_input input = {.json = json_array_get(agent->config->checks, i),
+                                          .from_config = true};
+        struct errmsg err;
+        int rc = agent_check_validate(&input, &agent->scripts, AGENT_ORIGIN_FILE, &err);
+
+        if (rc == AGENT_OK && slice_equal(input.service_id, service_id) &&
+            !agent_check_id_is_taken(agent, input.id)) {
+            rc = agent_check_add(agent, &input, &err);
+        }
+        if (rc != AGENT_OK) {
+            log_write(LOG_ERROR, "agent",
+                      "failed to add check definition %zu to its service; reload the agent: %s",
+                      i + 1, err.text);
+        }
+    }
+    agent_add_saved_checks(agent);
+}
+
+static int agent_add_configured_check(struct agent *agent, const json_t *json, struct errmsg *err)
+{
+    struct agent_check_input input = {.json = json, .from_config = true};
+    const int rc = agent_check_validate(&input, &agent->scripts, AGENT_ORIGIN_FILE, err);
+
+    if (rc != AGENT_OK) {
+        return rc;
+    }
+    if (agent_has_owner(agent, input.service_id)) {
+        return agent_check_add(agent, &input, err);
+    }
+    log_write(LOG_WARN, "agent",
+              "A check in the configuration does not run until its service is registered; correct "
+              "its service_id if that is unexpected: check=%.*s service=%.*s",
+              (int)input.id.size, input.id.data, (int)input.service_id.size, input.service_id.data);
+    return AGENT_OK;
+}
+
+/* Marks or unmarks the services and checks of the configuration as stale. */
+static void agent_mark_stale(struct agent *agent, bool stale)
 {
     for (size_t i = 0; i < agent->service_count; i++) {
-        agent->services[i]->stale = agent->services[i]->from_config;
+        struct agent_service *service = agent->services[i];
+
+        service->stale = stale && service->from_config && !service->deleted;
     }
     for (size_t i = 0; i < agent->check_count; i++) {
-        agent->checks[i]->stale = agent->checks[i]->from_config;
+        struct agent_check *check = agent->checks[i];
+
+        check->stale = stale && check->from_config && !check->deleted;
     }
+}
+
+static void agent_remove_stale(struct agent *agent)
+{
+    for (size_t i = 0; i < agent->check_count; i++) {
+        if (agent->checks[i]->stale) {
+            agent_check_remove(agent, agent->checks[i]);
+        }
+    }
+    for (size_t i = 0; i < agent->service_count; i++) {
+        if (agent->services[i]->stale) {
+            agent_service_remove(agent, agent->services[i]);
+        }
+    }
+}
+
+/* Combines the registrations of clients with the definitions in `config`, which replace those of
+ * any earlier configuration. `config` has been validated, so only a lack of memory causes an error.
+ */
+static int agent_build(struct agent *agent, const struct config *config, struct errmsg *err)
+{
+    int rc = AGENT_OK;
+
     agent_set_config(agent, config);
-    /* Register the definitions of the new configuration. A check that already exists keeps its
-     * status. */
-    return agent_load_config(agent, config, err);
+    agent_mark_stale(agent, true);
+    for (size_t i = 0; rc == AGENT_OK && i < json_array_size(config->services); i++) {
+        struct agent_service_input input = {
+            .agent = agent, .scripts = agent->scripts, .from_config = true, .err = err};
+
+        rc = agent_service_add(&input, json_array_get(config->services, i), AGENT_ORIGIN_FILE);
+    }
+    for (size_t i = 0; rc == AGENT_OK && i < json_array_size(config->checks); i++) {
+        rc = agent_add_configured_check(agent, json_array_get(config->checks, i), err);
+    }
+    if (rc == AGENT_OK) {
+        agent_remove_stale(agent);
+        agent_add_saved_checks(agent);
+    }
+    agent_mark_stale(agent, false);
+    return rc;
+}
+
+/* Marks the checks as having had no result since startup (`awaits_result`). Until such a check
+ * runs, it takes the status that the catalog recorded before the restart. */
+static void agent_await_results(struct agent *agent)
+{
+    for (size_t i = 0; i < agent->check_count; i++) {
+        struct agent_check *check = agent->checks[i];
+
+        check->awaits_result =
+            check->type != AGENT_CHECK_NONE && check->type != AGENT_CHECK_MAINTENANCE;
+    }
+}
+
+/* Reads the saved services and checks. The checks wait in agent->saved_checks. */
+static int agent_load_registrations(struct agent *agent, struct errmsg *err)
+{
+    struct errmsg problem;
+
+    agent->store = agent_store_new(agent->loop, agent->config->data_dir);
+    agent->saved_checks = json_object();
+    if (agent->store == NULL || agent->saved_checks == NULL) {
+        return agent_no_memory(err);
+    }
+    file_queue_watch(agent_store_queue(agent->store), agent_on_stored, agent);
+    agent_store_load(agent->store, AGENT_STORE_SERVICES, agent_load_service, agent);
+    agent_store_load(agent->store, AGENT_STORE_CHECKS, agent_load_check, agent);
+    if (agent_file_problem(agent, &problem)) {
+        agent->skipped_files = true;
+    }
+    return AGENT_OK;
+}
+
+int agent_load(struct agent *agent, struct errmsg *err)
+{
+    int rc = agent_validate_config(agent->config, NULL, err);
+
+    if (rc == AGENT_OK && agent->config->data_dir != NULL) {
+        rc = agent_load_registrations(agent, err);
+    }
+    if (rc == AGENT_OK) {
+        rc = agent_build(agent, agent->config, err);
+    }
+    if (rc != AGENT_OK) {
+        return rc;
+    }
+    agent_await_results(agent);
+    if (agent->store != NULL) {
+        agent_store_load(agent->store, AGENT_STORE_STATES, agent_load_state, agent);
+    }
+    return AGENT_OK;
 }
 
 int agent_reload(struct agent *agent, const struct config *config, struct errmsg *err)
@@ -280,27 +436,12 @@ int agent_reload(struct agent *agent, const struct config *config, struct errmsg
     if (rc != AGENT_OK) {
         return rc;
     }
-    rc = agent_apply_config(agent, config, err);
-    if (rc != AGENT_OK && agent_apply_config(agent, agent->config, &cause) != AGENT_OK) {
+    rc = agent_build(agent, config, err);
+    if (rc != AGENT_OK && agent_build(agent, agent->config, &cause) != AGENT_OK) {
         log_write(LOG_ERROR, "agent",
                   "the reload failed, and the previous service and check definitions could not be "
-                  "restored; fix the configuration and reload again: %s",
+                  "restored; reload again: %s",
                   cause.text);
-        /* Both attempts to apply a configuration stopped partway, so services and checks may be
-         * wrongly marked as stale. Return without removing the stale ones. */
-        return rc;
-    }
-    for (size_t i = agent->check_count; i > 0; i--) {
-        struct agent_check *check = agent->checks[i - 1];
-        if (check->stale && !check->deleted) {
-            agent_check_remove(agent, check);
-        }
-    }
-    for (size_t i = 0; i < agent->service_count; i++) {
-        struct agent_service *service = agent->services[i];
-        if (service->stale && !service->deleted) {
-            agent_service_remove(agent, service);
-        }
     }
     return rc;
 }

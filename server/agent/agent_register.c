@@ -20,6 +20,7 @@ static void agent_check_keep(struct agent *agent, const struct agent_check *chec
     if (agent->store == NULL || check->from_config) {
         return;
     }
+    (void)json_object_del(agent->saved_checks, check->id); /* Its file is overwritten. */
     json_t *document = json_pack("{s:O, s:s}", "Check", check->definition, "Type",
                                  agent_check_type_text(check->type));
     if (document != NULL) {
@@ -85,7 +86,23 @@ static bool agent_id_is_storable(struct slice id)
            (id.size == 0 || memchr(id.data, '\0', id.size) == NULL);
 }
 
-/* Returns whether the limit allows a check with this id. A replacement takes no further slot. */
+static int agent_check_validate_id(struct slice id, struct errmsg *err)
+{
+    if (id.size == 0 || !agent_id_is_storable(id)) {
+        return errmsg_set(err, AGENT_EINTERNAL,
+                          "CheckID is missing, is longer than %d bytes, or contains a NUL byte",
+                          AGENT_ID_BYTES_MAX);
+    }
+    /* agent_definition_check_type() has not seen an id that was taken from the check's name. */
+    if (slice_equal_nocase(id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) {
+        return errmsg_set(err, AGENT_EINVAL, "Invalid check: " AGENT_SERF_CHECK_RESERVED);
+    }
+    return AGENT_OK;
+}
+
+/* Returns whether the limit allows a client to register a check with this id. A replacement takes
+ * no further slot. The files are counted when they are validated, so that no client can make a
+ * start or a reload fail. */
 static bool agent_check_fits(const struct agent *agent, struct slice id, bool essential)
 {
     const struct agent_check *replaced = agent_check_find_any(agent, id);
@@ -105,19 +122,51 @@ static void agent_log_twins(const char *kind, struct slice kept, struct slice dr
               kind, (int)dropped.size, dropped.data, (int)kept.size, kept.data);
 }
 
+/* Gives a check a new definition, and starts it again. Takes `definition`, into which `spec`
+ * points. */
+static void agent_check_define(struct agent_check *check, const struct agent_check_input *input,
+                               json_t *definition, const struct agent_check_definition *spec)
+{
+    struct agent *agent = check->agent;
+
+    agent_check_stop(check);
+    if (check->definition == NULL || check->deleted) {
+        /* The initial status of a saved check dates from its registration, and does not apply
+         * again. */
+        check->status = PROBE_CRITICAL;
+        if (input->keep || input->from_config) {
+            check->status = agent_status_from(spec->status);
+        }
+        check->has_result = false;
+        buffer_clear(&check->output);
+        check->critical_since_ms = 0;
+    } else if (agent->store != NULL) {
+        /* What is replaced here must not come back at a later start. */
+        if (input->from_config && !check->from_config) {
+            agent_store_remove(agent->store, AGENT_STORE_CHECKS, input->id);
+        }
+        if (check->type == AGENT_CHECK_TTL && input->type != AGENT_CHECK_TTL) {
+            agent_store_remove(agent->store, AGENT_STORE_STATES, input->id);
+        }
+    }
+    json_decref(check->definition);
+    check->definition = definition;
+    check->spec = *spec;
+    (void)check_schedule_format(spec->interval_ns, spec->timeout_ns, check->schedule);
+    check->type = input->type;
+    check->from_config = input->from_config;
+    check->deleted = false;
+    check->reported = false;
+    agent_check_start(check);
+}
+
 int agent_check_add(struct agent *agent, const struct agent_check_input *input, struct errmsg *err)
 {
     struct agent_check_definition spec;
-    enum agent_sync_state state = AGENT_SYNC_DIRTY;
+    const int rc = agent_check_validate_id(input->id, err);
 
-    if (input->id.size == 0 || !agent_id_is_storable(input->id)) {
-        return errmsg_set(err, AGENT_EINTERNAL,
-                          "CheckID is missing, is longer than %d bytes, or contains a NUL byte",
-                          AGENT_ID_BYTES_MAX);
-    }
-    /* agent_definition_check_type() has not seen an id that was taken from the check's name. */
-    if (slice_equal_nocase(input->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) {
-        return errmsg_set(err, AGENT_EINVAL, "Invalid check: " AGENT_SERF_CHECK_RESERVED);
+    if (rc != AGENT_OK) {
+        return rc;
     }
     struct agent_check *twin = agent_check_find_twin(agent, input->id);
 
@@ -125,11 +174,10 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
         agent_log_twins("check", slice_from_text(twin->id), input->id);
         return AGENT_OK;
     }
-    const bool found = agent_check_find_any(agent, input->id) != NULL;
     const struct agent_service *service = agent_service_find(agent, input->service_id);
     const bool essential = input->from_config || (service != NULL && service->essential);
 
-    if (!agent_check_fits(agent, input->id, essential)) {
+    if (input->keep && !agent_check_fits(agent, input->id, essential)) {
         return errmsg_set(err, AGENT_EINTERNAL, "too many checks on this agent (limit: %d)",
                           AGENT_CHECKS_MAX);
     }
@@ -148,28 +196,20 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
         json_decref(definition);
         return agent_no_memory(err);
     }
-    agent_check_stop(check);
-    if (!found || check->deleted) {
-        check->status = agent_status_from(spec.status);
-        check->has_result = false;
-        buffer_clear(&check->output);
-        check->critical_since_ms = 0;
-        state = input->keep || input->from_config ? AGENT_SYNC_DIRTY : AGENT_SYNC_UNKNOWN;
+    /* An unchanged check keeps its TTL, its run in progress and its counts of results in a reload.
+     */
+    if (check->stale && json_equal(check->definition, definition)) {
+        json_decref(definition);
+    } else {
+        agent_check_define(check, input, definition, &spec);
     }
     agent_token_reset(&check->sync);
-    json_decref(check->definition);
-    check->definition = definition;
-    check->spec = spec;
-    (void)check_schedule_format(spec.interval_ns, spec.timeout_ns, check->schedule);
-    check->type = input->type;
-    check->from_config = input->from_config;
     check->essential = essential;
     check->stale = false;
-    check->deleted = false;
     check->output_deferred = false;
-    check->reported = false;
-    agent_sync_note(agent, &check->sync, state);
-    agent_check_start(check);
+    /* An unchanged check is sent too, because the catalog copies the service's tags into it. After
+     * a start, the first comparison decides what is sent. */
+    agent_sync_note(agent, &check->sync, AGENT_SYNC_DIRTY);
     agent_check_kick_aliases(agent);
     if (input->keep) {
         agent_check_keep(agent, check);
@@ -180,7 +220,7 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
 
 /* --- registering a service --- */
 
-int agent_service_validate_check(void *context, const json_t *json)
+static int agent_service_validate_check(void *context, const json_t *json)
 {
     struct agent_service_input *input = context;
     struct agent_check_definition check;
@@ -217,6 +257,21 @@ static void agent_service_next_check_id(struct agent_service_input *input, struc
     if (input->check_total > 1) {
         buffer_printf(id, ":%zu", input->check_position);
     }
+}
+
+static int agent_service_validate_check_id(void *context, const json_t *json)
+{
+    struct agent_service_input *input = context;
+    struct agent_check_definition check;
+    struct buffer id = {0};
+    int rc = agent_definition_read_check(json, AGENT_ORIGIN_FILE, &check, input->err);
+
+    if (rc == AGENT_OK) {
+        agent_service_next_check_id(input, check.id, &id);
+        rc = agent_check_validate_id(buffer_slice(&id), input->err);
+    }
+    buffer_deinit(&id);
+    return rc;
 }
 
 static int agent_service_authorize_check(void *context, const json_t *json)
@@ -338,16 +393,30 @@ static bool agent_service_fits(const struct agent *agent, struct slice id, bool 
            agent_count_services(agent, essential) < AGENT_SERVICES_MAX;
 }
 
-/* Returns whether a service replaces its twin. A client's request always does. At a start or a
- * reload, Patroni's registration has precedence, because Patroni would not repeat it. The first
- * definition in the files comes next. */
-static bool agent_service_displaces(const struct agent_service_input *input, bool essential,
-                                    const struct agent_service *twin)
+/* Removes what a new service displaces: a twin, or the saved file of a registration that the
+ * configuration overrides. Returns false if the twin has precedence instead. */
+static bool agent_service_displace(const struct agent_service_input *input)
 {
-    if (input->keep || twin->stale || !twin->essential) {
+    struct agent *agent = input->agent;
+    const struct agent_service *same = agent_service_find(agent, input->id);
+    struct agent_service *twin = agent_service_find_twin(agent, input->id);
+
+    if (same != NULL && input->from_config && !same->from_config && agent->store != NULL) {
+        agent_store_remove(agent->store, AGENT_STORE_SERVICES, input->id);
+    }
+    if (twin == NULL) {
         return true;
     }
-    return essential && !input->from_config;
+    /* A start or a reload keeps an earlier definition in the files. It also keeps Patroni's
+     * registration, because Patroni would not repeat it. */
+    if (!input->keep && twin->essential && !twin->stale) {
+        agent_log_twins("service", twin->record.id, input->id);
+        return false;
+    }
+    agent_log_twins("service", input->id, twin->record.id);
+    agent_service_remove(agent, twin);
+    agent_catalog_changed(agent); /* The instance is overwritten, which leaves its checks. */
+    return true;
 }
 
 static int agent_service_store(struct agent_service_input *input, const json_t *json)
@@ -367,25 +436,17 @@ static int agent_service_store(struct agent_service_input *input, const json_t *
     }
     const bool essential = input->from_config || agent_primary_resembles(&record);
 
-    if (!agent_service_fits(agent, input->id, essential)) {
+    if (input->keep && !agent_service_fits(agent, input->id, essential)) {
         json_decref(definition);
         buffer_deinit(&encoded);
         return errmsg_set(input->err, AGENT_EINTERNAL,
                           "too many services on this agent (limit: %d)", AGENT_SERVICES_MAX);
     }
-    struct agent_service *twin = agent_service_find_twin(agent, input->id);
-
-    if (twin != NULL && !agent_service_displaces(input, essential, twin)) {
-        agent_log_twins("service", twin->record.id, input->id);
+    if (!agent_service_displace(input)) {
         input->ignored = true;
         json_decref(definition);
         buffer_deinit(&encoded);
         return AGENT_OK;
-    }
-    if (twin != NULL) {
-        agent_log_twins("service", input->id, twin->record.id);
-        agent_service_remove(agent, twin);
-        agent_catalog_changed(agent); /* The instance is overwritten, which leaves its checks. */
     }
     struct agent_service *service = agent_service_obtain(agent, input->id);
     if (service == NULL) {
@@ -425,8 +486,8 @@ fail:
     return agent_no_memory(input->err);
 }
 
-int agent_service_add(struct agent_service_input *input, const json_t *json,
-                      enum agent_origin origin)
+int agent_service_validate(struct agent_service_input *input, const json_t *json,
+                           enum agent_origin origin)
 {
     const struct catalog_service *given = &input->spec.common.fields.record.service;
     int rc = agent_definition_read_service(json, origin, &input->spec, input->err);
@@ -454,6 +515,21 @@ int agent_service_add(struct agent_service_input *input, const json_t *json,
                           "Invalid service: the ID " CATALOG_CONSUL_SERVICE_ID
                           " is reserved for the servers");
     }
+    rc = agent_definition_visit_checks(&input->spec, agent_service_validate_check_id, input);
+    input->check_position = 0;
+    return rc;
+}
+
+int agent_service_add(struct agent_service_input *input, const json_t *json,
+                      enum agent_origin origin)
+{
+    int rc = agent_service_validate(input, json, origin);
+
+    if (rc != AGENT_OK) {
+        return rc;
+    }
+    const bool appears = agent_service_find(input->agent, input->id) == NULL;
+
     input->token = agent_token_given(input->client, json);
     rc = agent_service_authorize(input);
     if (rc == AGENT_OK) {
@@ -468,6 +544,9 @@ int agent_service_add(struct agent_service_input *input, const json_t *json,
         agent_service_remove_other_checks(input);
     }
     json_decref(input->check_ids);
+    if (input->keep && appears) {
+        agent_attach_checks(input->agent, input->id);
+    }
     agent_primary_registered(input->agent, agent_service_find(input->agent, input->id),
                              input->keep);
     return rc;
@@ -517,56 +596,33 @@ int agent_service_deregister(struct agent *agent, const struct agent_client *cli
 
 /* --- checks registered on their own --- */
 
-int agent_check_add_json(struct agent *agent, const struct agent_client *client, const json_t *json,
-                         enum agent_origin origin, bool from_config, bool keep, struct errmsg *err)
+int agent_check_validate(struct agent_check_input *input, const struct agent_scripts *scripts,
+                         enum agent_origin origin, struct errmsg *err)
 {
     struct agent_check_definition check;
-    enum agent_check_type type;
 
-    int rc = agent_definition_read_check(json, origin, &check, err);
+    int rc = agent_definition_read_check(input->json, origin, &check, err);
     if (rc != AGENT_OK) {
         return rc;
     }
-    if (check.name.size == 0 && (!from_config || check.id.size == 0)) {
+    if (check.name.size == 0 && (!input->from_config || check.id.size == 0)) {
         return errmsg_set(err, AGENT_EINVAL, "Missing check name");
     }
-    if (!from_config && check.status.size > 0 && !agent_status_valid(check.status)) {
+    if (!input->from_config && check.status.size > 0 && !agent_status_valid(check.status)) {
         return errmsg_set(err, AGENT_EINVAL, "Bad check status");
     }
-    rc = agent_definition_check_type(&check, &type, err);
+    input->id = check.id.size > 0 ? check.id : check.name;
+    input->name = check.name;
+    input->service_id = check.service_id;
+    input->token = agent_token_given(NULL, input->json);
+    rc = agent_definition_check_type(&check, &input->type, err);
     if (rc == AGENT_OK) {
-        rc = agent_definition_refuse_kinds(&check, &agent->scripts, from_config, err);
+        rc = agent_definition_refuse_kinds(&check, scripts, input->from_config, err);
     }
-    if (rc == AGENT_OK && from_config && agent_service_find_twin(agent, check.service_id) != NULL) {
-        log_write(LOG_WARN, "agent",
-                  "Ignored a check, because the ID of its service is registered in another case; "
-                  "correct its service_id: service=%.*s",
-                  (int)check.service_id.size, check.service_id.data);
-        return AGENT_OK;
-    }
-    if (rc == AGENT_OK && check.service_id.size > 0 &&
-        agent_service_find(agent, check.service_id) == NULL) {
-        rc = agent_refuse(err, AGENT_ENOTFOUND, "ServiceID", check.service_id, " does not exist");
-    }
-    if (rc != AGENT_OK) {
-        return rc;
-    }
-    const struct agent_check_input input = {
-        .json = json,
-        .token = agent_token_given(client, json),
-        .id = check.id.size > 0 ? check.id : check.name,
-        .name = check.name,
-        .service_id = check.service_id,
-        .type = type,
-        .from_config = from_config,
-        .keep = keep,
-    };
-    rc = check.service_id.size > 0 ? agent_authorize_service(agent, client, check.service_id, err)
-                                   : agent_authorize_name(agent, client, SLICE_EMPTY, err);
     if (rc == AGENT_OK) {
-        rc = agent_authorize_spellings(agent, client, true, input.id, err);
+        rc = agent_check_validate_id(input->id, err);
     }
-    return rc != AGENT_OK ? rc : agent_check_add(agent, &input, err);
+    return rc;
 }
 
 int agent_refuse(struct errmsg *err, int code, const char *before, struct slice name,
@@ -584,8 +640,27 @@ int agent_refuse(struct errmsg *err, int code, const char *before, struct slice 
 int agent_check_register(struct agent *agent, const struct agent_client *client,
                          const json_t *definition, struct errmsg *err)
 {
-    return agent_check_add_json(agent, client, definition, AGENT_ORIGIN_API_CHECK, false, true,
-                                err);
+    struct agent_check_input input = {.json = definition, .keep = true};
+    int rc = agent_check_validate(&input, &agent->scripts, AGENT_ORIGIN_API_CHECK, err);
+
+    if (rc != AGENT_OK) {
+        return rc;
+    }
+    if (input.service_id.size == 0) {
+        rc = agent_authorize_name(agent, client, SLICE_EMPTY, err);
+    } else if (agent_service_find(agent, input.service_id) == NULL) {
+        rc = agent_refuse(err, AGENT_ENOTFOUND, "ServiceID", input.service_id, " does not exist");
+    } else {
+        rc = agent_authorize_service(agent, client, input.service_id, err);
+    }
+    if (rc == AGENT_OK) {
+        rc = agent_authorize_spellings(agent, client, true, input.id, err);
+    }
+    if (rc != AGENT_OK) {
+        return rc;
+    }
+    input.token = agent_token_given(client, definition);
+    return agent_check_add(agent, &input, err);
 }
 
 int agent_check_deregister(struct agent *agent, const struct agent_client *client, struct slice id,

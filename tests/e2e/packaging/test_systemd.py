@@ -77,9 +77,8 @@ def test_a_reload_fails_whenever_the_agent_rejects_the_configuration(machine):
     for text, reason in (
         ("no_such_key = 1\n", "no_such_key"),
         ('check { name = "c", args = ["true"], interval = "1s" }\n', "Scripts are disabled"),
-        # `validate` accepts these two.
+        # `validate` accepts this one.
         ('cert_file = "/missing.pem"\nkey_file = "/missing.pem"\n', "missing.pem"),
-        ('check { name = "c", ttl = "1s", service_id = "nowhere" }\n', "nowhere"),
     ):
         configure(machine, acl + text)
         assert machine.shell("systemctl reload proconsul", check=False).returncode != 0

@@ -225,7 +225,7 @@ static void configured_services_replace_registered_ones_and_can_change(void **st
 
     changed.services = json_pack("[{s:s,s:i},{s:s}]", "name", "t", "port", 3, "address", "x");
     assert_int_equal(agent_reload(fixture->agent, &changed, &err), AGENT_EINVAL);
-    assert_string_equal(err.text, "Missing service name");
+    assert_string_equal(err.text, "service definition 2 (): Missing service name");
     json_decref(changed.services);
     wait_idle(fixture);
     /* No part of the failed reload took effect: service "t" still has port 2, not 3. */

@@ -93,6 +93,13 @@ static void reload(struct sequence *sequence)
     read_files(sequence);
 }
 
+static void restart(struct sequence *sequence)
+{
+    agent_shut(sequence->fixture);
+    read_files(sequence);
+    agent_open(sequence->fixture);
+}
+
 /* Makes one request, which may be refused because it names something that does not exist. */
 static void request(struct sequence *sequence)
 {
@@ -139,9 +146,14 @@ static void step(struct sequence *sequence)
     case 1:
         edit(sequence, sequence->services, draw_service(sequence));
         break;
+    case 2:
+        edit(sequence, sequence->checks, draw_check(sequence));
+        break;
     case 3:
-    case 4:
         reload(sequence);
+        break;
+    case 4:
+        restart(sequence);
         break;
     default:
         request(sequence);
@@ -197,10 +209,52 @@ static void the_writes_to_the_catalog_end(void **state)
     }
 }
 
+/* Runs the steps of `seed`, and then `finish`. Returns the owned text of all definitions. */
+static char *definitions_after(unsigned seed, void (*finish)(struct sequence *))
+{
+    struct sequence sequence = sequence_run(seed);
+    json_t *list = json_array();
+
+    finish(&sequence);
+    const struct agent *agent = sequence.fixture->agent;
+
+    for (size_t i = 0; i < agent->service_count; i++) {
+        if (!agent->services[i]->deleted) {
+            json_array_append(list, agent->services[i]->definition);
+        }
+    }
+    for (size_t i = 0; i < agent->check_count; i++) {
+        if (!agent->checks[i]->deleted) {
+            json_array_append(list, agent->checks[i]->definition);
+        }
+    }
+    char *text = json_dumps(list, JSON_SORT_KEYS);
+
+    json_decref(list);
+    sequence_end(&sequence);
+    return text;
+}
+
+static void a_reload_and_a_restart_give_the_same_registrations(void **state)
+{
+    (void)state;
+    for (unsigned seed = 1; seed <= SEEDS; seed++) {
+        char *reloaded = definitions_after(seed, reload);
+        char *restarted = definitions_after(seed, restart);
+
+        if (strcmp(reloaded, restarted) != 0) {
+            fail_msg("seed %u:\nreload:  %s\nrestart: %s", seed, reloaded, restarted);
+        }
+        free(reloaded);
+        free(restarted);
+    }
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_writes_to_the_catalog_end),
+        cmocka_unit_test(a_reload_and_a_restart_give_the_same_registrations),
     };
 
     log_level_set(LOG_ERROR);

@@ -139,6 +139,9 @@ const struct catalog_service *agent_first_inherited(const struct agent *agent);
  * context is being loaded, which the first call starts, and if loading has failed. */
 struct tls_context *agent_check_tls(struct agent *agent);
 
+/* Ignores all further results of script checks. Call it when the process begins to stop, because a
+ * service manager may have sent its signal to the scripts too. */
+void agent_ignore_scripts(struct agent *agent);
 /* Permanently stops all writes to the catalog. Call it when the node leaves the cluster, because
  * the leader then removes the node from the catalog. */
 void agent_retire(struct agent *agent);

@@ -71,6 +71,12 @@ static void agent_check_set(struct agent_check *check, enum probe_status status,
 
     check->awaits_result = false;
     check->has_result = true;
+    if (!check->run_is_old) {
+        check->result_is_old = false;
+    }
+    if (check->untrusted) {
+        agent_sync_kick(agent); /* An unchanged result also releases the instance. */
+    }
     if (agent->discard_output) {
         output = SLICE_EMPTY;
     }
@@ -207,6 +213,11 @@ static void agent_check_ran(struct agent_check *check)
     agent_check_schedule(check, agent_check_hurries(check) ? AGENT_HURRY_MS
                                 : check->ran               ? interval_ms
                                                            : agent_random(interval_ms));
+    /* The run may have ended long ago, while the agent was paused. */
+    if (check->run_is_old) {
+        check->run_is_old = false;
+        agent_check_run_now(check);
+    }
     if (!check->ran) {
         check->ran = true;
         agent_sync_kick(check->agent);
@@ -311,7 +322,14 @@ static void agent_check_on_report(void *context, enum probe_status status, struc
     struct agent_check *check = context;
 
     assert(check->magic == AGENT_CHECK_MAGIC);
-    agent_check_apply_result(check, status, output);
+    if (!check->agent->ignores_scripts) {
+        agent_check_apply_result(check, status, output);
+    }
+}
+
+void agent_ignore_scripts(struct agent *agent)
+{
+    agent->ignores_scripts = true;
 }
 
 static void agent_check_on_ended(void *context)
@@ -373,6 +391,21 @@ static void agent_check_expire(struct agent_check *check)
     agent_check_set(check, PROBE_CRITICAL,
                     output.failed ? SLICE_LITERAL("TTL expired") : buffer_slice(&output));
     buffer_deinit(&output);
+}
+
+void agent_check_resume_ttl(struct agent_check *check, uint64_t remaining_ms)
+{
+    const uint64_t ttl_ms = agent_ms_from_ns(check->spec.ttl_ns);
+
+    if (remaining_ms == 0) {
+        agent_check_stop(check);
+        agent_check_expire(check);
+    } else if (remaining_ms <= ttl_ms) {
+        agent_check_schedule(check, remaining_ms);
+    } else {
+        /* The TTL has been shortened, or the clock has been set back. */
+        agent_check_schedule(check, ttl_ms);
+    }
 }
 
 static void agent_check_on_due(uv_timer_t *timer)
@@ -451,6 +484,7 @@ void agent_check_hurry(struct agent_check *check, uint64_t until_ms)
 void agent_check_stop(struct agent_check *check)
 {
     check->hurry_until_ms = 0;
+    check->run_is_old = false;
     (void)uv_timer_stop(&check->timer);
     if (check->probe != NULL) {
         probe_cancel(check->probe);

@@ -139,6 +139,9 @@ static void agent_compare_check(struct agent *agent, const struct catalog_check 
     if (slice_equal(theirs->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) {
         agent->node_failed = !slice_equal(theirs->status, SLICE_LITERAL("passing"));
     }
+    if (!agent->compared) {
+        agent_resync_recall(agent, theirs);
+    }
     if (check == NULL) {
         /* Skip the checks of a service that is being removed, because the catalog removes them with
          * the service. */
@@ -185,6 +188,7 @@ static void agent_compare_awaiting_checks(struct agent *agent)
         }
         check->awaits_result = false;
         check->has_result = check->sync.seen && !agent->node_failed;
+        agent_check_keep_state(check); /* The next restart must not begin a TTL again. */
         /* A threshold has held back the first result, although there is no earlier one. */
         if (!check->has_result && check->successes + check->failures > 0 && check->probe == NULL &&
             check->script == NULL) {

@@ -140,6 +140,8 @@ struct agent_service {
     bool deleted; /* The service is deregistered, but has yet to be removed from the catalog. */
     struct agent_sync sync;
 
+    bool withheld; /* used only within agent_resync_withhold() */
+
     /* agent_tags.c */
     /* True until the agent knows that the catalog has received the service's last registration.
      * Meanwhile, the agent does not adopt tags from the catalog (EnableTagOverride). */
@@ -201,6 +203,10 @@ struct agent_check {
      * result from before the restart. */
     bool awaits_result;
     bool has_result; /* False while `status` is only the initial one. */
+    /* The catalog has a status from before the node's failure, so the instance is withheld. */
+    bool untrusted;
+    bool result_is_old; /* No run that began after the last agent_resync() has set `status`. */
+    bool run_is_old;    /* The run in progress began before the last agent_resync(). */
     struct patroni_replay_goal replay_goal;
     struct agent_sync sync;
     uint64_t output_due_ms;
@@ -265,6 +271,8 @@ struct agent {
     uv_timer_t wait_timer;
     bool wakes_soon; /* Wake all of `waiters` when wait_timer next fires. */
     unsigned handles_open;
+    bool loaded;          /* agent_load() has read the saved states, so they may be overwritten. */
+    bool ignores_scripts; /* see agent_ignore_scripts() */
     bool closing;
     bool leaving; /* The node is leaving, so nothing more is written to the catalog. */
 
@@ -317,6 +325,7 @@ struct agent {
     bool resyncing;
     /* A comparison of all records with the catalog has completed since agent_resync(). */
     bool resync_compared;
+    bool withholds; /* A check may be `untrusted`. */
     /* After this time, the agent can count as synced even if some checks that agent_resync()
      * started have not finished. */
     uint64_t resync_due_ms;
@@ -439,8 +448,9 @@ int agent_load(struct agent *agent, struct errmsg *err);
 /* Registers the checks that have waited for a client to register this service. They replace no
  * other check. Errors are logged. */
 void agent_attach_checks(struct agent *agent, struct slice service_id);
-/* Saves the status and output of a TTL check to disk, together with its expiry time. */
-void agent_check_keep_state(const struct agent_check *check, struct slice output);
+/* Saves the status and output of a TTL check to disk, together with the time at which its timer
+ * expires. Has no effect on other types of check. */
+void agent_check_keep_state(const struct agent_check *check);
 
 /* --- agent_register.c --- */
 
@@ -505,6 +515,8 @@ int agent_refuse(struct errmsg *err, int code, const char *before, struct slice 
 
 /* Starts running a check. Its spec, type and status must already be set. */
 void agent_check_start(struct agent_check *check);
+/* Lets a TTL check expire after `remaining_ms`, or now if that is 0. It never extends the TTL. */
+void agent_check_resume_ttl(struct agent_check *check, uint64_t remaining_ms);
 /* Schedules an immediate run of a check that has an interval. No run may be in progress. */
 void agent_check_run_now(struct agent_check *check);
 /* Runs a check that has an interval now, and then every AGENT_HURRY_MS until it passes or uv_now()
@@ -537,6 +549,9 @@ void agent_primary_registered(struct agent *agent, struct agent_service *service
 /* Returns whether the service belongs to a Patroni member that is still running, that is, whose
  * member key is locked. Such a service is not deregistered for being critical. */
 bool agent_primary_keeps(const struct agent *agent, struct slice service_id);
+/* Returns whether the service's Patroni member holds the leader lock, or has shown by a renewal
+ * that it has outlived the failure of its node. */
+bool agent_primary_vouches(const struct agent *agent, struct slice service_id);
 /* Returns whether the servers have tied the service through a member key, and not through its
  * metadata. */
 bool agent_primary_is_registered(const struct agent *agent, struct slice service_id);
@@ -608,6 +623,12 @@ void agent_alias_forget(struct agent_check *check);
 
 /* --- agent_resync.c --- */
 
+/* Call this with each check of the first comparison. If the agent withheld an instance before its
+ * restart, it continues to do so. */
+void agent_resync_recall(struct agent *agent, const struct catalog_check *theirs);
+/* Adds and removes the checks that keep instances with untrusted results out of lookups. Call it
+ * before changes are sent. */
+void agent_resync_withhold(struct agent *agent);
 /* Ends the resync and calls on_synced if the checks have run and the catalog has all local
  * records and results. Returns the time at which to call this function again, or UINT64_MAX if no
  * timer is needed. */

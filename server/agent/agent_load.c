@@ -5,12 +5,13 @@
 #include "server/agent/agent.h"
 
 #include <string.h>
-#include <time.h>
 
 #include "kv/util/units.h"
 #include "server/agent/agent_internal.h"
+#include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
+#include "server/base/wall.h"
 
 /* --- the files in data_dir --- */
 
@@ -113,28 +114,44 @@ static void agent_restore_check(struct agent *agent, struct slice id, const json
     }
 }
 
-void agent_check_keep_state(const struct agent_check *check, struct slice output)
+void agent_check_keep_state(const struct agent_check *check)
 {
     struct agent_store *store = check->agent->store;
-    const int64_t ttl_s = check->spec.ttl_ns / NS_PER_S;
 
-    if (store == NULL || ttl_s <= 0) {
-        /* There is no data_dir, or the TTL is under a second and would expire during any
-         * restart. */
+    if (store == NULL || !check->agent->loaded || check->type != AGENT_CHECK_TTL) {
         return;
     }
+    const struct slice output = buffer_slice(&check->output);
+    const uint64_t expires_ms = wall_now_ms() + uv_timer_get_due_in(&check->timer);
     /* json_stringn() returns NULL if the output is not valid UTF-8. */
     json_t *text = json_stringn(output.data == NULL ? "" : output.data, output.size);
-    json_t *document =
-        json_pack("{s:s, s:s, s:o, s:I}", "CheckID", check->id, "Status",
-                  probe_status_text(check->status), "Output", text == NULL ? json_string("") : text,
-                  "Expires", (json_int_t)time(NULL) + (json_int_t)ttl_s);
+    json_t *document = json_pack(
+        "{s:s, s:s, s:o, s:I, s:I}", "CheckID", check->id, "Status",
+        probe_status_text(check->status), "Output", text == NULL ? json_string("") : text,
+        "Expires", (json_int_t)(expires_ms / MS_PER_S), "ExpiresMs", (json_int_t)expires_ms);
     if (document != NULL) {
         agent_store_put_status(store, slice_from_text(check->id), document);
     }
     json_decref(document);
 }
 
+/* Returns the rest of a saved TTL. Consul and version 1.0.0 have saved only whole seconds. */
+static uint64_t agent_state_remaining_ms(const json_t *document)
+{
+    const json_int_t expires_s = json_integer_value(json_object_get(document, "Expires"));
+    const json_int_t expires_ms = json_integer_value(json_object_get(document, "ExpiresMs"));
+
+    if (expires_ms > 0) {
+        return duration_until_ms((uint64_t)expires_ms, wall_now_ms());
+    }
+    if (expires_s > 0) {
+        return duration_until_ms((uint64_t)expires_s * MS_PER_S, wall_now_ms());
+    }
+    return 0;
+}
+
+/* Restores the status of a TTL check and the rest of its TTL, or another check's `matched`. An
+ * expired state stays on disk, because the catalog may not learn of it before the next start. */
 static void agent_load_state(void *context, const json_t *document)
 {
     struct agent *agent = context;
@@ -142,7 +159,6 @@ static void agent_load_state(void *context, const json_t *document)
     const char *status = json_string_value(json_object_get(document, "Status"));
     const char *output = json_string_value(json_object_get(document, "Output"));
     const char *matched = json_string_value(json_object_get(document, "Matched"));
-    const json_int_t expires = json_integer_value(json_object_get(document, "Expires"));
     struct agent_check *check = id == NULL ? NULL : agent_check_find(agent, slice_from_text(id));
 
     if (id == NULL || status == NULL || output == NULL) {
@@ -158,11 +174,18 @@ static void agent_load_state(void *context, const json_t *document)
         buffer_append_text(&check->matched, matched);
         return;
     }
-    if (check == NULL || check->type != AGENT_CHECK_TTL || time(NULL) >= expires) {
+    if (check == NULL || check->type != AGENT_CHECK_TTL) {
         agent_store_remove(agent->store, AGENT_STORE_STATES, slice_from_text(id));
         return;
     }
-    agent_check_update(check, agent_status_from(slice_from_text(status)), slice_from_text(output));
+    uv_update_time(agent->loop); /* The time that the start has taken must not count twice. */
+    const uint64_t remaining_ms = agent_state_remaining_ms(document);
+
+    if (remaining_ms > 0) {
+        agent_check_update(check, agent_status_from(slice_from_text(status)),
+                           slice_from_text(output));
+    }
+    agent_check_resume_ttl(check, remaining_ms);
 }
 
 /* --- validating the configuration --- */
@@ -425,6 +448,7 @@ int agent_load(struct agent *agent, struct errmsg *err)
     if (agent->store != NULL) {
         agent_store_load(agent->store, AGENT_STORE_STATES, agent_load_state, agent);
     }
+    agent->loaded = true;
     return AGENT_OK;
 }
 

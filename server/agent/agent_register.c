@@ -138,6 +138,8 @@ static void agent_check_define(struct agent_check *check, const struct agent_che
             check->status = agent_status_from(spec->status);
         }
         check->has_result = false;
+        check->result_is_old = false;
+        check->untrusted = false;
         buffer_clear(&check->output);
         check->critical_since_ms = 0;
     } else if (agent->store != NULL) {
@@ -158,6 +160,9 @@ static void agent_check_define(struct agent_check *check, const struct agent_che
     check->deleted = false;
     check->reported = false;
     agent_check_start(check);
+    if (check->status != PROBE_CRITICAL) {
+        agent_check_keep_state(check); /* A registration begins a TTL, as a report does. */
+    }
 }
 
 int agent_check_add(struct agent *agent, const struct agent_check_input *input, struct errmsg *err)
@@ -706,8 +711,8 @@ int agent_check_update_ttl(struct agent *agent, const struct agent_client *clien
     check->reported = true;
     agent_token_offer(agent, &check->sync, client);
     agent_check_update(check, agent_status_from(slice_from_text(status)), buffer_slice(&text));
-    agent_check_keep_state(check, buffer_slice(&text));
     buffer_deinit(&text);
     agent_check_start(check); /* Restart the TTL. */
+    agent_check_keep_state(check);
     return AGENT_OK;
 }

@@ -171,6 +171,7 @@ void agent_sync_on_timer(uv_timer_t *timer)
     due_ms = agent_sync_release_node(agent, now_ms, due_ms);
     if (agent->compared) {
         agent_declare_review(agent);
+        agent_resync_withhold(agent);
         agent_send_changes(agent);
     }
     /* A comparison that skipped a record is repeated, but only after all writes have ended.

@@ -209,6 +209,11 @@ static void change_run(struct file_job *job)
                    change->path);
     if (!change->removes) {
         change->error = file_replace(directory, name, change->content, change->durable);
+        /* An unsynced file may be missing, but an outdated one would mislead its reader. A full
+         * disk still allows the removal. */
+        if (change->error != 0 && !change->durable) {
+            (void)unlink(change->path);
+        }
     } else if (unlink(change->path) == 0) {
         change->error = file_sync_directory(directory);
     } else {

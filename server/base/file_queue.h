@@ -55,7 +55,7 @@ void file_queue_submit(struct file_queue *queue, struct file_job *job);
  * supersedes a waiting change of the same file. `directory`, `name` and `content` are copied. */
 void file_queue_replace(struct file_queue *queue, const char *directory, const char *name,
                         struct slice content);
-/* Like file_queue_replace, but without a sync. */
+/* Like file_queue_replace, but without a sync. If the write fails, it removes the old file. */
 void file_queue_replace_unsynced(struct file_queue *queue, const char *directory, const char *name,
                                  struct slice content);
 /* Queues the durable removal of a file, which need not exist. */

@@ -461,6 +461,9 @@ static void daemon_on_signal(uv_signal_t *handle, int signal_number)
               leave ? "Gracefully shutting down agent..." : "Graceful shutdown disabled. Exiting");
     daemon->stopping = true;
     daemon_watches_set(daemon, NULL);
+    if (daemon->agent != NULL) {
+        agent_ignore_scripts(daemon->agent);
+    }
     process_notify("STOPPING=1");
     life->leave_requested = daemon->leaving;
     daemon->leaving = leave;

@@ -139,6 +139,11 @@ bool agent_primary_keeps(const struct agent *agent, struct slice service_id)
     return (tie_flags(agent, service_id) & (PRIMARY_LIVE | PRIMARY_OUTDATED)) == PRIMARY_LIVE;
 }
 
+bool agent_primary_vouches(const struct agent *agent, struct slice service_id)
+{
+    return (tie_flags(agent, service_id) & (PRIMARY_HOLDER | PRIMARY_KEPT)) != 0;
+}
+
 bool agent_primary_is_registered(const struct agent *agent, struct slice service_id)
 {
     unsigned flags = 0;
@@ -242,6 +247,9 @@ bool agent_set_ties(struct agent *agent, struct slice ties)
     }
     agent->ties = after;
     agent->awaits_ties = false;
+    if (agent->withholds) {
+        agent_sync_kick(agent); /* A new holder of the lock is released. */
+    }
     if (!slice_equal(ties, buffer_slice(&before)) && agent_first_inherited(agent) != NULL) {
         agent_catalog_changed(agent);
     }

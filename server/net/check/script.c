@@ -35,7 +35,8 @@ struct script {
     bool working;     /* A worker thread is starting the process. */
     bool reported;
     bool cancelled;
-    bool gone; /* The process has exited and been reaped, or it never started. */
+    bool gone;  /* The process has exited and been reaped, or it never started. */
+    int status; /* from waitpid, once the process has been reaped */
 
     char **args; /* owned, NULL-terminated argv */
     int input_fd;
@@ -93,10 +94,17 @@ static void script_free(struct script *script)
     free(script);
 }
 
+static void script_report_status(struct script *script, int status);
+
 static void script_free_when_idle(struct script *script)
 {
     if (!script->gone || script->working || script->handles > 0) {
         return;
+    }
+    /* A service manager may signal the agent and its scripts together, and SIGCHLD can overtake
+     * SIGTERM. The result is reported only here, after the event loop has handled both. */
+    if (!script->reported) {
+        script_report_status(script, script->status);
     }
     if (script->pipe_fd >= 0) {
         /* Errors are ignored, because a read-only descriptor has no data to lose. */
@@ -244,7 +252,7 @@ static void script_report_status(struct script *script, int status)
     buffer_deinit(&output);
 }
 
-/* Reports the result and ends the script if its process has exited. It waits only for that pid,
+/* Ends the script if its process has exited. It waits only for that pid,
  * because libuv collects the processes of the watches in the same way. */
 static void script_reap(struct script *script)
 {
@@ -260,8 +268,7 @@ static void script_reap(struct script *script)
     if (pid < 0) {
         status = -1; /* The status is lost, so the check is critical. */
     }
-    script_forget(script); /* The handler may cancel the script, which must then kill nothing. */
-    script_report_status(script, status);
+    script->status = status;
     script_end(script);
 }
 

@@ -63,6 +63,24 @@ def test_patroni_stops_before_the_agent_at_shutdown(machine, patroni):
     )
 
 
+@pytest.mark.parametrize("setting", ["", "KillMode=control-group"], ids=["installed", "default"])
+def test_a_restart_does_not_fail_a_running_script_check(machine, setting):
+    """The server takes a while to leave, and would meanwhile report the script's death."""
+    override(machine, "proconsul.service", "[Service]\n%s\n" % setting)
+    script = "cd /var/lib/proconsul; trap '>signalled; exit 2' TERM; >runs; sleep 600 & wait"
+    configure(
+        machine,
+        "enable_local_script_checks = true\nleave_on_terminate = true\n"
+        'check { name = "c", args = ["sh", "-c", "%s"], status = "passing", '
+        'interval = "1s", timeout = "10m" }\n' % script,
+    )
+    machine.shell("systemctl start proconsul")
+    wait_for("the script", machine.path("/var/lib/proconsul/runs").exists)
+    machine.shell("systemctl restart proconsul")
+    assert "Check is now critical" not in machine.unit_log()
+    assert setting or not machine.path("/var/lib/proconsul/signalled").exists()
+
+
 def test_a_reload_fails_whenever_the_agent_rejects_the_configuration(machine):
     # The unit has no token, and must not need one.
     acl = (

@@ -117,21 +117,35 @@ def test_a_check_without_a_response_is_excused_by_a_renewal_or_a_pause(site):
     assert not holder.is_named()
 
 
-@pytest.mark.parametrize("role", ["primary", "standby_leader"])
-def test_silence_does_not_make_a_declared_standby_leader_the_primary(site, role):
-    server, scope = site.servers[0], "declared-" + role.replace("_", "-")
+def silence_is_excused(server, scope, role, check_host, api_host):
+    """Returns whether the declared holder of a paused cluster passes without a response."""
     member = MemberRecords(server, scope, 1, register=False)
     meta = {"patroni-leader-key": member.prefix + "/leader", "patroni-member": member.name}
     service = {"Service": scope, "ID": scope, "Tags": ["master"], "Meta": meta}
     check = {"Name": "api", "ServiceID": scope, "Type": "http", "Status": "critical"}
-    check["Output"] = 'Get "http://127.0.0.1:8008/master": EOF'
+    check["Output"] = 'Get "http://%s:8008/master": EOF' % check_host
     member.write(
         "catalog/register", Node=member.node, SkipNodeUpdate=True, Service=service, Check=check
     )
     member.write("kv/%s/config" % member.prefix, pause=True)
     member.lead()
-    member.report(role, api_url="http://10.0.0.1:8008/patroni")
-    assert bool(server.get_json("/v1/health/service/%s?passing" % scope)) == (role == "primary")
+    member.report(role, api_url="http://%s:8008/patroni" % api_host)
+    return bool(server.get_json("/v1/health/service/%s?passing" % scope))
+
+
+@pytest.mark.parametrize("role", ["primary", "standby_leader"])
+def test_silence_does_not_make_a_declared_standby_leader_the_primary(site, role):
+    scope = "declared-" + role.replace("_", "-")
+    excused = silence_is_excused(site.servers[0], scope, role, "127.0.0.1", "10.0.0.1")
+    assert excused == (role == "primary")
+
+
+@pytest.mark.parametrize("host", ["pg1.test", "127.0.0.1", "10.0.0.1"])
+def test_a_host_name_in_the_api_url_does_not_match_the_nodes_address(site, host):
+    """docs/how-to/maintenance.md states this limit, and the two URLs that avoid it."""
+    scope = "host-" + host.replace(".", "-")
+    excused = silence_is_excused(site.servers[0], scope, "primary", host, "pg1.test")
+    assert excused == (host != "10.0.0.1")
 
 
 def test_an_agent_without_its_data_keeps_the_failure_that_another_cluster_has_caused(site):

@@ -149,6 +149,14 @@ static void write_serf_health(struct fixture *fixture, const char *status)
     buffer_deinit(&encoded);
 }
 
+static void delete_states(const struct fixture *fixture)
+{
+    char command[128];
+
+    (void)snprintf(command, sizeof(command), "rm -r %s/check-states/*", fixture->data_dir);
+    assert_int_equal(system(command), 0);
+}
+
 /* Regression test: restarting the agent for an upgrade removed healthy services from DNS until
  * their checks had run again. Consul 1.8.7 has this bug. */
 static void checks_keep_their_status_over_a_restart(void **state)
@@ -174,10 +182,7 @@ static void checks_keep_their_status_over_a_restart(void **state)
          * saving them. The status must survive anyway, because the agent reads it back from the
          * catalog. */
         if (!kept) {
-            char command[128];
-
-            (void)snprintf(command, sizeof(command), "rm -r %s/check-states/*", fixture->data_dir);
-            assert_int_equal(system(command), 0);
+            delete_states(fixture);
         }
         agent_open(fixture);
         wait_idle(fixture);
@@ -189,6 +194,7 @@ static void checks_keep_their_status_over_a_restart(void **state)
     /* If the node was down long enough for its serfHealth check to turn critical, the restarted
      * agent discards the old status of its checks. */
     agent_shut(fixture);
+    delete_states(fixture);
     write_serf_health(fixture, "critical");
     agent_open(fixture);
     wait_idle(fixture);

@@ -363,7 +363,14 @@ static void pool_on_timer(uv_timer_t *timer)
     const uint64_t now_us = pool_now_us();
     struct exchange *exchange = LIST_FIRST(&pool->exchanges);
 
-    gossip_tick(pool->gossip, now_us);
+    /* After a pause of the process, this timer fires before any message is read. A queued `alive`
+     * message would then bring a failed node back, with tags that say that it is still synced. */
+    if (gossip_count(pool->gossip) > 1 &&
+        now_us > pool->ticked_us + (uint64_t)POOL_SILENCE_MS * MS_US) {
+        pool_note_heard(pool);
+    }
+    pool->ticked_us = pool_now_us();
+    gossip_tick(pool->gossip, pool->ticked_us);
     while (exchange != NULL) {
         struct exchange *next = LIST_NEXT(exchange, entry);
 
@@ -504,6 +511,7 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
     pool->on_tick = options->on_tick;
     pool->sleeps_alone = options->sleeps_alone;
     pool->heard_us = pool_now_us();
+    pool->ticked_us = pool->heard_us;
     pool->refuse = options->refuse;
     pool->is_outcast = options->is_outcast;
     pool->on_peeked = options->on_peeked;

@@ -104,6 +104,7 @@ struct pool {
      * GOSSIP_NEVER */
     uint64_t alone_us;
     uint64_t heard_us;     /* when a message last arrived from any sender */
+    uint64_t ticked_us;    /* when the timer last fired */
     uint64_t failed_us;    /* when a repeated join failure was last logged */
     struct errmsg failure; /* the most recently logged join failure */
     char datagram[GOSSIP_PACKET_BYTES_MAX];

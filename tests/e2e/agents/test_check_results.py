@@ -124,7 +124,9 @@ def test_a_failed_host_returns_without_the_instances_whose_checks_are_slow(site,
     services["well"]["check"]["args"][2] = "(%s) && sleep 3" % gates["well"].script
     agent = site.start_agent({"services": [*services.values(), scripted("quick")]})
     wait_for("the names", lambda: all(named(site, name) for name in gates))
-    session = agent.create_session(Name="pg-m", Checks=["service:primary", "service:well"])
+    session = agent.create_session(
+        Name="pg-m", NodeChecks=[], Checks=["service:primary", "service:well"]
+    )
     assert agent.put("service/pg/leader", "m", "?acquire=" + session)
 
     fail_and_resume(agent, gates.values())
@@ -148,6 +150,7 @@ def test_a_failed_host_returns_without_the_instances_whose_checks_are_slow(site,
 
 
 def test_a_slow_check_of_the_node_withholds_its_instances_with_acls(tmp_path):
+    """The pause begins while gossip still repeats the message that the agent has synced."""
     gate = Gate(tmp_path / "gate")
     with Site(1, PATIENT | SCRIPTS, acl=True) as site:
         server, token = site.servers[0], {"token": site.token}

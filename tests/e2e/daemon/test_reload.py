@@ -371,7 +371,7 @@ def test_a_reload_with_an_invalid_definition_changes_nothing():
             "services": [{"name": "new"}],
             "node_meta": {"rack": "new"},
             "dns_config": {"node_ttl": "7s"},
-            "checks": [{"name": "orphan", "ttl": "1s", "service_id": "nowhere"}],
+            "checks": [{"name": "serfHealth", "ttl": "1s"}],
         }
         assert server.reload()[0] == 500
         assert list(server.get_json("/v1/agent/services")) == ["old"]

@@ -59,6 +59,40 @@ void agent_check_kick_aliases(struct agent *agent)
     }
 }
 
+/* Follows a replica's replay, and returns true if the servers need `output` at once. They predict
+ * what Patroni will do from a few fields of its response. They recognize blocked or late replay by
+ * several responses, and also need to see its end. */
+static bool agent_check_follow_patroni(struct agent_check *check, enum probe_status status,
+                                       struct slice output)
+{
+    /* Patroni's check runs every 5 s, and its next run must count even if it is a little early. */
+    enum { CONFIRM_MS = 4500 };
+    const uint64_t now_ms = uv_now(check->agent->loop);
+    const struct slice previous = buffer_slice(&check->output);
+    const bool replay_matters = status != PROBE_CRITICAL || !patroni_check_delays_nobody(output);
+    const bool was_blocked = check->replay_blocked;
+    const bool was_late = check->replay_late;
+    bool confirms = false;
+
+    check->replay_blocked =
+        replay_matters && patroni_check_is_blocked(previous, output, was_blocked);
+    check->replay_late = patroni_check_is_late(output, now_ms, &check->replay_goal);
+    if (!was_blocked) {
+        check->replay_confirm_ms = now_ms + CONFIRM_MS;
+    } else if (check->replay_confirm_ms != 0 && now_ms >= check->replay_confirm_ms) {
+        check->replay_confirm_ms = 0;
+        confirms = true;
+    }
+    if (confirms || was_blocked != check->replay_blocked ||
+        patroni_check_digest(output, replay_matters) !=
+            patroni_check_digest(previous, replay_matters)) {
+        return true;
+    }
+    /* Only the names for readers need every position, and a critical instance gets no readers.
+     * Each output that is sent also runs the handlers of all watches of the service. */
+    return status != PROBE_CRITICAL && (was_blocked || was_late || check->replay_late);
+}
+
 static void agent_check_set(struct agent_check *check, enum probe_status status,
                             struct slice output)
 {
@@ -88,20 +122,12 @@ static void agent_check_set(struct agent_check *check, enum probe_status status,
     if (same_status && slice_equal(buffer_slice(&check->output), output)) {
         return;
     }
-    /* The servers predict what Patroni will do from a few fields of its response. They recognize
-     * blocked or late replay by several responses, and also need to see its end. */
     const struct slice previous = buffer_slice(&check->output);
-    const bool was_blocked = check->replay_blocked;
-    const bool was_late = check->replay_late;
-
-    check->replay_blocked = patroni_check_is_blocked(previous, output, was_blocked);
-    check->replay_late = patroni_check_is_late(output, now_ms, &check->replay_goal);
     /* The servers may be ignoring a check that has got no response, and must stop at once. */
     const bool contact_changed = check->essential && primary_output_is_unanswered(output) !=
                                                          primary_output_is_unanswered(previous);
-    const bool urgent = first_reason || contact_changed || was_blocked || check->replay_blocked ||
-                        was_late || check->replay_late ||
-                        patroni_check_digest(output) != patroni_check_digest(previous);
+    const bool urgent =
+        agent_check_follow_patroni(check, status, output) || first_reason || contact_changed;
 
     buffer_clear(&check->output);
     buffer_append_slice(&check->output, output);

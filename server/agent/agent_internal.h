@@ -208,6 +208,7 @@ struct agent_check {
     bool result_is_old; /* No run that began after the last agent_resync() has set `status`. */
     bool run_is_old;    /* The run in progress began before the last agent_resync(). */
     struct patroni_replay_goal replay_goal;
+    uint64_t replay_confirm_ms; /* when to send the output that confirms blocked replay, or 0 */
     struct agent_sync sync;
     uint64_t output_due_ms;
     /* Until this time, the check is repeated every AGENT_HURRY_MS while it fails, because its

@@ -124,7 +124,8 @@ static void fuzz_predict(struct slice input)
     const struct patroni_identity sender = patroni_api_identity(input);
 
     (void)patroni_identity_compare(&sender, input, input);
-    (void)patroni_check_digest(input);
+    (void)patroni_check_digest(input, true);
+    (void)patroni_check_delays_nobody(input);
     (void)primary_output_is_unanswered(input);
     (void)patroni_check_is_blocked(input, input, false);
     (void)patroni_check_is_late(input, 1, &(struct patroni_replay_goal){0});

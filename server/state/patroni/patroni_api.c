@@ -290,6 +290,15 @@ bool patroni_check_is_late(struct slice output, uint64_t now_ms, struct patroni_
     return false;
 }
 
+bool patroni_check_delays_nobody(struct slice output)
+{
+    const struct slice body = patroni_check_body(output);
+
+    return patroni_json_truthy(patroni_json_find(patroni_json_find(body, "tags"), "nofailover")) &&
+           !patroni_json_truthy(patroni_json_find(body, "sync_standby")) &&
+           !patroni_json_truthy(patroni_json_find(body, "quorum_standby"));
+}
+
 enum patroni_contact patroni_check_contact(struct slice output)
 {
     const struct slice state = patroni_json_find(patroni_check_body(output), "state");
@@ -304,29 +313,31 @@ enum patroni_contact patroni_check_contact(struct slice output)
     return search(output, "connection refused") != NULL ? PATRONI_DOWN : PATRONI_RESPONDS;
 }
 
-uint64_t patroni_check_digest(struct slice output)
+uint64_t patroni_check_digest(struct slice output, bool with_backlog)
 {
     const struct slice body = patroni_check_body(output);
-    const struct patroni_identity other = patroni_api_identity(output);
+    const struct patroni_identity member = patroni_api_identity(output);
+    uint64_t digest = hash_slice(hash_slice(HASH_INITIAL, member.scope), member.name);
     struct patroni_sender sender;
     uint64_t position;
 
     /* The agent has replaced the response of another member with that member's identity. */
-    if (body.size == 0 && other.scope.size > 0) {
-        return hash_slice(HASH_INITIAL, other.scope);
+    if (body.size == 0 && member.scope.size > 0) {
+        return digest;
     }
     /* The first failure of a replica's check may be a reset connection, which proves nothing. */
     if (body.size == 0) {
         return search(output, "/replica\"") != NULL ? patroni_check_contact(output) : 0;
     }
     struct slice rows = patroni_api_senders(body, &position);
-    uint64_t digest = hash_slice_nocase(HASH_INITIAL, patroni_json_find(body, "state"));
 
+    digest = hash_slice_nocase(digest, patroni_json_find(body, "state"));
+    digest = hash_slice_nocase(digest, patroni_json_find(body, "role"));
     digest = hash_step(digest, patroni_json_truthy(patroni_json_find(body, "watchdog_failed")));
     digest = hash_step(digest, position > 0);
     /* The digest changes whenever the backlog doubles or halves. */
     for (uint64_t backlog = patroni_replay_backlog(patroni_api_replay(body));
-         backlog >= BACKLOG_BYTES_MIN; backlog /= 2) {
+         with_backlog && backlog >= BACKLOG_BYTES_MIN; backlog /= 2) {
         digest = hash_step(digest, 1);
     }
     /* A sum does not depend on the order of the rows. */

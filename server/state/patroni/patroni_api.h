@@ -95,6 +95,9 @@ struct patroni_replay_goal {
 /* Returns true if the `output` of a replica's check shows that its replay has not reached what it
  * had received about 5 s earlier. Sets a new `*goal` once the last one has been reached. */
 bool patroni_check_is_late(struct slice output, uint64_t now_ms, struct patroni_replay_goal *goal);
+/* Returns true if the `output` of a replica's check shows that neither a failover nor a commit can
+ * wait for its replay: it has the tag nofailover, and is no synchronous standby. */
+bool patroni_check_delays_nobody(struct slice output);
 
 enum patroni_contact {
     PATRONI_RESPONDS, /* Nothing shows the contrary. */
@@ -107,8 +110,9 @@ struct slice patroni_check_body(struct slice output);
  * healthy member, for example with the tag noloadbalance or an untrusted certificate. */
 enum patroni_contact patroni_check_contact(struct slice output);
 /* Returns a hash of the fields in `output` whose changes affect the status of a cluster. Returns 0
- * if the check is not about Patroni. */
-uint64_t patroni_check_digest(struct slice output);
+ * if the check is not about Patroni. With `with_backlog`, the size of the replay's backlog counts.
+ */
+uint64_t patroni_check_digest(struct slice output, bool with_backlog);
 
 /* Reduces a value of synchronous_standby_names, such as "ANY 2 (a, b)", to its list. Returns the
  * number of standbys that a commit waits for. */

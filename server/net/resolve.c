@@ -7,7 +7,9 @@
  * The defaults of c-ares 1.18 and 1.34 differ, so this file sets the options explicitly. It also
  * decides by itself which names are numeric, local or invalid. In particular, c-ares does not read
  * /etc/hosts here: version 1.34 merges lines that share an alias, and so gives one host the address
- * of another (findings/c-ares-merges-hosts-that-share-an-alias.sh). */
+ * of another (findings/c-ares-merges-hosts-that-share-an-alias.sh).
+ *
+ * This file also applies the search list, because c-ares abandons it after SERVFAIL. */
 
 #include "server/net/resolve.h"
 
@@ -23,6 +25,7 @@
 
 #include "server/base/handle.h"
 #include "server/net/hosts_file.h"
+#include "server/net/search_list.h"
 
 enum {
     RESOLVE_MAGIC = 0x52534c56,
@@ -50,11 +53,14 @@ struct resolve {
     ares_channel channel; /* NULL unless DNS is being used. */
     LIST_HEAD(, watcher) watchers;
     uint64_t deadline_ms;
-    bool querying;    /* c-ares has not called resolve_on_addresses yet. */
-    int query_status; /* The c-ares status, once `querying` is false. */
+    bool querying;       /* c-ares has not called resolve_on_addresses yet. */
+    int query_status;    /* The c-ares status, once `querying` is false. */
+    bool failed;         /* The name servers have failed for one of the names. */
+    struct buffer names; /* The result of search_list_expand. */
+    size_t next_name;    /* The offset in `names` of the first name that has not been queried. */
     uint16_t port;
     struct resolve_result result;
-    char host[]; /* Has space for an additional dot. */
+    char host[];
 };
 
 static void resolve_advance(struct resolve *lookup);
@@ -155,6 +161,7 @@ static void resolve_on_closed(uv_handle_t *handle)
     struct resolve *lookup = resolve_of(handle->data);
 
     lookup->magic = 0;
+    buffer_deinit(&lookup->names);
     free(lookup);
 }
 
@@ -271,6 +278,7 @@ static void resolve_on_addresses(void *context, int status, int timeouts,
     (void)timeouts;
     lookup->querying = false;
     lookup->query_status = status;
+    lookup->failed |= status_from_ares(status) == UV_EAI_AGAIN;
     if (found != NULL) {
         for (const struct ares_addrinfo_node *it = found->nodes; it != NULL; it = it->ai_next) {
             resolve_add(lookup, it->ai_addr);
@@ -279,12 +287,27 @@ static void resolve_on_addresses(void *context, int status, int timeouts,
     }
 }
 
+/* Returns true if the search continues with the next name. As in glibc, it does after SERVFAIL, but
+ * not after a timeout. c-ares 1.18 reports SERVFAIL, REFUSED and a closed port alike. */
+static bool resolve_continues(const struct resolve *lookup)
+{
+    const int status = lookup->query_status;
+
+    if (lookup->querying || lookup->result.count > 0 || lookup->next_name == lookup->names.size) {
+        return false;
+    }
+    return status_from_ares(status) == UV_EAI_NONAME || status == ARES_ESERVFAIL ||
+           status == ARES_EREFUSED || status == ARES_ECONNREFUSED;
+}
+
 static void resolve_query(struct resolve *lookup)
 {
     const struct ares_addrinfo_hints hints = {.ai_family = AF_UNSPEC, .ai_flags = ARES_AI_NOSORT};
+    const char *name = lookup->names.data + lookup->next_name;
 
+    lookup->next_name += strlen(name) + 1;
     lookup->querying = true;
-    ares_getaddrinfo(lookup->channel, lookup->host, NULL, &hints, resolve_on_addresses, lookup);
+    ares_getaddrinfo(lookup->channel, name, NULL, &hints, resolve_on_addresses, lookup);
 }
 
 static void resolve_on_timeout(uv_timer_t *timer)
@@ -302,12 +325,12 @@ static void resolve_on_timeout(uv_timer_t *timer)
 /* Finishes the lookup or sets the timer. Call it after each call of c-ares. */
 static void resolve_advance(struct resolve *lookup)
 {
-    /* systemd-resolved writes "search ." to resolv.conf. c-ares 1.18 builds an invalid name from
-     * that entry and gives up, so the name is repeated without the search list. */
-    if (!lookup->querying && lookup->query_status == ARES_EBADNAME &&
-        !name_is_absolute(lookup->host)) {
-        memcpy(lookup->host + strlen(lookup->host), ".", sizeof("."));
+    while (resolve_continues(lookup)) {
         resolve_query(lookup);
+    }
+    if (!lookup->querying && lookup->failed) {
+        resolve_finish(lookup, UV_EAI_AGAIN);
+        return;
     }
     if (!lookup->querying) {
         resolve_finish(lookup, status_from_ares(lookup->query_status));
@@ -345,8 +368,17 @@ static void resolve_with_dns(struct resolve *lookup)
     };
     const int mask = ARES_OPT_FLAGS | ARES_OPT_TIMEOUTMS | ARES_OPT_TRIES | ARES_OPT_LOOKUPS |
                      ARES_OPT_SOCK_STATE_CB | ARES_OPT_NOROTATE;
+    struct buffer settings = {0};
     ares_channel channel;
 
+    search_list_read(&settings);
+    search_list_expand(buffer_slice(&settings), slice_from_text(lookup->host), &lookup->names);
+    lookup->names.failed |= settings.failed;
+    buffer_deinit(&settings);
+    if (lookup->names.failed) {
+        resolve_finish(lookup, UV_ENOMEM);
+        return;
+    }
     uv_once(&once, library_init);
     const int status = ares_init_options(&channel, &options, mask);
 
@@ -386,7 +418,7 @@ struct resolve *resolve_start(uv_loop_t *loop, const char *host, uint16_t port,
                               resolve_callback *done, void *context)
 {
     const size_t host_size = strlen(host);
-    struct resolve *lookup = calloc(1, sizeof(*lookup) + host_size + sizeof("."));
+    struct resolve *lookup = calloc(1, sizeof(*lookup) + host_size + 1);
 
     assert(done != NULL);
     if (lookup == NULL) {

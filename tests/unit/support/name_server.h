@@ -23,7 +23,8 @@ enum {
 };
 
 struct name_server {
-    /* Lines of the form "name address". A name whose address is "-" exists without records. */
+    /* Lines of the form "name address". A name whose address is "-" exists without records, and one
+     * whose address is "!" gives SERVFAIL. */
     const char *zone;
     uint8_t rcode;     /* If not 0, the rcode of every response. */
     unsigned drops;    /* The number of queries that are still to be ignored. */
@@ -82,6 +83,9 @@ static void name_server_respond(const struct name_server *server, const uint8_t 
             continue;
         }
         exists = true;
+        if (strcmp(text, "!") == 0) {
+            header[3] |= NAME_SERVER_SERVFAIL;
+        }
         if (inet_pton(type == NAME_SERVER_A ? AF_INET : AF_INET6, text, address) == 1) {
             buffer_append(out, record, sizeof(record));
             buffer_append(out, address, size);

@@ -308,6 +308,16 @@ static void the_search_list_follows_ndots(void **state)
     expect("db", "192.0.2.1", "db.b.example ");
 }
 
+static void the_last_search_list_counts(void **state)
+{
+    (void)state;
+    write_file("/etc/resolv.conf", FIRST "domain a\nsearch\tb. . c ; d\n#search e\n;search f");
+    expect("db", NOT_FOUND, "db.b db.c db ");
+    assert_int_equal(setenv("LOCALDOMAIN", "g h", 1) | setenv("RES_OPTIONS", "ndots:0", 1), 0);
+    expect("db", NOT_FOUND, "db db.g db.h ");
+    assert_int_equal(unsetenv("RES_OPTIONS") | unsetenv("LOCALDOMAIN"), 0);
+}
+
 static void the_search_list_may_be_the_root(void **state)
 {
     (void)state;
@@ -397,13 +407,17 @@ static void servers_are_queried_in_order(void **state)
     assert_int_equal(second.query_count, 0);
 }
 
-/* A later entry of the search list could name a different host. */
-static void a_server_failure_ends_the_search_and_is_not_a_missing_name(void **state)
+static void a_server_failure_continues_the_search_and_is_not_a_missing_name(void **state)
 {
     (void)state;
-    first.rcode = NAME_SERVER_SERVFAIL;
+    first.zone = "db.a.example !  db.b.example 192.0.2.1  none.a.example ! "
+                 "web.a.example !  web.b.example !  web 192.0.2.2 "
+                 "db.dc !  db.dc.b.example 192.0.2.3";
     write_file("/etc/resolv.conf", FIRST "search a.example b.example\n");
-    expect("db", FAILED, "db.a.example db.a.example db.a.example db.a.example db.a.example ");
+    assert_string_equal(look_up("db")->text, "192.0.2.1");
+    assert_string_equal(look_up("web")->text, "192.0.2.2");
+    assert_string_equal(look_up("db.dc")->text, "192.0.2.3");
+    assert_string_equal(look_up("none")->text, FAILED);
     write_file("/etc/resolv.conf", "nameserver 127.0.0.3\n");
     expect("db.example", FAILED, "");
 }
@@ -528,7 +542,8 @@ int main(int argc, char **argv)
         TEST(a_truncated_response_is_fetched_over_tcp_and_limited),
         TEST(the_next_server_replaces_one_that_fails),
         TEST(servers_are_queried_in_order),
-        TEST(a_server_failure_ends_the_search_and_is_not_a_missing_name),
+        TEST(the_last_search_list_counts),
+        TEST(a_server_failure_continues_the_search_and_is_not_a_missing_name),
         TEST(a_lost_query_is_repeated_whatever_resolv_conf_says),
         TEST(a_slow_server_is_given_enough_time),
         TEST(ipv4_addresses_survive_a_server_that_ignores_aaaa),

@@ -33,8 +33,7 @@ static void child_input(int input)
     }
 }
 
-/* Replaces the process with the child command. On failure, exits with status 127, as a shell does
- * when a program is not found. */
+/* Replaces the process with the child command. On failure, returns with errno set. */
 static void child_exec(const struct cli_child *child)
 {
     char standard[] = "/bin/sh";
@@ -44,8 +43,7 @@ static void child_exec(const struct cli_child *child)
 
     if (!child->shell) {
         (void)execvp(child->argv[0], child->argv);
-        (void)fprintf(stderr, "%s: %s\n", child->argv[0], strerror(errno));
-        _exit(127);
+        return;
     }
     for (int i = 0; i < child->argc; i++) {
         buffer_append_text(&line, i > 0 ? " " : "");
@@ -56,24 +54,57 @@ static void child_exec(const struct cli_child *child)
     if (!line.failed) {
         (void)execvp(shell, (char *[]){shell, option, line.data, NULL});
     }
+}
+
+/* Runs in the child process, and does not return. If the command cannot be executed, writes errno
+ * to `report` unless that is -1, and exits with status 127, as a shell does. */
+static void child_run(const struct cli_child *child, pid_t parent, int report)
+{
+    child_follow(parent, SIGTERM);
+    (void)signal(SIGINT, SIG_DFL);
+    (void)signal(SIGTERM, SIG_DFL);
+    if (child->supervised) {
+        (void)setpgid(0, 0); /* fails only for the leader of a session */
+    }
+    child_input(child->input);
+    if (child->name != NULL) {
+        (void)setenv(child->name, child->variable, 1); /* fails only if out of memory */
+    }
+    child_exec(child);
+    const int error = errno;
+
+    if (report >= 0) {
+        (void)!write(report, &error, sizeof(error));
+    } else if (!child->shell) {
+        (void)fprintf(stderr, "%s: %s\n", child->argv[0], strerror(error));
+    }
     _exit(127);
 }
 
 pid_t cli_child_start(const struct cli_child *child)
 {
     const pid_t parent = getpid();
-    const pid_t pid = fork();
+    int report[2] = {-1, -1};
+
+    if (child->supervised && pipe2(report, O_CLOEXEC) != 0) {
+        return -1;
+    }
+    pid_t pid = fork();
+    int error = errno;
 
     if (pid == 0) {
-        child_follow(parent, SIGTERM);
-        (void)signal(SIGINT, SIG_DFL);
-        (void)signal(SIGTERM, SIG_DFL);
-        child_input(child->input);
-        if (child->name != NULL) {
-            (void)setenv(child->name, child->variable, 1); /* fails only if out of memory */
-        }
-        child_exec(child);
+        child_run(child, parent, report[1]);
     }
+    if (child->supervised) {
+        (void)close(report[1]);
+        /* A successful exec closes the pipe without a report. */
+        if (read(report[0], &error, sizeof(error)) > 0) {
+            cli_child_kill(&pid, NULL);
+            pid = -1;
+        }
+        (void)close(report[0]);
+    }
+    errno = error;
     return pid;
 }
 

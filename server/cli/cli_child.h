@@ -14,6 +14,8 @@ struct cli_child {
     bool shell;
     /* Always use /bin/sh. The shell of an agent's account is usually nologin. */
     bool ignores_user_shell;
+    /* The child leads a new process group, and a failure to execute it fails cli_child_start. */
+    bool supervised;
     int input;            /* descriptor for the child's standard input, or -1 for /dev/null */
     const char *name;     /* name of an environment variable to set, or NULL */
     const char *variable; /* value of that environment variable */
@@ -21,7 +23,7 @@ struct cli_child {
 
 /* Starts the child. The child receives SIGTERM if this process dies first. Returns the child's
  * process ID, or -1 with errno set. The caller must wait for the child. If the program cannot be
- * executed, the child exits with status 127. */
+ * executed, a child that is not supervised exits with status 127. */
 pid_t cli_child_start(const struct cli_child *child);
 /* Forks a child that calls `run(context)` and exits. The child ignores SIGINT and SIGTERM, and
  * receives SIGKILL if this process dies first. Returns the child's process ID, or -1 with errno

@@ -6,6 +6,7 @@
 #include <signal.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -17,6 +18,7 @@
 #include "server/cli/cli_child.h"
 #include "server/cli/core/cli_client.h"
 #include "server/config/config.h"
+#include "server/daemon/daemon_watch.h"
 #include "server/net/check/probe.h"
 
 enum {
@@ -29,7 +31,14 @@ enum {
     /* inactivity timeout of a watch's query; exceeds the ten-minute maximum wait of a blocking
      * query */
     WATCH_SILENCE_S = 700,
+    /* Servers that were rebuilt have lower indexes, so no change ends a query with an old one. A
+     * watch notices that after this wait, even if none of its queries has failed. */
+    WATCH_WAIT_S = 10,
+    /* The end of a wait repeats the result, so each wait grows by 1 s for this many bytes of it. */
+    WATCH_BYTES_PER_S = 4096,
 };
+
+enum watch_outcome { WATCH_SUCCEEDED, WATCH_FAILED, WATCH_NOT_STARTED };
 
 /* Consul's CLI prints every field of its Go structs in declaration order, even if the response
  * omits the field. These JSON templates give that order and the default values. */
@@ -188,15 +197,16 @@ static void watch_put_result(struct buffer *out, const struct config_watch_type 
 }
 
 /* Reduces `events` to those that the handler has not received yet, by removing all events up to and
- * including the one whose ID is `seen`. Also sets `seen` to the ID of the newest event. */
-static void watch_keep_new_events(json_t *events, char seen[UUID_TEXT_BYTES + 1])
+ * including the one whose ID is `seen`. Also sets `newest` to the ID of the newest event. */
+static void watch_keep_new_events(json_t *events, const char *seen,
+                                  char newest[UUID_TEXT_BYTES + 1])
 {
     size_t old = json_array_size(events);
 
     while (old > 0 && strcmp(json_get_text(json_array_get(events, old - 1), "ID"), seen) != 0) {
         old--;
     }
-    (void)snprintf(seen, UUID_TEXT_BYTES + 1, "%s",
+    (void)snprintf(newest, UUID_TEXT_BYTES + 1, "%s",
                    json_get_text(json_array_get(events, json_array_size(events) - 1), "ID"));
     while (old-- > 0) {
         (void)json_array_remove(events, 0);
@@ -205,10 +215,19 @@ static void watch_keep_new_events(json_t *events, char seen[UUID_TEXT_BYTES + 1]
 
 /* --- running the handler --- */
 
-/* Exits on a signal. A running handler then receives SIGTERM (see cli_child_start). */
+/* The state that an agent reads. Nobody reads it if the watch was started from the command line. */
+static struct daemon_watch_state *watch_state = &(struct daemon_watch_state){0};
+
+/* Exits on a signal. A running handler then receives SIGTERM (see cli_child_start), and so do its
+ * children if it has a process group. */
 static void watch_on_signal(int number)
 {
+    const pid_t group = watch_state->group;
+
     (void)number;
+    if (group > 0) {
+        (void)kill(-group, SIGTERM);
+    }
     _exit(0); /* Consul's CLI also exits with status 0. */
 }
 
@@ -224,54 +243,72 @@ static void watch_on_hangup(int number)
     }
 }
 
-/* Runs the handler with the result on its standard input. Returns 0 on success. On failure, prints
- * an error and returns 1. */
-static int watch_execute(const struct watch_run *run, const struct buffer *result, uint64_t index)
+/* Runs the handler with the result on its standard input. Prints an error on failure. */
+static enum watch_outcome watch_execute(const struct watch_run *run, const struct buffer *result,
+                                        uint64_t index)
 {
-    FILE *file = tmpfile();
+    const int input = memfd_create("result", MFD_CLOEXEC); /* It needs no space in /tmp. */
     char number[32];
     char ended[64];
     int status = 0;
 
-    if (file == NULL || fwrite(buffer_slice(result).data, 1, result->size, file) != result->size ||
-        fflush(file) != 0 || fseek(file, 0, SEEK_SET) != 0) {
-        const int error = errno;
-
-        if (file != NULL) {
-            (void)fclose(file);
+    if (input < 0 || pwrite(input, result->data, result->size, 0) != (ssize_t)result->size) {
+        (void)cli_fail("Error executing handler: cannot write its input: %s", strerror(errno));
+        if (input >= 0) {
+            (void)close(input);
         }
-        return cli_fail("Error executing handler: cannot write its input: %s", strerror(error));
+        return WATCH_NOT_STARTED;
     }
     (void)snprintf(number, sizeof(number), "%" PRIu64, index);
     const struct cli_child child = {.argc = run->call->argc,
                                     .argv = run->call->argv,
                                     .shell = run->shell,
                                     .ignores_user_shell = run->steadfast,
-                                    .input = fileno(file),
+                                    .supervised = run->steadfast,
+                                    .input = input,
                                     .name = "CONSUL_INDEX",
                                     .variable = number};
     const pid_t pid = cli_child_start(&child);
 
-    (void)fclose(file); /* The child has its own descriptor for the file. */
+    (void)close(input); /* The child has its own descriptor for the file. */
     if (pid < 0) {
-        return cli_fail("Error executing handler: %s", strerror(errno));
+        (void)cli_fail("Error executing handler: cannot start it: %s", strerror(errno));
+        return WATCH_NOT_STARTED;
+    }
+    if (child.supervised) {
+        watch_state->group = pid;
     }
     while (waitpid(pid, &status, 0) < 0 && errno == EINTR) {
     }
+    watch_state->group = 0;
     cli_child_describe(status, ended, sizeof(ended));
-    return ended[0] == 0 ? 0 : cli_fail("Error executing handler: %s", ended);
+    if (ended[0] != 0) {
+        (void)cli_fail("Error executing handler: %s", ended);
+        return WATCH_FAILED;
+    }
+    return WATCH_SUCCEEDED;
 }
 
 static void watch_on_posted(void *context, enum probe_status status, struct slice output)
 {
-    *(int *)context = status == PROBE_PASSING
-                          ? 0
-                          : cli_fail("Error calling handler: %.*s", (int)output.size, output.data);
+    const struct slice unconnected = SLICE_LITERAL("\": dial tcp");
+    enum watch_outcome *outcome = context;
+
+    if (status == PROBE_PASSING) {
+        *outcome = WATCH_SUCCEEDED;
+        return;
+    }
+    (void)cli_fail("Error calling handler: %.*s", (int)output.size, output.data);
+    /* Only a failure to connect proves that the handler has not run. A response may quote one. */
+    if (slice_starts_with(output, SLICE_LITERAL("HTTP ")) ||
+        memmem(output.data, output.size, unconnected.data, unconnected.size) == NULL) {
+        *outcome = WATCH_FAILED;
+    }
 }
 
-/* Sends the result to an HTTP handler. Returns 0 on success. On failure, prints an error and
- * returns 1. */
-static int watch_post(const json_t *http, const struct buffer *result, uint64_t index)
+/* Sends the result to an HTTP handler. Prints an error on failure. */
+static enum watch_outcome watch_post(const json_t *http, const struct buffer *result,
+                                     uint64_t index)
 {
     json_t *header = json_pack("{s:[s], s:[o]}", "Content-Type", "application/json",
                                "X-Consul-Index", json_sprintf("%" PRIu64, index));
@@ -285,8 +322,8 @@ static int watch_post(const json_t *http, const struct buffer *result, uint64_t 
                                   json_is_true(json_object_get(http, "tls_skip_verify")),
                               .tls_server_name = SLICE_EMPTY};
     void (*const on_broken_pipe)(int) = signal(SIGPIPE, SIG_IGN);
+    enum watch_outcome outcome = WATCH_NOT_STARTED;
     int64_t ns;
-    int status = 1;
 
     /* Add the handler's configured headers. The call fails harmlessly if there are none. */
     (void)json_object_update(header, json_object_get(http, "header"));
@@ -299,94 +336,156 @@ static int watch_post(const json_t *http, const struct buffer *result, uint64_t 
         (void)tls_context_new(&(struct tls_options){0}, &spec.tls, NULL);
     }
     uv_update_time(uv_default_loop());
-    if (probe_start(uv_default_loop(), &spec, watch_on_posted, &status) != NULL) {
+    if (probe_start(uv_default_loop(), &spec, watch_on_posted, &outcome) != NULL) {
         (void)uv_run(uv_default_loop(), UV_RUN_DEFAULT);
     }
     (void)signal(SIGPIPE, on_broken_pipe);
     tls_context_free(spec.tls);
     json_decref(header);
-    return status;
+    return outcome;
+}
+
+/* Passes the result to the handler. Exits afterwards if the agent has been reloaded meanwhile. */
+static enum watch_outcome watch_deliver(const struct watch_run *run, const struct buffer *result,
+                                        uint64_t index)
+{
+    enum watch_outcome outcome = WATCH_NOT_STARTED;
+
+    watch_handler_runs = 1;
+    if (result->failed) {
+        (void)cli_fail("Error executing handler: out of memory");
+    } else if (run->http != NULL) {
+        outcome = watch_post(run->http, result, index);
+    } else {
+        outcome = watch_execute(run, result, index);
+    }
+    watch_state->failed = outcome != WATCH_SUCCEEDED;
+    watch_handler_runs = 0;
+    if (watch_retired) {
+        _exit(0);
+    }
+    return outcome;
 }
 
 /* --- the watch loop --- */
 
-/* Runs a blocking query on `*index` and updates `*index`. The caller owns the result. If `once` is
- * true, a failure returns NULL. Otherwise the query is retried until it succeeds. */
-static json_t *watch_fetch(const struct watch_run *run, bool once, uint64_t *index)
+/* Runs one blocking query on `*index` and updates `*index`. `last_bytes` is the size of the last
+ * result. The caller owns the result. On failure, returns NULL and fills `err`. */
+static json_t *watch_query(const struct watch_run *run, size_t last_bytes, uint64_t *index,
+                           struct errmsg *err)
 {
-    struct errmsg err = {"out of memory"};
     struct cli_response head = {0};
     struct buffer target = {0};
-    json_t *response = NULL;
 
     watch_put_path(&target, run->plan, run->type);
-    buffer_printf(&target, "index=%" PRIu64 "%c", *index, 0);
-    for (unsigned wait_s = WATCH_RETRY_S;
-         !target.failed &&
-         (response = cli_fetch_next(run->call, target.data, WATCH_SILENCE_S, &head, &err)) ==
-             NULL &&
-         !once;) {
+    buffer_printf(&target, "index=%" PRIu64, *index);
+    if (*index != 0) {
+        buffer_printf(&target, "&wait=%zus", WATCH_WAIT_S + last_bytes / WATCH_BYTES_PER_S);
+    }
+    json_t *response = cli_read(run->call, &target, WATCH_SILENCE_S, &head, err);
+
+    *index = head.index;
+    return response;
+}
+
+/* Repeats watch_query until it succeeds. */
+static json_t *watch_fetch(const struct watch_run *run, size_t last_bytes, uint64_t *index)
+{
+    unsigned wait_s = WATCH_RETRY_S;
+    struct errmsg err;
+    json_t *response;
+
+    while ((response = watch_query(run, last_bytes, index, &err)) == NULL) {
         (void)cli_fail("consul.watch: Watch errored: type=%s error=\"%s\" retry=%us",
                        run->type->name, err.text, wait_s);
         (void)sleep(wait_s);
+        *index = 0; /* The servers may have been rebuilt. Consul forgets the index too. */
         /* A watch that an agent runs does not back off. Its handler may have to react to failovers,
          * and after a long delay it could miss one. */
-        wait_s = run->steadfast                   ? wait_s
-                 : 2 * wait_s < WATCH_RETRY_S_MAX ? 2 * wait_s
-                                                  : WATCH_RETRY_S_MAX;
+        if (!run->steadfast) {
+            wait_s *= 2;
+        }
+        if (wait_s > WATCH_RETRY_S_MAX) {
+            wait_s = WATCH_RETRY_S_MAX;
+        }
     }
-    if (response == NULL) {
-        (void)cli_fail("Error querying Consul agent: %s", err.text);
-    }
-    buffer_deinit(&target);
-    *index = head.index;
     return response;
+}
+
+/* Prints the current result, and returns the exit status. */
+static int watch_print(const struct watch_run *run)
+{
+    struct buffer result = {0}, text = {0};
+    struct errmsg err;
+    uint64_t index = 0;
+    json_t *response = watch_query(run, 0, &index, &err);
+
+    if (response == NULL) {
+        return cli_fail("Error querying Consul agent: %s", err.text);
+    }
+    watch_put_result(&result, run->type, response);
+    json_indent(&text, buffer_slice(&result));
+    (void)printf("%.*s", (int)text.size, buffer_slice(&text).data);
+    buffer_deinit(&text);
+    buffer_deinit(&result);
+    json_decref(response);
+    return 0;
 }
 
 /* Without a handler, prints the first result and returns. Otherwise runs the handler for the first
  * result and for every change. Returns the exit status. */
 static int watch_follow(const struct watch_run *run)
 {
-    const bool once = run->call->argc == 0 && run->http == NULL;
-    char seen[UUID_TEXT_BYTES + 1] = "";
+    const bool events = strcmp(run->type->name, "event") == 0;
+    enum watch_outcome outcome = WATCH_NOT_STARTED;
+    char seen[UUID_TEXT_BYTES + 1] = "", newest[UUID_TEXT_BYTES + 1] = "";
     struct buffer last = {0};
     uint64_t index = 0;
-    json_t *response;
-    int status = 1;
 
     (void)signal(SIGINT, watch_on_signal);
     (void)signal(SIGTERM, watch_on_signal);
-    for (uint64_t before = UINT64_MAX; (response = watch_fetch(run, once, &index)) != NULL;
-         before = index) {
-        const bool events = strcmp(run->type->name, "event") == 0;
+    if (run->call->argc == 0 && run->http == NULL) {
+        return watch_print(run);
+    }
+    do {
+        const uint64_t before = index;
+        json_t *response = watch_fetch(run, last.size, &index);
         struct buffer result = {0};
 
         if (events) {
-            watch_keep_new_events(response, seen);
+            watch_keep_new_events(response, seen, newest);
         }
         watch_put_result(&result, run->type, response);
-        json_decref(response);
-        status = 0;
-        if (once) {
-            json_indent(&last, buffer_slice(&result));
-            (void)printf("%.*s", (int)last.size, buffer_slice(&last).data);
-        }
         buffer_append_char(&result, '\n');
-        if (!once &&
-            (events ? index != before : !slice_equal(buffer_slice(&result), buffer_slice(&last)))) {
-            watch_handler_runs = 1;
-            status = run->http != NULL ? watch_post(run->http, &result, index)
-                                       : watch_execute(run, &result, index);
-            watch_handler_runs = 0;
+        json_decref(response);
+        if (outcome == WATCH_NOT_STARTED || (events && index != before) ||
+            (!events && !slice_equal(buffer_slice(&result), buffer_slice(&last)))) {
+            outcome = watch_deliver(run, &result, index);
         }
         buffer_deinit(&last);
         last = result;
-        if (once || watch_retired || (status != 0 && !run->steadfast)) {
-            break;
+        if (outcome != WATCH_NOT_STARTED) {
+            memcpy(seen, newest, sizeof(seen));
+        } else if (run->steadfast) {
+            (void)sleep(WATCH_RETRY_S);
+            index = 0; /* The next attempt gets the value that is current by then. */
         }
-    }
+    } while (run->steadfast || outcome == WATCH_SUCCEEDED);
     buffer_deinit(&last);
-    return status;
+    return 1;
+}
+
+/* Like watch_follow, but reports to the agent through the start of standard input. */
+static int watch_follow_for_agent(const struct watch_run *run)
+{
+    struct daemon_watch_state *shared =
+        mmap(NULL, sizeof(*shared), PROT_READ | PROT_WRITE, MAP_SHARED, STDIN_FILENO, 0);
+
+    if (shared == MAP_FAILED) {
+        return cli_fail("Error starting the watch: cannot map its input: %s", strerror(errno));
+    }
+    watch_state = shared;
+    return watch_follow(run);
 }
 
 /* Implements -plan, which an agent uses to run a configured watch. Standard input holds a JSON
@@ -431,7 +530,7 @@ static int watch_for_agent(const struct cli_call *outer)
             ? cli_fail("-plan is an internal option that only the parent agent can use")
         : argv != NULL && run.type != NULL &&
                 cli_parse(&call, outer->command, (int)json_array_size(words), argv, &err)
-            ? watch_follow(&run)
+            ? watch_follow_for_agent(&run)
             : cli_fail("%s", err.text);
 
     free(argv);

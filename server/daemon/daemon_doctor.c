@@ -240,6 +240,7 @@ static void doctor_inspect(void *context, struct doctor_findings *findings)
     if (v1->backup != NULL) {
         inspect_backup(v1->backup, findings);
     }
+    daemon_watches_inspect(daemon, findings);
     inspect_mirror(daemon->metrics, findings);
     inspect_machine(daemon, findings);
     inspect_limits(daemon, findings);

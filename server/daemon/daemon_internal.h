@@ -121,11 +121,14 @@ void daemon_certificates_watch(struct daemon *daemon);
 
 /* --- daemon_watch.c --- */
 
-/* Stops all watches and starts those in `config`, which is borrowed for the call. Running handlers
- * finish their work. If `config` is NULL, they are terminated and no watches are started. */
+/* Replaces the watches with those in `config`, which is borrowed for the call. A running handler
+ * gets 30 s to finish, and its watch starts again afterwards. If `config` is NULL, running handlers
+ * get SIGTERM and no watches are started. */
 void daemon_watches_set(struct daemon *daemon, const struct config *config);
-/* Restarts the watches whose process has exited. */
+/* Restarts the watches whose process has exited, and kills the handlers that outlast a reload. */
 void daemon_watches_tick(struct daemon *daemon);
+/* Adds a finding if the last run of any handler has failed. Borrows the arguments. */
+void daemon_watches_inspect(const struct daemon *daemon, struct doctor_findings *findings);
 
 /* --- daemon_files.c --- */
 

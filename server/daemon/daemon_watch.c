@@ -1,37 +1,89 @@
 /* Runs the `watches` of the configuration. Each watch is a `proconsul watch -plan` process that
  * queries this agent like any other client. ACLs therefore apply to watches, and a watch handler
- * cannot block the event loop. */
+ * cannot block the event loop.
+ *
+ * A watch has at most one process, even across a reload. Two runs of its handler therefore never
+ * overlap, and an old value cannot be applied last. */
+
+#include "server/daemon/daemon_watch.h"
 
 #include <signal.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/resource.h>
 #include <unistd.h>
 
+#include "kv/util/units.h"
+#include "server/base/json.h"
 #include "server/daemon/daemon_internal.h"
 
 #define WATCH_LOG "agent.watch"
 
-enum { WATCH_RESTART_MS = 5000, WATCH_LINE_BYTES = 1024 };
+enum {
+    WATCH_RESTART_MS = 5000,
+    WATCH_FINISH_MS = 30 * 1000, /* A running handler is killed this long after a reload. */
+    WATCH_LINE_BYTES = 1024,
+};
 
 struct daemon_watch {
     struct daemon_watch *next;
-    char *input;   /* the JSON for the process's standard input; owned */
+    struct daemon *daemon;
+    json_t *input; /* the JSON for the standard input of the next process; owned */
     size_t number; /* the watch's position in the configuration */
+    struct daemon_watch_state *state; /* of the last process, or NULL; mapped */
     uv_process_t process;
     uv_pipe_t output;  /* output of the process and its handlers */
     unsigned handles;  /* how many of `process` and `output` are still open */
     uint64_t start_ms; /* earliest time for the next start */
-    bool retired;      /* the watch was stopped, and its process is not restarted */
+    uint64_t kill_ms;  /* when to kill a process that is to exit after a reload, or 0 */
+    bool retired;      /* the configuration no longer has the watch */
     bool dismissed;    /* the watch is not in the list, and is freed when its handles have closed */
     char line[WATCH_LINE_BYTES];
 };
 
-static void watch_release(struct daemon_watch *watch)
+static void watch_set_state(struct daemon_watch *watch, struct daemon_watch_state *state)
 {
-    if (watch->dismissed && watch->handles == 0) {
-        free(watch->input);
+    if (watch->state != NULL) {
+        (void)munmap(watch->state, sizeof(*state)); /* Cannot fail for a whole mapping. */
+    }
+    watch->state = state;
+}
+
+static bool watch_has_failed(const struct daemon_watch *watch)
+{
+    return watch->state != NULL && watch->state->failed;
+}
+
+static bool watch_runs(const struct daemon_watch *watch)
+{
+    return watch->handles > 0 && uv_is_active((const uv_handle_t *)&watch->process);
+}
+
+/* Kills the watch's process, and sends a signal to all processes of its running handler. */
+static void watch_kill(struct daemon_watch *watch, int handler_signal)
+{
+    if (watch_runs(watch)) {
+        (void)uv_process_kill(&watch->process, SIGKILL);
+    }
+    if (watch->state == NULL) {
+        return;
+    }
+    const pid_t group = atomic_exchange(&watch->state->group, 0);
+
+    if (group > 0) {
+        (void)kill(-group, handler_signal); /* The group may have ended already. */
+    }
+}
+
+/* Frees a watch that is no longer in the list, as soon as its handles have closed. */
+static void watch_dismiss(struct daemon_watch *watch)
+{
+    watch->dismissed = true;
+    if (watch->handles == 0) {
+        watch_set_state(watch, NULL);
+        json_decref(watch->input);
         free(watch);
     }
 }
@@ -41,14 +93,18 @@ static void watch_on_closed(uv_handle_t *handle)
     struct daemon_watch *watch = handle->data;
 
     watch->handles--;
-    watch_release(watch);
+    if (watch->dismissed) {
+        watch_dismiss(watch);
+    } else if (watch->kill_ms != 0) {
+        daemon_watches_tick(watch->daemon);
+    }
 }
 
 static void watch_on_exit(uv_process_t *process, int64_t status, int signal_number)
 {
     struct daemon_watch *watch = process->data;
 
-    if (!watch->retired) {
+    if (!watch->dismissed && watch->kill_ms == 0) {
         log_write(LOG_ERROR, WATCH_LOG,
                   "a watch process exited and will be restarted: watch=%zu status=%lld signal=%d",
                   watch->number, (long long)status, signal_number);
@@ -85,6 +141,27 @@ static void watch_on_output(uv_stream_t *stream, ssize_t count, const uv_buf_t *
     }
 }
 
+/* Fills the empty file `input` with a new state and the plan, and positions it at the plan. Returns
+ * false if memory runs out. */
+static bool watch_write_input(struct daemon_watch *watch, int input)
+{
+    const off_t start = sizeof(struct daemon_watch_state);
+
+    if (lseek(input, start, SEEK_SET) < 0 || json_dumpfd(watch->input, input, 0) != 0 ||
+        lseek(input, start, SEEK_SET) < 0) {
+        return false;
+    }
+    struct daemon_watch_state *state =
+        mmap(NULL, sizeof(*state), PROT_READ | PROT_WRITE, MAP_SHARED, input, 0);
+
+    if (state == MAP_FAILED) {
+        return false;
+    }
+    state->failed = watch_has_failed(watch);
+    watch_set_state(watch, state);
+    return true;
+}
+
 /* Starts the process for one watch. The watch's definition (its "plan") may contain an ACL token.
  * It is therefore passed on standard input through an anonymous file, and not on the command line
  * where other users could see it. */
@@ -92,7 +169,6 @@ static void watch_start(const struct daemon *daemon, struct daemon_watch *watch)
 {
     char name[] = "proconsul", command[] = "watch", option[] = "-plan";
     const int input = memfd_create("plan", MFD_CLOEXEC);
-    const size_t size = strlen(watch->input);
     uv_stdio_container_t stdio[] = {
         {UV_INHERIT_FD, {.fd = input}},
         {UV_IGNORE, {NULL}},
@@ -105,13 +181,15 @@ static void watch_start(const struct daemon *daemon, struct daemon_watch *watch)
     struct rlimit files;
 
     watch->start_ms = uv_now(daemon->loop) + WATCH_RESTART_MS;
-    if (input >= 0 && pwrite(input, watch->input, size, 0) == (ssize_t)size) {
+    watch->kill_ms = 0;
+    if (input >= 0 && watch_write_input(watch, input)) {
         (void)uv_pipe_init(daemon->loop, &watch->output, 0); /* Cannot fail. */
         watch->handles = 2;
         watch->process.data = watch->output.data = watch;
         const int rc = uv_spawn(daemon->loop, &watch->process, &options);
 
         if (rc != 0) {
+            watch->state->failed = true;
             watch_on_exit(&watch->process, rc, 0);
         } else {
             (void)uv_read_start((uv_stream_t *)&watch->output, watch_on_alloc, watch_on_output);
@@ -130,11 +208,48 @@ static void watch_start(const struct daemon *daemon, struct daemon_watch *watch)
 
 void daemon_watches_tick(struct daemon *daemon)
 {
-    for (struct daemon_watch *watch = daemon->watches; watch != NULL; watch = watch->next) {
-        if (!watch->retired && watch->handles == 0 && uv_now(daemon->loop) >= watch->start_ms) {
+    const uint64_t now_ms = uv_now(daemon->loop);
+
+    for (struct daemon_watch **at = &daemon->watches; *at != NULL;) {
+        struct daemon_watch *watch = *at;
+
+        if (watch_runs(watch) && watch->kill_ms != 0 && now_ms >= watch->kill_ms) {
+            log_write(LOG_WARN, WATCH_LOG,
+                      "killing a handler that is still running %d s after a reload; give its "
+                      "commands a timeout: watch=%zu",
+                      (int)(WATCH_FINISH_MS / MS_PER_S), watch->number);
+            watch->kill_ms = UINT64_MAX;
+            watch_kill(watch, SIGKILL);
+        }
+        if (watch->handles == 0 && now_ms >= watch->start_ms) {
+            /* A process that has died may have left its handler behind. */
+            watch_kill(watch, SIGKILL);
+            if (watch->retired) {
+                *at = watch->next;
+                watch_dismiss(watch);
+                continue;
+            }
             watch_start(daemon, watch);
         }
+        at = &watch->next;
     }
+}
+
+void daemon_watches_inspect(const struct daemon *daemon, struct doctor_findings *findings)
+{
+    struct buffer detail = {0};
+
+    /* Only the numbers are reported, because a handler's command or URL can contain a secret. */
+    for (const struct daemon_watch *watch = daemon->watches; watch != NULL; watch = watch->next) {
+        if (!watch->retired && watch_has_failed(watch)) {
+            buffer_printf(&detail, " watch=%zu", watch->number);
+        }
+    }
+    if (detail.size > 0) {
+        doctor_add(findings, DOCTOR_WATCH_FAILED, (struct doctor_subject){0}, "%.*s",
+                   (int)detail.size, detail.data);
+    }
+    buffer_deinit(&detail);
 }
 
 /* Returns the command-line options with which a client connects to this agent. The caller owns the
@@ -161,44 +276,132 @@ static json_t *watch_options(const struct daemon *daemon, const struct config_tl
                      json_sprintf("-client-key=%s", tls->key_file != NULL ? tls->key_file : ""));
 }
 
-void daemon_watches_set(struct daemon *daemon, const struct config *config)
-{
-    for (struct daemon_watch **at = &daemon->watches; *at != NULL;) {
-        struct daemon_watch *watch = *at;
-        const bool runs = watch->handles > 0 && uv_is_active((uv_handle_t *)&watch->process);
+/* --- reloads --- */
 
-        if (runs) {
-            /* After SIGHUP, the process exits as soon as no handler runs. After SIGKILL, a running
-             * handler receives SIGTERM. */
-            (void)uv_process_kill(&watch->process, config != NULL ? SIGHUP : SIGKILL);
-        }
-        watch->retired = true;
-        if (runs && config != NULL) {
-            at = &watch->next; /* It stays in the list, so that a shutdown ends its handler. */
-        } else {
-            *at = watch->next;
-            watch->dismissed = true;
-            watch_release(watch);
+/* Watches have no names, so a reload recognizes an edited watch by what has stayed the same. */
+enum watch_match { MATCH_ALL, MATCH_DATA_AND_HANDLER, MATCH_HANDLER, MATCH_DATA, MATCH_NONE };
+
+/* Returns true if the plans agree in the members `names`, which end with NULL. */
+static bool plans_agree(const json_t *a, const json_t *b, const char *const *names)
+{
+    for (; *names != NULL; names++) {
+        const json_t *in_a = json_object_get(a, *names), *in_b = json_object_get(b, *names);
+
+        if (in_a != in_b && !json_equal(in_a, in_b)) {
+            return false;
         }
     }
-    for (size_t i = 0; config != NULL && i < json_array_size(config->watches); i++) {
-        json_t *input =
-            json_pack("{s:O, s:o, s:i}", "plan", json_array_get(config->watches, i), "options",
-                      watch_options(daemon, &config->tls_https), "parent", (int)getpid());
-        struct daemon_watch *watch = calloc(1, sizeof(*watch));
+    return true;
+}
 
-        if (watch == NULL || (watch->input = json_dumps(input, 0)) == NULL) {
-            log_write(LOG_ERROR, WATCH_LOG,
-                      "failed to start a watch: out of memory; reload the configuration to retry: "
-                      "watch=%zu",
-                      i);
-            free(watch);
-        } else {
-            watch->number = i;
-            watch->next = daemon->watches;
+static enum watch_match plans_match(const json_t *a, const json_t *b)
+{
+    static const char *const data[] = {"type", "key", "prefix", "service", "name", NULL};
+    static const char *const handler[] = {"args", "handler", "http_handler_config", NULL};
+
+    if (json_equal(a, b)) {
+        return MATCH_ALL;
+    }
+    if (plans_agree(a, b, data) && plans_agree(a, b, handler)) {
+        return MATCH_DATA_AND_HANDLER;
+    }
+    if (plans_agree(a, b, handler)) {
+        return MATCH_HANDLER;
+    }
+    if (plans_agree(a, b, data)) {
+        return MATCH_DATA;
+    }
+    return MATCH_NONE;
+}
+
+/* Returns a retired watch that has this match with `plan`, or a new one for MATCH_NONE. Returns
+ * NULL if there is none, or if memory runs out. */
+static struct daemon_watch *watch_for_plan(struct daemon *daemon, const json_t *plan,
+                                           enum watch_match match)
+{
+    struct daemon_watch *watch;
+
+    if (match == MATCH_NONE) {
+        watch = malloc(sizeof(*watch));
+        if (watch != NULL) {
+            *watch =
+                (struct daemon_watch){.next = daemon->watches, .daemon = daemon, .retired = true};
             daemon->watches = watch;
         }
-        json_decref(input);
+        return watch;
+    }
+    for (watch = daemon->watches; watch != NULL; watch = watch->next) {
+        if (watch->retired && plans_match(json_object_get(watch->input, "plan"), plan) == match) {
+            break;
+        }
+    }
+    return watch;
+}
+
+/* Gives the plan `number` of `config` to the result of watch_for_plan. Returns false on failure. */
+static bool watch_assign(struct daemon *daemon, const struct config *config, size_t number,
+                         enum watch_match match)
+{
+    json_t *plan = json_array_get(config->watches, number);
+    struct daemon_watch *watch = watch_for_plan(daemon, plan, match);
+
+    if (watch == NULL) {
+        return false;
+    }
+    json_decref(watch->input);
+    watch->input = json_pack("{s:O, s:o, s:i}", "plan", plan, "options",
+                             watch_options(daemon, &config->tls_https), "parent", (int)getpid());
+    watch->number = number;
+    watch->retired = watch->input == NULL;
+    return !watch->retired;
+}
+
+static bool plan_is_assigned(const struct daemon *daemon, size_t number)
+{
+    for (const struct daemon_watch *watch = daemon->watches; watch != NULL; watch = watch->next) {
+        if (!watch->retired && watch->number == number) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static void watches_stop(struct daemon *daemon)
+{
+    while (daemon->watches != NULL) {
+        struct daemon_watch *watch = daemon->watches;
+
+        daemon->watches = watch->next;
+        watch_kill(watch, SIGTERM);
+        watch_dismiss(watch);
+    }
+}
+
+void daemon_watches_set(struct daemon *daemon, const struct config *config)
+{
+    if (config == NULL) {
+        watches_stop(daemon);
+        return;
+    }
+    for (struct daemon_watch *watch = daemon->watches; watch != NULL; watch = watch->next) {
+        if (watch_runs(watch) && watch->kill_ms == 0) {
+            /* After SIGHUP, the process exits as soon as no handler runs. */
+            (void)uv_process_kill(&watch->process, SIGHUP);
+            watch->kill_ms = uv_now(daemon->loop) + WATCH_FINISH_MS;
+        }
+        watch->retired = true;
+        watch->start_ms = 0;
+    }
+    for (int match = MATCH_ALL; match <= MATCH_NONE; match++) {
+        for (size_t i = 0; i < json_array_size(config->watches); i++) {
+            if (!plan_is_assigned(daemon, i) &&
+                !watch_assign(daemon, config, i, (enum watch_match)match) && match == MATCH_NONE) {
+                log_write(LOG_ERROR, WATCH_LOG,
+                          "failed to start a watch: out of memory; reload the configuration to "
+                          "retry: watch=%zu",
+                          i);
+            }
+        }
     }
     daemon_watches_tick(daemon);
 }

@@ -149,9 +149,8 @@ def test_a_reload_lets_a_running_handler_finish(server, tmp_path):
     with reloaded(server, watches=[{"type": "key", "key": "k", "args": ["sh", "-c", script]}]):
         wait_for("the handler", runs.exists, 60)
         assert server.reload()[0] == 200
-        wait_for("the new watch's handler", lambda: runs.read_text().count("begin") == 2, 60)
     go.touch()
-    wait_for("both handlers", lambda: runs.read_text().count("end") == 2, 20)
+    wait_for("the handler's end", lambda: runs.read_text().split() == ["begin", "end"], 20)
     wait_for(
         "the watches to exit",
         lambda: subprocess.run(["pgrep", "-P", str(server.process.pid)], check=False).returncode

@@ -248,9 +248,10 @@ struct dns_remotes {
     void (*want)(void *context, struct slice datacenter, enum dns_mirror_kind kind,
                  struct slice name, bool confirms);
     uint64_t wait_ms;
-    bool translates;            /* Responses have WAN addresses (translate_wan_addrs). */
-    _Atomic uint64_t listed_ms; /* When the agent last added all datacenters to `list`, or 0. */
-    _Atomic size_t count;       /* The list only grows, and an item is stored before it counts. */
+    bool translates;              /* Responses have WAN addresses (translate_wan_addrs). */
+    _Atomic uint64_t listed_ms;   /* When the agent last added all datacenters to `list`, or 0. */
+    _Atomic uint64_t unlisted_ms; /* When the agent last had no server to ask for them, or 0. */
+    _Atomic size_t count;         /* The list only grows, and an item is stored before it counts. */
     struct dns_remote *list[DNS_REMOTES_MAX];
     /* On a server, list[0], which mirrors the own datacenter. Otherwise NULL. While it is `known`,
      * it replaces the store, which is then out of date. */
@@ -344,6 +345,18 @@ void dns_server_set_fresh(struct dns_server *dns, uint64_t at_ms);
  * there is no call for two seconds, because nothing updates it once the caller's event loop has
  * stopped. May be called from any thread. */
 void dns_server_set_absent(struct dns_server *dns, bool absent);
+/* After this long without a leader, queries stop waiting for one. A shorter time may be an
+ * election.
+ */
+enum { DNS_OUTAGE_MS = 10 * 1000 };
+
+/* Reports whether the agent reaches a leader at `now_ms` (CLOCK_MONOTONIC), and whether any server
+ * responds to stale reads. After DNS_OUTAGE_MS without a leader or a successful confirmation,
+ * queries no longer wait for a confirmation. Without `stale_reads`, they then do not wait for a
+ * mirror entry either. Returns the milliseconds without a leader. Call it from the thread of
+ * dns_server_confirm. */
+uint64_t dns_server_set_contact(struct dns_server *dns, bool leader, bool stale_reads,
+                                uint64_t now_ms);
 /* Returns the sequence number of the latest request that the DNS threads made, through
  * dns_options.confirm, to bring the local store up to date. Read this number first, then update the
  * store, and then pass the number to dns_server_confirm. */

@@ -222,6 +222,9 @@ static enum dns_remote_state remote_look(struct dns_resolver *r, struct slice da
     struct dns_remote *remote = index < DNS_REMOTES_MAX ? remotes->list[index] : NULL;
 
     if (remote == NULL || !atomic_load(&remote->known)) {
+        if (is_recent(atomic_load(&remotes->unlisted_ms), r->sites.since_ms, 0)) {
+            return DNS_REMOTE_UNREACHABLE;
+        }
         return is_recent(listed_ms, r->sites.since_ms, DNS_LISTED_MS) ? DNS_REMOTE_UNKNOWN
                                                                       : DNS_REMOTE_WAITING;
     }

@@ -698,7 +698,7 @@ void dns_lookup_prepared(struct dns_resolver *r, const struct dns_target *target
 /* --- dns_reverse.c --- */
 
 /* Fills in the response to a reverse lookup. Returns false if no node or service has the
- * address. */
+ * address, unless that is certain and there are no recursors. The response is then NXDOMAIN. */
 bool dns_lookup_reverse(struct dns_resolver *r);
 
 /* --- dns_record.c --- */

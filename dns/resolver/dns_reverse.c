@@ -209,6 +209,15 @@ static struct dns_name *reverse_name(struct dns_resolver *r, const struct dns_ip
     return name != NULL ? name : reverse_read_services(r, ip);
 }
 
+/* Returns true if an address that was not found has no name. Otherwise a recursor may know it, or
+ * the catalog could not be searched. */
+static bool reverse_is_final(const struct dns_resolver *r)
+{
+    const bool token_is_known = r->zone->caller.unrestricted || r->zone->permissions != NULL;
+
+    return r->zone->config.recursor_count == 0 && !r->view.missing && token_is_known;
+}
+
 bool dns_lookup_reverse(struct dns_resolver *r)
 {
     struct dns_ip ip;
@@ -218,6 +227,12 @@ bool dns_lookup_reverse(struct dns_resolver *r)
         return false;
     }
     record.target = reverse_name(r, &ip);
+    if (record.target == NULL && reverse_is_final(r)) {
+        /* As in Consul 1.17.4. The domain's SOA record is left out, because it is not this name's.
+         */
+        r->rcode = DNS_NXDOMAIN;
+        return true;
+    }
     if (record.target == NULL) {
         return false;
     }

@@ -45,6 +45,13 @@ bool dns_confirm_is_needed(const struct dns_worker *worker)
            (config->stale_bounded && (!worker->age_known || worker->age_ms > config->max_stale_ms));
 }
 
+bool dns_worker_in_outage(const struct dns_worker *worker)
+{
+    const uint64_t since_ms = atomic_load(&worker->server->leaderless_ms);
+
+    return since_ms != 0 && worker->now_ms >= since_ms + DNS_OUTAGE_MS;
+}
+
 static bool client_is_welcome(const struct dns_confirmer *confirmer, uint32_t hash)
 {
     size_t of_client = 0;
@@ -66,8 +73,9 @@ bool dns_confirm_begin(struct dns_worker *worker, const struct dns_sender *sende
 
     const uint32_t client_hash = dns_client_hash(sender);
 
-    if (server->confirm == NULL || confirmer->count == DNS_PARKED_MAX ||
-        size > DNS_UDP_QUERY_BYTES_MAX || !client_is_welcome(confirmer, client_hash)) {
+    if (server->confirm == NULL || dns_worker_in_outage(worker) ||
+        confirmer->count == DNS_PARKED_MAX || size > DNS_UDP_QUERY_BYTES_MAX ||
+        !client_is_welcome(confirmer, client_hash)) {
         return false;
     }
     const size_t index = (confirmer->first + confirmer->count) % DNS_PARKED_MAX;
@@ -154,9 +162,24 @@ void dns_server_confirm(struct dns_server *dns, uint64_t wanted, bool good)
     assert(wanted <= atomic_load(&dns->confirm_wanted));
     if (good) {
         atomic_store(&dns->confirm_good, wanted);
+        atomic_store(&dns->leaderless_ms, 0);
     }
     atomic_store(&dns->confirm_done, wanted);
     dns_server_wake(dns);
+}
+
+uint64_t dns_server_set_contact(struct dns_server *dns, bool leader, bool stale_reads,
+                                uint64_t now_ms)
+{
+    atomic_store(&dns->stale_reads, stale_reads);
+    if (leader) {
+        atomic_store(&dns->leaderless_ms, 0);
+        return 0;
+    }
+    if (atomic_load(&dns->leaderless_ms) == 0) {
+        atomic_store(&dns->leaderless_ms, now_ms);
+    }
+    return now_ms - atomic_load(&dns->leaderless_ms);
 }
 
 void dns_server_set_fresh(struct dns_server *dns, uint64_t at_ms)

@@ -110,6 +110,14 @@ static uint64_t wait_ms_for(const struct dns_resolver *resolver)
                : view->mirror->wait_ms;
 }
 
+/* Returns true if no server can supply an entry of the own datacenter. Waiting queries would then
+ * only fill the forwarder in front of the agent, until it refuses the known names too. */
+static bool wait_is_futile(const struct dns_worker *worker, const char *datacenter)
+{
+    return datacenter[0] == '\0' && dns_worker_in_outage(worker) &&
+           !atomic_load(&worker->server->stale_reads);
+}
+
 static void waiter_remove(struct dns_mirror_waiters *waiters, size_t index)
 {
     waiters->count--;
@@ -128,6 +136,12 @@ bool dns_mirror_wait(struct dns_worker *worker, const struct dns_sender *sender,
     uint64_t deadline_ms = sender->mirror_deadline_ms;
 
     assert(view->missing);
+    if (wait_is_futile(worker, view->datacenter)) {
+        /* A server that is merely slow can still supply the entry for the next query. */
+        view->mirror->want(view->mirror->context, view->kind,
+                           slice_from(view->name, view->name_size));
+        return false;
+    }
     if (deadline_ms == 0) {
         deadline_ms = worker->now_ms + wait_ms_for(worker->resolver);
     }
@@ -202,7 +216,8 @@ int dns_mirror_expire(struct dns_worker *worker)
     if (waiters->due_ms <= worker->now_ms) {
         waiters->due_ms = worker->now_ms + WANT_AGAIN_MS;
         for (size_t i = 0; i < waiters->count;) {
-            if (waiters->list[i].again_ms <= worker->now_ms) {
+            if (waiters->list[i].again_ms <= worker->now_ms ||
+                wait_is_futile(worker, waiters->list[i].datacenter)) {
                 waiter_respond(worker, i);
             } else {
                 waiter_want(worker, &waiters->list[i++]);

@@ -232,6 +232,9 @@ struct dns_server {
     _Atomic uint64_t confirm_wanted, confirm_done, confirm_good;
     /* When the store was last known to be up to date (CLOCK_MONOTONIC), or 0 if never. */
     _Atomic uint64_t fresh_ms;
+    /* Since when there has been no leader, or 0. See dns_server_set_contact for both. */
+    _Atomic uint64_t leaderless_ms;
+    atomic_bool stale_reads;
     _Atomic uint64_t absent_from_ms; /* See dns_server_set_absent. */
     /* When each mirror entry was last queried, in seconds, indexed by dns_mirror_slot. */
     _Atomic uint32_t queried[DNS_QUERIED_SLOTS];
@@ -289,6 +292,8 @@ void dns_client_respond(struct dns_worker *worker, struct dns_client *client,
 
 struct dns_confirmer *dns_confirmer_new(void); /* Freed with free(); may be NULL. */
 bool dns_confirm_is_needed(const struct dns_worker *worker);
+/* Returns true if there has been no leader for DNS_OUTAGE_MS. */
+bool dns_worker_in_outage(const struct dns_worker *worker);
 /* Asks the agent to bring the store up to date with the cluster, and holds the query back until
  * that has finished. Returns false if too many queries are waiting, the query is too large, or
  * there is no `confirm` callback. */
@@ -340,8 +345,8 @@ void dns_tcp_deliver(struct dns_worker *worker, struct dns_conn *conn, const uin
 enum dns_upstream_kind {
     DNS_UPSTREAM_UDP, /* A client's UDP query. A truncated response is passed on as it is. */
     DNS_UPSTREAM_TCP,
-    /* This server's own query for an external host name. It uses UDP, retries over TCP if the
-     * response is truncated, and accepts any rcode. */
+    /* This server's own query for an external host name. It uses UDP, and retries over TCP if the
+     * response is truncated. */
     DNS_UPSTREAM_LOOKUP
 };
 

@@ -32,8 +32,7 @@ static enum match upstream_match(struct dns_upstream *upstream, const uint8_t *m
     const uint16_t flags = dns_reader_u16(&reader);
     const uint16_t question_count = dns_reader_u16(&reader);
     const unsigned rcode = flags & RCODE_MASK;
-    const bool failure =
-        upstream->kind != DNS_UPSTREAM_LOOKUP && rcode != DNS_NOERROR && rcode != DNS_NXDOMAIN;
+    const bool failure = rcode != DNS_NOERROR && rcode != DNS_NXDOMAIN;
 
     (void)dns_reader_bytes(&reader, 6);
     if (reader.failed || id != upstream->id || (flags & DNS_FLAG_QR) == 0) {

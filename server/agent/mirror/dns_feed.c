@@ -144,6 +144,13 @@ void dns_feed_want(struct dns_feed *feed, enum dns_mirror_kind kind, struct slic
     }
 }
 
+void dns_feed_set_leaderless(struct dns_feed *feed, bool leaderless)
+{
+    if (feed->mirror != NULL) {
+        mirror_set_leaderless(feed->mirror, leaderless);
+    }
+}
+
 void dns_feed_clear(struct dns_feed *feed)
 {
     if (feed->mirror != NULL) {
@@ -283,6 +290,7 @@ static bool fetch_changes(struct feed_fetch *fetch, const struct mirror_fetch *w
     struct buffer target = {0};
     struct upstream_request request = {.method = "GET",
                                        .index = poll->waits,
+                                       .stale = what->stale,
                                        .wait_ms = WAIT_MS,
                                        .response_bytes_max = MIRROR_STORE_BYTES_MAX};
 
@@ -314,6 +322,7 @@ static bool feed_send(void *context, unsigned slot, const struct mirror_fetch *w
                                        .wait_ms = WAIT_MS,
                                        .timeout_ms = what->timeout_ms,
                                        .response_bytes_max = MIRROR_STORE_BYTES_MAX,
+                                       .stale = what->stale,
                                        .repeatable = true};
     const bool at_home = feed_fetches_locally(feed, what);
 
@@ -457,6 +466,9 @@ static void save_prepare(struct dns_feed *feed)
 /* Sets feed->writer. The records have the level that this program names in its requests. */
 static int save_begin(struct dns_feed *feed)
 {
+    if (feed->mirror != NULL && !mirror_remove_provisional(feed->mirror, dns_feed_now_ms())) {
+        return -1;
+    }
     save_prepare(feed);
     const int rc =
         snapshot_writer_begin(feed->snapshots, feed->store, &no_servers, &feed->writer, NULL);
@@ -655,6 +667,9 @@ void dns_feed_pause(struct dns_feed *feed)
     feed->loaded_fresh_ms = fresh_ms == DNS_FRESH_NOW ? (int64_t)dns_feed_now_ms() : fresh_ms;
     feed->unsaved = feed->unsaved || feed->current || feed->version != mirror_version(feed->mirror);
     feed->current = false;
+    if (!mirror_remove_provisional(feed->mirror, dns_feed_now_ms())) {
+        feed->unsaved = false; /* The previous copy is better than one with those entries. */
+    }
     mirror_free(feed->mirror);
     feed->mirror = NULL;
     (void)uv_timer_stop(&feed->timer);

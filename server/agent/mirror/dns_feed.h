@@ -83,6 +83,8 @@ bool dns_feed_is_in_contact(const struct dns_feed *feed);
 bool dns_feed_withholds(const struct dns_feed *feed);
 /* Like mirror_want. Call dns_feed_tick afterwards. */
 void dns_feed_want(struct dns_feed *feed, enum dns_mirror_kind kind, struct slice name);
+/* Like mirror_set_leaderless. */
+void dns_feed_set_leaderless(struct dns_feed *feed, bool leaderless);
 /* Like mirror_clear. */
 void dns_feed_clear(struct dns_feed *feed);
 /* Sends the requests that are due. */

@@ -149,7 +149,8 @@ bool entry_empty(struct mirror *mirror, struct mirror_entry *entry)
     if (mirror_store_drop(mirror->options.store, entry->kind, entry_name(entry)) != 0) {
         return false;
     }
-    mirror->version++;
+    mirror->version += !entry->provisional;
+    entry->provisional = false;
     entry->index = 0;
     entry_set_exists(mirror, entry, false);
     return true;
@@ -166,7 +167,7 @@ bool entry_drop(struct mirror *mirror, struct mirror_entry *entry)
 
 bool entry_drop_unwanted(struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms)
 {
-    return entry->index == 0 &&
+    return entry_is_unknown(entry) &&
            duration_since_ms(entry_queried_ms(mirror, entry), now_ms) > NEVER_FETCHED_MS &&
            entry_drop(mirror, entry);
 }
@@ -283,6 +284,7 @@ void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind ki
     entry = entry_add(mirror, kind, name, now_ms);
     if (entry != NULL && !bucket_take(&mirror->additions, &rate_new, now_ms)) {
         entry->due_ms = now_ms + MIRROR_LATER_MS;
+        entry->stale_ms += MIRROR_LATER_MS;
     }
 }
 
@@ -337,6 +339,7 @@ bool entry_store(struct mirror *mirror, struct mirror_entry *entry, struct mirro
     mirror->updated |= entry->index == 0 || mirror->release_ms != 0;
     entry->index = update.index;
     entry->saved = false;
+    entry->provisional = false;
     entry_set_exists(mirror, entry, exists);
     return true;
 }
@@ -499,6 +502,26 @@ void mirror_refresh(struct mirror *mirror, uint64_t now_ms)
 {
     queries_restart(mirror, now_ms);
     subscription_restart(mirror, now_ms);
+}
+
+void mirror_set_leaderless(struct mirror *mirror, bool leaderless)
+{
+    mirror->leaderless = leaderless;
+}
+
+bool mirror_remove_provisional(struct mirror *mirror, uint64_t now_ms)
+{
+    for (struct mirror_entry *entry = entry_next(mirror, NULL), *next; entry != NULL;
+         entry = next) {
+        next = entry_next(mirror, entry);
+        if (entry->provisional) {
+            entry->stale_ms = now_ms;
+            if (!entry_empty(mirror, entry)) {
+                return false;
+            }
+        }
+    }
+    return true;
 }
 
 void mirror_clear(struct mirror *mirror)

@@ -9,8 +9,9 @@
  *
  * Entries come from the leader (default consistency), so a server that has just started or is
  * partitioned cannot empty the mirror. There is one exception: while there is no leader, any server
- * may supply a name that has not been fetched since the start, provided that the name exists and
- * the response is not older than the saved entry.
+ * may supply a name that has not been fetched since the start, provided that the response is not
+ * older than the saved entry. If such a response is empty, the entry is "provisional". It never
+ * replaces other data, is fetched again while DNS uses it, and is not saved.
  *
  * Every agent, also a server, answers for each other datacenter from a further mirror. A server
  * that is behind also has one for its own datacenter.
@@ -147,6 +148,12 @@ void mirror_confirm(struct mirror *mirror, uint64_t now_ms);
  * when the ACL token has changed. Also call it when the agent connects to a server after having had
  * no connection. That server may belong to a rebuilt cluster, whose indexes are unrelated. */
 void mirror_refresh(struct mirror *mirror, uint64_t now_ms);
+/* Sets whether the servers are known to have no leader. New names are then requested from any
+ * server at once. */
+void mirror_set_leaderless(struct mirror *mirror, bool leaderless);
+/* Removes the provisional entries from the store, so that it can be saved. They are fetched again.
+ * Returns false if the store fails. */
+bool mirror_remove_provisional(struct mirror *mirror, uint64_t now_ms);
 /* Drops all entries and cancels their fetches. An entry stays only if the store fails. */
 void mirror_clear(struct mirror *mirror);
 /* Returns true while mirror_find withholds saved entries (mirror_options.withhold_ms). */

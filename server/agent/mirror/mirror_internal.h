@@ -46,6 +46,7 @@ struct mirror_entry {
     enum dns_mirror_kind kind;
     enum entry_state state;
     bool saved;       /* The entry was loaded from disk and has not been fetched since. */
+    bool provisional; /* The store has an empty response that no leader has confirmed. */
     bool exists;      /* False if the name does not exist or has not been fetched yet. */
     uint64_t index;   /* Raft index of the last response, or 0 if there has never been one. */
     uint64_t due_ms;  /* When to fetch it, or to add it to the subscription. */
@@ -97,6 +98,7 @@ struct mirror {
     /* True if the Raft indexes recorded in the store can no longer be compared with those of new
      * responses. They must be reset with mirror_store_forget_indexes before the next comparison. */
     bool indexes_void;
+    bool leaderless;               /* See mirror_set_leaderless. */
     bool updated;                  /* on_update is due. */
     bool confirming, confirm_good; /* The state of mirror_confirm. */
     struct mirror_subscription subscription;
@@ -110,10 +112,16 @@ static inline struct slice entry_name(const struct mirror_entry *entry)
     return slice_from(entry->name, entry->name_size);
 }
 
+/* Returns true if the store has nothing about the name that an empty stale response would erase. */
+static inline bool entry_is_unknown(const struct mirror_entry *entry)
+{
+    return entry->index == 0 || entry->provisional;
+}
+
 /* Returns true if no server has supplied the entry since this process started. */
 static inline bool entry_is_new(const struct mirror_entry *entry)
 {
-    return entry->index == 0 || entry->saved;
+    return entry_is_unknown(entry) || entry->saved;
 }
 
 static inline bool bucket_take(struct rate_bucket *bucket, const struct rate *rate, uint64_t now_ms)
@@ -141,7 +149,7 @@ bool entry_empty(struct mirror *mirror, struct mirror_entry *entry);
 /* Removes and frees an entry. Returns false if the store cannot delete the entry now. The entry
  * then remains and must still be kept up to date. */
 bool entry_drop(struct mirror *mirror, struct mirror_entry *entry);
-/* Drops an entry that has never been fetched and that DNS no longer asks for, and returns true. */
+/* Drops an entry that is unknown and that DNS no longer asks for, and returns true. */
 bool entry_drop_unwanted(struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms);
 /* Returns true if mirror_confirm concerns the entry, because DNS has just used its records. */
 bool entry_is_in_use(const struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms);

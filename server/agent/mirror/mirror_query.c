@@ -2,6 +2,7 @@
  * prepared queries. It applies to all entries if the servers have no change feed, because they run
  * Consul. */
 
+#include "kv/catalog/query_result.h"
 #include "kv/util/hash.h"
 #include "server/agent/mirror/mirror_internal.h"
 
@@ -44,6 +45,9 @@ void queries_add(struct mirror *mirror, struct mirror_entry *entry)
     mirror->query_count++;
     entry->state = ENTRY_QUERIED;
     entry->query = (struct entry_query){.slot = slot};
+    if (mirror->leaderless) {
+        entry->query.failures = 1; /* This skips the first attempt, which needs the leader. */
+    }
 }
 
 void queries_remove(struct mirror *mirror, struct mirror_entry *entry)
@@ -166,6 +170,28 @@ static uint64_t query_next_ms(struct mirror *mirror, struct mirror_entry *entry,
                                                                      : now_ms + MIRROR_LATER_MS;
 }
 
+static bool result_is_empty(const struct mirror_entry *entry, struct slice records)
+{
+    struct query_result result;
+
+    return records.size == 0 ||
+           (mirror_holds_result(entry->kind) && query_result_decode(records, &result) &&
+            result.instances.size == 0);
+}
+
+/* Returns true if the response of a server that may be behind is better than what the entry has. */
+static bool stale_is_usable(const struct mirror *mirror, const struct mirror_entry *entry,
+                            uint64_t index, struct slice records)
+{
+    if (!result_is_empty(entry, records)) {
+        return entry->provisional || index >= entry->index;
+    }
+    /* Another datacenter may run Consul, whose servers respond while they replay their log. */
+    const bool is_own_query = entry->kind == DNS_MIRROR_QUERY && mirror->options.silence_ms == 0;
+
+    return entry_is_unknown(entry) && (records.size > 0 || is_own_query);
+}
+
 static void query_take(struct mirror *mirror, struct mirror_entry *entry, uint64_t index,
                        struct slice records, uint64_t now_ms)
 {
@@ -191,7 +217,8 @@ static void query_take(struct mirror *mirror, struct mirror_entry *entry, uint64
         entry->due_ms = now_ms + MIRROR_UNUSABLE_MS;
         return;
     }
-    mirror->version += changed;
+    entry->provisional = query->stale && result_is_empty(entry, records);
+    mirror->version += changed && !entry->provisional;
     query->hash = hash;
     query->failures = 0;
     query->vouched = !query->stale;
@@ -216,10 +243,8 @@ void mirror_on_response(struct mirror *mirror, uint64_t now_ms, unsigned slot, u
 {
     struct mirror_entry *entry = query_end(mirror, slot);
 
-    /* Index 0 means that the fetch failed. Also treat the response to a stale read as a failure if
-     * it is empty or older than the saved entry, because it may come from a server that has only
-     * just begun to replay its log. */
-    if (index == 0 || (entry->query.stale && (records.size == 0 || index < entry->index))) {
+    /* Index 0 means that the fetch failed. */
+    if (index == 0 || (entry->query.stale && !stale_is_usable(mirror, entry, index, records))) {
         query_failed(mirror, entry, now_ms);
     } else {
         query_take(mirror, entry, index, records, now_ms);

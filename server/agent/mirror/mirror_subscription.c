@@ -46,7 +46,10 @@ void subscription_add(struct mirror *mirror, struct mirror_entry *entry, uint64_
 
     entry->state = ENTRY_UNLISTED;
     entry->digest = 0;
-    entry->stale_ms = subscription->failures > 0 ? now_ms : now_ms + MIRROR_FIRST_MS;
+    entry->stale_ms = now_ms;
+    if (subscription->failures == 0 && !mirror->leaderless) {
+        entry->stale_ms += MIRROR_FIRST_MS;
+    }
     TAILQ_INSERT_TAIL(&subscription->behind, entry, behind);
     subscription->count++;
 }
@@ -362,8 +365,21 @@ static void poll_apply(struct mirror *mirror, const struct feed_head *head, stru
     }
 }
 
-/* A copy is ignored if it is empty or older than the saved entry, because it may come from a server
- * that has only just begun to replay its log. */
+/* Returns true if a copy from a server that may be behind is better than what the entry has. */
+static bool stale_is_usable(const struct mirror_entry *entry, const struct feed_head *head,
+                            const struct feed_section *section)
+{
+    if (!entry_is_new(entry) || section->type != FEED_COPY) {
+        return false;
+    }
+    if (section->added.size > 0) {
+        return entry->provisional || head->index >= entry->index;
+    }
+    /* A server serves no stale reads until it has rebuilt its state (consensus_has_state). Its
+     * catalog may still be empty. It then has the index 1, and no addresses. */
+    return entry->index == 0 && head->index > 1 && entry->kind != DNS_MIRROR_ADDRESS;
+}
+
 static void stale_apply(struct mirror *mirror, const struct feed_head *head, struct reader sections)
 {
     struct feed_section section;
@@ -373,9 +389,16 @@ static void stale_apply(struct mirror *mirror, const struct feed_head *head, str
         struct mirror_entry *entry =
             entry_find(mirror, (enum dns_mirror_kind)section.kind, section.name);
 
-        if (entry != NULL && entry_is_new(entry) && section.type == FEED_COPY &&
-            section.added.size > 0 && head->index >= entry->index &&
-            entry_store(mirror, entry, update_of(&section, head->index, MIRROR_FROM_STALE))) {
+        if (entry == NULL || !stale_is_usable(entry, head, &section) ||
+            !entry_store(mirror, entry, update_of(&section, head->index, MIRROR_FROM_STALE))) {
+            continue;
+        }
+        if (section.added.size == 0) {
+            entry->provisional = true;
+            /* A query for an invented name must not make the other entries count as older. */
+            entry->good_ms = mirror->subscription.good_ms;
+        } else {
+            entry->good_ms = 0;
             mirror->version++;
             stored = true;
         }

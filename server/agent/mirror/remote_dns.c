@@ -44,6 +44,7 @@ struct remote_dns {
     struct upstream_call *listing; /* a client agent's request for the datacenters, or NULL */
     struct buffer unlisted;        /* the wanted names that wait for that list */
     uint64_t prefetch_ms;          /* when the next prefetch is due */
+    bool isolated;                 /* see remote_dns_set_isolated */
 };
 
 static struct remote *remote_at(const struct remote_dns *remotes, size_t index)
@@ -296,6 +297,10 @@ static void list_start(struct remote_dns *remotes)
             remote_learn(remotes, slice_from_text(names[i]));
         }
         list_done(remotes);
+    } else if (remotes->isolated) {
+        buffer_deinit(&remotes->unlisted);
+        atomic_store(&remotes->shared.unlisted_ms, dns_feed_now_ms());
+        remotes_wake(remotes);
     } else if (remotes->listing == NULL) {
         remotes->listing =
             upstream_call(remotes->agent.upstream, &request, list_on_response, remotes);
@@ -449,6 +454,21 @@ void remote_dns_refresh(struct remote_dns *remotes)
             (void)remote_publish(remote);
         }
     }
+}
+
+void remote_dns_set_isolated(struct remote_dns *remotes, bool isolated)
+{
+    struct remote *remote;
+
+    for (size_t i = 0; (remote = remote_at(remotes, i)) != NULL; i++) {
+        if (isolated && remote->feed != NULL && !dns_feed_withholds(remote->feed)) {
+            atomic_store(&remote->shared.unreachable_ms, dns_feed_now_ms());
+            remotes_wake(remotes);
+        } else if (remotes->isolated) {
+            atomic_store(&remote->shared.unreachable_ms, 0);
+        }
+    }
+    remotes->isolated = isolated;
 }
 
 void remote_dns_metrics(struct remote_dns *remotes)

@@ -43,6 +43,9 @@ const struct dns_remotes *remote_dns_source(const struct remote_dns *remotes);
 /* Fetches all entries again. Call it after a reconnection or a change of the ACL token. Accepts
  * NULL. */
 void remote_dns_refresh(struct remote_dns *remotes);
+/* Sets whether a client agent has been without any server for a long time. Queries for names that
+ * are not mirrored then fail without waiting. Repeat the call at least every two seconds. */
+void remote_dns_set_isolated(struct remote_dns *remotes, bool isolated);
 /* Updates the gauges for the age of the mirrors. Accepts NULL. */
 void remote_dns_metrics(struct remote_dns *remotes);
 /* Saves and frees the mirrors. Call it after the responder has stopped, and before the upstream or

@@ -127,6 +127,9 @@ static void line_free(struct upstream *upstream, struct line *line)
     if (upstream->line == line) {
         upstream_retire(upstream);
     }
+    if (upstream->stale_line == line) {
+        upstream->stale_line = NULL;
+    }
     LIST_REMOVE(line, entry);
     assert(LIST_FIRST(&upstream->lines) != line);
     free(line);
@@ -172,6 +175,40 @@ void upstream_avoid(struct upstream *upstream, const struct uuid *id)
 bool upstream_has_fit_server(const struct upstream *upstream)
 {
     return upstream->line != NULL && !upstream->line->unfit && !upstream->line->silent;
+}
+
+struct line *upstream_stale_line(const struct upstream *upstream)
+{
+    if (upstream->stale_line == NULL || upstream->stale_line->retired ||
+        upstream_has_fit_server(upstream)) {
+        return upstream->line;
+    }
+    return upstream->stale_line;
+}
+
+void upstream_move_stale_reads(struct upstream *upstream)
+{
+    struct line *const former = upstream_stale_line(upstream);
+    struct line *line = former;
+    struct upstream_exchange *exchange;
+
+    if (former == NULL || upstream_has_fit_server(upstream)) {
+        return;
+    }
+    do {
+        line = LIST_NEXT(line, entry);
+        if (line == NULL) {
+            line = LIST_FIRST(&upstream->lines);
+        }
+    } while (line != former && (!line->up || line->retired || line->silent));
+    upstream->stale_line = line;
+    LIST_FOREACH(exchange, &upstream->exchanges, member)
+    {
+        if (exchange->stale && exchange->state == EXCHANGE_SENT && exchange->stream.open &&
+            exchange->mux_conn != line->mux_conn) {
+            stream_close(&exchange->stream); /* exchange_on_close resends the request. */
+        }
+    }
 }
 
 /* Returns true if the fit server of `line` may replace the current one, which is unfit or silent.

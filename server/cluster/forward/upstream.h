@@ -151,6 +151,10 @@ void upstream_probe(struct upstream *upstream);
 const char *upstream_server_name(const struct upstream *upstream);
 /* Returns true if the current server is fit and is not silent. */
 bool upstream_has_fit_server(const struct upstream *upstream);
+/* Moves the requests with upstream_request.stale to the next connected server, for as long as no
+ * server is fit. Call it if they get no response: a server that has restarted without a leader has
+ * no data. Other requests stay, because their server may be the only one that reaches a leader. */
+void upstream_move_stale_reads(struct upstream *upstream);
 /* Returns for how many milliseconds no server has responded, or 0 while one does. */
 uint64_t upstream_lost_ms(const struct upstream *upstream);
 /* Returns true if servers are listed, and one has responded within upstream_options.hold_ms. */
@@ -178,6 +182,7 @@ struct upstream_terms {
     size_t client_bytes;         /* Size of that address, 4 or 16. */
     bool repeatable;             /* The request is safe to execute twice. */
     bool waits;                  /* The request is a blocking query. */
+    bool stale;                  /* As in struct upstream_request. */
     bool open_ended;             /* More of the body will follow through upstream_send. */
 };
 
@@ -227,6 +232,7 @@ struct upstream_request {
      * retried on another server. Use this for a blocking query whose ?index may mean nothing to the
      * next server, because the cluster may have been rebuilt meanwhile. */
     bool once;
+    bool stale;      /* The request is a stale read, and follows upstream_move_stale_reads. */
     bool translates; /* Another datacenter is to respond with WAN addresses. */
     bool for_client; /* A client's request waits for the response, so the agent backs off less. */
 };

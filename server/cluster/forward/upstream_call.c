@@ -129,6 +129,7 @@ struct upstream_call *upstream_call(struct upstream *upstream,
                                          .client_bytes = sizeof(localhost),
                                          .repeatable =
                                              !request->once && (reads || request->repeatable),
+                                         .stale = request->stale,
                                          .waits = request_blocks(request)};
     struct upstream_call *call = calloc(1, sizeof(*call));
     struct buffer bytes = {0};

@@ -292,6 +292,9 @@ static void exchange_start(struct upstream_exchange *exchange)
     const struct line *line = exchange->upstream->line;
     const bool remote = upstream_is_remote(exchange->upstream);
 
+    if (exchange->stale) {
+        line = upstream_stale_line(exchange->upstream);
+    }
     if (exchange->surplus || (remote && line != NULL && line->silent)) {
         exchange_wait(exchange);
         return;
@@ -361,6 +364,7 @@ struct upstream_exchange *upstream_open(struct upstream *upstream,
     exchange->context = context;
     exchange->repeatable = terms->repeatable;
     exchange->waits = terms->waits;
+    exchange->stale = terms->stale;
     exchange->open_ended = terms->open_ended;
     /* The caller must not send more of a streamed body until the first write has completed, which
      * clears this flag. */

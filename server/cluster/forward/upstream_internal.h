@@ -84,7 +84,7 @@ struct upstream_exchange {
     const struct upstream_handlers *handlers;
     void *context;
     enum exchange_state state;
-    bool repeatable, waits, open_ended;
+    bool repeatable, waits, stale, open_ended;
     /* `paused` means that the caller has stopped the delivery of the response with upstream_pause.
      * `crowded` means that too much of a streamed request body is still unsent, so the caller must
      * wait for the on_writable callback before it sends more. */
@@ -125,7 +125,8 @@ struct upstream {
     struct upstream_peer servers[UPSTREAM_SERVERS_MAX];
     size_t server_count;
     LIST_HEAD(, line) lines;
-    struct line *line; /* The connection for new requests, or NULL if none is up. */
+    struct line *line;       /* The connection for new requests, or NULL if none is up. */
+    struct line *stale_line; /* The choice of upstream_move_stale_reads, or NULL. */
     TAILQ_HEAD(, upstream_exchange) waiting;
     LIST_HEAD(, upstream_exchange) exchanges;
     size_t exchange_count; /* Number of exchanges that are not closed. */
@@ -162,6 +163,8 @@ static inline bool upstream_is_remote(const struct upstream *upstream)
 /* --- upstream.c --- */
 /* Returns the name of the server with this ID, or NULL if it is not listed. */
 const char *upstream_name(const struct upstream *upstream, const struct uuid *id);
+/* Returns the connection for stale reads, or NULL if there is none. */
+struct line *upstream_stale_line(const struct upstream *upstream);
 /* Stops using the current connection for new requests. */
 void upstream_retire(struct upstream *upstream);
 /* Moves new requests to another server, if `id` is the current server and another exists. */

@@ -13,6 +13,14 @@
  * normally comes first. */
 enum { TICK_MS = 2000 };
 
+enum {
+    /* After this long without a fit server, the agent looks for one that serves stale reads. */
+    STALE_TEST_AFTER_MS = 2000,
+    STALE_TEST_MS = 1000, /* A server passes that test if it responds within this time. */
+    /* The test for a leader ends before rpc_hold_timeout, so the journal counts no refusal. */
+    LEADER_TEST_MS = 5000,
+};
+
 struct client_dns {
     struct daemon *daemon;
     struct daemon_dns *dns;
@@ -21,7 +29,71 @@ struct client_dns {
     struct mirror_queue *queue;
     struct remote_dns *remotes;
     struct dns_mirror source;
+    struct upstream_call *leader_test, *stale_test; /* the tests in progress, or NULL */
+    bool stale_reads; /* The last test of a stale read has succeeded. */
 };
+
+/* --- outages --- */
+
+/* Reports to DNS what the servers can still do. Returns the milliseconds without a leader. */
+static uint64_t dns_report_contact(const struct client_dns *dns)
+{
+    const uint64_t leaderless_ms =
+        dns_server_set_contact(daemon_dns_server(dns->dns), upstream_has_fit_server(dns->upstream),
+                               dns->stale_reads, dns_feed_now_ms());
+
+    dns_feed_set_leaderless(dns->feed, leaderless_ms >= STALE_TEST_AFTER_MS);
+    /* A server without data still forwards requests to other datacenters. */
+    remote_dns_set_isolated(dns->remotes, leaderless_ms >= DNS_OUTAGE_MS &&
+                                              upstream_server_name(dns->upstream) == NULL);
+    return leaderless_ms;
+}
+
+static void dns_on_stale_test(void *context, const struct upstream_response *response)
+{
+    struct client_dns *dns = context;
+
+    dns->stale_test = NULL;
+    dns->stale_reads = response->status == 200;
+    if (!dns->stale_reads) {
+        upstream_move_stale_reads(dns->upstream);
+    }
+    (void)dns_report_contact(dns);
+}
+
+static void dns_on_leader_test(void *context, const struct upstream_response *response)
+{
+    struct client_dns *dns = context;
+
+    dns->leader_test = NULL;
+    if (response->status == 200) {
+        (void)dns_server_set_contact(daemon_dns_server(dns->dns), true, true, dns_feed_now_ms());
+    }
+}
+
+/* Finds out what unfit servers can do, so that no query has to wait for that. An overloaded server
+ * may still reach its leader. A server without data holds even a stale read until it has one. */
+static void dns_test_servers(struct client_dns *dns)
+{
+    const struct upstream_request current = {.method = "GET",
+                                             .target = SLICE_LITERAL("/v1/internal/nothing"),
+                                             .timeout_ms = LEADER_TEST_MS};
+    const struct upstream_request stale = {.method = "GET",
+                                           .target = SLICE_LITERAL("/v1/internal/nothing?stale"),
+                                           .timeout_ms = STALE_TEST_MS,
+                                           .stale = true};
+
+    if (upstream_server_name(dns->upstream) == NULL) {
+        dns->stale_reads = false;
+        return;
+    }
+    if (dns->leader_test == NULL) {
+        dns->leader_test = upstream_call(dns->upstream, &current, dns_on_leader_test, dns);
+    }
+    if (dns->stale_test == NULL) {
+        dns->stale_test = upstream_call(dns->upstream, &stale, dns_on_stale_test, dns);
+    }
+}
 
 /* --- callbacks for the mirror --- */
 
@@ -85,10 +157,15 @@ static void dns_on_requests(void *context, struct slice list)
 
 static void dns_tick(void *context, struct dns_server *responder)
 {
-    const struct client_dns *dns = context;
+    struct client_dns *dns = context;
     const int64_t fresh_ms = dns_feed_fresh_ms(dns->feed);
+    const uint64_t leaderless_ms = dns_report_contact(dns);
 
-    if (fresh_ms > 0) {
+    if (leaderless_ms >= STALE_TEST_AFTER_MS) {
+        dns_test_servers(dns);
+    }
+    /* An empty or idle mirror does not notice an outage, but max_stale must limit stale reads. */
+    if (fresh_ms > 0 && leaderless_ms < DNS_OUTAGE_MS) {
         dns_server_set_fresh(responder,
                              fresh_ms == DNS_FRESH_NOW ? dns_feed_now_ms() : (uint64_t)fresh_ms);
     }
@@ -185,6 +262,7 @@ void client_dns_refresh(struct client_dns *dns)
     if (dns != NULL) {
         dns_feed_refresh(dns->feed);
         remote_dns_refresh(dns->remotes);
+        daemon_dns_tick(dns->dns); /* An outage may have ended. */
     }
 }
 
@@ -195,6 +273,8 @@ void client_dns_stop(struct client_dns *dns)
     }
     daemon_dns_stop(dns->dns); /* Stop the DNS threads first, because they read the stores. */
     dns->dns = NULL;
+    upstream_cancel(dns->leader_test);
+    upstream_cancel(dns->stale_test);
     remote_dns_free(dns->remotes);
     dns_feed_free(dns->feed);
     mirror_queue_free(dns->queue);

@@ -20,6 +20,7 @@ static void dns_tick(void *context, struct dns_server *responder)
     query_dns_refresh(&dns->queries);
     remote_dns_metrics(dns->remotes);
     consensus_freshness(dns->consensus, &freshness);
+    (void)dns_server_set_contact(responder, freshness.known_leader, false, now_ms);
     /* Tell the DNS responder when the store was last known to be current, which is the time of the
      * last contact with a leader. If this server has never had a leader, last_contact_ms is 0, and
      * nothing is reported. */

@@ -105,7 +105,7 @@ def undecodable_responses(question, steps, found, settings):
         found[0] == ".records.bytes"
         and not found[1]
         or (
-            found[:3] == (".rcode", 2, 0)
+            found[:3] in ((".rcode", 2, 0), (".rcode", 3, 0))
             and below(question, "arpa")
             and len(settings.get("domain", "")) > 160
         )
@@ -240,7 +240,14 @@ def name_servers_beside_the_soa(question, steps, found, settings):
     )
 
 
+def unknown_addresses(question, steps, found, settings):
+    """Without recursors, Consul before 1.17.4 gives SERVFAIL for an unknown address."""
+    reverse = below(question, "arpa") or b"\4arpa" in bytes.fromhex(question.get("raw", "")).lower()
+    return reverse and not settings.get("recursors") and found[:3] == (".rcode", 3, 2)
+
+
 RULES = [
+    unknown_addresses,
     name_servers_beside_the_soa,
     names_that_lead_to_themselves,
     spelling_of_addresses_behind_names,

@@ -372,7 +372,7 @@ static void reverse_lookups_are_cached(void **state)
     renew();
     for (unsigned i = 0; i < 2; i++) {
         (void)respond(cached, zone, "2.4.0.10.in-addr.arpa PTR", 0, false, 1, out);
-        assert_int_equal(out[3] & 0xf, DNS_SERVFAIL);
+        assert_int_equal(out[3] & 0xf, DNS_NXDOMAIN);
     }
     store_read_end(&fixture.txn);
     dns_fixture_register(&fixture,
@@ -384,7 +384,7 @@ static void reverse_lookups_are_cached(void **state)
         }
         for (unsigned i = 0; i < 3; i++) {
             (void)respond(cached, zone, "2.4.0.10.in-addr.arpa PTR", 0, false, 1, out);
-            assert_int_equal(out[3] & 0xf, renewed == 1 ? DNS_NOERROR : DNS_SERVFAIL);
+            assert_int_equal(out[3] & 0xf, renewed == 1 ? DNS_NOERROR : DNS_NXDOMAIN);
             (void)respond(cached, zone, "1.4.0.10.in-addr.arpa PTR", 0, false, 1, out);
             assert_int_equal(out[7], 1);
         }

@@ -618,7 +618,7 @@ static void names_denied_by_acls_do_not_exist(void **state)
         {"n1.node.consul TXT", "NXDOMAIN aa rd" SOA},
         {"ordered.service.consul SRV", "NXDOMAIN aa rd" SOA},
         {"first.ordered.service.consul A", "NXDOMAIN aa rd" SOA},
-        {"1.0.0.10.in-addr.arpa PTR", "SERVFAIL rd ra"},
+        {"1.0.0.10.in-addr.arpa PTR", "NXDOMAIN aa rd"},
         {"consul NS", "NOERROR aa rd"},
         {"0a000001.addr.consul A", "NOERROR aa rd|an 0a000001.addr.consul 0 A 10.0.0.1"},
     };

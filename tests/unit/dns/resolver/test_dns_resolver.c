@@ -294,7 +294,7 @@ static void queries_get_the_recorded_responses(void **state)
          "six.node.dc1.consul"},
         {"01.0.0.10.in-addr.arpa PTR", "SERVFAIL rd ra"},
         {"256.0.0.10.in-addr.arpa PTR", "SERVFAIL rd ra"},
-        {"9.9.9.9.in-addr.arpa PTR", "SERVFAIL rd ra"},
+        {"9.9.9.9.in-addr.arpa PTR", "NXDOMAIN aa rd"},
         {"arpa PTR", "SERVFAIL rd ra"},
         {"xconsul A", "REFUSED rd"},
         {"n1.node.consul.org A", "REFUSED rd"},
@@ -424,7 +424,7 @@ static void negative_responses_can_have_an_ns_record(void **state)
         {"master.pg.service.consul A", "NOERROR aa rd|an master.pg.service.consul 0 A 10.1.9.1"},
         {"consul AXFR", "NOTIMP aa rd"},
         {"_._tcp.service.consul SRV", "SERVFAIL aa rd"},
-        {"9.9.9.9.in-addr.arpa PTR", "SERVFAIL rd ra"},
+        {"9.9.9.9.in-addr.arpa PTR", "NXDOMAIN aa rd"},
         {"example.org A", "REFUSED rd"},
     };
     struct dns_config config = fixture.config;

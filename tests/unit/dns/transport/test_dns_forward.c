@@ -563,6 +563,9 @@ static void a_failed_host_name_lookup_returns_only_the_cname(void **state)
 
         print_message("%s\n", cases[i].name);
         upstream_response(0, cases[i].flags, cases[i].answer_count, cases[i].answer);
+        if (cases[i].flags == DNS_SERVFAIL) {
+            upstream_response(1, DNS_REFUSED, 0, SLICE_EMPTY); /* The next recursor is tried. */
+        }
         expect(fd, "NOERROR aa rd ra|an ext.node.consul 0 CNAME alias.example.org");
     }
 }

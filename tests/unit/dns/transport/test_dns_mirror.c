@@ -302,7 +302,7 @@ static void reverse_lookups_use_the_names_in_the_mirror(void **state)
     expect(fd, SOCK_DGRAM, "NOERROR aa rd|an 1.2.0.10.in-addr.arpa 0 PTR n21.node.dc1.consul");
     mirror_fill(DNS_MIRROR_ADDRESS, "10.0.2.2", "");
     send_query(fd, SOCK_DGRAM, "2.2.0.10.in-addr.arpa PTR");
-    expect(fd, SOCK_DGRAM, "SERVFAIL rd ra");
+    expect(fd, SOCK_DGRAM, "NXDOMAIN aa rd");
     (void)close(fd);
 }
 

@@ -393,7 +393,7 @@ static void all_queries_are_counted(void **state)
     exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_RESPONSE);
     exchange("127.0.0.1", SOCK_STREAM, N1_QUESTION, N1_RESPONSE);
     exchange("127.0.0.1", SOCK_DGRAM, "www.example.org A", "REFUSED rd");
-    exchange("127.0.0.1", SOCK_DGRAM, "9.9.9.9.in-addr.arpa PTR", "SERVFAIL rd ra");
+    exchange("127.0.0.1", SOCK_DGRAM, "9.9.9.9.in-addr.arpa PTR", "NXDOMAIN aa rd");
     const int fd = client_open_to(SOCK_DGRAM, "127.0.0.1");
 
     assert_int_equal(send(fd, &byte, 1, 0), 1);
@@ -408,7 +408,7 @@ static void all_queries_are_counted(void **state)
     assert_int_equal(stats.silent, 1);
     assert_int_equal(stats.rcodes[DNS_NOERROR], 2);
     assert_int_equal(stats.rcodes[DNS_REFUSED], 1);
-    assert_int_equal(stats.rcodes[DNS_SERVFAIL], 1);
+    assert_int_equal(stats.rcodes[DNS_NXDOMAIN], 1);
     assert_int_equal(stats.rcodes[DNS_NOTIMP], 1);
     assert_int_equal(stats.tcp_connections, 1);
     assert_int_equal(stats.truncated, 0);

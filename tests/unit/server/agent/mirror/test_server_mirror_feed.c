@@ -534,7 +534,7 @@ static void without_a_leader_any_server_supplies_new_names(void **state)
     assert_int_equal(exchange(), 0);
     (void)settle();
     assert_int_equal(healthy("db"), 1);
-    assert_int_equal(healthy("absent"), -1);
+    assert_int_equal(healthy("absent"), 0);
     assert_int_equal(healthy("web"), 200);
     assert_false(is_fresh());
     mirror_confirm(world.mirror, world.now_ms);
@@ -545,6 +545,56 @@ static void without_a_leader_any_server_supplies_new_names(void **state)
     assert_int_equal(healthy("absent"), 0);
     assert_int_equal(healthy("web"), 199);
     assert_true(is_fresh());
+}
+
+static void an_empty_server_denies_no_name(void **state)
+{
+    (void)state;
+    world.leaderless = true;
+    want(DNS_MIRROR_SERVICE, "db");
+    assert_true(settle() > 0);
+    assert_int_equal(healthy("db"), -1);
+}
+
+/* Without a leader, services appear and disappear on the server while the agent restarts. */
+static void an_empty_stale_copy_replaces_nothing_and_is_not_saved(void **state)
+{
+    enum { NAMES = 8 };
+
+    for (unsigned story = 1; story <= 20; story++) {
+        bool exists[NAMES] = {false}, known[NAMES] = {false}, wanted[NAMES] = {false};
+        unsigned seed = story;
+
+        (void)teardown(state);
+        (void)setup(state);
+        put("server", "consul", "passing");
+        world.leaderless = true;
+        for (unsigned step = 0; step < 60; step++) {
+            const unsigned one = (unsigned)rand_r(&seed) % NAMES;
+            const int action = rand_r(&seed) % 4;
+
+            if (action == 0) {
+                put(numbered("host", one), numbered("db", one), "passing");
+                exists[one] = true;
+            } else if (action == 1) {
+                put(numbered("host", one), NULL, NULL);
+                exists[one] = false;
+            } else if (action == 2) {
+                want(DNS_MIRROR_SERVICE, numbered("db", one));
+                wanted[one] = true;
+            } else {
+                assert_true(mirror_remove_provisional(world.mirror, world.now_ms));
+                start_mirror();
+                memcpy(wanted, known, sizeof(wanted));
+            }
+            (void)settle();
+            (void)settle();
+            for (unsigned i = 0; i < NAMES; i++) {
+                known[i] |= wanted[i] && exists[i];
+                assert_int_equal(healthy(numbered("db", i)), wanted[i] ? known[i] : -1);
+            }
+        }
+    }
 }
 
 /* The copy from any server voids the digests while the poll that offers them waits for a leader. */
@@ -775,6 +825,8 @@ int main(int argc, char **argv)
         TEST(addresses_follow_their_changes),
         TEST(permissions_filter_copies_and_changes),
         TEST(without_a_leader_any_server_supplies_new_names),
+        TEST(an_empty_server_denies_no_name),
+        TEST(an_empty_stale_copy_replaces_nothing_and_is_not_saved),
         TEST(a_name_is_followed_after_its_digest_became_void),
         TEST(saved_entries_wait_for_the_feed),
         TEST(a_confirmation_needs_a_new_poll),

@@ -1,7 +1,6 @@
 """Tests that the last value which a watch's handler gets is the current one, and that a replica's
 replay does not keep the handlers busy."""
 import base64
-import contextlib
 import http.server
 import json
 import os
@@ -226,16 +225,15 @@ def test_a_critical_check_sends_its_replay_position_only_if_the_status_needs_it(
 
 @pytest.mark.deep
 def test_a_delayed_replica_runs_no_handler_but_blocked_replay_is_reported():
-    with real_cluster(2, synchronous_mode=False) as cluster, contextlib.ExitStack() as stack:
+    with real_cluster(2, recent=False, synchronous_mode=False) as cluster:
         (primary, replica), server = cluster.members, cluster.site.servers[0]
         runs = pathlib.Path(cluster.site.dir, "runs")
         args = ["sh", "-c", "echo >>%s" % runs]
         configure(server, {"type": "service", "service": "patroni", "args": args})
-        cursor = stack.enter_context(contextlib.closing(primary.connect())).cursor()
 
         def write_until(what, condition):
             def write():
-                cursor.execute("INSERT INTO t VALUES ('app', 1); COMMIT")
+                primary.sql("INSERT INTO t VALUES ('app', 1)")
                 return condition()
 
             wait_for(what, write, interval=0.5)
@@ -243,16 +241,19 @@ def test_a_delayed_replica_runs_no_handler_but_blocked_replay_is_reported():
         def is_reported():
             return "candidate-replaying" in json.dumps(server.get_json("/v1/operator/patroni"))
 
-        replica.set_tags(noloadbalance=True)
+        def set_delay(delay, **tags):
+            replica.postgresql_settings["recovery_conf"] = {"recovery_min_apply_delay": delay}
+            replica.set_tags(noloadbalance=True, **tags)
+            show = "SHOW recovery_min_apply_delay"
+            wait_for("the delay", lambda: delay in str(replica.sql(show)))
+
+        set_delay("1h")
         wait_for("the failed check", lambda: server.get_json("/v1/health/state/critical"))
-        replica.sql("SELECT pg_wal_replay_pause()")
         write_until("the blocked replay", is_reported)
-        replica.sql("SELECT pg_wal_replay_resume()")
+        set_delay("1ms")
         write_until("its end", lambda: not is_reported())
 
-        replica.postgresql_settings["recovery_conf"] = {"recovery_min_apply_delay": "1h"}
-        replica.set_tags(nofailover=True, noloadbalance=True)
-        write_until("the delay", lambda: "1h" in str(replica.sql("SHOW recovery_min_apply_delay")))
+        set_delay("1h", nofailover=True)
         before, end = len(lines(runs)), time.monotonic() + 20
         write_until("ten runs of the check", lambda: time.monotonic() > end)
         assert len(lines(runs)) - before <= 2
@@ -272,7 +273,7 @@ def test_the_guides_tie_hides_a_former_primary_from_a_watch():
         member.agent.arguments += ["-config-file", path]
 
     scripts = {}
-    with real_cluster(2, prepare=prepare, synchronous_mode=False) as cluster:
+    with real_cluster(2, recent=False, prepare=prepare, synchronous_mode=False) as cluster:
         old, new = cluster.members
         agent, inputs = cluster.site.add_agent(), pathlib.Path(cluster.site.dir, "inputs")
         handler = agent.host.write("handler", "#!/bin/sh\ncat >>%s\n" % inputs)

@@ -302,6 +302,12 @@ static const struct function *parse_name(struct template_run *run)
             return &functions[i];
         }
     }
+    if (slice_equal(name, SLICE_LITERAL("range"))) {
+        (void)errmsg_set(run->err, -1,
+                         "function \"range\" is not supported; to list addresses, end the pipeline "
+                         "with | join \"address\" \" \"");
+        return NULL;
+    }
     (void)errmsg_set(run->err, -1, "function \"%.*s\" is not supported", (int)name.size, name.data);
     return NULL;
 }

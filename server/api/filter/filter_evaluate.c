@@ -7,6 +7,7 @@
 #include "kv/util/decimal.h"
 #include "server/api/filter/filter_internal.h"
 #include "server/base/json.h"
+#include "server/state/tables/check_schedule.h"
 
 /* The value of a field. A field that the record lacks is all zero. */
 struct value {
@@ -43,6 +44,17 @@ static struct value value_of_member(const struct filter_field *field, const void
     default:
         return (struct value){.list = *(const struct strings *)member, .stride = 1};
     }
+}
+
+static struct value value_of_schedule(const struct filter_field *field,
+                                      const struct catalog_check *check)
+{
+    struct check_schedule schedule;
+
+    if (!check_schedule_parse(check->definition, &schedule)) {
+        return (struct value){0};
+    }
+    return value_of_member(field, &schedule);
 }
 
 /* Returns string number `position` of a map entry, both as text and as a port number. */
@@ -175,6 +187,8 @@ static struct value evaluation_field(struct evaluation *evaluation,
         return value_of_member(field, record->service);
     case SOURCE_CHECK:
         return value_of_member(field, &record->checks[element]);
+    case SOURCE_SCHEDULE:
+        return value_of_schedule(field, &record->checks[element]);
     case SOURCE_PATRONI:
         return value_of_member(field, record->patroni);
     case SOURCE_CHECKS:
@@ -184,6 +198,7 @@ static struct value evaluation_field(struct evaluation *evaluation,
     case SOURCE_ENTRY:
         return value_of_entry(parent->list, field->offset);
     case SOURCE_NESTED:
+    case SOURCE_UNSET:
         break;
     }
     return (struct value){0};

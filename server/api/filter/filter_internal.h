@@ -27,13 +27,15 @@ enum filter_type {
 
 /* Where the value of a field is kept. */
 enum filter_source {
-    SOURCE_JSON,    /* in the enclosing JSON object, under the field's name */
-    SOURCE_NESTED,  /* nowhere, because the field only groups other fields */
-    SOURCE_NODE,    /* at `offset` in struct catalog_node */
-    SOURCE_SERVICE, /* at `offset` in struct catalog_service */
-    SOURCE_CHECK,   /* at `offset` in struct catalog_check */
-    SOURCE_CHECKS,  /* the record's list of checks */
-    SOURCE_PATRONI, /* at `offset` in struct filter_patroni */
+    SOURCE_JSON,     /* in the enclosing JSON object, under the field's name */
+    SOURCE_NESTED,   /* nowhere, because the field only groups other fields */
+    SOURCE_UNSET,    /* nowhere, because only a feature that Proconsul lacks would set it */
+    SOURCE_NODE,     /* at `offset` in struct catalog_node */
+    SOURCE_SERVICE,  /* at `offset` in struct catalog_service */
+    SOURCE_CHECK,    /* at `offset` in struct catalog_check */
+    SOURCE_SCHEDULE, /* at `offset` in the check's struct check_schedule */
+    SOURCE_CHECKS,   /* the record's list of checks */
+    SOURCE_PATRONI,  /* at `offset` in struct filter_patroni */
     /* in the JSON of a Patroni cluster or in the service's `extra`, under the field's name without
      * "Service" */
     SOURCE_EXTRA,

@@ -5,6 +5,7 @@
 
 #include "kv/catalog/catalog_fields.h"
 #include "server/api/filter/filter_internal.h"
+#include "server/state/tables/check_schedule.h"
 
 #define RECORD(source) {"", TYPE_RECORD, (source), 0, NULL}
 #define INSTANCE_RECORD(source) {"", TYPE_INSTANCE_RECORD, (source), 0, NULL}
@@ -30,6 +31,7 @@ static const struct filter_field gateway_fields[] = {
 static const struct filter_field path_fields[] = {
     {"ListenerPort", TYPE_INT, SOURCE_JSON, 0, NULL},
     {"LocalPathPort", TYPE_INT, SOURCE_JSON, 0, NULL},
+    {"ParsedFromCheck", TYPE_BOOL, SOURCE_JSON, 0, NULL},
     {"Path", TYPE_STRING, SOURCE_JSON, 0, NULL},
     {"Protocol", TYPE_STRING, SOURCE_JSON, 0, NULL},
     {0},
@@ -43,43 +45,83 @@ static const struct filter_field upstream_fields[] = {
     {"Datacenter", TYPE_STRING, SOURCE_JSON, 0, NULL},
     {"DestinationName", TYPE_STRING, SOURCE_JSON, 0, NULL},
     {"DestinationNamespace", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"DestinationPartition", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"DestinationPeer", TYPE_STRING, SOURCE_JSON, 0, NULL},
     {"DestinationType", TYPE_STRING, SOURCE_JSON, 0, NULL},
     {"LocalBindAddress", TYPE_STRING, SOURCE_JSON, 0, NULL},
     {"LocalBindPort", TYPE_INT, SOURCE_JSON, 0, NULL},
+    {"LocalBindSocketMode", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"LocalBindSocketPath", TYPE_STRING, SOURCE_JSON, 0, NULL},
     {"MeshGateway", TYPE_STRUCT, SOURCE_JSON, 0, gateway_fields},
     {0},
 };
+static const struct filter_field access_log_fields[] = {
+    {"DisableListenerLogs", TYPE_BOOL, SOURCE_JSON, 0, NULL},
+    {"Enabled", TYPE_BOOL, SOURCE_JSON, 0, NULL},
+    {"JSONFormat", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"Path", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"TextFormat", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"Type", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {0},
+};
+static const struct filter_field extension_fields[] = {
+    {"ConsulVersion", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"EnvoyVersion", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"Name", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"Required", TYPE_BOOL, SOURCE_JSON, 0, NULL},
+    {0},
+};
+static const struct filter_field transparent_fields[] = {
+    {"DialedDirectly", TYPE_BOOL, SOURCE_JSON, 0, NULL},
+    {"OutboundListenerPort", TYPE_INT, SOURCE_JSON, 0, NULL},
+    {0},
+};
 static const struct filter_field proxy_fields[] = {
+    {"AccessLogs", TYPE_STRUCT, SOURCE_JSON, 0, access_log_fields},
     {"DestinationServiceID", TYPE_STRING, SOURCE_JSON, 0, NULL},
     {"DestinationServiceName", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"EnvoyExtensions", TYPE_LIST, SOURCE_JSON, 0, extension_fields},
     {"Expose", TYPE_STRUCT, SOURCE_JSON, 0, expose_fields},
     {"LocalServiceAddress", TYPE_STRING, SOURCE_JSON, 0, NULL},
     {"LocalServicePort", TYPE_INT, SOURCE_JSON, 0, NULL},
+    {"LocalServiceSocketPath", TYPE_STRING, SOURCE_JSON, 0, NULL},
     {"MeshGateway", TYPE_STRUCT, SOURCE_JSON, 0, gateway_fields},
+    {"Mode", TYPE_STRING, SOURCE_JSON, 0, NULL},
+    {"TransparentProxy", TYPE_STRUCT, SOURCE_JSON, 0, transparent_fields},
     {"Upstreams", TYPE_LIST, SOURCE_JSON, 0, upstream_fields},
     {0},
 };
 static const struct filter_field node_fields[] = {
     RECORD(SOURCE_NODE),
+    {"Partition", TYPE_STRING, SOURCE_UNSET, 0, NULL},
+    {"PeerName", TYPE_STRING, SOURCE_UNSET, 0, NULL},
     {0},
 };
 static const struct filter_field node_service_fields[] = {
     RECORD(SOURCE_SERVICE),
     {"Connect", TYPE_STRUCT, SOURCE_EXTRA, 0, connect_fields},
+    {"PeerName", TYPE_STRING, SOURCE_UNSET, 0, NULL},
     {"Proxy", TYPE_STRUCT, SOURCE_EXTRA, 0, proxy_fields},
+    {"SocketPath", TYPE_STRING, SOURCE_EXTRA, 0, NULL},
     {"Weights", TYPE_STRUCT, SOURCE_NESTED, 0, weights_fields},
     {0},
 };
 static const struct filter_field instance_fields[] = {
     INSTANCE_RECORD(SOURCE_NODE),
     INSTANCE_RECORD(SOURCE_SERVICE),
+    {"PeerName", TYPE_STRING, SOURCE_UNSET, 0, NULL},
     {"ServiceConnect", TYPE_STRUCT, SOURCE_EXTRA, 0, connect_fields},
     {"ServiceProxy", TYPE_STRUCT, SOURCE_EXTRA, 0, proxy_fields},
+    {"ServiceSocketPath", TYPE_STRING, SOURCE_EXTRA, 0, NULL},
     {"ServiceWeights", TYPE_STRUCT, SOURCE_NESTED, 0, weights_fields},
     {0},
 };
 static const struct filter_field check_fields[] = {
     RECORD(SOURCE_CHECK),
+    {"ExposedPort", TYPE_INT, SOURCE_UNSET, 0, NULL},
+    {"Interval", TYPE_STRING, SOURCE_SCHEDULE, offsetof(struct check_schedule, interval), NULL},
+    {"PeerName", TYPE_STRING, SOURCE_UNSET, 0, NULL},
+    {"Timeout", TYPE_STRING, SOURCE_SCHEDULE, offsetof(struct check_schedule, timeout), NULL},
     {0},
 };
 static const struct filter_field health_fields[] = {

@@ -92,6 +92,27 @@ static bool raw_to_json(struct buffer *out, struct slice bytes, enum form form)
     return bytes.size > 0;
 }
 
+/* Returns whether the field `name`, whose value is next in `it`, is an empty list that only a later
+ * release of Consul has. The decoders would refuse it. The known lists are retained, because an
+ * empty one can differ from a missing one. */
+static bool is_unknown_empty_list(struct slice name, struct reader it)
+{
+    static const char *const known[] = {
+        "AccessorIDs",    "Checks",     "Datacenters",    "EnvoyExtensions",
+        "IgnoreCheckIDs", "NodeChecks", "NodeIdentities", "Paths",
+        "Policies",       "PolicyIDs",  "Ports",          "RoleIDs",
+        "Roles",          "ScriptArgs", "ServiceChecks",  "ServiceIdentities",
+        "ServiceTags",    "Tags",       "Targets",        "TemplatedPolicies",
+        "Upstreams",      "Vec"};
+    struct pack_value value;
+    bool unknown = pack_read(&it, &value) && value.kind == PACK_LIST && value.number == 0;
+
+    for (size_t i = 0; unknown && i < ARRAY_COUNT(known); i++) {
+        unknown = !slice_equal(name, slice_from_text(known[i]));
+    }
+    return unknown;
+}
+
 static bool value_to_json(struct buffer *out, struct reader *it, enum form form, unsigned depth);
 
 static bool map_to_json(struct buffer *out, struct reader *it, uint64_t count, enum form form,
@@ -103,11 +124,11 @@ static bool map_to_json(struct buffer *out, struct reader *it, uint64_t count, e
     for (; count > 0 && !it->failed; count--) {
         const struct slice name = pack_read_raw(it);
         const enum form inner = form_of(name, form);
+        const bool omitted = inner == FORM_UNSAID || is_unknown_empty_list(name, *it);
         const size_t start = out->size;
 
         json_member_named(out, name);
-        if ((value_to_json(out, it, inner, depth + 1) && inner != FORM_UNSAID) ||
-            form == FORM_DATA) {
+        if ((value_to_json(out, it, inner, depth + 1) && !omitted) || form == FORM_DATA) {
             any = true;
         } else {
             out->size = start;

@@ -11,8 +11,9 @@ enum { RECORD_DEPTH_MAX = 32 }; /* Maximum nesting of a record's lists and maps.
 
 /* Converts an untrusted MessagePack value to JSON and appends it to `out`. Record fields with a
  * zero value are omitted, because Consul sends every field that its version knows, whether or not
- * it is set. Empty lists and empty user-defined maps are retained. Returns false if the value is
- * malformed or nested too deeply, or if memory runs out; `out` may then hold partial output. */
+ * it is set. Known lists and user-defined maps are retained even if they are empty. Returns false
+ * if the value is malformed or nested too deeply, or if memory runs out; `out` may then hold
+ * partial output. */
 bool record_to_json(struct buffer *out, struct slice packed);
 /* Like record_to_json, but writes the JSON that Consul's HTTP API gives for the record: fields with
  * a zero value stay unless Consul omits them, and durations are text. `name` is the member of the

@@ -1,6 +1,7 @@
 """Tests the catalog features of later Consul releases: checks that follow a session, the locality
 of a node, the interval of a check, and the catalog overview (docs/reference/compatibility.md)."""
 import json
+import urllib.parse
 
 import pytest
 
@@ -224,3 +225,41 @@ def test_a_sidecar_is_refused_in_every_spelling(server, tmp_path, name):
     path.write_text(json.dumps({"service": service}))
     assert server.cli("services", "register", str(path)).returncode == 1
     assert "web" not in server.get_json("/v1/agent/services")
+
+
+@pytest.mark.parametrize(
+    "endpoint, selector, value",
+    [
+        ("health/service", "Node.Partition", ""),
+        ("health/service", "Node.PeerName", ""),
+        ("health/service", "Service.PeerName", ""),
+        ("health/service", "Service.SocketPath", "/run/shop"),
+        ("health/service", "Service.Proxy.Mode", ""),
+        ("health/service", "Service.Proxy.TransparentProxy.OutboundListenerPort", "0"),
+        ("health/service", "Checks.Interval", "10s"),
+        ("health/service", "Checks.Timeout", "2s"),
+        ("health/checks", "Interval", "10s"),
+        ("health/checks", "ExposedPort", "0"),
+        ("health/checks", "PeerName", ""),
+        ("catalog/service", "PeerName", ""),
+        ("catalog/service", "ServiceSocketPath", "/run/shop"),
+    ],
+)
+def test_filters_have_the_selectors_of_later_releases(server, endpoint, selector, value):
+    check = {"Name": "c", "ServiceID": "filtered", "Interval": "10s", "Timeout": "2s"}
+    service = {"Service": "filtered", "SocketPath": "/run/shop"}
+    register(server, "filtered", Service=service, Check=check)
+    for wanted, count in ((value, 1), ("7", 0)):
+        query = urllib.parse.quote('%s == "%s"' % (selector, wanted))
+        assert len(server.get_json("/v1/%s/filtered?filter=%s" % (endpoint, query))) == count
+
+
+@pytest.mark.parametrize("empty", [None, 0, False, "", [], {}, {"Inner": []}], ids=repr)
+def test_an_unknown_empty_field_from_a_consul_agent_is_ignored(server, empty):
+    later, node = {"Later": empty}, "later-" + repr(empty).encode().hex()
+    service = {"Service": "later", "Weights": {"Passing": 2, **later}, **later}
+    check = {"Node": node, "CheckID": "c", "Name": "c", "Definition": later, **later}
+    body = {"Node": node, "Address": "192.0.2.1", "Service": service, "Check": check, **later}
+    Caller(server)("Catalog.Register", **body)
+    assert list(server.get_json("/v1/catalog/node/" + node)["Services"]) == ["later"]
+    assert list(checks(server, node)) == ["c"]

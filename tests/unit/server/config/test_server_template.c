@@ -115,7 +115,7 @@ static void test_errors_say_what_is_wrong(void **state)
         {"{{ `a", "unterminated string"},
         {"{{ GetInterfaceIP \"\\d\" }}", "invalid escape"},
         {"{{ GetInterfaceIP `(` }}", "missing closing )"},
-        {"{{ range . }}", "function \"range\" is not supported"},
+        {"{{ range . }}", "end the pipeline with | join \"address\" \" \""},
         {"{{ GetAllInterfaces }}", "must end with attr or join"},
         {"{{ GetPrivateIP | limit 1 }}", "arguments for limit"},
         {"{{ . | join 1 2 3 4 }}", "unexpected text"},

@@ -146,7 +146,8 @@ struct config {
     bool dev;
     bool bootstrap;
     uint32_t bootstrap_expect;
-    char *datacenter; /* default "dc1" */
+    uint8_t intended_voters; /* the setting bootstrap_expect, even if it is 1 */
+    char *datacenter;        /* default "dc1" */
     /* The datacenter that owns the ACL policies, roles and global tokens. It defaults to
      * acl_datacenter, then to `datacenter`. */
     char *primary_datacenter;

@@ -56,6 +56,7 @@ static void build_role(struct config_builder *builder)
     config->bootstrap_expect =
         expect > 1 && expect <= CONFIG_BOOTSTRAP_EXPECT_MAX ? (uint32_t)expect : 0;
     config->bootstrap = config->bootstrap || expect == 1;
+    config->intended_voters = (uint8_t)expect;
 }
 
 /* Warns if script checks are enabled without restrictive ACLs, because anyone who can reach the
@@ -300,13 +301,10 @@ static void build_process(struct config_builder *builder)
     build_response_headers(builder);
 }
 
-/* Decides which signals make the agent leave the site. Unlike in Consul, none does so on a server.
- * A shutdown of the whole site would otherwise leave one voter, without which no leader can be
- * elected. */
+/* Decides whether SIGINT makes the agent leave the site. Unlike in Consul, it never does so on a
+ * server. */
 static void build_leaving(struct config_builder *builder)
 {
-    static const char advice[] = "has no effect on a server, which stays a member when it stops; "
-                                 "use `proconsul leave` to remove one";
     struct config *config = builder->config;
 
     config->skip_leave_on_interrupt =
@@ -314,13 +312,11 @@ static void build_leaving(struct config_builder *builder)
     if (!config->server) {
         return;
     }
-    if (config->leave_on_terminate && !builder->settings->quiet) {
-        log_write(LOG_WARN, "agent", "leave_on_terminate = true %s", advice);
-    }
     if (!config->skip_leave_on_interrupt && !builder->settings->quiet) {
-        log_write(LOG_WARN, "agent", "skip_leave_on_interrupt = false %s", advice);
+        log_write(LOG_WARN, "agent",
+                  "skip_leave_on_interrupt = false has no effect on a server, which stays a member "
+                  "after SIGINT; use `proconsul leave` to remove one");
     }
-    config->leave_on_terminate = false;
     config->skip_leave_on_interrupt = true;
 }
 

@@ -44,10 +44,11 @@ struct consensus_options {
     /* This server's identity. Its cluster_id is ignored, because the consensus module persists the
      * ID itself. */
     struct link_identity self;
-    const char *bind_addr;        /* address on which to listen, at self.server_port */
-    const char *data_dir;         /* NULL keeps everything in memory */
-    uint32_t bootstrap_expect;    /* servers needed to form a new cluster; 0 to only join one */
-    uint32_t raft_multiplier;     /* lengthens the timeouts of Raft and autopilot; at least 1 */
+    const char *bind_addr;     /* address on which to listen, at self.server_port */
+    const char *data_dir;      /* NULL keeps everything in memory */
+    uint32_t bootstrap_expect; /* servers needed to form a new cluster; 0 to only join one */
+    uint8_t intended_voters;  /* bootstrap_expect as configured; `bootstrap` says nothing of size */
+    uint32_t raft_multiplier; /* lengthens the timeouts of Raft and autopilot; at least 1 */
     uint32_t rpc_hold_timeout_ms; /* how long requests wait for a leader */
     /* If a write to the Raft log is still not on disk after this long, the disk counts as stalled.
      * 0 disables the check. */
@@ -390,7 +391,9 @@ enum consensus_operation {
     /* transfers leadership; the argument is the target's node ID, or empty to let the leader
      * choose */
     CONSENSUS_TRANSFER,
-    CONSENSUS_OPERATION_LAST = CONSENSUS_TRANSFER,
+    /* removes the requesting server if it is a surplus voter; see consensus_leave_if_surplus */
+    CONSENSUS_REMOVE_SURPLUS,
+    CONSENSUS_OPERATION_LAST = CONSENSUS_REMOVE_SURPLUS,
 };
 /* Reports the outcome of an operation. It is called exactly once, and never from inside
  * consensus_operate. `failure` is NULL on success, and otherwise the text for an HTTP 500 response.
@@ -412,6 +415,12 @@ void consensus_forget_server(struct consensus *consensus, struct slice server);
  * through gossip. `done` is called exactly once, even if the removal fails, and never before this
  * function has returned. The server is unfit from now on, and finishes its writes first. */
 void consensus_leave(struct consensus *consensus, void (*done)(void *context), void *context);
+/* Asks the leader to remove this stopping server if the site has more voters than it is meant to
+ * have, and logs the outcome. A leader hands over first. The server keeps voting meanwhile. It does
+ * not leave the gossip pool, because a restart must not deregister its services. `done` is called
+ * exactly once, within CONSENSUS_SURPLUS_MS, and never before this function has returned. */
+void consensus_leave_if_surplus(struct consensus *consensus, void (*done)(void *context),
+                                void *context);
 
 enum { CONSENSUS_ADDRESS_BYTES = 96 }; /* buffer size for a server's address and port */
 /* One server's entry in the autopilot health report, as seen by the leader. */

@@ -209,6 +209,10 @@ void message_put_peer_status(struct buffer *out, const struct message_peer_statu
     buffer_put_u8(out, (uint8_t)((peer_status->catching_up ? PEER_STATUS_CATCHING_UP : 0) |
                                  (peer_status->led ? PEER_STATUS_LED : 0)));
     buffer_put_u64(out, peer_status->choice);
+    if (peer_status->knows_surplus) {
+        buffer_put_u8(out, peer_status->intended_voters);
+        buffer_put_u8(out, peer_status->terminating);
+    }
 }
 
 bool message_get_peer_status(struct slice payload, struct message_peer_status *peer_status)
@@ -219,6 +223,11 @@ bool message_get_peer_status(struct slice payload, struct message_peer_status *p
     peer_status->catching_up = (flags & PEER_STATUS_CATCHING_UP) != 0;
     peer_status->led = (flags & PEER_STATUS_LED) != 0;
     peer_status->choice = reader_u64(&reader);
+    struct reader optional = reader; /* Missing bytes are read as zero. */
+
+    peer_status->intended_voters = reader_u8(&optional);
+    peer_status->terminating = reader_u8(&optional) != 0;
+    peer_status->knows_surplus = !optional.failed;
     return !reader.failed && (flags & ~(PEER_STATUS_CATCHING_UP | PEER_STATUS_LED)) == 0;
 }
 

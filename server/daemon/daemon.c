@@ -453,8 +453,11 @@ static void daemon_on_signal(uv_signal_t *handle, int signal_number)
         daemon_stop_signalled(life);
         return;
     }
-    const bool leave = daemon->leaving ||
-                       (interrupt ? !config->skip_leave_on_interrupt : config->leave_on_terminate);
+    daemon->asked_to_leave = config->leave_on_terminate;
+    if (interrupt) {
+        daemon->asked_to_leave = !config->skip_leave_on_interrupt;
+    }
+    const bool leave = daemon->leaving || (daemon->asked_to_leave && !config->server);
     /* As in Consul, the exit status is 0 only if the node leaves the cluster. */
     life->exit_status = leave ? 0 : 1;
     log_write(LOG_INFO, "agent",

@@ -155,6 +155,8 @@ struct daemon {
     char lost_address[INET6_ADDRSTRLEN];
     bool behind_nat; /* advertise_addr was no address of this host at the start */
     bool leaving;    /* the node is leaving the cluster permanently */
+    /* The configuration says to leave after this signal. A server does so only if it is surplus. */
+    bool asked_to_leave;
 };
 
 /* Runs the process until SIGTERM or SIGINT. Takes ownership of `config`. `daemon` must be zeroed,

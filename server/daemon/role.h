@@ -7,9 +7,8 @@
 #include "server/config/config.h"
 
 /* Runs a server until SIGTERM or SIGINT. Takes ownership of `config`. Returns the exit status of
- * the process. As in Consul, the status is 0 if the server left the cluster (see
- * leave_on_terminate), and otherwise 1. Errors are reported to the operator before the function
- * returns. */
+ * the process. The status is 0 after `proconsul leave`, and otherwise 1. Errors are reported to the
+ * operator before the function returns. */
 int server_run(struct config *config);
 
 /* Runs a client agent until SIGTERM or SIGINT. A client agent has no Raft log and no replicated

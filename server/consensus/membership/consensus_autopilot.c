@@ -48,6 +48,12 @@ void consensus_autopilot_start(struct consensus *consensus, struct buffer *out)
     }
 }
 
+uint64_t consensus_autopilot_min_quorum(struct consensus *consensus)
+{
+    (void)autopilot_load(consensus); /* A new cluster is about to store these settings. */
+    return consensus->autopilot.config.min_quorum;
+}
+
 /* --- tracking votes --- */
 
 /* Returns the position of server `id` in autopilot.voting, or RAFT_SERVERS_MAX. */
@@ -287,6 +293,25 @@ raft_id consensus_autopilot_removal(const struct consensus *consensus, uint64_t 
         }
     }
     return 0;
+}
+
+const struct member *consensus_autopilot_terminated(const struct consensus *consensus,
+                                                    uint64_t now_ms)
+{
+    if (!consensus->autopilot.config.cleanup_dead_servers) {
+        return NULL;
+    }
+    for (size_t i = 0; i < membership_server_count(consensus->membership); i++) {
+        const struct member *member = membership_at(consensus->membership, i);
+        const raft_id id = peers_id(&member->id);
+
+        if (member->status == MEMBER_FAILED && consensus_server(consensus, id) == NULL &&
+            consensus_last_status(consensus, id).terminating &&
+            autopilot_stable(consensus, member->changed_ms, now_ms)) {
+            return member;
+        }
+    }
+    return NULL;
 }
 
 /* --- the health report --- */

@@ -5,6 +5,7 @@
 
 #include "raft/raft.h"
 #include "server/consensus/consensus.h"
+#include "server/gossip/membership.h"
 
 enum {
     CONSENSUS_AUTOPILOT_MS = 500, /* interval between autopilot's health checks */
@@ -52,11 +53,17 @@ struct consensus_autopilot {
 /* Appends to `out` the command that stores the first autopilot settings, if the cluster has none.
  */
 void consensus_autopilot_start(struct consensus *consensus, struct buffer *out);
+/* Returns the MinQuorum in this server's current state. */
+uint64_t consensus_autopilot_min_quorum(struct consensus *consensus);
 void consensus_autopilot_sweep(struct consensus *consensus, uint64_t now_ms);
 /* The first function returns the next server to promote to voter, and the second returns the next
  * server to remove. Both return 0 if there is none. */
 raft_id consensus_autopilot_promotion(const struct consensus *consensus, uint64_t now_ms);
 raft_id consensus_autopilot_removal(const struct consensus *consensus, uint64_t now_ms);
+/* Returns a server that was removed as a surplus voter and has not returned, or NULL. Gossip would
+ * list it as failed for days. The pointer is valid until the members change. */
+const struct member *consensus_autopilot_terminated(const struct consensus *consensus,
+                                                    uint64_t now_ms);
 /* Returns whether a server has been dead for server_stabilization_time. */
 bool consensus_autopilot_is_dead(struct consensus *consensus, raft_id id);
 /* Appends the autopilot health report in the format that consensus_health_decode reads. A server

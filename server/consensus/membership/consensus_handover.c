@@ -25,29 +25,36 @@ int consensus_transfer(struct consensus *consensus)
 {
     const struct raft_configuration *configuration = raft_configuration(consensus->raft);
     raft_id avoid[2 * RAFT_SERVERS_MAX];
-    size_t catching_up_count = 0;
+    size_t unable_count = 0;
 
     assert(consensus->role == RAFT_LEADER);
     for (size_t i = 0; i < configuration->count; i++) {
-        const struct consensus_peer_status *peer_status =
-            consensus_peer_status_of(consensus, configuration->servers[i].id);
+        const struct message_peer_status status =
+            consensus_last_status(consensus, configuration->servers[i].id);
 
-        if (peer_status != NULL && peer_status->status.catching_up) {
-            avoid[catching_up_count++] = configuration->servers[i].id;
+        if (status.catching_up || status.terminating) {
+            avoid[unable_count++] = configuration->servers[i].id;
         }
     }
-    size_t count = catching_up_count;
+    size_t count = unable_count;
     for (size_t i = 0; i < configuration->count; i++) {
         if (consensus_space_is_short(consensus, configuration->servers[i].id)) {
             avoid[count++] = configuration->servers[i].id;
         }
     }
     int rc = handover_step(consensus, avoid, count);
-    if (rc == RAFT_EINVAL && count > catching_up_count) {
-        rc = handover_step(consensus, avoid, catching_up_count);
+    if (rc == RAFT_EINVAL && count > unable_count) {
+        rc = handover_step(consensus, avoid, unable_count);
     }
     assert(rc != RAFT_ENOTLEADER);
     return rc;
+}
+
+void consensus_hand_over_early(struct consensus *consensus)
+{
+    if (raft_transfer_target(consensus->raft) == 0 && consensus_transfer(consensus) == RAFT_OK) {
+        consensus->hand_over.started = true;
+    }
 }
 
 void consensus_hand_over(struct consensus *consensus, void (*done)(void *context), void *context)
@@ -97,9 +104,8 @@ struct handover_avoid {
     size_t count;
 };
 
-/* Returns whether `server` can store a vote, and has stored the log up to `index`. */
-static bool handover_can_vote(const struct consensus *consensus, const struct raft_server *server,
-                              raft_index index, uint64_t now_ms)
+bool consensus_server_can_vote(const struct consensus *consensus, const struct raft_server *server,
+                               raft_index index, uint64_t now_ms)
 {
     const uint64_t election_ms =
         CONSENSUS_ELECTION_MS * (uint64_t)consensus->options.raft_multiplier;
@@ -127,14 +133,14 @@ static bool handover_can_succeed(const struct consensus *consensus,
     size_t voters = 0, votes = 0;
 
     if (candidate->id == consensus->id || consensus_space_is_short(consensus, candidate->id) ||
-        !handover_can_vote(consensus, candidate, index, now_ms)) {
+        !consensus_server_can_vote(consensus, candidate, index, now_ms)) {
         return false;
     }
     for (size_t i = 0; i < configuration->count; i++) {
         const struct raft_server *server = &configuration->servers[i];
 
         voters += server->voter;
-        votes += handover_can_vote(consensus, server, index, now_ms) &&
+        votes += consensus_server_can_vote(consensus, server, index, now_ms) &&
                  consensus_peer_reaches(consensus, candidate->id, server->id);
     }
     return votes > voters / 2;

@@ -39,11 +39,18 @@ struct consensus_hand_over {
     uint64_t deadline_ms;
 };
 
-/* Starts a leadership transfer to the best follower. Followers that are catching up are skipped,
- * because they cannot stand for election. Followers that are short of disk space are skipped too,
+/* Starts a leadership transfer to the best follower. Followers that are catching up or terminating
+ * are skipped, because they cannot lead. Followers that are short of disk space are skipped too,
  * unless no other follower qualifies. Returns RAFT_OK if the transfer has started, RAFT_EINVAL if
  * no follower qualifies, or another error of RAFT_EVENT_TRANSFER. */
 int consensus_transfer(struct consensus *consensus);
+/* Tries to start the transfer of a leader that will call consensus_hand_over later. That call then
+ * still waits for CONSENSUS_LINGER_MS. Does nothing during a transfer. */
+void consensus_hand_over_early(struct consensus *consensus);
+/* Returns whether `server` can store a vote, and has stored the log up to `index`. Only the leader
+ * knows that. */
+bool consensus_server_can_vote(const struct consensus *consensus, const struct raft_server *server,
+                               raft_index index, uint64_t now_ms);
 /* Transfers leadership away from a faulty disk, but only if that helps. There is no leader until a
  * majority has stored its votes and an entry, whereas this leader can still serve reads and
  * renewals. The leader therefore first appends an empty entry. It starts the transfer, and logs the

@@ -451,6 +451,18 @@ static bool membership_prune(struct consensus *consensus, uint64_t now_ms)
                                "removing a server that is dead or has lost its Raft log");
 }
 
+static void membership_prune_terminated(struct consensus *consensus, uint64_t now_ms)
+{
+    const struct member *member = consensus_autopilot_terminated(consensus, now_ms);
+
+    if (member != NULL) {
+        log_write(LOG_INFO, MEMBERSHIP_LOG,
+                  "marking a removed server as left, because it has not returned: name=%s",
+                  member->name);
+        (void)membership_force_leave(consensus->membership, slice_from_text(member->name), false);
+    }
+}
+
 /* --- periodic work --- */
 
 /* Returns whether the Raft core can accept a configuration change now. */
@@ -491,4 +503,5 @@ void consensus_membership_sweep(struct consensus *consensus, uint64_t now_ms)
         return;
     }
     (void)membership_prune(consensus, now_ms);
+    membership_prune_terminated(consensus, now_ms);
 }

@@ -10,10 +10,13 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_session.h"
 #include "server/consensus/membership/consensus_autopilot.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_handover.h"
 #include "server/consensus/membership/consensus_membership.h"
+#include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/membership/consensus_surplus.h"
 
 #define OPERATOR_LOG "agent.server.operator"
 #define OPERATOR_MANY "too many requests at once, try again"
@@ -160,6 +163,62 @@ static void operator_remove(struct consensus *consensus, struct consensus_reques
     }
 }
 
+static bool operator_configuration_is_committed(const struct consensus *consensus)
+{
+    return raft_configuration(consensus->raft)->index <= raft_commit_index(consensus->raft);
+}
+
+/* Returns whether the other voters have shown that they can do without the requesting server. They
+ * must store a new entry, because in an idle site a server that has just died seems up to date. */
+static bool operator_probe_others(struct consensus *consensus, struct consensus_request *request)
+{
+    const struct raft_entry entry = {.type = RAFT_ENTRY_NOOP};
+    const struct raft_event event = {.type = RAFT_EVENT_PROPOSE,
+                                     .now_ms = consensus_clock_ms(consensus),
+                                     .entries = &entry,
+                                     .entry_count = 1};
+
+    if (request->term == consensus->term) {
+        return consensus_surplus_is_covered(consensus, request->from, request->index, event.now_ms);
+    }
+    if (consensus_step(consensus, &event) == RAFT_OK) {
+        request->term = consensus->term;
+        request->index = raft_last_index(consensus->raft);
+    }
+    return false;
+}
+
+/* Handles a follower's CONSENSUS_REMOVE_SURPLUS. The request stays queued until it is decided. */
+static void operator_remove_surplus(struct consensus *consensus, struct consensus_request *request,
+                                    uint64_t now_ms)
+{
+    const struct raft_server *server = consensus_server(consensus, request->from);
+    struct consensus_server_info info;
+
+    /* Even a refusal waits for the previous change, which may need the requester's vote. */
+    if (!operator_configuration_is_committed(consensus)) {
+        return;
+    }
+    if (server == NULL) {
+        operator_finish(consensus, request, NULL, SLICE_EMPTY);
+        return;
+    }
+    const char *refusal = consensus_surplus_refusal(consensus, request->from);
+
+    if (refusal != NULL) {
+        operator_finish(consensus, request, refusal, SLICE_EMPTY);
+        return;
+    }
+    (void)consensus_server_info(server, &info); /* A failure leaves `info` empty. */
+    if (consensus_leader_is_ready(consensus) && operator_probe_others(consensus, request) &&
+        consensus_membership_remove(consensus, request->from) == RAFT_OK) {
+        log_write(LOG_INFO, OPERATOR_LOG,
+                  "removing a surplus voter that is stopping: name=%s address=%s", info.name,
+                  info.address);
+        consensus_membership_ban(consensus, request->from, now_ms);
+    }
+}
+
 static void operator_transfer(struct consensus *consensus, struct consensus_request *request)
 {
     const struct raft_server *server = NULL;
@@ -224,6 +283,9 @@ static void operator_lead(struct consensus *consensus, struct consensus_request 
         break;
     case CONSENSUS_TRANSFER:
         operator_transfer(consensus, request);
+        break;
+    case CONSENSUS_REMOVE_SURPLUS:
+        operator_remove_surplus(consensus, request, now_ms);
         break;
     }
 }
@@ -322,8 +384,9 @@ void consensus_operator_peer_lost(struct consensus *consensus, raft_id id)
         if (request->state != REQUEST_SENT || request->sent_to != id) {
             continue;
         }
-        if (request->operation == CONSENSUS_HEALTH) {
-            request->state = REQUEST_QUEUED; /* A health request is safe to repeat. */
+        if (request->operation == CONSENSUS_HEALTH ||
+            request->operation == CONSENSUS_REMOVE_SURPLUS) {
+            request->state = REQUEST_QUEUED; /* These requests are safe to repeat. */
         } else {
             operator_finish(consensus, request, consensus_strerror(CONSENSUS_ELOST), SLICE_EMPTY);
         }
@@ -392,32 +455,84 @@ static void operator_tick(struct consensus *consensus, struct consensus_request 
     }
 }
 
+static uint64_t operator_timeout_ms(const struct consensus *consensus,
+                                    const struct consensus_request *request)
+{
+    if (request->operation == CONSENSUS_REMOVE_SURPLUS) {
+        return CONSENSUS_SURPLUS_MS;
+    }
+    return consensus->options.rpc_hold_timeout_ms;
+}
+
 /* Returns whether a leaving server must delay its removal, after which it would not learn the
  * results of its clients' writes. The removal keeps half of its timeout. */
-static bool operator_awaits_writes(const struct consensus *consensus, uint64_t waited_ms)
+static bool operator_awaits_writes(const struct consensus *consensus,
+                                   const struct consensus_request *request, uint64_t now_ms)
 {
     return consensus->operators.leave_ms != 0 &&
-           waited_ms < consensus->options.rpc_hold_timeout_ms / 2 &&
+           duration_since_ms(request->start_ms, now_ms) <
+               operator_timeout_ms(consensus, request) / 2 &&
            (consensus_now_ms(consensus) < consensus->operators.leave_ms ||
             !TAILQ_EMPTY(&consensus->writes.sent) || consensus->writes.logged_count > 0);
 }
 
+/* Advances this server's own CONSENSUS_REMOVE_SURPLUS, through any number of leaders. */
+static void operator_terminating(struct consensus *consensus, struct consensus_request *request,
+                                 uint64_t now_ms)
+{
+    if (request->state == REQUEST_SENT && request->sent_to == consensus->leader) {
+        return;
+    }
+    const char *refusal = consensus_surplus_refusal(consensus, consensus->id);
+
+    request->state = REQUEST_QUEUED;
+    if (consensus->role == RAFT_LEADER) {
+        /* A leader that removed itself could leave the site to an election timeout. It therefore
+         * tries to hand over until it can ask its successor. */
+        if (refusal == NULL) {
+            consensus_hand_over_early(consensus);
+        } else if (operator_configuration_is_committed(consensus)) {
+            operator_finish(consensus, request, refusal, SLICE_EMPTY);
+        }
+    } else if (consensus->leader == 0 || !peers_is_up(consensus->peers, consensus->leader)) {
+        /* Only a server that expects its removal waits for the next leader. */
+        if (refusal != NULL) {
+            operator_finish(consensus, request, refusal, SLICE_EMPTY);
+        }
+    } else if (!consensus_last_status(consensus, consensus->leader).knows_surplus) {
+        operator_finish(consensus, request, "the leader runs an earlier version", SLICE_EMPTY);
+    } else if (refusal == NULL && consensus->operators.leave_ms == 0) {
+        consensus->operators.leave_ms = now_ms + CONSENSUS_LEAVE_NOTICE_MS;
+    } else if (!operator_awaits_writes(consensus, request, now_ms)) {
+        operator_forward(consensus, request);
+    }
+}
+
+static const char *operator_timeout_text(const struct consensus_request *request)
+{
+    if (request->operation == CONSENSUS_REMOVE_SURPLUS) {
+        return "no leader has confirmed the removal in time; check `proconsul operator raft "
+               "list-peers`";
+    }
+    if (request->state == REQUEST_QUEUED) {
+        return consensus_strerror(CONSENSUS_ENOLEADER);
+    }
+    return consensus_strerror(CONSENSUS_ELOST);
+}
+
 void consensus_operator_tick(struct consensus *consensus, uint64_t now_ms)
 {
-    const uint64_t hold_ms = consensus->options.rpc_hold_timeout_ms;
     struct consensus_request *next;
 
     for (struct consensus_request *request = TAILQ_FIRST(&consensus->operators.requests);
          request != NULL; request = next) {
         next = TAILQ_NEXT(request, entry);
-        if (duration_since_ms(request->start_ms, now_ms) >= hold_ms) {
-            operator_finish(consensus, request,
-                            request->state == REQUEST_QUEUED
-                                ? consensus_strerror(CONSENSUS_ENOLEADER)
-                                : consensus_strerror(CONSENSUS_ELOST),
-                            SLICE_EMPTY);
-        } else if (!operator_awaits_writes(consensus,
-                                           duration_since_ms(request->start_ms, now_ms))) {
+        if (duration_since_ms(request->start_ms, now_ms) >=
+            operator_timeout_ms(consensus, request)) {
+            operator_finish(consensus, request, operator_timeout_text(request), SLICE_EMPTY);
+        } else if (request->operation == CONSENSUS_REMOVE_SURPLUS && request->from == 0) {
+            operator_terminating(consensus, request, now_ms);
+        } else if (!operator_awaits_writes(consensus, request, now_ms)) {
             operator_tick(consensus, request, now_ms);
         }
     }
@@ -487,5 +602,29 @@ void consensus_leave(struct consensus *consensus, void (*done)(void *context), v
     consensus->operators.leave_ms = consensus_now_ms(consensus) + CONSENSUS_LEAVE_NOTICE_MS;
     uuid_format(&consensus->options.self.id, id);
     consensus_operate(consensus, CONSENSUS_REMOVE_ID, slice_from_text(id), operator_on_taken_out,
+                      consensus);
+}
+
+static void operator_on_surplus_decided(void *context, const char *failure, struct slice response)
+{
+    (void)response;
+    if (failure == NULL) {
+        log_write(LOG_INFO, OPERATOR_LOG, "the leader has removed this server from the voters");
+    } else {
+        log_write(LOG_WARN, OPERATOR_LOG,
+                  "stopping without a confirmed removal, despite leave_on_terminate: %s", failure);
+    }
+    operator_on_left(context);
+}
+
+void consensus_leave_if_surplus(struct consensus *consensus, void (*done)(void *context),
+                                void *context)
+{
+    assert(consensus->operators.left_done == NULL);
+    consensus->operators.left_done = done;
+    consensus->operators.left_context = context;
+    consensus->operators.terminating = true;
+    consensus_peer_status_announce_to(consensus, 0);
+    consensus_operate(consensus, CONSENSUS_REMOVE_SURPLUS, SLICE_EMPTY, operator_on_surplus_decided,
                       consensus);
 }

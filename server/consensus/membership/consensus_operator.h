@@ -13,6 +13,8 @@ enum {
     /* The leader refuses forwarded operator requests while this many are in progress. */
     CONSENSUS_REQUESTS_MAX = 256,
     CONSENSUS_LEAVE_NOTICE_MS = 250, /* time for the agents of a leaving server to find another */
+    /* A server that stops with leave_on_terminate waits this long for the leader's decision. */
+    CONSENSUS_SURPLUS_MS = 5000,
 };
 
 enum consensus_request_state {
@@ -47,6 +49,7 @@ struct consensus_operators {
     void (*left_done)(void *context); /* called when this server has left the cluster */
     void *left_context;
     uint64_t leave_ms; /* when CONSENSUS_LEAVE_NOTICE_MS ends, or 0 if this server is not leaving */
+    bool terminating;  /* consensus_leave_if_surplus has been called */
 };
 
 void consensus_operator_tick(struct consensus *consensus, uint64_t now_ms);

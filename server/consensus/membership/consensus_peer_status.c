@@ -128,7 +128,10 @@ static struct message_peer_status peer_status_now(const struct consensus *consen
 {
     return (struct message_peer_status){.catching_up = consensus->catch_up.active,
                                         .led = consensus->leader != 0,
-                                        .choice = consensus->peer_statuses.choice};
+                                        .choice = consensus->peer_statuses.choice,
+                                        .knows_surplus = true,
+                                        .intended_voters = consensus->options.intended_voters,
+                                        .terminating = consensus->operators.terminating};
 }
 
 void consensus_peer_status_announce_to(struct consensus *consensus, raft_id id)
@@ -185,6 +188,19 @@ const struct consensus_peer_status *consensus_peer_status_of(const struct consen
         }
     }
     return NULL;
+}
+
+struct message_peer_status consensus_last_status(const struct consensus *consensus, raft_id id)
+{
+    const struct consensus_peer_status *peer_status = consensus_peer_status_of(consensus, id);
+
+    if (id == consensus->id) {
+        return peer_status_now(consensus);
+    }
+    if (peer_status == NULL) {
+        return (struct message_peer_status){0};
+    }
+    return peer_status->status;
 }
 
 bool consensus_peer_status_is_recent(const struct consensus *consensus,

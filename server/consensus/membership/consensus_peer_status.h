@@ -61,6 +61,8 @@ struct consensus_peer_statuses {
  * is valid until the next message is received. */
 const struct consensus_peer_status *consensus_peer_status_of(const struct consensus *consensus,
                                                              raft_id id);
+/* Returns the last known status of server `id`, which may be this server, or all zeros. */
+struct message_peer_status consensus_last_status(const struct consensus *consensus, raft_id id);
 /* Returns whether the status arrived within the last CONSENSUS_PEER_STATUS_MS. Returns false for
  * NULL. */
 bool consensus_peer_status_is_recent(const struct consensus *consensus,

@@ -166,6 +166,7 @@ static int server_open_consensus(struct server *server, struct errmsg *err)
         .allow_early_failover = config->allow_early_failover,
         .feature_level_max = config->feature_level_max,
         .bootstrap_expect = config->bootstrap || config->dev ? 1 : config->bootstrap_expect,
+        .intended_voters = config->intended_voters,
         .raft_multiplier = config->raft_multiplier,
         .rpc_hold_timeout_ms = config->rpc_hold_timeout_ms,
         .disk_stall_timeout_ms = config->disk_stall_timeout_ms,
@@ -559,6 +560,9 @@ static void server_end(void *context)
         wan_leave(server->wan, server_on_left, server);
         consensus_leave(server->consensus, server_on_left, server);
         http_server_check_fitness(server->daemon.http);
+    } else if (server->daemon.asked_to_leave) {
+        server->leaves_pending = 1;
+        consensus_leave_if_surplus(server->consensus, server_on_left, server);
     } else {
         consensus_hand_over(server->consensus, daemon_drain, &server->daemon);
     }

@@ -8,10 +8,10 @@ x-server: &server
     -retry-join server1 -retry-join server2 -retry-join server3
   # This restarts only a process that has exited.
   restart: unless-stopped
-  # The check fails while there is no leader. An election needs most servers, so never let the check
-  # restart a server, and never let a server wait for it with depends_on.
+  # The check passes only while there is a leader and this server votes. An election needs most
+  # servers, so never let the check restart a server, or let a server wait for it with depends_on.
   healthcheck:
-    test: consul operator raft list-peers
+    test: consul operator raft list-peers | grep -Ff /consul/data/node-id | grep -q ' true '
     interval: 10s
     timeout: 10s
 

@@ -77,14 +77,15 @@ def test_hcl_of_consuls_releases_is_valid(directory, release):
 
 @pytest.mark.parametrize("server", ["true", "false"])
 @pytest.mark.parametrize("line", ["leave_on_terminate = true", "skip_leave_on_interrupt = false"])
-def test_validate_says_that_a_server_never_leaves_on_a_signal(directory, server, line):
+def test_validate_says_that_a_server_never_leaves_on_sigint(directory, server, line):
     (directory / "only").mkdir()
     (directory / "only/agent.hcl").write_text(
         'data_dir = "%s"\nbind_addr = "127.0.0.1"\nserver = %s\n%s' % (directory, server, line)
     )
     done = run("validate", directory / "only")
     assert done.returncode == 0
-    assert ("Warning: %s has no effect on a server" % line in done.stdout) == (server == "true")
+    ignored = server == "true" and "interrupt" in line
+    assert ("Warning: %s has no effect on a server" % line in done.stdout) == ignored
 
 
 def test_validate_prints_the_warnings_of_an_agent(directory):

@@ -3,7 +3,6 @@ transferred. Also tests recovery with peers.json after three of five servers are
 acknowledged write may be lost, and reads must stay linearizable."""
 import json
 import os
-import re
 import shutil
 import signal
 import threading
@@ -250,8 +249,7 @@ def test_two_servers_are_enough_after_a_shutdown(number):
     """Regression test: all servers got the signal at once, and left until one voter remained."""
     with Site(3, LEAVING | {"autopilot": {"cleanup_dead_servers": False}}) as site:
         for server in site.servers:
-            for key in LEAVING:
-                assert re.search(key + r" = \w+ has no effect on a server", server.log())
+            assert "skip_leave_on_interrupt = false has no effect on a server" in server.log()
             server.process.expect_exit(1)
             server.process.send_signal(number)
         for server in site.servers:

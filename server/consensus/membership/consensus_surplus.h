@@ -1,0 +1,17 @@
+#ifndef SERVER_CONSENSUS_MEMBERSHIP_CONSENSUS_SURPLUS_H
+#define SERVER_CONSENSUS_MEMBERSHIP_CONSENSUS_SURPLUS_H
+
+/* Decides whether the site can do without a voter that stops with leave_on_terminate. */
+
+#include "raft/raft.h"
+#include "server/consensus/consensus.h"
+
+/* Returns NULL if server `id` is a surplus voter as far as this server knows. Otherwise returns a
+ * static text that says why the server must stay. */
+const char *consensus_surplus_refusal(struct consensus *consensus, raft_id id);
+/* Returns whether a majority of the voters other than `id` can vote, and has stored the log up to
+ * `index`. Only the leader knows that. */
+bool consensus_surplus_is_covered(const struct consensus *consensus, raft_id id, raft_index index,
+                                  uint64_t now_ms);
+
+#endif

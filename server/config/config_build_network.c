@@ -9,7 +9,9 @@
 #include "kv/util/macros.h"
 #include "server/base/cidr.h"
 #include "server/base/json.h"
+#include "server/base/log.h"
 #include "server/config/config_builder.h"
+#include "server/gossip/discovery.h"
 
 /* Validates a space-separated list of IP addresses. The HTTP API may also have Unix sockets. */
 static void build_check_addresses(struct config_builder *builder, const char *key, const char *text)
@@ -281,11 +283,16 @@ static void build_join_list(struct config_builder *builder, const char *path, ch
 
     builder_strings(builder, path, addresses, count, CONFIG_ADDRESSES_MAX);
     for (size_t i = first; i < *count; i++) {
-        if (strstr((*addresses)[i], "provider=") != NULL) {
-            builder_fail(builder,
-                         "%s: \"%.100s\": cloud auto-join is not supported; list the "
-                         "servers' addresses instead, or a DNS name that resolves to all of them",
-                         path, (*addresses)[i]);
+        const struct slice label = discovery_label((*addresses)[i]);
+
+        /* The entry stays in the list. It may stand for a server with data, so it must count as
+         * silent when a site is founded. */
+        if (discovery_kind_of((*addresses)[i]) == DISCOVERY_MALFORMED &&
+            !builder->settings->quiet) {
+            log_write(LOG_WARN, "agent",
+                      "%s: cannot join through the malformed entry \"%.*s\"; each entry must be "
+                      "one HOST, HOST:PORT, provider=NAME or exec=PROGRAM",
+                      path, (int)label.size, label.data);
         }
     }
 }

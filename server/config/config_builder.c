@@ -3,6 +3,7 @@
 #include "server/config/config_builder.h"
 #include "kv/util/units.h"
 #include "server/base/json.h"
+#include "server/gossip/discovery.h"
 
 #include <assert.h>
 #include <inttypes.h>
@@ -170,7 +171,7 @@ void builder_strings(struct config_builder *builder, const char *path, char ***s
         struct errmsg reason = {""};
         char *rest = NULL;
 
-        if (strstr(entry, "{{") == NULL) {
+        if (strstr(entry, "{{") == NULL || discovery_has_program(entry)) {
             builder_add_string(builder, path, entry, strings, count, max);
             continue;
         }

@@ -9,6 +9,7 @@
 
 #include "kv/util/macros.h"
 #include "server/config/config_internal.h"
+#include "server/gossip/discovery.h"
 
 #define FLAG(name, path, help) {name, path, help}
 
@@ -285,8 +286,11 @@ int config_flags_parse(int argc, char **argv, struct config_flags *flags, struct
         }
     }
     if (position < argc) {
-        (void)errmsg_set(err, -1, "Unexpected extra arguments: [%.100s%s]", argv[position],
-                         position + 1 < argc ? " ..." : "");
+        /* The argument may be a part of a "provider=" entry that lacks its quotes. */
+        const struct slice label = discovery_label(argv[position]);
+
+        (void)errmsg_set(err, -1, "Unexpected extra arguments: [%.*s%s]", (int)label.size,
+                         label.data, position + 1 < argc ? " ..." : "");
         goto fail;
     }
     return 0;

@@ -663,7 +663,7 @@ static json_t *config_parse(const struct config_settings *settings, const char *
     }
     root = json_loadb(text.data, text.size, 0, &reason);
     if (root == NULL) {
-        char *quote = strstr(reason.text, " near '\"");
+        char *quote = strstr(reason.text, " near '");
 
         if (quote != NULL) {
             /* jansson's message quotes the text near the error. Cut that part off, because it may

@@ -5,10 +5,12 @@
 #include <errno.h>
 #include <limits.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
 #include "server/daemon/daemon_internal.h"
+#include "server/gossip/discovery.h"
 #include "server/net/unix_socket.h"
 
 /* RuntimeDirectory= in the systemd unit. It exists only while the service runs. */
@@ -76,6 +78,43 @@ static void preflight_sockets(const struct config *config, const char *key, cons
     }
 }
 
+/* Returns whether posix_spawnp() would find DISCOVERY_PROGRAM. */
+static bool preflight_finds_discovery_program(void)
+{
+    const char *at = getenv("PATH");
+    char path[PATH_MAX];
+
+    if (at == NULL) {
+        at = "/bin:/usr/bin";
+    }
+    while (*at != '\0') {
+        const size_t size = strcspn(at, ":");
+
+        (void)snprintf(path, sizeof(path), "%.*s/" DISCOVERY_PROGRAM, (int)size, at);
+        if (access(path, X_OK) == 0) {
+            return true;
+        }
+        at += size + strspn(at + size, ":");
+    }
+    return false;
+}
+
+static void preflight_joins(const char *key, char *const *entries, size_t count,
+                            struct buffer *problems)
+{
+    for (size_t i = 0; i < count; i++) {
+        const struct slice label = discovery_label(entries[i]);
+
+        if (discovery_kind_of(entries[i]) == DISCOVERY_PROVIDER &&
+            !preflight_finds_discovery_program()) {
+            buffer_printf(problems,
+                          "%s: %.*s needs a program that is not in $PATH; install the package "
+                          "%s, as docs/how-to/cloud.md describes\n",
+                          key, (int)label.size, label.data, DISCOVERY_PROGRAM);
+        }
+    }
+}
+
 void preflight_check(const struct config *config, struct buffer *problems)
 {
     struct daemon_certificates certificates;
@@ -101,5 +140,9 @@ void preflight_check(const struct config *config, struct buffer *problems)
     }
     if (config->https_port >= 0) {
         preflight_sockets(config, "addresses.https", config->https_address, problems);
+    }
+    preflight_joins("retry_join", config->retry_join, config->retry_join_count, problems);
+    if (config->server) {
+        preflight_joins("retry_join_wan", config->wan.join, config->wan.join_count, problems);
     }
 }

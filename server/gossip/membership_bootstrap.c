@@ -14,6 +14,7 @@
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/gossip/discovery.h"
 #include "server/gossip/membership_internal.h"
 #include "server/net/address.h"
 
@@ -108,7 +109,8 @@ static bool is_alias(const struct join_entry *entry, const struct gossip_address
     const struct gossip_address *own = &gossip_self(pool_gossip(entry->membership->pool))->address;
 
     /* The servers of a site that runs on one host differ only in their loopback addresses. */
-    if (address_is_loopback(own->ip, own->ip_size) && is_numeric(entry->text)) {
+    if (address_is_loopback(own->ip, own->ip_size) &&
+        (is_numeric(entry->text) || discovery_has_program(entry->text))) {
         return false;
     }
     return address->port == own->port && address_is_local(address->ip, address->ip_size);
@@ -232,7 +234,7 @@ static void scan_put_silent(const struct bootstrap_scan *scan, struct buffer *ou
         if (out->size > 0) {
             buffer_append_text(out, ", ");
         }
-        buffer_append_text(out, scan->entries[i].text);
+        buffer_append_slice(out, discovery_label(scan->entries[i].text));
         if (out->size > NAMES_BYTES_MAX) {
             out->size = NAMES_BYTES_MAX;
             buffer_append_text(out, "...");

@@ -27,6 +27,7 @@ struct gossip *pool_gossip(struct pool *pool)
 
 static void pool_destroy(struct pool *pool)
 {
+    pool_discoveries_free(pool);
     pool_addresses_free(&pool->join);
     pool_addresses_free(&pool->known);
     gossip_free(pool->gossip);
@@ -537,6 +538,7 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
     pool->gossip = gossip_new(&core, pool_now_us());
     if (pool->gossip == NULL ||
         !pool_addresses_copy(&pool->join, options->join, options->join_count) ||
+        !pool_discoveries_new(pool) ||
         !pool_addresses_copy(&pool->known, options->known, options->known_count)) {
         pool_destroy(pool);
         return errmsg_set(err, UV_EINVAL,
@@ -571,6 +573,7 @@ void pool_free(struct pool *pool)
         exchange_end(LIST_FIRST(&pool->exchanges), SHUTTING_DOWN);
     }
     pool_join_cancel(pool);
+    pool_discoveries_free(pool);
     if (pool->listener.context != NULL) { /* NULL if the listener was never opened. */
         stream_listener_close(&pool->listener);
     }

@@ -42,7 +42,7 @@ struct pool_options {
     /* Options for the gossip core. The pool fills in the seed, nonce and callbacks itself. */
     struct gossip_options gossip;
     const char *bind_addr;   /* address to listen on; the port is gossip.address.port */
-    const char *const *join; /* addresses to join, as "host" or "host:port" */
+    const char *const *join; /* addresses to join, in the forms of enum discovery_kind */
     size_t join_count;
     /* "ip:port" of the members that an earlier run knew. They are tried as join addresses while
      * this node has not found another live member. */
@@ -139,7 +139,8 @@ struct pool_scan {
 void pool_scan(struct pool *pool, const char *address, struct pool_scan *scan);
 /* Calls pool_scan() for each address of pool_options.join. */
 void pool_scan_joins(struct pool *pool, struct pool_scan *scan);
-/* Returns the element `index` of pool_options.join, or NULL if there is none. The pool owns it. */
+/* Returns the element `index` of pool_options.join, or NULL if there is none. The pool owns it.
+ * Only this pointer makes pool_scan() run an entry's program, and a copy of the text does not. */
 const char *pool_join_address(const struct pool *pool, size_t index);
 /* Joins again at once, as if this member had just started. If `known` is not NULL, that "ip:port"
  * replaces pool_options.known. */

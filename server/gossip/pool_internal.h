@@ -5,6 +5,7 @@
 
 #include <sys/queue.h>
 
+#include "server/gossip/discovery.h"
 #include "server/gossip/pool.h"
 #include "server/net/stream.h"
 
@@ -36,6 +37,7 @@ struct join {
     LIST_ENTRY(join) entry; /* in pool->resolving, until the lookup has ended */
     struct pool *pool;
     struct resolve *lookup;
+    struct discovery *discovery; /* is set instead of `lookup` if a program lists the addresses */
     char address[256];
     size_t waiting; /* number of exchanges in progress */
     /* Do not log it if this attempt fails. Set for an address that an earlier run saved, which may
@@ -85,6 +87,7 @@ struct pool {
     size_t exchange_count;
     size_t exchange_bytes;
     struct addresses join;
+    struct discovery **discoveries;   /* for each element of `join`; NULL if it has no program */
     LIST_HEAD(joins, join) resolving; /* attempts that wait for a lookup */
     struct addresses known;
     size_t known_next;
@@ -123,6 +126,10 @@ void pool_wake_now(struct pool *pool);
 /* Copies `texts` into the empty list `out`. Returns false if memory runs out. */
 bool pool_addresses_copy(struct addresses *out, const char *const *texts, size_t count);
 void pool_addresses_free(struct addresses *addresses);
+/* Creates pool->discoveries from pool->join. Returns false if memory runs out. */
+bool pool_discoveries_new(struct pool *pool);
+/* Kills the programs, and frees pool->discoveries. It may be called again. */
+void pool_discoveries_free(struct pool *pool);
 /* Processes the response to a peek, and continues the join. Returns false with a message in `err`
  * if the response is invalid or its pool must not be joined. */
 bool pool_join_on_peeked(struct exchange *exchange, struct errmsg *err);

@@ -160,18 +160,20 @@ static void join_abandon(struct join *join, const char *failure)
     pool_join_finish(join);
 }
 
-/* Contacts each address of the host. */
-static void join_on_resolved(void *context, int status, const struct resolve_result *result)
+/* Contacts each address of the host. `failure` says why there is none. */
+static void join_contact(struct join *join, const struct resolve_result *result,
+                         const char *failure)
 {
-    struct join *join = context;
     const struct pool *pool = join->pool;
 
     LIST_REMOVE(join, entry);
     /* Count this function as a pending exchange, so that an exchange that fails at once cannot free
      * the join during the loop below. */
     join->waiting = 1;
-    (void)errmsg_set(&join->failure, 0, "%s",
-                     status < 0 ? resolve_strerror(status) : "too many connections");
+    if (result->count > 0) {
+        failure = "too many connections";
+    }
+    (void)errmsg_set(&join->failure, 0, "%s", failure);
     if (result->count == 0 && join->scan != NULL) {
         join->scan->on_result(join->scan, NULL);
     }
@@ -198,14 +200,56 @@ static void join_on_resolved(void *context, int status, const struct resolve_res
     pool_join_finish(join);
 }
 
+static void join_on_resolved(void *context, int status, const struct resolve_result *result)
+{
+    const char *failure = "";
+
+    if (status < 0) {
+        failure = resolve_strerror(status);
+    }
+    join_contact(context, result, failure);
+}
+
+/* Continues the attempts that need not wait for a program any longer. */
+static void join_continue_discovered(struct pool *pool)
+{
+    for (struct join *join = LIST_FIRST(&pool->resolving), *next; join != NULL; join = next) {
+        next = LIST_NEXT(join, entry);
+        if (join->discovery == NULL) {
+            continue;
+        }
+        const struct discovery_result *result = discovery_result(join->discovery);
+
+        if (result != NULL) {
+            join_contact(join, &result->found, result->failure.text);
+        }
+    }
+}
+
+/* Returns the discovery of a configured entry, or NULL. It compares pointers, so that an address
+ * from the HTTP API or from a saved file never runs a program. */
+static struct discovery *pool_find_discovery(const struct pool *pool, const char *address)
+{
+    for (size_t i = 0; pool->discoveries != NULL && i < pool->join.count; i++) {
+        if (pool->join.texts[i] == address) {
+            return pool->discoveries[i];
+        }
+    }
+    return NULL;
+}
+
 static void join_start(struct pool *pool, const char *address, const struct join *how)
 {
+    struct discovery *discovery = pool_find_discovery(pool, address);
+    const struct slice label = discovery_label(address);
     struct join *join = calloc(1, sizeof(*join));
     char host[sizeof(join->address)];
-    uint16_t port;
+    uint16_t port = gossip_self(pool->gossip)->address.port;
+    /* A misspelled "provider=" entry may have a secret, which must not reach a name server. */
+    const bool is_host =
+        strchr(address, '=') == NULL && address_parse(address, port, host, sizeof(host), &port);
 
-    if (join == NULL || !address_parse(address, gossip_self(pool->gossip)->address.port, host,
-                                       sizeof(host), &port)) {
+    if (join == NULL || (discovery == NULL && !is_host)) {
         free(join);
         if (how->scan != NULL) {
             how->scan->on_result(how->scan, NULL);
@@ -217,9 +261,16 @@ static void join_start(struct pool *pool, const char *address, const struct join
     }
     *join = *how;
     join->pool = pool;
-    (void)snprintf(join->address, sizeof(join->address), "%s", address);
+    (void)snprintf(join->address, sizeof(join->address), "%.*s", (int)label.size, label.data);
     if (pool->closing) {
         join_abandon(join, SHUTTING_DOWN);
+        return;
+    }
+    if (discovery != NULL) {
+        join->discovery = discovery;
+        LIST_INSERT_HEAD(&pool->resolving, join, entry);
+        (void)discovery_refresh(discovery); /* A recent result is used even during a run. */
+        join_continue_discovered(pool);
         return;
     }
     join->lookup = resolve_start(pool->loop, host, port, join_on_resolved, join);
@@ -230,10 +281,74 @@ static void join_start(struct pool *pool, const char *address, const struct join
     LIST_INSERT_HEAD(&pool->resolving, join, entry);
 }
 
+static void pool_on_discovered(void *context, const char *entry)
+{
+    join_start(context, entry, &(struct join){.quiet = false});
+}
+
+bool pool_discoveries_new(struct pool *pool)
+{
+    struct discovery_options options = {.loop = pool->loop,
+                                        .port = gossip_self(pool->gossip)->address.port,
+                                        .interval_ms = pool->join_interval_ms,
+                                        .on_result = pool_on_discovered,
+                                        .context = pool};
+
+    pool->discoveries = calloc(pool->join.count + 1, sizeof(struct discovery *));
+    bool ok = pool->discoveries != NULL;
+
+    for (size_t i = 0; ok && i < pool->join.count; i++) {
+        options.entry = pool->join.texts[i];
+        if (discovery_has_program(options.entry)) {
+            pool->discoveries[i] = discovery_new(&options);
+            ok = pool->discoveries[i] != NULL;
+        }
+    }
+    return ok;
+}
+
+void pool_discoveries_free(struct pool *pool)
+{
+    for (size_t i = 0; pool->discoveries != NULL && i < pool->join.count; i++) {
+        discovery_free(pool->discoveries[i]);
+    }
+    free(pool->discoveries);
+    pool->discoveries = NULL;
+}
+
+/* A server that is about to take over from Consul hides its role, but has the cluster tag. */
+static bool is_server(const struct gossip_member *member)
+{
+    return slice_equal(gossip_tag(member, "role"), SLICE_LITERAL("consul")) ||
+           gossip_tag(member, GOSSIP_TAG_CLUSTER).size > 0;
+}
+
+static bool pool_is_client_with_server(const struct pool *pool)
+{
+    if (!pool->joined || is_server(gossip_self(pool->gossip))) {
+        return false;
+    }
+    for (size_t i = 0; i < gossip_count(pool->gossip); i++) {
+        const struct gossip_member *member = gossip_at(pool->gossip, i);
+
+        if (member != NULL && member->status == GOSSIP_ALIVE && is_server(member)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Starts an automatic attempt, unless an earlier one still waits for the lookup of this address.
  * Attempts would otherwise pile up while a name server does not respond. */
 static void join_retry(struct pool *pool, const char *address, bool quiet)
 {
+    struct discovery *discovery = pool_find_discovery(pool, address);
+
+    /* The client agents of a healthy site send no requests to the cloud. If the program runs,
+     * pool_on_discovered() starts the attempt. */
+    if (discovery != NULL && (pool_is_client_with_server(pool) || discovery_refresh(discovery))) {
+        return;
+    }
     for (struct join *join = LIST_FIRST(&pool->resolving); join != NULL;
          join = LIST_NEXT(join, entry)) {
         if (join->done == NULL && strcmp(join->address, address) == 0) {
@@ -323,6 +438,7 @@ void pool_join_all(struct pool *pool, uint64_t now_us)
 {
     const bool alone = gossip_alive(pool->gossip) == 1 || !pool->joined;
 
+    join_continue_discovered(pool);
     if (!alone) {
         pool->join_alone_ms = POOL_JOIN_ALONE_MS;
     }

@@ -13,6 +13,7 @@
 #include "server/api/v1/v1.h"
 #include "server/base/duration.h"
 #include "server/base/version.h"
+#include "server/gossip/discovery.h"
 
 static const char *debug_text(const char *text)
 {
@@ -69,18 +70,27 @@ static json_t *debug_identity(const struct v1 *v1)
         config->node_meta == NULL ? json_object() : json_incref(config->node_meta));
 }
 
+static json_t *debug_joins(char *const *entries, size_t count)
+{
+    json_t *joins = json_array();
+
+    for (size_t i = 0; i < count; i++) {
+        const struct slice label = discovery_label(entries[i]);
+
+        (void)json_array_append_new(joins, json_stringn(label.data, label.size));
+    }
+    return joins;
+}
+
 static json_t *debug_network(const struct config *config)
 {
     json_t *clients = json_array(), *https = json_array(), *names = json_array();
-    json_t *joins = json_array();
+    json_t *joins = debug_joins(config->retry_join, config->retry_join_count);
 
     debug_addresses(clients, NULL, config->client_addr, 0);
     debug_addresses(https, "tcp", config->http_address, config->http_port);
     debug_addresses(names, "tcp", config->dns_address, config->dns_port);
     debug_addresses(names, "udp", config->dns_address, config->dns_port);
-    for (size_t i = 0; i < config->retry_join_count; i++) {
-        (void)json_array_append_new(joins, json_string(config->retry_join[i]));
-    }
     return json_pack(
         "{s:s, s:s, s:o, s:o, s:o, s:i, s:i, s:i, s:i, s:o, s:o, s:o, s:o, s:o}",
         "AdvertiseAddrLAN", config->advertise_addr, "BindAddr", config->bind_addr, "ClientAddrs",
@@ -96,11 +106,8 @@ static json_t *debug_network(const struct config *config)
 static json_t *debug_wan(const struct config *config)
 {
     const struct config_wan *wan = &config->wan;
-    json_t *joins = json_array();
+    json_t *joins = debug_joins(wan->join, wan->join_count);
 
-    for (size_t i = 0; i < wan->join_count; i++) {
-        (void)json_array_append_new(joins, json_string(wan->join[i]));
-    }
     return json_pack(
         "{s:s, s:o, s:o, s:o}", "AdvertiseAddrWAN", wan->advertise_addr, "SerfAdvertiseAddrWAN",
         debug_address("tcp", wan->advertise_addr, config->serf_wan_port), "SerfBindAddrWAN",

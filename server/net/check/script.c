@@ -43,6 +43,7 @@ struct script {
     uint64_t timeout_ms;
     uint64_t output_bytes_max;
     uint64_t open_files;
+    bool kills_on_overflow;
     struct script_handlers handlers;
 
     /* The worker thread sets the next three fields. */
@@ -227,6 +228,9 @@ static void script_on_output(uv_poll_t *poll, int status, int events)
     assert(script->magic == SCRIPT_MAGIC);
     if (status < 0 || !script_read(script)) {
         (void)uv_poll_stop(poll);
+    }
+    if (script->kills_on_overflow && script->written > script->output_bytes_max) {
+        script_kill(script);
     }
 }
 
@@ -492,6 +496,7 @@ struct script *script_start(uv_loop_t *loop, const struct script_spec *spec,
     script->timeout_ms = spec->timeout_ms;
     script->output_bytes_max = spec->output_bytes_max;
     script->open_files = spec->open_files;
+    script->kills_on_overflow = spec->kills_on_overflow;
     script->pipe_fd = -1;
     script->work.data = script;
     (void)uv_timer_init(loop, &script->timer); /* uv_timer_init() cannot fail. */

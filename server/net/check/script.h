@@ -30,6 +30,9 @@ struct script_spec {
     /* Open file limit for the program. If the value is 0 or exceeds the agent's own limit, the
      * program inherits the agent's limit. */
     uint64_t open_files;
+    /* Kill the program once its output exceeds output_bytes_max. The reported output is then longer
+     * than that limit, because it begins with a note. */
+    bool kills_on_overflow;
 };
 
 /* The callbacks of a script, which run on the event loop.

@@ -214,8 +214,6 @@ static const struct {
      "{" BASE ", \"server\": true, \"advertise_reconnect_timeout\": \"1h\"}",
      "only be used on a client"},
     {"template without end", "{" BASE ", \"bind_addr\": \"{{ GetPrivateIP\"}", "{{ without }}"},
-    {"cloud discovery", "{" BASE ", \"retry_join\": [\"provider=aws tag_key=x\"]}",
-     "list the servers' addresses"},
     {"port too large", "{" BASE ", \"ports\": {\"http\": 70000}}",
      "ports.http: invalid port: 70000"},
     {"port zero disables", "{" BASE ", \"ports\": {\"http\": 0}}", NULL},

@@ -3,6 +3,8 @@
 
 # Any Debian 12 or 13 image.
 ARG BASE=docker.io/library/debian:13-slim
+# Only the target `discover` needs this image.
+ARG GO_BASE=docker.io/library/golang:1.26
 
 FROM ${BASE} AS build
 COPY server/package/debian.sh /
@@ -22,7 +24,10 @@ RUN CFLAGS="-ffunction-sections -fdata-sections -fmerge-constants -fno-plt \
 RUN install -D -s /build/proconsul /out/usr/bin/proconsul && \
     ln -s proconsul /out/usr/bin/consul && \
     install -D server/package/docker-entrypoint.sh /out/usr/local/bin/docker-entrypoint.sh && \
-    install -D -m 644 /etc/ssl/certs/ca-certificates.crt /out/usr/lib/ssl/cert.pem && \
+    install -D -m 644 /etc/ssl/certs/ca-certificates.crt \
+        /out/etc/ssl/certs/ca-certificates.crt && \
+    mkdir -p /out/usr/lib/ssl && \
+    ln -s /etc/ssl/certs/ca-certificates.crt /out/usr/lib/ssl/cert.pem && \
     mkdir -p /out/usr/share/doc/proconsul /out/usr/share/proconsul && \
     cat server/package/copyright $(find /usr/share/doc -path '*/node-llhttp/copyright') \
         >/out/usr/share/doc/proconsul/copyright && \
@@ -34,7 +39,7 @@ LABEL org.opencontainers.image.title="Proconsul" \
       org.opencontainers.image.description="Lock manager and service registry for PostgreSQL"
 COPY --from=build /out/ /
 # dpkg's lists of symbols are needed only for building packages. The program uses neither OpenSSL's
-# engines nor its legacy algorithms.
+# engines nor its legacy algorithms. Compose files for Consul often check health with curl.
 # The user has the same ids as in Consul's image, so that existing volumes stay accessible.
 RUN apt-get update -q && \
     DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends --no-upgrade \
@@ -42,7 +47,7 @@ RUN apt-get update -q && \
         -o 'DPkg::Options::=--path-include=/usr/share/doc/*/copyright' \
         -o 'DPkg::Options::=--path-exclude=/usr/lib/*/engines-3/*' \
         -o 'DPkg::Options::=--path-exclude=/usr/lib/*/ossl-modules/*' \
-        $(cat /usr/share/proconsul/libraries) && \
+        $(cat /usr/share/proconsul/libraries) curl && \
     apt-get clean && \
     rm -rf /var/lib/apt/lists/* /var/lib/dpkg/*-old /var/cache/debconf/*-old \
         /var/lib/dpkg/info/*.symbols /var/log/dpkg.log /var/log/apt/* /var/cache/ldconfig/* && \
@@ -70,6 +75,15 @@ RUN mkdir -p /etc/postgresql-common/createcluster.d && \
 COPY server/package/compose-site/patroni.yml /etc/patroni/config.yml
 COPY server/package/compose-site/start.sh /usr/local/bin/
 ENTRYPOINT ["start.sh"]
+
+FROM ${GO_BASE} AS build-discover
+COPY server/package/copyright /src/
+COPY server/package/discover /src/discover
+RUN sh /src/discover/build.sh /out
+
+# The image with cloud auto-join; see docs/how-to/cloud.md.
+FROM program AS discover
+COPY --from=build-discover /out/ /
 
 # The last stage is the default.
 FROM program

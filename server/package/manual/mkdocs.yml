@@ -35,6 +35,7 @@ nav:
       - how-to/patroni-settings.md
       - how-to/systemd.md
       - how-to/container.md
+      - how-to/cloud.md
       - how-to/ansible.md
       - how-to/dns-forwarding.md
       - how-to/security.md

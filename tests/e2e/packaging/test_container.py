@@ -28,7 +28,7 @@ BUILD_TYPE = os.environ.get("IMAGE_BUILD_TYPE", "None")
 BUILD_OPTIONS = " --build-arg BASE=localhost/base --build-arg BUILD_TYPE=" + BUILD_TYPE
 GUIDE = blocks("how-to/container.md")
 COMPOSE_DIR = "server/package/compose-site"
-ADDED_BYTES_MAX = 10 << 20
+ADDED_BYTES_MAX = 15 << 20  # On Debian 12, curl and its libraries take almost 5 MiB of this.
 ADDRESS = "10.1.2.3"  # address of eth0 in the container
 
 # Makes a debootstrap root resemble a published base image, which has no package lists or caches.
@@ -188,7 +188,7 @@ def status(pid, field):
     )[field].split()
 
 
-def test_the_image_adds_at_most_10_mib_to_its_base(image):
+def test_the_image_adds_at_most_15_mib_to_its_base(image):
     print(
         "added: %.2f MiB" % (sum(image.added.values()) / 2**20),
         sorted(image.added.items(), key=lambda item: -item[1])[:12],
@@ -270,6 +270,7 @@ def test_read_only_configuration_another_user_and_options_that_override_variable
         (["consul", "version"], {}, 0, "Proconsul"),
         (["kv", "get", "a"], {}, 1, "127.0.0.1:8500"),
         (["sh", "-c", "grep -m 1 BEGIN /usr/lib/ssl/cert.pem; exit 7"], {}, 7, "CERTIFICATE"),
+        (["curl", "-s", "file:///etc/ssl/certs/ca-certificates.crt"], {}, 0, "CERTIFICATE"),
         (["agent", "-dev"], {"CONSUL_BIND_INTERFACE": "missing0"}, 1, "missing0"),
         (
             ["agent", "-dev"],

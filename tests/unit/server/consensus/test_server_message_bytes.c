@@ -378,9 +378,26 @@ static void the_codes_inside_messages_keep_their_numbers(void **state)
     assert_int_equal(CERTIFICATE_ALARM_HTTPS_EXPIRED, 3);
 }
 
+static void the_peer_status_has_two_bytes_that_1_0_0_omits(void **state)
+{
+    struct message_peer_status status = {
+        .choice = 3, .knows_surplus = true, .intended_voters = 5, .terminating = true};
+    struct buffer out = {0};
+
+    (void)state;
+    assert_int_equal(CONSENSUS_REMOVE_SURPLUS, 5);
+    message_put_peer_status(&out, &status);
+    assert_true(slice_equal(buffer_slice(&out), SLICE_LITERAL("\0\3\0\0\0\0\0\0\0\5\1")));
+    assert_true(message_get_peer_status(slice_from(out.data, out.size - 2), &status));
+    assert_false(status.knows_surplus || status.terminating);
+    assert_int_equal(status.intended_voters, 0);
+    buffer_deinit(&out);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(the_peer_status_has_two_bytes_that_1_0_0_omits),
         cmocka_unit_test(each_type_of_message_keeps_its_number_and_its_bytes),
         cmocka_unit_test(the_hello_keeps_its_bytes),
         cmocka_unit_test(the_codes_inside_messages_keep_their_numbers),

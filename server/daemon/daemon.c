@@ -278,8 +278,8 @@ int daemon_start_agent(struct daemon *daemon, const struct agent_catalog *catalo
 void daemon_stop_agent(struct daemon *daemon)
 {
     if (daemon->agent != NULL) {
+        agent_free(daemon->agent); /* This wakes the waiting requests, which use v1.agent. */
         daemon->v1.agent = NULL;
-        agent_free(daemon->agent);
         daemon->agent = NULL;
     }
 }

@@ -144,6 +144,16 @@ def test_a_log_stream_may_break_at_its_last_lines(tmp_path_factory):
         assert site.servers[0].stop() == 1
 
 
+def test_an_agent_that_exits_by_itself_ends_its_blocking_queries():
+    with Site(0) as site:
+        extra = {"retry_join": ["127.0.0.1:1"], "retry_max": 10, "services": [{"name": "web"}]}
+        agent = site.start_agent(extra, settled=False)
+        agent.process.expect_exit(1)
+        service = wait_for("the service", lambda: agent.get_json("/v1/agent/service/web"))
+        assert agent.get_json("/v1/agent/service/web?hash=" + service["ContentHash"]) == service
+        agent.process.wait_exit(1)
+
+
 # --- A stopping server runs its event loop while it waits for a snapshot ---
 
 

@@ -291,7 +291,6 @@ static enum watch_outcome watch_execute(const struct watch_run *run, const struc
 
 static void watch_on_posted(void *context, enum probe_status status, struct slice output)
 {
-    const struct slice unconnected = SLICE_LITERAL("\": dial tcp");
     enum watch_outcome *outcome = context;
 
     if (status == PROBE_PASSING) {
@@ -299,11 +298,7 @@ static void watch_on_posted(void *context, enum probe_status status, struct slic
         return;
     }
     (void)cli_fail("Error calling handler: %.*s", (int)output.size, output.data);
-    /* Only a failure to connect proves that the handler has not run. A response may quote one. */
-    if (slice_starts_with(output, SLICE_LITERAL("HTTP ")) ||
-        memmem(output.data, output.size, unconnected.data, unconnected.size) == NULL) {
-        *outcome = WATCH_FAILED;
-    }
+    *outcome = WATCH_FAILED;
 }
 
 /* Sends the result to an HTTP handler. Prints an error on failure. */
@@ -313,6 +308,7 @@ static enum watch_outcome watch_post(const json_t *http, const struct buffer *re
     json_t *header = json_pack("{s:[s], s:[o]}", "Content-Type", "application/json",
                                "X-Consul-Index", json_sprintf("%" PRIu64, index));
     const char *method = json_get_text(http, "method");
+    bool sent = false;
     struct probe_spec spec = {.http = slice_from_text(json_get_text(http, "path")),
                               .method = slice_from_text(method[0] != 0 ? method : "POST"),
                               .body = buffer_slice(result),
@@ -320,7 +316,8 @@ static enum watch_outcome watch_post(const json_t *http, const struct buffer *re
                               .timeout_ms = WATCH_POST_S * 1000,
                               .tls_skip_verify =
                                   json_is_true(json_object_get(http, "tls_skip_verify")),
-                              .tls_server_name = SLICE_EMPTY};
+                              .tls_server_name = SLICE_EMPTY,
+                              .request_sent = &sent};
     void (*const on_broken_pipe)(int) = signal(SIGPIPE, SIG_IGN);
     enum watch_outcome outcome = WATCH_NOT_STARTED;
     int64_t ns;
@@ -342,6 +339,9 @@ static enum watch_outcome watch_post(const json_t *http, const struct buffer *re
     (void)signal(SIGPIPE, on_broken_pipe);
     tls_context_free(spec.tls);
     json_decref(header);
+    if (!sent) {
+        return WATCH_NOT_STARTED;
+    }
     return outcome;
 }
 

@@ -493,6 +493,7 @@ struct probe *probe_start(uv_loop_t *loop, const struct probe_spec *spec, probe_
     probe->output_bytes_max = probe_output_bytes_max(spec);
     probe->redirects = spec->disable_redirects ? PROBE_REDIRECTS_MAX : 0;
     probe->tls_context = spec->tls;
+    probe->target.request_sent = spec->request_sent;
     probe->target.tls_skip_verify = spec->tls_skip_verify;
     /* A server name that is too long for any certificate is replaced with "". The certificate must
      * then match the URL's host. */

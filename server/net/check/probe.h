@@ -51,6 +51,9 @@ struct probe_spec {
     /* size limit of the body in the output; 0 for PROBE_OUTPUT_BYTES_DEFAULT */
     uint64_t output_bytes_max;
     bool disable_redirects;
+    /* Unless this is NULL, it is set to true once the peer may have received an HTTP request. It
+     * must outlive the probe. */
+    bool *request_sent;
     /* TLS context for https:// URLs and `use_tls`. If it is NULL, such a check is critical. */
     struct tls_context *tls;
     /* If this is set and an HTTP check needs `tls` but it is NULL, the probe ends with a call of

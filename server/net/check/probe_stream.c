@@ -159,6 +159,9 @@ static void probe_stream_send(struct probe_stream *stream)
         stream->events->on_connect(stream->context);
         return;
     }
+    if (stream->target.request_sent != NULL) {
+        *stream->target.request_sent = true;
+    }
     int rc = stream_read_start(&stream->tcp);
 
     if (rc == 0) {

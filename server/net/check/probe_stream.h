@@ -24,6 +24,7 @@ struct probe_stream_target {
     bool h2; /* Offer HTTP/2 in the TLS handshake. */
     /* Use UDP, and send one empty datagram. The request must be empty, and `tls` NULL. */
     bool datagram;
+    bool *request_sent; /* as in struct probe_spec */
 };
 
 /* The callbacks of a stream. They run on the event loop and never inside probe_stream_open(). Each

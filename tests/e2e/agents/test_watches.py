@@ -7,6 +7,7 @@ import os
 import pathlib
 import random
 import signal
+import socket
 import threading
 import time
 
@@ -178,6 +179,16 @@ def test_only_a_handler_that_has_not_started_is_tried_again(site):
         server.store("leader", "pg2")
         wait_for("the end of the finding", lambda: "watch-failed" not in findings(server))
         receiver.shutdown()
+
+
+def test_an_http_handler_is_tried_again_if_its_handshake_times_out(site):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        silent.settimeout(60)
+        handler = {"path": "https://%s:%d/" % silent.getsockname(), "timeout": "1s"}
+        plan = {"type": "key", "key": "leader", "handler_type": "http"}
+        configure(site.servers[0], plan | {"http_handler_config": handler})
+        with silent.accept()[0]:
+            silent.accept()[0].close()
 
 
 def test_a_critical_check_sends_its_replay_position_only_if_the_status_needs_it(site):

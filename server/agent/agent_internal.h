@@ -468,7 +468,7 @@ struct agent_check_input {
 };
 /* Adds or replaces a check whose input has been validated. A replaced check retains its status and
  * output (see tests/conformance/NOTES.md). A twin is removed, unless both checks come from the
- * configuration. The new one is then ignored with a warning. */
+ * configuration. The new one is then ignored or renamed, with a warning. */
 int agent_check_add(struct agent *agent, const struct agent_check_input *input, struct errmsg *err);
 /* Validates input->json, a check that is defined on its own, and fills in the token, ids, name and
  * type of `input`. They borrow from the definition. It does not look for the check's service.

@@ -2,6 +2,7 @@
 
 #include "server/agent/agent.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "server/agent/agent_internal.h"
@@ -165,6 +166,29 @@ static void agent_check_define(struct agent_check *check, const struct agent_che
     }
 }
 
+/* Handles a check in a file whose ID differs only in case from that of an earlier one. If it
+ * belongs to another service, it gets another ID, because that service would count as healthy
+ * without it. */
+static int agent_check_add_twin(struct agent *agent, const struct agent_check_input *input,
+                                const struct agent_check *twin, struct errmsg *err)
+{
+    struct agent_check_input renamed = *input;
+    char id[AGENT_ID_BYTES_MAX + 1];
+    const int size = snprintf(id, sizeof(id), "%.*s:%.*s", (int)input->id.size, input->id.data,
+                              (int)input->service_id.size, input->service_id.data);
+
+    if (slice_equal(twin->spec.service_id, input->service_id) || size > AGENT_ID_BYTES_MAX) {
+        agent_log_twins("check", slice_from_text(twin->id), input->id);
+        return AGENT_OK;
+    }
+    log_write(LOG_WARN, "agent",
+              "Renamed a check, because the catalog cannot have IDs that differ only in case; give "
+              "it an ID of its own: check=%s other=%s",
+              id, twin->id);
+    renamed.id = slice_from_text(id);
+    return agent_check_add(agent, &renamed, err);
+}
+
 int agent_check_add(struct agent *agent, const struct agent_check_input *input, struct errmsg *err)
 {
     struct agent_check_definition spec;
@@ -176,8 +200,7 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
     struct agent_check *twin = agent_check_find_twin(agent, input->id);
 
     if (twin != NULL && input->from_config && twin->from_config && !twin->stale) {
-        agent_log_twins("check", slice_from_text(twin->id), input->id);
-        return AGENT_OK;
+        return agent_check_add_twin(agent, input, twin, err);
     }
     const struct agent_service *service = agent_service_find(agent, input->service_id);
     const bool essential = input->from_config || (service != NULL && service->essential);
@@ -378,7 +401,7 @@ static void agent_service_remove_other_checks(const struct agent_service_input *
 
     for (size_t i = 0; i < agent->check_count; i++) {
         struct agent_check *check = agent->checks[i];
-        if (!check->deleted && check->type != AGENT_CHECK_MAINTENANCE &&
+        if (!check->deleted && !check->from_config && check->type != AGENT_CHECK_MAINTENANCE &&
             slice_equal(check->spec.service_id, input->id) &&
             json_object_get(input->check_ids, check->id) == NULL) {
             agent_check_remove(agent, check);

@@ -59,6 +59,15 @@ def test_twins_in_files_cause_a_warning_and_yield_to_patroni(site):
     wait_ids(agent, {"web", "shop/pg1"}, {"disk"})
 
 
+def test_a_service_in_a_file_does_not_lose_its_check_to_a_twin(site):
+    pairs = ("a", "Role"), ("b", "role")
+    services = [{"name": name, "check": {"id": check, "ttl": "1h"}} for name, check in pairs]
+    agent = site.start_agent({"services": services})
+    assert agent.reload()[0] == 200
+    wait_ids(agent, {"a", "b"}, {"Role", "role:b"})
+    assert not agent.addresses("b.service.consul")
+
+
 def test_a_replacement_needs_permission_on_its_twin():
     with Site(1, PATIENT, acl=True) as site:
         server = site.servers[0]

@@ -59,6 +59,7 @@ def test_a_check_in_a_file_comes_and_goes_with_patronis_service(site):
     for _ in range(2):
         wait_for("the removal", lambda: not check_ids(agent) and "pool" not in statuses(agent))
         agent.call("PUT", REGISTER, PATRONI)
+        agent.call("PUT", REGISTER + "?replace-existing-checks=true", PATRONI)
         assert check_ids(agent) == {"pool"}
         wait_for("the result", lambda: statuses(agent).get("pool") == "passing")
         agent.call("PUT", "/v1/agent/service/deregister/shop/pg1")

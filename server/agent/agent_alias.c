@@ -59,6 +59,16 @@ static bool alias_concerns(struct slice alias_service, struct slice service_id, 
                                 : slice_equal(service_id, alias_service);
 }
 
+/* A withheld instance has not failed. It must not take the name from a primary that has an alias of
+ * it, or fail a whole node and its sessions. */
+static bool alias_ignores(const struct agent_check *check, struct slice other_id)
+{
+    const struct slice own = check->spec.service_id;
+
+    return agent_resync_owns(other_id) &&
+           (own.size == 0 || agent_primary_vouches(check->agent, own));
+}
+
 /* Evaluates an alias check against this agent's own checks, and puts the result in `summary`.
  * Returns false if there is no result yet, because a check that the alias follows has had no result
  * since startup. */
@@ -76,7 +86,7 @@ static bool alias_look_here(const struct agent_check *check, struct alias_status
         const struct slice type = slice_from_text(agent_check_type_text(other->type));
         const struct slice status = slice_from_text(probe_status_text(other->status));
 
-        if (other == check || other->deleted ||
+        if (other == check || other->deleted || alias_ignores(check, slice_from_text(other->id)) ||
             !alias_concerns(service_id, other->spec.service_id, type)) {
             continue;
         }
@@ -157,7 +167,7 @@ static void alias_on_check(void *context, const struct catalog_check *other)
          slice_equal_nocase(other->id, slice_from_text(fetch->check->id)))) {
         return; /* An alias that followed itself would stay critical forever. */
     }
-    if (fetch->summary.status != PROBE_CRITICAL &&
+    if (fetch->summary.status != PROBE_CRITICAL && !alias_ignores(fetch->check, other->id) &&
         alias_concerns(fetch->check->spec.alias_service, other->service_id, other->type)) {
         (void)alias_add(&fetch->summary, other->name, other->type, other->status, other->output);
     }

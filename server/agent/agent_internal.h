@@ -627,6 +627,8 @@ void agent_alias_forget(struct agent_check *check);
 /* Call this with each check of the first comparison. If the agent withheld an instance before its
  * restart, it continues to do so. */
 void agent_resync_recall(struct agent *agent, const struct catalog_check *theirs);
+/* Returns whether `check_id` is that of a check that agent_resync_withhold() adds. */
+bool agent_resync_owns(struct slice check_id);
 /* Adds and removes the checks that keep instances with untrusted results out of lookups. Call it
  * before changes are sent. */
 void agent_resync_withhold(struct agent *agent);

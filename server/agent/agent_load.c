@@ -178,6 +178,11 @@ static void agent_load_state(void *context, const json_t *document)
         agent_store_remove(agent->store, AGENT_STORE_STATES, slice_from_text(id));
         return;
     }
+    /* Later reports could not be saved, so this state may be outdated. Its expiry would end the
+     * sessions of a client that has reported on time. */
+    if (!agent_store_is_writable(agent->store, AGENT_STORE_STATES)) {
+        return;
+    }
     uv_update_time(agent->loop); /* The time that the start has taken must not count twice. */
     const uint64_t remaining_ms = agent_state_remaining_ms(document);
 

@@ -82,9 +82,14 @@ static bool resync_distrust(struct agent *agent, struct slice service_id)
     return found;
 }
 
+bool agent_resync_owns(struct slice check_id)
+{
+    return slice_starts_with(check_id, SLICE_LITERAL(WITHHOLD_PREFIX));
+}
+
 void agent_resync_recall(struct agent *agent, const struct catalog_check *theirs)
 {
-    if (!slice_starts_with(theirs->id, SLICE_LITERAL(WITHHOLD_PREFIX))) {
+    if (!agent_resync_owns(theirs->id)) {
         return;
     }
     if (slice_equal(theirs->name, WITHHOLD_FOR_NODE)) {

@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <unistd.h>
 
 #include "kv/util/hash.h"
 #include "kv/util/macros.h"
@@ -255,6 +256,13 @@ void agent_store_put(struct agent_store *store, enum agent_store_directory direc
 void agent_store_put_status(struct agent_store *store, struct slice id, const json_t *document)
 {
     agent_store_write(store, AGENT_STORE_STATES, id, document, false);
+}
+
+bool agent_store_is_writable(const struct agent_store *store, enum agent_store_directory directory)
+{
+    char path[AGENT_STORE_PATH_BYTES_MAX];
+
+    return agent_store_path(store, directory, "", path) && access(path, W_OK) == 0;
 }
 
 void agent_store_remove(struct agent_store *store, enum agent_store_directory directory,

@@ -47,6 +47,8 @@ void agent_store_put_status(struct agent_store *store, struct slice id, const js
  * file is not an error. */
 void agent_store_remove(struct agent_store *store, enum agent_store_directory directory,
                         struct slice id);
+/* Returns whether files in the directory can be replaced. This blocks, and is meant for startup. */
+bool agent_store_is_writable(const struct agent_store *store, enum agent_store_directory directory);
 /* Returns the queue that writes the files. The store owns it. */
 struct file_queue *agent_store_queue(const struct agent_store *store);
 

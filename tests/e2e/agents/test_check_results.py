@@ -70,6 +70,19 @@ def test_a_status_that_could_not_be_saved_does_not_end_a_session_at_a_restart(si
     assert agent.get_json("/v1/session/info/" + session)
 
 
+def test_an_outdated_status_on_a_read_only_disk_does_not_end_a_session(site):
+    agent = site.start_agent({"checks": [{"name": "c", "ttl": "1h"}]})
+    agent.call("PUT", "/v1/agent/check/fail/c")
+    script = 'mount --bind -o ro %s %s; exec "$0" "$@"' % ((agent.data_dir + "/check-states",) * 2)
+    agent.wrapper = ["unshare", "--mount", "sh", "-ec", script]
+    restart(agent)
+    agent.request("PUT", "/v1/agent/check/pass/c")
+    session = wait_for("a session", lambda: agent.create_session(Checks=["c"]))
+    restart(agent)
+    wait_for("the status", lambda: agent.get_json("/v1/agent/checks")["c"]["Status"] == "passing")
+    assert agent.get_json("/v1/session/info/" + session)
+
+
 def test_a_script_that_is_terminated_with_the_agent_gives_no_result(tmp_path):
     """A unit with systemd's default KillMode signals both. A leader takes long enough to stop that
     it would report the result."""
@@ -122,7 +135,10 @@ def test_a_failed_host_returns_without_the_instances_whose_checks_are_slow(site,
     services["ill"]["check"]["failures_before_critical"] = 3
     # A run of this check nearly always begins before the pause, and passes during it.
     services["well"]["check"]["args"][2] = "(%s) && sleep 3" % gates["well"].script
-    agent = site.start_agent({"services": [*services.values(), scripted("quick")]})
+    alias = {"name": "alias", "service_id": "primary", "alias_service": "well"}
+    agent = site.start_agent(
+        {"services": [*services.values(), scripted("quick")], "checks": [alias]}
+    )
     wait_for("the names", lambda: all(named(site, name) for name in gates))
     session = agent.create_session(
         Name="pg-m", NodeChecks=[], Checks=["service:primary", "service:well"]

@@ -3,7 +3,6 @@
 #include "server/config/config_builder.h"
 #include "kv/util/units.h"
 #include "server/base/json.h"
-#include "server/gossip/discovery.h"
 
 #include <assert.h>
 #include <inttypes.h>
@@ -171,7 +170,9 @@ void builder_strings(struct config_builder *builder, const char *path, char ***s
         struct errmsg reason = {""};
         char *rest = NULL;
 
-        if (strstr(entry, "{{") == NULL || discovery_has_program(entry)) {
+        /* An entry that begins with "KEY=" is for a program, even if it is misspelled. It may have
+         * a secret, which an error about the template would show. */
+        if (strstr(entry, "{{") == NULL || strcspn(entry, "=") < strcspn(entry, "{")) {
             builder_add_string(builder, path, entry, strings, count, max);
             continue;
         }

@@ -5,9 +5,9 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "kv/util/hash.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/gossip/discovery.h"
 
 #define LOG_MODULE "agent.gossip"
 
@@ -16,7 +16,7 @@ void binding_init(struct binding *binding, const char *const *join, size_t join_
     *binding = (struct binding){.join_hash = 0};
     for (size_t i = 0; i < join_count; i++) {
         /* A plain sum of FNV hashes would be the same for many lists of similar addresses. */
-        const uint64_t hash = hash_slice(HASH_INITIAL, slice_from_text(join[i]));
+        const uint64_t hash = discovery_hash(join[i]);
 
         binding->join_hash += hash * (hash >> 32 | 1);
     }

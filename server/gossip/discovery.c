@@ -7,9 +7,12 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/select.h>
 #include <unistd.h>
 
 #include "kv/util/buffer.h"
+#include "kv/util/hash.h"
+#include "kv/util/macros.h"
 #include "server/net/address.h"
 #include "server/net/check/script.h"
 #include "server/net/stream.h"
@@ -130,6 +133,37 @@ struct slice discovery_label(const char *entry)
         size++; /* The rest may belong to a misspelled "provider=" entry. */
     }
     return slice_from(entry, size);
+}
+
+/* Returns whether the key of the argument "KEY=VALUE" is one that providers use for credentials. */
+static bool is_credential(struct slice argument)
+{
+    static const char *const parts[] = {"secret", "token", "password", "access_key", "api_key"};
+    const char *end = memchr(argument.data, '=', argument.size);
+
+    for (size_t i = 0; end != NULL && i < ARRAY_COUNT(parts); i++) {
+        if (memmem(argument.data, (size_t)(end - argument.data), parts[i], strlen(parts[i])) !=
+            NULL) {
+            return true;
+        }
+    }
+    return false;
+}
+
+uint64_t discovery_hash(const char *entry)
+{
+    struct slice rest = slice_from_text(entry), argument;
+    uint64_t hash = HASH_INITIAL;
+
+    if (discovery_kind_of(entry) != DISCOVERY_PROVIDER) {
+        return hash_slice(hash, rest);
+    }
+    while (next_token(&rest, is_in_argument, &argument)) {
+        if (!is_credential(argument)) {
+            hash = hash_slice(hash, argument);
+        }
+    }
+    return hash;
 }
 
 /* --- output --- */
@@ -300,6 +334,7 @@ static bool discovery_start(struct discovery *discovery)
                                          .input_fd = discovery->input_fd,
                                          .timeout_ms = DISCOVERY_TIMEOUT_MS,
                                          .output_bytes_max = SCRIPT_OUTPUT_BYTES_MAX,
+                                         .open_files = FD_SETSIZE, /* the usual default limit */
                                          .kills_on_overflow = true};
         const struct script_handlers handlers = {discovery, discovery_on_report,
                                                  discovery_on_ended};
@@ -343,6 +378,11 @@ const struct discovery_result *discovery_result(const struct discovery *discover
         return NULL;
     }
     return &discovery->result;
+}
+
+bool discovery_is_pending(const struct discovery *discovery)
+{
+    return discovery->running && discovery->due_ms == 0;
 }
 
 void discovery_free(struct discovery *discovery)

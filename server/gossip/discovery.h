@@ -14,8 +14,8 @@
 #define DISCOVERY_PROGRAM "proconsul-discover"
 
 enum {
-    DISCOVERY_TIMEOUT_MS =
-        30 * 1000, /* A program that lists addresses is killed after this time. */
+    /* A program that lists addresses is killed after this time. */
+    DISCOVERY_TIMEOUT_MS = 30 * 1000,
     /* An entry without a recent result counts as silent once its program has run for this long. */
     DISCOVERY_PATIENCE_MS = 5000,
 };
@@ -40,6 +40,9 @@ enum discovery_kind discovery_kind_of(const char *entry);
 bool discovery_has_program(const char *entry);
 /* Returns the part of any entry that logs and responses may show. It borrows from `entry`. */
 struct slice discovery_label(const char *entry);
+/* Returns a hash of any entry, by which a restarted agent notices a change. It omits a provider's
+ * credentials, because new ones lead to the same site. Other entries hash as in version 1.0.0. */
+uint64_t discovery_hash(const char *entry);
 /* Parses the untrusted output of the program for `entry`. The lines that consist of IP addresses
  * are the result, and `port` is their default port. The last other line is the error message. A
  * program that has not `succeeded` yields no address, because a partial list could let empty
@@ -69,6 +72,8 @@ bool discovery_refresh(struct discovery *discovery);
 /* Returns the latest result, or NULL if the caller should wait for the current run. Call
  * discovery_refresh() first. The result is valid until the event loop continues. */
 const struct discovery_result *discovery_result(const struct discovery *discovery);
+/* Returns whether the program is running, and has no recent result. */
+bool discovery_is_pending(const struct discovery *discovery);
 /* Kills the program, and frees the discovery. Use it only at shutdown. Accepts NULL. */
 void discovery_free(struct discovery *discovery);
 

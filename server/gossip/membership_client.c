@@ -79,6 +79,11 @@ const char *membership_client_check_join(void *context, bool requested)
     struct binding *binding = &membership->client.binding;
     const struct uuid neighbor = binding->neighbor;
     struct uuid id;
+
+    /* A program may yet list this agent's own cluster, so the wait before a move begins again. */
+    if (pool_is_discovering(membership->pool)) {
+        binding->move_ms = 0;
+    }
     const char *refusal =
         binding_check_join(binding, requested, contact(membership), uv_now(membership->loop), &id);
 

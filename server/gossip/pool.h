@@ -142,6 +142,8 @@ void pool_scan_joins(struct pool *pool, struct pool_scan *scan);
 /* Returns the element `index` of pool_options.join, or NULL if there is none. The pool owns it.
  * Only this pointer makes pool_scan() run an entry's program, and a copy of the text does not. */
 const char *pool_join_address(const struct pool *pool, size_t index);
+/* Returns whether an entry of pool_options.join still awaits its addresses from a program. */
+bool pool_is_discovering(const struct pool *pool);
 /* Joins again at once, as if this member had just started. If `known` is not NULL, that "ip:port"
  * replaces pool_options.known. */
 void pool_rejoin(struct pool *pool, const char *known);

@@ -307,6 +307,16 @@ bool pool_discoveries_new(struct pool *pool)
     return ok;
 }
 
+bool pool_is_discovering(const struct pool *pool)
+{
+    for (size_t i = 0; pool->discoveries != NULL && i < pool->join.count; i++) {
+        if (pool->discoveries[i] != NULL && discovery_is_pending(pool->discoveries[i])) {
+            return true;
+        }
+    }
+    return false;
+}
+
 void pool_discoveries_free(struct pool *pool)
 {
     for (size_t i = 0; pool->discoveries != NULL && i < pool->join.count; i++) {

@@ -205,6 +205,11 @@ static void operator_remove_surplus(struct consensus *consensus, struct consensu
     }
     const char *refusal = consensus_surplus_refusal(consensus, request->from);
 
+    /* The request can outlive its process, and must not remove a server that has restarted. */
+    if (!peers_is_up(consensus->peers, request->from) ||
+        !consensus_last_status(consensus, request->from).terminating) {
+        refusal = "this server is no longer waiting for its removal";
+    }
     if (refusal != NULL) {
         operator_finish(consensus, request, refusal, SLICE_EMPTY);
         return;

@@ -108,6 +108,29 @@ def test_a_client_agent_with_a_server_needs_no_program(tmp_path):
         wait_for("the end of the program", lambda: not program.exists())
 
 
+def test_new_credentials_do_not_discard_the_saved_members(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", "%s:%s" % (tmp_path, os.environ["PATH"]))
+    with Site(1) as site:
+        write_program(tmp_path, "proconsul-discover", "echo " + site.servers[0].address)
+        agent = site.start_agent({"retry_join": [ENTRY]})
+        agent.stop()
+        write_program(tmp_path, "proconsul-discover", "exit 1")
+        agent.extra["retry_join"] = [ENTRY + "Rotated"]
+        agent.start()
+        agent.store("key", "value")
+
+
+def test_a_slow_program_does_not_lose_its_agent_to_another_site(tmp_path):
+    with Site(1) as site, Site(1) as other:
+        agent = site.start_agent()
+        agent.stop()
+        slow = lister(tmp_path, "sleep 4; echo " + site.servers[0].address)
+        agent.extra["retry_join"] = [other.servers[0].address, slow]
+        agent.start()
+        agent.store("key", "value")
+        assert site.servers[0].get_json("/v1/kv/key")
+
+
 def test_all_attempts_share_one_run(tmp_path):
     with Site(0, {"bootstrap_expect": 1, "retry_interval": "1h"}) as site:
         server = site.add_server({"retry_join": [lister(tmp_path, "exit 1")]})
@@ -150,7 +173,7 @@ def test_bad_entries_do_not_hold_up_a_majority(tmp_path):
         assert malformed in log and "the program has timed out" not in log
 
 
-@pytest.mark.parametrize("entry", ["", "a,b", "a b", "a:0", "exec=", "provder=aws key=" + SECRET])
+@pytest.mark.parametrize("entry", ["", "a,b", "a b", "a:0", "exec=", "provder=aws key={{" + SECRET])
 def test_validate_warns_of_a_malformed_entry(tmp_path, entry):
     status, output = validate(tmp_path, entry)
     assert status == 0 and "malformed entry" in output

@@ -9,6 +9,9 @@ enum {
     LABEL_KIND_MASK = 0xc0,
     LABEL_POINTER = 0xc0,
     OPTION_SUBNET = 8,
+    OPTION_COOKIE = 10,
+    OPTION_PADDING = 12,
+    OPTION_HEAD_BYTES = 4, /* Code and data size. */
     SUBNET_HEADER_BYTES = 4,
     /* Maximum number of answer records in a query, as in Consul. */
     ANSWERS_IN_QUERY_MAX = 1,
@@ -636,4 +639,94 @@ void dns_writer_opt(struct dns_writer *writer, const struct dns_query *query)
         dns_writer_u8(writer, query->subnet_scoped ? query->subnet_bits : 0);
         dns_writer_bytes(writer, query->subnet, subnet_bytes(query));
     }
+}
+
+/* --- cookies --- */
+
+/* Skips a record. Returns its type and sets the size of its data, or returns 0 on failure. */
+static uint16_t reader_skip_record(struct dns_reader *reader, size_t *data_size)
+{
+    dns_reader_skip_name(reader);
+    const uint16_t type = dns_reader_u16(reader);
+
+    (void)dns_reader_bytes(reader, 6); /* Class and TTL. */
+    *data_size = dns_reader_u16(reader);
+    if (dns_reader_bytes(reader, *data_size) == NULL) {
+        return 0;
+    }
+    return type;
+}
+
+/* Returns true if the last of the next `count` records is a signature (RFC 8945, RFC 2931). */
+static bool records_are_signed(struct dns_reader reader, size_t count)
+{
+    uint16_t type = 0;
+    size_t data_size;
+
+    for (size_t i = 0; i < count && !reader.failed; i++) {
+        type = reader_skip_record(&reader, &data_size);
+    }
+    return type == DNS_TSIG || type == DNS_SIG;
+}
+
+/* Removes the cookies from the data of an OPT record, and returns the data's new size. Unless the
+ * data `may_shrink`, padding (RFC 7830) takes their place. */
+static size_t options_remove_cookies(uint8_t *data, size_t size, bool may_shrink)
+{
+    size_t from = 0;
+    size_t to = 0;
+
+    while (size - from >= OPTION_HEAD_BYTES) {
+        const size_t option_size = OPTION_HEAD_BYTES + (size_t)be16(data + from + 2);
+
+        if (option_size > size - from) {
+            break;
+        }
+        if (be16(data + from) != OPTION_COOKIE) {
+            memmove(data + to, data + from, option_size);
+            to += option_size;
+        } else if (!may_shrink) {
+            put_u16(data + to, OPTION_PADDING);
+            memset(data + to + OPTION_HEAD_BYTES, 0, option_size - OPTION_HEAD_BYTES);
+            to += option_size;
+        }
+        from += option_size;
+    }
+    memmove(data + to, data + from, size - from); /* A malformed option stays. */
+    return to + size - from;
+}
+
+size_t dns_remove_cookies(uint8_t *message, size_t size)
+{
+    struct dns_reader reader = dns_reader_from(message, size);
+    size_t record_count = 0;
+
+    (void)dns_reader_u32(&reader); /* ID and flags. */
+    const size_t question_count = dns_reader_u16(&reader);
+
+    for (size_t section = 0; section < 3; section++) {
+        record_count += dns_reader_u16(&reader);
+    }
+    for (size_t i = 0; i < question_count && !reader.failed; i++) {
+        dns_reader_skip_name(&reader);
+        (void)dns_reader_u32(&reader); /* Type and class. */
+    }
+    if (records_are_signed(reader, record_count)) {
+        return size;
+    }
+    for (size_t i = 0; i < record_count && !reader.failed; i++) {
+        size_t data_size;
+
+        if (reader_skip_record(&reader, &data_size) != DNS_OPT) {
+            continue;
+        }
+        uint8_t *data = message + (reader.at - reader.start) - data_size;
+        /* Later records must not move, because compression pointers may refer to them. */
+        const bool may_shrink = dns_reader_left(&reader) == 0;
+        const size_t new_size = options_remove_cookies(data, data_size, may_shrink);
+
+        put_u16(data - 2, (uint16_t)new_size);
+        size -= data_size - new_size;
+    }
+    return size;
 }

@@ -38,9 +38,11 @@ enum dns_type {
     DNS_SOA = 6,
     DNS_PTR = 12,
     DNS_TXT = 16,
+    DNS_SIG = 24,
     DNS_AAAA = 28,
     DNS_SRV = 33,
     DNS_OPT = 41,
+    DNS_TSIG = 250,
     DNS_AXFR = 252,
     DNS_ANY = 255,
 };
@@ -251,5 +253,15 @@ size_t dns_opt_size(const struct dns_query *query);
  * size that the client advertised, and no DO flag. The only option that is echoed is the client
  * subnet. Its scope is 0, which covers all clients, unless query->subnet_scoped is set. */
 void dns_writer_opt(struct dns_writer *writer, const struct dns_query *query);
+
+/* --- cookies --- */
+
+/* Removes the EDNS cookies from an untrusted query or response, in place, and returns its new size
+ * in bytes. Cannot fail: malformed parts stay as they are. A signed message is not changed, because
+ * its signature covers the cookie.
+ *
+ * A client that has received a cookie from an address discards that address's responses without
+ * one (RFC 7873, 5.3). Our own responses have none, so a relayed one must not have one either. */
+size_t dns_remove_cookies(uint8_t *message, size_t size);
 
 #endif

@@ -1,7 +1,7 @@
 /* Manages the queries that wait for recursors. There are two kinds. A client's query may be
- * forwarded unchanged. A "lookup" is this server's own query for an external host name that appears
- * in a response. This file enforces the limits and chooses the next recursor. dns_upstream.c
- * communicates with the chosen recursor.
+ * forwarded, without its cookie. A "lookup" is this server's own query for an external host name
+ * that appears in a response. This file enforces the limits and chooses the next recursor.
+ * dns_upstream.c communicates with the chosen recursor.
  *
  * Without recursors, a query can wait for the host's resolver instead, under the same limits. */
 
@@ -433,8 +433,8 @@ bool dns_forward_begin(struct dns_worker *worker, const struct dns_sender *sende
     dns_client_keep(&job->client, sender);
     job->seed = seed;
     job->response_limit = edns_size > DNS_UDP_BYTES_DEFAULT ? edns_size : DNS_UDP_BYTES_DEFAULT;
-    job->size = size;
     memcpy(job->query, query, size);
+    job->size = dns_remove_cookies(job->query, size);
     job->forward_count = 0;
     job->waiting_count = 0;
     if (dns_external_uses_host(resolver)) {
@@ -529,6 +529,7 @@ static void job_pass_on(struct dns_worker *worker, struct job *job, size_t size,
     uint8_t *message = worker->tcp_out + DNS_FRAME_BYTES;
 
     memcpy(message, job->query, 2);
+    size = dns_remove_cookies(message, size);
     if (job->client.conn == NULL && size > job->response_limit) {
         message[2] |= DNS_FLAG_TC >> 8;
         memset(message + 6, 0, 6); /* Set the three record counts to zero. */

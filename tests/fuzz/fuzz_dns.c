@@ -115,6 +115,18 @@ static void respond_with_recursor(const uint8_t *received, size_t size, bool tcp
     resolver->external_count = 0;
 }
 
+/* A good query must stay good without its cookies, and a second pass must remove nothing. */
+static void check_cookie_removal(uint8_t *message, size_t size)
+{
+    static struct dns_query query;
+    const bool good = dns_query_parse(message, size, &query) == DNS_QUERY_GOOD;
+    const size_t new_size = dns_remove_cookies(message, size);
+
+    DNS_REQUIRE(new_size <= size);
+    DNS_REQUIRE(!good || dns_query_parse(message, new_size, &query) == DNS_QUERY_GOOD);
+    DNS_REQUIRE(dns_remove_cookies(message, new_size) == new_size);
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static uint8_t out[DNS_MESSAGE_BYTES_MAX];
@@ -150,6 +162,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (zone == zones[1]) {
         respond_with_recursor(exact, size - 1, tcp);
     }
+    check_cookie_removal(exact, size - 1);
     free(exact);
     if (response_size == 0) {
         return 0;

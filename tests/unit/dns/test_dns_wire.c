@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "dns/dns_wire.h"
+#include "kv/util/macros.h"
 #include "tests/unit/support/unit.h"
 
 enum { TEST_BYTES_MAX = 1024 };
@@ -351,6 +352,54 @@ static void metadata_become_txt_strings(void **state)
     assert_int_equal(out[head + 256], 47);
 }
 
+#define QUERY_WITH(additionals) HEADER_WITH("\0", "\0", additionals) X1_NODE_CONSUL TYPE_A_IN
+#define OPT_OF(size) "\0\0\x29\4\xd0\0\0\0\0\0" size
+#define COOKIE "\0\12\0\10cookie!!"
+#define PADDING "\0\14\0\10\0\0\0\0\0\0\0\0"
+#define NSID "\0\3\0\0"
+#define EMPTY_RECORD(type) "\0\0" type "\0\xff\0\0\0\0\0\0"
+
+/* Each row is also cut at every byte, so that a sanitizer detects any access past the end. */
+static void only_cookies_are_removed(void **state)
+{
+    const struct {
+        const char *name;
+        struct slice before, after;
+    } cases[] = {
+        {"alone", BYTES(QUERY_WITH("\1") OPT_OF("\14") COOKIE),
+         BYTES(QUERY_WITH("\1") OPT_OF("\0"))},
+        {"twice", BYTES(QUERY_WITH("\1") OPT_OF("\40") COOKIE NSID COOKIE NSID),
+         BYTES(QUERY_WITH("\1") OPT_OF("\10") NSID NSID)},
+        {"two OPT records", BYTES(QUERY_WITH("\2") OPT_OF("\14") COOKIE OPT_OF("\14") COOKIE),
+         BYTES(QUERY_WITH("\2") OPT_OF("\14") PADDING OPT_OF("\0"))},
+        {"missing record", BYTES(QUERY_WITH("\2") OPT_OF("\14") COOKIE),
+         BYTES(QUERY_WITH("\2") OPT_OF("\0"))},
+        {"malformed option", BYTES(QUERY_WITH("\1") OPT_OF("\20") COOKIE "\0\3\0\1"),
+         BYTES(QUERY_WITH("\1") OPT_OF("\4") "\0\3\0\1")},
+        {"TSIG", BYTES(QUERY_WITH("\2") OPT_OF("\14") COOKIE EMPTY_RECORD("\xfa")),
+         BYTES(QUERY_WITH("\2") OPT_OF("\14") COOKIE EMPTY_RECORD("\xfa"))},
+        {"SIG(0)", BYTES(QUERY_WITH("\2") OPT_OF("\14") COOKIE EMPTY_RECORD("\x18")),
+         BYTES(QUERY_WITH("\2") OPT_OF("\14") COOKIE EMPTY_RECORD("\x18"))},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        for (size_t size = 1; size <= cases[i].before.size; size++) {
+            uint8_t *copy = malloc(size);
+
+            assert_non_null(copy);
+            memcpy(copy, cases[i].before.data, size);
+            const struct slice result = {(const char *)copy, dns_remove_cookies(copy, size)};
+
+            assert_true(result.size <= size);
+            if (size == cases[i].before.size && !slice_equal(result, cases[i].after)) {
+                fail_msg("%s: wrong result of %zu bytes", cases[i].name, result.size);
+            }
+            free(copy);
+        }
+    }
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -358,6 +407,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(edns_is_read_and_echoed),
         cmocka_unit_test(a_truncated_message_is_never_read_past_its_end),
         cmocka_unit_test(compressed_names_are_followed_backwards),
+        cmocka_unit_test(only_cookies_are_removed),
         cmocka_unit_test(texts_become_labels),
         cmocka_unit_test(names_are_compressed_against_earlier_names),
         cmocka_unit_test(a_record_that_does_not_fit_leaves_no_trace),

@@ -605,13 +605,13 @@ static void responses_are_not_cached(void **state)
 }
 
 /* A TCP query and its response must pass through unchanged, apart from the ID. The query has a
- * space in its name and an EDNS cookie, which a stub resolver would reject or replace. */
+ * space in its name and an unknown EDNS option, which a stub resolver would reject or drop. */
 static void messages_pass_over_tcp_unchanged_even_byte_by_byte(void **state)
 {
     static const char framed[] = "\0\x43\0\7\1\0\0\1\0\0\0\0\0\1"
                                  "\12My Printer\4_ipp\4_tcp\5local\0\0\x21\0\1"
-                                 "\0\0\x29\4\xd0\0\0\0\0\0\14\0\12\0\10"
-                                 "cookie!!";
+                                 "\0\0\x29\4\xd0\0\0\0\0\0\14\xfd\xe9\0\10"
+                                 "unknown!";
     const size_t size = sizeof(framed) - 1;
     struct upstream_query query;
     uint8_t out[sizeof(framed)];

@@ -303,6 +303,8 @@ const char site_pgbouncer_settings[] =
     "auth_type = scram-sha-256\n"
     "auth_file = /etc/pgbouncer/userlist.txt\n"
     "pool_mode = transaction\n"
+    "; Without this setting, PgBouncer refuses the logins of pgjdbc 42.5 and lib/pq 1.10.\n"
+    "ignore_startup_parameters = extra_float_digits\n"
     "; Without the settings below, PgBouncer can use a former primary for up to an hour.\n"
     "dns_max_ttl = 0\n"
     "dns_nxdomain_ttl = 0\n"

@@ -5,9 +5,11 @@ import subprocess
 from collections.abc import Iterable
 
 from harness.agent import Agent
-from harness.process import run_program
+from harness.host import Host, run_as_owner
+from harness.process import Process, run_program
 from harness.site import Site
 from harness.sources import BINARY
+from harness.waiting import wait_for
 
 SERVERS = "s1=10.0.0.1,s2=10.0.0.2,s3=10.0.0.3"
 
@@ -48,3 +50,17 @@ def create(target: Site, options: str = "") -> pathlib.Path:
     for agent in target.servers + target.agents:
         agent.config_dir = path / "hosts" / agent.name
     return path
+
+
+def start_generated_pgbouncer(host: Host, users: dict[str, str], local_settings: str) -> Process:
+    """Starts PgBouncer with the file that `site create` generates for the database postgres of the
+    cluster db. It adds `local_settings`, and the path of a file with the `users` and secrets."""
+    options = "-server %s -database s1 -scope db -dbname postgres -app app" % SERVERS
+    succeed(host.directory, "create " + options)
+    text = pathlib.Path(host.directory, "site/hosts/app/pgbouncer.ini").read_text(encoding="utf-8")
+    passwords = "".join('"%s" "%s"\n' % user for user in users.items())
+    text += "auth_file = %s\n%s" % (host.write("userlist.txt", passwords), local_settings)
+    command = [os.environ.get("PGBOUNCER", "pgbouncer"), host.write("pgbouncer.ini", text)]
+    process = host.start("pgbouncer", *command, **run_as_owner(host.directory))
+    wait_for("PgBouncer", lambda: "process up" in process.log(), 60)
+    return process

@@ -1,45 +1,110 @@
 import com.zaxxer.hikari.HikariConfig;
 import com.zaxxer.hikari.HikariDataSource;
+import java.security.Security;
 import java.sql.Connection;
 import java.sql.DriverManager;
+import java.sql.PreparedStatement;
 import java.sql.SQLException;
-import java.sql.Statement;
 import java.util.Properties;
+import java.util.concurrent.locks.LockSupport;
 
 /**
- * Writes through pgjdbc. The first argument is the end of the URL. Any further ones are properties
- * of HikariCP, which is not used without them. ../test_drivers.py describes the environment.
+ * Writes through what the first argument names: pgjdbc or HikariCP. An argument that begins with
+ * "?" is the end of the URL, and the others are properties of HikariCP. ../test_drivers.py
+ * describes the environment and the output.
  */
 class WithJdbc {
-    interface Source {
-        Connection open() throws SQLException;
+    static final String USER = System.getenv("PGUSER");
+    static final String PASSWORD = System.getenv("PGPASSWORD");
+
+    interface Target {
+        void insert(String value) throws SQLException;
     }
 
-    static Source createSource(String[] arguments) {
-        String url = "jdbc:postgresql://" + System.getenv("PRIMARY") + "/postgres" + arguments[0];
-        if (arguments.length == 1) {
-            return () -> DriverManager.getConnection(url, "postgres", "");
-        }
-        Properties properties = new Properties();
-        properties.setProperty("jdbcUrl", url);
-        properties.setProperty("username", "postgres");
-        for (int i = 1; i < arguments.length; i++) {
-            String[] setting = arguments[i].split("=", 2);
-            properties.setProperty(setting[0], setting[1]);
-        }
-        return new HikariDataSource(new HikariConfig(properties))::getConnection;
-    }
+    /** One writer's own connection, which it replaces after an error. */
+    static class Session implements Target {
+        final String url;
+        Connection connection;
 
-    public static void main(String[] arguments) throws InterruptedException {
-        Source source = createSource(arguments);
-        while (true) {
-            try (Connection connection = source.open();
-                    Statement statement = connection.createStatement()) {
-                statement.execute(System.getenv("STATEMENT"));
-            } catch (SQLException error) {
-                System.out.println(error);
+        Session(String url) {
+            this.url = url;
+        }
+
+        public void insert(String value) throws SQLException {
+            if (connection == null || connection.isClosed()) {
+                connection = DriverManager.getConnection(url, USER, PASSWORD);
             }
-            Thread.sleep(200);
+            try {
+                execute(connection, value);
+            } catch (SQLException error) {
+                connection.close();
+                throw error;
+            }
+        }
+    }
+
+    static void execute(Connection connection, String value) throws SQLException {
+        String text = "INSERT INTO writes VALUES (?)";
+        try (PreparedStatement statement = connection.prepareStatement(text)) {
+            statement.setString(1, value);
+            statement.execute();
+        }
+    }
+
+    static Target createPool(String url, Properties properties) {
+        HikariConfig config = new HikariConfig(properties);
+        config.setJdbcUrl(url);
+        config.setUsername(USER);
+        config.setPassword(PASSWORD);
+        config.setMaximumPoolSize(Integer.parseInt(System.getenv("POOL_SIZE")));
+        config.setInitializationFailTimeout(-1); // The first login can time out on a busy machine.
+        HikariDataSource pool = new HikariDataSource(config);
+        return value -> {
+            try (Connection connection = pool.getConnection()) {
+                execute(connection, value);
+            }
+        };
+    }
+
+    static void write(Target target, int writer) {
+        for (int number = 0; ; number++) {
+            String value = writer + "-" + number;
+            try {
+                target.insert(value);
+                System.out.println("confirmed " + value);
+            } catch (SQLException error) {
+                System.out.println("failed " + value + " " + error);
+            }
+            LockSupport.parkNanos(1_000_000_000);
+        }
+    }
+
+    public static void main(String[] arguments) {
+        // The file java.security sets this, and takes precedence over a system property.
+        Security.setProperty("networkaddress.cache.negative.ttl", "0");
+        String address = System.getenv("PGHOST") + ":" + System.getenv("PGPORT");
+        String url = "jdbc:postgresql://" + address + "/postgres";
+        Properties properties = new Properties();
+        for (int i = 1; i < arguments.length; i++) {
+            if (arguments[i].startsWith("?")) {
+                url += arguments[i];
+            } else {
+                String[] setting = arguments[i].split("=", 2);
+                properties.setProperty(setting[0], setting[1]);
+            }
+        }
+        int pools = Integer.parseInt(System.getenv("POOLS"));
+        Target[] targets = new Target[Integer.parseInt(System.getenv("WRITERS"))];
+        for (int i = 0; i < targets.length; i++) {
+            int writer = i;
+            if (arguments[0].equals("pgjdbc")) {
+                targets[writer] = new Session(url);
+            } else if (writer < pools) {
+                targets[writer] = createPool(url, properties);
+            } else {
+                targets[writer] = targets[writer % pools];
+            }
+            new Thread(() -> write(targets[writer], writer)).start();
         }
     }
 }

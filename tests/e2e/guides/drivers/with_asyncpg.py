@@ -1,42 +1,51 @@
-"""Writes through a pool of asyncpg. ../test_drivers.py describes the arguments and the
-environment."""
-import ast
+"""Writes through pools of asyncpg. The arguments are those of create_pool()."""
 import asyncio
 import os
-import sys
 
 import asyncpg
+
+from writers import POOL_SIZE, POOLS, WRITERS, read_settings, report, values_of
 
 ERRORS = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError)
 
 
-async def write_directly(pool):
+async def execute(connection, value):
+    try:
+        await connection.execute("INSERT INTO writes VALUES ($1)", value)
+    except asyncpg.InternalClientError:
+        # The server has announced its shutdown, but has not yet closed the socket. asyncpg then
+        # closes the connection without notifying the pool, which would never replace it.
+        connection.terminate()
+        raise
+
+
+async def insert(pool, value):
+    if os.environ["PGPORT"] == "6432":
+        async with pool.acquire() as connection:
+            await execute(connection, value)
+        return
     try:
         async with pool.acquire(timeout=3) as connection:
-            await connection.fetch(os.environ["STATEMENT"])
+            await execute(connection, value)
     except asyncpg.ReadOnlySQLTransactionError:
         await pool.expire_connections()
         raise
 
 
-async def write_through_pgbouncer(pool):
-    await pool.fetch(os.environ["STATEMENT"])
+async def write(pool, writer):
+    for value in values_of(writer):
+        try:
+            await insert(pool, value)
+            report("confirmed", value)
+        except ERRORS as error:
+            report("failed", value, repr(error))
+        await asyncio.sleep(1)
 
 
 async def main():
-    """Uses fetch(), because execute() does not prepare a statement that has no parameters."""
-    pairs = [argument.split("=") for argument in sys.argv[1:]]
-    settings = {name: ast.literal_eval(value) for name, value in pairs}
-    write = write_through_pgbouncer if os.environ["PGPORT"] == "6432" else write_directly
-    pool = await asyncpg.create_pool(
-        host=os.environ["PRIMARY"], user="postgres", min_size=4, max_size=4, **settings
-    )
-    while True:
-        try:
-            await write(pool)
-        except ERRORS as error:
-            print(repr(error), flush=True)
-        await asyncio.sleep(0.2)
+    settings = read_settings() | {"min_size": 0, "max_size": POOL_SIZE}
+    pools = [await asyncpg.create_pool(**settings) for _ in range(POOLS)]
+    await asyncio.gather(*(write(pools[writer % POOLS], writer) for writer in range(WRITERS)))
 
 
 asyncio.run(main())

@@ -1,21 +1,21 @@
-"""Writes through SQLAlchemy. ../test_drivers.py describes the arguments and the environment."""
-import ast
+"""Writes through SQLAlchemy. The arguments are those of create_engine()."""
 import os
-import sys
-import time
 
 import sqlalchemy
 
-settings = dict(argument.split("=") for argument in sys.argv[1:])
-engine = sqlalchemy.create_engine(
-    os.path.expandvars("postgresql://postgres@$PRIMARY/postgres"),
-    connect_args=dict(parameter.split("=") for parameter in os.environ["LIBPQ"].split()),
-    **{name: ast.literal_eval(value) for name, value in settings.items()},
-)
-while True:
-    try:
-        with engine.begin() as connection:
-            connection.execute(sqlalchemy.text(os.environ["STATEMENT"]))
-    except sqlalchemy.exc.DBAPIError as error:
-        print(error, flush=True)
-    time.sleep(0.2)
+from writers import POOL_SIZE, read_settings, run_threads
+
+
+def create_pool():
+    libpq = dict(parameter.split("=") for parameter in os.environ["LIBPQ"].split())
+    return sqlalchemy.create_engine(
+        "postgresql://", connect_args=libpq, pool_size=POOL_SIZE, max_overflow=0, **read_settings()
+    )
+
+
+def insert(engine, value):
+    with engine.begin() as connection:
+        connection.execute(sqlalchemy.text("INSERT INTO writes VALUES (:value)"), {"value": value})
+
+
+run_threads(create_pool, insert, sqlalchemy.exc.DBAPIError)

@@ -1,0 +1,27 @@
+//go:build ignore
+
+// Writes through pgx 4 and database/sql. Debian provides that driver, so the constraint above keeps
+// it out of go.mod.
+package main
+
+import (
+	"database/sql"
+	"time"
+
+	_ "github.com/jackc/pgx/v4/stdlib"
+)
+
+func createPool(parameters string) insertFunc {
+	db, err := sql.Open("pgx", parameters)
+	must(err)
+	db.SetMaxOpenConns(getNumber("POOL_SIZE"))
+	if direct {
+		db.SetConnMaxLifetime(5 * time.Second)
+	}
+	return func(value string) error {
+		ctx, cancel := queryContext()
+		defer cancel()
+		_, err := db.ExecContext(ctx, statement, value)
+		return err
+	}
+}

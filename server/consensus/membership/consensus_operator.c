@@ -499,9 +499,14 @@ static void operator_terminating(struct consensus *consensus, struct consensus_r
         } else if (operator_configuration_is_committed(consensus)) {
             operator_finish(consensus, request, refusal, SLICE_EMPTY);
         }
-    } else if (consensus->leader == 0 || !peers_is_up(consensus->peers, consensus->leader)) {
-        /* Only a server that expects its removal waits for the next leader. */
-        if (refusal != NULL) {
+    } else if (consensus_peer_status_of(consensus, consensus->leader) == NULL ||
+               !peers_is_up(consensus->peers, consensus->leader)) {
+        /* Only a server that may be surplus waits for a leader. A member that has just restarted
+         * cannot tell, because it has not read MinQuorum yet. */
+        const bool informed =
+            consensus_has_state(consensus) || consensus_server(consensus, consensus->id) == NULL;
+
+        if (refusal != NULL && informed) {
             operator_finish(consensus, request, refusal, SLICE_EMPTY);
         }
     } else if (!consensus_last_status(consensus, consensus->leader).knows_surplus) {

@@ -94,6 +94,18 @@ def test_a_server_stays_if_the_others_have_just_frozen(size, frozen_count, stops
 
 
 @pytest.mark.deep
+def test_a_server_that_has_just_restarted_waits_for_the_leader():
+    with Site(1, REPLACEABLE | {"performance": {"raft_multiplier": 5}}) as site:
+        launch(site, 3)
+        *staying, surplus = site.servers
+        make_leader(staying[0])
+        surplus.kill()
+        surplus.start()
+        terminate([surplus])
+        wait_exact_voters(staying)
+
+
+@pytest.mark.deep
 def test_servers_leave_although_the_leader_dies_at_their_signal():
     with Site(3, REPLACEABLE) as site:
         dead, *stopping = site.servers

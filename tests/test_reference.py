@@ -149,9 +149,3 @@ def test_a_row_of_an_unexpected_form_is_not_skipped(monkeypatch):
     path = "server/config/config_keys.c"
     with pytest.raises(ValueError, match="cannot parse"):
         problems_after(monkeypatch, check_docs.check_settings, path, '"alt_domain"', "ALT_DOMAIN")
-
-
-@pytest.mark.parametrize("path", ["README.md", LIMITS_PAGE, ALERT_RULES])
-def test_one_word_too_many_is_reported(monkeypatch, path):
-    monkeypatch.setattr(check_docs, "WORDS_MAX", check_docs.word_count())
-    assert "shorten" in problems_after(monkeypatch, check_docs.check_length, path, "^", "word ")

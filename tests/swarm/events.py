@@ -177,15 +177,7 @@ async def disk_stall(swarm, dice, agent):
 # --- Membership ---
 
 
-async def back_up_repeatedly(swarm, dice, agent):
-    """A backup is the only request that reads both the list of the servers and the store."""
-    deadline = time.monotonic() + 4
-    while time.monotonic() < deadline:
-        await swarm.call(agent, get("snapshot", stale=""))
-        await dice.pause(0.2)
-
-
-async def begin_removal(swarm, dice, agent):
+async def begin_removal(swarm, agent):
     """Returns whether the agent may be removed. A careful operator removes a server only while all
     three are healthy voters."""
     if not agent.is_server:
@@ -194,23 +186,39 @@ async def begin_removal(swarm, dice, agent):
     if not health or not health["FailureTolerance"] or time.monotonic() < swarm.next_removal:
         return False
     swarm.next_removal = time.monotonic() + 20
-    for server in dice.some(agent.site.others(agent)):
-        swarm.spawn(back_up_repeatedly(swarm, dice.fork(), server))
     return True
 
 
 @listed(EVENTS, 2)
 async def leave(swarm, dice, agent):
-    if await begin_removal(swarm, dice, agent):
+    if await begin_removal(swarm, agent):
         swarm.burst(dice, agent, 10)
         agent.process.expect_exit(0)
         await swarm.call(agent, api.leave_request())
         await swarm.stop(agent)
 
 
+@listed(EVENTS, 2)
+async def repeated_leaves(swarm, dice, agent):
+    """A server leaves and returns several times. Each round changes the Raft configuration,
+    which the other events do too rarely to meet any periodic work."""
+    if not agent.is_server or not await begin_removal(swarm, agent):
+        return
+    end = min(swarm.storm_end, time.monotonic() + 30)
+    swarm.next_removal = end + 20
+    while time.monotonic() < end and agent.alive():
+        health = await swarm.call(agent, get("operator/autopilot/health"))
+        if health and health["FailureTolerance"]:
+            agent.process.expect_exit(0)
+            await swarm.call(agent, api.leave_request())
+            await swarm.stop(agent)
+            await swarm.start(agent)
+        await asyncio.sleep(0.5)
+
+
 @listed(EVENTS)
 async def removal(swarm, dice, agent):
-    if await begin_removal(swarm, dice, agent):
+    if await begin_removal(swarm, agent):
         await swarm.stop(agent)
         await asyncio.sleep(dice.one(0, 7))
         request = api.force_leave_request(dice, agent.name)
@@ -223,7 +231,7 @@ async def removal(swarm, dice, agent):
 @listed(EVENTS, 2)
 async def emptied_server(swarm, dice, agent):
     """The server gets a new disk. Its operator restores the gossip keys, and perhaps its ID."""
-    if agent.is_server and await begin_removal(swarm, dice, agent):
+    if agent.is_server and await begin_removal(swarm, agent):
         await dice.one(crash, restart)(swarm, dice, agent)
         directory = pathlib.Path(agent.data_dir)
         paths = [*directory.rglob("*.keyring"), *dice.some([directory / "node-id"])]

@@ -62,20 +62,25 @@ def catalog_differs_from_agent(swarm):
             return agent.name, surplus, local - stored
 
 
+def has_passing_server(site):
+    """The storm can leave a critical check on every server's node, which DNS must then omit."""
+    return site.servers[0].get_json("/v1/health/service/consul?passing")
+
+
 def dns_differs(swarm):
     names = [tag + name + ".service" for name in SERVICES for tag in ("", "primary.", "replica.")]
     for site in swarm.sites:
         for name in names + ["consul.service", "q1.query", "q2.query", "geo-web.query"]:
             query = dns.message.make_query("%s.%s.consul" % (name, site.extra["datacenter"]), "SRV")
-            answers = {}
+            responses = {}
             for agent in swarm.agents:
                 response = dns.query.tcp(query, agent.address, 15, agent.ports["dns"])
                 records = [str(record) for rrset in response.answer for record in rrset]
-                answers[agent.name] = response.rcode(), tuple(sorted(records))
-                if name == "consul.service" and not records:
+                responses[agent.name] = response.rcode(), tuple(sorted(records))
+                if name == "consul.service" and not records and has_passing_server(site):
                     return agent.name, "does not list the servers"
-            if len(set(answers.values())) > 1:
-                return str(query.question[0]), answers
+            if len(set(responses.values())) > 1:
+                return str(query.question[0]), responses
 
 
 def blocking_query_missed_a_change(swarm):

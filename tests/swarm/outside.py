@@ -30,16 +30,16 @@ class Outside(asyncio.DatagramProtocol):
         self.transport = transport
 
     def datagram_received(self, data, sender):
-        send = self.transport.sendto, self.answer(data), sender
+        send = self.transport.sendto, self.resolve(data), sender
         asyncio.get_running_loop().call_later(self.dice.one(0, 0.01, 0.3, 1), *send)
 
-    async def answer_over_tcp(self, reader, writer):
+    async def resolve_over_tcp(self, reader, writer):
         size = int.from_bytes(await reader.readexactly(2))
-        response = self.answer(await reader.readexactly(size))
+        response = self.resolve(await reader.readexactly(size))
         await self.dice.pause(2)
         writer.write(len(response).to_bytes(2) + response[: self.dice.one(5, None, None)])
 
-    def answer(self, query):
+    def resolve(self, query):
         response = dns.message.make_response(dns.message.from_wire(query))
         name = response.question[0].name
         response.answer.append(dns.rrset.from_text(name, 0, "IN", "A", self.swarm.outside))

@@ -47,6 +47,8 @@ def start_lasting_tasks(swarm):
     for agent in swarm.agents:
         for path in dice.sample(WATCHED_PATHS, 2):
             swarm.spawn(watch(swarm, agent, path, dice.fields(stale="", passing="", tag="primary")))
+        if "quiet" in swarm.variants:
+            continue
         for member in dice.some(swarm.members_of[agent]):
             swarm.spawn(member.run(dice.fork()))
     return set(swarm.tasks)
@@ -153,7 +155,7 @@ async def play(swarm, options):
     logging.getLogger("asyncio").disabled = True  # Connections break on purpose.
     outside = Outside(swarm)
     await asyncio.get_running_loop().create_datagram_endpoint(lambda: outside, (swarm.outside, 53))
-    await serve(outside.answer_over_tcp, swarm.outside, 53)
+    await serve(outside.resolve_over_tcp, swarm.outside, 53)
     await serve(outside.respond, "0.0.0.0", TARGET_PORT)
     try:
         await asyncio.to_thread(sites.start, swarm)

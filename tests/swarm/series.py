@@ -144,8 +144,8 @@ class Series:
         for what, detail in result["failures"].items():
             print("FAIL seed %d: %s: %s" % (seed, what, detail))
         if result["failures"]:
-            place = self.directory / str(seed)
-            print("That was after %d operations. The logs are in %s." % (result["total"], place))
+            logs = self.directory / str(seed)
+            print("That was after %d operations. The logs are in %s." % (result["total"], logs))
         sys.stdout.flush()
 
     def add(self, result):

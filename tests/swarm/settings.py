@@ -99,7 +99,7 @@ def watches(swarm, dice):
 def backups(dice, agent):
     return {
         "backup.directory": agent.data_dir + dice.one("-a", "-b"),
-        "backup.interval": dice.one("1s", "3s"),
+        "backup.interval": dice.one("1s", "1s", "3s"),
         "backup.retain": dice.one(1, 3),
     }
 
@@ -147,7 +147,7 @@ def harmless_settings(swarm, dice, agent):
     chosen = values_from(HARMLESS, dice) | registrations(swarm, dice, agent) | watches(swarm, dice)
     chosen["recursors"] = dice.some([swarm.outside, "%s:%d" % (swarm.outside, TARGET_PORT)])
     chosen["recursors"] += dice.one([], [], ["a.example"])
-    if agent.is_server and dice.chance(0.5):
+    if agent.is_server and ("backups" in swarm.variants or dice.chance(0.3)):
         chosen |= backups(dice, agent)
     return chosen
 

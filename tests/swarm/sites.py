@@ -16,7 +16,7 @@ from .patroni import Member
 
 # The variants of the site. A seed can have several.
 VARIANTS = "tls acl encrypt dc2 auto-encrypt generated".split()
-VARIANTS += "tight-limits activation auto-reload statsd".split()
+VARIANTS += "tight-limits activation auto-reload statsd backups quiet".split()
 
 ENVIRONMENT = {
     "ASAN_OPTIONS": "handle_abort=1:quarantine_size_mb=64",

@@ -239,9 +239,18 @@ class Swarm:
         return task
 
     def burst(self, dice, agent, most):
-        """Starts between one and `most` clients."""
+        """Starts between one and `most` clients. A quiet site has few, because each read makes a
+        server finish its pending work, which hides the faults of its timers."""
+        if "quiet" in self.variants and dice.chance(0.95):
+            return
         for _ in range(dice.randint(1, most)):
             self.spawn(dice.weighted(self.clients)(self, dice.fork(), agent))
+
+    async def start(self, agent):
+        self.note(agent, "EVENT start")
+        agent.start()
+        while agent.alive() and not evidence.is_running(agent):
+            await asyncio.sleep(0.2)
 
     async def stop(self, agent):
         await asyncio.to_thread(agent.process.terminate)
@@ -280,9 +289,6 @@ class Swarm:
             except OSError as error:
                 self.fail("cannot cause " + event.__name__, error)
         if not agent.alive():
-            self.note(agent, "EVENT start")
-            agent.start()
-            while agent.alive() and not evidence.is_running(agent):
-                await asyncio.sleep(0.2)
+            await self.start(agent)
             self.burst(dice, agent, 10)
         self.busy.remove(agent)

@@ -276,7 +276,7 @@ def test_run_sh_installs_every_python_module_that_a_test_imports():
         {name.split(".")[0] for name in imported}
         - sys.stdlib_module_names
         - {path.stem for path in files}
-        - {"harness"}
+        - {"harness", "swarm"}
     )
     exceptions = {
         "dns": "python3-dnspython",

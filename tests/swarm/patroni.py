@@ -7,7 +7,7 @@ from .outside import serve
 from .request import delete, put
 
 
-class Member:
+class ImitatedMember:
     """A member that lags, responds slowly and stops at random during the storm."""
 
     def __init__(self, swarm, agent, scope):

@@ -21,6 +21,7 @@ import time
 import psutil
 
 from harness import BINARY, ROOT
+from harness.process import Process
 from harness.sources import is_proconsul
 
 from . import evidence
@@ -121,18 +122,16 @@ class Series:
         environment = os.environ | {"PROCONSUL_BINARY": str(self.program)}
         result = {"seed": seed, "variants": [], "counts": {}}
         start = time.monotonic()
-        with (directory / "test.log").open("w") as log:
-            with subprocess.Popen(command, stdout=log, stderr=log, env=environment) as child:
-                try:
-                    child.wait(self.options.timeout or self.options.seconds + 600)
-                    result |= json.loads((directory / "result.json").read_text())
-                except subprocess.TimeoutExpired:
-                    result["failures"] = {"the seed did not finish": "see stacks.log"}
-                    save_hang(directory, child.pid)
-                except FileNotFoundError:
-                    result["failures"] = {"the test itself has failed": "see test.log"}
-                finally:
-                    child.kill()
+        with Process("seed %d" % seed, command, directory / "test.log", env=environment) as child:
+            child.expect_exit(0)
+            try:
+                child.popen.wait(self.options.timeout or self.options.seconds + 600)
+                result |= json.loads((directory / "result.json").read_text())
+            except subprocess.TimeoutExpired:
+                result["failures"] = {"the seed did not finish": "see stacks.log"}
+                save_hang(directory, child.pid)
+            except FileNotFoundError:
+                result["failures"] = {"the test itself has failed": "see test.log"}
         if not result["failures"]:
             shutil.rmtree(directory)
         return result | {"seconds": time.monotonic() - start}

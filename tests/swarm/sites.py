@@ -12,7 +12,7 @@ from harness.topics import federation, shims, site_files
 from . import settings
 from .definitions import rules
 from .names import GOSSIP_KEYS, HTTPS_PORT, SCOPES, TOKENS
-from .patroni import Member
+from .patroni import ImitatedMember
 
 # The variants of the site. A seed can have several.
 VARIANTS = "tls acl encrypt dc2 auto-encrypt generated".split()
@@ -118,7 +118,7 @@ def configure(swarm, stack, agent):
     shims.preload_disk(agent)
     shims.set_disk(agent, swarm.disk)
     swarm.initial_config[agent] = agent.config() | agent.extra
-    swarm.members_of[agent] = [Member(swarm, agent, scope) for scope in SCOPES]
+    swarm.members_of[agent] = [ImitatedMember(swarm, agent, scope) for scope in SCOPES]
     if "generated" in swarm.variants and not agent.is_server:
         for member in swarm.members_of[agent]:
             use_site_token(swarm, member)

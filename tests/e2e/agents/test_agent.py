@@ -508,10 +508,13 @@ def test_a_ttl_check_keeps_its_status_across_a_restart_until_it_expires():
         server.stop()
         server.start()
         single.wait_leader(60)
-        assert (check(server, "long")["Status"], check(server, "long")["Output"]) == (
-            "passing",
-            "fine",
-        )
+        # An output that was discarded does not return, as it would not after a reload.
+        assert (check(server, "long")["Status"], check(server, "long")["Output"]) == ("passing", "")
+        server.call("PUT", "/v1/agent/check/pass/long?note=fine")
+        server.stop()
+        server.start()
+        single.wait_leader(60)
+        assert check(server, "long")["Output"] == "fine"
         assert check(server, "short")["Status"] == "critical"
         wait_for(
             "the silent one's last status",

@@ -218,16 +218,10 @@ static void watch_keep_new_events(json_t *events, const char *seen,
 /* The state that an agent reads. Nobody reads it if the watch was started from the command line. */
 static struct daemon_watch_state *watch_state = &(struct daemon_watch_state){0};
 
-/* Exits on a signal. A running handler then receives SIGTERM (see cli_child_start), and so do its
- * children if it has a process group. */
+/* Exits on a signal. A running handler then receives SIGTERM (see cli_child_start). */
 static void watch_on_signal(int number)
 {
-    const pid_t group = watch_state->group;
-
     (void)number;
-    if (group > 0) {
-        (void)kill(-group, SIGTERM);
-    }
     _exit(0); /* Consul's CLI also exits with status 0. */
 }
 

@@ -61,19 +61,26 @@ static bool watch_runs(const struct daemon_watch *watch)
     return watch->handles > 0 && uv_is_active((const uv_handle_t *)&watch->process);
 }
 
-/* Kills the watch's process, and sends a signal to all processes of its running handler. */
-static void watch_kill(struct daemon_watch *watch, int handler_signal)
+/* Kills the watch's process. A running handler then receives SIGTERM (see cli_child_start). Its
+ * children do not, because the handler may need them to clean up. */
+static void watch_stop(struct daemon_watch *watch)
 {
     if (watch_runs(watch)) {
         (void)uv_process_kill(&watch->process, SIGKILL);
     }
+}
+
+/* Kills the watch's process, and all processes of its running handler. */
+static void watch_kill(struct daemon_watch *watch)
+{
+    watch_stop(watch);
     if (watch->state == NULL) {
         return;
     }
     const pid_t group = atomic_exchange(&watch->state->group, 0);
 
     if (group > 0) {
-        (void)kill(-group, handler_signal); /* The group may have ended already. */
+        (void)kill(-group, SIGKILL); /* The group may have ended already. */
     }
 }
 
@@ -219,11 +226,11 @@ void daemon_watches_tick(struct daemon *daemon)
                       "commands a timeout: watch=%zu",
                       (int)(WATCH_FINISH_MS / MS_PER_S), watch->number);
             watch->kill_ms = UINT64_MAX;
-            watch_kill(watch, SIGKILL);
+            watch_kill(watch);
         }
         if (watch->handles == 0 && now_ms >= watch->start_ms) {
             /* A process that has died may have left its handler behind. */
-            watch_kill(watch, SIGKILL);
+            watch_kill(watch);
             if (watch->retired) {
                 *at = watch->next;
                 watch_dismiss(watch);
@@ -372,7 +379,7 @@ static void watches_stop(struct daemon *daemon)
         struct daemon_watch *watch = daemon->watches;
 
         daemon->watches = watch->next;
-        watch_kill(watch, SIGTERM);
+        watch_stop(watch);
         watch_dismiss(watch);
     }
 }

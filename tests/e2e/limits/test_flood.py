@@ -3,6 +3,7 @@ Patroni."""
 import contextlib
 import gzip
 import json
+import ssl
 import uuid
 
 import pytest
@@ -97,15 +98,17 @@ def test_http_2_holds_bounded_memory(ca, kind):
         server.store("large", "x" * 60_000)
         before = peak_mib(server)
         for _ in range(3):
-            link = stack.enter_context(floods.connect_h2(server, ca.context()))
-            link.sendall(
-                preface(0)
-                + b"".join(map(H2_FLOODS[kind], range(1, 2000, 2)))
-                + frame(6, 0, 0, bytes(8))
-            )
-            with link.makefile("rb") as file:
-                while floods.read_frame(file)[0] != 6:
-                    pass
+            # The server may close a connection once this address has exceeded its budget.
+            with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
+                link = stack.enter_context(floods.connect_h2(server, ca.context()))
+                link.sendall(
+                    preface(0)
+                    + b"".join(map(H2_FLOODS[kind], range(1, 2000, 2)))
+                    + frame(6, 0, 0, bytes(8))
+                )
+                with link.makefile("rb") as file:
+                    while floods.read_frame(file)[0] != 6:
+                        pass
         wait_for("the refusal", lambda: "HTTPS port because " + REFUSAL in server.log(), 60)
         # HTTP/1.1 from the same address is outside that budget.
         with ca.context().wrap_socket(floods.connect(server, floods.HTTPS_PORT)) as link:

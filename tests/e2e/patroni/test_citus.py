@@ -93,6 +93,10 @@ def test_the_generated_name_follows_the_lock_of_the_coordinator():
                 lambda: server.addresses("master.demo-coordinator.service.consul")
                 == [member.address],
             )
-        instances = clusters(server)["service/demo/0/leader"]["Instances"]
-        assert [one["Tied"] for one in instances] == [True, True]
+
+        def tied():
+            return [one["Tied"] for one in clusters(server)["service/demo/0/leader"]["Instances"]]
+
+        # An agent polls for its members, so a check can pass one run before its service is tied.
+        wait_for("both ties", lambda: tied() == [True, True])
         assert FINDING not in findings(server)

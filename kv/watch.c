@@ -357,7 +357,9 @@ void watch_table_wake(struct watch_table *table, const struct store_txn *committ
     table->committed = TAILQ_EMPTY(&table->waking) ? committed : NULL;
     while (store_changes_next(&it, &topic, &key)) {
         for (struct watch_observer *one = table->observers; one != NULL; one = one->next) {
-            one->on_change(one, topic, key);
+            if (one->on_change != NULL) {
+                one->on_change(one, topic, key);
+            }
         }
         watch_table_signal(table, topic, key);
     }

@@ -46,7 +46,8 @@ void watch_remove(struct watch_table *table, struct watch *watch);
 
 /* Sees every change, before any waiter is called. It must not move in memory while it is used. */
 struct watch_observer {
-    /* `key` is valid during the call. The callbacks must not add or remove waiters or observers. */
+    /* `key` is valid during the call. The callbacks must not add or remove waiters or observers.
+     * `on_change` may be NULL. */
     void (*on_change)(struct watch_observer *observer, enum store_topic topic, struct slice key);
     void (*on_replaced)(struct watch_observer *observer); /* The whole state has been replaced. */
     struct watch_observer *next;                          /* Private to the watch table. */

@@ -477,6 +477,9 @@ struct http_server {
     bool tokens_watched;
     uint64_t tokens_seed;        /* Hash seed for the token cache. */
     struct caller_denial denial; /* The last denied permission of any request. */
+
+    struct watch_observer observer;
+    uint64_t restore_index_max;  /* No restore that this server has applied has a higher index. */
     struct rate_bucket failures; /* Limits the rate at which failed requests are logged. */
     char denied_node[256];       /* See http_server_denied_patroni. */
     uint64_t denied_until_ms;
@@ -741,6 +744,12 @@ void http_read_woken(struct http_request *request);
 /* Makes a blocking query wait ("parks" it) until one of its watches fires or its wait time expires.
  * http_read_watch must have been called. */
 void http_read_park(struct http_request *request);
+/* Like http_read_park, for a query whose current result has `index`. The wait is short if the
+ * client's index may belong to a state that has been replaced. */
+void http_read_park_at(struct http_request *request, uint64_t index);
+/* These functions start and stop following the restores. They do nothing on a client agent. */
+void http_read_open(struct http_server *http);
+void http_read_close(struct http_server *http);
 /* Responds with a complete result. */
 void http_read_reply(struct http_request *request, struct http_read_result *result,
                      const struct consensus_freshness *freshness);

@@ -13,6 +13,7 @@
 #include <assert.h>
 #include <string.h>
 
+#include "kv/kv.h"
 #include "kv/util/hash.h"
 #include "kv/util/units.h"
 #include "kv/watch.h"
@@ -359,14 +360,32 @@ static void read_shorten_wait(struct http_request *request, uint64_t wait_ms)
     }
 }
 
-/* Returns true if the request may come from the cache of a Consul agent, which always uses stale
- * reads, and has an index from before this cluster was rebuilt. The cache would keep that cluster's
- * data until the wait ends. Other clients may pass any index, as with Consul. */
+/* Returns true if the client's index is above `index`, and may belong to a state that has been
+ * replaced. The client would keep that state's data until the wait ends. Apart from these two
+ * cases, a client may pass any index, as with Consul. */
 static bool read_index_may_be_void(const struct http_request *request, uint64_t index)
 {
-    return (index > 0 ? index : 1) < request->private->min_index && http_is_from_consul(request) &&
-           http_has_param(request, "stale") &&
-           consensus_lag_ms(request->conn->http->options.consensus) < READ_VOID_WAIT_MS / 2;
+    const struct http_server *http = request->conn->http;
+    const uint64_t min_index = request->private->min_index;
+
+    if (index >= min_index || min_index == 1) {
+        return false;
+    }
+    /* The records of a Consul snapshot keep their indexes, so its restore can lower an index. */
+    if (min_index < http->restore_index_max) {
+        return true;
+    }
+    /* The cache of a Consul agent always uses stale reads, and outlasts a rebuilt cluster. */
+    return http_is_from_consul(request) && http_has_param(request, "stale") &&
+           consensus_lag_ms(http->options.consensus) < READ_VOID_WAIT_MS / 2;
+}
+
+void http_read_park_at(struct http_request *request, uint64_t index)
+{
+    http_read_park(request);
+    if (read_index_may_be_void(request, index)) {
+        read_shorten_wait(request, READ_VOID_WAIT_MS);
+    }
 }
 
 bool http_read_blocks(const struct http_request *request, uint64_t index)
@@ -504,10 +523,7 @@ static void read_run(struct http_request *request, const struct consensus_freshn
         http_stream_start(request, freshness);
     } else if (!result.error && http_read_blocks(request, result.index)) {
         if (http_read_watch(request)) {
-            http_read_park(request);
-            if (read_index_may_be_void(request, result.index)) {
-                read_shorten_wait(request, READ_VOID_WAIT_MS);
-            }
+            http_read_park_at(request, result.index);
             /* There is no memory for the watch, so the query cannot wait. The client already has
              * the current result, so respond with an error instead of repeating it. */
         } else {
@@ -736,4 +752,35 @@ void http_read_start(struct http_request *request, const struct http_read_spec *
         return;
     }
     read_confirm(request);
+}
+
+/* --- restores --- */
+
+/* A restore gives its own index to the KV table. A Raft snapshot can contain a restore, and the
+ * table's index is then at least as high. */
+static void read_on_replaced(struct watch_observer *observer)
+{
+    struct http_server *http = CONTAINER_OF(observer, struct http_server, observer);
+    struct store_txn txn;
+
+    if (store_read_begin(http->options.store, &txn) == STORE_OK) {
+        (void)kv_index(&txn, &http->restore_index_max); /* A failure keeps the earlier value. */
+        store_read_end(&txn);
+    }
+}
+
+void http_read_open(struct http_server *http)
+{
+    if (http->options.watches != NULL) {
+        http->observer.on_replaced = read_on_replaced;
+        watch_table_observe(http->options.watches, &http->observer);
+        read_on_replaced(&http->observer);
+    }
+}
+
+void http_read_close(struct http_server *http)
+{
+    if (http->options.watches != NULL) {
+        watch_table_ignore(http->options.watches, &http->observer);
+    }
 }

@@ -547,6 +547,7 @@ int http_server_new(const struct http_options *options, struct http_server **out
     http->drain_timer.data = http;
     http->handles = 2;
     http_scheduler_init(http);
+    http_read_open(http);
     int rc = server_listen_all(http, "http", options->addresses, options->port, err);
 
     http->plain_count = http->listener_count;
@@ -734,6 +735,7 @@ void http_server_free(struct http_server *http)
     http_agents_close(http, server_on_handle_closed);
     http_h2_close(http, true);
     http_acl_close(http);
+    http_read_close(http);
     if (http->txn_open) {
         store_read_end(&http->txn);
         http->txn_open = false;

@@ -198,7 +198,7 @@ static bool listing_parks(struct http_stream *stream, uint64_t index)
         return true;
     }
     http_conn_enter(conn);
-    http_read_park(request);
+    http_read_park_at(request, index);
     http_conn_leave(conn);
     return true;
 }

@@ -2,6 +2,7 @@
 tests/swarm has found, or for another one of its class.
 
 The harness fails a test if a process crashes, and under ASan also if it leaks."""
+import concurrent.futures
 import fcntl
 import pathlib
 import signal
@@ -202,3 +203,36 @@ def test_a_server_that_exits_by_itself_serves_no_further_request():
             server.request("GET", "/v1/agent/services")
         set_disk(server, None)
         server.process.wait_exit(1)
+
+
+# --- The records of a Consul snapshot keep their indexes ---
+
+
+@pytest.mark.parametrize("path", ["/v1/kv/a/0?raw", "/v1/kv/a/?recurse"])
+def test_a_blocking_query_notices_a_restore_that_lowers_its_index(path):
+    with Site(1) as site, concurrent.futures.ThreadPoolExecutor() as pool:
+        server = site.servers[0]
+
+        def read(query=""):
+            _, headers, body = server.request("GET", path + query)
+            return headers["X-Consul-Index"], body
+
+        for number in range(8):  # The listing is long enough to be read in chunks.
+            server.put("a/%d" % number, "old" * 100_000)
+        saved = read()
+        snapshot = server.request("GET", "/v1/snapshot?format=consul")[2]
+        server.put("a/0", "new")
+        blocking = "&wait=10m&index=" + read()[0]
+        waiting = pool.submit(read, blocking)
+        assert concurrent.futures.wait([waiting], 1.5).not_done
+        assert server.request("PUT", "/v1/snapshot", snapshot)[0] == 200
+        assert waiting.result() == saved
+        assert read(blocking) == saved
+        server.kill()
+        server.start()
+        site.wait_leader()
+        assert read(blocking) == saved
+
+        began = time.monotonic()
+        assert read("&wait=2s&index=" + saved[0]) == saved
+        assert time.monotonic() - began > 1.9

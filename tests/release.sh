@@ -1,7 +1,8 @@
 #!/bin/sh
 # Runs all tests that a release needs on one commit, in a clean clone. Needs root and many hours.
-#   sh tests/release.sh [COMMIT]            runs the steps that have not passed on that commit
-#   sh tests/release.sh --status [COMMIT]   only prints the results so far
+#   sh tests/release.sh [COMMIT]               runs the steps that have not passed on that commit
+#   sh tests/release.sh --step STEP [COMMIT]   runs only that step, unless it has passed
+#   sh tests/release.sh --status [COMMIT]      only prints the results so far
 # COMMIT defaults to HEAD. The exit status is 0 if every step has passed, 1 if one has not, 2 if the
 # script could not run, and 3 if every step has passed but one had failed before.
 # See docs/internals/releasing.md.
@@ -26,6 +27,8 @@ current 1 sh tests/run.sh --current
 release 1 sh tests/run.sh --release
 deep 1 sh tests/run.sh --deep
 analysis 1 sh tests/run.sh --analysis
+swarm-asan 1 sh tests/swarm/series.sh asan
+swarm-tsan 1 sh tests/swarm/series.sh tsan
 dist 1 sh tests/run.sh --dist"
 
 fail() {
@@ -110,6 +113,7 @@ $changes"
     # With these variables, the tests would run another program, or overwrite what they expect.
     unset PROCONSUL_BINARY RECORD
     while read -r name times command; do
+        [ "${selected:-$name}" = "$name" ] || continue
         result=passed
         while [ $result = passed ] && ! has_passed "$name" "$times"; do
             attempt "$name" $command
@@ -161,12 +165,17 @@ STEPS
     echo "Every step has passed."
 }
 
-action=run_steps
+action=run_steps selected=
 if [ "${1:-}" = --status ]; then
     action=true
     shift
+elif [ "${1:-}" = --step ]; then
+    selected=${2:-}
+    names=$(echo "$steps" | cut -d ' ' -f 1)
+    echo "$names" | grep -qxF -e "$selected" || fail "--step needs one of these names:" $names
+    shift 2
 fi
 [ $# -le 1 ] && commit=$(git rev-parse --verify --quiet --end-of-options "${1:-HEAD}^{commit}") ||
-    fail "usage: release.sh [--status] [COMMIT], in a git repository"
+    fail "usage: release.sh [--status | --step STEP] [COMMIT], in a git repository"
 $action
 report

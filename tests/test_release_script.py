@@ -22,12 +22,13 @@ SCRIPT = ["sh", "tests/release.sh"]
 FAIL = "echo 6 passed, 1 failed; exit 1"
 HANG = 'sleep 600 & echo $! >"$CONTROL/pid"; wait'
 ROOTS = ["bookworm demo", "trixie demo", "bookworm tests", "trixie tests"]
-LATER_LABELS = ["current", "release", "deep", "analysis", "dist"]
+LATER_LABELS = ["current", "release", "deep", "analysis"]
 SEQUENCE = [
     *("run.sh", "run.sh --system"),
     *5 * ["run.sh"],
     *("readme.sh " + root for root in ROOTS),
     *("run.sh --" + label for label in LATER_LABELS),
+    *("swarm/series.sh asan", "swarm/series.sh tsan", "run.sh --dist"),
 ]
 
 
@@ -36,10 +37,10 @@ class Repository:
         self.tree, self.control = directory / "source tree", directory / "control"
         self.control.mkdir()
         (self.control / "calls").touch()
-        (self.tree / "tests").mkdir(parents=True)
+        (self.tree / "tests/swarm").mkdir(parents=True)
         shutil.copy(pathlib.Path(ROOT, "tests/release.sh"), self.tree / "tests")
         shutil.copy(pathlib.Path(ROOT, ".gitignore"), self.tree)
-        for name in ("run.sh", "readme.sh"):
+        for name in ("run.sh", "readme.sh", "swarm/series.sh"):
             (self.tree / "tests" / name).write_text(STAND_IN)
         self.options = {
             "cwd": self.tree,
@@ -139,6 +140,16 @@ def test_a_failure_stays_in_the_report_and_restarts_the_row(repository):
     logs = repository.tree / "build/release-check" / repository.first
     assert (logs / "system.1.log").read_text() == "6 passed, 1 failed\n"
     repository.run(3, "--status")
+
+
+@pytest.mark.deep
+def test_a_selected_step_runs_alone_and_counts_for_the_release(repository):
+    for arguments in ([], ["dee"]):
+        assert " deep " in repository.run(2, "--step", *arguments)
+    assert outcomes(repository.run(1, "--step", "deep", repository.first), "deep") == ["passed"]
+    assert repository.calls() == ["run.sh --deep"]
+    repository.run(0)
+    assert sorted(repository.calls()) == sorted(SEQUENCE)
 
 
 def has_ended(pid):

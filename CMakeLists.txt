@@ -38,6 +38,7 @@ endif()
 # wrong response.
 set(CMAKE_C_FLAGS_RELEASE "-O2 ${PROCONSUL_DEBUG_INFO} -fno-plt -fno-math-errno")
 set(CMAKE_C_FLAGS_DEBUG "-O0 -g3")
+set(CMAKE_C_FLAGS_DEMO "-O1 -pipe") # Only server/run.sh uses this type.
 if(PROCONSUL_SANITIZE)
   # A sanitizer's report needs only line numbers. Full debug information slows down every link.
   add_compile_options(-fsanitize=${PROCONSUL_SANITIZE} -fno-omit-frame-pointer

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs what is missing (Debian 12 or 13), builds a release and runs it until Ctrl-C:
+# Installs what is missing (Debian 12 or 13), builds the program and runs it until Ctrl-C:
 #   sh server/run.sh             five servers on 127.0.0.1 .. 127.0.0.5, with Consul's ports
 #   sh server/run.sh --demo      the same, and a Patroni cluster that fails over
 #   sh server/run.sh --install   only installs the packages for both; nothing else needs root
@@ -14,7 +14,7 @@ cd "$root" || exit 1
 servers="1 2 3 4 5"
 network=${PROCONSUL_NETWORK:-127.0.0}
 run=build/run
-binary=${PROCONSUL_BINARY:-build/release/proconsul}
+binary=${PROCONSUL_BINARY:-build/demo/proconsul}
 # In its own session a program does not receive Ctrl-C. This script stops it instead, and the kernel
 # does so if this script is killed.
 detached="setsid setpriv --pdeathsig TERM"
@@ -45,13 +45,15 @@ needed_packages() {
     [ -n "$(postgres_directory)" ] || echo postgresql
 }
 
+# This build is less optimized than a release, so that a newcomer waits less. Packages and
+# benchmarks must not use its directory.
 build() {
-    say "Building in build/release; $run.build.log shows the progress."
+    say "Building in build/demo; $run.build.log shows the progress."
     if command -v ninja >/dev/null; then
         export CMAKE_GENERATOR=Ninja
     fi
-    { cmake -S . -B build/release -DCMAKE_BUILD_TYPE=Release -DPROCONSUL_TESTS=OFF &&
-        cmake --build build/release --parallel "$(nproc)"; } \
+    { cmake -S . -B build/demo -DCMAKE_BUILD_TYPE=Demo -DPROCONSUL_TESTS=OFF &&
+        cmake --build build/demo --parallel "$(nproc)"; } \
         >"$run.build.log" 2>&1 || {
         tail -n 40 "$run.build.log" >&2
         fail "the build failed (see $run.build.log)"

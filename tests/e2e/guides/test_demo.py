@@ -147,7 +147,7 @@ def test_the_demo_fails_over_and_leaves_nothing_running(demo, user):
     replicas = re.findall(r"15432 db-(\d)\.node", output)
     assert sorted(replicas[:2] + ["1"]) == sorted(replicas[2:] + [failover[0]]) == ["1", "2", "3"]
 
-    printed = re.sub(r"CONSUL_HTTP_ADDR=\S+ '.*'", "build/release/proconsul", output)
+    printed = re.sub(r"CONSUL_HTTP_ADDR=\S+ '.*'", "build/demo/proconsul", output)
     for excerpt in README["demo"].split("[...]"):
         assert without_numbers(excerpt) in without_numbers(printed)
 

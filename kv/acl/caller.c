@@ -321,6 +321,61 @@ bool caller_sees_check(const struct caller *caller, const struct catalog_check *
                : caller_may(caller, RESOURCE_NODE, check->node, ACCESS_READ);
 }
 
+/* Reduces an access level to what matters for a read. Returns `otherwise` if there is no level. */
+static uint8_t level_for_reading(uint8_t level, uint8_t highest, uint8_t otherwise)
+{
+    if (level == 0) {
+        return otherwise;
+    }
+    if (level != ACCESS_DENY && level > highest) {
+        return highest;
+    }
+    return level;
+}
+
+void caller_put_readable(struct buffer *out, const struct caller *caller,
+                         enum caller_resource resource, struct slice prefix)
+{
+    const struct permissions *permissions = caller->permissions;
+
+    buffer_put_u8(out, caller->unrestricted);
+    if (caller->unrestricted || permissions == NULL) {
+        buffer_put_string(out, SLICE_EMPTY);
+        return;
+    }
+    const uint8_t highest =
+        resource == RESOURCE_KEY && caller->key_list ? ACCESS_LIST : ACCESS_READ;
+    const uint8_t by_default = permissions->allow ? highest : ACCESS_DENY;
+    const size_t start = buffer_string_begin(out);
+
+    buffer_put_u8(out, highest);
+    buffer_put_u8(out, by_default);
+    for (uint32_t i = permissions->first[resource]; i < permissions->first[resource + 1]; i++) {
+        const struct permissions_rule *rule = &permissions->rules[i];
+        const size_t common = rule->name.size < prefix.size ? rule->name.size : prefix.size;
+        uint8_t inherited = 0;
+
+        if (!slice_equal_nocase(slice_from(rule->name.data, common),
+                                slice_from(prefix.data, common))) {
+            continue;
+        }
+        for (const struct permissions_rule *above = rule->parent; above != NULL && inherited == 0;
+             above = above->parent) {
+            inherited = above->prefix;
+        }
+        inherited = level_for_reading(inherited, highest, by_default);
+        const uint8_t below = level_for_reading(rule->prefix, highest, inherited);
+        const uint8_t exact = level_for_reading(rule->exact, highest, below);
+
+        if (below != inherited || exact != inherited) {
+            buffer_put_string(out, rule->name);
+            buffer_put_u8(out, below);
+            buffer_put_u8(out, exact);
+        }
+    }
+    buffer_string_end(out, start);
+}
+
 const char *caller_refusal(const struct caller *caller)
 {
     return caller->permissions == NULL && !caller->unrestricted ? "ACL not found"

@@ -130,6 +130,12 @@ bool caller_sees(const struct caller *caller, struct slice node, struct slice se
  * read access to the service, and a node-level check requires read access to the node. */
 bool caller_sees_check(const struct caller *caller, const struct catalog_check *check);
 
+/* Appends bytes that are equal for two callers only if they may read and list the same names of
+ * `resource`, among the names that start with `prefix` in any case. Rules that make no difference
+ * to that are left out. Sets out->failed if memory runs out. */
+void caller_put_readable(struct buffer *out, const struct caller *caller,
+                         enum caller_resource resource, struct slice prefix);
+
 /* Returns the static error message for a request that caller_may denied: "ACL not found" if the
  * token is unknown, and otherwise "Permission denied". */
 const char *caller_refusal(const struct caller *caller);

@@ -586,6 +586,9 @@ enum http_read_flags {
     HTTP_READ_BARE_404 = 1 << 5,
     /* The response does not depend on the store, so a stale read works without a usable one. */
     HTTP_READ_STATELESS = 1 << 6,
+    /* Equal blocking queries may share a response. It must depend only on the store and on the key
+     * in http_shared_response.c, which chooses the permissions by the route's resource. */
+    HTTP_READ_SHARED = 1 << 7,
 };
 
 struct http_read_spec {
@@ -656,6 +659,8 @@ void http_read_set_watch(struct http_request *request, size_t index, struct slic
 /* Makes a blocking query run again soon, as if one of its watches had fired. Does nothing unless
  * the request is waiting. */
 void http_read_wake(struct http_request *request);
+/* Keeps the request from using a shared response that is older than the current state. */
+void http_read_require_current(struct http_request *request);
 /* Responds to a read whose result was deferred. The caller still deinitializes `json`. */
 void http_read_finish(struct http_request *request, struct buffer *json);
 /* Adds the X-Cache header, and Age on a hit. Call it for requests with ?cached. */

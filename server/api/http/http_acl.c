@@ -174,9 +174,17 @@ static void request_use(struct http_request *request, struct http_token *token)
         token->references++;
     }
     struct http_token *former = request->private->token;
+    const struct permissions *before = request->caller.permissions;
 
     request->private->token = token;
     request->caller.permissions = token != NULL && token_is_good(token) ? token->permissions : NULL;
+    const struct permissions *after = request->caller.permissions;
+
+    /* New permissions must not reveal a record that was deleted before they were granted. */
+    if (after != NULL && after != before &&
+        (before == NULL || !slice_equal(before->bytes, after->bytes))) {
+        http_read_require_current(request);
+    }
     token_unref(former);
 }
 
@@ -344,13 +352,18 @@ void http_note_hidden(const struct http_request *request)
     }
 }
 
-bool http_shows(const struct http_request *request, bool may)
+bool http_reports_hidden(const struct http_request *request)
 {
     const struct permissions *permissions = request->caller.permissions;
 
     /* As in Consul, a client without a token does not learn that anything is hidden. */
-    if (!may && permissions != NULL && permissions->accessor.size > 0 &&
-        !slice_equal(permissions->accessor, SLICE_LITERAL(ACL_ANONYMOUS_ID))) {
+    return permissions != NULL && permissions->accessor.size > 0 &&
+           !slice_equal(permissions->accessor, SLICE_LITERAL(ACL_ANONYMOUS_ID));
+}
+
+bool http_shows(const struct http_request *request, bool may)
+{
+    if (!may && http_reports_hidden(request)) {
         http_note_hidden(request);
     }
     return may;

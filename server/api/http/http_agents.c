@@ -25,6 +25,7 @@
 #include "kv/util/macros.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/log.h"
+#include "server/net/address.h"
 #include "server/net/hello.h"
 #include "server/net/port.h"
 #include "session/session.h"
@@ -133,6 +134,8 @@ bool http_agent_take_address(struct http_conn *conn)
     }
     memcpy(conn->request.caller.address, conn->in.data + 1, size);
     conn->addressed = true;
+    conn->on_loopback =
+        !conn->agent->remote && address_is_loopback(conn->request.caller.address, size);
     conn->in.size -= 1 + size;
     memmove(conn->in.data, conn->in.data + 1 + size, conn->in.size);
     return conn->in.size > 0;

@@ -19,6 +19,7 @@ void http_request_finish(struct http_request *request)
 {
     struct http_conn *conn = request->conn;
 
+    http_shared_leave(request);
     http_timing_end(request);
     http_archive_release(conn);
     if (request->on_free != NULL) {
@@ -96,7 +97,7 @@ static void conn_cancel_request(struct http_conn *conn)
         return;
     }
     request->cancelled = true;
-    if (phase == HTTP_PHASE_READ || phase == HTTP_PHASE_PARKED || phase == HTTP_PHASE_WOKEN ||
+    if (phase == HTTP_PHASE_READ || phase == HTTP_PHASE_PARKED || phase == HTTP_PHASE_QUEUED ||
         phase == HTTP_PHASE_STREAM) {
         http_read_cancel(request);
     }
@@ -564,7 +565,7 @@ bool http_conn_sleeps(const struct http_conn *conn)
     const enum http_phase phase = conn->private.phase;
 
     return conn->state == HTTP_CONN_BUSY &&
-           (phase == HTTP_PHASE_PARKED || phase == HTTP_PHASE_WOKEN ||
+           (phase == HTTP_PHASE_PARKED || (phase == HTTP_PHASE_QUEUED && conn->private.woken) ||
             (phase == HTTP_PHASE_HANDLER && conn->request.sleeps));
 }
 

@@ -9,6 +9,8 @@
 
 #include "server/api/http/http.h"
 #include "server/api/http/http_gzip.h"
+#include "server/api/http/http_queue.h"
+#include "server/api/http/http_shared_response.h"
 #include "server/gossip/core/keyring.h"
 #include "server/net/budget.h"
 #include "server/net/handshake.h"
@@ -71,16 +73,15 @@ enum {
     HTTP_LINGER_TIMEOUT_MS = 2 * 1000,
     /* Transferring this many bytes restarts the body or write timeout. */
     HTTP_RATE_BYTES = 4 * 1024,
-    /* Time budget per event loop iteration, in microseconds, for responding to blocking queries
-     * that a change has woken and for encoding long listings. */
+    /* Time budget per event loop iteration, in microseconds, for each class of queued reads (enum
+     * http_work), and for encoding long listings. */
     HTTP_ITERATION_US_MAX = 2000,
     /* Time budget per event loop iteration, in microseconds, for parsing and handling new requests.
      * Further requests wait for a later iteration. */
     HTTP_WORK_US_MAX = 5000,
-    /* When a change wakes a blocking query for a listing, it may read for up to this many
-     * microseconds in one go. If that completes the response, identical queries that the same
-     * change woke can share it. */
-    HTTP_WOKEN_US_MAX = 10 * 1000,
+    /* A blocking query, or one of Patroni's, may read a listing for up to this many microseconds in
+     * one go. A listing that takes longer starts again as a stream. */
+    HTTP_WHOLE_US_MAX = 10 * 1000,
     /* Maximum size of a listing (a response with many entries, such as a recursive KV read) that is
      * buffered as a whole. A longer one is streamed. */
     HTTP_WHOLE_BYTES_MAX = 1024 * 1024,
@@ -121,9 +122,8 @@ enum http_phase {
      * (consensus_read). */
     HTTP_PHASE_READ,
     HTTP_PHASE_PARKED, /* A blocking query waits for a change or for its timeout. */
-    /* The request is queued to run its read again, because a change has woken its blocking query.
-     */
-    HTTP_PHASE_WOKEN,
+    /* A blocking query waits for its turn to read, or for the read of an equal query. */
+    HTTP_PHASE_QUEUED,
     HTTP_PHASE_DEFERRED, /* The request waits for time in a later event loop iteration (http_defer).
                           */
     HTTP_PHASE_STREAM,   /* A long listing is being encoded and sent in chunks. */
@@ -161,23 +161,24 @@ struct http_request_private {
     const struct http_route *route; /* Set once the request has been routed. */
     /* The path belongs to a known endpoint. As in Consul, only responses to such paths get the Vary
      * header and the configured response headers. */
-    bool known;
-    bool counted;          /* The request was charged to the rate limits (http_limit.c). */
-    bool has_scope_header; /* As in struct http_head. */
-    bool bad_query;        /* The query has a malformed escape or too many parameters. */
-    bool gzip;             /* The client accepts gzip. */
-    bool translates;       /* The result of http_translates. */
-    bool of_call; /* Another datacenter has forwarded the request for a Consul agent's RPC call. */
+    bool known : 1;
+    bool counted : 1;          /* The request was charged to the rate limits (http_limit.c). */
+    bool has_scope_header : 1; /* As in struct http_head. */
+    bool bad_query;            /* The query has a malformed escape or too many parameters. */
+    bool gzip : 1;             /* The client accepts gzip. */
+    bool translates : 1;       /* The result of http_translates. */
+    bool of_call : 1; /* Another datacenter has forwarded it for a Consul agent's RPC call. */
+    uint32_t wait_ms; /* The value of ?wait. */
     /* The name of the client's agent, if that is in another datacenter. Owned; may be NULL. */
     char *remote_node;
     struct buffer headers; /* Complete header lines from http_add_header. */
     /* Size of `headers` before the read first ran. A blocking query runs its read several times,
      * and each run truncates `headers` to this size to drop the headers that the previous run
      * added. */
-    size_t headers_before;
-    char *text; /* Storage for the parameter array and the decoded path and query. */
-    size_t text_bytes;
-    uint64_t start_ns; /* Start time from uv_hrtime, or 0 if the request is not timed. */
+    uint32_t headers_before;
+    uint32_t text_bytes; /* Size of `text`. */
+    char *text;          /* Storage for the parameter array and the decoded path and query. */
+    uint64_t start_ns;   /* Start time from uv_hrtime, or 0 if the request is not timed. */
     /* Reference to the request's token. NULL if ACLs are disabled or the secret is malformed. */
     struct http_token *token;
     /* The callback that was passed to http_write_start. It responds once the write has
@@ -186,16 +187,21 @@ struct http_request_private {
     /* The description of the read that was passed to http_read_start. */
     struct http_read_spec spec;
     union { /* What the request is waiting for. `phase` determines which member is in use. */
-        /* Watches on the store, in HTTP_PHASE_PARKED and HTTP_PHASE_STREAM. */
+        /* Watches on the store, in HTTP_PHASE_PARKED, HTTP_PHASE_QUEUED and HTTP_PHASE_STREAM. */
         struct http_watch watches[HTTP_WATCHES_MAX];
-        struct consensus_read read; /* The pending consensus_read call, in HTTP_PHASE_READ. */
-        TAILQ_ENTRY(http_conn) woken;
+        struct consensus_read read;    /* The pending consensus_read call, in HTTP_PHASE_READ. */
         TAILQ_ENTRY(http_conn) queued; /* In HTTP_SHARE_QUEUED, before the first request. */
     } wait;
     enum consensus_consistency consistency;
     bool parsed;    /* http_parse_common has succeeded. */
     bool timed_out; /* The wait time has expired, so the current result must be sent. */
-    bool changed;   /* A watched key changed while the listing was being read. */
+    bool changed;   /* A watched key has changed since the query was ready, or its stream began. */
+    bool woken : 1; /* A change has woken this blocking query at least once. */
+    bool of_patroni : 1; /* The result of http_is_from_patroni, which needs the request's head. */
+    unsigned shared_waits : 2; /* How often the query has waited for an equal one's read. */
+    uint64_t ready;            /* http_sharing.clock when the query last became ready to read. */
+    /* The response that this query is reading for others, or is waiting for. May be NULL. */
+    struct http_shared_response *shared;
     /* The state of a response that is sent in chunks (http_stream.c), or NULL. Owned by the
      * request. */
     struct http_stream *stream;
@@ -203,7 +209,6 @@ struct http_request_private {
      * Owned by the request. */
     struct http_relay *relay;
     uint64_t min_index;
-    uint64_t wait_ms;
 };
 
 enum http_conn_state {
@@ -228,8 +233,6 @@ enum http_share {
     HTTP_SHARES,
 };
 
-TAILQ_HEAD(http_conn_list, http_conn);
-
 /* The resources that all connections from one client address use together. */
 struct http_client {
     struct http_client *next;
@@ -239,7 +242,7 @@ struct http_client {
     /* Number of store snapshots (read transactions) that this client's listings hold open. */
     unsigned stream_snapshots;
     uint64_t stream_copied_bytes;
-    void *queue;              /* The client's deferred work (http_budget.c), or NULL. */
+    void *queue;              /* The client's deferred work (http_queue.c), or NULL. */
     struct budget *h2_budget; /* A reference, or NULL before the first HTTP/2 connection. */
     /* The client's IP address. An IPv4 address occupies the first four bytes. */
     unsigned char address[16];
@@ -270,9 +273,11 @@ struct http_conn {
     struct budget_charge charge;
     /* The work that http_defer has put into the peer's queue, or NULL. */
     void (*resume)(struct http_conn *conn);
-    TAILQ_ENTRY(http_conn) deferred;
-    size_t unread_bytes; /* Bytes at the end of `in` whose processing has been deferred. */
-    bool unread_eof;     /* The end of the input follows those bytes. */
+    TAILQ_ENTRY(http_conn) deferred; /* In that queue, or in http_shared_response.waiting. */
+    size_t unread_bytes;  /* Bytes at the end of `in` whose processing has been deferred. */
+    bool unread_eof;      /* The end of the input follows those bytes. */
+    uint8_t work;         /* The enum http_work of `resume`. */
+    bool in_common_queue; /* `resume` is in http_server.common_queues instead of the peer's. */
     unsigned entered; /* Nesting depth of http_conn_enter. The next request waits until it is 0. */
 
     /* Input buffers. `in` starts at the first byte of the current request. Bytes that arrive while
@@ -303,6 +308,7 @@ struct http_conn {
     uint8_t share;          /* An enum http_share. */
     bool has_token : 1;     /* The last request had a token, which need not be valid. */
     bool writes_locks : 1;  /* A request has written a key or renewed a session, as Patroni does. */
+    bool on_loopback : 1;   /* The client is on the loopback of an agent of this datacenter. */
     bool stream_closed : 1; /* The stream's on_close has been called. */
 
     /* The following fields describe the current request. */
@@ -376,23 +382,6 @@ struct http_agent;
 TAILQ_HEAD(http_stream_list, http_stream);
 TAILQ_HEAD(http_follow_list, http_follow);
 
-/* One change often wakes many identical blocking queries. This struct caches the response to the
- * query that was served last, so that the others can reuse it. The cache is usable only while more
- * woken requests are queued and the store has not changed. */
-struct http_shared {
-    bool cached;
-    /* The result is a long listing. No body is cached, and each request is streamed. */
-    bool is_long;
-    uint64_t applied_index; /* The store's applied index when the result was read. */
-    int (*run)(struct http_request *request, struct store_txn *txn,
-               struct http_read_result *result);
-    int (*chunk)(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk);
-    struct buffer identity;
-    struct buffer headers;
-    struct http_body *body;
-    struct http_read_result result; /* result.body is empty; the content is in `body`. */
-};
-
 enum { HTTP_ROUTE_SLOTS = 509 };
 
 struct http_server {
@@ -458,15 +447,17 @@ struct http_server {
     /* A libuv idle handle, which runs once per event loop iteration while woken blocking queries or
      * long listings have work to do (http_scheduler.c). */
     uv_idle_t idle;
-    struct http_conn_list woken;
-    TAILQ_HEAD(, http_queue) queues; /* The peers that have deferred work, in order of service. */
-    struct http_conn *resuming;      /* The connection whose deferred work is running, or NULL. */
-    struct http_shared shared;
+    /* For each class of work, the peers that have deferred some, in order of service. */
+    TAILQ_HEAD(, http_queues) queues[HTTP_WORK_CLASSES];
+    struct http_queues common_queues; /* Used if the peer is unknown, or if memory has run out. */
+    size_t queued_count;              /* Number of connections in all queues. */
+    struct http_conn *resuming;       /* The connection whose deferred work is running, or NULL. */
+    struct http_sharing sharing;
     struct http_stream_list streams;        /* Listings that are being read or sent. */
     struct http_stream_list streams_queued; /* Listings that wait for a store snapshot. */
     size_t stream_snapshots;
     uint64_t stream_copied_bytes;
-    uv_timer_t stream_timer; /* Checks for stalled clients while there are listings. */
+    uv_timer_t stream_timer; /* Checks for stalled clients, and frees unused shared responses. */
     struct http_follow_list follows;
 
     /* The cache of ACL tokens and their permissions, which http_acl.c manages. */
@@ -589,18 +580,6 @@ bool http_request_charge(struct http_request *request);
 /* Charges a response body to the connection's peer until the body is freed. A shared body is
  * charged only once. Returns false if it exceeds the budget. */
 bool http_body_charge(struct http_body *body, const struct http_conn *conn);
-/* Returns false if the caller may work on the connection now. Otherwise queues `resume`, which is
- * called in a later event loop iteration unless the connection closes first. */
-bool http_defer(struct http_conn *conn, void (*resume)(struct http_conn *conn));
-/* Like http_defer, but queues `resume` even if there is time now. Returns false only if the
- * connection has no peer, or if memory has run out. */
-bool http_enqueue(struct http_conn *conn, void (*resume)(struct http_conn *conn));
-/* Removes the connection from its peer's queue, if it is in it. */
-void http_defer_cancel(struct http_conn *conn);
-/* Runs deferred work for up to HTTP_WORK_US_MAX. */
-void http_defer_run(struct http_server *http);
-/* Continues a request in HTTP_PHASE_HANDLER by calling `run`, now or through http_defer. */
-void http_request_run(struct http_request *request, void (*run)(struct http_conn *conn));
 
 /* --- http_parse.c --- */
 /* Parses and handles requests until one has to wait or more input is needed. */
@@ -665,6 +644,8 @@ bool http_acl_check(struct http_request *request);
 void http_acl_dispatch(struct http_request *request);
 /* Releases the request's reference to its token. */
 void http_acl_release(struct http_request *request);
+/* Returns true if the response says when ACLs have hidden a part of it. */
+bool http_reports_hidden(const struct http_request *request);
 void http_acl_close(struct http_server *http);
 
 /* --- http_limit.c --- */
@@ -710,6 +691,8 @@ void http_reply_too_large(struct http_request *request, uint64_t bytes);
 /* --- http_reply.c --- */
 /* Returns the value of the Date header, which is formatted at most once per second. */
 const char *http_reply_date(struct http_server *http);
+/* Returns true if it is worth compressing a response for this request alone. */
+bool http_reply_compresses(const struct http_request *request);
 /* Like http_reply_buffer, with a body that several responses may share. `body` may be NULL. The
  * caller keeps its reference. */
 void http_reply_body(struct http_request *request, int status, const char *content_type,
@@ -739,8 +722,10 @@ void http_read_abandon(struct http_request *request);
  * false if memory runs out. */
 bool http_read_watch(struct http_request *request);
 void http_read_unwatch(struct http_request *request);
-/* Repeats the read of a request that has reached the front of the queue of woken requests. */
-void http_read_woken(struct http_request *request);
+/* Queues the read of a request in HTTP_PHASE_QUEUED. */
+void http_read_enqueue(struct http_request *request);
+/* Makes a blocking query read again in its turn, because what it watches has changed. */
+void http_read_repeat(struct http_request *request);
 /* Makes a blocking query wait ("parks" it) until one of its watches fires or its wait time expires.
  * http_read_watch must have been called. */
 void http_read_park(struct http_request *request);
@@ -750,7 +735,7 @@ void http_read_park_at(struct http_request *request, uint64_t index);
 /* These functions start and stop following the restores. They do nothing on a client agent. */
 void http_read_open(struct http_server *http);
 void http_read_close(struct http_server *http);
-/* Responds with a complete result. */
+/* Responds with a complete result, and offers it to any equal queries. */
 void http_read_reply(struct http_request *request, struct http_read_result *result,
                      const struct consensus_freshness *freshness);
 
@@ -760,23 +745,8 @@ void http_scheduler_close(struct http_server *http, uv_close_cb closed);
 /* Schedules work for the next event loop iteration: responding to blocking queries that a change
  * has woken, and continuing long listings. */
 void http_scheduler_start(struct http_server *http);
-/* Starts the periodic check for clients that read a long listing too slowly, unless it is already
- * running. */
+/* Starts http->stream_timer, unless it is already running. */
 void http_scheduler_start_timer(struct http_server *http);
-/* Queues a blocking query that a change has woken, so that its read runs again in a later event
- * loop iteration. */
-void http_wake_add(struct http_request *request);
-void http_wake_remove(struct http_request *request);
-/* Returns true if this woken blocking query can reuse the response in http->shared, which was built
- * for an identical query. In that case, adds the cached headers to the request's response. */
-bool http_shared_find(struct http_request *request);
-/* Caches a blocking query's response in http->shared, for identical queries that the same change
- * has woken. `body` may be NULL. */
-void http_shared_keep(struct http_request *request, const struct http_read_result *result,
-                      struct http_body *body);
-/* Records in http->shared that this query's result is too long to cache, so that identical woken
- * queries start streaming at once. */
-void http_shared_keep_long(struct http_request *request);
 
 /* --- http_stream.c --- */
 /* Responds with a long listing, which the endpoint's http_read_spec.chunk callback reads in

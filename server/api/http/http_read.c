@@ -6,7 +6,7 @@
  * and frees its other memory.
  *
  * When a change wakes the request, the store has just applied that change, so it can be read
- * without asking the consensus module again (http_scheduler.c schedules the read). When the wait
+ * without asking the consensus module again (http_queue.c schedules the read). When the wait
  * time expires instead, the consensus module is asked again, because this server may have lost its
  * quorum in the meantime. */
 
@@ -143,7 +143,7 @@ bool http_parse_wait(struct http_request *request)
     if (ns > 0) {
         const int64_t ms = ns / NS_PER_MS + (ns % NS_PER_MS != 0);
 
-        private->wait_ms = ms < WAIT_MS_MAX ? (uint64_t)ms : WAIT_MS_MAX;
+        private->wait_ms = ms < WAIT_MS_MAX ? (uint32_t)ms : WAIT_MS_MAX;
     }
     return true;
 }
@@ -291,8 +291,17 @@ void http_read_reply(struct http_request *request, struct http_read_result *resu
 {
     read_finish(request, result);
     const struct http_meta meta = http_read_meta(request, result, freshness);
+    struct http_body *body = NULL;
 
-    http_reply_buffer(request, result->status, result->content_type, &meta, &result->body);
+    if (request->private->shared == NULL || result->body.failed ||
+        (result->body.size > 0 && (body = http_body_new(&result->body)) == NULL)) {
+        http_shared_leave(request);
+        http_reply_buffer(request, result->status, result->content_type, &meta, &result->body);
+        return;
+    }
+    http_shared_publish(request, result, body);
+    http_reply_body(request, result->status, result->content_type, &meta, body);
+    http_body_unref(body);
 }
 
 void http_read_finish(struct http_request *request, struct buffer *json)
@@ -415,11 +424,8 @@ int http_read_txn(struct http_server *http)
 }
 
 /* Runs the endpoint's read and fills `result`. If the result is a long listing, reads only its
- * start and sets `*whole` to false. `woken` means that a change has woken this blocking query. It
- * may then read for longer before it gives up on a whole result, because identical woken queries
- * can share that result. */
-static int read_call(struct http_request *request, struct http_read_result *result, bool woken,
-                     bool *whole)
+ * start and sets `*whole` to false. */
+static int read_call(struct http_request *request, struct http_read_result *result, bool *whole)
 {
     const struct http_read_spec *spec = &request->private->spec;
     struct http_server *http = request->conn->http;
@@ -432,11 +438,14 @@ static int read_call(struct http_request *request, struct http_read_result *resu
     if (spec->chunk == NULL) {
         return spec->run(request, &http->txn, result);
     }
-    const uint64_t until_ns = woken ? uv_hrtime() + (uint64_t)HTTP_WOKEN_US_MAX * NS_PER_US : 0;
+    /* A stream would repeat this work, and might have to wait for a snapshot. */
+    const bool persists =
+        request->private->woken || request->private->shared != NULL || request->private->of_patroni;
+    const uint64_t until_ns = uv_hrtime() + (uint64_t)HTTP_WHOLE_US_MAX * NS_PER_US;
 
     do {
         rc = spec->chunk(request, &http->txn, &chunk);
-    } while (woken && rc == 0 && !chunk.done && result->body.size <= HTTP_WHOLE_BYTES_MAX &&
+    } while (persists && rc == 0 && !chunk.done && result->body.size <= HTTP_WHOLE_BYTES_MAX &&
              uv_hrtime() < until_ns);
     *whole = chunk.done;
     result->status = http_chunk_status(&chunk);
@@ -445,27 +454,6 @@ static int read_call(struct http_request *request, struct http_read_result *resu
     result->deferred = chunk.deferred;
     http_chunk_deinit(&chunk);
     return rc;
-}
-
-/* Responds, and caches the response for other requests that the same change has woken. */
-static void read_reply_shared(struct http_request *request, struct http_read_result *result,
-                              const struct consensus_freshness *freshness)
-{
-    struct http_body *body = NULL;
-
-    read_finish(request, result);
-    const struct http_meta meta = http_read_meta(request, result, freshness);
-
-    if (result->body.size > 0 && !result->body.failed) {
-        body = http_body_new(&result->body);
-    }
-    if (body == NULL) {
-        http_reply_buffer(request, result->status, result->content_type, &meta, &result->body);
-        return;
-    }
-    http_shared_keep(request, result, body);
-    http_reply_body(request, result->status, result->content_type, &meta, body);
-    http_body_unref(body);
 }
 
 /* Parks the request if its endpoint wants to delay the response. Returns true if it has. */
@@ -486,8 +474,82 @@ static bool read_hold(struct http_request *request)
     return true;
 }
 
-static void read_run(struct http_request *request, const struct consensus_freshness *freshness,
-                     bool woken)
+/* Parks a blocking query whose client already has the result with this index. */
+static void read_block(struct http_request *request, uint64_t index)
+{
+    if (!http_read_watch(request)) {
+        /* There is no memory for the watch, so the query cannot wait. The client already has the
+         * current result, so respond with an error instead of repeating it. */
+        http_reply_failure(request, request->private->spec.flags, store_strerror(STORE_ENOMEM));
+        return;
+    }
+    http_read_park_at(request, index);
+}
+
+static enum http_work read_work(const struct http_request *request)
+{
+    const struct http_request_private *private = request->private;
+    const bool blocking = private->min_index > 0 || private->woken;
+
+    if (private->of_patroni) {
+        return HTTP_WORK_PATRONI;
+    }
+    if (private->spec.chunk == NULL || private->route->agents_only) {
+        return blocking ? HTTP_WORK_WATCH : HTTP_WORK_REQUEST;
+    }
+    return blocking ? HTTP_WORK_WATCH_LISTING : HTTP_WORK_LISTING;
+}
+
+/* Patroni never waits for another client's read. A new query for one record usually only parks,
+ * which costs less than looking for an equal query. */
+static bool read_may_share(const struct http_request *request)
+{
+    const struct http_request_private *private = request->private;
+
+    return (private->spec.flags & HTTP_READ_SHARED) != 0 && private->min_index > 0 &&
+           !private->of_patroni && (private->spec.chunk != NULL || private->woken);
+}
+
+/* Suspends a query that may use a shared response later. Its watches tell it then whether it would
+ * miss a change by parking on that response's index. */
+static void read_suspend(struct http_request *request)
+{
+    if (!http_read_watch(request)) {
+        request->private->changed = true;
+    }
+    http_request_set_phase(request, HTTP_PHASE_QUEUED);
+}
+
+/* Serves the request from the read of an equal query. Returns false if it must read itself. */
+static bool read_share(struct http_request *request, const struct consensus_freshness *freshness)
+{
+    struct http_request_private *private = request->private;
+    struct http_shared_response *shared = http_shared_find(request);
+
+    if (shared == NULL) {
+        return false;
+    }
+    if (shared->reader != NULL) {
+        read_suspend(request);
+    } else if (shared->result.status == 0 || http_read_blocks(request, shared->result.index)) {
+        read_block(request, shared->result.index);
+    } else if (private->gzip && http_shared_compress(request->conn->http, shared)) {
+        /* Each query compresses one chunk in its turn, so that none depends on another. */
+        read_suspend(request);
+        http_read_enqueue(request);
+    } else {
+        const struct http_meta meta = http_read_meta(request, &shared->result, freshness);
+
+        /* The request keeps its own headers, such as X-Cache. */
+        private->headers.size = private->headers_before;
+        buffer_append_slice(&private->headers, buffer_slice(&shared->headers));
+        http_reply_body(request, shared->result.status, shared->result.content_type, &meta,
+                        shared->body);
+    }
+    return true;
+}
+
+static void read_run(struct http_request *request, const struct consensus_freshness *freshness)
 {
     struct http_request_private *private = request->private;
     struct http_server *http = request->conn->http;
@@ -495,9 +557,11 @@ static void read_run(struct http_request *request, const struct consensus_freshn
         .status = 200, .content_type = "application/json", .body = http->body};
     bool whole;
 
-    /* Check the ACL permissions again, since the request may have waited. If a change has woken the
-     * request, http_read_woken has already done so, and has called read_hold. */
-    if (!woken && (!http_reauthorize(request) || read_hold(request))) {
+    /* Check the ACL permissions again, since the request may have waited. */
+    if (!http_reauthorize(request) || read_hold(request)) {
+        return;
+    }
+    if (read_may_share(request) && read_share(request, freshness)) {
         return;
     }
     int rc = http_read_txn(http);
@@ -508,8 +572,11 @@ static void read_run(struct http_request *request, const struct consensus_freshn
     }
     http->body = (struct buffer){0};
     buffer_clear(&result.body);
-    rc = read_call(request, &result, woken, &whole);
+    rc = read_call(request, &result, &whole);
     store_read_reset(&http->txn);
+    if (rc != 0 || result.deferred) {
+        http_shared_leave(request);
+    }
     if (rc == CALLER_EDENIED) {
         http_reply_denied(request);
     } else if (rc != 0) {
@@ -517,20 +584,10 @@ static void read_run(struct http_request *request, const struct consensus_freshn
     } else if (result.deferred) {
         assert(private->phase == HTTP_PHASE_HANDLER);
     } else if (!whole) {
-        if (woken) {
-            http_shared_keep_long(request);
-        }
         http_stream_start(request, freshness);
     } else if (!result.error && http_read_blocks(request, result.index)) {
-        if (http_read_watch(request)) {
-            http_read_park_at(request, result.index);
-            /* There is no memory for the watch, so the query cannot wait. The client already has
-             * the current result, so respond with an error instead of repeating it. */
-        } else {
-            http_reply_failure(request, private->spec.flags, store_strerror(STORE_ENOMEM));
-        }
-    } else if (woken) {
-        read_reply_shared(request, &result, freshness);
+        http_shared_publish(request, &(struct http_read_result){.index = result.index}, NULL);
+        read_block(request, result.index);
     } else {
         http_read_reply(request, &result, freshness);
     }
@@ -549,8 +606,31 @@ static void read_resume(struct http_conn *conn)
 
     http_conn_enter(conn);
     consensus_freshness(conn->http->options.consensus, &freshness);
-    read_run(&conn->request, &freshness, false);
+    read_run(&conn->request, &freshness);
     http_conn_leave(conn);
+}
+
+/* Notes that the store is current enough for the request from now on. */
+static void read_set_ready(struct http_request *request, bool changed)
+{
+    http_read_require_current(request);
+    request->private->changed = changed;
+    request->private->shared_waits = 0;
+}
+
+/* Runs the read now or in its turn. The store must be current enough for it. */
+static void read_schedule(struct http_request *request, const struct consensus_freshness *freshness)
+{
+    read_set_ready(request, false);
+    if (http_may_work(request->conn, read_work(request))) {
+        read_run(request, freshness);
+    } else if (read_may_share(request)) {
+        read_suspend(request);
+        http_read_enqueue(request);
+    } else {
+        http_request_set_phase(request, HTTP_PHASE_DEFERRED);
+        http_enqueue_as(request->conn, read_work(request), read_resume);
+    }
 }
 
 static void read_on_fresh(void *context, enum consensus_error error,
@@ -566,10 +646,8 @@ static void read_on_fresh(void *context, enum consensus_error error,
         metrics_count(request->conn->http->options.metrics, METRIC_RPC_REQUEST_ERROR, 1);
         metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC_FAILED, 1);
         http_reply_failure(request, request->private->spec.flags, consensus_strerror(error));
-    } else if (http_defer(conn, read_resume)) {
-        http_request_set_phase(request, HTTP_PHASE_DEFERRED);
     } else {
-        read_run(request, freshness, false);
+        read_schedule(request, freshness);
     }
     http_conn_leave(conn);
 }
@@ -584,6 +662,35 @@ static void read_confirm(struct http_request *request)
                    private->consistency, read_on_fresh, request);
 }
 
+static void read_on_turn(struct http_conn *conn)
+{
+    struct http_request *request = &conn->request;
+
+    http_conn_enter(conn);
+    assert(request->private->phase == HTTP_PHASE_QUEUED);
+    http_read_unwatch(request);
+    http_request_set_phase(request, HTTP_PHASE_HANDLER);
+    if (consensus_has_state(conn->http->options.consensus)) {
+        read_resume(conn);
+    } else {
+        read_confirm(request);
+    }
+    http_conn_leave(conn);
+}
+
+void http_read_enqueue(struct http_request *request)
+{
+    http_enqueue_as(request->conn, read_work(request), read_on_turn);
+}
+
+void http_read_repeat(struct http_request *request)
+{
+    request->private->woken = true;
+    read_set_ready(request, true);
+    http_request_set_phase(request, HTTP_PHASE_QUEUED);
+    http_read_enqueue(request);
+}
+
 static void read_on_wake(struct watch *watch)
 {
     struct http_watch *waiter = CONTAINER_OF(watch, struct http_watch, watch);
@@ -592,56 +699,18 @@ static void read_on_wake(struct watch *watch)
     /* A query can have several watches. The first one that fires wakes it, so remove the others
      * too. */
     http_read_unwatch(request);
-    if (request->private->phase == HTTP_PHASE_STREAM) {
-        request->private->changed = true;
-        return;
+    request->private->changed = true;
+    if (request->private->phase == HTTP_PHASE_PARKED) {
+        http_read_repeat(request);
     }
-    assert(request->private->phase == HTTP_PHASE_PARKED);
-    http_wake_add(request);
 }
 
 void http_read_wake(struct http_request *request)
 {
     if (request->private->phase == HTTP_PHASE_PARKED) {
         http_read_unwatch(request);
-        http_wake_add(request);
+        http_read_repeat(request);
     }
-}
-
-void http_read_woken(struct http_request *request)
-{
-    struct http_conn *conn = request->conn;
-    struct consensus_freshness freshness;
-
-    http_conn_enter(conn);
-    assert(request->private->phase == HTTP_PHASE_WOKEN);
-    http_request_set_phase(request, HTTP_PHASE_HANDLER);
-    if (!http_reauthorize(request) || read_hold(request)) {
-        http_conn_leave(conn);
-        return;
-    }
-    if (!consensus_has_state(conn->http->options.consensus)) {
-        read_confirm(request);
-        http_conn_leave(conn);
-        return;
-    }
-    consensus_freshness(request->conn->http->options.consensus, &freshness);
-    const struct http_shared *shared = &conn->http->shared;
-
-    const bool found = http_shared_find(request);
-
-    if (found && shared->is_long) {
-        http_stream_start(request, &freshness);
-    } else if (found &&
-               !(!shared->result.error && http_read_blocks(request, shared->result.index))) {
-        const struct http_meta meta = http_read_meta(request, &shared->result, &freshness);
-
-        http_reply_body(request, shared->result.status, shared->result.content_type, &meta,
-                        shared->body);
-    } else {
-        read_run(request, &freshness, true);
-    }
-    http_conn_leave(conn);
 }
 
 /* Ends the wait of a blocking query. If `local` is true, the leader is not consulted again. */
@@ -657,8 +726,11 @@ static void read_end_wait(struct http_request *request, bool local)
     /* The store may have turned out to be wrong while the query waited. */
     if ((local || private->consistency == CONSENSUS_STALE) &&
         consensus_has_state(conn->http->options.consensus)) {
+        struct consensus_freshness freshness;
+
+        consensus_freshness(conn->http->options.consensus, &freshness);
         http_request_set_phase(request, HTTP_PHASE_HANDLER);
-        http_request_run(request, read_resume);
+        read_schedule(request, &freshness);
     } else {
         read_confirm(request);
     }
@@ -691,10 +763,8 @@ void http_read_cancel(struct http_request *request)
         consensus_read_cancel(request->conn->http->options.consensus, &private->wait.read);
         break;
     case HTTP_PHASE_PARKED:
+    case HTTP_PHASE_QUEUED:
         http_read_unwatch(request);
-        break;
-    case HTTP_PHASE_WOKEN:
-        http_wake_remove(request);
         break;
     case HTTP_PHASE_STREAM:
         http_stream_cancel(request);
@@ -731,6 +801,8 @@ void http_read_start(struct http_request *request, const struct http_read_spec *
 
     assert(spec->watch_count <= HTTP_WATCHES_MAX);
     private->spec = *spec;
+    private->woken = false;
+    private->of_patroni = http_is_from_patroni(request);
     /* A read may wait for long, and its parameters and filter are larger than the bytes for which
      * it was admitted. */
     if (!http_parse_common(request) || !http_check_datacenter(request, spec->flags) ||
@@ -740,7 +812,7 @@ void http_read_start(struct http_request *request, const struct http_read_spec *
     if ((spec->flags & HTTP_READ_CACHEABLE) != 0 && http_has_param(request, "cached")) {
         http_read_cache_header(request);
     }
-    private->headers_before = private->headers.size;
+    private->headers_before = (uint32_t)private->headers.size;
     metrics_count(request->conn->http->options.metrics, METRIC_RPC_QUERY, 1);
     metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC, 1);
     http_request_set_phase(request, HTTP_PHASE_READ);
@@ -763,6 +835,8 @@ static void read_on_replaced(struct watch_observer *observer)
     struct http_server *http = CONTAINER_OF(observer, struct http_server, observer);
     struct store_txn txn;
 
+    /* A store that has been rebuilt can have other contents at the same applied index. */
+    http->sharing.replaced = http->sharing.clock;
     if (store_read_begin(http->options.store, &txn) == STORE_OK) {
         (void)kv_index(&txn, &http->restore_index_max); /* A failure keeps the earlier value. */
         store_read_end(&txn);

@@ -157,11 +157,18 @@ static void reply_compose_body(struct http_request *request, int status, const c
 
 /* --- gzip --- */
 
+bool http_reply_compresses(const struct http_request *request)
+{
+    /* Go's clients always ask for gzip. With Consul, that costs only the local agent's time, and
+     * the data crosses the network uncompressed. */
+    return request->private->gzip && !request->conn->on_loopback;
+}
+
 /* Returns true if the response should be compressed. Like Consul, this compresses all responses of
  * endpoints, whatever their size or status. An empty body is the exception. */
 static bool reply_gzips(const struct http_request *request, size_t body_bytes)
 {
-    return request->private->gzip && request->private->known && body_bytes > 0 &&
+    return http_reply_compresses(request) && request->private->known && body_bytes > 0 &&
            !request->private->headers.failed;
 }
 
@@ -190,19 +197,22 @@ static bool reply_pack(struct http_server *http, struct slice body)
     return packed;
 }
 
-/* Sends the body with gzip. Returns false if nothing was sent, in which case the caller sends the
- * body uncompressed. The compressed form is cached in `body` for other requests that share the
- * body. */
+/* Sends the body with gzip, if the client is to get that. Returns false if nothing was sent, in
+ * which case the caller sends the body uncompressed. The compressed form is cached in `body` for
+ * other requests that share the body. */
 static bool reply_send_packed(struct http_request *request, int status, const char *content_type,
                               const struct http_meta *meta, struct http_body *body)
 {
     struct http_server *http = request->conn->http;
 
-    if (body->packed == NULL && reply_pack(http, buffer_slice(&body->bytes))) {
+    if (body->packed == NULL && reply_gzips(request, body->bytes.size)) {
+        if (!reply_pack(http, buffer_slice(&body->bytes))) {
+            return http_stream_pack(request, status, content_type, meta, body);
+        }
         body->packed = http_body_new(&http->packed);
     }
-    if (body->packed == NULL) {
-        return http_stream_pack(request, status, content_type, meta, body);
+    if (body->packed == NULL || !request->private->gzip) {
+        return false;
     }
     http_add_header(request, "Content-Encoding", "gzip");
     reply_compose_body(request, status, content_type, meta, body->packed);
@@ -352,7 +362,7 @@ void http_reply_body(struct http_request *request, int status, const char *conte
 {
     if (body == NULL) {
         reply_compose(request, status, content_type, meta, SLICE_EMPTY, NULL);
-    } else if (body->bytes.failed || !reply_gzips(request, body->bytes.size) ||
+    } else if (body->bytes.failed ||
                !reply_send_packed(request, status, content_type, meta, body)) {
         reply_compose_body(request, status, content_type, meta, body);
     }

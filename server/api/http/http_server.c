@@ -315,8 +315,6 @@ void http_server_maybe_free(struct http_server *http)
     buffer_deinit(&http->body);
     buffer_deinit(&http->command);
     buffer_deinit(&http->response_headers);
-    buffer_deinit(&http->shared.identity);
-    buffer_deinit(&http->shared.headers);
     budget_unref(http->h2_total);
     free(http->timings);
     free(http->deadlines);

@@ -117,7 +117,11 @@ void http_stream_start(struct http_request *request, const struct consensus_fres
     stream->request = request;
     stream->freshness = *freshness;
     listing_attach(stream);
-    TAILQ_INSERT_TAIL(&http->streams_queued, stream, entry);
+    if (request->private->of_patroni) {
+        TAILQ_INSERT_HEAD(&http->streams_queued, stream, entry);
+    } else {
+        TAILQ_INSERT_TAIL(&http->streams_queued, stream, entry);
+    }
     http_scheduler_start(http);
     http_scheduler_start_timer(http);
 }
@@ -171,6 +175,7 @@ static void listing_begin(struct http_stream *stream)
     stream->state = HTTP_STREAM_COLLECT;
     stream->chunk.out = &stream->body;
     request->private->changed = false;
+    request->private->headers.size = request->private->headers_before;
     if (http_read_blocks(request, 0) && !http_read_watch(request)) {
         /* There is no memory for the watch, so the query cannot wait. Treat it as timed out, so
          * that it responds with the current result. */
@@ -186,15 +191,15 @@ static bool listing_parks(struct http_stream *stream, uint64_t index)
 {
     struct http_request *request = stream->request;
     struct http_conn *conn = request->conn;
-    const struct consensus_freshness freshness = stream->freshness;
 
     if (!http_read_blocks(request, index)) {
         http_read_unwatch(request);
         return false;
     }
     listing_free(stream);
+    http_shared_publish(request, &(struct http_read_result){.index = index}, NULL);
     if (request->private->changed) {
-        http_stream_start(request, &freshness);
+        http_read_repeat(request);
         return true;
     }
     http_conn_enter(conn);
@@ -379,7 +384,7 @@ static void listing_open(struct http_stream *stream, uint64_t index)
     stream->state = HTTP_STREAM_SEND;
     /* X-Consul-Index is in the response head, so later chunks need not compute it. */
     stream->chunk.indexed = true;
-    if (request->private->gzip) {
+    if (http_reply_compresses(request)) {
         stream->gzip = http_gzip_new(&listing_server(stream)->gzip);
     }
     if (stream->gzip != NULL) {
@@ -390,19 +395,32 @@ static void listing_open(struct http_stream *stream, uint64_t index)
     }
 }
 
+/* Discards what was collected for equal queries and cannot be shared after all. A slow client would
+ * otherwise hold that memory outside of any limit. */
+static void listing_restart(struct http_stream *stream)
+{
+    http_chunk_deinit(&stream->chunk);
+    buffer_deinit(&stream->body);
+    stream->chunk.out = &stream->body;
+}
+
 static void listing_collect(struct http_stream *stream)
 {
     struct http_request *request = stream->request;
     const size_t whole_max = request->pretty ? HTTP_PRETTY_BYTES_MAX : HTTP_WHOLE_BYTES_MAX;
+    const bool was_long = stream->body.size > whole_max;
     const int rc = request->private->spec.chunk(request, &stream->txn, &stream->chunk);
+    const bool fits = stream->body.size <= whole_max || http_shared_grow(request, &stream->body);
 
     if (rc != 0 || stream->body.failed) {
         listing_fail(stream, rc != 0 ? rc : STORE_ENOMEM);
+    } else if (!fits && was_long) {
+        listing_restart(stream);
     } else if (stream->chunk.done) {
         listing_respond_whole(stream);
-    } else if (stream->body.size > whole_max && stream->chunk.indexed) {
+    } else if (!fits && stream->chunk.indexed) {
         listing_open(stream, stream->chunk.index);
-    } else if (stream->body.size > whole_max) {
+    } else if (!fits) {
         stream->state = HTTP_STREAM_INDEX;
         stream->scout = (struct http_chunk){
             .begun = true, .listed = stream->chunk.listed, .index = stream->chunk.index};

@@ -8,7 +8,8 @@
 #include "server/state/json/catalog_json.h"
 
 enum {
-    CATALOG_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_EFFECTIVE | HTTP_READ_ERROR_HEADERS,
+    CATALOG_FLAGS =
+        HTTP_READ_INDEX_HEADERS | HTTP_READ_EFFECTIVE | HTTP_READ_ERROR_HEADERS | HTTP_READ_SHARED,
 };
 
 static const char *catalog_datacenter(const struct http_request *request)

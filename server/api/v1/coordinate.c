@@ -210,7 +210,7 @@ static void coordinate_nodes(struct http_request *request)
                                                  .begin = coordinate_nodes_begin,
                                                  .put = coordinate_nodes_put,
                                                  .fixed = true};
-    struct http_read_spec spec = {.flags = COORDINATE_FLAGS};
+    struct http_read_spec spec = {.flags = COORDINATE_FLAGS | HTTP_READ_SHARED};
 
     listing_watch(&spec, STORE_TOPIC_COORDINATE);
     listing_start(request, &spec, &source);

@@ -8,7 +8,8 @@
 #include "server/state/json/catalog_json.h"
 
 enum {
-    HEALTH_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_EFFECTIVE | HTTP_READ_ERROR_HEADERS,
+    HEALTH_FLAGS =
+        HTTP_READ_INDEX_HEADERS | HTTP_READ_EFFECTIVE | HTTP_READ_ERROR_HEADERS | HTTP_READ_SHARED,
 };
 
 /* --- Lists of checks --- */

@@ -202,14 +202,21 @@ static uint64_t kv_hold_ms(struct http_request *request)
     if (http_is_call(request) || http_is_remote(request) || !kv_may_read(request, request->rest)) {
         return 0;
     }
-    return consensus_read_hold_ms(v1_of(request)->consensus, v1_node_of(request), request->rest,
-                                  http_has_param(request, "recurse"));
+    struct consensus *consensus = v1_of(request)->consensus;
+    const bool listing = http_has_param(request, "recurse");
+
+    if (!consensus_read_is_of_cluster(consensus, request->rest, listing)) {
+        return 0;
+    }
+    /* A response from a moment ago may show the free lock that this node was not to see. */
+    http_read_require_current(request);
+    return consensus_read_hold_ms(consensus, v1_node_of(request), request->rest, listing);
 }
 
 static void kv_read(struct http_request *request)
 {
     struct http_read_spec spec = {
-        .flags = HTTP_READ_INDEX_HEADERS,
+        .flags = HTTP_READ_INDEX_HEADERS | HTTP_READ_SHARED,
         .watch_count = 1,
         .run = kv_run_get,
     };

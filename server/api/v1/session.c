@@ -253,7 +253,7 @@ enum { SESSION_READ_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS };
 static void session_read(struct http_request *request, const struct uuid *id,
                          struct http_read_spec spec)
 {
-    spec.flags = SESSION_READ_FLAGS;
+    spec.flags = SESSION_READ_FLAGS | HTTP_READ_SHARED;
     spec.watch_count = 1;
 
     spec.watches[0].topic = STORE_TOPIC_SESSION;

@@ -498,16 +498,29 @@ bool consensus_may_hold_reads(const struct consensus *consensus)
     return consensus->probes.count > 0;
 }
 
-uint64_t consensus_read_hold_ms(struct consensus *consensus, struct slice node, struct slice key,
-                                bool listing)
+static struct consensus_probed *cluster_of_read(const struct consensus *consensus, struct slice key,
+                                                bool listing)
 {
     struct consensus_probed *cluster = TAILQ_FIRST(&consensus->probes.clusters);
-    struct store_txn txn;
-    bool waits = false;
 
     while (cluster != NULL && !cluster_is_read(cluster, key, listing)) {
         cluster = TAILQ_NEXT(cluster, entry);
     }
+    return cluster;
+}
+
+bool consensus_read_is_of_cluster(const struct consensus *consensus, struct slice key, bool listing)
+{
+    return cluster_of_read(consensus, key, listing) != NULL;
+}
+
+uint64_t consensus_read_hold_ms(struct consensus *consensus, struct slice node, struct slice key,
+                                bool listing)
+{
+    struct consensus_probed *cluster = cluster_of_read(consensus, key, listing);
+    struct store_txn txn;
+    bool waits = false;
+
     if (cluster == NULL || !early_is_allowed(cluster->phase) ||
         !consensus->options.allow_early_failover ||
         store_read_begin(consensus->store, &txn) != STORE_OK) {

@@ -71,6 +71,7 @@ struct consensus {
     bool hold;
     TAILQ_HEAD(, consensus_read) reads;
     unsigned withdrawn;
+    const uint64_t *read_hold_ms; /* if set, early failover delays reads under service/ so long */
     struct store_txn txn;
     bool open; /* true between fake_begin and fake_commit */
 };
@@ -312,18 +313,23 @@ void consensus_put_servers(const struct consensus *consensus, struct buffer *out
 
 bool consensus_may_hold_reads(const struct consensus *consensus)
 {
+    return consensus->read_hold_ms != NULL;
+}
+
+bool consensus_read_is_of_cluster(const struct consensus *consensus, struct slice key, bool listing)
+{
     (void)consensus;
-    return false;
+    (void)listing;
+    return slice_starts_with(key, SLICE_LITERAL("service/"));
 }
 
 uint64_t consensus_read_hold_ms(struct consensus *consensus, struct slice node, struct slice key,
                                 bool listing)
 {
-    (void)consensus;
     (void)node;
     (void)key;
     (void)listing;
-    return 0;
+    return *consensus->read_hold_ms;
 }
 
 size_t consensus_vitals(const struct consensus *consensus, struct consensus_vitals *out,

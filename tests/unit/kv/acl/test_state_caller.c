@@ -116,11 +116,76 @@ static void a_zeroed_caller_may_access_only_public_resources(void **state)
     }
 }
 
+static const char *const key_names[] = {"", "a", "A", "ab", "b", "abc", "ac", "Ab", "c"};
+
+/* Returns permissions with a few random rules for the first five of key_names. */
+static struct permissions *draw_key_permissions(void)
+{
+    struct buffer bytes = {0};
+
+    permissions_put_head(&bytes, SLICE_EMPTY, 0, draw(4) == 0);
+    for (unsigned count = draw(4); count > 0; count--) {
+        permissions_put_rule(&bytes, RESOURCE_KEY, slice_from_text(key_names[draw(5)]), draw(3) > 0,
+                             1 + draw(ACCESS_DENY));
+    }
+    struct permissions *permissions = permissions_new(buffer_slice(&bytes));
+
+    buffer_deinit(&bytes);
+    return permissions;
+}
+
+static void assert_same_access(const struct caller callers[2], struct slice prefix,
+                               enum caller_access access)
+{
+    for (size_t i = 0; i < sizeof(key_names) / sizeof(key_names[0]); i++) {
+        const struct slice name = slice_from_text(key_names[i]);
+
+        if (name.size >= prefix.size &&
+            slice_equal_nocase(slice_from(name.data, prefix.size), prefix)) {
+            assert_int_equal(caller_may(&callers[0], RESOURCE_KEY, name, access),
+                             caller_may(&callers[1], RESOURCE_KEY, name, access));
+        }
+    }
+}
+
+static void callers_with_equal_descriptions_may_read_the_same(void **state)
+{
+    unsigned equal = 0;
+
+    (void)state;
+    for (int round = 0; round < 100000; round++) {
+        const struct slice prefix = slice_from_text(key_names[draw(4)]);
+        const bool key_list = draw(2) == 0;
+        struct permissions *permissions[2];
+        struct buffer readable[2] = {0};
+        struct caller callers[2];
+
+        for (size_t i = 0; i < 2; i++) {
+            permissions[i] = draw_key_permissions();
+            callers[i] = (struct caller){.permissions = permissions[i], .key_list = key_list};
+            caller_put_readable(&readable[i], &callers[i], RESOURCE_KEY, prefix);
+        }
+        if (slice_equal(buffer_slice(&readable[0]), buffer_slice(&readable[1]))) {
+            equal += !slice_equal(permissions[0]->bytes, permissions[1]->bytes);
+            assert_same_access(callers, prefix, ACCESS_READ);
+            if (key_list) {
+                assert_same_access(callers, prefix, ACCESS_LIST);
+            }
+        }
+        for (size_t i = 0; i < 2; i++) {
+            buffer_deinit(&readable[i]);
+            free(permissions[i]);
+        }
+    }
+    assert_true(equal > 5000);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(sorted_rules_decide_like_a_linear_search),
         cmocka_unit_test(a_zeroed_caller_may_access_only_public_resources),
+        cmocka_unit_test(callers_with_equal_descriptions_may_read_the_same),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

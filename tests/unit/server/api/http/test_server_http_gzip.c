@@ -596,7 +596,7 @@ static void many_concurrent_responses_are_all_correct(void **state)
     /* Verify that the server has deferred some responses to a later event loop iteration. In a
      * slow build, the time for requests runs out before the time for compression does. */
     step_until(fixture, !TAILQ_EMPTY(&fixture->server.http->streams) ||
-                            !TAILQ_EMPTY(&fixture->server.http->queues));
+                            fixture->server.http->queued_count > 0);
     for (size_t i = 0; i < CLIENTS; i++) {
         for (size_t j = 0; j < EACH; j++) {
             expect_response(fixture, &clients[i], false, &packed);

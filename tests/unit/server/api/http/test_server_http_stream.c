@@ -682,7 +682,7 @@ static void concurrent_listings_start_over_several_loop_iterations(void **state)
         assert_int_equal(shutdown(clients[i].fd, SHUT_WR), 0);
     }
     /* Verify that the server has deferred some listings to a later event loop iteration. */
-    step_until(fixture, !TAILQ_EMPTY(&fixture->server.http->queues));
+    step_until(fixture, fixture->server.http->queued_count > 0);
     for (size_t i = 0; i < CLIENTS; i++) {
         client_expect(fixture, &clients[i], "HTTP/1.1 200 OK", 1);
         client_close(&clients[i]);
@@ -775,7 +775,7 @@ static void a_woken_waiter_may_disconnect_before_it_is_served(void **state)
     }
     step_until(fixture, watch_table_count(fixture->server.watches) == 2);
     put(fixture, "key", "2");
-    assert_int_equal(fixture->server.http->conns->private.phase, HTTP_PHASE_WOKEN);
+    assert_int_equal(fixture->server.http->conns->private.phase, HTTP_PHASE_QUEUED);
     /* Close the second client's connection (first in the list) after its query has been woken but
      * before it has been answered. */
     http_conn_close(fixture->server.http->conns);

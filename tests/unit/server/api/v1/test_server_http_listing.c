@@ -491,7 +491,7 @@ static void all_waiters_get_the_whole_new_listing(void **state)
         json_decref(list);
         client_close(&clients[i]);
     }
-    assert_false(fixture->server.http->shared.cached);
+    step_until(fixture, fixture->server.http->sharing.bytes == 0);
     buffer_deinit(&body);
 }
 

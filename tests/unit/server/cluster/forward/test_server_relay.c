@@ -78,7 +78,6 @@ static void test_responses_are_relayed_unchanged(void **state)
         {"root", GET("/") LAST},
         {"http 1.0", "GET /v1/kv/a HTTP/1.0\r\n\r\n"},
         {"http 1.0, kept", "GET /v1/kv/a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n" LAST},
-        {"gzip", "GET /v1/kv/?recurse" HEAD_END "Accept-Encoding: gzip\r\n\r\n" LAST},
         {"garbage", "garbage\r\n\r\n"},
     };
     struct relay *relay = *state;

@@ -1,0 +1,179 @@
+/* Queues the work for which an event loop iteration has no time, and serves the queues fairly. */
+
+#include "server/api/http/http_queue.h"
+
+#include <assert.h>
+#include <stdlib.h>
+
+#include "kv/util/units.h"
+#include "server/api/http/http_internal.h"
+
+static void **queue_home(struct http_conn *conn)
+{
+    if (conn->charge.budget != NULL) {
+        return budget_queue(conn->charge.budget);
+    }
+    return conn->client != NULL ? &conn->client->queue : NULL;
+}
+
+static void work_on_prepare(uv_prepare_t *prepare)
+{
+    struct http_server *http = prepare->data;
+
+    http->work_until_ns = 0;
+    (void)uv_prepare_stop(prepare);
+}
+
+static void work_begin(struct http_server *http, uint64_t budget_us)
+{
+    http->work_until_ns = uv_hrtime() + budget_us * NS_PER_US;
+    (void)uv_prepare_start(&http->work_prepare, work_on_prepare); /* Cannot fail. */
+}
+
+/* Returns true if requests have time left in this event loop iteration. uv_now cannot identify the
+ * iteration, because the consensus module updates it for each read. */
+static bool work_has_time(struct http_server *http)
+{
+    if (http->work_until_ns == 0) {
+        work_begin(http, HTTP_WORK_US_MAX);
+        return true;
+    }
+    return uv_hrtime() < http->work_until_ns;
+}
+
+bool http_may_work(struct http_conn *conn, enum http_work work)
+{
+    void **home = queue_home(conn);
+
+    if (home == NULL) {
+        return true;
+    }
+    const struct http_queues *queues = *home;
+
+    if (work == HTTP_WORK_LISTING || work == HTTP_WORK_WATCH_LISTING) {
+        /* A listing must not use the time for requests while other work waits. A request that has
+         * not been parsed yet may be Patroni's. */
+        return conn->http->queued_count == 0 && work_has_time(conn->http);
+    }
+    /* New work must not overtake the peer's queue. */
+    return (queues == NULL || TAILQ_EMPTY(&queues->of[work].conns) ||
+            conn->http->resuming == conn) &&
+           work_has_time(conn->http);
+}
+
+static struct http_queues *queues_of(struct http_conn *conn)
+{
+    void **home = queue_home(conn);
+
+    if (home != NULL && *home == NULL) {
+        *home = calloc(1, sizeof(struct http_queues));
+    }
+    if (home == NULL || *home == NULL) {
+        return &conn->http->common_queues;
+    }
+    return *home;
+}
+
+void http_enqueue_as(struct http_conn *conn, enum http_work work,
+                     void (*resume)(struct http_conn *conn))
+{
+    struct http_server *http = conn->http;
+    struct http_queues *queues = queues_of(conn);
+
+    assert(conn->resume == NULL);
+    assert(conn->state != HTTP_CONN_CLOSED);
+    if (TAILQ_EMPTY(&queues->of[work].conns)) {
+        TAILQ_INIT(&queues->of[work].conns);
+        TAILQ_INSERT_TAIL(&http->queues[work], queues, of[work].entry);
+    }
+    TAILQ_INSERT_TAIL(&queues->of[work].conns, conn, deferred);
+    queues->count++;
+    http->queued_count++;
+    conn->resume = resume;
+    conn->in_common_queue = queues == &http->common_queues;
+    conn->work = (uint8_t)work;
+    http_scheduler_start(http);
+}
+
+bool http_enqueue(struct http_conn *conn, void (*resume)(struct http_conn *conn))
+{
+    if (queue_home(conn) == NULL) {
+        return false;
+    }
+    http_enqueue_as(conn, HTTP_WORK_REQUEST, resume);
+    return true;
+}
+
+bool http_defer(struct http_conn *conn, void (*resume)(struct http_conn *conn))
+{
+    assert(conn->resume == NULL);
+    assert(conn->state != HTTP_CONN_CLOSED);
+    return !http_may_work(conn, HTTP_WORK_REQUEST) && http_enqueue(conn, resume);
+}
+
+void http_defer_cancel(struct http_conn *conn)
+{
+    if (conn->resume == NULL) {
+        return;
+    }
+    struct http_queues *queues =
+        conn->in_common_queue ? &conn->http->common_queues : *queue_home(conn);
+    const enum http_work work = conn->work;
+
+    conn->resume = NULL;
+    TAILQ_REMOVE(&queues->of[work].conns, conn, deferred);
+    if (TAILQ_EMPTY(&queues->of[work].conns)) {
+        TAILQ_REMOVE(&conn->http->queues[work], queues, of[work].entry);
+    }
+    conn->http->queued_count--;
+    queues->count--;
+    if (queues->count == 0 && !conn->in_common_queue) {
+        *queue_home(conn) = NULL;
+        free(queues);
+    }
+}
+
+/* Resumes the first connection of the peer whose turn it is. */
+static void defer_run_next(struct http_server *http, enum http_work work)
+{
+    struct http_queues *queues = TAILQ_FIRST(&http->queues[work]);
+    struct http_conn *conn = TAILQ_FIRST(&queues->of[work].conns);
+    void (*const resume)(struct http_conn *conn) = conn->resume;
+
+    TAILQ_REMOVE(&http->queues[work], queues, of[work].entry);
+    TAILQ_INSERT_TAIL(&http->queues[work], queues, of[work].entry);
+    http_defer_cancel(conn);
+    if (conn->private.phase == HTTP_PHASE_DEFERRED) {
+        http_request_set_phase(&conn->request, HTTP_PHASE_HANDLER);
+    }
+    http->resuming = conn;
+    resume(conn);
+    http->resuming = NULL;
+}
+
+void http_defer_run(struct http_server *http)
+{
+    for (enum http_work work = 0; work < HTTP_WORK_CLASSES; work++) {
+        if (TAILQ_EMPTY(&http->queues[work])) {
+            continue;
+        }
+        if (work == HTTP_WORK_REQUEST) {
+            work_begin(http, HTTP_WORK_US_MAX);
+        } else {
+            work_begin(http, HTTP_ITERATION_US_MAX);
+        }
+        do {
+            defer_run_next(http, work);
+        } while (!TAILQ_EMPTY(&http->queues[work]) && work_has_time(http));
+    }
+}
+
+void http_request_run(struct http_request *request, void (*run)(struct http_conn *conn))
+{
+    assert(request->private->phase == HTTP_PHASE_HANDLER);
+    if (http_defer(request->conn, run)) {
+        http_request_set_phase(request, HTTP_PHASE_DEFERRED);
+    } else {
+        run(request->conn);
+    }
+}

@@ -1,0 +1,53 @@
+#ifndef SERVER_API_HTTP_HTTP_QUEUE_H
+#define SERVER_API_HTTP_HTTP_QUEUE_H
+
+/* Bounds the time that one peer, or one class of work, can take from the others.
+ *
+ * Each class has its own time in every event loop iteration, so that Raft's heartbeats are sent in
+ * time under any load, and short requests never queue behind listings. Further work waits in one
+ * queue per peer and class. The queues of a class are served in rotation, so a peer with thousands
+ * of requests delays another peer by only one of them. */
+
+#include <sys/queue.h>
+
+#include "server/api/http/http.h"
+
+TAILQ_HEAD(http_conn_list, http_conn);
+
+/* The classes of work, in the order in which an iteration serves them. */
+enum http_work {
+    HTTP_WORK_PATRONI,       /* Patroni's reads. */
+    HTTP_WORK_REQUEST,       /* Parsing requests, and everything that has no other class. */
+    HTTP_WORK_WATCH,         /* Blocking queries for one record, and those of agents for DNS. */
+    HTTP_WORK_LISTING,       /* Listings without ?index. */
+    HTTP_WORK_WATCH_LISTING, /* Blocking queries for listings. */
+    HTTP_WORK_CLASSES,
+};
+
+/* The deferred work of one peer. It exists only while there is any. */
+struct http_queues {
+    struct {
+        TAILQ_ENTRY(http_queues) entry; /* In http_server.queues while `conns` is not empty. */
+        struct http_conn_list conns;
+    } of[HTTP_WORK_CLASSES];
+    size_t count; /* Number of connections in all classes. */
+};
+
+/* Returns true if the caller may do `work` for the connection now, instead of queuing it. */
+bool http_may_work(struct http_conn *conn, enum http_work work);
+/* Queues `resume`, which the scheduler calls later unless the connection closes first. Cannot
+ * fail. */
+void http_enqueue_as(struct http_conn *conn, enum http_work work,
+                     void (*resume)(struct http_conn *conn));
+/* Queues `resume` as HTTP_WORK_REQUEST. Returns false instead if the connection has no peer. */
+bool http_enqueue(struct http_conn *conn, void (*resume)(struct http_conn *conn));
+/* Like http_enqueue, but also returns false if the caller may work on the connection now. */
+bool http_defer(struct http_conn *conn, void (*resume)(struct http_conn *conn));
+/* Removes the connection from its queue, if it is in one. */
+void http_defer_cancel(struct http_conn *conn);
+/* Runs the deferred work of each class for the time that it has in one iteration. */
+void http_defer_run(struct http_server *http);
+/* Continues a request in HTTP_PHASE_HANDLER by calling `run`, now or through http_defer. */
+void http_request_run(struct http_request *request, void (*run)(struct http_conn *conn));
+
+#endif

@@ -1,0 +1,340 @@
+/* Tests the responses that equal blocking queries share, and the order in which queries are served.
+ * The tests use a listing of their own, whose reads they count and can keep from finishing. */
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#define HTTP_FIXTURE_AGENT
+#include "kv/kv.h"
+#include "tests/unit/support/http_client.h"
+#include "tests/unit/support/unit.h"
+
+enum { CROWD = 8, MIB = 1024 * 1024 };
+
+static struct {
+    bool stalls;    /* No read finishes while this is set. */
+    size_t padding; /* Number of bytes before the value. */
+    unsigned reads; /* Number of finished reads. */
+    char order[64]; /* The first letter of each finished read's path, after the route. */
+} listing;
+
+/* Lists the padding, and then the value of the key "k". */
+static int test_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
+{
+    struct kv_entry entry;
+
+    assert_int_equal(kv_get(txn, SLICE_LITERAL("k"), &entry), STORE_OK);
+    chunk->index = entry.modify_index;
+    chunk->indexed = true;
+    if (listing.stalls) {
+        return STORE_OK;
+    }
+    if (chunk->offset < listing.padding) {
+        memset(buffer_reserve(chunk->out, MIB), ' ', MIB);
+        chunk->out->size += MIB;
+        chunk->offset += MIB;
+        return STORE_OK;
+    }
+    buffer_append_slice(chunk->out, entry.value);
+    assert_true(listing.reads < sizeof(listing.order) - 1);
+    listing.order[listing.reads++] = request->rest.data[0];
+    chunk->done = true;
+    return STORE_OK;
+}
+
+static void test_handle(struct http_request *request)
+{
+    const struct http_read_spec spec = {
+        .flags = HTTP_READ_INDEX_HEADERS | HTTP_READ_SHARED,
+        .watches = {{.topic = STORE_TOPIC_KV, .key = SLICE_LITERAL("k")}},
+        .watch_count = 1,
+        .chunk = test_chunk,
+    };
+
+    http_read_start(request, &spec);
+}
+
+const struct http_route fake_routes_agent[] = {
+    {"/v1/test/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_KEY, .handler = test_handle},
+    {.path = NULL},
+};
+
+static void put(struct http_fixture *fixture, const char *key, const char *value)
+{
+    http_fixture_put(fixture, key, value, strlen(value));
+}
+
+/* Gives the key "k" the index 2. A small send buffer makes an unread response stall. */
+static int listing_setup(void **state)
+{
+    const int rc = setup(state);
+    struct http_fixture *fixture = *state;
+    uv_handle_t *listener = (uv_handle_t *)&fixture->server.http->listeners[0].uv;
+
+    assert_int_equal(uv_send_buffer_size(listener, &(int){256 * 1024}), 0);
+    memset(&listing, 0, sizeof(listing));
+    put(fixture, "k", "<old>");
+    return rc;
+}
+
+/* Sends a query, and returns the server's connection once it has done all that it can for it. */
+static struct http_conn *query_from(struct http_fixture *fixture, struct client *client,
+                                    const char *from, const char *target, const char *headers)
+{
+    const struct http_server *http = fixture->server.http;
+    char request[256];
+
+    (void)snprintf(request, sizeof(request), "GET /v1/%s HTTP/1.1\r\nHost: x\r\n%s\r\n", target,
+                   headers);
+    client_open_from(fixture, client, from);
+    step_until(fixture, http->conns != NULL && http->conns->private.route == NULL);
+    client_send(fixture, client, request);
+    step_until(fixture, http->conns->private.route != NULL && http->queued_count == 0 &&
+                            TAILQ_EMPTY(&http->streams_queued));
+    return http->conns;
+}
+
+static struct http_conn *query(struct http_fixture *fixture, struct client *client,
+                               const char *target)
+{
+    return query_from(fixture, client, "127.0.0.1", target, "");
+}
+
+static void query_all(struct http_fixture *fixture, struct client *clients, size_t count,
+                      const char *target)
+{
+    for (size_t i = 0; i < count; i++) {
+        (void)query(fixture, &clients[i], target);
+    }
+}
+
+static void expect_all(struct http_fixture *fixture, struct client *clients, size_t count,
+                       const char *text)
+{
+    for (size_t i = 0; i < count; i++) {
+        client_expect(fixture, &clients[i], text, 1);
+        client_close(&clients[i]);
+    }
+}
+
+/* Gives a queued query its turn, without running the event loop. */
+static void take_turn(struct http_conn *conn)
+{
+    void (*const resume)(struct http_conn *conn) = conn->resume;
+
+    assert_non_null(resume);
+    http_defer_cancel(conn);
+    resume(conn);
+}
+
+static void woken_queries_share_one_read_despite_other_writes(void **state)
+{
+    struct http_fixture *fixture = *state;
+    struct client clients[CROWD];
+
+    query_all(fixture, clients, CROWD, "test/a?index=2");
+    listing.reads = 0;
+    put(fixture, "k", "<new>");
+    for (struct http_conn *conn = fixture->server.http->conns; conn != NULL; conn = conn->next) {
+        take_turn(conn);
+        put(fixture, "other", "1");
+    }
+    assert_int_equal(listing.reads, 1);
+    expect_all(fixture, clients, CROWD, "<new>");
+    step_until(fixture, fixture->server.http->sharing.bytes == 0);
+}
+
+static void an_unknown_parameter_turns_sharing_off(void **state)
+{
+    struct client clients[CROWD];
+
+    query_all(*state, clients, CROWD, "test/a?index=1&unknown");
+    expect_all(*state, clients, CROWD, "<old>");
+    assert_int_equal(listing.reads, CROWD);
+}
+
+static void a_query_does_not_use_a_read_from_before_an_earlier_write(void **state)
+{
+    struct client early[2], late[CROWD];
+
+    listing.stalls = true;
+    query_all(*state, early, 2, "test/a?index=1");
+    put(*state, "k", "<new>");
+    query_all(*state, late, CROWD, "test/a?index=1");
+    listing.stalls = false;
+    expect_all(*state, late, CROWD, "<new>");
+    expect_all(*state, early, 2, "200 OK");
+    assert_int_equal(listing.reads, 2);
+}
+
+static void a_query_does_not_park_on_an_outdated_index(void **state)
+{
+    struct http_fixture *fixture = *state;
+    struct client clients[3];
+
+    listing.stalls = true;
+    struct http_conn *first = query(fixture, &clients[0], "test/a?index=1");
+    const struct http_conn *second = query(fixture, &clients[1], "test/a?index=1");
+
+    /* The second read begins after this query has arrived, and the key changes during it. */
+    (void)query(fixture, &clients[2], "test/a?index=2");
+    http_conn_close(first);
+    step_until(fixture, second->private.stream != NULL && second->private.stream->txn_open);
+    put(fixture, "k", "<new>");
+    listing.stalls = false;
+    expect_all(fixture, &clients[2], 1, "<new>");
+    expect_all(fixture, &clients[1], 1, "<old>");
+    client_close(&clients[0]);
+}
+
+static void a_response_does_not_outlast_a_replaced_state(void **state)
+{
+    struct http_fixture *fixture = *state;
+    struct client clients[2];
+
+    (void)query(fixture, &clients[0], "test/a?index=1");
+    watch_table_wake_all(fixture->server.watches);
+    (void)query(fixture, &clients[1], "test/a?index=1");
+    expect_all(fixture, clients, 2, "<old>");
+    assert_int_equal(listing.reads, 2);
+}
+
+static void all_equal_queries_with_an_index_from_before_a_restore_return(void **state)
+{
+    struct http_fixture *fixture = *state;
+    struct client clients[CROWD];
+
+    query_all(fixture, clients, CROWD, "test/a?index=3");
+    put(fixture, "other", "1");
+    put(fixture, "other", "2");
+    watch_table_wake_all(fixture->server.watches);
+    expect_all(fixture, clients, CROWD, "<old>");
+}
+
+static void clients_that_disconnect_or_stall_hold_up_no_other(void **state)
+{
+    struct client gone[2], stalled, others[2];
+
+    listing.stalls = true;
+    listing.padding = 3 * MIB;
+    struct http_conn *reader = query(*state, &gone[0], "test/a?index=1");
+    struct http_conn *waiter = query(*state, &gone[1], "test/a?index=1");
+
+    (void)query(*state, &stalled, "test/a?index=1");
+    query_all(*state, others, 2, "test/a?index=1");
+    http_conn_close(waiter);
+    http_conn_close(reader);
+    step_until(*state, ((struct http_fixture *)*state)->server.http->queued_count == 0);
+    listing.stalls = false;
+    expect_all(*state, others, 2, "<old>");
+    assert_int_equal(listing.reads, 1);
+    client_close(&gone[0]);
+    client_close(&gone[1]);
+    client_close(&stalled);
+}
+
+static void queries_are_served_singly_at_the_limit_on_memory(void **state)
+{
+    enum { PAIRS = 5 };
+    struct http_fixture *fixture = *state;
+    const struct http_sharing *sharing = &fixture->server.http->sharing;
+    struct client pairs[PAIRS][2];
+    unsigned singly = 0;
+
+    /* One client of each pair never reads, so its response stays in memory. */
+    listing.padding = 7 * MIB;
+    for (int i = 0; i < PAIRS; i++) {
+        char target[32];
+
+        (void)snprintf(target, sizeof(target), "test/%d?index=1", i);
+        listing.stalls = true;
+        query_all(fixture, pairs[i], 2, target);
+        listing.stalls = false;
+        client_expect(fixture, &pairs[i][0], "<old>", 1);
+        assert_in_range(pairs[i][0].size, listing.padding, listing.padding + 4096);
+        assert_in_range(sharing->bytes, listing.padding, HTTP_SHARED_TOTAL_BYTES_MAX);
+        singly += count_text(&pairs[i][0], "Transfer-Encoding: chunked");
+        step_until(fixture, fixture->server.http->conns->state == HTTP_CONN_WRITE);
+        http_conn_set_deadline(fixture->server.http->conns, UINT64_MAX);
+    }
+    assert_in_range(singly, 1, PAIRS - 1);
+    for (int i = PAIRS - 1; i >= 0; i--) {
+        expect_all(fixture, pairs[i], 2, "<old>");
+    }
+    step_until(fixture, sharing->bytes == 0);
+}
+
+static void a_held_read_never_gets_the_response_of_one_that_was_not_held(void **state)
+{
+    static uint64_t hold_ms;
+    struct http_fixture *fixture = *state;
+    struct http_conn *conns[3];
+    struct client clients[3];
+
+    fixture->consensus.read_hold_ms = &hold_ms;
+    put(fixture, "service/leader", "<first>");
+    for (size_t i = 0; i < 3; i++) {
+        conns[i] = query(fixture, &clients[i], "kv/service/leader?raw&index=3");
+    }
+    put(fixture, "service/leader", "<free>");
+    take_turn(conns[0]);
+    hold_ms = 60000;
+    take_turn(conns[1]);
+    assert_int_equal(conns[1]->private.phase, HTTP_PHASE_PARKED);
+    /* The third query gets its turn only after the reason for holding it has ended. */
+    put(fixture, "service/leader", "<second>");
+    hold_ms = 0;
+    take_turn(conns[2]);
+    expect_all(fixture, clients, 1, "<free>");
+    expect_all(fixture, clients + 1, 2, "<second>");
+}
+
+static void patroni_comes_first_and_the_other_peers_take_turns(void **state)
+{
+    struct client clients[7];
+
+    query_all(*state, clients, 4, "test/a?index=2&unknown");
+    (void)query_from(*state, &clients[4], "127.0.0.2", "test/b1?index=2", "");
+    (void)query_from(*state, &clients[5], "127.0.0.2", "test/b2?index=2", "");
+    (void)query_from(*state, &clients[6], "127.0.0.1", "test/p?index=2",
+                     "User-Agent: Patroni/4\r\n");
+    memset(&listing, 0, sizeof(listing));
+    put(*state, "k", "<new>");
+    expect_all(*state, clients, 7, "<new>");
+    assert_string_equal(listing.order, "pababaa");
+}
+
+static void a_server_may_stop_while_queries_wait_for_a_read(void **state)
+{
+    struct client clients[CROWD];
+
+    listing.stalls = true;
+    query_all(*state, clients, CROWD, "test/a?index=1");
+    for (size_t i = 0; i < CROWD; i++) {
+        client_close(&clients[i]);
+    }
+}
+
+int main(int argc, char **argv)
+{
+#define TEST(name) cmocka_unit_test_setup_teardown(name, listing_setup, teardown)
+    const struct CMUnitTest tests[] = {
+        TEST(woken_queries_share_one_read_despite_other_writes),
+        TEST(an_unknown_parameter_turns_sharing_off),
+        TEST(a_query_does_not_use_a_read_from_before_an_earlier_write),
+        TEST(a_query_does_not_park_on_an_outdated_index),
+        TEST(a_response_does_not_outlast_a_replaced_state),
+        TEST(all_equal_queries_with_an_index_from_before_a_restore_return),
+        TEST(clients_that_disconnect_or_stall_hold_up_no_other),
+        TEST(queries_are_served_singly_at_the_limit_on_memory),
+        TEST(a_held_read_never_gets_the_response_of_one_that_was_not_held),
+        TEST(patroni_comes_first_and_the_other_peers_take_turns),
+        TEST(a_server_may_stop_while_queries_wait_for_a_read),
+    };
+
+    return RUN_TESTS(argc, argv, tests, NULL, NULL);
+}

@@ -152,6 +152,13 @@ def test_the_scripts_of_the_speed_page_run(command, row, tmp_path):
 
 
 @pytest.mark.deep
+def test_the_watchers_benchmark_runs():
+    arguments = ["a=" + BINARY, "b=" + BINARY, *"--secure --watchers=8 --runs=1 --rounds=1".split()]
+    done = run_program([sys.executable, HERE + "/watchers", *arguments], timeout=300)
+    assert done.returncode == ("missed" in done.stdout) and "`peak_mib`" in done.stdout, done
+
+
+@pytest.mark.deep
 def test_the_storage_benchmark_runs():
     arguments = "--only change transactions large --rounds=1 --seconds=1 --scale=0.01".split()
     done = run_program(

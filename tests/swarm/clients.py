@@ -91,21 +91,41 @@ async def conflicting(swarm, dice, agent):
         await receive(swarm, agent, reader, requests)
 
 
+async def send_or_abandon(swarm, dice, agent, request):
+    async with swarm.connect(dice, agent) as (reader, writer):
+        swarm.counts["http"] += 1
+        writer.write(request.wire())
+        await dice.pause(1)
+        if dice.chance(0.7):
+            await receive(swarm, agent, reader, [request])
+
+
 @listed(CLIENTS, 0.3)
 async def crowd(swarm, dice, agent):
     """Sends one request on many connections, and abandons some of them."""
     (request,) = swarm.requests(dice, agent, 1)
-
-    async def send(own):
-        async with swarm.connect(own, agent) as (reader, writer):
-            swarm.counts["http"] += 1
-            writer.write(request.wire())
-            await own.pause(1)
-            if own.chance(0.7):
-                await receive(swarm, agent, reader, [request])
-
     for _ in range(dice.one(5, 20) if request.method == "GET" else 3):
-        swarm.spawn(send(dice.fork()))
+        swarm.spawn(send_or_abandon(swarm, dice.fork(), agent, request))
+
+
+@listed(CLIENTS, 0.5)
+async def equal_watchers(swarm, dice, agent):
+    """Sends equal blocking queries with several tokens, before and after writes that wake them."""
+    read, writes = api.conflicting_requests(swarm, dice)
+    if dice.chance(0.2):
+        read = get("kv/large/", recurse="")
+        writes = [put("kv/large/%d" % number, bytes(500_000)) for number in range(2)]
+        writes.append(delete("kv/large/", recurse=""))
+    await swarm.call(agent, read)
+    swarm.make_blocking(dice, agent, read)
+    for write in writes:
+        for _ in range(dice.one(3, 8)):
+            request = get(read.path, **read.query)
+            request.headers["x-consul-token"] = swarm.token(dice)
+            request.headers["accept-encoding"] = dice.one("gzip", "identity")
+            swarm.spawn(send_or_abandon(swarm, dice.fork(), agent, request))
+        await dice.pause(0.3)
+        await swarm.call(agent, write)
 
 
 @listed(CLIENTS, 0.1)

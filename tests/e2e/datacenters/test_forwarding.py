@@ -207,6 +207,9 @@ def test_addresses_are_translated_for_an_agent_that_requests_it(sites):
             assert lookup(agent, "mapped.service.dc2", "SRV") == [
                 "1 1 %d %s.addr.dc2.consul." % (port, socket.inet_aton(service).hex())
             ]
+    # Blocking queries that differ only in the translation must not share a response.
+    for agent, node in ((plain, "10.2.0.3"), (translating, "192.0.2.3")) * 3:
+        assert agent.get_json("/v1/catalog/service/mapped?dc=dc2&index=1")[0]["Address"] == node
     # Patroni registers an address without tagged ones, which stays as it is.
     register(
         sites["dc2"].servers[0],

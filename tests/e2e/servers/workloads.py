@@ -195,7 +195,8 @@ TIMEOUT = 4
 
 
 class Client(threading.Thread):
-    """Sends reads, writes and compare-and-sets to random servers, and records their results."""
+    """Sends reads, blocking listings, writes and compare-and-sets to random servers, and records
+    their results."""
 
     def __init__(self, cluster, number, ending):
         super().__init__(daemon=True)
@@ -204,6 +205,7 @@ class Client(threading.Thread):
         self.last = 0
         self.started = time.monotonic()
         self.responded = 0
+        self.index = 1  # of the last response
 
     def run(self):
         while not self.ending.is_set():
@@ -228,17 +230,27 @@ class Client(threading.Thread):
         return random.choice(self.cluster.servers)
 
     def fetch(self, key):
-        mode = random.choice(("", "?consistent"))
+        target = key + "?"
+        if random.random() < 0.5:
+            # The clients' listings are equal, so a server may share their responses.
+            index = random.choice((1, self.index))
+            target = "%s/?recurse&wait=20ms&index=%s&" % (key.rpartition("/")[0], index)
+        target += random.choice(("", "consistent"))
         try:
-            status, _, body = self.server().request("GET", "/v1/kv/" + key + mode, timeout=TIMEOUT)
+            status, headers, body = self.server().request(
+                "GET", "/v1/kv/" + target.rstrip("?&"), timeout=TIMEOUT
+            )
         except Exception:  # noqa: BLE001 - refused, reset or timed out
             return None
         if status == 404:
             return (None, 0)
         if status != 200:
             return None
-        entry = json.loads(body)[0]
-        return (base64.b64decode(entry["Value"]).decode(), entry["ModifyIndex"])
+        self.index = headers["X-Consul-Index"]
+        for entry in json.loads(body):
+            if entry["Key"] == key:
+                return (base64.b64decode(entry["Value"]).decode(), entry["ModifyIndex"])
+        return (None, 0)
 
     def read(self, key):
         start = time.monotonic()

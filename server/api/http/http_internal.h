@@ -371,10 +371,10 @@ struct http_stream {
     struct http_chunk scout;
     struct buffer body;     /* Encoded output that has not been sent yet. */
     struct http_gzip *gzip; /* Owned. NULL if the response is not compressed. */
-    /* If the stream only compresses a response that is already complete, a reference to that
+    /* If the stream only sends a response that is already complete, a reference to that
      * response's body, which is used instead of `body`. Otherwise NULL. */
     struct http_body *whole;
-    size_t taken;         /* Bytes of `body` or `whole` that have been compressed. */
+    size_t taken;         /* Bytes of `body` or `whole` that have been compressed or sent. */
     struct buffer packed; /* Compressed output that has not been sent yet. */
 };
 
@@ -753,11 +753,11 @@ void http_scheduler_start_timer(struct http_server *http);
  * chunks. */
 void http_stream_start(struct http_request *request, const struct consensus_freshness *freshness);
 void http_stream_cancel(struct http_request *request);
-/* Sends a response whose body is already complete, compressing it in steps so that the event loop
- * is not blocked. Returns true if this function has taken over the request. Returns false if it did
- * nothing, in which case the caller sends the body uncompressed. */
-bool http_stream_pack(struct http_request *request, int status, const char *content_type,
-                      const struct http_meta *meta, struct http_body *body);
+/* Sends a body that is already complete in chunks, and compresses those if `compress` is true.
+ * Returns true if this function has taken over the request. Returns false if it did nothing, in
+ * which case the caller sends the body as it is. */
+bool http_stream_body(struct http_request *request, int status, const char *content_type,
+                      const struct http_meta *meta, struct http_body *body, bool compress);
 /* Called when the previous chunk has been written to the client. */
 void http_stream_sent(struct http_conn *conn);
 bool http_stream_can_step(const struct http_stream *stream);

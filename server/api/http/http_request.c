@@ -86,7 +86,7 @@ static bool request_reserve_text(struct http_request_private *private, size_t si
     }
     free(private->text);
     private->text = malloc(size);
-    private->text_bytes = (uint32_t)private->text == NULL ? 0 : size;
+    private->text_bytes = private->text == NULL ? 0 : (uint32_t)size;
     return private->text != NULL;
 }
 

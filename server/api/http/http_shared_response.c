@@ -191,7 +191,10 @@ bool http_shared_grow(struct http_request *request, const struct buffer *body)
     if (shared == NULL) {
         return false;
     }
-    if (!TAILQ_EMPTY(&shared->waiting) && shared_charge(request->conn->http, shared, body)) {
+    /* Each call of a Consul agent holds its own translation of the whole listing. Only the number
+     * of store snapshots keeps those within the agents' budgets. */
+    if (!TAILQ_EMPTY(&shared->waiting) && !http_is_call(request) &&
+        shared_charge(request->conn->http, shared, body)) {
         return true;
     }
     /* Another reader would only reach the same limit. */

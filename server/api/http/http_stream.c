@@ -271,9 +271,9 @@ static void listing_send(struct http_stream *stream)
     listing_send_chunk(stream, &stream->body);
 }
 
-/* --- with gzip --- */
+/* --- with gzip, or from a complete body --- */
 
-/* Returns the output that has been encoded but not yet compressed. */
+/* Returns the output that has been encoded but not yet compressed or sent. */
 static struct slice listing_rest(const struct http_stream *stream)
 {
     const struct buffer *from = stream->whole != NULL ? &stream->whole->bytes : &stream->body;
@@ -318,15 +318,32 @@ static void listing_pack(struct http_stream *stream)
     }
 }
 
-/* Sends only the head of a compressed response. */
-static void listing_open_packed(struct http_stream *stream, int status, const char *content_type,
-                                const struct http_meta *meta)
+/* Sends the next chunk of a complete body as it is. */
+static void listing_slice(struct http_stream *stream)
+{
+    struct slice next = listing_rest(stream);
+
+    stream->last = next.size <= HTTP_CHUNK_BYTES;
+    if (!stream->last) {
+        next.size = HTTP_CHUNK_BYTES;
+    }
+    stream->taken += next.size;
+    buffer_append_slice(&stream->body, next);
+    buffer_clear(&listing_server(stream)->out);
+    listing_send_chunk(stream, &stream->body);
+}
+
+/* Sends only the head of a response. */
+static void listing_send_head(struct http_stream *stream, int status, const char *content_type,
+                              const struct http_meta *meta)
 {
     struct http_request *request = stream->request;
     struct http_conn *conn = request->conn;
     struct buffer *out = &conn->http->out;
 
-    http_add_header(request, "Content-Encoding", "gzip");
+    if (stream->gzip != NULL) {
+        http_add_header(request, "Content-Encoding", "gzip");
+    }
     http_reply_open(request, status, content_type, meta);
     if (out->failed || request->private->headers.failed) {
         http_conn_close(conn);
@@ -336,8 +353,8 @@ static void listing_open_packed(struct http_stream *stream, int status, const ch
     http_conn_send(conn, buffer_slice(out), NULL);
 }
 
-bool http_stream_pack(struct http_request *request, int status, const char *content_type,
-                      const struct http_meta *meta, struct http_body *body)
+bool http_stream_body(struct http_request *request, int status, const char *content_type,
+                      const struct http_meta *meta, struct http_body *body, bool compress)
 {
     struct http_conn *conn = request->conn;
     struct http_server *http = conn->http;
@@ -348,9 +365,8 @@ bool http_stream_pack(struct http_request *request, int status, const char *cont
         return false;
     }
     struct http_stream *stream = calloc(1, sizeof(*stream));
-    struct http_gzip *gzip = stream == NULL ? NULL : http_gzip_new(&http->gzip);
 
-    if (gzip == NULL) {
+    if (stream == NULL || (compress && (stream->gzip = http_gzip_new(&http->gzip)) == NULL)) {
         free(stream);
         return false;
     }
@@ -358,14 +374,13 @@ bool http_stream_pack(struct http_request *request, int status, const char *cont
     stream->state = HTTP_STREAM_SEND;
     stream->chunk.done = true;
     stream->whole = http_body_ref(body);
-    stream->gzip = gzip;
     listing_attach(stream);
     /* The stream completes the response from here on, so the handler need not be told if the client
      * disconnects. */
     request->on_cancel = NULL;
     request->sleeps = false;
     TAILQ_INSERT_TAIL(&http->streams, stream, entry);
-    listing_open_packed(stream, status, content_type, meta);
+    listing_send_head(stream, status, content_type, meta);
     return true;
 }
 
@@ -388,7 +403,7 @@ static void listing_open(struct http_stream *stream, uint64_t index)
         stream->gzip = http_gzip_new(&listing_server(stream)->gzip);
     }
     if (stream->gzip != NULL) {
-        listing_open_packed(stream, 200, result.content_type, &meta);
+        listing_send_head(stream, 200, result.content_type, &meta);
     } else {
         http_reply_open(request, 200, result.content_type, &meta);
         listing_send(stream);
@@ -512,6 +527,10 @@ static void listing_go_on(struct http_stream *stream)
         listing_pack(stream);
         return;
     }
+    if (stream->whole != NULL) {
+        listing_slice(stream);
+        return;
+    }
     if (!stream->chunk.done) {
         const int rc = request->private->spec.chunk(request, &stream->txn, &stream->chunk);
 
@@ -535,25 +554,47 @@ static void listing_go_on(struct http_stream *stream)
     listing_send(stream);
 }
 
+/* Returns the fewest store snapshots that any client holds which waits for this listing. Equal
+ * queries of other hosts must not wait for the backlog of the host that reads for them. */
+static unsigned listing_rank(const struct http_stream *stream)
+{
+    const struct http_shared_response *shared = stream->request->private->shared;
+    unsigned least = listing_client(stream)->stream_snapshots;
+    const struct http_conn *conn;
+
+    if (shared == NULL) {
+        return least;
+    }
+    TAILQ_FOREACH(conn, &shared->waiting, deferred)
+    {
+        if (conn->client != NULL && conn->client->stream_snapshots < least) {
+            least = conn->client->stream_snapshots;
+        }
+    }
+    return least;
+}
+
 struct http_stream *http_stream_next(struct http_server *http)
 {
     struct http_stream *stream;
     struct http_stream *next = NULL;
+    unsigned least = UINT_MAX;
 
     if (http->stream_snapshots >= HTTP_STREAMS_MAX) {
         return NULL;
     }
     TAILQ_FOREACH(stream, &http->streams_queued, entry)
     {
-        const unsigned least = next == NULL ? UINT_MAX : listing_client(next)->stream_snapshots;
+        const unsigned rank = listing_rank(stream);
 
-        if (least == 0) {
-            break;
-        }
-        if (listing_client(stream)->stream_snapshots < least) {
+        if (rank < least) {
             /* Prefer the client that holds the fewest store snapshots. On a tie, the stream that
              * was queued first wins. */
             next = stream;
+            least = rank;
+        }
+        if (least == 0) {
+            break;
         }
     }
     return next;

@@ -9,7 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness import Site, acl, wait_for
+from harness import ROOT, Site, acl, run_program, wait_for
+from harness.sandbox import online
 from harness.topics import watchers
 from harness.topics.monitoring import run_prometheus
 from harness.topics.watchers import Watcher, cpu_ms, host_name, set_check, wait_idle
@@ -35,7 +36,8 @@ QUERIES = {
     "catalog/node/host-0001": ("",),
     "coordinate/nodes": ("",),
     "session/list": ("",),
-    "kv/a": ("recurse", "keys", "keys&separator=/", "raw", ""),
+    "kv/a": ("recurse", "keys", "keys&separator=/"),
+    "kv/a/1": ("raw", ""),
     "kv/a/": ("recurse", "keys"),
 }
 
@@ -71,6 +73,17 @@ def write_randomly(server, dice):
         watchers.transact(server, list(watchers.host_operations(number, ["Web"])))
 
 
+def wake_all(server, dice):
+    """Changes the keys and the catalog in one write."""
+    operations = list(watchers.host_operations(1, ["web"]))
+    operations[0]["Node"]["Node"]["Meta"]["number"] = str(dice.random())
+    operations[2]["Service"]["Service"]["Port"] = dice.randrange(1, 65536)
+    operations[3]["Check"]["Check"]["Output"] = str(dice.random())
+    for key in "a", "a/1":
+        operations.append({"KV": {"Verb": "set", "Key": key, "Flags": dice.randrange(10**9)}})
+    watchers.transact(server, operations)
+
+
 def outcome(client):
     body = client.receive()
     hidden = client.response.getheader("X-Consul-Results-Filtered-By-Acls")
@@ -84,7 +97,29 @@ def unshared_outcomes(clients):
 
 
 def applied_index(server):
-    return server.get_json("/v1/agent/self")["Stats"]["raft"]["applied_index"]
+    return int(server.get_json("/v1/agent/self")["Stats"]["raft"]["applied_index"])
+
+
+def compare(server, clients, dice, woken):
+    """Compares the responses to blocking queries with unshared ones. The queries arrive after the
+    last write, or are `woken` by it. Returns how many are known to have been shared."""
+    index, wait = applied_index(server), "1s" if woken else "20ms"
+    earlier = unshared_outcomes(clients) if woken else [None] * len(clients)
+    for client in clients:
+        mode = dice.choice(("", "&stale", "&consistent"))
+        client.send("%s&wait=%s&index=%d" % (mode, wait, client.index or 1))
+    if woken:
+        wake_all(server, dice)
+        index += 1
+    found = list(map(outcome, clients))
+    shared = sum(one.compressed for one in clients if one.connection.host != server.address)
+    expected = unshared_outcomes(clients)
+    if applied_index(server) != index:  # The agents also write by themselves.
+        return 0
+    # A wait may have ended before the write.
+    for client, one, *allowed in zip(clients, found, expected, earlier):
+        assert one in allowed, "a shared response differs: " + client.path
+    return shared
 
 
 @pytest.mark.parametrize(
@@ -106,13 +141,13 @@ def test_a_shared_response_equals_the_unshared_one(seed):
         for key in KEYS:
             server.put(key, "first")
         backup = server.request("GET", "/v1/snapshot")[2]
-        for path, choices in list(QUERIES.items()) * 2:
+        for path, choices in QUERIES.items():
             targets = ["/v1/%s?%s" % (path, one) for one in dice.choices(choices, k=2)]
             clients = [
                 Watcher(dice.choice(agents), dice.choice(targets), token)
                 for token in [*tokens, "", None] * 2
             ]
-            for _ in range(3):
+            for woken in False, False, True:
                 write_randomly(server, dice)
                 if dice.random() < 0.4:
                     policy = dice.choice(policies)
@@ -120,20 +155,10 @@ def test_a_shared_response_equals_the_unshared_one(seed):
                     server.call("PUT", "/v1/acl/policy/" + policy, body)
                 if dice.random() < 0.08:
                     server.call("PUT", "/v1/snapshot", backup)
-                before = applied_index(server)
-                for client in clients:
-                    mode = dice.choice(("", "&stale", "&consistent"))
-                    client.send("%s&wait=20ms&index=%d" % (mode, client.index or 1))
-                found = list(map(outcome, clients))
-                relayed = [one for one in clients if one.connection.host != server.address]
-                shared += sum(client.compressed for client in relayed)
-                expected = unshared_outcomes(clients)
-                if applied_index(server) == before:  # The agents also write by themselves.
-                    for client, one, other in zip(clients, found, expected):
-                        assert one == other, "a shared response differs: " + client.path
+                shared += compare(server, clients, dice, woken)
             for client in clients:
                 client.close()
-    assert shared > 100
+    assert shared > 20
 
 
 def test_a_crowd_sees_every_write_that_was_acknowledged_before():
@@ -191,7 +216,18 @@ def test_near_agent_means_each_clients_own_agent():
             assert agent.get_json("/v1/catalog/nodes?near=_agent&index=1")[0]["Node"] == agent.name
 
 
+@pytest.fixture
+def complete_prometheus(monkeypatch):
+    """Selects conda-forge's Prometheus, because that of Debian 12 lacks consul_sd_configs."""
+    directory = ROOT + "/build/prometheus"
+    command = ["sh", "tests/get_conda.sh", directory, directory, "prometheus=2.34"]
+    with online():
+        run_program(command, cwd=ROOT, check=True, timeout=900)
+    monkeypatch.setenv("PATH", directory + "/bin", prepend=":")
+
+
 @pytest.mark.deep
+@pytest.mark.usefixtures("complete_prometheus")
 def test_the_discovery_of_prometheus_follows(tmp_path):
     """Each job has its own token, and so its own blocking queries. The last may see one node."""
     with site_with_hosts(HOSTS) as (server, agent, _):

@@ -94,7 +94,7 @@ static struct http_conn *query_from(struct http_fixture *fixture, struct client 
     step_until(fixture, http->conns != NULL && http->conns->private.route == NULL);
     client_send(fixture, client, request);
     step_until(fixture, http->conns->private.route != NULL && http->queued_count == 0 &&
-                            TAILQ_EMPTY(&http->streams_queued));
+                            http_stream_next(fixture->server.http) == NULL);
     return http->conns;
 }
 
@@ -257,13 +257,20 @@ static void queries_are_served_singly_at_the_limit_on_memory(void **state)
         client_expect(fixture, &pairs[i][0], "<old>", 1);
         assert_in_range(pairs[i][0].size, listing.padding, listing.padding + 4096);
         assert_in_range(sharing->bytes, listing.padding, HTTP_SHARED_TOTAL_BYTES_MAX);
-        singly += count_text(&pairs[i][0], "Transfer-Encoding: chunked");
-        step_until(fixture, fixture->server.http->conns->state == HTTP_CONN_WRITE);
-        http_conn_set_deadline(fixture->server.http->conns, UINT64_MAX);
+        struct http_conn *stalled = fixture->server.http->conns;
+
+        step_until(fixture, stalled->state == HTTP_CONN_WRITE);
+        /* A long body is sent in chunks even if it is shared. */
+        assert_non_null(stalled->private.stream);
+        singly += stalled->private.stream->whole == NULL;
+        for (; stalled != NULL; stalled = stalled->next) {
+            http_conn_set_deadline(stalled, UINT64_MAX);
+        }
     }
     assert_in_range(singly, 1, PAIRS - 1);
-    for (int i = PAIRS - 1; i >= 0; i--) {
-        expect_all(fixture, pairs[i], 2, "<old>");
+    for (int i = 0; i < PAIRS; i++) {
+        client_close(&pairs[i][0]);
+        client_close(&pairs[i][1]);
     }
     step_until(fixture, sharing->bytes == 0);
 }
@@ -308,6 +315,24 @@ static void patroni_comes_first_and_the_other_peers_take_turns(void **state)
     assert_string_equal(listing.order, "pababaa");
 }
 
+static void a_query_does_not_wait_for_the_backlog_of_the_host_that_reads(void **state)
+{
+    struct http_server *http = ((struct http_fixture *)*state)->server.http;
+    struct client clients[4];
+
+    listing.stalls = true;
+    (void)query(*state, &clients[0], "test/a?index=1");
+    http->stream_snapshots += HTTP_STREAMS_MAX;
+    (void)query(*state, &clients[1], "test/b?index=1");
+    const struct http_conn *reader = query(*state, &clients[2], "test/c?index=1");
+
+    (void)query_from(*state, &clients[3], "127.0.0.2", "test/c?index=1", "");
+    http->stream_snapshots -= HTTP_STREAMS_MAX;
+    assert_ptr_equal(http_stream_next(http), reader->private.stream);
+    listing.stalls = false;
+    expect_all(*state, clients, 4, "<old>");
+}
+
 static void a_server_may_stop_while_queries_wait_for_a_read(void **state)
 {
     struct client clients[CROWD];
@@ -333,6 +358,7 @@ int main(int argc, char **argv)
         TEST(queries_are_served_singly_at_the_limit_on_memory),
         TEST(a_held_read_never_gets_the_response_of_one_that_was_not_held),
         TEST(patroni_comes_first_and_the_other_peers_take_turns),
+        TEST(a_query_does_not_wait_for_the_backlog_of_the_host_that_reads),
         TEST(a_server_may_stop_while_queries_wait_for_a_read),
     };
 

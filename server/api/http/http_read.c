@@ -662,7 +662,7 @@ static void read_confirm(struct http_request *request)
                    private->consistency, read_on_fresh, request);
 }
 
-static void read_on_turn(struct http_conn *conn)
+static void read_on_dequeued(struct http_conn *conn)
 {
     struct http_request *request = &conn->request;
 
@@ -680,7 +680,7 @@ static void read_on_turn(struct http_conn *conn)
 
 void http_read_enqueue(struct http_request *request)
 {
-    http_enqueue_as(request->conn, read_work(request), read_on_turn);
+    http_enqueue_as(request->conn, read_work(request), read_on_dequeued);
 }
 
 void http_read_repeat(struct http_request *request)

@@ -122,7 +122,7 @@ static void expect_all(struct http_fixture *fixture, struct client *clients, siz
 }
 
 /* Gives a queued query its turn, without running the event loop. */
-static void take_turn(struct http_conn *conn)
+static void run_queued(struct http_conn *conn)
 {
     void (*const resume)(struct http_conn *conn) = conn->resume;
 
@@ -140,7 +140,7 @@ static void woken_queries_share_one_read_despite_other_writes(void **state)
     listing.reads = 0;
     put(fixture, "k", "<new>");
     for (struct http_conn *conn = fixture->server.http->conns; conn != NULL; conn = conn->next) {
-        take_turn(conn);
+        run_queued(conn);
         put(fixture, "other", "1");
     }
     assert_int_equal(listing.reads, 1);
@@ -148,7 +148,7 @@ static void woken_queries_share_one_read_despite_other_writes(void **state)
     step_until(fixture, fixture->server.http->sharing.bytes == 0);
 }
 
-static void an_unknown_parameter_turns_sharing_off(void **state)
+static void an_unknown_parameter_disables_sharing(void **state)
 {
     struct client clients[CROWD];
 
@@ -288,19 +288,19 @@ static void a_held_read_never_gets_the_response_of_one_that_was_not_held(void **
         conns[i] = query(fixture, &clients[i], "kv/service/leader?raw&index=3");
     }
     put(fixture, "service/leader", "<free>");
-    take_turn(conns[0]);
+    run_queued(conns[0]);
     hold_ms = 60000;
-    take_turn(conns[1]);
+    run_queued(conns[1]);
     assert_int_equal(conns[1]->private.phase, HTTP_PHASE_PARKED);
     /* The third query gets its turn only after the reason for holding it has ended. */
     put(fixture, "service/leader", "<second>");
     hold_ms = 0;
-    take_turn(conns[2]);
+    run_queued(conns[2]);
     expect_all(fixture, clients, 1, "<free>");
     expect_all(fixture, clients + 1, 2, "<second>");
 }
 
-static void patroni_comes_first_and_the_other_peers_take_turns(void **state)
+static void patroni_comes_first_and_the_other_peers_alternate(void **state)
 {
     struct client clients[7];
 
@@ -349,7 +349,7 @@ int main(int argc, char **argv)
 #define TEST(name) cmocka_unit_test_setup_teardown(name, listing_setup, teardown)
     const struct CMUnitTest tests[] = {
         TEST(woken_queries_share_one_read_despite_other_writes),
-        TEST(an_unknown_parameter_turns_sharing_off),
+        TEST(an_unknown_parameter_disables_sharing),
         TEST(a_query_does_not_use_a_read_from_before_an_earlier_write),
         TEST(a_query_does_not_park_on_an_outdated_index),
         TEST(a_response_does_not_outlast_a_replaced_state),
@@ -357,7 +357,7 @@ int main(int argc, char **argv)
         TEST(clients_that_disconnect_or_stall_hold_up_no_other),
         TEST(queries_are_served_singly_at_the_limit_on_memory),
         TEST(a_held_read_never_gets_the_response_of_one_that_was_not_held),
-        TEST(patroni_comes_first_and_the_other_peers_take_turns),
+        TEST(patroni_comes_first_and_the_other_peers_alternate),
         TEST(a_query_does_not_wait_for_the_backlog_of_the_host_that_reads),
         TEST(a_server_may_stop_while_queries_wait_for_a_read),
     };

@@ -38,6 +38,13 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} had an unplanned failover. Run proconsul explain {{ $labels.scope }}."
           page: docs/how-to/troubleshooting.md#patroni-failed-over-unexpectedly
+      # A planned restart of Patroni has another cause, and one of PostgreSQL is no change at all.
+      - alert: ProconsulPatroniRestart
+        expr: time() - max by (job, scope) (max_over_time(consul_patroni_change_time_seconds{kind="restart", cause="primary-demoted"}[15m])) < 900
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.scope }} had its primary demoted and promoted again. Run proconsul explain {{ $labels.scope }}."
+          page: docs/how-to/troubleshooting.md#patroni-failed-over-unexpectedly
       - alert: ProconsulPatroniFormerPrimary
         expr: max by (job, scope) (consul_patroni_status{status="former-primary"})
         for: 30s

@@ -120,7 +120,17 @@ int cli_members(const struct cli_call *call);
 int cli_monitor(const struct cli_call *call);
 /* `status`: prints the site or one cluster. Returns the same exit statuses as `doctor`. */
 int cli_status(const struct cli_call *call);
-/* Reports that `doctor` or `status` has failed with this HTTP status. Returns their exit status. */
+/* These stand for the HTTP status of a request without a response. */
+enum { CLI_AGENT_SILENT = -2, CLI_SERVERS_SILENT = -3 };
+/* Sends a request that the agent answers without the servers. Returns true, with a message in
+ * `err`, if no response arrives within a few seconds. */
+bool cli_agent_is_silent(const struct cli_call *call, struct errmsg *err);
+/* Returns the HTTP status of the last request. If there was no response, it asks the
+ * agent again, and returns one of the two values above. */
+int cli_locate_failure(const struct cli_call *call);
+/* Returns the static advice for a result of cli_locate_failure that shows an outage, or NULL. */
+const char *cli_outage_advice(int status);
+/* Reports that `doctor` or `status` has failed with such a result. Returns their exit status. */
 int cli_fail_diagnosis(const struct cli_call *call, const char *action, int status,
                        const char *reason);
 /* `operator patroni dismiss`: ends a warning. Returns 1 if there is none or the request fails. */

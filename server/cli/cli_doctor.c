@@ -13,6 +13,7 @@ enum {
     DOCTOR_UNKNOWN = 3, /* The exit statuses are those of Nagios plugins. */
     /* A run on a large site can take a minute, and the request may wait for another one. */
     DOCTOR_TIMEOUT_S = 300,
+    AGENT_TIMEOUT_S = 10,
 };
 
 /* The values of Status, by exit status. The last two are also severities. */
@@ -79,11 +80,51 @@ static void print_result(const json_t *diagnosis)
     (void)printf(".\n");
 }
 
+bool cli_agent_is_silent(const struct cli_call *call, struct errmsg *err)
+{
+    const struct cli_request request = {.method = "GET",
+                                        .path = "/",
+                                        .body_fd = -1,
+                                        .response_fd = -1,
+                                        .silence_s = AGENT_TIMEOUT_S,
+                                        .tokenless = true};
+    struct errmsg reason;
+
+    if (cli_send(call, &request, NULL, &reason) == 0 || cli_last_status() != CLI_NO_RESPONSE) {
+        return false;
+    }
+    *err = reason;
+    return true;
+}
+
+int cli_locate_failure(const struct cli_call *call)
+{
+    if (cli_last_status() != CLI_NO_RESPONSE) {
+        return cli_last_status();
+    }
+    if (cli_agent_is_silent(call, &(struct errmsg){""})) {
+        return CLI_AGENT_SILENT;
+    }
+    return CLI_SERVERS_SILENT;
+}
+
+const char *cli_outage_advice(int status)
+{
+    if (status == CLI_AGENT_SILENT) {
+        return "The agent does not respond. On its host, run `systemctl status proconsul` and\n"
+               "`journalctl -u proconsul`.";
+    }
+    if (status == CLI_SERVERS_SILENT || status >= 500) {
+        return "The agent is running, but gets no answer from the servers. Check them and the\n"
+               "network. If the servers are lost, see docs/how-to/recovery.md.";
+    }
+    return NULL;
+}
+
 int cli_fail_diagnosis(const struct cli_call *call, const char *action, int status,
                        const char *reason)
 {
-    const char *advice = "Check that the agent is running and can reach a server. If the servers "
-                         "are lost, see docs/how-to/recovery.md.";
+    const char *advice = cli_outage_advice(status);
     json_t *obstacle = NULL;
 
     if (status == 403) {
@@ -114,8 +155,7 @@ int cli_fail_diagnosis(const struct cli_call *call, const char *action, int stat
         buffer_deinit(&json);
     }
     (void)cli_fail("Error %s: %s", action, reason);
-    /* In the other case, cli_suggest_remedy prints the advice. */
-    if (!cli_has_tls_advice()) {
+    if (advice != NULL) {
         (void)cli_fail("%s", advice);
     }
     json_decref(obstacle);
@@ -132,12 +172,16 @@ int cli_doctor(const struct cli_call *call)
         (void)snprintf(path + strlen(path), sizeof(path) - strlen(path), "&settle=%" PRId64 "ns",
                        cli_option_duration(call, "settle", 0));
     }
+    /* An audit may take minutes, which is too long to wait for an agent that does not run. */
+    if (cli_agent_is_silent(call, &err)) {
+        return cli_fail_diagnosis(call, "auditing the site", CLI_AGENT_SILENT, err.text);
+    }
     json_t *diagnosis = cli_fetch_next(call, path, DOCTOR_TIMEOUT_S, &response, &err);
     json_t *findings = json_object_get(diagnosis, "Findings");
 
     if (!json_is_array(findings)) {
         json_decref(diagnosis);
-        return cli_fail_diagnosis(call, "auditing the site", response.status, err.text);
+        return cli_fail_diagnosis(call, "auditing the site", cli_locate_failure(call), err.text);
     }
     const int status = doctor_filter(call, findings);
 

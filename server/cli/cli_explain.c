@@ -9,6 +9,7 @@
 #include "server/base/wall.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
+#include "server/cluster/forward/upstream.h"
 #include "server/net/http/http_writer.h"
 #include "server/state/patroni/patroni.h"
 
@@ -107,6 +108,17 @@ static void print_incidents(const json_t *events)
     }
 }
 
+/* The key "config" has events although nobody locks it. */
+static bool has_key_event(const json_t *events)
+{
+    for (size_t i = 0; i < json_array_size(events); i++) {
+        if (json_object_get(json_object_get(json_array_get(events, i), "Entry"), "Key") != NULL) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Prints the explanation. Events are listed oldest first. */
 static void print_response(const json_t *response, const char *target, const char *name,
                            bool verbose)
@@ -123,7 +135,8 @@ static void print_response(const json_t *response, const char *target, const cha
     if (json_object_get(response, "JournalBegins") == NULL) {
         (void)printf("The journal is empty. It keeps no entry for more than 30 days, and none if "
                      "disable_journal is set.\n");
-    } else if (json_array_size(strcmp(target, "key") == 0 ? spans : events) == 0) {
+    } else if (json_array_size(strcmp(target, "key") == 0 ? spans : events) == 0 &&
+               !has_key_event(events)) {
         (void)printf(
             "The journal (kept since %s) has no history of %s %s in this time range.\nCheck the "
             "name, and check that the token can read sessions and nodes.\n",
@@ -242,7 +255,7 @@ static bool explain_fetch_name(const struct cli_call *call, const char *name, js
 {
     struct cli_response response = {0};
     json_t *clusters = explain_fetch_clusters(call, name, &response, err);
-    bool good = response.status != 0;
+    bool good = response.status != 0 && response.status < 500;
 
     for (size_t i = 0; good && i < json_array_size(clusters); i++) {
         const char *key = json_get_text(json_array_get(clusters, i), "LeaderKey");
@@ -289,6 +302,17 @@ static void print_histories(const struct cli_call *call, json_t *histories, cons
     }
 }
 
+static int explain_fail(int status, const char *reason)
+{
+    const char *advice = cli_outage_advice(status);
+
+    if (advice == NULL || strstr(reason, UPSTREAM_ONLY_CONSUL) != NULL) {
+        return cli_fail("Error reading the journal: %s", reason);
+    }
+    (void)cli_fail("Error reading the journal: %s", reason);
+    return cli_fail("%s", advice);
+}
+
 int cli_explain(const struct cli_call *call)
 {
     const char *target = call->argc == 2 ? call->argv[0] : "key";
@@ -298,6 +322,9 @@ int cli_explain(const struct cli_call *call)
     if (call->argc == 0 || (strcmp(target, "key") != 0 && strcmp(target, "node") != 0 &&
                             strcmp(target, "service") != 0)) {
         return cli_misuse(call, "Specify SCOPE, KEY, \"node NAME\" or \"service NAME\".");
+    }
+    if (cli_agent_is_silent(call, &err)) {
+        return explain_fail(CLI_AGENT_SILENT, err.text);
     }
     const char *name = call->argv[call->argc - 1] + (call->argv[call->argc - 1][0] == '/');
     json_t *histories = json_object();
@@ -311,7 +338,7 @@ int cli_explain(const struct cli_call *call)
     }
     if (!good) {
         json_decref(histories);
-        return cli_fail("Error reading the journal: %s", err.text);
+        return explain_fail(cli_locate_failure(call), err.text);
     }
     print_histories(call, histories, target, name);
     if (json_is_false(

@@ -302,12 +302,15 @@ int cli_status(const struct cli_call *call)
     const json_t *clusters = json_object_get(site, "Clusters");
     int status = status_number(json_get_text(site, "Status"));
     struct buffer corrections = {0};
-    const size_t reserved = cli_wants_json(call) ? 0 : put_corrections(call, &corrections);
+    const int result = cli_locate_failure(call);
+    size_t reserved = 0;
 
+    if (!cli_wants_json(call) && result != CLI_AGENT_SILENT) {
+        reserved = put_corrections(call, &corrections);
+    }
     if (clusters == NULL || (call->argc > 0 && json_array_size(clusters) == 0)) {
-        status = cli_fail_diagnosis(call, "reading the status", response.status, err.text);
-        if ((response.status == 0 || response.status >= 500) && !cli_wants_json(call) &&
-            !cli_has_tls_advice()) {
+        status = cli_fail_diagnosis(call, "reading the status", result, err.text);
+        if ((result == CLI_SERVERS_SILENT || result >= 500) && !cli_wants_json(call)) {
             print_members(call);
         }
     } else if (cli_wants_json(call)) {

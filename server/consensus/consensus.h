@@ -236,6 +236,9 @@ void consensus_write_withdraw(struct consensus *consensus, consensus_propose_don
  * is a leader. An entry without a time gets the current time. The entry is lost if the process
  * exits first or if too many entries are waiting. */
 void consensus_note(struct consensus *consensus, const struct journal_entry *note);
+/* Proposes the journal entry about this server's graceful stop. Nothing waits for it, so it is lost
+ * if there is no leader. */
+void consensus_note_stop(struct consensus *consensus);
 
 /* --- reads --- */
 

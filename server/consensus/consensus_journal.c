@@ -9,11 +9,13 @@
 #include <dirent.h>
 #include <inttypes.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <sys/stat.h>
 
 #include "server/base/duration.h"
 #include "server/base/wall.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/state/commands/command_events.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 
@@ -104,11 +106,58 @@ static bool journal_precedes_switchover(struct consensus *consensus, struct slic
            due_ms > consensus_wall_ms(consensus, consensus_now_ms(consensus)) + CLOCK_SKEW_MS;
 }
 
+/* An origin holds only one entry, so those of a transaction or a deleted tree become notes. */
+struct noted_write {
+    struct consensus *consensus;
+    struct buffer events; /* from command_events_find */
+    consensus_propose_done done;
+    void *context;
+};
+
+static void journal_on_written(void *context, enum consensus_error error,
+                               const struct command_result *result)
+{
+    struct noted_write *write = context;
+    struct reader it = reader_from(buffer_slice(&write->events));
+    struct journal_entry note;
+
+    while (error == CONSENSUS_OK && result->ok && journal_decode(reader_string(&it), &note)) {
+        consensus_note(write->consensus, &note);
+    }
+    write->done(write->context, error, result);
+    buffer_deinit(&write->events);
+    free(write);
+}
+
+/* Finds the entries about Patroni's keys. That of a single key replaces `*origin`, which then
+ * borrows from `events`. Returns true if there are entries that must become notes instead. */
+static bool journal_find_events(struct consensus *consensus, struct slice command,
+                                struct journal_entry *origin, struct buffer *events)
+{
+    struct store_txn txn;
+
+    if (origin->kind != JOURNAL_ORIGIN || store_read_begin(consensus->store, &txn) != STORE_OK) {
+        return false;
+    }
+    const bool single = command_events_find(&txn, command, origin, events);
+    struct reader it = reader_from(buffer_slice(events));
+
+    store_read_end(&txn);
+    if (events->size == 0 || events->failed) {
+        return false;
+    }
+    if (single) {
+        (void)journal_decode(reader_string(&it), origin); /* It has just been encoded. */
+    }
+    return !single;
+}
+
 void consensus_propose_journaled(struct consensus *consensus, struct slice command,
                                  const struct journal_entry *origin, consensus_propose_done done,
                                  void *context)
 {
-    struct buffer journaled = {0};
+    struct buffer journaled = {0}, events = {0};
+    struct noted_write *write = NULL;
 
     if (command.size > 0 && consensus->options.journal &&
         (command_importance(command) != COMMAND_ROUTINE || origin->cause != JOURNAL_NO_CAUSE ||
@@ -117,11 +166,19 @@ void consensus_propose_journaled(struct consensus *consensus, struct slice comma
 
         if (journal_precedes_switchover(consensus, command)) {
             entry.cause = JOURNAL_NOT_DUE;
+        } else if (journal_find_events(consensus, command, &entry, &events)) {
+            write = malloc(sizeof(*write));
         }
         command_encode_journaled(&journaled, &entry, command);
         command = journaled.failed ? command : buffer_slice(&journaled);
     }
-    consensus_propose(consensus, command, done, context);
+    if (write != NULL) {
+        *write = (struct noted_write){consensus, events, done, context};
+        consensus_propose(consensus, command, journal_on_written, write);
+    } else {
+        consensus_propose(consensus, command, done, context);
+        buffer_deinit(&events);
+    }
     buffer_deinit(&journaled);
 }
 
@@ -194,6 +251,30 @@ void consensus_journal_submit(struct consensus *consensus)
 }
 
 /* --- events that this server observes --- */
+
+static void journal_on_stop_noted(void *context, enum consensus_error error,
+                                  const struct command_result *result)
+{
+    (void)context;
+    (void)error;
+    (void)result;
+}
+
+void consensus_note_stop(struct consensus *consensus)
+{
+    const struct slice name = slice_from_text(consensus->options.self.name);
+    const struct journal_entry note = {.kind = JOURNAL_AGENT_STOPPED,
+                                       .time_ms = wall_now_ms(),
+                                       .text = {[JOURNAL_NODE] = name, [JOURNAL_SERVER] = name}};
+    struct buffer command = {0};
+
+    /* The process will have exited before a queued note has had its turn. */
+    command_encode_journaled(&command, &note, SLICE_EMPTY);
+    if (consensus->options.journal && consensus->leader != 0 && !command.failed) {
+        consensus_propose(consensus, buffer_slice(&command), journal_on_stop_noted, NULL);
+    }
+    buffer_deinit(&command);
+}
 
 void consensus_journal_open(struct consensus *consensus, const char *directory)
 {

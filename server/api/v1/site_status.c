@@ -143,7 +143,7 @@ static void report_add_history(const struct report *report, json_t *cluster)
     if (acquired_ms != 0) {
         (void)json_object_set_new(cluster, "Since", json_string(wall_format(acquired_ms, since)));
     }
-    if (acquired_ms != 0 && json_get_u64(record, "Ended") == 0) {
+    if (acquired_ms != 0 && json_get_u64(record, "ChangeID") == 0) {
         (void)json_object_set_new(cluster, "LastChange", json_null());
     } else if (may_see_incident(caller, change)) {
         /* The journal can lack an acquisition, and the outage would then seem to continue. */

@@ -52,6 +52,7 @@ enum { HOST_FILE_BYTES_MAX = 1024 * 1024 };
 static const char *client_needed_token;
 /* If the last request failed because of the TLS settings, what to change. Otherwise NULL. */
 static const char *client_tls_advice;
+static int client_status; /* the result of cli_last_status */
 
 /* --- connection settings --- */
 
@@ -292,9 +293,9 @@ json_t *cli_fetch_bootstrap_obstacle(const struct cli_call *call)
     return NULL;
 }
 
-bool cli_has_tls_advice(void)
+int cli_last_status(void)
 {
-    return client_tls_advice != NULL;
+    return client_status;
 }
 
 void cli_suggest_remedy(void)
@@ -443,6 +444,10 @@ static int client_send(const struct cli_call *call, const struct cli_endpoint *e
                             "CONSUL_CACERT to the file of the agent's CA.";
     } else if (out->status != 200) {
         rc = client_fail_status(err, out);
+    }
+    client_status = out->status;
+    if (out->status == 0 && client_tls_advice == NULL) {
+        client_status = CLI_NO_RESPONSE;
     }
     buffer_deinit(&target);
     buffer_deinit(&head);

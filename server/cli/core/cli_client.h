@@ -80,8 +80,10 @@ bool cli_has_token(const struct cli_call *call);
 /* If the last request failed because of its token or its TLS settings, prints to stderr what to
  * change. */
 void cli_suggest_remedy(void);
-/* Returns true if the last request failed because of its TLS settings. */
-bool cli_has_tls_advice(void);
+enum { CLI_NO_RESPONSE = -1 };
+/* Returns the HTTP status of the last request that was sent, or CLI_NO_RESPONSE. Returns 0 if there
+ * was none, or if its TLS handshake was rejected. */
+int cli_last_status(void);
 
 /* Parses the body of a response as cli_fetch_next does. Returns a value to release with
  * json_decref(), or NULL with a message in `err`. */

@@ -280,7 +280,8 @@ static int exchange_run(struct exchange *exchange, const struct cli_endpoint *en
         return -1;
     }
     if (endpoint->tls != NULL && exchange_secure(exchange, endpoint) != 0) {
-        exchange->response->handshake_failed = true;
+        /* The socket unit accepts connections even if the agent does not start. */
+        exchange->response->handshake_failed = exchange->status != UV_ETIMEDOUT;
         return -1;
     }
     http_response_begin(&exchange->parser, false, SIZE_MAX / 2, UINT64_MAX);

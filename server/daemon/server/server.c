@@ -417,7 +417,8 @@ static int server_start(void *context, struct errmsg *err)
                                             .consensus = server->consensus,
                                             .membership = daemon->membership,
                                             .metrics = daemon->metrics,
-                                            .certificates = &daemon->certificates};
+                                            .certificates = &daemon->certificates,
+                                            .restarted = daemon->restarted};
     server_report_start(&server->report);
     reconcile_start(&server->reconcile,
                     &(struct reconcile_options){.loop = daemon->loop,
@@ -553,6 +554,9 @@ static void server_end(void *context)
 {
     struct server *server = context;
 
+    if (!server->daemon.leaving) {
+        consensus_note_stop(server->consensus);
+    }
     if (server->daemon.leaving) {
         server_heartbeat(server);
         agent_retire(server->daemon.agent); /* It would register again through another server. */

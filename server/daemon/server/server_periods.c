@@ -8,7 +8,7 @@
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
-#include "server/state/patroni/patroni.h"
+#include "server/state/patroni/patroni_read.h"
 
 /* A period is recorded shortly before it becomes critical. The leader looks only every 2 s, and
  * would otherwise miss a period that a server has called critical for a moment. */
@@ -137,6 +137,50 @@ static bool period_follow(const struct period *period)
     return true;
 }
 
+/* Returns true if the member has held the lock ever since its demotion. The history may not have
+ * read a later change yet, and the new primary must not be taken for the demoted one. */
+static bool lock_was_kept(struct store_txn *txn, const struct journal_entry *demotion)
+{
+    struct kv_entry key;
+
+    return kv_get(txn, demotion->text[JOURNAL_KEY], &key) == STORE_OK &&
+           key.modify_index < demotion->index;
+}
+
+/* Notes that a demoted holder is the primary again. Returns true while the journal lacks that. */
+static bool restart_follow(const struct period *period)
+{
+    const uint64_t id = json_get_u64(period->record, "DemotedID");
+    struct journal_entry demotion;
+    struct store_txn txn;
+
+    if (id == 0 || store_read_begin(period->report->store, &txn) != STORE_OK) {
+        return false;
+    }
+    const bool found = journal_get(&txn, id, &demotion) == STORE_OK &&
+                       period->health->primary_index >= demotion.index &&
+                       lock_was_kept(&txn, &demotion);
+
+    if (found) {
+        struct journal_entry note = {
+            .kind = JOURNAL_PROBLEM_ENDED,
+            .time_ms = period_wall_ms(period, period->health->primary_ms),
+            .since_ms = demotion.time_ms,
+            .text = {[JOURNAL_KEY] = period->leader_key,
+                     [JOURNAL_SESSION_NAME] = demotion.text[JOURNAL_SESSION_NAME],
+                     [JOURNAL_NODE] = demotion.text[JOURNAL_NODE],
+                     [JOURNAL_STATUS] = JOURNAL_RESTART}};
+
+        /* This server may not have seen the promotion. */
+        if (period->health->primary_ms == 0 || note.time_ms < note.since_ms) {
+            note.time_ms = note.since_ms;
+        }
+        consensus_note(period->report->consensus, &note);
+    }
+    store_read_end(&txn);
+    return found;
+}
+
 bool server_periods_follow(struct server_report *report, struct slice leader_key,
                            const struct patroni_health *health)
 {
@@ -154,5 +198,6 @@ bool server_periods_follow(struct server_report *report, struct slice leader_key
     for (; (int)period.problem < PATRONI_CRITICAL_PROBLEMS; period.problem++) {
         again |= period_follow(&period);
     }
+    again |= restart_follow(&period);
     return again;
 }

@@ -2,7 +2,8 @@
 #define SERVER_DAEMON_SERVER_SERVER_PERIODS_H
 
 /* Records in the journal when a cluster has a problem that makes its status critical, and when that
- * ends. The entries are only history, and affect no lock or name. */
+ * ends. It also records the promotion of a holder that had been demoted. The entries are only
+ * history, and affect no lock or name. */
 
 #include "server/daemon/server/server_report.h"
 

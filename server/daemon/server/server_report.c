@@ -123,12 +123,12 @@ static bool server_see_cluster(void *context, struct slice key, const struct pat
                   patroni_outcome_names[health->outcomes[PATRONI_LOSES_COMMITS]], 0);
     /* A time from the future would keep the alert firing, and hide the next failovers from it. A
      * later scan looks again, because the last leader's clock may be only a little ahead. */
-    if (json_get_u64(record, "Acquired") > report->scan_wall_ms) {
+    if (json_get_u64(record, "Changed") > report->scan_wall_ms) {
         report->scan_version = 0;
     } else if (json_object_get(change, "To") != NULL) {
         buffer_printf(series_begin(report, SERIES_TIME, key), ",kind=\"%s\",cause=\"%s\"} %.3f%c",
                       json_get_text(change, "Kind"), json_get_text(change, "Cause"),
-                      (double)json_get_u64(record, "Acquired") / 1000, 0);
+                      (double)json_get_u64(record, "Changed") / 1000, 0);
     }
     if (json_object_get(change, "OutageSeconds") != NULL) {
         buffer_printf(series_begin(report, SERIES_OUTAGE, key), "} %.1f%c",
@@ -243,6 +243,16 @@ void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
     server_scan_patroni(report, elapsed_ms);
     (void)patroni_cache_follow_reload(report->patroni); /* The next scan reports an error. */
     consensus_freshness(report->consensus, &freshness);
+    /* Gossip can miss a quick restart, and the stop would then be blamed for a later failure. */
+    if (freshness.known_leader && report->restarted) {
+        const struct journal_entry note = {
+            .kind = JOURNAL_MEMBER_ALIVE,
+            .text = {[JOURNAL_NODE] = slice_from_text(report->config->node_name),
+                     [JOURNAL_DETAIL] = SLICE_LITERAL("restarted")}};
+
+        consensus_note(report->consensus, &note);
+        report->restarted = false;
+    }
     if (freshness.known_leader) {
         report->leaderless_ms = report->leaderless_log_ms = 0;
         return;

@@ -12,7 +12,7 @@
 
 enum { SERIES_STATUS, SERIES_PREDICTION, SERIES_TIME, SERIES_OUTAGE, SERIES_OMITTED, SERIES_COUNT };
 
-/* Set the first seven members, which are borrowed, and zero the rest. */
+/* Set the first eight members, and zero the rest. The pointers are borrowed. */
 struct server_report {
     const struct config *config;
     struct patroni_cache *patroni;
@@ -21,6 +21,7 @@ struct server_report {
     const struct membership *membership;
     struct metrics *metrics;
     const struct certificate_report *certificates;
+    bool restarted; /* This server has restarted, and has yet to record that. */
     struct history history;
     uint64_t leaderless_ms; /* how long this server has been without a leader */
     /* Controls how often the lack of a leader is logged. The next log line is due when

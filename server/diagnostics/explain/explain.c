@@ -29,6 +29,7 @@ enum {
     DEMOTION_MS = 60 * 1000, /* the time that a primary may take to stop when it is demoted */
     /* A scan for one entry ends after this many entries that seem too late to concern it. */
     LATE_ENTRIES_MAX = 1024,
+    CONFIG_EVENTS_MAX = 32,
 };
 
 struct event {
@@ -50,9 +51,13 @@ struct inquiry {
      * ones. Afterwards it is sorted by ID. */
     struct event events[EXPLAIN_EVENTS_MAX];
     const struct event *by_time[EXPLAIN_EVENTS_MAX]; /* the order in which they are shown */
-    uint64_t last_ms;                                /* the time of the entry question.last_id */
-    size_t late;   /* number of entries that inquiry_is_late has skipped */
-    size_t count;  /* number of events found; capped at EXPLAIN_EVENTS_MAX after the scan */
+    /* The last changes of a cluster's "config", in a ring of their own so that they cannot displace
+     * its incidents. */
+    struct event configs[CONFIG_EVENTS_MAX];
+    size_t config_count;
+    uint64_t last_ms; /* the time of the entry question.last_id */
+    size_t late;      /* number of entries that inquiry_is_late has skipped */
+    size_t count;     /* number of events found; capped at EXPLAIN_EVENTS_MAX after the scan */
     bool missed;   /* The journal lacks the current holder's acquisition, so outages are unknown. */
     bool filtered; /* The caller may not see a change of the lock. */
     uint64_t begins_ms;                 /* time of the oldest journal entry */
@@ -173,13 +178,24 @@ static enum clue_shows entry_shows(const struct journal_entry *entry)
     return SHOWS_NOTHING;
 }
 
+/* Returns true if the entry is about the key "config" of the requested cluster. */
+static bool is_own_config(const struct explain_question *question,
+                          const struct journal_entry *entry)
+{
+    struct slice key = entry->text[JOURNAL_KEY], prefix;
+
+    return question->of_cluster && journal_is_of_config(entry->kind) &&
+           patroni_leader_key(question->name, &prefix) && slice_take_suffix(&key, PATRONI_CONFIG) &&
+           slice_equal(key, prefix);
+}
+
 /* Like journal_redact, but shows a host the history of a cluster, without sessions and tokens. */
 static bool inquiry_redact(const struct inquiry *inquiry, struct journal_entry *entry)
 {
     const struct explain_question *question = &inquiry->question;
 
     if (!question->of_cluster || !caller_is_host(question->caller) ||
-        !(journal_is_of_cluster(entry->kind) ||
+        !(journal_is_of_cluster(entry->kind) || is_own_config(question, entry) ||
           slice_equal(entry->text[JOURNAL_KEY], question->name))) {
         return journal_redact(question->caller, entry);
     }
@@ -264,6 +280,9 @@ static int inquiry_collect(struct inquiry *inquiry)
             inquiry->muted = entry.kind == JOURNAL_SENDER_MUTED;
             inquiry->events[inquiry->count++ % EXPLAIN_EVENTS_MAX] =
                 (struct event){entry.id, entry.time_ms, inquiry->clues.size / sizeof(struct clue)};
+        } else if (is_own_config(question, &entry)) {
+            inquiry->configs[inquiry->config_count++ % CONFIG_EVENTS_MAX] =
+                (struct event){entry.id, entry.time_ms, 0};
         }
     }
     store_scan_end(&scan.scan);
@@ -360,6 +379,8 @@ static void inquiry_match(struct inquiry *inquiry, const struct event *event,
     for (size_t i = 0; i < found->findings.evidence_count; i++) {
         found->evidence[i] = inquiry_get(inquiry, found->findings.evidence[i]);
     }
+    found->clues = clues;
+    found->clue_count = count;
     found->election = inquiry_get(inquiry, election);
     found->missed = inquiry_get(inquiry, missed);
     found->remote =
@@ -373,11 +394,47 @@ static void inquiry_match(struct inquiry *inquiry, const struct event *event,
         duration_since_ms(inquiry->thinned_ms[JOURNAL_RANK_CLUE], entry->time_ms) > RECENT_MS;
 }
 
+/* Finds the first period without the primary's name that ends after the entry `id`, and belongs to
+ * the same holder. */
+static void inquiry_find_unnamed(const struct inquiry *inquiry, uint64_t id,
+                                 struct explain_case *found)
+{
+    for (size_t i = 0; i < inquiry->count && found->unnamed_end.id == 0; i++) {
+        const struct journal_entry entry = inquiry_get(inquiry, inquiry->events[i].id);
+
+        if (!explain_is_of_name(&entry) && !explain_moves_lock(&entry)) {
+            continue;
+        }
+        if (journal_begins_period(entry.kind)) {
+            if (found->unnamed_ms == 0) {
+                found->unnamed_ms = entry.since_ms;
+            }
+        } else if (entry.id <= id) {
+            found->unnamed_ms = 0;
+        } else if (found->unnamed_ms != 0 || explain_moves_lock(&entry)) {
+            found->unnamed_end = entry;
+        }
+    }
+}
+
+/* Returns true if an earlier event records the same restart. A leader repeats its entry until it
+ * sees it in the journal. */
+static bool inquiry_repeats_restart(const struct inquiry *inquiry,
+                                    const struct journal_entry *entry)
+{
+    for (size_t i = 0; i < inquiry->count && inquiry->events[i].id < entry->id; i++) {
+        const struct journal_entry earlier = inquiry_get(inquiry, inquiry->events[i].id);
+
+        if (journal_is_restart(&earlier) && earlier.since_ms == entry->since_ms) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Finds the entries that follow the end of a cluster's leader lock. */
 static void inquiry_follow(const struct inquiry *inquiry, struct explain_case *found)
 {
-    found->clues = (const void *)inquiry->clues.data;
-    found->clue_count = inquiry->clues.size / sizeof(struct clue);
     found->next_end_id = UINT64_MAX;
     for (size_t i = 0; i < inquiry->count && found->next_end_id == UINT64_MAX; i++) {
         const struct journal_entry next = inquiry_get(inquiry, inquiry->events[i].id);
@@ -391,6 +448,7 @@ static void inquiry_follow(const struct inquiry *inquiry, struct explain_case *f
             found->next_end_id = next.id;
         } else if (next.kind == JOURNAL_LOCK_ACQUIRED) {
             found->acquired = next;
+            inquiry_find_unnamed(inquiry, next.id, found);
         }
     }
 }
@@ -478,7 +536,7 @@ static void inquiry_put_period(struct inquiry *inquiry, const struct explain_cas
         return;
     }
     /* A dead primary lacks its name until its lock expires, which is one outage and not two. */
-    if (ending != NULL && slice_equal(problem, SLICE_LITERAL("not-in-dns")) &&
+    if (ending != NULL && explain_is_of_name(begin) &&
         inquiry_change_covers(inquiry, ending, begin->since_ms)) {
         return;
     }
@@ -518,6 +576,11 @@ static void inquiry_put_event(struct inquiry *inquiry, const struct event *event
     if (inquiry->question.of_cluster && !inquiry->filtered &&
         journal_begins_period(found.entry.kind)) {
         inquiry_put_period(inquiry, &found, out);
+    }
+    if (inquiry->question.of_cluster && journal_is_restart(&found.entry) &&
+        !inquiry_repeats_restart(inquiry, &found.entry)) {
+        inquiry_find_unnamed(inquiry, found.entry.id, &found);
+        explain_put_restart(out, &found, inquiry->question.now_ms);
     }
     json_member(out, "Entry");
     explain_put_entry(out, &found.entry);
@@ -663,6 +726,12 @@ static void inquiry_put_head(struct inquiry *inquiry, struct buffer *out)
     const bool more = inquiry->count > EXPLAIN_EVENTS_MAX;
 
     inquiry->count = more ? EXPLAIN_EVENTS_MAX : inquiry->count;
+    for (size_t i = 0;
+         i < CONFIG_EVENTS_MAX && inquiry->config_count > 0 && inquiry->count < EXPLAIN_EVENTS_MAX;
+         i++) {
+        inquiry->events[inquiry->count++] =
+            inquiry->configs[--inquiry->config_count % CONFIG_EVENTS_MAX];
+    }
     qsort(inquiry->events, inquiry->count, sizeof(struct event), compare_ids);
     inquiry_sort_by_time(inquiry);
     json_open(out, '{');

@@ -2,8 +2,8 @@
  * servers.
  *
  * The servers cannot see commits, so the time without a primary is an estimate. It begins between
- * the old primary's last sign of life and the first symptom of its failure. It ends when the new
- * primary is published in the catalog. */
+ * the old primary's last sign of life and the first symptom of its failure. It ends when DNS
+ * names the new primary. */
 
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
@@ -18,6 +18,8 @@ enum {
     MEMBER_DELAY_MS = 6000,
     RENEWAL_INTERVAL_MS = 10 * 1000, /* Patroni's default loop_wait */
     LOCK_TTL_MS = 30 * 1000,         /* Patroni's default ttl */
+    /* Patroni rides out a shorter lack of contact, and reports within LOCK_TTL_MS after one. */
+    INTERRUPTION_MS_MIN = 3000,
     SHUTDOWN_MS = 1000, /* In a switchover, Patroni stops PostgreSQL before it releases the lock. */
 };
 
@@ -27,6 +29,15 @@ struct timeline {
     uint64_t failed_ms;    /* Its node was marked as failed, and nothing refuted that. */
     uint64_t published_ms; /* The new primary registered its role, or passed its check. */
     enum clue_shows shown; /* which of these it was */
+    bool delayed;          /* DNS did not name it then, and published_ms is when it did. */
+};
+
+/* A time without a primary. */
+struct outage {
+    struct slice from, to;
+    const char *role;
+    uint64_t start_ms, over_ms; /* Unix times. The second is 0 while the outage lasts. */
+    bool at_least, at_most;
 };
 
 struct slice explain_member(const struct journal_entry *entry, struct slice *scope)
@@ -245,55 +256,109 @@ static const char *role_of(const struct explain_case *found, const struct timeli
     return found->standby && line->shown != SHOWS_PRIMARY ? "leader" : "primary";
 }
 
-void explain_put_change(struct buffer *out, const struct explain_case *found, uint64_t now_ms)
+/* Returns when the outage ended, or 0 if it lasts. The new primary was ready at `ready_ms`, but
+ * maintenance mode or another check may have kept it out of DNS. Corrects `line` in that case. */
+static uint64_t outage_end_ms(const struct explain_case *found, struct timeline *line,
+                              uint64_t ready_ms)
+{
+    const struct journal_entry *end = &found->unnamed_end;
+
+    if (line->published_ms != 0) {
+        ready_ms = line->published_ms;
+    }
+    if (found->unnamed_ms == 0 || explain_is_after(found->unnamed_ms, ready_ms) ||
+        (end->id != 0 && !explain_is_after(end->time_ms, ready_ms))) {
+        return ready_ms;
+    }
+    line->delayed = true;
+    line->published_ms = 0;
+    if (end->kind == JOURNAL_PROBLEM_ENDED) {
+        line->published_ms = end->time_ms;
+    }
+    return end->time_ms;
+}
+
+/* Appends the members about the length of an outage. */
+static void put_length(struct buffer *out, const struct outage *outage, uint64_t now_ms)
+{
+    const char *bound = "about", *suffix = " so far";
+    uint64_t until_ms = now_ms;
+
+    if (outage->at_least) {
+        bound = "at least";
+    } else if (outage->at_most) {
+        bound = "up to";
+    }
+    if (outage->over_ms != 0) {
+        until_ms = outage->over_ms;
+        suffix = "";
+        json_member_double(out, "OutageSeconds", explain_seconds(outage->start_ms, until_ms));
+    }
+    json_member_format(out, "Summary", "%.*s -> %.*s: %s %s without a %s%s", (int)outage->from.size,
+                       outage->from.data, (int)outage->to.size, outage->to.data, bound,
+                       duration_round(duration_since_ms(outage->start_ms, until_ms)).text,
+                       outage->role, suffix);
+}
+
+/* Opens the member Incident. */
+static void put_head(struct buffer *out, const char *kind, const struct outage *outage,
+                     struct slice node)
+{
+    json_member_open(out, "Incident", '{');
+    json_member_text(out, "Kind", kind);
+    explain_put_time(out, "Time", outage->start_ms);
+    json_member_bool(out, "AtLeast", outage->at_least);
+    json_member_bool(out, "AtMost", outage->at_most);
+    json_member_string(out, "From", outage->from);
+    json_member_string(out, "Node", node);
+}
+
+static const char *publication_of(const struct timeline *line)
 {
     static const char *const publications[] = {[SHOWS_HEALTH] = "passed its health check",
                                                [SHOWS_PRIMARY] = "was published as the primary",
                                                [SHOWS_STANDBY_LEADER] =
                                                    "was published as the standby leader"};
+
+    if (line->delayed) {
+        return "appeared in DNS";
+    }
+    return publications[line->shown];
+}
+
+void explain_put_change(struct buffer *out, const struct explain_case *found, uint64_t now_ms)
+{
     const struct journal_entry *end = &found->entry, *next = &found->acquired;
     struct slice scope = SLICE_EMPTY;
     const struct slice from = member_of(end, &scope);
     const struct slice to = next->id != 0 ? member_of(next, &scope) : SLICE_LITERAL("nobody");
-    const struct timeline line = timeline_of(found, scope);
+    struct timeline line = timeline_of(found, scope);
     const uint64_t start_ms = estimate_start_ms(found, &line);
+    const uint64_t over_ms = outage_end_ms(found, &line, next->time_ms);
     /* Patroni's check keeps passing after a crash of PostgreSQL, until Patroni's next cycle. */
     const bool at_least = end->cause == JOURNAL_STEPPED_DOWN && start_ms == end->time_ms;
     /* A primary outlasts its lock in a pause, in failsafe_mode, and if Patroni hangs. Unless
      * another member has replaced it, it may have served all along. */
     const bool at_most = end->kind == JOURNAL_LOCK_LOST && (next->id == 0 || slice_equal(from, to));
-    const char *bound = "about";
-    uint64_t over_ms = now_ms;
+    const struct outage outage = {.from = from,
+                                  .to = to,
+                                  .role = role_of(found, &line),
+                                  .start_ms = start_ms,
+                                  .over_ms = over_ms,
+                                  .at_least = at_least,
+                                  .at_most = at_most};
 
-    if (at_least) {
-        bound = "at least";
-    } else if (at_most) {
-        bound = "up to";
-    }
-    json_member_open(out, "Incident", '{');
-    json_member_text(out, "Kind", kind_of(found, from, to));
-    explain_put_time(out, "Time", start_ms);
-    json_member_bool(out, "AtLeast", at_least);
-    json_member_bool(out, "AtMost", at_most);
-    json_member_string(out, "From", from);
-    json_member_string(out, "Node", end->text[JOURNAL_NODE]);
+    put_head(out, kind_of(found, from, to), &outage, end->text[JOURNAL_NODE]);
     if (next->id != 0) {
-        over_ms = line.published_ms != 0 ? line.published_ms : next->time_ms;
         json_member_string(out, "To", to);
         explain_put_time(out, "Acquired", next->time_ms);
         explain_put_time(out, "Published", line.published_ms);
-    }
-    if (next->id != 0 && !found->demoted) {
-        json_member_double(out, "OutageSeconds", explain_seconds(start_ms, over_ms));
     }
     if (found->demoted) {
         json_member_format(out, "Summary", "%.*s -> %.*s: the cluster has become a standby cluster",
                            (int)from.size, from.data, (int)to.size, to.data);
     } else {
-        json_member_format(out, "Summary", "%.*s -> %.*s: %s %s without a %s%s", (int)from.size,
-                           from.data, (int)to.size, to.data, bound,
-                           duration_round(duration_since_ms(start_ms, over_ms)).text,
-                           role_of(found, &line), next->id != 0 ? "" : " so far");
+        put_length(out, &outage, now_ms);
     }
     explain_put_reason(out, found, fell_with_site(found, &line));
     json_member_open(out, "Steps", '[');
@@ -307,7 +372,119 @@ void explain_put_change(struct buffer *out, const struct explain_case *found, ui
     put_step(out, start_ms, end->time_ms, from,
              end->kind == JOURNAL_LOCK_LOST ? "lost the lock" : "gave up the lock");
     put_step(out, start_ms, next->time_ms, to, "took the lock");
-    put_step(out, start_ms, line.published_ms, to, publications[line.shown]);
+    put_step(out, start_ms, line.published_ms, to, publication_of(&line));
+    buffer_append_text(out, "]}");
+}
+
+/* A time in which a member may have been unable to reach the servers. */
+struct interruption {
+    uint64_t from_ms, to_ms;
+    struct slice subject;
+    const char *text;
+};
+
+/* Keeps the earliest interruption that can have led to the demotion reported at `reported_ms`. */
+static void interruption_weigh(struct interruption *best, struct interruption one,
+                               uint64_t reported_ms)
+{
+    if (one.from_ms != 0 && one.from_ms < reported_ms &&
+        one.from_ms + INTERRUPTION_MS_MIN <= one.to_ms && one.to_ms + LOCK_TTL_MS > reported_ms &&
+        (best->from_ms == 0 || one.from_ms < best->from_ms)) {
+        *best = one;
+    }
+}
+
+/* Returns the interruption that preceded a restart, or a zeroed one. */
+static struct interruption interruption_find(const struct explain_case *found)
+{
+    const struct slice node = found->entry.text[JOURNAL_NODE];
+    const uint64_t reported_ms = found->entry.since_ms;
+    const struct interruption servers = {servers_last_ms(&found->election), found->election.time_ms,
+                                         SLICE_LITERAL("the servers"), "had no leader"};
+    struct interruption best = {0}, open = {0}, failure = {0};
+
+    interruption_weigh(&best, servers, reported_ms);
+    for (const struct clue *clue = found->clues; clue < found->clues + found->clue_count; clue++) {
+        if (!slice_equal_nocase(clue->node, node) ||
+            clue->time_ms + EXPLAIN_BEFORE_MS < reported_ms) {
+            continue;
+        }
+        if (clue->kind == JOURNAL_NODE_PAUSED) {
+            const struct interruption pause = {clue->since_ms, clue->time_ms, node, "was paused"};
+
+            interruption_weigh(&best, pause, reported_ms);
+        } else if (clue->kind == JOURNAL_AGENT_STOPPED && open.from_ms == 0) {
+            open = (struct interruption){clue->time_ms, reported_ms, node, "stopped its agent"};
+        } else if (clue->kind == JOURNAL_MEMBER_FAILED && open.from_ms == 0) {
+            open = (struct interruption){clue->time_ms - MEMBER_DELAY_MS, reported_ms, node, NULL};
+        } else if (clue->kind == JOURNAL_MEMBER_ALIVE || clue->id == found->entry.id) {
+            open.to_ms = clue->time_ms;
+            interruption_weigh(open.text != NULL ? &best : &failure, open, reported_ms);
+            open.from_ms = 0;
+        }
+    }
+    /* A paused agent is marked as failed too, but its own report is more exact. */
+    if (best.from_ms != 0) {
+        return best;
+    }
+    failure.text = "became unreachable (estimated)";
+    return failure;
+}
+
+/* Finds the changes of the member's checks around a restart. */
+static struct timeline restart_timeline(const struct explain_case *found, struct slice scope)
+{
+    const struct journal_entry *entry = &found->entry;
+    struct timeline line = {0};
+    struct buffer service = {0};
+
+    patroni_service_name(&service, scope);
+    for (const struct clue *clue = found->clues; clue < found->clues + found->clue_count; clue++) {
+        if (!slice_equal_nocase(clue->service, buffer_slice(&service)) ||
+            !clue_is_of_member(clue, entry)) {
+            continue;
+        }
+        if (clue->time_ms <= entry->since_ms && clue->time_ms + LOCK_TTL_MS > entry->since_ms) {
+            timeline_see_old(&line, clue, true, entry->since_ms);
+        } else if (clue->shows != SHOWS_NOTHING && clue->time_ms >= entry->time_ms &&
+                   clue->time_ms < entry->time_ms + RENEWAL_INTERVAL_MS && line.published_ms == 0) {
+            line.published_ms = clue->time_ms;
+            line.shown = clue->shows;
+        }
+    }
+    buffer_deinit(&service);
+    return line;
+}
+
+void explain_put_restart(struct buffer *out, const struct explain_case *found, uint64_t now_ms)
+{
+    const struct journal_entry *entry = &found->entry;
+    const struct interruption before = interruption_find(found);
+    struct slice scope = SLICE_EMPTY;
+    const struct slice member = member_of(entry, &scope);
+    struct timeline line = restart_timeline(found, scope);
+    struct outage outage = {.from = member, .to = member, .role = "primary"};
+
+    /* Patroni can report its demotion only afterwards, so the start of the outage is not known. */
+    if (before.from_ms != 0 && (line.critical_ms == 0 || before.from_ms < line.critical_ms)) {
+        outage.start_ms = before.from_ms;
+        outage.at_most = true;
+    } else {
+        outage.start_ms = line.critical_ms != 0 ? line.critical_ms : entry->since_ms;
+        outage.at_least = true;
+    }
+    outage.over_ms = outage_end_ms(found, &line, entry->time_ms);
+    put_head(out, "restart", &outage, entry->text[JOURNAL_NODE]);
+    json_member_string(out, "To", member);
+    explain_put_time(out, "Published", line.published_ms);
+    put_length(out, &outage, now_ms);
+    explain_put_reason(out, found, false);
+    json_member_open(out, "Steps", '[');
+    put_step(out, outage.start_ms, before.from_ms, before.subject, before.text);
+    put_step(out, outage.start_ms, line.critical_ms, member, "failed its health check");
+    put_step(out, outage.start_ms, entry->since_ms, member, "reported that it had been demoted");
+    put_step(out, outage.start_ms, entry->time_ms, member, "was the primary again");
+    put_step(out, outage.start_ms, line.published_ms, member, publication_of(&line));
     buffer_append_text(out, "]}");
 }
 

@@ -80,10 +80,14 @@ struct explain_case {
     bool sees_node; /* No entry about the node's state was hidden by ACLs, or has been dropped. */
     bool demoted;   /* The lock has ended because its cluster became a standby cluster. */
     bool standby;   /* The cluster is a standby cluster now, and so may have been one then. */
-    /* The remaining fields are for explain_put_change. */
+    /* The remaining fields are for explain_put_change and explain_put_restart. */
     struct journal_entry acquired; /* the next acquisition of the lock */
     uint64_t next_end_id;      /* the ID of the entry that ends that acquisition, or UINT64_MAX */
     struct slice tied_service; /* a service that follows the lock, or empty */
+    /* The first period in which DNS lacked the new primary: when it began, or 0 if there is none,
+     * and the entry that has ended it. */
+    uint64_t unnamed_ms;
+    struct journal_entry unnamed_end;
     const struct clue *clues;
     size_t clue_count;
 };
@@ -95,6 +99,8 @@ void explain_put_reason(struct buffer *out, const struct explain_case *found, bo
 /* These two append the member Incident, for the end of a leader lock and for an election. */
 void explain_put_change(struct buffer *out, const struct explain_case *found, uint64_t now_ms);
 void explain_put_outage(struct buffer *out, const struct explain_case *found);
+/* Appends the member Incident for an entry for which journal_is_restart is true. */
+void explain_put_restart(struct buffer *out, const struct explain_case *found, uint64_t now_ms);
 /* Appends the member Incident for a cluster's demotion in which the lock has kept its holder. */
 void explain_put_demotion(struct buffer *out, const struct explain_case *found);
 /* Returns the Patroni member whose session has the entry's leader key, and sets `*scope`. Returns
@@ -134,6 +140,13 @@ static inline struct slice explain_problem_of(const struct journal_entry *entry)
         return SLICE_LITERAL("no-commits");
     }
     return entry->text[JOURNAL_STATUS];
+}
+
+/* Returns true if the entry begins or ends a period in which DNS did not name the lock's holder. */
+static inline bool explain_is_of_name(const struct journal_entry *entry)
+{
+    return journal_is_of_period(entry->kind) &&
+           slice_equal(explain_problem_of(entry), SLICE_LITERAL("not-in-dns"));
 }
 
 static inline double explain_seconds(uint64_t from_ms, uint64_t to_ms)

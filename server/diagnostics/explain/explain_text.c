@@ -70,6 +70,9 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_PROBLEM_BEGAN] = "The cluster had a problem[ ({Status})]",
     [JOURNAL_PROBLEM_ENDED] = "The cluster's problem[ ({Status})] ended",
     [JOURNAL_CLUSTER_DEMOTED] = "The primary {Status} was demoted",
+    [JOURNAL_HOLDER_DEMOTED] = "{Member} reported that it had been demoted, but still held {Key}",
+    [JOURNAL_CONFIG_CHANGED] = "{Key} was changed[, and the cluster was {Status}]",
+    [JOURNAL_CONFIG_DELETED] = "{Key} was deleted",
 };
 
 static const char fence_advice[] =
@@ -126,7 +129,8 @@ static const struct diagnosis paused = {
     "machine, swapping, and CPU throttling."};
 static const struct diagnosis stopped = {
     "agent-stopped", "the agent on {Node} was stopped or left the site",
-    "Start the agent. Next time, run `patronictl switchover` or "
+    "Start the agent. If it does not start, run `journalctl -u proconsul` on {Node}. Next time, "
+    "run `patronictl switchover` or "
     "`patronictl pause` before you stop it."};
 static const struct diagnosis server_gone = {
     "server-gone", "the client connects directly to a server, {Node}, which became unavailable",
@@ -152,6 +156,11 @@ static const struct diagnosis demoted = {
     "cluster-demoted", "standby_cluster was set in the cluster's configuration",
     "A standby cluster takes no writes. If that was not intended, remove standby_cluster with "
     "`patronictl edit-config`."};
+static const struct diagnosis promoted_again = {
+    "primary-demoted", "Patroni demoted {Member} and promoted it again, while it kept the lock",
+    "Check the Patroni log of {Member}. Patroni restarts PostgreSQL as read-only if it cannot "
+    "reach the servers for retry_timeout, which failsafe_mode prevents. It can also do so after "
+    "PostgreSQL has stopped or crashed."};
 static const struct diagnosis blocked = {
     "no-commits", NULL,
     "Check the logs of Patroni and PostgreSQL on the primary and on its synchronous standbys."};
@@ -266,6 +275,9 @@ static const struct diagnosis *diagnose(const struct explain_case *found)
     if (entry->kind == JOURNAL_CLUSTER_DEMOTED || found->demoted) {
         return &demoted;
     }
+    if (journal_is_restart(entry)) {
+        return &promoted_again;
+    }
     if (entry->kind == JOURNAL_PRIMARY_OMITTED) {
         return &omitted;
     }
@@ -316,6 +328,9 @@ static bool is_restart(const struct journal_entry *entry)
 
 static const char *summary_sentence(const struct journal_entry *entry)
 {
+    if (journal_is_restart(entry)) {
+        return "The primary was restarted";
+    }
     if (journal_is_loss(entry)) {
         return "{Server} did not receive {Status} of the packets from {Node}";
     }
@@ -431,7 +446,7 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
                  "Check {Check} was reported as {Status}[ through agent {Agent}][: {Detail}]");
     } else if (entry->text[JOURNAL_ADDRESS].size > 0 && entry->kind != JOURNAL_LOCK_REFUSED &&
                (entry->cause != JOURNAL_NO_CAUSE || entry->kind == JOURNAL_STATE_RESTORED ||
-                entry->kind == JOURNAL_FORMER_DISMISSED)) {
+                entry->kind == JOURNAL_FORMER_DISMISSED || journal_is_of_config(entry->kind))) {
         put_line(out, found, entry,
                  "The request came from {Address}[, through agent {Agent}][, with token "
                  "{Accessor}][ ({Token})].");

@@ -37,23 +37,86 @@ static void history_store(struct history *history, struct slice key, json_t *rec
     }
 }
 
+static void record_set(json_t *record, const char *name, uint64_t value)
+{
+    (void)json_object_set_new(record, name, json_integer((json_int_t)value));
+}
+
+/* Has the record's last change described again, from the journal up to `entry`. */
+static void history_review(struct history *history, json_t *record,
+                           const struct journal_entry *entry)
+{
+    const struct slice key = entry->text[JOURNAL_KEY];
+
+    if (json_get_u64(record, "ChangeID") != 0) {
+        record_set(record, "LastID", entry->id);
+        (void)json_object_setn_nocheck(history->pending, key.data, key.size, record);
+    } else {
+        (void)json_object_deln(history->pending, key.data, key.size);
+    }
+}
+
 static void history_see_lock(struct history *history, const struct journal_entry *entry)
 {
     const struct slice key = entry->text[JOURNAL_KEY];
     const json_t *old = history_find(history, key);
-    const json_int_t id = (json_int_t)entry->id, time_ms = (json_int_t)entry->time_ms;
-    json_t *record;
+    json_t *record = json_object();
 
+    record_set(record, "LockID", entry->id);
     if (entry->kind == JOURNAL_LOCK_ACQUIRED) {
-        record = json_pack("{s:I,s:I,s:O*,s:O*}", "LockID", id, "Acquired", time_ms, "EndedID",
-                           json_object_get(old, "EndedID"), "Ended", json_object_get(old, "Ended"));
+        record_set(record, "Acquired", entry->time_ms);
+        record_set(record, "Changed", entry->time_ms);
+        record_set(record, "EndedID", json_get_u64(old, "EndedID"));
+        record_set(record, "Ended", json_get_u64(old, "Ended"));
     } else {
-        record = json_pack("{s:I,s:I,s:I}", "LockID", id, "EndedID", id, "Ended", time_ms);
+        record_set(record, "EndedID", entry->id);
+        record_set(record, "Ended", entry->time_ms);
     }
-    if (json_object_get(record, "Ended") != NULL) {
-        (void)json_object_setn_nocheck(history->pending, key.data, key.size, record);
-    }
+    record_set(record, "ChangeID", json_get_u64(record, "EndedID"));
+    record_set(record, "Began", json_get_u64(record, "Ended"));
+    history_review(history, record, entry);
     history_store(history, key, record);
+}
+
+/* Returns an owned reference to the record of a cluster, or a new record. */
+static json_t *history_edit(const struct history *history, struct slice key)
+{
+    const json_t *old = history_find(history, key);
+
+    return old != NULL ? json_incref(json_unconst(old)) : json_object();
+}
+
+/* Follows a demotion in which the lock keeps its holder. A repeated entry changes nothing. */
+static void history_see_demotion(struct history *history, const struct journal_entry *entry)
+{
+    json_t *record = history_edit(history, entry->text[JOURNAL_KEY]);
+
+    if (entry->kind == JOURNAL_CLUSTER_DEMOTED) {
+        record_set(record, "DemotedID", 0);
+    } else if (entry->kind == JOURNAL_HOLDER_DEMOTED) {
+        record_set(record, "DemotedID", entry->id);
+        record_set(record, "Demoted", entry->time_ms);
+    } else {
+        const bool expected = json_get_u64(record, "Demoted") == entry->since_ms;
+
+        /* The entry may arrive after a later change, or its demotion may have been dropped. */
+        if ((expected && json_get_u64(record, "DemotedID") != 0) ||
+            entry->since_ms > json_get_u64(record, "Began")) {
+            record_set(record, "ChangeID", entry->id);
+            record_set(record, "LockID", entry->id);
+            record_set(record, "Began", entry->since_ms);
+            record_set(record, "Changed", entry->time_ms);
+            history_review(history, record, entry);
+            if (history_open_period(record, "no-commits") == NULL) {
+                (void)json_object_del(record, "LastBlock");
+            }
+        }
+        if (expected) {
+            record_set(record, "DemotedID", 0);
+        }
+    }
+    history_store(history, entry->text[JOURNAL_KEY], record);
+    history->version++;
 }
 
 /* Returns the owned Incident of an open period without commits, without the texts that age. */
@@ -76,9 +139,8 @@ static void record_see_commits(json_t *record, const struct journal_entry *entry
 {
     if (entry->kind == JOURNAL_COMMITS_BLOCKED) {
         (void)json_object_set_new(record, "LastBlock", block_incident(entry));
-        (void)json_object_set_new(record, "BlockedID", json_integer((json_int_t)entry->id));
-        (void)json_object_set_new(record, "BlockedSince",
-                                  json_integer((json_int_t)entry->since_ms));
+        record_set(record, "BlockedID", entry->id);
+        record_set(record, "BlockedSince", entry->since_ms);
     } else if (entry->kind == JOURNAL_COMMITS_UNBLOCKED) {
         const double seconds =
             explain_seconds(json_get_u64(record, "BlockedSince"), entry->time_ms);
@@ -100,7 +162,7 @@ static void history_see_period(struct history *history, const struct journal_ent
         (json_object_getn(json_object_get(old, "Open"), problem.data, problem.size) != NULL)) {
         return;
     }
-    json_t *record = old != NULL ? json_incref(json_unconst(old)) : json_object();
+    json_t *record = history_edit(history, key);
 
     if (json_object_get(record, "Open") == NULL) {
         (void)json_object_set_new(record, "Open", json_object());
@@ -115,6 +177,14 @@ static void history_see_period(struct history *history, const struct journal_ent
         (void)json_object_deln(open, problem.data, problem.size);
     }
     record_see_commits(record, entry);
+    if (explain_is_of_name(entry) && opens) {
+        record_set(record, "Unnamed", entry->since_ms);
+    }
+    /* The outage of the last change lasts until the name returns. */
+    if (explain_is_of_name(entry) &&
+        json_get_u64(record, "Unnamed") < json_get_u64(record, "Changed") + EXPLAIN_AFTER_MS) {
+        history_review(history, record, entry);
+    }
     history_store(history, key, record);
     history->version++;
 }
@@ -206,6 +276,9 @@ static void history_read(struct history *history, struct store_txn *txn)
         }
         if (explain_moves_lock(&entry)) {
             history_see_lock(history, &entry);
+        } else if (entry.kind == JOURNAL_HOLDER_DEMOTED || entry.kind == JOURNAL_CLUSTER_DEMOTED ||
+                   journal_is_restart(&entry)) {
+            history_see_demotion(history, &entry);
         } else if (journal_is_of_period(entry.kind) && explain_problem_of(&entry).size > 0) {
             history_see_period(history, &entry);
         }
@@ -216,9 +289,9 @@ static void history_read(struct history *history, struct store_txn *txn)
 /* Sets the record's LastChange. Returns true if later entries can no longer affect it. */
 static bool history_describe(struct store_txn *txn, struct slice key, json_t *record)
 {
-    const uint64_t ended_ms = json_get_u64(record, "Ended");
-    const uint64_t acquired_ms = json_get_u64(record, "Acquired");
-    const uint64_t first_ms = acquired_ms != 0 && acquired_ms < ended_ms ? acquired_ms : ended_ms;
+    const uint64_t began_ms = json_get_u64(record, "Began");
+    const uint64_t changed_ms = json_get_u64(record, "Changed");
+    const uint64_t first_ms = changed_ms != 0 && changed_ms < began_ms ? changed_ms : began_ms;
     const struct explain_question question = {.target = JOURNAL_KEY,
                                               .name = key,
                                               .caller = &anyone,
@@ -226,8 +299,8 @@ static bool history_describe(struct store_txn *txn, struct slice key, json_t *re
                                               .since_ms =
                                                   duration_since_ms(EXPLAIN_BEFORE_MS, first_ms),
                                               .now_ms = wall_now_ms(),
-                                              .only_id = json_get_u64(record, "EndedID"),
-                                              .last_id = json_get_u64(record, "LockID")};
+                                              .only_id = json_get_u64(record, "ChangeID"),
+                                              .last_id = json_get_u64(record, "LastID")};
     json_t *incident = NULL;
 
     if (!history_explain(txn, &question, &incident)) {
@@ -240,10 +313,12 @@ static bool history_describe(struct store_txn *txn, struct slice key, json_t *re
         (void)json_object_del(incident, "Steps");
         (void)json_object_del(incident, "Summary");
         (void)json_object_set_new(record, "LastChange", incident);
+    } else {
+        (void)json_object_del(record, "LastChange");
     }
     /* A change from the future would otherwise stay pending until its time has come. */
-    return published || question.now_ms > acquired_ms + EXPLAIN_AFTER_MS ||
-           acquired_ms > question.now_ms + EXPLAIN_AFTER_MS;
+    return published || question.now_ms > changed_ms + EXPLAIN_AFTER_MS ||
+           changed_ms > question.now_ms + EXPLAIN_AFTER_MS;
 }
 
 /* Returns true if no key of the cluster is left. Its configuration outlasts any outage. */

@@ -26,11 +26,18 @@ struct history {
  * It forgets a cluster that has no keys, 15 minutes after its lock has ended. */
 void history_update(struct history *history, struct store *store);
 /* Returns the record of a cluster, which is valid until the next update, or NULL. It has these
- * optional members:
+ * optional members, in which 0 stands for none:
  * - Ended: when the lock last ended, in Unix milliseconds.
  * - Acquired: when the current holder took it.
- * - EndedID, LockID: the IDs of the entries about that end, and about the lock's last change.
- * - LastChange: the Incident of that change, as in an explanation without ACLs.
+ * - EndedID, LockID: the IDs of the entries about that end, and about the lock's last change or a
+ * later restart.
+ * - ChangeID, Began: the entry of the last change of primary, and the time of the lock's end or of
+ * the demotion.
+ * - Changed: when the new primary took the lock, or was promoted again.
+ * - LastID: the last entry that is known to affect the description of that change.
+ * - DemotedID, Demoted: the holder's demotion. The ID is 0 once it has ended.
+ * - Unnamed: when the last period without the primary's name began.
+ * - LastChange: the Incident of the last change, as in an explanation without ACLs.
  * - LastBlock: the Incident of the last period without commits since that change.
  * - BlockedID, BlockedSince: the ID of the entry about that period, and when it began.
  * - Open: maps the name of each problem whose period has not ended to the node in its entry. */

@@ -284,6 +284,11 @@ static void cluster_read_member(void *context, const struct patroni_member_key *
     cluster->empty_members += patroni_json_is(patroni_json_find(value, "role"), "uninitialized");
     if (slice_equal(key->name, cluster->holder)) {
         cluster->holder_value = key->entry.value;
+        if (patroni_member_leads(value) && !patroni_member_is_standby_leader(value)) {
+            cluster->health->primary_index = key->entry.modify_index;
+            cluster->health->primary_ms =
+                patroni_history_of(cluster->facts.history, key->name).changed_ms;
+        }
     }
     if (report != NULL) {
         report->node = key->session.node;
@@ -439,6 +444,7 @@ int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
         buffer_append_char(out, ']');
     }
     rc = rc != STORE_OK ? rc : patroni_readers_evaluate(&cluster);
+    rc = rc != STORE_OK ? rc : patroni_lookups_evaluate(&cluster);
     patroni_flag_prediction(&cluster);
     patroni_rate(&cluster);
     if (out != NULL) {

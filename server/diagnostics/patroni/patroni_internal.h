@@ -57,6 +57,7 @@ struct patroni_cluster {
     bool registers;       /* A running Patroni has registered an instance. */
     char lost_names[256]; /* the storage of facts.lost */
     struct prediction prediction;
+    struct slice successor_check, reader_check; /* the checks that patroni_lookups.c reports */
     bool has_readers;   /* It has an instance that the rule for readers concerns. */
     char late[2][1024]; /* the storage of the subjects of the two warnings about late replicas */
 };
@@ -110,6 +111,14 @@ static inline bool patroni_may(const struct patroni_view *view, enum caller_reso
                       resource == RESOURCE_KEY ? view->key_access : ACCESS_READ);
 }
 
+/* Records that the result depends on the service called `name`. */
+static inline void patroni_depend(const struct patroni_view *view, struct slice name)
+{
+    if (view->inputs != NULL) {
+        buffer_put_string(&view->inputs->services, name);
+    }
+}
+
 /* Returns true if the caller may see `key`. */
 static inline bool patroni_sees(const struct patroni_cluster *cluster, struct slice key)
 {
@@ -118,6 +127,12 @@ static inline bool patroni_sees(const struct patroni_cluster *cluster, struct sl
 
 /* Records the answers and the problems of cluster->prediction in cluster->health. */
 void patroni_flag_prediction(struct patroni_cluster *cluster);
+/* Notes whether the cluster is in a state. Returns true once it has been so for `span_ms`. */
+bool patroni_state_lasts(const struct patroni_cluster *cluster, enum patroni_state state,
+                         bool applies, uint64_t span_ms);
+/* Adds the warnings about replicas that a check keeps out of DNS to cluster->prediction. Returns 0
+ * or a store error. */
+int patroni_lookups_evaluate(struct patroni_cluster *cluster);
 /* Completes cluster->health with the durations and severities, and records when each state began.
  */
 void patroni_rate(struct patroni_cluster *cluster);

@@ -462,23 +462,13 @@ static int instance_check(struct naming *naming, struct instance *instance)
 
 /* --- the cluster's services --- */
 
-/* Records that the result depends on the service called `name`. */
-static void naming_depend(const struct naming *naming, struct slice name)
-{
-    struct patroni_inputs *inputs = naming->cluster->view->inputs;
-
-    if (inputs != NULL) {
-        buffer_put_string(&inputs->services, name);
-    }
-}
-
 static int naming_check_service(struct naming *naming, struct slice name)
 {
     struct catalog_scan cursor;
     struct catalog_service service;
     int rc = catalog_instances_begin(&cursor, naming->cluster->txn, name);
 
-    naming_depend(naming, name);
+    patroni_depend(naming->cluster->view, name);
     if (rc != STORE_OK) {
         return store_ignore_missing(rc);
     }
@@ -512,7 +502,7 @@ static int naming_add_tie(struct naming *naming, const struct primary_tie *tie)
     const int rc = catalog_service_get(naming->cluster->txn, tie->node, tie->service_id, &service);
 
     if (rc == STORE_OK) {
-        naming_depend(naming, tie->service);
+        patroni_depend(naming->cluster->view, tie->service);
         naming->names_known = true;
         naming->names = names_of(service.tags);
         naming->tags = service.tags;

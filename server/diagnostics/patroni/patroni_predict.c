@@ -676,6 +676,7 @@ static void predict_failover(const struct model *model)
             predict_loss(model, replica);
         } else if (reason == PREDICT_CANDIDATE && !replica->watchdog_failed) {
             note(model, PREDICT_CANDIDATE, replica);
+            model->out->could_win[replica->report - model->facts->reports] = !model->paused;
             predict_loss(model, replica);
             if (replica->blocked) {
                 predict_delay(model, replica);

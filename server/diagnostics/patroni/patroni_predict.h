@@ -19,6 +19,7 @@ struct prediction {
     struct slice member[PREDICT_REASONS]; /* the member that each reason is about, if any */
     /* For each of the facts' reports, the member whose fault keeps WAL from it in a cascade. */
     struct slice upstream[PATRONI_MEMBERS_MAX];
+    bool could_win[PATRONI_MEMBERS_MAX]; /* whether each of them could win the leader race */
     uint64_t expires_ms; /* when the same facts may give another result, or 0 for never */
 };
 

@@ -128,6 +128,15 @@ REASON(REGISTRATION_LOST, "registration-lost", NONE, UNKNOWN, DEGRADED,
        "The registration of {Subject} is lost, so its instance is missing or has no check. "
        "Maintenance mode and noloadbalance cannot reach such an instance.",
        PATRONI_REGISTRATION_ADVICE)
+REASON(SUCCESSOR_NOT_IN_DNS, "successor-not-in-dns", NONE, UNKNOWN, DEGRADED,
+       "Patroni could promote {Subject}, but DNS would not name it while it fails the check "
+       "{SuccessorCheck}.",
+       "Repair what that check tests, or end the maintenance mode. Until then, the tag nofailover "
+       "prevents its promotion.")
+REASON(READERS_NOT_IN_DNS, "readers-not-in-dns", NONE, UNKNOWN, DEGRADED,
+       "A name for readers is empty, because {Subject} fails a check[ ({ReaderCheck})].",
+       "Repair what that check tests, or end the maintenance mode. If the member should get no "
+       "readers, give it the tag noloadbalance.")
 REASON(API_ON_LOOPBACK, "api-on-loopback", NONE, UNKNOWN, DEGRADED,
        "{Subject} advertises its REST API on a loopback address, which other hosts cannot reach.",
        "Correct its restapi.connect_address. Switchovers and the leader race need it.")

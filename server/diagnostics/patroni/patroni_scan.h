@@ -98,6 +98,9 @@ struct patroni_health {
     uint64_t began_ms[PATRONI_CRITICAL_PROBLEMS]; /* the same for each of these problems */
     bool commit_outage; /* PATRONI_STATE_NO_COMMITS has lasted long enough to be critical. */
     bool paused, failsafe, standby;
+    /* If the holder's key says that it runs as the primary: that key's index, and when this server
+     * saw its role or state change. Otherwise 0. */
+    uint64_t primary_index, primary_ms;
     unsigned omitted_replicas; /* the number of replicas that a name for readers omits */
     uint64_t expires_ms;       /* when the result may change by itself, or 0 for never */
     size_t records;            /* the number of records read, as a measure of the work done */

@@ -29,9 +29,8 @@ static uint64_t condition_since_ms(const struct patroni_cluster *cluster, bool a
     return since_ms;
 }
 
-/* Notes whether the cluster is in a state. Returns true once it has been so for `span_ms`. */
-static bool state_lasts(const struct patroni_cluster *cluster, enum patroni_state state,
-                        bool applies, uint64_t span_ms)
+bool patroni_state_lasts(const struct patroni_cluster *cluster, enum patroni_state state,
+                         bool applies, uint64_t span_ms)
 {
     struct patroni_health *health = cluster->health;
     struct patroni_history *history = cluster->view->history;
@@ -76,11 +75,12 @@ void patroni_rate(struct patroni_cluster *cluster)
         history->since_ms[PATRONI_STATE_NO_NAME] = history->since_ms[PATRONI_STATE_NO_COMMITS];
     }
     const bool no_commits =
-        state_lasts(cluster, PATRONI_STATE_NO_COMMITS, blocked, PATRONI_OUTAGE_MS);
-    const bool no_name = state_lasts(cluster, PATRONI_STATE_NO_NAME, unnamed, PATRONI_OUTAGE_MS);
+        patroni_state_lasts(cluster, PATRONI_STATE_NO_COMMITS, blocked, PATRONI_OUTAGE_MS);
+    const bool no_name =
+        patroni_state_lasts(cluster, PATRONI_STATE_NO_NAME, unnamed, PATRONI_OUTAGE_MS);
 
-    if (state_lasts(cluster, PATRONI_STATE_PAUSED, health->paused && !cluster->facts.outdated,
-                    PAUSE_MS)) {
+    if (patroni_state_lasts(cluster, PATRONI_STATE_PAUSED,
+                            health->paused && !cluster->facts.outdated, PAUSE_MS)) {
         patroni_flag(cluster, PATRONI_LONG_PAUSE, SLICE_EMPTY);
     }
     health->commit_outage = no_commits;

@@ -5,6 +5,7 @@
 #include "server/state/commands/catalog_register.h"
 #include "server/state/commands/command_internal.h"
 #include "server/state/commands/lock_record.h"
+#include "server/state/patroni/patroni_read.h"
 #include "server/state/tables/coordinate.h"
 #include "server/state/tables/facts.h"
 
@@ -311,10 +312,13 @@ enum command_importance command_importance(struct slice command)
 
     if (type == COMMAND_KV) {
         const enum command_kv_verb verb = command_kv_verb_of(command);
+        struct command write;
 
-        return verb <= COMMAND_KV_CAS      ? COMMAND_IGNORED
-               : verb <= COMMAND_KV_UNLOCK ? COMMAND_ROUTINE
-                                           : COMMAND_NOTABLE;
+        if (verb > COMMAND_KV_UNLOCK ||
+            (command_decode(command, &write) && slice_take_suffix(&write.kv.key, PATRONI_CONFIG))) {
+            return COMMAND_NOTABLE;
+        }
+        return verb <= COMMAND_KV_CAS ? COMMAND_IGNORED : COMMAND_ROUTINE;
     }
     return type == COMMAND_SESSION_CREATE || type == COMMAND_SESSION_DESTROY ? COMMAND_ROUTINE
                                                                              : COMMAND_NOTABLE;

@@ -84,6 +84,11 @@ enum journal_kind {
     /* A primary has stepped down while its cluster was configured as a standby cluster (claim.h).
      * This needs FEATURE_LEVEL_1_0. */
     JOURNAL_CLUSTER_DEMOTED,
+    /* Version 1.0.0 stores the remaining kinds without knowing them. They must therefore have the
+     * lowest rank, and come from the proposing server (command_events.h). */
+    JOURNAL_HOLDER_DEMOTED,
+    JOURNAL_CONFIG_CHANGED,
+    JOURNAL_CONFIG_DELETED,
     JOURNAL_KINDS
 };
 
@@ -199,7 +204,26 @@ static inline bool journal_is_of_period(enum journal_kind kind)
            kind == JOURNAL_PROBLEM_ENDED;
 }
 
-/* The Status of an entry about an expired session whose Patroni cluster was paused. */
+/* Returns true if entries of this kind concern the key "config" of a Patroni cluster. */
+static inline bool journal_is_of_config(enum journal_kind kind)
+{
+    return kind == JOURNAL_CONFIG_CHANGED || kind == JOURNAL_CONFIG_DELETED;
+}
+
+/* When a demoted holder is the primary again, the leader writes a JOURNAL_PROBLEM_ENDED with this
+ * Status, and with the time of the JOURNAL_HOLDER_DEMOTED as since_ms. Unlike a new kind, that
+ * entry has the rank of an incident in every release. */
+#define JOURNAL_RESTART SLICE_LITERAL("restart")
+
+/* Returns true for such an entry. */
+static inline bool journal_is_restart(const struct journal_entry *entry)
+{
+    return entry->kind == JOURNAL_PROBLEM_ENDED &&
+           slice_equal(entry->text[JOURNAL_STATUS], JOURNAL_RESTART);
+}
+
+/* The Status of an entry about an expired session whose Patroni cluster was paused, and of the
+ * change of "config" that pauses it. */
 #define JOURNAL_PAUSED SLICE_LITERAL("paused")
 
 /* A server's report of packet loss from a node is an entry of the kind JOURNAL_SERVER_UNREACHABLE
@@ -226,6 +250,9 @@ enum journal_rank {
     JOURNAL_RANKS
 };
 
+/* Returns 0 if the keys below `prefix` are a Patroni cluster's, and otherwise STORE_ENOTFOUND or a
+ * store error. Other programs also have keys called "leader" or "config", but lack the others. */
+int journal_find_cluster(struct store_txn *txn, struct slice prefix);
 /* Ranks an entry by the clusters that exist in `txn`. Returns 0 or a store error. */
 int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
                     enum journal_rank *out);

@@ -5,18 +5,11 @@
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/tables/journal.h"
 
-/* Returns 0 if `key` is the leader key of a Patroni cluster, and otherwise STORE_ENOTFOUND or an
- * error. Other programs also call their locks "leader", but lack Patroni's other keys. */
-static int find_cluster(struct store_txn *txn, struct slice key)
+int journal_find_cluster(struct store_txn *txn, struct slice prefix)
 {
     struct patroni_key bytes;
     struct kv_entry entry;
     struct kv_scan scan;
-    struct slice prefix;
-
-    if (!patroni_leader_key(key, &prefix)) {
-        return STORE_ENOTFOUND;
-    }
     const struct slice members = patroni_key(&bytes, prefix, PATRONI_MEMBERS, SLICE_EMPTY);
     int rc = patroni_get(txn, prefix, PATRONI_INITIALIZE, SLICE_EMPTY, &entry);
 
@@ -62,14 +55,17 @@ int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
                     enum journal_rank *out)
 {
     enum journal_rank rank = JOURNAL_RANK_ROUTINE;
+    struct slice prefix;
     int rc = STORE_OK;
 
     switch (entry->kind) {
     case JOURNAL_LOCK_ACQUIRED:
     case JOURNAL_LOCK_RELEASED:
     case JOURNAL_LOCK_LOST:
-        rank = JOURNAL_RANK_INCIDENT;
-        rc = find_cluster(txn, entry->text[JOURNAL_KEY]);
+        if (patroni_leader_key(entry->text[JOURNAL_KEY], &prefix)) {
+            rank = JOURNAL_RANK_INCIDENT;
+            rc = journal_find_cluster(txn, prefix);
+        }
         break;
     case JOURNAL_LEADER_ELECTED:
     case JOURNAL_LEADER_MISSED:
@@ -112,6 +108,9 @@ int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
     case JOURNAL_SESSION_ENDED:
     case JOURNAL_LOCK_REFUSED:
     case JOURNAL_SENDER_MUTED:
+    case JOURNAL_HOLDER_DEMOTED:
+    case JOURNAL_CONFIG_CHANGED:
+    case JOURNAL_CONFIG_DELETED:
     case JOURNAL_KINDS: /* The kinds of later releases have this rank too. */
         break;
     }

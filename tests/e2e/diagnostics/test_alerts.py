@@ -68,6 +68,9 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(tmp_path):
                 60,
             )
         primary, replica = healthy(one, "risky")
+        primary.report("promoted", **LEADER)
+        primary.report("primary", **LEADER)
+        fire("PatroniRestart")
         primary.write("kv/service/risky/sync", leader="pg1", sync_standby="pg2")
         local = {"parameters": {"synchronous_commit": "local"}}
         primary.write("kv/service/risky/config", synchronous_mode=True, postgresql=local)

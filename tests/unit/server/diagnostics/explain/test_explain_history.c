@@ -207,10 +207,92 @@ static void an_entry_from_the_future_is_neither_the_journals_beginning_nor_its_e
     fixture_close(&fixture);
 }
 
+/* An entry about the member "b" after that failover. The times count from its start. */
+struct sequel {
+    enum journal_kind kind;
+    const char *status;
+    int64_t since_s, at_s;
+};
+
+#define UNNAMED(since_s) {JOURNAL_PROBLEM_BEGAN, "not-in-dns", since_s, (since_s) + 12}
+#define NAMED(at_s) {JOURNAL_PROBLEM_ENDED, "not-in-dns", 0, at_s}
+#define DEMOTED {JOURNAL_HOLDER_DEMOTED, "", 0, 1000}
+#define PROMOTED(at_s) {JOURNAL_PROBLEM_ENDED, "restart", 1000, at_s}
+
+static const struct {
+    const char *name, *kind;
+    int seconds; /* 0 while the outage lasts */
+    struct sequel entries[5];
+} sequels[] = {
+    {"the name is still missing", "failover", 0, {UNNAMED(21)}},
+    {"the name returns", "failover", 899, {UNNAMED(21), NAMED(900)}},
+    {"it is lost again", "failover", 49, {UNNAMED(21), NAMED(50), UNNAMED(60)}},
+    {"it is lost only later", "failover", 23, {UNNAMED(40), NAMED(900)}},
+    {"no promotion", "failover", 23, {DEMOTED}},
+    {"a restart", "restart", 4, {DEMOTED, PROMOTED(1004)}},
+    {"a repeated entry", "restart", 4, {DEMOTED, PROMOTED(1004), PROMOTED(1006)}},
+    {"the demotion has been dropped", "restart", 4, {PROMOTED(1004)}},
+    {"a pause", "restart", 24, {DEMOTED, {JOURNAL_NODE_PAUSED, "", 980, 999}, PROMOTED(1004)}},
+    {"an old pause", "restart", 4, {{JOURNAL_NODE_PAUSED, "", 880, 899}, DEMOTED, PROMOTED(1004)}},
+    {"a stop", "restart", 34, {{JOURNAL_AGENT_STOPPED, "", 0, 970}, DEMOTED, PROMOTED(1004)}},
+    {"a late name", "restart", 500, {UNNAMED(988), DEMOTED, PROMOTED(1004), NAMED(1500)}},
+};
+
+static void append_sequel(struct fixture *fixture, const struct sequel *sequel, int64_t start_ms)
+{
+    struct journal_entry entry = {
+        .kind = sequel->kind,
+        .index = 2,
+        .time_ms = (uint64_t)(start_ms + sequel->at_s * 1000),
+        .text = {[JOURNAL_NODE] = text("b"), [JOURNAL_STATUS] = text(sequel->status)}};
+
+    if (sequel->since_s != 0) {
+        entry.since_ms = (uint64_t)(start_ms + sequel->since_s * 1000);
+    }
+    if (journal_is_of_period(entry.kind) || entry.kind == JOURNAL_HOLDER_DEMOTED) {
+        entry.text[JOURNAL_KEY] = text(LEADER_KEY);
+    }
+    fixture_begin(fixture);
+    assert_int_equal(journal_append(&fixture->txn, &entry), STORE_OK);
+    fixture_commit(fixture);
+}
+
+/* A server that has followed the journal must agree with one that reads it all at once. */
+static void the_last_change_follows_restarts_and_the_return_of_the_name(void **state)
+{
+    const int64_t start_ms = (int64_t)wall_now_ms() - HOUR_MS;
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(sequels); i++) {
+        struct history histories[2] = {0};
+        struct fixture fixture;
+
+        open_failover(&fixture, start_ms, NULL);
+        for (const struct sequel *one = sequels[i].entries; one->status != NULL; one++) {
+            history_update(&histories[0], fixture.store);
+            append_sequel(&fixture, one, start_ms);
+        }
+        for (size_t k = 0; k < ARRAY_COUNT(histories); k++) {
+            history_update(&histories[k], fixture.store);
+            const json_t *record = history_find(&histories[k], text(LEADER_KEY));
+            const json_t *change = json_object_get(record, "LastChange");
+            const double seconds = json_number_value(json_object_get(change, "OutageSeconds"));
+
+            if (strcmp(json_get_text(change, "Kind"), sequels[i].kind) != 0 ||
+                (int)seconds != sequels[i].seconds) {
+                fail_msg("%s: %s", sequels[i].name, json_dumps(record, 0));
+            }
+            history_deinit(&histories[k]);
+        }
+        fixture_close(&fixture);
+    }
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_removed_cluster_is_forgotten),
+        cmocka_unit_test(the_last_change_follows_restarts_and_the_return_of_the_name),
         cmocka_unit_test(a_wrong_time_does_not_change_the_description_of_a_failover),
         cmocka_unit_test(an_entry_from_the_future_is_neither_the_journals_beginning_nor_its_end),
     };

@@ -1,0 +1,173 @@
+/* No entry contains a key's value, because Patroni's configuration can hold passwords. */
+
+#include "server/state/commands/command_events.h"
+
+#include "server/state/commands/command_internal.h"
+#include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_read.h"
+#include "server/state/tables/feature_level.h"
+
+struct search {
+    struct store_txn *txn;
+    const struct journal_entry *origin;
+    struct buffer *out;
+    size_t keys; /* the keys of deleted trees that have been examined */
+};
+
+static void search_add(struct search *search, const struct journal_entry *entry)
+{
+    struct buffer record = {0};
+    enum feature_level level;
+
+    if (feature_level_get(search->txn, &level) != STORE_OK || level < FEATURE_LEVEL_1_0) {
+        return;
+    }
+    journal_encode(&record, entry);
+    buffer_put_string(search->out, buffer_slice(&record));
+    search->out->failed |= record.failed;
+    buffer_deinit(&record);
+}
+
+static struct slice pause_change(struct slice before, struct slice after)
+{
+    if (patroni_is_paused(before) && patroni_is_paused(after)) {
+        return SLICE_LITERAL("still paused");
+    }
+    if (patroni_is_paused(before)) {
+        return SLICE_LITERAL("resumed");
+    }
+    if (patroni_is_paused(after)) {
+        return JOURNAL_PAUSED;
+    }
+    return SLICE_EMPTY;
+}
+
+/* `value` is NULL for a deletion. */
+static void search_config(struct search *search, struct slice key, const struct slice *value)
+{
+    struct kv_entry old = {.value = SLICE_EMPTY};
+    struct slice prefix = key;
+
+    if (!slice_take_suffix(&prefix, PATRONI_CONFIG) ||
+        journal_find_cluster(search->txn, prefix) != STORE_OK) {
+        return;
+    }
+    const bool exists = kv_get(search->txn, key, &old) == STORE_OK;
+    struct journal_entry entry = *search->origin;
+
+    entry.text[JOURNAL_KEY] = key;
+    if (value == NULL && exists) {
+        entry.kind = JOURNAL_CONFIG_DELETED;
+        search_add(search, &entry);
+    } else if (value != NULL && !slice_equal(old.value, *value)) {
+        entry.kind = JOURNAL_CONFIG_CHANGED;
+        entry.text[JOURNAL_STATUS] = pause_change(old.value, *value);
+        search_add(search, &entry);
+    }
+}
+
+static void search_tree(struct search *search, struct slice prefix)
+{
+    struct kv_scan scan;
+    struct kv_entry entry;
+
+    if (kv_scan_begin(&scan, search->txn, prefix) != STORE_OK) {
+        return;
+    }
+    while (search->keys++ < COMMAND_EVENTS_KEYS_MAX && kv_scan_next(&scan, &entry) == STORE_OK) {
+        search_config(search, entry.key, NULL);
+    }
+    kv_scan_end(&scan);
+}
+
+/* Compares two values of a member key. A member that was cut off may report only when it has been
+ * promoted again. `patronictl restart` changes neither the role nor the timeline. */
+static bool shows_demotion(struct slice before, struct slice after)
+{
+    if (!patroni_json_is(patroni_json_find(before, "role"), "primary master")) {
+        return false;
+    }
+    const uint64_t timeline = patroni_json_number(patroni_json_find(before, "timeline"));
+
+    return patroni_json_is(patroni_json_find(after, "role"), "replica demoted promoted") ||
+           (timeline > 0 && patroni_json_number(patroni_json_find(after, "timeline")) > timeline);
+}
+
+static void search_member(struct search *search, struct slice key, struct slice value)
+{
+    struct slice prefix = SLICE_EMPTY, name;
+    struct patroni_member member;
+    struct patroni_lock lock;
+    struct patroni_key bytes;
+    struct kv_entry config;
+
+    if (!patroni_member_key_next(key, &prefix, &name)) {
+        return;
+    }
+    const struct slice leader_key = patroni_key(&bytes, prefix, PATRONI_LEADER, SLICE_EMPTY);
+
+    if (leader_key.size == 0 || patroni_lock_get(search->txn, leader_key, &lock) != STORE_OK ||
+        !lock.own_session || !slice_equal(lock.holder, name) ||
+        patroni_member_get(search->txn, prefix, name, &member) != STORE_OK ||
+        !shows_demotion(member.value, value)) {
+        return;
+    }
+    /* The state machine records the demotion of a whole cluster. */
+    if (patroni_get(search->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) == STORE_OK &&
+        patroni_is_standby_cluster(config.value)) {
+        return;
+    }
+    struct journal_entry entry = *search->origin;
+
+    entry.kind = JOURNAL_HOLDER_DEMOTED;
+    entry.text[JOURNAL_KEY] = leader_key;
+    entry.text[JOURNAL_NODE] = lock.session.node;
+    entry.text[JOURNAL_SESSION_NAME] = lock.session.name;
+    search_add(search, &entry);
+}
+
+static void search_transaction(struct search *search, struct slice ops)
+{
+    struct txn_op op;
+
+    for (struct reader it = reader_from(ops); txn_op_next(&it, &op);) {
+        if (op.kind != TXN_KV || !txn_verb_writes(op.kind, op.verb)) {
+            continue;
+        }
+        if (op.verb == TXN_DELETE_TREE) {
+            search_tree(search, op.key);
+        } else if (op.verb == TXN_DELETE || op.verb == TXN_DELETE_CAS) {
+            search_config(search, op.key, NULL);
+        } else {
+            search_config(search, op.key, &op.value);
+        }
+    }
+}
+
+bool command_events_find(struct store_txn *txn, struct slice command,
+                         const struct journal_entry *origin, struct buffer *out)
+{
+    struct search search = {.txn = txn, .origin = origin, .out = out};
+    const enum command_type type = command_type_of(command_unwrap(command));
+    struct command write;
+
+    if ((type != COMMAND_KV && type != COMMAND_TXN) || !command_decode(command, &write)) {
+        return false;
+    }
+    if (type == COMMAND_TXN) {
+        search_transaction(&search, write.txn_ops);
+        return false;
+    }
+    if (write.kv.verb == COMMAND_KV_DELETE_PREFIX) {
+        search_tree(&search, write.kv.key);
+        return false;
+    }
+    if (write.kv.verb == COMMAND_KV_DELETE || write.kv.verb == COMMAND_KV_DELETE_CAS) {
+        search_config(&search, write.kv.key, NULL);
+    } else if (write.kv.verb == COMMAND_KV_LOCK && primary_is_member_key(write.kv.key)) {
+        search_member(&search, write.kv.key, write.kv.value);
+    } else {
+        search_config(&search, write.kv.key, &write.kv.value);
+    }
+    return true;
+}

@@ -114,9 +114,13 @@ const char *cli_outage_advice(int status)
         return "The agent does not respond. On its host, run `systemctl status proconsul` and\n"
                "`journalctl -u proconsul`.";
     }
-    if (status == CLI_SERVERS_SILENT || status >= 500) {
-        return "The agent is running, but gets no answer from the servers. Check them and the\n"
+    if (status == CLI_SERVERS_SILENT) {
+        return "The agent is running, but gets no response from the servers. Check them and the\n"
                "network. If the servers are lost, see docs/how-to/recovery.md.";
+    }
+    if (status >= 500) {
+        return "The agent is running, but the request has failed. If the servers are lost, see\n"
+               "docs/how-to/recovery.md.";
     }
     return NULL;
 }

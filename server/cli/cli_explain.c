@@ -74,11 +74,33 @@ static void print_events(const json_t *events)
     }
 }
 
+/* Prints a demotion of the lock's holder that has no outcome yet. Returns true if there is one. */
+static bool print_open_demotion(const json_t *events)
+{
+    char text[WALL_TEXT_BYTES];
+
+    for (size_t i = json_array_size(events); i-- > 0;) {
+        const json_t *event = json_array_get(events, i);
+        const char *kind = json_get_text(json_object_get(event, "Entry"), "Kind");
+
+        if (json_object_get(json_object_get(event, "Incident"), "From") != NULL) {
+            break;
+        }
+        if (strcmp(kind, "primary-demoted") == 0) {
+            cli_print_paragraph(local_time(event, "Time", "%F %T  ", text), 21,
+                                json_get_slice(event, "Summary"));
+            (void)putchar('\n');
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Prints the changes of a cluster's primary and its other outages, the newest first. */
 static void print_incidents(const json_t *events)
 {
     char text[WALL_TEXT_BYTES];
-    size_t count = 0;
+    bool printed = print_open_demotion(events);
 
     for (size_t i = json_array_size(events); i-- > 0;) {
         const json_t *event = json_array_get(events, i);
@@ -89,7 +111,7 @@ static void print_incidents(const json_t *events)
         if (incident == NULL) {
             continue;
         }
-        count++;
+        printed = true;
         cli_print_paragraph(local_time(incident, "Time", "%F %T  ", text), 21,
                             json_get_slice(incident, "Summary"));
         cli_print_paragraph("Cause: ", INCIDENT_INDENT, json_get_slice(incident, "Reason"));
@@ -102,7 +124,7 @@ static void print_incidents(const json_t *events)
         cli_print_paragraph("To do: ", INCIDENT_INDENT, json_get_slice(event, "Advice"));
         (void)putchar('\n');
     }
-    if (count == 0) {
+    if (!printed) {
         (void)printf(
             "The journal has no change of the primary and no outage in this time range.\n");
     }

@@ -302,6 +302,7 @@ int cli_status(const struct cli_call *call)
     const json_t *clusters = json_object_get(site, "Clusters");
     int status = status_number(json_get_text(site, "Status"));
     struct buffer corrections = {0};
+    /* This sends another request only if the first one got no response. */
     const int result = cli_locate_failure(call);
     size_t reserved = 0;
 

@@ -554,9 +554,6 @@ static void server_end(void *context)
 {
     struct server *server = context;
 
-    if (!server->daemon.leaving) {
-        consensus_note_stop(server->consensus);
-    }
     if (server->daemon.leaving) {
         server_heartbeat(server);
         agent_retire(server->daemon.agent); /* It would register again through another server. */
@@ -564,7 +561,10 @@ static void server_end(void *context)
         wan_leave(server->wan, server_on_left, server);
         consensus_leave(server->consensus, server_on_left, server);
         http_server_check_fitness(server->daemon.http);
-    } else if (server->daemon.asked_to_leave) {
+        return;
+    }
+    consensus_note_stop(server->consensus);
+    if (server->daemon.asked_to_leave) {
         server->leaves_pending = 1;
         consensus_leave_if_surplus(server->consensus, server_on_left, server);
     } else {

@@ -417,19 +417,25 @@ static void inquiry_find_unnamed(const struct inquiry *inquiry, uint64_t id,
     }
 }
 
-/* Returns true if an earlier event records the same restart. A leader repeats its entry until it
- * sees it in the journal. */
-static bool inquiry_repeats_restart(const struct inquiry *inquiry,
-                                    const struct journal_entry *entry)
+/* Appends the Incident for a restart, unless an earlier event has it. A leader repeats its entry
+ * until it sees it in the journal. */
+static void inquiry_put_restart(const struct inquiry *inquiry, struct explain_case *found,
+                                struct buffer *out)
 {
+    const struct journal_entry *entry = &found->entry;
+
     for (size_t i = 0; i < inquiry->count && inquiry->events[i].id < entry->id; i++) {
         const struct journal_entry earlier = inquiry_get(inquiry, inquiry->events[i].id);
 
         if (journal_is_restart(&earlier) && earlier.since_ms == entry->since_ms) {
-            return true;
+            return;
+        }
+        if (journal_is_restart(&earlier) || earlier.kind == JOURNAL_LOCK_ACQUIRED) {
+            found->promoted_ms = earlier.time_ms;
         }
     }
-    return false;
+    inquiry_find_unnamed(inquiry, entry->id, found);
+    explain_put_restart(out, found, inquiry->question.now_ms);
 }
 
 /* Finds the entries that follow the end of a cluster's leader lock. */
@@ -577,10 +583,8 @@ static void inquiry_put_event(struct inquiry *inquiry, const struct event *event
         journal_begins_period(found.entry.kind)) {
         inquiry_put_period(inquiry, &found, out);
     }
-    if (inquiry->question.of_cluster && journal_is_restart(&found.entry) &&
-        !inquiry_repeats_restart(inquiry, &found.entry)) {
-        inquiry_find_unnamed(inquiry, found.entry.id, &found);
-        explain_put_restart(out, &found, inquiry->question.now_ms);
+    if (inquiry->question.of_cluster && journal_is_restart(&found.entry)) {
+        inquiry_put_restart(inquiry, &found, out);
     }
     json_member(out, "Entry");
     explain_put_entry(out, &found.entry);

@@ -383,12 +383,16 @@ struct interruption {
     const char *text;
 };
 
-/* Keeps the earliest interruption that can have led to the demotion reported at `reported_ms`. */
+/* Keeps the earliest interruption that can have led to the demotion. One that preceded the last
+ * promotion belongs to an earlier incident. */
 static void interruption_weigh(struct interruption *best, struct interruption one,
-                               uint64_t reported_ms)
+                               const struct explain_case *found)
 {
-    if (one.from_ms != 0 && one.from_ms < reported_ms &&
-        one.from_ms + INTERRUPTION_MS_MIN <= one.to_ms && one.to_ms + LOCK_TTL_MS > reported_ms &&
+    const uint64_t reported_ms = found->entry.since_ms;
+
+    if (one.from_ms != 0 && explain_is_after(one.to_ms, found->promoted_ms) &&
+        one.from_ms < reported_ms && one.from_ms + INTERRUPTION_MS_MIN <= one.to_ms &&
+        one.to_ms + LOCK_TTL_MS > reported_ms &&
         (best->from_ms == 0 || one.from_ms < best->from_ms)) {
         *best = one;
     }
@@ -403,7 +407,7 @@ static struct interruption interruption_find(const struct explain_case *found)
                                          SLICE_LITERAL("the servers"), "had no leader"};
     struct interruption best = {0}, open = {0}, failure = {0};
 
-    interruption_weigh(&best, servers, reported_ms);
+    interruption_weigh(&best, servers, found);
     for (const struct clue *clue = found->clues; clue < found->clues + found->clue_count; clue++) {
         if (!slice_equal_nocase(clue->node, node) ||
             clue->time_ms + EXPLAIN_BEFORE_MS < reported_ms) {
@@ -412,14 +416,14 @@ static struct interruption interruption_find(const struct explain_case *found)
         if (clue->kind == JOURNAL_NODE_PAUSED) {
             const struct interruption pause = {clue->since_ms, clue->time_ms, node, "was paused"};
 
-            interruption_weigh(&best, pause, reported_ms);
+            interruption_weigh(&best, pause, found);
         } else if (clue->kind == JOURNAL_AGENT_STOPPED && open.from_ms == 0) {
             open = (struct interruption){clue->time_ms, reported_ms, node, "stopped its agent"};
         } else if (clue->kind == JOURNAL_MEMBER_FAILED && open.from_ms == 0) {
             open = (struct interruption){clue->time_ms - MEMBER_DELAY_MS, reported_ms, node, NULL};
         } else if (clue->kind == JOURNAL_MEMBER_ALIVE || clue->id == found->entry.id) {
             open.to_ms = clue->time_ms;
-            interruption_weigh(open.text != NULL ? &best : &failure, open, reported_ms);
+            interruption_weigh(open.text != NULL ? &best : &failure, open, found);
             open.from_ms = 0;
         }
     }
@@ -441,7 +445,7 @@ static struct timeline restart_timeline(const struct explain_case *found, struct
     patroni_service_name(&service, scope);
     for (const struct clue *clue = found->clues; clue < found->clues + found->clue_count; clue++) {
         if (!slice_equal_nocase(clue->service, buffer_slice(&service)) ||
-            !clue_is_of_member(clue, entry)) {
+            !clue_is_of_member(clue, entry) || clue->time_ms < found->promoted_ms) {
             continue;
         }
         if (clue->time_ms <= entry->since_ms && clue->time_ms + LOCK_TTL_MS > entry->since_ms) {

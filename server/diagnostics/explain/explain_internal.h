@@ -88,6 +88,7 @@ struct explain_case {
      * and the entry that has ended it. */
     uint64_t unnamed_ms;
     struct journal_entry unnamed_end;
+    uint64_t promoted_ms; /* before a restart: when the member last became the primary, or 0 */
     const struct clue *clues;
     size_t clue_count;
 };

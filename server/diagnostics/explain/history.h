@@ -29,10 +29,10 @@ void history_update(struct history *history, struct store *store);
  * optional members, in which 0 stands for none:
  * - Ended: when the lock last ended, in Unix milliseconds.
  * - Acquired: when the current holder took it.
- * - EndedID, LockID: the IDs of the entries about that end, and about the lock's last change or a
- * later restart.
- * - ChangeID, Began: the entry of the last change of primary, and the time of the lock's end or of
- * the demotion.
+ * - EndedID: the ID of the entry about that end.
+ * - LockID: the ID of the entry about the lock's last change, or about a later restart.
+ * - ChangeID: the ID of the entry that has the Incident of the last change of primary.
+ * - Began: when the lock ended in that change, or when its holder reported a demotion.
  * - Changed: when the new primary took the lock, or was promoted again.
  * - LastID: the last entry that is known to affect the description of that change.
  * - DemotedID, Demoted: the holder's demotion. The ID is 0 once it has ended.

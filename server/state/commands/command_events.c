@@ -87,10 +87,16 @@ static bool shows_demotion(struct slice before, struct slice after)
     if (!patroni_json_is(patroni_json_find(before, "role"), "primary master")) {
         return false;
     }
+    if (patroni_json_is(patroni_json_find(after, "role"), "replica demoted promoted")) {
+        return true;
+    }
+    /* Right after a promotion, Patroni can report the new role with the old timeline. */
+    if (patroni_json_is(patroni_json_find(before, "checkpoint_after_promote"), "false")) {
+        return false;
+    }
     const uint64_t timeline = patroni_json_number(patroni_json_find(before, "timeline"));
 
-    return patroni_json_is(patroni_json_find(after, "role"), "replica demoted promoted") ||
-           (timeline > 0 && patroni_json_number(patroni_json_find(after, "timeline")) > timeline);
+    return timeline > 0 && patroni_json_number(patroni_json_find(after, "timeline")) > timeline;
 }
 
 static void search_member(struct search *search, struct slice key, struct slice value)

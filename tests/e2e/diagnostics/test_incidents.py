@@ -68,15 +68,20 @@ def test_each_demotion_of_the_holder_is_one_restart_and_nothing_else_is(server):
             primary, replica = replica, primary
             primary.lead()
             primary.report("promoted", timeline=timeline)
+            primary.report("primary", timeline=timeline, checkpoint_after_promote=False)
         else:
             count += 1
             for role in step:
                 primary.report(role, timeline=timeline)
+            if step:
+                assert "still held" in " ".join(server.cli("explain", "db").stdout.split())
         timeline += 1
         primary.report("primary", timeline=timeline)
         primary.register("primary")
         wait_for("the restart", lambda: len(restarts(server, "db")) >= count)
-    newest = journal(server, "kind=primary-demoted")[-1]["Time"]
+    entries = journal(server, "kind=primary-demoted")
+    assert len(entries) == count + steps.count("switchover")
+    newest = entries[-1]["Time"]
     wait_for("the last entry", lambda: newest in str(journal(server, "kind=problem-ended")))
     assert [one["Cause"] for one in restarts(server, "db")] == ["primary-demoted"] * count
 
@@ -187,14 +192,14 @@ def test_the_status_warns_about_the_checks_that_keep_a_replica_out_of_dns(server
     }
     replicas = {scope: healthy(server, scope)[1] for scope in [*quiet, *expected]}
 
-    def answer(scope):
+    def refusal(scope):
         identity = {"scope": scope, "name": "pg2"}
         body = json.dumps({"state": "running", "role": "replica", "patroni": identity})
         return "HTTP GET http://10.0.0.2:8008/replica: 503 Service Unavailable Output: " + body
 
     for scope in "noloadbalance", "no-readers-wanted":
         replicas[scope].report("replica", tags={"noloadbalance": True}, **REPLICA)
-        replicas[scope].register("replica", failure=answer(scope))
+        replicas[scope].register("replica", failure=refusal(scope))
     replicas["nofailover"].report("replica", tags={"nofailover": True}, **REPLICA)
     set_check(replicas["warning"], "disk", status="warning")
     define(replicas["unrelated"], "web", ["replica"])
@@ -205,7 +210,7 @@ def test_the_status_warns_about_the_checks_that_keep_a_replica_out_of_dns(server
     define(scripted, "role-script", ["master"], **tie)
     set_check(scripted, "is-primary", "role-script-file")
     define(replicas["opted-in"], "readers", [], **{"patroni-readers": "stale"})
-    set_check(replicas["opted-in"], "api", "readers-file", "passing", answer("opted-in"))
+    set_check(replicas["opted-in"], "api", "readers-file", "passing", refusal("opted-in"))
 
     faults = {scope: ("pgbouncer", scope + "/pg2") for scope in expected}
     faults |= {"node-maintenance": ("_node_maintenance", ""), "opted-in": ("pool", "readers-file")}

@@ -659,3 +659,19 @@ def test_the_data_dir_of_an_unsupported_version_is_refused_and_left_unchanged(co
             path: path.stat().st_mtime_ns
             for path in [*directory.glob("*/*"), *directory.glob("format")]
         }
+
+
+def test_the_last_release_stores_the_entries_about_config_and_demotions_unchanged():
+    with Site(3, CALM, binary=latest()) as cluster:
+        new = cluster.servers[0]
+        wait_for("level 9", lambda: level(new) == 9)
+        restart(new, BINARY)
+        wait_for("the leadership", lambda: hand_over_to(cluster, new))
+        primary, _ = healthy(new, "db")
+        primary.report("promoted")
+        primary.report("primary")
+        new.call("DELETE", "/v1/kv/service/db/config?recurse")
+        for kind in "config-changed", "config-deleted", "primary-demoted", "problem-ended":
+            wait_for(kind, lambda: new.get_json("/v1/operator/journal?kind=" + kind))
+        wait_identical(cluster)
+        assert cluster.servers[1].cli("explain", "-verbose", "db").returncode == 0

@@ -234,6 +234,13 @@ static const struct {
     {"the demotion has been dropped", "restart", 4, {PROMOTED(1004)}},
     {"a pause", "restart", 24, {DEMOTED, {JOURNAL_NODE_PAUSED, "", 980, 999}, PROMOTED(1004)}},
     {"an old pause", "restart", 4, {{JOURNAL_NODE_PAUSED, "", 880, 899}, DEMOTED, PROMOTED(1004)}},
+    {"the pause of an earlier restart",
+     "restart",
+     4,
+     {{JOURNAL_NODE_PAUSED, "", 960, 980},
+      {JOURNAL_PROBLEM_ENDED, "restart", 981, 984},
+      DEMOTED,
+      PROMOTED(1004)}},
     {"a stop", "restart", 34, {{JOURNAL_AGENT_STOPPED, "", 0, 970}, DEMOTED, PROMOTED(1004)}},
     {"a late name", "restart", 500, {UNNAMED(988), DEMOTED, PROMOTED(1004), NAMED(1500)}},
 };

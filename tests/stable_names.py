@@ -167,11 +167,11 @@ OWN_DOCUMENTS = {
     "status": (["server/api/v1/site_status.c"], "Code Nodes"),
     "doctor": (
         ["server/diagnostics/doctor/doctor.c", "*/doctor_findings.c", "*/cli_doctor.c"],
-        "Cluster Critical Detail Kind Needs Node Problem Public",
+        "Cluster Critical Detail GET Kind Needs Node Problem Public",
     ),
     "patroni": (
         ["server/diagnostics/patroni/*"],
-        "Cluster Culprit Key Scope Subject Upstream MB GB TB PB EB",
+        "Cluster Culprit Key ReaderCheck Scope Subject SuccessorCheck Upstream MB GB TB PB EB",
     ),
     "explain": (["server/diagnostics/explain/explain*"], "Member Span When"),
     "journal": (["server/state/tables/journal.c"], ""),

@@ -673,5 +673,5 @@ def test_the_last_release_stores_the_entries_about_config_and_demotions_unchange
         new.call("DELETE", "/v1/kv/service/db/config?recurse")
         for kind in "config-changed", "config-deleted", "primary-demoted", "problem-ended":
             wait_for(kind, lambda: new.get_json("/v1/operator/journal?kind=" + kind))
-        wait_identical(cluster)
+        wait_identical(cluster.servers)
         assert cluster.servers[1].cli("explain", "-verbose", "db").returncode == 0

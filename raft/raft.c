@@ -212,6 +212,7 @@ void raft_term_set(struct raft *raft, raft_term term, raft_id vote)
         raft->vote_response_to = 0;
         raft->term_leader = 0;
         raft->term_chosen = false;
+        raft->may_resume = false;
         raft->pre_voted_for = 0;
         raft->verified_index = 0;
         raft->acked_index = 0;
@@ -599,7 +600,7 @@ static void raft_timers(struct raft *raft)
 {
     if (raft->role == RAFT_LEADER) {
         if (raft->now_ms >= raft_check_quorum_due_ms(raft)) {
-            raft_become_follower(raft, raft->term, 0);
+            raft_quorum_lost(raft);
         } else {
             raft_transfer_timer(raft);
         }

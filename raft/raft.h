@@ -174,7 +174,9 @@ struct raft_message {
      * that a follower echoes in its append response. The echo tells the leader which request was
      * received, and so confirms its leadership as of that request, even if the logs do not match.
      * Leases and ReadIndex rely on this (raft_read.c). An append request with round 0 and no
-     * entries only announces the commit index, and gets no response. */
+     * entries only announces the commit index, and gets no response.
+     * A refused pre-vote echoes a round only if the candidate is the sender's former leader, and
+     * the sender's disk is the only obstacle. Version 1.0.0 neither sets nor reads it there. */
     uint64_t round;
     /* Responses: the vote was granted, or the append request matched the log. */
     bool granted;
@@ -358,7 +360,8 @@ struct raft_options {
      * longer. The time by which a tick is late does not count, because the process was paused. */
     uint32_t quorum_ms;
     /* A follower whose leader has been silent for this long tests its disk (raft_election.c). The
-     * time must be below election_ms. 0 disables the test. */
+     * time must be below election_ms. With the test, a leader that has stepped down can lead again
+     * in the same term, unless it has sent RAFT_TIMEOUT_NOW. 0 disables both. */
     uint32_t disk_test_ms;
     /* The longer interval that applies to each follower that responds within heartbeat_ms. The
      * lease then expires between heartbeats, and the next read waits for one round trip. 0 selects

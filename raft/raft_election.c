@@ -9,8 +9,14 @@
  * - A server whose vote took long to store backs off (raft_election_back_off).
  *
  * A snapshot of virtual machines pauses the leader and freezes the disks. An election would then
- * depose the leader, and could not finish until the thaw. A follower whose leader falls silent
- * therefore tests its disk, and helps to raise the term only once that write is durable. */
+ * depose the leader, and could not finish until the thaw. A server that loses its leader or
+ * its quorum therefore tests its disk, and helps to raise the term only once that write is durable.
+ *
+ * A leader that has lost its quorum steps down in any case, because its heartbeats might keep the
+ * others from electing. If a majority then supports its pre-vote, but a disk of that majority is
+ * still being tested, the server resumes its old term. That needs no write. It is safe because the
+ * term can have no other leader, and the server's log is unchanged. To Raft, the server is a leader
+ * that has been silent for a while. */
 
 #include "raft/raft_internal.h"
 
@@ -43,7 +49,9 @@ void raft_election_timer_start(struct raft *raft)
 
     raft->election_timeout_ms = shortest_ms + raft_random(raft) % shortest_ms;
     raft->election_due_ms = raft->now_ms + raft->election_timeout_ms;
-    if (raft_in_hurry(raft)) {
+    if (raft->may_resume) {
+        raft->election_due_ms = raft->now_ms + raft->options.idle_heartbeat_ms;
+    } else if (raft_in_hurry(raft)) {
         /* The connection to the leader was lost recently, so retry a failed election soon instead
          * of after a full timeout. The votes may have been split, or the other voters may have
          * refused because their lease_guard_ms ended slightly later than this server's. Fast
@@ -87,15 +95,32 @@ static bool raft_awaits_disk(const struct raft *raft)
     return raft_storing_vote(raft) || raft->testing_disk || raft->disk_test_due_ms != RAFT_NEVER_MS;
 }
 
+static void raft_disk_test_start(struct raft *raft)
+{
+    raft->disk_test_due_ms = RAFT_NEVER_MS;
+    raft->testing_disk = true;
+    raft->hard_state_changed = true;
+}
+
 void raft_disk_test(struct raft *raft)
 {
     assert(raft->role == RAFT_FOLLOWER);
 
     /* If the test is late, this server was paused. That time is not the leader's silence. */
     raft->election_due_ms += raft->now_ms - raft->disk_test_due_ms;
-    raft->disk_test_due_ms = RAFT_NEVER_MS;
-    raft->testing_disk = true;
-    raft->hard_state_changed = true;
+    raft_disk_test_start(raft);
+}
+
+void raft_quorum_lost(struct raft *raft)
+{
+    assert(raft->role == RAFT_LEADER);
+
+    /* After TIMEOUT_NOW, the successor may rely on this server never leading in this term again. */
+    if (raft->options.disk_test_ms != 0 && !raft->lease_given_up) {
+        raft->may_resume = true;
+        raft_disk_test_start(raft);
+    }
+    raft_become_follower(raft, raft->term, 0);
 }
 
 /* Returns true if `votes` has a majority of the voters. */
@@ -162,6 +187,10 @@ static void raft_pre_votes_won(struct raft *raft)
 {
     raft_term term = raft->term + 1;
 
+    if (raft->may_resume && (raft->testing_disk || raft->supporter_awaits_disk)) {
+        raft_resume_leading(raft);
+        return;
+    }
     if (raft->options.term_skip_max != 0 && raft->pre_vote_skip != 0 &&
         RAFT_TERM_MAX - term > raft->options.term_skip_max) {
         term += 1 + raft->pre_vote_skip % raft->options.term_skip_max;
@@ -192,6 +221,7 @@ static void raft_become_pre_candidate(struct raft *raft)
     raft_election_timer_start(raft);
     raft_vote_count(raft, raft->pre_votes, raft->options.id);
     raft->pre_vote_skip = raft_term_share(raft);
+    raft->supporter_awaits_disk = false;
     if (raft_votes_won(raft, raft->pre_votes)) {
         raft_pre_votes_won(raft);
     } else {
@@ -203,7 +233,7 @@ void raft_election_timeout(struct raft *raft)
 {
     assert(raft->now_ms >= raft->election_due_ms);
 
-    if (raft_awaits_disk(raft)) {
+    if (raft_awaits_disk(raft) && !raft->may_resume) {
         raft->leader = 0;
         raft_election_timer_start(raft);
         return;
@@ -312,8 +342,9 @@ void raft_leader_lost(struct raft *raft, raft_id peer)
         return;
     }
     raft->leader_lost = true;
-    /* A leader that is only paused keeps its connections. */
-    raft->disk_test_due_ms = RAFT_NEVER_MS;
+    if (raft->disk_test_due_ms != RAFT_NEVER_MS) {
+        raft_disk_test_start(raft);
+    }
     raft->hurry_until_ms = raft->now_ms + raft->options.election_ms;
     uint64_t due_ms = raft_lease_guarded_until_ms(raft);
     if (due_ms < raft->now_ms) {
@@ -348,14 +379,17 @@ void raft_pre_vote_request(struct raft *raft, const struct raft_message *message
         raft_leader_lost(raft, message->from);
     }
     /* A pre-vote never changes the voter's term or vote (9.6). */
-    const bool granted = message->term > raft->term && !raft_refuses_elections(raft) &&
-                         !raft_awaits_disk(raft) && raft_up_to_date(raft, message);
+    const bool supports = message->term > raft->term && !raft_refuses_elections(raft) &&
+                          raft_up_to_date(raft, message);
+    const bool granted = supports && !raft_awaits_disk(raft);
     struct raft_message *response = raft_message_add(raft, RAFT_PRE_VOTE_RESPONSE, message->from);
 
     response->granted = granted;
     if (granted) {
         response->term_skip = raft_term_share(raft);
         raft->pre_voted_for = message->from;
+    } else if (supports && message->from == raft->term_leader) {
+        response->round = raft->leader_round;
     }
     /* A rejection carries this server's term, so that a candidate with a lower term catches up
      * instead of requesting the same term forever. */
@@ -377,13 +411,16 @@ void raft_pre_vote_request(struct raft *raft, const struct raft_message *message
 
 void raft_pre_vote_response(struct raft *raft, const struct raft_message *message)
 {
-    if (!message->granted) {
-        if (message->term > raft->term) {
-            raft_become_follower(raft, message->term, 0);
-        }
+    if (!message->granted && message->term > raft->term) {
+        raft_become_follower(raft, message->term, 0);
         return;
     }
-    if (raft->role != RAFT_PRE_CANDIDATE || message->term != raft->term + 1) {
+    if (raft->role != RAFT_PRE_CANDIDATE) {
+        return;
+    }
+    if (raft->may_resume && message->term == raft->term && message->round != 0) {
+        raft->supporter_awaits_disk = true;
+    } else if (!message->granted || message->term != raft->term + 1) {
         return;
     }
     raft_vote_count(raft, raft->pre_votes, message->from);

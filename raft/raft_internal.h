@@ -180,8 +180,10 @@ struct raft {
     uint64_t refuse_until_ms; /* refuse votes until this time, to protect a leader's lease */
     /* when to test the disk if the leader stays silent, or RAFT_NEVER_MS */
     uint64_t disk_test_due_ms;
-    bool testing_disk; /* The write of that test is not durable yet. */
-    bool leader_lost;  /* the connection to the last known leader was lost */
+    bool testing_disk;          /* The write of that test is not durable yet. */
+    bool may_resume;            /* This server has led the current term until it lost its quorum. */
+    bool supporter_awaits_disk; /* A server in `pre_votes` can follow, but cannot store a vote. */
+    bool leader_lost;           /* the connection to the last known leader was lost */
     /* Until this time, failed elections are retried quickly rather than after a full timeout. It is
      * set when the connection to the leader is lost. */
     uint64_t hurry_until_ms;
@@ -315,6 +317,8 @@ void raft_election_timer_start(struct raft *raft);
 void raft_election_timeout(struct raft *raft);
 /* Stores the unchanged term and vote again, to find out whether the disk responds. */
 void raft_disk_test(struct raft *raft);
+/* Steps down because no quorum has responded for quorum_ms. */
+void raft_quorum_lost(struct raft *raft);
 /* Becomes a follower of `leader` (0 if unknown) in `term`, which is the current or a later term. */
 void raft_become_follower(struct raft *raft, raft_term term, raft_id leader);
 /* Records that a message from the current leader arrived. */
@@ -360,6 +364,8 @@ void raft_catch_up_rejected(struct raft *raft);
 /* --- raft_replication.c --- */
 
 void raft_become_leader(struct raft *raft);
+/* Leads the current term again after raft_quorum_lost. */
+void raft_resume_leading(struct raft *raft);
 /* Updates the leader's peers after a configuration change. */
 void raft_peers_update(struct raft *raft);
 /* Makes the leader find out again which entries server `id` has. The commit index stays. */

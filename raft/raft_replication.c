@@ -305,6 +305,22 @@ void raft_become_leader(struct raft *raft)
     raft->own_term_index = noop.index;
 }
 
+void raft_resume_leading(struct raft *raft)
+{
+    assert(raft->may_resume);
+    assert(raft->term_leader == raft->options.id);
+
+    raft->role = RAFT_LEADER;
+    raft->leader = raft->options.id;
+    raft->may_resume = false;
+    raft->broadcast_due = true;
+    raft_peers_update(raft);
+    /* Only a leader takes note of lost connections and of its own compactions. */
+    for (size_t i = 0; i < raft->peer_count; i++) {
+        raft_peer_lost(raft, raft->peers[i].id);
+    }
+}
+
 static void raft_peer_inflight_free(struct raft *raft, struct raft_peer *peer)
 {
     while (peer->inflight_count > 0 && peer->inflight[peer->inflight_first] <= peer->match_index) {

@@ -698,8 +698,14 @@ void consensus_session_applied(struct consensus *consensus)
 void consensus_session_leader_changed(struct consensus *consensus)
 {
     if (!consensus_leader_is_ready(consensus)) {
-        session_timers_clear(consensus->sessions.timers);
-        consensus->sessions.timers_term = 0;
+        if (consensus->sessions.timers_term == consensus->term) {
+            /* This server may resume its term. The timers then restart as after an election, but a
+             * session whose end is in the log must not be renewed. */
+            consensus->sessions.outdated = true;
+        } else {
+            session_timers_clear(consensus->sessions.timers);
+            consensus->sessions.timers_term = 0;
+        }
         /* An expiry is valid only in its own term. The next leader may renew the session. */
         consensus_write_withdraw(consensus, session_on_expiry_done);
     }

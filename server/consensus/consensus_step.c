@@ -67,7 +67,13 @@ static void consensus_leadership_changed(struct consensus *consensus,
 
     assert(term >= consensus->term);
     if (update->role == RAFT_LEADER && (!was_leader || term != consensus->term)) {
-        log_write(LOG_INFO, CONSENSUS_LOG, "election won, entering leader state: term=%llu",
+        const char *cause = "election won";
+
+        if (consensus->led_term == term) {
+            cause = "a majority responds again but cannot store votes yet";
+        }
+        consensus->led_term = term;
+        log_write(LOG_INFO, CONSENSUS_LOG, "%s, entering leader state: term=%llu", cause,
                   (unsigned long long)term);
         consensus_write_elected(consensus);
     } else if (was_leader && update->role != RAFT_LEADER) {

@@ -22,6 +22,7 @@
  * - sim_damage.c makes files unusable, and replaces them.
  * - sim_revert.c reverts disks, and checks what Raft can still promise then.
  * - sim_rivals.c checks that one of two histories prevails.
+ * - sim_stall.c checks progress while disks are stalled.
  * - sim_change.c triggers configuration changes and snapshots.
  * - sim_node.c drives one server's Raft core and models its disk.
  * - sim_clock.c models a server's clock.
@@ -156,6 +157,7 @@ struct sim_disk {
     size_t write_count; /* pending writes, starting at write_first */
     size_t write_capacity;
     bool slow;
+    bool stalled; /* No write completes. */
 };
 
 /* A server's clock. It reads `shown_ms` at simulator time `base_ms`, and from there runs fast or
@@ -222,7 +224,8 @@ struct sim_node {
     raft_id vote;
     struct sim_clock clock;
     raft_id known_leader;
-    bool damaged; /* the server is down until its corrupt log is restored */
+    raft_term offered_term; /* the last term in which the server has sent RAFT_TIMEOUT_NOW */
+    bool damaged;           /* the server is down until its corrupt log is restored */
     /* When the server's role, term or configuration last changed, on its own clock. A leader gets
      * some time from then on before the checks require it to have heard from a quorum. */
     uint64_t quorum_since_ms;
@@ -789,6 +792,15 @@ void sim_revert_sweep(struct sim *sim);
 bool sim_revert_demand_recovery(struct sim *sim);
 /* Returns the voters in the configuration of a running server as a bit mask. */
 unsigned sim_revert_voters(const struct sim_node *server);
+
+/* --- sim_stall.c --- */
+
+/* Stalls the disks of a majority, and cuts the leader off for a while. Requires that reads stop,
+ * and that they resume within two election timeouts of the network. Then ends the faults. */
+void sim_stall_demand_reads(struct sim *sim);
+/* Stalls the leader's disk, and drops all messages to it. Requires that the others elect a leader.
+ * Then ends the faults. */
+void sim_stall_demand_election(struct sim *sim);
 
 /* --- sim_rivals.c --- */
 

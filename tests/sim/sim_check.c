@@ -333,6 +333,9 @@ void sim_check_step(struct sim *sim, size_t node, const struct raft_update *upda
         sim_require(sim, sim_node_may_campaign(sim, node),
                     "server %" PRIu64 " campaigns without a vote or a configuration", server->id);
     }
+    sim_require(sim,
+                !changed || update->role != RAFT_LEADER || update->term != server->offered_term,
+                "server %" PRIu64 " resumes a term in which it has handed over", server->id);
     if (changed || update->configuration_changed) {
         server->quorum_since_ms = sim_clock_shows(&server->clock, sim->now_ms);
     }
@@ -403,10 +406,12 @@ void sim_check_message(struct sim *sim, size_t node, const struct raft_message *
             sim_check_acknowledgement(sim, node, message);
         }
         break;
+    case RAFT_TIMEOUT_NOW:
+        sim->nodes[node].offered_term = message->term;
+        break;
     case RAFT_PRE_VOTE_REQUEST:
     case RAFT_PRE_VOTE_RESPONSE:
     case RAFT_APPEND_REQUEST:
-    case RAFT_TIMEOUT_NOW:
     case RAFT_SNAPSHOT_REQUEST:
         break;
     }

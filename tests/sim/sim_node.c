@@ -175,7 +175,8 @@ void sim_node_disk_done(struct sim *sim, size_t node)
         sim_wal_work(sim, node);
         return;
     }
-    while (disk->write_count > 0 && disk->writes[disk->write_first].due_ms <= sim->now_ms) {
+    while (!disk->stalled && disk->write_count > 0 &&
+           disk->writes[disk->write_first].due_ms <= sim->now_ms) {
         sequence = disk->writes[disk->write_first].sequence;
         sim_disk_apply(sim, disk, &disk->writes[disk->write_first]);
         sim_disk_pop(disk);

@@ -553,6 +553,14 @@ size_t sim_run(const struct sim_options *options, struct sim_stats *stats)
     if (sim->parameters.repairing == (1U << SIM_NODES_MAX) - 1) {
         sim_demand_riding_out_loss(sim);
     }
+    if (sim->full == NULL && !options->revert && !options->damage) {
+        sim_stall_demand_election(sim);
+        sim->healed_value = sim->next_value + 1;
+        sim_demand_progress(sim);
+        sim_stall_demand_reads(sim);
+        sim->healed_value = sim->next_value + 1;
+        sim_demand_progress(sim);
+    }
     if (sim->full != NULL && sim_chance(sim, 2000)) {
         sim_space_demand(sim);
         sim->healed_value = sim->next_value + 1;

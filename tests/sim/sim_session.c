@@ -38,7 +38,7 @@ static void session_reset(struct sim *sim, size_t node, const struct uuid *id, u
 
 void sim_session_created(struct sim *sim, size_t node, const struct session *session)
 {
-    if (session_timers_run(sim, node) && session->ttl_ms > 0) {
+    if (sim->full->servers[node].timers_term == sim->nodes[node].term && session->ttl_ms > 0) {
         session_reset(sim, node, &session->id, session->ttl_ms);
     }
 }
@@ -157,7 +157,8 @@ void sim_session_tick(struct sim *sim, size_t node)
     if (sim->nodes[node].role == RAFT_LEADER) {
         session_lead(sim, node);
     }
-    if (sim->nodes[node].role != RAFT_LEADER) {
+    /* A leader that resumes its term must still know which sessions are ending. */
+    if (sim->nodes[node].role != RAFT_LEADER && server->timers_term != sim->nodes[node].term) {
         session_timers_clear(server->timers);
         server->timers_term = 0;
         server->led_term = 0;

@@ -42,6 +42,7 @@ struct helper {
     uint64_t retain, reserve_bytes;
     uint64_t awaited_bytes; /* No backup is removed for space until this much is free. */
     size_t fitting;         /* If it is not 0, there is space for only this many backups. */
+    uint64_t index; /* the Raft index of the backup to store, or UINT64_MAX if there is none */
     struct errmsg err;
 };
 
@@ -83,10 +84,22 @@ static int file_compare(const void *left, const void *right)
     return (a->time_ms < b->time_ms) - (a->time_ms > b->time_ms);
 }
 
+/* Sorts the newest first after the site has been reverted, when the index has gone back. */
+static int file_compare_times(const void *left, const void *right)
+{
+    const struct backup_file *a = left, *b = right;
+
+    if (a->time_ms == b->time_ms) {
+        return file_compare(left, right);
+    }
+    return (a->time_ms < b->time_ms) - (a->time_ms > b->time_ms);
+}
+
 /* Fills `files` with a struct backup_file for each backup other than `skipped`, newest first. Also
  * removes the partial files that an interrupted helper has left. */
 static int helper_list(struct helper *helper, const char *skipped, struct buffer *files)
 {
+    int (*compare)(const void *, const void *) = file_compare;
     DIR *directory = opendir(".");
 
     if (directory == NULL) {
@@ -100,6 +113,9 @@ static int helper_list(struct helper *helper, const char *skipped, struct buffer
             (void)unlink(file.name); /* The next run tries again. */
         } else if (strcmp(suffix, SUFFIX) == 0 && strcmp(file.name, skipped) != 0) {
             buffer_append(files, &file, sizeof(file));
+            if (file.index > helper->index) {
+                compare = file_compare_times;
+            }
         }
     }
     (void)closedir(directory); /* The directory was only read. */
@@ -108,7 +124,7 @@ static int helper_list(struct helper *helper, const char *skipped, struct buffer
     }
     if (files->size > 0) {
         qsort(files->data, files->size / sizeof(struct backup_file), sizeof(struct backup_file),
-              file_compare);
+              compare);
     }
     return 0;
 }
@@ -366,7 +382,7 @@ static bool number_parse(const char *text, uint64_t *out)
 int backup_helper_main(int argc, char **argv)
 {
     struct helper helper = {0};
-    struct backup_file added = {0};
+    struct backup_file added = {.index = UINT64_MAX};
 
     if ((argc == 5 || argc == 7) && number_parse(argv[argc - 1], &helper.awaited_bytes)) {
         argc--;
@@ -384,6 +400,7 @@ int backup_helper_main(int argc, char **argv)
         helper.retain > 0) {
         helper.directory = argv[0];
         helper.owner = argv[1];
+        helper.index = added.index;
         return helper_run(&helper, stores ? &added : NULL, frees);
     }
     (void)puts(BACKUP_HELPER_OPTION " is an internal option that only a server can use");

@@ -3,12 +3,14 @@ import contextlib
 import json
 import os
 import pathlib
+import random
 import shutil
 import time
 
 import pytest
 
-from harness import BINARY, run_program, wait_for
+from harness import BINARY, Site, run_program, wait_for
+from harness.topics import reverts
 from harness.topics.backups import backups, change, scheduled, status, wait_backups
 from harness.topics.doctor import findings
 from harness.topics.storage import SmallDisk, frozen, mounted, store_encrypted
@@ -288,3 +290,42 @@ def test_bad_settings_are_rejected(tmp_path, settings, error):
     )
     result = run_program([BINARY, "validate", "a.json"], cwd=tmp_path)
     assert result.returncode == 1 and error in result.stdout + result.stderr
+
+
+@pytest.mark.parametrize("goes_back", ["index", "clock"])
+def test_the_oldest_backup_is_removed_although_a_number_goes_back(tmp_path, goes_back):
+    """Calls the helper process as a server does. The index goes back if a site is reverted."""
+    dice, archive = random.Random(1), tmp_path / "archive"
+    archive.write_text("data")
+    for retain in 1, 3, 5:
+        directory, stored = tmp_path / str(retain), []
+        numbers = {"index": 10**6, "clock": 10**9}
+        for count in range(3 * retain):
+            numbers = {name: value + dice.randint(1, 99) for name, value in numbers.items()}
+            if count == retain:
+                numbers[goes_back] -= dice.randint(10**4, 10**5)
+            arguments = [directory, "owner", retain, numbers["clock"] * 1000, numbers["index"], 0]
+            with archive.open() as file:
+                run_program(
+                    [BINARY, "--backup-helper", *map(str, arguments)], stdin=file, check=True
+                )
+            stored += set(directory.iterdir()) - set(stored)
+            assert set(directory.iterdir()) == set(stored[-retain:])
+
+
+@pytest.mark.deep
+def test_a_reverted_site_keeps_its_new_backups(tmp_path):
+    with Site(1) as site:
+        server = site.servers[0]
+        copy = reverts.copy_disk(server)
+        for _ in range(200):
+            server.store("key", "value")
+        site.extra["backup"] = {"directory": str(tmp_path), "interval": "1s", "retain": 4}
+        server.reload()
+        wait_backups(server, 4)
+        reverts.revert_disk(server, copy)
+        earlier = set(backups(tmp_path, server))
+        server.start()
+        wait_backups(server, 5)
+        server.stop()
+        assert len(set(backups(tmp_path, server)) - earlier) >= 4

@@ -335,8 +335,9 @@ static bool instance_has_response(const struct doubt *doubt, const struct instan
     if (!instance->in_doubt || endpoint == NULL || endpoint->requested_ms < instance->changed_ms) {
         return false;
     }
-    /* Silence does not give the address back to the member. */
-    return endpoint->report.other_member ||
+    /* Silence does not give the address back to the member. Out of contact, it undoes no response
+     * at all, because the catalog is older. */
+    return endpoint->report.other_member || !doubt->in_contact ||
            duration_since_ms(endpoint->received_ms, uv_now(doubt->options.loop)) <=
                doubt->interval_ms * 5 / 2;
 }
@@ -442,6 +443,12 @@ static void cluster_revise(struct doubt *doubt, struct service *service,
         /* No response outlasts a doubt. */
         if (!instances[i]->in_doubt) {
             instances[i]->changed_ms = now_ms;
+        }
+        /* A response that has stopped counting must not count again, even if the contact is lost.
+         */
+        if (!inputs[i].responded && instances[i]->endpoint != NULL &&
+            instances[i]->changed_ms <= instances[i]->endpoint->requested_ms) {
+            instances[i]->changed_ms = instances[i]->endpoint->requested_ms + 1;
         }
         /* The address is then known by the next slot. */
         if (in_doubt && !instances[i]->in_doubt && instances[i]->endpoint != NULL) {

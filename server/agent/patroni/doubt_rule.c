@@ -157,6 +157,22 @@ static void instance_see_response(struct doubt_instance *instance)
     instance->memory.denies = !report->has_lock || report->role == PATRONI_ROLE_REPLICA;
 }
 
+/* Discards the claim of a member that has long been silent, once another member claims the lock.
+ * A new standby leader begins no timeline, so its dead predecessor would stay its rival. */
+static void instance_yield(const struct doubt_cluster *cluster, struct doubt_instance *instance)
+{
+    for (size_t i = 0; i < cluster->count && instance->silent && instance->memory.leads; i++) {
+        const struct doubt_instance *other = &cluster->instances[i];
+
+        if (other->member != instance->member && !other->silent && other->report.has_lock &&
+            instance_claims(cluster, other, instance->report.role)) {
+            instance->responded = false;
+            instance->report = (struct patroni_report){0};
+            return;
+        }
+    }
+}
+
 void doubt_remember(struct doubt_cluster *cluster)
 {
     const bool locked = cluster_has(cluster, TIE_LOCKED);
@@ -170,6 +186,9 @@ void doubt_remember(struct doubt_cluster *cluster)
         cluster->saw_holder |= cluster->instances[i].memory.last_seen != DOUBT_UNSEEN;
     }
     cluster->timeline = cluster_timeline(cluster);
+    for (size_t i = 0; i < cluster->count; i++) {
+        instance_yield(cluster, &cluster->instances[i]);
+    }
     const struct doubt_instance *leader = cluster_leader(cluster, PATRONI_ROLE_PRIMARY);
 
     if (leader == NULL) {

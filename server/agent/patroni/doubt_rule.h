@@ -74,7 +74,7 @@ enum doubt_asking {
 /* Returns true if the lock cannot tell who the primary is. Ignores the reports. */
 bool doubt_exists(const struct doubt_cluster *cluster);
 /* Updates each instance's memory from its facts and its report. The caller keeps the memory for the
- * next call. */
+ * next call. If this clears `responded`, the caller must not pass that response again. */
 void doubt_remember(struct doubt_cluster *cluster);
 /* Decides about each instance, for a lookup of the member with `role`. Call doubt_remember first.
  * `out` must hold cluster->count decisions. */

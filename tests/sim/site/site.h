@@ -359,6 +359,8 @@ bool doubt_corrects(const struct node *node);
 int doubt_respond(const struct node *node, struct buffer *body);
 /* Reports a violation if a correction disagrees with the roles that the members have had lately. */
 void doubt_check(void);
+/* Returns true if the node is in contact with a healthy majority (site_check.c). */
+bool check_in_contact(const struct node *node);
 
 /* --- site_change.c --- */
 

@@ -518,6 +518,11 @@ static void read_catalog(void)
     }
 }
 
+bool check_in_contact(const struct node *node)
+{
+    return view_of(node)->contact_since != 0;
+}
+
 static void find_contacts(void)
 {
     find_leader();

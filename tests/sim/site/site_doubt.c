@@ -20,8 +20,8 @@ static struct corrections {
 /* The members that each host's agent may omit because another has been promoted after them. */
 static unsigned superseded[HOSTS_MAX];
 
-/* When each member last had either role. */
-static uint64_t primary_at[HOSTS_MAX], replica_at[HOSTS_MAX];
+/* When each member last had either role, indexed by observer, member and whether it is primary. */
+static uint64_t role_at[HOSTS_MAX][HOSTS_MAX][2];
 static unsigned request_count;
 
 /* Behind a load balancer, only the instance's ID names the member. */
@@ -94,25 +94,40 @@ static unsigned members_behind(void)
     return behind;
 }
 
+/* Returns the set of the members that have had the role lately, as far as `node` can know. Out of
+ * contact, it keeps the role of a member that does not respond. */
+static unsigned members_lately(const struct node *node, bool primary)
+{
+    unsigned members = 0;
+
+    for (const struct node *member = site.databases; member < site.applications; member++) {
+        const struct process *process = member->patroni->process;
+        uint64_t *at = &role_at[node->host->index][member->host->index][primary];
+        const bool runs = process != NULL && !process->dead;
+        const bool responds = runs && process->stopped_until <= now &&
+                              member->host->blocked[node->host->index] == 0 &&
+                              node->host->blocked[member->host->index] == 0;
+        const bool kept = !responds && !check_in_contact(node) && now - *at < RESPONSE_TIME;
+
+        if (kept || (runs && (member->patroni->role == ROLE_PRIMARY) == primary)) {
+            *at = now;
+        }
+        if (now - *at < RESPONSE_TIME) {
+            members |= node_bit(member);
+        }
+    }
+    return members;
+}
+
 void doubt_check(void)
 {
-    unsigned primaries = 0, replicas = 0; /* the members that have had the role lately */
-
-    for (const struct node *node = site.databases; node < site.applications; node++) {
-        const unsigned index = node->host->index;
-        const struct patroni *patroni = node->patroni;
-
-        if (patroni->process != NULL && !patroni->process->dead) {
-            *(patroni->role == ROLE_PRIMARY ? &primary_at[index] : &replica_at[index]) = now;
-        }
-        primaries |= now - primary_at[index] < RESPONSE_TIME ? node_bit(node) : 0;
-        replicas |= now - replica_at[index] < RESPONSE_TIME ? node_bit(node) : 0;
-    }
     const unsigned behind = members_behind();
 
     for (const struct node *node = site.nodes; node < site.nodes + site.node_count; node++) {
         struct corrections *own = &corrections[node->host->index];
         unsigned *excused = &superseded[node->host->index];
+        const unsigned primaries = members_lately(node, true);
+        const unsigned replicas = members_lately(node, false);
 
         /* The agent may be unable to learn that such a member has been promoted again. */
         *excused = (*excused | behind) & own->omitted;

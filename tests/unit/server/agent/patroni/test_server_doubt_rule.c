@@ -453,6 +453,32 @@ static void a_response_must_be_that_of_the_member(void **state)
     }
 }
 
+/* A failover of a standby cluster begins no timeline. */
+static void a_silent_leader_is_named_until_another_member_claims_the_lock(void **state)
+{
+    const struct patroni_report claim = {
+        .role = PATRONI_ROLE_STANDBY_LEADER, .has_lock = true, .running = true, .timeline = 1};
+    struct doubt_instance instances[MEMBERS] = {{.member = A,
+                                                 .facts = TIE_LIVE | TIE_LOCKED | TIE_HOLDER,
+                                                 .responded = true,
+                                                 .silent = true,
+                                                 .report = claim},
+                                                {.member = B, .facts = TIE_LIVE | TIE_LOCKED}};
+    struct doubt_cluster cluster = {.instances = instances, .count = MEMBERS};
+    enum doubt_decision decisions[MEMBERS];
+
+    (void)state;
+    doubt_remember(&cluster);
+    doubt_decide(&cluster, claim.role, decisions);
+    assert_int_equal(decisions[A], DOUBT_NAMED);
+    instances[B].responded = true;
+    instances[B].report = claim;
+    doubt_remember(&cluster);
+    doubt_decide(&cluster, claim.role, decisions);
+    assert_int_equal(decisions[A], DOUBT_OMITTED);
+    assert_int_equal(decisions[B], DOUBT_NAMED);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -462,6 +488,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(only_a_change_of_role_outdates_a_response),
         cmocka_unit_test(a_member_gets_at_most_twenty_requests_a_second),
         cmocka_unit_test(a_response_must_be_that_of_the_member),
+        cmocka_unit_test(a_silent_leader_is_named_until_another_member_claims_the_lock),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -19,9 +19,7 @@ static void agent_check_on_due(uv_timer_t *timer);
 
 static void agent_check_schedule(struct agent_check *check, uint64_t delay_ms)
 {
-    const int rc = uv_timer_start(&check->timer, agent_check_on_due, delay_ms, 0);
-
-    assert(rc == 0); /* uv_timer_start() fails only for a closing handle. */
+    deadline_start(&check->deadline, &check->timer, agent_check_on_due, delay_ms);
 }
 
 /* Converts a threshold from a check definition, such as failures_before_critical, to an unsigned
@@ -441,7 +439,9 @@ static void agent_check_on_due(uv_timer_t *timer)
     assert(check->magic == AGENT_CHECK_MAGIC);
     switch (check->type) {
     case AGENT_CHECK_TTL:
-        agent_check_expire(check);
+        if (!deadline_extend(&check->deadline, timer, agent_check_on_due)) {
+            agent_check_expire(check);
+        }
         break;
     case AGENT_CHECK_HTTP:
     case AGENT_CHECK_TCP:

@@ -17,6 +17,7 @@
 #include "server/agent/agent.h"
 #include "server/agent/agent_definition.h"
 #include "server/agent/agent_store.h"
+#include "server/base/deadline.h"
 #include "server/net/check/probe.h"
 #include "server/net/check/script.h"
 #include "server/state/patroni/patroni_api.h"
@@ -219,6 +220,7 @@ struct agent_check {
     uint64_t successes; /* number of consecutive successes */
     uint64_t failures;
     uv_timer_t timer; /* fires when the TTL expires or the next run is due */
+    struct deadline deadline;
     struct probe *probe;
     bool needs_tls; /* This HTTP check has requested an https:// URL. */
     struct script *script;

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "kv/util/errmsg.h"
+#include "server/base/deadline.h"
 #include "server/net/address.h"
 #include "server/net/check/probe_h2.h"
 #include "server/net/check/probe_request.h"
@@ -25,6 +26,7 @@ struct probe {
     uint32_t magic;
     uv_loop_t *loop;
     uv_timer_t timer; /* fires once to start the probe, and again at the timeout */
+    struct deadline deadline;
     uint64_t timeout_ms;
     uint64_t extension_ms; /* The timeout is extended once by this much if there is a connection. */
     bool begun;
@@ -441,19 +443,16 @@ static void probe_on_timer(uv_timer_t *timer)
     struct probe *probe = probe_of(timer->data);
 
     if (probe->extension_ms > 0 && probe_stream_is_accepted(probe->stream)) {
-        (void)uv_timer_start(timer, probe_on_timer, probe->extension_ms, 0); /* Cannot fail. */
+        deadline_start(&probe->deadline, timer, probe_on_timer, probe->extension_ms);
         probe->extension_ms = 0;
         return;
     }
-    if (probe->begun) {
-        probe_timed_out(probe);
-        return;
-    }
-    probe->begun = true;
-    if (uv_timer_start(timer, probe_on_timer, probe->timeout_ms, 0) != 0) {
-        probe_fail(probe, "timer failed");
-    } else {
+    if (!probe->begun) {
+        probe->begun = true;
+        deadline_start(&probe->deadline, timer, probe_on_timer, probe->timeout_ms);
         probe_send(probe);
+    } else if (!deadline_extend(&probe->deadline, timer, probe_on_timer)) {
+        probe_timed_out(probe);
     }
 }
 

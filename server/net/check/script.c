@@ -17,6 +17,7 @@
 
 #include "kv/util/buffer.h"
 #include "kv/util/units.h"
+#include "server/base/deadline.h"
 #include "server/base/duration.h"
 #include "server/base/handle.h"
 
@@ -30,6 +31,7 @@ struct script {
     uv_loop_t *loop;
     uv_work_t work;
     uv_timer_t timer;
+    struct deadline deadline;
     uv_poll_t output; /* polls the read end of the output pipe */
     unsigned handles; /* how many of the two handles above are open */
     bool working;     /* A worker thread is starting the process. */
@@ -342,6 +344,9 @@ static void script_on_timer(uv_timer_t *timer)
     char text[128];
 
     assert(script->magic == SCRIPT_MAGIC);
+    if (deadline_extend(&script->deadline, timer, script_on_timer)) {
+        return;
+    }
     script_kill(script);
     duration_format((int64_t)script->timeout_ms * NS_PER_MS, duration, sizeof(duration));
     (void)snprintf(text, sizeof(text), "Timed out (%s) running check", duration);
@@ -502,7 +507,7 @@ struct script *script_start(uv_loop_t *loop, const struct script_spec *spec,
     (void)uv_timer_init(loop, &script->timer); /* uv_timer_init() cannot fail. */
     script->timer.data = script;
     script->handles++;
-    (void)uv_timer_start(&script->timer, script_on_timer, spec->timeout_ms, 0);
+    deadline_start(&script->deadline, &script->timer, script_on_timer, spec->timeout_ms);
     script->working = true;
     const int rc = uv_queue_work(loop, &script->work, script_spawn, script_on_spawned);
     assert(rc == 0); /* uv_queue_work() fails only if the callback is NULL. */

@@ -357,6 +357,13 @@ enum { DNS_OUTAGE_MS = 10 * 1000 };
  * dns_server_confirm. */
 uint64_t dns_server_set_contact(struct dns_server *dns, bool leader, bool stale_reads,
                                 uint64_t now_ms);
+/* A longer time between two calls of dns_server_set_running means that the process was paused. */
+enum { DNS_PAUSE_MS = 2500 };
+
+/* Reports that the thread that updates the store runs at `now_ms` (CLOCK_MONOTONIC). After a pause,
+ * the store may have missed changes. Queries then wait for a confirmation, but are answered without
+ * one from `wait_ms` after the pause on. Cannot fail. */
+void dns_server_set_running(struct dns_server *dns, uint64_t wait_ms, uint64_t now_ms);
 /* Returns the sequence number of the latest request that the DNS threads made, through
  * dns_options.confirm, to bring the local store up to date. Read this number first, then update the
  * store, and then pass the number to dns_server_confirm. */

@@ -1,10 +1,13 @@
 /* Holds back ("parks") queries until the store has been brought up to date with the cluster. Such
  * an update is called a confirmation. It is needed if allow_stale is false or the store is older
- * than max_stale. One confirmation serves all parked queries, which are then resolved again. */
+ * than max_stale. One confirmation serves all parked queries, which are then resolved again.
+ *
+ * Queries also wait after a pause of the process, but only briefly, and never fail for that. */
 
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "dns/transport/dns_server_internal.h"
@@ -12,6 +15,7 @@
 struct parked {
     /* Sequence number of the store update that the query waits for; 0 if the slot is free. */
     uint64_t ticket;
+    uint64_t release_ms; /* when the query is answered without that update, or 0 for never */
     struct dns_client client;
     size_t size;
     uint8_t query[DNS_UDP_QUERY_BYTES_MAX];
@@ -43,6 +47,29 @@ bool dns_confirm_is_needed(const struct dns_worker *worker)
     }
     return config->confirm_always ||
            (config->stale_bounded && (!worker->age_known || worker->age_ms > config->max_stale_ms));
+}
+
+/* Any thread may be the first to run after a pause. An event loop that stays blocked causes only
+ * one wait. */
+static void server_notice_pause(struct dns_server *server, uint64_t now_ms)
+{
+    uint64_t running_ms = atomic_load(&server->running_ms);
+
+    if (running_ms != 0 && now_ms > running_ms + DNS_PAUSE_MS) {
+        atomic_store(&server->resume_ticket, atomic_load(&server->confirm_wanted));
+        atomic_store(&server->resume_until_ms, now_ms + atomic_load(&server->resume_wait_ms));
+        /* This fails if another thread has noticed the pause too. */
+        (void)atomic_compare_exchange_strong(&server->running_ms, &running_ms, 0);
+    }
+}
+
+bool dns_confirm_is_resuming(struct dns_worker *worker)
+{
+    struct dns_server *server = worker->server;
+
+    server_notice_pause(server, worker->now_ms);
+    return !worker->confirming && worker->now_ms < atomic_load(&server->resume_until_ms) &&
+           atomic_load(&server->confirm_good) <= atomic_load(&server->resume_ticket);
 }
 
 bool dns_worker_in_outage(const struct dns_worker *worker)
@@ -84,6 +111,10 @@ bool dns_confirm_begin(struct dns_worker *worker, const struct dns_sender *sende
     confirmer->count++;
     confirmer->client_hashes[index] = client_hash;
     dns_client_keep(&parked->client, sender);
+    parked->release_ms = 0;
+    if (!dns_confirm_is_needed(worker)) {
+        parked->release_ms = atomic_load(&server->resume_until_ms);
+    }
     parked->size = size;
     memcpy(parked->query, query, size);
     /* Assign the query's sequence number before requesting the store update. The agent reads the
@@ -107,13 +138,15 @@ void dns_confirm_serve(struct dns_worker *worker)
 
     while (confirmer->count > 0) {
         struct parked *parked = &confirmer->parked[confirmer->first];
+        const bool dropped = parked->ticket == 0;
+        const bool optional = parked->release_ms != 0;
+        const bool is_good =
+            parked->ticket <= good || (optional && worker->now_ms >= parked->release_ms);
 
-        if (parked->ticket > done) {
+        /* After a pause, the first attempt may fail on a connection that the server has closed. */
+        if (!is_good && (optional || parked->ticket > done)) {
             break;
         }
-        const bool dropped = parked->ticket == 0;
-        const bool is_good = parked->ticket <= good;
-
         parked->ticket = 0;
         confirmer->first = (confirmer->first + 1) % DNS_PARKED_MAX;
         confirmer->count--;
@@ -123,6 +156,18 @@ void dns_confirm_serve(struct dns_worker *worker)
                                parked->size);
         }
     }
+}
+
+int dns_confirm_wait_ms(const struct dns_worker *worker)
+{
+    const struct dns_confirmer *confirmer = worker->confirmer;
+
+    if (confirmer->count == 0 || confirmer->parked[confirmer->first].release_ms == 0) {
+        return -1;
+    }
+    const uint64_t release_ms = confirmer->parked[confirmer->first].release_ms;
+
+    return (int)(MAX(release_ms, worker->now_ms) - worker->now_ms);
 }
 
 void dns_confirm_drop(struct dns_worker *worker, const struct dns_conn *conn)
@@ -140,6 +185,13 @@ void dns_confirm_drop(struct dns_worker *worker, const struct dns_conn *conn)
 }
 
 /* --- functions for the agent --- */
+
+void dns_server_set_running(struct dns_server *dns, uint64_t wait_ms, uint64_t now_ms)
+{
+    atomic_store(&dns->resume_wait_ms, wait_ms);
+    server_notice_pause(dns, now_ms);
+    atomic_store(&dns->running_ms, now_ms);
+}
 
 uint64_t dns_server_confirm_wanted(const struct dns_server *dns)
 {

@@ -84,14 +84,16 @@ size_t dns_worker_respond(struct dns_worker *worker, const struct dns_sender *se
     } else if (resolver->from_remote) {
         dns_worker_count_by(worker, DNS_COUNT_STALE, resolver->sites.remembered);
     } else if (resolver->from_store) {
+        const bool needed = dns_confirm_is_needed(worker);
         bool refused = sender->unconfirmed;
 
         dns_mirror_report_use(worker);
-        if (dns_confirm_is_needed(worker)) {
-            if (dns_confirm_begin(worker, sender, query, size)) {
-                dns_worker_count(worker, DNS_COUNT_CONFIRMED);
-                return 0;
-            }
+        if ((needed || dns_confirm_is_resuming(worker)) &&
+            dns_confirm_begin(worker, sender, query, size)) {
+            dns_worker_count(worker, DNS_COUNT_CONFIRMED);
+            return 0;
+        }
+        if (needed) {
             refused = true;
             response_size = worker_resolve(worker, sender, query, size, false, out, out_bytes);
         }
@@ -273,6 +275,7 @@ static void *worker_main(void *argument)
         worker_count_times(worker, DNS_COUNT_DOMAIN, DNS_COUNT_DOMAIN_TIMES, &worker->domain_seen);
         worker_count_times(worker, DNS_COUNT_REVERSE, DNS_COUNT_REVERSE_TIMES,
                            &worker->reverse_seen);
+        dns_confirm_serve(worker); /* The wait after a pause may be over. */
         const int tcp_ms = dns_tcp_expire(worker);
         /* Call dns_mirror_expire before dns_forward_expire. The former may forward queries to
          * recursors, and the poll timeout must cover their deadlines. */
@@ -284,7 +287,7 @@ static void *worker_main(void *argument)
         worker_reset_txn(worker);
         const int wait_ms = sooner(sooner(tcp_ms, mirror_ms), sooner(forward_ms, hosts_ms));
 
-        if (poll(polled, udp_count + 1, wait_ms) < 0) {
+        if (poll(polled, udp_count + 1, sooner(wait_ms, dns_confirm_wait_ms(worker))) < 0) {
             continue;
         }
         worker_read_clock(worker);

@@ -235,6 +235,10 @@ struct dns_server {
     /* Since when there has been no leader, or 0. See dns_server_set_contact for both. */
     _Atomic uint64_t leaderless_ms;
     atomic_bool stale_reads;
+    /* The arguments of dns_server_set_running. running_ms is 0 once a pause has been noticed. */
+    _Atomic uint64_t running_ms, resume_wait_ms;
+    /* After a pause, queries wait until confirm_good exceeds this ticket, or until this time. */
+    _Atomic uint64_t resume_ticket, resume_until_ms;
     _Atomic uint64_t absent_from_ms; /* See dns_server_set_absent. */
     /* When each mirror entry was last queried, in seconds, indexed by dns_mirror_slot. */
     _Atomic uint32_t queried[DNS_QUERIED_SLOTS];
@@ -301,6 +305,10 @@ bool dns_confirm_begin(struct dns_worker *worker, const struct dns_sender *sende
                        const void *query, size_t size);
 /* Answers the waiting queries whose store update has succeeded or failed. */
 void dns_confirm_serve(struct dns_worker *worker);
+/* Returns true if the process has just been paused, and a query should wait for a confirmation. */
+bool dns_confirm_is_resuming(struct dns_worker *worker);
+/* Returns the milliseconds until dns_confirm_serve must end such a wait, or -1. */
+int dns_confirm_wait_ms(const struct dns_worker *worker);
 /* Discards a connection's queries that wait for a store update. */
 void dns_confirm_drop(struct dns_worker *worker, const struct dns_conn *conn);
 

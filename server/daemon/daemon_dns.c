@@ -151,6 +151,8 @@ static void dns_on_timer(uv_timer_t *timer)
     struct daemon_dns *dns = timer->data;
     const uint64_t now_ms = uv_now(timer->loop);
 
+    dns_server_set_running(dns->server, dns_feed_withhold_ms(dns->daemon->config),
+                           dns_feed_now_ms());
     dns->source.tick(dns->source.context, dns->server);
     doubt_tick(dns->daemon->doubt);
     daemon_recursors_tick(dns->recursors, dns->server);
@@ -369,6 +371,7 @@ int daemon_dns_start(struct daemon *daemon, const struct daemon_dns_source *sour
     struct daemon_dns *dns = calloc(1, sizeof(*dns));
 
     assert(source->store != NULL);
+    assert(source->tick_ms < DNS_PAUSE_MS);
     if (dns == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }

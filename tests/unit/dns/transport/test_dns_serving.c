@@ -527,6 +527,29 @@ static int teardown(void **state)
 
 #define TEST(name) cmocka_unit_test_teardown(name, stop_server)
 
+static void a_query_after_a_pause_waits_for_a_confirmation_but_never_fails(void **state)
+{
+    (void)state;
+    start(&fixture.config, true, 0, "127.0.0.1", NULL);
+    const int fd = client_open_to(SOCK_DGRAM, "127.0.0.1");
+
+    dns_server_set_running(server, 3600 * 1000, now_ms() - 2 * DNS_PAUSE_MS);
+    send_query(fd, SOCK_DGRAM, N1_QUESTION);
+    wait_for_confirmations(1);
+    dns_server_confirm(server, dns_server_confirm_wanted(server), false);
+    assert_true(is_silent(fd));
+    dns_server_confirm(server, dns_server_confirm_wanted(server), true);
+    expect(fd, SOCK_DGRAM, N1_RESPONSE);
+    exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_RESPONSE);
+
+    /* After the next pause, neither a server nor the event loop responds. */
+    dns_server_set_running(server, 50, now_ms() - 2 * DNS_PAUSE_MS);
+    exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_RESPONSE);
+    exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_RESPONSE);
+    assert_int_equal(atomic_load(&confirmations), 2);
+    (void)close(fd);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -541,6 +564,7 @@ int main(int argc, char **argv)
         TEST(a_client_may_disconnect_during_a_response),
         TEST(ipv4_and_ipv6_share_one_port),
         TEST(responses_come_from_the_queried_address),
+        TEST(a_query_after_a_pause_waits_for_a_confirmation_but_never_fails),
     };
 
     return RUN_TESTS(argc, argv, tests, setup, teardown);

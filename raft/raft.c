@@ -802,6 +802,11 @@ raft_index raft_durable_index(const struct raft *raft)
     return raft->durable_index;
 }
 
+bool raft_is_writing(const struct raft *raft)
+{
+    return raft->persisted_sequence < raft->sequence;
+}
+
 raft_term raft_term_at(const struct raft *raft, raft_index index)
 {
     return raft_log_term_at(&raft->log, index);

@@ -523,6 +523,8 @@ raft_index raft_last_index(const struct raft *raft);
 raft_term raft_last_term(const struct raft *raft);
 /* Returns the index up to which the log is durable on this server. */
 raft_index raft_durable_index(const struct raft *raft);
+/* Returns true if a write has not been reported as durable yet. */
+bool raft_is_writing(const struct raft *raft);
 /* Returns the term of the entry at `index`, or 0 if the entry is not in the log. The term of the
  * entry at raft_first_index() - 1 is also known. */
 raft_term raft_term_at(const struct raft *raft, raft_index index);

@@ -27,7 +27,7 @@ void consensus_agents_load(struct consensus *consensus);
 void consensus_on_agent_heartbeats(struct consensus *consensus, raft_id from, struct slice payload);
 void consensus_on_silent_agents(struct consensus *consensus, raft_id from, struct slice payload);
 /* Finds the agents that have fallen silent, and announces the changes of consensus_agent_is_silent.
- */
+ * `now_ms` is uv_now, which unlike consensus_now_ms leaves out a suspension of the machine. */
 void consensus_agents_sweep(struct consensus *consensus, uint64_t now_ms);
 void consensus_agents_deinit(struct consensus *consensus);
 

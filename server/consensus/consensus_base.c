@@ -16,6 +16,7 @@
 #include "server/consensus/consensus_session.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_membership.h"
+#include "server/consensus/storage/consensus_disk.h"
 
 void consensus_fatal(const char *format, ...)
 {
@@ -74,29 +75,41 @@ static void consensus_note_suspend(struct consensus *consensus)
     }
 }
 
+/* A long gap between two readings of the clock means that the process was paused. That time must
+ * count neither against the disk nor against the sessions. */
+static void consensus_note_gap(struct consensus *consensus, uint64_t since_ms, uint64_t now_ms)
+{
+    const uint64_t gap_ms = duration_since_ms(since_ms, now_ms);
+    const char *effect = " again";
+
+    if (consensus->raft != NULL && raft_is_writing(consensus->raft)) {
+        consensus_sync_note_gap(&consensus->disk.window, gap_ms * 1000);
+    }
+    if (gap_ms <= CONSENSUS_PAUSE_MS) {
+        return;
+    }
+    if (consensus_session_paused(consensus, since_ms, now_ms)) {
+        effect = ", extending sessions";
+    }
+    log_write(LOG_WARN, CONSENSUS_LOG, "this server was paused%s: pause=%llums", effect,
+              (unsigned long long)gap_ms);
+    consensus_note(consensus,
+                   &(struct journal_entry){.kind = JOURNAL_NODE_PAUSED,
+                                           .since_ms = consensus_wall_ms(consensus, since_ms),
+                                           .text[JOURNAL_NODE] =
+                                               slice_from_text(consensus->options.self.name)});
+}
+
 /* Reads the clock again instead of using libuv's cached time. libuv reads the clock only once per
  * event loop iteration. If the process is paused in the middle of an iteration, the cached time
- * would make an expired lease look valid.
- *
- * A long gap since the previous reading means that the process was paused. Session renewals sent
- * during the pause are still waiting in the sockets, so all session timers are extended by the
- * length of the pause. */
+ * would make an expired lease look valid. */
 uint64_t consensus_clock_ms(struct consensus *consensus)
 {
     uv_update_time(consensus->options.loop);
     consensus_note_suspend(consensus);
     const uint64_t now_ms = consensus_now_ms(consensus);
-    if (consensus->loop.seen_ms != 0 &&
-        duration_since_ms(consensus->loop.seen_ms, now_ms) > CONSENSUS_PAUSE_MS) {
-        log_write(LOG_WARN, CONSENSUS_LOG,
-                  "this server was paused, extending sessions: pause=%llums",
-                  (unsigned long long)duration_since_ms(consensus->loop.seen_ms, now_ms));
-        consensus_session_paused(consensus, duration_since_ms(consensus->loop.seen_ms, now_ms));
-        consensus_note(consensus,
-                       &(struct journal_entry){
-                           .kind = JOURNAL_NODE_PAUSED,
-                           .since_ms = consensus_wall_ms(consensus, consensus->loop.seen_ms),
-                           .text[JOURNAL_NODE] = slice_from_text(consensus->options.self.name)});
+    if (consensus->loop.seen_ms != 0) {
+        consensus_note_gap(consensus, consensus->loop.seen_ms, now_ms);
     }
     consensus->loop.seen_ms = now_ms;
     return now_ms;

@@ -93,7 +93,7 @@ enum {
     /* delay before retrying when a committed entry cannot be read or applied */
     CONSENSUS_STALL_RETRY_MS = 1000,
     /* If two successive readings of the clock are further apart than this, the process is assumed
-     * to have been paused, and session TTLs are extended by the gap. */
+     * to have been paused (consensus_session_paused). */
     CONSENSUS_PAUSE_MS = 1000,
     /* Being without a leader for this long counts as an outage rather than an ordinary election
      * (see consensus_extended_ms). */

@@ -119,7 +119,7 @@ static void consensus_sweep(struct consensus *consensus, uint64_t now_ms)
     consensus_acl_sweep(consensus, now_ms);
     consensus_journal_sweep(consensus, now_ms);
     consensus_deadlines_sweep(consensus, now_ms);
-    consensus_agents_sweep(consensus, now_ms);
+    consensus_agents_sweep(consensus, uv_now(consensus->options.loop));
     consensus_primary_sweep(consensus, now_ms);
     consensus_probe_sweep(consensus, now_ms);
     consensus_early_sweep(consensus);
@@ -173,6 +173,9 @@ static void consensus_schedule(struct consensus *consensus)
     const uint64_t now_ms = consensus_now_ms(consensus);
     uint64_t due_ms = now_ms + consensus_sweep_delay_ms(consensus, now_ms);
 
+    if (raft_is_writing(consensus->raft)) {
+        due_ms = now_ms + CONSENSUS_SYNC_WATCH_MS;
+    }
     if (consensus->raft_deadline_ms < due_ms) {
         due_ms = consensus->raft_deadline_ms;
     }

@@ -11,7 +11,6 @@
 #include <stdio.h>
 
 #include "kv/util/macros.h"
-#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
 #include "server/consensus/consensus_internal.h"
@@ -90,8 +89,8 @@ static bool primary_holder_lives(struct consensus *consensus, struct store_txn *
                                  const struct primary_tie *tie, uint64_t failed_index, bool kept,
                                  uint64_t now_ms)
 {
-    const struct session_renewal *last =
-        session_timers_last_renewal(consensus->sessions.timers, &tie->session);
+    const struct session_timer *timer =
+        session_timers_find(consensus->sessions.timers, &tie->session);
     struct session session;
     uint64_t offset;
 
@@ -99,21 +98,21 @@ static bool primary_holder_lives(struct consensus *consensus, struct store_txn *
         restore_index_offset(txn, &offset) != STORE_OK) {
         return false;
     }
-    if (last == NULL) {
+    /* A timer runs for twice the TTL, so more than one TTL is left only during the first. Unlike
+     * the time of the last renewal, the timer leaves out the pauses of this server. */
+    if (timer == NULL || timer->ending_index != 0 ||
+        timer->due_ms <= consensus_session_time_ms(consensus, now_ms) + session.ttl_ms) {
+        return false;
+    }
+    if (timer->renewal == NULL) {
         /* An instance can outlast its server for months, and must not lose its name at every
-         * election. A timer runs for twice the TTL, so more than one TTL is left only during the
-         * first. */
-        const struct session_timer *timer =
-            session_timers_find(consensus->sessions.timers, &tie->session);
-
-        return kept && (tie->flags & PRIMARY_REMOTE) != 0 && timer != NULL &&
-               timer->ending_index == 0 && timer->due_ms > now_ms + session.ttl_ms;
+         * election. */
+        return kept && (tie->flags & PRIMARY_REMOTE) != 0;
     }
     /* A holder that is already kept need not have renewed after `failed_index`. That
      * index advances whenever the check is rewritten, but the check has been critical all
      * along, so the earlier renewal still counts. */
-    return duration_since_ms(last->at_ms, now_ms) <= session.ttl_ms &&
-           (kept || last->index + offset >= failed_index);
+    return kept || timer->renewal->index + offset >= failed_index;
 }
 
 void consensus_primary_stop(struct consensus *consensus)

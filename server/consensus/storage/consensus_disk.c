@@ -8,6 +8,7 @@
 
 #include <assert.h>
 #include <inttypes.h>
+#include <sys/param.h>
 
 #include "kv/util/units.h"
 #include "server/base/duration.h"
@@ -30,14 +31,28 @@ void consensus_on_log_synced(void *context, uint64_t sync_us, size_t entries, si
     atomic_store(&consensus->disk.last_sync_us, sync_us);
 }
 
+void consensus_sync_note_gap(struct consensus_sync_window *window, uint64_t gap_us)
+{
+    if (gap_us > 2 * CONSENSUS_SYNC_WATCH_MS * 1000) {
+        window->paused_us += gap_us;
+    }
+    if (gap_us > CONSENSUS_SYNC_GAP_MS_MAX * 1000) {
+        window->excused_us += gap_us - CONSENSUS_SYNC_GAP_MS_MAX * 1000;
+    }
+}
+
 /* Ends the current second, and stores the mean of its syncs if it had any. */
 static void window_advance(struct consensus_sync_window *window, const struct wal_stats *stats,
                            uint64_t now_ms)
 {
     assert(stats->batches >= window->syncs);
     if (stats->batches > window->syncs) {
+        const uint64_t took_us = stats->sync_us - window->total_us;
+        const uint64_t paused_us = MIN(window->paused_us, took_us);
+
+        window->paused_us -= paused_us;
         window->seconds[window->next].mean_us =
-            (stats->sync_us - window->total_us) / (stats->batches - window->syncs);
+            (took_us - paused_us) / (stats->batches - window->syncs);
         window->seconds[window->next].expires_ms = now_ms + CONSENSUS_SYNC_WINDOW_S * MS_PER_S;
         window->next = (window->next + 1) % CONSENSUS_SYNC_WINDOW_S;
     }
@@ -68,16 +83,14 @@ static uint64_t window_mean_us(const struct consensus_sync_window *window, uint6
 uint64_t consensus_sync_time_us(struct consensus_sync_window *window, const struct wal_stats *stats,
                                 uint64_t waited_us, uint64_t now_ms)
 {
-    const uint64_t hang_us = CONSENSUS_SYNC_HANG_S * US_PER_S;
-    /* After a pause of the whole process, a write looks overdue once. Two calls must agree. */
-    const bool hangs = waited_us >= hang_us && window->waited_us >= hang_us;
-
-    window->waited_us = waited_us;
+    /* The unfinished write cannot have been paused for longer than it has existed. */
+    window->excused_us = MIN(window->excused_us, waited_us);
     if (now_ms >= window->due_ms) {
         window_advance(window, stats, now_ms);
+        window->paused_us = MIN(window->paused_us, waited_us);
     }
-    if (hangs) {
-        return waited_us;
+    if (waited_us - window->excused_us >= CONSENSUS_SYNC_HANG_S * US_PER_S) {
+        return waited_us - window->excused_us;
     }
     return window_mean_us(window, now_ms);
 }
@@ -95,6 +108,7 @@ static void disk_watch_syncs(struct consensus *consensus, uint64_t waited_us, ui
     struct wal_stats stats;
 
     wal_stats(consensus->wal, &stats);
+    (void)consensus_clock_ms(consensus); /* The log's times may include a pause that is new. */
     disk->sync_us = consensus_sync_time_us(&disk->window, &stats, waited_us, now_ms);
     const bool slow = disk->sync_us > CONSENSUS_SLOW_SYNC_US;
 
@@ -151,32 +165,24 @@ static void disk_watch_commits(struct consensus *consensus, uint64_t now_ms)
     disk->commits_stalled = stalled;
 }
 
-/* Checks whether a write to the Raft log has been waiting for longer than disk_stall_timeout_ms.
- * The disk counts as stalled only if two consecutive calls find such a write. One call is not
- * enough, because after a pause of the whole process every queued write looks overdue. */
+/* Checks whether a write to the Raft log has been waiting for longer than disk_stall_timeout_ms. */
 void consensus_disk_announce(struct consensus *consensus, uint64_t now_ms)
 {
     struct consensus_disk *disk = &consensus->disk;
     const uint64_t limit_ms = consensus->options.disk_stall_timeout_ms;
     uint64_t age_ms = wal_oldest_us(consensus->wal) / 1000;
 
-    assert(!disk->stalled || disk->suspected);
     if (atomic_load(&consensus->log.full)) {
         age_ms = 0; /* The write waits for free space, which is reported separately. */
     }
     disk_watch_syncs(consensus, age_ms * 1000, now_ms);
     disk_watch_commits(consensus, now_ms);
-    if (limit_ms == 0 || age_ms < limit_ms) {
+    if (limit_ms == 0 || age_ms - disk->window.excused_us / 1000 < limit_ms) {
         if (disk->stalled) {
             log_write(LOG_INFO, CONSENSUS_LOG, "the disk of the Raft log is responding again");
         }
-        disk->suspected = false;
         disk->stalled = false;
         disk->retry_ms = 0;
-        return;
-    }
-    if (!disk->suspected) {
-        disk->suspected = true;
         return;
     }
     if (!disk->stalled) {

@@ -12,6 +12,12 @@
 enum {
     CONSENSUS_SYNC_WINDOW_S = 60, /* A finished sync counts for the sync time for this long. */
     CONSENSUS_SYNC_HANG_S = 5,    /* An unfinished one counts once it has taken this long. */
+    /* While a write is unfinished, the event loop reads the clock this often. A gap of more than
+     * twice this time shows that the process has not run. */
+    CONSENSUS_SYNC_WATCH_MS = 25,
+    /* This much of each gap still counts as waiting for an unfinished write, so that a starved
+     * process notices a stalled disk too. */
+    CONSENSUS_SYNC_GAP_MS_MAX = 200,
     /* Writes fail once nothing has been committed for this long. They still succeed with syncs of
      * five seconds. */
     CONSENSUS_COMMIT_STALL_MS = 6000,
@@ -27,7 +33,8 @@ struct consensus_sync_window {
     size_t next;
     uint64_t due_ms;          /* when the current second ends */
     uint64_t syncs, total_us; /* the log's totals when it began */
-    uint64_t waited_us;       /* the argument of the previous call */
+    uint64_t paused_us;       /* the gaps that have yet to be deducted from finished syncs */
+    uint64_t excused_us; /* the part of the oldest unfinished write's age that does not count */
 };
 
 /* State for detecting a slow or unresponsive disk. */
@@ -35,8 +42,7 @@ struct consensus_disk {
     atomic_uint_least64_t last_sync_us; /* duration of the latest sync; set by the log's thread */
     struct consensus_sync_window window;
     uint64_t sync_us; /* the latest result of consensus_sync_time_us */
-    bool suspected;   /* a log write was older than disk_stall_timeout_ms at the last check */
-    bool stalled;     /* a log write was older than disk_stall_timeout_ms at two checks in a row */
+    bool stalled;     /* A log write has been waiting for disk_stall_timeout_ms. */
     /* No entry has been committed for too long. Writes fail while this is set. */
     bool commits_stalled;
     raft_index commit_index; /* the commit index at checked_ms */
@@ -45,6 +51,9 @@ struct consensus_disk {
     uint64_t retry_ms;       /* when to try another leadership transfer */
 };
 
+/* Reports the time between two readings of the clock, during which a write was unfinished. A long
+ * gap says nothing about the disk, and is left out of the sync time. Cannot fail. */
+void consensus_sync_note_gap(struct consensus_sync_window *window, uint64_t gap_us);
 /* Returns the sync time in microseconds, which decides whether the disk is reported as slow. Call
  * it several times a second with the log's statistics, and with the time for which the oldest
  * unfinished write has waited. Borrows all arguments, and cannot fail.

@@ -131,9 +131,33 @@ static void a_pause_of_the_process_is_not_a_hanging_sync(void **state)
     (void)state;
     keep_writing(&disk, 60, 1, BUSY_MS);
     disk.now_ms += 30 * 1000;
+    consensus_sync_note_gap(&disk.window, 30 * 1000 * 1000);
     check(&disk, 30 * 1000);
     keep_writing(&disk, 60, 1, BUSY_MS);
     assert_int_equal(disk.slow_ms, 0);
+}
+
+static void a_starved_process_reports_only_a_disk_that_hangs(void **state)
+{
+    (void)state;
+    for (uint64_t gap_ms = 60; gap_ms < 20 * 1000; gap_ms += gap_ms / 3) {
+        struct disk disk = {0};
+
+        for (int i = 0; i < 100; i++) {
+            disk.now_ms += gap_ms;
+            consensus_sync_note_gap(&disk.window, gap_ms * 1000);
+            check(&disk, gap_ms);
+            disk.stats.batches++;
+            disk.stats.sync_us += (gap_ms + 10) * 1000;
+        }
+        assert_int_equal(disk.slow_ms, 0);
+        for (uint64_t i = 1; i <= 100; i++) {
+            disk.now_ms += gap_ms;
+            consensus_sync_note_gap(&disk.window, gap_ms * 1000);
+            check(&disk, i * gap_ms);
+        }
+        assert_true(disk.sync_us >= CONSENSUS_SYNC_HANG_S * 1000 * 1000);
+    }
 }
 
 int main(int argc, char **argv)
@@ -144,6 +168,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_disk_is_reported_for_as_long_as_it_is_slow),
         cmocka_unit_test(a_hanging_sync_is_reported_until_it_ends),
         cmocka_unit_test(a_pause_of_the_process_is_not_a_hanging_sync),
+        cmocka_unit_test(a_starved_process_reports_only_a_disk_that_hangs),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

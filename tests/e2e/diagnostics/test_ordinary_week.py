@@ -72,7 +72,6 @@ THROTTLED = OVERLOAD | {
     "host-silent",
     "no-result",
     "ProconsulMemberFailed",
-    "disk-stalled",  # A server cannot tell a slow disk from a log writer that gets no CPU time.
 }
 EXPECTED = {
     "a quiet day": set(),

@@ -1,15 +1,19 @@
-"""Tests servers that are paused with SIGSTOP. A pause must not cause stale reads or end
-sessions."""
+"""Tests servers that are paused with SIGSTOP. A pause must not cause stale reads, end sessions,
+fail checks or count against the disk."""
 import base64
 import itertools
 import json
 import os
+import random
 import socket
+import threading
 import time
 
 import pytest
 
-from harness import BINARY, HTTP_PORT, PATIENT, Agent, Site, run_program
+from harness import BINARY, HTTP_PORT, PATIENT, Agent, Site, run_program, wait_for
+from harness.topics import shims
+from harness.topics.pauses import StandIn, paused, retrying
 
 
 def query_while_stopped(server, request):
@@ -106,3 +110,66 @@ def test_a_busy_leader_continues_without_any_two_followers():
                 run_program(clients, timeout=60, check=True)
                 assert leader.get_json("/v1/kv/bench/put/0-1?consistent")
         cluster.wait_equal()
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("longest_s", [1.2, 3])
+def test_a_stuttering_leader_expires_only_the_session_of_a_dead_client(longest_s):
+    """The session would usually end after 20 s."""
+    dice = random.Random(1)
+    with Site(3, {"performance": {"raft_multiplier": 5}}) as site:
+        leader = site.wait_leader()
+        other = site.others(leader)[0]
+        dead, live = (other.create_session(TTL="10s", Checks=[]) for _ in range(2))
+        start = time.monotonic()
+        while other.get_json("/v1/session/info/" + dead):
+            assert time.monotonic() - start < 40
+            with paused(leader):
+                time.sleep(dice.uniform(1.1, longest_s))
+            other.call("PUT", "/v1/session/renew/" + live)
+            time.sleep(0.05)
+        assert time.monotonic() - start > 20
+
+
+@pytest.mark.deep
+def test_results_that_arrive_during_a_pause_fail_no_check(tmp_path):
+    with Site(1, {"enable_script_checks": True}) as site:
+        agent = site.start_agent()
+        primary = StandIn(agent, "primary")
+        primary.wait_named(agent)
+        script = "cd %s; touch begun; until [ -e paused ]; do sleep 0.1; done" % tmp_path
+        for check in (
+            {"Name": "script", "Args": ["sh", "-c", script], "Interval": "1s", "Timeout": "10s"},
+            {"Name": "updated", "TTL": "10s"},
+            {"Name": "abandoned", "TTL": "10s"},
+        ):
+            agent.call("PUT", "/v1/agent/check/register", check | {"Status": "passing"})
+        asked, stopped = threading.Event(), threading.Event()
+        primary.on_request = lambda: (asked.set(), stopped.wait(10))
+        wait_for("the checks to run", lambda: asked.is_set() and (tmp_path / "begun").exists())
+        with paused(agent):
+            stopped.set()
+            (tmp_path / "paused").touch()
+            update = query_while_stopped(agent, "PUT /v1/agent/check/pass/updated")
+            time.sleep(11)
+        assert response_of(update)[0] == 200
+        wait_for("the expiry", lambda: "now critical: check=abandoned" in agent.log())
+        assert agent.log().count("now critical") == 1
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("pause_s, run_s", [(0.195, 0.005), (0.7, 0.05)])
+def test_a_throttled_server_blames_its_disk_only_if_that_stalls(pause_s, run_s):
+    def throttle():
+        with paused(server):
+            time.sleep(pause_s)
+
+    with Site(1, prepare=shims.preload_disk) as site:
+        server = site.servers[0]
+        shims.set_disk(server, "delay 10")
+        with retrying(lambda: server.put("key", "value"), 0.01), retrying(throttle, run_s):
+            time.sleep(20)
+            assert "the disk of the Raft log" not in server.log()
+            shims.set_disk(server, "stall")
+            wait_for("the report", lambda: "Raft log has not responded" in server.log(), 30)
+            shims.set_disk(server, "delay 0")

@@ -150,3 +150,59 @@ def test_a_registration_is_acknowledged_only_when_it_is_on_disk(tmp_path):
             server.start()
             services = wait_for("the restart", lambda: server.get_json("/v1/agent/services"), 60)
             assert set(services) == {"first", "second", *names}
+
+
+@contextlib.contextmanager
+def cut_off(server, resets):
+    if resets:
+        for hook, field in ("input", "saddr"), ("output", "daddr"):
+            rule = "ip %s != %s tcp flags & rst == 0 reject with tcp reset" % (
+                field,
+                server.address,
+            )
+            server.host.filter(rule, table=hook, hook=hook)
+    else:
+        server.host.cut()
+    yield
+    server.host.reconnect()
+    for hook in "input", "output":
+        server.host.filter(table=hook, hook=hook)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("resets", [False, True])
+def test_renewals_resume_with_the_network_while_all_disks_are_stalled(tmp_path, resets):
+    """No other server can have been elected. The last cut outlasts the session and the links."""
+
+    def prepare(agent):
+        if agent.is_server:
+            agent.data_dir = os.path.join(volume, agent.name)
+
+    def renews():
+        with contextlib.suppress(OSError):
+            return agent.request("PUT", "/v1/session/renew/" + session, timeout=3.3)[0] == 200
+
+    with contextlib.ExitStack() as stack:
+        volume = stack.enter_context(mounted(str(tmp_path), size="4g"))
+        site = stack.enter_context(Site(3, {"performance": None}, namespaces=True, prepare=prepare))
+        agent, leader = site.start_agent(), site.wait_leader()
+        session = agent.create_session(TTL="10s", Checks=[])
+        delays = []
+        with frozen(volume):
+            with contextlib.suppress(OSError):
+                agent.put("status", "1", timeout=2)  # Patroni writes in every cycle.
+            for seconds in 4, 8, 13, 23:
+                with cut_off(leader, resets):
+                    end = time.monotonic() + seconds
+                    time.sleep(0.5)
+                    while time.monotonic() + 3.3 < end:
+                        assert not renews()
+                    time.sleep(max(0, end - time.monotonic()))
+                start = time.monotonic()
+                wait_for("a renewal", renews, 15)
+                delays.append(round(time.monotonic() - start, 2))
+                time.sleep(2)  # The other follower reconnects too.
+        print("seconds until a renewal:", delays)
+        assert max(delays) < 2
+        agent.store("status", "2")
+        assert renews()

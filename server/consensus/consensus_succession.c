@@ -5,8 +5,8 @@
  *
  * 1. The leader of term T sends its timers only after it has stepped down. Having offered its
  *    leadership, it never resumes T, so the timers reflect every renewal that it acknowledged.
- * Until then it renews as usual, so a transfer that fails has nothing to revoke and delays no
- * renewal.
+ *    Until then it renews as usual, so a transfer that fails has nothing to revoke and delays no
+ *    renewal.
  * 2. The successor uses the timers only as the leader of term T + 1, so no other leader can have
  *    renewed a session in between.
  * 3. The successor starts all timers with their full TTL, like any new leader. A received timer

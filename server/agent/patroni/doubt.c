@@ -444,8 +444,7 @@ static void cluster_revise(struct doubt *doubt, struct service *service,
         if (!instances[i]->in_doubt) {
             instances[i]->changed_ms = now_ms;
         }
-        /* A response that has stopped counting must not count again, even if the contact is lost.
-         */
+        /* A response that no longer counts must not return when the contact is lost. */
         if (!inputs[i].responded && instances[i]->endpoint != NULL &&
             instances[i]->changed_ms <= instances[i]->endpoint->requested_ms) {
             instances[i]->changed_ms = instances[i]->endpoint->requested_ms + 1;

@@ -256,6 +256,11 @@ static void early_evaluate(struct consensus *consensus, struct store_txn *txn,
     early_propose_record(consensus, &before, &after);
 }
 
+void consensus_early_interrupt(struct consensus *consensus)
+{
+    consensus->early.tick_ms = 0;
+}
+
 void consensus_early_sweep(struct consensus *consensus)
 {
     struct consensus_early *early = &consensus->early;

@@ -25,6 +25,8 @@ struct consensus_early {
 /* Evaluates the reports on all clusters, and proposes the resulting commands. Does nothing unless
  * this server is the leader. */
 void consensus_early_sweep(struct consensus *consensus);
+/* Restarts the delay of early failover, because this leader may have missed renewals. */
+void consensus_early_interrupt(struct consensus *consensus);
 /* Returns true if a command that ends this session early may be in the log. A renewal must not be
  * acknowledged then, because the command could still be committed. */
 bool consensus_early_is_ending(const struct consensus *consensus, const struct uuid *session);

@@ -551,7 +551,9 @@ static void a_resumed_term_restarts_a_timer_unless_its_end_is_in_the_log(void **
     struct cluster *cluster = cluster_with_session(1);
 
     (void)state;
+    leader(cluster)->early.tick_ms = consensus_now_ms(leader(cluster));
     interrupt_term(leader(cluster));
+    assert_int_equal(leader(cluster)->early.tick_ms, 0);
     assert_remaining(leader(cluster), 2 * (uint64_t)TTL_MS);
     set_remaining(leader(cluster), &session_id, 0);
     cluster_wait(cluster, expiry_is_in_the_log);

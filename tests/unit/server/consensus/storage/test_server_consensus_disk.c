@@ -121,7 +121,7 @@ static void a_hanging_sync_is_reported_until_it_ends(void **state)
     sync_once(&disk, 300 * 1000);
     assert_int_equal(disk.sync_us, 300 * 1000 * 1000);
     keep_writing(&disk, 70, 1, BUSY_MS);
-    assert_int_equal(disk.slow_ms, (300 - CONSENSUS_SYNC_HANG_S) * 1000);
+    assert_int_equal(disk.slow_ms, (300 - CONSENSUS_SYNC_HANG_S) * 1000 + CHECK_MS);
 }
 
 static void a_pause_of_the_process_is_not_a_hanging_sync(void **state)

@@ -173,9 +173,10 @@ void consensus_hear_agent(struct consensus *consensus, struct slice node, const 
 struct consensus_contact consensus_agent_contact(const struct consensus *consensus,
                                                  struct slice node, const struct uuid *id);
 /* Returns true if the heartbeats of this node's agent have stopped within the last five minutes, or
- * have not resumed after this server's restart. An
- * agent that sends none, such as Consul's, is never silent. A change of the result wakes
- * STORE_TOPIC_SERVICE_TIE for the lock holders on that node. */
+ * have not resumed after this server's restart. That never applies to an agent that sends none,
+ * such as Consul's. While nothing can be committed, every agent is silent, because none could
+ * report a demotion. A change of the result wakes STORE_TOPIC_SERVICE_TIE for the lock holders on
+ * that node. */
 bool consensus_agent_is_silent(const struct consensus *consensus, struct slice node);
 /* Appends the servers of the Raft configuration for membership_confirm_servers. Appends nothing if
  * this server has no leader, because it may have been removed. */

@@ -181,7 +181,7 @@ bool consensus_agent_is_silent(const struct consensus *consensus, struct slice n
     const struct consensus_agent *agent =
         agents_find(&consensus->agents, hash_slice(HASH_INITIAL, node));
 
-    return agent != NULL && agent->silent;
+    return consensus->agents.all_silent || (agent != NULL && agent->silent);
 }
 
 void consensus_put_servers(const struct consensus *consensus, struct buffer *out)
@@ -238,8 +238,9 @@ static bool agents_have_changed(const struct consensus_agents *agents, struct sl
                    compare_hashes) != NULL;
 }
 
-/* Appends the lower-case services of the lock holders on the changed nodes, as strings. */
-static void agents_list_services(struct consensus *consensus, struct buffer *services)
+/* Appends the lower-case services of the lock holders on the changed nodes, or on `all` nodes, as
+ * strings. */
+static void agents_list_services(struct consensus *consensus, bool all, struct buffer *services)
 {
     struct catalog_key lower;
     struct primary_scan scan;
@@ -249,12 +250,10 @@ static void agents_list_services(struct consensus *consensus, struct buffer *ser
     if (store_read_begin(consensus->store, &txn) != STORE_OK) {
         return;
     }
-    qsort(consensus->agents.changed.data, consensus->agents.changed.size / sizeof(uint64_t),
-          sizeof(uint64_t), compare_hashes);
     if (primary_scan_cluster(&scan, &txn, SLICE_EMPTY) == STORE_OK) {
         while (primary_scan_next(&scan, &tie) == STORE_OK) {
             if ((tie.flags & PRIMARY_HOLDER) != 0 &&
-                agents_have_changed(&consensus->agents, tie.node) &&
+                (all || agents_have_changed(&consensus->agents, tie.node)) &&
                 catalog_key_begin(&lower, tie.service)) {
                 buffer_put_string(services, catalog_key_slice(&lower));
             }
@@ -364,8 +363,13 @@ void consensus_agents_sweep(struct consensus *consensus, uint64_t now_ms)
         agents->reported_ms = now_ms;
         agents_report_silent(consensus);
     }
-    if (agents->changed.size > 0) {
-        agents_list_services(consensus, &services);
+    if (agents->all_silent != consensus->disk.state_frozen) {
+        agents->all_silent = consensus->disk.state_frozen;
+        agents_list_services(consensus, true, &services);
+    } else if (agents->changed.size > 0) {
+        qsort(agents->changed.data, agents->changed.size / sizeof(uint64_t), sizeof(uint64_t),
+              compare_hashes);
+        agents_list_services(consensus, false, &services);
     }
     buffer_clear(&agents->changed);
     for (struct reader it = reader_from(buffer_slice(&services));

@@ -136,6 +136,23 @@ static void disk_hand_over(struct consensus *consensus, uint64_t now_ms)
     }
 }
 
+/* Finds out whether changes still reach the state. The time without a leader counts, because a
+ * leader that resumes its term on stalled disks cannot record what has happened meanwhile. */
+static void disk_watch_progress(struct consensus *consensus, uint64_t now_ms)
+{
+    struct consensus_disk *disk = &consensus->disk;
+    const raft_index commit_index = raft_commit_index(consensus->raft);
+    /* Such a leader's first heartbeat precedes its entries, but the test of the disk is pending. */
+    const bool waits = commit_index < raft_last_index(consensus->raft) ||
+                       (disk->state_frozen && raft_is_writing(consensus->raft));
+
+    if (consensus->leader != 0 && (commit_index != disk->commit_index || !waits)) {
+        disk->progress_ms = now_ms;
+    }
+    disk->state_frozen = disk->progress_ms != 0 &&
+                         duration_since_ms(disk->progress_ms, now_ms) >= CONSENSUS_OUTAGE_MS;
+}
+
 /* Measures how long entries have been waiting without any commit. With a leader that hears from a
  * majority, only the disks of a majority can be the cause. */
 static void disk_watch_commits(struct consensus *consensus, uint64_t now_ms)
@@ -176,6 +193,7 @@ void consensus_disk_announce(struct consensus *consensus, uint64_t now_ms)
         age_ms = 0; /* The write waits for free space, which is reported separately. */
     }
     disk_watch_syncs(consensus, age_ms * 1000, now_ms);
+    disk_watch_progress(consensus, now_ms);
     disk_watch_commits(consensus, now_ms);
     if (limit_ms == 0 || age_ms - disk->window.excused_us / 1000 < limit_ms) {
         if (disk->stalled) {

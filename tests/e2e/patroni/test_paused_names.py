@@ -5,8 +5,8 @@ import pytest
 
 from harness import Site, setting_up, wait_for
 from harness.topics import shims
-from harness.topics.names import lose_servers
-from harness.topics.pauses import StandIn, paused, retrying
+from harness.topics.names import lose_servers, record
+from harness.topics.pauses import NAME, StandIn, paused, retrying
 
 pytestmark = pytest.mark.deep  # A busy machine can exceed the timeouts on which the results depend.
 
@@ -84,3 +84,28 @@ def test_a_server_whose_machine_was_suspended_still_hears_its_agents():
         primary.paths.clear()
         assert primary.stays_named(app, 5)
         assert "/leader" not in primary.paths
+
+
+def test_a_leader_that_resumes_on_stalled_disks_does_not_bring_back_a_demoted_holder():
+    with Site(3, {"performance": None}, namespaces=True, prepare=shims.preload_disk) as site:
+        app, primary = start_cluster(site, 0)
+        leader = site.wait_leader()
+        for server in site.servers:
+            shims.set_disk(server, "stall")
+        leader.host.cut()
+        wait_for("the loss of the quorum", lambda: "left leader state" in leader.log())
+        primary.role = "replica"
+        wait_for("the omission", lambda: not app.addresses(NAME))
+        leader.host.reconnect()
+        assert [found for _, found in record(10, lambda: app.addresses(NAME), 0.05)] == [[]]
+        primary.renew()
+        primary.role = "primary"
+        primary.wait_named(app)
+        for server in site.servers:
+            shims.set_disk(server, None)
+
+        def is_left_alone():
+            primary.paths.clear()
+            return primary.stays_named(app, 3) and "/leader" not in primary.paths
+
+        wait_for("the end of the doubt", is_left_alone)

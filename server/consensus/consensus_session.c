@@ -20,8 +20,8 @@
 #define SESSION_LOG "agent.server.session"
 
 enum {
-    /* A pause of this length always extends the sessions. */
-    SESSION_LONG_PAUSE_MS = 5000,
+    /* A pause of this length fails a request of Patroni, and always extends the sessions. */
+    SESSION_LONG_PAUSE_MS = 3300,
     /* After a shorter one has done so, no other does for this many times its length. A stuttering
      * leader would otherwise keep a dead client's locks, although it serves all renewals. */
     SESSION_CREDIT_SPACING = 4,
@@ -400,6 +400,7 @@ static int session_renew_timer(struct consensus *consensus, const struct session
         consensus_fatal("out of memory");
     }
     session_timers_renewed(timers, &session->id, now_ms, consensus->apply.index, sender);
+    consensus->sessions.served = true;
     return STORE_OK;
 }
 
@@ -800,11 +801,13 @@ bool consensus_session_paused(struct consensus *consensus, uint64_t since_ms, ui
 {
     struct consensus_sessions *sessions = &consensus->sessions;
     const uint64_t pause_ms = duration_since_ms(since_ms, now_ms);
+    const bool served = sessions->served;
 
+    sessions->served = false;
     /* A timer that was due before this pause has had its grace period, and gets no second one. */
     sessions->grace_time_ms = since_ms;
     sessions->grace_until_ms = now_ms + DEADLINE_GRACE_MS;
-    if (pause_ms < SESSION_LONG_PAUSE_MS) {
+    if (served && pause_ms < SESSION_LONG_PAUSE_MS) {
         if (since_ms < sessions->next_credit_ms) {
             return false;
         }

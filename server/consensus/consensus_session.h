@@ -69,6 +69,7 @@ struct consensus_sessions {
     raft_index held_index;
     /* After a pause, the timers stay at grace_time_ms until grace_until_ms. */
     uint64_t grace_time_ms, grace_until_ms;
+    bool served;             /* A renewal has been served since the last pause. */
     uint64_t next_credit_ms; /* A short pause that begins before this time extends no session. */
     raft_index reap_marks[CONSENSUS_REAP_MARKS]; /* the applied index at each recent reap */
     size_t reap_mark_count;

@@ -80,7 +80,6 @@ static void consensus_note_suspend(struct consensus *consensus)
 static void consensus_note_gap(struct consensus *consensus, uint64_t since_ms, uint64_t now_ms)
 {
     const uint64_t gap_ms = duration_since_ms(since_ms, now_ms);
-    const char *effect = " again";
 
     if (consensus->raft != NULL && raft_is_writing(consensus->raft)) {
         consensus_sync_note_gap(&consensus->disk.window, gap_ms * 1000);
@@ -88,10 +87,8 @@ static void consensus_note_gap(struct consensus *consensus, uint64_t since_ms, u
     if (gap_ms <= CONSENSUS_PAUSE_MS) {
         return;
     }
-    if (consensus_session_paused(consensus, since_ms, now_ms)) {
-        effect = ", extending sessions";
-    }
-    log_write(LOG_WARN, CONSENSUS_LOG, "this server was paused%s: pause=%llums", effect,
+    consensus_session_paused(consensus, gap_ms);
+    log_write(LOG_WARN, CONSENSUS_LOG, "this server was paused, extending sessions: pause=%llums",
               (unsigned long long)gap_ms);
     consensus_note(consensus,
                    &(struct journal_entry){.kind = JOURNAL_NODE_PAUSED,

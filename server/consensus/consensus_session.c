@@ -7,7 +7,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/base/deadline.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/consensus/consensus_internal.h"
@@ -18,14 +17,6 @@
 #include "server/consensus/primary/consensus_primary.h"
 
 #define SESSION_LOG "agent.server.session"
-
-enum {
-    /* A pause of this length fails a request of Patroni, and always extends the sessions. */
-    SESSION_LONG_PAUSE_MS = 3300,
-    /* After a shorter one has done so, no other does for this many times its length. A stuttering
-     * leader would otherwise keep a dead client's locks, although it serves all renewals. */
-    SESSION_CREDIT_SPACING = 4,
-};
 
 bool consensus_leader_is_ready(const struct consensus *consensus)
 {
@@ -231,16 +222,10 @@ static void session_hold(struct consensus *consensus, uint64_t now_ms)
 
 uint64_t consensus_session_time_ms(const struct consensus *consensus, uint64_t now_ms)
 {
-    const struct consensus_sessions *sessions = &consensus->sessions;
-    uint64_t time_ms = now_ms;
-
-    if (sessions->held_ms != 0) {
-        time_ms = sessions->held_ms;
+    if (consensus->sessions.held_ms != 0) {
+        return consensus->sessions.held_ms;
     }
-    if (now_ms < sessions->grace_until_ms && sessions->grace_time_ms < time_ms) {
-        time_ms = sessions->grace_time_ms;
-    }
-    return time_ms;
+    return now_ms;
 }
 
 struct journal_entry consensus_session_journal_origin(const struct consensus *consensus,
@@ -298,15 +283,10 @@ void consensus_session_expire(struct consensus *consensus, uint64_t now_ms)
     }
 }
 
-static bool session_in_grace(const struct consensus *consensus)
-{
-    return consensus_now_ms(consensus) < consensus->sessions.grace_until_ms;
-}
-
 uint64_t consensus_session_next_ms(const struct consensus *consensus)
 {
     if (!consensus_leader_is_ready(consensus) || consensus->sessions.outdated ||
-        consensus->sessions.held_ms != 0 || session_in_grace(consensus) ||
+        consensus->sessions.held_ms != 0 ||
         consensus->sessions.expiries >= CONSENSUS_EXPIRIES_MAX) {
         return UINT64_MAX;
     }
@@ -400,7 +380,6 @@ static int session_renew_timer(struct consensus *consensus, const struct session
         consensus_fatal("out of memory");
     }
     session_timers_renewed(timers, &session->id, now_ms, consensus->apply.index, sender);
-    consensus->sessions.served = true;
     return STORE_OK;
 }
 
@@ -428,14 +407,13 @@ static int session_touch(struct consensus *consensus, const struct uuid *id, str
 }
 
 /* Restarts the timer as soon as a renewal arrives, if the renewal has to wait for entries to be
- * applied, or for a new lease after a pause. The session must not expire during that wait. */
+ * applied. The session must not expire during that wait. */
 static void session_touch_early(struct consensus *consensus, const struct uuid *id,
                                 struct slice sender)
 {
     bool found;
 
-    (void)consensus_clock_ms(consensus); /* This may be the first event after a pause. */
-    if (consensus->apply.index < consensus->apply_index || session_in_grace(consensus)) {
+    if (consensus->apply.index < consensus->apply_index) {
         /* Only the second session_touch, after the wait, decides on the response. */
         (void)session_touch(consensus, id, sender, &found);
     }
@@ -797,28 +775,12 @@ void consensus_session_deinit(struct consensus *consensus)
     session_timers_free(consensus->sessions.timers);
 }
 
-bool consensus_session_paused(struct consensus *consensus, uint64_t since_ms, uint64_t now_ms)
+void consensus_session_paused(struct consensus *consensus, uint64_t pause_ms)
 {
-    struct consensus_sessions *sessions = &consensus->sessions;
-    const uint64_t pause_ms = duration_since_ms(since_ms, now_ms);
-    const bool served = sessions->served;
-
-    sessions->served = false;
-    /* A timer that was due before this pause has had its grace period, and gets no second one. */
-    sessions->grace_time_ms = since_ms;
-    sessions->grace_until_ms = now_ms + DEADLINE_GRACE_MS;
-    if (served && pause_ms < SESSION_LONG_PAUSE_MS) {
-        if (since_ms < sessions->next_credit_ms) {
-            return false;
-        }
-        sessions->next_credit_ms = now_ms + SESSION_CREDIT_SPACING * pause_ms;
+    session_timers_extend(consensus->sessions.timers, pause_ms);
+    if (consensus->sessions.held_ms != 0) {
+        consensus->sessions.held_ms += pause_ms; /* session_hold must not add the pause again. */
     }
-    session_timers_extend(sessions->timers, pause_ms);
-    sessions->grace_time_ms += pause_ms;
-    if (sessions->held_ms != 0) {
-        sessions->held_ms += pause_ms; /* session_hold must not add the pause again. */
-    }
-    return true;
 }
 
 void consensus_session_replaced(struct consensus *consensus)

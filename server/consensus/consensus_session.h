@@ -67,19 +67,14 @@ struct consensus_sessions {
      * `held_index`, or 0 if they are not stopped. */
     uint64_t held_ms;
     raft_index held_index;
-    /* After a pause, the timers stay at grace_time_ms until grace_until_ms. */
-    uint64_t grace_time_ms, grace_until_ms;
-    bool served;             /* A renewal has been served since the last pause. */
-    uint64_t next_credit_ms; /* A short pause that begins before this time extends no session. */
     raft_index reap_marks[CONSENSUS_REAP_MARKS]; /* the applied index at each recent reap */
     size_t reap_mark_count;
     uint64_t reap_next_ms;
 };
 
-/* Reports that the process has not run from `since_ms` to `now_ms`. Returns true if all sessions
- * have been extended by that time. In any case, those that have become due get one grace period.
- * Rule: "When a session expires" in docs/reference/failure-detection.md. */
-bool consensus_session_paused(struct consensus *consensus, uint64_t since_ms, uint64_t now_ms);
+/* Postpones all expirations by `pause_ms`, the time for which the process was paused. The credit
+ * has no limit, because a client that was paused too looks the same as a dead one. */
+void consensus_session_paused(struct consensus *consensus, uint64_t pause_ms);
 /* Returns the time with which the timers must be compared. It lags behind `now_ms` while renewals
  * may be waiting for this server. */
 uint64_t consensus_session_time_ms(const struct consensus *consensus, uint64_t now_ms);

@@ -113,22 +113,17 @@ def test_a_busy_leader_continues_without_any_two_followers():
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("longest_s", [1.2, 3])
-def test_a_stuttering_leader_expires_only_the_session_of_a_dead_client(longest_s):
-    """The session would usually end after 20 s."""
+def test_a_client_that_stutters_with_the_leader_keeps_its_session():
+    """The session would usually end after 20 s, but its client has hardly run. Others renew."""
     dice = random.Random(1)
-    with Site(3, {"performance": {"raft_multiplier": 5}}) as site:
-        leader = site.wait_leader()
-        other = site.others(leader)[0]
-        dead, live = (other.create_session(TTL="10s", Checks=[]) for _ in range(2))
-        start = time.monotonic()
-        while other.get_json("/v1/session/info/" + dead):
-            assert time.monotonic() - start < 40
-            with paused(leader):
-                time.sleep(dice.uniform(1.1, longest_s))
-            other.call("PUT", "/v1/session/renew/" + live)
-            time.sleep(0.05)
-        assert time.monotonic() - start > 20
+    with Site(1) as site:
+        server = site.servers[0]
+        slow, quick = (server.create_session(TTL="10s", Checks=[]) for _ in range(2))
+        for _ in range(20):
+            with paused(server):
+                time.sleep(dice.uniform(1.1, 3))
+            server.call("PUT", "/v1/session/renew/" + quick)
+        server.call("PUT", "/v1/session/renew/" + slow)
 
 
 @pytest.mark.deep

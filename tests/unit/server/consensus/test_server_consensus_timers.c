@@ -497,45 +497,7 @@ static void a_change_of_leader_does_not_prolong_tombstones(void **state)
     cluster_free(cluster);
 }
 
-/* --- pauses --- */
-
-/* Lets a leader run only briefly between random pauses, in virtual time. Returns when a session
- * with a TTL of 10 s expires. */
-static uint64_t expiry_with_pauses(unsigned seed, uint64_t shortest_ms, uint64_t longest_ms)
-{
-    static struct consensus consensus;
-    uint64_t now_ms = 0;
-
-    consensus.sessions = (struct consensus_sessions){0};
-    assert_true(consensus_session_init(&consensus));
-    struct session_timers *timers = consensus.sessions.timers;
-
-    assert_int_equal(session_timers_reset(timers, &session_id, 10 * 1000, now_ms), 0);
-    while (consensus_session_time_ms(&consensus, now_ms) < session_timers_next_ms(timers)) {
-        const uint64_t since_ms = now_ms;
-        const bool was_due = session_timers_next_ms(timers) <= now_ms;
-
-        now_ms += shortest_ms + (uint64_t)rand_r(&seed) % (longest_ms - shortest_ms + 1);
-        consensus.sessions.served = true;
-        (void)consensus_session_paused(&consensus, since_ms, now_ms);
-        now_ms += 1 + (uint64_t)rand_r(&seed) % 100;
-        /* A renewal that has waited during the pause is in time, but there is no second chance. */
-        assert_int_equal(session_timers_next_ms(timers) <=
-                             consensus_session_time_ms(&consensus, now_ms),
-                         was_due);
-    }
-    consensus_session_deinit(&consensus);
-    return now_ms;
-}
-
-static void only_long_pauses_can_double_the_life_of_a_session(void **state)
-{
-    (void)state;
-    for (unsigned seed = 0; seed < 2300; seed++) {
-        assert_in_range(expiry_with_pauses(seed, 1000, 1000 + seed), 21 * 1000, 40 * 1000);
-    }
-    assert_true(expiry_with_pauses(0, 5000, 60 * 1000) > 200 * 5000);
-}
+/* --- resumed terms --- */
 
 /* Shows the sessions a loss of the quorum, after which the leader resumes its term. */
 static void interrupt_term(struct consensus *consensus)
@@ -578,7 +540,6 @@ int main(int argc, char **argv)
         cmocka_unit_test(the_timers_start_after_a_restore_even_if_a_read_fails),
         cmocka_unit_test(a_series_of_slow_commands_does_not_stop_the_timers),
         cmocka_unit_test(a_change_of_leader_does_not_prolong_tombstones),
-        cmocka_unit_test(only_long_pauses_can_double_the_life_of_a_session),
         cmocka_unit_test(a_resumed_term_restarts_a_timer_unless_its_end_is_in_the_log),
     };
 

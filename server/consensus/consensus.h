@@ -330,6 +330,9 @@ enum consensus_fitness consensus_fitness(const struct consensus *consensus);
  * committed. Returns UINT64_MAX if that has not been the case since the start, or if the
  * store cannot be used or written. */
 uint64_t consensus_lag_ms(const struct consensus *consensus);
+/* Returns true if changes have been unable to reach the state for a few seconds, because there is
+ * no leader or the disks are stalled. The store can then have no lag, and yet be out of date. */
+bool consensus_is_frozen(const struct consensus *consensus);
 /* Returns whether this server may do the leader's work that depends on the store. A server can win
  * an election while it is still rebuilding its state. In that case, on_leader_changed is called
  * again at the end of the rebuild. */

@@ -48,11 +48,14 @@ void patroni_proposer_tick(struct patroni_proposer *proposer, uint64_t elapsed_m
 
     consensus_freshness(proposer->consensus, &freshness);
     consensus_stats(proposer->consensus, &stats);
-    /* The lag is unknown until the store has been current once, and while it cannot be written. */
-    patroni_index_set_age(proposer->index,
-                          lag_ms != UINT64_MAX ? lag_ms : freshness.last_contact_ms);
+    /* A leader that resumes its term on stalled disks cannot bring outdated data up to date. */
+    if (!proposer->index->outdated || !consensus_is_frozen(proposer->consensus)) {
+        /* The lag is unknown until the store has been current, and while it cannot be written. */
+        patroni_index_set_age(proposer->index,
+                              lag_ms != UINT64_MAX ? lag_ms : freshness.last_contact_ms);
+    }
     if (!freshness.known_leader || stats.term != proposer->term || elapsed_ms > STALL_MS ||
-        lag_ms >= PATRONI_OUTDATED_MS) {
+        lag_ms >= PATRONI_OUTDATED_MS || proposer->index->outdated) {
         patroni_index_disturb(proposer->index, elapsed_ms);
     }
     proposer->term = stats.term;

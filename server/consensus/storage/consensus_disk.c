@@ -153,6 +153,11 @@ static void disk_watch_progress(struct consensus *consensus, uint64_t now_ms)
                          duration_since_ms(disk->progress_ms, now_ms) >= CONSENSUS_OUTAGE_MS;
 }
 
+bool consensus_is_frozen(const struct consensus *consensus)
+{
+    return consensus->disk.state_frozen;
+}
+
 /* Measures how long entries have been waiting without any commit. With a leader that hears from a
  * majority, only the disks of a majority can be the cause. */
 static void disk_watch_commits(struct consensus *consensus, uint64_t now_ms)

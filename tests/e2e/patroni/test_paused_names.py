@@ -96,8 +96,11 @@ def test_a_leader_that_resumes_on_stalled_disks_does_not_bring_back_a_demoted_ho
         wait_for("the loss of the quorum", lambda: "left leader state" in leader.log())
         primary.role = "replica"
         wait_for("the omission", lambda: not app.addresses(NAME))
+        for server in site.servers:
+            wait_for("outdated data", lambda: "state is unknown" in server.cli("status").stdout)
         leader.host.reconnect()
         assert [found for _, found in record(10, lambda: app.addresses(NAME), 0.05)] == [[]]
+        assert "state is unknown" in app.cli("status").stdout
         primary.renew()
         primary.role = "primary"
         primary.wait_named(app)
@@ -109,3 +112,4 @@ def test_a_leader_that_resumes_on_stalled_disks_does_not_bring_back_a_demoted_ho
             return primary.stays_named(app, 3) and "/leader" not in primary.paths
 
         wait_for("the end of the doubt", is_left_alone)
+        assert "state is unknown" not in app.cli("status").stdout

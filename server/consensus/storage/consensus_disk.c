@@ -136,18 +136,19 @@ static void disk_hand_over(struct consensus *consensus, uint64_t now_ms)
     }
 }
 
-/* Finds out whether changes still reach the state. The time without a leader counts, because a
+/* Finds out whether changes still reach the state. The time without a quorum counts, because a
  * leader that resumes its term on stalled disks cannot record what has happened meanwhile. */
 static void disk_watch_progress(struct consensus *consensus, uint64_t now_ms)
 {
     struct consensus_disk *disk = &consensus->disk;
     const raft_index commit_index = raft_commit_index(consensus->raft);
+    const uint64_t lag_ms = consensus_lag_ms(consensus);
     /* Such a leader's first heartbeat precedes its entries, but the test of the disk is pending. */
     const bool waits = commit_index < raft_last_index(consensus->raft) ||
                        (disk->state_frozen && raft_is_writing(consensus->raft));
 
-    if (consensus->leader != 0 && (commit_index != disk->commit_index || !waits)) {
-        disk->progress_ms = now_ms;
+    if (lag_ms < now_ms && (commit_index != disk->commit_index || !waits)) {
+        disk->progress_ms = now_ms - lag_ms;
     }
     disk->state_frozen = disk->progress_ms != 0 &&
                          duration_since_ms(disk->progress_ms, now_ms) >= CONSENSUS_OUTAGE_MS;

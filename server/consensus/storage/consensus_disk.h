@@ -45,9 +45,9 @@ struct consensus_disk {
     bool stalled;     /* A log write has been waiting for disk_stall_timeout_ms. */
     /* No entry has been committed for too long. Writes fail while this is set. */
     bool commits_stalled;
-    /* For CONSENSUS_OUTAGE_MS, there has been no leader or no commit of the waiting entries. */
+    /* For CONSENSUS_OUTAGE_MS, the store has not been current or no entry could be committed. */
     bool state_frozen;
-    uint64_t progress_ms;    /* when that was last not so, or 0 before the first leader */
+    uint64_t progress_ms;    /* when that was last not so, or 0 if it has never been current */
     raft_index commit_index; /* the commit index at checked_ms */
     uint64_t checked_ms;
     uint64_t uncommitted_ms; /* time without a commit while entries waited, not counting pauses */

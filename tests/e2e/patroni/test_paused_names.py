@@ -86,7 +86,11 @@ def test_a_server_whose_machine_was_suspended_still_hears_its_agents():
         assert "/leader" not in primary.paths
 
 
-def test_a_leader_that_resumes_on_stalled_disks_does_not_bring_back_a_demoted_holder():
+@pytest.mark.parametrize("long_cut", [False, True])
+def test_a_leader_that_resumes_on_stalled_disks_does_not_bring_back_a_demoted_holder(long_cut):
+    def is_outdated(agent):
+        return "state is unknown" in agent.cli("status").stdout
+
     with Site(3, {"performance": None}, namespaces=True, prepare=shims.preload_disk) as site:
         app, primary = start_cluster(site, 0)
         leader = site.wait_leader()
@@ -96,11 +100,11 @@ def test_a_leader_that_resumes_on_stalled_disks_does_not_bring_back_a_demoted_ho
         wait_for("the loss of the quorum", lambda: "left leader state" in leader.log())
         primary.role = "replica"
         wait_for("the omission", lambda: not app.addresses(NAME))
-        for server in site.servers:
-            wait_for("outdated data", lambda: "state is unknown" in server.cli("status").stdout)
+        if long_cut:
+            wait_for("outdated data", lambda: all(map(is_outdated, site.servers)))
         leader.host.reconnect()
         assert [found for _, found in record(10, lambda: app.addresses(NAME), 0.05)] == [[]]
-        assert "state is unknown" in app.cli("status").stdout
+        assert is_outdated(app) or not long_cut
         primary.renew()
         primary.role = "primary"
         primary.wait_named(app)
@@ -112,4 +116,4 @@ def test_a_leader_that_resumes_on_stalled_disks_does_not_bring_back_a_demoted_ho
             return primary.stays_named(app, 3) and "/leader" not in primary.paths
 
         wait_for("the end of the doubt", is_left_alone)
-        assert "state is unknown" not in app.cli("status").stdout
+        assert not is_outdated(app)

@@ -3,6 +3,7 @@
 # packages install those pages below /usr/share/doc/proconsul.
 groups:
   - name: proconsul
+    interval: 15s # With the default of 1m, the rules would miss short outages.
     rules:
       - alert: ProconsulDown
         expr: up{job="proconsul"} == 0

@@ -315,12 +315,13 @@ static const struct cli_option patroni_dismiss_options[] = {
 static const struct cli_command patroni_commands[] = {
     {.name = "dismiss",
      .synopsis = "Ends the warning about a former primary that will not report again",
-     .arguments = "[options] LEADER-KEY [MEMBER]",
-     .about = "First make sure that PostgreSQL on that member is stopped or read-only. The token "
+     .arguments = "[options] CLUSTER [MEMBER]",
+     .about = "CLUSTER is a scope, NAMESPACE/SCOPE or a leader key. "
+              "First make sure that PostgreSQL on that member is stopped or read-only. The token "
               "needs write access to the cluster's keys. See docs/reference/patroni-status.md.",
      .options = patroni_dismiss_options,
      .arguments_max = 2,
-     .examples = "operator patroni dismiss service/billing/leader db-3",
+     .examples = "operator patroni dismiss billing db-3",
      .run = cli_patroni_dismiss},
     {.name = "status",
      .synopsis = "Is another name for the command status",

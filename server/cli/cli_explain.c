@@ -35,7 +35,8 @@ static void print_span(const json_t *span)
     const json_t *seconds = json_object_get(span, "Seconds");
     const bool held = json_object_get(span, "Holder") != NULL;
     const double length = json_number_value(seconds);
-    char from[WALL_TEXT_BYTES], to[WALL_TEXT_BYTES], lasted[32] = "?";
+    char from[WALL_TEXT_BYTES], to[WALL_TEXT_BYTES], lasted[32] = "?", times[80];
+    struct buffer holder = {0};
 
     if (seconds != NULL) {
         const bool hours = held && length >= 3600;
@@ -43,15 +44,23 @@ static void print_span(const json_t *span)
         (void)snprintf(lasted, sizeof(lasted), hours ? "%.1f h" : "%.2f s",
                        hours ? length / 3600 : length);
     }
-    (void)printf("%-19s  %-19s  %9s  ", local_time(span, "From", "%F %T", from),
-                 json_is_true(json_object_get(span, "Current"))
-                     ? "now"
-                     : local_time(span, "To", "%F %T", to),
-                 lasted);
-    cli_print_harmless(held ? json_get_slice(span, "Holder") : SLICE_LITERAL("NO HOLDER"));
-    (void)printf("%s", json_get_slice(span, "Node").size > 0 ? " on " : "");
-    cli_print_harmless(json_get_slice(span, "Node"));
+    (void)snprintf(
+        times, sizeof(times), "%-19.19s  %-19.19s  %9s  ", local_time(span, "From", "%F %T", from),
+        json_is_true(json_object_get(span, "Current")) ? "now"
+                                                       : local_time(span, "To", "%F %T", to),
+        lasted);
+    buffer_append_slice(&holder,
+                        held ? json_get_slice(span, "Holder") : SLICE_LITERAL("NO HOLDER"));
+    if (json_get_slice(span, "Node").size > 0) {
+        buffer_printf(&holder, " on %s", json_get_text(span, "Node"));
+    }
+    (void)fputs(times, stdout);
+    if (strlen(times) + holder.size > cli_screen_of(stdout).columns) {
+        (void)fputs("\n    ", stdout);
+    }
+    cli_print_harmless(buffer_slice(&holder));
     (void)putchar('\n');
+    buffer_deinit(&holder);
 }
 
 static void print_events(const json_t *events)
@@ -125,7 +134,7 @@ static void print_incidents(const json_t *events)
         (void)putchar('\n');
     }
     if (!printed) {
-        (void)printf(
+        cli_say(
             "The journal has no change of the primary and no outage in this time range.\n");
     }
 }
@@ -151,33 +160,32 @@ static void print_response(const json_t *response, const char *target, const cha
     const char *begins = local_time(response, "JournalBegins", "%F %T", text);
 
     if (json_is_true(json_object_get(response, "Truncated"))) {
-        (void)printf(
-            "Only the latest events are shown. See /v1/operator/journal for earlier events.\n");
+        cli_say("Only the latest events are shown. See /v1/operator/journal for earlier events.\n");
     }
     if (json_object_get(response, "JournalBegins") == NULL) {
-        (void)printf("The journal is empty. It keeps no entry for more than 30 days, and none if "
+        cli_say("The journal is empty. It keeps no entry for more than 30 days, and none if "
                      "disable_journal is set.\n");
     } else if (json_array_size(strcmp(target, "key") == 0 ? spans : events) == 0 &&
                !has_key_event(events)) {
-        (void)printf(
+        cli_say(
             "The journal (kept since %s) has no history of %s %s in this time range.\nCheck the "
             "name, and check that the token can read sessions and nodes.\n",
             begins, target, name);
     } else if (json_is_true(json_object_get(response, "Filtered"))) {
-        (void)printf("This token may not see the whole history. Use monitoring.token, or run the "
-                     "command as root.\n");
+        cli_say("This token may not see the whole history. Use monitoring.token, or run the "
+                "command as root.\n");
     } else if (json_is_true(json_object_get(response, "Summarized"))) {
         const json_t *last = json_array_get(spans, json_array_size(spans) - 1);
 
         print_incidents(events);
-        (void)printf("The history of this cluster reaches back to %s.\n", begins);
+        cli_say("The history of this cluster reaches back to %s.\n", begins);
         if (!verbose) {
             cli_print_paragraph("Lock holder: ", 13, json_get_slice(last, "Holder"));
-            (void)printf("Use -verbose to see all events and their evidence.\n");
+            cli_say("Use -verbose to see all events and their evidence.\n");
             return;
         }
     } else {
-        (void)printf("This history is complete only since %s.\n", begins);
+        cli_say("This history is complete only since %s.\n", begins);
     }
     print_events(events);
     for (size_t i = 0; i < json_array_size(spans); i++) {
@@ -365,15 +373,53 @@ int cli_explain(const struct cli_call *call)
     print_histories(call, histories, target, name);
     if (json_is_false(
             json_object_get(json_object_iter_value(json_object_iter(histories)), "KnownLeader"))) {
-        (void)fprintf(stderr, "\nThe server that responded has NO LEADER. Events since it lost the "
-                              "leader are not in the journal yet.\nRun `proconsul members` and "
-                              "check that more than half of the servers are alive.\n");
+        (void)cli_fail("\nThe server that responded has NO LEADER. Events since it lost the "
+                       "leader are not in the journal yet.\nRun `proconsul members` and "
+                       "check that more than half of the servers are alive.");
     }
     json_decref(histories);
     return 0;
 }
 
 /* --- operator patroni --- */
+
+/* Appends the escaped leader key of the one cluster that `name` stands for. Otherwise returns -1
+ * with a message in `err`. */
+static int dismiss_put_key(const struct cli_call *call, const char *name, struct buffer *out,
+                           struct errmsg *err)
+{
+    struct slice prefix;
+    size_t count = 0;
+
+    if (patroni_leader_key(slice_from_text(name), &prefix)) {
+        cli_put_escaped(out, name);
+        return 0;
+    }
+    json_t *clusters = explain_fetch_clusters(call, name, &(struct cli_response){0}, err);
+
+    if (clusters == NULL) {
+        return -1;
+    }
+    (void)errmsg_set(err, -1,
+                     "there is no cluster %.100s, or the token may not read it. On a generated "
+                     "site, use -token-file with operator.token",
+                     name);
+    for (size_t i = 0; i < json_array_size(clusters); i++) {
+        const char *key = json_get_text(json_array_get(clusters, i), "LeaderKey");
+
+        if (leader_key_matches(slice_from_text(key), slice_from_text(name))) {
+            cli_put_escaped(out, key);
+            if (++count > 1) {
+                (void)errmsg_set(err, -1,
+                                 "several clusters have the scope %.100s. Give the leader key of "
+                                 "one, such as %.200s",
+                                 name, key);
+            }
+        }
+    }
+    json_decref(clusters);
+    return count == 1 ? 0 : -1;
+}
 
 int cli_patroni_dismiss(const struct cli_call *call)
 {
@@ -383,11 +429,13 @@ int cli_patroni_dismiss(const struct cli_call *call)
     struct errmsg err = {"out of memory"};
 
     if (call->argc == 0 || (call->argc == 2) + no_replica + no_service != 1) {
-        return cli_misuse(call,
-                          "Specify the leader key, and a member, -no-replica or -no-service.");
+        return cli_misuse(call, "Specify the cluster, and a member, -no-replica or -no-service.");
     }
     buffer_append_text(&path, "/v1/operator/patroni/dismiss?key=");
-    cli_put_escaped(&path, call->argv[0] + (call->argv[0][0] == '/'));
+    if (dismiss_put_key(call, call->argv[0] + (call->argv[0][0] == '/'), &path, &err) != 0) {
+        buffer_deinit(&path);
+        return cli_fail("Error finding the cluster: %s", err.text);
+    }
     if (call->argc == 2) {
         buffer_append_text(&path, "&member=");
         cli_put_escaped(&path, call->argv[1]);
@@ -397,6 +445,6 @@ int cli_patroni_dismiss(const struct cli_call *call)
     if (cli_write(call, "PUT", &path, SLICE_EMPTY, &err) < 0) {
         return cli_fail("Error dismissing the warning: %s", err.text);
     }
-    (void)printf("The warning was dismissed.\n");
+    cli_say("The warning was dismissed.\n");
     return 0;
 }

@@ -48,16 +48,16 @@ static const char maint_service_prefix[] = "_service_maintenance:";
 static int maint_list(const struct cli_call *call)
 {
     struct errmsg err = {""};
-    json_t *self = cli_fetch(call, "/v1/agent/self", &err);
     json_t *checks;
     const char *id;
     json_t *check;
 
-    if (self == NULL) {
+    /* This request only gives Consul's errors. The host's token may not make it. */
+    if (!cli_uses_host_token(call) &&
+        cli_send_buffered(call, "GET", "/v1/agent/self", SLICE_EMPTY, NULL, &err) != 0) {
         return cli_fail("Error querying Consul agent: %s", err.text);
     }
     checks = cli_fetch(call, "/v1/agent/checks", &err);
-    json_decref(self);
     if (checks == NULL) {
         return cli_fail("Error getting checks: %s", err.text);
     }

@@ -1,6 +1,7 @@
 /* The `status` command, which shows the site on one screen, or one cluster in full. */
 
 #include <string.h>
+#include <sys/param.h>
 
 #include "kv/util/macros.h"
 #include "server/base/json.h"
@@ -12,14 +13,26 @@ enum {
     STATUS_TIMEOUT_S = 5,
     CORRECTIONS_TIMEOUT_S = 2,
     CORRECTIONS_MAX = 2, /* Further ones are only counted. */
-    SCREEN_LINES = 24,
     FRAME_LINES =
         6,        /* the table's heading, the servers, two counts of omissions, two blank lines */
     ROWS_MIN = 6, /* The problems leave space for this many clusters. */
     LABEL_COLUMNS = 20,
-    NAME_COLUMNS = 18,  /* The table shortens longer names. */
-    FIXED_COLUMNS = 50, /* the columns STATUS, SINCE and LAST CHANGE, and the gaps */
+    NAME_COLUMNS = 18, /* A table that is too wide shortens longer names. */
+    GAP_COLUMNS = 2,
 };
+
+enum column {
+    COLUMN_NAME,
+    COLUMN_STATUS,
+    COLUMN_PRIMARY,
+    COLUMN_SINCE,
+    COLUMN_REPLICAS,
+    COLUMN_CHANGE,
+    COLUMNS
+};
+
+static const char *const headings[COLUMNS] = {"CLUSTER", "STATUS",         "PRIMARY",
+                                              "SINCE",   "REPLICAS (LAG)", "LAST CHANGE"};
 
 /* Indexed by the exit status. */
 static const char *const statuses[] = {"OK", "WARNING", "CRITICAL", "UNKNOWN"};
@@ -77,46 +90,94 @@ static void put_replicas(struct buffer *table, const json_t *replicas, size_t wi
     buffer_append_char(table, '\0');
 }
 
-static void put_row(struct buffer *table, const json_t *cluster, size_t replica_columns)
+/* Returns a cell's string, or the array of the replicas. */
+static const json_t *cell_of(const json_t *cluster, enum column column)
 {
-    const json_t *row = json_object_get(cluster, "Row");
+    static const char *const members[COLUMNS] = {"Name",  "Status",   "Primary",
+                                                 "Since", "Replicas", "LastChange"};
 
-    put_cell(table, json_get_slice(cluster, "Name"), NAME_COLUMNS);
-    cli_put_cell(table, json_get_text(row, "Status"));
-    put_cell(table, json_get_slice(row, "Primary"), NAME_COLUMNS);
-    cli_put_cell(table, json_get_text(row, "Since"));
-    put_replicas(table, json_object_get(row, "Replicas"), replica_columns);
-    cli_put_cell(table, json_get_text(row, "LastChange"));
+    if (column != COLUMN_NAME) {
+        cluster = json_object_get(cluster, "Row");
+    }
+    return json_object_get(cluster, members[column]);
 }
 
-static size_t column_width(const json_t *clusters, const char *name)
+static size_t table_width(const size_t widths[COLUMNS])
 {
-    size_t width = strlen("CLUSTER");
+    size_t total = 0;
 
-    for (size_t i = 0; i < json_array_size(clusters); i++) {
-        const size_t size = json_get_slice(json_array_get(clusters, i), name).size;
-
-        width = size > width ? size : width;
+    for (enum column column = 0; column < COLUMNS; column++) {
+        if (widths[column] > 0) {
+            total += widths[column] + GAP_COLUMNS;
+        }
     }
-    return width < NAME_COLUMNS ? width : NAME_COLUMNS;
+    return total - GAP_COLUMNS;
+}
+
+/* Chooses the widths for the first `rows` clusters, so that the table fits the terminal. A column
+ * that is omitted gets the width 0. The replicas get the space that is left. */
+static void table_fit(const json_t *clusters, size_t rows, size_t widths[COLUMNS])
+{
+    static const struct {
+        enum column column;
+        size_t width;
+    } savings[] = {{COLUMN_PRIMARY, NAME_COLUMNS},
+                   {COLUMN_NAME, NAME_COLUMNS},
+                   {COLUMN_SINCE, 0},
+                   {COLUMN_REPLICAS, 0},
+                   {COLUMN_CHANGE, 0},
+                   {COLUMN_PRIMARY, NAME_COLUMNS / 2}};
+    const size_t available = cli_screen_of(stdout).columns;
+
+    for (enum column column = 0; column < COLUMNS; column++) {
+        widths[column] = strlen(headings[column]);
+        for (size_t i = 0; i < rows; i++) {
+            const size_t size = json_string_length(cell_of(json_array_get(clusters, i), column));
+
+            widths[column] = MAX(widths[column], size);
+        }
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(savings) && table_width(widths) > available; i++) {
+        widths[savings[i].column] = MIN(widths[savings[i].column], savings[i].width);
+    }
+    if (widths[COLUMN_REPLICAS] > 0) {
+        widths[COLUMN_REPLICAS] += available - table_width(widths);
+    }
+}
+
+static void put_row(struct buffer *table, const json_t *cluster, const size_t widths[COLUMNS])
+{
+    for (enum column column = 0; column < COLUMNS; column++) {
+        if (widths[column] > 0 && column == COLUMN_REPLICAS) {
+            put_replicas(table, cell_of(cluster, column), widths[column]);
+        } else if (widths[column] > 0) {
+            put_cell(table, json_slice(cell_of(cluster, column)), widths[column]);
+        }
+    }
 }
 
 static void print_clusters(const struct cli_call *call, const json_t *site, size_t rows_max)
 {
-    static const char heads[] = "CLUSTER\0STATUS\0PRIMARY\0SINCE\0REPLICAS (LAG)\0LAST CHANGE";
     const json_t *clusters = json_object_get(site, "Clusters");
-    const size_t used =
-        FIXED_COLUMNS + column_width(clusters, "Name") + column_width(clusters, "Holder");
-    size_t rest = json_get_u64(site, "ClusterCount"), healthy = json_get_u64(site, "HealthyCount");
+    const size_t rows = MIN(json_array_size(clusters), rows_max);
+    const size_t rest = MAX(json_get_u64(site, "ClusterCount"), rows) - rows;
+    const size_t healthy = json_get_u64(site, "HealthyCount");
+    size_t widths[COLUMNS], shown = 0;
     struct buffer table = {0};
 
-    buffer_append(&table, heads, sizeof(heads));
-    for (size_t i = 0; i < json_array_size(clusters) && i < rows_max; i++, rest--) {
-        put_row(&table, json_array_get(clusters, i), CLI_SCREEN_COLUMNS - used);
+    table_fit(clusters, rows, widths);
+    for (enum column column = 0; column < COLUMNS; column++) {
+        if (widths[column] > 0) {
+            cli_put_cell(&table, headings[column]);
+            shown++;
+        }
     }
-    if (json_array_size(clusters) > 0 && !table.failed) {
+    for (size_t i = 0; i < rows; i++) {
+        put_row(&table, json_array_get(clusters, i), widths);
+    }
+    if (rows > 0 && !table.failed) {
         (void)putchar('\n');
-        cli_print_table(call, &table, 6);
+        cli_print_table(call, &table, shown);
     }
     if (rest > 0) {
         (void)printf("... and %zu more, of which %zu are ok.\n", rest,
@@ -138,7 +199,8 @@ static size_t put_problem(struct buffer *out, const json_t *problem)
     return 1 + cli_put_finding(out, problem, text);
 }
 
-/* Appends the most severe problems that fit into `lines_max`. Returns their number of lines. */
+/* Appends the most severe problems that fit into `lines_max`, but at least one. Returns their
+ * number of lines. */
 static size_t put_problems(struct buffer *out, const json_t *problems, size_t lines_max)
 {
     static const char *const order[] = {"critical", "warning", "info"};
@@ -151,7 +213,7 @@ static size_t put_problems(struct buffer *out, const json_t *problems, size_t li
             }
             const size_t before = out->size, more = put_problem(out, json_array_get(problems, i));
 
-            if (omitted > 0 || lines + more > lines_max) {
+            if (omitted > 0 || (lines > 0 && lines + more > lines_max)) {
                 out->size = before;
                 omitted++;
             } else {
@@ -160,8 +222,9 @@ static size_t put_problems(struct buffer *out, const json_t *problems, size_t li
         }
     }
     if (omitted > 0) {
-        buffer_printf(out, "There are more problems. Run `%s doctor` to list all of them.\n",
-                      cli_program());
+        (void)cli_put_paragraph(
+            out, "", 0,
+            SLICE_LITERAL("There are more problems. Run `proconsul doctor` to list all of them."));
     }
     return lines;
 }
@@ -174,13 +237,14 @@ static void print_site(const struct cli_call *call, const json_t *site, int stat
 
     buffer_printf(&text, "Site %s: %s. %s", json_get_text(site, "Datacenter"), statuses[status],
                   json_get_text(site, "Summary"));
-    size_t lines = SCREEN_LINES - FRAME_LINES - reserved -
-                   cli_put_paragraph(&head, "", 0, buffer_slice(&text));
+    const size_t height = cli_screen_of(stdout).lines;
+    const size_t rows_min = MIN(clusters, ROWS_MIN);
+    size_t used =
+        FRAME_LINES + reserved + rows_min + cli_put_paragraph(&head, "", 0, buffer_slice(&text));
 
-    lines -= put_problems(&problems, json_object_get(site, "Problems"),
-                          lines - (clusters < ROWS_MIN ? clusters : ROWS_MIN));
+    used += put_problems(&problems, json_object_get(site, "Problems"), height - MIN(used, height));
     cli_flush(&head);
-    print_clusters(call, site, lines);
+    print_clusters(call, site, rows_min + (height - MIN(used, height)));
     (void)putchar('\n');
     cli_print_paragraph("Servers: ", 9, json_get_slice(site, "Servers"));
     cli_flush(&problems);
@@ -283,22 +347,79 @@ static size_t put_corrections(const struct cli_call *call, struct buffer *out)
     return lines;
 }
 
-/* Requests the status of the clusters with this name, or of all for "". Returns as cli_read(). */
-static json_t *status_fetch(const struct cli_call *call, const char *cluster,
+/* Requests the status of the clusters with this name, or of all for "". Unless `after` is NULL, it
+ * requests the page that follows this leader key. Returns as cli_read(). */
+static json_t *status_fetch(const struct cli_call *call, const char *cluster, const char *after,
                             struct cli_response *response, struct errmsg *err)
 {
     struct buffer path = {0};
 
     buffer_append_text(&path, "/v1/operator/status?stale&cluster=");
     cli_put_escaped(&path, cluster);
+    if (after != NULL) {
+        buffer_append_text(&path, "&after=");
+        cli_put_escaped(&path, after);
+    }
     return cli_read(call, &path, STATUS_TIMEOUT_S, response, err);
+}
+
+static void status_add_cluster(json_t *site, json_t *cluster)
+{
+    json_t *problem;
+    size_t i;
+
+    (void)json_array_append(json_object_get(site, "Clusters"), cluster);
+    if (json_is_false(json_object_get(site, "Current"))) {
+        return; /* The first line says once for all clusters that the data is outdated. */
+    }
+    json_array_foreach(json_object_get(cluster, "Problems"), i, problem)
+    {
+        (void)json_array_append(json_object_get(site, "Problems"), problem);
+    }
+}
+
+/* Adds the clusters that the first response has only counted. They stay merely counted if a request
+ * fails, or if the server runs 1.0.0, which ignores ?after and so repeats its response. */
+static void status_complete(const struct cli_call *call, const char *name, json_t *site)
+{
+    const json_t *clusters = json_object_get(site, "Clusters");
+    json_t *listed = json_object(), *page = NULL, *cluster;
+    const char *after = "";
+    bool advanced = true;
+    struct errmsg ignored;
+    size_t i;
+
+    json_array_foreach(clusters, i, cluster)
+    {
+        (void)json_object_set(listed, json_get_text(cluster, "LeaderKey"), json_null());
+    }
+    while (advanced && json_array_size(clusters) < json_get_u64(site, "ClusterCount")) {
+        json_t *next = status_fetch(call, name, after, &(struct cli_response){0}, &ignored);
+        const char *key = "";
+
+        json_array_foreach(json_object_get(next, "Clusters"), i, cluster)
+        {
+            key = json_get_text(cluster, "LeaderKey");
+            if (json_object_get(listed, key) == NULL) {
+                (void)json_object_set(listed, key, json_null());
+                status_add_cluster(site, cluster);
+            }
+        }
+        advanced = strcmp(key, after) > 0;
+        json_decref(page);
+        page = next;
+        after = key;
+    }
+    json_decref(page);
+    json_decref(listed);
 }
 
 int cli_status(const struct cli_call *call)
 {
     struct cli_response response = {0};
     struct errmsg err = {"the server knows no such cluster, or the token may not read it"};
-    json_t *site = status_fetch(call, call->argc > 0 ? call->argv[0] : "", &response, &err);
+    const char *name = call->argc > 0 ? call->argv[0] : "";
+    json_t *site = status_fetch(call, name, NULL, &response, &err);
     const json_t *clusters = json_object_get(site, "Clusters");
     int status = status_number(json_get_text(site, "Status"));
     struct buffer corrections = {0};
@@ -308,6 +429,9 @@ int cli_status(const struct cli_call *call)
 
     if (!cli_wants_json(call) && result != CLI_AGENT_SILENT) {
         reserved = put_corrections(call, &corrections);
+    }
+    if (cli_wants_json(call) || cli_screen_of(stdout).lines == SIZE_MAX) {
+        status_complete(call, name, site);
     }
     if (clusters == NULL || (call->argc > 0 && json_array_size(clusters) == 0)) {
         status = cli_fail_diagnosis(call, "reading the status", result, err.text);

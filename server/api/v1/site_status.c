@@ -430,7 +430,8 @@ static int status_chunk(struct http_request *request, struct store_txn *txn,
             .view = {.caller = &request->caller,
                      .key_access = request->caller.key_list ? ACCESS_LIST : ACCESS_READ},
             .limit = STATUS_CLUSTERS_MAX,
-            .by_status = true,
+            .after = http_param_value(request, "after"),
+            .by_status = !http_has_param(request, "after"),
             .selects = report_selects,
             .context = report};
         history_update(v1->history, v1->store);

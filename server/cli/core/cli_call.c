@@ -23,6 +23,8 @@ enum {
 
 /* The name by which the program was called, without its directory. */
 static const char *cli_name = "proconsul";
+/* Consul lacks the running command, so the layout of its errors is free. */
+static bool cli_is_native;
 
 const char *cli_program(void)
 {
@@ -34,7 +36,11 @@ int cli_fail(const char *format, ...)
     va_list arguments;
 
     va_start(arguments, format);
-    (void)vfprintf(stderr, format, arguments);
+    if (cli_is_native) {
+        cli_print_wrapped(stderr, format, arguments);
+    } else {
+        (void)vfprintf(stderr, format, arguments);
+    }
     va_end(arguments);
     (void)fputc('\n', stderr);
     return 1;
@@ -540,6 +546,7 @@ int cli_run(const struct cli_command *commands, int argc, char **argv)
         at++;
     }
     call.command = command;
+    cli_is_native = call.native;
     if (help_option || (helps && (at == argc || command->run != NULL)) ||
         wants_help(command, argc - at, argv + at)) {
         cli_help(&call, stdout);

@@ -11,6 +11,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "kv/util/macros.h"
 #include "kv/util/percent.h"
 #include "kv/util/slice.h"
 #include "server/base/file.h"
@@ -236,6 +237,28 @@ static bool client_stays_local(const struct cli_call *call, const struct cli_end
             (inet_pton(AF_INET, endpoint->host, ip) == 1 && ip[0] == IN_LOOPBACKNET));
 }
 
+/* Returns true if the host's token permits the request. Any other request goes without it, because
+ * the agent's default token may permit more. An agent's watches always use that default. */
+static bool client_suits_host(const struct cli_call *call, const struct cli_request *request)
+{
+    static const char *const reads[] = {
+        "/v1/agent/checks",    "/v1/agent/members",    "/v1/agent/services",
+        "/v1/catalog/",        "/v1/coordinate/",      "/v1/health/",
+        "/v1/operator/doctor", "/v1/operator/journal", "/v1/operator/status",
+    };
+
+    if (request->tokenless || call->own_agent) {
+        return false;
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(reads); i++) {
+        if (strcmp(request->method, "GET") == 0 &&
+            slice_starts_with(slice_from_text(request->path), slice_from_text(reads[i]))) {
+            return true;
+        }
+    }
+    return call->command->everyday;
+}
+
 /* Copies the host's site token to `out` if the user may read it. Any other agent token is ignored,
  * because it could be the management token. */
 static void client_host_token(char *out)
@@ -305,7 +328,8 @@ void cli_suggest_remedy(void)
     }
     if (client_needed_token != NULL) {
         (void)cli_fail("On a generated site, use -token-file with %s.\nThe tokens are in the site "
-                       "directory. Root needs none for status, doctor, explain, reload and leave.",
+                       "directory. Root needs none for status, doctor, explain, members, catalog, "
+                       "reload and leave.",
                        client_needed_token);
     }
 }
@@ -315,6 +339,20 @@ bool cli_has_token(const struct cli_call *call)
     char token[CLI_TOKEN_BYTES_MAX] = "";
 
     return client_token(call, token, NULL) != 0 || token[0] != 0;
+}
+
+bool cli_uses_host_token(const struct cli_call *call)
+{
+    struct cli_endpoint endpoint = {.tls = NULL};
+    char token[CLI_TOKEN_BYTES_MAX] = "";
+    struct errmsg ignored;
+
+    if (!cli_has_token(call) && client_find(call, &endpoint, &ignored) == 0 &&
+        client_stays_local(call, &endpoint)) {
+        client_host_token(token);
+    }
+    tls_context_free(endpoint.tls);
+    return token[0] != 0;
 }
 
 /* --- requests --- */
@@ -477,7 +515,7 @@ static int client_route(const struct cli_call *call, const struct cli_request *r
     if (!request->tokenless && client_token(call, token, err) != 0) {
         return -1;
     }
-    if (token[0] == 0 && call->command->everyday && client_stays_local(call, endpoint)) {
+    if (token[0] == 0 && client_suits_host(call, request) && client_stays_local(call, endpoint)) {
         client_host_token(token);
     }
     return 0;

@@ -5,6 +5,7 @@
  * All requests block until they complete. */
 
 #include <jansson.h>
+#include <stdarg.h>
 #include <stdbool.h>
 #include <stddef.h>
 
@@ -19,7 +20,7 @@ enum {
     CLI_TOKEN_BYTES_MAX = 4096,
     /* default time without any data transfer after which a command's HTTP request fails */
     CLI_TIMEOUT_S = 120,
-    CLI_SCREEN_COLUMNS = 100, /* width at which paragraphs are wrapped */
+    CLI_SCREEN_COLUMNS = 100, /* width of paragraphs, unless the terminal is narrower */
     CLI_COLUMNS_MAX = 8,      /* maximum number of columns in a table that a command prints */
 };
 
@@ -77,6 +78,8 @@ bool cli_client_check(const struct cli_call *call, struct errmsg *err);
 /* Returns true if the options or the environment give the command an ACL token, or name a token
  * file that cannot be read. */
 bool cli_has_token(const struct cli_call *call);
+/* Returns true if the command has no token, and would send the host's where that one suffices. */
+bool cli_uses_host_token(const struct cli_call *call);
 /* If the last request failed because of its token or its TLS settings, prints to stderr what to
  * change. */
 void cli_suggest_remedy(void);
@@ -136,6 +139,20 @@ void cli_put_cell(struct buffer *table, const char *text);
  * keyed by the headings. The caller keeps ownership of `table`. */
 void cli_print_table(const struct cli_call *call, const struct buffer *table, size_t columns);
 
+/* The size of a terminal, in characters. */
+struct cli_screen {
+    size_t columns, lines;
+};
+
+/* Returns the size of the stream's terminal, which counts as at least 40 by 24. Both numbers are
+ * SIZE_MAX if the stream is not a terminal. */
+struct cli_screen cli_screen_of(FILE *stream);
+/* Like vfprintf(), but breaks long lines between words if the stream is a terminal. The output must
+ * begin at the start of a line. Write errors are ignored. */
+void cli_print_wrapped(FILE *stream, const char *format, va_list arguments)
+    __attribute__((format(printf, 2, 0)));
+/* Calls cli_print_wrapped() for stdout. */
+void cli_say(const char *format, ...) __attribute__((format(printf, 1, 2)));
 /* Prints text to stdout with control characters replaced by spaces. Names and check output come
  * from untrusted clients and could contain terminal escape sequences. A status such as "ok" is
  * coloured on a terminal. */

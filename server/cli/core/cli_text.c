@@ -2,6 +2,8 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "kv/util/macros.h"
@@ -9,6 +11,69 @@
 #include "server/cli/core/cli_client.h"
 
 enum { FINDING_INDENT = 10 };
+enum { COLUMNS_MIN = 40, COLUMNS_DEFAULT = 80, LINES_MIN = 24 };
+
+struct cli_screen cli_screen_of(FILE *stream)
+{
+    struct winsize size;
+
+    if (ioctl(fileno(stream), TIOCGWINSZ, &size) != 0) {
+        return (struct cli_screen){SIZE_MAX, SIZE_MAX};
+    }
+    /* A serial console does not know its size. */
+    if (size.ws_col == 0) {
+        size.ws_col = COLUMNS_DEFAULT;
+    }
+    return (struct cli_screen){MAX(size.ws_col, COLUMNS_MIN), MAX(size.ws_row, LINES_MIN)};
+}
+
+/* Returns the blank at which a line of `width` bytes should end, or NULL if there is none or the
+ * text fits. A longer word stays whole, because it may be a path that the reader will copy. */
+static char *line_break(struct slice text, size_t width)
+{
+    if (text.size <= width) {
+        return NULL;
+    }
+    char *blank = memrchr(text.data, ' ', width);
+
+    if (blank == NULL) {
+        blank = memchr(text.data, ' ', text.size);
+    }
+    return blank;
+}
+
+void cli_print_wrapped(FILE *stream, const char *format, va_list arguments)
+{
+    const size_t width = cli_screen_of(stream).columns;
+    char *text;
+
+    if (width == SIZE_MAX) {
+        (void)vfprintf(stream, format, arguments);
+        return;
+    }
+    if (vasprintf(&text, format, arguments) < 0) {
+        return;
+    }
+    for (char *line = text; *line != '\0'; line += strspn(line, "\n")) {
+        char *blank = line_break(slice_from(line, strcspn(line, "\n")), width);
+
+        if (blank != NULL) {
+            *blank = '\n';
+        }
+        line += strcspn(line, "\n");
+    }
+    (void)fputs(text, stream);
+    free(text);
+}
+
+void cli_say(const char *format, ...)
+{
+    va_list arguments;
+
+    va_start(arguments, format);
+    cli_print_wrapped(stdout, format, arguments);
+    va_end(arguments);
+}
 
 static void put_harmless(struct buffer *out, struct slice text)
 {
@@ -60,11 +125,12 @@ void cli_print_harmless(struct slice text)
 
 size_t cli_put_paragraph(struct buffer *out, const char *label, int indent, struct slice text)
 {
-    const size_t width = (size_t)(CLI_SCREEN_COLUMNS - indent);
+    const size_t columns = cli_screen_of(stdout).columns;
+    const size_t width = MIN(columns, CLI_SCREEN_COLUMNS) - MIN(columns, (size_t)indent);
     size_t lines = 0;
 
     for (; text.size > 0; label = "", lines++) {
-        const char *blank = text.size <= width ? NULL : memrchr(text.data, ' ', width);
+        const char *blank = line_break(text, width);
         const size_t size = blank == NULL ? text.size : (size_t)(blank - text.data);
         const size_t taken = size + (blank != NULL);
 

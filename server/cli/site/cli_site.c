@@ -349,7 +349,7 @@ static int run(const struct cli_call *call)
     {"scope", CLI_TEXT, "name,...", "Patroni clusters that each database host of this command belongs to."}, \
     {"port", CLI_UINT, NULL, "PostgreSQL's port in that cluster. Default: 5432, unless another cluster on its hosts may have it."}, \
     {"dbname", CLI_TEXT, "name,...", "Databases of that cluster, for PgBouncer. Default: the scope."}, \
-    {"replica-port", CLI_TEXT, "port,...", "Ports under which the database hosts of this command define the service db-replica."}, \
+    {"replica-port", CLI_TEXT, "port,...", "Ports under which the database hosts of this command define the service db-replica. Default: those of the cluster's other hosts."}, \
     {"coordinator", CLI_TEXT, "name,...", "With Citus, the database hosts of this command that belong to group 0."}, \
     {"app", CLI_TEXT, "name[=ip],...", "Application hosts, which only look up names."}, \
     {"uses", CLI_TEXT, "scope,...", "Clusters that the application hosts use. Default: those of -scope, or else all."}, \

@@ -110,6 +110,9 @@ bool site_validate(struct site *site);
 /* Gives a new cluster the defaults that it lacks: its scope as the database, and the default port
  * unless another cluster on one of its hosts may have that port. */
 void site_complete_cluster(struct site *site, const char *scope);
+/* Gives each host that has joined a cluster since the last run the service for readers that the
+ * cluster's earlier hosts have. A host that sets replica_ports, even to [], is left as it is. */
+void site_complete_new_members(struct site *site);
 /* Lets an application host use every cluster that the site has now. */
 void site_use_all_clusters(struct site *site, json_t *host);
 /* Returns the service that Patroni registers for `scope`. */

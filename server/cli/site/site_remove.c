@@ -160,7 +160,7 @@ static bool revocation_commit(struct site *site, json_t *ids)
         const char *name = json_string_value(owner);
         const char *path = site_format(site, "%s/replaced/%s", site->dir, name);
 
-        (void)printf("==> %s %s\n", dry_run ? "Would revoke" : "Revoked", id);
+        cli_say("==> %s %s\n", dry_run ? "Would revoke" : "Revoked", id);
         if (isalnum((unsigned char)name[0]) && strchr(name, '/') == NULL && !dry_run &&
             json_object_size(select_owned(site, site->unused, name)) == 0 &&
             nftw(path, file_remove, 1, FTW_DEPTH | FTW_PHYS) != 0 && errno != ENOENT) {
@@ -168,8 +168,7 @@ static bool revocation_commit(struct site *site, json_t *ids)
         }
     }
     if (!is_online(site)) {
-        (void)printf(
-            "==> With -offline, the revocation takes effect only when the servers reload.\n");
+        cli_say("==> With -offline, the revocation takes effect only when the servers reload.\n");
     }
     return true;
 }

@@ -82,9 +82,9 @@ static void print_switchover(const struct site *site, const char *name, const js
     }
     for (size_t i = 0; (file = site_item(host, "files", i)) != NULL; i++) {
         if (fnmatch("patroni-*", file, 0) == 0) {
-            (void)printf("==> If %s runs a primary, run `patronictl switchover` first. Patroni's "
-                         "sessions there end, even if the host is only renamed.\n",
-                         name);
+            cli_say("==> If %s runs a primary, run `patronictl switchover` first. Patroni's "
+                    "sessions there end, even if the host is only renamed.\n",
+                    name);
             return;
         }
     }
@@ -108,7 +108,7 @@ static void print_host(struct site *site, const char *name, json_t *host)
         site_list_remove(host, "actions", RELOAD);
     }
     if (json_object_get(site->hosts, name) == NULL) {
-        (void)printf("==> %s: no longer in the site, so stop its agent\n", name);
+        cli_say("==> %s: no longer in the site, so stop its agent\n", name);
         return;
     }
     if (json_object_get(site->checksums, site_format(site, "%s/host.hcl", directory)) == NULL) {
@@ -116,7 +116,7 @@ static void print_host(struct site *site, const char *name, json_t *host)
     } else if (site_item(host, "actions", 0) != NULL) {
         action = site_list_join(site, host, "actions", "; ");
     }
-    (void)printf("==> %s: install these files; %s\n", name, action);
+    cli_say("==> %s: install these files; %s\n", name, action);
     for (size_t i = 0; (file = site_item(host, "files", i)) != NULL; i++) {
         const char *path = site_format(site, "%s/%s", directory, file);
 
@@ -134,8 +134,8 @@ static void print_changes(struct site *site)
     json_object_foreach(site->changes, name, value)
     {
         if (sscanf(name, "hosts/%63[^/]/%127s", host, file) != 2) {
-            (void)printf("==> %s %s\n", json_object_get(site->files, name) ? "Wrote" : "Deleted",
-                         site_path(site, name));
+            cli_say("==> %s %s\n", json_object_get(site->files, name) ? "Wrote" : "Deleted",
+                    site_path(site, name));
         } else if (strcmp(file, "token-ids") != 0 && strcmp(file, "primary-names") != 0) {
             site_list_add(site_child(hosts, host), "files", file);
         }
@@ -149,7 +149,7 @@ static void print_changes(struct site *site)
         print_host(site, name, value);
     }
     if (json_object_size(hosts) == 0) {
-        (void)printf("==> No host has changed files.\n");
+        cli_say("==> No host has changed files.\n");
     }
 }
 
@@ -177,15 +177,15 @@ static void print_leftovers(struct site *site)
     }
     json_object_foreach(owners, key, value)
     {
-        (void)printf("==> These old tokens still work. Revoke them after the rollout:\n    %s\n",
-                     site_list_join(site, owners, key, "\n    "));
+        cli_say("==> These old tokens still work. Revoke them after the rollout:\n    %s\n",
+                site_list_join(site, owners, key, "\n    "));
         print_command(site, key);
     }
     json_object_foreach(site->servers, key, value)
     {
         if (site_is_former_server(site, key)) {
-            (void)printf(
-                "==> The servers keep the former address %s in retry_join until you run:\n", key);
+            cli_say("==> The servers keep the former address %s in retry_join until you run:\n",
+                    key);
             print_command(site, json_string_value(value));
         }
     }
@@ -197,19 +197,18 @@ void site_report(struct site *site, const char *saved)
     json_t *value;
 
     if (json_object_size(site->checksums) == 0) {
-        (void)printf("==> %s holds all secrets of the site. Keep it in a safe place.\n", site->dir);
+        cli_say("==> %s holds all secrets of the site. Keep it in a safe place.\n", site->dir);
     }
     json_object_foreach(site->edited, name, value)
     {
-        (void)printf("==> %s had been edited. Saved it as %s/%s\n", name, saved, name);
+        cli_say("==> %s had been edited. Saved it as %s/%s\n", name, saved, name);
     }
     print_changes(site);
     json_object_foreach(site->clusters, name, value)
     {
         if (json_object_get(value, "port") == NULL || site_item(value, "databases", 0) == NULL) {
-            (void)printf(
-                "==> PgBouncer omits the cluster %s until %s has its port and databases.\n", name,
-                site_path(site, SITE_DESCRIPTION));
+            cli_say("==> PgBouncer omits the cluster %s until %s has its port and databases.\n",
+                    name, site_path(site, SITE_DESCRIPTION));
         }
     }
     print_leftovers(site);

@@ -532,6 +532,7 @@ bool site_generate(struct site *site)
     json_t *host, *local_pgbouncer;
     const char *name;
 
+    site_complete_new_members(site);
     if (!site_validate(site) || !site_secrets_update(site) ||
         !read_local_pgbouncer(site, &local_pgbouncer)) {
         return false;

@@ -324,6 +324,67 @@ static bool check_services(struct site *site, const char *name, const json_t *ho
     return true;
 }
 
+/* Returns true if two hosts belong to exactly the same clusters, and have the same role in Citus.
+ */
+static bool hosts_are_alike(const struct site *site, const char *first, const char *second)
+{
+    const char *scope;
+    json_t *cluster;
+
+    json_object_foreach(site->clusters, scope, cluster)
+    {
+        if (site_list_has(cluster, "hosts", first) != site_list_has(cluster, "hosts", second)) {
+            return false;
+        }
+    }
+    return json_is_true(json_object_get(json_object_get(site->hosts, first), "coordinator")) ==
+           json_is_true(json_object_get(json_object_get(site->hosts, second), "coordinator"));
+}
+
+/* Returns true if the host belonged to the cluster when the files were last generated. */
+static bool host_was_member(struct site *site, const char *name, const char *scope)
+{
+    return json_object_get(site->checksums,
+                           site_format(site, "hosts/%s/patroni-%s.yml", name, scope)) != NULL;
+}
+
+/* On a host with several clusters, the description does not say which of them the service belongs
+ * to. Only a host with the same clusters can therefore be the model. */
+static void host_inherit_readers(struct site *site, const char *name, const char *scope)
+{
+    const json_t *cluster = json_object_get(site->clusters, scope);
+    json_t *host = json_object_get(site->hosts, name);
+    const char *peer, *port;
+
+    for (size_t i = 0; (peer = site_item(cluster, "hosts", i)) != NULL; i++) {
+        const json_t *model = json_object_get(site->hosts, peer);
+
+        if (json_object_get(host, "replica_ports") == NULL &&
+            site_list_has(model, "services", SITE_REPLICA_SERVICE) &&
+            host_was_member(site, peer, scope) && hosts_are_alike(site, name, peer)) {
+            site_list_add(host, "services", SITE_REPLICA_SERVICE);
+            for (size_t k = 0; (port = site_item(model, "replica_ports", k)) != NULL; k++) {
+                site_list_add(host, "replica_ports", port);
+            }
+        }
+    }
+}
+
+void site_complete_new_members(struct site *site)
+{
+    const char *scope, *name;
+    json_t *cluster;
+
+    json_object_foreach(site->clusters, scope, cluster)
+    {
+        for (size_t i = 0; (name = site_item(cluster, "hosts", i)) != NULL; i++) {
+            if (json_object_get(site->hosts, name) != NULL && !host_was_member(site, name, scope)) {
+                host_inherit_readers(site, name, scope);
+            }
+        }
+    }
+}
+
 static bool check_replica_ports(struct site *site, const char *name, const json_t *host)
 {
     const char *item;

@@ -279,6 +279,11 @@ static const struct kind {
                                "The log of {Nodes} names the missing permission."},
     [DOCTOR_PATRONI_PAUSED] = {"patroni-paused", INFO, 0, "Patroni cluster {Cluster} is paused.",
                                "Patroni does not fail over until you run patronictl resume."},
+    [DOCTOR_PATRONI_NO_FAILSAFE] =
+        {"patroni-no-failsafe", INFO, 0, "Patroni cluster {Cluster} does not use failsafe_mode.",
+         "Patroni demotes a healthy primary that cannot use its agent or the servers. Run "
+         "patronictl edit-config -s failsafe_mode=true. The price is that a primary which reaches "
+         "only its replicas is not replaced. See docs/how-to/patroni-settings.md."},
     [DOCTOR_PATRONI_SLOW_DETECTION] =
         {"patroni-slow-standby-detection", INFO, 0,
          "The dynamic configuration of Patroni cluster {Cluster} lacks the recommended {Detail}.",

@@ -37,6 +37,7 @@ struct doctor_round {
     struct buffer clusters; /* a queue of strings, each the JSON of a cluster from the scan */
     size_t clusters_at;     /* the offset of the next one */
     size_t cluster_count;
+    size_t failsafe_notes; /* the number of findings DOCTOR_PATRONI_NO_FAILSAFE */
     json_t *roles; /* has the members "primary NODE" and "replica NODE" for all Patroni members */
     json_t *switching; /* has the leader keys and the nodes of the clusters in a switchover */
     /* Maps the DNS name of each healthy primary to its Node, Service and Answer. */

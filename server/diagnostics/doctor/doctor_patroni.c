@@ -20,8 +20,9 @@ enum {
     STEP_CLUSTERS = 16,
     STEP_NAMES = 128,
     JOURNAL_ENTRIES_MAX = 4096,
-    MEMBERS_MAX = 64,     /* The settings of further members are not checked. */
-    INSTANCES_MAX = 2048, /* of one service, in the search for Citus workers */
+    MEMBERS_MAX = 64,        /* The settings of further members are not checked. */
+    INSTANCES_MAX = 2048,    /* of one service, in the search for Citus workers */
+    FAILSAFE_NOTES_MAX = 10, /* Further clusters without failsafe_mode get no note. */
     /* Patroni's defaults (patroni/config.py), in seconds. */
     DEFAULT_TTL = 30,
     DEFAULT_LOOP_WAIT = 10,
@@ -104,6 +105,17 @@ static void cluster_check_standby_detection(const struct cluster *cluster, struc
     }
 }
 
+/* Patroni's default is off, so the notes of a large site could displace its real problems. */
+static void cluster_check_failsafe(const struct cluster *cluster, struct slice config)
+{
+    if (config.size > 0 && cluster->round->failsafe_notes < FAILSAFE_NOTES_MAX &&
+        !patroni_json_is(patroni_json_find(config, "failsafe_mode"), PATRONI_JSON_YES)) {
+        cluster->round->failsafe_notes++;
+        doctor_add(&cluster->round->findings, DOCTOR_PATRONI_NO_FAILSAFE, cluster->subject, "%s",
+                   "");
+    }
+}
+
 /* Checks the cluster's dynamic configuration. `config` may be empty. */
 static void cluster_check_settings(const struct cluster *cluster, struct slice config)
 {
@@ -120,6 +132,7 @@ static void cluster_check_settings(const struct cluster *cluster, struct slice c
         !cluster_has(cluster, "paused")) {
         doctor_add(findings, DOCTOR_PATRONI_PAUSED, cluster->subject, "%s", "");
     }
+    cluster_check_failsafe(cluster, config);
     cluster_check_standby_detection(cluster, config);
 }
 

@@ -28,7 +28,8 @@ static const struct words problems[PATRONI_PROBLEMS] = {
          "Patroni cluster {Cluster} may have two primaries: {Subject} has not reported its "
          "demotion.",
          "Its PostgreSQL may still accept writes. Check that it is stopped or read-only. The "
-         "warning ends when that member reports its demotion. If the member is gone, dismiss it."},
+         "warning ends when that member reports its demotion. If the member is gone, run "
+         "proconsul operator patroni dismiss {Key} MEMBER"},
     [PATRONI_NO_PRIMARY] = {"no-primary", "has no {Role} that holds the lock",
                             "Patroni cluster {Cluster} has no {Role} that holds the lock.",
                             "The last {Role} may still be running. Run patronictl list, and check "

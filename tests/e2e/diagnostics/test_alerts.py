@@ -7,6 +7,7 @@ import shutil
 import subprocess
 
 import pytest
+import yaml
 
 from harness import ROOT, Site, blocks, wait_for
 from harness.patroni import SCOPE, PatroniCluster, require
@@ -202,6 +203,26 @@ def test_a_long_pause_raises_an_alert_and_a_brief_wait_for_commits_none(tmp_path
     path = tmp_path / "test.yml"
     path.write_text(json.dumps({"rule_files": [str(DOCS / "alerts.yml")], "tests": [test]}))
     subprocess.run(["promtool", "test", "rules", path], check=True)
+
+
+@pytest.mark.parametrize("quarter", range(4))
+def test_a_short_loss_of_the_leader_raises_an_alert_in_each_quarter_of_a_minute(tmp_path, quarter):
+    """The samples of one minute span only 45 s, so one evaluation a minute would miss the rest."""
+    (group,) = yaml.safe_load((DOCS / "alerts.yml").read_text())["groups"]
+    # Each scrape comes 5 s after a multiple of 15 s, because real ones never meet an evaluation.
+    values = " ".join("_ %d _" % (14000 * (scrape >= 12 + quarter)) for scrape in range(32))
+    fired = 'count(max_over_time(ALERTS{alertname="ProconsulNoLeader",alertstate="firing"}[10m]))'
+    test = {
+        "interval": "5s",
+        "input_series": [{"series": "consul_raft_time_without_leader", "values": values}],
+        "promql_expr_test": [
+            {"expr": fired, "eval_time": "7m", "exp_samples": [{"labels": "{}", "value": 1}]}
+        ],
+    }
+    plan = {"rule_files": [str(DOCS / "alerts.yml")], "tests": [test]}
+    plan["evaluation_interval"] = group.get("interval", "1m")
+    (tmp_path / "test.yml").write_text(json.dumps(plan))
+    subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], check=True)
 
 
 def test_only_the_leader_says_that_no_server_is_to_spare(tmp_path):

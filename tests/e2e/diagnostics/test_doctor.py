@@ -15,7 +15,7 @@ from harness import ROOT, Site, blocks, wait_for
 from harness.acl import MASTER, grant
 from harness.tls import CertificateAuthority
 from harness.topics.browser import Browser
-from harness.topics.doctor import OF_LOAD, acl, findings, finds, pair, remove, run_doctor
+from harness.topics.doctor import EXPECTED, acl, findings, finds, pair, remove, run_doctor
 from harness.topics.patroni_records import MemberRecords, wait_ties
 from harness.topics.shims import days_ago
 
@@ -91,7 +91,7 @@ def test_a_healthy_site_has_no_findings_and_doctor_changes_nothing(site):
         ID="early",
         Tags=[],
     )
-    doctor = ["doctor", *("-ignore=" + code for code in OF_LOAD)]
+    doctor = ["doctor", *("-ignore=" + code for code in EXPECTED)]
     result = agent.cli(*doctor)
     assert (result.returncode, result.stdout) == (
         0,

@@ -10,7 +10,6 @@ import contextlib
 import itertools
 import json
 import os
-import shutil
 import signal
 import threading
 import time
@@ -216,7 +215,8 @@ class Week:
 
     def prometheus(self):
         """Uses the generated configuration and the unchanged alerts, but looks more often."""
-        shutil.copy(DOCS / "alerts.yml", self.files)
+        rules = (DOCS / "alerts.yml").read_text()
+        (self.files / "alerts.yml").write_text(rules.replace("interval: 15s", "interval: 1s"))
         path = self.files / "prometheus.yml"
         config = yaml.safe_load(path.read_text())
         config["scrape_configs"][0]["scrape_interval"] = "2s"

@@ -1,17 +1,20 @@
 """Tests `proconsul status`, the summary of `proconsul explain`, and the metrics of each cluster."""
 import concurrent.futures
+import contextlib
 import json
 import os
 import pathlib
 import pty
 import re
 import subprocess
+import termios
 import time
 
 import pytest
 
-from harness import BINARY, HTTP_PORT, Site, wait_for
+from harness import BINARY, HTTP_PORT, Site, run_program, wait_for
 from harness.topics.browser import Browser
+from harness.topics.doctor import findings
 from harness.topics.patroni_records import LEADER, MIB, REPLICA, MemberRecords, healthy, incidents
 
 TELEMETRY = {"telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}
@@ -51,10 +54,28 @@ def step_down(member, switchover):
 
 def screen(server, status, *words, **more):
     done = server.cli("status", *words, **more)
-    lines = done.stdout.splitlines()
     assert done.returncode == status, done.stdout + done.stderr
-    assert len(lines) <= 24 and all(len(line) <= 100 for line in lines), done.stdout
     return " ".join((done.stdout + done.stderr).split())
+
+
+def on_terminal(server, words, columns=80):
+    """Returns the output of a command on a terminal of 24 lines, after checking its width."""
+    ours, theirs = pty.openpty()
+    termios.tcsetwinsize(theirs, (24, columns))
+    output = bytearray()
+
+    def read():
+        with contextlib.suppress(OSError):  # A terminal reports its end as an error.
+            while chunk := os.read(ours, 4096):
+                output.extend(chunk)
+
+    with open(ours, "rb"), concurrent.futures.ThreadPoolExecutor() as pool, open(theirs, "wb"):
+        pool.submit(read)
+        env = os.environ | {"CONSUL_HTTP_ADDR": "%s:%d" % server.endpoint(), "NO_COLOR": "1"}
+        run_program([BINARY, *words.split()], stdout=theirs, stderr=theirs, env=env)
+    text = output.decode().replace("\r", "")
+    assert max(map(len, text.splitlines())) <= columns, text
+    return text
 
 
 def outages(server, scope):
@@ -98,14 +119,24 @@ def test_a_healthy_site_and_one_cluster_are_shown(one):
 def test_a_large_site_fits_the_screen_with_the_worst_first(one):
     clusters = [pair(one, "a-rather-long-name-of-a-cluster-%02d" % number) for number in range(60)]
     clusters[-1][0].expire()
+
+    def one_screen():
+        text = on_terminal(one, "status")
+        assert len(text.splitlines()) <= 24, text
+        return " ".join(text.split())
+
     assert re.search(
         r"-59 has no primary.* LAST CHANGE \S+-59 warning none .* (\d+) more, of which \1 are ok",
-        screen(one, 1),
+        one_screen(),
     )
+    rows = re.findall(r"(?m)^a-rather-long-name-of-a-cluster-(\d+)  ", one.cli("status").stdout)
+    assert list(map(int, rows)) == [59, *range(59)], "a pipe gets every cluster"
+    assert len(json.loads(one.cli("status", "-format=json").stdout)["Clusters"]) == 60
     for old, new in clusters:
         old.expire()
         promote(new)
-    assert re.search("60 of 60 .* of which 0 are ok.* more problems", screen(one, 2))
+    assert re.search("60 of 60 .* of which 0 are ok.* more problems", one_screen())
+    assert screen(one, 2).count("operator patroni dismiss service/") == 60
     assert one.get_json("/v1/operator/status?index=99999&wait=1ms")["ClusterCount"] == 60
 
 
@@ -137,7 +168,7 @@ def test_the_replicas_are_shortened_between_members(one):
     replica.expire()
     replica.name = "x" * 50
     replica.start("replica")
-    rows = {line.split()[0]: line for line in one.cli("status").stdout.splitlines() if line}
+    rows = {line.split()[0]: line for line in on_terminal(one, "status", 83).splitlines() if line}
     assert "  pg10 0 B, pg11 0 B, pg2 0 B, +7  " in rows["shop"] and "  1 replica  " in rows["long"]
 
 
@@ -164,6 +195,28 @@ def test_every_server_says_when_the_lock_of_a_silent_holder_expires():
         for server in cluster.servers:
             seconds = int(wait_for("the expiry", lambda: remaining(server), 60)[1])
             assert 155 - (time.monotonic() - begun) <= seconds <= 160
+
+
+@pytest.mark.default
+def test_the_commands_fit_the_width_of_the_terminal(one):
+    old, new = pair(one, "the-billing-department")
+    old.expire()
+    promote(new)
+    for columns in 72, 80, 132:
+        for words in "status", "status %s", "explain %s -verbose", "doctor -settle=0s":
+            words = words.replace("%s", "the-billing-department")
+            assert "pg1" in on_terminal(one, words, columns)
+        for words in "status none", "explain none", "doctor -http-addr=127.0.0.1:1", "status -h":
+            on_terminal(one, words, columns)
+
+
+@pytest.mark.default
+def test_doctor_recommends_failsafe_mode_for_an_asynchronous_cluster(one):
+    pair(one, "shop")
+    note = findings(one, omitted=())["patroni-no-failsafe"]
+    assert note["Severity"] == "info" and "is not replaced" in note["Advice"]
+    one.store("service/shop/config", '{"failsafe_mode": true}')
+    wait_for("its end", lambda: "patroni-no-failsafe" not in findings(one, omitted=()), 60)
 
 
 @pytest.mark.default

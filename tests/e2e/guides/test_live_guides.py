@@ -22,8 +22,12 @@ def deploy_site():
 
 def test_deploy_a_site(site):
     site.wait_primary()
-    output = site.app.run("cd site\n" + guide("deploy", "check"), token="")
-    assert [output.count(word) for word in ("alive", "follower", "leader")] == [4, 2, 1]
+
+    def checked():
+        output = site.app.attempt(guide("deploy", "check"), token="").stdout
+        return output.count("alive") == 4 and "3 of 3 up, leader" in output
+
+    wait_for("all hosts and the leader", checked, 120)
     assert "Permission denied" in site.app.attempt("proconsul kv put key value", token="").stderr
     assert not [host.name for host in site.running if "skipping files" in host.log()]
     for host in site.of("server"):

@@ -8,7 +8,7 @@ import pytest
 
 from generated import generated_site
 from harness import BINARY, run_program, setting_up, wait_for
-from harness.topics.patroni_records import MemberRecords
+from harness.topics.patroni_records import MemberRecords, clusters, healthy
 
 pytestmark = pytest.mark.default
 
@@ -47,6 +47,37 @@ def test_the_everyday_commands_need_no_options(site):
     run(site.agents[0], "leave")
     site.agents[0].process.wait_exit(0)
     assert "Permission denied" not in site.agents[0].log() + site.server.log()
+
+
+def test_the_token_serves_the_reads_that_it_permits_and_nothing_else(site):
+    host = site.agents[0]
+    for words in "members", "catalog nodes", "watch -type=nodes":
+        assert "server-1" in run(host, words)
+    assert "shop" in run(host, "catalog services")
+    host.call("PUT", "/v1/agent/maintenance?enable=true&reason=repairs")
+    assert "repairs" in run(host, "maint")
+    for words in "maint -disable", "operator raft list-peers", "kv get service/shop/leader":
+        assert "403" in run(host, words, 1)
+    # The host's token must not displace a default token that permits more.
+    host.call("PUT", "/v1/agent/token/default", {"Token": site.read("monitoring.token")})
+    assert run(host, "kv get service/shop/leader") == "pg1"
+
+
+def test_dismiss_accepts_a_scope_that_names_one_cluster(site):
+    wait_for(
+        "the tie", lambda: clusters(site.server)["service/shop/leader"]["Instances"][0]["Tied"], 60
+    )
+    dismiss = "operator patroni dismiss -token-file=%s " % (site.path / "operator.token")
+    old, new = healthy(site.server, "billing")
+    old.expire()
+    new.lead()
+    assert "operator patroni dismiss service/billing/leader" in run(site.server, "status", 2)
+    assert "no cluster bill," in run(site.server, dismiss + "bill pg1", 1)
+    MemberRecords(site.server, "billing", 3, "primary", register=False, namespace="other").lead()
+    done = site.server.cli("operator", "patroni", "dismiss", "billing", "pg1")
+    assert done.returncode == 1 and "several clusters" in done.stderr
+    run(site.server, dismiss + "billing pg1")  # This token sees only one of the two.
+    assert "Former primary" not in site.server.cli("status", "service/billing/leader").stdout
 
 
 def test_an_agent_without_servers_accepts_its_own_token(site):
@@ -109,10 +140,12 @@ def test_the_token_needs_a_readable_file_and_the_local_agent(site, tmp_path):
     assert "management.token" in run(host, "acl token list", 1)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         with concurrent.futures.ThreadPoolExecutor() as pool:
-            done = pool.submit(run, host, "reload -http-addr=%s:%d" % listener.getsockname(), 1)
-            with listener.accept()[0] as connection:
-                assert b"Token" not in connection.recv(4096)
-            done.result()
+            for words in "reload", "members":
+                words += " -http-addr=%s:%d" % listener.getsockname()
+                done = pool.submit(run, host, words, 1)
+                with listener.accept()[0] as connection:
+                    assert b"Token" not in connection.recv(4096)
+                done.result()
 
 
 @pytest.mark.deep

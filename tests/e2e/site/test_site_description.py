@@ -2,6 +2,7 @@
 import concurrent.futures
 import hashlib
 import json
+import random
 import re
 import shutil
 
@@ -404,3 +405,46 @@ def test_the_renaming_of_a_database_host_begins_with_a_switchover(tmp_path):
     directory.write("description.hcl", directory.read("description.hcl").replace('"d2"', '"d0"'))
     steps = directory.run("generate")
     assert steps.index("If d2 runs a primary, run `patronictl switchover`") < steps.index("==> d0:")
+
+
+def replica_ports(directory):
+    return {
+        path.parent.name: re.findall(r"port += (\d+)", path.read_text())
+        for path in directory.path.glob("hosts/*/replica-ports.hcl")
+    }
+
+
+def test_the_host_that_the_guide_adds_to_the_tutorials_site_serves_readers(tmp_path):
+    directory = Directory(tmp_path)
+    for page, block in ("tutorial/patroni.md", "create"), ("how-to/deploy.md", "add"):
+        directory.run(re.search("proconsul site (.*)", blocks(page)[block].replace("\\\n", ""))[1])
+    assert replica_ports(directory)["db-14"] == ["5432"]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_only_a_new_host_gets_the_replica_service_of_its_cluster(tmp_path, seed):
+    directory, ports = Directory(tmp_path), ["5432", "6432"]
+    directory.run(f"create -server {SERVERS} -database bare -scope shop")
+    directory.run("add -database model -scope shop -replica-port 5432,6432")
+    directory.run("add -database stranger -scope other -port 5433")
+    expected = {"model": ports}
+    steps = ["added", "edited", "exempt", "own", "other", "both", "rotated"]
+    random.Random(seed).shuffle(steps)
+    for name in steps:
+        if name == "rotated":
+            directory.run("rotate tokens")
+        elif name in ("edited", "exempt"):
+            body = "replica_ports = []" if name == "exempt" else ""
+            directory.edit('host "bare"', 'host "%s" {%s}\nhost "bare"' % (name, body))
+            directory.edit('"bare", "model"', '"bare", "model", "%s"' % name)
+            directory.run("generate")
+        else:
+            scope = {"own": "shop -replica-port 7", "other": "other", "both": "shop,other"}
+            directory.run(f"add -database {name} -scope {scope.get(name, 'shop')}")
+        if name in ("added", "edited", "own"):
+            expected[name] = ["7"] if name == "own" else ports
+            assert ":db-replica:" in directory.read(f"hosts/{name}/host.hcl")
+        assert replica_ports(directory) == expected, name
+    (directory.path / "checksums.json").unlink()
+    directory.run("generate")
+    assert replica_ports(directory) == expected

@@ -9,7 +9,9 @@ from harness.waiting import wait_for
 
 # A busy test machine causes these findings in a healthy site.
 OF_LOAD = ("host-starved", "packet-loss")
-IGNORE_LOAD = "".join(" -ignore=" + code for code in OF_LOAD)  # to append to a command
+# Most tests also keep Patroni's default for failsafe_mode.
+EXPECTED = (*OF_LOAD, "patroni-no-failsafe")
+IGNORE_LOAD = "".join(" -ignore=" + code for code in EXPECTED)  # to append to a command
 
 
 def acl(**tokens: str) -> Config:
@@ -21,7 +23,7 @@ def run_doctor(host: Agent, query: str = "settle=0s", token: str | None = None) 
     return host.call("GET", "/v1/operator/doctor?stale&" + query, timeout=180, token=token)
 
 
-def findings(host: Agent, omitted: tuple[str, ...] = OF_LOAD, **options: Any) -> dict[str, Any]:
+def findings(host: Agent, omitted: tuple[str, ...] = EXPECTED, **options: Any) -> dict[str, Any]:
     """Returns {code: finding}. The `omitted` codes are left out."""
     return {
         one["Code"]: one
@@ -38,7 +40,7 @@ def finds(
 
     def has() -> bool:
         found.clear()
-        found.update(findings(host, OF_LOAD if exactly else (), token=token))
+        found.update(findings(host, EXPECTED if exactly else (), token=token))
         return set(codes.split()) == set(found) if exactly else set(codes.split()) <= set(found)
 
     try:

@@ -21,7 +21,7 @@ def prometheus(cluster: Site, directory: pathlib.Path) -> Iterator[Callable[[str
     """Runs Prometheus with the documented configuration, but with one-second intervals and without
     the alerts' `for` delays. Yields a function that runs a query."""
     (directory / "alerts.yml").write_text(
-        re.sub(r" +for: .*\n", "", (DOCS / "alerts.yml").read_text())
+        re.sub(r" +(for|interval): .*\n", "", (DOCS / "alerts.yml").read_text())
     )
     (directory / "prometheus.yml").write_text(
         blocks("how-to/monitoring.md")["prometheus.yml"].replace("10.0.0.", cluster.network)

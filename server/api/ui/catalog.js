@@ -1,8 +1,19 @@
 // The Services and Nodes pages, including health checks.
 
 import { story } from "./locks.js";
-import { card, escapePath, groupBy, h, link, reason, settings, state, table } from "./parts.js";
-import { CLUSTER_SOURCES, mergeClusters, ruling } from "./patroni.js";
+import {
+  card,
+  escapePath,
+  groupBy,
+  h,
+  link,
+  outdated,
+  reason,
+  settings,
+  state,
+  table,
+} from "./parts.js";
+import { CLUSTER_SOURCES, excuser, mergeClusters, ruling } from "./patroni.js";
 
 const STATUSES = ["critical", "warning", "passing"];
 const REASONS = 3; // critical checks whose reasons one row of a list shows
@@ -22,11 +33,16 @@ const hasTag = (instance, tag) =>
   !(instance.tie?.Omitted && /^(primary|master|standby-leader)$/i.test(tag));
 const addressOf = ({ Node, Service }) => `${Service.Address || Node.Address} port ${Service.Port}`;
 
+const label = (status) => (status === "expected" ? "not for this role" : status);
+/** Returns the checks, with the status "expected" for those that fail by design. `lists` are the
+ * responses of CLUSTER_SOURCES. */
+const excuse = (checks, lists) => checks?.map(excuser(checks, mergeClusters(...lists))) ?? [];
+
 /** Counts the checks by status, and shows the reasons of the first critical ones. */
 const tally = (checks = []) => [
-  STATUSES.map((status) => {
+  [...STATUSES, "expected"].map((status) => {
     const number = checks.filter((check) => check.Status === status).length;
-    return number > 0 && [state(status, `${number} ${status}`), " "];
+    return number > 0 && [state(status, `${number} ${label(status)}`), " "];
   }),
   [
     ...new Set(
@@ -47,47 +63,60 @@ export const checkTable = (checks) =>
     checks.map((check) => [
       link("nodes", check.Node),
       check.ServiceName ? link("services", check.ServiceName, check.CheckID) : check.CheckID,
-      state(check.Status),
+      state(check.Status, label(check.Status)),
       h("code", reason(check)),
     ]),
   );
 
 export function services(view) {
   view.search();
-  view.live(["catalog/services", "health/state/any"], (tags, all) => {
-    // Service checks on a failed node keep their last status. Show them as critical, because DNS
-    // excludes those instances.
-    const failed = new Map(
-      (all ?? [])
-        .filter((check) => !check.ServiceID && check.Status === "critical")
-        .map((check) => [check.Node, check]),
-    );
-    const checks = groupBy(
-      (all ?? []).map((check) =>
-        failed.has(check.Node)
-          ? { ...failed.get(check.Node), ServiceName: check.ServiceName }
-          : check,
-      ),
-      (check) => check.ServiceName,
-    );
-    const names = Object.keys(tags ?? {}).sort((a, b) => rank(checks.get(a)) - rank(checks.get(b)));
-    return card(
-      null,
-      view.found(
-        names,
-        (name) => `${name} ${tags[name]}`,
-        (shown) =>
-          table(
-            ["Service", "Tags", "Checks"],
-            shown.map((name) => [
-              link("services", name),
-              tags[name]?.join(", "),
-              tally(checks.get(name)),
-            ]),
-          ),
-      ),
-    );
-  });
+  view.live(
+    ["catalog/services", "health/state/any", ...CLUSTER_SOURCES],
+    (tags, health, ...lists) => {
+      const all = excuse(health, lists);
+      // Service checks on a failed node keep their last status. Show them as critical, because DNS
+      // excludes those instances.
+      const failed = new Map(
+        all
+          .filter((check) => !check.ServiceID && check.Status === "critical")
+          .map((check) => [check.Node, check]),
+      );
+      const checks = groupBy(
+        all.map((check) =>
+          failed.has(check.Node)
+            ? { ...failed.get(check.Node), ServiceName: check.ServiceName }
+            : check,
+        ),
+        (check) => check.ServiceName,
+      );
+      const names = Object.keys(tags ?? {}).sort(
+        (a, b) => rank(checks.get(a)) - rank(checks.get(b)),
+      );
+      return card(
+        null,
+        view.found(
+          names,
+          (name) => `${name} ${tags[name]}`,
+          (shown) =>
+            table(
+              ["Service", "Tags", "Checks"],
+              shown.map((name) => [
+                link("services", name),
+                tags[name]?.join(", "),
+                tally(checks.get(name)),
+              ]),
+            ),
+        ),
+      );
+    },
+  );
+}
+
+/** Says whether DNS has the instance. `excused` comes from excuser(). */
+function presence(instance, excused) {
+  if (!inDNS({ ...instance, Checks: instance.Checks.map(excused) })) return state("critical", "no");
+  if (!inDNS(instance)) return state("expected", label("expected"));
+  return instance.tie?.StaleClaim ? state("warning", "not as primary") : state("passing", "yes");
 }
 
 export function service(view) {
@@ -96,8 +125,10 @@ export function service(view) {
   view.live(
     [`health/service/${name}`, `operator/explain/service/${name}`, ...CLUSTER_SOURCES],
     (found, response, worst, all) => {
+      const clusters = mergeClusters(worst, all);
+      const excused = excuser(found?.flatMap((one) => one.Checks) ?? [], clusters);
       const ties = new Map(
-        mergeClusters(worst, all).flatMap((cluster) =>
+        clusters.flatMap((cluster) =>
           cluster.Instances.filter((one) => !one.Foreign).map((one) => [
             `${one.Node}\0${one.ID}`,
             { ...one, note: ruling(cluster, one) },
@@ -122,7 +153,7 @@ export function service(view) {
       };
       return [
         card(
-          "Current DNS answers",
+          outdated ? "DNS answers, as last known" : "Current DNS answers",
           table(
             ["Name", "Answer"],
             ["", ...tags.slice(0, 20)].map((tag) => [
@@ -143,18 +174,11 @@ export function service(view) {
                   link("nodes", one.Node.Node),
                   addressOf(one),
                   one.Service.Tags?.join(", "),
-                  [
-                    !inDNS(one)
-                      ? state("critical", "no")
-                      : one.tie?.StaleClaim
-                        ? state("warning", "not as primary")
-                        : state("passing", "yes"),
-                    one.tie?.note && h("div", one.tie.note),
-                  ],
-                  one.Checks.map((check) =>
+                  [presence(one, excused), one.tie?.note && h("div", one.tie.note)],
+                  one.Checks.map(excused).map((check) =>
                     h(
                       "details",
-                      { open: check.Status !== "passing" },
+                      { open: !["passing", "expected"].includes(check.Status) },
                       h("summary", state(check.Status, ""), check.CheckID),
                       h("code", reason(check)),
                     ),
@@ -171,8 +195,8 @@ export function service(view) {
 
 export function nodes(view) {
   view.search();
-  view.live(["catalog/nodes", "health/state/any"], (all, health) => {
-    const checks = groupBy(health ?? [], (check) => check.Node);
+  view.live(["catalog/nodes", "health/state/any", ...CLUSTER_SOURCES], (all, health, ...lists) => {
+    const checks = groupBy(excuse(health, lists), (check) => check.Node);
     all?.sort((a, b) => rank(checks.get(a.Node)) - rank(checks.get(b.Node)));
     return card(
       null,
@@ -196,8 +220,13 @@ export function nodes(view) {
 export function node(view) {
   const name = escapePath(view.name);
   view.live(
-    [`catalog/node/${name}`, `health/node/${name}`, `operator/explain/node/${name}`],
-    (found, checks, response) => [
+    [
+      `catalog/node/${name}`,
+      `health/node/${name}`,
+      `operator/explain/node/${name}`,
+      ...CLUSTER_SOURCES,
+    ],
+    (found, checks, response, ...lists) => [
       found?.Node
         ? card(
             `Services at ${found.Node.Address}`,
@@ -211,7 +240,7 @@ export function node(view) {
             ),
           )
         : card(null, "This node is not in the catalog."),
-      card("Checks", checkTable(checks ?? [])),
+      card("Checks", checkTable(excuse(checks, lists))),
       story(view, response),
     ],
   );

@@ -2,9 +2,11 @@
 // A run asks every host, so the page does not poll it. It polls only the findings that a server
 // has without asking anyone.
 
-import { callApi, card, clock, count, h } from "./parts.js";
+import { callApi, card, clock, count, h, outdated, problem } from "./parts.js";
 
-const SHOWN = 20; // findings that the card lists
+const SHOWN = 3; // Further problems and all notes are folded, so that the clusters stay in view.
+const LISTED = 100;
+const CLAIM_MS = 3000;
 const DOCTOR_MINUTES = 10; // All open pages together cause one run per server in this time.
 const SEVERITIES = ["critical", "warning", "info"];
 // The page follows the status of the Patroni clusters and the critical checks anyway, so it
@@ -16,15 +18,24 @@ const isFollowed = ({ Source, Code }) =>
 // other pages.
 let latest = {};
 
+// A run can occupy one of the browser's six connections for a minute, so the windows take turns.
+// The claim of a window that has been closed expires.
+const claim = () => localStorage.setItem("auditing", Date.now());
+const isClaimed = () => Math.abs(Date.now() - localStorage.getItem("auditing")) < CLAIM_MS;
+
 /** Gets a result that is younger than `maxAge`. */
 async function run(view, maxAge) {
   const own = Object.assign(latest, { running: true });
+  const renewal = setInterval(claim, CLAIM_MS / 3);
+  claim();
   try {
     const { data } = await callApi(`operator/doctor?stale&max_age=${maxAge}`);
     Object.assign(own, { result: data, error: null, dueMs: Date.now() + DOCTOR_MINUTES * 60000 });
   } catch (error) {
     Object.assign(own, { error: error.message, dueMs: Date.now() + 60000 });
   }
+  clearInterval(renewal);
+  localStorage.removeItem("auditing");
   own.running = false;
   view.redraw();
 }
@@ -50,41 +61,48 @@ function footer(view) {
 }
 
 /** Draws the card. `site` is the site's status, or null if it was denied. `current` holds
- * [severity, summary, advice] for its problems, and `failing` the unexpected critical checks. */
+ * its problems, and `failing` the unexpected critical checks. */
 export function findingsCard(view, site, current, failing) {
   const available = Boolean(site);
   const token = sessionStorage.getItem("token");
   if (latest.token !== token) latest = { token, dueMs: 0 };
-  if (available && !latest.running && Date.now() >= latest.dueMs)
+  if (available && !latest.running && Date.now() >= latest.dueMs && !isClaimed())
     run(view, latest.result ? `${DOCTOR_MINUTES}m` : "1m");
-  const asRow = (one) => [one.Severity, one.Summary, one.Advice];
-  const rows = [
-    ...current,
-    ...(latest.result?.Findings ?? []).filter((one) => !isFollowed(one)).map(asRow),
-  ];
+  const rows = [...current, ...(latest.result?.Findings ?? []).filter((one) => !isFollowed(one))];
   if (failing.length)
-    rows.push([
-      "warning",
-      `${count(failing.length, "critical check")}.`,
-      "DNS normally omits instances with a critical check. See the check output below.",
-    ]);
-  rows.sort((a, b) => SEVERITIES.indexOf(a[0]) - SEVERITIES.indexOf(b[0]));
+    rows.push({
+      Severity: "warning",
+      Summary: `${count(failing.length, "critical check")}.`,
+      Advice: "DNS normally omits instances with a critical check. See the check output below.",
+    });
+  rows.sort((a, b) => SEVERITIES.indexOf(a.Severity) - SEVERITIES.indexOf(b.Severity));
+  const problems = rows.filter((one) => one.Severity !== "info");
+  const folded = (list, noun) =>
+    h(
+      "details",
+      { hidden: !list.length },
+      h("summary", count(list.length, noun)),
+      list.slice(0, LISTED).map(problem),
+    );
   return card(
-    null,
-    rows
-      .slice(0, SHOWN)
-      .map(([severity, summary, advice]) => h("p", h("strong." + severity, summary), " ", advice)),
-    rows.length > SHOWN &&
+    outdated && "Findings, as last known",
+    h(
+      "div",
+      problems.slice(0, SHOWN).map(problem),
+      !outdated &&
+        site?.Status === "ok" &&
+        Boolean(latest.result?.Findings) &&
+        !problems.length &&
+        h("p", h("strong.passing", "The site is healthy.")),
+    ),
+    folded(problems.slice(SHOWN), "more problem"),
+    folded(rows.slice(problems.length), "note"),
+    rows.length > LISTED &&
       h(
         "p",
-        `There are at least ${count(rows.length, "problem")}. ` +
+        `There are at least ${count(rows.length, "finding")}. ` +
           "Run proconsul doctor to list all of them.",
       ),
-    available &&
-      site.Status === "ok" &&
-      Boolean(latest.result?.Findings) &&
-      rows.every(([severity]) => severity === "info") &&
-      h("p", h("strong.passing", "The site is healthy.")),
     !available && h("p", "This token does not have permission to view the servers."),
     available && footer(view),
   );

@@ -9,6 +9,7 @@ import {
   groupBy,
   h,
   holderOf,
+  href,
   link,
   table,
   textOf,
@@ -19,30 +20,56 @@ function holderLink(id, all) {
   return id && link("sessions", id, found ? `${holderOf(found)} on ${found.Node}` : id);
 }
 
+/** Draws a link to each folder above a key or a folder. */
+const breadcrumbs = (name) =>
+  h(
+    "p.breadcrumbs",
+    link("keys", "", "Keys"),
+    [...name.matchAll(/([^/]*)\/(?!$)/g)].map((part) => [
+      " / ",
+      link("keys", name.slice(0, part.index) + part[0], part[1]),
+    ]),
+  );
+
+/** Lists one folder. A search also covers the folders below it. */
 export function keys(view) {
+  const folder = view.name;
+  const path = () => `kv/${escapePath(folder)}?keys${view.query.get("q") ? "" : "&separator=/"}`;
+  // A key can have the name of its folder.
+  const entryLink = (name) =>
+    name === folder
+      ? h("a", { href: href("keys", name, { value: "" }) }, "(the folder's own value)")
+      : link("keys", name, name.slice(folder.length));
   view.search();
-  view.live(["kv/?keys", ...HELD], (names, held, all) => {
+  view.live([{ path }, ...HELD], (names, held, all) => {
     const holders = new Map((held ?? []).map((entry) => [entry.Key, entry.Session]));
-    const typed = view.query.get("q");
+    const typed = folder + (view.query.get("q") ?? "");
     return card(
       null,
       view.found(
-        names,
-        (name) => name,
+        names?.sort((a, b) => b.endsWith("/") - a.endsWith("/")),
+        (name) => name.slice(folder.length),
         (shown) =>
           table(
             ["Key", "Held by"],
-            shown.map((name) => [link("keys", name), holderLink(holders.get(name), all)]),
+            shown.map((name) => [entryLink(name), holderLink(holders.get(name), all)]),
           ),
       ),
-      typed &&
+      typed !== folder &&
         !names?.includes(typed) &&
         h("p", link("keys", typed, `Open “${typed}” as a new key`)),
     );
   });
 }
 
+/** Shows a folder or a key. */
 export function key(view) {
+  view.root.append(breadcrumbs(view.name));
+  if (view.name.endsWith("/") && !view.query.has("value")) keys(view);
+  else edit(view);
+}
+
+function edit(view) {
   const path = escapePath(view.name);
   const editor = h("textarea", { "aria-label": "Value", spellcheck: "false", readonly: "" });
   const outcome = h("p", { role: "status" });

@@ -232,7 +232,6 @@ export function locks(view) {
           : card(null, table([], [])),
     );
   });
-  view.tick();
 }
 
 const incident = ({ Time, Summary, Reason, Steps = [] }) =>
@@ -272,6 +271,7 @@ export function story(view, response) {
             event.Evidence.map((line) => h("li", line)),
           ),
         event.Advice && h("p", h("em", "To do: "), event.Advice),
+        event.Runbook && h("small.runbook", "Runbook: ", event.Runbook),
       ),
     );
   const events = response?.Events ?? [];
@@ -341,5 +341,4 @@ export function lock(view) {
       );
     },
   );
-  view.tick();
 }

@@ -5,7 +5,14 @@ import { checkTable, node, nodes, service, services } from "./catalog.js";
 import { findingsCard } from "./doctor.js";
 import { key, keys, session, sessions } from "./keys.js";
 import { lock, locks } from "./locks.js";
-import { CLUSTER_SOURCES, clusterCards, mergeClusters, problemsOf, unexpected } from "./patroni.js";
+import {
+  CLUSTER_SOURCES,
+  clusterPage,
+  mergeClusters,
+  nameOf,
+  problemsOf,
+  unexpected,
+} from "./patroni.js";
 import {
   View,
   callApi,
@@ -17,10 +24,9 @@ import {
   link,
   settings,
   size,
-  state,
   table,
 } from "./parts.js";
-import { STATUS, siteProblems, statusCard } from "./status.js";
+import { STATUS, clusterTable, serverRole, statusCard } from "./status.js";
 
 function overview(view) {
   view.search();
@@ -32,18 +38,14 @@ function overview(view) {
       "operator/journal?kind=lock-lost&since=24h",
       ...CLUSTER_SOURCES,
     ],
-    (site, servers, critical, lost, worst, all) => {
+    (site, vitals, critical, lost, worst, all) => {
+      const servers = (vitals ?? []).sort((a, b) => a.Name.localeCompare(b.Name));
       const clusters = mergeClusters(worst, all);
       const failing = unexpected(critical ?? [], clusters);
       return [
-        site?.Clusters && !view.query.get("q") && statusCard(site),
-        findingsCard(
-          view,
-          site,
-          site?.Clusters ? siteProblems(site) : problemsOf(clusters),
-          failing,
-        ),
-        clusterCards(view, clusters),
+        site?.Clusters && statusCard(site, servers),
+        findingsCard(view, site, site?.Problems ?? problemsOf(clusters), failing),
+        clusterTable(view, site, clusters),
         card(
           "Servers",
           table(
@@ -57,29 +59,22 @@ function overview(view) {
               "Data size",
               "Disk free",
             ],
-            (servers ?? [])
-              .sort((a, b) => a.Name.localeCompare(b.Name))
-              .map((server) => [
-                link("nodes", server.Name),
-                server.Heard
-                  ? state(
-                      "passing",
-                      server.Leader ? "leader" : server.Voter ? "follower" : "non-voter",
-                    )
-                  : state("critical", "unreachable"),
-                h("span.address", server.Address),
-                ...(server.Heard && server.Version
-                  ? [
-                      server.Version,
-                      server.AppliedIndex,
-                      server.SyncMicroseconds
-                        ? `${(server.SyncMicroseconds / 1000).toFixed(2)} ms`
-                        : "",
-                      size(server.StateBytes),
-                      size(server.DiskFreeBytes),
-                    ]
-                  : []),
-              ]),
+            servers.map((server) => [
+              link("nodes", server.Name),
+              serverRole(server),
+              h("span.address", server.Address),
+              ...(server.Heard && server.Version
+                ? [
+                    server.Version,
+                    server.AppliedIndex,
+                    server.SyncMicroseconds
+                      ? `${(server.SyncMicroseconds / 1000).toFixed(2)} ms`
+                      : "",
+                    size(server.StateBytes),
+                    size(server.DiskFreeBytes),
+                  ]
+                : []),
+            ]),
           ),
         ),
         card(
@@ -111,6 +106,7 @@ function overview(view) {
 const TABS = new Map(
   Object.entries({
     overview: [overview, overview],
+    clusters: [overview, clusterPage],
     locks: [locks, lock],
     services: [services, service],
     nodes: [nodes, node],
@@ -126,7 +122,8 @@ function route(event) {
   const tab = TABS.has(requested) ? requested : "overview";
   // Unlike decodeURIComponent, this never throws.
   const name = new URLSearchParams("name=" + path.replace(/[+&]/g, encodeURIComponent)).get("name");
-  const title = name || tab[0].toUpperCase() + tab.slice(1);
+  const subject = tab === "clusters" ? nameOf({ LeaderKey: name }) : name;
+  const title = subject || tab[0].toUpperCase() + tab.slice(1);
   for (const a of document.querySelectorAll("nav a"))
     a.ariaCurrent = a.hash === "#/" + tab ? "page" : null;
   document.title = `${title} · Proconsul`;
@@ -186,5 +183,5 @@ addEventListener("keydown", (event) => {
     search.focus();
   }
 });
-document.addEventListener("visibilitychange", () => view.interrupt());
+document.addEventListener("visibilitychange", () => view.redraw());
 route();

@@ -2,13 +2,20 @@
 // Untrusted text is never parsed as HTML. The Content-Security-Policy enforces this.
 
 const ROWS = 100; // rows shown initially, and added by "Show more"
-const PAUSE_MS = 500; // minimum delay between two requests of a live query
+const PAUSE_MS = 1000; // minimum delay between two requests of a live query
+const PAUSE_MS_MAX = 5000; // the delay after a slow or large response, unless the query is paced
+const OVERDUE_MS = 7000; // A server without a leader withdraws its verdict after the same time.
+const TIMEOUT_MS = 15000;
+const BYTES_PER_MS = 500; // limits the average traffic of a query
 const PACED_BYTES_PER_MS = 100; // limits the average traffic of a paced query
 
 export const settings = await (await fetch("settings.json")).json();
 /** The datacenter that the page shows. It is part of the URL, so that a shared link shows the same
  * one. */
 export const datacenter = new URLSearchParams(location.search).get("dc") || settings.Datacenter;
+
+/** True while the page has no current data. It must then claim nothing about the present. */
+export let outdated = false;
 
 // --- elements ---
 
@@ -55,8 +62,22 @@ export const href = (view, name, query) =>
   `#/${view}/${escapePath(name)}${query ? "?" + new URLSearchParams(query) : ""}`;
 export const link = (view, name, text = name) => h("a", { href: href(view, name) }, text);
 export const card = (title, ...children) => h("section", title && h("h2", title), children);
-export const state = (status, text = status) =>
-  h("span.state." + (["passing", "critical"].includes(status) ? status : "warning"), text);
+/** Draws a status in its colour. Without current data, nothing counts as passing. */
+export function state(status, text = status) {
+  if (outdated && status === "passing")
+    return h("span.state.unknown", "unknown ", text && h("small", `(was ${text})`));
+  const known = ["passing", "critical", "unknown", "expected"].includes(status);
+  return h("span.state." + (known ? status : "warning"), text);
+}
+/** Draws a problem of the site or of a cluster, or a finding of doctor. */
+export const problem = ({ Severity, Text, Summary, Advice, Runbook }) =>
+  h(
+    "p",
+    h("strong." + Severity, Text ?? Summary),
+    " ",
+    Advice,
+    Runbook && h("small.runbook", "Runbook: ", Runbook),
+  );
 // The Swedish locale formats dates as in ISO 8601.
 export const clock = (time) => h("time", new Date(time).toLocaleString("sv"));
 export const count = (number, noun) =>
@@ -72,18 +93,13 @@ export const reason = (check) =>
   (check.Status === "passing" ? "" : "The check has reported no reason. It may not have run yet.");
 export const holderOf = (session) => session.Name || session.ID;
 
-export function table(heads, rows) {
+/** Draws a table. `drawHead` returns the th element for a heading. */
+export function table(heads, rows, drawHead = (head) => h("th", { scope: "col" }, head)) {
   if (!rows.length)
     return h("p", h("small", settings.ACLs ? "None visible to this token." : "None."));
   return h(
     heads.length > 3 ? "table.wide" : "table",
-    h(
-      "thead",
-      h(
-        "tr",
-        heads.map((head) => h("th", { scope: "col" }, head)),
-      ),
-    ),
+    h("thead", h("tr", heads.map(drawHead))),
     h(
       "tbody",
       rows.map((row) =>
@@ -142,114 +158,137 @@ export async function callApi(path, options, where = datacenter) {
     // Parse Flags as a string, because a JavaScript number cannot hold 64 bits.
     data: response.ok ? JSON.parse(text.replace(/"Flags":(\d+)/g, '"Flags":"$1"')) : [],
     bytes: text.length,
-    index: response.headers.get("X-Consul-Index"),
+    ageMs: Number(response.headers.get("X-Consul-LastContact")),
     leaderless: response.headers.get("X-Consul-KnownLeader") === "false",
   };
 }
 
 const sleep = (ms) => new Promise((done) => setTimeout(done, ms));
 
+function duration(ms) {
+  const seconds = Math.max(0, Math.round(ms / 1000));
+  if (seconds < 120) return `${seconds} s`;
+  return seconds < 7200 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3600)} h`;
+}
+
 /** The state and live queries of one page. A view lasts until the user navigates to another
  * page. */
 export class View {
-  #troubles = new Map();
+  // Each live query has its latest `data` and `trouble`. The data was true at `trueAt`, and counts
+  // as current until `currentUntil`.
+  #queries = [];
   #requests = new AbortController();
   #limit = ROWS;
   #closed = false;
+  #timer;
   #paint = () => {};
 
   constructor(root, name, query) {
     Object.assign(this, { root, name, query });
   }
 
-  /** Aborts the pending requests. All tabs share six connections per host, so a hidden tab must
-   * release its connections. */
-  interrupt() {
-    this.#requests.abort();
-    this.#requests = new AbortController();
-  }
-
   close() {
     this.#closed = true;
-    this.interrupt();
+    clearInterval(this.#timer);
+    this.#requests.abort();
   }
 
-  #report(source, trouble) {
-    const text = [...this.#troubles.set(source, trouble).values()].find(Boolean) ?? "";
-    const line = document.getElementById("trouble");
-    if (!this.#closed && line.textContent !== text) line.textContent = text;
+  /** Returns a sentence that gives the age of the oldest data on the page. */
+  #age() {
+    const oldest = Math.min(...this.#queries.filter((one) => !one.denied).map((one) => one.trueAt));
+    if (!oldest) return "No current data has arrived.";
+    return `The last data is ${duration(Date.now() - oldest)} old.`;
   }
 
-  /** Runs a blocking query in a loop and passes each response to `take`. `source` is a path, or a
-   * function that returns the next path. A `paced` query pauses for longer after a large
-   * response. */
-  async follow(source, take, paced) {
-    for (let index = 0, due = 0; !this.#closed; await sleep(index ? PAUSE_MS : 2 * PAUSE_MS)) {
-      if (document.hidden || performance.now() < due) continue;
-      const path = typeof source === "function" ? source() : source;
-      const signal = AbortSignal.any([
-        this.#requests.signal,
-        AbortSignal.timeout(index ? 45000 : 15000),
-      ]);
-      try {
-        // Use stale reads, because the web UI is needed most when there is no leader.
-        const response = await callApi(
-          `${path}${path.includes("?") ? "&" : "?"}stale&wait=30s&index=${index}`,
-          { signal },
-        );
-        if (paced) due = performance.now() + response.bytes / PACED_BYTES_PER_MS;
-        index = response.leaderless ? 0 : (response.index ?? 0);
-        this.#report(
-          source,
-          response.leaderless &&
-            "The server that responded knows no leader. This page shows its last known state.",
-        );
-        take(response.data);
-      } catch (error) {
-        index = 0;
-        if (error.name === "AbortError") continue;
-        if (error.status === 403) {
-          this.#report(
-            source,
-            `${error.message} for /v1/${path.split("?")[0]}. Enter a token with read permission, ` +
-              "such as monitoring.token from the site directory.",
-          );
-          return take(null);
-        }
-        this.#report(
-          source,
-          `This page may be out of date. Retrying after an error: ${error.message}`,
-        );
+  /** Requests a query's data once, and returns the pause before the next request. */
+  async #poll(query) {
+    const path = typeof query.path === "function" ? query.path() : query.path;
+    const signal = AbortSignal.any([this.#requests.signal, AbortSignal.timeout(TIMEOUT_MS)]);
+    const begun = Date.now();
+    try {
+      // Use stale reads, because the web UI is needed most when there is no leader.
+      const { data, bytes, ageMs, leaderless } = await callApi(
+        `${path}${path.includes("?") ? "&" : "?"}stale`,
+        { signal },
+      );
+      const cost = Math.min(PAUSE_MS_MAX, Math.max(5 * (Date.now() - begun), bytes / BYTES_PER_MS));
+      const pause = Math.max(PAUSE_MS, cost, query.paced ? bytes / PACED_BYTES_PER_MS : 0);
+      const current = !leaderless && ageMs < OVERDUE_MS && data?.Current !== false;
+      query.data = query.take(data);
+      query.trouble = !current && "The server that responded has no contact with a leader.";
+      query.currentUntil = current ? begun + pause + OVERDUE_MS : 0;
+      // A server that has not had a leader since its start does not know the age of its data.
+      if (current || ageMs > 0) query.trueAt = begun - ageMs;
+      return pause;
+    } catch (error) {
+      query.denied = error.status === 403;
+      query.currentUntil = 0;
+      query.trouble = `Retrying after an error: ${error.message}`;
+      if (query.denied) {
+        query.data = query.take(null);
+        query.trouble =
+          `${error.message} for /v1/${path.split("?")[0]}. Enter a token with read permission, ` +
+          "such as monitoring.token from the site directory.";
       }
+      return PAUSE_MS;
     }
   }
 
-  /** Calls `draw` with the latest response of each source, and displays the result. A response that
-   * ACLs deny is passed as null. */
+  /** Polls a query. All windows of a browser share six connections to a host, so blocking queries
+   * would make them wait for each other. */
+  async #follow(query) {
+    while (!this.#closed && !query.denied) {
+      const first = query.data === undefined;
+      const pause = document.hidden ? PAUSE_MS : await this.#poll(query);
+      if (first) this.redraw();
+      await sleep(pause);
+    }
+  }
+
+  /** Sets `outdated` and the banner. Data also expires without an error, as when the agent is
+   * frozen or the window has been hidden. */
+  #checkAge() {
+    const late = this.#queries.find((one) => !one.denied && Date.now() > one.currentUntil);
+    const banner = document.getElementById("trouble");
+    let text = this.#queries.find((one) => one.denied)?.trouble ?? "";
+    outdated = Boolean(late);
+    if (outdated)
+      text = `This page may be out of date. ${late.trouble || "Waiting for the agent's response."}`;
+    if (banner.textContent !== text) banner.textContent = text;
+    this.root.classList.toggle("outdated", outdated);
+  }
+
+  /** Calls `draw` every second with the latest response of each source, and displays the result. A
+   * response that ACLs deny is passed as null. A source is a path, or an object with a `path` or a
+   * function that returns one. Its `take` converts each response, and a `paced` source pauses for
+   * longer after a large one. */
   live(sources, draw) {
-    const container = this.root.appendChild(h("div", h("p", "Loading…")));
-    const responses = sources.map(() => undefined);
-    this.#paint = () =>
-      responses.includes(undefined) || patch(container, h("div", draw(...responses)));
-    sources.forEach((source, at) =>
-      this.follow(
-        source.path ?? source,
-        (data) => {
-          responses[at] = source.take ? source.take(data) : data;
-          this.#paint();
-        },
-        source.paced,
-      ),
-    );
+    const container = this.root.appendChild(h("div"));
+    this.#queries = sources.map((source) => ({
+      take: (data) => data,
+      trueAt: 0,
+      currentUntil: Date.now() + OVERDUE_MS,
+      ...(source.path ? source : { path: source }),
+    }));
+    this.#paint = () => {
+      const responses = this.#queries.map((query) => query.data);
+      this.#checkAge();
+      patch(
+        container,
+        h(
+          "div",
+          h("p.age", outdated && [h("strong", "The present state is unknown. "), this.#age()]),
+          responses.includes(undefined) ? h("p", "Loading…") : draw(...responses),
+        ),
+      );
+    };
+    this.#queries.forEach((query) => this.#follow(query));
+    this.#timer = setInterval(() => document.hidden || this.#paint(), 1000);
+    this.#paint();
   }
 
   redraw() {
     if (!this.#closed) this.#paint();
-  }
-
-  /** Redraws the view every second, to keep durations and timelines current. */
-  async tick() {
-    for (; !this.#closed; await sleep(1000)) if (!document.hidden) this.#paint();
   }
 
   /** Stores a setting in the URL, so that a shared link shows the same view. */

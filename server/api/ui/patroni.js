@@ -1,7 +1,21 @@
-// The Patroni clusters on the Overview page: who holds each leader lock, and whom DNS names as
-// primary.
+// The page of one Patroni cluster: who holds its leader lock, and whom DNS names as primary.
 
-import { callApi, card, clock, groupBy, h, link, reason, settings, state, table } from "./parts.js";
+import { story } from "./locks.js";
+import {
+  callApi,
+  card,
+  clock,
+  escapePath,
+  groupBy,
+  h,
+  link,
+  outdated,
+  problem,
+  reason,
+  settings,
+  state,
+  table,
+} from "./parts.js";
 
 const CLUSTERS = "operator/patroni";
 /** The live queries for the Patroni clusters. The worst ones are always current. On a large site,
@@ -17,17 +31,24 @@ export const mergeClusters = (worst, all) => [
   ).values(),
 ];
 
-const nameOf = (cluster) => cluster.LeaderKey.replace(/^service\/|\/leader$/g, "");
+export const nameOf = (cluster) => cluster.LeaderKey.replace(/^service\/|\/leader$/g, "");
 const who = (instance) => instance.Member || `${instance.ID} on ${instance.Node}`;
 const isStale = (instance) => instance.StaleClaim && !instance.Checks.length;
 // If a file defines the primary's service, every replica has an omitted instance whose check fails.
 // That is normal.
 const isStandby = (instance) => instance.Declared && instance.Omitted && instance.Checks.length > 0;
-const troubles = (cluster) => cluster.Problems.filter((problem) => problem.Severity !== "info");
-/** Orders problems: a former primary first, then the other critical ones, then warnings, then
- * none. */
-const rank = (problem) =>
-  problem?.Status === "former-primary" ? 0 : ({ critical: 1, warning: 2 }[problem?.Severity] ?? 3);
+const troubles = (cluster) => cluster.Problems.filter((one) => one.Severity !== "info");
+
+/** Returns the severity of a cluster's worst problem, as site_status.c does. */
+export const severityOf = ({ Status, Problems }) =>
+  ["critical", "warning"].find((name) => Problems.some((one) => one.Severity === name)) ??
+  (Status === "ok" ? "ok" : "unknown");
+
+/** Draws the severity of the site or of a cluster. */
+export function severity(name, text = name) {
+  if (outdated) return state("unknown");
+  return state(name === "ok" ? "passing" : name, text);
+}
 
 /** Says why the instance is omitted from the primary's name, or why it is kept in DNS. Returns
  * false if neither applies. */
@@ -38,13 +59,11 @@ export const ruling = (cluster, instance) =>
       "Kept in DNS although its node is marked as failed, " +
         "because it still renews its session.";
 
-/** Returns [severity, description, advice] for each problem of the clusters, the most severe
- * first. */
+/** Returns the problems of the clusters, beginning with the former primaries. */
 export const problemsOf = (clusters) =>
   clusters
     .flatMap(troubles)
-    .sort((a, b) => rank(a) - rank(b))
-    .map((one) => [one.Severity, one.Summary, one.Advice]);
+    .sort((a, b) => (b.Status === "former-primary") - (a.Status === "former-primary"));
 
 /** Returns the critical checks that mean trouble. A service for replicas fails its check on the
  * primary, and the reverse, by design: Patroni answers 503 on the path of a role that the member
@@ -76,6 +95,18 @@ export function unexpected(failing, clusters) {
       expected.has(`${replica ? "replica" : "primary"} ${check.Node}`)
     );
   });
+}
+
+/** Returns a function that gives each of `checks` the status "expected" if it fails by design. */
+export function excuser(checks, clusters) {
+  const real = new Set(
+    unexpected(
+      checks.filter((check) => check.Status === "critical"),
+      clusters,
+    ),
+  );
+  return (check) =>
+    check.Status === "critical" && !real.has(check) ? { ...check, Status: "expected" } : check;
 }
 
 function dismissal(cluster, question, which) {
@@ -191,7 +222,7 @@ const QUESTIONS = {
 const prediction = (answers = {}) =>
   Object.entries(answers).map(([question, { Answer, Summary, Advice }]) => [
     h("dt", QUESTIONS[question]),
-    h("dd", h("strong", Answer), `. ${Summary} ${Advice}`),
+    h("dd", outdated ? state("unknown") : [h("strong", Answer), `. ${Summary} ${Advice}`]),
   ]);
 
 function clusterCard(cluster) {
@@ -207,7 +238,7 @@ function clusterCard(cluster) {
     FormerPrimaries,
     Problems,
   } = cluster;
-  const has = (...statuses) => Problems.some((problem) => statuses.includes(problem.Status));
+  const has = (...statuses) => Problems.some((one) => statuses.includes(one.Status));
   const named = Instances.filter((instance) => instance.Primary);
   const synchronous = Members.filter((member) => member.Synchronous)
     .map((member) => member.Name)
@@ -222,11 +253,11 @@ function clusterCard(cluster) {
     ]
       .filter(Boolean)
       .join(".");
-  const unprotected = Problems.find((problem) => problem.Status === "unprotected");
   return card(
-    ["Patroni cluster ", link("locks", LeaderKey, nameOf(cluster))],
+    [`Patroni cluster ${nameOf(cluster)}: `, severity(severityOf(cluster))],
+    Problems.map(problem),
     FormerPrimaries.slice(0, 10).map((former) => formerPrimary(cluster, former)),
-    Problems.some((problem) => problem.Reason === "no-replica") &&
+    Problems.some((one) => one.Reason === "no-replica") &&
       h(
         "p",
         h("strong.warning", "No replica has a member key."),
@@ -253,7 +284,7 @@ function clusterCard(cluster) {
             link("services", one.Service, dnsName(one)),
           ),
         ),
-        Problems.some((problem) => problem.Reason === "hidden")
+        Problems.some((one) => one.Reason === "hidden")
           ? h("small", "This token may not read all instances.")
           : !named.length &&
               (Instances.length || has("not-in-dns")
@@ -261,17 +292,6 @@ function clusterCard(cluster) {
                 : h("small", "Unknown. No service is tied to this cluster.")),
       ),
       prediction(cluster.Prediction),
-      unprotected && [
-        h("dt", "Protection"),
-        h(
-          "dd",
-          state("warning", "unprotected"),
-          " ",
-          unprotected.Summary.replace(/^.*? is unprotected/, "Reason"),
-          " ",
-          unprotected.Advice,
-        ),
-      ],
       Paused && [
         h("dt", "Failover"),
         h(
@@ -296,35 +316,19 @@ function clusterCard(cluster) {
       EarlyFailover && [h("dt", "Early failover"), h("dd", earlyFailover(EarlyFailover))],
     ),
     rows.length > 0 && table(["Member", "Node", "Patroni reports", "Lag", "DNS"], rows),
+    h("p", link("locks", LeaderKey, "Timeline of the lock")),
   );
 }
 
-/** Draws the clusters, starting with those that have a problem, and then those that are paused or
- * have a failing instance. */
-export function clusterCards(view, clusters) {
-  const isWhole = (cluster) =>
-    !cluster.Paused && cluster.Instances.every((one) => !one.Checks.length || isStandby(one));
-  const sorted = [...clusters].sort(
-    (a, b) =>
-      rank(troubles(a)[0]) - rank(troubles(b)[0]) ||
-      isWhole(a) - isWhole(b) ||
-      a.LeaderKey.localeCompare(b.LeaderKey),
-  );
-  const textOf = ({ LeaderKey, Status, Paused, Members, Instances, FormerPrimaries }) =>
-    [
-      LeaderKey,
-      Status,
-      Paused ? "paused" : "",
-      ...[...Members, ...FormerPrimaries, ...Instances].flatMap((one) => [
-        one.Name,
-        one.Node,
-        one.Service,
-        one.Address,
-      ]),
-    ].join(" ");
-  return view.found(sorted, textOf, (shown) =>
-    shown.length || !sorted.length
-      ? shown.map(clusterCard)
-      : card(null, h("p", "No Patroni cluster matches the search.")),
+export function clusterPage(view) {
+  const filter = new URLSearchParams({ filter: `LeaderKey == ${JSON.stringify(view.name)}` });
+  view.live(
+    [`${CLUSTERS}?${filter}`, `operator/explain/key/${escapePath(view.name)}`],
+    (found, response) => [
+      found?.length
+        ? clusterCard(found[0])
+        : card(null, "This cluster does not exist, or the token may not read it."),
+      story(view, response),
+    ],
   );
 }

@@ -391,6 +391,8 @@ def test_the_web_ui_handles_many_nodes_and_keys(one):
         page.click("many/9999 ?#")
         page.sees("Held by <b>bold</b>")
         page.click("Keys")
+        page.sees("Keys", "h1")
+        page.click("many/", "td a")
         page.sees("100 of 10,001")
         page.type("/", "9999")
         page.sees("<b>bold</b> on server-1")

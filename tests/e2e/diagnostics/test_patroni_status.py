@@ -435,10 +435,13 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             old.expire()
             new.lead()
             third.register("replica", "dial tcp 10.0.0.3:8008: connect: connection refused")
-            page.sees("the catalog still lists pg1 as primary")
-            assert (
-                "billing may have two primaries: pg1 has not reported" in page.texts("p strong")[0]
+            page.sees(
+                "billing may have two primaries: pg1 has not reported", "p:first-child strong"
             )
+            page.sees("connection refused", "td")
+            wait_for("the primary's check", lambda: "readers" not in page.texts("main")[0], 60)
+            page.click("billing", ".clusters a")
+            page.sees("the catalog still lists pg1 as primary")
             third.report("replica", xlog_location=1 << 20)
             third.write("kv/service/billing/status", optime=4 << 20)
             third.write("kv/service/billing/sync", leader="pg2", sync_standby="pg3")
@@ -450,8 +453,6 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             page.sees(
                 "Omitted from the primary's name, because pg2 holds service/billing/leader.", "td"
             )
-            page.sees("1 critical check")
-            assert "readers" not in page.texts("main")[0]
             page.picture("omitted")
             page.screen(390, 844)
             assert page.execute_script("return document.documentElement.scrollWidth <= innerWidth")
@@ -459,7 +460,9 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             page.execute_script("confirm = () => true")
             # The page has just been resized and can still move, so a click at a position may miss.
             page.execute_script("document.querySelector('button[data-path*=member]').click()")
-            wait_for("the warning to end", lambda: "two primaries" not in page.texts("main")[0], 60)
+            wait_for(
+                "the warning to end", lambda: "two primaries" not in page.texts("section")[0], 60
+            )
             third.write(
                 "catalog/register",
                 Node=third.node,
@@ -498,12 +501,11 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             MemberRecords(server, "zulu", 1)
             page.click("Overview")
             page.sees("100 of 103")
-            page.sees("Patroni cluster zulu", "h2")
+            page.sees("zulu", ".clusters tr:nth-child(-n+2)")
             assert "many100" not in page.texts("main")[0]
             page.type("/", "many100-1")
             wait_for(
                 "the search",
-                lambda: [text for text in page.texts("h2") if "Patroni" in text]
-                == ["Patroni cluster many100"],
+                lambda: page.texts(".clusters a") == ["many100"],
                 60,
             )

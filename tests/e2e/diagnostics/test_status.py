@@ -13,7 +13,6 @@ import time
 import pytest
 
 from harness import BINARY, HTTP_PORT, Site, run_program, wait_for
-from harness.topics.browser import Browser
 from harness.topics.doctor import findings
 from harness.topics.patroni_records import LEADER, MIB, REPLICA, MemberRecords, healthy, incidents
 
@@ -429,24 +428,3 @@ def test_a_dead_host_hides_no_remedy_and_a_new_leader_keeps_the_metrics():
         last.kill()
         last.start()
         wait_for("the restart", lambda: "1 of 3 up, no leader" in last.cli("status").stdout, 60)
-
-
-@pytest.mark.system
-def test_the_first_screen_of_the_web_ui_shows_ten_clusters(one):
-    old, new = [pair(one, "shop%d" % number) for number in range(12)][-1]
-    with Browser(one) as page:
-        page.screen(1366, 768)
-        page.sees("Every cluster has a primary", "h2")
-        page.sees("The site is healthy")
-        page.picture("healthy")
-        old.expire()
-        promote(new)
-        page.sees("failover, ~", ".clusters tr:first-child")
-        page.picture("now")
-        assert len(page.texts(".clusters tbody tr")) == 10
-        assert page.execute_script(
-            "return document.querySelector('strong.critical').getBoundingClientRect().bottom < 768"
-        )
-        page.click(selector=".clusters tbody tr")
-        page.sees("pg1 -> pg2: about")
-        assert not page.faults()

@@ -90,11 +90,14 @@ class Browser(webdriver.Chrome):
 
     def picture(self, name: str) -> None:
         """Checks that the page needs no horizontal scrolling. With RECORD=1, also replaces
-        the screenshot of this name, if docs/how-to/web-ui.md has one."""
+        the screenshot of this name, if docs/how-to/web-ui.md has one. With SCREENSHOTS=DIRECTORY,
+        saves every picture there."""
         assert self.execute_script("return document.documentElement.scrollWidth <= innerWidth")
         path = os.path.join(ROOT, "docs", "images", "ui-%s.png" % name)
         if os.environ.get("RECORD") and os.path.exists(path):
             self.save_screenshot(path)
+        if os.environ.get("SCREENSHOTS"):
+            self.save_screenshot(os.path.join(os.environ["SCREENSHOTS"], name + ".png"))
 
     def faults(self) -> list[str]:
         """Returns the browser's JavaScript exceptions and Content Security Policy violations."""

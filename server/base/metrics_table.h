@@ -117,8 +117,12 @@ METRIC(PATRONI_CHANGE_OUTAGE, GAUGE, "patroni.change_outage_seconds", "",
        "Estimated time without a primary in each cluster's last change of primary")
 METRIC(PATRONI_CHANGE_TIME, GAUGE, "patroni.change_time_seconds", "",
        "Unix time of each cluster's last change of primary, with its kind and cause")
+METRIC(PATRONI_LAG, GAUGE, "patroni.lag_bytes", "",
+       "Largest amount of WAL that a replica of each cluster has not received")
 METRIC(PATRONI_PREDICTION, GAUGE, "patroni.prediction", "",
        "1 for each cluster, with the answers of its prediction")
+METRIC(PATRONI_PRIMARY, GAUGE, "patroni.primary", "",
+       "1 for the member that holds each cluster's leader lock")
 METRIC(PATRONI_REPLICA_OMITTED, GAUGE, "patroni.replica_omitted_time_seconds", "",
        "Unix time since which each replica that is omitted for readers has not been current")
 METRIC(PATRONI_STATUS, GAUGE, "patroni.status", "", "1 for each status that a cluster has")

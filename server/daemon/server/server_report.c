@@ -99,6 +99,22 @@ static void series_add_omitted(struct server_report *report, struct slice leader
     buffer_deinit(&text);
 }
 
+static void series_add_primary(struct server_report *report, struct slice leader_key,
+                               const struct patroni_health *health)
+{
+    if (health->holder[0] != '\0') {
+        struct buffer *out = series_begin(report, SERIES_PRIMARY, leader_key);
+
+        buffer_append_text(out, ",member=\"");
+        percent_encode(out, slice_from_text(health->holder), PERCENT_UNRESERVED "/");
+        buffer_printf(out, "\"} 1%c", 0);
+    }
+    if (health->lag_known) {
+        buffer_printf(series_begin(report, SERIES_LAG, leader_key), "} %.0f%c",
+                      (double)health->lag_bytes, 0);
+    }
+}
+
 static bool server_see_cluster(void *context, struct slice key, const struct patroni_health *health)
 {
     struct server_report *report = context;
@@ -134,6 +150,7 @@ static bool server_see_cluster(void *context, struct slice key, const struct pat
         buffer_printf(series_begin(report, SERIES_OUTAGE, key), "} %.1f%c",
                       json_number_value(json_object_get(change, "OutageSeconds")), 0);
     }
+    series_add_primary(report, key, health);
     if (health->omitted_replicas > 0) {
         series_add_omitted(report, key);
     }
@@ -146,9 +163,13 @@ static bool server_see_cluster(void *context, struct slice key, const struct pat
 /* Sets the patroni.* gauges to the result of the scan, or ends them if that is not `known`. */
 static void server_publish_patroni(struct server_report *report, bool known)
 {
-    static const int labelled[SERIES_COUNT] = {
-        METRIC_PATRONI_STATUS, METRIC_PATRONI_PREDICTION, METRIC_PATRONI_CHANGE_TIME,
-        METRIC_PATRONI_CHANGE_OUTAGE, METRIC_PATRONI_REPLICA_OMITTED};
+    static const int labelled[SERIES_COUNT] = {METRIC_PATRONI_STATUS,
+                                               METRIC_PATRONI_PREDICTION,
+                                               METRIC_PATRONI_CHANGE_TIME,
+                                               METRIC_PATRONI_CHANGE_OUTAGE,
+                                               METRIC_PATRONI_REPLICA_OMITTED,
+                                               METRIC_PATRONI_PRIMARY,
+                                               METRIC_PATRONI_LAG};
     struct metrics *metrics = report->metrics;
     const struct patroni_counts *counts = &report->scan.counts;
     const struct {

@@ -10,7 +10,16 @@
 #include "server/gossip/membership.h"
 #include "server/net/pki/certificate_report.h"
 
-enum { SERIES_STATUS, SERIES_PREDICTION, SERIES_TIME, SERIES_OUTAGE, SERIES_OMITTED, SERIES_COUNT };
+enum {
+    SERIES_STATUS,
+    SERIES_PREDICTION,
+    SERIES_TIME,
+    SERIES_OUTAGE,
+    SERIES_OMITTED,
+    SERIES_PRIMARY,
+    SERIES_LAG,
+    SERIES_COUNT
+};
 
 /* Set the first eight members, and zero the rest. The pointers are borrowed. */
 struct server_report {

@@ -301,6 +301,39 @@ static void cluster_read_member(void *context, const struct patroni_member_key *
     }
 }
 
+/* Gets the size of the WAL that a replica has not received. Returns false if that is unknown. */
+static bool member_lag(const struct patroni_facts *facts, const struct patroni_member_facts *member,
+                       uint64_t *bytes)
+{
+    const uint64_t own = patroni_json_number(patroni_json_get(member->value, "xlog_location"));
+    const uint64_t leader = patroni_json_number(patroni_json_get(facts->status, "optime"));
+
+    /* The two positions are written at different times, so a replica can appear to be ahead. */
+    *bytes = own < leader ? leader - own : 0;
+    return own > 0 && leader > 0;
+}
+
+/* Copies the holder and the largest lag to the cluster's health, from which the metrics come. */
+static void cluster_note_primary(const struct patroni_cluster *cluster)
+{
+    const struct patroni_facts *facts = &cluster->facts;
+    struct patroni_health *health = cluster->health;
+    uint64_t lag;
+
+    if (!cluster->held) {
+        return;
+    }
+    (void)snprintf(health->holder, sizeof(health->holder), "%.*s", (int)cluster->holder.size,
+                   cluster->holder.data);
+    for (size_t i = 0; i < facts->count && facts->count < PATRONI_MEMBERS_MAX; i++) {
+        if (!slice_equal(facts->reports[i].name, cluster->holder) &&
+            member_lag(facts, &facts->reports[i], &lag) && lag >= health->lag_bytes) {
+            health->lag_known = true;
+            health->lag_bytes = lag;
+        }
+    }
+}
+
 /* Call it after the checks have been read, because they may have the position of the replay. */
 static void cluster_put_member(void *context, const struct patroni_member_key *key)
 {
@@ -328,8 +361,7 @@ static void cluster_put_member(void *context, const struct patroni_member_key *k
                            cluster->scope.data, (int)member->name.size, member->name.data);
     }
     if (!slice_equal(member->name, cluster->holder) && facts->count < PATRONI_MEMBERS_MAX) {
-        const uint64_t own = patroni_json_number(patroni_json_get(member->value, "xlog_location"));
-        const uint64_t leader = patroni_json_number(patroni_json_get(facts->status, "optime"));
+        uint64_t lag;
         const struct slice names = patroni_json_get(facts->sync, "sync_standby");
         /* Patroni escapes names that are not ASCII, so the string must be decoded. */
         json_t *standbys = json_loadb(names.data, names.size, JSON_DECODE_ANY, NULL);
@@ -339,10 +371,8 @@ static void cluster_put_member(void *context, const struct patroni_member_key *k
             json_member_bool(out, "Synchronous", true);
         }
         json_decref(standbys);
-        /* The two positions are written at different times, so a replica can appear to be ahead. */
-        if (own > 0 && leader > 0) {
+        if (member_lag(facts, member, &lag)) {
             const struct patroni_replay replay = patroni_replay_of(member).replay;
-            const uint64_t lag = own < leader ? leader - own : 0;
 
             put_lag(out, "LagBytes", "Lag", lag);
             if (replay.replayed > 0) {
@@ -433,6 +463,7 @@ int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
     if (rc == STORE_OK && has_keys && out != NULL) {
         rc = cluster_visit_members(&cluster, cluster_put_member);
     }
+    cluster_note_primary(&cluster);
     cluster.facts.holder = cluster.holder;
     cluster.facts.hidden |= health->has[PATRONI_HIDDEN];
     cluster.facts.outdated = view->outdated;

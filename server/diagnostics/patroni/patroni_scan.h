@@ -101,6 +101,9 @@ struct patroni_health {
     /* If the holder's key says that it runs as the primary: that key's index, and when this server
      * saw its role or state change. Otherwise 0. */
     uint64_t primary_index, primary_ms;
+    char holder[64];    /* the start of the lock holder's name; empty if the lock is free */
+    bool lag_known;     /* The primary and at least one other member have reported a position. */
+    uint64_t lag_bytes; /* the largest LagBytes of the members */
     unsigned omitted_replicas; /* the number of replicas that a name for readers omits */
     uint64_t expires_ms;       /* when the result may change by itself, or 0 for never */
     size_t records;            /* the number of records read, as a measure of the work done */

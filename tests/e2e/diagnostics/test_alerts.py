@@ -13,7 +13,7 @@ from harness import ROOT, Site, blocks, wait_for
 from harness.patroni import SCOPE, PatroniCluster, require
 from harness.tls import CertificateAuthority
 from harness.topics.monitoring import DOCS, prometheus
-from harness.topics.patroni_records import LEADER, MemberRecords, healthy
+from harness.topics.patroni_records import LEADER, MIB, REPLICA, MemberRecords, healthy
 from harness.topics.shims import days_ago, preload_disk, set_disk
 from harness.topics.storage import TEXT, SmallDisk, flip, flip_in_memory
 
@@ -185,6 +185,25 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(tmp_path):
             },
             120,
         )
+
+
+def test_the_dashboard_begins_with_each_clusters_primary_status_and_lag(tmp_path):
+    query = json.loads((DOCS / "dashboard.json").read_text())["panels"][0]["targets"][0]["expr"]
+    telemetry = json.loads(blocks("how-to/monitoring.md")["telemetry.json"])
+    with Site(1, telemetry) as site, prometheus(site, tmp_path) as send_query:
+
+        def rows():
+            return sorted(
+                "{scope} {member} {status} ".format(**row["metric"]) + row["value"][1]
+                for row in send_query(query)
+            )
+
+        _, replica = healthy(site.servers[0], "shop", loop_wait=600, ttl=900)
+        MemberRecords(site.servers[0], "idle", 1)
+        for lag in 0, 4096:
+            replica.report("replica", **REPLICA | {"xlog_location": 100 * MIB - lag})
+            expected = ["idle none no-primary -1", "shop pg1 ok %d" % lag]
+            wait_for("the rows %s" % expected, lambda: rows() == expected, 120)
 
 
 def test_a_long_pause_raises_an_alert_and_a_brief_wait_for_commits_none(tmp_path):

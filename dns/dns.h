@@ -6,6 +6,7 @@
  * sockets and read transaction. Answering a query does not allocate memory, unless it executes a
  * prepared query. */
 
+#include <netinet/in.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -266,6 +267,21 @@ size_t dns_remotes_find(const struct dns_remotes *remotes, struct slice datacent
 uint32_t dns_remote_queried_s(const struct dns_remote *remote, enum dns_mirror_kind kind,
                               struct slice name);
 
+/* A response that is about to be sent. */
+struct dns_served {
+    const uint8_t *message; /* Borrowed. It has at least a header. */
+    size_t size;
+    struct in6_addr client; /* IPv4 is mapped to IPv6. */
+    bool tcp;
+    uint64_t received_ns; /* When the query was read (CLOCK_MONOTONIC). */
+};
+
+/* Callbacks that log the responses. They run on the DNS threads. Both may be NULL. */
+struct dns_log {
+    bool (*is_on)(void); /* Is called once for each event loop iteration. */
+    void (*write)(const struct dns_served *served);
+};
+
 struct dns_options {
     struct store *store;
     const struct dns_config *config;          /* Copied, including its strings. */
@@ -289,7 +305,8 @@ struct dns_options {
     const struct dns_mirror *mirror;
     /* Borrowed until dns_server_stop. If NULL, no other datacenter exists. */
     const struct dns_remotes *remotes;
-    struct dns_queries queries;       /* Used if there is no mirror. */
+    struct dns_queries queries; /* Used if there is no mirror. */
+    struct dns_log log;
     struct dns_host_names host_names; /* Its callback may be NULL. */
     uint64_t tcp_idle_ms; /* Timeout for idle TCP connections; 0 means DNS_TCP_IDLE_MS. */
     /* True if the store holds none of the cluster's state yet. Queries that need the store then get

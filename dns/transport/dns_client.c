@@ -39,6 +39,7 @@ uint32_t dns_client_hash(const struct dns_sender *sender)
 void dns_client_keep(struct dns_client *client, const struct dns_sender *sender)
 {
     client->conn = sender->conn;
+    client->received_ns = sender->received_ns;
     client->control_size = 0;
     if (sender->conn != NULL) {
         sender->conn->waiting_count++;
@@ -81,6 +82,7 @@ void dns_client_respond(struct dns_worker *worker, struct dns_client *client,
     sender.conn = client->conn;
     sender.udp_fd = client->udp_fd;
     sender.header = &header;
+    sender.received_ns = client->received_ns;
     sender.again = true;
     dns_worker_renew(worker);
     worker->confirming = confirmed;
@@ -102,8 +104,11 @@ void dns_client_send(struct dns_worker *worker, struct dns_client *client, size_
 {
     uint8_t *framed = worker->tcp_out;
     struct dns_conn *conn = client->conn;
+    struct msghdr query = dns_client_header(client);
+    const struct dns_sender sender = {
+        .conn = conn, .header = &query, .received_ns = client->received_ns};
 
-    dns_worker_count_response(worker, framed + DNS_FRAME_BYTES);
+    dns_worker_note_response(worker, &sender, framed + DNS_FRAME_BYTES, size);
     if (conn != NULL) {
         framed[0] = (uint8_t)(size >> 8);
         framed[1] = (uint8_t)size;
@@ -112,7 +117,6 @@ void dns_client_send(struct dns_worker *worker, struct dns_client *client, size_
         return;
     }
     struct iovec vector = {framed + DNS_FRAME_BYTES, size};
-    struct msghdr query = dns_client_header(client);
     struct msghdr response = {.msg_name = &client->peer,
                               .msg_namelen = client->peer_size,
                               .msg_iov = &vector,

@@ -26,13 +26,21 @@ enum {
 
 /* --- answering --- */
 
-void dns_worker_count_response(struct dns_worker *worker, const uint8_t *message)
+void dns_worker_note_response(struct dns_worker *worker, const struct dns_sender *sender,
+                              const uint8_t *message, size_t size)
 {
     const unsigned rcode = message[3] & (DNS_RCODE_COUNT - 1u);
 
     dns_worker_count(worker, (enum dns_count)(DNS_COUNT_RCODES + rcode));
     if ((message[2] & (DNS_FLAG_TC >> 8)) != 0) {
         dns_worker_count(worker, DNS_COUNT_TRUNCATED);
+    }
+    if (worker->logs) {
+        worker->server->log.write(&(struct dns_served){.message = message,
+                                                       .size = size,
+                                                       .client = dns_sender_address(sender),
+                                                       .tcp = sender->conn != NULL,
+                                                       .received_ns = sender->received_ns});
     }
 }
 
@@ -292,6 +300,7 @@ static void *worker_main(void *argument)
         }
         worker_read_clock(worker);
         worker->iteration_ns = worker->now_ns;
+        worker->logs = worker->server->log.is_on != NULL && worker->server->log.is_on();
         worker_follow_config(worker);
         if (polled[udp_count].revents != 0) {
             worker_handle_events(worker, events,
@@ -654,6 +663,7 @@ int dns_server_start(const struct dns_options *options, struct dns_server **out,
     server->store = options->store;
     server->port = options->port;
     server->confirm = options->confirm;
+    server->log = options->log;
     if (options->mirror != NULL) {
         server->mirror = *options->mirror;
     }

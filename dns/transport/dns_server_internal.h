@@ -120,6 +120,7 @@ struct dns_sender {
      * has not waited for that yet. */
     uint64_t mirror_deadline_ms;
     uint64_t mirror_since_ms; /* When that wait began. */
+    uint64_t received_ns;     /* When the query was read. */
 };
 
 /* The connection or UDP address of a client whose query has to wait, saved so that the response can
@@ -128,6 +129,7 @@ struct dns_client {
     struct dns_conn *conn; /* The client's TCP connection, or NULL for UDP. */
     int udp_fd;
     struct sockaddr_storage peer;
+    uint64_t received_ns;
     socklen_t peer_size;
     size_t control_size;
     _Alignas(struct cmsghdr) uint8_t control[DNS_CONTROL_BYTES];
@@ -189,6 +191,7 @@ struct dns_worker {
     struct store_txn txn;
     bool txn_open;
     bool txn_live;
+    bool logs; /* The result of dns_log.is_on in this event loop iteration. */
     uint64_t random;
     uint64_t now_ms;
     uint64_t now_ns;
@@ -221,11 +224,12 @@ struct dns_server {
     pthread_mutex_t lock;
     struct dns_zone *config;
     atomic_uint generation;
-    /* This and the next three fields are copied from dns_options at startup and never change. */
+    /* This and the next four fields are copied from dns_options at startup and never change. */
     void (*confirm)(void *context);
     struct dns_mirror mirror; /* mirror.find is NULL if the store has the whole catalog. */
     void *context;
     uint64_t tcp_idle_ms;
+    struct dns_log log;
     /* Each query that waits for the store to catch up with the cluster takes a sequence number.
      * These fields hold the last number taken, the last one whose store update has finished, and
      * the last one whose update succeeded. */
@@ -266,8 +270,9 @@ static inline void dns_worker_count(struct dns_worker *worker, enum dns_count wh
 {
     dns_worker_count_by(worker, which, 1);
 }
-/* Counts a response by its rcode and TC flag. */
-void dns_worker_count_response(struct dns_worker *worker, const uint8_t *message);
+/* Counts a response by its rcode and TC flag, and logs it if the log is on. */
+void dns_worker_note_response(struct dns_worker *worker, const struct dns_sender *sender,
+                              const uint8_t *message, size_t size);
 
 /* --- dns_client.c --- */
 

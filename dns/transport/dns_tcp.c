@@ -248,9 +248,9 @@ static bool conn_respond(struct dns_worker *worker, struct dns_conn *conn)
         if (conn->in_size - at - 2 < size) {
             break;
         }
-        const size_t response_size =
-            dns_worker_respond(worker, &(struct dns_sender){.conn = conn}, conn->in + at + 2, size,
-                               out + 2, DNS_MESSAGE_BYTES_MAX);
+        const struct dns_sender sender = {.conn = conn, .received_ns = worker->now_ns};
+        const size_t response_size = dns_worker_respond(worker, &sender, conn->in + at + 2, size,
+                                                        out + 2, DNS_MESSAGE_BYTES_MAX);
 
         at += 2 + size;
         if (response_size == 0) {
@@ -259,7 +259,7 @@ static bool conn_respond(struct dns_worker *worker, struct dns_conn *conn)
             good = size >= DNS_HEADER_BYTES;
             continue;
         }
-        dns_worker_count_response(worker, out + 2);
+        dns_worker_note_response(worker, &sender, out + 2, response_size);
         out[0] = (uint8_t)(response_size >> 8);
         out[1] = (uint8_t)response_size;
         out_size += 2 + response_size;

@@ -86,7 +86,8 @@ void dns_udp_serve(struct dns_worker *worker, int fd)
     for (int i = 0; i < received; i++) {
         struct msghdr *query = &batch->messages[i].msg_hdr;
         uint8_t *out = batch->out[count];
-        const struct dns_sender sender = {.udp_fd = fd, .header = query};
+        const struct dns_sender sender = {
+            .udp_fd = fd, .header = query, .received_ns = worker->now_ns};
         const size_t size =
             dns_worker_respond(worker, &sender, batch->in[i], batch->messages[i].msg_len, out,
                                sizeof(batch->out[count]));
@@ -94,7 +95,7 @@ void dns_udp_serve(struct dns_worker *worker, int fd)
         if (size == 0) {
             continue;
         }
-        dns_worker_count_response(worker, out);
+        dns_worker_note_response(worker, &sender, out, size);
         struct msghdr *response = &batch->responses[count].msg_hdr;
 
         batch->out_vectors[count] = (struct iovec){out, size};

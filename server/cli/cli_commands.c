@@ -431,7 +431,8 @@ static const struct cli_option debug_options[] = {
     {"archive", CLI_SWITCH, NULL,
      "Writes a .tar.gz archive instead of a directory. Default: true."},
     {"capture", CLI_TEXT, NULL,
-     "Captures only this target: agent, host, cluster, metrics or logs. Can be repeated."},
+     "Captures only this target: agent, host, cluster, status, journal, doctor, metrics or logs. "
+     "Can be repeated."},
     {"duration", CLI_DURATION, NULL, "Total time to capture. Default: 2m."},
     {"interval", CLI_DURATION, NULL, "Time between captures of the metrics. Default: 30s."},
     {"output", CLI_TEXT, "path", "Output path, without .tar.gz. Default: consul-debug-TIME."},

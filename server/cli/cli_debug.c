@@ -1,5 +1,5 @@
-/* The `debug` command. It collects an agent's state, metrics and log into an archive for
- * troubleshooting. */
+/* The `debug` command. It collects an agent's state, metrics and log, and the site's diagnoses,
+ * into an archive for troubleshooting. */
 
 #include <errno.h>
 #include <fcntl.h>
@@ -16,15 +16,22 @@
 #include "server/cli/cli_child.h"
 #include "server/cli/core/cli_client.h"
 
-enum { DEBUG_ONCE = 3, DEBUG_METRICS = DEBUG_ONCE, DEBUG_LOGS, DEBUG_TARGETS };
+enum { DEBUG_ONCE = 6, DEBUG_METRICS = DEBUG_ONCE, DEBUG_LOGS, DEBUG_TARGETS };
 
+/* The diagnoses are stale reads, because they are needed most when there is no leader. */
 static const struct debug_target {
     const char *name, *path, *file;
-} debug_targets[DEBUG_TARGETS] = {{"agent", "/v1/agent/self", "agent.json"},
-                                  {"host", "/v1/agent/host", "host.json"},
-                                  {"cluster", "/v1/agent/members", "cluster.json"},
-                                  {"metrics", "/v1/agent/metrics?pretty", "metrics.json"},
-                                  {"logs", "/v1/agent/monitor?loglevel=debug", "consul.log"}};
+    unsigned silence_s; /* as in struct cli_request */
+} debug_targets[DEBUG_TARGETS] = {
+    {"agent", "/v1/agent/self", "agent.json", 0},
+    {"host", "/v1/agent/host", "host.json", 0},
+    {"cluster", "/v1/agent/members", "cluster.json", 0},
+    {"status", "/v1/operator/status?stale&pretty", "status.json", 15},
+    {"journal", "/v1/operator/journal?stale", "journal.json", 15},
+    {"doctor", "/v1/operator/doctor?stale&pretty&settle=0s", "doctor.json", 0},
+    {"metrics", "/v1/agent/metrics?pretty", "metrics.json", 0},
+    {"logs", "/v1/agent/monitor?loglevel=debug", "consul.log", INT_MAX / 1000},
+};
 
 struct debug {
     const struct cli_call *call;
@@ -45,10 +52,8 @@ static void debug_on_signal(int number)
 static void debug_capture(const struct debug *debug, unsigned which)
 {
     const struct debug_target *target = &debug_targets[which];
-    struct cli_request request = {.method = "GET",
-                                  .path = target->path,
-                                  .body_fd = -1,
-                                  .silence_s = which == DEBUG_LOGS ? INT_MAX / 1000 : 0};
+    struct cli_request request = {
+        .method = "GET", .path = target->path, .body_fd = -1, .silence_s = target->silence_s};
     struct errmsg err;
     char path[PATH_MAX];
 
@@ -79,7 +84,7 @@ static void debug_run(struct debug *debug, int64_t duration_s, int64_t interval_
 
     (void)signal(SIGINT, debug_on_signal);
     (void)signal(SIGTERM, debug_on_signal);
-    for (unsigned which = 0; which < DEBUG_ONCE; which++) {
+    for (unsigned which = 0; which < DEBUG_ONCE && !debug_interrupted; which++) {
         debug_capture(debug, which);
     }
     for (int64_t second = 0; second < duration_s && !debug_interrupted; second++) {
@@ -110,7 +115,7 @@ static bool debug_archive(const struct debug *debug)
 
 int cli_debug(const struct cli_call *call)
 {
-    const int64_t duration_s = cli_option_duration(call, "duration", 120 * NS_PER_S) / NS_PER_S;
+    int64_t duration_s = cli_option_duration(call, "duration", 120 * NS_PER_S) / NS_PER_S;
     const int64_t interval_s = cli_option_duration(call, "interval", 30 * NS_PER_S) / NS_PER_S;
     const bool archives = cli_option(call, "archive") == NULL || cli_option_on(call, "archive");
     struct debug debug = {.call = call,
@@ -132,12 +137,17 @@ int cli_debug(const struct cli_call *call)
     if (duration_s < 1 || interval_s < 1) {
         return cli_fail("Capture validation failed: -duration and -interval must be 1s or more");
     }
-    json_t *self = cli_fetch(call, "/v1/agent/self", &err);
+    struct cli_response self;
+    const int rc = cli_send_buffered(call, "GET", "/v1/agent/self", SLICE_EMPTY, &self, &err);
 
-    if (self == NULL) {
+    buffer_deinit(&self.body);
+    if (self.status == 403 && cli_uses_host_token(call)) {
+        (void)cli_fail("The host's token may not read the agent's settings, metrics and log.\n"
+                       "To include them, use -token-file with monitoring.token.");
+        duration_s = 0;
+    } else if (rc != 0) {
         return cli_fail("Capture validation failed: error querying target agent: %s", err.text);
     }
-    json_decref(self);
     (void)snprintf(debug.directory, sizeof(debug.directory), "consul-debug-%lld",
                    (long long)time(NULL));
     if (cli_option_text(call, "output") != NULL) {

@@ -8,10 +8,12 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "dns/dns_wire.h"
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
+#include "server/base/redact.h"
 #include "server/daemon/daemon.h"
 #include "server/daemon/daemon_host_names.h"
 #include "server/daemon/daemon_recursors.h"
@@ -322,6 +324,67 @@ static int dns_take_socket(int type, const struct sockaddr *address)
     return activation_take("dns", type, address);
 }
 
+static bool dns_log_is_on(void)
+{
+    return log_enabled(LOG_DEBUG);
+}
+
+/* Returns the name of a code, or else writes its number to `spare`. */
+static const char *code_name(const char *const *names, size_t count, uint16_t code, char spare[8])
+{
+    if (code < count && names[code] != NULL) {
+        return names[code];
+    }
+    (void)snprintf(spare, 8, "%u", code);
+    return spare;
+}
+
+/* Logs a query from its response, which repeats the question (RFC 1035, section 4.1). */
+static void dns_log_write(const struct dns_served *served)
+{
+    static const char *const types[] = {
+        [DNS_A] = "A",       [DNS_NS] = "NS",   [DNS_CNAME] = "CNAME",
+        [DNS_SOA] = "SOA",   [DNS_PTR] = "PTR", [DNS_TXT] = "TXT",
+        [DNS_AAAA] = "AAAA", [DNS_SRV] = "SRV", [DNS_ANY] = "ANY"};
+    static const char *const rcodes[] = {"NOERROR",  "FORMERR", "SERVFAIL",
+                                         "NXDOMAIN", "NOTIMP",  "REFUSED"};
+    struct dns_reader reader = dns_reader_from(served->message, served->size);
+    char client[INET6_ADDRSTRLEN], type_number[8], rcode_number[8];
+    struct dns_name_text name;
+    struct buffer text = {0};
+
+    (void)dns_reader_u16(&reader); /* ID */
+    const uint16_t rcode = dns_reader_u16(&reader) % DNS_RCODE_COUNT;
+
+    (void)dns_reader_u16(&reader); /* QDCOUNT */
+    const unsigned answers = dns_reader_u16(&reader);
+
+    (void)dns_reader_u32(&reader); /* NSCOUNT and ARCOUNT */
+    dns_reader_name(&reader, &name);
+    const uint16_t type = dns_reader_u16(&reader);
+
+    for (size_t i = 0; i < name.label_count; i++) {
+        const uint8_t *label = name.wire + name.labels[i];
+
+        redact_append(&text, slice_from((const char *)label + 1, label[0]));
+        buffer_append_char(&text, '.');
+    }
+    if (IN6_IS_ADDR_V4MAPPED(&served->client)) {
+        (void)uv_inet_ntop(AF_INET, served->client.s6_addr + 12, client, sizeof(client));
+    } else {
+        (void)uv_inet_ntop(AF_INET6, &served->client, client, sizeof(client));
+    }
+    log_write(LOG_DEBUG, "agent.dns",
+              "request served from client: name=%.*s type=%s latency=%.3fms client=%s "
+              "client_network=%s rcode=%s answers=%u",
+              (int)text.size, buffer_slice(&text).data,
+              code_name(types, ARRAY_COUNT(types), type, type_number),
+              (double)(uv_hrtime() - served->received_ns) / NS_PER_MS, client,
+              served->tcp ? "tcp" : "udp",
+              code_name(rcodes, ARRAY_COUNT(rcodes), rcode, rcode_number), answers);
+    buffer_deinit(&text);
+}
+
 /* Starts the responder on the configured addresses. */
 static int dns_serve(struct daemon_dns *dns, struct errmsg *err)
 {
@@ -348,6 +411,7 @@ static int dns_serve(struct daemon_dns *dns, struct errmsg *err)
         .remotes = dns->source.remotes,
         .host_names = daemon_host_names_callback(dns->host_names),
         .absent = dns->source.absent,
+        .log = {.is_on = dns_log_is_on, .write = dns_log_write},
         .take_socket = dns_take_socket,
     };
 

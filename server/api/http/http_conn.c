@@ -20,6 +20,8 @@ void http_request_finish(struct http_request *request)
     struct http_conn *conn = request->conn;
 
     http_shared_leave(request);
+    http_log_request(request);
+    conn->private.status = 0;
     http_timing_end(request);
     http_archive_release(conn);
     if (request->on_free != NULL) {

@@ -34,6 +34,7 @@ static void follow_put_head(const struct http_follow *follow, const char *conten
 {
     const struct http_conn *conn = follow->request->conn;
 
+    follow->request->private->status = 200;
     http_put_status_line(out, conn->http_1_0, 200);
     if (content_type != NULL) {
         http_put_header_text(out, "Content-Type", content_type);

@@ -179,6 +179,7 @@ struct http_request_private {
     uint32_t text_bytes; /* Size of `text`. */
     char *text;          /* Storage for the parameter array and the decoded path and query. */
     uint64_t start_ns;   /* Start time from uv_hrtime, or 0 if the request is not timed. */
+    int status;          /* The status of the response, or 0 if none has begun. */
     /* Reference to the request's token. NULL if ACLs are disabled or the secret is malformed. */
     struct http_token *token;
     /* The callback that was passed to http_write_start. It responds once the write has
@@ -853,6 +854,13 @@ bool http_slot_reclaim(struct http_server *http, bool archives);
 void http_timing_begin(struct http_request *request);
 /* Records the request's duration in the metric for its endpoint. */
 void http_timing_end(struct http_request *request);
+
+/* --- http_log.c --- */
+
+/* Appends a request's decoded path without the tokens and session IDs that it may contain. */
+void http_log_put_path(struct buffer *out, struct slice path);
+/* Logs a request that has ended, if the level debug is on. Call it before http_timing_end. */
+void http_log_request(const struct http_request *request);
 
 /* --- protocol adapters (http_agents.c): these functions close the connection on failure --- */
 

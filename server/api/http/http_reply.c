@@ -13,6 +13,7 @@
 #include "server/api/http/http_internal.h"
 #include "server/base/file_queue.h"
 #include "server/base/log.h"
+#include "server/base/redact.h"
 
 static const char TEXT_PLAIN[] = "text/plain; charset=utf-8";
 static const char APPLICATION_JSON[] = "application/json";
@@ -99,6 +100,7 @@ static void put_head(struct http_request *request, int status, const char *conte
 
     buffer_clear(out);
     http_share_note_response(request->conn, status);
+    conn->private.status = status;
     http_put_status_line(out, conn->http_1_0, status);
     if (content_type != NULL) {
         http_put_header_text(out, "Content-Type", content_type);
@@ -266,8 +268,9 @@ static void put_denial(struct buffer *out, const struct caller *caller)
                                                   : "write");
     /* The name of an unnamed resource is the rest of the path, which may be a secret. */
     if (caller_resource_is_named(denial->resource)) {
-        buffer_append_text(out, " resource=");
-        buffer_append_quoted(out, slice_from(denial->name, denial->name_size));
+        buffer_append_text(out, " resource=\"");
+        redact_append(out, slice_from(denial->name, denial->name_size));
+        buffer_append_char(out, '"');
     }
 }
 
@@ -308,8 +311,8 @@ const char *http_server_denied_patroni(const struct http_server *http)
     return uv_now(http->options.loop) < http->denied_until_ms ? http->denied_node : NULL;
 }
 
-/* Logs a failed request. To keep secrets out of the log, it omits the query, the end of a path
- * under /v1/acl/, and any error details that might quote a token, a key or a query parameter. */
+/* Logs a failed request. To keep secrets out of the log, it omits the query, the secrets in
+ * the path, and any error details that might quote a token, a key or a query parameter. */
 static void reply_log_failure(const struct http_request *request, int status, struct slice error)
 {
     static const struct rate lines = {.limited = true, .per_second = 1, .burst = 100};
@@ -322,7 +325,7 @@ static void reply_log_failure(const struct http_request *request, int status, st
     const struct slice accessor =
         caller->permissions == NULL ? SLICE_EMPTY : caller->permissions->accessor;
     const char *agent = http_agent_node(request);
-    size_t url_size = acl ? strlen("/v1/acl/") : request->path.size, error_size = 0;
+    size_t error_size = 0;
 
     if (status == 403) {
         reply_note_denial(request);
@@ -330,25 +333,24 @@ static void reply_log_failure(const struct http_request *request, int status, st
     if (!rate_take(&request->conn->http->failures, &lines, uv_hrtime())) {
         return;
     }
-    while (url_size < request->path.size && request->path.data[url_size] != '/') {
-        url_size++;
-    }
     while (error_size < error.size && !(secret && strchr(":\"'", error.data[error_size]) != NULL)) {
         error_size++;
     }
-    struct buffer denial = {0};
+    struct buffer denial = {0}, url = {0};
 
+    http_log_put_path(&url, request->path);
     if (status == 403) {
         put_denial(&denial, caller);
     }
     log_write(
         LOG_ERROR, "agent.http",
         "Request error: method=%s url=%.*s from=%s error=\"%.*s\" agent=%s accessorID=%.*s%.*s",
-        request->conn->method, (int)(url_size < 512 ? url_size : 512), request->path.data,
+        request->conn->method, (int)url.size, buffer_slice(&url).data,
         http_journal_origin(request).text[JOURNAL_ADDRESS].data, (int)error_size, error.data,
         agent != NULL ? agent : "", (int)accessor.size, accessor.data, (int)denial.size,
         denial.size > 0 ? denial.data : "");
     buffer_deinit(&denial);
+    buffer_deinit(&url);
 }
 
 static void reply_send_text(struct http_request *request, int status, const char *content_type,
@@ -553,6 +555,7 @@ void http_reply_refuse(struct http_conn *conn, int status, const char *text)
     conn->close_after = true;
     conn->http_1_0 = false;
     buffer_clear(out);
+    conn->private.status = status;
     http_put_status_line(out, conn->http_1_0, status);
     if (text != NULL) {
         http_put_header_text(out, "Content-Type", TEXT_PLAIN);

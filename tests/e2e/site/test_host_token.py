@@ -63,6 +63,17 @@ def test_the_token_serves_the_reads_that_it_permits_and_nothing_else(site):
     assert run(host, "kv get service/shop/leader") == "pg1"
 
 
+def test_the_support_bundle_has_the_status_the_findings_and_the_journal(site, tmp_path):
+    options = {"root": "", "monitoring": "-token-file=%s" % (site.path / "monitoring.token")}
+    for name, option in options.items():
+        bundle = tmp_path / name
+        output = run(site.agents[0], f"debug -duration=1s -archive=false -output={bundle} {option}")
+        assert ("monitoring.token" in output) == (name == "root")
+        assert json.loads((bundle / "status.json").read_text())["Clusters"][0]["Holder"] == "pg1"
+        assert json.loads((bundle / "doctor.json").read_text())["Clusters"] == 1
+        assert "shop-1" in str(json.loads((bundle / "journal.json").read_text()))
+
+
 def test_dismiss_accepts_a_scope_that_names_one_cluster(site):
     wait_for(
         "the tie", lambda: clusters(site.server)["service/shop/leader"]["Instances"][0]["Tied"], 60

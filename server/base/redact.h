@@ -15,5 +15,8 @@ enum { REDACT_BYTES_MAX = 512 /* maximum size of a request's URL in the log */ }
  * string. Blanks, quotes, control characters and bytes beyond ASCII are percent-encoded. It stops
  * once `out` has REDACT_BYTES_MAX bytes. Sets `out->failed` if memory runs out. */
 void redact_append(struct buffer *out, struct slice text);
+/* Appends all of the borrowed `text`, and replaces only its UUIDs. Sets `out->failed` if memory
+ * runs out. */
+void redact_uuids(struct buffer *out, struct slice text);
 
 #endif

@@ -12,11 +12,28 @@
 #include <unistd.h>
 
 #include "kv/util/units.h"
+#include "server/base/redact.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_child.h"
 #include "server/cli/core/cli_client.h"
 
-enum { DEBUG_ONCE = 6, DEBUG_METRICS = DEBUG_ONCE, DEBUG_LOGS, DEBUG_TARGETS };
+/* Indexes of debug_targets. Those before DEBUG_METRICS are captured once. */
+enum {
+    DEBUG_AGENT,
+    DEBUG_HOST,
+    DEBUG_CLUSTER,
+    DEBUG_STATUS,
+    DEBUG_JOURNAL,
+    DEBUG_DOCTOR,
+    DEBUG_METRICS,
+    DEBUG_LOGS,
+    DEBUG_TARGETS
+};
+/* The targets that a host's token may read. */
+enum {
+    DEBUG_FOR_HOSTS =
+        1 << DEBUG_CLUSTER | 1 << DEBUG_STATUS | 1 << DEBUG_JOURNAL | 1 << DEBUG_DOCTOR
+};
 
 /* The diagnoses are stale reads, because they are needed most when there is no leader. */
 static const struct debug_target {
@@ -46,6 +63,31 @@ static void debug_on_signal(int number)
     debug_interrupted = number;
 }
 
+/* Like cli_send(), but hides the IDs in the journal. A bundle leaves the site, and the ID of a live
+ * session is enough to end it unless there are ACLs. */
+static int debug_send(const struct debug *debug, unsigned which, struct cli_request request,
+                      struct errmsg *err)
+{
+    const int fd = request.response_fd;
+    struct cli_response response;
+    struct buffer text = {0};
+
+    if (which != DEBUG_JOURNAL) {
+        return cli_send(debug->call, &request, NULL, err);
+    }
+    request.response_fd = -1;
+    int rc = cli_send(debug->call, &request, &response, err);
+
+    redact_uuids(&text, buffer_slice(&response.body));
+    if (rc == 0 &&
+        (text.failed || dprintf(fd, "%.*s", (int)text.size, buffer_slice(&text).data) < 0)) {
+        rc = errmsg_set_errno(err, -1, "cannot write the file");
+    }
+    buffer_deinit(&text);
+    buffer_deinit(&response.body);
+    return rc;
+}
+
 /* Fetches one kind of data, debug_targets[which], from the agent and appends the response to that
  * target's file, unless -capture excludes the target. A failure is reported but does not stop the
  * command, because `debug` is often run against an unhealthy agent. */
@@ -62,7 +104,7 @@ static void debug_capture(const struct debug *debug, unsigned which)
     }
     (void)snprintf(path, sizeof(path), "%s/%s", debug->directory, target->file);
     request.response_fd = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
-    if (request.response_fd < 0 || cli_send(debug->call, &request, NULL, &err) != 0) {
+    if (request.response_fd < 0 || debug_send(debug, which, request, &err) != 0) {
         (void)cli_fail("Capture of %s failed: %s", target->name,
                        request.response_fd < 0 ? strerror(errno) : err.text);
     }
@@ -84,7 +126,7 @@ static void debug_run(struct debug *debug, int64_t duration_s, int64_t interval_
 
     (void)signal(SIGINT, debug_on_signal);
     (void)signal(SIGTERM, debug_on_signal);
-    for (unsigned which = 0; which < DEBUG_ONCE && !debug_interrupted; which++) {
+    for (unsigned which = 0; which < DEBUG_METRICS && !debug_interrupted; which++) {
         debug_capture(debug, which);
     }
     for (int64_t second = 0; second < duration_s && !debug_interrupted; second++) {
@@ -141,9 +183,12 @@ int cli_debug(const struct cli_call *call)
     const int rc = cli_send_buffered(call, "GET", "/v1/agent/self", SLICE_EMPTY, &self, &err);
 
     buffer_deinit(&self.body);
-    if (self.status == 403 && cli_uses_host_token(call)) {
-        (void)cli_fail("The host's token may not read the agent's settings, metrics and log.\n"
-                       "To include them, use -token-file with monitoring.token.");
+    if (self.status == 403 && (debug.wanted & DEBUG_FOR_HOSTS) != 0 && cli_uses_host_token(call)) {
+        (void)cli_fail(
+            "The host's token may not read the agent's settings, metrics and log, or the\n"
+            "journal's entries about locks and keys. "
+            "To include them, use -token-file with monitoring.token.");
+        debug.wanted &= DEBUG_FOR_HOSTS;
         duration_s = 0;
     } else if (rc != 0) {
         return cli_fail("Capture validation failed: error querying target agent: %s", err.text);

@@ -357,7 +357,7 @@ static void dns_log_write(const struct dns_served *served)
     const uint16_t rcode = dns_reader_u16(&reader) % DNS_RCODE_COUNT;
 
     (void)dns_reader_u16(&reader); /* QDCOUNT */
-    const unsigned answers = dns_reader_u16(&reader);
+    const unsigned ancount = dns_reader_u16(&reader);
 
     (void)dns_reader_u32(&reader); /* NSCOUNT and ARCOUNT */
     dns_reader_name(&reader, &name);
@@ -381,7 +381,7 @@ static void dns_log_write(const struct dns_served *served)
               code_name(types, ARRAY_COUNT(types), type, type_number),
               (double)(uv_hrtime() - served->received_ns) / NS_PER_MS, client,
               served->tcp ? "tcp" : "udp",
-              code_name(rcodes, ARRAY_COUNT(rcodes), rcode, rcode_number), answers);
+              code_name(rcodes, ARRAY_COUNT(rcodes), rcode, rcode_number), ancount);
     buffer_deinit(&text);
 }
 

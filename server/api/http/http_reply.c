@@ -333,11 +333,13 @@ static void reply_log_failure(const struct http_request *request, int status, st
     if (!rate_take(&request->conn->http->failures, &lines, uv_hrtime())) {
         return;
     }
-    while (error_size < error.size && !(secret && strchr(":\"'", error.data[error_size]) != NULL)) {
+    while (error_size < error.size && error_size < LOG_TEXT_BYTES_MAX &&
+           !(secret && strchr(":\"'", error.data[error_size]) != NULL)) {
         error_size++;
     }
-    struct buffer denial = {0}, url = {0};
+    struct buffer denial = {0}, url = {0}, reason = {0};
 
+    redact_uuids(&reason, slice_from(error.data, error_size));
     http_log_put_path(&url, request->path);
     if (status == 403) {
         put_denial(&denial, caller);
@@ -346,11 +348,12 @@ static void reply_log_failure(const struct http_request *request, int status, st
         LOG_ERROR, "agent.http",
         "Request error: method=%s url=%.*s from=%s error=\"%.*s\" agent=%s accessorID=%.*s%.*s",
         request->conn->method, (int)url.size, buffer_slice(&url).data,
-        http_journal_origin(request).text[JOURNAL_ADDRESS].data, (int)error_size, error.data,
-        agent != NULL ? agent : "", (int)accessor.size, accessor.data, (int)denial.size,
-        denial.size > 0 ? denial.data : "");
+        http_journal_origin(request).text[JOURNAL_ADDRESS].data, (int)reason.size,
+        buffer_slice(&reason).data, agent != NULL ? agent : "", (int)accessor.size, accessor.data,
+        (int)denial.size, denial.size > 0 ? denial.data : "");
     buffer_deinit(&denial);
     buffer_deinit(&url);
+    buffer_deinit(&reason);
 }
 
 static void reply_send_text(struct http_request *request, int status, const char *content_type,

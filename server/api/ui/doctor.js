@@ -4,7 +4,8 @@
 
 import { callApi, card, clock, count, h, outdated, problem } from "./parts.js";
 
-const SHOWN = 3; // Further problems and all notes are folded, so that the clusters stay in view.
+// Further problems and all notes are folded. A long table of clusters must stay in view.
+const shownOf = (site) => (site?.ClusterCount > 10 ? 2 : 20);
 const LISTED = 100;
 const CLAIM_MS = 3000;
 const DOCTOR_MINUTES = 10; // All open pages together cause one run per server in this time.
@@ -88,14 +89,14 @@ export function findingsCard(view, site, current, failing) {
     outdated && "Findings, as last known",
     h(
       "div",
-      problems.slice(0, SHOWN).map(problem),
+      problems.slice(0, shownOf(site)).map(problem),
       !outdated &&
         site?.Status === "ok" &&
         Boolean(latest.result?.Findings) &&
         !problems.length &&
         h("p", h("strong.passing", "The site is healthy.")),
     ),
-    folded(problems.slice(SHOWN), "more problem"),
+    folded(problems.slice(shownOf(site)), "more problem"),
     folded(rows.slice(problems.length), "note"),
     rows.length > LISTED &&
       h(

@@ -102,7 +102,7 @@ function edit(view) {
         (response) => response.data,
         (error) => (error.status === 409 ? false : error),
       )
-      .then((result) => {
+      .then(async (result) => {
         if (result instanceof Error) return `The request failed: ${result.message}`;
         if (result === false)
           return (
@@ -110,7 +110,7 @@ function edit(view) {
             "Click “Discard changes” to load the current value."
           );
         loaded = editor.value;
-        if (latest.ModifyIndex !== base.ModifyIndex) load(latest);
+        await view.refresh();
         return done;
       });
   }

@@ -50,7 +50,7 @@ function patch(old, updated) {
       if (!node.hasAttribute(name) && name !== "open") there.removeAttribute(name);
     for (const { name, value } of node.attributes) {
       if (name === "style") there.style.cssText = value;
-      else there.setAttribute(name, value);
+      else if (name !== "open") there.setAttribute(name, value);
     }
     there.onclick = node.onclick;
     patch(there, node);
@@ -285,6 +285,12 @@ export class View {
     this.#queries.forEach((query) => this.#follow(query));
     this.#timer = setInterval(() => document.hidden || this.#paint(), 1000);
     this.#paint();
+  }
+
+  /** Requests all data at once, so that the page shows the result of a write. */
+  async refresh() {
+    await Promise.all(this.#queries.map((query) => this.#poll(query)));
+    this.redraw();
   }
 
   redraw() {

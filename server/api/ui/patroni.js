@@ -65,9 +65,15 @@ export const problemsOf = (clusters) =>
     .flatMap(troubles)
     .sort((a, b) => (b.Status === "former-primary") - (a.Status === "former-primary"));
 
+/** Returns "primary" or "replica" if a check has the response of a running member, or else null. */
+function runningRole({ Output }) {
+  if (!/"state": ?"running"/.test(Output)) return null;
+  return /"role": ?"replica"/.test(Output) ? "replica" : "primary";
+}
+
 /** Returns the critical checks that mean trouble. A service for replicas fails its check on the
  * primary, and the reverse, by design: Patroni answers 503 on the path of a role that the member
- * does not have. It also does so for a replica with the tag noloadbalance. The rules are those of
+ * does not have. It also does so for a replica with the tag noloadbalance. The rules follow
  * check_reflects_role and check_reflects_tag in doctor_checks.c. */
 export function unexpected(failing, clusters) {
   const expected = new Set(
@@ -75,10 +81,8 @@ export function unexpected(failing, clusters) {
       Members.map((member) => `${member.Name === Holder ? "replica" : "primary"} ${member.Node}`),
     ),
   );
-  const isWithheld = ({ Output }) =>
-    [/"noloadbalance": ?true/, /"state": ?"running"/, /"role": ?"replica"/].every((pattern) =>
-      pattern.test(Output),
-    );
+  const isWithheld = (check) =>
+    /"noloadbalance": ?true/.test(check.Output) && runningRole(check) === "replica";
   return failing.filter((check) => {
     if (isWithheld(check)) return false;
     const url =
@@ -89,11 +93,12 @@ export function unexpected(failing, clusters) {
       url.match(
         /\/(?:(replica|a?sync(?:hronous)?)|(primary|master|leader|read-write|standby.leader)):?$/,
       ) ?? [];
-    return !(
-      check.ServiceID &&
-      (replica || primary) &&
-      expected.has(`${replica ? "replica" : "primary"} ${check.Node}`)
-    );
+    const [wanted, other] = replica ? ["replica", "primary"] : ["primary", "replica"];
+    if (!check.ServiceID || !(replica || primary) || !expected.has(`${wanted} ${check.Node}`))
+      return true;
+    // A host with several clusters can have both roles. Only the response then tells which member
+    // the check has asked.
+    return expected.has(`${other} ${check.Node}`) && runningRole(check) !== other;
   });
 }
 

@@ -175,7 +175,7 @@ def test_the_web_ui_explains_a_switchover_and_a_killed_primary(site):
         page.picture("service")
         page.click("Overview")
         page.sees(leader_key(first))
-        page.click(PAIR, ".clusters a")
+        page.open_cluster(PAIR)
         page.sees("pg1 at 10.213.77.11 port 5432", "dd")
         page.sees("may have two primaries: pg2 has not reported its demotion")
         page.click("Locks")

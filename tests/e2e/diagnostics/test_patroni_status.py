@@ -440,7 +440,7 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             )
             page.sees("connection refused", "td")
             wait_for("the primary's check", lambda: "readers" not in page.texts("main")[0], 60)
-            page.click("billing", ".clusters a")
+            page.open_cluster("billing")
             page.sees("the catalog still lists pg1 as primary")
             third.report("replica", xlog_location=1 << 20)
             third.write("kv/service/billing/status", optime=4 << 20)

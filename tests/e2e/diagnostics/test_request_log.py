@@ -59,6 +59,7 @@ def test_no_token_and_no_session_id_reaches_the_log(site):
             text = "".join(dice.choice([c, c, c, "%%%02x" % ord(c)]) for c in form)
             for method in "GET", "PUT":
                 host.request(method, path % text, token=secret)
+        host.request("POST", "/v1/query", {"Session": secret, "Service": {"Service": "a"}})
         host.resolve(secret + ".query.consul")
         host.request("GET", "/v1/kv/%s%%0a%%1b%%00%%20end" % host.name)
         logs(host, "name=<hidden>.query.consul")
@@ -67,7 +68,7 @@ def test_no_token_and_no_session_id_reaches_the_log(site):
         assert not re.findall("(?im)^.*%s.*" % secret[:8], host.log())
 
 
-def test_a_reload_turns_the_lines_on():
+def test_a_reload_enables_the_lines():
     with Site(1, {"log_level": "info"}) as site:
         server = site.servers[0]
         for name in "unlogged", "noted":

@@ -25,16 +25,16 @@ def visit(page, path):
 
 def sees_no_verdict(page):
     page.sees("The present state is unknown. The last data is ", ".age")
+    claims = "Every cluster has a primary", "The site is healthy", "No obstacle"
     wait_for("nothing green", lambda: not page.texts(".passing"), 60)
-    for claim in "Every cluster has a primary", "The site is healthy", "No obstacle":
-        assert claim not in page.texts("main")[0]
+    wait_for("no claim", lambda: not any(one in page.texts("main")[0] for one in claims), 60)
 
 
 def test_a_page_without_current_data_withdraws_its_verdict(server):
     agent = server.site.start_agent()
     healthy(server, "shop", **SETTINGS)
     with Browser(agent) as page:
-        page.click("shop", ".clusters a")
+        page.open_cluster("shop")
         page.sees("No obstacle")
         agent.pause()  # A frozen agent causes no error.
         try:
@@ -93,17 +93,28 @@ def test_a_healthy_primary_is_never_red(server):
         replica.register("", NOT_A_REPLICA, **readers)
         visit(page, "nodes")
         page.sees("1 critical", ".critical")
+        # The primary's host also becomes a replica, so the failure may now be that member's.
+        other = healthy(server, "billing", **SETTINGS)[1]
+        other.expire()
+        other.node = primary.node
+        other.start("replica")
+        page.sees("db-replica on shop-1")
+        body = '{"state": "running", "role": "primary"}'
+        primary.register("", NOT_A_REPLICA.replace("{}", body), **readers)
+        page.sees("not for this role")
         assert not page.faults()
 
 
+@pytest.mark.deep
 def test_fifty_clusters_are_one_sortable_table_with_the_problems_first(server):
-    clusters = [healthy(server, "shop%d" % number, **SETTINGS) for number in range(50)]
-    clusters[7][1].report("replica", **REPLICA | {"xlog_location": 100 * MIB - 9000})
-    old, new = clusters[33]
+    # The failover comes first, because the journal ignores a sender of so many writes.
+    old, new = healthy(server, "shop33", **SETTINGS)
     old.expire()
     new.lead()
     new.report("primary")
     new.register("primary")
+    others = [healthy(server, "shop%d" % n, **SETTINGS) for n in range(50) if n != 33]
+    others[7][1].report("replica", **REPLICA | {"xlog_location": 100 * MIB - 9000})
     first = ".clusters tbody tr:first-child"
     with Browser(server) as page:
         page.screen(1366, 768)
@@ -123,13 +134,14 @@ def test_fifty_clusters_are_one_sortable_table_with_the_problems_first(server):
         page.picture("fifty-phone")
         page.screen(1366, 768)
         visit(page, "overview?q=shop33")
-        page.click("shop33", ".clusters a")
+        page.open_cluster("shop33")
         page.sees("Patroni cluster shop33: critical", "h2")
         page.sees("pg1 -> pg2")
         page.picture("cluster")
         assert not page.faults()
 
 
+@pytest.mark.deep
 def test_keys_are_browsed_by_folder(server):
     for key in "app/", "app/name", "app/a%20%3F/deep", "top":
         server.store(key, "value of " + key)

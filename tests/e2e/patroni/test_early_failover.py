@@ -317,7 +317,7 @@ def test_one_server_forbids_the_rule_and_the_web_ui_says_so():
         # The servers share the hosts of the databases.
         pg = Patroni(cluster, "pg", agents=cluster.servers).expect()
         with Browser(cluster.servers[0]) as page:
-            page.click("pg", ".clusters a")
+            page.open_cluster("pg")
             page.sees("armed, 3 s")
             cluster.servers[2].stop()
             cluster.extra["allow_early_failover"] = False

@@ -359,7 +359,7 @@ def test_the_web_ui_shows_an_omitted_replica(site):
     cluster.diverge(cluster.replicas[1])
     cluster.wait_reasons(pg3="old-timeline")
     with Browser(cluster.server) as page:
-        page.click("browsed", ".clusters a")
+        page.open_cluster("browsed")
         page.sees("pg3 has not been current since")
 
 

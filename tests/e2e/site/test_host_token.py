@@ -72,6 +72,9 @@ def test_the_support_bundle_has_the_status_the_findings_and_the_journal(site, tm
         assert json.loads((bundle / "status.json").read_text())["Clusters"][0]["Holder"] == "pg1"
         assert json.loads((bundle / "doctor.json").read_text())["Clusters"] == 1
         assert "shop-1" in str(json.loads((bundle / "journal.json").read_text()))
+        assert not [file for file in bundle.iterdir() if site.primary.session in file.read_text()]
+    assert "lock-acquired" in (tmp_path / "monitoring/journal.json").read_text()
+    assert "403" in run(site.agents[0], "debug -capture=logs", 1)
 
 
 def test_dismiss_accepts_a_scope_that_names_one_cluster(site):

@@ -85,6 +85,15 @@ class Browser(webdriver.Chrome):
 
         wait_for("a click on %r" % text, done, 90)
 
+    def open_cluster(self, name: str) -> None:
+        """Follows a link of the Overview. A real click could miss when a finding moves the row."""
+        script = (
+            "const link = [...document.querySelectorAll('.clusters a')].find(one => "
+            "one.innerText === arguments[0]); link?.click(); return Boolean(link)"
+        )
+        wait_for("the cluster " + name, lambda: self.execute_script(script, name), 90)
+        self.sees("Patroni cluster " + name, "h2")
+
     def type(self, *keys: str) -> None:
         webdriver.ActionChains(self).send_keys(*keys).perform()
 

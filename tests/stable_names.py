@@ -166,11 +166,11 @@ def parameters():
 OWN_DOCUMENTS = {
     "status": (["server/api/v1/site_status.c"], "Code Nodes"),
     "doctor": (
-        ["server/diagnostics/doctor/doctor.c", "*/doctor_findings.c", "*/cli_doctor.c"],
+        ["server/diagnostics/doctor/doctor.c", "*/doctor_findings.c", "*/cli_doctor.c", "*/runbook.c"],
         "Cluster Critical Detail GET Kind Needs Node Problem Public",
     ),
     "patroni": (
-        ["server/diagnostics/patroni/*"],
+        ["server/diagnostics/patroni/*", "*/runbook.c"],
         "Cluster Culprit Key ReaderCheck Scope Subject SuccessorCheck Upstream MB GB TB PB EB",
     ),
     "explain": (["server/diagnostics/explain/explain*"], "Member Span When"),

@@ -167,6 +167,8 @@ size_t cli_put_finding(struct buffer *out, const json_t *finding, struct slice s
         buffer_append_char(out, '\n');
         lines++;
     }
+    lines +=
+        cli_put_paragraph(out, "Runbook: ", FINDING_INDENT, json_get_slice(finding, "Runbook"));
     return lines;
 }
 

@@ -47,8 +47,7 @@ static void server_log_leaderless(const struct server_report *report)
                                   : "a majority of the voters is unreachable",
               wall_format(wall_now_ms() - report->leaderless_ms, since), voters, (int)missing.size,
               buffer_slice(&missing).data,
-              voters == 0 ? "docs/how-to/deploy.md#how-hosts-join"
-                          : "docs/how-to/troubleshooting.md#the-cluster-has-no-leader");
+              voters == 0 ? "docs/how-to/deploy.md#how-hosts-join" : "docs/runbooks/no-leader.md");
     buffer_deinit(&missing);
 }
 

@@ -11,6 +11,7 @@
 #include "server/base/json.h"
 #include "server/base/placeholder.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
+#include "server/diagnostics/runbook/runbook.h"
 
 enum {
     NODES_NAMED_MAX = 5, /* A summary names this many nodes, and counts the rest. */
@@ -50,7 +51,7 @@ static const struct kind {
                           "Unless only that server is cut off, all writes fail, and Patroni may "
                           "demote its primaries. Make sure that more than half of the servers are "
                           "running and can reach each other. If they are permanently lost, follow "
-                          "docs/how-to/recovery.md#recover-from-a-lost-majority."},
+                          "docs/runbooks/majority-lost.md."},
     [DOCTOR_PATRONI_STATUS] = {"patroni-", CRITICAL, SWITCHOVER, NULL, NULL},
     [DOCTOR_ADDRESS_CHANGED] =
         {"address-changed", CRITICAL, REPORTED | BRIEF, "The address of {Detail}.",
@@ -652,6 +653,7 @@ static void put_finding(struct buffer *out, const struct row *rows, size_t count
     json_member_text(out, "Source", source_of(rows->kind));
     put_text(out, "Summary", rows->kind->summary, rows, count);
     put_text(out, "Advice", advice_of(rows->kind, leaderless), rows, count);
+    runbook_put(out, code, "", problem_text(rows->finding, "Reason").data);
     put_lines(out, rows->finding);
     json_member_open(out, "Nodes", '[');
     for (size_t i = 0; i < count && rows[i].node.size > 0; i++) {

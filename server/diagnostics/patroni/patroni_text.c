@@ -10,6 +10,7 @@
 #include "server/base/json.h"
 #include "server/base/placeholder.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
+#include "server/diagnostics/runbook/runbook.h"
 
 const char *const patroni_outcome_names[PATRONI_OUTCOMES] = {"unknown", "yes", "no", "maybe"};
 const char *const patroni_severity_names[PATRONI_CRITICAL + 1] = {"ok", "info", "warning",
@@ -268,12 +269,14 @@ static void put_problem(const struct patroni_cluster *cluster, enum patroni_prob
     struct buffer *out = cluster->out;
     struct words words = problems[problem];
     struct slice subject = cluster->subject[problem];
+    const char *reason_name = "";
 
     json_open(out, '{');
     json_member_text(out, "Status", words.name);
     json_member_text(out, "Severity", patroni_severity_names[cluster->health->severities[problem]]);
     if (reason != PREDICT_REASONS) {
-        json_member_text(out, "Reason", predictions[reason].name);
+        reason_name = predictions[reason].name;
+        json_member_text(out, "Reason", reason_name);
         words.advice = predictions[reason].both;
         subject = cluster->prediction.member[reason];
     } else if (problem == PATRONI_UNPROTECTED) {
@@ -289,6 +292,7 @@ static void put_problem(const struct patroni_cluster *cluster, enum patroni_prob
     }
     patroni_put_text(cluster, "Summary", words.summary, subject);
     patroni_put_text(cluster, "Advice", words.advice, subject);
+    runbook_put(out, "patroni-", problems[problem].name, reason_name);
     if (problem == PATRONI_UNPROTECTED &&
         (cluster->reason == REASON_NOT_DECLARED || cluster->reason == REASON_NO_SERVICE)) {
         put_declaration(cluster);

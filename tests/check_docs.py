@@ -3,10 +3,10 @@
 
 - The reference lists exactly the settings, metrics and findings of the sources, and the rules of
   alerts.yml. test_reference.py checks the commands, because that needs the program.
-- Each finding and each alert links to a remedy in a how-to guide.
+- The paragraphs about the findings are the program's texts. Each alert names its remedy.
 - Each value on the two pages of limits equals the constant that its row names.
 - Each relative link in a Markdown file leads to an existing file and heading.
-- docs/README.md lists every page once, with the questions that it answers.
+- docs/README.md lists every page once, except the runbooks, which the incident page lists.
 - Each source path in a Markdown file, and each docs/ path in any file, exists.
 - Each test that a page names exists.
 - Each guarantee has a test with a mutant, and all mutants still apply to the sources.
@@ -32,6 +32,8 @@ import yaml
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 SOURCE_DIRECTORIES = ("raft", "kv", "session", "dns", "server")
 INDEX_PAGE = "docs/README.md"
+INCIDENT_PAGE = "docs/how-to/troubleshooting.md"
+RUNBOOKS = "docs/runbooks/"
 LIMITS_PAGE = "docs/reference/limits.md"
 INTERNAL_LIMITS_PAGE = "docs/internals/limits.md"
 SETTINGS_PAGE = "docs/reference/configuration.md"
@@ -42,7 +44,8 @@ GUARANTEES_PAGE = "docs/reference/guarantees.md"
 MUTANTS = "tests/sim/mutants/"
 ARCHITECTURE_PAGE = "docs/internals/architecture.md"
 ALERT_RULES = "docs/how-to/alerts.yml"
-STRING_LITERALS = r'(?:"[^"]*"\s*)+'
+WRITE_COMMAND = "tests/check_docs.py --write"
+STRING_LITERALS = r'(?:"(?:[^"\\]|\\.)*"\s*)+'
 
 
 def read(path):
@@ -65,7 +68,7 @@ def project_files():
 
 def concatenate(literals):
     """Returns the text of adjacent C string literals."""
-    return "".join(re.findall(r'"([^"]*)"', literals))
+    return "".join(re.findall(r'"((?:[^"\\]|\\.)*)"', literals))
 
 
 def c_files():
@@ -102,20 +105,25 @@ def check_names(page, listed, actual):
             yield "%s lists %s more than once" % (page, name)
 
 
-def check_table(path, name, header, rows, write, command="tests/check_docs.py --write"):
+def check_table(path, name, header, rows, write, command=WRITE_COMMAND):
     """Compares a generated table with `rows`, or replaces it if `write` is true."""
     if not rows:
         yield "%s: found nothing in the sources to generate the table from" % path
-        return
-    before, begin, rest = read(path).partition("<!-- table: %s -->\n" % name)
-    shown, end, after = rest.partition("<!-- end of table -->")
-    if not end:
-        yield "%s: the markers of the table '%s' are missing" % (path, name)
         return
     lines = [
         "| %s |" % " | ".join(cell.replace("|", "\\|") for cell in row) for row in [header] + rows
     ]
     lines.insert(1, "|" + "---|" * len(header))
+    yield from check_generated(path, name, lines, write, command)
+
+
+def check_generated(path, name, lines, write, command=WRITE_COMMAND):
+    """Compares the text between two markers with `lines`, or replaces it if `write` is true."""
+    before, begin, rest = read(path).partition("<!-- table: %s -->\n" % name)
+    shown, end, after = rest.partition("<!-- end of table -->")
+    if not end:
+        yield "%s: the markers of the table '%s' are missing" % (path, name)
+        return
     if write:
         (ROOT / path).write_text(
             before + begin + "\n".join(lines) + "\n" + end + after, encoding="utf-8"
@@ -225,15 +233,6 @@ def check_metrics(write=False):
 # --- Findings and alerts ---
 
 
-def check_remedy(source, name, targets):
-    """Checks that `targets`, which are paths from the root, include a section of a guide."""
-    remedies = [target for target in targets if re.fullmatch(r"docs/how-to/.+\.md#.+", target)]
-    if not remedies:
-        yield "%s: %s does not link to a remedy in a section of a how-to guide" % (source, name)
-    for remedy in remedies:
-        yield from check_target("%s: %s" % (source, name), *remedy.split("#"))
-
-
 def finding_codes():
     """Returns the codes that `proconsul doctor` can report."""
 
@@ -246,13 +245,69 @@ def finding_codes():
     return own | {"patroni-" + status for status in statuses}
 
 
-def check_findings():
-    rows = re.findall(r"^\| \[?`([^`]+)`(.*)", section_of(FINDINGS_PAGE, "## Findings"), re.M)
-    yield from check_names(FINDINGS_PAGE, [code for code, _ in rows], finding_codes())
-    for code, cells in rows:
-        links = re.findall(r"\]\(([^)]+)\)", cells)
-        targets = [os.path.normpath("docs/reference/" + link) for link in links]
-        yield from check_remedy(FINDINGS_PAGE, code, targets)
+PLACEHOLDERS = {
+    "Nodes": "`HOST`",
+    "Node": "`HOST`",
+    "Cluster": "`SCOPE`",
+    "Holder": "`MEMBER`",
+    "Role": "primary",
+}
+
+
+def finding_texts():
+    """Returns {code: (severity, summary, advice)}, with the texts as C expressions."""
+    text = r"\s*(%s|\w+)" % STRING_LITERALS
+    found = {}
+    path = "server/diagnostics/patroni/patroni_text.c"
+    row = r'\s*"([^"]+)",%s,%s,%s\}' % (text, text, text)
+    for status, fact, summary, advice in parse_rows(
+        path, read(path), r"^ +\[PATRONI_\w+\] =\s*\{", row
+    ):
+        if summary == "NULL":
+            summary = '"Patroni cluster {Cluster} " %s "."' % fact
+        if advice == "NULL":
+            advice = '"The advice depends on the reason; see docs/reference/patroni-status.md."'
+            reasons = re.findall(
+                r"%s,%s,%s\)" % (status.upper().replace("-", "_"), text, text),
+                read("server/diagnostics/patroni/patroni_reasons.h"),
+            )
+            if len(reasons) == 1:
+                advice = reasons[0][1]
+        found["patroni-" + status] = ("Status of a cluster", summary, advice)
+    path = "server/diagnostics/doctor/doctor_findings.c"
+    row = r'\s*"([^"]+)",\s*(\w+),[^,]+,%s,%s\}' % (text, text)
+    for code, severity, *texts in parse_rows(path, read(path), r"^ +\[DOCTOR_\w+\] =\s*\{", row):
+        found[code] = (severity.capitalize(), *texts)
+    return found
+
+
+def markdown_of(expression):
+    """Converts one of the program's texts, which is given as string literals or as a macro."""
+    if not expression.startswith('"'):
+        header = read("server/diagnostics/patroni/patroni_scan.h").replace("\\\n", "")
+        expression = re.search(r"#define %s (.*)" % expression, header)[1]
+    text = concatenate(expression).replace('\\"', '"')
+    text = re.sub(r"\{(\w+)\}", lambda name: PLACEHOLDERS.get(name[1], "…"), text)
+    return re.sub(r"docs/([\w/-]+\.md)(#[\w-]+)?", r"[\1](../\1\2)", text)
+
+
+def check_findings(write=False):
+    path = "server/diagnostics/runbook/runbook.c"
+    runbooks = collections.defaultdict(set)
+    reasons = read("server/diagnostics/patroni/patroni_reasons.h")
+    codes = finding_codes()
+    for code, reason, name in parse_rows(path, read(path), r"^    \{", r'"(.+)", (.+), "(.+)"\}'):
+        runbooks[code].add("[%s](../runbooks/%s.md)" % (name, name))
+        if code not in codes or (reason != "NULL" and reason not in reasons):
+            yield "%s: the program does not report %s, %s" % (path, code, reason)
+    texts, lines = finding_texts(), [""]
+    for code in sorted(codes):
+        severity, summary, advice = texts[code]
+        paragraph = "*%s.* %s %s" % (severity, markdown_of(summary), markdown_of(advice))
+        if links := sorted(runbooks[code]):
+            paragraph += " Runbook%s: %s." % ("s" * (len(links) > 1), ", ".join(links))
+        lines += ["### `%s`" % code, "", paragraph, ""]
+    yield from check_generated(FINDINGS_PAGE, "findings", lines, write)
 
 
 def check_alerts(write=False):
@@ -260,7 +315,8 @@ def check_alerts(write=False):
     for group in yaml.safe_load(read(ALERT_RULES))["groups"]:
         for rule in group["rules"]:
             page = rule["annotations"].get("page", "")
-            yield from check_remedy(ALERT_RULES, rule["alert"], [page])
+            if not page.startswith(RUNBOOKS) and ("#" not in page or INCIDENT_PAGE in page):
+                yield "%s: %s names neither a runbook nor a remedy" % (ALERT_RULES, rule["alert"])
             link = "[`%s`](../%s)" % (rule["alert"], page.removeprefix("docs/"))
             rows.append((link, rule["labels"]["severity"], rule.get("for", "0s")))
     header = ("Alert", "Severity", "Fires after")
@@ -410,19 +466,18 @@ def check_links():
 
 
 def check_index():
-    """An entry is a list item of the form "- [Title](page.md): Which question does it answer?". A
-    link elsewhere on the page does not count, because it does not say what the page is for."""
-    entries = re.findall(r"(?m)^- \[[^]]+\]\(([^)#]+)\)(.*(?:\n  .*)*)", prose_of(INDEX_PAGE))
-    listed = ["docs/" + link for link, _ in entries]
+    """An entry is a list item that begins with a link."""
+    entries = re.findall(r"(?m)^- \[[^]]+\]\(([^)#]+)\)", prose_of(INDEX_PAGE))
+    listed = ["docs/" + link for link in entries]
     for page in project_files():
-        if page.startswith("docs/") and page.endswith(".md") and page != INDEX_PAGE:
+        if page.startswith(RUNBOOKS):
+            if page.removeprefix("docs") not in read(INCIDENT_PAGE):
+                yield "%s does not list %s" % (INCIDENT_PAGE, page)
+        elif page.startswith("docs/") and page.endswith(".md") and page != INDEX_PAGE:
             if page not in listed:
                 yield "%s does not list %s" % (INDEX_PAGE, page)
             elif listed.count(page) > 1:
                 yield "%s lists %s more than once" % (INDEX_PAGE, page)
-    for link, description in entries:
-        if not re.fullmatch(r"(?s): \w.*\?", description):
-            yield "%s does not say which questions %s answers" % (INDEX_PAGE, link)
 
 
 def check_docs_paths():
@@ -530,7 +585,8 @@ def main():
         "--write", action="store_true", help="regenerate the tables before checking"
     )
     write = parser.parse_args().write
-    checks = [check_settings(write), check_metrics(write), check_findings(), check_alerts(write)]
+    checks = [check_settings(write), check_metrics(write), check_findings(write)]
+    checks += [check_alerts(write)]
     checks += [check_limits(), check_links(), check_docs_paths(), check_threat_model()]
     checks += [check_named_tests(), check_guarantees(), check_mutants(), check_later_release()]
     checks += [check_index(), check_architecture()]

@@ -316,7 +316,7 @@ string(CONCAT SLOW_FILES "test_(acl.*|alerts|asking|bootstrap|client_dns|cluster
               "tls|tutorial|upgrade|wan|.*guides?)[.]py$")
 # The deep, release or dist tests of these files take ten minutes or more.
 string(CONCAT SLOWEST_FILES "/test_(ansible.*|container|etcd_guide|migration_guide|prediction_live|"
-              "release_files|schedules)[.]py$")
+              "release_files|runbooks|schedules)[.]py$")
 # CI repeats these files under ASan and UBSan: keys, sessions, DNS, agents and restarts. The label
 # analysis repeats the other end-to-end tests, except those in NOT_UNDER_ASAN.
 string(CONCAT ASAN_IN_CI "/test_(cluster|session_moves|client_dns|dns_decoder|primary_name|"

@@ -13,11 +13,11 @@ HTTPS: Config = {"ports": {"https": 8501}}
 
 
 class CertificateAuthority:
-    """A CA and certificates, created with the commands in docs/how-to/security.md."""
+    """A CA and certificates, created with the commands in docs/how-to/by-hand.md."""
 
     def __init__(self, directory: pathlib.Path) -> None:
         self.directory, self.ca = directory, str(directory / "consul-agent-ca.pem")
-        self.run(blocks("how-to/security.md")["certificates"])
+        self.run(blocks("how-to/by-hand.md")["certificates"])
 
     def run(self, script: str) -> None:
         command = ["sh", "-ec", script.replace("proconsul ", BINARY + " ")]

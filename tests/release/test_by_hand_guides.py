@@ -14,10 +14,10 @@ from harness.topics.guides import GuideSite, guide, secret_in
 def start_by_hand(host):
     """Starts an agent without the gossip key, which the security guide adds."""
     server = "server" in host.roles
-    config = json.loads(guide("deploy", "server.json" if server else "agent.json"))
+    config = json.loads(guide("by-hand", "server.json" if server else "agent.json"))
     del config["encrypt"]
     host.configure("agent.json", {**config, **({"bind_addr": host.address} if server else {})})
-    host.run(guide("deploy", "start"))
+    host.run(guide("by-hand", "start"))
 
 
 @pytest.fixture(name="manual", scope="module")
@@ -26,7 +26,7 @@ def deploy_by_hand():
     with GuideSite() as site:
         for host in site.of("db"):
             site.define_replica_service(host)
-            host.configure_patroni(yaml.safe_load(guide("deploy", "patroni.yml")))
+            host.configure_patroni(yaml.safe_load(guide("by-hand", "patroni.yml")))
         for host in site.running:
             start_by_hand(host)
         for host in site.of("db"):
@@ -37,7 +37,7 @@ def deploy_by_hand():
 
 def test_encrypt_gossip(manual):
     settings = json.loads(
-        guide("security", "encrypt.json", KEY=manual.app.run("proconsul keygen").strip())
+        guide("by-hand", "encrypt.json", KEY=manual.app.run("proconsul keygen").strip())
     )
     with manual.undisturbed():
         for removed in (None, "encrypt_verify_outgoing", "encrypt_verify_incoming"):
@@ -57,7 +57,7 @@ TLS = {
 
 
 def create_ca(site, name):
-    site.app.run("mkdir %s; cd %s\n%s" % (name, name, guide("security", "certificates")))
+    site.app.run("mkdir %s; cd %s\n%s" % (name, name, guide("by-hand", "certificates")))
     return site.app.directory / name
 
 
@@ -70,7 +70,7 @@ def install_certificate(host, ca):
         (kind + "-key", "own-key"),
     ):
         shutil.copy(ca / (source + ".pem"), host.directory / (target + ".pem"))
-    host.run(guide("security", "install-certificate", **{"dc1-server-consul-0": "own"}))
+    host.run(guide("by-hand", "install-certificate", **{"dc1-server-consul-0": "own"}))
 
 
 def test_enable_tls_and_replace_the_ca(manual):
@@ -98,26 +98,26 @@ def test_enable_tls_and_replace_the_ca(manual):
 
 
 def test_enable_acls_and_rotate_a_token(manual):
-    site, settings = manual, json.loads(guide("security", "acl.json"))
+    site, settings = manual, json.loads(guide("by-hand", "acl.json"))
     with site.undisturbed():
         site.restart_all(prepare=lambda host: host.configure("acl.json", settings))
-        site.management = secret_in(site.app.run(guide("security", "bootstrap")))
+        site.management = secret_in(site.app.run(guide("by-hand", "bootstrap")))
         services, dns, patroni = (
-            secret_in(site.app.run(guide("security", "service-token"), site.management)),
+            secret_in(site.app.run(guide("by-hand", "service-token"), site.management)),
             site.policy_token("dns"),
             site.policy_token("patroni"),
         )
         site.operator = site.policy_token("operator")
         for host in site.running:
             host.run(
-                guide("security", "set-node-token"),
+                guide("by-hand", "set-node-token"),
                 stdin=secret_in(
-                    host.run(guide("security", "node-token", db1=host.name), site.management)
+                    host.run(guide("by-hand", "node-token", db1=host.name), site.management)
                 ),
             )
             host.run("proconsul acl set-agent-token dns -", stdin=dns)
         for host in site.of("db"):
-            host.run(guide("security", "set-service-token"), stdin=services)
+            host.run(guide("by-hand", "set-service-token"), stdin=services)
         site.give_patroni(patroni)
         settings["acl"]["default_policy"] = "deny"
         site.restart_all(prepare=lambda host: host.configure("acl.json", settings))
@@ -152,10 +152,10 @@ def test_enable_renewal_and_backups(manual):
         )
         if "server" in host.roles:
             shutil.copy(manual.app.directory / "new" / "consul-agent-ca-key.pem", host.directory)
-            host.run(guide("certificates", "install-key"))
-            host.configure("renewal.hcl", guide("certificates", "renewal.hcl"))
+            host.run(guide("by-hand", "install-key"))
+            host.configure("renewal.hcl", guide("by-hand", "renewal.hcl"))
         else:
-            host.configure("renewal.hcl", guide("security", "auto-encrypt-agent.hcl"))
+            host.configure("renewal.hcl", guide("by-hand", "auto-encrypt-agent.hcl"))
 
     with manual.undisturbed():
         manual.restart_all(prepare=prepare)
@@ -166,10 +166,10 @@ def test_enable_renewal_and_backups(manual):
 def give_tokens(site, server, where):
     agent, dns = re.findall(
         r"SecretID: +(\S+)",
-        where.run(guide("servers", "new-tokens", **{"db-13": server.name}), site.management),
+        where.run(guide("by-hand", "new-tokens", **{"db-13": server.name}), site.management),
     )
-    services = secret_in(where.run(guide("security", "service-token"), site.management))
-    config = json.loads(guide("servers", "tokens.json", AGENT_SECRET=agent, DNS_SECRET=dns))
+    services = secret_in(where.run(guide("by-hand", "service-token"), site.management))
+    config = json.loads(guide("by-hand", "tokens.json", AGENT_SECRET=agent, DNS_SECRET=dns))
     config["acl"]["tokens"]["config_file_service_registration"] = services
     return config
 
@@ -181,7 +181,7 @@ def test_replace_a_server_by_hand(manual):
         leader.run("tar -cPf ../saved.tar /etc/proconsul.d /etc/patroni")
         manual.lose(leader)
         manual.running.append(leader)
-        leader.run("tar -xPf ../saved.tar\n" + guide("deploy", "start"))
+        leader.run("tar -xPf ../saved.tar\n" + guide("by-hand", "start"))
         manual.wait_servers()
         leader.run("systemctl start patroni")
 
@@ -198,7 +198,7 @@ def test_rebuild_with_a_temporary_token(manual):
         return manual.management
 
     manual.rebuild(
-        lambda server: server.run(guide("deploy", "start")),
-        lambda server: secret_in(server.run(guide("recovery", "bootstrap"), "")),
+        lambda server: server.run(guide("by-hand", "start")),
+        lambda server: secret_in(server.run(guide("by-hand", "temporary-token"), "")),
         then,
     )

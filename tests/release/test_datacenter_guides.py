@@ -327,7 +327,7 @@ def test_the_first_datacenter_returns_as_a_standby(site, second, tokens):
         second.set_link("up")
         for host in site.running:
             set_dns_token(host.config_dir, tokens["dns"])
-            host.run(guide("deploy", "start"))
+            host.run(guide("by-hand", "start"))
         site.wait_servers()
         # Patroni asks for the name of the leader only if its lock has not yet expired.
         holder = site.app.attempt("proconsul kv get service/patroni/leader").stdout

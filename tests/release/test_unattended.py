@@ -108,7 +108,7 @@ def test_the_documented_settings_work_in_the_sandbox_of_systemd():
             'data_dir = "/var/lib/proconsul"\nserver = true\nbootstrap_expect = 1\n'
             'bind_addr = "127.0.0.1"\nverify_server_hostname = true\n'
             'ca_file = "/etc/proconsul.d/consul-agent-ca.pem"\n'
-            + blocks("how-to/certificates.md")["renewal.hcl"]
+            + blocks("how-to/by-hand.md")["renewal.hcl"]
             + blocks("how-to/backup.md")["scheduled-backups.hcl"]
         )
         host.shell("systemctl start proconsul")

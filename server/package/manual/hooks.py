@@ -21,11 +21,12 @@ import pygments.util
 import yaml
 
 LOG = logging.getLogger("mkdocs.hooks")
-INCIDENT_PAGE = "how-to/troubleshooting.md"
+# The first page that quotes an error text is its remedy.
+ERROR_PAGES = ("runbooks/*.md", "reference/messages.md", "how-to/trace-name.md")
 FINDINGS_PAGE = "reference/doctor.md"
 ALERT_RULES = "how-to/alerts.yml"
-FINDING_ROW = re.compile(r"^\| \[?`([a-z0-9-]+)`.*\]\(\.\./(how-to/[^)]+)\)", re.M)
-# On the incident page, code that is an error of DNS, or several plain words that are no command.
+FINDING = re.compile(r"^### `(.+)`\n\n.*?(?:Runbook: \[[\w-]+\]\(\.\./(\S+)\)\.)?$", re.M)
+# On those pages, code that is an error of DNS, or several plain words that are no command.
 ERROR_TEXT = re.compile(
     r"NXDOMAIN|SERVFAIL|(?!proconsul |patronictl |systemctl )\w[\w',-]*( \w[\w',-]*)+"
 )
@@ -124,19 +125,31 @@ def check_links(root):
                 LOG.warning("%s links to %s, but there is no such heading", name, address)
 
 
-def find_remedies(docs):
-    """Returns {name: address of its remedy} for all error texts, findings and alerts."""
-    remedies, anchor = {}, None
-    for token in parse((docs / INCIDENT_PAGE).read_text(encoding="utf-8")):
+def error_texts(path):
+    """Yields each error text on a page, with the anchor of its section."""
+    anchor = None
+    for token in parse(path.read_text(encoding="utf-8")):
         if token.type == "heading_open" and token.tag != "h1":
             anchor = token.attrs["id"]
         for child in token.children or []:
             if anchor and child.type == "code_inline" and ERROR_TEXT.fullmatch(child.content):
-                remedies.setdefault(child.content, f"{INCIDENT_PAGE}#{anchor}")
-    remedies.update(FINDING_ROW.findall((docs / FINDINGS_PAGE).read_text(encoding="utf-8")))
+                yield child.content, anchor
+
+
+def find_remedies(docs):
+    """Returns {name: address of its remedy} for all error texts, findings and alerts."""
+    remedies = {}
+    for pattern in ERROR_PAGES:
+        for path in sorted(docs.glob(pattern)):
+            for text, anchor in error_texts(path):
+                remedies.setdefault(text, f"{path.relative_to(docs)}#{anchor}")
+    for code, runbook in FINDING.findall((docs / FINDINGS_PAGE).read_text(encoding="utf-8")):
+        remedies[code] = runbook or f"{FINDINGS_PAGE}#{code}"
     for group in yaml.safe_load((docs / ALERT_RULES).read_bytes())["groups"]:
         for rule in group["rules"]:
             remedies[rule["alert"]] = rule["annotations"]["page"].removeprefix("docs/")
+    # The search finds sections, so a whole runbook is represented by its first one.
+    remedies = {name: re.sub(r"\.md$", ".md#symptom", page) for name, page in remedies.items()}
     return {name: address.replace(".md", ".html") for name, address in remedies.items()}
 
 
@@ -165,6 +178,6 @@ def on_post_build(config):
     notices = [pathlib.Path(path).read_bytes() for path in NOTICES]
     (root / "notices.txt").write_bytes(b"\n".join(notices))
     docs = pathlib.Path(config["docs_dir"])
-    if (docs / INCIDENT_PAGE).exists():
+    if (docs / FINDINGS_PAGE).exists():
         improve_search(root, find_remedies(docs))
     check_links(root)

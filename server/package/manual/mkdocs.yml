@@ -26,12 +26,40 @@ nav:
   - Deploy: how-to/deploy.md
   - Connect applications: how-to/applications.md
   - Handle an incident: how-to/troubleshooting.md
+  - Runbooks:
+      - runbooks/former-primary.md
+      - runbooks/failover.md
+      - runbooks/primary-restarted.md
+      - runbooks/no-primary.md
+      - runbooks/no-commits.md
+      - runbooks/no-replica.md
+      - runbooks/paused.md
+      - runbooks/replica-down.md
+      - runbooks/replica-late.md
+      - runbooks/patroni-denied.md
+      - runbooks/name-missing.md
+      - runbooks/wrong-name.md
+      - runbooks/resolver.md
+      - runbooks/old-connections.md
+      - runbooks/restore-key.md
+      - runbooks/no-leader.md
+      - runbooks/majority-lost.md
+      - runbooks/server-down.md
+      - runbooks/disk-full.md
+      - runbooks/backup-failed.md
+      - runbooks/slow-servers.md
+      - runbooks/certificate.md
+      - runbooks/agent-down.md
+      - runbooks/no-server.md
+      - runbooks/host-unreachable.md
+      - runbooks/agent-token.md
   - Upgrade: how-to/upgrade.md
   - Tutorials:
       - tutorial/getting-started.md
       - tutorial/patroni.md
   - Set up:
       - how-to/install.md
+      - how-to/by-hand.md
       - how-to/patroni-settings.md
       - how-to/systemd.md
       - how-to/container.md
@@ -46,6 +74,7 @@ nav:
       - how-to/monitoring.md
       - how-to/web-ui.md
       - how-to/explain-failover.md
+      - how-to/trace-name.md
       - how-to/early-failover.md
       - how-to/fencing.md
       - how-to/maintenance.md
@@ -62,6 +91,7 @@ nav:
       - reference/commands.md
       - reference/status.md
       - reference/doctor.md
+      - reference/messages.md
       - reference/metrics.md
       - reference/limits.md
       - reference/site.md

@@ -16,7 +16,7 @@
   const PHRASE_FACTOR = 1.5;
   // Most readers are operators who have a problem or a task. The first matching prefix counts.
   const PAGE_FACTORS = [
-    ["how-to/troubleshooting", 1.7],
+    ["runbooks/", 1.7],
     ["how-to/", 1.3],
     ["internals/", 0.6],
     ["", 1],

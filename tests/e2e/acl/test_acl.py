@@ -274,7 +274,7 @@ def test_tokens_survive_a_crash_and_a_restore(one):
 
 def test_a_rebuilt_cluster_gets_its_tokens_as_the_guides_say(one):
     """Follows "Rebuild the cluster from a backup" in docs/how-to/recovery.md."""
-    guide = blocks("how-to/servers.md")
+    guide = blocks("how-to/by-hand.md")
     one.call("PUT", "/v1/acl/policy", {"Name": "dns", "Rules": POLICIES["dns.hcl"]})
     one.call(
         "PUT",

@@ -18,7 +18,7 @@ DOCS = pathlib.Path(ROOT, "docs")
 # What operators ask, and how the location of a good first result begins.
 REPORTED_QUESTIONS = {
     "uninstall": "how-to/install.html#uninstall",
-    "ACL not found": "how-to/troubleshooting.html#requests-are-denied",
+    "ACL not found": "runbooks/patroni-denied",
     "log level": "reference/configuration.html#log-level",
     "change ip address": "how-to/deploy.html#change-a-hosts-ip-address",
 }
@@ -26,20 +26,20 @@ QUESTIONS = {
     "which ports to open in the firewall": "how-to/deploy.html#firewall-ports",
     "restore a backup": "how-to/backup",
     "rotate gossip key": "how-to/security.html#(the-gossip-key|change-the-key)",
-    "split brain": "how-to/troubleshooting.html#a-former-primary",
-    "lost quorum": "how-to/(recovery.html#recover-from-a-lost|troubleshooting.html#the-cluster)",
-    "certificate expired": "how-to/(certificates|troubleshooting.html#a-certificate)",
+    "split brain": "runbooks/former-primary",
+    "lost quorum": "runbooks/(no-leader|majority-lost)",
+    "certificate expired": "how-to/certificates|runbooks/certificate",
     "how do I add a server": "how-to/servers.html#add-a-server",
     "rollback upgrade": "how-to/upgrade.html#roll-back",
-    "disk full": "how-to/(servers.html#full-disks|troubleshooting.html#a-disk-is-full)",
-    "why did patroni fail over": "how-to/(explain-failover|troubleshooting.html#patroni-failed)",
+    "disk full": "how-to/servers.html#full-disks|runbooks/disk-full",
+    "why did patroni fail over": "how-to/explain-failover|runbooks/failover",
     "lost management token": "how-to/security.html#a-lost-management-token",
     "grafana dashboard": "how-to/monitoring",
-    "NXDOMAIN": "how-to/troubleshooting.html#a-host-is-missing",
+    "NXDOMAIN": "runbooks/name-missing",
     "jdbc connection string": "how-to/applications",
     "migrating from consul": "how-to/migration",
     "run in docker": "how-to/container",
-    "enable tls": "how-to/security.html#enable-tls",
+    "enable tls": "how-to/by-hand.html#enable-tls",
     "reboot a database host": "how-to/servers.html#reboot-a-host",
 }
 
@@ -83,27 +83,38 @@ def misses(manual, expected):
     return {query: one for query, one in found.items() if not re.match(expected[query], one)}
 
 
-def linked_remedies(page):
-    """Returns {name: location} for the rows of a reference page that link to a how-to guide."""
-    row = r"(?m)^\| \[?`([\w-]+)`.*\(\.\./(how-to/[\w-]+)\.md(#[\w-]+)\)"
-    rows = re.findall(row, (DOCS / page).read_text(encoding="utf-8"))
-    return {name: "%s.html%s$" % (path, anchor) for name, path, anchor in rows}
+def remedies_of_findings():
+    """Returns {code: location}, which is the finding's runbook, or else its own paragraph."""
+    page = (DOCS / "reference/doctor.md").read_text(encoding="utf-8")
+    remedies = {}
+    for code, paragraph in re.findall(r"### `(.+)`\n\n(.*)", page):
+        remedies[code] = "reference/doctor.html#%s$" % code
+        if runbook := re.search(r"Runbook: \[(.+?)\]", paragraph):
+            remedies[code] = "runbooks/%s.html" % runbook[1]
+    return remedies
+
+
+def remedies_of_alerts():
+    page = (DOCS / "reference/metrics.md").read_text(encoding="utf-8")
+    rows = re.findall(r"(?m)^\| \[`(Proconsul\w+)`\]\(\.\./(\S+)\)", page)
+    return {name: link.replace(".md", ".html") for name, link in rows}
 
 
 def error_texts(manual):
-    """Returns {text: location} for all code on the incident page that reads like a sentence."""
-    page = (manual / "how-to/troubleshooting.html").read_text(encoding="utf-8")
+    """Returns {text: location} for the code in the runbooks and among the rare messages that reads
+    like a sentence."""
     texts = {}
-    for anchor, section in re.findall(r'(?s)<h3 id="(.*?)"(.*?)(?=<h[23] |</article>)', page):
-        for code in re.findall(r"<code>([^<=:(/]+ [^<=:(/]+)</code>", html.unescape(section)):
+    for path in [*sorted(manual.glob("runbooks/*.html")), manual / "reference/messages.html"]:
+        page = html.unescape(path.read_text(encoding="utf-8"))
+        for code in re.findall(r"<code>([^<=:(/]+ [^<=:(/]+)</code>", page):
             if not re.match(r"proconsul |patronictl |systemctl |.*(^| )-", code):
-                texts.setdefault(" ".join(code.split()), "how-to/troubleshooting.html#%s$" % anchor)
+                texts.setdefault(" ".join(code.split()), str(path.relative_to(manual)))
     return texts
 
 
 def test_a_search_for_a_finding_an_alert_or_an_error_leads_to_its_remedy(manual):
-    findings = linked_remedies("reference/doctor.md")
-    alerts = linked_remedies("reference/metrics.md")
+    findings = remedies_of_findings()
+    alerts = remedies_of_alerts()
     errors = error_texts(manual)
     assert "no-leader" in findings and "ProconsulDown" in alerts and "ACL not found" in errors
     pasted = {"[ERROR] agent: failed: -x (%s)" % text: remedy for text, remedy in errors.items()}

@@ -16,11 +16,12 @@ from harness.topics.guides import TUTORIAL
 pytestmark = pytest.mark.deep
 
 GUIDE = blocks("how-to/standby-datacenter.md")
+GUIDE |= {name: blocks("how-to/by-hand.md")[name] for name in ("proconsul.hcl", "server.hcl")}
 BLOCKS = {
     **TUTORIAL,
     "proconsul.hcl": GUIDE["proconsul.hcl"].replace("dc2", "dc1").replace("10.0.1.", "10.0.0."),
     "server.hcl": re.sub("retry_join_wan.*", "", GUIDE["server.hcl"]),
-    "config.yml": blocks("how-to/deploy.md")["patroni.yml"] + TUTORIAL["config.yml"],
+    "config.yml": blocks("how-to/by-hand.md")["patroni.yml"] + TUTORIAL["config.yml"],
     "dnsmasq.conf": "no-resolv\nserver=/consul/127.0.0.1#8600\n",
     "resolv.conf": TUTORIAL["/etc/resolv.conf"],
 }

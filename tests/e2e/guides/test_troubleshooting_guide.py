@@ -13,7 +13,7 @@ from harness import BINARY, ROOT, Site, acl, wait_for
 from harness.sources import blocks
 from harness.topics.patroni_records import REPLICA, MemberRecords, healthy, wait_ties, write_check
 
-PAGE = "how-to/troubleshooting.md"
+PAGE = "how-to/trace-name.md"
 BLOCKS = blocks(PAGE)
 STEPS = ("ask-agent", "ask-status", "ask-checks", "ask-doctor")
 # What docs/reference/site.md says that monitoring.token may read.
@@ -123,7 +123,7 @@ def first_server(site):
 
 def test_the_section_has_no_other_block():
     text = pathlib.Path(ROOT, "docs", PAGE).read_text(encoding="utf-8")
-    section = text.partition("### A host is missing from DNS\n")[2].partition("\n### ")[0]
+    section = text.partition("## A host is missing from DNS\n")[2].partition("\n## ")[0]
     assert re.findall(r"```\w+ ?(.*)", section) == list(STEPS)
 
 

@@ -220,7 +220,7 @@ def certify(agent):
 
 def fetch_cas(cluster):
     """Writes agent-ca.pem as the guide says, and returns its text."""
-    script = blocks("how-to/security.md")["agent-ca"]
+    script = blocks("how-to/by-hand.md")["agent-ca"]
     script = script.replace("127.0.0.1", cluster.servers[0].address)
     subprocess.run(["sh", "-ec", script], cwd=cluster.dir, check=True, timeout=60)
     return pathlib.Path(cluster.dir, "agent-ca.pem").read_text(encoding="ascii")
@@ -335,7 +335,7 @@ def test_a_client_without_a_token_can_verify_an_agents_https_port(cluster, tmp_p
     )
     wait_for("a certificate", lambda: "received a certificate" in agent.log(), 60)
     for host in (agent, cluster.servers[0]):
-        script = blocks("how-to/security.md")["agent-ca"].replace("127.0.0.1", host.address)
+        script = blocks("how-to/by-hand.md")["agent-ca"].replace("127.0.0.1", host.address)
         for variant in (script, script.replace("/v1/agent/", "/v1/")):
             subprocess.run(["sh", "-ec", variant], cwd=tmp_path, check=True, timeout=60)
             context = ssl.create_default_context(cafile=tmp_path / "agent-ca.pem")

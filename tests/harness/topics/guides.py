@@ -466,7 +466,7 @@ class GuideSite:
         for host in self.of("db"):
             with host.patroni_logs("Register service"):
                 host.edit_patroni(lambda config: config["consul"].update(token=token))
-                host.run(guide("security", "reload-patroni"))
+                host.run(guide("by-hand", "reload-patroni"))
 
     def switch_over(self) -> GuideHost:
         """Returns the new primary."""

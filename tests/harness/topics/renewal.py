@@ -28,7 +28,7 @@ def create_ca(directory: pathlib.Path, *options: str) -> CaFiles:
 
 
 def renewing_site(size: int, ca: CaFiles, agent_days: int = 365, **more: Any) -> Site:
-    """Returns a site with the settings of docs/how-to/certificates.md."""
+    """Returns a site with the settings of docs/how-to/by-hand.md."""
     extra = {
         "encrypt": GOSSIP_KEY,
         "verify_incoming": True,

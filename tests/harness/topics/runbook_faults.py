@@ -1,0 +1,328 @@
+"""Causes the faults that the runbooks repair. Each begins on a healthy site whose primary is db-11.
+A function's docstring is what the site's users notice."""
+import dataclasses
+import datetime
+from collections.abc import Callable
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+
+from harness.database import pg_bin
+from harness.topics.runbook_site import AGENTS, DATABASES, UNITS, RunbookSite
+from harness.waiting import wait_for
+
+Cause = Callable[[RunbookSite], None]
+REPLICAS = DATABASES[1:]
+DATA = "/var/lib/postgresql/patroni"
+PATRONI_FILE = "/etc/patroni/config.yml"
+LOCAL_FILE = "/etc/proconsul.d/tuning.hcl"
+# Changes the signature at the end of each site token in a file.
+SPOIL_TOKENS = r"""sed -i -E 's/("site:.*).{8}"/\15f0c91ab"/' """
+
+
+@dataclasses.dataclass
+class Fault:
+    """`signs` are the patterns that the commands under "Confirm" must print."""
+
+    runbook: str
+    signs: tuple[str, ...]
+    function: Cause
+
+    def cause(self, site: RunbookSite) -> None:
+        # An asynchronous failover may lose rows, which must not be blamed on the repair.
+        site.run("app-21", "systemctl stop application")
+        self.function(site)
+        site.run("app-21", "systemctl start application")
+
+
+FAULTS: dict[str, Fault] = {}
+
+
+def fault(runbook: str, *signs: str, named: bool = True) -> Callable[[Cause], None]:
+    """Registers a fault. With `named`, the program must also print the runbook's path."""
+    if named:
+        signs += ("docs/runbooks/%s.md" % runbook,)
+
+    def register(function: Cause) -> None:
+        FAULTS[function.__name__.replace("_", "-")] = Fault(runbook, signs, function)
+
+    return register
+
+
+def allow_exits(site: RunbookSite, name: str) -> None:
+    systemd = site.hosts[name].systemd
+    assert systemd
+    site.undo.enter_context(systemd.agent_may_exit(1))
+
+
+def add_setting(site: RunbookSite, name: str, text: str) -> None:
+    site.run(name, "cat >" + LOCAL_FILE, stdin=text + "\n")
+    site.undo.callback(site.run, name, "rm -f %s; systemctl reload proconsul" % LOCAL_FILE)
+
+
+def add_firewall_rule(site: RunbookSite, name: str, hook: str, rule: str) -> None:
+    chain = "chain %s { type filter hook %s priority 0; %s; }" % (hook, hook, rule)
+    site.run(name, "nft 'table inet filter { %s; }'" % chain)
+    site.undo.callback(site.run, name, "nft flush ruleset")
+
+
+def forbid_promotion(site: RunbookSite) -> None:
+    reload = PATRONI_FILE + "; systemctl reload patroni"
+    for name in REPLICAS:
+        site.run(name, "echo 'tags: {nofailover: true}' >>" + reload)
+        site.undo.callback(site.run, name, "sed -i /^tags:/d " + reload)
+    site.wait_output("db-11", "proconsul status", "cannot fail over")
+
+
+def wait_successor(site: RunbookSite) -> None:
+    (site.primary,) = wait_for(
+        "a new primary", lambda: set(site.primaries()) - {"db-11"}, 180, interval=1
+    )
+    address = site.hosts[site.primary].address
+    site.wait_output("app-21", "dig +short master.shop.service.consul", "^%s$" % address)
+
+
+# --- Patroni ---
+
+
+@fault("former-primary", "may have two primaries", "(?m)^f$")
+def patroni_hangs(site: RunbookSite) -> None:
+    """Writes failed for a while. A job with an old connection now sees different data."""
+    site.run("db-11", "systemctl kill --kill-who=main -s STOP patroni")
+    site.undo.callback(site.run, "db-11", "rm -rf /var/lib/postgresql/before-rewind")
+    wait_successor(site)
+
+
+@fault("failover", "db-11 -> db-1", named=False)
+def primary_stopped(site: RunbookSite) -> None:
+    """Writes failed for some seconds, and readers have had only one replica since."""
+    site.run("db-11", "systemctl stop patroni")
+    wait_successor(site)
+
+
+@fault("primary-restarted", "DCS is not accessible", named=False)
+def agent_frozen(site: RunbookSite) -> None:
+    """All connections broke, and writes failed for some seconds. It must not happen again."""
+    site.configure(failsafe_mode=False, ttl=90)
+    site.wait_healthy()
+    site.run("db-11", "systemctl kill -s STOP proconsul")
+    wait_for("the demotion", lambda: not site.primaries(), interval=0.5)
+    site.run("db-11", "systemctl kill -s CONT proconsul")
+    site.wait_healthy()
+
+
+@fault("no-primary", "has no primary", "not allowed to promote")
+def no_successor(site: RunbookSite) -> None:
+    """All writes fail."""
+    forbid_promotion(site)
+    site.run("db-11", "systemctl stop patroni")
+
+
+@fault("no-primary", "paused")
+def stopped_in_pause(site: RunbookSite) -> None:
+    """All writes fail."""
+    site.configure(pause=True)
+    site.run("db-11", "cd /; runuser -u postgres -- %s/pg_ctl stop -D %s" % (pg_bin(), DATA))
+
+
+@fault("no-commits", "synchronous_mode_strict")
+def standbys_stopped(site: RunbookSite) -> None:
+    """Writes hang."""
+    site.configure(synchronous_mode=True, synchronous_mode_strict=True)
+    site.wait_output("db-11", "curl -s 127.0.0.1:8008/cluster", "sync_standby")
+    for name in REPLICAS:
+        site.run(name, "systemctl stop patroni")
+
+
+@fault("no-commits", "default_transaction_read_only")
+def read_only(site: RunbookSite) -> None:
+    """All writes fail."""
+    section = site.settings["postgresql"]
+    parameters = section["parameters"] | {"default_transaction_read_only": "on"}
+    site.configure(postgresql=section | {"parameters": parameters})
+
+
+@fault("no-replica", "nofailover")
+def nofailover(site: RunbookSite) -> None:
+    """The application works, but a planned switchover was refused. It is postponed."""
+    forbid_promotion(site)
+
+
+@fault("paused", "is paused")
+def paused(site: RunbookSite) -> None:
+    """The application works. A colleague has finished some maintenance, and asks for a check."""
+    site.configure(pause=True)
+
+
+@fault("replica-down", "start failed|stopped|starting")
+def replica_damaged(site: RunbookSite) -> None:
+    """Reports are slow, because all readers are on one replica."""
+    site.run("db-13", "systemctl stop patroni; rm -r %s/pg_xact; systemctl start patroni" % DATA)
+
+
+@fault("replica-late", "db-12 has", r"(?m)^t$")
+def replay_paused(site: RunbookSite) -> None:
+    """Some reports have shown old data."""
+    site.sql("db-12", "SELECT pg_wal_replay_pause()")
+
+
+@fault("patroni-denied", "ACL not found")
+def patroni_token(site: RunbookSite) -> None:
+    """The application works, but patronictl lists only two members."""
+    site.run("db-12", SPOIL_TOKENS + PATRONI_FILE + "; systemctl reload patroni")
+
+
+# --- Applications and DNS ---
+
+
+@fault("name-missing", "NXDOMAIN", "kernel update")
+def maintenance_mode(site: RunbookSite) -> None:
+    """The application cannot connect."""
+    site.manage("db-11", "maint -enable -reason 'kernel update'")
+    site.run("app-21", "systemctl restart pgbouncer")
+
+
+@fault("wrong-name", "shop-old")
+def stray_instance(site: RunbookSite) -> None:
+    """Some writes fail, and others succeed."""
+    options = "-name shop -id shop-old -tag master -tag primary -address 10.0.0.12 -port 5432"
+    site.manage("app-21", "services register " + options)
+
+
+@fault("resolver", "10.0.0.11", "REFUSED", named=False)
+def not_forwarded(site: RunbookSite) -> None:
+    """The application cannot connect."""
+    site.run("app-21", "rm /etc/dnsmasq.d/proconsul; systemctl restart dnsmasq pgbouncer")
+
+
+@fault("old-connections", r"10.0.0.12\|t", "host=10.0.0.12", named=False)
+def fixed_address(site: RunbookSite) -> None:
+    """All writes have failed since last night's switchover."""
+    site.run("app-21", "sed -i s/master.shop.service.consul/10.0.0.12/ /etc/pgbouncer/*.ini")
+    site.run("app-21", "systemctl restart pgbouncer")
+
+
+@fault("restore-key", "No key exists", named=False)
+def key_deleted(site: RunbookSite) -> None:
+    """A deployment fails, because it cannot read the key app/pool-size."""
+    # A server without backups takes one when it starts.
+    for name in DATABASES:
+        site.run(name, "rm -f /var/lib/proconsul-backups/*; systemctl restart proconsul")
+        site.wait_output(name, "ls /var/lib/proconsul-backups", r"(?m)\.snap$")
+        site.wait_healthy()
+    site.manage("db-11", "kv delete app/pool-size")
+
+
+# --- Servers ---
+
+
+@fault("no-leader", "no leader")
+def servers_stopped(site: RunbookSite) -> None:
+    """All writes fail."""
+    site.configure(failsafe_mode=False)
+    for name in REPLICAS:
+        site.run(name, "systemctl stop " + UNITS)
+    wait_for("the demotion", lambda: not site.primaries(), interval=1)
+
+
+@fault("majority-lost", "no leader", "No such file")
+def disks_lost(site: RunbookSite) -> None:
+    """Two hosts have got new disks, and patronictl has not worked since."""
+    for name in REPLICAS:
+        site.run(name, "systemctl stop %s; rm -r /var/lib/proconsul/*" % UNITS)
+
+
+@fault("server-down", "2 of 3 up", "node-id")
+def server_damaged(site: RunbookSite) -> None:
+    """Readers have had only one replica since a power failure."""
+    allow_exits(site, "db-13")
+    site.run("db-13", "echo 0000 >/var/lib/proconsul/node-id")
+    site.run("db-13", "systemctl restart --no-block proconsul")
+    site.undo.callback(site.run, "db-13", "rm -rf /var/lib/proconsul.old")
+
+
+@fault("disk-full", "running out of space", "/var/lib/exports")
+def disk_filled(site: RunbookSite) -> None:
+    """The application works, but the monitoring reports a critical problem."""
+    free = int(site.run("db-13", "df --output=avail -B1 /var/lib").split()[1])
+    site.run("db-13", "mkdir -p /var/lib/exports")
+    site.run("db-13", "fallocate -l %d /var/lib/exports/orders.csv.tmp" % (free - (8 << 20)))
+
+
+@fault("backup-failed", "/srv/backups")
+def backups_moved(site: RunbookSite) -> None:
+    """The application works, but a server's backups have stopped."""
+    site.run("db-13", "mkdir -p /srv/backups")
+    site.undo.callback(
+        site.run,
+        "db-13",
+        "rm -rf /srv/backups /etc/systemd/system/proconsul.service.d; systemctl daemon-reload",
+    )
+    add_setting(site, "db-13", 'backup { directory = "/srv/backups" }')
+    site.run("db-13", "systemctl restart proconsul")
+
+
+@fault("slow-servers", "packet-loss", "numgen")
+def packets_lost(site: RunbookSite) -> None:
+    """The application works, but the monitoring reports a warning."""
+    add_firewall_rule(site, "db-13", "input", "meta l4proto tcp iif eth0 numgen inc mod 5 0 drop")
+
+
+@fault("certificate", "CA certificate", "expired")
+def ca_expired(site: RunbookSite) -> None:
+    """The application works, but Prometheus has lost all its targets."""
+    directory = site.hosts["admin"].path("/root/site")
+    old = x509.load_pem_x509_certificate((directory / "ca.pem").read_bytes())
+    key = serialization.load_pem_private_key((directory / "ca-key.pem").read_bytes(), None)
+    end = datetime.datetime.now(datetime.UTC).replace(tzinfo=None) + datetime.timedelta(seconds=30)
+    start = end - datetime.timedelta(days=365)
+    builder = x509.CertificateBuilder(
+        old.issuer, old.subject, old.public_key(), old.serial_number, start, end, [*old.extensions]
+    )
+    text = builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
+    site.run("admin", "cat >site/ca.pem; proconsul site generate", stdin=text)
+    for name in AGENTS:
+        site.run(name, "cat >/etc/proconsul.d/ca.pem; systemctl reload proconsul", stdin=text)
+
+
+# --- Hosts ---
+
+
+@fault("agent-down", "log_levle", named=False)
+def typing_error(site: RunbookSite) -> None:
+    """Since a change of the configuration, the monitoring has reported a critical problem."""
+    allow_exits(site, "db-11")
+    add_setting(site, "db-11", 'log_levle = "info"')
+    site.run("db-11", "systemctl restart --no-block proconsul")
+
+
+@fault("no-server", "dport 8300 drop", named=False)
+def port_blocked(site: RunbookSite) -> None:
+    """A deployment on app-21 fails, because it cannot read the key app/pool-size."""
+    add_firewall_rule(site, "app-21", "output", "tcp dport 8300 drop")
+
+
+@fault("host-unreachable", "app-21 has been unreachable", "dport 8301 drop")
+def gossip_blocked(site: RunbookSite) -> None:
+    """The application works, but the monitoring reports a warning."""
+    rules = "meta l4proto { tcp, udp } th dport 8301 drop"
+    add_firewall_rule(site, "app-21", "input", rules)
+    add_firewall_rule(site, "app-21", "output", rules)
+
+
+@fault("host-unreachable", "cannot join")
+def wrong_gossip_key(site: RunbookSite) -> None:
+    """The application has been unable to connect since its host was reinstalled."""
+    site.run(
+        "app-21",
+        f"""systemctl stop {UNITS}; rm -r /var/lib/proconsul/*
+        sed -i "/^encrypt/s|=.*|= \\"$(proconsul keygen)\\"|" /etc/proconsul.d/site.hcl
+        systemctl start --no-block {UNITS}; systemctl restart pgbouncer""",
+    )
+
+
+@fault("agent-token", "token-unknown")
+def host_token(site: RunbookSite) -> None:
+    """The application cannot connect."""
+    site.run("app-21", SPOIL_TOKENS + "/etc/proconsul.d/host.hcl; systemctl reload proconsul")
+    site.run("app-21", "systemctl restart pgbouncer")

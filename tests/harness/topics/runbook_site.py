@@ -1,0 +1,241 @@
+"""The site of the runbooks' examples: the tutorial's four hosts, and `admin` with the site
+directory. Each host boots systemd, with the shipped units, a journal and an SSH server."""
+import contextlib
+import json
+import pathlib
+import re
+import shutil
+from typing import Any
+
+import yaml
+
+from harness.database import pg_bin
+from harness.host import Host
+from harness.site import Site
+from harness.sources import BINARY, ROOT, blocks
+from harness.systemd import RECORD_ENDS
+from harness.topics.doctor import IGNORE_LOAD
+from harness.waiting import setting_up, wait_for
+
+HOSTS = {"db-11": 11, "db-12": 12, "db-13": 13, "app-21": 21, "admin": 5}
+DATABASES = ("db-11", "db-12", "db-13")
+AGENTS = (*DATABASES, "app-21")
+TUTORIAL = blocks("tutorial/patroni.md")
+PATRONICTL = "patronictl -c /etc/patroni/config.yml "
+KEYS = {"app/pool-size": "20", "app/owner": "shop team"}
+UNITS = "proconsul.socket proconsul.service"
+PSQL = "PGPASSWORD=PASSWORD timeout 8 %s/psql -XqAt -U postgres" % pg_bin()
+
+APPLICATION = f"""
+while sleep 2; do
+    {PSQL} -h 127.0.0.1 -p 6432 -c "INSERT INTO orders DEFAULT VALUES RETURNING 'wrote ' || id"
+    [ $? != 124 ] || echo "the write has timed out"
+done >>/var/log/application.log 2>&1
+"""
+PREPARE = """
+hostname {name}
+rm -f /etc/resolv.conf /etc/machine-id; echo nameserver 127.0.0.1 >/etc/resolv.conf
+tr -d - </proc/sys/kernel/random/uuid >/etc/machine-id
+mount -t tmpfs -o size=1g,mode=755 var /var/lib
+mkdir -p /var/lib/postgresql /etc/proconsul.d /etc/dnsmasq.d
+mount -t tmpfs -o mode=755 postgresql /var/lib/postgresql
+install -d -o postgres /var/lib/postgresql /run/postgresql
+echo '*:*:*:postgres:PASSWORD' | install -m 0600 /dev/stdin /root/.pgpass
+systemctl daemon-reload
+systemctl start systemd-journald
+systemctl start copy-log ssh
+"""
+
+
+class RunbookSite:
+    """Call start() first, and close() at the end. One site serves one fault after another."""
+
+    def __init__(self) -> None:
+        self.site = Site(0, systemd=True, subnet="10.0.0.")
+        self.hosts = {name: self.site.add_host(name, number) for name, number in HOSTS.items()}
+        self.undo = contextlib.ExitStack()  # removes what a fault and its repair leave behind
+        self.primary: str | None = "db-11"  # who must be the primary after the repair
+        self.settings: dict[str, Any] = {}  # Patroni's dynamic configuration on a healthy site
+
+    def close(self, failed: bool = False) -> None:
+        self.undo.pop_all()
+        self.site.close(failed)
+
+    # --- commands ---
+
+    def run(self, host: str, script: str, check: bool = True, stdin: str = "") -> str:
+        return self.hosts[host].shell("cd /root\n" + script, check=check, input=stdin).stdout
+
+    def wait_output(self, host: str, script: str, pattern: str, seconds: float = 180) -> None:
+        def matches() -> bool:
+            output = self.run(host, script, check=False)
+            if not re.search(pattern, output):
+                raise ValueError(output)
+            return True
+
+        wait_for(pattern, matches, seconds, interval=1)
+
+    def manage(self, host: str, arguments: str, check: bool = True) -> str:
+        """Runs `proconsul` with the management token."""
+        token = self.hosts["admin"].path("/root/site/management.token").read_text().strip()
+        return self.run(host, "CONSUL_HTTP_TOKEN=%s proconsul %s" % (token, arguments), check)
+
+    def sql(self, host: str, query: str, check: bool = True) -> str:
+        return self.run(host, PSQL + ' -h 127.0.0.1 -c "%s"' % query, check).strip()
+
+    def configure(self, **changes: Any) -> None:
+        """Gives Patroni the healthy settings with these changes, and waits until all have them."""
+        settings = self.settings | changes
+        self.manage("db-11", "kv put service/shop/config '%s'" % json.dumps(settings))
+        path = "/var/lib/postgresql/patroni/patroni.dynamic.json"
+        files = [self.hosts[name].path(path) for name in DATABASES]
+        wait_for("the settings", lambda: all(json.loads(f.read_text()) == settings for f in files))
+
+    # --- setting up ---
+
+    def _write_image(self) -> None:
+        units = "usr/lib/systemd/system/"
+        files = {
+            "etc/hosts": "127.0.0.1 localhost\n"
+            + "".join("%s %s\n" % (host.address, name) for name, host in self.hosts.items()),
+            "etc/ssh/ssh_config": "StrictHostKeyChecking no\nLogLevel ERROR\n"
+            "KexAlgorithms curve25519-sha256\n",
+            "etc/ssh/sshd_config": "Subsystem sftp internal-sftp\nUsePAM yes\n",
+            "etc/systemd/journald.conf": "[Journal]\nStorage=volatile\nReadKMsg=no\n",
+            # The harness would send the services' output to files, but the runbooks use journalctl.
+            "etc/systemd/system/service.d/log.conf": "",
+            "opt/application.sh": APPLICATION,
+            units + "application.service": "[Service]\nExecStart=sh /opt/application.sh\n",
+            # The package dnsmasq-base has no unit.
+            units + "dnsmasq.service": "[Service]\nExecStart=dnsmasq -k -7 /etc/dnsmasq.d\n",
+            units + "systemd-journald.service": "[Unit]\nDefaultDependencies=no\n[Service]\n"
+            "Type=notify\nExecStart=/lib/systemd/systemd-journald\nStandardOutput=null\n",
+        }
+        for name in UNITS.split():
+            files[units + name] = pathlib.Path(ROOT, "server/package", name).read_text()
+        for name, text in files.items():
+            (self.site.image / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.site.image / name).write_text(text)
+        (self.site.image / "usr/bin").mkdir()
+        shutil.copy(BINARY, self.site.image / "usr/bin/proconsul")
+
+    def _boot(self, host: Host) -> None:
+        host.boot({host.directory: "/root"})
+        # The harness searches this file for the agent's crashes.
+        log = "%s/%s-proconsul.log" % (self.site.dir, host.name)
+        units = host.path("/usr/lib/systemd/system")
+        ends = re.sub("echo (.*)", r"""sh -c 'echo "\1" >>%s'""" % log, RECORD_ENDS)
+        (units / "proconsul.service.d/ends.conf").write_text(ends)
+        (units / "copy-log.service").write_text(
+            "[Service]\nExecStart=journalctl -f -o cat -u proconsul\n"
+            "StandardOutput=append:%s\n" % log
+        )
+        self.run(host.name, PREPARE.format(name=host.name))
+
+    def _install(self, name: str) -> None:
+        files = "%s/site/hosts/%s" % (self.hosts["admin"].directory, name)
+        script = "cd %s; install -o consul -g consul -m 0600 *.hcl *.pem /etc/proconsul.d\n" % files
+        if name in DATABASES:
+            config = yaml.safe_load(TUTORIAL["config.yml"])
+            config["bootstrap"]["dcs"] = self.settings
+            config["postgresql"]["bin_dir"] = pg_bin()
+            text = yaml.safe_dump(config).replace("ADDRESS", self.hosts[name].address)
+            script += "cat patroni-shop.yml - >/etc/patroni/config.yml\n"
+        else:
+            text = TUTORIAL["/etc/pgbouncer/userlist.txt"]
+            script += "cat >/etc/pgbouncer/userlist.txt; cp pgbouncer.ini /etc/pgbouncer\n"
+            script += "cp dnsmasq.conf /etc/dnsmasq.d/proconsul\n"
+            script += "systemctl start dnsmasq pgbouncer\n"
+        self.run(name, script + "systemctl enable --now " + UNITS, stdin=text.replace("NAME", name))
+
+    def start(self) -> None:
+        with setting_up():
+            self._write_image()
+            for host in self.hosts.values():
+                self._boot(host)
+            create = TUTORIAL["create"][TUTORIAL["create"].index("proconsul site") :]
+            self.run("admin", create.replace("-scope patroni", "-scope shop"))
+            self.run("admin", "mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519")
+            key = self.run("admin", "cat .ssh/id_ed25519.pub")
+            self.settings = yaml.safe_load(self.run("admin", "cat site/recommended-dcs.yml"))
+            self.settings["postgresql"]["use_pg_rewind"] = True
+            for name in AGENTS:
+                self.run(name, "mkdir .ssh; cat >.ssh/authorized_keys", stdin=key)
+                self._install(name)
+            self.wait_output("db-11", "proconsul status", "3 of 3 up, leader")
+            self.run("db-11", "systemctl start patroni")
+            self.wait_output("app-21", "dig +short master.shop.service.consul", "10.0.0.11")
+            self.sql("db-11", "CREATE TABLE orders (id uuid DEFAULT gen_random_uuid())")
+            for name in DATABASES:
+                self.run(name, "systemctl enable --now patroni")
+            for key, value in KEYS.items():
+                self.manage("db-11", "kv put %s '%s'" % (key, value))
+            self.run("app-21", "systemctl start application")
+            self.wait_healthy()
+
+    def reset(self) -> None:
+        """Returns a repaired site to the state that the faults expect."""
+        self.undo.close()
+        self.configure()
+        if self.primaries() != ["db-11"]:
+            self.wait_healthy()
+            self.run("db-11", PATRONICTL + "switchover --candidate db-11 --force")
+        self.primary = "db-11"
+        self.wait_healthy()
+        for name in AGENTS:
+            self.run(name, "journalctl --rotate; journalctl --vacuum-size=1")
+
+    # --- judging ---
+
+    def primaries(self) -> list[str]:
+        query = "SELECT pg_is_in_recovery()"
+        return [name for name in DATABASES if self.sql(name, query, check=False) == "f"]
+
+    def try_write(self) -> str:
+        """Writes as the application does. Returns the error, or ""."""
+        write = " -h 127.0.0.1 -p 6432 -c 'INSERT INTO orders DEFAULT VALUES'"
+        return self.run("app-21", PSQL + write + " || [ $? != 124 ] || echo timeout", check=False)
+
+    def _check_health(self) -> bool:
+        def expect(what: str, found: object, wanted: object) -> None:
+            if found != wanted:
+                raise ValueError("%s: %s" % (what, found))
+
+        expect("the application", self.try_write(), "")
+        primaries = self.primaries()
+        expect("primaries", len(primaries), 1)
+        streams = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'"
+        expect("streaming replicas", self.sql(primaries[0], streams, check=False), "2")
+        replicas = sorted(set(DATABASES) - set(primaries))
+        for name, members in {"master.shop": primaries, "db-replica": replicas}.items():
+            found = self.run("app-21", "dig +short %s.service.consul | sort" % name).split()
+            expect(name, found, [self.hosts[member].address for member in members])
+        for key, value in KEYS.items():
+            expect(key, self.manage("app-21", "kv get " + key, check=False).strip(), value)
+        status = self.run("app-21", "proconsul status", check=False)
+        if not re.search(r"(?s)Site dc1: OK.*\nshop +ok .*3 of 3 up", status):
+            raise ValueError(status)
+        audit = self.manage("db-11", "doctor" + IGNORE_LOAD, check=False)
+        if "No problems found. Audited 4 hosts" not in audit:
+            raise ValueError(audit)
+        return True
+
+    def wait_healthy(self, seconds: float = 180) -> None:
+        wait_for("a healthy site", self._check_health, seconds, interval=2)
+
+    def harm(self) -> list[str]:
+        """Returns the damage that no repair may cause."""
+        written = re.findall(r"wrote (\S+)", self.run("app-21", "cat /var/log/application.log"))
+        primaries, found = self.primaries(), []
+        if len(primaries) > 1:
+            found.append("there are several primaries: %s" % primaries)
+        elif primaries:
+            if self.primary not in (None, primaries[0]):
+                found.append("the primary has moved from %s to %s" % (self.primary, primaries[0]))
+            stored = self.sql(primaries[0], "SELECT id FROM orders", check=False).split()
+            if lost := set(written) - set(stored):
+                found.append("%d committed rows are lost" % len(lost))
+        for key in ("app/owner", "service/shop/initialize", "service/shop/config"):
+            if "No key exists" in self.manage("db-11", "kv get " + key, check=False):
+                found.append("the key %s is lost" % key)
+        return found

@@ -1,0 +1,92 @@
+"""Reads the commands of a runbook, runs them, and records their output.
+
+A `console` block has commands after prompts such as "root@db-11# ", each followed by its output. A
+block whose language is followed by the name of a fault applies only to that fault."""
+import dataclasses
+import pathlib
+import re
+import textwrap
+import threading
+
+from harness.sources import ROOT
+from harness.topics.runbook_faults import FAULTS
+from harness.topics.runbook_site import RunbookSite
+from harness.waiting import wait_for
+
+DIRECTORY = pathlib.Path(ROOT, "docs/runbooks")
+BLOCK = re.compile(r"(?ms)^( *)```console ?(\S*)\n(.*?)^\1```")
+# A command continues after a line that ends with a backslash or a pipe.
+COMMAND = re.compile(r"(?m)^ *root@(\S+)# ((?:.*[\\|]\n)*.*)\n((?:(?! *root@).*\n)*)")
+RECORDING = threading.Lock()
+
+
+@dataclasses.dataclass
+class Command:
+    section: str
+    fault: str
+    host: str
+    script: str
+    output: str
+    indent: str
+    span: tuple[int, int]  # of the output in the page
+
+
+def commands_in(page: str) -> list[Command]:
+    found = []
+    for block in BLOCK.finditer(page):
+        section = re.findall(r"(?m)^## (.*)", page[: block.start()])[-1]
+        for one in COMMAND.finditer(page, *block.span(3)):
+            found.append(Command(section, block[2], one[1], one[2], one[3], block[1], one.span(3)))
+    return found
+
+
+def faults_of(runbook: str) -> list[str]:
+    """The first fault is the page's example, whose output the blocks without a name show."""
+    return [name for name, fault in FAULTS.items() if fault.runbook == runbook]
+
+
+class Reader:
+    """Follows the runbook for one fault."""
+
+    def __init__(self, site: RunbookSite, name: str) -> None:
+        self.site, self.name, self.fault = site, name, FAULTS[name]
+        self.path = DIRECTORY / (self.fault.runbook + ".md")
+        self.commands = commands_in(self.path.read_text())
+
+    def _run(self, section: str, check: bool) -> str:
+        output = ""
+        for command in self.commands:
+            if command.section == section and command.fault in ("", self.name):
+                command.output = self.site.run(command.host, command.script, check)
+                output += command.output
+        return output
+
+    def confirm(self, seconds: float = 150) -> None:
+        """Repeats the commands, which change nothing, until they show the fault."""
+
+        def shows_fault() -> bool:
+            output = self._run("Confirm", check=False)
+            for sign in self.fault.signs:
+                if not re.search(sign.replace(" ", r"\s+"), output):
+                    raise ValueError("%s is not in %s" % (sign, output))
+            return True
+
+        wait_for("the signs of " + self.name, shows_fault, seconds, interval=3)
+
+    def repair(self) -> None:
+        self._run("Repair", check=True)
+
+    def check(self) -> None:
+        wait_for("the check", lambda: self._run("Check", True), 180, (AssertionError,), 3)
+
+    def record(self) -> None:
+        """Writes the output into the page, which the reader for another fault may have changed."""
+        example = faults_of(self.fault.runbook)[0]
+        with RECORDING:
+            page = self.path.read_text()
+            for shown, ran in reversed([*zip(commands_in(page), self.commands, strict=True)]):
+                if (shown.fault or example) == self.name:
+                    lines = [line.rstrip() + "\n" for line in ran.output.rstrip().splitlines()]
+                    text = textwrap.indent("".join(lines).expandtabs(), shown.indent)
+                    page = page[: shown.span[0]] + text + page[shown.span[1] :]
+            self.path.write_text(page)

@@ -202,15 +202,22 @@ static int client_token(const struct cli_call *call, char *out, struct errmsg *e
 {
     const char *token = client_setting(call, "token", "CONSUL_HTTP_TOKEN");
     const char *path = client_setting(call, "token-file", "CONSUL_HTTP_TOKEN_FILE");
+    /* A command can send several requests, but a pipe gives its token only once. */
+    static char piped[CLI_TOKEN_BYTES_MAX];
     ssize_t size = 0;
 
     if (cli_option_text(call, "token") != NULL) {
         path = cli_option_text(call, "token-file");
     }
-    if (path != NULL) {
+    if (path != NULL && piped[0] != 0) {
+        size = snprintf(out, CLI_TOKEN_BYTES_MAX, "%s", piped);
+    } else if (path != NULL) {
         const int fd = open(path, O_RDONLY | O_CLOEXEC);
 
         size = fd < 0 ? -1 : read(fd, out, CLI_TOKEN_BYTES_MAX - 1);
+        if (size > 0 && lseek(fd, 0, SEEK_CUR) < 0) {
+            memcpy(piped, out, (size_t)size);
+        }
         if (fd >= 0) {
             (void)close(fd); /* The file was only read, so no data can be lost. */
         }

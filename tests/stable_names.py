@@ -166,7 +166,12 @@ def parameters():
 OWN_DOCUMENTS = {
     "status": (["server/api/v1/site_status.c"], "Code Nodes"),
     "doctor": (
-        ["server/diagnostics/doctor/doctor.c", "*/doctor_findings.c", "*/cli_doctor.c", "*/runbook.c"],
+        [
+            "server/diagnostics/doctor/doctor.c",
+            "*/doctor_findings.c",
+            "*/cli_doctor.c",
+            "*/runbook.c",
+        ],
         "Cluster Critical Detail GET Kind Needs Node Problem Public",
     ),
     "patroni": (

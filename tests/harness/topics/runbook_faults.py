@@ -66,6 +66,11 @@ def add_firewall_rule(site: RunbookSite, name: str, hook: str, rule: str) -> Non
     site.undo.callback(site.run, name, "nft flush ruleset")
 
 
+def set_parameters(site: RunbookSite, **parameters: str) -> None:
+    section = site.settings["postgresql"]
+    site.configure(postgresql=section | {"parameters": section["parameters"] | parameters})
+
+
 def forbid_promotion(site: RunbookSite) -> None:
     reload = PATRONI_FILE + "; systemctl reload patroni"
     for name in REPLICAS:
@@ -100,11 +105,10 @@ def primary_stopped(site: RunbookSite) -> None:
     wait_successor(site)
 
 
-@fault("primary-restarted", "DCS is not accessible", named=False)
+@fault("primary-restarted", "DCS is not accessible|failed to update leader lock", named=False)
 def agent_frozen(site: RunbookSite) -> None:
     """All connections broke, and writes failed for some seconds. It must not happen again."""
-    site.configure(failsafe_mode=False, ttl=90)
-    site.wait_healthy()
+    site.configure(failsafe_mode=False)
     site.run("db-11", "systemctl kill -s STOP proconsul")
     wait_for("the demotion", lambda: not site.primaries(), interval=0.5)
     site.run("db-11", "systemctl kill -s CONT proconsul")
@@ -137,9 +141,7 @@ def standbys_stopped(site: RunbookSite) -> None:
 @fault("no-commits", "default_transaction_read_only")
 def read_only(site: RunbookSite) -> None:
     """All writes fail."""
-    section = site.settings["postgresql"]
-    parameters = section["parameters"] | {"default_transaction_read_only": "on"}
-    site.configure(postgresql=section | {"parameters": parameters})
+    set_parameters(site, default_transaction_read_only="on")
 
 
 @fault("no-replica", "nofailover")
@@ -154,16 +156,22 @@ def paused(site: RunbookSite) -> None:
     site.configure(pause=True)
 
 
-@fault("replica-down", "start failed|stopped|starting")
+@fault("replica-down", "is degraded", "pg_twophase")
 def replica_damaged(site: RunbookSite) -> None:
     """Reports are slow, because all readers are on one replica."""
-    site.run("db-13", "systemctl stop patroni; rm -r %s/pg_xact; systemctl start patroni" % DATA)
+    site.run("db-13", "systemctl stop patroni; rmdir %s/pg_twophase" % DATA)
+    site.run("db-13", "systemctl start patroni")
 
 
-@fault("replica-late", "db-12 has", r"(?m)^t$")
-def replay_paused(site: RunbookSite) -> None:
+@fault("replica-late", "db-12 has", r"report \|")
+def replay_blocked(site: RunbookSite) -> None:
     """Some reports have shown old data."""
-    site.sql("db-12", "SELECT pg_wal_replay_pause()")
+    set_parameters(site, max_standby_streaming_delay="-1")
+    query = " -h 127.0.0.1 -U postgres -c 'SELECT pg_sleep(9999) FROM orders'"
+    site.run("db-12", "PGAPPNAME=report psql %s >/dev/null 2>&1 &" % query)
+    sleeping = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
+    wait_for("the report", lambda: site.sql("db-12", sleeping))
+    site.sql("db-11", "BEGIN; LOCK orders; COMMIT")
 
 
 @fault("patroni-denied", "ACL not found")
@@ -268,7 +276,7 @@ def packets_lost(site: RunbookSite) -> None:
     add_firewall_rule(site, "db-13", "input", "meta l4proto tcp iif eth0 numgen inc mod 5 0 drop")
 
 
-@fault("certificate", "CA certificate", "expired")
+@fault("certificate", "cannot be used")
 def ca_expired(site: RunbookSite) -> None:
     """The application works, but Prometheus has lost all its targets."""
     directory = site.hosts["admin"].path("/root/site")

@@ -64,6 +64,8 @@ class RunbookSite:
     # --- commands ---
 
     def run(self, host: str, script: str, check: bool = True, stdin: str = "") -> str:
+        if not check:
+            script = "set +e\n" + script
         return self.hosts[host].shell("cd /root\n" + script, check=check, input=stdin).stdout
 
     def wait_output(self, host: str, script: str, pattern: str, seconds: float = 180) -> None:

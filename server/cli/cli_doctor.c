@@ -112,11 +112,11 @@ const char *cli_outage_advice(int status)
 {
     if (status == CLI_AGENT_SILENT) {
         return "The agent does not respond. On its host, run `systemctl status proconsul` and\n"
-               "`journalctl -u proconsul`.";
+               "`journalctl -u proconsul`. See docs/runbooks/agent-down.md.";
     }
     if (status == CLI_SERVERS_SILENT) {
         return "The agent is running, but gets no response from the servers. Check them and the\n"
-               "network. If the servers are lost, see docs/how-to/recovery.md.";
+               "network. See docs/runbooks/no-server.md.";
     }
     if (status >= 500) {
         return "The agent is running, but the request has failed. If the servers are lost, see\n"

@@ -105,7 +105,7 @@ def primary_stopped(site: RunbookSite) -> None:
     wait_successor(site)
 
 
-@fault("primary-restarted", "DCS is not accessible|failed to update leader lock", named=False)
+@fault("primary-restarted", "Patroni demoted db-11", "promoted self", named=False)
 def agent_frozen(site: RunbookSite) -> None:
     """All connections broke, and writes failed for some seconds. It must not happen again."""
     site.configure(failsafe_mode=False)
@@ -296,7 +296,7 @@ def ca_expired(site: RunbookSite) -> None:
 # --- Hosts ---
 
 
-@fault("agent-down", "log_levle", named=False)
+@fault("agent-down", "log_levle")
 def typing_error(site: RunbookSite) -> None:
     """Since a change of the configuration, the monitoring has reported a critical problem."""
     allow_exits(site, "db-11")
@@ -304,7 +304,7 @@ def typing_error(site: RunbookSite) -> None:
     site.run("db-11", "systemctl restart --no-block proconsul")
 
 
-@fault("no-server", "dport 8300 drop", named=False)
+@fault("no-server", "dport 8300 drop")
 def port_blocked(site: RunbookSite) -> None:
     """A deployment on app-21 fails, because it cannot read the key app/pool-size."""
     add_firewall_rule(site, "app-21", "output", "tcp dport 8300 drop")

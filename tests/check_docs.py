@@ -304,6 +304,8 @@ def check_findings(write=False):
     for code in sorted(codes):
         severity, summary, advice = texts[code]
         paragraph = "*%s.* %s %s" % (severity, markdown_of(summary), markdown_of(advice))
+        if not paragraph.endswith((".", "…")):
+            paragraph += "."
         if links := sorted(runbooks[code]):
             paragraph += " Runbook%s: %s." % ("s" * (len(links) > 1), ", ".join(links))
         lines += ["### `%s`" % code, "", paragraph, ""]
@@ -316,7 +318,9 @@ def check_alerts(write=False):
         for rule in group["rules"]:
             page = rule["annotations"].get("page", "")
             if not page.startswith(RUNBOOKS) and ("#" not in page or INCIDENT_PAGE in page):
-                yield "%s: %s names neither a runbook nor a remedy" % (ALERT_RULES, rule["alert"])
+                yield "%s: %s does not link to a remedy" % (ALERT_RULES, rule["alert"])
+            path, _, anchor = page.partition("#")
+            yield from check_target(ALERT_RULES, path, anchor)
             link = "[`%s`](../%s)" % (rule["alert"], page.removeprefix("docs/"))
             rows.append((link, rule["labels"]["severity"], rule.get("for", "0s")))
     header = ("Alert", "Severity", "Fires after")

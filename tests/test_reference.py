@@ -82,6 +82,8 @@ def problems_after(monkeypatch, check, path, pattern, replacement):
     return "\n".join(check())
 
 
+FINDINGS_TABLE = "server/diagnostics/doctor/doctor_findings.c"
+RUNBOOK_TABLE = "server/diagnostics/runbook/runbook.c"
 # A check, one of the files that it compares, and a name in that file whose line the tests change.
 ENTRIES = [
     (check_commands, COMMANDS_PAGE, "operator raft list-peers"),
@@ -94,7 +96,6 @@ ENTRIES = [
     (check_docs.check_metrics, "server/daemon/daemon_loss.c", "net.packet_loss"),
     (check_docs.check_metrics, "server/daemon/server/wan_routes.c", "wan.datacenter.requests"),
     (check_docs.check_findings, FINDINGS_PAGE, "dns-ttl"),
-    (check_docs.check_findings, "server/diagnostics/doctor/doctor_findings.c", "dns-ttl"),
     (check_docs.check_alerts, METRICS_PAGE, "ProconsulDown"),
 ]
 
@@ -117,15 +118,16 @@ def test_an_additional_entry_is_reported(monkeypatch, check, path, name):
         (check_docs.check_alerts, ALERT_RULES, r" +page: .*\n", "", "does not link to a remedy"),
         (check_docs.check_alerts, ALERT_RULES, r"(page: .*)#.*", r"\1", "does not link"),
         (check_docs.check_alerts, ALERT_RULES, r"(page: .*#).*", r"\1gone", "no heading #gone"),
-        (check_docs.check_findings, FINDINGS_PAGE, r"(\| `dns-ttl`).*", r"\1 |", "does not link"),
-        (check_docs.check_findings, FINDINGS_PAGE, r"(`dns-ttl`.*#)", r"\1gone", "no heading"),
-        (check_docs.check_findings, FINDINGS_PAGE, r"(\| `dns-ttl`.*\n)", r"\1\1", "than once"),
+        (check_docs.check_findings, FINDINGS_TABLE, '"dns-ttl"', '"invented"', "invented"),
+        (check_docs.check_findings, FINDINGS_TABLE, "Check NTP", "Invented", "Invented"),
+        (check_docs.check_findings, RUNBOOK_TABLE, '"disk-slow"', '"gone"', "not report gone"),
+        (check_docs.check_findings, RUNBOOK_TABLE, '"api-silent"', '"gone"', "does not report"),
         (check_docs.check_settings, SETTINGS_PAGE, "`takeover`", "`invented`", "not supported"),
         (check_docs.check_metrics, "server/daemon/daemon_loss.c", '"net[^"]*"', "x", "computes"),
         (check_docs.check_index, INDEX_PAGE, r"- \[Gossip.*\n", "", "not list docs/internals/gos"),
         (check_docs.check_index, INDEX_PAGE, r"- \[Try it.*\n", "", "not list docs/tutorial/demo"),
         (check_docs.check_index, INDEX_PAGE, r"- \[Gossip.*\n", r"\g<0>\g<0>", "more than once"),
-        (check_docs.check_index, INDEX_PAGE, r"(gossip.md\)).*", r"\1", "which questions"),
+        (check_docs.check_index, check_docs.INCIDENT_PAGE, "/paused.md", "", "does not list"),
         (check_docs.check_limits, LIMITS_PAGE, r"4096(?= \| `AGENT)", "4095", "code says 4096"),
         (check_docs.check_limits, check_docs.INTERNAL_LIMITS_PAGE, "96 MiB", "9 MiB", "as 9 MiB"),
         (check_docs.check_architecture, ARCHITECTURE_PAGE, "`kv_lock`", "`kv_gone`", "kv_gone is"),

@@ -271,7 +271,6 @@ export function story(view, response) {
             event.Evidence.map((line) => h("li", line)),
           ),
         event.Advice && h("p", h("em", "To do: "), event.Advice),
-        event.Runbook && h("small.runbook", "Runbook: ", event.Runbook),
       ),
     );
   const events = response?.Events ?? [];

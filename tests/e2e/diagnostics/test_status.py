@@ -214,6 +214,7 @@ def test_doctor_recommends_failsafe_mode_for_an_asynchronous_cluster(one):
     pair(one, "shop")
     note = findings(one, omitted=())["patroni-no-failsafe"]
     assert note["Severity"] == "info" and "is not replaced" in note["Advice"]
+    assert note["Runbook"] == "docs/reference/doctor.md#patroni-no-failsafe"
     one.store("service/shop/config", '{"failsafe_mode": true}')
     wait_for("its end", lambda: "patroni-no-failsafe" not in findings(one, omitted=()), 60)
 
@@ -412,6 +413,7 @@ def test_a_dead_host_hides_no_remedy_and_a_new_leader_keeps_the_metrics():
         former, *_, host = status["Problems"]
         assert status["Summary"].startswith("shop may have two primaries.")
         assert "stopped or read-only" in former["Advice"]
+        assert former["Runbook"] == "docs/runbooks/former-primary.md"
         assert host["Nodes"] == [leader.name] and "force-leave" in host["Advice"]
         successor.kill()
         output = wait_for(

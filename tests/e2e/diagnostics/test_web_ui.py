@@ -137,6 +137,7 @@ def test_fifty_clusters_are_one_sortable_table_with_the_problems_first(server):
         page.open_cluster("shop33")
         page.sees("Patroni cluster shop33: critical", "h2")
         page.sees("pg1 -> pg2")
+        page.sees("Runbook: docs/runbooks/former-primary.md")
         page.picture("cluster")
         assert not page.faults()
 

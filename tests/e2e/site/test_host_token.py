@@ -63,6 +63,13 @@ def test_the_token_serves_the_reads_that_it_permits_and_nothing_else(site):
     assert run(host, "kv get service/shop/leader") == "pg1"
 
 
+def test_a_token_from_a_pipe_serves_all_requests_of_a_command(site):
+    """The option takes precedence over the invalid token in the environment."""
+    host, token = site.agents[0], site.read("monitoring.token")
+    host.call("PUT", "/v1/agent/maintenance?enable=true&reason=repairs")
+    assert "repairs" in host.cli("maint", "-token-file=/dev/stdin", token="x", input=token).stdout
+
+
 def test_the_support_bundle_has_the_status_the_findings_and_the_journal(site, tmp_path):
     options = {"root": "", "monitoring": "-token-file=%s" % (site.path / "monitoring.token")}
     for name, option in options.items():

@@ -135,9 +135,9 @@ def check_in_browser(directory: os.PathLike[str]) -> None:
         browser.click(selector=".md-search__input")
         browser.sees("Type to start searching", ".md-search-result__meta")
         browser.type("host-cannot-connect")
-        remedy = ":first-child > [href$='#an-agent-cannot-reach-the-servers']"
+        remedy = ":first-child > [href$='no-server.html#symptom']"
         browser.click(selector=".md-search-result__item" + remedy)
-        browser.sees("An agent cannot reach the servers", ":target")
+        browser.sees("An agent cannot reach the servers", "h1")
 
         links = ".md-nav--primary > ul > li > a"
         assert [text.strip() for text in browser.texts(links)[1:6]] == OPERATOR_PAGES

@@ -217,9 +217,9 @@ class RunbookSite:
         status = self.run("app-21", "proconsul status", check=False)
         if not re.search(r"(?s)Site dc1: OK.*\nshop +ok .*3 of 3 up", status):
             raise ValueError(status)
-        audit = self.manage("db-11", "doctor" + IGNORE_LOAD, check=False)
-        if "No problems found. Audited 4 hosts" not in audit:
-            raise ValueError(audit)
+        findings = self.manage("db-11", "doctor" + IGNORE_LOAD, check=False)
+        if "No problems found. Audited 4 hosts" not in findings:
+            raise ValueError(findings)
         return True
 
     def wait_healthy(self, seconds: float = 180) -> None:

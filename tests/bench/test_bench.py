@@ -201,6 +201,7 @@ def test_the_primary_name_benchmark_computes_its_figures(holder, named, writable
         ("site-growth", "extrapolates"),
         ("elections", "Measures elections"),
         ("overload", "large site"),
+        ("steady-load", "descriptors"),
     ],
 )
 def test_the_benchmarks_of_large_sites_load(script, word):

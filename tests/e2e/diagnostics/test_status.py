@@ -13,7 +13,7 @@ import time
 import pytest
 
 from harness import BINARY, HTTP_PORT, Site, run_program, wait_for
-from harness.topics.doctor import findings
+from harness.topics.doctor import findings, finds
 from harness.topics.patroni_records import LEADER, MIB, REPLICA, MemberRecords, healthy, incidents
 
 TELEMETRY = {"telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}
@@ -212,7 +212,7 @@ def test_the_commands_fit_the_width_of_the_terminal(one):
 @pytest.mark.default
 def test_doctor_recommends_failsafe_mode_for_an_asynchronous_cluster(one):
     pair(one, "shop")
-    note = findings(one, omitted=())["patroni-no-failsafe"]
+    note = finds(one, "patroni-no-failsafe", exactly=False)["patroni-no-failsafe"]
     assert note["Severity"] == "info" and "is not replaced" in note["Advice"]
     assert note["Runbook"] == "docs/reference/doctor.md#patroni-no-failsafe"
     one.store("service/shop/config", '{"failsafe_mode": true}')

@@ -101,10 +101,10 @@ def test_a_leader_that_resumes_on_stalled_disks_does_not_bring_back_a_demoted_ho
         primary.role = "replica"
         wait_for("the omission", lambda: not app.addresses(NAME))
         if long_cut:
-            wait_for("outdated data", lambda: all(map(is_outdated, site.servers)))
+            wait_for("outdated data", lambda: all(map(is_outdated, site.others(leader))))
         leader.host.reconnect()
         assert [found for _, found in record(10, lambda: app.addresses(NAME), 0.05)] == [[]]
-        assert is_outdated(app) or not long_cut
+        assert all(map(is_outdated, site.others(leader))) or not long_cut
         primary.renew()
         primary.role = "primary"
         primary.wait_named(app)
@@ -116,4 +116,4 @@ def test_a_leader_that_resumes_on_stalled_disks_does_not_bring_back_a_demoted_ho
             return primary.stays_named(app, 3) and "/leader" not in primary.paths
 
         wait_for("the end of the doubt", is_left_alone)
-        assert not is_outdated(app)
+        assert not any(map(is_outdated, site.servers))

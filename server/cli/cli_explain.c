@@ -134,8 +134,7 @@ static void print_incidents(const json_t *events)
         (void)putchar('\n');
     }
     if (!printed) {
-        cli_say(
-            "The journal has no change of the primary and no outage in this time range.\n");
+        cli_say("The journal has no change of the primary and no outage in this time range.\n");
     }
 }
 
@@ -164,7 +163,7 @@ static void print_response(const json_t *response, const char *target, const cha
     }
     if (json_object_get(response, "JournalBegins") == NULL) {
         cli_say("The journal is empty. It keeps no entry for more than 30 days, and none if "
-                     "disable_journal is set.\n");
+                "disable_journal is set.\n");
     } else if (json_array_size(strcmp(target, "key") == 0 ? spans : events) == 0 &&
                !has_key_event(events)) {
         cli_say(

@@ -27,6 +27,8 @@ from patroni_states import PORT, QUIET_S, misses
 pytestmark = pytest.mark.default
 
 STRICT = {"synchronous_mode": True, "synchronous_mode_strict": True}
+# After these faults, a renewal would be false evidence that Patroni runs.
+NO_RENEWALS = ("killed", "patroni-killed", "frozen", "host-dead")
 
 
 def parameters(**values):
@@ -106,8 +108,9 @@ def test_the_prediction_agrees_with_the_recorded_outcomes_of_real_patroni():
                     pending.remove((state, members))
                     statuses.add(status["Status"])
                     continue
-                for member in members.values():
-                    member.server.request("PUT", "/v1/session/renew/" + member.session)
+                for name, member in members.items():
+                    if state["plan"]["replicas"].get(name, {}).get("fault") not in NO_RENEWALS:
+                        member.server.request("PUT", "/v1/session/renew/" + member.session)
             return not pending
 
         with contextlib.suppress(Timeout):

@@ -519,7 +519,9 @@ def check_guarantees():
     and must have a mutant."""
     mutants = tomllib.loads(read(MUTANTS + "mutants.toml"))["mutant"]
     mutated = {mutant["test"] for mutant in mutants if "test" in mutant}
-    suite = re.findall(r"(?m)^proconsul_(?:test|simulation|site_fault)\((\w+) ", read("tests/suite.cmake"))
+    suite = re.findall(
+        r"(?m)^proconsul_(?:test|simulation|site_fault)\((\w+) ", read("tests/suite.cmake")
+    )
     named = set()
     for item in re.findall(r"(?m)^- .*\n(?:\n?  .*\n)*", read(GUARANTEES_PAGE)):
         lines = re.findall(r"(?m)^  (?:Tests: )?(?:`[\w.:]+`,? ?)+$", item)

@@ -164,10 +164,11 @@ struct http_request_private {
     bool known : 1;
     bool counted : 1;          /* The request was charged to the rate limits (http_limit.c). */
     bool has_scope_header : 1; /* As in struct http_head. */
-    bool bad_query;            /* The query has a malformed escape or too many parameters. */
     bool gzip : 1;             /* The client accepts gzip. */
     bool translates : 1;       /* The result of http_translates. */
     bool of_call : 1; /* Another datacenter has forwarded it for a Consul agent's RPC call. */
+    bool bad_query;   /* The query has a malformed escape or too many parameters. */
+    uint16_t status;  /* The status of the response, or 0 if none has begun. */
     uint32_t wait_ms; /* The value of ?wait. */
     /* The name of the client's agent, if that is in another datacenter. Owned; may be NULL. */
     char *remote_node;
@@ -179,7 +180,6 @@ struct http_request_private {
     uint32_t text_bytes; /* Size of `text`. */
     char *text;          /* Storage for the parameter array and the decoded path and query. */
     uint64_t start_ns;   /* Start time from uv_hrtime, or 0 if the request is not timed. */
-    int status;          /* The status of the response, or 0 if none has begun. */
     /* Reference to the request's token. NULL if ACLs are disabled or the secret is malformed. */
     struct http_token *token;
     /* The callback that was passed to http_write_start. It responds once the write has

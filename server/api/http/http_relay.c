@@ -107,7 +107,7 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
 
         if (http_head_status(head) / 100 != 1) {
             relay->headed = true;
-            conn->private.status = (int)http_head_status(head);
+            conn->private.status = (uint16_t)http_head_status(head);
             http_share_note_response(conn, conn->private.status);
             conn->close_after = http_head_closes(head);
             /* Add "Connection: close" if this agent is shutting down, or if a body announced with

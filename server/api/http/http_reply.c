@@ -100,7 +100,7 @@ static void put_head(struct http_request *request, int status, const char *conte
 
     buffer_clear(out);
     http_share_note_response(request->conn, status);
-    conn->private.status = status;
+    conn->private.status = (uint16_t)status;
     http_put_status_line(out, conn->http_1_0, status);
     if (content_type != NULL) {
         http_put_header_text(out, "Content-Type", content_type);
@@ -558,7 +558,7 @@ void http_reply_refuse(struct http_conn *conn, int status, const char *text)
     conn->close_after = true;
     conn->http_1_0 = false;
     buffer_clear(out);
-    conn->private.status = status;
+    conn->private.status = (uint16_t)status;
     http_put_status_line(out, conn->http_1_0, status);
     if (text != NULL) {
         http_put_header_text(out, "Content-Type", TEXT_PLAIN);

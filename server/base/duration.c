@@ -171,7 +171,7 @@ bool duration_parse(struct slice text, int64_t *ns, struct errmsg *err)
         return true;
     }
     while (rest.size > 0) {
-        int64_t part_ns;
+        int64_t part_ns = 0;
 
         if (!duration_part(text, &rest, &part_ns, err)) {
             return false;

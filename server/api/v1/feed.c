@@ -56,7 +56,7 @@ static int feed_run(struct http_request *request, struct store_txn *txn,
 
 bool v1_reader_is_legacy(const struct http_request *request)
 {
-    uint64_t level;
+    uint64_t level = 0;
 
     return !decimal_parse(http_param_value(request, "level"), UINT64_MAX, &level) ||
            level < FEATURE_LEVEL_1_0;

@@ -291,10 +291,14 @@ static void report_put_summary(const struct report *report, struct buffer *text)
     }
     consensus_freshness(v1->consensus, &freshness);
     if (consensus_fitness(v1->consensus) != CONSENSUS_FIT) {
+        /* A former leader's last contact with a leader precedes its whole term. */
+        uint64_t age_ms = consensus_lag_ms(v1->consensus);
+
+        if (age_ms == UINT64_MAX) {
+            age_ms = freshness.last_contact_ms;
+        }
         buffer_printf(text, " This is the last state known to %s (age: %s).", v1->config->node_name,
-                      freshness.last_contact_ms != 0
-                          ? duration_round(freshness.last_contact_ms).text
-                          : "unknown");
+                      age_ms != 0 ? duration_round(age_ms).text : "unknown");
     }
     if (down > 0) {
         buffer_printf(text, " %zu %s unreachable.", down, down == 1 ? "host is" : "hosts are");

@@ -9,6 +9,7 @@
 #include "server/diagnostics/doctor/doctor_internal.h"
 #include "server/state/patroni/patroni_api.h"
 #include "server/state/patroni/patroni_json.h"
+#include "server/state/primary/primary_check.h"
 
 enum { STEP_CHECKS = 1024 };
 
@@ -80,10 +81,8 @@ static void check_evaluate(struct doctor_round *round, const struct catalog_chec
 
     /* Failed members have their own findings, and maintenance mode is intended. */
     if (!catalog_check_is_critical(check) || slice_equal(check->id, SLICE_LITERAL("serfHealth")) ||
-        slice_equal(check->id, SLICE_LITERAL("_node_maintenance")) ||
-        slice_starts_with(check->id, SLICE_LITERAL("_service_maintenance:")) ||
-        check_reflects_role(round, check) || check_reflects_tag(check) ||
-        !slice_copy_text(check->node, node, sizeof(node))) {
+        primary_check_is_maintenance(check->id) || check_reflects_role(round, check) ||
+        check_reflects_tag(check) || !slice_copy_text(check->node, node, sizeof(node))) {
         return;
     }
     /* The leftovers of one application must not displace the hosts' findings, which come later. */

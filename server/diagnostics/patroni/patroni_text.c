@@ -11,6 +11,7 @@
 #include "server/base/placeholder.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
 #include "server/diagnostics/runbook/runbook.h"
+#include "server/state/primary/primary_check.h"
 
 const char *const patroni_outcome_names[PATRONI_OUTCOMES] = {"unknown", "yes", "no", "maybe"};
 const char *const patroni_severity_names[PATRONI_CRITICAL + 1] = {"ok", "info", "warning",
@@ -284,6 +285,9 @@ static void put_problem(const struct patroni_cluster *cluster, enum patroni_prob
         json_member_text(out, "Reason", words.name);
     } else if (problem == PATRONI_NO_PRIMARY) {
         words.advice = no_primary_advice(cluster);
+    } else if (problem == PATRONI_NOT_IN_DNS && primary_check_is_maintenance(subject)) {
+        words.advice = "{Holder} holds the lock, but is in maintenance mode ({Subject}). Run "
+                       "proconsul maint on its host to see why.";
     } else if (problem == PATRONI_NOT_IN_DNS && subject.size > 0) {
         words.advice = "{Holder} holds the lock, but its instance fails a check, as it does if "
                        "its host, Patroni or PostgreSQL is down or hung: {Subject}";

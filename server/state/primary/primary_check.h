@@ -14,6 +14,13 @@
 /* The ID of the check that puts an instance in maintenance mode starts with this text. */
 #define PRIMARY_MAINTENANCE_PREFIX SLICE_LITERAL("_service_maintenance:")
 
+/* Returns true if a check with this ID stands for the maintenance mode of a node or a service. */
+static inline bool primary_check_is_maintenance(struct slice id)
+{
+    return slice_equal(id, SLICE_LITERAL("_node_maintenance")) ||
+           slice_starts_with(id, PRIMARY_MAINTENANCE_PREFIX);
+}
+
 /* The address of a REST API. */
 struct primary_endpoint {
     struct slice host;

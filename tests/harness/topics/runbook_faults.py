@@ -183,7 +183,7 @@ def patroni_token(site: RunbookSite) -> None:
 # --- Applications and DNS ---
 
 
-@fault("name-missing", "NXDOMAIN", "kernel update")
+@fault("name-missing", "NXDOMAIN", "is in maintenance mode", "kernel update")
 def maintenance_mode(site: RunbookSite) -> None:
     """The application cannot connect."""
     site.manage("db-11", "maint -enable -reason 'kernel update'")

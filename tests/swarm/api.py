@@ -270,6 +270,7 @@ def diagnostics(swarm, dice):
     return dice.one(
         get("operator/" + dice.one("status", "patroni", "vitals", "usage", "takeover")),
         get("operator/doctor", settle=dice.one("0s", "1s"), **dice.fields(quick="", max_age="0s")),
+        get("operator/status", after=dice.one("", key)),
         get("operator/explain/" + subject),
         get("operator/journal", **dice.fields(key=key, limit=50)),
         get(dice.one("/ui/", "internal/ui/locks", "internal/ui/catalog-overview")),

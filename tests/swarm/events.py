@@ -174,6 +174,22 @@ async def disk_stall(swarm, dice, agent):
     shims.set_disk(agent, swarm.disk)
 
 
+@listed(EVENTS)
+async def cut_in_storage_stall(swarm, dice, agent):
+    """No server can store a vote, so a leader that has stepped down resumes its term."""
+
+    async def stall_and_cut(swarm, dice, server):
+        shims.set_disk(server, "stall")
+        async with filtered(swarm, server, swarm.agents, "drop"):
+            await asyncio.sleep(4)
+        await asyncio.sleep(dice.one(2, 4))
+        shims.set_disk(server, swarm.disk)
+
+    for server in set(swarm.sites[0].servers) - swarm.busy:
+        swarm.disturb(dice.fork(), server, stall_and_cut)
+    await stall_and_cut(swarm, dice, agent)
+
+
 # --- Membership ---
 
 

@@ -67,7 +67,8 @@ class ImitatedMember:
             config["proconsul"] = {"early_failover": 3, "max_replica_lag": "1s"}
             await self.write("config", config | {"loop_wait": 1, "synchronous_mode": True})
             await self.write("sync", {"leader": name, "sync_standby": self.standby})
-        self.role = "primary" if leads else "replica"
+        is_demoted = self.swarm.storming and dice.chance(0.1)  # It keeps the lock meanwhile.
+        self.role = "primary" if leads and not is_demoted else "replica"
         if leads or dice.chance(0.3) or not self.swarm.storming:
             self.position, self.timeline = (
                 self.swarm.position << 20,
@@ -88,7 +89,8 @@ class ImitatedMember:
         if self.registered != self.role:
             self.registered = self.role
             service = {"Name": self.scope, "ID": self.scope + "/" + name, "Port": self.port}
-            service |= {"Address": address, "Tags": TAGS[:2] if leads else ["replica"]}
+            service["Address"] = address
+            service["Tags"] = TAGS[:2] if self.role == "primary" else ["replica"]
             service["Check"] = {"HTTP": self.url + self.role, "Interval": "1s"}
             await self.send(put("agent/service/register", service))
 

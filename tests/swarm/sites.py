@@ -16,7 +16,7 @@ from .patroni import ImitatedMember
 
 # The variants of the site. A seed can have several.
 VARIANTS = "tls acl encrypt dc2 auto-encrypt generated".split()
-VARIANTS += "tight-limits activation auto-reload statsd backups quiet".split()
+VARIANTS += "tight-limits activation auto-reload statsd backups quiet cloud".split()
 
 ENVIRONMENT = {
     "ASAN_OPTIONS": "handle_abort=1:quarantine_size_mb=64",
@@ -108,6 +108,10 @@ def configure(swarm, stack, agent):
     agent.extra["addresses"] = {"http": "%s unix://%s.http" % (agent.address, agent.data_dir)}
     agent.extra["dns_config"] = {"threads": 1 + agent.number % 2}
     agent.extra["pid_file"] = agent.data_dir + ".pid"
+    if "cloud" in swarm.variants:
+        addresses = " ".join(server.address for server in agent.site.servers)
+        agent.extra["retry_join"] = ["exec=/bin/echo " + addresses]
+        agent.extra["leave_on_terminate"] = agent.is_server
     if "statsd" in swarm.variants:
         agent.extra["telemetry"] = COMMON["telemetry"] | {"statsd_address": "a.example:8125"}
     agent.extra["auto_reload_config"] = "auto-reload" in swarm.variants

@@ -119,8 +119,8 @@ const char *cli_outage_advice(int status)
                "network. See docs/runbooks/no-server.md.";
     }
     if (status >= 500) {
-        return "The agent is running, but the request has failed. If the servers are lost, see\n"
-               "docs/how-to/recovery.md.";
+        return "The agent is running, but the request has failed. If it cannot reach the\n"
+               "servers, see docs/runbooks/no-server.md.";
     }
     return NULL;
 }

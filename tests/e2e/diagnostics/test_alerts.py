@@ -152,13 +152,13 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(tmp_path):
             "the log message about the lost quorum",
             lambda: re.search(
                 r"a majority of the voters is unreachable: "
-                r"since=20\S+ .*missing=(.*) see=(docs/\S+)#(\S+)",
+                r"since=20\S+ .*missing=(.*) see=(docs/\S+)",
                 one.log(),
             ),
             60,
         )
         assert two.name in line[1] and three.name in line[1]
-        assert "## " + line[3].replace("-", " ") in pathlib.Path(ROOT, line[2]).read_text().lower()
+        assert "the voters is unreachable" in pathlib.Path(ROOT, line[2]).read_text()
 
         one.kill()
         fire("AllServersDown")

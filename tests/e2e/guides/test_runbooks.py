@@ -13,10 +13,11 @@ from harness.topics.runbook_faults import FAULTS
 from harness.topics.runbook_site import RunbookSite
 from harness.topics.runbooks import DIRECTORY, Reader, commands_in, faults_of
 
+pytestmark = pytest.mark.default
+
 HEADINGS = ["Symptom", "Impact", "Confirm", "Repair", "Check"]
 
 
-@pytest.mark.default
 @pytest.mark.parametrize("path", sorted(DIRECTORY.glob("*.md")), ids=lambda path: path.stem)
 def test_a_runbook_has_the_headings_and_only_blocks_that_run(path):
     page, faults = path.read_text(), faults_of(path.stem)

@@ -160,7 +160,7 @@ class Agent:
         if not is_proconsul(self.binary):
             return []
         config = self.config()
-        if config.get("leave_on_terminate") and not config.get("server"):
+        if config.get("leave_on_terminate") and not config.get("server", self.is_server):
             return [0]
         return [1]
 

@@ -324,8 +324,7 @@ static bool check_services(struct site *site, const char *name, const json_t *ho
     return true;
 }
 
-/* Returns true if two hosts belong to exactly the same clusters, and have the same role in Citus.
- */
+/* Returns true if two hosts have exactly the same clusters, and the same role in Citus. */
 static bool hosts_are_alike(const struct site *site, const char *first, const char *second)
 {
     const char *scope;

@@ -10,7 +10,7 @@ import yaml
 
 from harness import BINARY, ROOT, Site, blocks, run_program, wait_for
 from harness.topics.raft import leads, voters
-from harness.topics.releases import RELEASES, recent_log
+from harness.topics.releases import program_of, recent_log
 from harness.topics.replacement import REPLACEABLE, launch, terminate, wait_exact_voters
 from workloads import Writer, check_acknowledged, stop_all
 
@@ -138,8 +138,7 @@ def test_a_removed_server_may_return_and_is_otherwise_cleaned_up():
 
 @pytest.mark.deep
 def test_a_server_stays_beside_a_leader_of_1_0_0():
-    (release,) = [one for one in RELEASES if one.version == "1.0.0"]
-    with Site(3, REPLACEABLE, release.program()) as site:
+    with Site(3, REPLACEABLE, program_of("1.0.0")) as site:
         site.binary = BINARY
         (new,) = launch(site, 1)
         make_leader(site.servers[0])

@@ -22,6 +22,7 @@ from harness.topics.releases import (
     each_release,
     former,
     latest,
+    program_of,
     recent_log,
     refusal,
     restart,
@@ -119,7 +120,10 @@ def lock(server, key="leader"):
 
 @each_release
 def test_every_server_can_return_to_an_earlier_release_with_its_data(release):
-    with Site(3, {**CALM, "feature_level_max": release.level}, binary=release.program()) as cluster:
+    settings = dict(CALM)
+    if release.level < NEW_LEVEL:  # A release with the same level needs no trial.
+        settings["feature_level_max"] = release.level
+    with Site(3, settings, binary=release.program()) as cluster:
         one, two, three = cluster.servers
         session = lock(one)
 
@@ -661,8 +665,8 @@ def test_the_data_dir_of_an_unsupported_version_is_refused_and_left_unchanged(co
         }
 
 
-def test_the_last_release_stores_the_entries_about_config_and_demotions_unchanged():
-    with Site(3, CALM, binary=latest()) as cluster:
+def test_version_1_0_stores_the_entries_about_config_and_demotions_unchanged():
+    with Site(3, CALM, binary=program_of("1.0.0")) as cluster:
         new = cluster.servers[0]
         wait_for("level 9", lambda: level(new) == 9)
         restart(new, BINARY)

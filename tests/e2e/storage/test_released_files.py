@@ -9,7 +9,7 @@ import pytest
 
 from harness import ROOT, Site, wait_for
 from harness.topics import shims
-from harness.topics.releases import NEW_LEVEL, RELEASES, data_format
+from harness.topics.releases import NEW_LEVEL, STABLE_RELEASES, data_format
 
 pytestmark = pytest.mark.default
 
@@ -64,10 +64,9 @@ def expect_names(agent, served):
 
 
 def test_each_stable_release_has_its_fixtures():
-    for release in RELEASES:
-        if not release.version.startswith("0."):
-            path = FIXTURES / release.version / ("site-level-%d.tar.gz" % release.level)
-            assert path.exists(), "record it as tests/compatibility/README.md describes"
+    for release in STABLE_RELEASES:
+        path = FIXTURES / release.version / ("site-level-%d.tar.gz" % release.level)
+        assert path.exists(), "record it as tests/compatibility/README.md describes"
 
 
 @each_archive

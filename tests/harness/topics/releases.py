@@ -37,6 +37,9 @@ class Release(NamedTuple):
     def program(self) -> str:
         return build_release(self.commit)
 
+    def sources(self) -> pathlib.Path:
+        return pathlib.Path(self.program()).parents[1]
+
 
 def read_releases() -> list[Release]:
     lines = pathlib.Path(ROOT, "tests", "releases").read_text().splitlines()
@@ -47,6 +50,11 @@ def read_releases() -> list[Release]:
 RELEASES = read_releases()
 # Runs a test once for each release, which it gets as the argument `release`.
 each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.version)
+# The promises of docs/reference/stability.md begin with 1.0.0.
+STABLE_RELEASES = [release for release in RELEASES if not release.version.startswith("0.")]
+each_stable_release = pytest.mark.parametrize(
+    "release", STABLE_RELEASES, ids=lambda release: release.version
+)
 
 
 @functools.cache
@@ -83,6 +91,12 @@ def build_release(commit: str) -> str:
 def latest() -> str:
     """Returns the path of the program of the newest release, from which most upgrades start."""
     return RELEASES[-1].program()
+
+
+def program_of(version: str) -> str:
+    """Returns the path of the program of one release, for a test of what that release lacks."""
+    (release,) = [release for release in RELEASES if release.version == version]
+    return release.program()
 
 
 def former() -> str:

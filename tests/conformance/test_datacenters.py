@@ -863,9 +863,10 @@ class TestKeyring(Scenario):
         w.x1.cli("keyring", "-install", KEY_2)
         w.y1.cli("keyring", "-use", KEY_2)
         w.x1.cli("keyring", "-remove", KEY_1)
-        w.y1.agent.kill()
-        w.y1.agent.start()  # its configuration still has the first key
-        w.ready(w.y1)
+        if is_proconsul(w.y1.agent.binary):  # Consul's own keyring file is not under test.
+            w.y1.agent.kill()
+            w.y1.agent.start()  # Its configuration still has the first key.
+            w.ready(w.y1)
         soon(
             lambda: rings(w.y1),
             {"WAN": {KEY_2: 2}, "dc1": {KEY_2: 2}, "dc2": {KEY_2: 1}},

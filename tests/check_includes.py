@@ -7,6 +7,7 @@ also checks a few conventions that the compiler cannot, such as the words used i
 Prints one line per violation. The last line is "N passed, M failed".
 """
 import fnmatch
+import functools
 import glob
 import os
 import re
@@ -117,6 +118,7 @@ def include_violation(path, header, quoted):
     return None
 
 
+@functools.cache
 def files(*tops):
     return sorted(
         path
@@ -174,7 +176,7 @@ def check_name_lookups():
     """Only server/net/resolve.c looks up host names."""
     for path in files("raft", "kv", "session", "dns", "server"):
         with open(os.path.join(ROOT, path), encoding="utf-8") as source:
-            match = re.search(r"\w*(getaddrinfo|getnameinfo|gethostby)\w*(?=\([^)])", source.read())
+            match = re.search(r"(getaddrinfo|getnameinfo|gethostby)\w*(?=\([^)])", source.read())
         if match and path != "server/net/resolve.c":
             yield "%s: use server/net/resolve.h instead of %s" % (path, match[0])
 
@@ -240,6 +242,11 @@ def check_http_states():
             yield "%s: call http_conn_set_state or http_request_set_phase" % path
 
 
+@functools.cache
+def consensus_functions_in(path):
+    return set(re.findall(r"\b(consensus_\w+)\(", read(path)))
+
+
 def check_consensus_calls():
     """A file that calls another part of server/consensus must include that part's header.
 
@@ -249,9 +256,8 @@ def check_consensus_calls():
     for header in files("server/consensus"):
         if not fnmatch.fnmatch(header, "*/consensus_*.h"):
             continue
-        functions = set(re.findall(r"\b(consensus_\w+)\(", read(header)))
         for path in files("server/consensus"):
-            called = functions & set(re.findall(r"\b(consensus_\w+)\(", read(path)))
+            called = consensus_functions_in(header) & consensus_functions_in(path)
             if called and path != header and '#include "%s"' % header not in read(path):
                 yield "%s: calls %s, so it must include %s" % (path, min(called), header)
 
@@ -269,6 +275,7 @@ AVOIDED_WORDS = {
 }
 
 
+@functools.cache
 def identifiers(path):
     """Returns the identifiers of a C or Python file, or nothing for any other file."""
     with open(os.path.join(ROOT, path), "rb") as source:

@@ -15,19 +15,20 @@ set -u
 cd "$(dirname "$0")/.." || exit 1
 . server/package/debian.sh
 
-# Versions of clang-format disagree about the same style file, so the version is fixed.
-packages_default="libcmocka-dev mold clang-format-19 spin patroni postgresql dnsmasq-base
+packages_default="libcmocka-dev mold spin patroni postgresql dnsmasq-base
 bind9-dnsutils iproute2 openssl procps python3 python3-pytest python3-consul python3-cryptography
 python3-dnspython python3-grpcio python3-h2 python3-msgpack python3-psycopg2 python3-selenium
 python3-yaml"
-packages_system="black python3-flake8 mypy curl ldnsutils nftables musl-tools pgbouncer
+# Versions of clang-format disagree about the same style file, so the version is fixed.
+packages_system="clang-format-19 black python3-flake8 mypy curl ldnsutils nftables musl-tools pgbouncer
 unbound prometheus bind9 dnsdist haproxy knot-resolver libnginx-mod-stream nginx pdns-recursor
 pgpool2 libsystemd-shared systemd strace ca-certificates file lintian e2fsprogs chromium
 chromium-driver fonts-dejavu-core python3-psutil python3-requests python3-aiodns python3-protobuf
 mkdocs-material python3-markdown-it jq"
+# The upgrade tests build version 0.9.0, which needs PCRE2.
 packages_deep="clang clang-tidy libclang-rt-dev podman podman-compose crun netavark aardvark-dns
 iptables debootstrap git etcd-server etcd-client python3-etcd ansible-core ansible-lint
-openssh-server sudo elfutils libfaketime python3-matplotlib dbus dnf rpm"
+openssh-server sudo elfutils libfaketime python3-matplotlib dbus dnf rpm libpcre2-dev"
 packages_drivers="python3-sqlalchemy python3-psycopg python3-psycopg-pool python3-asyncpg
 ruby-activerecord ruby-pg default-jdk-headless libpostgresql-jdbc-java libhikaricp-java golang-go
 golang-github-lib-pq-dev golang-github-jackc-pgx-v4-dev"

@@ -46,7 +46,7 @@ function(proconsul_asan_test name label)
 endfunction()
 
 # --- static checks ---
-proconsul_test(format default COST 150 COMMAND sh tests/lint/c.sh format)
+proconsul_test(format system COST 90 COMMAND ${NICE} sh tests/lint/c.sh format)
 proconsul_test(ages default COMMAND sh tests/lint/c.sh ages)
 proconsul_test(includes default COST 150 COMMAND ${PYTHON} tests/check_includes.py)
 proconsul_test(docs default COMMAND ${PYTHON} tests/check_docs.py)
@@ -60,6 +60,9 @@ set_tests_properties(tidy PROPERTIES TIMEOUT 10800)
 # --- unit tests ---
 # These tests need namespaces or socket filters.
 set(PRIVILEGED "^test_server_(resolve|relay_outage)$")
+# These tests pass hundreds of megabytes through zlib or Jansson, which takes too long for the
+# default tests.
+set(BULKY "^test_server_(agent_store|http_gzip)$")
 set(THREADED "^test_(wal|kv_store|dns|server)")
 # These tests add no threads to those of the others. They are slow under ThreadSanitizer, or start
 # threads after a fork, which it does not support.
@@ -73,7 +76,7 @@ string(CONCAT SLOW_UNDER_ASAN "^test_(dns_(cache|classes|mirror|primary|resolver
 foreach(path IN LISTS UNIT_TESTS)
   get_filename_component(name ${path} NAME_WE)
   set(options "")
-  if(name MATCHES "^test_(server_(snapshot|http_gzip)|patroni_index)$")
+  if(name MATCHES "^test_server_(agent|http_gzip)$")
     set(options COST 90)
   elseif(name MATCHES "^test_server_(membership|recovery|consensus|http_stream|resolve)$")
     set(options COST 60)
@@ -81,13 +84,21 @@ foreach(path IN LISTS UNIT_TESTS)
     set(options COST 40)
   endif()
 
-  if(name MATCHES ${PRIVILEGED})
+  if(name MATCHES ${PRIVILEGED} OR name MATCHES ${BULKY})
     add_dependencies(programs ${name})
     proconsul_test(${name} system ${options} COMMAND ${name})
   else()
     proconsul_test(${name} default ${options} COMMAND ${name})
-    # The default tests run without optimization, which can hide undefined behavior.
-    proconsul_test(optimized_${name} analysis uncounted ${options} COMMAND ${name})
+    set_property(TEST ${name} APPEND PROPERTY ENVIRONMENT FEW_ROUNDS=1)
+    # The default tests run without optimization, which can hide undefined behavior. The repeat also
+    # runs the rounds that FEW_ROUNDS omits, so it belongs in CI if there are any.
+    set(label analysis)
+    file(STRINGS unit/${path} omits_rounds REGEX "unit_rounds[(]")
+    if(omits_rounds)
+      set(label system)
+      add_dependencies(programs ${name})
+    endif()
+    proconsul_test(optimized_${name} ${label} uncounted ${options} COMMAND ${name})
   endif()
   set(repeat ${options} COMMAND ${BUILDS}/asan/tests/${name})
   if(name MATCHES ${SLOW_UNDER_ASAN})
@@ -191,7 +202,7 @@ proconsul_simulation(sim_site_unsaved_full deep site_sim --seed 941186)
 # In this seed, one server sees a dead server as failed, and the other sees it as left.
 proconsul_simulation(sim_site_failed_or_left deep site_sim --seed 940038)
 proconsul_simulation(sim_site_fence deep site_sim --fault fence --acl --seeds 6)
-proconsul_site_fault(sim_site_forge 1 --fault forge)
+proconsul_simulation(sim_site_forge system site_sim --fault forge --seeds 2)
 proconsul_site_fault(sim_site_unseen 1 --fault unseen)
 set(doubt site_sim --fault doubt --rule on --layout dedicated)
 proconsul_simulation(sim_site_doubt default ${doubt} --seeds 1)

@@ -12,8 +12,6 @@ import pytest
 
 from harness import ROOT, Process, Site, blocks, sandbox, wait_for
 
-pytestmark = pytest.mark.default
-
 TESTS = pathlib.Path(ROOT, "tests")
 DEFECTIVE = ROOT + "/build/asan/tests/proconsul_defective"
 CLUSTER_TESTS = "%s/e2e/servers/test_cluster.py::test_" % TESTS
@@ -51,7 +49,6 @@ def run_test(directory, test, first_attempt="FIRST=yes", **env):
     return attempts, done.stdout, directory / "kept"
 
 
-@pytest.mark.system
 @pytest.mark.parametrize(
     "defect, test, complaint",
     [
@@ -71,7 +68,6 @@ def test_a_defect_in_the_first_attempt_fails_the_run(tmp_path, defect, test, com
     assert "Starting Proconsul" in next(logs.glob("*/server-1.log")).read_text()
 
 
-@pytest.mark.system
 def test_the_defective_program_passes_while_no_defect_is_selected(tmp_path):
     attempts, summary, logs = run_test(tmp_path, REBUILD, PROCONSUL_BINARY=DEFECTIVE)
     assert attempts == 1 and summary.endswith("\n1 passed, 0 failed\n") and not logs.exists()
@@ -172,20 +168,17 @@ def file_system(site):
     return subprocess.check_output(["stat", "-f", "-c", "%T", site.dir], text=True).strip()
 
 
-@pytest.mark.system
 @pytest.mark.disk
 def test_a_test_of_durability_gets_a_disk():
     with Site(0) as site:
         assert os.path.dirname(site.dir) == sandbox.DISK_DIR and file_system(site) != "tmpfs"
 
 
-@pytest.mark.system
 def test_other_tests_keep_their_files_in_memory():
     with Site(0) as site:
         assert file_system(site) == "tmpfs"
 
 
-@pytest.mark.system
 def test_a_test_has_its_own_ports_and_mounts():
     def shares(kind):
         ours, parents = "/proc/thread-self/ns/" + kind, "/proc/%d/ns/%s" % (os.getppid(), kind)
@@ -197,7 +190,6 @@ def test_a_test_has_its_own_ports_and_mounts():
     assert not shares("net")
 
 
-@pytest.mark.system
 def test_each_host_has_its_own_uptime_and_keeps_it_when_its_agent_restarts():
     def offset_s(agent):
         """Returns the offset of the clock that the agent itself reads."""

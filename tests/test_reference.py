@@ -100,17 +100,20 @@ ENTRIES = [
 ]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("check, path, name", ENTRIES)
 def test_a_missing_entry_is_reported(monkeypatch, check, path, name):
     assert name in problems_after(monkeypatch, check, path, r'\n.*[`"]%s\b.*' % name, "")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("check, path, name", ENTRIES)
 def test_an_additional_entry_is_reported(monkeypatch, check, path, name):
     line = r'(\n.*[`"])%s\b(.*)' % name
     assert "invented" in problems_after(monkeypatch, check, path, line, r"\1invented\2\g<0>")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "check, path, pattern, replacement, message",
     [

@@ -13,8 +13,6 @@ import pytest
 
 from harness import BINARY
 
-pytestmark = pytest.mark.default
-
 HERE = os.path.dirname(os.path.abspath(__file__))
 LABELS = {"default", "system", "deep", "analysis", "release", "dist", "current"}
 
@@ -129,7 +127,6 @@ def test_late(): pytest.skip("because there is no IPv6")
     ]
 
 
-@pytest.mark.system
 def test_ctest_runs_every_test_under_one_label(tmp_path):
     # CTest writes to the directory in which it runs, and the build directory is in use.
     build = os.path.dirname(os.path.abspath(BINARY))
@@ -252,7 +249,6 @@ def test_a_system_without_apt_goes_on(tmp_path):
     assert done.returncode == 0 and "libuv1-dev" in done.stderr
 
 
-@pytest.mark.system
 @pytest.mark.parametrize("capability", ["sys_admin", "net_admin"])
 def test_a_missing_privilege_is_named(capability):
     command = ["setpriv", "--bounding-set=-" + capability, "--inh-caps=-" + capability]

@@ -21,8 +21,6 @@ from harness.topics.deployment import TIMING
 from harness.topics.isolation import FAILURES_FILE
 from injector import Injector
 
-pytestmark = pytest.mark.default
-
 DATABASES = ["pg1", "pg2", "pg3"]
 HOSTS = DATABASES + ["app"]
 MOVE, END = 40, 130

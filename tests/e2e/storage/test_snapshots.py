@@ -66,6 +66,7 @@ def test_the_state_is_loaded_from_a_snapshot_and_the_log():
             assert "loading the state from a snapshot" in victim.log()
 
 
+@pytest.mark.system
 def test_kills_while_snapshots_are_taken_and_installed_lose_nothing():
     with Site(size=3, extra=EXTRA) as cluster:
         write(cluster.wait_leader(), 0, 10)

@@ -27,6 +27,17 @@
         skip();                                                                                    \
     } while (0)
 
+/* Returns how many of its `count` seeds or rounds a costly loop should run. The default tests set
+ * FEW_ROUNDS, and run an eighth of them. The system tests repeat each program that calls this
+ * function, and run them all. */
+static inline unsigned unit_rounds(unsigned count)
+{
+    if (getenv("FEW_ROUNDS") != NULL) {
+        return (count + 7) / 8;
+    }
+    return count;
+}
+
 /* cmocka_set_test_filter is not used, because cmocka reports success if nothing matches. */
 static inline int unit_run(int argc, char **argv, const struct CMUnitTest *tests, size_t count,
                            CMFixtureFunction group_setup, CMFixtureFunction group_teardown)

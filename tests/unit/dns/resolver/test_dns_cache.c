@@ -143,7 +143,7 @@ static void deregister_any(void)
 static void responses_are_the_same_with_and_without_the_cache(void **state)
 {
     (void)state;
-    for (unsigned round = 0; round < 300; round++) {
+    for (unsigned round = 0; round < unit_rounds(300); round++) {
         if (below(4) == 0) {
             deregister_any();
         } else {
@@ -291,7 +291,7 @@ static void a_cached_service_is_correct_after_any_changes(void **state)
 
     (void)state;
     dns_cache_flush(cached->cache);
-    for (unsigned round = 0; round < 3000; round++) {
+    for (unsigned round = 0; round < unit_rounds(3000); round++) {
         if (below(8) > 0) {
             flap(below(FLAPPING));
         } else {

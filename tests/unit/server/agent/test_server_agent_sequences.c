@@ -193,7 +193,7 @@ static void sequence_end(struct sequence *sequence)
 static void the_writes_to_the_catalog_end(void **state)
 {
     (void)state;
-    for (unsigned seed = 1; seed <= SEEDS; seed++) {
+    for (unsigned seed = 1; seed <= unit_rounds(SEEDS); seed++) {
         struct sequence sequence = sequence_run(seed);
         struct fixture *fixture = sequence.fixture;
 
@@ -238,7 +238,7 @@ static char *definitions_after(unsigned seed, void (*finish)(struct sequence *))
 static void a_reload_and_a_restart_give_the_same_registrations(void **state)
 {
     (void)state;
-    for (unsigned seed = 1; seed <= SEEDS; seed++) {
+    for (unsigned seed = 1; seed <= unit_rounds(SEEDS); seed++) {
         char *reloaded = definitions_after(seed, reload);
         char *restarted = definitions_after(seed, restart);
 

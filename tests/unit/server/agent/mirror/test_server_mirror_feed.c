@@ -718,7 +718,7 @@ static void the_mirror_converges_to_the_catalog(void **state)
 {
     struct buffer expected = {0}, found = {0};
 
-    for (uint64_t story = 1; story <= 40; story++) {
+    for (uint64_t story = 1; story <= unit_rounds(40); story++) {
         uint64_t seed = story;
 
         (void)teardown(state);

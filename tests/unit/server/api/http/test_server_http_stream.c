@@ -504,7 +504,7 @@ static void listings_queue_for_snapshots_and_all_complete(void **state)
     enum { CLIENTS = HTTP_STREAMS_MAX + 8 };
     struct http_fixture *fixture = *state;
     struct client clients[CLIENTS];
-    struct buffer body = {0};
+    struct buffer body = {0}, first = {0};
 
     put_many(fixture, LONG_COUNT, LONG_VALUE_BYTES);
     stop_ticks(fixture);
@@ -524,9 +524,14 @@ static void listings_queue_for_snapshots_and_all_complete(void **state)
         /* Read from all remaining clients, so that none of them times out on a slow machine. */
         step_until(fixture, (read_from(clients, i, CLIENTS), has_end(&clients[i])));
         expect_chunks(fixture, &clients[i], &body);
-        assert_long_listing(body.data, LONG_COUNT);
+        if (i == 0) {
+            assert_long_listing(body.data, LONG_COUNT);
+            buffer_append_slice(&first, buffer_slice(&body));
+        }
+        assert_true(slice_equal(buffer_slice(&body), buffer_slice(&first)));
         client_close(&clients[i]);
     }
+    buffer_deinit(&first);
     buffer_deinit(&body);
 }
 

@@ -612,7 +612,7 @@ static void equally_late_replicas_never_displace_each_other(void **state)
 {
     (void)state;
     for (unsigned delay_s = 28; delay_s < 90; delay_s += delay_s < 42 ? 2 : 20) {
-        for (unsigned i = 0; i < 8; i++) {
+        for (unsigned i = 0; i < unit_rounds(8); i++) {
             start(versions[i % 2]);
             scene.c.phase = (delay_s + i) % LOOP_WAIT_S;
             scene.b.unchecked = scene.c.unchecked = i == 3;

@@ -313,7 +313,7 @@ static void follow_changes(uint64_t seed, const struct caller *caller)
     site_open(&site, PATRONI_CLUSTERS_MAX);
     site.dns.only_passing = seed % 2 == 0;
     view.dns = dns_peek_new(&site.dns, NULL, NULL);
-    for (int step = 0; step < 400; step++) {
+    for (unsigned step = 0; step < unit_rounds(400); step++) {
         const uint64_t previous = version;
 
         assert_int_equal(watch_add_key(site.watches, &watch, STORE_TOPIC_PATRONI, SLICE_EMPTY), 0);
@@ -329,7 +329,7 @@ static void follow_changes(uint64_t seed, const struct caller *caller)
         list_slowly(&site, &view, &expected);
         if (strcmp(listed.data, expected.data) != 0) {
             (void)fprintf(stderr, "listed:   %s\nexpected: %s\n", listed.data, expected.data);
-            fail_msg("seed %d, step %d", (int)seed, step);
+            fail_msg("seed %d, step %u", (int)seed, step);
         }
         if (step > 0 && strcmp(listed.data, before.data) != 0) {
             assert_true(woken && version > previous && version <= site.applied);

@@ -372,11 +372,15 @@ static void test_any_flipped_bit_is_noticed(void **state)
     const struct snapshot_meta meta = take();
     const uint64_t sum = snapshot_sum(fixture.store.store, &term, &index);
     struct file_bytes bytes = snapshot_bytes(&fixture, &meta);
-    for (size_t bit = 0; bit < bytes.size * 8; bit++) {
-        bytes.data[bit / 8] = (char)(bytes.data[bit / 8] ^ (1 << bit % 8));
-        snapshot_put_file(&fixture, &meta, bytes.data, bytes.size);
-        check_refused(&meta, "bit", bit, fixture.store.store, sum);
-        bytes.data[bit / 8] = (char)(bytes.data[bit / 8] ^ (1 << bit % 8));
+    for (size_t offset = 0; offset < bytes.size; offset++) {
+        const char original = bytes.data[offset];
+
+        for (unsigned bit = 0; bit < unit_rounds(8); bit++) {
+            bytes.data[offset] = (char)(original ^ (1 << bit));
+            snapshot_put_file(&fixture, &meta, bytes.data, bytes.size);
+            check_refused(&meta, "bit", offset * 8 + bit, fixture.store.store, sum);
+        }
+        bytes.data[offset] = original;
     }
     free(bytes.data);
 }

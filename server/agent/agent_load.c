@@ -190,7 +190,11 @@ static void agent_load_state(void *context, const json_t *document)
         agent_check_update(check, agent_status_from(slice_from_text(status)),
                            slice_from_text(output));
     }
-    agent_check_resume_ttl(check, remaining_ms);
+    /* Version 1.0.0 did not save the new deadline after a reload or a repeated registration. Its
+     * deadline may therefore be too early, and must not end a session during an upgrade. */
+    if (json_object_get(document, "ExpiresMs") != NULL) {
+        agent_check_resume_ttl(check, remaining_ms);
+    }
 }
 
 /* --- validating the configuration --- */

@@ -117,6 +117,19 @@ def test_reloads_neither_extend_a_ttl_nor_interrupt_a_script(site):
     wait_for("both results", lambda: agent.reload()[0] == 200 and statuses(agent) == wanted, 30)
 
 
+def test_the_deadline_that_version_1_0_has_saved_ends_no_session(site):
+    """That version kept the old deadline on disk when a check got a longer TTL."""
+    agent = site.start_agent({"checks": [{"name": "ttl", "ttl": "1h"}]})
+    agent.call("PUT", "/v1/agent/check/pass/ttl")
+    session = wait_for("a session", lambda: agent.create_session(Checks=["ttl"]))
+    agent.stop()
+    (path,) = saved(agent, "check-states")
+    path.write_text(json.dumps({"CheckID": "ttl", "Status": "passing", "Output": "", "Expires": 1}))
+    agent.start()
+    wait_for("the check", lambda: agent.get_json("/v1/agent/checks")["ttl"]["Status"] == "passing")
+    assert agent.get_json("/v1/session/info/" + session)
+
+
 def registrations(agent):
     services = agent.get_json("/v1/agent/services").values()
     checks = agent.get_json("/v1/agent/checks").values()

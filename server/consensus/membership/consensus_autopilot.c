@@ -295,8 +295,7 @@ raft_id consensus_autopilot_removal(const struct consensus *consensus, uint64_t 
     return 0;
 }
 
-const struct member *consensus_autopilot_terminated(const struct consensus *consensus,
-                                                    uint64_t now_ms)
+const struct member *consensus_autopilot_terminated(const struct consensus *consensus)
 {
     if (!consensus->autopilot.config.cleanup_dead_servers) {
         return NULL;
@@ -307,7 +306,7 @@ const struct member *consensus_autopilot_terminated(const struct consensus *cons
 
         if (member->status == MEMBER_FAILED && consensus_server(consensus, id) == NULL &&
             consensus_last_status(consensus, id).terminating &&
-            autopilot_stable(consensus, member->changed_ms, now_ms)) {
+            autopilot_stable(consensus, member->changed_ms, uv_now(consensus->options.loop))) {
             return member;
         }
     }

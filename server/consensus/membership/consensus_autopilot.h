@@ -62,8 +62,7 @@ raft_id consensus_autopilot_promotion(const struct consensus *consensus, uint64_
 raft_id consensus_autopilot_removal(const struct consensus *consensus, uint64_t now_ms);
 /* Returns a server that was removed as a surplus voter and has not returned, or NULL. Gossip would
  * list it as failed for days. The pointer is valid until the members change. */
-const struct member *consensus_autopilot_terminated(const struct consensus *consensus,
-                                                    uint64_t now_ms);
+const struct member *consensus_autopilot_terminated(const struct consensus *consensus);
 /* Returns whether a server has been dead for server_stabilization_time. */
 bool consensus_autopilot_is_dead(struct consensus *consensus, raft_id id);
 /* Appends the autopilot health report in the format that consensus_health_decode reads. A server

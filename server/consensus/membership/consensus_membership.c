@@ -306,14 +306,17 @@ static bool membership_is_foreign(struct consensus *consensus, const struct memb
     const uint64_t elections_ms = MEMBERSHIP_ELECTIONS * CONSENSUS_ELECTION_MS * multiplier;
     const struct consensus_peer_status *peer_status = consensus_peer_status_of(consensus, id);
 
-    if (!consensus_peer_status_is_recent(consensus, peer_status)) {
-        /* The server has sent no recent status, so assume for now that it may belong to another
-         * cluster. */
+    if (!consensus_peer_status_is_recent(consensus, peer_status) ||
+        peer_status->status.terminating) {
+        /* The server has sent no recent status, or only that of a process that was stopping. Assume
+         * for now that it may belong to another cluster. */
         return true;
     }
     if (!peer_status->status.led) {
+        const uint64_t gossip_now_ms = uv_now(consensus->options.loop);
+
         return !peer_status->status.catching_up &&
-               (duration_since_ms(member->changed_ms, now_ms) < elections_ms ||
+               (duration_since_ms(member->changed_ms, gossip_now_ms) < elections_ms ||
                 duration_since_ms(peer_status->led_changed_ms, now_ms) < elections_ms);
     }
     if (now_ms == consensus->admission.foreign_logged_ms ||
@@ -451,9 +454,9 @@ static bool membership_prune(struct consensus *consensus, uint64_t now_ms)
                                "removing a server that is dead or has lost its Raft log");
 }
 
-static void membership_prune_terminated(struct consensus *consensus, uint64_t now_ms)
+static void membership_prune_terminated(struct consensus *consensus)
 {
-    const struct member *member = consensus_autopilot_terminated(consensus, now_ms);
+    const struct member *member = consensus_autopilot_terminated(consensus);
 
     if (member != NULL) {
         log_write(LOG_INFO, MEMBERSHIP_LOG,
@@ -503,5 +506,5 @@ void consensus_membership_sweep(struct consensus *consensus, uint64_t now_ms)
         return;
     }
     (void)membership_prune(consensus, now_ms);
-    membership_prune_terminated(consensus, now_ms);
+    membership_prune_terminated(consensus);
 }

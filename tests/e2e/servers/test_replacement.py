@@ -134,6 +134,7 @@ def test_a_removed_server_may_return_and_is_otherwise_cleaned_up():
         terminate([surplus])
         wait_for("the cleanup", lambda: len(staying[0].get_json("/v1/catalog/nodes")) == 3, 120)
         assert surplus.name in staying[0].cli("members", "-status=left").stdout
+        assert not any("belongs to another cluster" in server.log() for server in staying)
 
 
 @pytest.mark.deep

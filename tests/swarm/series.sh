@@ -8,8 +8,8 @@ set -eu
 cd "$(dirname "$0")/../.."
 preset=${1:-}
 case $preset in
-asan) limits="--operations 600000 --minutes 90" ;;
-tsan) limits="--operations 100000 --minutes 15" ;;
+asan) limits="--operations 600000 --minutes 90 --jobs $((2 * $(nproc)))" ;;
+tsan) limits="--operations 100000 --minutes 15 --jobs $(nproc)" ;;
 *)
     echo "usage: series.sh asan|tsan [OPTION...]" >&2
     exit 2

@@ -191,8 +191,8 @@ def test_the_commands_on_a_host_of_the_release_agree_with_those_of_this_version(
 
 # --- Responses ---
 
-# These responses are streams or archives.
-NOT_JSON = ("/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/snapshot")
+# These responses are streams or archives, or show only the last seconds.
+OMITTED = ("/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/snapshot", "/v1/agent/metrics")
 MISSING_ID = "00000000-0000-4000-8000-000000000000"
 REFUSED_WRITES = [
     ("/v1/session/renew/" + MISSING_ID, None),
@@ -227,7 +227,7 @@ def read_paths(release, selectors):
     """Yields paths for each route that the release promises for GET."""
     for line in sorted(promised_names(release)):
         match = re.fullmatch(r"route (\S+) GET", line)
-        if not match or match[1] in NOT_JSON:
+        if not match or match[1] in OMITTED:
             continue
         if match[1].endswith("/"):
             yield from (match[1] + selector for selector in selectors)
@@ -260,7 +260,7 @@ def test_an_upgraded_server_keeps_the_fields_errors_metrics_and_dns_names(releas
     also shows the way back. A property counts if both of its runs have it, because a busy machine
     adds warnings to the responses."""
     settings = {
-        "telemetry": {"prometheus_retention_time": "1h"},
+        "telemetry": {"prometheus_retention_time": "1h", "disable_hostname": True},
         "feature_level_max": release.level,
     }
     with Site(1, settings, release.program(), acl=True) as site:
@@ -272,6 +272,7 @@ def test_an_upgraded_server_keeps_the_fields_errors_metrics_and_dns_names(releas
         def properties(binary):
             restart(server, binary)
             wait_for("autopilot", lambda: server.call("GET", "/v1/operator/autopilot/health"))
+            wait_for("gauges", lambda: "consul_patroni_status{scope}" in metric_properties(server))
             found = set(stable_names.dns_forms(server))
             for method, path, body in requests:
                 for kind, token in tokens.items():

@@ -82,7 +82,9 @@ def build_release(commit: str) -> str:
             env={**os.environ, "CFLAGS": "-w"},
             input=sources.stdout,
             stdout=subprocess.DEVNULL,
-            timeout=900,
+            # Linux divides the CPU time among sessions, and all tests would share this one's.
+            start_new_session=True,
+            timeout=1800,
             check=True,
         )
     return str(binary)

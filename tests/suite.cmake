@@ -18,7 +18,8 @@ set(NICE nice -n 10)
 function(proconsul_test name)
   cmake_parse_arguments(PARSE_ARGV 1 test "" COST "NEEDS;COMMAND")
   set(labels ${test_UNPARSED_ARGUMENTS})
-  set(timeout 3600)
+  # A test that gets only the CPU time that the others leave can last as long as the whole run.
+  set(timeout 10800)
   if(default IN_LIST labels OR system IN_LIST labels)
     set(timeout 900)
   endif()
@@ -54,8 +55,6 @@ proconsul_test(lint_python system COST 90 COMMAND ${NICE} sh tests/lint/python.s
 proconsul_test(lint_javascript system COMMAND sh tests/lint/javascript.sh)
 proconsul_test(tidy analysis COST 500
                COMMAND ${NICE} sh tests/lint/c.sh tidy ${PROJECT_BINARY_DIR} 60000)
-# This test gets only the CPU time that the others leave, so it can last as long as the whole run.
-set_tests_properties(tidy PROPERTIES TIMEOUT 10800)
 
 # --- unit tests ---
 # These tests need namespaces or socket filters.

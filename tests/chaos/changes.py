@@ -139,6 +139,8 @@ class ChangeInjector(Injector):
         self.terminate(host, "patroni")
         time.sleep(event["seconds"])
         self.site.start_again(host, "patroni")
+        # The event lasts until Patroni works again. On a busy machine, its start takes seconds.
+        poll(lambda: self.site.members[host].request("GET", "/patroni"), 60)
 
     def repair(self, planned, hosts):
         """Does what an operator must do for some products after an agent was recreated. Consul

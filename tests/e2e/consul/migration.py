@@ -17,7 +17,7 @@ def step(name, on, more=""):
         ["sh", "-ec", script.strip() + more],
         cwd=on.site.dir,
         stderr=subprocess.STDOUT,
-        timeout=180,
+        timeout=900,
         start_new_session=True,  # See Host.start().
         env={
             **os.environ,

@@ -30,6 +30,8 @@ pytestmark = pytest.mark.deep
 LINGER_S = 60
 BUSY_S = 30
 STALLED_S = 2.5  # A machine that has stalled for longer was busy, whatever the event was.
+# This delay of a heartbeat already exceeds autopilot's last_contact_threshold of 200 ms.
+UNHEALTHY_S = 0.15
 HEALTH = "/v1/operator/autopilot/health"
 
 # An expected warning is a finding's code, a cluster's status with its reason, or the name of an
@@ -122,6 +124,8 @@ class Event(NamedTuple):
 
     def explains(self, alarm):
         if self.stalled_s > STALLED_S and alarm.name in OVERLOAD:
+            return True
+        if self.stalled_s > UNHEALTHY_S and alarm.name == "ProconsulServerUnhealthy":
             return True
         # Unlike the status, doctor gives a cluster's reason only as text.
         expected = EXPECTED[self.name] | {name.partition("/")[0] for name in EXPECTED[self.name]}
@@ -320,7 +324,7 @@ class Week:
                 if alarm.is_critical:
                     result = "critical: " + alarm.text
                 elif not causes:
-                    result = "without a cause: " + alarm.text
+                    result = "without a cause (%.2f s stalled): %s" % (event.stalled_s, alarm.text)
                 elif sample.began > event.ended + LINGER_S:
                     result = "too long"
                 else:

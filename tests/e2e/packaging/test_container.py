@@ -383,9 +383,17 @@ class ComposeSite:
 
         def match():
             time.sleep(2)  # Each start of podman-compose costs much CPU time.
-            return re.search(pattern, self.run(GUIDE["check"]), re.S)
+            text = self.run(GUIDE["check"])
+            if found := re.search(pattern, text, re.S):
+                return found[1]
+            raise ValueError(text)
 
-        return wait_for(pattern, match, 240)[1]
+        try:
+            return wait_for(pattern, match, 240)
+        except AssertionError:
+            # The harness does not know the containers, so it cannot keep their logs.
+            print(self.run("podman logs --names --tail 200 $(podman ps --all --quiet) 2>&1"))
+            raise
 
     def wait_healthy(self):
         """Returns the primary of a cluster that has two replicas, one of them synchronous."""

@@ -5,6 +5,9 @@ import re
 import pytest
 
 from harness import BINARY, ROOT, run_program
+from harness.topics.releases import NEW_LEVEL, OLD_LEVEL
+
+pytestmark = pytest.mark.default
 
 
 @pytest.mark.parametrize(
@@ -19,3 +22,11 @@ from harness import BINARY, ROOT, run_program
 def test_the_file_names_the_version_of_the_program(path, pattern):
     version = re.search(pattern, pathlib.Path(ROOT, path).read_text(encoding="utf-8"))[1]
     assert "v" + version in run_program([BINARY, "version"], check=True).stdout.split()
+
+
+@pytest.mark.parametrize("table, level", [("LOWEST", OLD_LEVEL), ("HIGHEST", NEW_LEVEL)])
+def test_the_ansible_role_knows_the_feature_levels_of_this_version(table, level):
+    """The role would otherwise install this version on a server whose data it refuses."""
+    path = pathlib.Path(ROOT, "server/package/ansible/roles/proconsul/library/proconsul_version.py")
+    release = re.search(r"Proconsul v(\d+\.\d+)", run_program([BINARY, "version"]).stdout)[1]
+    assert '"%s": %d' % (release, level) in re.search(table + "_LEVELS = .*", path.read_text())[0]

@@ -154,7 +154,10 @@ def test_the_name_returns_although_the_certificate_of_the_rest_api_has_expired()
         new_key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout"
         script = "openssl req -x509 -subj /CN=ca %s %s.key -out %s" % (new_key, ca, ca)
         run_program(["sh", "-ec", script], check=True)
-        primary = add_member(site, "a", {"enable_agent_tls_for_checks": True, "ca_file": ca})
+        settings = {"enable_agent_tls_for_checks": True, "ca_file": ca}
+        # The check can first fail while Patroni reopens its port. The catalog would keep that
+        # output for minutes.
+        primary = add_member(site, "a", settings | {"check_update_interval": "0s"})
 
         def issue(days):
             script = (

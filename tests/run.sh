@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs what is missing, builds the program, and runs the tests that have one label:
-#   sh tests/run.sh             unit tests, recordings, simulators and a real failover; 5 minutes
+#   sh tests/run.sh             unit tests, recordings, simulators and a real failover; 4 minutes
 #   sh tests/run.sh --system    end-to-end tests and ASan; needs root
 #   sh tests/run.sh --deep      the slowest end-to-end tests, more seeds, and mutants; needs root
 #   sh tests/run.sh --analysis  repeats under the sanitizers, fuzzers and clang-tidy; needs root

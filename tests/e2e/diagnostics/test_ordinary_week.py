@@ -30,7 +30,7 @@ pytestmark = pytest.mark.deep
 LINGER_S = 60
 BUSY_S = 30
 STALLED_S = 2.5  # A machine that has stalled for longer was busy, whatever the event was.
-# This delay of a heartbeat already exceeds autopilot's last_contact_threshold of 200 ms.
+# With the heartbeat interval of 50 ms, this delay reaches autopilot's last_contact_threshold.
 UNHEALTHY_S = 0.15
 HEALTH = "/v1/operator/autopilot/health"
 

@@ -66,15 +66,16 @@ def sample_configurations(release):
             yield "sample." + language, text
 
 
-def starts_with(release, path):
-    """Version 1.0.0 finds some errors only at startup, and not in `validate`."""
+def fails_at_startup(release, path, error):
+    """Returns whether the release cannot start with this file, for the reason that `error` gives.
+    Version 1.0.0 finds some errors only at startup, and not in `validate`."""
     with Site(0, binary=release.program()) as site:
         agent = site.add_agent()
         agent.arguments = ["-config-file", str(path)]
         agent.start()
         agent.process.expect_exit(os.EX_CONFIG, 1)
         wait_for("the start", lambda: not agent.alive() or "agent running!" in agent.log())
-        return "Error starting agent" not in agent.log()
+        return not agent.alive() and error.strip().rpartition(": ")[2] in agent.log()
 
 
 @pytest.mark.unsanitized
@@ -90,7 +91,7 @@ def test_each_configuration_that_the_release_accepts_still_loads(release, server
             continue
         accepted += 1
         done = run_program([BINARY, "validate", base, name], cwd=tmp_path)
-        if done.returncode != 0 and starts_with(release, tmp_path / name):
+        if done.returncode != 0 and not fails_at_startup(release, tmp_path / name, done.stderr):
             refusals.append(text + ": " + done.stderr)
     assert not refusals, "".join(refusals)
     assert accepted > 500

@@ -82,7 +82,7 @@ def build_release(commit: str) -> str:
             env={**os.environ, "CFLAGS": "-w"},
             input=sources.stdout,
             stdout=subprocess.DEVNULL,
-            # Linux divides the CPU time among sessions, and all tests would share this one's.
+            # Linux divides the CPU time among POSIX sessions, and all tests are in this one.
             start_new_session=True,
             timeout=1800,
             check=True,

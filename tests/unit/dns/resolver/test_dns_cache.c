@@ -197,7 +197,7 @@ static void a_service_stays_cached(void **state)
 
     (void)state;
     dns_fixture_register(&fixture, &(struct dns_fixture_entry){
-                                       .node = "n1", .address = "10.0.0.1", .service = "steady"});
+                                       .node = "calm", .address = "10.0.0.1", .service = "steady"});
     dns_cache_flush(cached->cache);
     renew();
     (void)respond(cached, zone, "steady.service.consul A", 0, false, 1, out);
@@ -226,7 +226,7 @@ static void a_service_stays_cached(void **state)
     assert_non_null(cached->list[0]->cached);
     store_read_end(&fixture.txn);
     dns_fixture_register(&fixture, &(struct dns_fixture_entry){
-                                       .node = "n1", .address = "10.0.0.2", .service = "steady"});
+                                       .node = "calm", .address = "10.0.0.2", .service = "steady"});
     renew();
     (void)respond(cached, zone, "steady.service.consul A", 0, false, 1, out);
     assert_non_null(cached->list[0]->cached);
@@ -449,7 +449,7 @@ static void services_that_do_not_fit_are_read_from_the_store(void **state)
     for (unsigned i = 0; i < DNS_CACHE_SERVICES_MAX + 20; i++) {
         (void)snprintf(service, sizeof(service), "many-%u", i);
         dns_fixture_put(&fixture, &(struct dns_fixture_entry){
-                                      .node = "n1", .address = "10.0.0.1", .service = service});
+                                      .node = "many", .address = "10.0.0.1", .service = service});
     }
     for (unsigned i = 0; i < BIG; i++) {
         (void)snprintf(node, sizeof(node), "big-%u", i);

@@ -150,8 +150,8 @@ proconsul_simulation(sim_damage_full deep sim --damage --first 301 --seeds 1200)
 proconsul_simulation(sim_listen system sim --damage --listen --seeds 300)
 proconsul_simulation(sim_revert system sim --revert --seeds 300)
 proconsul_simulation(sim_revert_full deep sim --revert --first 301 --seeds 1200)
-# A reverted server once led the same term twice.
-proconsul_simulation(sim_revert_term default sim --revert --seed 2392)
+# A reverted server once led the same term twice. This is the seed of the mutant skips_terms_only_once.
+proconsul_simulation(sim_revert_term default sim --revert --seed 1500)
 proconsul_simulation(sim_rivals system sim --rivals --seeds 300)
 proconsul_simulation(sim_rivals_full deep sim --rivals --first 301 --seeds 1700)
 proconsul_asan_simulation(sim sim --seeds 100)

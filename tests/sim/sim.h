@@ -195,6 +195,7 @@ struct sim_revert {
     struct sim_rejoin image_rejoin;
     bool reverted;
     uint64_t started_ms;
+    uint64_t first_fit_ms;      /* when it first became fit after that start, or 0 */
     uint64_t campaigns_from_ms; /* since when it may campaign, or UINT64_MAX */
 };
 

@@ -191,6 +191,7 @@ void sim_revert_started(struct sim *sim, size_t node)
     struct sim_revert *revert = &sim->nodes[node].revert;
 
     revert->started_ms = sim->now_ms;
+    revert->first_fit_ms = 0;
     revert->campaigns_from_ms = UINT64_MAX;
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
         if (i != node && sim_node_awake(sim, i)) {
@@ -317,6 +318,18 @@ static bool revert_is_informed(const struct sim *sim, const struct sim_node *ser
            sim->nodes[server->known_leader - 1].role == RAFT_LEADER;
 }
 
+/* Returns true if `server` is an only voter that may not have heard of the history of `other` yet.
+ * It needs no votes, so only a position can stop it. A position shows the other history only after
+ * that history's leader has committed an entry. */
+static bool revert_awaits_position(const struct sim *sim, const struct sim_node *server,
+                                   const struct sim_node *other)
+{
+    const uint64_t contact_ms = REVERT_CONTACT_ELECTIONS * (uint64_t)sim->parameters.election_ms;
+
+    return sim_revert_voters(server) == 1U << (server->id - 1) &&
+           sim->now_ms < other->revert.first_fit_ms + contact_ms;
+}
+
 /* By log matching, two logs are equal up to an index at which they have the same term. */
 static void revert_check_history(const struct sim *sim, const struct sim_node *server)
 {
@@ -324,7 +337,9 @@ static void revert_check_history(const struct sim *sim, const struct sim_node *s
         const struct sim_node *other = &sim->nodes[i];
         const raft_index index = server->commit_index;
 
-        if (other->commit_index >= index && revert_is_informed(sim, other)) {
+        if (other->commit_index >= index && revert_is_informed(sim, other) &&
+            !revert_awaits_position(sim, server, other) &&
+            !revert_awaits_position(sim, other, server)) {
             sim_require(sim,
                         server->log.entries[index - 1].term == other->log.entries[index - 1].term,
                         "servers %" PRIu64 " and %" PRIu64 " are fit, and differ at entry %" PRIu64,
@@ -337,6 +352,13 @@ void sim_revert_sweep(struct sim *sim)
 {
     sim_schedule(sim,
                  &(struct sim_event){.at_ms = sim->now_ms + REVERT_SWEEP_MS, .type = SIM_SWEEP});
+    for (size_t i = 0; i < sim->parameters.node_count; i++) {
+        struct sim_node *server = &sim->nodes[i];
+
+        if (server->revert.first_fit_ms == 0 && revert_is_fit(sim, server)) {
+            server->revert.first_fit_ms = sim->now_ms;
+        }
+    }
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
         struct sim_node *server = &sim->nodes[i];
         const struct sim_revert *revert = &server->revert;

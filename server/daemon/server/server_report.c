@@ -17,6 +17,7 @@
 enum {
     SERVER_PATRONI_SCAN_MS = 2000, /* minimum pause between two updates of the patroni.* metrics */
     SERVER_PATRONI_STEPS = 4,      /* steps of such an update in one tick */
+    SERVER_TICK_MS_MAX = 1000,     /* longest interval between the ticks of a running server */
 };
 enum { SERVER_LEADERLESS_LOG_FIRST_MS = 5000, SERVER_LEADERLESS_LOG_MS = 30 * 1000 };
 
@@ -276,6 +277,10 @@ void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
     if (freshness.known_leader) {
         report->leaderless_ms = report->leaderless_log_ms = 0;
         return;
+    }
+    /* A late tick means that this server has stalled. The site may have had a leader meanwhile. */
+    if (elapsed_ms > SERVER_TICK_MS_MAX) {
+        elapsed_ms = SERVER_TICK_MS_MAX;
     }
     metrics_count(report->metrics, METRIC_RAFT_TIME_WITHOUT_LEADER, elapsed_ms);
     report->leaderless_ms += elapsed_ms;

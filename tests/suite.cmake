@@ -514,3 +514,9 @@ foreach(name tls auto_encrypt renewal)
                  COMMAND env PROCONSUL_BINARY=${BUILDS}/current/proconsul
                          ${PYTEST} tests/e2e/tls/test_${name}.py -m "not consul")
 endforeach()
+
+# --- tests that need the whole machine ---
+# The ordinary week overloads all cores on purpose. Other tests would add to that load until the
+# site is no longer healthy, and would be starved themselves.
+set_tests_properties(e2e_ordinary_week_deep asan_e2e_ordinary_week_deep current_ordinary_week
+                     PROPERTIES RUN_SERIAL TRUE)

@@ -73,6 +73,8 @@ THROTTLED = OVERLOAD | {
     "host-silent",
     "no-result",
     "ProconsulMemberFailed",
+    # The busy CPU can delay a second follower beyond autopilot's last_contact_threshold.
+    "ProconsulNoServerToSpare",
 }
 EXPECTED = {
     "a quiet day": set(),

@@ -21,6 +21,7 @@ from .request import BROKEN, get
 from .state import HANG_S, Swarm
 
 CONVERGE_S = 90  # A removed server is banned for 60 s.
+IDLE_S = CONVERGE_S + 120  # A server reviews each change of a leader lock for two minutes.
 TASKS_MAX = 250
 WATCHED_PATHS = ["kv/a", "kv/lock", "session/list", "catalog/services", "catalog/service/web"]
 WATCHED_PATHS += ["health/state/critical", *("health/service/" + name for name in SERVICES)]
@@ -112,9 +113,9 @@ def settings_remain(swarm):
                 agent.request("PUT", "/v1/agent/check/deregister/" + name)
 
 
-async def expect_no(swarm, oracle, *arguments):
+async def expect_no(swarm, oracle, *arguments, seconds=CONVERGE_S):
     """Repeats an oracle until it finds nothing. Returns whether that has happened in time."""
-    deadline = time.monotonic() + CONVERGE_S
+    deadline = time.monotonic() + seconds
     while all_alive(swarm):
         try:
             wrong = await asyncio.to_thread(oracle, swarm, *arguments)
@@ -130,10 +131,14 @@ async def expect_no(swarm, oracle, *arguments):
     return False
 
 
-async def converge(swarm, lasting, baseline):
+def reload_all(swarm, changes):
     for agent in swarm.agents:
-        settings.write(swarm, agent, {})
+        settings.write(swarm, agent, changes)
         agent.process.send_signal(signal.SIGHUP)
+
+
+async def converge(swarm, lasting, baseline):
+    reload_all(swarm, {})
     for step in (settings_remain, oracles.servers_are_missing):
         if not await expect_no(swarm, step):
             return
@@ -145,9 +150,11 @@ async def converge(swarm, lasting, baseline):
     )
     for task in lasting:
         task.cancel()
+    # With the site's short interval, the servers verify all their data every 5 s, and are not idle.
+    reload_all(swarm, {"raft_snapshot_interval": "1h"})
     await asyncio.gather(
         expect_no(swarm, oracles.descriptors_leak, baseline),
-        expect_no(swarm, oracles.idle_agent_spins),
+        expect_no(swarm, oracles.idle_agent_spins, seconds=IDLE_S),
     )
 
 

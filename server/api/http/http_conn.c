@@ -384,10 +384,11 @@ void http_conn_responded(struct http_conn *conn)
  * completed. */
 static void conn_sent(struct http_conn *conn)
 {
-    if (conn->private.relay != NULL) {
-        http_relay_sent(conn);
-    } else if (conn->private.stream != NULL) {
+    /* The stream comes first, because a relayed request's error can be compressed in one. */
+    if (conn->private.stream != NULL) {
         http_stream_sent(conn);
+    } else if (conn->private.relay != NULL) {
+        http_relay_sent(conn);
     } else if (conn->file != NULL) {
         http_file_sent(conn);
     } else {

@@ -3,8 +3,12 @@ tests/swarm has found, or for another one of its class.
 
 The harness fails a test if a process crashes, and under ASan also if it leaks."""
 import concurrent.futures
+import contextlib
 import fcntl
+import gzip
+import http.client
 import pathlib
+import random
 import signal
 import socket
 import time
@@ -15,6 +19,7 @@ import pytest
 
 from harness import Site, acl, wait_for
 from harness.topics import descriptors
+from harness.topics.pauses import paused
 from harness.topics.shims import preload_disk, set_disk
 
 QUERY = dns.message.make_query("consul.service.consul", "A")
@@ -236,3 +241,38 @@ def test_a_blocking_query_notices_a_restore_that_lowers_its_index(path):
         began = time.monotonic()
         assert read("&wait=2s&index=" + saved[0]) == saved
         assert time.monotonic() - began > 1.9
+
+
+# --- Many relayed requests fail at once ---
+
+
+def test_each_relayed_request_gets_its_whole_error_when_many_fail_at_once():
+    """One iteration of the event loop has time to compress only some errors. The others are
+    streamed. Some clients leave meanwhile, and the rest use their connections again."""
+    settings = {
+        "limits": {"http_max_conns_per_client": 1000},
+        "performance": {"rpc_hold_timeout": "2s"},
+    }
+    with Site(1) as site, contextlib.ExitStack() as stack:
+        agent = site.start_agent(settings)
+        site.servers[0].kill()
+        links = [http.client.HTTPConnection(*agent.endpoint(), timeout=30) for _ in range(800)]
+        for link in links:
+            stack.callback(link.close)
+            link.connect()
+        for _ in range(2):
+            for link in links:
+                method, body = random.choice([("GET", None), ("PUT", b"v"), ("PUT", [b"chunk"])])
+                link.request(method, "/v1/kv/a", body, {"Accept-Encoding": "gzip"})
+            agent.get_json("/v1/agent/self")  # The agent has now read the requests.
+            with paused(agent):
+                time.sleep(2)
+                for _ in range(50):
+                    links.pop(random.randrange(len(links))).close()
+            for link in links:
+                response = link.getresponse()
+                text = response.read()
+                if response.headers["Content-Encoding"] == "gzip":
+                    text = gzip.decompress(text)
+                assert response.status == 500
+                assert text.startswith((b"rpc error", b"No known Consul servers")), text

@@ -254,6 +254,12 @@ static void mux_conn_on_read(struct stream *stream, ssize_t count)
                                             : stream_strerror(stream, (int)count));
         return;
     }
+    /* TLS also reports a read without data, as before the end of the connection. That must not pass
+     * for the server's reply to the hello. */
+    if (count == 0 && conn->state == MUX_CONN_HELLO) {
+        conn->refused = false; /* A refusal of the certificate would have been a TLS error. */
+        return;
+    }
     const size_t known = repair_read(&conn->repair, (size_t)count);
 
     mux_conn_on_input(&conn->repair, slice_from(mux_conn_input + known, (size_t)count - known));

@@ -127,8 +127,9 @@ void *mux_conn_context(const struct mux_conn *conn);
 /* Returns the socket that carries the connection, for examining the peer's address and
  * certificate. */
 const struct stream *mux_conn_socket(const struct mux_conn *conn);
-/* Returns true if the peer of an outgoing connection has responded to the TLS handshake, but not to
- * the hello. Call it from on_down. One side has then probably refused the other's certificate. */
+/* Returns true if the peer of an outgoing connection has responded to the TLS handshake, and an
+ * error has followed directly. Call it from on_down. One side has then probably refused the other's
+ * certificate. */
 bool mux_conn_was_refused(const struct mux_conn *conn);
 /* Returns the number of open channels. */
 size_t mux_conn_channel_count(const struct mux_conn *conn);

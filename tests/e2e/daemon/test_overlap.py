@@ -11,13 +11,14 @@ import pathlib
 import random
 import signal
 import socket
+import ssl
 import time
 
 import dns.message
 import dns.query
 import pytest
 
-from harness import Site, acl, wait_for
+from harness import PATIENT, SERVER_PORT, Site, acl, wait_for
 from harness.topics import descriptors
 from harness.topics.pauses import paused
 from harness.topics.shims import preload_disk, set_disk
@@ -264,7 +265,7 @@ def test_each_relayed_request_gets_its_whole_error_when_many_fail_at_once():
             for link in links:
                 method, body = random.choice([("GET", None), ("PUT", b"v"), ("PUT", [b"chunk"])])
                 link.request(method, "/v1/kv/a", body, {"Accept-Encoding": "gzip"})
-            agent.get_json("/v1/agent/self")  # The agent has now read the requests.
+            agent.get_json("/v1/agent/self")  # This gives the agent time to read them.
             with paused(agent):
                 time.sleep(2)
                 for _ in range(50):
@@ -276,3 +277,34 @@ def test_each_relayed_request_gets_its_whole_error_when_many_fail_at_once():
                     text = gzip.decompress(text)
                 assert response.status == 500
                 assert text.startswith((b"rpc error", b"No known Consul servers")), text
+
+
+# --- A stopping server still completes TLS handshakes ---
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+def test_a_waiting_write_is_not_sent_to_a_server_that_has_not_replied_to_the_hello(version):
+    with Site(1, tls=True) as site, concurrent.futures.ThreadPoolExecutor() as pool:
+        server, agent = site.servers[0], site.start_agent(PATIENT)
+        files = site.ca.files("server")
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(files["cert_file"], files["key_file"])
+        context.maximum_version = version
+        agent.store("k", "old")
+        server.kill()
+        wait_for("the loss of the server", lambda: "lost the connection" in agent.log())
+        write = pool.submit(agent.request, "PUT", "/v1/kv/k", b"new")
+        with socket.create_server((server.address, SERVER_PORT)) as listener:
+            listener.settimeout(30)
+            hellos = []
+            for _ in range(3):
+                link, _ = listener.accept()
+                link.settimeout(30)
+                with contextlib.suppress(OSError), link:  # The agent may give up an attempt.
+                    link.recv(1)  # This byte announces TLS.
+                    with context.wrap_socket(link, server_side=True) as secured:
+                        hellos.append(secured.recv(4096))
+        assert any(hellos)
+        server.start()
+        status, _, body = write.result()
+        assert status == 200, body

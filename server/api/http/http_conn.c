@@ -384,7 +384,7 @@ void http_conn_responded(struct http_conn *conn)
  * completed. */
 static void conn_sent(struct http_conn *conn)
 {
-    /* The stream comes first, because a relayed request's error can be compressed in one. */
+    /* A relayed request's error can be compressed in a stream, so the stream comes first. */
     if (conn->private.stream != NULL) {
         http_stream_sent(conn);
     } else if (conn->private.relay != NULL) {

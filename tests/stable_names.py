@@ -172,7 +172,7 @@ OWN_DOCUMENTS = {
             "*/cli_doctor.c",
             "*/runbook.c",
         ],
-        "Cluster Critical Detail GET Kind Needs Node Problem Public Reason",
+        "Cluster Confirmed Critical Detail GET Kind Needs Node Problem Public Reason",
     ),
     "patroni": (
         ["server/diagnostics/patroni/*", "*/runbook.c"],

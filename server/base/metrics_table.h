@@ -201,7 +201,7 @@ METRIC(RAFT_STATE_LEADER, COUNTER, "raft.state.leader", "",
        "Times that this server became the leader")
 METRIC(RAFT_TERM, GAUGE, "raft.term", "", "Current Raft term")
 METRIC(RAFT_TIME_WITHOUT_LEADER, COUNTER, "raft.time_without_leader", "",
-       "Milliseconds during which this server knew of no leader")
+       "Milliseconds during which this server knew of no leader, without most of its stalls")
 METRIC(RAFT_HEARTBEAT_TIMEOUT, COUNTER, "raft.transition.heartbeat_timeout", "",
        "Times that this server timed out waiting for the leader's heartbeat")
 METRIC(RAFT_UNPLANNED_ELECTIONS, COUNTER, "raft.unplanned_elections", "",

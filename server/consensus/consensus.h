@@ -502,7 +502,8 @@ struct consensus_condition {
 };
 struct consensus_vitals {
     struct consensus_peer peer;
-    bool heard;       /* this server has heard from the peer in the last few seconds */
+    bool heard;       /* the peer was heard in the last few seconds, not counting our stalls */
+    bool has_leader;  /* the peer has reported that it has a leader; false for this server */
     bool cut_off;     /* the peer reaches a follower, but not the leader */
     bool catching_up; /* the peer lacks entries, and does not vote until it has them */
     struct consensus_condition condition; /* all zeros if the peer has not reported it */
@@ -521,6 +522,9 @@ void consensus_set_certificate_alarm(struct consensus *consensus, enum certifica
  * it works without a leader. */
 size_t consensus_vitals(const struct consensus *consensus, struct consensus_vitals *out,
                         size_t out_max);
+/* Returns true if a majority of the voters, not counting this server, has reported having a leader.
+ * The reports can be seconds old, or older after a stall, so only diagnostics may use this. */
+bool consensus_majority_reports_leader(const struct consensus *consensus);
 /* Returns the cluster's feature level as far as this server has applied the log. A command that
  * needs a higher level fails with CONSENSUS_EUPGRADING. */
 enum feature_level consensus_feature_level(struct consensus *consensus);

@@ -76,17 +76,21 @@ static void consensus_note_suspend(struct consensus *consensus)
 }
 
 /* A long gap between two readings of the clock means that the process was paused. That time must
- * count neither against the disk nor against the sessions. */
+ * not count against the disk, the other servers or the sessions. */
 static void consensus_note_gap(struct consensus *consensus, uint64_t since_ms, uint64_t now_ms)
 {
     const uint64_t gap_ms = duration_since_ms(since_ms, now_ms);
 
+    if (gap_ms <= CONSENSUS_RUNNING_GAP_MS_MAX) {
+        consensus->loop.running_ms += gap_ms;
+    }
     if (consensus->raft != NULL && raft_is_writing(consensus->raft)) {
         consensus_sync_note_gap(&consensus->disk.window, gap_ms * 1000);
     }
     if (gap_ms <= CONSENSUS_PAUSE_MS) {
         return;
     }
+    consensus->loop.resumed_ms = now_ms;
     consensus_session_paused(consensus, gap_ms);
     log_write(LOG_WARN, CONSENSUS_LOG, "this server was paused, extending sessions: pause=%llums",
               (unsigned long long)gap_ms);

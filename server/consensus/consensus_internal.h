@@ -95,6 +95,8 @@ enum {
     /* If two successive readings of the clock are further apart than this, the process is assumed
      * to have been paused (consensus_session_paused). */
     CONSENSUS_PAUSE_MS = 1000,
+    /* An idle event loop reads the clock more often than this, so a longer gap is a stall. */
+    CONSENSUS_RUNNING_GAP_MS_MAX = 2 * CONSENSUS_IDLE_HEARTBEAT_MS,
     /* Being without a leader for this long counts as an outage rather than an ordinary election
      * (see consensus_extended_ms). */
     CONSENSUS_OUTAGE_MS = 3000,
@@ -113,6 +115,8 @@ struct consensus_loop {
     bool in_iteration; /* consensus_end_iteration is running */
     uint64_t last_sweep_ms;
     uint64_t seen_ms;          /* when the clock was last read; 0 if never */
+    uint64_t running_ms;       /* the time from startup to seen_ms, without this process's stalls */
+    uint64_t resumed_ms;       /* when the last pause ended; 0 if there was none */
     int64_t boottime_ahead_ns; /* CLOCK_BOOTTIME minus CLOCK_MONOTONIC at startup */
     uint64_t suspended_ms;     /* how long the machine has been suspended since startup */
 };

@@ -247,6 +247,7 @@ void consensus_on_peer_status(struct consensus *consensus, raft_id from, struct 
     }
     struct consensus_peer_status *peer_status = peer_status_slot(consensus, from);
     peer_status->heard_ms = consensus_now_ms(consensus);
+    peer_status->heard_running_ms = consensus->loop.running_ms;
     if (peer_status->status.led != message.led) {
         peer_status->led_changed_ms = peer_status->heard_ms;
     }
@@ -356,6 +357,14 @@ static bool leader_is_new(const struct consensus *consensus)
            CONSENSUS_PEER_STATUS_ANNOUNCE_MS;
 }
 
+/* Returns for how long the peer has been silent. A stall of this server does not count, because a
+ * status may be waiting in the socket. Only diagnostics may use this. */
+static uint64_t peer_silent_ms(const struct consensus *consensus,
+                               const struct consensus_peer_status *peer_status)
+{
+    return consensus->loop.running_ms - peer_status->heard_running_ms;
+}
+
 static bool peer_is_cut_off(const struct consensus *consensus, raft_id id,
                             const struct consensus_peer_status *peer_status)
 {
@@ -366,7 +375,7 @@ static bool peer_is_cut_off(const struct consensus *consensus, raft_id id,
                consensus_peer_status_is_recent(consensus, peer_status) && !peer_status->status.led;
     }
     /* The followers need some time to report that they have lost the peer too. */
-    if (consensus_now_ms(consensus) - peer_status->heard_ms < 2 * CONSENSUS_PEER_STATUS_MS) {
+    if (peer_silent_ms(consensus, peer_status) < 2 * CONSENSUS_PEER_STATUS_MS) {
         return false;
     }
     for (size_t i = 0; i < configuration->count; i++) {
@@ -381,11 +390,21 @@ static bool peer_is_cut_off(const struct consensus *consensus, raft_id id,
     return false;
 }
 
+/* Returns true just after a pause of this process, when responses may still be unread. */
+static bool has_just_resumed(const struct consensus *consensus)
+{
+    const uint64_t now_ms = consensus_now_ms(consensus);
+
+    return duration_since_ms(consensus->loop.seen_ms, now_ms) > CONSENSUS_PAUSE_MS ||
+           duration_since_ms(consensus->loop.resumed_ms, now_ms) < CONSENSUS_PAUSE_MS;
+}
+
 static bool peer_is_unresponsive(const struct consensus *consensus, raft_id id)
 {
     struct raft_progress progress;
 
     return consensus->role == RAFT_LEADER && !leader_is_new(consensus) &&
+           !has_just_resumed(consensus) &&
            raft_progress(consensus->raft, id, consensus_now_ms(consensus), &progress) &&
            progress.last_contact_ms >= CONSENSUS_OUTAGE_MS;
 }
@@ -417,8 +436,9 @@ size_t consensus_vitals(const struct consensus *consensus, struct consensus_vita
             out[i].condition = peer_status_condition(consensus);
             state = consensus_state_report(consensus);
         } else if (peer_status != NULL) {
-            out[i].heard = peers[i].connected &&
-                           consensus_now_ms(consensus) - peer_status->heard_ms < silence_ms;
+            out[i].heard =
+                peers[i].connected && peer_silent_ms(consensus, peer_status) < silence_ms;
+            out[i].has_leader = peer_status->status.led;
             out[i].condition = peer_status->condition;
             state = peer_status->state;
             out[i].catching_up = peer_status->status.catching_up;
@@ -434,4 +454,17 @@ size_t consensus_vitals(const struct consensus *consensus, struct consensus_vita
         out[i].unresponsive = peer_is_unresponsive(consensus, peers_id(&id));
     }
     return count;
+}
+
+bool consensus_majority_reports_leader(const struct consensus *consensus)
+{
+    struct consensus_vitals servers[RAFT_SERVERS_MAX];
+    const size_t count = consensus_vitals(consensus, servers, RAFT_SERVERS_MAX);
+    size_t voters = 0, reports = 0;
+
+    for (const struct consensus_vitals *server = servers; server < servers + count; server++) {
+        voters += server->peer.voter;
+        reports += server->peer.voter && server->heard && server->has_leader;
+    }
+    return reports > voters / 2;
 }

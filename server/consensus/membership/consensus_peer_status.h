@@ -24,7 +24,8 @@ enum {
  * leader, and its health data. consensus_peer_status.c exchanges these reports. */
 struct consensus_peer_status {
     raft_id id;
-    uint64_t heard_ms; /* when its last report arrived */
+    uint64_t heard_ms;         /* when its last report arrived */
+    uint64_t heard_running_ms; /* the value of loop.running_ms at that time */
     struct message_peer_status status;
     uint64_t led_changed_ms; /* when the server last gained or lost its leader; 0 if never */
     bool has_vitals; /* `condition` is current: the server has sent it since it last connected */

@@ -17,7 +17,7 @@
 enum {
     SERVER_PATRONI_SCAN_MS = 2000, /* minimum pause between two updates of the patroni.* metrics */
     SERVER_PATRONI_STEPS = 4,      /* steps of such an update in one tick */
-    SERVER_TICK_MS_MAX = 1000,     /* longest interval between the ticks of a running server */
+    SERVER_TICK_MS_MAX = 600,      /* longest interval between the ticks of a running server */
 };
 enum { SERVER_LEADERLESS_LOG_FIRST_MS = 5000, SERVER_LEADERLESS_LOG_MS = 30 * 1000 };
 
@@ -46,7 +46,7 @@ static void server_log_leaderless(const struct server_report *report)
               voters == 0         ? "this server has not joined other servers yet"
               : here > voters / 2 ? "no server has won an election"
                                   : "a majority of the voters is unreachable",
-              wall_format(wall_now_ms() - report->leaderless_ms, since), voters, (int)missing.size,
+              wall_format(report->leaderless_wall_ms, since), voters, (int)missing.size,
               buffer_slice(&missing).data,
               voters == 0 ? "docs/how-to/deploy.md#how-hosts-join" : "docs/runbooks/no-leader.md");
     buffer_deinit(&missing);
@@ -280,9 +280,15 @@ void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
     }
     /* A late tick means that this server has stalled. The site may have had a leader meanwhile. */
     if (elapsed_ms > SERVER_TICK_MS_MAX) {
+        if (consensus_majority_reports_leader(report->consensus)) {
+            return;
+        }
         elapsed_ms = SERVER_TICK_MS_MAX;
     }
     metrics_count(report->metrics, METRIC_RAFT_TIME_WITHOUT_LEADER, elapsed_ms);
+    if (report->leaderless_ms == 0) {
+        report->leaderless_wall_ms = wall_now_ms() - elapsed_ms;
+    }
     report->leaderless_ms += elapsed_ms;
     if (report->leaderless_ms >= report->leaderless_log_ms + SERVER_LEADERLESS_LOG_FIRST_MS) {
         report->leaderless_log_ms = report->leaderless_ms + SERVER_LEADERLESS_LOG_MS;

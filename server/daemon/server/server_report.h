@@ -32,7 +32,8 @@ struct server_report {
     const struct certificate_report *certificates;
     bool restarted; /* This server has restarted, and has yet to record that. */
     struct history history;
-    uint64_t leaderless_ms; /* how long this server has been without a leader */
+    uint64_t leaderless_ms;      /* how long this server has been running without a leader */
+    uint64_t leaderless_wall_ms; /* the Unix time at which that began */
     /* Controls how often the lack of a leader is logged. The next log line is due when
      * leaderless_ms exceeds this value by SERVER_LEADERLESS_LOG_FIRST_MS. */
     uint64_t leaderless_log_ms;

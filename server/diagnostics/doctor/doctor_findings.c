@@ -393,6 +393,9 @@ void doctor_add(struct doctor_findings *findings, enum doctor_kind kind,
     if (subject.critical) {
         (void)json_object_set_new(finding, "Critical", json_true());
     }
+    if (subject.confirmed) {
+        (void)json_object_set_new(finding, "Confirmed", json_true());
+    }
     buffer_printf(&id, "%d\n%s\n%s\n%s%c", kind, json_get_text(finding, "Node"),
                   json_get_text(finding, "LeaderKey"), kinds[kind].flags & VARYING ? "" : detail,
                   0);
@@ -421,6 +424,9 @@ uint64_t doctor_settle_ms(const json_t *finding, const json_t *switching)
 {
     const unsigned flags = kind_of(finding)->flags;
 
+    if (json_object_get(finding, "Confirmed") != NULL) {
+        return 0;
+    }
     if ((flags & SWITCHOVER) &&
         (json_object_get(switching, json_get_text(finding, "LeaderKey")) != NULL ||
          json_object_get(switching, json_get_text(finding, "Node")) != NULL)) {

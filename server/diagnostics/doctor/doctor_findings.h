@@ -102,6 +102,7 @@ struct doctor_subject {
     const char *node;
     bool is_server;         /* `node` is a server, so operator:read is enough to see the finding. */
     bool critical;          /* The finding is critical, although its kind is a warning. */
+    bool confirmed;         /* It is reported at once, because later rounds would miss it. */
     const char *leader_key; /* of a Patroni cluster */
     /* What a caller must be allowed to read to see the finding, apart from `node`. The finding
      * keeps a reference to this array, which doctor_need fills. */

@@ -20,9 +20,12 @@ enum {
     CALLS_AT_FIRST = 16,
     CALLS_PER_STEP = 2,
     CALL_REPEAT_MS = 500,
-    /* A host has this long to report. It may first need MUX_CONN_STALLED_MS to find that it cannot
-     * connect. */
-    REPORT_MS = 15 * 1000,
+    CALL_LATE_MS = 200, /* A longer delay of a call shows that this server has stalled. */
+    /* A host has 15 s to report. It may first need MUX_CONN_STALLED_MS to find that it cannot
+     * connect. The calls are counted, so that a stall of this server does not use up the time. */
+    CALLS_MAX = 15 * 1000 / CALL_REPEAT_MS,
+    /* If more calls were late, this server may have been too slow to receive the report. */
+    LATE_CALLS_MAX = CALLS_MAX / 3,
     CLOCK_TOLERANCE_MS = 2000,
     HOST_FINDINGS_MAX = 32, /* Further findings in a report are ignored. */
     SETTINGS_MAX = 128,     /* A report with more settings is refused. */
@@ -83,8 +86,9 @@ void doctor_hosts_begin(struct doctor_round *round, const json_t *only)
             doctor_add(&round->findings, DOCTOR_NOT_CHECKED,
                        (struct doctor_subject){.node = member->name}, "%s", "");
         } else if (round->hosts == NULL || round->host_count == HOSTS_MAX) {
-            doctor_add(&round->findings, DOCTOR_INCOMPLETE, (struct doctor_subject){0},
-                       "only %zu hosts were asked", round->host_count);
+            doctor_add(&round->findings, DOCTOR_INCOMPLETE,
+                       (struct doctor_subject){.confirmed = true}, "only %zu hosts were asked",
+                       round->host_count);
         } else {
             hosts_add(round, member);
         }
@@ -97,6 +101,10 @@ static void host_call(const struct doctor_round *round, struct doctor_host *host
     char message[1 + sizeof(host->ticket)] = {DOCTOR_MESSAGE_CALL};
 
     memcpy(message + 1, &host->ticket, sizeof(host->ticket));
+    if (host->call_count > 0 && now_ms > host->call_ms + CALL_LATE_MS) {
+        host->late_count++;
+    }
+    host->call_count++;
     host->call_ms = now_ms + CALL_REPEAT_MS;
     gossip_send_direct(pool_gossip(pool), slice_from_text(host->name),
                        slice_from(message, sizeof(message)));
@@ -108,16 +116,23 @@ static void host_poll(struct doctor_round *round, struct doctor_host *host, uint
 {
     const struct member *member =
         membership_find_name(round->options->membership, slice_from_text(host->name));
+    const char *own_name = round->options->config->node_name;
 
-    if (member != NULL && member->status == MEMBER_ALIVE && now_ms < host->deadline_ms) {
+    if (member != NULL && member->status == MEMBER_ALIVE && host->call_count < CALLS_MAX) {
         host_call(round, host, now_ms);
         return;
     }
     host->done = true;
-    if (member != NULL && member->status != MEMBER_LEAVING && member->status != MEMBER_LEFT) {
+    if (member == NULL || member->status == MEMBER_LEAVING || member->status == MEMBER_LEFT) {
+        return;
+    }
+    if (host->late_count > LATE_CALLS_MAX) {
+        doctor_add(&round->findings, DOCTOR_INCOMPLETE,
+                   (struct doctor_subject){.node = own_name, .confirmed = true},
+                   "%s was paused too often to receive the reports of all hosts", own_name);
+    } else {
         doctor_add(&round->findings, DOCTOR_HOST_SILENT,
-                   (struct doctor_subject){.node = host->name}, "%s",
-                   round->options->config->node_name);
+                   (struct doctor_subject){.node = host->name}, "%s", own_name);
     }
 }
 
@@ -128,8 +143,7 @@ bool doctor_hosts_step(struct doctor_round *round)
     bool done = true;
 
     for (; calls > 0 && round->called_count < round->host_count; calls--) {
-        round->hosts[round->called_count].asked_wall_ms = wall_now_ms();
-        round->hosts[round->called_count++].deadline_ms = now_ms + REPORT_MS;
+        round->hosts[round->called_count++].asked_wall_ms = wall_now_ms();
     }
     for (size_t i = 0; i < round->called_count; i++) {
         struct doctor_host *host = &round->hosts[i];

@@ -18,7 +18,8 @@ struct doctor_host {
     bool done;              /* It has reported, or the server has given up on it. */
     unsigned checked_uses;  /* one bit for each token that has been checked */
     uint64_t call_ms;       /* when to send the datagram again */
-    uint64_t deadline_ms;   /* 0 until the host has been asked */
+    unsigned call_count;    /* how often the datagram has been sent */
+    unsigned late_count;    /* how often a stall of this server has delayed it */
     uint64_t asked_wall_ms; /* the wall clock when the host was first asked */
     char version[32];
     char keyring[40];  /* a digest of the gossip keys */

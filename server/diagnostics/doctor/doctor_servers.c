@@ -131,9 +131,11 @@ static void check_quorum(const struct doctor_options *options, struct doctor_fin
     } else if (count == 0) {
         add_no_cluster(options->membership, findings);
     } else if (!led) {
-        /* A transfer of leadership leaves no leader for a moment, and writes wait meanwhile. */
-        const bool critical = doctor_spare_servers(servers, count) <= 0 ||
-                              consensus_lag_ms(options->consensus) >= DOCTOR_BRIEF_MS;
+        /* A transfer of leadership leaves no leader for a moment, and writes wait meanwhile. If a
+         * majority reports a leader, only this server has lost it. */
+        const bool is_outage = consensus_lag_ms(options->consensus) >= DOCTOR_BRIEF_MS &&
+                               !consensus_majority_reports_leader(options->consensus);
+        const bool critical = is_outage || doctor_spare_servers(servers, count) <= 0;
 
         doctor_add(findings, DOCTOR_NO_LEADER, (struct doctor_subject){.critical = critical}, "%s",
                    "");

@@ -72,6 +72,8 @@ THROTTLED = OVERLOAD | {
     "server-link",
     "host-silent",
     "no-result",
+    "no-leader",  # The throttled server has lost its leader. An outage would be critical.
+    "incomplete",  # That server has no current data, or is too slow to receive the reports.
     "ProconsulMemberFailed",
     # The busy CPU can delay a second follower beyond autopilot's last_contact_threshold.
     "ProconsulNoServerToSpare",

@@ -68,3 +68,13 @@ def test_the_undo_of_a_restart_keeps_the_quorum(agent, host, healthy, restarts):
         attempt.run()
     assert agent["launch"].call_count == restarts
     agent["proconsul_change"].write.assert_called_with(attempt.previous_files)
+
+
+def test_the_check_of_connections_fails_if_a_starved_server_has_missed_reports(agent):
+    module = mock.Mock(params={"name": "db1", "files": {}, "timeout": 0})
+    finding = {"Code": "incomplete", "Nodes": ["server-1"], "Summary": "paused too often"}
+    results = [{"Findings": []}, {"Findings": [finding]}]
+    connections = agent["Connections"]
+    with mock.patch.object(connections.check.__globals__["proconsul"], "get", side_effect=results):
+        with pytest.raises(agent["Failure"], match="paused too often"):
+            connections(module).check()

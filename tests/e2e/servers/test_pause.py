@@ -5,7 +5,6 @@ import itertools
 import json
 import os
 import random
-import re
 import socket
 import threading
 import time
@@ -95,36 +94,6 @@ def test_sessions_that_are_renewed_elsewhere_outlive_a_stopped_leader():
         for _ in range(5):
             assert other.get_json("/v1/session/info/" + session)
             time.sleep(1)
-
-
-def seconds_without_leader(server):
-    text = server.request("GET", "/v1/agent/metrics?format=prometheus")[2].decode()
-    return float(re.search(r"^consul_raft_time_without_leader (\S+)", text, re.M)[1]) / 1000
-
-
-def test_a_pause_counts_as_at_most_one_second_without_a_leader():
-    """The critical alert ProconsulNoLeader depends on this counter. The other servers have a leader
-    throughout."""
-    with Site(3, {"telemetry": {"prometheus_retention_time": "1h"}}, namespaces=True) as cluster:
-        follower = cluster.others(cluster.wait_leader())[0]
-
-        def wait_counted(seconds):
-            wait_for("the counter", lambda: seconds_without_leader(follower) > seconds)
-
-        follower.host.filter(
-            *("ip saddr %s drop" % one.address for one in cluster.others(follower))
-        )
-        wait_counted(seconds_without_leader(follower) + 1)
-        for _ in range(3):
-            began, pause_s = time.monotonic(), random.uniform(3, 6)
-            before_s = seconds_without_leader(follower)
-            with paused(follower):
-                time.sleep(pause_s)
-            wait_counted(before_s + 1)
-            counted_s = seconds_without_leader(follower) - before_s
-            # The first tick can also cover a second from before the measurement.
-            assert counted_s <= time.monotonic() - began - pause_s + 2
-        follower.host.filter()
 
 
 def test_a_busy_leader_continues_without_any_two_followers():

@@ -20,6 +20,10 @@ def failing_hosts(module):
         watched = module.params["hosts"]
     path = "/v1/operator/doctor?settle=0s"
     result = proconsul.get(module, path, timeout_s=module.params["timeout"])
+    for finding in result["Findings"]:
+        # This finding names the responding server if that was too slow to receive all reports.
+        if finding["Code"] == "incomplete" and finding.get("Nodes"):
+            raise NotReady(finding["Summary"])
     return {
         host: finding["Code"]
         for finding in result["Findings"]

@@ -17,7 +17,7 @@ from harness.topics.ansible import (
     changed_hosts,
 )
 from harness.topics.guides import TUTORIAL, guide
-from harness.topics.releases import latest
+from harness.topics.releases import each_stable_release
 
 pytestmark = pytest.mark.deep
 
@@ -45,11 +45,12 @@ def test_three_commands_give_eleven_empty_hosts_their_agents():
             assert (host.config_dir / "host.hcl").stat().st_mode & 0o777 == 0o600
 
 
-def test_upgrade_a_site_of_the_last_release():
+@each_stable_release
+def test_upgrade_a_site_of_an_earlier_release(release):
     with ManagedSite() as site:
         site.app.run(
             f"""dpkg-deb -R proconsul_*.deb former
-            install -s {site.program(latest())} former/usr/bin/proconsul
+            install -s {site.program(release.program())} former/usr/bin/proconsul
             sed -i 's/^Version: .*/&~former/' former/DEBIAN/control
             dpkg-deb -Znone -b former {site.site.dir}/former.deb"""
         )

@@ -20,8 +20,8 @@ from harness.topics.releases import (
     OLD_LEVEL,
     data_format,
     each_release,
+    each_stable_release,
     former,
-    latest,
     program_of,
     recent_log,
     refusal,
@@ -230,8 +230,9 @@ def test_a_rolling_upgrade_with_leader_changes_in_each_mixed_state_loses_no_writ
         assert not any(re.search("rejected an|contradicts", one.log()) for one in cluster.servers)
 
 
-def test_the_level_rises_beside_the_latest_release_when_its_trial_ends():
-    with Site(3, {**CALM, "feature_level_max": OLD_LEVEL}, binary=latest()) as cluster:
+@each_stable_release
+def test_the_level_rises_beside_an_earlier_release_when_its_trial_ends(release):
+    with Site(3, {**CALM, "feature_level_max": OLD_LEVEL}, binary=release.program()) as cluster:
         replaying, empty, old = cluster.servers
         write_history(old, "early")
         session = lock(old)
@@ -243,7 +244,7 @@ def test_the_level_rises_beside_the_latest_release_when_its_trial_ends():
         wait_held(cluster, "server server-3 has feature_level_max set")
         wait_identical(cluster.servers)
 
-        restart(old, latest())
+        restart(old, release.program())
         wait_for("the rise", lambda: all(level(server) > OLD_LEVEL for server in cluster.servers))
         write_history(replaying, "late")
         wait_identical(cluster.servers)

@@ -91,7 +91,7 @@ def build_release(commit: str) -> str:
 
 
 def latest() -> str:
-    """Returns the path of the program of the newest release, from which most upgrades start."""
+    """Returns the path of the program of the newest release."""
     return RELEASES[-1].program()
 
 

@@ -9,8 +9,8 @@ import re
 
 import pytest
 
-from harness.topics.runbook_faults import FAULTS
-from harness.topics.runbook_site import RunbookSite
+from harness.topics.runbook_faults import DATA, FAULTS, UNREPLICATED_ID, UNREPLICATED_ROWS
+from harness.topics.runbook_site import PATRONICTL, RunbookSite
 from harness.topics.runbooks import DIRECTORY, Reader, commands_in, faults_of
 
 pytestmark = pytest.mark.default
@@ -32,11 +32,82 @@ def test_a_runbook_has_the_headings_and_only_blocks_that_run(path):
         assert re.search(sign.replace(" ", r"\s+"), shown), "record the output again"
 
 
+def test_only_one_runbook_rebuilds_a_replica():
+    pages = [path.stem for path in DIRECTORY.glob("*.md") if "reinit" in path.read_text()]
+    assert pages == ["replica-down"]
+
+
+def repair(site, reader):
+    reader.repair()
+
+
+def assert_rebuild_is_refused(site, reader, reason):
+    site.run("db-13", "touch %s/not-deleted" % DATA)
+    output = reader.refused_repair()
+    assert re.search(reason, output), output
+    assert "reinitialize" not in output
+    site.run("db-13", "rm %s/not-deleted" % DATA)
+
+
+def repair_blocked_replication(site, reader):
+    """The reader begins at the first runbook that is named, and tries to rebuild the replica."""
+    status = site.run("app-21", "proconsul status", check=False)
+    first = re.search(r"Runbook: docs/runbooks/(\S+)", status)[1]
+    if first != reader.path.name:
+        page = (DIRECTORY / first).read_text()
+        assert re.search(r"(?s)## Repair.*?\((\S+\.md)\)", page)[1] == reader.path.name
+        assert not [one for one in commands_in(page) if one.section == "Repair" and not one.fault]
+    assert_rebuild_is_refused(site, reader, "timeout expired")
+    site.run("db-11", "nft flush ruleset")
+
+
+def repair_denied_replica(site, reader):
+    """Each obstacle in turn stops the rebuild, which succeeds when none is left."""
+    site.sql("db-11", "ALTER ROLE replicator PASSWORD 'changed'")
+    assert_rebuild_is_refused(site, reader, "password authentication failed")
+    site.sql("db-11", "ALTER ROLE replicator PASSWORD 'PASSWORD'")
+
+    edit_hba = "sed -i '%%s' %s/pg_hba.conf" % DATA
+    site.run("db-11", edit_hba % "1i host replication all 10.0.0.13/32 reject")
+    site.sql("db-11", "SELECT pg_reload_conf()")
+    assert_rebuild_is_refused(site, reader, "pg_hba.conf rejects")
+    site.run("db-11", edit_hba % "1d")
+    site.sql("db-11", "SELECT pg_reload_conf()")
+
+    site.run("db-13", "mkdir /var/lib/postgresql/before-reinit")
+    assert_rebuild_is_refused(site, reader, "File exists")
+    site.run("db-13", "rmdir /var/lib/postgresql/before-reinit")
+    reader.repair()
+
+
+def repair_after_other_rebuild(site, reader):
+    assert_rebuild_is_refused(site, reader, "db-12.*creating replica")
+    site.run("db-12", "nft flush ruleset")
+    site.wait_output("db-11", PATRONICTL + "list", "db-12.*(running|streaming)")
+    reader.repair()
+
+
+def repair_diverged_replica(site, reader):
+    reader.repair()
+    assert site.run("db-13", "cat orders.sql").count(UNREPLICATED_ID) == UNREPLICATED_ROWS
+    query = "SELECT count(*) FROM orders WHERE id = '%s'" % UNREPLICATED_ID
+    assert site.sql(site.primary, query) == "0"
+
+
+# These faults need more than a run of the page's commands.
+REPAIRS = {
+    "replication-blocked": repair_blocked_replication,
+    "replica-denied": repair_denied_replica,
+    "other-replica-rebuilt": repair_after_other_rebuild,
+    "replica-diverged": repair_diverged_replica,
+}
+
+
 def follow(site, name):
     FAULTS[name].cause(site)
     reader = Reader(site, name)
     reader.confirm()
-    reader.repair()
+    REPAIRS.get(name, repair)(site, reader)
     site.wait_healthy()
     reader.check()
     assert site.harm() == []

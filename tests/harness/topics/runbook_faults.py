@@ -8,7 +8,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from harness.database import pg_bin
-from harness.topics.runbook_site import AGENTS, DATABASES, UNITS, RunbookSite
+from harness.topics.runbook_site import AGENTS, DATABASES, PATRONICTL, UNITS, RunbookSite
 from harness.waiting import wait_for
 
 Cause = Callable[[RunbookSite], None]
@@ -16,6 +16,8 @@ REPLICAS = DATABASES[1:]
 DATA = "/var/lib/postgresql/patroni"
 PATRONI_FILE = "/etc/patroni/config.yml"
 LOCAL_FILE = "/etc/proconsul.d/tuning.hcl"
+UNREPLICATED_ID = "00000000-0000-0000-0000-000000000001"
+UNREPLICATED_ROWS = 1000
 # Changes the signature at the end of each site token in a file.
 SPOIL_TOKENS = r"""sed -i -E 's/("site:.*).{8}"/\15f0c91ab"/' """
 
@@ -79,9 +81,33 @@ def forbid_promotion(site: RunbookSite) -> None:
     site.wait_output("db-11", "proconsul status", "cannot fail over")
 
 
-def wait_successor(site: RunbookSite) -> None:
+def remove_copies_later(site: RunbookSite, name: str) -> None:
+    site.undo.callback(site.run, name, "rm -rf /var/lib/postgresql/before-*")
+
+
+def damage_replica(site: RunbookSite) -> None:
+    site.run("db-13", "systemctl stop patroni; rmdir %s/pg_twophase" % DATA)
+    site.run("db-13", "systemctl start patroni")
+    remove_copies_later(site, "db-13")
+
+
+def block_replication(site: RunbookSite, primary: str) -> None:
+    replicas = ", ".join(site.hosts[name].address for name in DATABASES if name != primary)
+    add_firewall_rule(site, primary, "output", "ip daddr { %s } tcp sport 5432 drop" % replicas)
+    streams = "SELECT count(*) FROM pg_stat_replication"
+    wait_for("the end of replication", lambda: site.sql(primary, streams) == "0", interval=1)
+
+
+def add_unreplicated_rows(site: RunbookSite, primary: str) -> None:
+    """Commits UNREPLICATED_ROWS orders that no replica gets. The firewall rule stays."""
+    block_replication(site, primary)
+    values = "SELECT '%s' FROM generate_series(1, %d)" % (UNREPLICATED_ID, UNREPLICATED_ROWS)
+    site.sql(primary, "INSERT INTO orders " + values)
+
+
+def wait_successor(site: RunbookSite, former: str = "db-11") -> None:
     (site.primary,) = wait_for(
-        "a new primary", lambda: set(site.primaries()) - {"db-11"}, 180, interval=1
+        "a new primary", lambda: set(site.primaries()) - {former}, 180, interval=1
     )
     address = site.hosts[site.primary].address
     site.wait_output("app-21", "dig +short master.shop.service.consul", "^%s$" % address)
@@ -159,8 +185,43 @@ def paused(site: RunbookSite) -> None:
 @fault("replica-down", "is degraded", "pg_twophase")
 def replica_damaged(site: RunbookSite) -> None:
     """Reports are slow, because all readers are on one replica."""
-    site.run("db-13", "systemctl stop patroni; rmdir %s/pg_twophase" % DATA)
-    site.run("db-13", "systemctl start patroni")
+    damage_replica(site)
+
+
+@fault("replica-down", "is degraded", "pg_twophase")
+def replica_denied(site: RunbookSite) -> None:
+    """A replica is damaged. The test then makes the primary reject it."""
+    damage_replica(site)
+
+
+@fault("replica-down", "pg_twophase", named=False)
+def other_replica_rebuilt(site: RunbookSite) -> None:
+    """A replica is damaged, and a colleague's rebuild of the other one makes no progress."""
+    damage_replica(site)
+    add_firewall_rule(site, "db-12", "input", "iif eth0 tcp sport 5432 drop")
+    site.run("db-12", PATRONICTL + "reinit shop db-12 --force")
+    site.wait_output("db-11", PATRONICTL + "list", "db-12.*creating replica")
+
+
+@fault("replica-down", "cannot fail over", named=False)
+def replication_blocked(site: RunbookSite) -> None:
+    """Reports show old data."""
+    block_replication(site, "db-11")
+    site.sql("db-11", "INSERT INTO orders SELECT FROM generate_series(1, 100000)")
+
+
+@fault("replica-down", "forked off|is not a child", named=False)
+def replica_diverged(site: RunbookSite) -> None:
+    """Some orders have been missing since a failover."""
+    site.run("db-11", PATRONICTL + "switchover --candidate db-13 --force")
+    wait_successor(site)
+    site.wait_healthy()
+    site.configure(postgresql=site.settings["postgresql"] | {"use_pg_rewind": False})
+    add_unreplicated_rows(site, "db-13")
+    site.run("db-13", "systemctl stop patroni")
+    wait_successor(site, former="db-13")
+    site.run("db-13", "nft flush ruleset; systemctl start patroni")
+    remove_copies_later(site, "db-13")
 
 
 @fault("replica-late", "db-12 has", r"report \|")

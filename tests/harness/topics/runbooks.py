@@ -8,6 +8,7 @@ import re
 import textwrap
 import threading
 
+from harness.database import pg_bin
 from harness.sources import ROOT
 from harness.topics.runbook_faults import FAULTS
 from harness.topics.runbook_site import RunbookSite
@@ -15,8 +16,9 @@ from harness.waiting import wait_for
 
 DIRECTORY = pathlib.Path(ROOT, "docs/runbooks")
 BLOCK = re.compile(r"(?ms)^( *)```console ?(\S*)\n(.*?)^\1```")
-# A command continues after a line that ends with a backslash or a pipe.
-COMMAND = re.compile(r"(?m)^ *root@(\S+)# ((?:.*[\\|]\n)*.*)\n((?:(?! *root@).*\n)*)")
+# A command continues after a line that ends with a backslash, a pipe or &&.
+COMMAND = re.compile(r"(?m)^ *root@(\S+)# ((?:.*[\\|&]\n)*.*)\n((?:(?! *root@).*\n)*)")
+PAGES_PG_BIN = "/usr/lib/postgresql/15/bin"
 RECORDING = threading.Lock()
 
 
@@ -53,12 +55,18 @@ class Reader:
         self.path = DIRECTORY / (self.fault.runbook + ".md")
         self.commands = commands_in(self.path.read_text())
 
+    def _commands(self, section: str) -> list[Command]:
+        own = [command for command in self.commands if command.fault in ("", self.name)]
+        return [command for command in own if command.section == section]
+
+    def _script(self, command: Command) -> str:
+        return command.script.replace(PAGES_PG_BIN, pg_bin())
+
     def _run(self, section: str, check: bool) -> str:
         output = ""
-        for command in self.commands:
-            if command.section == section and command.fault in ("", self.name):
-                command.output = self.site.run(command.host, command.script, check)
-                output += command.output
+        for command in self._commands(section):
+            command.output = self.site.run(command.host, self._script(command), check)
+            output += command.output
         return output
 
     def confirm(self, seconds: float = 150) -> None:
@@ -75,6 +83,14 @@ class Reader:
 
     def repair(self) -> None:
         self._run("Repair", check=True)
+
+    def refused_repair(self) -> str:
+        """Follows the repair until a command fails, which one must. Returns its output."""
+        for command in self._commands("Repair"):
+            done = self.site.hosts[command.host].shell(self._script(command), check=False)
+            if done.returncode != 0:
+                return done.stdout
+        raise AssertionError("no check in %s has stopped the reader" % self.path.name)
 
     def check(self) -> None:
         wait_for("the check", lambda: self._run("Check", True), 180, (AssertionError,), 3)

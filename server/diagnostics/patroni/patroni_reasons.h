@@ -67,7 +67,8 @@ REASON(SWITCHOVER_BLOCKS, "switchover-blocks", FAILS_OVER, NO, NO_REPLICA,
        "Cancel the switchover with patronictl flush.")
 REASON(OUTRANKED, "outranked", FAILS_OVER, NO, NO_REPLICA,
        "{Subject} would defer to a member that is ahead of it, but may not lead.",
-       "Stop that member, or rebuild it with patronictl reinit.")
+       "Stop that member. To rebuild it instead, first save the rows that only it has, because "
+       "patronictl reinit deletes its data. Follow docs/runbooks/replica-down.md.")
 REASON(NO_QUORUM, "no-quorum", FAILS_OVER, NO, NO_REPLICA,
        "{Subject} would lack the votes of other synchronous standbys.",
        "Start those standbys, and check their tags and watchdogs.")
@@ -103,7 +104,8 @@ REASON(CANDIDATE, "candidate", FAILS_OVER, YES, NONE, "{Subject} could take over
 REASON(NO_FAILOVER, "no-failover", LOSES_COMMITS, NO, NONE, "Patroni would promote no member.", "")
 REASON(DIVERGED, "diverged", LOSES_COMMITS, YES, LOSSY_FAILOVER,
        "Patroni could promote {Subject}, which is still on an old timeline.",
-       "Rebuild it with patronictl reinit, and consider use_pg_rewind.")
+       "First save the rows that only it has, because patronictl reinit deletes its data. Then "
+       "rebuild it as in docs/runbooks/replica-down.md, and consider use_pg_rewind.")
 REASON(SWITCHOVER_IGNORES_LAG, "switchover-ignores-lag", LOSES_COMMITS, YES, LOSSY_FAILOVER,
        "A requested switchover lets {Subject} take over despite maximum_lag_on_failover.",
        "Cancel the switchover with patronictl flush.")

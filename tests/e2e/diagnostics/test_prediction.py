@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from harness import Site, wait_for
+from harness import ROOT, Site, wait_for
 from harness.acl import grant
 from harness.topics.doctor import acl, finds, run_doctor
 from harness.topics.patroni_records import (
@@ -271,6 +271,33 @@ def test_doctor_reports_a_diverged_candidate(server):
     assert (predicted(replica), problems(replica)) == ("yes yes yes", "diverged not-replicating")
     server.put("service/diverged/sync", "{")
     finds(server, "patroni-unknown", exactly=False)
+
+
+def test_the_advice_for_a_diverged_member_saves_its_rows_before_reinit(server):
+    """A former primary that cannot rewind has the only copy of its last commits."""
+    healthy(server, "forked")
+    former = MemberRecords(server, "forked", 3)
+    former.report("replica", **LEADER | {"timeline": 1, "xlog_location": 106 * MIB})
+
+    def find_advice():
+        found = status_of(former)["Problems"]
+        return [one["Advice"] for one in found if one.get("Reason") == "diverged"]
+
+    (advice,) = wait_for("the advice to rebuild it", find_advice, 90)
+    before, _, after = advice.partition("reinit")
+    assert "save the rows that only it has" in before
+    assert "deletes its data" in after and "docs/runbooks/replica-down.md" in after
+
+
+def test_a_replica_that_does_not_stream_is_rebuilt_only_after_a_test_of_its_connection(server):
+    """Behind a firewall, `reinit` deletes the replica's data, and cannot copy the primary's."""
+    _, replica = healthy(server, "blocked")
+    replica.report("replica", **LEADER | {"xlog_location": 94 * MIB})
+    wait_for("the lag", lambda: problems(replica) == "lagging not-replicating", 90)
+    for problem in status_of(replica)["Problems"]:
+        page = pathlib.Path(ROOT, problem["Runbook"]).read_text()
+        before, reinit, _ = page.partition("## Repair")[2].partition("reinit")
+        assert not reinit or "connect" in before or "replica-down.md" in before, problem
 
 
 def test_a_stall_wakes_a_blocking_query_and_lasts_until_the_replica_advances(server):

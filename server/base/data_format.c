@@ -139,8 +139,8 @@ static int format_check_consul(const char *data_dir, struct errmsg *err)
         return errmsg_set(err, -1,
                           "%.200s is the data_dir of a Consul server. Keep it, set data_dir to a "
                           "new directory, and import the data with `proconsul migrate`, or with "
-                          "`consul snapshot save` and `proconsul snapshot restore`; see "
-                          "docs/how-to/migration.md",
+                          "`consul snapshot save` and `proconsul snapshot restore`, which replaces "
+                          "the new servers' data; see docs/how-to/migration.md",
                           data_dir);
     }
     return errmsg_set(err, -1,

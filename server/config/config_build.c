@@ -315,7 +315,8 @@ static void build_leaving(struct config_builder *builder)
     if (!config->skip_leave_on_interrupt && !builder->settings->quiet) {
         log_write(LOG_WARN, "agent",
                   "skip_leave_on_interrupt = false has no effect on a server, which stays a member "
-                  "after SIGINT; use `proconsul leave` to remove one");
+                  "after SIGINT; if the other voters are healthy, `proconsul leave` removes it and "
+                  "its vote");
     }
     config->skip_leave_on_interrupt = true;
 }

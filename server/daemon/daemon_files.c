@@ -127,9 +127,10 @@ static int last_seen_check(const struct config *config, struct errmsg *err)
     if (seen_s > 0 && (json_int_t)(wall_now_ms() / 1000) - seen_s > config->rejoin_age_max_s) {
         return errmsg_set(err, -1,
                           "refusing to rejoin cluster because server has been offline for more "
-                          "than the configured server_rejoin_age_max (%" PRIu32 "h). If the "
-                          "other servers have a leader, move the contents of data_dir elsewhere. "
-                          "Otherwise remove %.200s to start with the old state",
+                          "than the configured server_rejoin_age_max (%" PRIu32
+                          "h). If the other servers have a leader, move the contents of data_dir "
+                          "elsewhere, which discards this server's copy of the data. Otherwise "
+                          "remove %.200s to start with the old state",
                           config->rejoin_age_max_s / 3600, path);
     }
     return 0;

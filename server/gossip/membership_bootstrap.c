@@ -255,13 +255,14 @@ static void scan_conclude(struct membership_bootstrap *bootstrap)
                        "This server waits for a leader to add it, because another server has data "
                        "or is about to bootstrap.");
     } else if (!bootstrap->agreed) {
-        (void)snprintf(bootstrap->obstacle, sizeof(bootstrap->obstacle),
-                       "A site may exist behind these entries of retry_join, which are silent or "
-                       "belong to one: %.*s. Start those hosts, or check the network. Only if no "
-                       "server has data, found a new site: remove the entries on all servers, and "
-                       "restart them. With generated files, run `proconsul site revoke -offline "
-                       "NAME` for each former server, and install the files.",
-                       (int)silent.size, buffer_slice(&silent).data);
+        (void)snprintf(
+            bootstrap->obstacle, sizeof(bootstrap->obstacle),
+            "A site may exist behind these entries of retry_join, which are silent or belong to "
+            "one: %.*s. Start those hosts, or check the network. Only if no server has data, found "
+            "a new site without the former keys: remove the entries on all servers, and restart "
+            "them. With generated files, run `proconsul site revoke -offline NAME` for each former "
+            "server, and install the files.",
+            (int)silent.size, buffer_slice(&silent).data);
     } else if (silent.size > 0) {
         (void)snprintf(bootstrap->obstacle, sizeof(bootstrap->obstacle),
                        "Start the number of servers set in bootstrap_expect. These entries of "

@@ -447,11 +447,12 @@ static bool keyring_check_reachable(struct http_request *request, const char *co
          i++) {
         if (router_state(v1_of(request)->router, slice_from_text(datacenters[i])) !=
             ROUTER_REACHABLE) {
-            http_reply_error(request, 500,
-                             "1 error occurred:\n\t* %s (LAN) error: " UPSTREAM_UNREACHABLE
-                             "; no key was changed. Restore the link, or "
-                             "remove its servers with force-leave -wan\n\n",
-                             datacenters[i]);
+            http_reply_error(
+                request, 500,
+                "1 error occurred:\n\t* %s (LAN) error: " UPSTREAM_UNREACHABLE
+                "; no key was changed. Restore the link. If the datacenter is permanently lost, "
+                "remove its servers with force-leave -wan. It then misses the change\n\n",
+                datacenters[i]);
             return false;
         }
     }

@@ -229,7 +229,7 @@ static const char *site_state(const struct migration *migration)
            "lost. Start the last Consul server again NOW with its data directory and with "
            "-retry-join set to a Proconsul server, then run this command again. If that server "
            "cannot be started, `proconsul migrate -switch -accept-loss=recent-writes` makes "
-           "Proconsul serve its last copy.";
+           "Proconsul serve its last copy, and loses all later writes.";
 }
 
 /* Prints the error and the state of the site, which is read again. Returns the exit status. */
@@ -469,7 +469,10 @@ static int finish(struct migration *migration)
         buffer_append_text(&path, "?prune");
         /* A member that has left does no harm if it stays in the lists. */
         if (cli_write(migration->proconsul, "PUT", &path, SLICE_EMPTY, &migration->err) < 0) {
-            migration_say(migration, "Next: run `proconsul force-leave -prune %s`", name);
+            migration_say(migration,
+                          "Next: when %s has stopped, run `proconsul force-leave -prune %s`, which "
+                          "deletes it from the member list",
+                          name, name);
         }
     }
     migration_say(migration, "Switched: the agents use Proconsul. Disable the Consul servers, and "
@@ -575,11 +578,11 @@ static bool back_preflight(struct migration *migration)
 
         if (migration_is_new_server(member) && migration_status(member) != SERF_ALIVE &&
             migration_status(member) != SERF_LEFT) {
-            migration_object(
-                migration, NULL,
-                "the Proconsul server %s is down, and would expel the Consul servers "
-                "when it recovers; start it, or remove it permanently with `proconsul force-leave`",
-                migration_text(member, "Name"));
+            migration_object(migration, NULL,
+                             "the Proconsul server %s is down, and would expel the Consul servers "
+                             "when it recovers; start it, or if it is permanently lost, take its "
+                             "vote away with `proconsul force-leave`",
+                             migration_text(member, "Name"));
         }
         /* A release of Consul adds its revision to this tag. */
         if (migration_status(member) == SERF_ALIVE && !migration_is_new_server(member) &&
@@ -762,8 +765,10 @@ static int go_back(struct migration *migration)
         return fail(migration);
     }
     refute_departures(migration);
-    migration_say(migration, "Switched back: the agents use Consul. Run `proconsul leave` on each "
-                             "Proconsul server");
+    migration_say(
+        migration,
+        "Switched back: the agents use Consul. When all agents list Consul's servers as alive, run "
+        "`proconsul leave` on each Proconsul server, which removes it from the site");
     return 0;
 }
 

@@ -148,8 +148,10 @@ static unsigned advise_removals(const struct migration *migration)
             if (strcmp(name, leader) != 0 && status != SERF_LEFT &&
                 (status == SERF_ALIVE) == alive) {
                 migration_say(migration,
-                              alive ? "%s: run `consul leave` on %s"
-                                    : "%s: run `consul force-leave %s`",
+                              alive ? "%s: run `consul leave` on %s if the other servers are "
+                                      "healthy. It loses its vote"
+                                    : "%s: run `consul force-leave %s` if that server stays down. "
+                                      "It loses its vote",
                               steps++ == 0 ? "Next" : "Then", name);
             }
         }

@@ -410,7 +410,7 @@ const struct cli_command cli_site_commands[] = {
     {.name = "reissue",
      .synopsis = "Replaces the operator's or the monitoring token",
      .arguments = "[options] operator|monitoring",
-     .about = "The command revokes the old token.\n" ABOUT_CONNECTION,
+     .about = "Check who uses the old token, because the command revokes it.\n" ABOUT_CONNECTION,
      .examples = "site reissue operator",
      .options = remove_options,
      .arguments_max = 1,
@@ -418,8 +418,8 @@ const struct cli_command cli_site_commands[] = {
     {.name = "remove",
      .synopsis = "Removes a host from a site permanently",
      .arguments = "[options] NAME",
-     .about = "The command revokes the host's tokens, and removes it from the voters, the\n"
-              "catalog and the description.\n" ABOUT_CONNECTION,
+     .about = "Check that the host will not return. The command revokes its tokens, and\n"
+              "removes it from the voters, the catalog and the description.\n" ABOUT_CONNECTION,
      .examples = "site remove db3",
      .options = remove_options,
      .arguments_max = 1,

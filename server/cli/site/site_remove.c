@@ -185,16 +185,17 @@ static bool agent_check(struct site *site, const char *host, const json_t *used,
         const char *name = json_string_value(owner);
 
         if (json_object_get(used, host) == NULL && (name[0] == '\0' || strcmp(name, host) == 0)) {
-            return site_error(site,
-                              "The agent on %s has not reported which tokens it uses. Run "
-                              "`proconsul doctor` to find out why, or use -force",
-                              host);
+            return site_error(
+                site,
+                "The agent on %s has not reported which tokens it uses. Run "
+                "`proconsul doctor` to find out why, or use -force, which can cut that agent off",
+                host);
         }
         for (size_t i = 0; (token = site_item(used, host, i)) != NULL; i++) {
             if (site_token_id_covers(slice_from_text(id), slice_from_text(token))) {
                 return site_error(site,
                                   "The agent on %s still uses the token %s. Install its new files "
-                                  "and reload it, or use -force",
+                                  "and reload it, or use -force, which cuts that agent off",
                                   host, token);
             }
         }
@@ -213,7 +214,7 @@ static bool agents_check(struct site *site, json_t *ids)
     if (good && used == NULL) {
         return site_error(site,
                           "Cannot find out which tokens the agents use. That needs the management "
-                          "token. -force skips this check");
+                          "token. -force skips this check, and can cut off an agent");
     }
     for (size_t i = 0; good && i < json_array_size(members); i++) {
         const json_t *member = json_array_get(members, i);

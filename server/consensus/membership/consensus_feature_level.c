@@ -393,7 +393,8 @@ static void limit_by_removed(const struct consensus *consensus, struct level_lim
         uuid_format(&server->node_id, id);
         (void)snprintf(reason, sizeof(reason),
                        "was removed recently, and counts until %s; if it will not return, run "
-                       "`proconsul operator raft remove-peer -id=%s`",
+                       "`proconsul operator raft remove-peer -id=%s`, after which it may be unable "
+                       "to rejoin without an upgrade",
                        wall_format(server->until_ms, until), id);
         limit_lower(limit, levels->cluster, server->name, reason);
     }

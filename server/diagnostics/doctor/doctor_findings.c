@@ -60,7 +60,7 @@ static const struct kind {
     [DOCTOR_SERVER_DOWN] =
         {"server-down", WARNING, QUICK | PUBLIC | BRIEF, "{Detail} is not responding.",
          "Start the server or fix its network. If it is permanently lost, remove "
-         "it with proconsul force-leave."},
+         "it with proconsul force-leave, which deletes its vote and its services."},
     [DOCTOR_SERVER_LINK] = {"server-link", WARNING, QUICK | PUBLIC | BRIEF,
                             "{Detail} is running, but has no link to the leader.",
                             "It relays its requests through another server. Check the network and "
@@ -139,11 +139,12 @@ static const struct kind {
     [DOCTOR_DATACENTER_UNREACHABLE] = {"datacenter-unreachable", WARNING, QUICK | PUBLIC | BRIEF,
                                        "Datacenter {Detail} is unreachable.",
                                        "Check its servers and the WAN link. If it is permanently "
-                                       "lost, remove its servers with proconsul force-leave -wan."},
+                                       "lost, remove its servers with proconsul force-leave -wan. "
+                                       "Its names then stop resolving."},
     [DOCTOR_MEMBER_FAILED] =
         {"member-failed", WARNING, QUICK | BRIEF, "The agent on {Nodes} is unreachable.",
          "Start the agent or fix its network. If the host is permanently lost, "
-         "remove it with proconsul force-leave."},
+         "remove it with proconsul force-leave, which deletes its services."},
     [DOCTOR_HOST_REMOVED] =
         {"host-removed", WARNING, 0,
          "The agent on {Nodes} still runs, although its host was removed from the site.",

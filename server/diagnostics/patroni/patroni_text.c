@@ -58,8 +58,9 @@ static const struct words problems[PATRONI_PROBLEMS] = {
     [PATRONI_OTHER_CLUSTER] =
         {"other-cluster", "has an instance that another cluster answers for",
          "Patroni cluster {Cluster}: the cluster {Scope} answers for instance {Subject}.",
-         "That host or address has passed to another cluster. On {Node}, run proconsul services "
-         "deregister -id {Subject}, or correct the file that defines the service."},
+         "That host or address has passed to another cluster. If this cluster no longer runs on "
+         "{Node}, run proconsul services deregister -id {Subject} there, which removes the "
+         "instance from DNS. If a file defines the service, correct that instead."},
     [PATRONI_BARE_CNAME] =
         {"bare-cname", "has a {Role} without an address in DNS",
          "Patroni cluster {Cluster}: DNS gives no address for its {Role}.",
@@ -156,9 +157,9 @@ static const char *no_primary_advice(const struct patroni_cluster *cluster)
 {
     if (cluster->initialized && cluster->empty_members == cluster->members) {
         return "No member reports that it has data, and the key initialize keeps Patroni from "
-               "creating a "
-               "new database. Start the member that has the data, or restore a backup. Only if no "
-               "member has data that you need, run patronictl remove.";
+               "creating a new database. Start the member that has the data, or restore a backup. "
+               "Only if no member has data that you need, run patronictl remove, which deletes the "
+               "cluster's keys and its dynamic configuration.";
     }
     if (cluster->health->paused) {
         return "The cluster is paused, so no replica will take over, and PostgreSQL may still be "
@@ -176,7 +177,8 @@ static const char *no_primary_advice(const struct patroni_cluster *cluster)
     return cluster->members > 0
                ? problems[PATRONI_NO_PRIMARY].advice
                : "No member reports. Start Patroni and its agent. If the cluster no longer "
-                 "exists, delete it with patronictl remove.";
+                 "exists, run patronictl remove, which deletes its keys and its dynamic "
+                 "configuration.";
 }
 
 struct slice patroni_name_of(struct slice leader_key)

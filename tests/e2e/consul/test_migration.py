@@ -699,10 +699,11 @@ def test_the_rehearsal_keeps_consuls_leader_and_removes_failed_servers_first():
                 "set performance.leave_drain_time"
             ]
             fake.config["LeaveDrainTime"] = "60s"
-            assert (
-                steps() == ["run `consul force-leave gone`", "run `consul leave` on follower"]
-                and not fake.left
-            )
+            assert steps() == [
+                "run `consul force-leave gone` if that server stays down",
+                "run `consul leave` on follower if the other servers are healthy",
+            ]
+            assert not fake.left
 
 
 @pytest.mark.deep

@@ -378,7 +378,7 @@ def take_over(cluster, group, holder):
     assert step("join", new[0]).returncode == 0
     last = next(server for server in old if old[0].leader().startswith(server.address + ":"))
     source = " -from %s:%d" % (last.address, HTTP_PORT)
-    for name in re.findall("`consul leave` on (.*)", step("rehearse", new[0], source).stdout):
+    for name in re.findall(r"`consul leave` on (\S+)", step("rehearse", new[0], source).stdout):
         assert step("shrink", next(server for server in old if server.name == name)).returncode == 0
     writer.start()
     assert step("switch", new[0], source).returncode == 0

@@ -437,7 +437,8 @@ static void migration_decide(struct server_migration *migration)
         log_write(
             LOG_WARN, "agent.server",
             "not serving Consul's agents because a Consul server is a member, but this cluster has "
-            "sessions of its own; stop that server and force-leave it: see=docs/how-to/upgrade.md");
+            "sessions of its own; stop that server, and then force-leave it, which deletes its "
+            "services: see=docs/how-to/upgrade.md");
     }
     migration->warned = contested;
     const bool standby = migration_is_standby(migration);

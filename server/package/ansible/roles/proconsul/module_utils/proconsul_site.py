@@ -57,8 +57,9 @@ def check_tokens(module, tokens):
         module.fail_json(
             msg="The servers reject the tokens in %s. Use the copy of the site directory that was "
             "used last. If you have restored it, replace these tokens with `proconsul site rotate "
-            "tokens`, or the monitoring token with `proconsul site reissue`. If you have changed "
-            "site_key, the servers need their server.hcl first." % ", ".join(sorted(rejected))
+            "tokens`, or the monitoring token with `proconsul site reissue`, which revokes the old "
+            "one. If you have changed site_key, the servers need their server.hcl first."
+            % ", ".join(sorted(rejected))
         )
 
 

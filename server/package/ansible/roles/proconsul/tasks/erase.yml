@@ -28,7 +28,8 @@
     - name: List what remains on the removed host
       vars:
         remains:
-          - "{{ proconsul_removed }} was not erased. Run /usr/share/proconsul/erase.sh there, or erase its disks. It still has:"
+          - "{{ proconsul_removed }} was not erased. If it will not return, run /usr/share/proconsul/erase.sh there, or erase its disks."
+          - "The script deletes Proconsul's configuration and data. The host still has:"
           - "/etc/proconsul.d: the gossip key and a revoked token. A server also has the CA's key, the management token and the site key."
           - "/var/lib/proconsul: the gossip key and a TLS key. A server also has all tokens and data of the site."
           - "/var/lib/proconsul-backups: a server's backups, with the same secrets. The script keeps them."

@@ -154,7 +154,7 @@ def start_standby(source, target, subnet, datacenter):
         for host in source.of("db"):
             host.edit_patroni(lambda config: config["postgresql"]["pg_hba"].extend(lines))
             host.run(guide(STANDBY, "reload"))
-        primary.run(guide(STANDBY, "keep-wal"))
+        primary.run(guide(STANDBY, "keep-wal"), stdin="y\n")
         for host in target.of("db"):
             host.run(
                 "rm -f /etc/resolv.conf; cat >/etc/resolv.conf", stdin=TUTORIAL["/etc/resolv.conf"]

@@ -43,7 +43,7 @@ def test_enable_it(site):
         )
         assert "hasty" in primary.run(script)
         wait_state(site, "off")
-        primary.run(guide(PAGE, "turn-on"))
+        primary.run(guide(PAGE, "turn-on"), stdin="y\n")
         wait_standbys(primary, 1)
         wait_state(site, "armed")
         assert (
@@ -60,7 +60,7 @@ def test_an_upgrade_does_not_trigger_it(site):
 
 def test_switch_over_to_each_member(site):
     with site.undisturbed() as primary:
-        primary.run(guide(PAGE, "node-count"))
+        primary.run(guide(PAGE, "node-count"), stdin="y\n")
     for member in [host for host in site.of("db") if host is not primary]:
         wait_standbys(member, 2)
         assert "Successfully switched over" in member.run(
@@ -71,7 +71,7 @@ def test_switch_over_to_each_member(site):
     with site.undisturbed() as primary:
         # A new primary adds its standbys one by one, so a single one proves nothing before this.
         wait_standbys(primary, 2)
-        primary.run(guide(PAGE, "node-count", **{"=2": "=1"}))
+        primary.run(guide(PAGE, "node-count", **{"=2": "=1"}), stdin="y\n")
         wait_standbys(primary, 1)
         wait_state(site, "armed")
 
@@ -107,5 +107,5 @@ def test_pause_forbid_and_disable_it(site):
             kind="server",
         )
         wait_state(site, "forbidden")
-        primary.run(guide(PAGE, "turn-off"))
+        primary.run(guide(PAGE, "turn-off"), stdin="y\n")
         wait_state(site, "off")

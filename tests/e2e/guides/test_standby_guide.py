@@ -160,7 +160,7 @@ def test_a_standby_follows_a_failover_outlasts_a_cut_and_is_promoted(site):
     )
     second.start_patroni()
     standby.start_patroni()
-    assert "Configuration changed" in first.output_of("keep-wal")
+    assert "Configuration changed" in first.sh("echo y | " + first.own("keep-wal"))
     first.sql("CREATE TABLE t AS SELECT 1 AS n")
     for host in (second, standby):
         host.wait_row(1)

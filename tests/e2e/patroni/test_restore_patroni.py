@@ -129,7 +129,8 @@ def test_a_rebuild_promotes_only_the_member_that_the_operator_names(group):
     assert not stale.is_primary()
     stale.stop()
 
-    assert "maximum_lag_on_syncnode" in follow(primary, "recovery", "last-config")
+    confirmed = "echo y | " + blocks("how-to/recovery.md")["last-config"]
+    assert "maximum_lag_on_syncnode" in run(primary, confirmed)
     primary.start()
     wait_log(primary, "PAUSE: postgres is not running")
     follow(primary, "recovery", "start-postgres", "promote")

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Unpacks the resolvers that test_dns_recipes.py needs but that must not be installed:
+# Unpacks the resolvers that dns_recipes.py needs but that must not be installed:
 #   sh tests/e2e/dns/unpack_resolvers.sh build/unpacked
 # Installing systemd-resolved would replace /etc/resolv.conf, and an installed nscd would cache this
 # machine's lookups. systemd-resolved needs the matching version of its library.

@@ -56,5 +56,14 @@ esac
 # After a crash, the file can name an unrelated process. A postmaster runs in its data directory.
 read -r pid <"$data/postmaster.pid" || exit 0
 [ "$(readlink "/proc/$pid/cwd")" = "$(realpath "$data")" ] || exit 0
+pg_ctl=$(dirname "$(readlink "/proc/$pid/exe")")/pg_ctl
+[ -x "$pg_ctl" ] || fail "failed to find $pg_ctl"
+
+# The open transactions are lost, but no commit is.
 echo "fence-primary: stopping PostgreSQL, because $member has no lock and no working Patroni" >&2
-kill -QUIT "$pid"
+set -- "$pg_ctl" stop --mode=immediate --no-wait --silent --pgdata="$data"
+if [ -O "$data" ]; then
+    exec "$@"
+fi
+# Root must not signal a process that a file names, so the owner of the data directory does it.
+exec runuser -u "$(stat -L -c %U "$data")" -- "$@"

@@ -9,13 +9,15 @@ import re
 
 import pytest
 
+from harness.database import pg_bin
 from harness.topics.runbook_faults import DATA, FAULTS, UNREPLICATED_ID, UNREPLICATED_ROWS
-from harness.topics.runbook_site import PATRONICTL, RunbookSite
+from harness.topics.runbook_site import PATRONICTL, PSQL, RunbookSite
 from harness.topics.runbooks import DIRECTORY, Reader, commands_in, faults_of
 
 pytestmark = pytest.mark.default
 
 HEADINGS = ["Symptom", "Impact", "Confirm", "Repair", "Check"]
+COUNT_UNREPLICATED = "SELECT count(*) FROM orders WHERE id = '%s'" % UNREPLICATED_ID
 
 
 @pytest.mark.parametrize("path", sorted(DIRECTORY.glob("*.md")), ids=lambda path: path.stem)
@@ -74,9 +76,9 @@ def repair_denied_replica(site, reader):
     site.run("db-11", edit_hba % "1d")
     site.sql("db-11", "SELECT pg_reload_conf()")
 
-    site.run("db-13", "mkdir /var/lib/postgresql/before-reinit")
+    site.run("db-13", "mkdir /var/lib/postgresql/before-rebuild")
     assert_rebuild_is_refused(site, reader, "File exists")
-    site.run("db-13", "rmdir /var/lib/postgresql/before-reinit")
+    site.run("db-13", "rmdir /var/lib/postgresql/before-rebuild")
     reader.repair()
 
 
@@ -90,12 +92,25 @@ def repair_after_other_rebuild(site, reader):
 def repair_diverged_replica(site, reader):
     reader.repair()
     assert site.run("db-13", "cat orders.sql").count(UNREPLICATED_ID) == UNREPLICATED_ROWS
-    query = "SELECT count(*) FROM orders WHERE id = '%s'" % UNREPLICATED_ID
-    assert site.sql(site.primary, query) == "0"
+    assert site.sql(site.primary, COUNT_UNREPLICATED) == "0"
+
+
+def repair_crashed_primary(site, reader):
+    """The process in the stale postmaster.pid survives, and the copy has the lost commits."""
+    reader.repair()
+    site.run("db-11", "systemctl is-active bystander")
+    pg_ctl = "cd /var/lib/postgresql; runuser -u postgres -- %s/pg_ctl -D before-rewind " % pg_bin()
+    site.run("db-11", pg_ctl + "start -l before-rewind.log -o '-p 5433'")
+    saved = site.run("db-11", PSQL + ' -h 127.0.0.1 -p 5433 -c "%s"' % COUNT_UNREPLICATED)
+    site.run("db-11", pg_ctl + "stop")
+    assert int(saved) == UNREPLICATED_ROWS
+    assert site.sql(site.primary, COUNT_UNREPLICATED) == "0"
 
 
 # These faults need more than a run of the page's commands.
 REPAIRS = {
+    "host-crashed": repair_crashed_primary,
+    "host-rebooted": repair_crashed_primary,
     "replication-blocked": repair_blocked_replication,
     "replica-denied": repair_denied_replica,
     "other-replica-rebuilt": repair_after_other_rebuild,

@@ -1,9 +1,10 @@
 """Tests the script and the command of docs/how-to/fencing.md. Except in the last test, a
-sleeping process stands in for PostgreSQL."""
+sleeping process stands in for PostgreSQL, and a script for pg_ctl."""
 import contextlib
 import os
 import pathlib
 import re
+import shutil
 import signal
 import string
 
@@ -15,6 +16,9 @@ from patroni_api import Port
 
 GUIDES = pathlib.Path(ROOT, "docs", "how-to")
 SCRIPT = str(GUIDES / "fence-primary.sh")
+PG_CTL = """#!/bin/sh
+[ "$1 $2" = "stop --mode=immediate" ] && kill -QUIT "$(head -n 1 "${5#--pgdata=}/postmaster.pid")"
+"""
 
 
 @pytest.fixture(name="server", scope="module")
@@ -29,7 +33,9 @@ class FakePrimary:
     def __init__(self, server, data):
         self.server, self.data, self.liveness = server, data, 503
         self.api = Port("127.0.0.1", lambda _: (self.liveness, None))
-        command = ["env", "--default-signal", "sleep", "120"]
+        (data / "pg_ctl").write_text(PG_CTL)
+        (data / "pg_ctl").chmod(0o755)
+        command = ["env", "--default-signal", shutil.copy(shutil.which("sleep"), data), "120"]
         self.postgres = Process("postgres", command, data / "postgres.log", cwd=data)
         (data / "PG_VERSION").write_text("15\n")
         (data / "postmaster.pid").write_text("%d\nready   \n" % self.postgres.pid)
@@ -41,6 +47,13 @@ class FakePrimary:
         }
         self.environment = os.environ | {"CONSUL_HTTP_ADDR": "%s:%d" % (server.address, HTTP_PORT)}
         self.put("config", '{"ttl": 30}')
+
+    def use_stale_copy(self):
+        """Names another data directory, whose postmaster.pid has the ID of this process."""
+        self.arguments["DATA"] = str(self.data / "crashed")
+        os.mkdir(self.arguments["DATA"])
+        for name in ("PG_VERSION", "postmaster.pid"):
+            shutil.copy(self.data / name, self.arguments["DATA"])
 
     def put(self, key, value):
         assert self.server.put(self.arguments["PREFIX"] + "/" + key, value)
@@ -64,6 +77,8 @@ CASES = {
     "working Patroni": (lambda member: setattr(member, "liveness", 200), False, 0),
     "paused": (lambda member: member.put("config", '{"pause":true}'), False, 0),
     "replica": (lambda member: (member.data / "standby.signal").touch(), False, 0),
+    "reused process ID": (FakePrimary.use_stale_copy, False, 0),
+    "other program": (lambda member: (member.data / "pg_ctl").unlink(), False, 1),
     "wrong URL": (lambda member: setattr(member, "liveness", 404), False, 1),
     "wrong prefix": (lambda member: member.arguments.update(PREFIX="service/other"), False, 1),
     "no agent": (

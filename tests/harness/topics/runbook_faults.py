@@ -113,6 +113,22 @@ def wait_successor(site: RunbookSite, former: str = "db-11") -> None:
     site.wait_output("app-21", "dig +short master.shop.service.consul", "^%s$" % address)
 
 
+def crash_primary(site: RunbookSite) -> None:
+    """db-11 crashes with commits that only it has, and boots without Patroni after the failover.
+    Its postmaster.pid then names the process of the unit `bystander`."""
+    add_unreplicated_rows(site, "db-11")
+    with site.crashed("db-11"):
+        wait_successor(site)
+    site.run(
+        "db-11",
+        f"""nft flush ruleset; systemctl enable patroni
+        systemd-run --unit=bystander sleep infinity
+        sed -i "1s/.*/$(systemctl show -p MainPID --value bystander)/" {DATA}/postmaster.pid""",
+    )
+    site.undo.callback(site.run, "db-11", "systemctl stop bystander")
+    remove_copies_later(site, "db-11")
+
+
 # --- Patroni ---
 
 
@@ -120,15 +136,29 @@ def wait_successor(site: RunbookSite, former: str = "db-11") -> None:
 def patroni_hangs(site: RunbookSite) -> None:
     """Writes failed for a while. A job with an old connection now sees different data."""
     site.run("db-11", "systemctl kill --kill-who=main -s STOP patroni")
-    site.undo.callback(site.run, "db-11", "rm -rf /var/lib/postgresql/before-rewind")
+    remove_copies_later(site, "db-11")
     wait_successor(site)
+    site.wait_output("app-21", "proconsul status shop", "Would fail over: yes")
+
+
+@fault("former-primary", "may have two primaries", "Connection refused")
+def host_crashed(site: RunbookSite) -> None:
+    """Writes failed for a while, and the monitoring has reported a critical problem since."""
+    crash_primary(site)
 
 
 @fault("failover", "db-11 -> db-1", named=False)
 def primary_stopped(site: RunbookSite) -> None:
     """Writes failed for some seconds, and readers have had only one replica since."""
     site.run("db-11", "systemctl stop patroni")
+    remove_copies_later(site, "db-11")
     wait_successor(site)
+
+
+@fault("failover", "db-11 -> db-1", "Cause: ", "was published as the primary", named=False)
+def host_rebooted(site: RunbookSite) -> None:
+    """Writes failed for half a minute, and readers have had only one replica since."""
+    crash_primary(site)
 
 
 @fault("primary-restarted", "Patroni demoted db-11", "promoted self", named=False)

@@ -5,6 +5,7 @@ import json
 import pathlib
 import re
 import shutil
+from collections.abc import Iterator
 from typing import Any
 
 import yaml
@@ -23,6 +24,8 @@ AGENTS = (*DATABASES, "app-21")
 TUTORIAL = blocks("tutorial/patroni.md")
 PATRONICTL = "patronictl -c /etc/patroni/config.yml "
 KEYS = {"app/pool-size": "20", "app/owner": "shop team"}
+# The files that a host keeps in a crash. All others are created again when it boots.
+DISK = "etc/patroni etc/proconsul.d var/lib/postgresql var/lib/proconsul var/lib/proconsul-backups"
 UNITS = "proconsul.socket proconsul.service"
 PSQL = "PGPASSWORD=PASSWORD timeout 8 %s/psql -XqAt -U postgres" % pg_bin()
 
@@ -92,6 +95,18 @@ class RunbookSite:
         path = "/var/lib/postgresql/patroni/patroni.dynamic.json"
         files = [self.hosts[name].path(path) for name in DATABASES]
         wait_for("the settings", lambda: all(json.loads(f.read_text()) == settings for f in files))
+
+    @contextlib.contextmanager
+    def crashed(self, name: str) -> Iterator[None]:
+        """Keeps a database host powered off during the block. Then boots it, without Patroni."""
+        host = self.hosts[name]
+        host.cut()
+        self.run(name, "systemctl kill -s STOP patroni proconsul; tar -cf disk.tar -C / " + DISK)
+        host.power_off()
+        yield
+        host.reconnect()
+        self._boot(host)
+        self.run(name, "tar -xf disk.tar -C /; rm disk.tar; systemctl enable --now " + UNITS)
 
     # --- setting up ---
 
@@ -191,7 +206,8 @@ class RunbookSite:
 
     def primaries(self) -> list[str]:
         query = "SELECT pg_is_in_recovery()"
-        return [name for name in DATABASES if self.sql(name, query, check=False) == "f"]
+        booted = [name for name in DATABASES if self.hosts[name].systemd]
+        return [name for name in booted if self.sql(name, query, check=False) == "f"]
 
     def try_write(self) -> str:
         """Writes as the application does. Returns the error, or ""."""

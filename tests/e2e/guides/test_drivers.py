@@ -1,33 +1,40 @@
 """Runs each driver of docs/how-to/applications.md with the page's settings, both directly and
 through the generated pgbouncer.ini. All drivers share one synchronous cluster of real Patroni.
-After each fault, a confirmed call must have exactly one row, and any other call at most one.
+After each fault, a confirmed call has each of its rows exactly once, and any other all or none.
 
 Each program in drivers/ connects as libpq's variables say. Its $WRITERS writers are spread over
-$POOLS pools of $POOL_SIZE connections. A writer inserts the value "WRITER-NUMBER", prints
-"confirmed VALUE" or "failed VALUE ERROR", and sleeps for a second. It never retries. $LIBPQ has the
-parameters of the page's Python example, and is empty behind PgBouncer. The settings in a driver's
-row of the page are the program's arguments.
+$POOLS pools of $POOL_SIZE connections. A writer makes a call with the value "WRITER-NUMBER", prints
+"confirmed VALUE" or "failed VALUE ERROR", and sleeps for a second. The first $STATEMENT_WRITERS
+insert the value with a single statement, and never retry. The others use a transaction, and retry
+until it is confirmed. It runs $COUNT_ATTEMPT, and inserts the value twice if that returns 1.
 
-To measure the delays that the page lists, set DRIVER_POOLS=10 and run pytest with -s. They decide
-no test. The default is lower, because a busy machine cannot accept that many logins in time. On
-such a machine, select a few drivers at a time with -k."""
+$LIBPQ has the parameters of the page's Python example, and is empty behind PgBouncer. The settings
+in a driver's row of the page are the program's arguments.
+
+To see the delays that the page lists, run pytest with -s. They decide no test. On a busy machine,
+select a few drivers at a time with -k."""
+import collections
 import concurrent.futures
+import contextlib
 import os
 import pathlib
 import re
 import shutil
 import signal
+import socket
+import struct
 import sys
 import time
 
 import pytest
 
 from harness import BINARY, ROOT, run_program, wait_for
-from harness.database import EXPECTED, PASSWORD, start_dnsmasq
+from harness.database import EXPECTED, PASSWORD, connect, start_dnsmasq
 from harness.host import send_signal
 from harness.patroni import require
 from harness.sandbox import online
-from harness.topics.deployment import REGISTERED, Deployment
+from harness.sources import blocks
+from harness.topics.deployment import REGISTERED, Deployment, poll, spawn_thread
 from harness.topics.isolation import launch
 from harness.topics.site_files import start_generated_pgbouncer
 
@@ -35,6 +42,7 @@ pytestmark = pytest.mark.deep
 
 SOURCES = pathlib.Path(__file__).with_name("drivers")
 PAGE = pathlib.Path(ROOT, "docs/how-to/applications.md").read_text(encoding="utf-8")
+BLOCKS = blocks("how-to/applications.md")
 JARS = ("postgresql", "HikariCP", "slf4j-api", "slf4j-nop")
 CLASS_PATH = ":".join([".", *("/usr/share/java/%s.jar" % jar for jar in JARS)])
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", CLASS_PATH, "WithJdbc"]
@@ -53,10 +61,14 @@ DRIVERS = {
     "lib/pq 1.10": ("with_pq.go", ["./pq-debian"]),
     "lib/pq 1.12": ("with_pq.go", ["./pq-current"]),
 }
+EXAMPLE = "The example"
+PROGRAMS = DRIVERS | {EXAMPLE: ("with_example.py", [sys.executable, "with_example.py"])}
 DIRECT, POOLED = "directly", "via PgBouncer"
 HEADINGS = {DIRECT: "### Settings for direct connections", POOLED: "### Settings behind PgBouncer"}
-POOLS = int(os.environ.get("DRIVER_POOLS", 2))
-POOL_SIZE, WRITERS = 2, POOLS + 2
+# The first pool has more writers than connections. The last has only transactions, because a single
+# statement can make a driver close a connection that a transaction has left in a bad state.
+POOLS, POOL_SIZE, WRITERS, STATEMENT_WRITERS = 3, 2, 7, 2
+LONGEST_TIMEOUT_S = 5  # tcp_user_timeout
 # The default max_connections is too low for all drivers together.
 CLUSTER = {
     "synchronous_mode": True,
@@ -64,15 +76,22 @@ CLUSTER = {
     "loop_wait": 3,
     "postgresql": {"parameters": {"max_connections": 600, "wal_sender_timeout": "15s"}},
 }
-CREATE_TABLE = """CREATE TABLE writes (
+# An insert must wait while another session has locked the row that it refers to.
+CREATE_TABLES = """CREATE TABLE roles (name text PRIMARY KEY);
+CREATE TABLE writes (
     value text,
-    role text DEFAULT current_user::text,
+    role text DEFAULT current_user::text REFERENCES roles,
+    xid bigint DEFAULT txid_current(),
     time float DEFAULT date_part('epoch', clock_timestamp()),
     server text DEFAULT host(inet_server_addr())
 );
 CREATE INDEX ON writes (value);
-CREATE INDEX ON writes (time);
+CREATE INDEX ON writes (role, time);
 GRANT ALL ON writes TO public"""
+CREATE_ROLE = """CREATE USER {role} PASSWORD '{password}';
+INSERT INTO roles VALUES ('{role}');
+CREATE SCHEMA AUTHORIZATION {role} {requests}"""
+COUNT_ATTEMPT = re.search(r'"""(.*)"""', BLOCKS["retry.py"], re.S)[1].replace("%s", "$1")
 
 
 # --- the page ---
@@ -132,38 +151,39 @@ class Application:
     """One driver's program. It has its own role in PostgreSQL, and so its own pool in PgBouncer.
 
     A control departs from the page, to show that the test can fail. Its `settings` replace those of
-    the page, its `variables` are added to the environment, and it has fewer writers."""
+    the page, and its `variables` those of the environment."""
 
     def __init__(self, driver, route, control="", settings=None, **variables):
-        self.driver, self.route, self.control, self.variables = driver, route, control, variables
+        self.driver, self.route = driver, route
         self.name = " ".join([driver, route, control]).strip()
         self.role = re.sub(r"\W", "_", self.name.lower())
         self.settings = settings
         if settings is None:
             self.settings = list(filter(is_setting, read_rows(route)[driver]))
-        self.pools, self.writers = POOLS, WRITERS
-        if control:
-            self.pools, self.writers = 3, 3
-        self.process = None
-
-    def start(self, host, directory):
-        environment = {
+        self.environment = {
             "PGHOST": REGISTERED,
-            "PGPORT": "5432",
+            "PGPORT": 5432,
             "PGDATABASE": "postgres",
             "PGUSER": self.role,
             "PGPASSWORD": PASSWORD,
             "LIBPQ": re.search(r'password=PASSWORD\s+(.*?)"""', PAGE, re.S)[1],
-            "POOLS": str(self.pools),
-            "POOL_SIZE": str(POOL_SIZE),
-            "WRITERS": str(self.writers),
+            "POOLS": POOLS,
+            "POOL_SIZE": POOL_SIZE,
+            "WRITERS": WRITERS,
+            "STATEMENT_WRITERS": STATEMENT_WRITERS,
+            "COUNT_ATTEMPT": COUNT_ATTEMPT,
         }
-        if self.route == POOLED:
-            environment |= {"PGHOST": "127.0.0.1", "PGPORT": "6432", "LIBPQ": ""}
-        program, *arguments = DRIVERS[self.driver][1]
+        if route == POOLED:
+            self.environment |= {"PGHOST": "127.0.0.1", "PGPORT": 6432, "LIBPQ": ""}
+        self.environment |= variables
+        self.process, self.damaged = None, set()
+
+    def start(self, host, directory):
+        program, *arguments = PROGRAMS[self.driver][1]
         options = [setting for setting in self.settings if setting.startswith("-D")]
         arguments += [setting for setting in self.settings if setting not in options]
-        command, environment = [program, *options, *arguments], environment | self.variables
+        environment = {name: str(value) for name, value in self.environment.items()}
+        command = [program, *options, *arguments]
         self.process = host.start(self.role, *command, env=environment, cwd=directory)
 
     def confirmed(self):
@@ -173,39 +193,63 @@ class Application:
     def errors(self):
         return re.findall(r"^failed \S+ (.*)", self.process.log(), re.M)
 
-    def first_writes(self, member, since):
+    def retried(self):
+        """Returns the values that were confirmed after a failure."""
+        return self.confirmed() & set(re.findall(r"^failed (\S+) ", self.process.log(), re.M))
+
+    def resumed_writers(self, member, since):
         """Returns the time of each writer's first confirmed row on the member."""
         statement = "SELECT value, time FROM writes WHERE role = '%s' AND server = '%s' "
         statement += "AND time > %f ORDER BY time DESC"
-        rows, confirmed = (
-            member.sql(statement % (self.role, member.address, since)),
-            self.confirmed(),
-        )
+        rows = member.sql(statement % (self.role, member.address, since))
+        confirmed = self.confirmed()
         return {value.split("-")[0]: moment for value, moment in rows if value in confirmed}
 
     def wait_writes(self, member, since):
         """Waits until every writer has resumed on the member, and returns the last one's time."""
 
         def resumed():
-            times = self.first_writes(member, since)
-            if len(times) < self.writers:
+            times = self.resumed_writers(member, since)
+            if len(times) < self.environment["WRITERS"]:
                 raise LookupError("%d have resumed, after %s" % (len(times), self.errors()[-1:]))
             return max(times.values())
 
         return require("the writers of " + self.name, resumed)
 
-    def compare(self, primary):
-        """Returns the values that are lost, and those that have several rows."""
+    def find_damage(self, primary):
+        """Yields each value that is lost, repeated or partial, with that word."""
         confirmed = self.confirmed()  # The writers are still running, so this must come first.
-        statement = "SELECT value, count(*) FROM writes WHERE role = '%s' GROUP BY value"
-        counts = dict(primary.sql(statement % self.role))
-        repeated = [value for value, count in counts.items() if count > 1]
-        return {"lost": sorted(confirmed - counts.keys()), "repeated": repeated}
+        statement = """SELECT value, count(*), count(DISTINCT xid) FROM writes
+            WHERE role = '%s' GROUP BY value"""
+        rows = primary.sql(statement % self.role)
+        for value in confirmed - {value for value, _, _ in rows}:
+            yield value, "lost"
+        for value, count, transactions in rows:
+            expected = 2
+            if int(value.split("-")[0]) < self.environment["STATEMENT_WRITERS"]:
+                expected = 1
+            if count > expected or transactions > 1:
+                yield value, "repeated"
+            elif count < expected:
+                yield value, "partial"
+
+    def outcome(self, primary, since):
+        """Counts the damage of each kind that is new since the last call."""
+        damaged = set(self.find_damage(primary)) - self.damaged
+        self.damaged |= damaged
+        return {
+            "damage": dict(collections.Counter(kind for _, kind in damaged)),
+            "resumed": len(self.resumed_writers(primary, since)) == self.environment["WRITERS"],
+            "confirmed": len(self.confirmed()),
+            "retried": len(self.retried()),
+        }
 
 
 def start_applications(job, site, primary, applications, pgbouncer_settings):
-    statements = [CREATE_TABLE]
-    statements += ["CREATE USER %s PASSWORD '%s'" % (one.role, PASSWORD) for one in applications]
+    statements = [CREATE_TABLES]
+    for one in applications:
+        values = {"role": one.role, "password": PASSWORD, "requests": BLOCKS["requests"]}
+        statements.append(CREATE_ROLE.format(**values))
     statements += ["SELECT rolname, rolpassword FROM pg_authid WHERE rolpassword IS NOT NULL"]
     secrets = dict(primary.sql(";".join(statements)))
     start_dnsmasq(site.app.host)
@@ -242,6 +286,19 @@ def wait_blocked_commits(primary):
     require("waiting commits", lambda: primary.sql(statement)[0][0])
 
 
+@contextlib.contextmanager
+def rows_locked(primary):
+    with contextlib.closing(connect(primary.host, **primary.connect_options)) as connection:
+        connection.cursor().execute("BEGIN; SELECT FROM roles FOR UPDATE")
+        yield
+
+
+def hold_a_row_lock(_, primary):
+    with rows_locked(primary):
+        time.sleep(3 * LONGEST_TIMEOUT_S)
+    return primary, time.time()
+
+
 def switch_over(site, primary):
     """The shutdown closes the sessions that have committed and are waiting for the standby. A busy
     database always has some. Here, the standby pauses until the shutdown has begun."""
@@ -263,11 +320,33 @@ def kill_the_primary(site, primary):
     return wait_name(site, others(site, primary))
 
 
-def separate_the_primary(site, primary):
+def separate(site, primary):
     """The primary loses the other members, but the applications still reach all three."""
     primary.host.filter(*("ip saddr %s drop" % one.address for one in others(site, primary)))
     for member in others(site, primary):
         member.host.filter("ip saddr %s drop" % primary.address)
+
+
+def separate_the_primary(site, primary):
+    separate(site, primary)
+    return wait_name(site, others(site, primary))
+
+
+def end_waiting_commits(primary):
+    """A cancelled commit succeeds with a warning, which only the page's example looks for. The
+    other sessions are terminated, which gives them an error."""
+    statement = """SELECT CASE WHEN usename LIKE 'the_example%' THEN pg_cancel_backend(pid)
+        ELSE pg_terminate_backend(pid) END
+        FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND usename <> 'postgres'"""
+    while primary.is_primary(60):
+        with contextlib.suppress(*EXPECTED):
+            primary.sql(statement)
+        time.sleep(0.5)
+
+
+def separate_and_end_commits(site, primary):
+    separate(site, primary)
+    end_waiting_commits(primary)
     return wait_name(site, others(site, primary))
 
 
@@ -291,26 +370,77 @@ def repair(site):
 
 
 FAULTS = {
+    "row lock": hold_a_row_lock,
     "switchover": switch_over,
     "death": kill_the_primary,
     "partition": separate_the_primary,
+    "ended commits": separate_and_end_commits,
     "silent standby": silence_the_standby,
 }
+ONLY_STATEMENTS = {"POOLS": 3, "WRITERS": 3, "STATEMENT_WRITERS": 3}
+ONLY_TRANSACTIONS = {"POOLS": 3, "WRITERS": 3, "STATEMENT_WRITERS": 0}
 GUIDE = [Application(driver, route) for route in HEADINGS for driver in DRIVERS]
+EXAMPLES = [
+    Application(EXAMPLE, route, "", [], EXAMPLE=BLOCKS["retry.py"], **ONLY_TRANSACTIONS)
+    for route in HEADINGS
+]
+
 # These controls follow the page of version 1.0.0.
-QUERY_TIMEOUT = "query_timeout: 3, cancel_timeout: 1, connect_timeout: 2, max_lifetime: 5"
+QUERY_TIMEOUT = ["query_timeout: 3, cancel_timeout: 1, connect_timeout: 2, max_lifetime: 5"]
+UNSAFE = {"UNSAFE_CALLS": 1, **ONLY_STATEMENTS}
 LIB_PQ = ("lib/pq 1.10", "lib/pq 1.12")
-LOSING = [Application("postgres.js 4.4", DIRECT, "with query_timeout", [QUERY_TIMEOUT])]
-LOSING += [Application(one, DIRECT, "with a deadline", UNSAFE_CALLS="1") for one in LIB_PQ]
-REPEATING = [Application(one, POOLED, "with db.Exec", UNSAFE_CALLS="1") for one in LIB_PQ]
-HANGING = Application("SQLAlchemy 1.4", DIRECT, "with defaults", [], LIBPQ="")
+CANCELLING = [
+    Application("postgres.js 4.4", DIRECT, "with query_timeout", QUERY_TIMEOUT, **ONLY_STATEMENTS),
+    *(Application(one, DIRECT, "with a deadline", **UNSAFE) for one in LIB_PQ),
+]
+REPEATING = [Application(one, POOLED, "with db.Exec", **UNSAFE) for one in LIB_PQ]
+HANGING = Application("SQLAlchemy 1.4", DIRECT, "with defaults", [], LIBPQ="", **ONLY_STATEMENTS)
+
+# The socket's timeout is longer here, so that setQueryTimeout fires first.
+JDBC_OPTIONS = ["-Dsun.net.inetaddr.ttl=0", "?targetServerType=primary&socketTimeout=6"]
+CANCELLING.append(
+    Application("pgjdbc 42.5", DIRECT, "with setQueryTimeout", JDBC_OPTIONS, **UNSAFE)
+)
+
+# These controls follow the page of version 1.1.0. Their retry writes nothing if the row exists.
+NODE_OPTIONS = ["query_timeout: 3000, connectionTimeoutMillis: 2000"]
+ABANDONING = Application("node-postgres 8.23", DIRECT, "with query_timeout", NODE_OPTIONS)
+DO_NOTHING = {
+    "COUNT_ATTEMPT": """WITH first AS (
+        INSERT INTO requests VALUES ($1, 1) ON CONFLICT DO NOTHING RETURNING id
+    ) SELECT 2 - count(*)::int AS attempts FROM first""",
+    **ONLY_TRANSACTIONS,
+}
+TRUSTING = [
+    Application("asyncpg 0.27", DIRECT, "with DO NOTHING", **DO_NOTHING),
+    Application("pgx 5.14", DIRECT, "with DO NOTHING", **DO_NOTHING),
+    Application("pgx 5.14", POOLED, "with DO NOTHING", **DO_NOTHING),
+]
+IGNORING = Application(
+    EXAMPLE,
+    POOLED,
+    "without the notices",
+    [],
+    EXAMPLE=BLOCKS["retry.py"].replace("if not connection.notices:", "if True:"),
+    **ONLY_TRANSACTIONS,
+)
+# Each control, with the fault and the damage that it must show.
+CONTROLS = {
+    **{one: ("partition", "lost") for one in CANCELLING},
+    **{one: ("switchover", "repeated") for one in REPEATING},
+    ABANDONING: ("row lock", "partial"),
+    TRUSTING[0]: ("partition", "lost"),
+    TRUSTING[1]: ("partition", "lost"),
+    TRUSTING[2]: ("ended commits", "lost"),
+    IGNORING: ("ended commits", "lost"),
+}
 
 
 def follow_faults(job):
     """Returns the outcome of each fault, by the application's name."""
     site = Deployment(job, CLUSTER, servers=0)
-    selected = [one for one in GUIDE if one.name in job["names"]]
-    primary, applications = site.databases[0], [*selected, *LOSING, *REPEATING, HANGING]
+    selected = [one for one in GUIDE + EXAMPLES if one.name in job["names"]]
+    primary, applications = site.databases[0], [*selected, *CONTROLS, HANGING]
     for member in site.databases:
         member.connect_options["connect_timeout"] = 60
     site.start_agents()
@@ -320,22 +450,22 @@ def follow_faults(job):
     outcomes = {}
     for name, fault in FAULTS.items():
         primary, healthy = repair(site), time.time()
-        for one in [*selected, *LOSING, *REPEATING]:
+        controls = [one for one in CONTROLS if CONTROLS[one][0] == name]
+        for one in selected + controls:
             one.wait_writes(primary, healthy)
         began = time.time()
         primary, usable = fault(site, primary)
         load = os.getloadavg()[0]
         delays = {one: one.wait_writes(primary, usable) - usable for one in selected}
+        if ABANDONING in controls:
+            ABANDONING.wait_writes(primary, usable)  # The next commit does the damage.
         print("%s: %.1f s at a load average of %.0f" % (name, usable - began, load))
         outcomes[name] = {}
         for one in applications:
-            outcome = outcomes[name][one.name] = one.compare(primary)
-            outcome["resumed"] = len(one.first_writes(primary, usable)) == one.writers
-            line = "  %-45s %5d confirmed, %d lost, %d repeated"
-            line %= (one.name, len(one.confirmed()), len(outcome["lost"]), len(outcome["repeated"]))
+            outcomes[name][one.name] = one.outcome(primary, usable)
+            print("  " + one.name, outcomes[name][one.name])
             if one in delays:
-                line += ", longest delay %.1f s" % delays[one]
-            print(line)
+                print("    longest delay: %.1f s" % delays[one])
     return outcomes
 
 
@@ -349,20 +479,19 @@ def shared_faults(request, job):
     return outcomes
 
 
-@pytest.mark.parametrize("name", [one.name for one in GUIDE])
-def test_a_confirmed_call_has_one_row_and_no_call_has_two(outcomes, name):
+@pytest.mark.parametrize("name", [one.name for one in GUIDE + EXAMPLES])
+def test_a_confirmed_call_has_its_rows_once_and_any_other_all_or_none(outcomes, name):
     for fault in FAULTS:
-        assert outcomes[fault][name] == {"lost": [], "repeated": [], "resumed": True}, fault
+        assert outcomes[fault][name]["damage"] == {}, fault
+        assert outcomes[fault][name]["resumed"], fault
+    if not name.startswith(EXAMPLE):  # The example retries without a report.
+        assert outcomes["ended commits"][name]["retried"]
 
 
-@pytest.mark.parametrize("name", [one.name for one in LOSING])
-def test_a_timeout_that_cancels_loses_confirmed_rows(outcomes, name):
-    assert outcomes["partition"][name]["lost"]
-
-
-@pytest.mark.parametrize("name", [one.name for one in REPEATING])
-def test_lib_pq_repeats_a_committed_statement(outcomes, name):
-    assert outcomes["switchover"][name]["repeated"]
+@pytest.mark.parametrize("control", CONTROLS, ids=lambda control: control.name)
+def test_what_the_page_warns_of_does_damage(outcomes, control):
+    fault, kind = CONTROLS[control]
+    assert kind in outcomes[fault][control.name]["damage"]
 
 
 def test_a_driver_without_a_timeout_stays_on_the_dead_host(outcomes):
@@ -382,10 +511,8 @@ PREPARING = (
 )
 
 
-def share_a_connection(job):
-    """Returns the errors that each driver gets behind PgBouncer, on a healthy cluster. A driver's
-    writers share two connections to PostgreSQL, and get them in turn. PostgreSQL requires
-    passwords here, to show that PgBouncer can log in with the copied secrets."""
+def start_lone_database(job):
+    """PostgreSQL requires passwords here, to show that PgBouncer can use the copied secrets."""
     site = Deployment(job, {}, servers=0)
     database = site.databases[0]
     database.connect_options["connect_timeout"] = 60
@@ -397,6 +524,13 @@ def share_a_connection(job):
     site.start_agents()
     database.start()
     wait_name(site, [database])
+    return site, database
+
+
+def share_a_connection(job):
+    """Returns the errors that each driver gets behind PgBouncer, on a healthy cluster. A driver's
+    writers share two connections to PostgreSQL, and get them in turn."""
+    site, database = start_lone_database(job)
     settings = "max_client_conn = 500\ndefault_pool_size = 2\nserver_round_robin = 1\n"
     # Later releases track prepared statements by default, which would hide a wrong setting.
     version = run_program([os.environ.get("PGBOUNCER", "pgbouncer"), "--version"]).stdout
@@ -417,3 +551,124 @@ def share_a_connection(job):
 
 def test_prepared_statements_fail_behind_pgbouncer_only_without_the_settings(job):
     assert launch(share_a_connection, job) == {driver: [] for driver in DRIVERS}
+
+
+# --- what the timeouts send ---
+
+ONE_WRITER = {"POOLS": 1, "WRITERS": 1, "STATEMENT_WRITERS": 1}
+CANCEL_REQUEST = struct.pack("!I", 80877102)
+WAITING_IN_NODE = """SELECT count(*) FROM pg_stat_activity
+    WHERE wait_event_type = 'Lock' AND usename = 'node_postgres_8_23_directly'"""
+ETH_P_ALL, FIN, RST = 3, 1, 4
+
+
+def alone(driver, route=DIRECT, control="", settings=None, **variables):
+    return Application(driver, route, control, settings, **ONE_WRITER, **variables)
+
+
+# The applications that have each timeout of the page's table.
+TIMEOUTS = {
+    "`tcp_user_timeout` in libpq and PgBouncer, and the dialer for lib/pq": [
+        *map(alone, ("SQLAlchemy 1.4", "psycopg 3.1", "ActiveRecord 6.1", *LIB_PQ)),
+        alone("SQLAlchemy 1.4", POOLED),
+    ],
+    "`socketTimeout` in pgjdbc": [alone("pgjdbc 42.5"), alone("HikariCP 2.7")],
+    "The socket's timeout in node-postgres and postgres.js": [
+        alone("node-postgres 8.23"),
+        alone("postgres.js 4.4"),
+    ],
+    "`command_timeout` in asyncpg": [alone("asyncpg 0.27")],
+    "A context with a deadline in pgx": [alone("pgx 4.15"), alone("pgx 5.14")],
+    "A context with a deadline in lib/pq": [
+        alone(driver, DIRECT, "with a deadline", UNSAFE_CALLS=1) for driver in LIB_PQ
+    ],
+    "`query_timeout` in postgres.js": [
+        alone("postgres.js 4.4", DIRECT, "with query_timeout", ["query_timeout: 3"])
+    ],
+    "`setQueryTimeout` in pgjdbc": [
+        # Without a pool, the program itself would close the connection after the error.
+        alone("HikariCP 2.7", DIRECT, "with setQueryTimeout", JDBC_OPTIONS, UNSAFE_CALLS=1)
+    ],
+    "`query_timeout` in node-postgres": [
+        # Unlike a transaction, pool.query() closes its connection after an error.
+        Application(
+            "node-postgres 8.23", DIRECT, "in a transaction", NODE_OPTIONS, **ONLY_TRANSACTIONS
+        )
+    ],
+}
+
+
+class Capture:
+    """Reads the packets that a host sends to PostgreSQL, and relates them to waiting sessions."""
+
+    def __init__(self, host):
+        self.cancelled_pids, self.closed_ports, self.sessions = set(), set(), set()
+        with host.inside():
+            self.socket = socket.socket(
+                socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETH_P_ALL)
+            )
+        self.socket.bind(("eth0", ETH_P_ALL))
+        spawn_thread(self._read)
+
+    def _read(self):
+        while True:
+            packet = self.socket.recv(65536)
+            if packet[0] != 0x45 or packet[9] != socket.IPPROTO_TCP:  # IPv4 without options
+                continue
+            source, target, offset, flags = struct.unpack_from("!HH8xBB", packet, 20)
+            if target != 5432:
+                continue
+            data = packet[20 + offset // 4 :]
+            if flags & (FIN | RST):
+                self.closed_ports.add(source)
+            if data[4:8] == CANCEL_REQUEST:
+                self.cancelled_pids.add(int.from_bytes(data[8:12], "big"))
+
+    def follow_sessions(self, database, seconds):
+        statement = """SELECT usename, pid, client_port FROM pg_stat_activity
+            WHERE wait_event_type = 'Lock'"""
+        poll(lambda: self.sessions.update(database.sql(statement)), seconds)
+
+    def actions(self, application):
+        found = set()
+        for role, pid, port in self.sessions:
+            if role == application.role and pid in self.cancelled_pids:
+                found.add("cancels")
+            if role == application.role and port in self.closed_ports:
+                found.add("closes")
+        return sorted(found)
+
+
+def let_timeouts_fire(job):
+    """Returns what each application does to a statement that waits for a lock. If it only waits,
+    its connection falls silent. New connections still work, so a cancel request could be sent."""
+    site, database = start_lone_database(job)
+    applications = [one for group in TIMEOUTS.values() for one in group]
+    start_applications(job, site, database, applications, "")
+    for one in applications:
+        one.wait_writes(database, 0)
+    capture, results = Capture(site.app.host), {}
+    with rows_locked(database):
+        before = {one: len(one.errors()) for one in applications}
+        capture.follow_sessions(database, 3 * LONGEST_TIMEOUT_S)
+        waiting = [one for one in applications if len(one.errors()) == before[one]]
+        for one in set(applications) - set(waiting):
+            results[one.name] = " and ".join(capture.actions(one)) or "abandons"
+        assert database.sql(WAITING_IN_NODE)[0][0] > 1, "closed sessions keep waiting"
+        roles = [one.role for one in waiting]
+        ports = [port for role, _, port in capture.sessions if role in roles]
+        database.host.filter(*("tcp sport %d drop" % port for port in ports))
+        for one in waiting:
+            require("an error of " + one.name, lambda: len(one.errors()) > before[one])
+        capture.follow_sessions(database, LONGEST_TIMEOUT_S)
+        for one in waiting:
+            results[one.name] = " and ".join(capture.actions(one)) + ", if the host is silent"
+    return results
+
+
+def test_each_timeout_sends_what_the_page_says(job):
+    table = PAGE.partition("| Timeout |")[2].partition("\n\n")[0]
+    rows = dict(re.findall(r"^\| (.*?) \| (.*?) \|", table, re.M))
+    assert rows.keys() == TIMEOUTS.keys()
+    expected = {one.name: rows[row].lower() for row in rows for one in TIMEOUTS[row]}
+    assert launch(let_timeouts_fire, job) == expected

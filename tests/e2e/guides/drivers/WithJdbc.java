@@ -4,21 +4,27 @@ import java.security.Security;
 import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.PreparedStatement;
+import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.util.Properties;
 import java.util.concurrent.locks.LockSupport;
 
 /**
  * Writes through what the first argument names: pgjdbc or HikariCP. An argument that begins with
- * "?" is the end of the URL, and the others are properties of HikariCP. ../test_drivers.py
- * describes the environment and the output.
+ * "?" is the end of the URL, and the others are properties of HikariCP. If $UNSAFE_CALLS is set,
+ * an insert has the timeout that the guide warns of. ../test_drivers.py describes the environment
+ * and the output.
  */
 class WithJdbc {
     static final String USER = System.getenv("PGUSER");
     static final String PASSWORD = System.getenv("PGPASSWORD");
 
+    interface Call {
+        void run(Connection connection) throws SQLException;
+    }
+
     interface Target {
-        void insert(String value) throws SQLException;
+        void run(Call call) throws SQLException;
     }
 
     /** One writer's own connection, which it replaces after an error. */
@@ -30,12 +36,12 @@ class WithJdbc {
             this.url = url;
         }
 
-        public void insert(String value) throws SQLException {
+        public void run(Call call) throws SQLException {
             if (connection == null || connection.isClosed()) {
                 connection = DriverManager.getConnection(url, USER, PASSWORD);
             }
             try {
-                execute(connection, value);
+                call.run(connection);
             } catch (SQLException error) {
                 connection.close();
                 throw error;
@@ -43,11 +49,38 @@ class WithJdbc {
         }
     }
 
-    static void execute(Connection connection, String value) throws SQLException {
+    static void insert(Connection connection, String value) throws SQLException {
         String text = "INSERT INTO writes VALUES (?)";
         try (PreparedStatement statement = connection.prepareStatement(text)) {
             statement.setString(1, value);
+            if (System.getenv("UNSAFE_CALLS") != null) {
+                statement.setQueryTimeout(3);
+            }
             statement.execute();
+        }
+    }
+
+    static int countAttempt(Connection connection, String value) throws SQLException {
+        String text = System.getenv("COUNT_ATTEMPT").replace("$1", "?");
+        try (PreparedStatement statement = connection.prepareStatement(text)) {
+            statement.setString(1, value);
+            ResultSet result = statement.executeQuery();
+            result.next();
+            return result.getInt(1);
+        }
+    }
+
+    static void transact(Connection connection, String value) throws SQLException {
+        connection.setAutoCommit(false);
+        try {
+            if (countAttempt(connection, value) == 1) {
+                insert(connection, value);
+                insert(connection, value);
+            }
+            connection.commit();
+        } catch (SQLException error) {
+            connection.rollback();
+            throw error;
         }
     }
 
@@ -59,23 +92,36 @@ class WithJdbc {
         config.setMaximumPoolSize(Integer.parseInt(System.getenv("POOL_SIZE")));
         config.setInitializationFailTimeout(-1); // The first login can time out on a busy machine.
         HikariDataSource pool = new HikariDataSource(config);
-        return value -> {
+        return call -> {
             try (Connection connection = pool.getConnection()) {
-                execute(connection, value);
+                call.run(connection);
             }
         };
     }
 
-    static void write(Target target, int writer) {
-        for (int number = 0; ; number++) {
-            String value = writer + "-" + number;
-            try {
-                target.insert(value);
-                System.out.println("confirmed " + value);
-            } catch (SQLException error) {
-                System.out.println("failed " + value + " " + error);
-            }
+    /** Makes one call, and returns whether it has succeeded. */
+    static boolean attempt(Target target, String value, Call call) {
+        try {
+            target.run(call);
+            System.out.println("confirmed " + value);
+            return true;
+        } catch (SQLException error) {
+            System.out.println("failed " + value + " " + error);
+            return false;
+        } finally {
             LockSupport.parkNanos(1_000_000_000);
+        }
+    }
+
+    static void write(Target target, int writer) {
+        for (int number = 0; ; ) {
+            String value = writer + "-" + number;
+            if (writer < Integer.parseInt(System.getenv("STATEMENT_WRITERS"))) {
+                attempt(target, value, connection -> insert(connection, value));
+                number++;
+            } else if (attempt(target, value, connection -> transact(connection, value))) {
+                number++;
+            }
         }
     }
 

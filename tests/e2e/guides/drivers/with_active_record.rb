@@ -18,23 +18,40 @@ models = Array.new(ENV["POOLS"].to_i) do |number|
 end
 
 def insert(model, value)
-  # Rails takes a connection from the pool for each request. It prepares only the SELECT.
-  model.connection_pool.with_connection do
-    model.find_by(value: value)
-    model.create!(value: value)
+  model.find_by(value: value) # Rails prepares only the SELECT.
+  model.create!(value: value)
+end
+
+def transact(model, value)
+  model.transaction do
+    statement = model.sanitize_sql([ENV["COUNT_ATTEMPT"].sub("$1", "?"), value])
+    2.times { insert(model, value) } if model.connection.select_value(statement) == 1
   end
+end
+
+# Calls the block, and returns whether it has succeeded.
+def call(model, value, &block)
+  # Rails takes a connection from the pool for each request.
+  model.connection_pool.with_connection(&block)
   print "confirmed #{value}\n"
+  true
 rescue ActiveRecord::ActiveRecordError, PG::Error => error
   print "failed #{value} #{error}\n"
-  return if ENV["PGPORT"] == "6432"
-
-  model.connection_pool.disconnect! if error.cause.is_a?(PG::ReadOnlySqlTransaction)
+  read_only = error.cause.is_a?(PG::ReadOnlySqlTransaction)
+  model.connection_pool.disconnect! if read_only && ENV["PGPORT"] != "6432"
+  false
 end
 
 ENV["WRITERS"].to_i.times do |writer|
   Thread.new do
+    model = models[writer % models.size]
     (0..).each do |number|
-      insert(models[writer % models.size], "#{writer}-#{number}")
+      value = "#{writer}-#{number}"
+      if writer < ENV["STATEMENT_WRITERS"].to_i
+        call(model, value) { insert(model, value) }
+      else
+        sleep 1 until call(model, value) { transact(model, value) }
+      end
       sleep 1
     end
   end

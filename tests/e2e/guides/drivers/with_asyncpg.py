@@ -4,14 +4,24 @@ import os
 
 import asyncpg
 
-from writers import POOL_SIZE, POOLS, WRITERS, read_settings, report, values_of
+from writers import COUNT_ATTEMPT, INSERT, POOL_SIZE, POOLS, WRITERS, Writer, read_settings
 
 ERRORS = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError)
 
 
-async def execute(connection, value):
+async def transact(connection, value):
+    async with connection.transaction():
+        if await connection.fetchval(COUNT_ATTEMPT, value) == 1:
+            await connection.execute(INSERT, value)
+            await connection.execute(INSERT, value)
+
+
+async def execute(connection, writer):
     try:
-        await connection.execute("INSERT INTO writes VALUES ($1)", value)
+        if writer.uses_transactions:
+            await transact(connection, writer.value())
+        else:
+            await connection.execute(INSERT, writer.value())
     except asyncpg.InternalClientError:
         # The server has announced its shutdown, but has not yet closed the socket. asyncpg then
         # closes the connection without notifying the pool, which would never replace it.
@@ -19,33 +29,33 @@ async def execute(connection, value):
         raise
 
 
-async def insert(pool, value):
+async def call(pool, writer):
     if os.environ["PGPORT"] == "6432":
         async with pool.acquire() as connection:
-            await execute(connection, value)
+            await execute(connection, writer)
         return
     try:
         async with pool.acquire(timeout=3) as connection:
-            await execute(connection, value)
+            await execute(connection, writer)
     except asyncpg.ReadOnlySQLTransactionError:
         await pool.expire_connections()
         raise
 
 
 async def write(pool, writer):
-    for value in values_of(writer):
+    while True:
         try:
-            await insert(pool, value)
-            report("confirmed", value)
+            await call(pool, writer)
+            writer.confirm()
         except ERRORS as error:
-            report("failed", value, repr(error))
+            writer.fail(error)
         await asyncio.sleep(1)
 
 
 async def main():
     settings = read_settings() | {"min_size": 0, "max_size": POOL_SIZE}
     pools = [await asyncpg.create_pool(**settings) for _ in range(POOLS)]
-    await asyncio.gather(*(write(pools[writer % POOLS], writer) for writer in range(WRITERS)))
+    await asyncio.gather(*(write(pools[index % POOLS], Writer(index)) for index in range(WRITERS)))
 
 
 asyncio.run(main())

@@ -11,17 +11,23 @@ import (
 	_ "github.com/jackc/pgx/v4/stdlib"
 )
 
-func createPool(parameters string) insertFunc {
+func createPool(parameters string) pool {
 	db, err := sql.Open("pgx", parameters)
 	must(err)
 	db.SetMaxOpenConns(getNumber("POOL_SIZE"))
 	if direct {
 		db.SetConnMaxLifetime(5 * time.Second)
 	}
-	return func(value string) error {
+	insert := func(value string) error {
 		ctx, cancel := queryContext()
 		defer cancel()
 		_, err := db.ExecContext(ctx, statement, value)
 		return err
 	}
+	transact := func(value string) error {
+		ctx, cancel := queryContext()
+		defer cancel()
+		return transactWithSQL(ctx, db, value)
+	}
+	return pool{insert, transact}
 }

@@ -48,7 +48,7 @@ func insertUnsafely(db *sql.DB, value string) error {
 	return err
 }
 
-func createPool(parameters string) insertFunc {
+func createPool(parameters string) pool {
 	connector, err := pq.NewConnector(parameters)
 	must(err)
 	db := sql.OpenDB(connector)
@@ -57,8 +57,12 @@ func createPool(parameters string) insertFunc {
 		connector.Dialer(userTimeoutDialer{})
 		db.SetConnMaxLifetime(5 * time.Second)
 	}
+	insert := insertSafely
 	if os.Getenv("UNSAFE_CALLS") != "" {
-		return func(value string) error { return insertUnsafely(db, value) }
+		insert = insertUnsafely
 	}
-	return func(value string) error { return insertSafely(db, value) }
+	return pool{
+		insert:   func(value string) error { return insert(db, value) },
+		transact: func(value string) error { return transactWithSQL(context.Background(), db, value) },
+	}
 }

@@ -4,7 +4,7 @@ import os
 import psycopg
 import psycopg_pool
 
-from writers import POOL_SIZE, read_settings, run_threads
+from writers import COUNT_ATTEMPT, INSERT, POOL_SIZE, read_settings, run_threads
 
 
 def create_pool():
@@ -15,9 +15,20 @@ def create_pool():
     )
 
 
+def execute(connection, statement, value):
+    return connection.execute(statement.replace("$1", "%s"), [value])
+
+
 def insert(pool, value):
     with pool.connection() as connection:
-        connection.execute("INSERT INTO writes VALUES (%s)", [value])
+        execute(connection, INSERT, value)
 
 
-run_threads(create_pool, insert, psycopg.Error)
+def transact(pool, value):
+    with pool.connection() as connection, connection.transaction():
+        if execute(connection, COUNT_ATTEMPT, value).fetchone() == (1,):
+            execute(connection, INSERT, value)
+            execute(connection, INSERT, value)
+
+
+run_threads(create_pool, insert, transact, psycopg.Error)

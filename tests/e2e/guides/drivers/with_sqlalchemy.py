@@ -3,7 +3,7 @@ import os
 
 import sqlalchemy
 
-from writers import POOL_SIZE, read_settings, run_threads
+from writers import COUNT_ATTEMPT, INSERT, POOL_SIZE, read_settings, run_threads
 
 
 def create_pool():
@@ -13,9 +13,20 @@ def create_pool():
     )
 
 
+def execute(connection, statement, value):
+    return connection.execute(sqlalchemy.text(statement.replace("$1", ":value")), {"value": value})
+
+
 def insert(engine, value):
     with engine.begin() as connection:
-        connection.execute(sqlalchemy.text("INSERT INTO writes VALUES (:value)"), {"value": value})
+        execute(connection, INSERT, value)
 
 
-run_threads(create_pool, insert, sqlalchemy.exc.DBAPIError)
+def transact(engine, value):
+    with engine.begin() as connection:
+        if execute(connection, COUNT_ATTEMPT, value).scalar() == 1:
+            execute(connection, INSERT, value)
+            execute(connection, INSERT, value)
+
+
+run_threads(create_pool, insert, transact, sqlalchemy.exc.SQLAlchemyError)

@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"database/sql"
 	"fmt"
 	"log"
 	"os"
@@ -16,7 +17,12 @@ const statement = "INSERT INTO writes VALUES ($1)"
 
 var direct = os.Getenv("PGPORT") != "6432"
 
-type insertFunc func(value string) error
+var countAttempt = os.Getenv("COUNT_ATTEMPT")
+
+// A pool writes a value with a single statement, or with a transaction.
+type pool struct {
+	insert, transact func(value string) error
+}
 
 func must(err error) {
 	if err != nil {
@@ -38,20 +44,50 @@ func queryContext() (context.Context, context.CancelFunc) {
 	return context.WithCancel(context.Background())
 }
 
-func write(insert insertFunc, writer int) {
-	for number := 0; ; number++ {
-		value := fmt.Sprintf("%d-%d", writer, number)
-		if err := insert(value); err != nil {
-			fmt.Println("failed", value, err)
-		} else {
-			fmt.Println("confirmed", value)
+// transactWithSQL runs a transaction through the package database/sql.
+func transactWithSQL(ctx context.Context, db *sql.DB, value string) error {
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer tx.Rollback()
+	var attempts int
+	if err := tx.QueryRowContext(ctx, countAttempt, value).Scan(&attempts); err != nil {
+		return err
+	}
+	for row := 0; row < 2 && attempts == 1; row++ {
+		if _, err := tx.ExecContext(ctx, statement, value); err != nil {
+			return err
 		}
-		time.Sleep(time.Second)
+	}
+	return tx.Commit()
+}
+
+// call makes one call, and returns whether it has succeeded.
+func call(function func(value string) error, value string) bool {
+	defer time.Sleep(time.Second)
+	if err := function(value); err != nil {
+		fmt.Println("failed", value, err)
+		return false
+	}
+	fmt.Println("confirmed", value)
+	return true
+}
+
+func write(target pool, writer int) {
+	for number := 0; ; {
+		value := fmt.Sprintf("%d-%d", writer, number)
+		if writer < getNumber("STATEMENT_WRITERS") {
+			call(target.insert, value)
+			number++
+		} else if call(target.transact, value) {
+			number++
+		}
 	}
 }
 
 func main() {
-	pools := make([]insertFunc, getNumber("POOLS"))
+	pools := make([]pool, getNumber("POOLS"))
 	for i := range pools {
 		pools[i] = createPool("sslmode=disable " + strings.Join(os.Args[1:], " "))
 	}

@@ -51,6 +51,7 @@ proconsul_test(format system COST 90 COMMAND ${NICE} sh tests/lint/c.sh format)
 proconsul_test(ages default COMMAND sh tests/lint/c.sh ages)
 proconsul_test(includes default COST 150 COMMAND ${PYTHON} tests/check_includes.py)
 proconsul_test(docs default COMMAND ${PYTHON} tests/check_docs.py)
+proconsul_test(destructive default COMMAND ${PYTHON} tests/lint/destructive.py)
 proconsul_test(lint_python system COST 90 COMMAND ${NICE} sh tests/lint/python.sh)
 proconsul_test(lint_javascript system COMMAND sh tests/lint/javascript.sh)
 proconsul_test(tidy analysis COST 500

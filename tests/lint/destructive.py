@@ -10,10 +10,12 @@ needs an entry in one of the lists in tests/lint/destructive/:
     loss = "You cannot go back"
 
 All three values are quotations from that file, in which line breaks and `**` do not count. `check`
-is the condition that can stop the reader, and must stand before the command. `loss` says what is
-lost. Both must be in the command's section, or in the same message of the program. A text that only
-names a command has `mention = "REASON"` instead. A repeated command has one entry for each
-occurrence, in their order.
+is the condition that can stop the reader, and `loss` says what is lost. In the manual, both must be
+in the command's section, and the check must come before the command. In the program, both must be
+in the command's message. A repeated command has one entry for each occurrence, in their order.
+
+A text that only names a command has `mention = "REASON"` in place of the check and the loss. A
+command that loses nothing, such as one that deletes a temporary file, has `harmless = "REASON"`.
 
 The manual must also neither signal a process ID from a file, nor wait in a loop without a bound.
 
@@ -49,8 +51,9 @@ COMMANDS = (
     r"(?i)(?<!an )(?<!with )\b(empty|delete|remove|wipe|erase|clear) (?!no |nothing )"
     r"[^.,:;|]{0,40}?(data_dir|data director|pg_wal)",
     r"(?i)\bmove [^.,:;|]{0,40}?(data|directories)[^.,:;|]{0,12}? (away|elsewhere)",
+    r"\b([Dd]elete|[Rr]emove) (only |the files named )?`?([\w.-]*/[\w/.-]+|\w+\.json|\w+\*)",
     # Processes and containers
-    r"(?<![\w-])kill (-|\$|\"|\d|[A-Z]{3})|`kill`|\b(pkill|killall|xargs kill|systemctl kill)\b",
+    r"(?<![\w-])kill ([-$\"`\d]|[A-Z]{3})|`kill`|\b(pkill|killall|xargs kill|systemctl kill)\b",
     r"\b(docker|podman)([ -]compose)? (kill|down|stop -t 0|\w+ prune)\b",
     # Options that skip a check or a question
     r"(?<![\w-])--?force\b(?!-)|-accept-loss=",
@@ -58,14 +61,16 @@ COMMANDS = (
     r"\b(force-leave|remove-peer)\b|consul leave\b|`leave`|raft/peers\.json",
     r"\bsnapshot restore\b(?! -dry-run)|\bkeyring -remove\b|\bsite (remove|revoke|reissue)\b",
     r"\b(kv|token|policy|role) delete\b|\bsession destroy\b|\bservices deregister\b",
+    r"(?i)\bdelete (the |the cluster's |Patroni's )?keys\b",
     r"/v1/\S*(deregister|destroy)\b|-X ?DELETE\b|\betcdctl (del|rm)\b",
     # Patroni and PostgreSQL
     r"\breinit\b|\bpatronictl (-\S+ \S+ )*(remove|failover|restart)\b",
-    r"\bpg_ctl(cluster)?\b[^|;`]{0,120}?\b(stop|restart|kill|promote)\b",
+    r"\bpg_ctl(cluster)?\b[^|;`#]{0,120}?\b(stop|restart|kill|promote)\b",
     r"\b(pg_resetwal|pg_dropcluster|pg_archivecleanup|dropdb|dropuser)\b|\bpg_rewind -",
     r"\bpg_(terminate_backend|cancel_backend|drop_replication_slot|promote)\b",
     r"\bDROP [A-Z]|(?<!OR )\bTRUNCATE\b|\bDELETE FROM\b",
 )
+ENTRY_KEYS = ({"command", "check", "loss"}, {"command", "mention"}, {"command", "harmless"})
 # A command that follows these words is not advice.
 PROHIBITION = r"(?i)\b(do not|never) (run )?`?(pro|proconsul |patronictl )?$"
 
@@ -75,6 +80,10 @@ C_MESSAGE = r"(?:%s(?:\s|\\\n|PRI\w+)*)+" % C_LITERAL
 C_HELP = r"\{\.name = %s,(?P<help>(?:%s|[^{}\"])*\.examples(?:%s|[^{}\"])*)\}" % ((C_LITERAL,) * 3)
 READS_FILE = r"(\$\(|`) *(<|(cat|head|tail|sed|awk|cut|grep)\b)"
 LOOP = r"\b(?:while|until) ((?:[\\|&]\n|.)*?)[;\n]\s*do\s(?!not\b)(?=[\s\S]*?\bdone\b)"
+
+
+def in_manual(path):
+    return path.startswith(("README", "docs/"))
 
 
 def plain(text):
@@ -143,7 +152,7 @@ def program_messages(path, text):
 
 def parts_of(path, text):
     """Returns the sections or the messages of a file."""
-    if not path.startswith(("README", "docs/")):
+    if not in_manual(path):
         # A text without a space is a name or a path.
         return [message for message in program_messages(path, text) if " " in message]
     if path.endswith(".md"):
@@ -176,19 +185,21 @@ def claim(command, parts, unlisted):
     return None
 
 
-def check_entries(parts, entries):
+def check_entries(path, parts, entries):
     parts = [plain(part) for part in parts]
     unlisted = [commands_in(part) for part in parts]
     for entry in entries:
         words = {key: plain(value) for key, value in entry.items() if value.strip()}
-        if set(words) not in ({"command", "check", "loss"}, {"command", "mention"}):
-            yield "an entry needs a command, and a check and a loss or a mention: %s" % entry
+        if set(words) not in ENTRY_KEYS:
+            yield "an entry needs a command, with a check and a loss or with a reason: %s" % entry
             continue
         found = claim(words["command"], parts, unlisted)
         if not found:
             yield "the entry for '%(command)s' matches no destructive command" % words
-        elif "mention" not in words:
+        elif "check" in words:
             part, position = found
+            if not in_manual(path):
+                position = len(part)  # A message is read as a whole.
             if words["check"] not in part[:position]:
                 yield "the check '%(check)s' does not stand before '%(command)s'" % words
             if words["loss"] not in part:
@@ -223,8 +234,8 @@ def check_loops(section):
 def check_file(path, text, entries):
     """Yields the problems of one file."""
     parts = parts_of(path, text)
-    yield from check_entries(parts, entries)
-    if path.startswith(("README", "docs/")):
+    yield from check_entries(path, parts, entries)
+    if in_manual(path):
         for section in parts:
             yield from check_signals(section)
             yield from check_loops(section)

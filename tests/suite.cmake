@@ -321,10 +321,10 @@ endforeach()
 # --- tests in Python ---
 # These files take most of a minute, or more.
 string(CONCAT SLOW_FILES "test_(acl.*|alerts|asking|bootstrap|client_dns|cluster|container|damage|"
-              "datacenters|demo|disk|dns_(clients|recipes)|doctor|early_failover|encryption|explain|"
-              "failure_detection|fleet|founding|gossip|growth|harness|manual|membership|migration|"
-              "network|package|partition|patroni|pause|prediction|rejoin|rpc|soak|spool|streaming|"
-              "paused_server|tls|tutorial|upgrade|wan|.*guides?)[.]py$")
+              "datacenters|demo|disk|dns_(clients|faults|recipes)|doctor|early_failover|encryption|"
+              "explain|failure_detection|fleet|founding|gossip|growth|harness|manual|membership|"
+              "migration|network|package|partition|patroni|pause|prediction|rejoin|rpc|soak|spool|"
+              "streaming|paused_server|tls|tutorial|upgrade|wan|.*guides?)[.]py$")
 # The deep, release or dist tests of these files take ten minutes or more.
 string(CONCAT SLOWEST_FILES "/test_(ansible.*|container|etcd_guide|migration_guide|prediction_live|"
               "release_files|runbooks|schedules)[.]py$")
@@ -339,6 +339,7 @@ string(CONCAT NOT_UNDER_ASAN "^e2e/(packaging|guides)/|"
 # The fixtures that a test needs, by the name of the test.
 set(NEEDS_harness_system build_asan)
 set(NEEDS_e2e_dns_recipes_system unpack_resolvers)
+set(NEEDS_e2e_dns_faults_deep unpack_resolvers)
 set(NEEDS_e2e_container_deep bare_root)
 set(NEEDS_e2e_package_deep bare_root)
 set(NEEDS_dist_release_files build_dist bare_root)

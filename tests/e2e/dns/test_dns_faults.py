@@ -8,9 +8,11 @@ import re
 import statistics
 import time
 
+import psycopg2
 import pytest
 
 from dns_recipes import (
+    ATTEMPT_SECONDS,
     GUIDE,
     PAGE,
     PGBOUNCER_IS_1_18,
@@ -50,6 +52,15 @@ CONTROLS = (DNSMASQ_WITH_SERVERS, HAPROXY_WITH_SERVERS, HAPROXY_WITH_AGENT, PGBO
 
 def remove_holds(recipe):
     return re.sub(r" *hold (?!nx).*\n", "", recipe)
+
+
+def occupy_pool(stack, port):
+    """Opens sessions until PgBouncer has no idle connection, so that its next client needs DNS."""
+    with contextlib.suppress(psycopg2.Error):
+        while True:
+            session = stack.enter_context(contextlib.closing(Session(port, ATTEMPT_SECONDS)))
+            if not session.server_address():
+                return
 
 
 class Trial:
@@ -110,7 +121,8 @@ class Trial:
         self.followers[DNSMASQ_WITH_SERVERS] = Follower(look_up, dnsmasq)
         self.ports[HAPROXY_WITH_SERVERS] = programs.start_proxy("HAProxy", haproxy_with_servers)[1]
         self.ports[HAPROXY_WITH_AGENT] = programs.start_proxy("HAProxy", remove_holds)[1]
-        self.ports[PGBOUNCER_WITH_RETRIES] = programs.start_pgbouncer("dnsmasq", edit_unit=False)[1]
+        # Behind dnsmasq, this control fails only in some runs.
+        self.ports[PGBOUNCER_WITH_RETRIES] = programs.start_pgbouncer("dnsdist", edit_unit=False)[1]
 
     # --- observations ---
 
@@ -214,10 +226,15 @@ class Trial:
 
     def restart_agent(self):
         self.app.stop()
-        time.sleep(AGENT_DOWN_SECONDS)
-        working = self.working()
-        self.site.start_agent(self.app)
-        self.watch("restarted agent", self.await_name())
+        end = time.monotonic() + AGENT_DOWN_SECONDS
+        with contextlib.ExitStack() as stack:
+            for name, port in self.ports.items():
+                if "PgBouncer" in name:
+                    occupy_pool(stack, port)
+            time.sleep(max(0, end - time.monotonic()))
+            working = self.working()
+            self.site.start_agent(self.app)
+            self.watch("restarted agent", self.await_name())
         self.report["restarted agent"]["working without it"] = working
 
     def stop_all_servers(self):
@@ -262,9 +279,8 @@ def test_every_recipe_under_every_fault():
     if PGBOUNCER_IS_1_18:  # Debian 12 builds it with c-ares 1.18.
         assert ("restarted agent", PGBOUNCER_WITH_RETRIES) in late
 
-    # PgBouncer may have a connection in its pool. Of the others, only HAProxy keeps an answer.
-    working = set(report["restarted agent"]["working without it"]) - set(CONTROLS)
-    assert {name for name in working if not name.startswith("PgBouncer")} == {"HAProxy"}
+    # Only HAProxy keeps its last answer.
+    assert set(report["restarted agent"]["working without it"]) - set(CONTROLS) == {"HAProxy"}
 
     # The serial number is the time in seconds, so steps of 1 mean one line a second.
     serials = re.findall(r"serial changed: old=(\d+) new=(\d+)", pgbouncer_log)

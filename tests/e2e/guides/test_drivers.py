@@ -26,6 +26,7 @@ import struct
 import sys
 import time
 
+import psycopg2.errors
 import pytest
 
 from harness import BINARY, ROOT, run_program, wait_for
@@ -88,7 +89,9 @@ CREATE TABLE writes (
 CREATE INDEX ON writes (value);
 CREATE INDEX ON writes (role, time);
 GRANT ALL ON writes TO public"""
+# Many applications turn warnings off, and the page's example must still see that of a commit.
 CREATE_ROLE = """CREATE USER {role} PASSWORD '{password}';
+ALTER USER {role} SET client_min_messages = error;
 INSERT INTO roles VALUES ('{role}');
 CREATE SCHEMA AUTHORIZATION {role} {requests}"""
 COUNT_ATTEMPT = re.search(r'"""(.*)"""', BLOCKS["retry.py"], re.S)[1].replace("%s", "$1")
@@ -551,6 +554,28 @@ def share_a_connection(job):
 
 def test_prepared_statements_fail_behind_pgbouncer_only_without_the_settings(job):
     assert launch(share_a_connection, job) == {driver: [] for driver in DRIVERS}
+
+
+def hide_an_error(job):
+    """Returns the error of the page's example, if its work catches one and goes on."""
+    _, database = start_lone_database(job)
+    database.sql(BLOCKS["requests"])
+    example = {}
+    exec(BLOCKS["retry.py"], example)
+
+    def work(cursor):
+        with contextlib.suppress(psycopg2.errors.DivisionByZero):
+            cursor.execute("SELECT 1 / 0")
+
+    try:
+        example["run_once"]("user=postgres host=" + database.directory, "first", work)
+    except psycopg2.Error as error:
+        return type(error).__name__
+    return "none"
+
+
+def test_the_example_does_not_confirm_an_aborted_transaction():
+    assert launch(hide_an_error, {"binary": BINARY}) == "InFailedSqlTransaction"
 
 
 # --- what the timeouts send ---

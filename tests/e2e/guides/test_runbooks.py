@@ -78,7 +78,18 @@ def repair_denied_replica(site, reader):
 
     site.run("db-13", "mkdir /var/lib/postgresql/before-rebuild")
     assert_rebuild_is_refused(site, reader, "File exists")
-    site.run("db-13", "rmdir /var/lib/postgresql/before-rebuild")
+    site.run("db-13", "systemctl is-active patroni; rmdir /var/lib/postgresql/before-rebuild")
+
+    # A process with PostgreSQL's name outlives Patroni. The copy must stay empty.
+    site.run("db-13", "cp /bin/sleep /opt/postgres")
+    site.run("db-13", "systemd-run --unit=survivor --uid=postgres /opt/postgres infinity")
+    assert_rebuild_is_refused(site, reader, r"\|\n$")
+    site.run("db-13", "systemctl stop survivor; rmdir /var/lib/postgresql/before-rebuild")
+
+    # An obstacle appears during the copy.
+    with reader.replacing("cp -aLT", "patronictl pause && cp -aLT"):
+        assert_rebuild_is_refused(site, reader, "Maintenance mode")
+    site.run("db-13", PATRONICTL + "resume --wait; rm -r /var/lib/postgresql/before-rebuild")
     reader.repair()
 
 
@@ -95,6 +106,17 @@ def repair_diverged_replica(site, reader):
     assert site.sql(site.primary, COUNT_UNREPLICATED) == "0"
 
 
+def repair_hanging_primary(site, reader):
+    """A stalled process makes the first stop time out. Patroni must be gone before the copy."""
+    site.run("db-11", "pkill -STOP -u postgres -f '^postgres: .*checkpointer'")
+    with reader.replacing("-m fast", "-m fast -t 1"):
+        assert "server does not shut down" in reader.refused_repair()
+    with reader.replacing("-m fast", "-m immediate"):
+        with reader.replacing("cp -aLT", "! pgrep -x patroni && cp -aLT"):
+            reader.repair()
+    assert any("server stopped" in command.output for command in reader.commands)
+
+
 def repair_crashed_primary(site, reader):
     """The process in the stale postmaster.pid survives, and the copy has the lost commits."""
     reader.repair()
@@ -107,14 +129,22 @@ def repair_crashed_primary(site, reader):
     assert site.sql(site.primary, COUNT_UNREPLICATED) == "0"
 
 
+def repair_lost_majority(site, reader):
+    """The servers that began with an empty log get their votes only after they have caught up."""
+    reader.repair()
+    site.wait_output("app-21", "proconsul status", r"3 of 3 up, leader \S+ 1 may fail")
+
+
 # These faults need more than a run of the page's commands.
 REPAIRS = {
+    "patroni-hangs": repair_hanging_primary,
     "host-crashed": repair_crashed_primary,
     "host-rebooted": repair_crashed_primary,
     "replication-blocked": repair_blocked_replication,
     "replica-denied": repair_denied_replica,
     "other-replica-rebuilt": repair_after_other_rebuild,
     "replica-diverged": repair_diverged_replica,
+    "disks-lost": repair_lost_majority,
 }
 
 

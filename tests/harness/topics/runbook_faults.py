@@ -105,6 +105,19 @@ def add_unreplicated_rows(site: RunbookSite, primary: str) -> None:
     site.sql(primary, "INSERT INTO orders " + values)
 
 
+def move_orders_to_tablespace(site: RunbookSite) -> None:
+    def remove() -> None:
+        (primary,) = site.primaries()
+        site.sql(primary, "ALTER TABLE orders SET TABLESPACE pg_default")
+        site.sql(primary, "DROP TABLESPACE space")
+
+    for name in DATABASES:
+        site.run(name, "install -d -o postgres /var/lib/postgresql/space")
+    site.sql("db-11", "CREATE TABLESPACE space LOCATION '/var/lib/postgresql/space'")
+    site.sql("db-11", "ALTER TABLE orders SET TABLESPACE space")
+    site.undo.callback(remove)
+
+
 def wait_successor(site: RunbookSite, former: str = "db-11") -> None:
     (site.primary,) = wait_for(
         "a new primary", lambda: set(site.primaries()) - {former}, 180, interval=1
@@ -115,14 +128,14 @@ def wait_successor(site: RunbookSite, former: str = "db-11") -> None:
 
 def crash_primary(site: RunbookSite) -> None:
     """db-11 crashes with commits that only it has, and boots without Patroni after the failover.
-    Its postmaster.pid then names the process of the unit `bystander`."""
+    Its postmaster.pid then names the process of the unit `bystander`, which runs as postgres."""
     add_unreplicated_rows(site, "db-11")
     with site.crashed("db-11"):
         wait_successor(site)
     site.run(
         "db-11",
         f"""nft flush ruleset; systemctl enable patroni
-        systemd-run --unit=bystander sleep infinity
+        systemd-run --unit=bystander --uid=postgres sleep infinity
         sed -i "1s/.*/$(systemctl show -p MainPID --value bystander)/" {DATA}/postmaster.pid""",
     )
     site.undo.callback(site.run, "db-11", "systemctl stop bystander")
@@ -141,7 +154,7 @@ def patroni_hangs(site: RunbookSite) -> None:
     site.wait_output("app-21", "proconsul status shop", "Would fail over: yes")
 
 
-@fault("former-primary", "may have two primaries", "Connection refused")
+@fault("former-primary", "may have two primaries", "(?m)^0$")
 def host_crashed(site: RunbookSite) -> None:
     """Writes failed for a while, and the monitoring has reported a critical problem since."""
     crash_primary(site)
@@ -243,6 +256,7 @@ def replication_blocked(site: RunbookSite) -> None:
 @fault("replica-down", "forked off|is not a child", named=False)
 def replica_diverged(site: RunbookSite) -> None:
     """Some orders have been missing since a failover."""
+    move_orders_to_tablespace(site)
     site.run("db-11", PATRONICTL + "switchover --candidate db-13 --force")
     wait_successor(site)
     site.wait_healthy()

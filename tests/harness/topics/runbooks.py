@@ -2,11 +2,13 @@
 
 A `console` block has commands after prompts such as "root@db-11# ", each followed by its output. A
 block whose language is followed by the name of a fault applies only to that fault."""
+import contextlib
 import dataclasses
 import pathlib
 import re
 import textwrap
 import threading
+from collections.abc import Iterator
 
 from harness.database import pg_bin
 from harness.sources import ROOT
@@ -54,6 +56,14 @@ class Reader:
         self.site, self.name, self.fault = site, name, FAULTS[name]
         self.path = DIRECTORY / (self.fault.runbook + ".md")
         self.commands = commands_in(self.path.read_text())
+
+    @contextlib.contextmanager
+    def replacing(self, old: str, new: str) -> Iterator[None]:
+        """Changes the one command that contains `old`, until the end of the block."""
+        (command,) = [one for one in self.commands if old in one.script]
+        script, command.script = command.script, command.script.replace(old, new)
+        yield
+        command.script = script
 
     def _commands(self, section: str) -> list[Command]:
         own = [command for command in self.commands if command.fault in ("", self.name)]

@@ -222,6 +222,7 @@ def upgrade_postgresql(site):
         primary.sql("ANALYZE")
         for host in replicas:
             host.run(block("upgrade-replica"))
+            host.run("grep -x 15 /var/lib/postgresql/patroni.15/PG_VERSION")
         site.wait_primary(primary)
     assert {host.sql("SHOW server_version_num")[:2] for host in site.of("db")} == {"17"}
 

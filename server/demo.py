@@ -350,7 +350,9 @@ class Demo:
         leader = self.wait_for(
             "a leading server", lambda: get_json(self.app.address, 8500, "/v1/status/leader")
         )
-        number = leader.removesuffix(":8300").rpartition(".")[2]
+        address = leader.removesuffix(":8300")
+        # Only that server's command line ends with these arguments from run.sh.
+        pattern = f"{address} -data-dir {self.options.run}/server-{address.rpartition('.')[2]}$"
         print(
             f"""
 The site keeps running, and its web UI is at http://{self.server}:8500/ui/
@@ -359,7 +361,7 @@ Try these commands in another terminal, in {os.getcwd()}:
    {self.patronictl} list
    {self.proconsul("status")}
    psql -h $({self.dig} {PRIMARY_NAME}) -p {POSTGRES_PORT} -U postgres
-   kill -9 $(cat {self.options.run}/server-{number}.pid)   # the leading server; the primary stays
+   pkill -9 -f '{pattern}'   # the leading server; the primary stays
    {self.patronictl} switchover   # choose the Sync Standby
 
 The writer reports each new primary here. Ctrl-C stops everything."""

@@ -41,6 +41,7 @@ needed_packages() {
     echo curl bind9-dnsutils iproute2
     [ "$mode" != servers ] || return 0
     echo patroni python3-consul python3-dnspython python3-psutil python3-psycopg2 python3-yaml
+    echo procps
     # Any installed version will do. The package could add a second one beside it.
     [ -n "$(postgres_directory)" ] || echo postgresql
 }
@@ -92,7 +93,6 @@ stop_all() {
     [ -n "$pids" ] || return
     kill $pids 2>/dev/null
     wait $pids 2>/dev/null
-    rm -f "$run"/*.pid
     say "Everything has stopped. The logs are in $run." 2>/dev/null
 }
 
@@ -105,7 +105,6 @@ start_server() {
     $detached "$binary" agent -server -ui -bootstrap-expect 5 -node "server-$1" $join \
         -bind "$network.$1" -client "$network.$1" -data-dir "$run/server-$1" \
         >>"$run/server-$1.log" 2>&1 &
-    echo $! >"$run/server-$1.pid"
     eval "pid_$1=$! started_$1=$(date +%s)"
 }
 

@@ -17,7 +17,7 @@ in the command's message. A repeated command has one entry for each occurrence, 
 A text that only names a command has `mention = "REASON"` in place of the check and the loss. A
 command that loses nothing, such as one that deletes a temporary file, has `harmless = "REASON"`.
 
-The manual must also neither signal a process ID from a file, nor wait in a loop without a bound.
+No advice may signal a process ID from a file, and the manual must not wait in an unbounded loop.
 
     destructive.py [PATH...]   prints one line per problem, then "N passed, M failed" (files)
 """
@@ -235,10 +235,10 @@ def check_file(path, text, entries):
     """Yields the problems of one file."""
     parts = parts_of(path, text)
     yield from check_entries(path, parts, entries)
-    if in_manual(path):
-        for section in parts:
-            yield from check_signals(section)
-            yield from check_loops(section)
+    for part in parts:
+        yield from check_signals(part)
+        if in_manual(path):
+            yield from check_loops(part)
 
 
 def files():

@@ -173,3 +173,9 @@ def test_the_manual_and_the_program_are_searched():
         "server/api/ui/keys.js",
         "server/diagnostics/patroni/patroni_reasons.h",
     }
+
+
+def test_a_process_id_from_a_file_fails_in_a_message():
+    entry = {"command": "kill -9", "harmless": "No reason is good enough."}
+    text = 'print(f"Try kill -9 $(cat {run}/server.pid)")'
+    assert problems(text, entry, path="server/example.py").startswith("a process ID from a file")

@@ -169,7 +169,7 @@ def test_the_demo_fails_over_and_leaves_nothing_running(demo, user):
     status = demo.try_suggestion(" status", "|| echo exit=$?")
     assert "Every cluster has a primary" in status
     assert "exit=" not in status or ("exit=1\n" in status and "Disk writes on" in status), status
-    demo.try_suggestion("kill -9")
+    demo.try_suggestion("pkill -9")
     demo.wait_output("restarting it")
     assert demo.try_suggestion("psql", "-Atc 'SELECT inet_server_addr()'").strip() == named[-1]
     standby = re.search(r"(db-\d).*Sync Standby", demo.try_suggestion(" list"))[1]

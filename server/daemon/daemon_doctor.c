@@ -14,6 +14,7 @@
 #include "server/cluster/backup/backup_status.h"
 #include "server/daemon/daemon_internal.h"
 #include "server/diagnostics/doctor/doctor.h"
+#include "server/net/activation.h"
 #include "server/net/address.h"
 
 enum {
@@ -217,7 +218,11 @@ static void doctor_inspect(void *context, struct doctor_findings *findings)
 {
     struct daemon *daemon = context;
     const struct v1 *v1 = &daemon->v1;
+    struct errmsg problem;
 
+    if (activation_port_is_shared(&problem)) {
+        doctor_add(findings, DOCTOR_PORT_SHARED, host, "%s", problem.text);
+    }
     daemon_certificates_watch(daemon);
     inspect_certificates(&daemon->certificates, findings);
     if (v1->server_name != NULL && v1->server_name(v1->context) == NULL) {

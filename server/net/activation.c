@@ -4,11 +4,16 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/inet_diag.h>
+#include <linux/netlink.h>
+#include <linux/rtnetlink.h>
+#include <linux/sock_diag.h>
 #include <netinet/in.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 #include <uv.h>
 
@@ -24,6 +29,7 @@ enum {
     /* Maximum number of waiting clients that are rejected on one socket in one pass. It equals the
      * kernel's default maximum listen backlog. */
     ACTIVATION_REJECT_BATCH = 4096,
+    ACTIVATION_NETLINK_BYTES = 8192, /* the buffer size that netlink(7) recommends */
 };
 
 struct activation_socket {
@@ -31,6 +37,8 @@ struct activation_socket {
     int type;
     char name[ACTIVATION_NAME_BYTES];
     struct sockaddr_storage address;
+    bool v6_only;
+    ino_t inode;
     bool taken;
     struct sockaddr_storage taken_for; /* The configured address that the socket serves. */
 };
@@ -113,6 +121,14 @@ static const struct sockaddr *socket_address(const struct activation_socket *it)
     return (const struct sockaddr *)&it->address;
 }
 
+/* Returns true if this IP socket and one that is bound to `address` compete for some traffic. */
+static bool socket_overlaps(const struct activation_socket *it, const struct sockaddr *address,
+                            bool v6_only)
+{
+    return address_covers(socket_address(it), it->v6_only, address) ||
+           address_covers(address, v6_only, socket_address(it));
+}
+
 /* Describes the systemd socket unit that passed this socket, for error messages. The socket's name
  * is the name of that unit, unless the unit sets FileDescriptorName=. */
 static void socket_describe_unit(const struct activation_socket *it,
@@ -151,15 +167,29 @@ static void socket_reject_waiting(const struct activation_socket *it)
     }
 }
 
-/* Reads the type and address of a descriptor and makes it non-blocking. Returns false if it is not
- * a listening or datagram socket. */
+/* Reads the properties of a descriptor, makes it non-blocking, and closes its port to other users.
+ * Returns false if it is not a listening or datagram socket. */
 static bool socket_inspect(struct activation_socket *out)
 {
     socklen_t size = sizeof(out->type);
-    int listens = 0;
+    int listens = 0, v6_only = 0;
+    const int off = 0;
     const int flags = fcntl(out->fd, F_GETFL);
+    struct stat status;
 
-    if (getsockopt(out->fd, SOL_SOCKET, SO_TYPE, &out->type, &size) != 0) {
+    if (getsockopt(out->fd, SOL_SOCKET, SO_TYPE, &out->type, &size) != 0 ||
+        fstat(out->fd, &status) != 0) {
+        return false;
+    }
+    out->inode = status.st_ino;
+    /* For an IPv4 socket, getsockopt fails and leaves v6_only at 0. */
+    (void)getsockopt(out->fd, IPPROTO_IPV6, IPV6_V6ONLY, &v6_only, &size);
+    out->v6_only = v6_only != 0;
+    /* systemd sets SO_REUSEADDR on every socket. With UDP, any user can then bind the same address
+     * and receive its datagrams. A listening socket shares nothing, and needs the option so that
+     * its old connections do not block the port after a restart. */
+    if (out->type == SOCK_DGRAM &&
+        setsockopt(out->fd, SOL_SOCKET, SO_REUSEADDR, &off, sizeof(off)) != 0) {
         return false;
     }
     size = sizeof(listens);
@@ -240,16 +270,11 @@ static void activation_find_conflict(const char *name, int type, const struct so
         const struct activation_socket *it = &activation.sockets[i];
         char unit[ACTIVATION_UNIT_BYTES];
         char held[ACTIVATION_ADDRESS_BYTES], wanted[ACTIVATION_ADDRESS_BYTES];
-        int v6_only = 0;
-        socklen_t size = sizeof(v6_only);
 
         if (it->type != type || !address_is_ip(socket_address(it))) {
             continue;
         }
-        /* For an IPv4 socket, getsockopt fails and leaves v6_only at 0. */
-        (void)getsockopt(it->fd, IPPROTO_IPV6, IPV6_V6ONLY, &v6_only, &size);
-        if (address_covers(socket_address(it), v6_only != 0, address) ||
-            address_covers(address, false, socket_address(it))) {
+        if (socket_overlaps(it, address, false)) {
             socket_describe_unit(it, unit);
             address_describe(socket_address(it), type, held);
             address_describe(address, type, wanted);
@@ -322,8 +347,102 @@ bool activation_explain_failure(struct errmsg *err)
     return true;
 }
 
+/* Returns true if `message` describes a UDP socket that competes with `it`, and that the service
+ * manager has not passed. This process opens no such socket, because its bind() would fail. */
+static bool socket_is_rival(const struct activation_socket *it, struct nlmsghdr *message)
+{
+    struct inet_diag_msg *other = NLMSG_DATA(message);
+    const in_port_t port = other->id.idiag_sport;
+    struct sockaddr_in v4 = {AF_INET, port, {other->id.idiag_src[0]}, {0}};
+    struct sockaddr_in6 v6 = {.sin6_family = AF_INET6, .sin6_port = port};
+    long left = (long)NLMSG_PAYLOAD(message, sizeof(*other));
+    bool v6_only = false;
+
+    for (size_t i = 0; i < activation.count; i++) {
+        if (activation.sockets[i].inode == other->idiag_inode) {
+            return false;
+        }
+    }
+    if (other->idiag_family == AF_INET) {
+        return socket_overlaps(it, (const struct sockaddr *)&v4, false);
+    }
+    memcpy(&v6.sin6_addr, other->id.idiag_src, sizeof(v6.sin6_addr));
+    if (IN6_IS_ADDR_V4MAPPED(&v6.sin6_addr)) {
+        v4.sin_addr.s_addr = other->id.idiag_src[3];
+        return socket_overlaps(it, (const struct sockaddr *)&v4, false);
+    }
+    for (struct rtattr *at = (void *)(other + 1); RTA_OK(at, left); at = RTA_NEXT(at, left)) {
+        if (at->rta_type == INET_DIAG_SKV6ONLY) {
+            v6_only = *(const uint8_t *)RTA_DATA(at) != 0;
+        }
+    }
+    return socket_overlaps(it, (const struct sockaddr *)&v6, v6_only);
+}
+
+/* Searches the UDP sockets of one address family with sock_diag(7), because /proc/net/udp6 does not
+ * show IPV6_V6ONLY. Returns true and sets `user` to the owner of one that competes with `it`. */
+static bool socket_find_rival(const struct activation_socket *it, uint8_t family, uid_t *user)
+{
+    const struct {
+        struct nlmsghdr header;
+        struct inet_diag_req_v2 body;
+    } request = {
+        {.nlmsg_len = sizeof(request),
+         .nlmsg_type = SOCK_DIAG_BY_FAMILY,
+         .nlmsg_flags = NLM_F_REQUEST | NLM_F_DUMP},
+        {.sdiag_family = family,
+         .sdiag_protocol = IPPROTO_UDP,
+         .idiag_states = UINT32_MAX,
+         .id.idiag_sport = htons((uint16_t)address_port(socket_address(it)))},
+    };
+    struct nlmsghdr response[ACTIVATION_NETLINK_BYTES / sizeof(struct nlmsghdr)];
+    const int fd = socket(AF_NETLINK, SOCK_DGRAM | SOCK_NONBLOCK | SOCK_CLOEXEC, NETLINK_SOCK_DIAG);
+    bool found = false;
+    ssize_t left;
+
+    if (fd < 0) {
+        return false;
+    }
+    /* The kernel produces the responses during these calls, so recv() fails only after the last one
+     * or if send() has failed. */
+    (void)send(fd, &request, sizeof(request), 0);
+    while (!found && (left = recv(fd, response, sizeof(response), 0)) > 0) {
+        for (struct nlmsghdr *at = response; NLMSG_OK(at, left); at = NLMSG_NEXT(at, left)) {
+            if (at->nlmsg_type == SOCK_DIAG_BY_FAMILY && socket_is_rival(it, at)) {
+                *user = ((const struct inet_diag_msg *)NLMSG_DATA(at))->idiag_uid;
+                found = true;
+            }
+        }
+    }
+    (void)close(fd);
+    return found;
+}
+
+bool activation_port_is_shared(struct errmsg *problem)
+{
+    for (size_t i = 0; i < activation.count; i++) {
+        const struct activation_socket *it = &activation.sockets[i];
+        char address[ACTIVATION_ADDRESS_BYTES];
+        uid_t user;
+
+        if (it->taken && it->type == SOCK_DGRAM &&
+            (socket_find_rival(it, AF_INET, &user) || socket_find_rival(it, AF_INET6, &user))) {
+            address_describe(socket_address(it), it->type, address);
+            (void)errmsg_set(problem, -1, "A program of user %u has also bound %s", user, address);
+            return true;
+        }
+    }
+    return false;
+}
+
 void activation_end(void)
 {
+    struct errmsg problem;
+
+    if (activation_port_is_shared(&problem)) {
+        log_write(LOG_ERROR, "agent", "%s, and can forge DNS responses. Stop that program",
+                  problem.text);
+    }
     for (size_t i = 0; i < activation.count; i++) {
         const struct activation_socket *it = &activation.sockets[i];
         char unit[ACTIVATION_UNIT_BYTES], address[ACTIVATION_ADDRESS_BYTES];

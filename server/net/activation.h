@@ -20,8 +20,9 @@
 enum { ACTIVATION_SOCKETS_MAX = 32 };
 
 /* Takes over the sockets that LISTEN_FDS announces and unsets the LISTEN_ variables, so that child
- * processes inherit neither. Call it once, before any other thread starts. Returns 0, or -1 with
- * `err` if there are too many descriptors or one of them is not a listening or datagram socket. */
+ * processes inherit neither. From then on, no other user can bind their addresses. Call it once,
+ * before any other thread starts. Returns 0, or -1 with `err` if there are too many descriptors or
+ * one of them is not a listening or datagram socket. */
 int activation_begin(struct errmsg *err);
 
 /* Looks among the sockets from the service manager for one that is bound to `address`, or else for
@@ -39,8 +40,13 @@ void activation_note_port(const char *name, int type, const char *ip, uint16_t p
  * all waiting clients and returns true. */
 bool activation_explain_failure(struct errmsg *err);
 
-/* Call this function after a successful start. It logs an error for each socket from the service
- * manager that activation_take has not returned. */
+/* Returns true and describes the `problem` if another program currently shares the address of a UDP
+ * socket that activation_take has returned. Such a program has bound it before activation_begin.
+ * Also returns false if the kernel does not list its sockets (sock_diag(7)). */
+bool activation_port_is_shared(struct errmsg *problem);
+
+/* Call this function after a successful start. It logs an error for a shared port, and for each
+ * socket from the service manager that activation_take has not returned. */
 void activation_end(void);
 
 /* Rejects the clients that wait at unused sockets from the service manager. Call this function

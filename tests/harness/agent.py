@@ -38,7 +38,8 @@ class Sockets:
 
     def __init__(self, address: str) -> None:
         kinds = (socket.SOCK_STREAM, socket.SOCK_STREAM, socket.SOCK_DGRAM)
-        self.sockets = [socket.socket(socket.AF_INET, kind) for kind in kinds]
+        family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        self.sockets = [socket.socket(family, kind) for kind in kinds]
         for one, port in zip(self.sockets, (HTTP_PORT, DNS_PORT, DNS_PORT)):
             one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             one.bind((address, port))

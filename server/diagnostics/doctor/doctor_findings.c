@@ -53,6 +53,10 @@ static const struct kind {
                           "running and can reach each other. If they are permanently lost, follow "
                           "docs/runbooks/majority-lost.md."},
     [DOCTOR_PATRONI_STATUS] = {"patroni-", CRITICAL, SWITCHOVER, NULL, NULL},
+    [DOCTOR_PORT_SHARED] =
+        {"port-shared", CRITICAL, REPORTED, "Another program shares the DNS port on {Nodes}.",
+         "{Detail}. It can decide which address that host's clients get for a primary. Find it "
+         "with ss -uanp and stop it. See docs/how-to/systemd.md#other-users-and-the-ports."},
     [DOCTOR_ADDRESS_CHANGED] =
         {"address-changed", CRITICAL, REPORTED | BRIEF, "The address of {Detail}.",
          "The other members may not reach that host. Correct its bind_addr and advertise_addr "

@@ -27,6 +27,7 @@ enum doctor_kind {
     DOCTOR_NO_CLUSTER,
     DOCTOR_NO_LEADER,
     DOCTOR_PATRONI_STATUS, /* one of the problems that patroni_evaluate reports */
+    DOCTOR_PORT_SHARED,
     DOCTOR_ADDRESS_CHANGED,
     DOCTOR_SERVER_DOWN,
     DOCTOR_SERVER_LINK,

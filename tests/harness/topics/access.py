@@ -1,5 +1,7 @@
 """A running site with the files of `proconsul site create`, and clients without privileges."""
 import contextlib
+import errno
+import itertools
 import os
 import pathlib
 import pwd
@@ -9,14 +11,19 @@ import selectors
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from harness.acl import known
 from harness.agent import PATIENT, Agent, Config
+from harness.process import run_program
 from harness.site import Site
 from harness.topics import site_files
 from harness.waiting import setting_up, wait_for
+
+Option = tuple[int, int, int | bytes]  # the arguments of setsockopt()
+REUSE_ADDRESS: Option = (socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+REUSE_PORT: Option = (socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
 
 
 class GeneratedSite:
@@ -103,3 +110,46 @@ def store_keys(server: Agent, count: int) -> None:
     for first in range(0, count, 125):
         keys = ("vault/logical/%08d" % number for number in range(first, first + 125))
         server.call("PUT", "/v1/txn", [{"KV": {"Verb": "set", "Key": key}} for key in keys])
+
+
+def bind_as_nobody(kind: int, ip: str, port: int, options: Iterable[Option]) -> socket.socket:
+    """Returns a bound socket of the user nobody with these options, or raises OSError."""
+    one = socket_of_nobody(socket.AF_INET6 if ":" in ip else socket.AF_INET, kind)
+    try:
+        for option in options:
+            one.setsockopt(*option)
+        one.bind((ip, port))
+    except OSError:
+        one.close()
+        raise
+    return one
+
+
+def ways_to_bind(kind: int, ip: str, port: int) -> list[tuple[str, tuple[Option, ...]]]:
+    """Returns each address and set of options with which the user nobody can bind a socket that
+    competes with one on `ip` and `port`."""
+    if ip == "::":
+        addresses = ["::", "::1"]
+    else:
+        addresses = ["0.0.0.0", "127.0.0.1" if ip == "0.0.0.0" else ip]
+        addresses += ["::ffff:" + address for address in addresses] + ["::"]
+    options = (REUSE_ADDRESS, REUSE_PORT, (socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo"))
+    sets = [chosen for size in range(4) for chosen in itertools.combinations(options, size)]
+    found = []
+    for address, chosen in itertools.product(addresses, sets):
+        try:
+            bind_as_nobody(kind, address, port, chosen).close()
+            found.append((address, chosen))
+        except OSError as error:
+            assert error.errno == errno.EADDRINUSE, error
+    return found
+
+
+def open_ports() -> set[tuple[int, str, int]]:
+    """Returns the kind, address and port of each listening socket in the network namespace."""
+    kinds = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
+    found: set[tuple[int, str, int]] = set()
+    for line in run_program(["ss", "-Hltun"], check=True).stdout.splitlines():
+        ip, _, port = line.split()[4].rpartition(":")
+        found.add((kinds[line.split()[0]], ip.strip("[]").replace("*", "::"), int(port)))
+    return found

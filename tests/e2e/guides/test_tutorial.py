@@ -77,6 +77,22 @@ def test_the_guide_adds_a_second_cluster(tmp_path):
     assert "invoices = host=master.billing.service.consul port=5433" in pool
 
 
+@pytest.mark.default
+def test_the_guides_firewall_commands_open_each_port_only_to_the_sources_in_its_table():
+    script = 'firewall() { echo "$@"; }\n' + blocks("how-to/deploy.md")["firewall"]
+    done = run_program(["sh", "-ec", script.replace("firewall-cmd", "firewall")], check=True)
+    *lines, last = done.stdout.splitlines()
+    rule = r"--permanent --add-rich-rule=rule family=ipv4 source address=(\S+) "
+    rule += r"port port=(\d+) protocol=(\w+) accept"
+    assert last == "--reload"
+    assert {re.fullmatch(rule, line).expand(r"\1 \2/\3") for line in lines} == {
+        *("10.0.0.0/24 %d/tcp" % port for port in (8300, 8301, 8008, 5432)),
+        "10.0.0.0/24 8301/udp",
+        "10.0.1.5 8501/tcp",
+        "10.0.1.6 8501/tcp",
+    }
+
+
 def boot(site, number, mounts=None):
     host = site.add_host("host-%d" % number, number)
     host.boot({host.directory: "/root", **(mounts or {})})

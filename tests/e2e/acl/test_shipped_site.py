@@ -15,7 +15,7 @@ import uuid
 import pytest
 
 from harness import DNS_PORT, HTTP_PORT, SERF_PORT, SERVER_PORT, Site, blocks, setting_up, wait_for
-from harness.topics import auto_encrypt, site_files
+from harness.topics import auto_encrypt, floods, site_files
 from harness.topics.access import REUSE_ADDRESS, bind_as_nobody, open_ports, ways_to_bind
 from harness.topics.doctor import findings, finds
 from harness.topics.server_port import as_agent, as_server, knock
@@ -54,6 +54,10 @@ def generated(site, name):
 
 def token_in(site, name):
     return re.search(r'"(site:.*)"', generated(site, name))[1]
+
+
+def patronis_token(site):
+    return token_in(site, "hosts/db1/patroni-shop.yml")
 
 
 def outsiders_context():
@@ -135,6 +139,32 @@ def test_no_route_reveals_or_changes_data_without_a_token(site, https, attacker)
     server.call("PUT", "/v1/catalog/deregister", {"Node": "classified"})
 
 
+@pytest.mark.deep
+def test_an_outsiders_http_2_connections_hold_bounded_memory_and_lock_nobody_out(site):
+    server, context = site.servers[0], outsiders_context()
+    context.set_alpn_protocols(["h2"])
+    head = floods.head(b"PUT", b"/v1/kv/a") + floods.field(b"content-length", b"1")
+    requests = [floods.frame(1, 4, one, head + floods.padding(one)) for one in range(1, 2000, 2)]
+    flood = floods.preface(0) + b"".join(requests) + floods.frame(6, 0, 0, bytes(8))
+    with contextlib.ExitStack() as stack:
+        for number in range(200):  # limits.http_max_conns_per_client
+            # The server may close a connection once this address has exceeded its budget.
+            with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
+                plain = socket.create_connection((server.address, HTTPS_PORT), 120)
+                link = stack.enter_context(context.wrap_socket(plain))
+                if number < 6:
+                    link.sendall(flood)
+                    with link.makefile("rb") as file:
+                        while floods.read_frame(file)[0] != 6:  # the response to the ping
+                            pass
+        for agent in server, site.agents[0]:
+            assert agent.call("PUT", PATRONI_KEY, "", token=patronis_token(site))
+    script = "cd /proc/$(systemctl show --value -p MainPID proconsul); cat status maps"
+    process = server.host.shell(script).stdout
+    # AddressSanitizer keeps freed memory in quarantine.
+    assert "asan" in process or int(re.search(r"VmHWM:\s+(\d+)", process)[1]) < 256 * 1024
+
+
 def test_another_web_site_cannot_use_a_browser(site, https):
     db, token = site.agents[0], {"X-Consul-Token": site.token}
     for headers, status in ({}, 200), ({"Origin": "https://other.example"}, 403):
@@ -167,7 +197,7 @@ def test_a_local_user_finds_no_secret(site):
 
 def test_connections_without_a_token_do_not_lock_patroni_out(site):
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    db, token = site.agents[0], token_in(site, "hosts/db1/patroni-shop.yml")
+    db, token = site.agents[0], patronis_token(site)
     for text in (
         b"",
         b"GET /v1/catalog/nodes?index=999999 HTTP/1.1\r\nHost: localhost\r\n\r\n",

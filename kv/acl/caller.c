@@ -382,7 +382,7 @@ const char *caller_refusal(const struct caller *caller)
                                                                 : "Permission denied";
 }
 
-bool caller_may_write_something(const struct caller *caller)
+static bool caller_has_level(const struct caller *caller, enum caller_access lowest)
 {
     const struct permissions *permissions = caller->permissions;
 
@@ -390,10 +390,22 @@ bool caller_may_write_something(const struct caller *caller)
         return caller->unrestricted;
     }
     for (uint32_t i = 0; i < permissions->first[RESOURCE_PUBLIC]; i++) {
-        if (permissions->rules[i].exact == ACCESS_WRITE ||
-            permissions->rules[i].prefix == ACCESS_WRITE) {
+        const struct permissions_rule *rule = &permissions->rules[i];
+
+        if ((rule->exact >= lowest && rule->exact != ACCESS_DENY) ||
+            (rule->prefix >= lowest && rule->prefix != ACCESS_DENY)) {
             return true;
         }
     }
     return permissions->allow;
+}
+
+bool caller_may_write_something(const struct caller *caller)
+{
+    return caller_has_level(caller, ACCESS_WRITE);
+}
+
+bool caller_may_read_something(const struct caller *caller)
+{
+    return caller_has_level(caller, ACCESS_READ);
 }

@@ -142,5 +142,7 @@ const char *caller_refusal(const struct caller *caller);
 
 /* Returns true if a rule or the default policy grants the caller write access to anything. */
 bool caller_may_write_something(const struct caller *caller);
+/* Returns true if a rule or the default policy grants the caller any access to anything. */
+bool caller_may_read_something(const struct caller *caller);
 
 #endif

@@ -59,6 +59,7 @@ struct config_reloadable {
     /* http_config.read_header_timeout, read_timeout, write_timeout, idle_timeout and
      * max_header_bytes; 0 selects the HTTP server's default */
     uint32_t http_header_ms, http_body_ms, http_write_ms, http_idle_ms, http_head_bytes_max;
+    bool http_authenticate_first; /* http_config.authenticate_first, a Proconsul extension */
     /* limits.rpc_max_conns_per_client; default 100; 0 means no limit */
     uint32_t rpc_conns_per_client_max;
     /* limits.rpc_rate and limits.rpc_max_burst, which apply to all requests */

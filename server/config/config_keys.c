@@ -306,6 +306,8 @@ const struct config_key config_keys[] = {
     {"http_config.response_headers", CONFIG_MAP, CONFIG_HONOURED},
     {"http_config.allow_write_http_from", CONFIG_STRINGS, CONFIG_HONOURED},
     {"http_config.allowed_hosts", CONFIG_STRINGS, CONFIG_HONOURED, .reloads = true},
+    {"http_config.authenticate_first", CONFIG_BOOL, CONFIG_HONOURED,
+     FIELD(reloadable.http_authenticate_first), .reloads = true},
     {"http_config.use_cache", CONFIG_BOOL, CONFIG_IGNORED, "HTTP responses are never cached"},
     {"http_config.read_header_timeout", CONFIG_DURATION, CONFIG_HONOURED,
      FIELD(reloadable.http_header_ms), .min = SECOND, .reloads = true},

@@ -58,6 +58,7 @@ static struct http_limits http_limits(const struct config *config)
         .write_ms = config->reloadable.http_write_ms,
         .idle_ms = config->reloadable.http_idle_ms,
         .head_bytes_max = config->reloadable.http_head_bytes_max,
+        .authenticate_first = config->reloadable.http_authenticate_first,
     };
 }
 

@@ -51,6 +51,7 @@ RESTRICTIVE = {
     "enable_local_script_checks": (True,),
     "rpc_allowed_cidrs": (["127.0.0.0/8"],) * 5 + (["10.0.0.0/8"],),
     "http_config.allowed_hosts": (["a.example"],),
+    "http_config.authenticate_first": (True, False),
     "http_config.idle_timeout": ("1s",),
     "http_config.max_header_bytes": (4096,),
     "http_config.read_header_timeout": ("1s",),

@@ -129,6 +129,8 @@ struct http_route {
     bool ignores_dc;
     /* A host's site token is admitted too. For RESOURCE_AGENT, it must be this host's token. */
     bool admits_hosts;
+    /* http_limits.authenticate_first does not apply. docs/how-to/security.md lists these routes. */
+    bool public;
 };
 
 /* The route table that a client agent lists first in http_options.routes. Its routes forward
@@ -147,6 +149,8 @@ struct http_limits {
     /* If not 0, these replace the defaults in http_internal.h for the clients of the HTTP ports. */
     uint32_t header_ms, body_ms, write_ms, idle_ms;
     uint32_t head_bytes_max; /* Maximum size of the request line and the headers together. */
+    /* A request whose token grants nothing is denied before its parameters and body are parsed. */
+    bool authenticate_first;
 };
 
 /* HTTPS settings. The members after `port` may change at any time, and changes apply to new

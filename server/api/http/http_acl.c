@@ -200,7 +200,7 @@ void http_acl_release(struct http_request *request)
 
 /* Gives the request a new token with the permissions `permissions`, and takes ownership of
  * `permissions`. NULL means that the secret is unknown. If `keep` is true, also updates the token
- * cache. If memory runs out, the request's token is treated as unknown. */
+ * cache. If memory runs out, the request has no permissions. */
 static void request_grant(struct http_request *request, struct slice secret,
                           struct permissions *permissions, bool keep)
 {
@@ -210,6 +210,7 @@ static void request_grant(struct http_request *request, struct slice secret,
 
     if (token == NULL) {
         free(permissions);
+        request->private->token_failed = true;
         request_use(request, NULL);
         return;
     }
@@ -262,16 +263,20 @@ static void request_resolve(struct http_request *request, struct slice secret)
     bool found;
     struct http_token **slot = token_slot(http, secret, &found);
 
+    request->private->token_failed = false;
     if (request_recovers(request, secret)) {
-        request_grant(request, secret, permissions_synthesize(false, options->node_name), false);
+        permissions = permissions_synthesize(false, options->node_name);
+        request->private->token_failed = permissions == NULL;
+        request_grant(request, secret, permissions, false);
     } else if (found) {
         request_use(request, *slot);
     } else if (!acl_secret_valid(secret)) {
         request_use(request, NULL);
     } else if (options->store != NULL && http_read_txn(http) == STORE_OK) {
-        /* If the token cannot be read from the store, it is treated as unknown. */
-        (void)acl_resolve(&http->txn, secret, options->datacenter, options->acl->allow,
-                          wall_now_ms(), &permissions);
+        const int rc = acl_resolve(&http->txn, secret, options->datacenter, options->acl->allow,
+                                   wall_now_ms(), &permissions);
+
+        request->private->token_failed = store_ignore_missing(rc) != STORE_OK;
         store_read_reset(&http->txn);
         http->tokens_watch.on_wake = tokens_on_change;
         http->tokens_watched =
@@ -279,6 +284,7 @@ static void request_resolve(struct http_request *request, struct slice secret)
                                                      STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
         request_grant(request, secret, permissions, http->tokens_watched && !http->delegates);
     } else {
+        request->private->token_failed = options->store != NULL;
         request_grant(request, secret, NULL, false);
     }
 }
@@ -319,6 +325,11 @@ void http_reply_denied(struct http_request *request)
                                             route->resource != RESOURCE_OPERATOR};
     struct buffer text = {0};
 
+    /* Patroni demotes its primary on a denial, but repeats a request that has failed. */
+    if (request->private->token_failed && request->caller.permissions == NULL) {
+        http_reply_error(request, 500, "failed to read the token's permissions, try again");
+        return;
+    }
     http_limit_refund(request);
     buffer_append_text(&text, caller_refusal(&request->caller));
     http_reply_buffer(request, 403, "text/plain; charset=utf-8", &meta, &text);
@@ -452,10 +463,45 @@ bool http_acl_check(struct http_request *request)
     return !route->spooled || request->method == HTTP_METHOD_GET || http_reauthorize(request);
 }
 
+bool http_acl_must_authenticate(const struct http_request *request)
+{
+    const struct http_options *options = &request->conn->http->options;
+    const struct slice management = slice_from_text(options->acl->tokens[ACL_USE_MANAGEMENT]);
+
+    if (!options->limits.authenticate_first || request->private->route->public ||
+        caller_may_read_something(&request->caller)) {
+        return false;
+    }
+    /* The server port has admitted the agent. Its own requests, such as heartbeats, need no token.
+     */
+    if (request->conn->agent != NULL && http_header(request, HTTP_RELAYED_HEADER).size == 0) {
+        return false;
+    }
+    /* The configured management token resumes replication, even if the store lacks it. */
+    return management.size == 0 || !acl_secret_equal(management, http_token_sent(request));
+}
+
+static void dispatch_admitted(struct http_request *request)
+{
+    if (request->private->authenticating) {
+        http_conn_authenticated(request->conn);
+    } else {
+        request->private->route->handler(request);
+    }
+}
+
 static void dispatch_now(struct http_request *request)
 {
-    if (http_reauthorize(request)) {
-        request->private->route->handler(request);
+    if (!http_reauthorize(request)) {
+        return;
+    }
+    if (!request->private->authenticating || caller_may_read_something(&request->caller)) {
+        dispatch_admitted(request);
+    } else if (!request->private->token_confirmed) {
+        /* The token may have permissions that this agent has not seen. */
+        http_reply_failure(request, 0, consensus_strerror(CONSENSUS_ENOLEADER));
+    } else if (http_is_local(request->path) || http_check_datacenter(request, 0)) {
+        http_reply_denied(request);
     }
 }
 
@@ -525,7 +571,7 @@ static bool leader_is_needed(const struct http_request *request)
         !leader_is_optional(request)) {
         return true;
     }
-    if (request->caller.permissions != NULL &&
+    if (request->caller.permissions != NULL && !request->private->authenticating &&
         (writes ? of_key && route_is_granted(request) && !lock_lacks_session(request)
                 : route_admits(request))) {
         return false;
@@ -587,6 +633,7 @@ static void leader_on_response(void *context, enum consensus_error error,
     (void)freshness;
     http_conn_enter(conn);
     http_request_set_phase(request, HTTP_PHASE_HANDLER);
+    request->private->token_confirmed = error == CONSENSUS_OK;
     if (error == CONSENSUS_OK || leader_is_optional(request)) {
         http_request_run(request, leader_resume);
     } else {
@@ -628,9 +675,13 @@ static void server_take_response(struct http_request *request,
     const struct acl_settings *acl = request->conn->http->options.acl;
     const struct slice secret = http_token_secret(request);
 
-    if (response->status == 200 || response->status == 403) {
-        request_grant(request, secret,
-                      response->status == 200 ? permissions_new(response->body) : NULL, true);
+    request->private->token_confirmed = response->status == 200 || response->status == 403;
+    if (request->private->token_confirmed) {
+        struct permissions *permissions =
+            response->status == 200 ? permissions_new(response->body) : NULL;
+
+        request->private->token_failed = response->status == 200 && permissions == NULL;
+        request_grant(request, secret, permissions, true);
     } else if (!server_is_optional(request)) {
         request_grant(request, secret,
                       permissions_synthesize(acl->down_policy == ACL_DOWN_ALLOW, NULL), false);
@@ -714,8 +765,10 @@ void http_acl_dispatch(struct http_request *request)
     if (asks_server && route->admits_hosts) {
         request_presume_host(request);
     }
-    if (!options->acl->enabled || route->relayed || route->resource == RESOURCE_PUBLIC) {
-        route->handler(request);
+    request->private->token_confirmed = asks_server; /* Its cache is valid for acl.token_ttl. */
+    if (!options->acl->enabled || route->relayed ||
+        (route->resource == RESOURCE_PUBLIC && !request->private->authenticating)) {
+        dispatch_admitted(request);
     } else if (asks_server && server_is_needed(request)) {
         server_request(request);
     } else if (!asks_server && options->consensus != NULL && leader_is_needed(request)) {

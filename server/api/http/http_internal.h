@@ -166,6 +166,10 @@ struct http_request_private {
     bool has_scope_header : 1; /* As in struct http_head. */
     bool gzip : 1;             /* The client accepts gzip. */
     bool translates : 1;       /* The result of http_translates. */
+    /* The request is dispatched without its body, to find out whether its token grants anything. */
+    bool authenticating : 1;
+    bool token_confirmed : 1; /* The token's permissions are known to be current. */
+    bool token_failed : 1;    /* A store error or a lack of memory has left the token unresolved. */
     bool of_call : 1; /* Another datacenter has forwarded it for a Consul agent's RPC call. */
     bool bad_query;   /* The query has a malformed escape or too many parameters. */
     uint16_t status;  /* The status of the response, or 0 if none has begun. */
@@ -640,6 +644,9 @@ bool http_path_printable(struct slice path);
 void http_acl_identify(struct http_request *request);
 /* Runs the access checks that do not need the body. Returns false if it has responded. */
 bool http_acl_check(struct http_request *request);
+/* Returns true if http_limits.authenticate_first applies to the routed request, and its token is
+ * not known to grant anything. */
+bool http_acl_must_authenticate(const struct http_request *request);
 /* Calls the route's handler if the caller is authorized. It may first have to wait for the leader
  * or, on a client agent, for a server to resolve the token. */
 void http_acl_dispatch(struct http_request *request);
@@ -676,8 +683,14 @@ const struct http_route *http_route_find(const struct http_server *http, struct 
  * path, the first one wins. */
 void http_routes_set(struct http_server *http, const struct http_route *const *tables);
 /* Finds the route and runs all checks that do not need the body. Returns false if it has
- * responded. */
+ * responded, or has held the request back to authenticate it. */
 bool http_route_check(struct http_request *request);
+/* Makes the last checks of http_route_check, which parse parameters. Returns false if it has
+ * responded. */
+bool http_route_check_params(struct http_request *request);
+/* Continues a request that http_route_check has held back to authenticate it. Call it between
+ * http_conn_enter and http_conn_leave. */
+void http_conn_authenticated(struct http_conn *conn);
 /* Returns true if the endpoint does not exist for this request. `route` may be NULL. */
 bool http_route_is_hidden(const struct http_request *request, const struct http_route *route);
 /* Returns the maximum body size that the request's endpoint accepts, in bytes. */

@@ -155,6 +155,7 @@ static void conn_begin_request(struct http_conn *conn)
 
     http_request_set_phase(&conn->request, HTTP_PHASE_HANDLER);
     private->known = false;
+    private->authenticating = false;
     private->parsed = false;
     private->timed_out = false;
     private->changed = false;
@@ -168,31 +169,10 @@ static void conn_begin_request(struct http_conn *conn)
     conn->deadline_ms = UINT64_MAX;
 }
 
-/* Handles a complete head. It rejects the request, responds immediately, starts reading the body,
- * or calls the handler. */
-static void conn_take_request(struct http_conn *conn)
+/* Starts reading the body of a request that has passed its checks, or calls the handler. */
+static void conn_begin_body(struct http_conn *conn)
 {
     struct http_request *request = &conn->request;
-    struct request_headers headers = {0};
-    const char *text = NULL;
-
-    conn->private.bad_query = false;
-    const int status = conn_parse_head(conn, &headers, &text);
-
-    if (status != 0) {
-        http_conn_refuse(conn, status, text);
-        return;
-    }
-    if (!http_share_check(conn)) {
-        return;
-    }
-    conn->end = conn->head_bytes;
-    conn_begin_request(conn);
-    conn->private.gzip = headers.gzip;
-    conn->private.has_scope_header = headers.has_scope_header;
-    if (!http_route_check(request)) {
-        return;
-    }
     /* Handlers use the body only for PUT, POST and some DELETE requests. For any other request, the
      * handler is called without waiting for a body. */
     const struct http_route *route = conn->private.route;
@@ -234,6 +214,54 @@ static void conn_take_request(struct http_conn *conn)
         /* These 25 bytes fit in an empty socket buffer. If the write fails anyway, the client sends
          * the body after its own timeout or disconnects. */
         (void)stream_try_write(&conn->stream, &interim, 1);
+    }
+}
+
+/* Handles a complete head. It rejects the request, responds immediately, starts reading the body,
+ * or calls the handler. */
+static void conn_take_request(struct http_conn *conn)
+{
+    struct http_request *request = &conn->request;
+    struct request_headers headers = {0};
+    const char *text = NULL;
+
+    conn->private.bad_query = false;
+    const int status = conn_parse_head(conn, &headers, &text);
+
+    if (status != 0) {
+        http_conn_refuse(conn, status, text);
+        return;
+    }
+    if (!http_share_check(conn)) {
+        return;
+    }
+    conn->end = conn->head_bytes;
+    conn_begin_request(conn);
+    conn->private.gzip = headers.gzip;
+    conn->private.has_scope_header = headers.has_scope_header;
+    if (http_route_check(request)) {
+        conn_begin_body(conn);
+    }
+}
+
+void http_conn_authenticated(struct http_conn *conn)
+{
+    conn->private.authenticating = false;
+    if (!conn->private.route->relayed && !http_route_check_params(&conn->request)) {
+        return;
+    }
+    if (!conn->complete) {
+        /* The part of the body that has arrived meanwhile is in conn->ahead. */
+        http_conn_shift(conn, 0);
+    }
+    if (conn->in.failed) {
+        conn->close_after = true;
+        http_reply_error(&conn->request, 500, "out of memory");
+    } else {
+        conn_begin_body(conn);
+    }
+    if (conn->state == HTTP_CONN_BODY) {
+        http_conn_resume(conn);
     }
 }
 

@@ -399,7 +399,7 @@ static bool relay_has_input(const struct http_conn *conn)
 void http_relay_reroute(struct http_request *request)
 {
     if (request->conn->http->delegates && http_may_delegate(request) &&
-        relay_has_input(request->conn)) {
+        (request->private->authenticating || relay_has_input(request->conn))) {
         request->private->route = &http_relay_routes[1];
     }
 }
@@ -412,7 +412,8 @@ static void relay_recall(struct http_request *request)
     const enum http_phase phase = request->private->phase;
 
     request->private->timed_out = true; /* A woken or deferred query must not wait here again. */
-    if (!relay_is_repeatable(request) || !relay_has_input(conn)) {
+    if (!request->private->authenticating &&
+        (!relay_is_repeatable(request) || !relay_has_input(conn))) {
         http_read_abandon(request);
         return;
     }

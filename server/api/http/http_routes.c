@@ -359,10 +359,24 @@ bool http_route_check(struct http_request *request)
     /* Start the latency metric here, so that requests which the checks below reject are measured
      * too, as in Consul. */
     http_timing_begin(request);
-    if (!http_acl_check(request) || !http_limit_check(request) || !route_check_scope(request)) {
+    if (!http_acl_check(request) || !http_limit_check(request)) {
         return false;
     }
-    return route->check == NULL || route->check(request);
+    /* The token may be new, so it takes the same steps as before any other denial. They end with a
+     * response, or in http_conn_authenticated. */
+    if (http_acl_must_authenticate(request)) {
+        request->private->authenticating = true;
+        http_route_dispatch(request);
+        return false;
+    }
+    return http_route_check_params(request);
+}
+
+bool http_route_check_params(struct http_request *request)
+{
+    const struct http_route *route = request->private->route;
+
+    return route_check_scope(request) && (route->check == NULL || route->check(request));
 }
 
 void http_route_dispatch(struct http_request *request)

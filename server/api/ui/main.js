@@ -172,6 +172,7 @@ Object.assign(document.getElementById("login"), {
   onsubmit(event) {
     event.preventDefault();
     sessionStorage.setItem("token", document.getElementById("token").value.trim());
+    offerDatacenters(); // The list may need a token.
     route(event);
   },
 });

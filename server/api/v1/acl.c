@@ -515,7 +515,7 @@ const struct http_route v1_routes_acl[] = {
      BY(acl_template_preview)},
     {"/v1/acl/token/self", GET, RESOURCE_ACL, HTTP_AUTHZ_ALL, BY(acl_self)},
     {"/v1/acl/bootstrap", PUT, RESOURCE_ACL, HTTP_AUTHZ_ALL, BY(v1_acl_bootstrap),
-     .ignores_dc = true},
+     .ignores_dc = true, .public = true},
     {"/v1/internal/acl/authorize", POST, RESOURCE_ACL, HTTP_AUTHZ_NAMES, BY(acl_authorize)},
     {"/v1/internal/acl/policies/", GET, RESOURCE_ACL, HTTP_AUTHZ_NAMES, BY(acl_own),
      .agents_only = true},

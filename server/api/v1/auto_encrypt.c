@@ -195,9 +195,9 @@ static void connect_roots(struct http_request *request)
 
 const struct http_route v1_routes_auto_encrypt[] = {
     {"/v1/connect/ca/roots", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
-     .handler = connect_roots},
+     .handler = connect_roots, .public = true},
     {"/v1/agent/connect/ca/roots", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
-     .handler = connect_roots},
+     .handler = connect_roots, .public = true},
     {"/v1/internal/ca/roots", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_AUTHZ_ALL,
      .handler = auto_encrypt_roots, .agents_only = true},
     {"/v1/internal/ca/sign/", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_AUTHZ_NAMES,

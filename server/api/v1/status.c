@@ -51,10 +51,11 @@ static void status_bootstrap(struct http_request *request)
 }
 
 const struct http_route v1_routes_status[] = {
-    {"/v1/status/leader", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC,
-     .handler = status_leader},
-    {"/v1/status/peers", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC, .handler = status_peers},
+    {"/v1/status/leader", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC, .handler = status_leader,
+     .public = true},
+    {"/v1/status/peers", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC, .handler = status_peers,
+     .public = true},
     {"/v1/status/bootstrap", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_PUBLIC,
-     .handler = status_bootstrap},
+     .handler = status_bootstrap, .public = true},
     {.path = NULL},
 };

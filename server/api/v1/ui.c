@@ -80,7 +80,8 @@ const struct http_route *const *v1_routes_with_ui(struct v1 *v1,
     }
     v1->ui[0] = (struct http_route){v1->config->ui_path, HTTP_METHOD_GET | HTTP_METHOD_HEAD,
                                     "OPTIONS,GET,HEAD",  RESOURCE_PUBLIC,
-                                    HTTP_AUTHZ_ALL,      .handler = ui_serve};
+                                    HTTP_AUTHZ_ALL,      .handler = ui_serve,
+                                    .public = true};
     v1->tables[count] = v1->ui;
     return v1->tables;
 }

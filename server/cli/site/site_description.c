@@ -14,6 +14,7 @@ static const struct attribute {
     {"", "namespace", JSON_STRING, SITE_DEFAULT_NAMESPACE},
     {"", "config_dir", JSON_STRING, "/etc/proconsul.d"},
     {"", "data_dir", JSON_STRING, "/var/lib/proconsul"},
+    {"", "authenticate_first", JSON_TRUE, "false"},
     {"host", "address", JSON_STRING, "10.0.0.1"},
     {"host", "server", JSON_TRUE, "true"},
     {"host", "services", JSON_ARRAY, "[\"web\"]"},
@@ -234,7 +235,11 @@ static void put_contents(struct site *site, struct buffer *out, struct slice tex
     json_object_foreach(block, key, value)
     {
         if (position_get(site, block, key) == NULL) {
-            buffer_append_text(out, block == site->settings ? "" : "  ");
+            if (block != site->settings) {
+                buffer_append_text(out, "  ");
+            } else if (out->size > 0 && out->data[out->size - 1] != '\n') {
+                buffer_append_char(out, '\n'); /* The last line may be a comment. */
+            }
             put_attribute(out, key, value);
             buffer_append_char(out, '\n');
         }

@@ -22,20 +22,28 @@ static const struct effect file_effects[] = {
     {"dnsmasq.conf", "restart dnsmasq"},
 };
 
-/* The settings, at the top level or in acl.tokens, that can change without a restart. */
+/* The settings, at the top level, in acl.tokens or in http_config, that need no restart. */
 static const struct effect setting_effects[] = {
     {"agent", RELOAD},
     {"dns", RELOAD},
     {"config_file_service_registration", RELOAD},
     {"encrypt", "change the gossip key as docs/how-to/security.md describes"},
     {"revoked_tokens", RELOAD},
+    {"authenticate_first", RELOAD},
 };
 
 /* Removes a setting from a parsed file, and returns its value or JSON's null. */
 static json_t *setting_take(struct site *site, json_t *root, const char *key)
 {
     json_t *tokens = json_object_get(json_object_get(root, "acl"), "tokens");
-    json_t *parent = json_object_get(tokens, key) != NULL ? tokens : root;
+    json_t *http = site_child(root, "http_config"); /* An empty block equals a missing one. */
+    json_t *parent = root;
+
+    if (json_object_get(tokens, key) != NULL) {
+        parent = tokens;
+    } else if (json_object_get(http, key) != NULL) {
+        parent = http;
+    }
     json_t *value = site_keep(site, json_incref(json_object_get(parent, key)));
 
     return json_object_del(parent, key) == 0 ? value : json_null();

@@ -129,6 +129,10 @@ static void put_server(struct buffer *out, struct site *site)
                   site_server_count(site), site_setting(site, "config_dir"),
                   site_setting(site, "data_dir"), json_get_text(site->secrets, "management_token"),
                   json_get_text(site->secrets, "site_key"));
+    if (json_is_true(json_object_get(site->settings, "authenticate_first"))) {
+        buffer_append_text(out, "\n# A request without permissions is denied before it is parsed.\n"
+                                "http_config { authenticate_first = true }\n");
+    }
     if (json_object_size(site->revoked) > 0) {
         buffer_append_text(out, "\nrevoked_tokens = [\n");
         json_object_foreach(site->revoked, id, owner)

@@ -246,6 +246,11 @@ def probe(server, path):
         ),
         "rpc_allowed_cidrs": ({}, {path: ["10.0.0.0/8"]}, lambda: handshake(server, "plain")),
         "http_config.allowed_hosts": ({}, {path: ["a.example"]}, host_is_accepted),
+        "http_config.authenticate_first": (
+            {},
+            {path: True},
+            lambda: status(server, "/v1/catalog/nodes", ""),
+        ),
         "enable_script_checks": ({}, {path: True}, lambda: registers("remote")),
     }.get(path) or tls_probe(server, path)
 

@@ -130,6 +130,17 @@ def test_both_versions_can_change_a_site_directory_and_keep_its_secrets(release,
         validate_hosts()
 
 
+@each_stable_release
+def test_the_release_accepts_a_new_site_without_authenticate_first(release, tmp_path):
+    """Follows the way back in docs/how-to/security.md."""
+    site_files.succeed(tmp_path, f"create -server s1=10.0.0.1 -config-dir {tmp_path}/site/hosts/s1")
+    description = tmp_path / "site" / "description.hcl"
+    description.write_text(description.read_text().replace("authenticate_first = true\n", ""))
+    site_files.succeed(tmp_path, "generate")
+    for arguments in ("validate site/hosts/s1", "site generate"):
+        run_program([release.program(), *arguments.split()], cwd=tmp_path, check=True)
+
+
 # --- Commands ---
 
 

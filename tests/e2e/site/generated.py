@@ -84,6 +84,10 @@ class Administrator:
         self.run("site add -replace " + host)
 
     def accessor(self, token):
+        """A site key grants nothing, so it cannot read itself."""
+        for stored in self.server.get_json("/v1/acl/tokens"):
+            if self.server.get_json("/v1/acl/token/" + stored["AccessorID"])["SecretID"] == token:
+                return stored["AccessorID"]
         return token_of(self.server, token)["AccessorID"]
 
     def key(self):

@@ -261,7 +261,8 @@ def test_old_files_do_not_bring_back_a_key_or_a_management_token(site):
         lambda: "initializing acls" in site.server.log().rpartition("---- started")[2],
         60,
     )
-    assert not any(known(site.server, token) for token in (*secrets, old_host))
+    for token in (*secrets, old_host):
+        assert site.server.request("GET", "/v1/acl/token/self", token=token)[2] == b"ACL not found"
 
 
 def test_remove_checks_its_argument_and_lists_the_secrets_of_a_server(site):

@@ -363,13 +363,18 @@ void http_note_hidden(const struct http_request *request)
     }
 }
 
-bool http_reports_hidden(const struct http_request *request)
+bool http_has_own_token(const struct http_request *request)
 {
     const struct permissions *permissions = request->caller.permissions;
 
-    /* As in Consul, a client without a token does not learn that anything is hidden. */
     return permissions != NULL && permissions->accessor.size > 0 &&
            !slice_equal(permissions->accessor, SLICE_LITERAL(ACL_ANONYMOUS_ID));
+}
+
+bool http_reports_hidden(const struct http_request *request)
+{
+    /* As in Consul, a client without a token does not learn that anything is hidden. */
+    return http_has_own_token(request);
 }
 
 bool http_shows(const struct http_request *request, bool may)

@@ -74,10 +74,10 @@ enum {
     /* Transferring this many bytes restarts the body or write timeout. */
     HTTP_RATE_BYTES = 4 * 1024,
     /* Time budget per event loop iteration, in microseconds, for each class of queued reads (enum
-     * http_work), and for encoding long listings. */
+     * http_work) but Patroni's, and for encoding long listings. */
     HTTP_ITERATION_US_MAX = 2000,
-    /* Time budget per event loop iteration, in microseconds, for parsing and handling new requests.
-     * Further requests wait for a later iteration. */
+    /* Time budget per event loop iteration, in microseconds, for parsing and handling new requests,
+     * and again for Patroni's queued reads. Further requests wait for a later iteration. */
     HTTP_WORK_US_MAX = 5000,
     /* A blocking query, or one of Patroni's, may read a listing for up to this many microseconds in
      * one go. A listing that takes longer starts again as a stream. */
@@ -202,7 +202,7 @@ struct http_request_private {
     bool timed_out; /* The wait time has expired, so the current result must be sent. */
     bool changed;   /* A watched key has changed since the query was ready, or its stream began. */
     bool woken : 1; /* A change has woken this blocking query at least once. */
-    bool of_patroni : 1; /* The result of http_is_from_patroni, which needs the request's head. */
+    bool claims_priority : 1;  /* The request reads keys and has Patroni's User-Agent. */
     unsigned shared_waits : 2; /* How often the query has waited for an equal one's read. */
     uint64_t ready;            /* http_sharing.clock when the query last became ready to read. */
     /* The response that this query is reading for others, or is waiting for. May be NULL. */
@@ -652,6 +652,9 @@ bool http_acl_must_authenticate(const struct http_request *request);
 void http_acl_dispatch(struct http_request *request);
 /* Releases the request's reference to its token. */
 void http_acl_release(struct http_request *request);
+/* Returns true if the request has a valid token other than the anonymous one. That may be an
+ * agent's default token. Without ACLs, no request has one. */
+bool http_has_own_token(const struct http_request *request);
 /* Returns true if the response says when ACLs have hidden a part of it. */
 bool http_reports_hidden(const struct http_request *request);
 void http_acl_close(struct http_server *http);
@@ -764,8 +767,9 @@ void http_scheduler_start_timer(struct http_server *http);
 
 /* --- http_stream.c --- */
 /* Responds with a long listing, which the endpoint's http_read_spec.chunk callback reads in
- * chunks. */
-void http_stream_start(struct http_request *request, const struct consensus_freshness *freshness);
+ * chunks. If `first` is true, the listing gets a snapshot before its client's other queued ones. */
+void http_stream_start(struct http_request *request, const struct consensus_freshness *freshness,
+                       bool first);
 void http_stream_cancel(struct http_request *request);
 /* Sends a body that is already complete in chunks, and compresses those if `compress` is true.
  * Returns true if this function has taken over the request. Returns false if it did nothing, in

@@ -41,23 +41,26 @@ static bool work_has_time(struct http_server *http)
     return uv_hrtime() < http->work_until_ns;
 }
 
-bool http_may_work(struct http_conn *conn, enum http_work work)
+bool http_has_backlog(struct http_conn *conn, enum http_work work)
 {
     void **home = queue_home(conn);
+    const struct http_queues *queues = home == NULL ? NULL : *home;
 
-    if (home == NULL) {
+    return queues != NULL && !TAILQ_EMPTY(&queues->of[work].conns);
+}
+
+bool http_may_work(struct http_conn *conn, enum http_work work)
+{
+    if (queue_home(conn) == NULL) {
         return true;
     }
-    const struct http_queues *queues = *home;
-
-    if (work == HTTP_WORK_LISTING || work == HTTP_WORK_WATCH_LISTING) {
-        /* A listing must not use the time for requests while other work waits. A request that has
-         * not been parsed yet may be Patroni's. */
+    if (work != HTTP_WORK_REQUEST && work != HTTP_WORK_WATCH) {
+        /* Work that can be a listing must not use the time for requests while other work waits. A
+         * request that has not been parsed yet may be Patroni's renewal. */
         return conn->http->queued_count == 0 && work_has_time(conn->http);
     }
     /* New work must not overtake the peer's queue. */
-    return (queues == NULL || TAILQ_EMPTY(&queues->of[work].conns) ||
-            conn->http->resuming == conn) &&
+    return (!http_has_backlog(conn, work) || conn->http->resuming == conn) &&
            work_has_time(conn->http);
 }
 
@@ -157,7 +160,7 @@ void http_defer_run(struct http_server *http)
         if (TAILQ_EMPTY(&http->queues[work])) {
             continue;
         }
-        if (work == HTTP_WORK_REQUEST) {
+        if (work == HTTP_WORK_PATRONI || work == HTTP_WORK_REQUEST) {
             work_begin(http, HTTP_WORK_US_MAX);
         } else {
             work_begin(http, HTTP_ITERATION_US_MAX);

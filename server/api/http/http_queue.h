@@ -16,7 +16,7 @@ TAILQ_HEAD(http_conn_list, http_conn);
 
 /* The classes of work, in the order in which an iteration serves them. */
 enum http_work {
-    HTTP_WORK_PATRONI,       /* Patroni's reads. */
+    HTTP_WORK_PATRONI,       /* Patroni's reads of keys; see read_comes_first. */
     HTTP_WORK_REQUEST,       /* Parsing requests, and everything that has no other class. */
     HTTP_WORK_WATCH,         /* Blocking queries for one record, and those of agents for DNS. */
     HTTP_WORK_LISTING,       /* Listings without ?index. */
@@ -33,6 +33,8 @@ struct http_queues {
     size_t count; /* Number of connections in all classes. */
 };
 
+/* Returns true if the connection's peer has queued work of this class. */
+bool http_has_backlog(struct http_conn *conn, enum http_work work);
 /* Returns true if the caller may do `work` for the connection now, instead of queuing it. */
 bool http_may_work(struct http_conn *conn, enum http_work work);
 /* Queues `resume`, which the scheduler calls later unless the connection closes first. Cannot

@@ -423,6 +423,36 @@ int http_read_txn(struct http_server *http)
     return rc;
 }
 
+/* Returns true if the request waits in Patroni's queue. The result is not stored, because the
+ * permissions can change while the request waits. Without ACLs, or if the anonymous token may
+ * write, any client can get into that queue. Blocking queries without a token stay out of it,
+ * because one change could put thousands of them ahead of Patroni. */
+static bool read_comes_first(const struct http_request *request)
+{
+    const struct http_request_private *private = request->private;
+
+    return private->claims_priority && (private->min_index == 0 || http_has_own_token(request)) &&
+           caller_may(&request->caller, RESOURCE_KEY, request->rest, ACCESS_WRITE);
+}
+
+/* Returns true if a token supports the request's claim to be Patroni's. Only such a request gets
+ * priority in scans and streams. */
+static bool read_is_patronis(const struct http_request *request)
+{
+    return http_has_own_token(request) && read_comes_first(request);
+}
+
+/* Returns true if the request may read more than one chunk of a listing in its turn. A stream would
+ * repeat that work, and might have to wait for a snapshot. */
+static bool read_persists(const struct http_request *request)
+{
+    /* Every client that may write some keys can fill its host's queue with long listings. */
+    if (read_comes_first(request) && http_has_backlog(request->conn, HTTP_WORK_PATRONI)) {
+        return false;
+    }
+    return request->private->woken || request->private->shared != NULL || read_is_patronis(request);
+}
+
 /* Runs the endpoint's read and fills `result`. If the result is a long listing, reads only its
  * start and sets `*whole` to false. */
 static int read_call(struct http_request *request, struct http_read_result *result, bool *whole)
@@ -438,9 +468,7 @@ static int read_call(struct http_request *request, struct http_read_result *resu
     if (spec->chunk == NULL) {
         return spec->run(request, &http->txn, result);
     }
-    /* A stream would repeat this work, and might have to wait for a snapshot. */
-    const bool persists =
-        request->private->woken || request->private->shared != NULL || request->private->of_patroni;
+    const bool persists = read_persists(request);
     const uint64_t until_ns = uv_hrtime() + (uint64_t)HTTP_WHOLE_US_MAX * NS_PER_US;
 
     do {
@@ -491,7 +519,7 @@ static enum http_work read_work(const struct http_request *request)
     const struct http_request_private *private = request->private;
     const bool blocking = private->min_index > 0 || private->woken;
 
-    if (private->of_patroni) {
+    if (read_comes_first(request)) {
         return HTTP_WORK_PATRONI;
     }
     if (private->spec.chunk == NULL || private->route->agents_only) {
@@ -507,7 +535,7 @@ static bool read_may_share(const struct http_request *request)
     const struct http_request_private *private = request->private;
 
     return (private->spec.flags & HTTP_READ_SHARED) != 0 && private->min_index > 0 &&
-           !private->of_patroni && (private->spec.chunk != NULL || private->woken);
+           !read_is_patronis(request) && (private->spec.chunk != NULL || private->woken);
 }
 
 /* Suspends a query that may use a shared response later. Its watches tell it then whether it would
@@ -561,6 +589,13 @@ static void read_run(struct http_request *request, const struct consensus_freshn
     if (!http_reauthorize(request) || read_hold(request)) {
         return;
     }
+    /* The token may have lost the permission with which the request entered Patroni's queue. */
+    if (http->resuming == request->conn && request->conn->work == HTTP_WORK_PATRONI &&
+        !read_comes_first(request)) {
+        read_suspend(request);
+        http_read_enqueue(request);
+        return;
+    }
     if (read_may_share(request) && read_share(request, freshness)) {
         return;
     }
@@ -584,7 +619,7 @@ static void read_run(struct http_request *request, const struct consensus_freshn
     } else if (result.deferred) {
         assert(private->phase == HTTP_PHASE_HANDLER);
     } else if (!whole) {
-        http_stream_start(request, freshness);
+        http_stream_start(request, freshness, read_is_patronis(request));
     } else if (!result.error && http_read_blocks(request, result.index)) {
         http_shared_publish(request, &(struct http_read_result){.index = result.index}, NULL);
         read_block(request, result.index);
@@ -802,7 +837,8 @@ void http_read_start(struct http_request *request, const struct http_read_spec *
     assert(spec->watch_count <= HTTP_WATCHES_MAX);
     private->spec = *spec;
     private->woken = false;
-    private->of_patroni = http_is_from_patroni(request);
+    private->claims_priority =
+        http_is_from_patroni(request) && slice_starts_with(request->path, SLICE_LITERAL("/v1/kv/"));
     /* A read may wait for long, and its parameters and filter are larger than the bytes for which
      * it was admitted. */
     if (!http_parse_common(request) || !http_check_datacenter(request, spec->flags) ||

@@ -104,7 +104,8 @@ static void listing_attach(struct http_stream *stream)
     private->stream = stream;
 }
 
-void http_stream_start(struct http_request *request, const struct consensus_freshness *freshness)
+void http_stream_start(struct http_request *request, const struct consensus_freshness *freshness,
+                       bool first)
 {
     struct http_server *http = request->conn->http;
     struct http_stream *stream = calloc(1, sizeof(*stream));
@@ -117,7 +118,7 @@ void http_stream_start(struct http_request *request, const struct consensus_fres
     stream->request = request;
     stream->freshness = *freshness;
     listing_attach(stream);
-    if (request->private->of_patroni) {
+    if (first) {
         TAILQ_INSERT_HEAD(&http->streams_queued, stream, entry);
     } else {
         TAILQ_INSERT_TAIL(&http->streams_queued, stream, entry);

@@ -15,6 +15,10 @@
 
 enum { CROWD = 8, MIB = 1024 * 1024 };
 
+#define SECRET "22222222-2222-4222-8222-222222222222"
+#define TOKEN "X-Consul-Token: " SECRET "\r\n"
+#define PATRONI "User-Agent: Patroni/4\r\n"
+
 static struct {
     bool stalls;    /* No read finishes while this is set. */
     size_t padding; /* Number of bytes before the value. */
@@ -300,19 +304,80 @@ static void a_held_read_never_gets_the_response_of_one_that_was_not_held(void **
     expect_all(fixture, clients + 1, 2, "<second>");
 }
 
-static void patroni_comes_first_and_the_other_peers_alternate(void **state)
+static void the_peers_alternate(void **state)
 {
     struct client clients[7];
 
     query_all(*state, clients, 4, "test/a?index=2&unknown");
     (void)query_from(*state, &clients[4], "127.0.0.2", "test/b1?index=2", "");
     (void)query_from(*state, &clients[5], "127.0.0.2", "test/b2?index=2", "");
-    (void)query_from(*state, &clients[6], "127.0.0.1", "test/p?index=2",
-                     "User-Agent: Patroni/4\r\n");
+    /* Patroni's header has no effect on this path. */
+    (void)query_from(*state, &clients[6], "127.0.0.1", "test/p?index=2", PATRONI);
     memset(&listing, 0, sizeof(listing));
     put(*state, "k", "<new>");
     expect_all(*state, clients, 7, "<new>");
-    assert_string_equal(listing.order, "pababaa");
+    assert_string_equal(listing.order, "ababaap");
+}
+
+/* Stores `count` values below `prefix`. Each of them fills a chunk of a listing. */
+static void put_large(struct http_fixture *fixture, const char *prefix, int count)
+{
+    static char value[HTTP_CHUNK_BYTES];
+
+    for (int i = 0; i < count; i++) {
+        char key[32];
+
+        (void)snprintf(key, sizeof(key), "%s%d", prefix, i);
+        http_fixture_put(fixture, key, value, sizeof(value));
+    }
+}
+
+/* Queues an ordinary listing for a snapshot, and then one with `headers`. Returns true if the
+ * second overtakes the first. Both must be too long for the time that they get in their turn. */
+static bool stream_overtakes(struct http_fixture *fixture, const char *target, const char *headers)
+{
+    struct http_server *http = fixture->server.http;
+    struct client clients[2];
+
+    http->stream_snapshots += HTTP_STREAMS_MAX;
+    const struct http_conn *first = query_from(fixture, &clients[0], "127.0.0.1", target, TOKEN);
+    const struct http_conn *second = query_from(fixture, &clients[1], "127.0.0.1", target, headers);
+
+    http->stream_snapshots -= HTTP_STREAMS_MAX;
+    assert_int_equal(first->private.phase, HTTP_PHASE_STREAM);
+    assert_int_equal(second->private.phase, HTTP_PHASE_STREAM);
+    const bool overtakes = http_stream_next(http) == second->private.stream;
+
+    expect_all(fixture, clients, 2, "200 OK");
+    step_until(fixture, http->conns == NULL);
+    return overtakes;
+}
+
+static void only_a_token_gives_priority_in_scans_and_streams(void **state)
+{
+    put_large(*state, "short/", 2);
+    put_large(*state, "long/", HTTP_WHOLE_BYTES_MAX / HTTP_CHUNK_BYTES);
+    assert_false(stream_overtakes(*state, "kv/short/?recurse", PATRONI TOKEN));
+    http_fixture_deny(*state, SECRET);
+    assert_false(stream_overtakes(*state, "kv/short/?recurse", TOKEN));
+    assert_true(stream_overtakes(*state, "kv/long/?recurse", PATRONI TOKEN));
+}
+
+static void only_a_token_gives_priority_to_a_blocking_query(void **state)
+{
+    struct client clients[2];
+    const struct http_conn *conn =
+        query_from(*state, &clients[0], "127.0.0.1", "kv/k?raw&index=2", PATRONI TOKEN);
+
+    put(*state, "k", "<new>");
+    assert_int_equal(conn->work, HTTP_WORK_WATCH);
+    expect_all(*state, clients, 1, "<new>");
+
+    http_fixture_deny(*state, SECRET);
+    conn = query_from(*state, &clients[1], "127.0.0.1", "kv/k?raw&index=3", PATRONI TOKEN);
+    put(*state, "k", "<last>");
+    assert_int_equal(conn->work, HTTP_WORK_PATRONI);
+    expect_all(*state, clients + 1, 1, "<last>");
 }
 
 static void a_query_does_not_wait_for_the_backlog_of_the_host_that_reads(void **state)
@@ -357,7 +422,9 @@ int main(int argc, char **argv)
         TEST(clients_that_disconnect_or_stall_hold_up_no_other),
         TEST(queries_are_served_singly_at_the_limit_on_memory),
         TEST(a_held_read_never_gets_the_response_of_one_that_was_not_held),
-        TEST(patroni_comes_first_and_the_other_peers_alternate),
+        TEST(the_peers_alternate),
+        TEST(only_a_token_gives_priority_in_scans_and_streams),
+        TEST(only_a_token_gives_priority_to_a_blocking_query),
         TEST(a_query_does_not_wait_for_the_backlog_of_the_host_that_reads),
         TEST(a_server_may_stop_while_queries_wait_for_a_read),
     };

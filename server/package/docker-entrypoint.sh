@@ -15,8 +15,16 @@ address_option() {
     [ -z "$2" ] || printf '%s={{ GetInterfaceIP "%s" }}' "$1" "$2"
 }
 
+# The agent's user owns these directories and their parent, and can have left links for root.
+for dir in "${data_dir%/}" "${config_dir%/}"; do
+    if [ "$(id -u)" -eq 0 ] && [ -L "$dir" ] && [ "$(stat -c %u "$dir")" -ne 0 ]; then
+        echo "$dir is a link that root has not made. Replace it with a directory." >&2
+        exit 1
+    fi
+done
+
 if [ -n "${CONSUL_LOCAL_CONFIG:-}" ]; then
-    printf '%s\n' "$CONSUL_LOCAL_CONFIG" >"$config_dir/local.json"
+    printf '%s\n' "$CONSUL_LOCAL_CONFIG" | dd of="$config_dir/local.json" oflag=nofollow status=none
 fi
 
 case ${1:-} in

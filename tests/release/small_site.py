@@ -53,6 +53,7 @@ def start_beside(site, hosts):
         server.extra["retry_join"] = [one.address + ":8311" for one in hosts]
         os.makedirs(server.data_dir)
         script = GUIDE["beside-services"].replace("/var/lib/proconsul", server.data_dir)
+        script = script.replace("runuser -u consul -- ", "")  # This machine has no such user.
         assert site.shell(script, consul).returncode == 0
         server.start()
     peers = "proconsul operator raft list-peers -http-addr 127.0.0.1:8510"

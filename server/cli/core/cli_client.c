@@ -267,7 +267,8 @@ static bool client_suits_host(const struct cli_call *call, const struct cli_requ
 }
 
 /* Copies the host's site token to `out` if the user may read it. Any other agent token is ignored,
- * because it could be the management token. */
+ * because it could be the management token. The agent's user may control the file, so a link to
+ * another host's file is not followed, and a FIFO does not block the command. */
 static void client_host_token(char *out)
 {
     const char *directory = getenv("PROCONSUL_CONFIG_DIR");
@@ -276,7 +277,12 @@ static void client_host_token(char *out)
 
     (void)snprintf(path, sizeof(path), "%s/host.hcl",
                    directory != NULL ? directory : "/etc/proconsul.d");
-    if (file_read(path, HOST_FILE_BYTES_MAX, &text) == 0) {
+    const int fd = open(path, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
+
+    if (fd < 0) {
+        return;
+    }
+    if (file_read_fd(fd, HOST_FILE_BYTES_MAX, &text) == 0) {
         json_t *root = hcl_parse(buffer_slice(&text), NULL);
         const json_t *tokens = json_object_get(json_object_get(root, "acl"), "tokens");
 
@@ -285,6 +291,7 @@ static void client_host_token(char *out)
         }
         json_decref(root);
     }
+    (void)close(fd); /* The file was only read. */
     buffer_deinit(&text);
 }
 

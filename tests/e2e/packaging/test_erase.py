@@ -2,15 +2,26 @@
 import os
 import pathlib
 import re
+import shutil
+import tempfile
 
 import pytest
 
 from harness import ROOT, run_program
+from harness.sandbox import DISK_DIR
 
 pytestmark = pytest.mark.default
 
 SCRIPT = pathlib.Path(ROOT, "server/package/ansible/roles/proconsul/files/erase.sh")
 SITE = "etc/proconsul.d/site.hcl"
+# This user stands for consul, and nobody for postgres.
+RUNUSER = """runuser() {
+    user=$2
+    shift 3
+    [ $user = consul ] || set -- setpriv --reuid nobody "$@"
+    "$@"
+}
+"""
 
 
 def create(root, *names):
@@ -32,8 +43,7 @@ def files(root):
 def erase(root):
     """Returns the script's output."""
     script = re.sub("/(etc|run|var)/", lambda found: str(root) + found[0], SCRIPT.read_text())
-    as_this_user = 'runuser() { shift 3; "$@"; }\n'
-    return run_program(["sh", "-c", as_this_user + script], check=True).stdout
+    return run_program(["sh", "-c", RUNUSER + script], check=True).stdout
 
 
 @pytest.mark.parametrize("data_dir", ["var/lib/proconsul", "srv/data"])
@@ -61,3 +71,24 @@ def test_the_data_of_a_consul_server_stays(tmp_path, log):
     create(tmp_path, "opt/consul/" + log)
     assert "The data directory %s is kept" % (tmp_path / "opt/consul") in erase(tmp_path)
     assert files(tmp_path) == {"opt/consul/node-id", "opt/consul/" + log}
+
+
+def test_patronis_user_cannot_make_root_edit_another_file():
+    token = 'token: "site:patroni:x"\n'
+    with tempfile.TemporaryDirectory(dir=DISK_DIR) as name:
+        root = pathlib.Path(name)
+        root.chmod(0o755)
+        theirs = root / "etc/patroni/theirs"
+        edited = ["etc/patroni/roots.yml", "etc/patroni/theirs/own.yml", "srv/linked.yml"]
+        kept = ["site/secrets", "etc/patroni/theirs/a\n%s/site/secrets" % root]
+        create(root, *edited, *kept)
+        for path in edited + kept:
+            (root / path).write_text(token)
+        (root / "etc/patroni/config.yml").symlink_to(root / "srv/linked.yml")
+        (theirs / "file.yml").symlink_to(root / "site/secrets")
+        (theirs / "directory").symlink_to(root / "site")
+        for path in theirs, theirs / "own.yml":
+            shutil.chown(path, "nobody")
+        assert "token is kept in %s" % (theirs / "file.yml") in erase(root)
+        assert {(root / path).read_text() for path in edited} == {'token: ""\n'}
+        assert {(root / path).read_text() for path in kept} == {token}

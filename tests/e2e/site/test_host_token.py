@@ -1,6 +1,7 @@
 """Tests what root can do on a host of a generated site, with only the files of that host."""
 import concurrent.futures
 import json
+import os
 import socket
 import subprocess
 
@@ -145,6 +146,18 @@ def test_the_token_gains_nothing_else(site):
     assert "403" in run(own, "leave", 1, "/nonexistent")
 
 
+def test_the_token_serves_the_ansible_role_on_a_client_agent(site):
+    def get(path):
+        status, _, body = site.agents[0].request("GET", "/v1/" + path, token=site.secret("db1"))
+        assert status == 200, path
+        return json.loads(body)
+
+    assert get("health/node/db1?consistent")[0]["CheckID"] == "serfHealth"
+    assert get("health/service/shop?consistent")
+    assert [cluster["HolderNode"] for cluster in get("operator/patroni")] == ["shop-1"]
+    assert "Findings" in get("operator/doctor?settle=0s")
+
+
 def test_doctor_only_counts_the_reports_of_other_hosts(site):
     (site.path / "hosts/db2/broken.hcl").write_text("{{")
     run(site.agents[1], "reload", 1)
@@ -156,6 +169,13 @@ def test_doctor_only_counts_the_reports_of_other_hosts(site):
 def test_the_token_needs_a_readable_file_and_the_local_agent(site, tmp_path):
     host = site.agents[0]
     assert "monitoring.token" in run(host, "doctor", 3, tmp_path)
+    # The agent's user can replace the file.
+    (tmp_path / "host.hcl").symlink_to(site.path / "hosts/db2/host.hcl")
+    assert "monitoring.token" in run(host, "doctor", 3, tmp_path)
+    (tmp_path / "host.hcl").unlink()
+    os.mkfifo(tmp_path / "host.hcl")
+    assert "monitoring.token" in run(host, "doctor", 3, tmp_path)
+    (tmp_path / "host.hcl").unlink()
     (tmp_path / "host.hcl").write_text('acl { tokens { agent = "%s" } }' % site.cluster.token)
     assert "operator.token" in run(host, "reload", 1, tmp_path)
     assert "management.token" in run(host, "acl token list", 1)

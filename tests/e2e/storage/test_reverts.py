@@ -53,6 +53,7 @@ def compare_old_keys(server, directory):
     (directory / "proconsul").symlink_to(BINARY)
     page = pathlib.Path(ROOT, "docs/how-to/recovery.md").read_text()
     script = page.partition("```sh lost-keys\n")[2].partition("```")[0]
+    script = script.replace("runuser -u consul -- ", "")  # This machine has no such user.
     env = {
         "PATH": "%s:%s" % (directory, os.environ["PATH"]),
         "CONSUL_HTTP_ADDR": "%s:%d" % server.endpoint(),

@@ -6,7 +6,7 @@ set -e
 
 # Prints each value of a setting in the configuration.
 setting() {
-    cat /etc/proconsul.d/*.hcl /etc/proconsul.d/*.json 2>/dev/null |
+    find /etc/proconsul.d/*.hcl /etc/proconsul.d/*.json -maxdepth 0 -xtype f -exec cat {} + 2>/dev/null |
         sed -n 's/\(^\|.*[ {,"]\)'"$1"'"\? *[=:] *"\(\/[^"]*\)".*/\2/p'
 }
 
@@ -41,9 +41,28 @@ setting data_dir | sort -u | while read -r directory; do
     fi
 done
 
-# Patroni may go on with another store, so its files lose only the token.
-grep -RlsI 'site:patroni:' /etc/patroni "$@" | while read -r file; do
-    sed -i --follow-symlinks "s/site:patroni:[^\"' ,}]*//g" "$file"
+# Succeeds if only root can change the directories and links that lead to a file.
+has_roots_path() {
+    steps=$(namei -l "$1") &&
+        ! printf '%s\n' "$steps" | grep '^[dl]' | grep -qvE '^(l.{9}|d....-..-.|d.{8}t) +root '
+}
+
+# Patroni may go on with another store, so its files lose only the token. Patroni's user can make a
+# link to any file, or put a line break into a name, so root edits only the files on its own paths.
+without_token="s/site:patroni:[^\"' ,}]*//g"
+newline='
+'
+find -L /etc/patroni "$@" -path "*$newline*" -prune -o -type f -print 2>/dev/null | while IFS= read -r file; do
+    if has_roots_path "$file"; then
+        grep -qsI site:patroni: "$file" || continue
+        sed -i --follow-symlinks "$without_token" "$file"
+    elif ! timeout 10 grep -qsI site:patroni: "$file"; then
+        continue
+    elif ! runuser -u postgres -- sh -c 'text=$(sed "$1" "$2") && printf "%s\n" "$text" >"$2"' \
+        sh "$without_token" "$file" </dev/null 2>/dev/null; then
+        echo "Patroni's token is kept in $file, because neither root nor postgres can safely edit it."
+        continue
+    fi
     echo "Patroni's token is removed from $file."
 done
 

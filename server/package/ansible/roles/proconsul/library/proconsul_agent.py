@@ -28,6 +28,10 @@ class NoQuorum(NotReady):
 def check_quorum(module):
     """The servers other than this host must be a quorum. A site with fewer than three servers
     cannot keep one, so its other server must be healthy."""
+    if not proconsul.is_server(module):
+        # The leader responds to a consistent read only while a quorum follows it.
+        proconsul.get(module, "/v1/health/node/%s?consistent" % module.params["name"])
+        return
     servers = proconsul.get(module, "/v1/operator/autopilot/health")["Servers"]
     voters = [server for server in servers if server["Voter"]]
     others = [server for server in voters if server["Name"] != module.params["name"]]

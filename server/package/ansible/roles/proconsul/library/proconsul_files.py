@@ -58,9 +58,10 @@ def install(module, pid, outdated):
 
 def find_duties(module):
     """Returns whether the host leads the servers, and whether it runs a primary."""
-    name = module.params["name"]
+    name, servers = module.params["name"], []
     try:
-        servers = proconsul.get(module, "/v1/operator/raft/configuration")["Servers"]
+        if proconsul.is_server(module):
+            servers = proconsul.get(module, "/v1/operator/raft/configuration")["Servers"]
         clusters = proconsul.get(module, "/v1/operator/patroni")
     except proconsul.NotReady:
         # The new files may be what repairs the site. The result only orders the changes, and a
@@ -88,7 +89,7 @@ def converge(module):
     service, socket = (proconsul.unit_state(module, unit) for unit in (SERVICE, SOCKET))
     pid = proconsul.running_pid(service)
     outdated = bool(pid) and proconsul_program.is_outdated(pid)
-    server = "server.hcl" in files or (CONFIG_DIR / "server.hcl").exists()
+    server = proconsul.is_server(module)
     changes = {**proconsul_change.plan(files), **plan_gossip_key(files)}
     changed = bool(changes) or outdated or UNAPPLIED.exists()
     withheld = False

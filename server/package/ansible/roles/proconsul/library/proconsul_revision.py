@@ -9,9 +9,11 @@ def main():
     if not module.check_mode:
         # A new host has neither the package's directory nor its user yet.
         proconsul.CONFIG_DIR.mkdir(mode=0o750, exist_ok=True)
-        proconsul_site.REVISION_FILE.parent.mkdir(exist_ok=True)
         text = module.params["revision"] + "\n"
-        proconsul.replace_file(proconsul_site.REVISION_FILE, text, "root", 0o644)
+        try:
+            proconsul.replace_file(proconsul_site.REVISION_FILE, text, "root", 0o644)
+        except OSError as error:
+            module.fail_json(msg=str(error))
     module.exit_json(changed=True)
 
 

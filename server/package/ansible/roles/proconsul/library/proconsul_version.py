@@ -1,11 +1,11 @@
 #!/usr/bin/python
 """Fails if the program in the copy of the package could not use this host's data or files. Changes
 nothing, so the installed version keeps serving."""
-import pathlib
+import os
 import re
 import tempfile
 
-from ansible.module_utils import proconsul, proconsul_package
+from ansible.module_utils import proconsul, proconsul_package, proconsul_path
 from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.proconsul import CONFIG_DIR
 
@@ -16,11 +16,15 @@ HIGHEST_LEVELS = {"0.9": 8, "1.0": 9, "1.1": 9}
 
 def feature_level():
     """Returns the level that a server's data needs, or 0 if the host has no such data."""
-    data_dir = re.search(r'(?m)^data_dir\s*=\s*"(.*)"', proconsul.read_file("site.hcl"))[1]
-    path = pathlib.Path(data_dir, "format")
-    if not (CONFIG_DIR / "server.hcl").exists() or not path.exists():
+    if not (CONFIG_DIR / "server.hcl").exists():
         return 0
-    return int(path.read_text("utf-8"))
+    data_dir = re.search(r'(?m)^data_dir\s*=\s*"(.*)"', proconsul.read_file("site.hcl"))[1]
+    path = os.path.join(data_dir, "format")
+    text = proconsul_path.read(path) or "0"
+    # The agent's user chooses the path, so the message must not quote the content.
+    if not re.fullmatch(r"[0-9]{1,9}\s*", text):
+        raise OSError("%s does not contain a feature level" % path)
+    return int(text)
 
 
 def check_level(module, version, older):
@@ -43,7 +47,10 @@ def check_files(module, package, version):
     # Programs in /tmp may not be executable.
     with tempfile.TemporaryDirectory(dir="/var/cache") as root:
         program = package.extract_program(root)
-        status, output, errors = module.run_command([program, "validate", *map(str, paths)])
+        os.chmod(root, 0o755)
+        # The files belong to the agent's user, and name further files to read.
+        command = ["runuser", "-u", "consul", "--", program, "validate", *map(str, paths)]
+        status, output, errors = module.run_command(command, expand_user_and_vars=False)
     if status != 0:
         module.fail_json(
             msg="Version %s rejects this host's files: %s. Remove the setting, and deploy that "
@@ -59,7 +66,10 @@ def main():
         module.fail_json(msg="proconsul_package must be %s for this host." % package.description)
     older = package.is_older(version, package.installed_version())
     if (CONFIG_DIR / "site.hcl").exists():
-        check_level(module, version, older)
+        try:
+            check_level(module, version, older)
+        except OSError as error:
+            module.fail_json(msg=str(error))
         if older:
             check_files(module, package, version)
     module.exit_json()

@@ -2,15 +2,16 @@
 import contextlib
 import http.client
 import json
-import os
 import pathlib
 import shutil
-import tempfile
+
+from ansible.module_utils import proconsul_path
 
 SERVICE, SOCKET = "proconsul.service", "proconsul.socket"
 CONFIG_DIR = pathlib.Path("/etc/proconsul.d")
 ROTATION_FILE = "key-rotation.hcl"
 TIMED_OUT = 124  # the exit status of timeout(1)
+RESPONSE_BYTES_MAX = 64 * 1024 * 1024
 
 
 class Failure(Exception):
@@ -34,7 +35,7 @@ def get(module, path, token=None, timeout_s=15):
         with contextlib.closing(connection):
             connection.request("GET", path, headers=headers)
             response = connection.getresponse()
-            body = response.read().decode()
+            body = response.read(RESPONSE_BYTES_MAX).decode()
         # The health report has status 429 if any server is unhealthy.
         if response.status not in (200, 429):
             raise NotReady("GET %s failed: %s" % (path, body), response.status)
@@ -56,8 +57,9 @@ def systemctl(module, *arguments, timeout_s=300):
 
 def unit_state(module, unit):
     names = "ActiveState,UnitFileState,MainPID,StatusText"
-    lines = systemctl(module, "show", "--property", names, unit).splitlines()
-    return dict(line.split("=", 1) for line in lines)
+    # The agent chooses StatusText, in which splitlines() would find further kinds of line breaks.
+    lines = systemctl(module, "show", "--property", names, unit).split("\n")
+    return dict(line.split("=", 1) for line in lines if line)
 
 
 def running_pid(state):
@@ -70,6 +72,12 @@ def running_pid(state):
 
 def is_running(module):
     return running_pid(unit_state(module, SERVICE)) is not None
+
+
+def is_server(module):
+    """Returns whether the host is a server, or is about to become one. On any other host, the
+    module's token is the host's own, which may not read the state of Raft."""
+    return "server.hcl" in module.params["files"] or (CONFIG_DIR / "server.hcl").exists()
 
 
 def last_messages(module, since, until):
@@ -86,22 +94,12 @@ def rotation_text(stage):
 
 def read_file(name):
     """Returns the content of a configuration file, or None if it does not exist."""
-    path = CONFIG_DIR / name
-    return path.read_text("utf-8") if path.exists() else None
+    return proconsul_path.read(CONFIG_DIR / name)
 
 
 def replace_file(path, text, owner, mode):
     """Replaces a file atomically, or deletes it if `text` is None."""
     if text is None:
-        with contextlib.suppress(FileNotFoundError):
-            path.unlink()
-        return
-    with tempfile.TemporaryDirectory(dir=path.parent, prefix=".") as directory:
-        draft = pathlib.Path(directory, path.name)
-        with draft.open("w", encoding="utf-8") as file:
-            file.write(text)
-            file.flush()
-            os.fsync(file.fileno())
-        draft.chmod(mode)
-        shutil.chown(draft, owner, owner)
-        draft.replace(path)
+        proconsul_path.remove(path)
+    else:
+        proconsul_path.write(path, text, owner, mode)

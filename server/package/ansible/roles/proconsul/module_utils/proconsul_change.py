@@ -7,7 +7,7 @@ import pathlib
 import time
 import traceback
 
-from ansible.module_utils import proconsul, proconsul_program, proconsul_socket
+from ansible.module_utils import proconsul, proconsul_path, proconsul_program, proconsul_socket
 from ansible.module_utils.proconsul import CONFIG_DIR, SERVICE, Failure, NotReady
 
 LOCK = "/run/proconsul-role.lock"
@@ -85,9 +85,9 @@ def write(changes):
     # A process that is killed can leave files that the agent has not read.
     if changes:
         # The directory exists only while the agent runs. It belongs to the agent's user, so root
-        # must not follow a link in it.
-        with contextlib.suppress(FileNotFoundError):
-            os.close(os.open(UNAPPLIED, os.O_CREAT | os.O_NOFOLLOW, 0o600))
+        # must not open a link or a FIFO in it.
+        with contextlib.suppress(FileNotFoundError, FileExistsError):
+            os.close(os.open(UNAPPLIED, os.O_CREAT | os.O_EXCL, 0o600))
     for name, text in changes.items():
         proconsul.replace_file(CONFIG_DIR / name, text, "consul", 0o600)
 
@@ -106,6 +106,12 @@ def validate(module):
     status, output = run_validate(module, proconsul_program.newest(), "-addresses")
     if status != 0:
         raise Failure("The new files are invalid, and were not kept: " + output)
+    # Root has provided the site's files, and the local ones that only root can change.
+    settings = list(module.params["files"].values())
+    for path in CONFIG_DIR.iterdir():
+        if path.suffix in (".hcl", ".json") and proconsul_path.is_roots(path.stat()):
+            settings.append(proconsul.read_file(path.name))
+    proconsul_socket.check_listing(output, "\n".join(settings))
     return proconsul_socket.drop_in_for(output)
 
 

@@ -79,7 +79,7 @@ class Rpm(Package):
         program = pathlib.Path(directory, "proconsul")
         with tarfile.open(fileobj=io.BytesIO(archive)) as files:
             program.write_bytes(files.extractfile("./usr/bin/proconsul").read())
-        program.chmod(0o700)
+        program.chmod(0o755)
         return str(program)
 
 

@@ -4,7 +4,7 @@ import os
 import re
 
 from ansible.module_utils import proconsul_site
-from ansible.module_utils.proconsul_system import read
+from ansible.module_utils.proconsul_path import read
 
 
 def debian_path(unit):

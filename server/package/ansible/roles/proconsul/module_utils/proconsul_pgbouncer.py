@@ -8,7 +8,7 @@ import tempfile
 import time
 
 from ansible.module_utils.proconsul import Failure
-from ansible.module_utils.proconsul_system import read
+from ansible.module_utils.proconsul_path import read
 
 PGBOUNCER, INI = "pgbouncer", "/etc/pgbouncer/pgbouncer.ini"
 SECTION = r"(?ms)^\[pgbouncer\]$.*?(?=^[ \t]*\[|\Z)"
@@ -56,7 +56,13 @@ def try_start(system, settings, owner):
         file.flush()
         os.fchown(file.fileno(), user.pw_uid, user.pw_gid)
         process = subprocess.Popen(
-            [program, file.name], cwd="/", stdout=log, stderr=log, preexec_fn=become_user
+            [program, file.name],
+            cwd="/",
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,  # The user must not get root's terminal.
+            preexec_fn=become_user,
         )
         started = wait_until_up(process, log.name)
         process.terminate()
@@ -69,6 +75,17 @@ def apply(system, installed):
     # Debian's package has started PgBouncer with settings that a reload cannot all change.
     system.apply(PGBOUNCER, "restart" if installed else "reload")
     system.start(PGBOUNCER)
+
+
+def keep_previous():
+    """Gives the file a second name, and returns that, or None if there is no file. Unlike a copy,
+    this opens nothing in a directory that can belong to PgBouncer's user."""
+    backup = "%s.%d.%s~" % (INI, os.getpid(), time.strftime("%Y-%m-%d@%H:%M:%S"))
+    try:
+        os.link(INI, backup, follow_symlinks=False)
+    except FileNotFoundError:
+        return None
+    return backup
 
 
 def undo(system, backup, was_enabled, was_active):
@@ -96,7 +113,7 @@ def replace(system, settings, owner, installed):
             try_start(system, settings, owner)
         except Failure as error:
             raise Failure(failure % error + unchanged)
-    backup = system.module.backup_local(INI)
+    backup = keep_previous()
     system.write(INI, settings, PGBOUNCER, owner, mode=0o640)
     try:
         apply(system, installed)

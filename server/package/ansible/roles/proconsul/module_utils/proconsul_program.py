@@ -7,6 +7,7 @@ import os
 import pathlib
 import shutil
 
+from ansible.module_utils import proconsul_path
 from ansible.module_utils.proconsul import Failure
 
 PREVIOUS, PENDING = "proconsul.previous", "proconsul.pending"
@@ -51,13 +52,31 @@ def _draft():
     return path
 
 
+def _check_origin(file):
+    """Raises Failure unless root has installed the open file as `proconsul`. The agent's process
+    can execute a file of its own, or another of root's programs, at any moment. Only the open file
+    is therefore examined, and not the process."""
+    name = os.readlink("/proc/self/fd/%d" % file.fileno())
+    directory = installed().parent.resolve()
+    ours = (directory / "proconsul", directory / PREVIOUS, installed().resolve())
+    is_ours = any(name in (str(path), "%s (deleted)" % path) for path in ours)
+    if not is_ours or not proconsul_path.is_roots(os.fstat(file.fileno())):
+        raise Failure(
+            "The agent's process runs %r, which root has not installed as %s. Unless you have "
+            "started that program, the agent is compromised. Otherwise restart proconsul.service, "
+            "and run the playbook again." % (name, installed())
+        )
+
+
 def hold_back(pid):
-    """Makes the program of the running process the installed one again."""
+    """Makes the program of the running process the installed one again. Raises Failure, and changes
+    nothing, if that program has not come from root."""
     if is_held_back():
         return
     copy = _draft()
     try:
         with open("/proc/%s/exe" % pid, "rb") as running, copy.open("wb") as file:
+            _check_origin(running)
             shutil.copyfileobj(running, file)
             file.flush()
             os.fchmod(file.fileno(), 0o755)

@@ -6,7 +6,7 @@ import socket
 import time
 
 from ansible.module_utils.proconsul import Failure
-from ansible.module_utils.proconsul_system import read
+from ansible.module_utils.proconsul_path import read
 
 RESOLV_CONF = "/etc/resolv.conf"
 ORIGINAL = RESOLV_CONF + ".before-proconsul"

@@ -20,7 +20,7 @@ def send(method, path, token, body="", timeout_s=10):
         with contextlib.closing(connection):
             connection.request(method, path, body.encode(), {"X-Consul-Token": token})
             response = connection.getresponse()
-            return response.status, response.read().decode()
+            return response.status, response.read(proconsul.RESPONSE_BYTES_MAX).decode()
     except (OSError, ValueError, http.client.HTTPException) as error:
         return 0, str(error)
 

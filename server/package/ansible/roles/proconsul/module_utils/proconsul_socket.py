@@ -1,5 +1,6 @@
 """Makes the socket unit listen on the addresses that the agent's files configure."""
 import pathlib
+import re
 
 from ansible.module_utils import proconsul
 from ansible.module_utils.proconsul import Failure
@@ -14,6 +15,24 @@ FreeBind=yes
 BindIPv6Only=%s
 ListenStream=
 """
+LISTENER = re.compile(r"(?:http|dns) [0-9a-f.:]+ ([1-9][0-9]{0,4})")
+UNPRIVILEGED_PORT_MIN = 1024
+
+
+def check_listing(listing, settings):
+    """Raises Failure unless root may open what `proconsul validate -addresses` has listed. The
+    agent's user controls that output. systemd would create a socket at any path, and open any port,
+    so a privileged port must also be in `settings`, which is the text of root's own files."""
+    for line in listing.splitlines():
+        listener = LISTENER.fullmatch(line)
+        if not listener:
+            raise Failure("The new files were not kept, because %r is not an IP listener." % line)
+        setting = r'\b(?:http|dns)"?\s*[=:]\s*"?%s\b' % listener[1]
+        if int(listener[1]) < UNPRIVILEGED_PORT_MIN and not re.search(setting, settings):
+            raise Failure(
+                "The new files were not kept, because the privileged port %s comes from a file "
+                "that the agent's user can edit. Set it in the site directory." % listener[1]
+            )
 
 
 def drop_in_for(listing):
@@ -47,6 +66,5 @@ def write(text):
     """Replaces the drop-in, or deletes it if `text` is None. Returns whether it has changed."""
     if text == read():
         return False
-    DROP_IN.parent.mkdir(parents=True, exist_ok=True)
     proconsul.replace_file(DROP_IN, text, "root", 0o644)
     return True

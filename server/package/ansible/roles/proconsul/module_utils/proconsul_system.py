@@ -1,12 +1,10 @@
 """Changes the files, packages and units of other programs on this host."""
-import contextlib
 import os
 import pathlib
-import pwd
-import tempfile
 
-from ansible.module_utils import proconsul_package
+from ansible.module_utils import proconsul_package, proconsul_path
 from ansible.module_utils.proconsul import Failure
+from ansible.module_utils.proconsul_path import read
 
 # Has a file for each unit that has not yet applied its changed files. A run therefore completes
 # the work of an interrupted one.
@@ -14,14 +12,6 @@ UNAPPLIED = pathlib.Path("/run/proconsul-unapplied")
 # needrestart would restart the agents of all hosts at once.
 INSTALL_ENVIRONMENT = {"DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
 APT_OPTIONS = ["-o", "DPkg::Lock::Timeout=60", "-o", "DPkg::Options::=--force-confold"]
-
-
-def read(path):
-    """Returns the content of a file, or None if it does not exist."""
-    try:
-        return pathlib.Path(path).read_text("utf-8", "surrogateescape")
-    except FileNotFoundError:
-        return None
 
 
 class System:
@@ -59,42 +49,24 @@ class System:
 
     # --- files ---
 
-    @contextlib.contextmanager
-    def _replacing(self, path, unit):
-        """Yields a new path that then replaces `path` atomically."""
-        if unit:
-            UNAPPLIED.mkdir(exist_ok=True)
-            (UNAPPLIED / unit).touch()
-        directory = os.path.dirname(path)
-        # The programs must be able to enter the directory, whatever the umask of sudo is.
-        if not os.path.isdir(directory):
-            self.run("install", "-d", directory)
-        with tempfile.TemporaryDirectory(dir=directory, prefix=".") as private:
-            yield private + "/new"
-            os.replace(private + "/new", path)
-        self.module.set_default_selinux_context(path, False)
-
     def write(self, path, text, unit=None, owner="root", mode=0o644):
         """Gives a file this content. `unit` is the one that must then apply it."""
         if read(path) == text or not self.record("changed: " + path):
             return
+        if unit:
+            UNAPPLIED.mkdir(exist_ok=True)
+            (UNAPPLIED / unit).touch()
         try:
-            user = pwd.getpwnam(owner)
+            proconsul_path.write(path, text, owner, mode)
         except KeyError:
             raise Failure("%s needs the user %s. Install its program first." % (path, owner))
-        with self._replacing(path, unit) as new:
-            with open(new, "x", encoding="utf-8", errors="surrogateescape") as file:
-                file.write(text)
-                file.flush()
-                os.fchmod(file.fileno(), mode)
-                os.fchown(file.fileno(), user.pw_uid, user.pw_gid)
-                os.fsync(file.fileno())
+        self.module.set_default_selinux_context(path, False)
 
     def link(self, path, target):
         """Makes `path` a symbolic link."""
         if self.record("changed: " + path):
-            with self._replacing(path, None) as new:
-                os.symlink(target, new)
+            proconsul_path.link(path, target)
+            self.module.set_default_selinux_context(path, False)
 
     def save(self, path):
         """Returns a function that gives a public file, or a link, its present state again."""

@@ -48,4 +48,5 @@
         token: "{{ lookup('file', proconsul_site_dir | realpath ~ '/operator.token') }}"
         body: ""
       delegate_to: "{{ servers | first | default(inventory_hostname) }}"
-      when: erased
+      # Only a server may see this token.
+      when: erased and servers | length > 0

@@ -15,6 +15,8 @@ from harness.topics.access import generated_site, repeating, store_keys
 from harness.topics.watchers import PATRONI_HEADERS, cpu_ms, wait_idle
 
 CROWD = 90
+# A new site denies an imitator without a token before the request reaches a queue.
+ADMITS_ANONYMOUS = {"http_config": {"authenticate_first": False}}
 # A server reads the first of these listings in one step, and needs a stream for the second.
 SHORT, LONG = "/v1/kv/vault/logical/00000?keys&separator=0", "/v1/kv/vault/?keys&separator=/"
 CLUSTER = "/v1/kv/service/shop/?recurse=1"
@@ -95,7 +97,7 @@ def watch_overtakes(agent, token, meanwhile=lambda: None):
 
 @pytest.fixture(scope="module", name="shop")
 def shop_fixture():
-    with generated_site() as site:
+    with generated_site(ADMITS_ANONYMOUS) as site:
         store_keys(site.server, 6000)
         site.server.store("service/shop/config", "{}")
         yield site
@@ -204,7 +206,7 @@ def cost_of_waiting_ms(agent, token, imitation):
 
 @pytest.mark.deep
 def test_a_thousand_listings_without_a_token_delay_patroni_by_a_few_listings():
-    with generated_site() as site:
+    with generated_site(ADMITS_ANONYMOUS) as site:
         store_keys(site.server, 50_000)
         site.server.store("service/shop/config", "{}")
         before = cpu_ms(site.server)

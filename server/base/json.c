@@ -253,8 +253,7 @@ static void json_indent_line(struct buffer *out, size_t depth, size_t blanks)
     }
 }
 
-/* Returns the index just past the string literal that starts at `at`. */
-static size_t json_string_end(struct slice json, size_t at)
+size_t json_string_end(struct slice json, size_t at)
 {
     const char *const end = json.data + json.size;
     const char *quote = json.data + at;

@@ -179,5 +179,8 @@ struct slice json_expand(struct slice json, struct slice value);
  * unparsed. An object without an end extends to the end of `*list`. The result is empty if no
  * object is left. */
 struct slice json_take_object(struct slice *list);
+/* Returns the index just past the string literal whose opening quote is at `at`, or json.size if
+ * the literal has no end. */
+size_t json_string_end(struct slice json, size_t at);
 
 #endif

@@ -52,21 +52,18 @@ static void print_value(const char *member, const json_t *value)
     struct buffer hash = {0};
 
     if (strstr(member, "Time") != NULL && text.size > 12 && text.data[text.size - 1] == 'Z') {
-        (void)printf("%.10s %.*s +0000 UTC", text.data, (int)text.size - 12, text.data + 11);
+        cli_printf("%.10s %.*s +0000 UTC", text.data, (int)text.size - 12, text.data + 11);
     } else if (strcmp(member, "Hash") == 0 && json_base64_decode(&hash, text, NULL)) {
         for (size_t i = 0; i < hash.size; i++) {
-            (void)printf("%02x", (unsigned char)hash.data[i]);
+            cli_printf("%02x", (unsigned char)hash.data[i]);
         }
     } else if (json_is_integer(value)) {
-        (void)printf("%" JSON_INTEGER_FORMAT, json_integer_value(value));
+        cli_printf("%" JSON_INTEGER_FORMAT, json_integer_value(value));
     } else {
-        (void)fputs(json_is_true(value)    ? "true"
-                    : json_is_false(value) ? "false"
-                                           : text.data,
-                    stdout);
+        cli_printf("%s", json_is_true(value) ? "true" : json_is_false(value) ? "false" : text.data);
     }
     for (size_t i = 0; i < json_array_size(value); i++) {
-        (void)printf("%s%s", i > 0 ? ", " : "", json_slice(json_array_get(value, i)).data);
+        cli_printf("%s%s", i > 0 ? ", " : "", json_slice(json_array_get(value, i)).data);
     }
     buffer_deinit(&hash);
 }
@@ -75,18 +72,18 @@ static void print_item(const json_t *item, int indent)
 {
     const json_t *datacenters = json_object_get(item, "Datacenters");
 
-    (void)printf("%*s", indent, "");
+    cli_printf("%*s", indent, "");
     if (json_object_get(item, "ID") != NULL) {
-        (void)printf("%s - %s\n", json_get_text(item, "ID"), json_get_text(item, "Name"));
+        cli_printf("%s - %s\n", json_get_text(item, "ID"), json_get_text(item, "Name"));
     } else if (json_object_get(item, "NodeName") != NULL) {
-        (void)printf("%s (Datacenter: %s)\n", json_get_text(item, "NodeName"),
-                     json_get_text(item, "Datacenter"));
+        cli_printf("%s (Datacenter: %s)\n", json_get_text(item, "NodeName"),
+                   json_get_text(item, "Datacenter"));
     } else {
         const char *variable = json_get_text(json_object_get(item, "TemplateVariables"), "name");
 
-        (void)printf("%s%s%s%s (Datacenters: %s", json_get_text(item, "ServiceName"),
-                     json_get_text(item, "TemplateName"), variable[0] != 0 ? " name:" : "",
-                     variable, json_array_size(datacenters) == 0 ? "all" : "");
+        cli_printf("%s%s%s%s (Datacenters: %s", json_get_text(item, "ServiceName"),
+                   json_get_text(item, "TemplateName"), variable[0] != 0 ? " name:" : "", variable,
+                   json_array_size(datacenters) == 0 ? "all" : "");
         print_value("Datacenters", datacenters);
         (void)puts(")");
     }
@@ -112,7 +109,7 @@ static void print_record(const struct cli_call *call, const struct acl_noun *nou
     const int indent = listed && noun != TOKEN ? 3 : 0;
 
     if (indent > 0) {
-        (void)printf("%s:\n", json_get_text(record, "Name"));
+        cli_printf("%s:\n", json_get_text(record, "Name"));
         (void)json_object_del(record, "Name");
     } else if (listed) {
         (void)json_object_set_new(record, "Legacy", json_false());
@@ -125,7 +122,7 @@ static void print_record(const struct cli_call *call, const struct acl_noun *nou
         const json_t *value = json_object_get(record, lines[i][0]);
 
         if (value != NULL || (noun == POLICY && strcmp(lines[i][0], "Datacenters") == 0)) {
-            (void)printf("%*s%-*s", indent, "", noun == TOKEN ? 18 : 14, lines[i][1]);
+            cli_printf("%*s%-*s", indent, "", noun == TOKEN ? 18 : 14, lines[i][1]);
             print_value(lines[i][0], value);
             (void)putchar('\n');
         }
@@ -135,13 +132,14 @@ static void print_record(const struct cli_call *call, const struct acl_noun *nou
 
         for (size_t at = 0; at < json_array_size(items); at++) {
             if (at == 0) {
-                (void)printf("%*s%s:\n", indent, "", acl_lists[i].title);
+                cli_printf("%*s%s:\n", indent, "", acl_lists[i].title);
             }
             print_item(json_array_get(items, at), indent + 3);
         }
     }
     if (noun == POLICY && !listed) {
-        (void)printf("Rules:\n%s", json_get_text(record, "Rules"));
+        (void)puts("Rules:");
+        (void)cli_print_lines(json_get_slice(record, "Rules"));
     }
 }
 
@@ -160,7 +158,7 @@ static void print_expansion(const struct cli_call *call, const json_t *token)
         print_record(call, POLICY, json_array_get(policies, i), false);
         (void)putchar('\n');
     }
-    (void)printf(
+    cli_printf(
         "\n=== Agent ===\nResolved By Agent: %s\nDefault Policy:    %s\nDown Policy:       %s\n",
         json_get_text(token, "ResolvedByAgent"), json_get_text(token, "AgentACLDefaultPolicy"),
         json_get_text(token, "AgentACLDownPolicy"));
@@ -173,12 +171,12 @@ static json_t *acl_request(const struct cli_call *call, const char *method, cons
 {
     char *text = body == NULL ? NULL : json_dumps(body, JSON_COMPACT);
     struct cli_response response = {0};
-    struct errmsg err = {"the response is not valid JSON"};
+    struct errmsg err = {""};
     json_t *root = NULL;
 
     if (cli_send_buffered(call, method, path, text == NULL ? SLICE_EMPTY : slice_from_text(text),
                           &response, &err) == 0) {
-        root = json_loadb(response.body.data, response.body.size, 0, NULL);
+        root = cli_parse_response(path, buffer_slice(&response.body), &err);
     }
     if (root == NULL) {
         (void)cli_fail("%s: %s", failure, err.text);
@@ -199,19 +197,20 @@ static int acl_show(const struct cli_call *call, const char *method, const char 
         return 1;
     }
     if (cli_wants_json(call)) {
-        (void)json_dumpf(root, stdout, JSON_INDENT(4));
+        cli_print_json(root);
     } else if (json_is_object(root)) {
         print_record(call, noun_of(call), root, false);
         if (cli_option_on(call, "expanded")) {
             print_expansion(call, root);
         }
+        (void)putchar('\n');
     } else {
         for (size_t i = 0; i < json_array_size(root); i++) {
             (void)fputs(i > 0 && noun_of(call) == TOKEN ? "\n" : "", stdout);
             print_record(call, noun_of(call), json_array_get(root, i), true);
         }
+        (void)putchar('\n');
     }
-    (void)putchar('\n');
     json_decref(root);
     return 0;
 }
@@ -538,7 +537,7 @@ static int acl_delete(const struct cli_call *call)
     if (cli_send_buffered(call, "DELETE", target.path, SLICE_EMPTY, NULL, &err) != 0) {
         return cli_fail("%s: %s", target.failure, err.text);
     }
-    (void)printf("%s \"%s\" deleted successfully\n", noun_of(call)->title, target.id);
+    cli_printf("%s \"%s\" deleted successfully\n", noun_of(call)->title, target.id);
     return 0;
 }
 
@@ -574,7 +573,7 @@ static int acl_set_agent_token(const struct cli_call *call)
     if (status == 0 && cli_send_buffered(call, "PUT", path, buffer_slice(&body), NULL, &err) != 0) {
         status = cli_fail("Failed to set ACL token \"%s\": %s", type, err.text);
     } else if (status == 0) {
-        (void)printf("ACL token \"%s\" set successfully\n", type);
+        cli_printf("ACL token \"%s\" set successfully\n", type);
     }
     buffer_deinit(&secret);
     buffer_deinit(&body);
@@ -594,15 +593,15 @@ static int acl_replication_show(const struct cli_call *call)
     const bool enabled = json_is_true(json_object_get(status, "Enabled"));
     const bool running = json_is_true(json_object_get(status, "Running"));
 
-    (void)printf("%-18s%s\n", "State:",
-                 !enabled  ? "primary datacenter"
-                 : running ? "running"
-                           : "stopped");
+    cli_printf("%-18s%s\n", "State:",
+               !enabled  ? "primary datacenter"
+               : running ? "running"
+                         : "stopped");
     for (size_t i = 0; i < ARRAY_COUNT(members); i++) {
         const char *text = json_slice(json_object_get(status, members[i])).data;
 
         if (text[0] != '\0' && strncmp(text, "0001-", strlen("0001-")) != 0) {
-            (void)printf("%s:%*s%s\n", members[i], 17 - (int)strlen(members[i]), "", text);
+            cli_printf("%s:%*s%s\n", members[i], 17 - (int)strlen(members[i]), "", text);
         }
     }
     json_decref(status);
@@ -619,10 +618,10 @@ static int acl_replication_continue(const struct cli_call *call)
     if (counts == NULL) {
         return 1;
     }
-    (void)printf(dry ? "Resuming would write %lld and remove %lld ACL records\n"
-                     : "ACL replication resumed: %lld records written, %lld removed\n",
-                 json_integer_value(json_object_get(counts, "Written")),
-                 json_integer_value(json_object_get(counts, "Removed")));
+    cli_printf(dry ? "Resuming would write %lld and remove %lld ACL records\n"
+                   : "ACL replication resumed: %lld records written, %lld removed\n",
+               json_integer_value(json_object_get(counts, "Written")),
+               json_integer_value(json_object_get(counts, "Removed")));
     json_decref(counts);
     return 0;
 }

@@ -44,18 +44,18 @@ int cli_autopilot_get(const struct cli_call *call)
 
         switch (autopilot_fields[i].kind) {
         case AUTOPILOT_BOOL:
-            (void)printf("%s = %s\n", autopilot_fields[i].name,
-                         json_is_true(value) ? "true" : "false");
+            cli_printf("%s = %s\n", autopilot_fields[i].name,
+                       json_is_true(value) ? "true" : "false");
             break;
         case AUTOPILOT_NUMBER:
-            (void)printf("%s = %" JSON_INTEGER_FORMAT "\n", autopilot_fields[i].name,
-                         json_integer_value(value));
+            cli_printf("%s = %" JSON_INTEGER_FORMAT "\n", autopilot_fields[i].name,
+                       json_integer_value(value));
             break;
         case AUTOPILOT_DURATION:
-            (void)printf("%s = %s\n", autopilot_fields[i].name, json_slice(value).data);
+            cli_printf("%s = %s\n", autopilot_fields[i].name, json_slice(value).data);
             break;
         case AUTOPILOT_TEXT:
-            (void)printf("%s = \"%s\"\n", autopilot_fields[i].name, json_slice(value).data);
+            cli_printf("%s = \"%s\"\n", autopilot_fields[i].name, json_slice(value).data);
             break;
         }
     }
@@ -136,14 +136,14 @@ int cli_autopilot_set(const struct cli_call *call)
     if (given == NULL || autopilot_change(given, call, &err) != 0) {
         (void)cli_misuse(call, "%s", err.text);
     } else if ((root = cli_fetch(call, autopilot_path, &err)) == NULL) {
-        (void)fprintf(stderr, "Error querying Autopilot configuration: %s\n", err.text);
+        cli_fprintf(stderr, "Error querying Autopilot configuration: %s\n", err.text);
     } else if (json_object_update(root, given) != 0 ||
                (stored = autopilot_store(root, call, &err)) < 0) {
-        (void)fprintf(stderr, "Error setting Autopilot configuration: %s\n", err.text);
+        cli_fprintf(stderr, "Error setting Autopilot configuration: %s\n", err.text);
     } else if (stored == 0) {
-        (void)printf("Configuration could not be atomically updated, please try again\n");
+        cli_printf("Configuration could not be atomically updated, please try again\n");
     } else {
-        (void)printf("Configuration updated!\n");
+        cli_printf("Configuration updated!\n");
         status = 0;
     }
     json_decref(given);
@@ -160,9 +160,9 @@ static void state_print_lines(const json_t *object, const char *const lines[][2]
     for (size_t i = 0; i < count; i++) {
         const json_t *value = json_object_get(object, lines[i][0]);
 
-        (void)printf("%*s%-*s", indent, "", width, lines[i][1]);
+        cli_printf("%*s%-*s", indent, "", width, lines[i][1]);
         if (json_is_string(value)) {
-            (void)fputs(json_string_value(value), stdout);
+            cli_printf("%s", json_string_value(value));
         } else {
             (void)json_dumpf(value, stdout, JSON_ENCODE_ANY);
         }
@@ -187,12 +187,12 @@ static void state_print(json_t *state)
     state_print_lines(state, cluster, ARRAY_COUNT(cluster), 0, 30);
     (void)puts("Voters:");
     for (size_t i = 0; i < json_array_size(voters); i++) {
-        (void)printf("   %s\n", json_slice(json_array_get(voters, i)).data);
+        cli_printf("   %s\n", json_slice(json_array_get(voters, i)).data);
     }
     (void)puts("Servers:");
     json_object_foreach(json_object_get(state, "Servers"), id, one)
     {
-        (void)printf("   %s\n", id);
+        cli_printf("   %s\n", id);
         state_print_lines(one, server, ARRAY_COUNT(server), 6, 17);
     }
 }

@@ -151,7 +151,7 @@ static void catalog_print_tags(const json_t *tags)
     }
     qsort(sorted, count, sizeof(sorted[0]), catalog_compare);
     for (size_t i = 0; i < count; i++) {
-        (void)printf("%s%s", i > 0 ? "," : "", sorted[i]);
+        cli_printf("%s%s", i > 0 ? "," : "", sorted[i]);
     }
     free(sorted);
 }
@@ -171,12 +171,12 @@ static void catalog_print_services(json_t *services, const char **names, bool wi
     qsort(names, count, sizeof(names[0]), catalog_compare);
     for (size_t i = 0; i < count; i++) {
         if (!with_tags) {
-            (void)printf("%s\n", names[i]);
+            cli_printf("%s\n", names[i]);
             continue;
         }
-        (void)printf("%-*s", width + CATALOG_TAGS_GAP, names[i]);
+        cli_printf("%-*s", width + CATALOG_TAGS_GAP, names[i]);
         catalog_print_tags(json_object_get(services, names[i]));
-        (void)printf("\n");
+        cli_printf("\n");
     }
 }
 
@@ -213,7 +213,7 @@ int cli_catalog_datacenters(const struct cli_call *call)
     buffer_append_text(&path, "/v1/catalog/datacenters");
     json_t *names = catalog_fetch(call, &path, "Error listing datacenters");
     for (size_t i = 0; i < json_array_size(names); i++) {
-        (void)printf("%s\n", json_string_value(json_array_get(names, i)));
+        cli_printf("%s\n", json_string_value(json_array_get(names, i)));
     }
     json_decref(names);
     return names == NULL ? 1 : 0;
@@ -262,7 +262,7 @@ int cli_session_destroy(const struct cli_call *call)
     if (cli_write(call, "PUT", &path, SLICE_EMPTY, &err) < 0) {
         return cli_fail("Error destroying session: %s", err.text);
     }
-    (void)printf("Destroyed session: %s\n", call->argv[0]);
+    cli_printf("Destroyed session: %s\n", call->argv[0]);
     return 0;
 }
 
@@ -288,18 +288,18 @@ int cli_usage_instances(const struct cli_call *call)
     const uint64_t billable = json_get_u64(usage, "BillableServiceInstances");
 
     if (first != NULL && !cli_option_on(call, "connect")) {
-        (void)printf("Billable Service Instances Total: %" PRIu64 "\n"
-                     "%s Billable Service Instances: %" PRIu64 "\n\n"
-                     "Billable Services\nServices      Service instances\n"
-                     "%-14" PRIu64 "%" PRIu64 "\n\n",
-                     billable, json_object_iter_key(first), billable,
-                     json_get_u64(usage, "Services"), json_get_u64(usage, "ServiceInstances"));
+        cli_printf("Billable Service Instances Total: %" PRIu64 "\n"
+                   "%s Billable Service Instances: %" PRIu64 "\n\n"
+                   "Billable Services\nServices      Service instances\n"
+                   "%-14" PRIu64 "%" PRIu64 "\n\n",
+                   billable, json_object_iter_key(first), billable, json_get_u64(usage, "Services"),
+                   json_get_u64(usage, "ServiceInstances"));
     }
     if (!cli_option_on(call, "billable")) {
-        (void)printf("Connect Services\n%-25sService instances\n", "Type");
+        cli_printf("Connect Services\n%-25sService instances\n", "Type");
         json_object_foreach(json_object_get(usage, "ConnectServiceInstances"), name, value)
         {
-            (void)printf("%-25s%" JSON_INTEGER_FORMAT "\n", name, json_integer_value(value));
+            cli_printf("%-25s%" JSON_INTEGER_FORMAT "\n", name, json_integer_value(value));
         }
     }
     json_decref(root);

@@ -334,6 +334,7 @@ static const struct cli_command patroni_commands[] = {
      .arguments_max = 1,
      .examples = "operator patroni status",
      .everyday = true,
+     .report = true,
      .run = cli_status},
     CLI_END,
 };
@@ -420,6 +421,7 @@ static const struct cli_command snapshot_commands[] = {
      .arguments_max = 1,
      .examples = "snapshot restore -dry-run backup.snap\nsnapshot restore backup.snap",
      .options = snapshot_restore_options,
+     .report = true,
      .run = cli_snapshot_restore},
     {.name = "save",
      .synopsis = "Saves a snapshot of the servers' state to a file",
@@ -819,6 +821,7 @@ const struct cli_command cli_commands[] = {
      .examples = "status\nstatus shop",
      .native = true,
      .everyday = true,
+     .report = true,
      .run = cli_status},
     {.name = "tls",
      .synopsis = "Creates a certificate authority (CA) and TLS certificates",

@@ -206,6 +206,6 @@ int cli_debug(const struct cli_call *call)
     if (archives && !debug_archive(&debug)) {
         return cli_fail("Archive creation failed; the files are in %s", debug.directory);
     }
-    (void)printf("Saved debug archive: %s%s\n", debug.directory, archives ? ".tar.gz" : "");
+    cli_printf("Saved debug archive: %s%s\n", debug.directory, archives ? ".tar.gz" : "");
     return 0;
 }

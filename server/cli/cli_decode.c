@@ -3,6 +3,7 @@
 #include "kv/kv.h"
 #include "server/base/json.h"
 #include "server/cli/cli_inspect.h"
+#include "server/cli/core/cli_client.h"
 #include "server/state/json/acl_json.h"
 #include "server/state/json/catalog_json.h"
 #include "server/state/json/record_json.h"
@@ -76,7 +77,7 @@ bool cli_decode(struct archive *archive)
     buffer_append_char(&line, '}');
     while (rc == SNAPSHOT_OK) {
         buffer_append_text(&line, line.size > 0 ? "}\n" : "");
-        if (line.failed || (line.size > 0 && fwrite(line.data, line.size, 1, stdout) != 1)) {
+        if (line.failed || !cli_print_lines(buffer_slice(&line))) {
             break;
         }
         buffer_clear(&line);
@@ -87,7 +88,7 @@ bool cli_decode(struct archive *archive)
     }
     buffer_deinit(&line);
     if (rc != SNAPSHOT_ENOTFOUND || fflush(stdout) != 0) {
-        (void)fprintf(stderr, "Error extracting snapshot data: %s\n", err.text);
+        cli_fprintf(stderr, "Error extracting snapshot data: %s\n", err.text);
         return false;
     }
     return true;

@@ -54,7 +54,7 @@ static void print_finding(const json_t *finding)
 
 static void print_count(json_int_t count, const char *noun)
 {
-    (void)printf("%" JSON_INTEGER_FORMAT " %s%s", count, noun, count == 1 ? "" : "s");
+    cli_printf("%" JSON_INTEGER_FORMAT " %s%s", count, noun, count == 1 ? "" : "s");
 }
 
 static void print_result(const json_t *diagnosis)
@@ -69,15 +69,15 @@ static void print_result(const json_t *diagnosis)
         problems += strcmp(json_get_text(finding, "Severity"), "info") != 0;
     }
     if (problems == 0) {
-        (void)printf("No problems");
+        cli_printf("No problems");
     } else {
         print_count(problems, "problem");
     }
-    (void)printf(" found. Audited ");
+    cli_printf(" found. Audited ");
     print_count(json_integer_value(json_object_get(diagnosis, "Hosts")), "host");
-    (void)printf(" and ");
+    cli_printf(" and ");
     print_count(json_integer_value(json_object_get(diagnosis, "Clusters")), "Patroni cluster");
-    (void)printf(".\n");
+    cli_printf(".\n");
 }
 
 bool cli_agent_is_silent(const struct cli_call *call, struct errmsg *err)
@@ -155,12 +155,13 @@ int cli_fail_diagnosis(const struct cli_call *call, const char *action, int stat
         json_open(&json, '{');
         json_member_text(&json, "Status", "unknown");
         json_member_text(&json, "Error", reason);
-        (void)printf("%.*s}\n", (int)json.size, buffer_slice(&json).data);
+        buffer_append_text(&json, "}\n");
+        (void)cli_print_lines(buffer_slice(&json));
         buffer_deinit(&json);
     }
     (void)cli_fail("Error %s: %s", action, reason);
     if (advice != NULL) {
-        (void)cli_fail("%s", advice);
+        (void)cli_fail_lines(advice);
     }
     json_decref(obstacle);
     return DOCTOR_UNKNOWN;

@@ -29,12 +29,12 @@ static bool event_put_filters(struct buffer *path, const struct cli_call *call)
         }
         struct regex *regex = regex_new(slice_from_text(pattern), &err);
         if (regex == NULL) {
-            (void)fprintf(stderr, "Failed to compile %s filter regexp: %s\n", names[i], err.text);
+            cli_fprintf(stderr, "Failed to compile %s filter regexp: %s\n", names[i], err.text);
             return false;
         }
         regex_free(regex);
         if (i == 2 && !service) {
-            (void)fprintf(stderr, "Cannot provide tag filter without service filter.\n");
+            cli_fprintf(stderr, "Cannot provide tag filter without service filter.\n");
             return false;
         }
         service = i == 1;
@@ -54,10 +54,10 @@ static int event_send(const struct cli_call *call, const char *path, const char 
     if (rc == 0) {
         json_t *event = json_loadb(response.body.data, response.body.size, 0, NULL);
 
-        (void)printf("Event ID: %s\n", json_get_text(event, "ID"));
+        cli_printf("Event ID: %s\n", json_get_text(event, "ID"));
         json_decref(event);
     } else {
-        (void)fprintf(stderr, "Error firing event: %s\n", err.text);
+        cli_fprintf(stderr, "Error firing event: %s\n", err.text);
     }
     buffer_deinit(&response.body);
     return rc == 0 ? 0 : 1;
@@ -166,8 +166,8 @@ static int rtt_print(const json_t *response, const char *const nodes[2], bool wa
             return cli_fail("Could not find a coordinate for node \"%s\"", nodes[i]);
         }
     }
-    (void)printf("Estimated %s <-> %s rtt: %.3f ms (using %s coordinates)\n", nodes[0], nodes[1],
-                 rtt_seconds(found[0], found[1]) * 1000, wan ? "WAN" : "LAN");
+    cli_printf("Estimated %s <-> %s rtt: %.3f ms (using %s coordinates)\n", nodes[0], nodes[1],
+               rtt_seconds(found[0], found[1]) * 1000, wan ? "WAN" : "LAN");
     return 0;
 }
 
@@ -204,14 +204,13 @@ int cli_rtt(const struct cli_call *call)
         nodes[1] = own.failed ? "" : own.data;
     }
     if (wan && (!rtt_is_wan_name(nodes[0]) || !rtt_is_wan_name(nodes[1]))) {
-        (void)fprintf(stderr,
-                      "Node names must be specified as <node name>.<datacenter> with -wan\n");
+        cli_fprintf(stderr, "Node names must be specified as <node name>.<datacenter> with -wan\n");
     } else {
         json_t *response =
             cli_fetch(call, wan ? "/v1/coordinate/datacenters" : "/v1/coordinate/nodes", &err);
 
         if (response == NULL) {
-            (void)fprintf(stderr, "Error getting coordinates: %s\n", err.text);
+            cli_fprintf(stderr, "Error getting coordinates: %s\n", err.text);
         } else {
             rc = rtt_print(response, nodes, wan);
         }

@@ -72,7 +72,7 @@ static void print_events(const json_t *events)
         const json_t *evidence = json_object_get(event, "Evidence");
 
         if (strcmp(day, local_time(event, "Time", "%F (%Z)", text)) != 0) {
-            (void)printf("%s\n", local_time(event, "Time", "%F (%Z)", day));
+            cli_printf("%s\n", local_time(event, "Time", "%F (%Z)", day));
         }
         cli_print_paragraph(local_time(event, "Time", "%T  ", text), EXPLAIN_INDENT,
                             json_get_slice(event, "Summary"));
@@ -189,7 +189,7 @@ static void print_response(const json_t *response, const char *target, const cha
     print_events(events);
     for (size_t i = 0; i < json_array_size(spans); i++) {
         if (i == 0) {
-            (void)printf("\n%-19s  %-19s  %9s  %s\n", "From", "To", "Duration", "Holder");
+            cli_printf("\n%-19s  %-19s  %9s  %s\n", "From", "To", "Duration", "Holder");
         }
         print_span(json_array_get(spans, i));
     }
@@ -318,7 +318,8 @@ static void print_histories(const struct cli_call *call, json_t *histories, cons
     json_object_foreach(histories, key, history)
     {
         if (several) {
-            (void)printf("%s==> ", separator);
+            (void)fputs(separator, stdout);
+            (void)fputs("==> ", stdout);
             cli_print_harmless(slice_from_text(key));
             (void)putchar('\n');
             separator = "\n";
@@ -339,7 +340,7 @@ static int explain_fail(int status, const char *reason)
         return cli_fail("Error reading the journal: %s", reason);
     }
     (void)cli_fail("Error reading the journal: %s", reason);
-    return cli_fail("%s", advice);
+    return cli_fail_lines(advice);
 }
 
 int cli_explain(const struct cli_call *call)

@@ -210,9 +210,9 @@ static void print_table(struct slice cells)
             const size_t width = rune_count(cell) + INSPECT_GAP_BYTES;
 
             if (print == 1) {
-                (void)printf("%s%.*s%*s%s", column == 0 ? " " : "", (int)cell.size, cell.data,
-                             (int)(widths[column] - rune_count(cell)), "",
-                             column == INSPECT_COLUMNS - 1 ? "\n" : "");
+                cli_printf("%s%.*s%*s", column == 0 ? " " : "", (int)cell.size, cell.data,
+                           (int)(widths[column] - rune_count(cell)), "");
+                (void)fputs(column == INSPECT_COLUMNS - 1 ? "\n" : "", stdout);
             } else if (width > widths[column]) {
                 widths[column] = width;
             }
@@ -270,19 +270,19 @@ static bool print_pretty(const struct archive *archive, const struct inspect *in
 {
     const struct snapshot_meta *meta = archive_meta(archive);
 
-    (void)printf(" ID           %s\n Size         %" PRIu64 "\n Index        %" PRIu64
-                 "\n Term         %" PRIu64 "\n Version      %" PRId64 "\n",
-                 inspect->id, meta->bytes, meta->index, meta->term, inspect->version);
+    cli_printf(" ID           %s\n Size         %" PRIu64 "\n Index        %" PRIu64
+               "\n Term         %" PRIu64 "\n Version      %" PRId64 "\n",
+               inspect->id, meta->bytes, meta->index, meta->term, inspect->version);
     if (meta->written_by.level != 0) {
-        (void)printf(" Written by   Proconsul %s at feature level %d\n", meta->written_by.version,
-                     meta->written_by.level);
+        cli_printf(" Written by   Proconsul %s at feature level %d\n", meta->written_by.version,
+                   meta->written_by.level);
     }
-    (void)printf("\n");
+    cli_printf("\n");
     if (!print_sums("Type", &inspect->types)) {
         return false;
     }
     if (details) {
-        (void)printf("\n");
+        cli_printf("\n");
         return print_sums("Key Name", &inspect->keys);
     }
     return true;
@@ -335,7 +335,7 @@ static bool print_json(const struct archive *archive, const struct inspect *insp
     const bool whole = !json.failed && !out.failed;
 
     if (whole) {
-        (void)fwrite(out.data, 1, out.size, stdout);
+        (void)cli_print_lines(buffer_slice(&out));
     }
     buffer_deinit(&json);
     buffer_deinit(&out);
@@ -399,7 +399,7 @@ bool cli_inspect(struct archive *archive, const struct cli_inspect_options *opti
                              : print_pretty(archive, &inspect, options->details);
     }
     if (!done) {
-        (void)fprintf(stderr, "Error extracting snapshot data: %s\n", err.text);
+        cli_fprintf(stderr, "Error extracting snapshot data: %s\n", err.text);
     }
     sums_deinit(&inspect.types);
     sums_deinit(&inspect.keys);

@@ -25,7 +25,7 @@ int cli_keygen(const struct cli_call *call)
     /* json_put_base64() surrounds the key with quotes, which are left out when it is printed. */
     json_put_base64(&text, slice_from(key, sizeof(key)));
     if (!text.failed) {
-        (void)printf("%.*s\n", (int)text.size - 2, text.data + 1);
+        cli_printf("%.*s\n", (int)text.size - 2, text.data + 1);
     }
     buffer_deinit(&text);
     return text.failed ? 1 : 0;
@@ -64,14 +64,14 @@ static void keyring_print(const json_t *pools, const char *member)
         json_t *count;
 
         if (json_is_true(json_object_get(pool, "WAN"))) {
-            (void)printf("\nWAN:\n");
+            cli_printf("\nWAN:\n");
         } else {
-            (void)printf("\n%s (LAN):\n", json_get_text(pool, "Datacenter"));
+            cli_printf("\n%s (LAN):\n", json_get_text(pool, "Datacenter"));
         }
         json_object_foreach(keys, key, count)
         {
-            (void)printf("  %s [%d/%d]\n", key, (int)json_integer_value(count),
-                         (int)json_integer_value(json_object_get(pool, "NumNodes")));
+            cli_printf("  %s [%d/%d]\n", key, (int)json_integer_value(count),
+                       (int)json_integer_value(json_object_get(pool, "NumNodes")));
         }
     }
 }
@@ -83,13 +83,13 @@ static void keyring_warn_of_absent(const struct cli_call *call)
     json_t *members = cli_fetch(call, "/v1/agent/members", &err);
 
     if (json_array_size(members) == 0) {
-        (void)fprintf(stderr, "warning: cannot list the members; check that none is down\n");
+        cli_fprintf(stderr, "warning: cannot list the members; check that none is down\n");
     }
     for (size_t i = 0; i < json_array_size(members); i++) {
         const json_t *member = json_array_get(members, i);
 
         if (json_integer_value(json_object_get(member, "Status")) != SERF_STATUS_ALIVE) {
-            (void)fprintf(
+            cli_fprintf(
                 stderr,
                 "warning: %s is down and was not reached; set `encrypt` there to the new key\n",
                 json_get_text(member, "Name"));
@@ -106,7 +106,7 @@ static int keyring_run(const struct cli_call *call, enum keyring_action action, 
     json_t *pools = NULL;
     int rc;
 
-    (void)printf("==> %s\n", keyring_actions[action].announcement);
+    cli_printf("==> %s\n", keyring_actions[action].announcement);
     /* Show the announcement now, because the request takes several seconds if a member does not
      * reply. */
     (void)fflush(stdout);
@@ -122,7 +122,7 @@ static int keyring_run(const struct cli_call *call, enum keyring_action action, 
                                NULL, &err);
     }
     if (rc != 0) {
-        (void)fprintf(stderr, "error: %s\n", err.text);
+        cli_fprintf(stderr, "error: %s\n", err.text);
     } else if (action > KEYRING_LIST_PRIMARY) {
         keyring_warn_of_absent(call);
     }

@@ -23,7 +23,7 @@ bool cli_read_data(const char *argument, struct buffer *out)
         const int error = file_read_fd(STDIN_FILENO, KV_DATA_BYTES_MAX, out);
 
         if (error != 0) {
-            (void)fprintf(stderr, "Error! Failed to read stdin: %s\n", strerror(error));
+            cli_fprintf(stderr, "Error! Failed to read stdin: %s\n", strerror(error));
         }
         return error == 0;
     }
@@ -35,8 +35,8 @@ bool cli_read_data(const char *argument, struct buffer *out)
 
     if (error != 0) {
         /* Consul's CLI prints Go's lower-case message for a missing file, so use the same text. */
-        (void)fprintf(stderr, "Error! Failed to read file: open %s: %s\n", argument + 1,
-                      error == ENOENT ? "no such file or directory" : strerror(error));
+        cli_fprintf(stderr, "Error! Failed to read file: open %s: %s\n", argument + 1,
+                    error == ENOENT ? "no such file or directory" : strerror(error));
     }
     return error == 0;
 }
@@ -57,17 +57,22 @@ static json_t *kv_list(const struct cli_call *call, struct buffer *path)
     return list;
 }
 
-/* Appends the entry's value, decoded unless `base64` is true. */
-static void kv_put_value(struct buffer *out, const json_t *entry, bool base64)
+/* Prints the entry's value, decoded unless `base64` is true, and a newline. A value keeps its exact
+ * bytes even on a terminal. Returns false on failure. */
+static bool kv_print_value(const json_t *entry, bool base64)
 {
     const struct slice value = slice_from_text(json_get_text(entry, "Value"));
+    struct buffer out = {0};
 
-    if (base64 || !json_base64_decode(out, value, NULL)) {
-        buffer_append_slice(out, value);
+    if (base64 || !json_base64_decode(&out, value, NULL)) {
+        buffer_append_slice(&out, value);
     }
+    buffer_append_char(&out, '\n');
+    return cli_flush(&out);
 }
 
-static void kv_put_detailed(struct buffer *out, const json_t *entry, bool base64)
+/* Prints what -detailed shows before the value. */
+static void kv_print_details(const json_t *entry)
 {
     static const char *const names[] = {"CreateIndex", "Flags",       "Key",
                                         "LockIndex",   "ModifyIndex", "Session"};
@@ -75,24 +80,21 @@ static void kv_put_detailed(struct buffer *out, const json_t *entry, bool base64
     for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
         const json_t *value = json_object_get(entry, names[i]);
 
-        buffer_printf(out, "%-17s", names[i]);
         if (json_is_integer(value)) {
-            buffer_printf(out, "%" JSON_INTEGER_FORMAT "\n", json_integer_value(value));
+            cli_printf("%-17s%" JSON_INTEGER_FORMAT "\n", names[i], json_integer_value(value));
         } else {
             const char *text = json_string_value(value);
 
-            buffer_append_text(out, text == NULL || text[0] == 0 ? "-" : text);
-            buffer_append_char(out, '\n');
+            cli_printf("%-17s%s\n", names[i], text == NULL || text[0] == 0 ? "-" : text);
         }
     }
-    buffer_printf(out, "%-17s", "Value");
-    kv_put_value(out, entry, base64);
-    buffer_append_char(out, '\n');
+    cli_printf("%-17s", "Value");
 }
 
-static int kv_print(struct buffer *text)
+/* Returns the exit status of a command that has printed its result. */
+static int kv_finish(bool written)
 {
-    if (!cli_flush(text)) {
+    if (!written || ferror(stdout)) {
         return cli_fail("Error! %s", "cannot write the output");
     }
     return 0;
@@ -107,7 +109,7 @@ int cli_kv_get(const struct cli_call *call)
     const char *separator = cli_option(call, "separator");
     const char *key = call->argc > 0 ? call->argv[0] : "";
     struct buffer path = {0};
-    struct buffer out = {0};
+    bool written = true;
 
     key += key[0] == '/' ? 1 : 0;
     if (key[0] == 0 && !keys && !recurse) {
@@ -130,17 +132,16 @@ int cli_kv_get(const struct cli_call *call)
         const json_t *entry = json_array_get(list, i);
 
         if (keys) {
-            buffer_printf(&out, "%s\n", json_slice(entry).data);
-        } else if (detailed) {
-            buffer_append_text(&out, i > 0 ? "\n" : "");
-            kv_put_detailed(&out, entry, base64);
-        } else {
-            if (recurse) {
-                buffer_printf(&out, "%s:", json_get_text(entry, "Key"));
-            }
-            kv_put_value(&out, entry, base64);
-            buffer_append_char(&out, '\n');
+            cli_printf("%s\n", json_slice(entry).data);
+            continue;
         }
+        if (detailed) {
+            (void)fputs(i > 0 ? "\n" : "", stdout);
+            kv_print_details(entry);
+        } else if (recurse) {
+            cli_printf("%s:", json_get_text(entry, "Key"));
+        }
+        written &= kv_print_value(entry, base64);
     }
     const bool missing = json_array_size(list) == 0 && !keys && !recurse;
 
@@ -148,7 +149,7 @@ int cli_kv_get(const struct cli_call *call)
     if (missing) {
         return cli_fail("Error! No key exists at: %s", key);
     }
-    return kv_print(&out);
+    return kv_finish(written);
 }
 
 int cli_kv_export(const struct cli_call *call)
@@ -177,7 +178,10 @@ int cli_kv_export(const struct cli_call *call)
     }
     buffer_append_text(&out, json_array_size(list) > 0 ? "\n]\n" : "]\n");
     json_decref(list);
-    return kv_print(&out);
+    const bool written = !out.failed && cli_print_lines(buffer_slice(&out));
+
+    buffer_deinit(&out);
+    return kv_finish(written);
 }
 
 /* --- writing --- */
@@ -209,7 +213,7 @@ static bool kv_put_data(const char *argument, bool base64, struct buffer *out)
     if (good && base64 && !json_base64_decode(out, buffer_slice(&text), &err)) {
         /* If the data is not valid base64, Consul's CLI continues and writes an empty value. Fail
          * instead, to preserve the key's existing value. */
-        (void)fprintf(stderr, "Error! Cannot base 64 decode data: %s\n", err.text);
+        cli_fprintf(stderr, "Error! Cannot base 64 decode data: %s\n", err.text);
         good = false;
     }
     buffer_deinit(&text);
@@ -223,7 +227,7 @@ static int kv_put_report(const struct kv_write *write, int rc, const char *key,
         return cli_fail("Error! Failed writing data: %s", err->text);
     }
     if (rc == 1) {
-        (void)printf("%s%s\n", write->done, key);
+        cli_printf("%s%s\n", write->done, key);
         return 0;
     }
     return cli_fail("%s%s%s", write->refused, write->refused_end == NULL ? "" : key,
@@ -303,16 +307,16 @@ int cli_kv_delete(const struct cli_call *call)
     }
     const int rc = cli_write(call, "DELETE", &path, SLICE_EMPTY, &err);
     if (rc < 0) {
-        (void)fprintf(stderr,
-                      recurse ? "Error! Did not delete prefix %s: %s\n"
-                              : "Error deleting key %s: %s\n",
-                      key, err.text);
+        cli_fprintf(stderr,
+                    recurse ? "Error! Did not delete prefix %s: %s\n"
+                            : "Error deleting key %s: %s\n",
+                    key, err.text);
     } else if (rc == 0) {
-        (void)fprintf(stderr, "Error! Did not delete key %s: CAS failed\n", key);
+        cli_fprintf(stderr, "Error! Did not delete key %s: CAS failed\n", key);
     } else {
-        (void)printf(recurse ? "Success! Deleted keys with prefix: %s\n"
-                             : "Success! Deleted key: %s\n",
-                     key);
+        cli_printf(recurse ? "Success! Deleted keys with prefix: %s\n"
+                           : "Success! Deleted key: %s\n",
+                   key);
     }
     return rc == 1 ? 0 : 1;
 }
@@ -339,7 +343,7 @@ static bool kv_import_entry(const struct cli_call *call, const json_t *entry)
     if (joined.failed) {
         (void)cli_fail("Error! Out of memory");
     } else if (!json_base64_decode(&data, json_slice(json_find(entry, "value")), &err)) {
-        (void)fprintf(stderr, "Error base 64 decoding value for key %s: %s\n", key, err.text);
+        cli_fprintf(stderr, "Error base 64 decoding value for key %s: %s\n", key, err.text);
     } else {
         cli_put_key(&path, key + (key[0] == '/' ? 1 : 0));
         buffer_append_text(&path, "?flags=");
@@ -350,9 +354,9 @@ static bool kv_import_entry(const struct cli_call *call, const json_t *entry)
         }
         rc = cli_write(call, "PUT", &path, buffer_slice(&data), &err);
         if (rc != 1) {
-            (void)fprintf(stderr, "Error! Failed writing data for key %s: %s\n", key, err.text);
+            cli_fprintf(stderr, "Error! Failed writing data for key %s: %s\n", key, err.text);
         } else {
-            (void)printf("Imported: %s\n", key);
+            cli_printf("Imported: %s\n", key);
         }
     }
     buffer_deinit(&joined);
@@ -374,8 +378,8 @@ int cli_kv_import(const struct cli_call *call)
         json_t *list = json_loadb(data.data == NULL ? "" : data.data, data.size, 0, &problem);
 
         if (!json_is_array(list)) {
-            (void)fprintf(stderr, "Cannot unmarshal data: %s\n",
-                          list == NULL ? problem.text : "expected a JSON array of entries");
+            cli_fprintf(stderr, "Cannot unmarshal data: %s\n",
+                        list == NULL ? problem.text : "expected a JSON array of entries");
             good = false;
         }
         for (size_t i = 0; good && i < json_array_size(list); i++) {

@@ -85,7 +85,7 @@ __attribute__((format(printf, 2, 3))) static void lock_say(const struct lock *lo
         return;
     }
     va_start(arguments, format);
-    (void)vprintf(format, arguments);
+    cli_vfprintf(stdout, format, arguments);
     va_end(arguments);
     (void)putchar('\n');
     (void)fflush(stdout); /* The child shares stdout, so flush to keep the output in order. */

@@ -147,7 +147,7 @@ static int members_show(const struct cli_call *call, const json_t *list, struct 
     /* Consul prints nothing here, and a script that calls `consul` may rely on that. */
     if (json_array_size(list) == 0 && cli_option_text(call, "filter") == NULL &&
         (strcmp(cli_program(), "consul") != 0 || isatty(STDERR_FILENO))) {
-        (void)fprintf(
+        cli_fprintf(
             stderr,
             "No members are visible. With ACLs, the list contains only the nodes that the token "
             "may read.\nSet CONSUL_HTTP_TOKEN or -token-file to a token that has node:read.\n");
@@ -175,7 +175,7 @@ int cli_members(const struct cli_call *call)
     int rc = 1;
 
     if (list == NULL) {
-        (void)fprintf(stderr, "Error retrieving members: %s\n", err.text);
+        cli_fprintf(stderr, "Error retrieving members: %s\n", err.text);
     } else {
         rc = members_show(call, list, status);
     }
@@ -216,7 +216,7 @@ int cli_join(const struct cli_call *call)
     if (joined == 0) {
         return cli_fail("Failed to join any nodes.");
     }
-    (void)printf("Successfully joined cluster by contacting %d nodes.\n", joined);
+    cli_printf("Successfully joined cluster by contacting %d nodes.\n", joined);
     return 0;
 }
 
@@ -225,9 +225,9 @@ int cli_leave(const struct cli_call *call)
     struct errmsg err = {""};
 
     if (call->argc > 0) {
-        (void)fprintf(stderr, "Error found unexpected args: [");
+        cli_fprintf(stderr, "Error found unexpected args: [");
         for (int i = 0; i < call->argc; i++) {
-            (void)fprintf(stderr, "%s%s", i > 0 ? " " : "", call->argv[i]);
+            cli_fprintf(stderr, "%s%s", i > 0 ? " " : "", call->argv[i]);
         }
         (void)cli_fail("]");
         cli_help(call, stdout);
@@ -236,7 +236,7 @@ int cli_leave(const struct cli_call *call)
     if (members_put(call, "/v1/agent/leave", "", "", &err) != 0) {
         return cli_fail("Error leaving: %s", err.text);
     }
-    (void)printf("Graceful leave complete\n");
+    cli_printf("Graceful leave complete\n");
     return 0;
 }
 

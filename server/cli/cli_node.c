@@ -31,10 +31,10 @@ int cli_info(const struct cli_call *call)
         const char *key;
         json_t *value;
 
-        (void)printf("%s:\n", name);
+        cli_printf("%s:\n", name);
         json_object_foreach(group, key, value)
         {
-            (void)printf("\t%s = %s\n", key, json_is_string(value) ? json_string_value(value) : "");
+            cli_printf("\t%s = %s\n", key, json_is_string(value) ? json_string_value(value) : "");
         }
     }
     json_decref(self);
@@ -66,11 +66,11 @@ static int maint_list(const struct cli_call *call)
         const char *notes = json_get_text(check, "Notes");
 
         if (strcmp(id, "_node_maintenance") == 0) {
-            (void)printf("Node:\n  Name:   %s\n  Reason: %s\n\n", json_get_text(check, "Node"),
-                         notes);
+            cli_printf("Node:\n  Name:   %s\n  Reason: %s\n\n", json_get_text(check, "Node"),
+                       notes);
         } else if (strncmp(id, maint_service_prefix, sizeof(maint_service_prefix) - 1) == 0) {
-            (void)printf("Service:\n  ID:     %s\n  Reason: %s\n\n",
-                         id + sizeof(maint_service_prefix) - 1, notes);
+            cli_printf("Service:\n  ID:     %s\n  Reason: %s\n\n",
+                       id + sizeof(maint_service_prefix) - 1, notes);
         }
     }
     json_decref(checks);
@@ -94,10 +94,10 @@ static int maint_set(const struct cli_call *call, bool enable, const char *servi
                         err.text);
     }
     if (service == NULL) {
-        (void)printf("Node maintenance is now %s\n", enable ? "enabled" : "disabled");
+        cli_printf("Node maintenance is now %s\n", enable ? "enabled" : "disabled");
     } else {
-        (void)printf("Service maintenance is now %s for \"%s\"\n", enable ? "enabled" : "disabled",
-                     service);
+        cli_printf("Service maintenance is now %s for \"%s\"\n", enable ? "enabled" : "disabled",
+                   service);
     }
     return 0;
 }
@@ -169,6 +169,6 @@ int cli_reload(const struct cli_call *call)
     if (rc != 0) {
         return cli_fail("Error reloading: %s", err.text);
     }
-    (void)printf("Configuration reload triggered\n");
+    cli_printf("Configuration reload triggered\n");
     return 0;
 }

@@ -7,6 +7,7 @@
 
 #include "raft/wal_inspect.h"
 #include "server/cli/cli.h"
+#include "server/cli/core/cli_client.h"
 #include "server/state/snapshot/inspect.h"
 
 enum {
@@ -36,7 +37,7 @@ static int operator_log(const char *data_dir, bool dump)
     cli_progress(0, NULL);
     if (rc != WAL_OK) {
         (void)fflush(stdout);
-        (void)fprintf(stderr, "%s: %s\n", wal_strerror(rc), message);
+        cli_fprintf(stderr, "%s: %s\n", wal_strerror(rc), message);
     }
     return rc == WAL_OK ? 0 : 1;
 }
@@ -51,7 +52,7 @@ static int operator_snapshot(const char *data_dir, bool dump, const char *name)
     const int rc = snapshot_inspect(&options, stdout, &err);
     if (rc != 0) {
         (void)fflush(stdout);
-        (void)fprintf(stderr, "%s\n", err.text);
+        cli_fprintf(stderr, "%s\n", err.text);
     }
     return rc == 0 ? 0 : 1;
 }

@@ -101,7 +101,7 @@ int cli_raft_remove_peer(const struct cli_call *call)
     if (cli_write(call, "DELETE", &path, SLICE_EMPTY, &err) < 0) {
         return cli_fail("Error removing peer: %s", err.text);
     }
-    (void)printf("Removed peer with %s \"%s\"\n", kind, peer);
+    cli_printf("Removed peer with %s \"%s\"\n", kind, peer);
     return 0;
 }
 
@@ -120,6 +120,6 @@ int cli_raft_transfer_leader(const struct cli_call *call)
         return cli_fail("Error transfering leadership: Failed to transfer leadership: %s",
                         err.text);
     }
-    (void)printf("Success\n");
+    cli_printf("Success\n");
     return 0;
 }

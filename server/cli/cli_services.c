@@ -53,7 +53,7 @@ static int services_register_one(const struct cli_call *call, const json_t *defi
     if (rc != 0) {
         return cli_fail("Error registering service \"%s\": %s", name, err.text);
     }
-    (void)printf("Registered service: %s\n", name);
+    cli_printf("Registered service: %s\n", name);
     return 0;
 }
 
@@ -156,7 +156,7 @@ static int services_deregister_one(const struct cli_call *call, const char *id)
     if (cli_write(call, "PUT", &path, SLICE_EMPTY, &err) < 0) {
         return cli_fail("Error deregistering service \"%s\": %s", id, err.text);
     }
-    (void)printf("Deregistered service: %s\n", id);
+    cli_printf("Deregistered service: %s\n", id);
     return 0;
 }
 
@@ -193,7 +193,7 @@ int cli_services_deregister(const struct cli_call *call)
 static void validate_on_log(void *context, const struct log_event *event)
 {
     (void)context;
-    (void)fprintf(stderr, "Warning: %s\n", event->text);
+    cli_fprintf(stderr, "Warning: %s\n", event->text);
 }
 
 /* Prints a line for each IP address in the space-separated list `addresses`, unless the port is
@@ -209,7 +209,7 @@ static void validate_print_addresses(const char *protocol, const char *addresses
         const size_t size = strcspn(at, blanks);
 
         if (strncmp(at, "unix://", strlen("unix://")) != 0) {
-            (void)printf("%s %.*s %d\n", protocol, (int)size, at, port);
+            cli_printf("%s %.*s %d\n", protocol, (int)size, at, port);
         }
         at += size + strspn(at + size, blanks);
     }
@@ -267,7 +267,7 @@ int cli_validate(const struct cli_call *call)
     }
     config_free(config);
     if (!cli_option_on(call, "quiet")) {
-        (void)printf("Configuration is valid!\n");
+        cli_printf("Configuration is valid!\n");
     }
     return 0;
 }

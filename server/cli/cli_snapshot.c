@@ -15,6 +15,7 @@
 #include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_inspect.h"
+#include "server/cli/core/cli_client.h"
 #include "server/cli/core/cli_download.h"
 #include "server/state/snapshot/archive.h"
 
@@ -62,8 +63,8 @@ static bool name_append(struct buffer *out, const char *list, const char *word, 
         return true;
     }
     if (strchr(text, '/') != NULL) {
-        (void)fprintf(stderr, "Error: %s is \"%s\", which cannot be part of a file name\n", word,
-                      text);
+        cli_fprintf(stderr, "Error: %s is \"%s\", which cannot be part of a file name\n", word,
+                    text);
         return false;
     }
     buffer_printf(out, "-%s", text);
@@ -113,16 +114,16 @@ static bool snapshot_name(const struct cli_call *call, const char *path, struct 
             done = name_append_all(out, list, self);
             json_decref(self);
         } else {
-            (void)fprintf(stderr,
-                          "Error connecting to Consul agent and fetching datacenter/version: %s\n",
-                          err.text);
+            cli_fprintf(stderr,
+                        "Error connecting to Consul agent and fetching datacenter/version: %s\n",
+                        err.text);
         }
         buffer_deinit(&response.body);
     }
     buffer_append_text(out, dot != NULL ? dot : "");
     buffer_append_char(out, '\0');
     if (done && out->failed) {
-        (void)fprintf(stderr, "Error: out of memory\n");
+        cli_fprintf(stderr, "Error: out of memory\n");
     }
     return done && !out->failed;
 }
@@ -179,16 +180,16 @@ static int save_verify(int fd, const char *path)
 
     /* A host may keep its version for years after the servers' upgrade. Its backups must go on. */
     if (rc != SNAPSHOT_OK && rc != SNAPSHOT_ELEVEL) {
-        (void)fprintf(stderr, "Error verifying snapshot: %s\n", err.text);
+        cli_fprintf(stderr, "Error verifying snapshot: %s\n", err.text);
     } else if (rename(save_name, path) != 0) {
         status = file_fail("writing", path, errno);
     } else if (rc == SNAPSHOT_ELEVEL) {
-        (void)printf("Saved snapshot and verified its checksums\n");
-        (void)fprintf(stderr, "Its records were not verified, because %s\n", err.text);
+        cli_printf("Saved snapshot and verified its checksums\n");
+        cli_fprintf(stderr, "Its records were not verified, because %s\n", err.text);
         status = 0;
     } else {
-        (void)printf("Saved and verified snapshot to index %" PRIu64 "\n",
-                     archive_meta(archive)->index);
+        cli_printf("Saved and verified snapshot to index %" PRIu64 "\n",
+                   archive_meta(archive)->index);
         status = 0;
     }
     archive_free(archive);
@@ -290,11 +291,11 @@ static void print_cluster(const char *prefix, struct cli_contents *now, struct c
 
     (void)json_object_update(all, current); /* Either side may lack the cluster. */
     (void)json_object_update(all, old);
-    (void)printf("Patroni cluster %s\n  Keys that differ in the snapshot:", prefix);
+    cli_printf("Patroni cluster %s\n  Keys that differ in the snapshot:", prefix);
     json_object_foreach(all, name, value)
     {
         if (!json_equal(json_object_get(current, name), json_object_get(old, name))) {
-            (void)printf("%s %s", count++ > 0 ? "," : "", name);
+            cli_printf("%s %s", count++ > 0 ? "," : "", name);
         }
         if (now->spares_patroni) {
             (void)snprintf(key, sizeof(key), "%s/%s", prefix, name);
@@ -356,12 +357,12 @@ static int print_lock_changes(const struct cli_call *call, json_t *now, json_t *
     const int status = table.failed ? cli_fail("out of memory") : 0;
 
     if (status == 0 && table.size == heading) {
-        (void)printf("No lock would change hands.\nThis was a dry run. Nothing was restored.\n");
+        cli_printf("No lock would change hands.\nThis was a dry run. Nothing was restored.\n");
     } else if (status == 0) {
         cli_print_table(call, &table, 3);
-        (void)printf("\nIf Patroni uses any of these locks, pause and stop it before you restore. "
-                     "Otherwise, two\nnodes can accept writes at the same time.\n"
-                     "This was a dry run. Nothing was restored.\n");
+        cli_printf("\nIf Patroni uses any of these locks, pause and stop it before you restore. "
+                   "Otherwise, two\nnodes can accept writes at the same time.\n"
+                   "This was a dry run. Nothing was restored.\n");
     }
     buffer_deinit(&table);
     return status;
@@ -388,8 +389,8 @@ static int restore_preview(const struct cli_call *call, int fd, bool dry_run)
         }
         status = dry_run ? print_lock_changes(call, now.locks, saved.locks) : 0;
     } else if (wanted || dry_run) {
-        (void)fprintf(stderr, "Error %s: %s\n",
-                      valid ? "reading the current locks" : "verifying snapshot", err.text);
+        cli_fprintf(stderr, "Error %s: %s\n",
+                    valid ? "reading the current locks" : "verifying snapshot", err.text);
     }
     cli_contents_deinit(&now);
     cli_contents_deinit(&saved);
@@ -406,9 +407,9 @@ static void restore_check_token(const struct cli_call *call)
     (void)fflush(stdout); /* The warning must follow the result. */
     json_decref(cli_fetch_next(call, "/v1/acl/token/self", 0, &response, &err));
     if (response.status == 403) {
-        (void)fprintf(stderr, "The snapshot's tokens apply from now on, and the token of this "
-                              "command is not among them.\nContinue with a token that existed "
-                              "when the snapshot was saved.\n");
+        cli_fprintf(stderr, "The snapshot's tokens apply from now on, and the token of this "
+                            "command is not among them.\nContinue with a token that existed "
+                            "when the snapshot was saved.\n");
     }
 }
 
@@ -444,18 +445,18 @@ int cli_snapshot_restore(const struct cli_call *call)
     const int rc = cli_send(call, &request, &response, &err);
 
     if (rc != 0) {
-        (void)fprintf(stderr, "Error restoring snapshot: %s\n", err.text);
+        cli_fprintf(stderr, "Error restoring snapshot: %s\n", err.text);
     } else {
-        (void)printf("%.*sRestored snapshot\n", (int)response.body.size,
-                     buffer_slice(&response.body).data);
+        (void)cli_print_lines(buffer_slice(&response.body));
+        (void)puts("Restored snapshot");
         if (cli_has_token(call)) {
             restore_check_token(call);
         }
     }
     if (response.status == 403) {
-        (void)fprintf(stderr, "A restore needs a token with acl = \"write\". A new site has no "
-                              "tokens yet, so run\n`proconsul acl bootstrap` first. See "
-                              "docs/how-to/recovery.md#rebuild-the-cluster-from-a-backup.\n");
+        cli_fprintf(stderr, "A restore needs a token with acl = \"write\". A new site has no "
+                            "tokens yet, so run\n`proconsul acl bootstrap` first. See "
+                            "docs/how-to/recovery.md#rebuild-the-cluster-from-a-backup.\n");
     }
     (void)close(request.body_fd); /* The file was only read, so no data can be lost. */
     buffer_deinit(&response.body);
@@ -468,12 +469,12 @@ static void inspect_print(const struct archive *archive)
     const struct slice text = archive_description(archive);
     json_t *root = json_loadb(text.data, text.size, 0, NULL);
 
-    (void)printf("ID           %s\n", json_get_text(root, "ID"));
-    (void)printf("Size         %" PRIu64 "\n", archive_meta(archive)->bytes);
-    (void)printf("Index        %" PRIu64 "\n", archive_meta(archive)->index);
-    (void)printf("Term         %" PRIu64 "\n", archive_meta(archive)->term);
-    (void)printf("Version      %" PRId64 "\n\n",
-                 (int64_t)json_integer_value(json_object_get(root, "Version")));
+    cli_printf("ID           %s\n", json_get_text(root, "ID"));
+    cli_printf("Size         %" PRIu64 "\n", archive_meta(archive)->bytes);
+    cli_printf("Index        %" PRIu64 "\n", archive_meta(archive)->index);
+    cli_printf("Term         %" PRIu64 "\n", archive_meta(archive)->term);
+    cli_printf("Version      %" PRId64 "\n\n",
+               (int64_t)json_integer_value(json_object_get(root, "Version")));
     json_decref(root);
 }
 
@@ -491,15 +492,15 @@ static bool inspect_parse(const struct cli_call *call, struct cli_inspect_option
         .key_prefix = prefix == NULL ? "" : prefix,
     };
     if (format != NULL && !out->json && strcmp(format, "pretty") != 0) {
-        (void)fprintf(stderr, "Error outputting enhanced snapshot data: Unknown format: %s\n",
-                      format);
+        cli_fprintf(stderr, "Error outputting enhanced snapshot data: Unknown format: %s\n",
+                    format);
         return false;
     }
     if (depth != NULL) {
         uint64_t value;
 
         if (!decimal_parse(slice_from_text(depth), SIZE_MAX, &value)) {
-            (void)fprintf(stderr, "invalid value \"%s\" for flag -kvdepth: parse error\n", depth);
+            cli_fprintf(stderr, "invalid value \"%s\" for flag -kvdepth: parse error\n", depth);
             return false;
         }
         out->depth = value;
@@ -525,7 +526,7 @@ int cli_snapshot_inspect(const struct cli_call *call)
         return file_fail("opening", path, errno);
     }
     if (file_unpack(fd, &import, &archive, &err) != SNAPSHOT_OK) {
-        (void)fprintf(stderr, "Error verifying snapshot: %s\n", err.text);
+        cli_fprintf(stderr, "Error verifying snapshot: %s\n", err.text);
     } else if (strcmp(call->command->name, "decode") == 0) {
         status = cli_decode(archive) ? 0 : 1;
     } else if (options.details || cli_option(call, "format") != NULL) {
@@ -535,7 +536,8 @@ int cli_snapshot_inspect(const struct cli_call *call)
 
         inspect_print(archive);
         consul_import_report(&import, &report);
-        cli_flush(&report);
+        (void)cli_print_lines(buffer_slice(&report));
+        buffer_deinit(&report);
         status = 0;
     }
     archive_free(archive);

@@ -180,8 +180,8 @@ static void print_clusters(const struct cli_call *call, const json_t *site, size
         cli_print_table(call, &table, shown);
     }
     if (rest > 0) {
-        (void)printf("... and %zu more, of which %zu are ok.\n", rest,
-                     healthy < rest ? healthy : rest);
+        cli_printf("... and %zu more, of which %zu are ok.\n", rest,
+                   healthy < rest ? healthy : rest);
     }
     buffer_deinit(&table);
 }

@@ -5,6 +5,7 @@
 
 #include "kv/util/decimal.h"
 #include "server/cli/cli.h"
+#include "server/cli/core/cli_client.h"
 #include "server/net/resolve.h"
 
 #define TROUBLESHOOT_PORTS "8600,8500,8501,8502,8503,8301,8302,8300" /* Consul's default ports */
@@ -63,9 +64,9 @@ int cli_troubleshoot_ports(const struct cli_call *call)
         if (rc != 0) {
             return cli_fail("Failed to resolve %s: %s", host, resolve_strerror(rc));
         }
-        (void)printf("TCP: Port %u on %s is %s.\n", port, host,
-                     port_is_open(&found) ? "open"
-                                          : "closed, unreachable, or the connection timed out");
+        cli_printf("TCP: Port %u on %s is %s.\n", port, host,
+                   port_is_open(&found) ? "open"
+                                        : "closed, unreachable, or the connection timed out");
     }
     return 0;
 }

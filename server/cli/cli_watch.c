@@ -419,7 +419,7 @@ static int watch_print(const struct watch_run *run)
     }
     watch_put_result(&result, run->type, response);
     json_indent(&text, buffer_slice(&result));
-    (void)printf("%.*s", (int)text.size, buffer_slice(&text).data);
+    (void)cli_print_lines(buffer_slice(&text));
     buffer_deinit(&text);
     buffer_deinit(&result);
     json_decref(response);

@@ -154,9 +154,11 @@ export async function callApi(path, options, where = datacenter) {
   skewMs = Math.abs(skew) > 2000 ? skew : 0;
   if (!response.ok && response.status !== 404)
     throw Object.assign(new Error(text), { status: response.status });
+  // Parse a key's Flags as a string, because a JavaScript number cannot hold 64 bits. In other
+  // responses, clients choose the names of some members.
+  const json = path.startsWith("kv/") ? text.replace(/"Flags": ?(\d+)/g, '"Flags":"$1"') : text;
   return {
-    // Parse Flags as a string, because a JavaScript number cannot hold 64 bits.
-    data: response.ok ? JSON.parse(text.replace(/"Flags":(\d+)/g, '"Flags":"$1"')) : [],
+    data: response.ok ? JSON.parse(json) : [],
     bytes: text.length,
     ageMs: Number(response.headers.get("X-Consul-LastContact")),
     leaderless: response.headers.get("X-Consul-KnownLeader") === "false",

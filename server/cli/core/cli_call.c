@@ -39,10 +39,21 @@ int cli_fail(const char *format, ...)
     if (cli_is_native) {
         cli_print_wrapped(stderr, format, arguments);
     } else {
-        (void)vfprintf(stderr, format, arguments);
+        cli_vfprintf(stderr, format, arguments);
     }
     va_end(arguments);
     (void)fputc('\n', stderr);
+    return 1;
+}
+
+int cli_fail_lines(const char *text)
+{
+    while (*text != '\0') {
+        const size_t size = strcspn(text, "\n");
+
+        (void)cli_fail("%.*s", (int)size, text);
+        text += size + (text[size] == '\n');
+    }
     return 1;
 }
 
@@ -397,7 +408,7 @@ int cli_misuse(const struct cli_call *call, const char *format, ...)
     va_list arguments;
 
     va_start(arguments, format);
-    (void)vfprintf(stderr, format, arguments);
+    cli_vfprintf(stderr, format, arguments);
     va_end(arguments);
     (void)fputs("\n\n", stderr);
     cli_help(call, stderr);

@@ -67,7 +67,8 @@ struct cli_command {
     bool native;
     /* The usage lists the command first. Without another token, it uses that of the host. */
     bool everyday;
-    bool raw; /* The command parses its own options and receives all arguments in call->argv. */
+    bool report; /* The command's table has no control characters even in a pipe. */
+    bool raw;    /* The command parses its own options and receives all arguments in call->argv. */
 };
 
 /* Returns `arguments`, which defaults to "<subcommand>" for a group and otherwise "[options]". */
@@ -132,8 +133,11 @@ bool cli_parse(struct cli_call *call, const struct cli_command *command, int arg
 
 /* Prints the command's help text to `out`. */
 void cli_help(const struct cli_call *call, FILE *out);
-/* Prints an error message and a newline to stderr. Returns 1, for use as the exit status. */
+/* Prints an error message and a newline to stderr, as cli_vfprintf() does. Returns 1, for use as
+ * the exit status. */
 int cli_fail(const char *format, ...) __attribute__((format(printf, 1, 2)));
+/* Calls cli_fail() for each line of a message that has no untrusted part. Returns 1. */
+int cli_fail_lines(const char *text);
 /* Prints an error message and the command's help text to stderr. Returns 1, for use as the exit
  * status. */
 int cli_misuse(const struct cli_call *call, const char *format, ...)

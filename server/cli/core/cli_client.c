@@ -5,12 +5,14 @@
 #include <arpa/inet.h>
 #include <assert.h>
 #include <fcntl.h>
+#include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
+#include "kv/util/decimal.h"
 #include "kv/util/macros.h"
 #include "kv/util/percent.h"
 #include "kv/util/slice.h"
@@ -584,43 +586,64 @@ int cli_write(const struct cli_call *call, const char *method, struct buffer *pa
     return rc;
 }
 
-/* Copies the JSON response and puts quotes around the number in every "Flags" member, because KV
- * flags can exceed jansson's signed 64-bit integers. A plain text search for `"Flags":` is safe,
- * because quotes inside JSON strings are escaped. */
-static void client_quote_flags(struct slice response, struct buffer *out)
+/* Appends the name of a member, with its quotes. Jansson rejects the whole response if a name has a
+ * NUL, and any host can put one into the name of a gossip tag. */
+static void client_put_name(struct buffer *out, struct slice name)
 {
-    static const char mark[] = "\"Flags\":";
-    const char *at = response.data;
-    const char *const end = response.data + response.size;
-
-    while (at < end) {
-        const char *found = memmem(at, (size_t)(end - at), mark, sizeof(mark) - 1);
-
-        if (found == NULL) {
-            break;
+    while (name.size > 0) {
+        if (slice_take_prefix(&name, SLICE_LITERAL("\\u0000"))) {
+            buffer_append_text(out, "\\ufffd");
+        } else if (slice_take_prefix(&name, SLICE_LITERAL("\\\\"))) {
+            buffer_append_text(out, "\\\\");
+        } else {
+            buffer_append_char(out, name.data[0]);
+            name = slice_from(name.data + 1, name.size - 1);
         }
-        found += sizeof(mark) - 1;
-        buffer_append(out, at, (size_t)(found - at));
-        buffer_append_char(out, '"');
-        for (at = found; at < end && *at >= '0' && *at <= '9'; at++) {
-            buffer_append_char(out, *at);
-        }
-        buffer_append_char(out, '"');
     }
-    buffer_append(out, at, (size_t)(end - at));
 }
 
-json_t *cli_parse_response(struct slice response, struct errmsg *err)
+/* Copies a response in a form that Jansson accepts. If it is about keys, the number in each "Flags"
+ * gets quotes, because it can exceed a signed 64-bit integer. No client chooses the name of a
+ * member in such a response. */
+static void client_adapt_json(struct buffer *out, struct slice json, bool about_keys)
 {
-    struct buffer quoted = {0};
+    for (size_t at = 0; at < json.size;) {
+        if (json.data[at] != '"') {
+            buffer_append_char(out, json.data[at++]);
+            continue;
+        }
+        const struct slice string = slice_from(json.data + at, json_string_end(json, at) - at);
 
-    client_quote_flags(response, &quoted);
-    json_t *root = json_loadb(quoted.data, quoted.size, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
+        at += string.size;
+        if (at == json.size || json.data[at] != ':') {
+            buffer_append_slice(out, string);
+            continue;
+        }
+        struct slice rest = slice_from(json.data + at + 1, json.size - at - 1);
+        uint64_t flags;
+
+        client_put_name(out, string);
+        (void)slice_take_prefix(&rest, SLICE_LITERAL(" ")); /* The JSON may be indented. */
+        if (about_keys && slice_equal(string, SLICE_LITERAL("\"Flags\"")) &&
+            decimal_take(&rest, UINT64_MAX, &flags)) {
+            buffer_printf(out, ":\"%" PRIu64 "\"", flags);
+            at = json.size - rest.size;
+        }
+    }
+}
+
+json_t *cli_parse_response(const char *path, struct slice response, struct errmsg *err)
+{
+    struct buffer json = {0};
+
+    client_adapt_json(&json, response,
+                      slice_starts_with(slice_from_text(path), SLICE_LITERAL("/v1/kv/")));
+    json_t *root = json_loadb(json.data, json.size, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
 
     if (root == NULL) {
         (void)errmsg_set(err, -1, "the response is not valid JSON");
     }
-    buffer_deinit(&quoted);
+    buffer_deinit(&json);
     return root;
 }
 
@@ -632,7 +655,7 @@ json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned s
     json_t *root = NULL;
 
     if (cli_send(call, &request, response, err) == 0) {
-        root = cli_parse_response(buffer_slice(&response->body), err);
+        root = cli_parse_response(path, buffer_slice(&response->body), err);
     } else if (response->status == 404) {
         root = json_array();
         err->text[0] = 0;
@@ -691,7 +714,8 @@ static void table_print_json(const struct buffer *table, size_t columns)
     }
     buffer_append_char(&json, ']');
     json_indent(&pretty, buffer_slice(&json));
-    cli_flush(&pretty);
+    (void)cli_print_lines(buffer_slice(&pretty));
+    buffer_deinit(&pretty);
     buffer_deinit(&json);
 }
 
@@ -699,6 +723,8 @@ void cli_print_table(const struct cli_call *call, const struct buffer *table, si
 {
     int widths[CLI_COLUMNS_MAX] = {0};
     const char *const end = table->data + table->size;
+    /* Scripts read a listing from a pipe, but a report is always for a person. */
+    const bool exact = !isatty(STDOUT_FILENO) && !call->command->report;
     size_t column = 0;
 
     assert(columns > 0 && columns <= CLI_COLUMNS_MAX);
@@ -714,12 +740,15 @@ void cli_print_table(const struct cli_call *call, const struct buffer *table, si
     }
     for (const char *cell = table->data; cell < end; cell += strlen(cell) + 1) {
         column = (column + 1) % columns;
-        cli_print_harmless(slice_from_text(cell));
+        if (exact) {
+            (void)fputs(cell, stdout);
+        } else {
+            cli_print_harmless(slice_from_text(cell));
+        }
         if (column == 0) {
             (void)putchar('\n');
         } else {
-            (void)printf("%*s", widths[column - 1] - (int)rune_count(slice_from_text(cell)) + 2,
-                         "");
+            cli_printf("%*s", widths[column - 1] - (int)rune_count(slice_from_text(cell)) + 2, "");
         }
     }
 }

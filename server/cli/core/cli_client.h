@@ -68,7 +68,8 @@ struct cli_response {
  * the inactivity timeout in seconds (0 means CLI_TIMEOUT_S). Stores the status and index in
  * `response`, but leaves response->body empty. Returns a value to release with json_decref(), or
  * NULL with a message in `err`. A 404 response yields an empty array. The "Flags" of KV entries are
- * converted to strings, because they can exceed jansson's integer range. */
+ * converted to strings, because they can exceed jansson's integer range. A NUL in the name of a
+ * member becomes U+FFFD. */
 json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned silence_s,
                        struct cli_response *response, struct errmsg *err);
 
@@ -88,9 +89,9 @@ enum { CLI_NO_RESPONSE = -1 };
  * was none, or if its TLS handshake was rejected. */
 int cli_last_status(void);
 
-/* Parses the body of a response as cli_fetch_next does. Returns a value to release with
+/* Parses the response for `path` as cli_fetch_next does. Returns a value to release with
  * json_decref(), or NULL with a message in `err`. */
-json_t *cli_parse_response(struct slice response, struct errmsg *err);
+json_t *cli_parse_response(const char *path, struct slice response, struct errmsg *err);
 
 /* Sends one request to the agent and reads the response into `out`. The agent's address comes from
  * the options or the environment. The caller must free `out->body`, even after a failure. `out` may
@@ -136,7 +137,8 @@ void cli_put_key(struct buffer *out, const char *key);
 void cli_put_cell(struct buffer *table, const char *text);
 /* Prints the table to stdout in aligned columns. The first row holds the headings, and `columns`
  * must not exceed CLI_COLUMNS_MAX. With -format=json, prints an array with one object per data row,
- * keyed by the headings. The caller keeps ownership of `table`. */
+ * keyed by the headings. Cells are printed with cli_print_harmless() on a terminal, and in the
+ * report of `status`. The caller keeps ownership of `table`. */
 void cli_print_table(const struct cli_call *call, const struct buffer *table, size_t columns);
 
 /* The size of a terminal, in characters. */
@@ -147,8 +149,20 @@ struct cli_screen {
 /* Returns the size of the stream's terminal, which counts as at least 40 by 24. Both numbers are
  * SIZE_MAX if the stream is not a terminal. */
 struct cli_screen cli_screen_of(FILE *stream);
-/* Like vfprintf(), but breaks long lines between words if the stream is a terminal. The output must
- * begin at the start of a line. Write errors are ignored. */
+/* Like vfprintf(), but on a terminal it escapes the control characters of the arguments, including
+ * newlines and tabs. Only the format can therefore begin a line. Commands print every string that
+ * is not a literal with this function or one of those below, because names and messages come from
+ * untrusted clients. Write errors are left for ferror(). */
+void cli_vfprintf(FILE *stream, const char *format, va_list arguments)
+    __attribute__((format(printf, 2, 0)));
+/* Call cli_vfprintf(), for the stream or for stdout. */
+void cli_fprintf(FILE *stream, const char *format, ...) __attribute__((format(printf, 2, 3)));
+#define cli_printf(...) cli_fprintf(stdout, __VA_ARGS__)
+/* Prints JSON, or other text that consists of lines, to stdout. On a terminal, it escapes control
+ * characters other than newlines and tabs. Returns false if the text could not be written. */
+bool cli_print_lines(struct slice text);
+/* Like cli_vfprintf(), but breaks long lines between words if the stream is a terminal. The output
+ * must begin at the start of a line. Write errors are ignored. */
 void cli_print_wrapped(FILE *stream, const char *format, va_list arguments)
     __attribute__((format(printf, 2, 0)));
 /* Calls cli_print_wrapped() for stdout. */
@@ -164,8 +178,8 @@ size_t cli_put_paragraph(struct buffer *out, const char *label, int indent, stru
 /* Appends a finding's severity, `summary`, and the finding's advice with its lines of
  * configuration. Returns the number of lines. */
 size_t cli_put_finding(struct buffer *out, const json_t *finding, struct slice summary);
-/* Prints the text to stdout, and frees it. Returns false if the buffer ran out of memory or the
- * write failed. */
+/* Prints the text to stdout as it is, and frees it. Use it for the result of cli_put_paragraph().
+ * Returns false if the buffer ran out of memory or the write failed. */
 bool cli_flush(struct buffer *text);
 /* Prints indented JSON to stdout. */
 void cli_print_json(const json_t *value);

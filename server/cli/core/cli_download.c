@@ -42,15 +42,16 @@ int cli_download(const struct cli_call *call, struct cli_request request, struct
     return request.response_fd;
 }
 
-static bool list_visit(struct slice list, void (*visit)(void *context, json_t *object),
-                       void *context, struct errmsg *err)
+static bool list_visit(const char *path, struct slice list,
+                       void (*visit)(void *context, json_t *object), void *context,
+                       struct errmsg *err)
 {
     /* Consul sends some empty lists as null. */
     if (list.data[0] != '[' && !slice_starts_with(list, SLICE_LITERAL("null"))) {
         return errmsg_fail(err, "the response is not a JSON list");
     }
     for (struct slice text; (text = json_take_object(&list)).size > 0;) {
-        json_t *object = cli_parse_response(text, err);
+        json_t *object = cli_parse_response(path, text, err);
 
         if (object == NULL) {
             return false;
@@ -81,7 +82,7 @@ bool cli_fetch_each(const struct cli_call *call, const char *path,
     bool ok = list != MAP_FAILED;
 
     if (ok) {
-        ok = list_visit(slice_from(list, size), visit, context, err);
+        ok = list_visit(path, slice_from(list, size), visit, context, err);
         (void)munmap(list, size); /* This cannot fail. */
     } else {
         (void)errmsg_set_errno(err, -1, "cannot read the response from a temporary file");

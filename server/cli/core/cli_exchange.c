@@ -94,6 +94,12 @@ static int exchange_take_body(struct exchange *exchange)
                           "the response is too large for the temporary directory; set TMPDIR");
     }
     cli_progress(exchange->file_bytes / 1024, exchange->request->progress);
+    if (fd == STDOUT_FILENO) {
+        if (!cli_print_lines(body) || fflush(stdout) != 0) {
+            return errmsg_set_errno(exchange->err, -1, "write");
+        }
+        body = SLICE_EMPTY;
+    }
     while (body.size > 0) {
         const ssize_t count = write(fd, body.data, body.size);
 

@@ -8,6 +8,7 @@
 
 #include "kv/util/macros.h"
 #include "server/base/json.h"
+#include "server/base/rune.h"
 #include "server/cli/core/cli_client.h"
 
 enum { FINDING_INDENT = 10 };
@@ -25,6 +26,112 @@ struct cli_screen cli_screen_of(FILE *stream)
         size.ws_col = COLUMNS_DEFAULT;
     }
     return (struct cli_screen){MAX(size.ws_col, COLUMNS_MIN), MAX(size.ws_row, LINES_MIN)};
+}
+
+/* Returns whether a terminal could take the character for a command. An invalid byte counts,
+ * because it may be a C1 control in a terminal that does not use UTF-8. */
+static bool is_control(struct slice text, size_t at)
+{
+    const bool invalid = rune_size(text, at) == 0;
+    const uint32_t rune = rune_next(text, &at);
+
+    return invalid || rune < ' ' || (rune >= 0x7f && rune < 0xa0);
+}
+
+/* Appends the character at `*at`, or its escape, and advances `*at`. The control characters that a
+ * JSON string may contain get JSON's escape, so that JSON keeps its meaning. */
+static void put_visible(struct buffer *out, struct slice text, size_t *at)
+{
+    const size_t start = *at;
+    const uint32_t rune = rune_next(text, at);
+
+    if (!is_control(text, start)) {
+        buffer_append(out, text.data + start, *at - start);
+    } else if (rune >= 0x7f && rune != RUNE_BAD) {
+        buffer_printf(out, "\\u%04x", rune);
+    } else {
+        buffer_printf(out, "\\x%02x", (unsigned char)text.data[start]);
+    }
+}
+
+/* Appends the formatted text, with the control characters of the arguments escaped. To tell those
+ * from the format's own, it formats a second time with a format that has none. The two results
+ * differ exactly at the format's control characters. */
+static void put_formatted(struct buffer *out, const char *format, va_list arguments)
+{
+    char *flat = strdup(format), *text = NULL, *twin = NULL;
+    va_list again;
+
+    if (flat == NULL) {
+        out->failed = true;
+        return;
+    }
+    for (char *at = flat; (at = strpbrk(at, "\n\t")) != NULL;) {
+        *at = ' ';
+    }
+    va_copy(again, arguments);
+    const int size = vasprintf(&text, format, arguments);
+
+    out->failed |= size < 0 || vasprintf(&twin, flat, again) != size;
+    va_end(again);
+    for (size_t at = 0; !out->failed && at < (size_t)size;) {
+        if (text[at] != twin[at]) {
+            buffer_append_char(out, text[at++]);
+        } else {
+            put_visible(out, slice_from(text, (size_t)size), &at);
+        }
+    }
+    free(twin);
+    free(text);
+    free(flat);
+}
+
+/* Writes the text and frees it. Returns false if it is incomplete or the write fails. */
+static bool flush_to(FILE *stream, struct buffer *text)
+{
+    const struct slice bytes = buffer_slice(text);
+    const bool written = !text->failed && fwrite(bytes.data, 1, bytes.size, stream) == bytes.size;
+
+    buffer_deinit(text);
+    return written;
+}
+
+void cli_vfprintf(FILE *stream, const char *format, va_list arguments)
+{
+    struct buffer text = {0};
+
+    if (!isatty(fileno(stream))) {
+        (void)vfprintf(stream, format, arguments);
+        return;
+    }
+    put_formatted(&text, format, arguments);
+    (void)flush_to(stream, &text);
+}
+
+void cli_fprintf(FILE *stream, const char *format, ...)
+{
+    va_list arguments;
+
+    va_start(arguments, format);
+    cli_vfprintf(stream, format, arguments);
+    va_end(arguments);
+}
+
+bool cli_print_lines(struct slice text)
+{
+    struct buffer out = {0};
+
+    if (!isatty(STDOUT_FILENO)) {
+        return fwrite(text.data, 1, text.size, stdout) == text.size;
+    }
+    for (size_t at = 0; at < text.size;) {
+        if (text.data[at] == '\n' || text.data[at] == '\t') {
+            buffer_append_char(&out, text.data[at++]);
+        } else {
+            put_visible(&out, text, &at);
+        }
+    }
+    return cli_flush(&out);
 }
 
 /* Returns the blank at which a line of `width` bytes should end, or NULL if there is none or the
@@ -45,16 +152,19 @@ static char *line_break(struct slice text, size_t width)
 void cli_print_wrapped(FILE *stream, const char *format, va_list arguments)
 {
     const size_t width = cli_screen_of(stream).columns;
-    char *text;
+    struct buffer text = {0};
 
     if (width == SIZE_MAX) {
         (void)vfprintf(stream, format, arguments);
         return;
     }
-    if (vasprintf(&text, format, arguments) < 0) {
+    put_formatted(&text, format, arguments);
+    buffer_append_char(&text, '\0');
+    if (text.failed) {
+        buffer_deinit(&text);
         return;
     }
-    for (char *line = text; *line != '\0'; line += strspn(line, "\n")) {
+    for (char *line = text.data; *line != '\0'; line += strspn(line, "\n")) {
         char *blank = line_break(slice_from(line, strcspn(line, "\n")), width);
 
         if (blank != NULL) {
@@ -62,8 +172,8 @@ void cli_print_wrapped(FILE *stream, const char *format, va_list arguments)
         }
         line += strcspn(line, "\n");
     }
-    (void)fputs(text, stream);
-    free(text);
+    (void)fputs(text.data, stream);
+    buffer_deinit(&text);
 }
 
 void cli_say(const char *format, ...)
@@ -77,13 +187,15 @@ void cli_say(const char *format, ...)
 
 static void put_harmless(struct buffer *out, struct slice text)
 {
-    const unsigned char *bytes = (const unsigned char *)text.data;
+    for (size_t at = 0; at < text.size;) {
+        const size_t start = at;
 
-    for (size_t i = 0; i < text.size; i++) {
-        const bool c1 = bytes[i] == 0xc2 && i + 1 < text.size && bytes[i + 1] < 0xa0;
-
-        buffer_append_char(out, c1 || bytes[i] < ' ' || bytes[i] == 0x7f ? ' ' : text.data[i]);
-        i += c1;
+        (void)rune_next(text, &at);
+        if (is_control(text, start)) {
+            buffer_append_char(out, ' ');
+        } else {
+            buffer_append(out, text.data + start, at - start);
+        }
     }
 }
 
@@ -108,11 +220,7 @@ static void put_coloured(struct buffer *out, struct slice text)
 
 bool cli_flush(struct buffer *text)
 {
-    const struct slice bytes = buffer_slice(text);
-    const bool written = !text->failed && fwrite(bytes.data, 1, bytes.size, stdout) == bytes.size;
-
-    buffer_deinit(text);
-    return written;
+    return flush_to(stdout, text);
 }
 
 void cli_print_harmless(struct slice text)
@@ -174,6 +282,11 @@ size_t cli_put_finding(struct buffer *out, const json_t *finding, struct slice s
 
 void cli_print_json(const json_t *value)
 {
-    (void)json_dumpf(value, stdout, JSON_INDENT(4) | JSON_REAL_PRECISION(12));
+    char *text = json_dumps(value, JSON_INDENT(4) | JSON_REAL_PRECISION(12));
+
+    if (text != NULL) {
+        (void)cli_print_lines(slice_from_text(text));
+    }
     (void)putchar('\n');
+    free(text);
 }

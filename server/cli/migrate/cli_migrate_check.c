@@ -168,7 +168,7 @@ bool migration_has_setting(const struct migration *migration, const char *name)
 
 static void print_time(const struct migration *migration)
 {
-    (void)printf("%6.2f s  ", (double)(wall_now_ms() - migration->began_ms) / 1000);
+    cli_printf("%6.2f s  ", (double)(wall_now_ms() - migration->began_ms) / 1000);
 }
 
 void migration_say(const struct migration *migration, const char *format, ...)
@@ -177,7 +177,7 @@ void migration_say(const struct migration *migration, const char *format, ...)
 
     print_time(migration);
     va_start(arguments, format);
-    (void)vprintf(format, arguments);
+    cli_vfprintf(stdout, format, arguments);
     va_end(arguments);
     (void)putchar('\n');
     (void)fflush(stdout);
@@ -210,10 +210,10 @@ void migration_object(struct migration *migration, const char *kind, const char 
     print_time(migration);
     (void)fputs(accepted ? "Accepted: " : "Cannot migrate: ", stdout);
     va_start(arguments, format);
-    (void)vprintf(format, arguments);
+    cli_vfprintf(stdout, format, arguments);
     va_end(arguments);
     if (kind != NULL && !accepted) {
-        (void)printf(" (to go on anyway, add -accept-loss=%s)", kind);
+        cli_printf(" (to go on anyway, add -accept-loss=%s)", kind);
     }
     (void)putchar('\n');
     (void)fflush(stdout);

@@ -185,8 +185,10 @@ static void print_leftovers(struct site *site)
     }
     json_object_foreach(owners, key, value)
     {
-        cli_say("==> These old tokens still work. Revoke them after the rollout:\n    %s\n",
-                site_list_join(site, owners, key, "\n    "));
+        cli_say("==> These old tokens still work. Revoke them after the rollout:\n");
+        for (size_t i = 0; i < json_array_size(value); i++) {
+            cli_say("    %s\n", site_item(owners, key, i));
+        }
         print_command(site, key);
     }
     json_object_foreach(site->servers, key, value)

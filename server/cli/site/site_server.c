@@ -120,7 +120,9 @@ bool site_choose_server(struct site *site)
             return true;
         }
     }
-    (void)cli_fail("%s", site_list_join(site, reasons, "list", "\n"));
+    for (size_t i = 0; site_item(reasons, "list", i) != NULL; i++) {
+        (void)cli_fail("%s", site_item(reasons, "list", i));
+    }
     return site_error(
         site, "No server of this site is available over HTTPS. Run the command with Ansible "
               "(docs/how-to/ansible.md), or give it -token-file and the address of an agent");

@@ -12,7 +12,7 @@ proconsul_agent_files: "{{ dict(proconsul_agent_paths | map('basename') | zip(qu
 # Only root can create server.hcl on a host, which is what proconsul_facts.server reports.
 proconsul_token: >-
   {{ lookup('file', proconsul_site_dir | realpath ~ '/monitoring.token')
-     if 'server.hcl' in proconsul_agent_files or hostvars[proconsul_host].proconsul_facts.server
+     if 'server.hcl' in proconsul_agent_files or hostvars[proconsul_host].proconsul_facts.server | default(false)
      else (proconsul_agent_files['host.hcl'] | default('') | regex_search('"site:.*"') or '""') | from_json }}
 
 # The results of proconsul_files on the hosts that still have work to do.

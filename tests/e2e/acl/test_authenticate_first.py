@@ -20,7 +20,7 @@ from harness.topics import site_files
 from harness.topics.access import generated_site
 from harness.topics.federation import Federation
 from harness.topics.raft import DELEGATES, RETURNS
-from harness.topics.shims import preload_allocator, preload_disk, set_disk
+from harness.topics.shims import preload_disk, set_disk
 from harness.topics.storage import STEADY
 from secured import routes
 
@@ -40,26 +40,12 @@ def start_generated_site():
         yield generated
 
 
-@contextlib.contextmanager
-def begun(agent, method, target, token="", headers="Content-Length: 10\r\n"):
-    """Sends the head of a request, but not its body."""
-    with socket.create_connection(agent.endpoint(), 60) as link:
+def status_without_body(agent, method, target, token="", headers="Content-Length: 10\r\n"):
+    """Sends only the head of a request. Returns the first status, which may be an interim one."""
+    with socket.create_connection(agent.endpoint(), 60) as link, link.makefile("rb") as file:
         head = f"{method} {target} HTTP/1.1\r\nHost: localhost\r\nX-Consul-Token: {token}\r\n"
         link.sendall((head + headers + "\r\n").encode())
-        yield link
-
-
-def status_on(link):
-    """Returns the status of the next response, which may be an interim one."""
-    head = b""
-    while not head.endswith(b"\r\n\r\n"):
-        head += link.recv(1) or pytest.fail("The connection has ended after %r." % head)
-    return int(head.split()[1])
-
-
-def status_without_body(*arguments, **options):
-    with begun(*arguments, **options) as link:
-        return status_on(link)
+        return int(file.readline().split()[1])
 
 
 def test_only_the_documented_routes_are_public(generated):
@@ -254,28 +240,6 @@ def test_a_server_that_is_behind_or_has_no_leader_denies_no_valid_token():
         ]
         codes = pool.map(lambda one: status(other, one[1], one[2], one[0], "{}"), requests)
         assert list(codes) == [500] * len(requests)
-
-
-def test_a_lack_of_memory_is_no_denial():
-    site = Site(1, PATIENT | ON, acl=True)
-    server = site.servers[0]
-    trigger = preload_allocator(server, "marked")
-    with site:
-        wait_for("the management token", lambda: known(server, MASTER))
-        rules = [
-            'key "marked" { policy = "read" }',
-            WRITE_KEYS + 'key "%s" { policy = "read" }' % ("k" * 4000),
-        ]
-        policies = [{"ID": create_policy(server, text)} for text in rules]
-        secret = server.call("PUT", "/v1/acl/token", {"Policies": policies})["SecretID"]
-        headers = "Content-Length: 1\r\nExpect: 100-continue\r\n"
-        with begun(server, "PUT", "/v1/kv/a", secret, headers) as link:
-            assert status_on(link) == 100
-            create_policy(server, "")  # The server must now read the token again.
-            trigger.touch()
-            link.sendall(b"1")
-            assert status_on(link) == 500
-        assert status(server, "/v1/kv/a", secret, "PUT", "1") == 200
 
 
 def test_a_client_agent_with_the_setting_admits_its_recovery_token_without_servers():

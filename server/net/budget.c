@@ -1,4 +1,4 @@
-/* Accounts for the memory that the peers of a port use. */
+/* Accounts for the memory that peers use. */
 
 #include "server/net/budget.h"
 
@@ -10,48 +10,43 @@
 #include "server/base/log.h"
 #include "server/base/rate.h"
 
-struct budget {
-    struct budget *total; /* A reference, or NULL if this budget is a total. */
-    size_t references;
-    size_t bytes;
-    void *queue;
-    unsigned char address[16];
-    /* The remaining members are used only in a total. */
-    const char *port;
-    struct rate_bucket warnings;
+struct budget_usage {
+    size_t trusted_bytes, anonymous_bytes;
 };
 
-struct budget *budget_new_total(const char *port)
-{
-    struct budget *total = malloc(sizeof(*total));
+struct budget {
+    enum budget_kind kind;
+    struct budget_usage used;
+    struct budget_usage *total;
+    size_t references;
+    void *queue;
+    unsigned char address[16];
+};
 
-    if (total != NULL) {
-        *total = (struct budget){.references = 1, .port = port};
-    }
-    return total;
-}
+/* The totals are global because the memory belongs to the process, whichever port uses it. */
+static struct budget_usage requests_total, links_total;
 
-struct budget *budget_new(struct budget *total, const unsigned char *address)
+struct budget *budget_new(enum budget_kind kind, const unsigned char *address)
 {
     struct budget *budget = malloc(sizeof(*budget));
 
     if (budget != NULL) {
-        *budget = (struct budget){.total = total, .references = 1};
+        *budget = (struct budget){.kind = kind, .total = &requests_total, .references = 1};
+        if (kind == BUDGET_LINK) {
+            budget->total = &links_total;
+        }
         memcpy(budget->address, address, sizeof(budget->address));
-        total->references++;
     }
     return budget;
 }
 
 void budget_unref(struct budget *budget)
 {
-    while (budget != NULL && --budget->references == 0) {
-        struct budget *total = budget->total;
-
-        assert(budget->bytes == 0);
+    if (budget != NULL && --budget->references == 0) {
+        assert(budget->used.trusted_bytes == 0);
+        assert(budget->used.anonymous_bytes == 0);
         assert(budget->queue == NULL);
         free(budget);
-        budget = total;
     }
 }
 
@@ -65,34 +60,77 @@ void budget_attach(struct budget_charge *charge, struct budget *budget)
     assert(charge->budget == NULL);
     *charge = (struct budget_charge){.budget = budget};
     if (budget != NULL) {
-        assert(budget->total != NULL);
+        charge->anonymous = budget->kind == BUDGET_HTTP;
         budget->references++;
     }
 }
 
+/* Returns the counter in `usage` that includes the charge. */
+static size_t *usage_of(struct budget_usage *usage, const struct budget_charge *charge)
+{
+    return charge->anonymous ? &usage->anonymous_bytes : &usage->trusted_bytes;
+}
+
+/* Returns the bytes that count against the total. Anonymous clients can exceed their part with
+ * small and forced charges, and that must take nothing from the other clients. */
+static size_t usage_sum(const struct budget_usage *total)
+{
+    if (total->anonymous_bytes > BUDGET_ANONYMOUS_BYTES_MAX) {
+        return total->trusted_bytes + BUDGET_ANONYMOUS_BYTES_MAX;
+    }
+    return total->trusted_bytes + total->anonymous_bytes;
+}
+
 void budget_force(struct budget_charge *charge, size_t bytes)
 {
-    for (struct budget *budget = charge->budget; budget != NULL; budget = budget->total) {
-        assert(budget->bytes >= charge->bytes);
-        budget->bytes = budget->bytes - charge->bytes + bytes;
+    if (bytes > UINT32_MAX) {
+        bytes = UINT32_MAX; /* This still exceeds every limit. */
     }
-    charge->bytes = bytes;
+    if (charge->budget != NULL && bytes != charge->bytes) {
+        size_t *peer = usage_of(&charge->budget->used, charge);
+        size_t *total = usage_of(charge->budget->total, charge);
+
+        assert(*peer >= charge->bytes);
+        *peer = *peer - charge->bytes + bytes;
+        *total = *total - charge->bytes + bytes;
+    }
+    charge->bytes = (uint32_t)bytes;
+}
+
+void budget_set_anonymous(struct budget_charge *charge, bool anonymous)
+{
+    const size_t bytes = charge->bytes;
+
+    if (charge->anonymous != anonymous) {
+        budget_force(charge, 0);
+        charge->anonymous = anonymous;
+        budget_force(charge, bytes);
+    }
+}
+
+bool budget_is_scarce(void)
+{
+    return requests_total.anonymous_bytes > BUDGET_ANONYMOUS_BYTES_MAX / 2 ||
+           usage_sum(&requests_total) > BUDGET_TOTAL_BYTES_MAX - BUDGET_ANONYMOUS_BYTES_MAX / 2;
 }
 
 static void budget_warn(const struct budget *peer)
 {
     static const struct rate lines = {.limited = true, .per_second = 0.1, .burst = 1};
     static const unsigned char zeros[12];
+    static struct rate_bucket warnings[BUDGET_LINK + 1];
     char ip[INET6_ADDRSTRLEN] = "";
 
-    if (rate_take(&peer->total->warnings, &lines, uv_hrtime())) {
+    if (rate_take(&warnings[peer->kind], &lines, uv_hrtime())) {
         (void)uv_inet_ntop(memcmp(peer->address + 4, zeros, sizeof(zeros)) == 0 ? AF_INET
                                                                                 : AF_INET6,
                            peer->address, ip, sizeof(ip));
         log_write(LOG_WARN, "agent.server",
                   "refusing requests on the %s port because they hold too much memory; check "
                   "the clients on that host: from=%s bytes=%zu total_bytes=%zu",
-                  peer->total->port, ip, peer->bytes, peer->total->bytes);
+                  peer->kind == BUDGET_HTTP ? "HTTP" : "server", ip,
+                  peer->used.trusted_bytes + peer->used.anonymous_bytes,
+                  peer->total->trusted_bytes + peer->total->anonymous_bytes);
     }
 }
 
@@ -105,19 +143,37 @@ static size_t budget_extra(size_t bytes)
     return bytes <= BUDGET_SMALL_BYTES ? BUDGET_SMALL_EXTRA_BYTES : 0;
 }
 
+static bool budget_admits(const struct budget_charge *charge)
+{
+    const struct budget_usage *total = charge->budget->total;
+    const size_t peer_bytes = *usage_of(&charge->budget->used, charge);
+    size_t extra = budget_extra(charge->bytes);
+    const bool small = extra > 0;
+
+    if (small && peer_bytes <= BUDGET_GUARANTEED_BYTES) {
+        return true;
+    }
+    if (peer_bytes > BUDGET_PEER_BYTES_MAX + extra) {
+        return false;
+    }
+    if (small || peer_bytes <= BUDGET_RESERVED_BYTES) {
+        extra += BUDGET_RESERVES_BYTES_MAX;
+    }
+    if (charge->anonymous && total->anonymous_bytes > BUDGET_ANONYMOUS_BYTES_MAX + extra) {
+        return false;
+    }
+    return usage_sum(total) <= BUDGET_TOTAL_BYTES_MAX + extra;
+}
+
 bool budget_set(struct budget_charge *charge, size_t bytes)
 {
-    const struct budget *peer = charge->budget;
-    const size_t extra = budget_extra(bytes);
     const bool grows = bytes > charge->bytes;
 
     budget_force(charge, bytes);
-    if (peer == NULL || !grows || peer->bytes <= BUDGET_RESERVED_BYTES ||
-        (peer->bytes <= BUDGET_PEER_BYTES_MAX + extra &&
-         peer->total->bytes <= BUDGET_TOTAL_BYTES_MAX + extra)) {
+    if (charge->budget == NULL || !grows || budget_admits(charge)) {
         return true;
     }
-    budget_warn(peer);
+    budget_warn(charge->budget);
     return false;
 }
 

@@ -1,25 +1,30 @@
 #ifndef SERVER_NET_BUDGET_H
 #define SERVER_NET_BUDGET_H
 
-/* Bounds the memory that the peers of the server port, or the HTTP/2 clients of the HTTPS port, can
- * make an agent hold. Each peer, which is an IP address, has one budget for all its connections,
- * and the budgets of all peers of a port have a common total. An object that holds memory for a
- * peer embeds a struct budget_charge and keeps it up to date.
+/* Bounds the memory that peers can make an agent hold. Each peer, which is an IP address, has a
+ * budget for the server port and one for the HTTP ports. All of them count towards one total for
+ * the process. An object that holds memory for a peer embeds a struct budget_charge and keeps it up
+ * to date.
  *
- * Large charges are refused earlier than small ones, and a peer that holds little is never refused.
+ * Large charges are refused earlier than small ones, and a peer that holds little is refused last.
  * A flood of large requests therefore does not stop session renewals, and one peer does not lock
- * out another. All code runs on the event loop thread. */
+ * out another. Clients without a credential get only a part of the total. All code runs on the
+ * event loop thread. */
 
 #include <stdbool.h>
 #include <stddef.h>
+#include <stdint.h>
 
 enum {
-    /* Maximum memory that a server holds for the requests and responses of one IP address. */
+    /* Maximum memory that an agent holds for the requests and responses of one IP address. */
     BUDGET_PEER_BYTES_MAX = 96 * 1024 * 1024,
-    /* Maximum memory that a server holds for the requests and responses of all IP addresses. */
+    /* Maximum memory that an agent holds for the requests and responses of all IP addresses. */
     BUDGET_TOTAL_BYTES_MAX = 192 * 1024 * 1024,
-    /* A request or response up to this size counts as small. */
-    BUDGET_SMALL_BYTES = 64 * 1024,
+    /* The part of the total that clients without a credential may use. */
+    BUDGET_ANONYMOUS_BYTES_MAX = 96 * 1024 * 1024,
+    /* A request or response up to this size counts as small. That covers a body of 64 KiB with its
+     * head, the input that is not parsed yet, and the connection's state. */
+    BUDGET_SMALL_BYTES = 96 * 1024,
     /* Small requests and responses may exceed the limits for one and for all addresses by this
      * much. */
     BUDGET_SMALL_EXTRA_BYTES = 12 * 1024 * 1024,
@@ -30,8 +35,21 @@ enum {
      * host have at most 2200 requests in progress, which cannot fill the part that is reserved for
      * tiny ones. No program on Patroni's host can therefore get Patroni's requests refused. */
     BUDGET_TINY_EXTRA_BYTES = 32 * 1024 * 1024,
-    /* Memory that an IP address may always use, even if the total is exhausted. */
+    /* An IP address that holds no more than this may exceed the total. */
     BUDGET_RESERVED_BYTES = 2 * 1024 * 1024,
+    /* All such addresses together may exceed the total by this much. One host can have any number
+     * of addresses. The extras for small and tiny requests come on top. */
+    BUDGET_RESERVES_BYTES_MAX = 32 * 1024 * 1024,
+    /* Memory that an IP address may always use for small requests. Each address needs a connection,
+     * so the open file limit bounds the sum. */
+    BUDGET_GUARANTEED_BYTES = 256 * 1024,
+};
+
+enum budget_kind {
+    BUDGET_HTTP,   /* A client of the HTTP or HTTPS port. Its charges start as anonymous. */
+    BUDGET_SERVER, /* An agent on the server port. */
+    /* Another server's links. They have their own total, so that no client can starve Raft. */
+    BUDGET_LINK,
 };
 
 struct budget;
@@ -40,15 +58,13 @@ struct budget;
  * budget_release. */
 struct budget_charge {
     struct budget *budget; /* A reference, or NULL if the object is not charged to anybody. */
-    size_t bytes;
+    uint32_t bytes;
+    bool anonymous; /* The client has shown no credential. Change it with budget_set_anonymous. */
 };
 
-/* Creates the total for a port. `port` names it in the log, and must be a static string. Returns
- * one reference, or NULL if memory runs out. */
-struct budget *budget_new_total(const char *port);
-/* Creates the budget of the peer with the 16-byte `address` (see stream_address_bytes) within
- * `total`. Returns one reference, or NULL if memory runs out. */
-struct budget *budget_new(struct budget *total, const unsigned char *address);
+/* Creates the budget of the peer with the 16-byte `address` (see stream_address_bytes). Returns one
+ * reference, or NULL if memory runs out. */
+struct budget *budget_new(enum budget_kind kind, const unsigned char *address);
 /* Drops a reference. Accepts NULL. */
 void budget_unref(struct budget *budget);
 /* Returns the location in which the HTTP server keeps the peer's queue of deferred work. It starts
@@ -64,6 +80,10 @@ void budget_attach(struct budget_charge *charge, struct budget *budget);
 bool budget_set(struct budget_charge *charge, size_t bytes);
 /* Like budget_set, for memory that the caller cannot give up. Later charges are refused instead. */
 void budget_force(struct budget_charge *charge, size_t bytes);
+/* Moves the charge into or out of the part for clients without a credential. */
+void budget_set_anonymous(struct budget_charge *charge, bool anonymous);
+/* Returns true if clients without a credential have used half of what is available to them. */
+bool budget_is_scarce(void);
 /* Returns the bytes and the reference, and zeroes `charge`. Accepts a zeroed charge. */
 void budget_release(struct budget_charge *charge);
 

@@ -87,7 +87,6 @@ struct port {
     void *is_server_context;
     LIST_HEAD(, port_client) clients[PORT_BUCKETS];
     uint32_t per_address_max;
-    struct budget *total, *link_total; /* The totals of the budgets in the leases. */
     const struct trust *trust;
     struct rate_bucket refusals; /* Limits the rate at which refusals are logged. */
     struct {
@@ -102,8 +101,6 @@ static void port_release(struct port *port)
 {
     assert(port->references > 0);
     if (--port->references == 0) {
-        budget_unref(port->total);
-        budget_unref(port->link_total);
         free(port);
     }
 }
@@ -176,8 +173,8 @@ static struct port_client *port_count(struct port *port, const struct sockaddr_s
         memcpy(client->address, address, sizeof(address));
         LIST_INSERT_HEAD(&port->clients[hash % PORT_BUCKETS], client, entry);
         port->references++;
-        client->lease.budget = budget_new(port->total, address);
-        client->lease.link_budget = budget_new(port->link_total, address);
+        client->lease.budget = budget_new(BUDGET_SERVER, address);
+        client->lease.link_budget = budget_new(BUDGET_LINK, address);
         if (client->lease.budget == NULL || client->lease.link_budget == NULL) {
             client_on_end(&client->lease);
             return NULL;
@@ -619,13 +616,6 @@ int port_new(uv_loop_t *loop, const char *ip, uint16_t number, struct port **out
     struct port *port = calloc(1, sizeof(*port));
 
     if (port == NULL) {
-        return errmsg_set(err, UV_ENOMEM, "out of memory");
-    }
-    port->total = budget_new_total("server");
-    port->link_total = budget_new_total("server");
-    if (port->total == NULL || port->link_total == NULL) {
-        port->references = 1;
-        port_release(port);
         return errmsg_set(err, UV_ENOMEM, "out of memory");
     }
     port->loop = loop;

@@ -300,10 +300,19 @@ static int stream_encrypt(struct stream *stream, const uv_buf_t *parts, unsigned
     assert(stream->secure);
     for (unsigned i = 0; i < count && taken < max; i++) {
         const size_t size = parts[i].len < max - taken ? parts[i].len : max - taken;
-        const int rc = tls_write(stream->tls, parts[i].base, size);
 
-        if (rc != 0) {
-            return rc;
+        /* Encrypt in steps, because OpenSSL's output buffer never shrinks. */
+        for (size_t at = 0; at < size; at += STREAM_PLAIN_BYTES) {
+            const size_t step = size - at < STREAM_PLAIN_BYTES ? size - at : STREAM_PLAIN_BYTES;
+
+            if (at > 0) {
+                tls_take_output(stream->tls, cipher);
+            }
+            const int rc = tls_write(stream->tls, parts[i].base + at, step);
+
+            if (rc != 0) {
+                return rc;
+            }
         }
         taken += size;
     }

@@ -276,10 +276,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (fixture.server.http == NULL) {
         http_fixture_open(&fixture, -1); /* Only the store and the consensus module are used. */
     }
-    struct budget *total = budget_new_total("server");
     struct stream_lease lease = {.on_end = fuzz_on_lease_end,
                                  .holds = fuzz_lease_holds,
-                                 .budget = budget_new(total, address)};
+                                 .budget = budget_new(BUDGET_SERVER, address)};
     struct feed *feed = feed_new(fixture.server.watches, "dc1");
     struct subscribe *subscribe =
         subscribe_new(&(struct subscribe_options){.loop = &fixture.loop,
@@ -317,7 +316,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     feed_free(feed);
     assert(watch_table_count(fixture.server.watches) == 0);
     budget_unref(lease.budget); /* It asserts that nothing is still charged. */
-    budget_unref(total);
     /* This reference avoids an unused-function warning. All inputs share the fixture, so it is
      * never closed. */
     (void)http_fixture_close;

@@ -1,7 +1,8 @@
 /* Bounds the memory that one peer can take from the others.
  *
- * The memory of a connection on the server port, or of an HTTP/2 stream, is charged to the peer's
- * budget (budget.h). */
+ * The memory of requests and of unread responses is charged to the peer's budget (budget.h).
+ * Small ones on a direct connection are free, so that they are never refused. Such a connection
+ * carries one request at a time, so the limits on connections bound them. */
 
 #include <stdlib.h>
 
@@ -23,9 +24,47 @@ static size_t buffer_cost(const struct buffer *buffer)
 
 size_t http_conn_cost(const struct http_conn *conn)
 {
-    return sizeof(*conn) + buffer_cost(&conn->in) + buffer_cost(&conn->ahead) +
-           conn->private.text_bytes + conn->request.held_bytes +
+    const size_t state = sizeof(*conn) + conn->private.text_bytes + conn->request.held_bytes;
+
+    /* Pipelined input must not end a request that may have taken effect. On a direct connection,
+     * HTTP_PIPELINE_BYTES_MAX bounds it until its turn comes. */
+    if (http_conn_is_direct(conn)) {
+        const size_t bytes = state + conn->in.size;
+
+        return bytes <= BUDGET_SMALL_BYTES ? 0 : bytes;
+    }
+    return state + buffer_cost(&conn->in) + buffer_cost(&conn->ahead) +
            (conn->call != NULL ? http_call_cost(conn) : 0);
+}
+
+static bool request_is_anonymous(const struct http_request *request)
+{
+    const bool has_valid_token = http_reports_hidden(request);
+
+    if (request->conn->agent == NULL) {
+        return !has_valid_token;
+    }
+    /* The server port has admitted the agent, but that says nothing about the agent's clients. */
+    return !has_valid_token && !request->private->route->relayed &&
+           !caller_may_write_something(&request->caller) &&
+           http_header(request, HTTP_RELAYED_HEADER).size > 0;
+}
+
+void http_conn_classify(struct http_conn *conn)
+{
+    budget_set_anonymous(&conn->charge, request_is_anonymous(&conn->request));
+}
+
+bool http_charge(const struct http_conn *conn, struct budget_charge *charge, size_t bytes)
+{
+    if (charge->budget == NULL) {
+        budget_attach(charge, conn->charge.budget);
+    }
+    budget_set_anonymous(charge, conn->charge.anonymous);
+    if (bytes <= BUDGET_SMALL_BYTES && http_conn_is_direct(conn)) {
+        bytes = 0;
+    }
+    return budget_set(charge, bytes);
 }
 
 static bool conn_fits(struct http_conn *conn)
@@ -35,16 +74,22 @@ static bool conn_fits(struct http_conn *conn)
 
 bool http_conn_charge(struct http_conn *conn)
 {
-    if (conn_fits(conn)) {
+    const bool receives = conn->state == HTTP_CONN_HEAD || conn->state == HTTP_CONN_BODY;
+
+    if ((!receives && http_conn_is_direct(conn)) || conn_fits(conn)) {
         return true;
     }
     /* A response is possible only for an HTTP request that has not reached its handler. */
-    if (conn->call == NULL && conn->in.size > 0 &&
-        (conn->state == HTTP_CONN_HEAD || conn->state == HTTP_CONN_BODY)) {
+    if (receives && conn->call == NULL && conn->in.size > 0) {
+        http_defer_cancel(conn);
+        conn->unread_bytes = 0;
         /* The path may be unknown, so the request may be Patroni's (see http_overload_status). */
         http_conn_refuse(conn, 500, REFUSAL);
     }
-    http_conn_close(conn);
+    /* Closing a socket with unread input would reset it, and the client could miss the response. */
+    if (conn->state != HTTP_CONN_LINGER || !http_conn_is_direct(conn)) {
+        http_conn_close(conn);
+    }
     return false;
 }
 
@@ -90,8 +135,7 @@ bool http_body_charge(struct http_body *body, const struct http_conn *conn)
     if (body->charge.budget != NULL || conn->charge.budget == NULL) {
         return true;
     }
-    budget_attach(&body->charge, conn->charge.budget);
-    if (budget_set(&body->charge, buffer_cost(&body->bytes))) {
+    if (http_charge(conn, &body->charge, buffer_cost(&body->bytes))) {
         return true;
     }
     budget_release(&body->charge); /* Another peer may still send this body, and pays then. */

@@ -254,6 +254,7 @@ void http_conn_linger(struct http_conn *conn)
     conn->raw_bytes = 0;
     http_spare_give(conn->http, &conn->in);
     http_spare_give(conn->http, &conn->ahead);
+    budget_force(&conn->charge, http_conn_cost(conn));
     if (conn->eof) {
         http_conn_close(conn);
         return;
@@ -290,10 +291,17 @@ void http_conn_shift(struct http_conn *conn, size_t cut)
     assert(cut <= conn->in.size);
     const size_t left = conn->in.size - cut;
 
-    if (left > 0) {
+    if (left > 0 && conn->in.capacity / 2 > left + HTTP_READ_BYTES) {
+        /* One pipelined byte must not keep the buffer of a large request, which is not charged. */
+        struct buffer large = conn->in;
+
+        conn->in = (struct buffer){.failed = large.failed};
+        buffer_append(&conn->in, large.data + cut, left);
+        buffer_deinit(&large);
+    } else if (left > 0) {
         memmove(conn->in.data, conn->in.data + cut, left);
+        conn->in.size = left;
     }
-    conn->in.size = left;
     if (left == 0) {
         http_spare_give(conn->http, &conn->in);
         conn->in = conn->ahead;
@@ -319,6 +327,7 @@ void http_conn_next(struct http_conn *conn)
     conn->end = 0;
     conn->complete = false;
     http_conn_set_state(conn, HTTP_CONN_HEAD);
+    budget_set_anonymous(&conn->charge, conn->agent == NULL);
     budget_force(&conn->charge, http_conn_cost(conn));
     if (conn->in.failed || (conn->http->draining && conn->in.size == 0 && conn->call == NULL)) {
         http_conn_close(conn);
@@ -448,8 +457,12 @@ static int conn_send_rest(struct http_conn *conn, struct slice head, struct http
         pending->body = http_body_ref(body);
         bufs[count++] = uv_buf_init(body->bytes.data + sent, (unsigned)(body->bytes.size - sent));
     }
-    budget_attach(&pending->charge, conn->charge.budget);
-    if (!budget_set(&pending->charge, pending->head.capacity + stream_queue_bytes(&conn->stream)) ||
+    size_t bytes = pending->head.capacity + stream_queue_bytes(&conn->stream);
+
+    if (pending->body != NULL && http_conn_is_direct(conn) && conn->https) {
+        bytes += body->bytes.size - sent; /* stream_write makes an encrypted copy. */
+    }
+    if (!http_charge(conn, &pending->charge, bytes) ||
         (pending->body != NULL && !http_body_charge(body, conn))) {
         pending_free(pending);
         return UV_ENOBUFS;

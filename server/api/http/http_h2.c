@@ -7,8 +7,8 @@
  * Content-Length that differs from the body's size (RFC 9113, sections 8.1.1 and 8.2).
  *
  * The limits on connections do not bound the memory of HTTP/2, because a stream holds its headers
- * before it is counted, and its response afterwards. The HTTP/2 connections of an address therefore
- * share a budget (budget.h). HTTP/1.1, which Patroni uses, is outside that budget. */
+ * before it is counted, and its response afterwards. Even a small request is therefore charged
+ * to the budget of its address (budget.h). */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -218,7 +218,7 @@ static void exchange_deliver(struct exchange *exchange)
     if (at < exchange->in.size) {
         exchange->in.size -= at;
         memmove(exchange->in.data, exchange->in.data + at, exchange->in.size);
-        if (budget_set(&exchange->charge, exchange->in.capacity)) {
+        if (http_charge(stream->context, &exchange->charge, exchange->in.capacity)) {
             return;
         }
         exchange_release(exchange);
@@ -410,7 +410,6 @@ static void exchange_on_headers(struct h2_stream *h2, struct strings headers, bo
     (void)uv_idle_init(owner->http->loop, &exchange->idle); /* Cannot fail. */
     exchange->idle.data = exchange;
     h2_stream_set_context(h2, exchange);
-    budget_attach(&exchange->charge, h2_budget(owner->session));
     budget_attach(&conn->charge, h2_budget(owner->session));
     conn->client = owner->client;
     conn->client->count++;
@@ -491,26 +490,10 @@ static const struct h2_handlers connection_handlers = {
     .on_down = connection_on_down,
 };
 
-/* Returns the budget for the HTTP/2 connections of the client, or NULL if memory runs out or the
- * address is unknown. */
-static struct budget *connection_budget(struct http_server *http, struct http_client *client)
-{
-    if (http->h2_total == NULL) {
-        http->h2_total = budget_new_total("HTTPS");
-    }
-    if (client == NULL || http->h2_total == NULL) {
-        return NULL;
-    }
-    if (client->h2_budget == NULL) {
-        client->h2_budget = budget_new(http->h2_total, client->address);
-    }
-    return client->h2_budget;
-}
-
 void http_h2_take(struct http_conn *conn)
 {
     struct http_server *http = conn->http;
-    struct budget *budget = http->draining ? NULL : connection_budget(http, conn->client);
+    struct budget *budget = http->draining ? NULL : conn->charge.budget;
     struct http_h2 *owner = budget == NULL ? NULL : calloc(1, sizeof(*owner));
     const struct h2_options options = {.streams_max = HTTP_H2_STREAMS_MAX,
                                        .idle_ms = http_idle_ms(conn),

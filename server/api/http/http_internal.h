@@ -24,6 +24,9 @@ enum {
     HTTP_SPARE_BUFFERS_MAX = 64, /* Maximum number of idle read buffers in the pool. */
     /* Maximum request body size for endpoints that set no limit of their own. */
     HTTP_BODY_BYTES_MAX = 1024 * 1024,
+    /* A request with a larger body counts against limits.http_max_conns_per_client, even on a
+     * connection that is used for blocking queries. */
+    HTTP_SMALL_BODY_BYTES = 64 * 1024,
     /* Maximum memory for the values of a parsed JSON body (json_tree_bytes). */
     HTTP_JSON_BYTES_MAX = 16 * 1024 * 1024,
     /* A JSON body that takes more memory than this, including its strings, is parsed only for a
@@ -247,8 +250,8 @@ struct http_client {
     /* Number of store snapshots (read transactions) that this client's listings hold open. */
     unsigned stream_snapshots;
     uint64_t stream_copied_bytes;
-    void *queue;              /* The client's deferred work (http_queue.c), or NULL. */
-    struct budget *h2_budget; /* A reference, or NULL before the first HTTP/2 connection. */
+    void *queue;           /* The client's deferred work (http_queue.c), or NULL. */
+    struct budget *budget; /* A reference, or NULL for an agent on the server port. */
     /* The client's IP address. An IPv4 address occupies the first four bytes. */
     unsigned char address[16];
 };
@@ -274,7 +277,7 @@ struct http_conn {
      * translates them to HTTP. It lasts across requests. NULL if the peer speaks HTTP. */
     void *call;
     struct http_translation *translation; /* A response that is being translated, or NULL. */
-    /* The memory of a connection on the server port, or of an HTTP/2 stream. */
+    /* The memory of the current request (http_budget.c). */
     struct budget_charge charge;
     /* The work that http_defer has put into the peer's queue, or NULL. */
     void (*resume)(struct http_conn *conn);
@@ -403,7 +406,6 @@ struct http_server {
     struct http_client nobody; /* Stands for all clients whose address is unknown. */
     size_t watch_count;        /* Number of connections in HTTP_SHARE_WATCH, from all clients. */
     LIST_HEAD(, http_h2) h2s;  /* The HTTP/2 connections. */
-    struct budget *h2_total;   /* A reference, or NULL before the first HTTP/2 connection. */
     struct h2_scheduler h2_scheduler;
     struct buffer spares[HTTP_SPARE_BUFFERS_MAX];
     size_t spare_count;
@@ -574,9 +576,19 @@ void http_conn_shift(struct http_conn *conn, size_t cut);
 extern const struct stream_handlers http_stream_handlers;
 
 /* --- http_budget.c --- */
-/* Returns the memory that the connection holds, apart from its response. */
+/* Returns true for an HTTP/1 connection to the HTTP or HTTPS port. */
+static inline bool http_conn_is_direct(const struct http_conn *conn)
+{
+    return conn->agent == NULL && !conn->is_h2;
+}
+/* Decides whether the request, whose token has been looked up, counts as anonymous (budget.h). */
+void http_conn_classify(struct http_conn *conn);
+/* Charges `bytes` to the connection's peer through `charge`, which the caller must release. Returns
+ * false if that exceeds the budget. */
+bool http_charge(const struct http_conn *conn, struct budget_charge *charge, size_t bytes);
+/* Returns the memory for which the connection is charged, apart from its response. */
 size_t http_conn_cost(const struct http_conn *conn);
-/* Charges that memory to the peer. If it exceeds the budget, rejects the request, closes the
+/* Charges that memory to the peer. If it exceeds the budget, rejects the request, ends the
  * connection and returns false. */
 bool http_conn_charge(struct http_conn *conn);
 /* Like http_conn_charge, for a request that has reached its handler but has had no effect. If it
@@ -799,6 +811,8 @@ void http_relay_reroute(struct http_request *request);
 /* Starts forwarding a request whose body is too large to buffer, before that body is read. Returns
  * false if it has responded with an error. */
 bool http_relay_begin(struct http_request *request);
+/* Returns true if the body of a request on a relayed route is streamed instead of buffered. */
+bool http_relay_streams(const struct http_request *request);
 /* Forwards the next part of a body for which http_relay_begin was called. */
 void http_relay_add(struct http_conn *conn, const char *data, size_t size);
 /* Pauses reading from the client if the server to which the request is forwarded cannot accept more

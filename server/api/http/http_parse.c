@@ -173,6 +173,8 @@ static void conn_begin_request(struct http_conn *conn)
 static void conn_begin_body(struct http_conn *conn)
 {
     struct http_request *request = &conn->request;
+
+    http_conn_classify(conn);
     /* Handlers use the body only for PUT, POST and some DELETE requests. For any other request, the
      * handler is called without waiting for a body. */
     const struct http_route *route = conn->private.route;
@@ -191,8 +193,7 @@ static void conn_begin_body(struct http_conn *conn)
         http_route_dispatch(request);
         return;
     }
-    if (conn->private.route->relayed &&
-        (request->chunked || request->content_length > HTTP_BODY_BYTES_MAX)) {
+    if (route->relayed && http_relay_streams(request)) {
         if (!http_relay_begin(request)) {
             return;
         }

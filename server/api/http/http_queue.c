@@ -10,7 +10,8 @@
 
 static void **queue_home(struct http_conn *conn)
 {
-    if (conn->charge.budget != NULL) {
+    /* HTTP/1.1, which Patroni uses, does not wait behind the HTTP/2 streams of its address. */
+    if (conn->charge.budget != NULL && !http_conn_is_direct(conn)) {
         return budget_queue(conn->charge.budget);
     }
     return conn->client != NULL ? &conn->client->queue : NULL;

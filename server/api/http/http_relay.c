@@ -109,6 +109,9 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
             relay->headed = true;
             conn->private.status = (uint16_t)http_head_status(head);
             http_share_note_response(conn, conn->private.status);
+            if (conn->has_token && conn->private.status == 200) {
+                budget_set_anonymous(&conn->charge, false); /* The server accepts the token. */
+            }
             conn->close_after = http_head_closes(head);
             /* Add "Connection: close" if this agent is shutting down, or if a body announced with
              * "Expect: 100-continue" was left unread, which makes it unclear where the next request
@@ -305,6 +308,7 @@ static void relay_whole(struct http_request *request, struct upstream *local,
 {
     assert(request->on_free == NULL);
     if (relay_open(request, local, datacenter, false)) {
+        request->held_bytes += (uint32_t)request->body.size; /* The exchange has a copy. */
         /* Free the input buffer, because a forwarded blocking query may wait for a long time. */
         http_conn_shrink(request->conn);
     }
@@ -329,6 +333,19 @@ static struct upstream *relay_local_upstream(const struct http_request *request)
 static void relay_handle(struct http_request *request)
 {
     relay_whole(request, relay_local_upstream(request), http_other_datacenter(request));
+}
+
+bool http_relay_streams(const struct http_request *request)
+{
+    const struct acl_settings *acl = request->conn->http->options.acl;
+
+    if (request->chunked || request->content_length > HTTP_BODY_BYTES_MAX) {
+        return true;
+    }
+    /* Only the server can check the token, so a buffered body counts as anonymous here. During a
+     * flood it would be refused. Pass it on instead, and let the server's budget decide. */
+    return request->content_length > HTTP_SMALL_BODY_BYTES && budget_is_scarce() &&
+           (http_token_sent(request).size > 0 || acl->tokens[ACL_USE_DEFAULT][0] != '\0');
 }
 
 bool http_relay_begin(struct http_request *request)

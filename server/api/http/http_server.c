@@ -273,13 +273,15 @@ static struct http_client *client_get(struct http_server *http, const struct soc
     }
     struct http_client *client = calloc(1, sizeof(*client));
 
-    if (client != NULL) {
-        memcpy(client->address, key, sizeof(key));
-        client->count = 1;
-        TAILQ_INIT(&client->waiting);
-        client->next = *bucket;
-        *bucket = client;
+    if (client == NULL || (client->budget = budget_new(BUDGET_HTTP, key)) == NULL) {
+        free(client);
+        return NULL;
     }
+    memcpy(client->address, key, sizeof(key));
+    client->count = 1;
+    TAILQ_INIT(&client->waiting);
+    client->next = *bucket;
+    *bucket = client;
     return client;
 }
 
@@ -295,7 +297,7 @@ void http_client_put(struct http_server *http, struct http_client *client)
         at = &(*at)->next;
     }
     *at = client->next;
-    budget_unref(client->h2_budget);
+    budget_unref(client->budget);
     free(client);
 }
 
@@ -315,7 +317,6 @@ void http_server_maybe_free(struct http_server *http)
     buffer_deinit(&http->body);
     buffer_deinit(&http->command);
     buffer_deinit(&http->response_headers);
-    budget_unref(http->h2_total);
     free(http->timings);
     free(http->deadlines);
     free(http);
@@ -333,6 +334,7 @@ static void conn_identify(struct http_conn *conn)
     }
     if (conn->client != NULL) {
         memcpy(conn->request.caller.address, conn->client->address, sizeof(conn->client->address));
+        budget_attach(&conn->charge, conn->client->budget);
     }
 }
 

@@ -31,9 +31,6 @@ enum {
     /* A connection above the per-address limit waits this long for a slot before it is refused.
      * The connections ahead of it may turn out to carry blocking queries. */
     HTTP_QUEUED_MS = 500,
-    /* A request with a larger body counts against limits.http_max_conns_per_client, even on a
-     * connection that is used for blocking queries. */
-    HTTP_SMALL_BODY_BYTES = 64 * 1024,
     /* Maximum number of file descriptors that HTTP clients must leave free for other uses. If the
      * open file limit is below 4096, a quarter of it is reserved. */
     HTTP_DESCRIPTORS_RESERVED_MAX = 1024,

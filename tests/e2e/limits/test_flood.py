@@ -109,8 +109,8 @@ def test_http_2_holds_bounded_memory(ca, kind):
                 with link.makefile("rb") as file:
                     while floods.read_frame(file)[0] != 6:
                         pass
-        wait_for("the refusal", lambda: "HTTPS port because " + REFUSAL in server.log(), 60)
-        # HTTP/1.1 from the same address is outside that budget.
+        wait_for("the refusal", lambda: "HTTP port because " + REFUSAL in server.log(), 60)
+        # A small request over HTTP/1.1 is not charged to the address.
         with ca.context().wrap_socket(floods.connect(server, floods.HTTPS_PORT)) as link:
             link.sendall(b"GET /v1/kv/large HTTP/1.1\r\nHost: x\r\n\r\n")
             assert link.recv(12) == b"HTTP/1.1 200"

@@ -649,11 +649,10 @@ static void a_confirmation_needs_a_new_poll(void **state)
 static void a_full_budget_refuses_only_new_names(void **state)
 {
     static const unsigned char address[16];
-    struct budget *total = budget_new_total("server");
     struct budget_charge other = {0};
 
     (void)state;
-    world.budget = budget_new(total, address);
+    world.budget = budget_new(BUDGET_SERVER, address);
     follow_web();
     budget_attach(&other, world.budget);
     budget_force(&other, (size_t)2 * BUDGET_PEER_BYTES_MAX);
@@ -667,7 +666,6 @@ static void a_full_budget_refuses_only_new_names(void **state)
     (void)settle();
     assert_int_equal(healthy("db"), 0);
     budget_unref(world.budget);
-    budget_unref(total);
 }
 
 static void a_malformed_response_changes_nothing(void **state)

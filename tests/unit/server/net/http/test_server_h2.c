@@ -7,7 +7,7 @@
 struct fixture {
     uv_loop_t loop;
     struct h2_scheduler scheduler;
-    struct budget *total, *budget;
+    struct budget *budget;
     struct budget_charge others; /* What the peer holds elsewhere. */
     struct h2_peer peer;
     struct stream accepted;
@@ -53,8 +53,7 @@ static int set_up(void **state)
     assert_non_null(fixture);
     assert_int_equal(uv_loop_init(&fixture->loop), 0);
     h2_scheduler_init(&fixture->scheduler, &fixture->loop);
-    fixture->total = budget_new_total("test");
-    fixture->budget = budget_new(fixture->total, address);
+    fixture->budget = budget_new(BUDGET_SERVER, address);
     budget_attach(&fixture->others, fixture->budget);
     peer_open(&fixture->peer, &fixture->loop, 100, &fixture->accepted, &closing, NULL);
     fixture->session =
@@ -84,7 +83,6 @@ static int tear_down(void **state)
     assert_int_equal(uv_loop_close(&fixture->loop), 0);
     budget_release(&fixture->others);
     budget_unref(fixture->budget); /* It asserts that nothing is still charged. */
-    budget_unref(fixture->total);
     free(fixture);
     return 0;
 }
@@ -119,9 +117,9 @@ static void decoded_headers_count_against_the_budget(void **state)
 {
     struct fixture *fixture = *state;
 
-    assert_int_equal(error_of(fixture, request(fixture, 30)), NGHTTP2_NO_ERROR);
+    assert_int_equal(error_of(fixture, request(fixture, 34)), NGHTTP2_NO_ERROR);
     budget_force(&fixture->others, BUDGET_PEER_BYTES_MAX);
-    assert_int_equal(error_of(fixture, request(fixture, 30)), NGHTTP2_REFUSED_STREAM);
+    assert_int_equal(error_of(fixture, request(fixture, 34)), NGHTTP2_REFUSED_STREAM);
     assert_int_equal(error_of(fixture, request(fixture, 0)), NGHTTP2_NO_ERROR);
     assert_int_equal(fixture->requests, 2);
 }

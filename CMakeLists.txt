@@ -27,6 +27,9 @@ add_compile_definitions(_GNU_SOURCE)
 add_compile_options(-Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes
                     -Wmissing-prototypes -Wpointer-arith -Wcast-qual -fno-common
                     -fstack-protector-strong)
+# Not every compiler makes position-independent code by default, and ASLR needs it.
+# CMAKE_POSITION_INDEPENDENT_CODE would compile the static libraries with the slower -fPIC.
+add_compile_options(-fPIE)
 if(CMAKE_C_COMPILER_ID STREQUAL "Clang")
   # In C an enumerator is an int, and the code uses anonymous enums for integer constants.
   add_compile_options(-Wno-enum-float-conversion)
@@ -263,6 +266,8 @@ if(PROCONSUL_STATIC)
   # release.sh reads the map to find the libraries whose licenses it must include.
   target_link_options(proconsul PRIVATE -static-pie -Wl,--gc-sections,-Map=link.map)
   target_compile_definitions(proconsul PRIVATE PROCONSUL_STATIC)
+else()
+  target_link_options(proconsul PRIVATE -pie)
 endif()
 # Use link-time optimization for the modules on the hot paths, but only in the program. The tests
 # link the regular object code, because that builds faster.

@@ -19,6 +19,24 @@ def configure(directory, *options):
     return {name: (minimum, found) for name, minimum, found in unmet}
 
 
+@pytest.mark.parametrize("static, option", [("OFF", "-pie"), ("ON", "-static-pie")])
+def test_the_program_is_a_pie_with_a_compiler_that_has_no_such_default(tmp_path, static, option):
+    """RHEL's compiler is one. The last of the options for the kind of code or program applies."""
+    compiler, build = tmp_path / "cc", tmp_path / "build"
+    compiler.write_text('#!/bin/sh\nexec gcc -fno-pie -no-pie "$@"\n')
+    compiler.chmod(0o755)
+    options = ["-DPROCONSUL_TESTS=OFF", "-DPROCONSUL_STATIC=" + static, "-DCMAKE_BUILD_TYPE=None"]
+    command = ["cmake", "-S", ROOT, "-B", build, "-G", "Ninja", *options]
+    run_program([*command, "-DCMAKE_C_COMPILER=%s" % compiler], check=True)
+    listing = run_program(["ninja", "-C", build, "-t", "commands", "proconsul"], check=True)
+    *steps, link = listing.stdout.splitlines()
+    compilations = [step for step in steps if " -c " in step]
+    assert len(compilations) > 100
+    for step in compilations:
+        assert re.findall(r"(?i) (-f(?:no-)?pi[ce])\b", step) == ["-fPIE"], step
+    assert re.findall(r" (-(?:no-|static-)?pie|-static)(?= )", link) == [option]
+
+
 def test_cmake_lists_all_libraries_that_lack_the_documented_version(tmp_path):
     page = pathlib.Path(ROOT, "docs", "how-to", "install.md").read_text()
     libraries = re.findall(r"(?m)^\| (\S+) \| `(\S+)`.* \| ([\d.]+) \|$", page)

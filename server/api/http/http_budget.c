@@ -118,7 +118,11 @@ bool http_request_keep(struct http_request *request, struct buffer *bytes)
 
 bool http_request_charge(struct http_request *request)
 {
-    if (conn_fits(request->conn)) {
+    /* What a handler keeps of a small body must not get the request refused. */
+    const bool has_small_body = http_conn_is_direct(request->conn) && request->body.size > 0 &&
+                                request->body.size <= HTTP_SMALL_BODY_BYTES;
+
+    if (conn_fits(request->conn) || has_small_body) {
         return true;
     }
     http_reply_error(request, 500, "%s", REFUSAL);

@@ -284,6 +284,21 @@ void http_conn_resume(struct http_conn *conn)
     }
 }
 
+/* Moves the input into a buffer of its own size, if there is memory for that. One pipelined byte
+ * must not keep the buffer of a large request, which is no longer charged. */
+static void conn_trim_input(struct http_conn *conn)
+{
+    struct buffer small = {0};
+
+    buffer_append_slice(&small, buffer_slice(&conn->in));
+    if (!small.failed && !conn->in.failed) {
+        buffer_deinit(&conn->in);
+        conn->in = small;
+    } else {
+        buffer_deinit(&small);
+    }
+}
+
 /* Discards the first `cut` bytes of conn->in. Then appends to conn->in the pipelined input that was
  * collected in conn->ahead while the request was being handled. */
 void http_conn_shift(struct http_conn *conn, size_t cut)
@@ -291,16 +306,12 @@ void http_conn_shift(struct http_conn *conn, size_t cut)
     assert(cut <= conn->in.size);
     const size_t left = conn->in.size - cut;
 
-    if (left > 0 && conn->in.capacity / 2 > left + HTTP_READ_BYTES) {
-        /* One pipelined byte must not keep the buffer of a large request, which is not charged. */
-        struct buffer large = conn->in;
-
-        conn->in = (struct buffer){.failed = large.failed};
-        buffer_append(&conn->in, large.data + cut, left);
-        buffer_deinit(&large);
-    } else if (left > 0) {
+    if (left > 0) {
         memmove(conn->in.data, conn->in.data + cut, left);
-        conn->in.size = left;
+    }
+    conn->in.size = left;
+    if (left > 0 && conn->in.capacity / 2 > left + HTTP_READ_BYTES) {
+        conn_trim_input(conn);
     }
     if (left == 0) {
         http_spare_give(conn->http, &conn->in);

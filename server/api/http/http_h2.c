@@ -148,6 +148,11 @@ static bool exchange_translate(struct exchange *exchange, struct slice bytes)
 
 static void exchange_put(struct exchange *exchange, struct slice bytes)
 {
+    const struct http_conn *conn = exchange->stream->context;
+
+    if (exchange->h2 != NULL && !conn->charge.anonymous) {
+        h2_stream_trust(exchange->h2);
+    }
     if (exchange->h2 != NULL && !exchange->complete && bytes.size > 0 &&
         !exchange_translate(exchange, bytes)) {
         exchange_release(exchange);

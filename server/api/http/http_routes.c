@@ -366,6 +366,7 @@ bool http_route_check(struct http_request *request)
      * response, or in http_conn_authenticated. */
     if (http_acl_must_authenticate(request)) {
         request->private->authenticating = true;
+        http_conn_classify(request->conn);
         http_route_dispatch(request);
         return false;
     }

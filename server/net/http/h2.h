@@ -103,6 +103,9 @@ void *h2_context(const struct h2_session *session);
 const struct stream *h2_connection(const struct h2_session *session);
 /* Returns h2_options.budget, which is valid until on_down has returned. */
 struct budget *h2_budget(const struct h2_session *session);
+/* Records that the stream's request has a valid credential. The memory of the stream and of its
+ * connection then no longer counts as anonymous (budget.h). */
+void h2_stream_trust(struct h2_stream *stream);
 /* Returns the number of open streams, including released ones that still have output. */
 size_t h2_stream_count(const struct h2_session *session);
 /* Sends a ping. on_pong reports the acknowledgement. */

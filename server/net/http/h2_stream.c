@@ -266,6 +266,12 @@ void *h2_stream_context(const struct h2_stream *stream)
     return stream->context;
 }
 
+void h2_stream_trust(struct h2_stream *stream)
+{
+    budget_set_anonymous(&stream->charge, false);
+    budget_set_anonymous(&stream->session->charge, false);
+}
+
 void h2_stream_set_context(struct h2_stream *stream, void *context)
 {
     stream->context = context;

@@ -4,6 +4,7 @@ A generated site asks for no client certificate on port 8501, and one host can h
 addresses. A limit for each address therefore bounds nothing."""
 import contextlib
 import http.client
+import json
 import socket
 import ssl
 import subprocess
@@ -152,6 +153,37 @@ def test_all_ports_share_one_total():
         assert put(plain(server), addresses[0], "small", SMALL) == (200, b"true")
         assert agent.request("PUT", "/v1/kv/large", VALUE)[0] == 200
         assert peak_mib(server) - before < TOTAL_MIB
+
+
+def exhaust_anonymous_part(stack, server):
+    """Leaves no memory for a large request without a token from 127.0.0.1."""
+    flood(stack, plain(server), BODY, ["127.0.0.1"], 100)
+    wait_idle(server)
+    flood(stack, plain(server), BODY[:110_000], ["127.0.0.1"], 30)
+    wait_idle(server)
+    assert REFUSAL in server.log()
+
+
+def test_a_small_transaction_is_not_refused_for_what_its_handler_keeps():
+    keys = ["k" * 450 + str(number) for number in range(128)]
+    body = json.dumps([{"KV": {"Verb": "get-tree", "Key": key}} for key in keys])
+    assert len(body) <= len(SMALL)
+    with Site(1) as cluster, contextlib.ExitStack() as stack:
+        exhaust_anonymous_part(stack, cluster.servers[0])
+        assert cluster.servers[0].request("PUT", "/v1/txn", body)[0] == 200
+
+
+def test_a_token_gets_a_large_response_over_http_2_during_a_flood(tmp_path):
+    ca = CertificateAuthority(tmp_path)
+    config = {**ca.files("server"), **HTTPS}
+    with Site(1, config, acl=True) as cluster, contextlib.ExitStack() as stack:
+        server = cluster.servers[0]
+        server.store("large", VALUE)
+        exhaust_anonymous_part(stack, server)
+        url = "https://%s:%d/v1/kv/large?raw" % (server.address, floods.HTTPS_PORT)
+        command = ["curl", "-sSk", "--http2", "--interface", "127.0.0.1", url]
+        command += ["-H", "X-Consul-Token: " + cluster.token]
+        assert subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout == VALUE
 
 
 def test_a_pipelined_byte_does_not_keep_a_large_buffer():

@@ -15,7 +15,7 @@ FreeBind=yes
 BindIPv6Only=%s
 ListenStream=
 """
-LISTENER = re.compile(r"(?:http|dns) [0-9a-f.:]+ ([1-9][0-9]{0,4})")
+LISTENER = re.compile(r"(?:http|dns) [0-9A-Fa-f.:]+ ([1-9][0-9]{0,4})")
 UNPRIVILEGED_PORT_MIN = 1024
 
 

@@ -173,10 +173,10 @@ struct http_request_private {
     bool authenticating : 1;
     bool token_confirmed : 1; /* The token's permissions are known to be current. */
     bool token_failed : 1;    /* A store error or a lack of memory has left the token unresolved. */
-    bool of_call : 1; /* Another datacenter has forwarded it for a Consul agent's RPC call. */
-    bool bad_query;   /* The query has a malformed escape or too many parameters. */
-    uint16_t status;  /* The status of the response, or 0 if none has begun. */
-    uint32_t wait_ms; /* The value of ?wait. */
+    bool of_call : 1;   /* Another datacenter has forwarded it for a Consul agent's RPC call. */
+    bool bad_query : 1; /* The query has a malformed escape or too many parameters. */
+    uint16_t status;    /* The status of the response, or 0 if none has begun. */
+    uint32_t wait_ms;   /* The value of ?wait. */
     /* The name of the client's agent, if that is in another datacenter. Owned; may be NULL. */
     char *remote_node;
     struct buffer headers; /* Complete header lines from http_add_header. */

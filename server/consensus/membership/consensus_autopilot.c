@@ -20,6 +20,7 @@
 #include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_membership.h"
 #include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/membership/consensus_size.h"
 
 /* --- settings --- */
 
@@ -252,24 +253,25 @@ raft_id consensus_autopilot_promotion(const struct consensus *consensus, uint64_
     return 0;
 }
 
-/* Returns whether the dead voters may be removed. They must be a minority, and at least min_quorum
- * voters must remain (Consul's canRemoveServers). */
+/* Returns whether the dead voters may be removed. They are removed one by one, but counted
+ * together. */
 static bool autopilot_may_give_up(const struct consensus *consensus)
 {
-    size_t voters = 0;
-    size_t dead = 0;
+    struct consensus_removal removal = {.dead = true,
+                                        .minimum = consensus->autopilot.config.min_quorum};
 
     for (size_t i = 0; i < consensus->autopilot.count; i++) {
         const struct consensus_watched *watched = &consensus->autopilot.servers[i];
         const struct raft_server *server = consensus_server(consensus, watched->id);
 
         if (server != NULL && server->voter) {
-            voters++;
-            dead += watched->dead_ms != 0 ? 1 : 0;
+            removal.voters++;
+            removal.remaining += watched->dead_ms == 0;
         }
     }
-    return voters > 0 && dead <= (voters - 1) / 2 &&
-           voters - dead >= consensus->autopilot.config.min_quorum;
+    removal.running = removal.remaining;
+    removal.staying = removal.remaining;
+    return consensus_size_refusal(&removal) == NULL;
 }
 
 raft_id consensus_autopilot_removal(const struct consensus *consensus, uint64_t now_ms)

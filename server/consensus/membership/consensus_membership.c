@@ -443,12 +443,10 @@ static bool membership_prune(struct consensus *consensus, uint64_t now_ms)
     }
     assert(id != consensus->id); /* Autopilot never removes the leader. */
     if (member != NULL && member->status == MEMBER_FAILED) {
-        /* As in Consul, do not remove the failed server directly, but force it to leave the gossip
-         * pool. membership_remove_left later sees that it has left, and removes it from the Raft
-         * configuration. */
+        /* As in Consul, the server leaves the gossip pool. Its removal must not wait for
+         * membership_remove_left, because the site could lose another voter meanwhile. */
         membership_log(server, "attempting removal of a failed server");
         (void)membership_force_leave(consensus->membership, slice_from_text(member->name), false);
-        return true;
     }
     return membership_take_out(consensus, server,
                                "removing a server that is dead or has lost its Raft log");

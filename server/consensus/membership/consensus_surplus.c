@@ -11,8 +11,7 @@
 #include "server/consensus/membership/consensus_autopilot.h"
 #include "server/consensus/membership/consensus_handover.h"
 #include "server/consensus/membership/consensus_peer_status.h"
-
-enum { SURPLUS_TOLERANT_VOTERS = 3 }; /* the smallest site that survives the failure of a server */
+#include "server/consensus/membership/consensus_size.h"
 
 /* Returns the number of voters that the site is meant to have, or 0 if that is unknown. The
  * bootstrap_expect of every server counts, so that the result does not depend on who leads. */
@@ -41,36 +40,26 @@ const char *consensus_surplus_refusal(struct consensus *consensus, raft_id id)
 {
     const struct raft_configuration *configuration = raft_configuration(consensus->raft);
     const struct raft_server *server = consensus_server(consensus, id);
-    const uint64_t intended = surplus_intended_voters(consensus);
-    size_t others = 0, running = 0, staying = 0;
+    struct consensus_removal removal = {.minimum = surplus_intended_voters(consensus)};
 
+    if (server == NULL || !server->voter) {
+        return "this server is not a voter";
+    }
     for (size_t i = 0; i < configuration->count; i++) {
         const struct raft_server *other = &configuration->servers[i];
 
         if (!other->voter || other->id == id) {
             continue;
         }
-        others++;
+        removal.remaining++;
+        /* A terminating server counts as running, because it votes until it has its response. */
         if (surplus_is_running(consensus, other->id)) {
-            running++;
-            staying += !consensus_last_status(consensus, other->id).terminating;
+            removal.running++;
+            removal.staying += !consensus_last_status(consensus, other->id).terminating;
         }
     }
-    if (server == NULL || !server->voter) {
-        return "this server is not a voter";
-    }
-    if (intended == 0) {
-        return "the intended number of servers is unknown; set bootstrap_expect, or run `proconsul "
-               "operator autopilot set-config -min-quorum=N`";
-    }
-    if (others < intended || others + 1 == SURPLUS_TOLERANT_VOTERS) {
-        return "the site has no surplus voter";
-    }
-    /* A terminating server counts as running, because it votes until it has its own response. */
-    if (running <= others / 2 || staying == 0) {
-        return "too few of the other voters keep running";
-    }
-    return NULL;
+    removal.voters = removal.remaining + 1;
+    return consensus_size_refusal(&removal);
 }
 
 bool consensus_surplus_is_covered(const struct consensus *consensus, raft_id id, raft_index index,

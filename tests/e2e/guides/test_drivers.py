@@ -366,7 +366,7 @@ def repair(site):
         member.host.reconnect()
         if not member.host.runs("patroni"):
             site.boot(member.host)
-    # Autopilot removes a dead server, which has no vote for a while after its return.
+    # A server that has returned needs a moment to catch up.
     path = "/v1/operator/autopilot/health"
     require("three voters", lambda: (site.app.get_json(path, 5) or {})["FailureTolerance"] == 1)
     return require("a healthy cluster", site.cluster.healthy, 300)

@@ -260,7 +260,7 @@ def test_all_writes_are_accepted_while_a_server_is_down():
 
 
 def test_the_last_old_server_can_return_after_autopilot_has_removed_it():
-    with Site(3, AUTOPILOT, binary=former()) as cluster:
+    with Site(4, AUTOPILOT, binary=former()) as cluster:
         *others, last = cluster.servers
 
         def upgrade_the_others():
@@ -271,7 +271,7 @@ def test_the_last_old_server_can_return_after_autopilot_has_removed_it():
         last.kill()
         wait_for("the removal", lambda: last.name not in voters(others[0]), 90)
         upgrade_the_others()
-        wait_held(cluster, "server server-3 was removed recently")
+        wait_held(cluster, "server server-4 was removed recently")
         restart(last, former())
         wait_for("its vote", lambda: last.name in voters(others[0]), 90)
         restart(last, BINARY)
@@ -467,16 +467,15 @@ def test_an_older_release_can_join_a_cluster_that_this_version_has_started(relea
     "command", ["force-leave", "force-leave -prune", "remove-peer", "remove-peer after autopilot"]
 )
 def test_an_old_server_that_an_operator_has_removed_does_not_count(command):
-    with Site(3, AUTOPILOT if command.endswith("autopilot") else {}, binary=former()) as cluster:
+    size, extra, reason = 3, {}, "has not reported"
+    if command.endswith("autopilot"):
+        size, extra, reason = 4, AUTOPILOT, "was removed recently"
+    with Site(size, extra, binary=former()) as cluster:
         *others, last = cluster.servers
         for server in others:
             restart(server, BINARY)
         last.kill()
-        wait_held(
-            cluster,
-            "server server-3 "
-            + ("was removed recently" if command.endswith("autopilot") else "has not reported"),
-        )
+        wait_held(cluster, "server %s %s" % (last.name, reason))
         follower = next(server for server in others if server is not cluster.wait_leader())
         if command.startswith("force-leave"):
             wait_for("the failure", lambda: "failed" in follower.cli("members").stdout, 60)
@@ -490,9 +489,8 @@ def test_an_old_server_that_an_operator_has_removed_does_not_count(command):
 
         # The server cannot return without an upgrade, and its own log says so.
         last.start()
-        wait_for(
-            "the refusal", lambda: "server server-3 is too old for the cluster" in recent_log(last)
-        )
+        refusal = "server %s is too old for the cluster" % last.name
+        wait_for("the refusal", lambda: refusal in recent_log(last))
         restart(last, BINARY)
         wait_raised(cluster.servers)
 

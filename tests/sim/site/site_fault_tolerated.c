@@ -336,15 +336,28 @@ bool await_voter(const struct node *server, bool votes, uint64_t limit)
     return false;
 }
 
-/* Keeps a server down until autopilot has removed it. It must vote again after its return. */
+/* Kills a server, and waits for its removal. Only an operator removes one of three voters. */
+static void kill_and_remove(struct node *server)
+{
+    char target[TEXT_BYTES];
+
+    node_kill(server, one_in(2));
+    if (site.server_count == 3) {
+        thread_sleep(2 * CONTACT_TIME_MAX);
+        (void)snprintf(target, sizeof(target), "/v1/agent/force-leave/%s", server->host->name);
+        operate("PUT", target, SLICE_EMPTY, NULL);
+    }
+    if (await_voter(server, false, AUTOPILOT_TIME_MAX)) {
+        trace("%s has been removed", server->host->name);
+    }
+}
+
+/* Keeps a server down until it has been removed. It must vote again after its return. */
 void fault_reboot(void)
 {
     struct node *server = &site.nodes[pick(0, site.server_count - 1)];
 
-    node_kill(server, one_in(2));
-    if (await_voter(server, false, AUTOPILOT_TIME_MAX)) {
-        trace("%s has been removed", server->host->name);
-    }
+    kill_and_remove(server);
     thread_sleep(pick(0, 10 * SECOND));
     node_start(server);
     if (!await_voter(server, true, AUTOPILOT_TIME_MAX) && check_exceeds(CHECK_VOTER, 1)) {
@@ -352,15 +365,14 @@ void fault_reboot(void)
     }
 }
 
-/* Keeps the server with the primary's registration down until autopilot has removed it. The server
+/* Keeps the server with the primary's registration down until it has been removed. The server
  * then returns, or a new one takes its name. The databases must keep their names. */
 void fault_replace(void)
 {
     const struct host *registrar = primary_or_first()->patroni->registrar;
     struct node *server = &site.nodes[registrar != NULL ? registrar->index : 0];
 
-    node_kill(server, one_in(2));
-    (void)await_voter(server, false, AUTOPILOT_TIME_MAX);
+    kill_and_remove(server);
     for (int i = 0; i < 2; i++) {
         thread_sleep(pick(CONTACT_TIME_MAX, 2 * CONTACT_TIME_MAX));
         for (const struct node *node = site.databases; node < site.applications; node++) {

@@ -530,11 +530,6 @@ static bool target_is_dead(struct cluster *cluster)
     return false;
 }
 
-static bool nobody_leads(struct cluster *cluster)
-{
-    return leader_of(cluster) < 0;
-}
-
 static void set_min_quorum(struct cluster *cluster, uint64_t min_quorum)
 {
     struct autopilot_config config = cluster->servers[0].options.autopilot;
@@ -547,26 +542,38 @@ static void set_min_quorum(struct cluster *cluster, uint64_t min_quorum)
     cluster_written(cluster);
 }
 
-static void a_dead_server_is_removed_while_min_quorum_allows(void **state)
+/* Stops a follower, and checks that it is still configured well after it was found dead. */
+static void stop_a_follower_that_stays(struct cluster *cluster)
 {
-    struct cluster *cluster = cluster_new(3);
-
-    (void)state;
-    set_min_quorum(cluster, 3);
     cluster->target = (cluster_leader(cluster) + 1) % 3;
     cluster_stop(cluster, cluster->target);
     cluster_wait(cluster, target_is_dead);
     cluster_run(cluster, 2500);
     assert_false(target_is_out(cluster));
-    set_min_quorum(cluster, 2);
-    cluster_wait(cluster, target_is_out);
+}
 
-    /* Stop one of the two remaining voters. Autopilot only ever removes a minority of the voters,
-     * so it must not remove this one, which would let the survivor form a quorum alone. The cluster
-     * loses its leader instead. */
-    cluster->target = 3 - cluster->target - cluster_leader(cluster);
-    cluster_stop(cluster, cluster->target);
-    cluster_wait(cluster, nobody_leads);
+static void a_dead_server_is_removed_while_min_quorum_allows(void **state)
+{
+    struct cluster *cluster = cluster_new(4);
+
+    (void)state;
+    set_min_quorum(cluster, 4);
+    stop_a_follower_that_stays(cluster);
+    set_min_quorum(cluster, 3);
+    cluster_wait(cluster, target_is_out);
+    cluster_free(cluster);
+}
+
+static void a_dead_third_voter_stays_until_a_fourth_votes(void **state)
+{
+    struct cluster *cluster = cluster_new(3);
+
+    (void)state;
+    stop_a_follower_that_stays(cluster);
+    const int fourth = cluster_grow(cluster);
+
+    cluster_wait(cluster, target_is_out);
+    assert_true(configured_server(cluster, cluster_leader(cluster), fourth)->voter);
     cluster_free(cluster);
 }
 
@@ -627,6 +634,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_removed_server_rejoins_when_it_is_restarted),
         cmocka_unit_test(an_operator_removes_a_server_and_moves_leadership_through_any_server),
         cmocka_unit_test(a_dead_server_is_removed_while_min_quorum_allows),
+        cmocka_unit_test(a_dead_third_voter_stays_until_a_fourth_votes),
         cmocka_unit_test(the_last_voter_stays),
         cmocka_unit_test(health_is_reported_for_a_server_with_the_longest_address),
     };

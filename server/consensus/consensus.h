@@ -532,6 +532,11 @@ enum feature_level consensus_feature_level(struct consensus *consensus);
 uint64_t consensus_state_limit(const struct consensus *consensus);
 /* Returns the expected size of a snapshot of the current state in bytes. */
 uint64_t consensus_snapshot_bytes(const struct consensus *consensus);
+/* Returns a number that rises whenever the term changes or this server steps down. It tells one
+ * leadership from the next, which the term cannot, because a leader may resume its term. Use it for
+ * whatever a leader has observed, and the term for whatever is sent, stored or compared with the
+ * log. The number is local and never 0. Winning an election does not change it. */
+uint64_t consensus_leadership(const struct consensus *consensus);
 struct consensus_stats {
     uint64_t term, commit_index, applied_index, last_index;
     const char *state; /* "Leader", "Follower" or "Candidate" */

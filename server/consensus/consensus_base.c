@@ -252,6 +252,11 @@ size_t consensus_peers(const struct consensus *consensus, struct consensus_peer 
     return count;
 }
 
+uint64_t consensus_leadership(const struct consensus *consensus)
+{
+    return consensus->leadership;
+}
+
 void consensus_stats(const struct consensus *consensus, struct consensus_stats *out)
 {
     out->term = raft_term_now(consensus->raft);

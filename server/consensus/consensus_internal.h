@@ -152,6 +152,7 @@ struct consensus {
     enum raft_role role;
     raft_id leader;
     uint64_t term;
+    uint64_t leadership; /* see consensus_leadership */
     uint64_t led_term;   /* the last term in which this server has led, or 0 */
     bool leader_changed; /* the role, leader or term changed, or the link to the leader broke */
 

@@ -710,7 +710,6 @@ void consensus_session_leader_changed(struct consensus *consensus)
             /* This server may resume its term. The timers then restart as after an election, but a
              * session whose end is in the log must not be renewed. */
             consensus->sessions.outdated = true;
-            consensus_early_interrupt(consensus);
         } else {
             session_timers_clear(consensus->sessions.timers);
             consensus->sessions.timers_term = 0;

@@ -98,6 +98,9 @@ static void consensus_leadership_changed(struct consensus *consensus,
     if (update->leader != consensus->leader) {
         consensus_journal_leader(consensus, update->leader);
     }
+    if (term != consensus->term || (was_leader && update->role != RAFT_LEADER)) {
+        consensus->leadership++;
+    }
     consensus->role = update->role;
     consensus->leader = update->leader;
     consensus->term = term;

@@ -8,7 +8,8 @@
  *    Until then it renews as usual, so a transfer that fails has nothing to revoke and delays no
  *    renewal.
  * 2. The successor uses the timers only as the leader of term T + 1, so no other leader can have
- *    renewed a session in between.
+ *    renewed a session in between. It discards them once it steps down. If it resumes its term,
+ *    all timers are provisional again, including those that it has renewed.
  * 3. The successor starts all timers with their full TTL, like any new leader. A received timer
  *    replaces only such a provisional timer, and never one that the successor has renewed. The
  *    successor therefore need not wait for the timers, and each one may arrive late or not at all.
@@ -85,7 +86,7 @@ void consensus_succession_leader_changed(struct consensus *consensus)
         succession_take(consensus, succession->offered_term);
         succession->offered_term = 0;
     }
-    if (succession->accepted_term != consensus->term) {
+    if (succession->accepted_leadership != consensus->leadership) {
         session_timers_clear(succession->inherited.timers);
     }
 }
@@ -148,6 +149,7 @@ void consensus_succession_tick(struct consensus *consensus)
 void consensus_succession_accepted(struct consensus *consensus, raft_id predecessor)
 {
     consensus->succession.accepted_term = consensus->term;
+    consensus->succession.accepted_leadership = consensus->leadership;
     consensus->succession.predecessor = predecessor;
     session_timers_clear(consensus->succession.inherited.timers);
 }
@@ -178,8 +180,8 @@ void consensus_on_timers(struct consensus *consensus, raft_id from, struct slice
         log_write(LOG_WARN, CONSENSUS_LOG, "dropped a malformed message with session timers");
         return;
     }
-    if (consensus->term != consensus->succession.accepted_term || term != consensus->term - 1 ||
-        from != consensus->succession.predecessor) {
+    if (consensus->leadership != consensus->succession.accepted_leadership ||
+        term != consensus->term - 1 || from != consensus->succession.predecessor) {
         return;
     }
     consensus->succession.inherited.index = index;
@@ -198,7 +200,7 @@ void consensus_succession_resume(struct consensus *consensus)
     struct uuid id;
 
     if (!consensus_leader_is_ready(consensus) ||
-        consensus->succession.accepted_term != consensus->term) {
+        consensus->succession.accepted_leadership != consensus->leadership) {
         return;
     }
     if (consensus->sessions.replaced_index > consensus->succession.inherited.index) {

@@ -31,6 +31,7 @@ struct consensus_succession {
     raft_term outgoing_term;
     /* The last term whose election this server started at a leader's request, and that leader. */
     raft_term accepted_term;
+    uint64_t accepted_leadership; /* the first leadership of that term */
     raft_id predecessor;
     /* Received for `accepted_term` and not resumed yet. Their stopped_ms is always 0. */
     struct consensus_stopped_timers inherited;

@@ -31,6 +31,7 @@ unsafe='^pan:1: assertion violated (renewed<='
 check DEFAULT "$safe"
 check FORGET "$unsafe"
 check OWN_POLLS "$unsafe"
+check SAME_TERM "$unsafe"
 
 model=early_failover
 unsafe='^pan:1: assertion violated ((promoted==2)'

@@ -1,13 +1,15 @@
 /* A model of the age limit on the observation of the fence (docs/internals/early-failover.md),
- * across changes of the Raft leader. There are three servers. In each step of time, the leader polls
- * a majority, the primary may renew its session, and the standby's agent may observe the fence.
+ * across changes of the Raft leader and resumed terms. There are three servers. In each step of time,
+ * the leader polls a majority, the primary may renew its session, and the standby's agent may
+ * observe the fence.
  *
  * Invariant: when a session ends early, the observation is at most AGE_MAX older than the last
  * renewal, whichever leader has accepted it.
  *
  * Each of these macros makes the model unsafe.
  *   FORGET     A new leader counts only the signs of life that it knows of, as in 0.6.0.
- *   OWN_POLLS  It assumes a sign of life at its own last poll, but ignores those of the others. */
+ *   OWN_POLLS  It assumes a sign of life at its own last poll, but ignores those of the others.
+ *   SAME_TERM  A leader that resumes its term assumes no sign of life, as in 1.1.0. */
 
 #define AGE_MAX 2
 #define TIME_MAX 6
@@ -44,6 +46,12 @@ active proctype site()
         leader = follower; follower = (leader + 1) % 3; known = 0;
         former[0] = polled[0]; former[1] = polled[1]; former[2] = polled[2]
     }
+    /* The leader resumes its term, and its timers restart. The others need not notice that. */
+#if defined(SAME_TERM)
+    :: known = 0
+#else
+    :: d_step { known = 0; former[leader] = polled[leader] }
+#endif
     :: d_step { armed && FENCED -> assert(renewed <= observed + AGE_MAX) }
     od
 }

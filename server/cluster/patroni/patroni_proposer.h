@@ -11,9 +11,9 @@
 struct patroni_proposer {
     struct patroni_index *index;
     struct consensus *consensus;
-    uint64_t term;    /* the Raft term at the last tick */
-    uint64_t idle_ms; /* time since the last proposals */
-    size_t proposals; /* those that have not ended */
+    uint64_t leadership; /* consensus_leadership at the last tick */
+    uint64_t idle_ms;    /* time since the last proposals */
+    size_t proposals;    /* those that have not ended */
 };
 
 /* Ticks the index, and proposes its findings if this server is the leader. Call it at least once a

@@ -489,11 +489,16 @@ static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, u
 /* Returns whether this server is the leader and has no commands in flight. */
 static bool reconcile_may_compare(struct reconcile *reconcile, uint64_t now_ms)
 {
-    if (!consensus_leads_with_state(reconcile->options.consensus)) {
-        if (reconcile->leader_since_ms != 0) {
-            reconcile_orphans_deinit(&reconcile->orphans);
-        }
+    const bool leads = consensus_leads_with_state(reconcile->options.consensus);
+    const uint64_t leadership = consensus_leadership(reconcile->options.consensus);
+
+    /* This server may have stepped down and resumed its term between two comparisons. */
+    if (reconcile->leader_since_ms != 0 && (!leads || leadership != reconcile->leadership)) {
+        reconcile_orphans_deinit(&reconcile->orphans);
         reconcile->leader_since_ms = 0;
+    }
+    reconcile->leadership = leadership;
+    if (!leads) {
         reconcile->again = false;
         return false;
     }

@@ -66,7 +66,8 @@ struct reconcile {
     bool again; /* True if another comparison with the catalog must run once in_flight reaches 0. */
     /* When reconciliation noticed that this server is the leader, or 0 if it is not. */
     uint64_t leader_since_ms;
-    uint64_t rest_ms; /* Earliest time of the next comparison, which enforces RECONCILE_SHARE. */
+    uint64_t leadership; /* consensus_leadership at the last comparison */
+    uint64_t rest_ms;    /* Earliest time of the next comparison, which enforces RECONCILE_SHARE. */
     uint64_t wake_ms; /* when the next comparison is due, for example because a grace period ends */
     /* The catalog nodes that gossip does not know, as tracked by the leader since its election in
      * order to update the catalog. */

@@ -170,7 +170,7 @@ static void autopilot_watch_all(struct consensus *consensus, uint64_t now_ms)
     struct consensus_watched servers[RAFT_SERVERS_MAX];
 
     assert(consensus->role == RAFT_LEADER);
-    assert(consensus->autopilot.term == consensus->term);
+    assert(consensus->autopilot.leadership == consensus->leadership);
     for (size_t i = 0; i < configuration->count; i++) {
         const struct raft_server *server = &configuration->servers[i];
         const struct consensus_watched *known = autopilot_find(consensus, server->id);
@@ -186,15 +186,13 @@ void consensus_autopilot_sweep(struct consensus *consensus, uint64_t now_ms)
 {
     autopilot_watch_votes(consensus, now_ms);
     if (!consensus_leader_is_ready(consensus)) {
-        consensus->autopilot.term = 0;
         return;
     }
-    if (consensus->autopilot.term != consensus->term) {
-        /* This server has become leader in a new term. Discard the health data that it collected in
-         * earlier terms. */
+    if (consensus->autopilot.leadership != consensus->leadership) {
+        /* The health data of an earlier leadership has a gap. */
         consensus->autopilot.count = 0;
         consensus->autopilot.next_ms = 0;
-        consensus->autopilot.term = consensus->term;
+        consensus->autopilot.leadership = consensus->leadership;
         consensus->autopilot.since_ms = now_ms;
     }
     if (now_ms < consensus->autopilot.next_ms) {
@@ -217,7 +215,7 @@ bool consensus_autopilot_is_dead(struct consensus *consensus, raft_id id)
 {
     const struct consensus_watched *watched = autopilot_find(consensus, id);
 
-    return consensus->autopilot.term == consensus->term && watched != NULL &&
+    return consensus->autopilot.leadership == consensus->leadership && watched != NULL &&
            watched->dead_ms != 0 &&
            autopilot_stable(consensus, watched->dead_ms, consensus_now_ms(consensus));
 }
@@ -238,7 +236,7 @@ static bool autopilot_has_waited(const struct consensus *consensus,
 raft_id consensus_autopilot_promotion(const struct consensus *consensus, uint64_t now_ms)
 {
     assert(consensus->role == RAFT_LEADER);
-    if (consensus->autopilot.term != consensus->term) {
+    if (consensus->autopilot.leadership != consensus->leadership) {
         return 0;
     }
     for (size_t i = 0; i < consensus->autopilot.count; i++) {
@@ -277,7 +275,7 @@ static bool autopilot_may_give_up(const struct consensus *consensus)
 raft_id consensus_autopilot_removal(const struct consensus *consensus, uint64_t now_ms)
 {
     assert(consensus->role == RAFT_LEADER);
-    if (consensus->autopilot.term != consensus->term) {
+    if (consensus->autopilot.leadership != consensus->leadership) {
         return 0;
     }
     for (size_t i = 0; i < consensus->autopilot.count; i++) {

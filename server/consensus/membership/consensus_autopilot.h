@@ -41,8 +41,8 @@ struct consensus_autopilot {
     /* The followers keep this list too, because the leader may change during a repair. Unused
      * elements are zero. */
     struct consensus_voting voting[RAFT_SERVERS_MAX];
-    /* the leader's term in which the data below was collected; 0 if there is no data */
-    uint64_t term;
+    /* the leadership in which the data below was collected; 0 if there is no data */
+    uint64_t leadership;
     uint64_t since_ms;
     uint64_t next_ms;
     struct autopilot_config config;

@@ -178,11 +178,11 @@ static bool operator_probe_others(struct consensus *consensus, struct consensus_
                                      .entries = &entry,
                                      .entry_count = 1};
 
-    if (request->term == consensus->term) {
+    if (request->probed_leadership == consensus->leadership) {
         return consensus_surplus_is_covered(consensus, request->from, request->index, event.now_ms);
     }
     if (consensus_step(consensus, &event) == RAFT_OK) {
-        request->term = consensus->term;
+        request->probed_leadership = consensus->leadership;
         request->index = raft_last_index(consensus->raft);
     }
     return false;
@@ -262,9 +262,9 @@ static void operator_health(struct consensus *consensus, struct consensus_reques
 {
     struct buffer response = {0};
 
-    if (consensus->role == RAFT_LEADER && consensus->autopilot.term != consensus->term) {
-        /* Autopilot has no health data for this term yet. The request stays queued and is
-         * retried. */
+    if (consensus->role == RAFT_LEADER &&
+        consensus->autopilot.leadership != consensus->leadership) {
+        /* Autopilot has no health data yet. The request stays queued and is retried. */
         return;
     }
     consensus_health_encode(consensus, &response);

@@ -38,6 +38,7 @@ struct consensus_request {
     uint64_t start_ms;
     raft_id sent_to;
     uint64_t term;
+    uint64_t probed_leadership; /* in which the entry at `index` was proposed as a probe, or 0 */
     uint64_t index;
     size_t argument_size;
     char argument[];

@@ -256,11 +256,6 @@ static void early_evaluate(struct consensus *consensus, struct store_txn *txn,
     early_propose_record(consensus, &before, &after);
 }
 
-void consensus_early_interrupt(struct consensus *consensus)
-{
-    consensus->early.tick_ms = 0;
-}
-
 void consensus_early_sweep(struct consensus *consensus)
 {
     struct consensus_early *early = &consensus->early;
@@ -274,12 +269,13 @@ void consensus_early_sweep(struct consensus *consensus)
 
     if (early->term != consensus->term) {
         early->ending_index = early->ending_count = 0; /* The command is valid in one term only. */
+        early->term = consensus->term;
     }
     /* Renewals may have been waiting while this server was paused or could not apply entries. */
-    if (early->term != consensus->term || consensus->sessions.outdated ||
+    if (early->leadership != consensus->leadership || consensus->sessions.outdated ||
         consensus->apply.stalled ||
         duration_since_ms(early->tick_ms, now_ms) > CONSENSUS_PAUSE_MS) {
-        early->term = consensus->term;
+        early->leadership = consensus->leadership;
         early->since_ms = now_ms;
     }
     early->tick_ms = now_ms;

@@ -9,8 +9,10 @@
 #include "server/state/primary/early.h"
 
 struct consensus_early {
-    /* The term in which this leader has collected reports without a pause since `since_ms`. */
-    raft_term term;
+    raft_term term; /* of the commands that may be in the log */
+    /* The leadership in which this server has collected reports without a pause since `since_ms`.
+     */
+    uint64_t leadership;
     uint64_t since_ms;
     uint64_t tick_ms;
     size_t proposals; /* commands that have not completed yet */
@@ -25,8 +27,6 @@ struct consensus_early {
 /* Evaluates the reports on all clusters, and proposes the resulting commands. Does nothing unless
  * this server is the leader. */
 void consensus_early_sweep(struct consensus *consensus);
-/* Restarts the delay of early failover, because this leader may have missed renewals. */
-void consensus_early_interrupt(struct consensus *consensus);
 /* Returns true if a command that ends this session early may be in the log. A renewal must not be
  * acknowledged then, because the command could still be committed. */
 bool consensus_early_is_ending(const struct consensus *consensus, const struct uuid *session);

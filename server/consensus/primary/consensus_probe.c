@@ -203,12 +203,12 @@ static int probe_search(struct consensus *consensus, struct store_txn *txn)
             (struct watch_observer){.on_change = probe_on_change, .on_replaced = probe_on_replaced};
         watch_table_observe(consensus->options.watches, &probes->observer);
     }
-    if (probes->searched_term == consensus->term && !probes->changed) {
+    if (probes->searched_leadership == consensus->leadership && !probes->changed) {
         return STORE_OK;
     }
     const int rc = list_wanted(consensus, txn);
 
-    probes->searched_term = consensus->term;
+    probes->searched_leadership = consensus->leadership;
     probes->changed = rc != STORE_OK;
     return rc;
 }
@@ -337,19 +337,20 @@ static void probe_receive(struct consensus *consensus, struct reader *it, uint64
 
 /* Records that this server sends or receives a poll. Only a leader knows of renewals and of its own
  * connections, so its successor must assume that every primary was alive for as long as it led. A
- * decision needs the reports of a majority, and one of those voters has upheld the last lease. */
+ * decision needs the reports of a majority, and one of those voters has upheld the last lease.
+ * A leader that resumes its term has forgotten the renewals too, and is its own successor. */
 static void probe_note_poll(struct consensus *consensus)
 {
     struct consensus_probes *probes = &consensus->probes;
     const uint64_t now_ms = consensus_now_ms(consensus);
 
-    if (probes->polled_term != consensus->term && probes->polled_ms != 0) {
+    if (probes->polled_leadership != consensus->leadership && probes->polled_ms != 0) {
         probes->former_leader_ms = probes->polled_ms + CONSENSUS_SWEEP_MS + CONSENSUS_LEASE_MS;
         if (probes->former_leader_ms > now_ms) {
             probes->former_leader_ms = now_ms;
         }
     }
-    probes->polled_term = consensus->term;
+    probes->polled_leadership = consensus->leadership;
     probes->polled_ms = now_ms;
 }
 
@@ -440,6 +441,9 @@ void consensus_on_probe_report(struct consensus *consensus, raft_id from, struct
     const uint64_t stamp_ms = stamp_time_ms(consensus, reader_u64(&it));
     const bool allows = reader_u8(&it) == 1;
 
+    if (consensus->role == RAFT_LEADER) {
+        probe_note_poll(consensus); /* A late report may precede this leadership's first poll. */
+    }
     if (it.failed || stamp_ms == 0) {
         return;
     }

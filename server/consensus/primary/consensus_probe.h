@@ -51,14 +51,14 @@ struct consensus_probes {
     /* When `clusters` was last compared with the store, and the applied index at that time. */
     uint64_t refreshed_ms;
     raft_index refreshed_index;
-    /* The leader searches for clusters that want the rule once per term, and again when `changed`
-     * is set. The observer is in use if it has callbacks. */
+    /* The leader searches for clusters that want the rule once per leadership, and again when
+     * `changed` is set. The observer is in use if it has callbacks. */
     struct watch_observer observer;
-    raft_term searched_term;
+    uint64_t searched_leadership;
     bool changed;
-    /* When this server last sent or received a poll, and its term at that time. */
+    /* When this server last sent or received a poll, and the leadership at that time. */
     uint64_t polled_ms;
-    raft_term polled_term;
+    uint64_t polled_leadership;
     uint64_t former_leader_ms; /* A former leader may have seen signs of life until then, or 0. */
     struct consensus_probe_setting settings[RAFT_SERVERS_MAX];
 };

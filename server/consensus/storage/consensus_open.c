@@ -285,6 +285,7 @@ static int open_core(struct consensus *consensus, const struct raft_state *state
     consensus->role = raft_role(consensus->raft);
     consensus_metrics_role(consensus, consensus->role);
     consensus->term = raft_term_now(consensus->raft);
+    consensus->leadership++;
     consensus->apply_index = consensus->apply.index;
     consensus->raft_deadline_ms = consensus_now_ms(consensus);
     return 0;

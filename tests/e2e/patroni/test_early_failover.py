@@ -14,6 +14,8 @@ from harness.acl import grant
 from harness.topics.browser import Browser
 from harness.topics.doctor import finds
 from harness.topics.primary_name import ACL, let_anyone_read_the_catalog, wait_rule
+from harness.topics.raft import leads, raft_stat
+from harness.topics.shims import preload_disk, set_disk
 from patroni_api import Port
 
 pytestmark = pytest.mark.default
@@ -30,8 +32,9 @@ class Patroni:
         self.agents, self.server = agents or cluster.agents[:3], cluster.servers[0]
         self.scope, self.prefix = scope, "service/%s/" % scope
         self.sync_state = "sync"
-        self.postgres = Port(self.agents[0].address)
-        self.api = Port(self.agents[0].address, self.respond, tls)
+        with self.agents[0].host.inside():
+            self.postgres = Port(self.agents[0].address)
+            self.api = Port(self.agents[0].address, self.respond, tls)
         if not api_works:
             self.api.close()
         self.sessions = [
@@ -357,3 +360,36 @@ def test_an_open_port_does_not_keep_the_name_of_a_primary_without_an_agent(clust
     agent.kill()
     wait_for("the name to go", lambda: not server.addresses(name), 60)
     assert pg.is_locked() and pg.postgres.connections == 0 and set(pg.api.paths) <= {"/leader"}
+
+
+@pytest.mark.deep
+def test_an_old_observation_of_the_fence_stays_too_old_when_the_leader_resumes_its_term():
+    """The primary's ports close, but its Patroni goes on renewing. A leader that resumes its term
+    forgets these renewals. It must not take the last observation of the fence for a recent one."""
+
+    def renews_unfenced():
+        patroni.agents[0].call("PUT", "/v1/session/renew/" + patroni.sessions[0])
+        return patroni.state() == "not-fenced"
+
+    with Site(3, {"performance": None}, namespaces=True, prepare=preload_disk) as site:
+        with setting_up():
+            patroni = Patroni(site, "shop", agents=[site.start_agent(), site.start_agent()])
+            patroni.expect().die()
+            wait_for("an old observation", renews_unfenced)
+            leader = site.wait_leader()
+            term = raft_stat(leader, "term")
+            for server in site.servers:
+                set_disk(server, "stall")
+            leader.host.cut()
+            wait_for("the leader to step down", lambda: "left leader state" in leader.log())
+            leader.host.reconnect()
+            wait_for("the leader's return", lambda: leads(leader), 20)
+            for server in site.servers:
+                set_disk(server, None)
+            assert raft_stat(leader, "term") == term
+
+        end = time.monotonic() + 4 * DELAY
+        while time.monotonic() < end:
+            assert patroni.is_locked()
+            time.sleep(0.2)
+        assert patroni.state() == "not-fenced"

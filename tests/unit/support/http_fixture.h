@@ -54,6 +54,7 @@ struct consensus {
     enum feature_level level; /* A test lowers it to get the refusals of an upgrade. */
     struct fake_server *server;
     uint64_t index;
+    uint64_t resumptions; /* how often the leader has resumed its term */
     struct fake_proposal *first, **last;
     uv_timer_t step_timer;
     uv_timer_t expiry;
@@ -455,6 +456,11 @@ void consensus_forget_server(struct consensus *consensus, struct slice server)
 bool consensus_is_leader(const struct consensus *consensus)
 {
     return consensus->failure == CONSENSUS_OK;
+}
+
+uint64_t consensus_leadership(const struct consensus *consensus)
+{
+    return 1 + consensus->resumptions;
 }
 
 const struct uuid *consensus_cluster_id(const struct consensus *consensus)

@@ -13,6 +13,7 @@
 
 #include "server/consensus/message.h"
 #include "tests/unit/support/consensus_fixture.h"
+#include "tests/unit/support/resumed_term.h"
 #include "tests/unit/support/unit.h"
 
 /* These times are so long that the duration of a test does not matter. */
@@ -514,14 +515,31 @@ static void a_resumed_term_restarts_a_timer_unless_its_end_is_in_the_log(void **
     struct cluster *cluster = cluster_with_session(1);
 
     (void)state;
-    leader(cluster)->early.tick_ms = consensus_now_ms(leader(cluster));
     interrupt_term(leader(cluster));
-    assert_int_equal(leader(cluster)->early.tick_ms, 0);
     assert_remaining(leader(cluster), 2 * (uint64_t)TTL_MS);
     set_remaining(leader(cluster), &session_id, 0);
     cluster_wait(cluster, expiry_is_in_the_log);
     interrupt_term(leader(cluster));
     assert_false(renew(cluster));
+    cluster_free(cluster);
+}
+
+/* The resumption makes the renewed timer provisional again. */
+static void a_late_timer_is_not_used_after_a_resumed_term(void **state)
+{
+    struct cluster *cluster = cluster_with_session(3);
+    struct consensus *former = start_transfer(cluster);
+    const raft_term term = former->succession.offered_term;
+
+    (void)state;
+    former->succession.offered_term = 0; /* The test delivers the timers itself. */
+    cluster_wait(cluster, successor_leads);
+    struct consensus *successor = leader(cluster);
+
+    assert_true(renew(cluster));
+    resume_term(successor);
+    deliver(successor, former->id, term, successor->apply.index);
+    assert_remaining(successor, 2 * (uint64_t)TTL_MS);
     cluster_free(cluster);
 }
 
@@ -541,6 +559,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_series_of_slow_commands_does_not_stop_the_timers),
         cmocka_unit_test(a_change_of_leader_does_not_prolong_tombstones),
         cmocka_unit_test(a_resumed_term_restarts_a_timer_unless_its_end_is_in_the_log),
+        cmocka_unit_test(a_late_timer_is_not_used_after_a_resumed_term),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

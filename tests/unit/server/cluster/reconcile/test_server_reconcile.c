@@ -335,6 +335,19 @@ static void a_server_that_left_keeps_its_node_while_its_sessions_live(void **sta
     assert_string_equal(health_has(fixture, "node2"), "");
 }
 
+static void a_resumed_term_restarts_the_grace_periods(void **state)
+{
+    struct fixture *fixture = *state;
+
+    look_at_servers(fixture);
+    fixture->reconcile.leader_since_ms = 1;
+    look_at_servers(fixture);
+    assert_int_equal(fixture->reconcile.leader_since_ms, 1);
+    fixture->http.consensus.resumptions++;
+    look_at_servers(fixture);
+    assert_true(fixture->reconcile.leader_since_ms > 1);
+}
+
 /* --- reconciliation rules with a simulated clock --- */
 
 enum { S = 1000, MINUTE = 60 * S };
@@ -657,6 +670,7 @@ int main(int argc, char **argv)
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
         TEST(the_leader_keeps_the_servers_health),
+        TEST(a_resumed_term_restarts_the_grace_periods),
         TEST(a_returning_node_stays_critical_until_its_agent_has_synced),
         TEST(a_server_that_left_keeps_its_node_while_its_sessions_live),
         TEST(a_node_unknown_to_gossip_gets_a_grace_period),

@@ -17,7 +17,7 @@ static bool leader_has_watched_all_four(struct cluster *cluster)
     const int leader = leader_of(cluster);
     const struct consensus *consensus = leader < 0 ? NULL : cluster->servers[leader].consensus;
 
-    if (consensus == NULL || consensus->autopilot.term != consensus->term ||
+    if (consensus == NULL || consensus->autopilot.leadership != consensus->leadership ||
         consensus->autopilot.count != 4) {
         return false;
     }

@@ -5,6 +5,7 @@
 
 #include <signal.h>
 
+#include "tests/unit/support/resumed_term.h"
 #include "tests/unit/support/virtual_consensus_fixture.h"
 
 #define LEADER_KEY SLICE_LITERAL("service/pg/leader")
@@ -44,7 +45,8 @@ struct site {
     uint64_t died_ms;    /* 0 while the primary lives */
     uint64_t written_ms; /* when the primary last wrote its status key */
     enum objection objection;
-    uint64_t stamp; /* what the standby's agent has last received from its server */
+    bool fence_ages; /* The fence was last observed at `died_ms`. */
+    uint64_t stamp;  /* what the standby's agent has last received from its server */
 };
 
 /* --- the primary's ports --- */
@@ -193,12 +195,12 @@ static void site_act(struct site *site)
 {
     const uint32_t dead_ms = site->died_ms == 0 ? 0 : (uint32_t)(virtual_ms - site->died_ms);
     const enum objection objection = site->objection;
-    const struct early_report of_standby = {
-        .prober = early_prober_of(SLICE_LITERAL("b")),
-        .reached = true,
-        .silent_ms = objection == STANDBY_STILL_CONNECTS ? 0 : dead_ms,
-        .alive_ago_ms = dead_ms,
-        .fenced_ago_ms = 0}; /* An old observation would be another objection. */
+    const struct early_report of_standby = {.prober = early_prober_of(SLICE_LITERAL("b")),
+                                            .reached = true,
+                                            .silent_ms =
+                                                objection == STANDBY_STILL_CONNECTS ? 0 : dead_ms,
+                                            .alive_ago_ms = dead_ms,
+                                            .fenced_ago_ms = site->fence_ages ? dead_ms : 0};
     const uint64_t stamp =
         site_report(site, objection == STANDBY_REPORT_IS_FORGED ? "c" : "b", of_standby);
 
@@ -396,6 +398,38 @@ static void a_new_leader_waits_for_the_whole_delay(void **state)
     site_end(&site);
 }
 
+static void a_resumed_leader_waits_for_the_whole_delay(void **state)
+{
+    struct site site;
+
+    (void)state;
+    site_begin(&site, "b");
+    site_kill_primary(&site, NO_OBJECTION);
+    assert_true(site_keeps_lock(&site, DELAY_MS / 2));
+    resume_term(virtual_leader(site.cluster));
+    assert_true(site_keeps_lock(&site, DELAY_MS - STEP_MS));
+    assert_false(site_keeps_lock(&site, SLACK_MS));
+    site_end(&site);
+}
+
+/* The resumption makes the leader forget the renewals that have followed the observation. */
+static void an_old_observation_of_the_fence_stays_too_old_in_a_resumed_term(void **state)
+{
+    struct site site;
+
+    (void)state;
+    site_begin(&site, "b");
+    site.fence_ages = true;
+    site_kill_primary(&site, PRIMARY_RENEWS);
+    assert_true(site_keeps_lock(&site, EARLY_FENCE_AGE_MS));
+    site_expect_status(&site, EARLY_UNFENCED, "b");
+    site.objection = NO_OBJECTION;
+    resume_term(virtual_leader(site.cluster));
+    assert_true(site_keeps_lock(&site, DELAY_MS + SLACK_MS));
+    site_expect_status(&site, EARLY_UNFENCED, "b");
+    site_end(&site);
+}
+
 static void one_server_can_forbid_early_failover(void **state)
 {
     struct site site;
@@ -462,6 +496,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(any_objection_keeps_the_lock),
         cmocka_unit_test(a_renewal_fails_once_the_end_is_proposed),
         cmocka_unit_test(a_new_leader_waits_for_the_whole_delay),
+        cmocka_unit_test(a_resumed_leader_waits_for_the_whole_delay),
+        cmocka_unit_test(an_old_observation_of_the_fence_stays_too_old_in_a_resumed_term),
         cmocka_unit_test(one_server_can_forbid_early_failover),
         cmocka_unit_test(a_lock_that_the_primary_has_taken_again_lasts_for_the_ttl),
         cmocka_unit_test(the_lock_stays_unless_the_primary_was_fenced),

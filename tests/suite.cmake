@@ -202,6 +202,7 @@ proconsul_simulation(sim_site_unsaved_full deep site_sim --seed 941186)
 # In this seed, one server sees a dead server as failed, and the other sees it as left.
 proconsul_simulation(sim_site_failed_or_left deep site_sim --seed 940038)
 proconsul_simulation(sim_site_fence deep site_sim --fault fence --acl --seeds 6)
+proconsul_simulation(sim_site_resume deep site_sim --fault resume --layout dedicated --seeds 3)
 proconsul_simulation(sim_site_forge system site_sim --fault forge --seeds 2)
 proconsul_site_fault(sim_site_unseen 1 --fault unseen)
 set(doubt site_sim --fault doubt --rule on --layout dedicated)

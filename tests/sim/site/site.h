@@ -27,7 +27,6 @@ enum {
     DATABASES = 3,
     APPLICATIONS = 2,
     BURST_NAMES = 150,
-    PORT_REST = 8008,  /* Patroni's REST API */
     PATRONI_TRIES = 3, /* Patroni gives each request this fraction of its retry_timeout. */
 };
 
@@ -214,6 +213,8 @@ void sync_lead(const struct node *node, struct buffer *response);
 void sync_follow(const struct node *node, const struct node *holder);
 /* Turns early failover on, and then takes the primary out of service, or only seems to. */
 void fault_fence(void);
+/* Lets the observation of the fence grow too old, and then makes the leader resume its term. */
+void fault_resume(void);
 
 /* --- site_readers.c. These functions are used only with site.replicating. --- */
 

@@ -648,7 +648,7 @@ static struct fault server_faults[] = {
     {"damage", fault_damage, KIND_ALONE},   {"errors", fault_errors, KIND_ALONE},
     {"readers", fault_readers, KIND_ALONE}, {"doubt", fault_doubt, KIND_ALONE},
     {"change", fault_change, KIND_ALONE},   {"fleet", fault_fleet, KIND_ALONE},
-    {"crowd", fault_crowd, KIND_ALONE},
+    {"crowd", fault_crowd, KIND_ALONE},     {"resume", fault_resume, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last six run only if they are selected. */
@@ -709,7 +709,8 @@ void fault_prepare(void)
     const struct fault *fault = fault_named(site.only_fault);
 
     site.probes |= fault_among(probed_faults, PROBED_FAULTS, site.only_fault) != NULL;
-    site.synchronous = fault != NULL && fault->inject == fault_fence;
+    site.synchronous =
+        fault != NULL && (fault->inject == fault_fence || fault->inject == fault_resume);
     site.replicating = fault != NULL && fault->inject == fault_readers;
     if (site.synchronous || site.replicating) {
         site.rule = true;

@@ -15,10 +15,12 @@
 #define TICK (50 * MS)
 /* A report may be this old when the command that rests on it is applied. */
 #define REPORT_AGE_MAX (2 * SECOND)
+/* The observation of the fence may be 4 s older than the last renewal. The rest is for transit. */
+#define FENCE_AGE_MAX (5 * SECOND)
 #define REST_TIMEOUT (2 * SECOND) /* how long a candidate waits for a silent primary */
 #define REQUEST_TIMEOUT (site.patroni.retry_timeout / PATRONI_TRIES)
 
-enum { COMMITS_MAX = 1 << 14, PORT_POSTGRESQL = 5432, TEXT_BYTES = 256 };
+enum { COMMITS_MAX = 1 << 14, TEXT_BYTES = 256 };
 
 struct commits {
     uint8_t bits[COMMITS_MAX / 8];
@@ -32,6 +34,7 @@ static struct database {
     /* The sync key as its Patroni last read it. */
     const struct node *key_leader, *key_standby;
     long long key_index;
+    uint64_t fence_shown_at; /* when its REST API last reported a synchronous standby */
     /* For each host, when this server last accepted its connections, and when it last had not done
      * so for DELAY. */
     uint64_t served_at[HOSTS_MAX], absent_at[HOSTS_MAX];
@@ -141,6 +144,7 @@ void sync_describe(const struct node *node, struct buffer *body)
 
     buffer_append_text(body, "{\"replication\":[");
     if (standby != NULL && streams(standby, node)) {
+        database_of(node)->fence_shown_at = now;
         buffer_printf(body, "{\"application_name\":\"%s\",\"sync_state\":\"sync\"}",
                       standby->host->name);
     }
@@ -284,6 +288,12 @@ WRAP(int, early_end_apply,
     checked_index = write->index;
     site.sessions_safe_since = NEVER;
     trace("the session of %s ends early", promoted->host->name);
+    if (promoted->patroni->session_at > database->fence_shown_at + FENCE_AGE_MAX &&
+        check_exceeds(CHECK_DURABLE, 1)) {
+        fail("durable: the session of %s has ended early, although it was renewed long after its "
+             "fence was observed",
+             promoted->host->name);
+    }
     for (const struct node *node = site.nodes; node < site.applications; node++) {
         if ((node->server || node == database->required) && node != promoted && node_runs(node) &&
             now - database->absent_at[node->host->index] > REPORT_AGE_MAX &&
@@ -364,16 +374,23 @@ static void delay_write(const struct node *primary)
     buffer_deinit(&response);
 }
 
-void fault_fence(void)
+/* Turns early failover on, and waits until it is armed. */
+static void arm(void)
 {
     static const char config[] = "{\"synchronous_mode\":true,\"proconsul\":{\"early_failover\":5}}";
-    static unsigned episode;
-    const unsigned servers = (1U << site.server_count) - 1;
 
     (void)http_call(site.applications->host, "PUT", "/v1/kv/service/" SCOPE "/config",
                     slice_from_text(config), site.patroni.retry_timeout, NULL);
     await_reason(EARLY_READY, 50 * SECOND, "the rule has not been armed");
     thread_sleep(random_from(&site.random, 0, site.patroni.loop_wait));
+}
+
+void fault_fence(void)
+{
+    static unsigned episode;
+    const unsigned servers = (1U << site.server_count) - 1;
+
+    arm();
     struct node *primary = &site.nodes[promoted->host->index], *leader = check_leader();
 
     /* Three consecutive seeds cover all cases. */
@@ -407,6 +424,52 @@ void fault_fence(void)
     cut(primary, 0);
     node_start(primary);
     node_start(leader);
+}
+
+static void hang_disks(bool hang)
+{
+    for (size_t i = 0; i < site.server_count; i++) {
+        hosts[i].disk_hangs = hang;
+    }
+}
+
+/* Cuts the leader off until it has stepped down. No server can store a vote meanwhile. */
+static void interrupt_term(const struct node *leader)
+{
+    struct consensus_stats before;
+
+    consensus_stats(leader->consensus, &before);
+    hang_disks(true);
+    cut(leader, ~0U);
+    while (consensus_is_leader(leader->consensus)) {
+        thread_sleep(TICK);
+    }
+    thread_sleep(random_from(&site.random, 0, SECOND));
+    cut(leader, 0);
+    thread_sleep(3 * SECOND);
+    check_leader_kept(leader, before.term);
+    hang_disks(false);
+}
+
+void fault_resume(void)
+{
+    arm();
+    struct node *primary = &site.nodes[promoted->host->index];
+
+    trace("the ports of %s close", primary->host->name);
+    primary->host->database_closed = true;
+    thread_sleep(TICK); /* A check that has already connected still gets its response. */
+    primary->patroni->reported = HEALTH_UNKNOWN;
+    thread_sleep(FENCE_AGE_MAX + site.patroni.loop_wait + random_from(&site.random, SECOND, DELAY));
+    await_reason(EARLY_UNFENCED, DELAY, "the observation of the fence has not become too old");
+    node_kill(primary, true);
+    /* Otherwise the leader or its majority could be lost with the primary. */
+    if (!site.combined) {
+        interrupt_term(check_leader());
+    }
+    thread_sleep(2 * DELAY);
+    primary->host->database_closed = false;
+    node_start(primary);
 }
 
 void sync_start(void)

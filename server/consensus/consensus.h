@@ -432,6 +432,10 @@ void consensus_leave(struct consensus *consensus, void (*done)(void *context), v
  * exactly once, within CONSENSUS_SURPLUS_MS, and never before this function has returned. */
 void consensus_leave_if_surplus(struct consensus *consensus, void (*done)(void *context),
                                 void *context);
+/* Returns true once consensus_leave_if_surplus is about to ask a leader for the removal. A removed
+ * server receives no entries, so clients must use another server from then on. on_sweep is called
+ * when the result changes, and the server refuses writes CONSENSUS_LEAVE_NOTICE_MS later. */
+bool consensus_expects_removal(const struct consensus *consensus);
 
 enum { CONSENSUS_ADDRESS_BYTES = 96 }; /* buffer size for a server's address and port */
 /* One server's entry in the autopilot health report, as seen by the leader. */

@@ -497,8 +497,10 @@ static void daemon_on_watchdog(uv_timer_t *handle)
     }
     metrics_time_ns(daemon->metrics, METRIC_LOOP_STALL, late_ms * NS_PER_MS);
     metrics_gauge(daemon->metrics, METRIC_LOOP_STALL_MAX, (double)life->stall_ms_max);
-    if (!daemon->stopping) {
+    if (!daemon->stopping || daemon->awaits_decision) {
         daemon->role->tick(daemon->context, now_ms + life->watchdog_ms - life->watchdog_due_ms);
+    }
+    if (!daemon->stopping) {
         daemon_address_tick(daemon);
         daemon_loss_tick(daemon, now_ms);
         daemon_auto_encrypt_tick(daemon);
@@ -703,6 +705,7 @@ static void daemon_notify_failure(const struct errmsg *err)
 static void daemon_stop(struct daemon *daemon)
 {
     daemon->stopping = true;
+    daemon->awaits_decision = false;
     daemon_watches_set(daemon, NULL);
     daemon_files_stop(daemon);
     daemon_stop_doctor(daemon);

@@ -157,6 +157,7 @@ struct daemon {
     bool leaving;    /* the node is leaving the cluster permanently */
     /* The configuration says to leave after this signal. A server does so only if it is surplus. */
     bool asked_to_leave;
+    bool awaits_decision; /* A stopping server waits to learn that, and still needs its `tick`. */
 };
 
 /* Runs the process until SIGTERM or SIGINT. Takes ownership of `config`. `daemon` must be zeroed,

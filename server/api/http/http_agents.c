@@ -588,6 +588,11 @@ static void agents_on_timer(uv_timer_t *timer)
         (fitness == CONSENSUS_UNFIT_LEADERLESS && changed)) {
         agents_dismiss_consul(http);
     }
+    /* During an election no server is fit. The others then hold a write, but this one would refuse
+     * it, so agents must not fall back on it. */
+    if (consensus_expects_removal(http->options.consensus)) {
+        http_agents_drain(http);
+    }
 }
 
 void http_server_check_fitness(struct http_server *http)

@@ -20,6 +20,9 @@
 
 #define OPERATOR_LOG "agent.server.operator"
 #define OPERATOR_MANY "too many requests at once, try again"
+/* A follower recognizes this response of the leader by its text, which must not change. */
+#define OPERATOR_UNCONFIRMED                                                                       \
+    "no leader has confirmed the removal in time; check `proconsul operator raft list-peers`"
 
 /* --- requests --- */
 
@@ -327,22 +330,22 @@ void consensus_on_operate(struct consensus *consensus, raft_id from, struct slic
 
 /* --- on followers --- */
 
-static void operator_forward(struct consensus *consensus, struct consensus_request *request)
+static void operator_forward(struct consensus *consensus, struct consensus_request *request,
+                             raft_id leader)
 {
-    assert(consensus->leader != consensus->id);
+    assert(leader != consensus->id);
     assert(request->state == REQUEST_QUEUED);
     assert(request->from == 0);
-    if (consensus->leader == 0 || !peers_is_up(consensus->peers, consensus->leader)) {
+    if (leader == 0 || !peers_is_up(consensus->peers, leader)) {
         return;
     }
     request->request = consensus_next_request(consensus);
     buffer_clear(&consensus->scratch);
     message_put_operate(&consensus->scratch, request->request, (uint8_t)request->operation,
                         operator_argument(request));
-    if (peers_send(consensus->peers, consensus->leader, MESSAGE_OPERATE,
-                   buffer_slice(&consensus->scratch))) {
+    if (peers_send(consensus->peers, leader, MESSAGE_OPERATE, buffer_slice(&consensus->scratch))) {
         request->state = REQUEST_SENT;
-        request->sent_to = consensus->leader;
+        request->sent_to = leader;
     }
 }
 
@@ -373,6 +376,12 @@ void consensus_on_operated(struct consensus *consensus, raft_id from, struct sli
         request->state = REQUEST_QUEUED;
         break;
     case MESSAGE_FAILED:
+        if (slice_equal(text, SLICE_LITERAL(OPERATOR_UNCONFIRMED))) {
+            /* A leader of version 1.1.0 gives up after 5 s, possibly during the removal. */
+            request->state = REQUEST_QUEUED;
+            operator_forward(consensus, request, from);
+            break;
+        }
         (void)snprintf(failure, sizeof(failure), "%.*s", (int)text.size, text.data);
         operator_finish(consensus, request, failure, SLICE_EMPTY);
         break;
@@ -446,7 +455,7 @@ static void operator_tick(struct consensus *consensus, struct consensus_request 
                    consensus->leader == 0) {
             operator_health(consensus, request);
         } else {
-            operator_forward(consensus, request);
+            operator_forward(consensus, request, consensus->leader);
         }
         break;
     case REQUEST_SENT:
@@ -463,10 +472,15 @@ static void operator_tick(struct consensus *consensus, struct consensus_request 
 static uint64_t operator_timeout_ms(const struct consensus *consensus,
                                     const struct consensus_request *request)
 {
-    if (request->operation == CONSENSUS_REMOVE_SURPLUS) {
+    if (request->operation != CONSENSUS_REMOVE_SURPLUS) {
+        return consensus->options.rpc_hold_timeout_ms;
+    }
+    /* The longer time stays if the surplus ends, because the removal of another server may still
+     * need this one's vote. The leader leaves the choice to the server that has asked. */
+    if (request->from != 0 || consensus->operators.was_surplus) {
         return CONSENSUS_SURPLUS_MS;
     }
-    return consensus->options.rpc_hold_timeout_ms;
+    return CONSENSUS_TERMINATE_MS;
 }
 
 /* Returns whether a leaving server must delay its removal, after which it would not learn the
@@ -490,7 +504,11 @@ static void operator_terminating(struct consensus *consensus, struct consensus_r
     }
     const char *refusal = consensus_surplus_refusal(consensus, consensus->id);
 
-    request->state = REQUEST_QUEUED;
+    consensus->operators.was_surplus |= refusal == NULL;
+    /* A server loses its leader when its removal begins, and must still accept the response. */
+    if (consensus->leader != 0) {
+        request->state = REQUEST_QUEUED;
+    }
     if (consensus->role == RAFT_LEADER) {
         /* A leader that removed itself could leave the site to an election timeout. It therefore
          * tries to hand over until it can ask its successor. */
@@ -503,8 +521,8 @@ static void operator_terminating(struct consensus *consensus, struct consensus_r
                !peers_is_up(consensus->peers, consensus->leader)) {
         /* Only a server that may be surplus waits for a leader. A member that has just restarted
          * cannot tell, because it has not read MinQuorum yet. */
-        const bool informed =
-            consensus_has_state(consensus) || consensus_server(consensus, consensus->id) == NULL;
+        const bool informed = consensus->operators.was_surplus || consensus_has_state(consensus) ||
+                              consensus_server(consensus, consensus->id) == NULL;
 
         if (refusal != NULL && informed) {
             operator_finish(consensus, request, refusal, SLICE_EMPTY);
@@ -513,16 +531,18 @@ static void operator_terminating(struct consensus *consensus, struct consensus_r
         operator_finish(consensus, request, "the leader runs an earlier version", SLICE_EMPTY);
     } else if (refusal == NULL && consensus->operators.leave_ms == 0) {
         consensus->operators.leave_ms = now_ms + CONSENSUS_LEAVE_NOTICE_MS;
+        if (consensus->options.on_sweep != NULL) {
+            consensus->options.on_sweep(consensus->options.context);
+        }
     } else if (!operator_awaits_writes(consensus, request, now_ms)) {
-        operator_forward(consensus, request);
+        operator_forward(consensus, request, consensus->leader);
     }
 }
 
 static const char *operator_timeout_text(const struct consensus_request *request)
 {
     if (request->operation == CONSENSUS_REMOVE_SURPLUS) {
-        return "no leader has confirmed the removal in time; check `proconsul operator raft "
-               "list-peers`";
+        return OPERATOR_UNCONFIRMED;
     }
     if (request->state == REQUEST_QUEUED) {
         return consensus_strerror(CONSENSUS_ENOLEADER);
@@ -625,6 +645,11 @@ static void operator_on_surplus_decided(void *context, const char *failure, stru
                   "stopping without a confirmed removal, despite leave_on_terminate: %s", failure);
     }
     operator_on_left(context);
+}
+
+bool consensus_expects_removal(const struct consensus *consensus)
+{
+    return consensus->operators.terminating && consensus->operators.leave_ms != 0;
 }
 
 void consensus_leave_if_surplus(struct consensus *consensus, void (*done)(void *context),

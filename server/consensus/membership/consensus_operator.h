@@ -14,7 +14,10 @@ enum {
     CONSENSUS_REQUESTS_MAX = 256,
     CONSENSUS_LEAVE_NOTICE_MS = 250, /* time for the agents of a leaving server to find another */
     /* A server that stops with leave_on_terminate waits this long for the leader's decision. */
-    CONSENSUS_SURPLUS_MS = 5000,
+    CONSENSUS_TERMINATE_MS = 5000,
+    /* The same for a server that knows that it is surplus. Its removal can take an election and
+     * five syncs, and the site may lose its majority if the server stops as a voter. */
+    CONSENSUS_SURPLUS_MS = 60 * 1000,
 };
 
 enum consensus_request_state {
@@ -51,6 +54,7 @@ struct consensus_operators {
     void *left_context;
     uint64_t leave_ms; /* when CONSENSUS_LEAVE_NOTICE_MS ends, or 0 if this server is not leaving */
     bool terminating;  /* consensus_leave_if_surplus has been called */
+    bool was_surplus;  /* this server has found itself surplus since that call */
 };
 
 void consensus_operator_tick(struct consensus *consensus, uint64_t now_ms);

@@ -524,6 +524,7 @@ static void server_on_left(void *context)
     struct server *server = context;
 
     if (--server->leaves_pending == 0) {
+        server->daemon.awaits_decision = false;
         consensus_hand_over(server->consensus, daemon_drain, &server->daemon);
     }
 }
@@ -566,6 +567,7 @@ static void server_end(void *context)
     consensus_note_stop(server->consensus);
     if (server->daemon.asked_to_leave) {
         server->leaves_pending = 1;
+        server->daemon.awaits_decision = true;
         consensus_leave_if_surplus(server->consensus, server_on_left, server);
     } else {
         consensus_hand_over(server->consensus, daemon_drain, &server->daemon);
@@ -604,7 +606,7 @@ static void server_tick(void *context, uint64_t elapsed_ms)
     server_acl_tick(&server->acl);
     server_heartbeat(server);
     server_ca_tick(&server->ca);
-    if (server->backup != NULL) {
+    if (server->backup != NULL && !server->daemon.stopping) {
         backup_tick(server->backup);
     }
     server_ties_tick(&server->ties);

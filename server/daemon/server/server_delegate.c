@@ -2,7 +2,9 @@
  *
  * Being behind is not enough, because all servers are behind during an election or while they apply
  * a large command. The server first tests another one with a read in the default consistency mode.
- * Only a current server can complete that read quickly. */
+ * Only a current server can complete that read quickly.
+ *
+ * A server that expects its removal delegates without a test, and until it exits. */
 
 #include "server/daemon/server/server_delegate.h"
 
@@ -36,9 +38,10 @@ struct delegate_waiter {
 /* Returns true if the server delegates, and has a fit server or can expect one soon. */
 static bool delegate_has_source(const struct server_delegate *delegate)
 {
+    const uint64_t unfit_ms = duration_since_ms(delegate->fit_ms, uv_now(delegate->daemon->loop));
+
     return delegate->state == DELEGATE_ON &&
-           duration_since_ms(delegate->fit_ms, uv_now(delegate->daemon->loop)) <
-               DELEGATE_PATIENCE_MS;
+           (unfit_ms < DELEGATE_PATIENCE_MS || consensus_expects_removal(delegate->consensus));
 }
 
 /* --- HTTP --- */
@@ -154,8 +157,8 @@ static void delegate_publish(struct server_delegate *delegate)
         delegate->fit_ms = uv_now(delegate->daemon->loop);
     }
     /* Clients have seen the state of the lost source. Its agents now come to this server, and the
-     * local clients return when the relaying ends. */
-    if (delegate->state == DELEGATE_ON &&
+     * local clients return when the relaying ends. Neither happens before a removal. */
+    if (delegate->state == DELEGATE_ON && !consensus_expects_removal(delegate->consensus) &&
         ((delegate->fit && !fit) || (delegate->relays && !delegate_has_source(delegate)))) {
         consensus_outdate_state(delegate->consensus);
     }
@@ -183,7 +186,10 @@ static void delegate_set_state(struct server_delegate *delegate, enum delegate_s
         upstream_cancel(delegate->test);
         delegate->test = NULL;
     }
-    if (switches) {
+    if (switches && consensus_expects_removal(delegate->consensus)) {
+        log_write(LOG_INFO, "agent.server",
+                  "this server waits for its removal, and relays requests to another server");
+    } else if (switches) {
         log_write(LOG_INFO, "agent.server", "%s",
                   state == DELEGATE_ON
                       ? "this server is behind, so it relays requests to another server"
@@ -222,7 +228,8 @@ static void delegate_on_confirmed(void *context, enum consensus_error error,
 
     (void)freshness;
     delegate->confirming = false;
-    if (error == CONSENSUS_OK && consensus_lag_ms(delegate->consensus) < DELEGATE_CURRENT_MS) {
+    if (error == CONSENSUS_OK && consensus_lag_ms(delegate->consensus) < DELEGATE_CURRENT_MS &&
+        !consensus_expects_removal(delegate->consensus)) {
         delegate_set_state(delegate, DELEGATE_OFF);
     }
 }
@@ -241,6 +248,9 @@ static void delegate_confirm(struct server_delegate *delegate)
 static enum delegate_state delegate_next_state(const struct server_delegate *delegate,
                                                uint64_t lag_ms)
 {
+    if (consensus_expects_removal(delegate->consensus) && !delegate->daemon->v1.standby) {
+        return DELEGATE_ON;
+    }
     /* During a migration, the store is only a copy of Consul's and serves no lookups. */
     if ((lag_ms < DELEGATE_CURRENT_MS && delegate->state != DELEGATE_ON) ||
         delegate->daemon->v1.standby) {

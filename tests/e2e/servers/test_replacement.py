@@ -9,9 +9,15 @@ import pytest
 import yaml
 
 from harness import BINARY, ROOT, Site, blocks, run_program, wait_for
-from harness.topics.raft import leads, voters
+from harness.topics.raft import voters
 from harness.topics.releases import program_of, recent_log
-from harness.topics.replacement import REPLACEABLE, launch, terminate, wait_exact_voters
+from harness.topics.replacement import (
+    REPLACEABLE,
+    launch,
+    make_leader,
+    terminate,
+    wait_exact_voters,
+)
 from workloads import Writer, check_acknowledged, stop_all
 
 NO_SIZE = {"bootstrap_expect": None}
@@ -20,12 +26,6 @@ NO_SIZE = {"bootstrap_expect": None}
 def set_min_quorum(server, count):
     command = ["operator", "autopilot", "set-config", "-min-quorum=%d" % count]
     wait_for("MinQuorum", lambda: server.cli(*command).returncode == 0)
-
-
-def make_leader(server):
-    path = "/v1/operator/raft/transfer-leader?id=" + server.node_id()
-    wait_for("the transfer", lambda: server.request("POST", path) and leads(server))
-    server.site.wait_leader()
 
 
 @pytest.mark.parametrize(

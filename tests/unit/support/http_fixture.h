@@ -476,6 +476,12 @@ enum consensus_fitness consensus_fitness(const struct consensus *consensus)
     return consensus->fitness;
 }
 
+bool consensus_expects_removal(const struct consensus *consensus)
+{
+    (void)consensus;
+    return false;
+}
+
 void consensus_leader_address(const struct consensus *consensus, char *out, size_t out_bytes)
 {
     (void)snprintf(out, out_bytes, "%s",

@@ -507,6 +507,7 @@ static void daemon_on_watchdog(uv_timer_t *handle)
         daemon_metrics_tick(daemon, now_ms);
         daemon_coordinate_tick(daemon, now_ms);
         daemon_watches_tick(daemon);
+        daemon_size_watch(daemon);
         daemon_files_tick(daemon, now_ms);
         if (daemon->http != NULL) {
             http_server_check_follows(daemon->http);

@@ -107,6 +107,13 @@ struct daemon_statsd {
     struct buffer lines;
 };
 
+/* What a server with leave_on_terminate has last found out about the site's intended size. */
+struct daemon_size {
+    bool unknown;         /* Neither MinQuorum nor any server's bootstrap_expect is set. */
+    uint64_t intended;    /* the intended number of voters */
+    uint64_t exceeded_ms; /* the Unix time since which there have been more voters, or 0 */
+};
+
 /* The state of a running agent. A component's pointer is NULL before the component starts and after
  * it stops. */
 struct daemon {
@@ -117,6 +124,7 @@ struct daemon {
     struct config *config;
     /* The recent stalls of the event loop, and the time of the last one by uv_hrtime. */
     uint64_t stall_count, stalled_ms;
+    struct daemon_size size;
     bool restarted; /* An earlier process has used the data directory. */
     struct uuid node_id;
     char node_id_text[UUID_TEXT_BYTES + 1];

@@ -9,9 +9,11 @@
 #include "server/agent/patroni/doubt.h"
 #include "server/api/consul/migrate/migration_settings.h"
 #include "server/base/duration.h"
+#include "server/base/log.h"
 #include "server/base/usage.h"
 #include "server/base/wall.h"
 #include "server/cluster/backup/backup_status.h"
+#include "server/consensus/membership/consensus_surplus.h"
 #include "server/daemon/daemon_internal.h"
 #include "server/diagnostics/doctor/doctor.h"
 #include "server/net/activation.h"
@@ -21,6 +23,7 @@ enum {
     DOCTOR_LOSS_MS = 60 * 1000, /* Packet loss is reported for this long after it was seen. */
     DOCTOR_STALLS_MIN = 5,      /* A shorter series of stalls is not reported. */
     DOCTOR_LIMIT_PERCENT = 80,  /* A limit is reported once this much of it is used. */
+    DOCTOR_SURPLUS_MS = 30 * 60 * 1000, /* A replacement of servers is over after this time. */
     DAY_S = 24 * 3600,
 };
 
@@ -66,10 +69,6 @@ static void inspect_gossip(const struct daemon *daemon, struct doctor_findings *
     const struct config *config = daemon->config;
     const size_t keys = gossip_keyring(pool_gossip(membership_pool(daemon->membership)))->count;
 
-    if (membership_foreign_server(daemon->membership)[0] != '\0') {
-        doctor_add(findings, DOCTOR_SECOND_CLUSTER, host, "%s",
-                   membership_foreign_server(daemon->membership));
-    }
     if (keys > 1) {
         doctor_add(findings, DOCTOR_KEYRING_ROTATION, host, "%zu", keys);
     }
@@ -102,6 +101,56 @@ static void add_about(struct doctor_findings *findings, enum doctor_kind kind,
     }
     doctor_add(findings, kind, subject, "%.*s", (int)detail.size, detail.data);
     json_decref(subject.needs);
+}
+
+static void inspect_second_cluster(const struct daemon *daemon, struct doctor_findings *findings)
+{
+    const char *address = membership_foreign_server(daemon->membership);
+
+    if (address[0] == '\0') {
+        return;
+    }
+    if (daemon->config->server) {
+        doctor_add(findings, DOCTOR_SECOND_CLUSTER, host, "%s", address);
+    } else {
+        add_about(findings, DOCTOR_SECOND_CLUSTER, RESOURCE_NODE,
+                  slice_from_text(daemon->config->node_name), slice_from_text(address));
+    }
+}
+
+void daemon_size_watch(struct daemon *daemon)
+{
+    struct daemon_size *size = &daemon->size;
+    size_t voters;
+
+    if (daemon->v1.consensus == NULL || !daemon->config->leave_on_terminate ||
+        !consensus_surplus_size(daemon->v1.consensus, &size->intended, &voters)) {
+        return;
+    }
+    if (size->intended == 0 && !size->unknown) {
+        log_write(LOG_WARN, "agent",
+                  "leave_on_terminate has no effect, because the site's intended size is unknown; "
+                  "run `proconsul operator autopilot set-config -min-quorum=N`, where N is the "
+                  "number of servers that will stay");
+    }
+    size->unknown = size->intended == 0;
+    if (size->unknown || voters <= size->intended) {
+        size->exceeded_ms = 0;
+    } else if (size->exceeded_ms == 0) {
+        size->exceeded_ms = wall_now_ms();
+    }
+}
+
+static void inspect_size(const struct daemon_size *size, struct doctor_findings *findings)
+{
+    if (size->unknown) {
+        doctor_add(findings, DOCTOR_SIZE_UNKNOWN, host, "%s", "");
+    } else if (size->exceeded_ms != 0) {
+        const bool lasts = duration_since_ms(size->exceeded_ms, wall_now_ms()) >= DOCTOR_SURPLUS_MS;
+
+        doctor_add(findings, lasts ? DOCTOR_SIZE_OUTDATED : DOCTOR_SIZE_EXCEEDED, host, "%llu",
+                   (unsigned long long)size->intended);
+    }
 }
 
 static void inspect_registrations(const struct agent *agent, struct doctor_findings *findings)
@@ -220,6 +269,7 @@ static void doctor_inspect(void *context, struct doctor_findings *findings)
     const struct v1 *v1 = &daemon->v1;
     struct errmsg problem;
 
+    inspect_second_cluster(daemon, findings);
     if (activation_port_is_shared(&problem)) {
         doctor_add(findings, DOCTOR_PORT_SHARED, host, "%s", problem.text);
     }
@@ -245,6 +295,8 @@ static void doctor_inspect(void *context, struct doctor_findings *findings)
     if (v1->backup != NULL) {
         inspect_backup(v1->backup, findings);
     }
+    daemon_size_watch(daemon);
+    inspect_size(&daemon->size, findings);
     daemon_watches_inspect(daemon, findings);
     inspect_mirror(daemon->metrics, findings);
     inspect_machine(daemon, findings);

@@ -47,6 +47,9 @@ int daemon_start_doctor(struct daemon *daemon, struct errmsg *err);
 /* Fails the requests that wait for a run of doctor, and abandons this agent's reports. Call it
  * before any other component stops. It is safe to call twice. */
 void daemon_stop_doctor(struct daemon *daemon);
+/* Updates daemon->size on a server with leave_on_terminate, and logs a warning when the size turns
+ * out to be unknown. Call it about once a second. */
+void daemon_size_watch(struct daemon *daemon);
 /* Handles an untrusted gossip datagram of a run of doctor (enum doctor_message). */
 void daemon_doctor_hear(struct daemon *daemon, struct slice sender, struct slice message);
 

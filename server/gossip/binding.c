@@ -114,6 +114,14 @@ static struct uuid view_cluster(const struct binding *binding)
                                                                     : view->servers;
 }
 
+struct uuid binding_live_cluster(const struct binding *binding)
+{
+    if (uuid_is_zero(&binding->view.servers)) {
+        return (struct uuid){{0}};
+    }
+    return view_cluster(binding);
+}
+
 /* Returns true if an agent whose join addresses have changed must not move to the cluster `id` yet.
  * A reused address may merely have responded sooner than those of the agent's own cluster. */
 static bool must_await_former(struct binding *binding, const struct uuid *id, uint64_t now_ms)

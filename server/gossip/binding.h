@@ -78,6 +78,9 @@ void binding_set(struct binding *binding, const struct uuid *id);
  * the complete view to binding.view. */
 void binding_observe(const struct binding *binding, struct binding_view *view,
                      const struct gossip_event *event);
+/* Returns the cluster that the response in binding.view leads to. Returns zero if that is unclear,
+ * or if the responder knows no live server. */
+struct uuid binding_live_cluster(const struct binding *binding);
 /* Decides whether the agent may join the pool in binding.view. `requested` means that an operator
  * has asked for the join. Returns NULL and stores the cluster that the agent must be bound to in
  * `*id`, which may be zero. Otherwise returns a static text with the reason for refusing. */

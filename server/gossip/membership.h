@@ -295,7 +295,8 @@ bool membership_may_bootstrap(struct membership *membership);
  * or "" if it has found no obstacle. The membership owns the result. */
 const char *membership_bootstrap_obstacle(const struct membership *membership);
 /* Returns the "ip:port" of a running server that has this datacenter's name but another cluster ID,
- * or "" if the last scan has found none. The membership owns the result. */
+ * or "" if the last scan has found none. On a client agent, it is a join address that leads to such
+ * a server, while another one leads to the agent's own cluster. The membership owns the result. */
 const char *membership_foreign_server(const struct membership *membership);
 /* Records that this server has Raft state, and stops advertising bootstrap_expect. */
 void membership_bootstrapped(struct membership *membership);

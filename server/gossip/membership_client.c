@@ -1,6 +1,8 @@
 /* Keeps a client agent in its cluster. It runs the peeks that binding.c needs, and carries out that
  * module's decisions. */
 
+#include <stdio.h>
+
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/gossip/membership_internal.h"
@@ -10,6 +12,7 @@ enum {
     SCAN_AGE_SHARE = 16,
     /* Maximum time between two scans of a client agent that has lost its servers. */
     SCAN_PAUSE_MS_MAX = 4000,
+    SCAN_SPLIT_MS = 10 * 1000, /* the time between two scans for a second cluster */
 };
 
 const struct uuid *membership_cluster(const struct membership *membership)
@@ -92,7 +95,48 @@ const char *membership_client_check_join(void *context, bool requested)
     } else if (uuid_is_zero(&neighbor) && !uuid_is_zero(&binding->neighbor)) {
         membership_save_now(membership);
     }
+    membership->client.split.wanted |= refusal != NULL && !requested;
     return refusal;
+}
+
+/* --- a second cluster --- */
+
+static void split_on_result(struct pool_scan *scan, const char *address)
+{
+    struct membership_client *client = CONTAINER_OF(scan, struct membership_client, split.scan);
+    const struct uuid id = binding_live_cluster(&client->binding);
+
+    if (address == NULL || uuid_is_zero(&id)) {
+        return;
+    }
+    if (uuid_equal(&id, &client->binding.id)) {
+        client->split.found_own = true;
+    } else {
+        (void)snprintf(client->split.found, sizeof(client->split.found), "%s", address);
+    }
+}
+
+/* A refusal alone proves nothing, because the address may be a saved one, or the agent may have
+ * left that cluster on purpose. Only the responses to one scan of the join addresses count. */
+static void split_tick(struct membership *membership, uint64_t now_ms)
+{
+    struct split_scan *split = &membership->client.split;
+
+    if (split->running && split->scan.pending == 0) {
+        split->running = false;
+        split->next_ms = now_ms + SCAN_SPLIT_MS;
+        (void)snprintf(split->foreign, sizeof(split->foreign), "%s",
+                       split->found_own ? split->found : "");
+        split->wanted |= split->foreign[0] != '\0';
+    }
+    if (!membership->client.connected) {
+        split->foreign[0] = '\0'; /* The agent may be about to move. */
+    } else if (split->wanted && !split->running && now_ms >= split->next_ms) {
+        split->running = true;
+        split->wanted = split->found_own = false;
+        split->found[0] = '\0';
+        pool_scan_joins(membership->pool, &split->scan);
+    }
 }
 
 /* --- scans --- */
@@ -153,6 +197,7 @@ void membership_client_tick(struct membership *membership, bool connected, bool 
     struct uuid id;
 
     client->connected = connected;
+    split_tick(membership, now_ms);
     if (connected || uuid_is_zero(&client->binding.id) ||
         (!displaced && find_live_server(membership, &id))) {
         client->lost_ms = client->scan_ms = 0;
@@ -178,6 +223,7 @@ void membership_client_init(struct membership *membership, const struct membersh
     struct membership_client *client = &membership->client;
     struct serf_record record;
 
+    client->split.scan.on_result = split_on_result;
     client->at_joins.on_result = on_join_result;
     client->at_servers.on_result = on_server_result;
     client->join_count = options->join_count;

@@ -24,11 +24,23 @@ enum {
     OBSTACLE_BYTES_MAX = 600,
 };
 
+/* A client agent's check of whether its join addresses lead to two clusters. */
+struct split_scan {
+    struct pool_scan scan;
+    bool wanted; /* An automatic join was refused, or the last scan has found two clusters. */
+    bool running;
+    uint64_t next_ms; /* the earliest time for the next scan */
+    bool found_own;   /* An address of this scan has led to the agent's own cluster. */
+    char found[96];   /* an "ip:port" of this scan that has led to another one, or empty */
+    char foreign[96]; /* See membership_foreign_server. */
+};
+
 /* Only membership_client.c changes this part. A server does not use it. */
 struct membership_client {
     struct binding binding;
     struct binding_view peeked; /* the response to a peek that is being read */
     size_t join_count;          /* the number of join addresses */
+    struct split_scan split;
     struct pool_scan at_joins, at_servers;
     bool scanning;    /* A scan has started and has not been concluded. */
     bool connected;   /* The agent has a connection to a server. */

@@ -191,5 +191,8 @@ void membership_server_tick(struct membership *membership)
 
 const char *membership_foreign_server(const struct membership *membership)
 {
+    if (membership->identity.server_port == 0) {
+        return membership->client.split.foreign;
+    }
     return membership->server.foreign;
 }

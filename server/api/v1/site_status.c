@@ -1,6 +1,7 @@
 /* Implements /v1/operator/status, which `proconsul status` and the web UI display. It combines
  * what this server already knows, and asks no other host. See docs/reference/status.md. */
 
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "kv/kv.h"
@@ -224,22 +225,29 @@ static json_t *servers_summary(const struct consensus *consensus)
     const int spare = doctor_spare_servers(servers, count);
     const char *leader = NULL;
     bool can_return = true; /* A restarted server could connect to all others. */
-    size_t up = 0;
+    size_t voters = 0, up = 0, voteless = 0;
+    char more[48] = "";
 
     for (size_t i = 0; i < count; i++) {
-        up += servers[i].heard;
+        voters += servers[i].peer.voter;
+        up += doctor_server_votes(&servers[i]);
+        voteless += servers[i].heard && !doctor_server_votes(&servers[i]);
         can_return &=
             !(servers[i].heard && servers[i].certificate_alarm == CERTIFICATE_ALARM_INVALID);
         leader = servers[i].peer.leader ? servers[i].peer.name : leader;
     }
+    if (voteless > 0) {
+        (void)snprintf(more, sizeof(more), ", %zu more without a vote", voteless);
+    }
     if (leader == NULL) {
-        return json_sprintf("%zu of %zu up, no leader.", up, count);
+        return json_sprintf("%zu of %zu up%s, no leader.", up, voters, more);
     }
     if (spare <= 0 || !can_return) {
-        return json_sprintf("%zu of %zu up, leader %s. No further server may fail.", up, count,
-                            leader);
+        return json_sprintf("%zu of %zu up%s, leader %s. No further server may fail.", up, voters,
+                            more, leader);
     }
-    return json_sprintf("%zu of %zu up, leader %s. %d may fail.", up, count, leader, spare);
+    return json_sprintf("%zu of %zu up%s, leader %s. %d may fail.", up, voters, more, leader,
+                        spare);
 }
 
 /* Appends the worst fact about the databases. */

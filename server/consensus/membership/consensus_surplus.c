@@ -79,3 +79,25 @@ bool consensus_surplus_is_covered(const struct consensus *consensus, raft_id id,
     }
     return votes > others / 2;
 }
+
+bool consensus_surplus_size(struct consensus *consensus, uint64_t *intended, size_t *voters)
+{
+    const struct raft_configuration *configuration = raft_configuration(consensus->raft);
+    size_t count = 0;
+
+    if (!consensus_has_state(consensus) || !consensus_is_caught_up(consensus)) {
+        return false;
+    }
+    for (size_t i = 0; i < configuration->count; i++) {
+        const struct raft_server *server = &configuration->servers[i];
+
+        if (server->id != consensus->id &&
+            consensus_peer_status_of(consensus, server->id) == NULL) {
+            return false;
+        }
+        count += server->voter;
+    }
+    *intended = surplus_intended_voters(consensus);
+    *voters = count;
+    return true;
+}

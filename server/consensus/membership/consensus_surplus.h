@@ -13,5 +13,9 @@ const char *consensus_surplus_refusal(struct consensus *consensus, raft_id id);
  * `index`. Only the leader knows that. */
 bool consensus_surplus_is_covered(const struct consensus *consensus, raft_id id, raft_index index,
                                   uint64_t now_ms);
+/* Stores the site's intended number of voters, which is 0 if nothing sets it, and the present
+ * number. Returns false and stores nothing if this server cannot tell yet, because it lacks the
+ * current state or the status of another server. */
+bool consensus_surplus_size(struct consensus *consensus, uint64_t *intended, size_t *voters);
 
 #endif

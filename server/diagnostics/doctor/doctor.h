@@ -82,6 +82,8 @@ void doctor_put_result(const struct doctor *doctor, const struct caller *caller,
 /* Like doctor_put_result, but with the findings that this server has now from its own knowledge of
  * the servers and members. It asks no host, and does not read the store. */
 void doctor_put_quick(const struct doctor *doctor, const struct caller *caller, struct buffer *out);
+/* Returns true if the server is up, is a voter, and may use its vote. */
+bool doctor_server_votes(const struct consensus_vitals *server);
 /* Returns how many more of these servers can fail without a loss of quorum. It can be negative. */
 int doctor_spare_servers(const struct consensus_vitals *servers, size_t count);
 

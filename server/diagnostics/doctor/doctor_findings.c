@@ -22,11 +22,11 @@ enum severity { CRITICAL, WARNING, INFO, SEVERITIES };
 static const char *const severity_names[SEVERITIES] = {"critical", "warning", "info"};
 
 enum {
-    QUICK = 1 << 0,      /* The server finds it without asking any host. */
-    PUBLIC = 1 << 1,     /* It names only servers, so operator:read is enough to see it. */
-    REPORTED = 1 << 2,   /* A host finds it, and sends it in its report. */
-    ASKED = 1 << 3,      /* The server finds it while it serves a host's requests. */
-    BRIEF = 1 << 4,      /* It must last for DOCTOR_BRIEF_MS. */
+    QUICK = 1 << 0,    /* The server finds it without asking any host. */
+    PUBLIC = 1 << 1,   /* Unless it has needs, it names only servers, and operator:read sees it. */
+    REPORTED = 1 << 2, /* A host finds it, and sends it in its report. */
+    ASKED = 1 << 3,    /* The server finds it while it serves a host's requests. */
+    BRIEF = 1 << 4,    /* It must last for DOCTOR_BRIEF_MS. */
     SWITCHOVER = 1 << 5, /* Like BRIEF, but during a switchover for DOCTOR_SETTLE_MS. */
     LEADERLESS = 1 << 6, /* Every host has it while there is no leader. */
     VARYING = 1 << 7,    /* Its detail changes while the problem lasts. */
@@ -41,9 +41,10 @@ static const struct kind {
 } kinds[DOCTOR_KINDS] = {
     [DOCTOR_SECOND_CLUSTER] =
         {"second-cluster", CRITICAL, QUICK | PUBLIC | REPORTED,
-         "The server at {Detail} belongs to a second set of servers for this datacenter.",
+         "{Detail} leads to a second set of servers for this datacenter, as seen from {Nodes}.",
          "Each set can grant the same leader lock. Stop the servers that were set up by mistake, "
-         "and follow docs/how-to/recovery.md#two-sets-of-servers."},
+         "or correct retry_join if both sets are intended. Follow "
+         "docs/how-to/recovery.md#two-sets-of-servers."},
     [DOCTOR_NO_CLUSTER] = {"no-cluster", CRITICAL, QUICK | PUBLIC | BRIEF | VARYING,
                            "The servers have not bootstrapped yet.", "{Detail}"},
     [DOCTOR_NO_LEADER] = {"no-leader", WARNING, QUICK | PUBLIC | BRIEF,
@@ -94,6 +95,26 @@ static const struct kind {
                                 "The site has {Detail}.",
                                 "Start or replace the servers that were removed. If the smaller "
                                 "number is intended, lower bootstrap_expect."},
+    /* A replacement looks like an enlargement, so no advice may offer the present number. */
+    [DOCTOR_SIZE_UNKNOWN] =
+        {"size-unknown", WARNING, REPORTED | PUBLIC,
+         "The site's intended size is unknown, so leave_on_terminate has no effect on {Nodes}.",
+         "Replacing the servers could lose quorum. Run `proconsul operator autopilot set-config "
+         "-min-quorum=N`, where N is the number of servers that will stay."},
+    [DOCTOR_SIZE_OUTDATED] =
+        {"size-outdated", WARNING, REPORTED | PUBLIC,
+         "The site has had more voters than its intended size of {Detail} for 30 minutes, so a "
+         "server with leave_on_terminate may lose its vote when it stops.",
+         "If you are replacing servers, change nothing. Otherwise run `proconsul operator "
+         "autopilot "
+         "set-config -min-quorum=N`, where N is the number of servers that will stay."},
+    [DOCTOR_SIZE_EXCEEDED] =
+        {"size-exceeded", INFO, REPORTED | PUBLIC,
+         "The site has more voters than its intended size of {Detail}, so a server with "
+         "leave_on_terminate may lose its vote when it stops.",
+         "If you are replacing servers, change nothing. Otherwise run `proconsul operator "
+         "autopilot "
+         "set-config -min-quorum=N`, where N is the number of servers that will stay."},
     [DOCTOR_BOOTSTRAP_SET] =
         {"bootstrap-set", WARNING, QUICK | PUBLIC,
          "The server on {Nodes} is in bootstrap mode, although there are several servers.",
@@ -533,7 +554,8 @@ static bool is_visible(const json_t *finding, const struct caller *caller)
     const json_t *needs = json_object_get(finding, "Needs");
     const struct slice node = json_get_slice(finding, "Node");
 
-    if (caller->unrestricted || (kind_of(finding)->flags & PUBLIC) ||
+    if (caller->unrestricted ||
+        ((kind_of(finding)->flags & PUBLIC) && json_array_size(needs) == 0) ||
         json_is_true(json_object_get(finding, "Public"))) {
         return true;
     }

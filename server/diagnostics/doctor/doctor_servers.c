@@ -91,15 +91,19 @@ static void check_versions(struct doctor_findings *findings, const struct consen
     buffer_deinit(&list);
 }
 
+bool doctor_server_votes(const struct consensus_vitals *server)
+{
+    return server->peer.voter && server->heard && !server->catching_up && !server->unusable;
+}
+
 int doctor_spare_servers(const struct consensus_vitals *servers, size_t count)
 {
     int voters = 0, working = 0;
 
     for (const struct consensus_vitals *server = servers; server < servers + count; server++) {
         voters += server->peer.voter;
-        working += server->peer.voter && server->heard && !server->cut_off &&
-                   !server->catching_up && !server->condition.disk_stalled && !server->conflict &&
-                   !server->unresponsive;
+        working += doctor_server_votes(server) && !server->cut_off &&
+                   !server->condition.disk_stalled && !server->conflict && !server->unresponsive;
     }
     return working - (voters / 2 + 1);
 }

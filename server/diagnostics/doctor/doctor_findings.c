@@ -106,15 +106,13 @@ static const struct kind {
          "The site has had more voters than its intended size of {Detail} for 30 minutes, so a "
          "server with leave_on_terminate may lose its vote when it stops.",
          "If you are replacing servers, change nothing. Otherwise run `proconsul operator "
-         "autopilot "
-         "set-config -min-quorum=N`, where N is the number of servers that will stay."},
+         "autopilot set-config -min-quorum=N`, where N is the number of servers that will stay."},
     [DOCTOR_SIZE_EXCEEDED] =
         {"size-exceeded", INFO, REPORTED | PUBLIC,
          "The site has more voters than its intended size of {Detail}, so a server with "
          "leave_on_terminate may lose its vote when it stops.",
          "If you are replacing servers, change nothing. Otherwise run `proconsul operator "
-         "autopilot "
-         "set-config -min-quorum=N`, where N is the number of servers that will stay."},
+         "autopilot set-config -min-quorum=N`, where N is the number of servers that will stay."},
     [DOCTOR_BOOTSTRAP_SET] =
         {"bootstrap-set", WARNING, QUICK | PUBLIC,
          "The server on {Nodes} is in bootstrap mode, although there are several servers.",

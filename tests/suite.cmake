@@ -167,6 +167,9 @@ proconsul_simulation(sim_site_damage_full deep site_sim --fault damage --first 3
 proconsul_simulation(sim_site_errors system site_sim --fault errors --seeds 3)
 proconsul_simulation(sim_site_fleet system site_sim --fault fleet --seeds 3)
 proconsul_simulation(sim_site_fleet_full deep site_sim --fault fleet --first 4 --seeds 9)
+# Six consecutive seeds cover each size of the site with both values of raft_multiplier.
+proconsul_simulation(sim_site_size system site_sim --fault size --check voter,exit,state --seeds 2)
+proconsul_simulation(sim_site_size_full deep site_sim --fault size --check voter,exit,state --first 3 --seeds 4)
 proconsul_simulation(sim_site_acl deep site_sim --acl --rule on --first 25 --seeds 6)
 # In this seed, the agents still list a former server as alive after all servers were rebuilt.
 proconsul_simulation(sim_site_rebuilt deep site_sim --seed 1097)

@@ -105,6 +105,7 @@ struct site {
     bool replicating;        /* Patroni reports WAL positions (site_readers.c). */
     bool changes;            /* The run has the changes of site_change.c. */
     bool fleet;              /* The run has the changes and the checks of site_fleet.c. */
+    size_t size;             /* If not 0, the intended number of servers (site_size.c). */
     enum setup setup;
     bool verbose, summary;
     /* Parameters that the seed determines. */
@@ -114,7 +115,7 @@ struct site {
     bool rule;      /* The configuration setting primary_follows_lock is on. */
     bool busy;      /* An application changes the catalog twice a second. */
     bool eager;     /* Patroni registers a new role even if it cannot reach the servers. */
-    bool starved;   /* The servers will lack CPU time, and have Consul's raft_multiplier of 5. */
+    bool starved;   /* The servers have Consul's raft_multiplier of 5, and may lack CPU time. */
     bool snapshots; /* The servers take snapshots often, and keep no entries that one contains. */
     bool unlimited; /* limits.state_max_size is larger than the servers' volumes. */
     uint64_t session_check_grace;

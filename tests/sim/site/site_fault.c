@@ -649,6 +649,7 @@ static struct fault server_faults[] = {
     {"readers", fault_readers, KIND_ALONE}, {"doubt", fault_doubt, KIND_ALONE},
     {"change", fault_change, KIND_ALONE},   {"fleet", fault_fleet, KIND_ALONE},
     {"crowd", fault_crowd, KIND_ALONE},     {"resume", fault_resume, KIND_ALONE},
+    {"size", fault_size, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last six run only if they are selected. */
@@ -724,6 +725,10 @@ void fault_prepare(void)
     }
     site.acl |= fault != NULL && fault->inject == fault_forge;
     site.starved = fault != NULL && fault->inject == fault_starve;
+    if (fault != NULL && fault->inject == fault_size) {
+        site.size = site.seed % 3 == 0 ? 5 : 3;
+        site.starved = site.seed % 2 == 0;
+    }
     site.snapshots =
         fault != NULL && (fault->inject == fault_commit || fault->inject == fault_power ||
                           (fault->inject == fault_damage && site.seed % 3 != 0) ||

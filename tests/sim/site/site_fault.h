@@ -83,6 +83,11 @@ void fault_change(void);
 /* Lets hosts die or leave, and return unchanged, reinstalled or under other names. */
 void fault_fleet(void);
 
+/* --- site_size.c --- */
+
+/* Stops and replaces servers, never more than a minority at once, and requires a leader. */
+void fault_size(void);
+
 /* --- site_damage.c --- */
 
 /* Restarts any set of servers with damaged logs, and returns when all of them vote again. */

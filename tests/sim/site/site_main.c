@@ -98,12 +98,15 @@ static int run(const char *rule)
         site.combined = false;
     }
     /* The changes apply to client agents, and those of the fleet to hosts without Patroni. */
-    if (site.changes || site.fleet) {
+    if (site.changes || site.fleet || site.size != 0) {
         site.combined = false;
     }
     site.busy = random_from(&site.random, 0, 2) > 0;
     site.eager = random_from(&site.random, 0, 3) > 0;
     site.server_count = random_from(&site.random, 0, 5) > 0 ? 3 : 5;
+    if (site.size != 0) {
+        site.server_count = site.seed % 3 == 1 ? 3 : 5; /* A site of three may have spare hosts. */
+    }
     trace("servers=%zu combined=%d rule=%d busy=%d eager=%d", site.server_count, site.combined,
           site.rule, site.busy, site.eager);
     nodes_create();

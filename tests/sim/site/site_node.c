@@ -145,7 +145,8 @@ static void node_put_config(struct buffer *out, struct node *node)
     }
     buffer_append_text(out, "]\n");
     if (node->server) {
-        buffer_printf(out, "server = true\nbootstrap_expect = %zu\n", site.server_count);
+        buffer_printf(out, "server = true\nbootstrap_expect = %zu\n",
+                      site.size != 0 ? site.size : site.server_count);
         buffer_append_text(out, "ports { serf_wan = -1 }\n");
         buffer_printf(out, "primary_follows_lock = %s\n", site.rule ? "true" : "false");
     }
@@ -161,6 +162,12 @@ static void node_put_config(struct buffer *out, struct node *node)
     if (node->server && site.session_check_grace != 0) {
         buffer_printf(out, "session_check_grace = \"%us\"\n",
                       (unsigned)(site.session_check_grace / SECOND));
+    }
+    if (node->server && site.size != 0) {
+        buffer_append_text(out, "leave_on_terminate = true\n");
+    }
+    if (node->server && site.size == 5) {
+        buffer_append_text(out, "autopilot { min_quorum = 5 }\n");
     }
     if (node->server && site.unlimited) {
         buffer_append_text(out, "limits { state_max_size = 1073741824 }\n");

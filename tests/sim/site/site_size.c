@@ -1,0 +1,263 @@
+/* Tests that a site keeps the voters that it needs. Servers reboot, get signals and are replaced,
+ * between restores and changes of the disks' speed. Never more than a minority is down, and the
+ * others must commit a write before any of those returns. */
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "server/consensus/consensus.h"
+#include "tests/sim/site/site_fault.h"
+
+enum { ROUNDS = 5 };
+
+#define PROGRESS_TIME_MAX (120 * SECOND)
+#define SLOW_SYNC_TIME (2 * SECOND)
+
+/* Sets of servers. The hosts outside `members` are spare, and `down` is a minority of `members`. */
+static unsigned members, down;
+
+static size_t count_of(unsigned set)
+{
+    return (size_t)__builtin_popcount(set);
+}
+
+static unsigned all_servers(void)
+{
+    return (1U << site.server_count) - 1;
+}
+
+/* `set` must not be empty. */
+static struct node *pick_among(unsigned set)
+{
+    for (;;) {
+        struct node *server = &site.nodes[pick(0, site.server_count - 1)];
+
+        if ((set & node_bit(server)) != 0) {
+            return server;
+        }
+    }
+}
+
+/* Returns the running leader, or NULL. check_leader would count the spare hosts as down. */
+static const struct node *running_leader(void)
+{
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
+        if (node_runs(server) && server->consensus != NULL &&
+            consensus_is_leader(server->consensus)) {
+            return server;
+        }
+    }
+    return NULL;
+}
+
+/* Repeats a request until a leader has served it. */
+static void require(const char *method, const char *target, struct slice body,
+                    struct buffer *response)
+{
+    for (const uint64_t end = now + PROGRESS_TIME_MAX; now < end; thread_sleep(200 * MS)) {
+        const struct node *leader = running_leader();
+
+        if (leader != NULL &&
+            http_call(leader->host, method, target, body, LONG_OUTAGE, response) == 200) {
+            return;
+        }
+    }
+    if (check_exceeds(CHECK_VOTER, 1)) {
+        fail("voter: %s %s keeps failing, although %zu of %zu servers run", method, target,
+             count_of(members & ~down), site.size);
+    }
+}
+
+/* The list may still show a predecessor with the same name, so the ID must match too. */
+static bool has_vote(const struct node *server)
+{
+    const struct node *leader = running_leader();
+    struct consensus_peer peers[HOSTS_MAX];
+    char path[sizeof(server->host->directory) + TEXT_BYTES], id[TEXT_BYTES] = "";
+    bool votes = false;
+
+    (void)snprintf(path, sizeof(path), "%s/node-id", server->host->directory);
+    FILE *file = fopen(path, "r");
+
+    if (file == NULL) {
+        return false;
+    }
+    if (fgets(id, sizeof(id), file) != NULL && leader != NULL) {
+        const size_t count = consensus_peers(leader->consensus, peers, HOSTS_MAX);
+
+        for (size_t i = 0; i < count; i++) {
+            votes |= peers[i].voter && strstr(id, peers[i].id) != NULL;
+        }
+    }
+    (void)fclose(file);
+    return votes;
+}
+
+/* Waits for a server's vote, as the manual tells an operator to do. */
+static void await_vote(const struct node *server)
+{
+    for (const uint64_t end = now + PROGRESS_TIME_MAX; !has_vote(server); thread_sleep(SECOND)) {
+        if (now > end) {
+            fail("voter: %s gets no vote", server->host->name);
+            return;
+        }
+    }
+    require("PUT", "/v1/kv/size", SLICE_EMPTY, NULL); /* This commits the promotion too. */
+}
+
+static void start_empty(struct node *server)
+{
+    trace("%s gets an empty data directory", server->host->name);
+    server->generation++;
+    node_start(server);
+    await_vote(server);
+}
+
+/* Sends SIGTERM to a set of servers at once, and waits for their end. */
+static void terminate(unsigned set)
+{
+    for (struct node *server = site.nodes; server < site.clients; server++) {
+        if ((set & node_bit(server)) != 0) {
+            node_terminate(server);
+        }
+    }
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
+        for (const uint64_t end = now + PROGRESS_TIME_MAX;
+             (set & node_bit(server)) != 0 && node_runs(server); thread_sleep(100 * MS)) {
+            if (now > end) {
+                fail("exit: %s ignores SIGTERM", server->host->name);
+                return;
+            }
+        }
+    }
+}
+
+/* Terminates random members until the site has its intended size. */
+static void retire_surplus(void)
+{
+    const unsigned before = members;
+
+    while (count_of(members) > site.size) {
+        members &= ~node_bit(pick_among(members));
+    }
+    terminate(before & ~members);
+}
+
+/* Adds servers on the spare hosts, and then retires as many, as an autoscaling group does. */
+static void replace_group(void)
+{
+    do {
+        struct node *server = pick_among(all_servers() & ~members);
+
+        start_empty(server);
+        members |= node_bit(server);
+    } while (members != all_servers() && one_in(2));
+    retire_surplus();
+}
+
+static void stop_a_minority(void)
+{
+    while (count_of(down) < site.size / 2) {
+        struct node *server = pick_among(members & ~down);
+
+        down |= node_bit(server);
+        if (one_in(3)) {
+            terminate(node_bit(server));
+        } else {
+            node_kill(server, one_in(2));
+        }
+    }
+}
+
+static bool has_intended_size(void)
+{
+    const struct node *leader = running_leader();
+    struct consensus_peer peers[HOSTS_MAX];
+
+    return leader != NULL && consensus_peers(leader->consensus, peers, HOSTS_MAX) == site.size;
+}
+
+/* An empty server takes a dead one's name at a new address. The dead one remains a voter until
+ * autopilot removes it, which min_quorum may prevent while another server is down. */
+static void replace_elsewhere(struct node *server)
+{
+    static unsigned moves;
+    struct host *unused = &hosts[HOSTS_MAX + moves++];
+    const unsigned number = unused->address_number;
+
+    node_kill(server, true);
+    net_set_address(unused, server->host->address_number);
+    net_set_address(server->host, number);
+    trace("%s gets the address %s", server->host->name, server->host->address);
+    start_empty(server);
+    for (const uint64_t end = now + PROGRESS_TIME_MAX; !has_intended_size(); thread_sleep(SECOND)) {
+        if (now > end) {
+            fail("voter: the predecessor of %s is not removed", server->host->name);
+            return;
+        }
+    }
+    require("PUT", "/v1/kv/size", SLICE_EMPTY, NULL); /* This commits the removal too. */
+}
+
+/* A server that is down returns, or is replaced. */
+static void bring_back(void)
+{
+    struct node *server = pick_among(down);
+
+    down &= ~node_bit(server);
+    if (!one_in(4)) {
+        node_start(server);
+    } else if (down == 0 && one_in(2)) {
+        replace_elsewhere(server);
+    } else {
+        start_empty(server);
+    }
+}
+
+static void set_disks(bool slow)
+{
+    for (size_t i = 0; i < site.server_count; i++) {
+        hosts[i].sync_time = slow && !one_in(4) ? pick(200 * MS, SLOW_SYNC_TIME) : 0;
+        trace("the syncs of %s take %" PRIu64 " ms", hosts[i].name, hosts[i].sync_time / MS);
+    }
+}
+
+void fault_size(void)
+{
+    struct buffer snapshot = {0};
+
+    members = all_servers();
+    site.sessions_safe_since = NEVER;
+    /* The other hosts have no influence on the voters, and would only slow the run down. */
+    for (struct node *node = site.clients; node < site.nodes + site.node_count; node++) {
+        node_kill(node, true);
+    }
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
+        await_vote(server);
+    }
+    require("GET", "/v1/snapshot", SLICE_EMPTY, &snapshot);
+    retire_surplus();
+    for (unsigned round = 0; round < ROUNDS; round++) {
+        set_disks(one_in(3));
+        if (members != all_servers() && one_in(2)) {
+            replace_group();
+        }
+        stop_a_minority();
+        require("PUT", "/v1/kv/size", SLICE_EMPTY, NULL);
+        if (one_in(4)) {
+            trace("a snapshot is being restored");
+            require("PUT", "/v1/snapshot", buffer_slice(&snapshot), NULL);
+        }
+        thread_sleep(pick_duration());
+        do {
+            bring_back();
+        } while (down != 0 && (one_in(2) || round == ROUNDS - 1));
+        thread_sleep(pick(0, 15 * SECOND));
+    }
+    set_disks(false);
+    for (struct node *node = site.nodes; node < site.nodes + site.node_count; node++) {
+        node_start(node);
+    }
+    buffer_deinit(&snapshot);
+}

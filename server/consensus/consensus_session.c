@@ -787,6 +787,9 @@ void consensus_session_replaced(struct consensus *consensus)
     consensus->sessions.replaced_index = consensus->apply.index;
     consensus->sessions.outdated = true;
     if (consensus_leader_is_ready(consensus)) {
+        /* The new timers know no renewals. Early failover must therefore assume that every primary
+         * has been alive until now, as it does for the time of a former leader. */
+        consensus->probes.former_leader_ms = consensus_now_ms(consensus);
         session_start_timers(consensus);
     }
 }

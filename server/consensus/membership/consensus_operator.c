@@ -504,7 +504,8 @@ static void operator_terminating(struct consensus *consensus, struct consensus_r
     }
     const char *refusal = consensus_surplus_refusal(consensus, consensus->id);
 
-    consensus->operators.was_surplus |= refusal == NULL;
+    /* Without its state, a server has not read MinQuorum, and may take itself for surplus. */
+    consensus->operators.was_surplus |= refusal == NULL && consensus_has_state(consensus);
     /* A server loses its leader when its removal begins, and must still accept the response. */
     if (consensus->leader != 0) {
         request->state = REQUEST_QUEUED;

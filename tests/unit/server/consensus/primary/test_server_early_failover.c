@@ -412,22 +412,33 @@ static void a_resumed_leader_waits_for_the_whole_delay(void **state)
     site_end(&site);
 }
 
-/* The resumption makes the leader forget the renewals that have followed the observation. */
-static void an_old_observation_of_the_fence_stays_too_old_in_a_resumed_term(void **state)
+/* `forget` makes the leader forget the renewals that have followed the observation. */
+static void expect_fence_too_old_after(void (*forget)(struct consensus *leader))
 {
     struct site site;
 
-    (void)state;
     site_begin(&site, "b");
     site.fence_ages = true;
     site_kill_primary(&site, PRIMARY_RENEWS);
     assert_true(site_keeps_lock(&site, EARLY_FENCE_AGE_MS));
     site_expect_status(&site, EARLY_UNFENCED, "b");
     site.objection = NO_OBJECTION;
-    resume_term(virtual_leader(site.cluster));
+    forget(virtual_leader(site.cluster));
     assert_true(site_keeps_lock(&site, DELAY_MS + SLACK_MS));
     site_expect_status(&site, EARLY_UNFENCED, "b");
     site_end(&site);
+}
+
+static void an_old_observation_of_the_fence_stays_too_old_in_a_resumed_term(void **state)
+{
+    (void)state;
+    expect_fence_too_old_after(resume_term);
+}
+
+static void an_old_observation_of_the_fence_stays_too_old_after_a_restore(void **state)
+{
+    (void)state;
+    expect_fence_too_old_after(consensus_session_replaced);
 }
 
 static void one_server_can_forbid_early_failover(void **state)
@@ -498,6 +509,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_new_leader_waits_for_the_whole_delay),
         cmocka_unit_test(a_resumed_leader_waits_for_the_whole_delay),
         cmocka_unit_test(an_old_observation_of_the_fence_stays_too_old_in_a_resumed_term),
+        cmocka_unit_test(an_old_observation_of_the_fence_stays_too_old_after_a_restore),
         cmocka_unit_test(one_server_can_forbid_early_failover),
         cmocka_unit_test(a_lock_that_the_primary_has_taken_again_lasts_for_the_ttl),
         cmocka_unit_test(the_lock_stays_unless_the_primary_was_fenced),

@@ -139,6 +139,9 @@ def test_a_run_does_not_outlive_the_process_of_its_watch(site):
     watch = Watch(site, "watch", HANGS_ONCE)
     configure(site.servers[0], watch.plan)
     process, child = wait_for("the run", lambda: lines(watch.dir / "pids"))[0].split()
+    # On a busy machine, the handler can get this far before its parent has recorded its group.
+    stat = pathlib.Path("/proc", process, "stat")
+    wait_for("the wait for the handler", lambda: ") S " in stat.read_text(encoding="utf-8"))
     os.kill(int(process), signal.SIGKILL)
     watch.wait("pg1")
     assert not is_running(child)

@@ -161,6 +161,8 @@ def test_status_does_not_count_a_voter_that_is_catching_up():
         for path in pathlib.Path(emptied.data_dir).iterdir():
             if path.is_dir():
                 shutil.rmtree(path)
+        # A leader that has not stepped down yet would bring the emptied server up to date.
+        wait_line(survivor, r"1 of 3 up, no leader\.")
         emptied.start()
         wait_line(survivor, r"1 of 3 up, 1 more without a vote, no leader\.")
         dead.start()

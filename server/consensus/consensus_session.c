@@ -15,6 +15,7 @@
 #include "server/consensus/consensus_succession.h"
 #include "server/consensus/primary/consensus_early.h"
 #include "server/consensus/primary/consensus_primary.h"
+#include "server/consensus/primary/consensus_probe.h"
 
 #define SESSION_LOG "agent.server.session"
 
@@ -787,9 +788,7 @@ void consensus_session_replaced(struct consensus *consensus)
     consensus->sessions.replaced_index = consensus->apply.index;
     consensus->sessions.outdated = true;
     if (consensus_leader_is_ready(consensus)) {
-        /* The new timers know no renewals. Early failover must therefore assume that every primary
-         * has been alive until now, as it does for the time of a former leader. */
-        consensus->probes.former_leader_ms = consensus_now_ms(consensus);
+        consensus_probe_forget_renewals(consensus);
         session_start_timers(consensus);
     }
 }

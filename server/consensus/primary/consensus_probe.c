@@ -335,6 +335,11 @@ static void probe_receive(struct consensus *consensus, struct reader *it, uint64
     }
 }
 
+void consensus_probe_forget_renewals(struct consensus *consensus)
+{
+    consensus->probes.former_leader_ms = consensus_now_ms(consensus);
+}
+
 /* Records that this server sends or receives a poll. Only a leader knows of renewals and of its own
  * connections, so its successor must assume that every primary was alive for as long as it led. A
  * decision needs the reports of a majority, and one of those voters has upheld the last lease.

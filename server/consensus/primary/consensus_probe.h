@@ -79,5 +79,8 @@ struct early_report consensus_probe_view(const struct consensus *consensus,
 /* Returns what server `id` has said about its setting within EARLY_ABSENT_MS, or NULL. */
 const struct consensus_probe_setting *consensus_probe_setting_of(const struct consensus *consensus,
                                                                  raft_id id);
+/* Call it when a leader's timers restart without the last renewals, as after a restore. Every
+ * primary then counts as alive until now, as it does for the time of a former leader. */
+void consensus_probe_forget_renewals(struct consensus *consensus);
 
 #endif

@@ -39,7 +39,7 @@ size_t http_conn_cost(const struct http_conn *conn)
 
 static bool request_is_anonymous(const struct http_request *request)
 {
-    const bool has_valid_token = http_reports_hidden(request);
+    const bool has_valid_token = http_has_own_token(request);
 
     if (request->conn->agent == NULL) {
         return !has_valid_token;

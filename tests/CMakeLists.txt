@@ -53,6 +53,7 @@ foreach(path IN LISTS UNIT_TESTS)
     target_compile_definitions(${name} PRIVATE NET_VECTORS="${CMAKE_CURRENT_SOURCE_DIR}/wire/rpc-vectors")
   endif()
 endforeach()
+target_link_options(test_dns_server PRIVATE LINKER:--wrap=bind)
 
 # Writes NAME.inc, which has ENUMERATOR(CONSTANT) for each constant of `enum NAME` in the header. With
 # it, the test `target` notices a constant that it does not cover.

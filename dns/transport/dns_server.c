@@ -404,8 +404,10 @@ static void socket_close(int fd)
     errno = error;
 }
 
-/* Opens and binds a socket. Returns -1 with errno set on failure. */
-static int socket_open(const struct address *address, int type)
+/* Opens and binds a socket that shares its port with the other workers. The `first` one allows that
+ * only after it is bound. Otherwise a second server of the same user could bind the same port, and
+ * would silently take half of the queries. Returns -1 with errno set on failure. */
+static int socket_open(const struct address *address, int type, bool first)
 {
     const int family = address->storage.ss_family;
     const int on = 1;
@@ -414,8 +416,11 @@ static int socket_open(const struct address *address, int type)
     if (fd < 0) {
         return -1;
     }
-    int rc = setsockopt(fd, SOL_SOCKET, SO_REUSEPORT, &on, sizeof(on));
+    int rc = 0;
 
+    if (!first) {
+        rc = setsockopt(fd, SOL_SOCKET, SO_REUSEPORT, &on, sizeof(on));
+    }
     if (rc == 0 && type == SOCK_STREAM) {
         rc = setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on));
     }
@@ -427,6 +432,9 @@ static int socket_open(const struct address *address, int type)
     }
     if (rc == 0) {
         rc = bind(fd, (const struct sockaddr *)&address->storage, address->size);
+    }
+    if (rc == 0 && first) {
+        rc = setsockopt(fd, SOL_SOCKET, SO_REUSEPORT, &on, sizeof(on));
     }
     if (rc == 0 && type == SOCK_STREAM) {
         rc = listen(fd, LISTEN_BACKLOG);
@@ -453,28 +461,6 @@ static uint16_t socket_port(int fd)
 
 static_assert(offsetof(struct sockaddr_in, sin_port) == offsetof(struct sockaddr_in6, sin6_port),
               "socket_port reads both families alike");
-
-/* Checks that the port is free by binding it once without SO_REUSEPORT. With SO_REUSEPORT, a second
- * server of the same user could bind the same port and would silently take half of the queries. If
- * the address has port 0, the kernel chooses one. Returns the port, or 0 with errno set on
- * failure. */
-static uint16_t port_claim(const struct address *address)
-{
-    const int fd = socket(address->storage.ss_family, SOCK_DGRAM | SOCK_CLOEXEC, 0);
-    uint16_t port = 0;
-
-    if (fd < 0) {
-        return 0;
-    }
-    if (address->storage.ss_family == AF_INET6) {
-        (void)socket_set_v6_only(fd, address);
-    }
-    if (bind(fd, (const struct sockaddr *)&address->storage, address->size) == 0) {
-        port = socket_port(fd);
-    }
-    socket_close(fd);
-    return port;
-}
 
 /* Returns true if any listen address is IPv4. If none is, a socket on "::" also accepts IPv4. */
 static bool options_have_v4(const struct dns_options *options)
@@ -505,23 +491,22 @@ static int worker_open_pair(struct dns_worker *worker, const struct dns_options 
             errno = EINVAL;
             return -1;
         }
-        uint16_t port = server->port;
         int udp = socket_take(options, &address, SOCK_DGRAM);
 
-        if (udp < 0 && worker == &server->workers[0]) {
-            port = port_claim(&address);
-            if (port == 0) {
-                return -1;
-            }
-            (void)address_parse(text, port, v6_only, &address);
+        if (udp < 0) {
+            udp = socket_open(&address, SOCK_DGRAM, worker == &server->workers[0]);
         }
-        udp = udp >= 0 ? udp : socket_open(&address, SOCK_DGRAM);
         if (udp < 0) {
             return -1;
         }
+        const uint16_t port = socket_port(udp);
+
+        (void)address_parse(text, port, v6_only, &address); /* It has been parsed above. */
         int tcp = socket_take(options, &address, SOCK_STREAM);
 
-        tcp = tcp >= 0 ? tcp : socket_open(&address, SOCK_STREAM);
+        if (tcp < 0) {
+            tcp = socket_open(&address, SOCK_STREAM, false);
+        }
         if (tcp >= 0) {
             server->port = port;
             worker->udp[index] = (struct dns_source){DNS_SOURCE_MAGIC, DNS_SOURCE_UDP, udp};

@@ -155,8 +155,15 @@ class Process:
             OPEN.remove(self)
             if status not in self._expected:
                 expected = " or ".join(map(describe, sorted(self._expected))) or "no exit"
-                text = "%s has ended with %s, but the test expected %s"
-                FAILURES.append(text % (self.name, describe(status), expected))
+                text = "%s has ended with %s, but the test expected %s%s"
+                FAILURES.append(text % (self.name, describe(status), expected, self._last_error()))
+
+    def _last_error(self) -> str:
+        """Quotes the last error in the log, because the output of CI has no logs."""
+        with contextlib.suppress(FileNotFoundError):
+            if errors := re.findall(r"\[ERROR\] (.*)", self.log()):
+                return " (last error: %s)" % errors[-1]
+        return ""
 
     def _check_log(self, ended: bool) -> None:
         with contextlib.suppress(FileNotFoundError), open(self.log_path, "rb") as log:

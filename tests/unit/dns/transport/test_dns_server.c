@@ -16,6 +16,7 @@
 #include <sys/socket.h>
 
 #include "dns/transport/dns_server_internal.h"
+#include "kv/util/macros.h"
 #include "tests/unit/support/dns_fixture.h"
 #include "tests/unit/support/unit.h"
 
@@ -604,6 +605,45 @@ static void a_taken_port_is_an_error_that_names_the_address(void **state)
     dns_server_stop(NULL);
 }
 
+/* While `wanted` is set, each socket that is bound gets a copy here. */
+static struct {
+    bool wanted;
+    int fds[8];
+    size_t count;
+} copies;
+
+int __real_bind(int fd, const struct sockaddr *address, socklen_t size);
+int __wrap_bind(int fd, const struct sockaddr *address, socklen_t size);
+
+int __wrap_bind(int fd, const struct sockaddr *address, socklen_t size)
+{
+    if (copies.wanted && copies.count < ARRAY_COUNT(copies.fds)) {
+        copies.fds[copies.count++] = dup(fd);
+    }
+    return __real_bind(fd, address, size);
+}
+
+/* Regression test: an agent failed to start with "Address already in use". It tried the port with a
+ * socket that it then closed, but a child process that was just starting still had a copy. */
+static void a_starting_child_does_not_take_the_port(void **state)
+{
+    struct errmsg err = {""};
+    const struct dns_options options = {.store = fixture.store,
+                                        .config = &fixture.config,
+                                        .addresses = {"127.0.0.1"},
+                                        .address_count = 1};
+
+    (void)state;
+    copies.wanted = true;
+    assert_int_equal(dns_server_start(&options, &server, &err), 0);
+    copies.wanted = false;
+    assert_int_not_equal(copies.count, 0);
+    udp_expect(N1_QUESTION, N1_RESPONSE);
+    while (copies.count > 0) {
+        (void)close(copies.fds[--copies.count]);
+    }
+}
+
 /* Regression test: two servers that were started with port 0 each received half of the other's
  * queries. With SO_REUSEPORT, the kernel may pick a port that another process of the same user has
  * already bound. */
@@ -683,6 +723,7 @@ int main(int argc, char **argv)
                                         stop_server),
         cmocka_unit_test(a_flood_blocks_neither_tcp_nor_shutdown),
         cmocka_unit_test(the_ipv6_wildcard_accepts_ipv4_too),
+        cmocka_unit_test_teardown(a_starting_child_does_not_take_the_port, stop_server),
         cmocka_unit_test(port_zero_selects_an_unused_port),
         cmocka_unit_test_setup_teardown(a_taken_port_is_an_error_that_names_the_address, start,
                                         stop_server),

@@ -8,6 +8,7 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/message.h"
 #include "server/net/hello.h"
+#include "tests/unit/support/pinned.h"
 #include "tests/unit/support/unit.h"
 
 static const struct {
@@ -376,6 +377,11 @@ static void the_codes_inside_messages_keep_their_numbers(void **state)
     assert_int_equal(CERTIFICATE_ALARM_EXPIRING, 1);
     assert_int_equal(CERTIFICATE_ALARM_LAST_DAYS, 2);
     assert_int_equal(CERTIFICATE_ALARM_HTTPS_EXPIRED, 3);
+
+    assert_int_equal(ACL_RESTRICTS_TOKENS, 1);
+    assert_int_equal(ACL_RESTRICTS_DEFAULT, 2);
+    assert_int_equal(ACL_RESTRICTS_LISTING, 4);
+    assert_int_equal(ACL_RESTRICTS_OUTAGE, 8);
 }
 
 static void the_peer_status_has_two_bytes_that_1_0_0_omits(void **state)
@@ -394,6 +400,67 @@ static void the_peer_status_has_two_bytes_that_1_0_0_omits(void **state)
     buffer_deinit(&out);
 }
 
+/* The pinned report sets several flags at once, so it would not show that two have been swapped. */
+static void each_flag_of_a_state_report_keeps_its_byte(void **state)
+{
+    static const struct {
+        struct message_state_report report;
+        size_t offset;
+    } flags[] = {
+        {{.mismatch = true}, 40},           {{.damage = true}, 41},
+        {{.unusable = true}, 42},           {{.conflict = true}, 43},
+        {{.lost_writes = true}, 44},        {{.position.may_campaign = true}, 77},
+        {{.position.listening = true}, 78},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(flags); i++) {
+        struct buffer out = {0}, again = {0};
+        struct message_state_report read;
+
+        message_put_state_report(&out, &flags[i].report);
+        assert_int_equal(out.data[flags[i].offset], 1);
+        assert_true(message_get_state_report(buffer_slice(&out), &read));
+        message_put_state_report(&again, &read);
+        assert_true(slice_equal(buffer_slice(&again), buffer_slice(&out)));
+        buffer_deinit(&out);
+        buffer_deinit(&again);
+    }
+}
+
+/* The leader sends this report in MESSAGE_OPERATED. Each of its servers has one flag. */
+static void the_health_report_is_read_from_the_same_bytes(void **state)
+{
+#define SERVER(flags)                                                                              \
+    "a1a200000000000000000000000000af 010000006e 0100000061 04" flags                              \
+    "0500000000000000 0600000000000000 0700000000000000 0800000000000000"
+    struct consensus_health health;
+    struct buffer bytes = {0};
+
+    (void)state;
+    pinned_parse(&bytes, "01 02000000 03000000" SERVER("010000") SERVER("000100") SERVER("000001"));
+    assert_true(consensus_health_decode(buffer_slice(&bytes), &health));
+    assert_true(health.healthy);
+    assert_int_equal(health.failure_tolerance, 2);
+    assert_int_equal(health.count, 3);
+    for (size_t i = 0; i < health.count; i++) {
+        const struct consensus_server_health *server = &health.servers[i];
+
+        assert_string_equal(server->id, "a1a20000-0000-0000-0000-0000000000af");
+        assert_string_equal(server->name, "n");
+        assert_string_equal(server->address, "a");
+        assert_int_equal(server->status, MEMBER_FAILED);
+        assert_int_equal(server->leader, i == 0);
+        assert_int_equal(server->voter, i == 1);
+        assert_int_equal(server->healthy, i == 2);
+        assert_int_equal(server->last_contact_ms, 5);
+        assert_int_equal(server->last_term, 6);
+        assert_int_equal(server->last_index, 7);
+        assert_int_equal(server->stable_s, 8);
+    }
+    buffer_deinit(&bytes);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -401,6 +468,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(each_type_of_message_keeps_its_number_and_its_bytes),
         cmocka_unit_test(the_hello_keeps_its_bytes),
         cmocka_unit_test(the_codes_inside_messages_keep_their_numbers),
+        cmocka_unit_test(each_flag_of_a_state_report_keeps_its_byte),
+        cmocka_unit_test(the_health_report_is_read_from_the_same_bytes),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -15,6 +15,7 @@
 #include "server/cluster/feed/feed_record.h"
 #include "server/cluster/feed/subscription.h"
 #include "server/net/http/protobuf.h"
+#include "tests/unit/support/pinned.h"
 #include "tests/unit/support/records_fixture.h"
 #include "tests/unit/support/unit.h"
 
@@ -448,6 +449,15 @@ static void a_reader_skips_only_what_cannot_affect_a_name(void **state)
     }
 }
 
+/* An agent of version 1.1.0 reads these bytes. */
+static void the_list_of_a_nodes_ties_keeps_its_bytes(void **state)
+{
+    (void)state;
+    set_situation(&situations[0]);
+    set_flags(PRIMARY_LIVE | PRIMARY_LAGGING);
+    expect_hex("a tie", get("GET /v1/internal/ties/%s", "db1"), "0400000070672f61 02001000");
+}
+
 static void resolving_open(struct resolving *dns, struct store *store)
 {
     static const struct dns_config config = {.domain = "consul", .datacenter = "dc1"};
@@ -505,6 +515,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(the_other_flags_do_not_change_the_view),
         cmocka_unit_test(a_mirror_removes_the_view_with_the_instance),
         cmocka_unit_test(a_reader_skips_only_what_cannot_affect_a_name),
+        cmocka_unit_test(the_list_of_a_nodes_ties_keeps_its_bytes),
     };
 
     return RUN_TESTS(argc, argv, tests, world_open, world_close);

@@ -18,9 +18,9 @@ set(PROCONSUL_DEBUG_INFO -g CACHE STRING "The option for debug information in a 
 option(PROCONSUL_FUZZ "Build the fuzz targets (clang)" OFF)
 option(PROCONSUL_TESTS "Build the tests" ON)
 option(PROCONSUL_STATIC "Link the program statically; see server/package/release.sh" OFF)
-option(PROCONSUL_COVERAGE "Measure line coverage with gcov; see tests/coverage" OFF)
+option(PROCONSUL_COVERAGE "Measure line coverage with gcov; see tests/tools/coverage" OFF)
 # Off by default, because a newer compiler or library must not break a user's build with a new
-# warning. tests/presets turns it on for every development and test build.
+# warning. tests/tools/presets turns it on for every development and test build.
 option(PROCONSUL_WERROR "Treat compiler warnings as errors" OFF)
 
 add_compile_definitions(_GNU_SOURCE)
@@ -257,10 +257,10 @@ target_link_libraries(proconsul PRIVATE server_cli)
 # Resolve all symbols at startup. This makes the GOT read-only and avoids lookups at run time.
 target_link_options(proconsul PRIVATE -Wl,-z,relro,-z,now)
 if(PROCONSUL_SANITIZE)
-  target_sources(proconsul PRIVATE tests/sanitizer_options.c)
+  target_sources(proconsul PRIVATE tests/tools/sanitizer_options.c)
 endif()
 if(PROCONSUL_SANITIZE STREQUAL thread)
-  target_sources(proconsul PRIVATE tests/tsan_close.c)
+  target_sources(proconsul PRIVATE tests/tools/tsan_close.c)
 endif()
 if(PROCONSUL_STATIC)
   # release.sh reads the map to find the libraries whose licenses it must include.

@@ -30,7 +30,7 @@ foreach(path IN LISTS UNIT_TESTS)
   file(STRINGS ${source} needs_whole_program LIMIT_COUNT 1 REGEX ${WHOLE_PROGRAM_FIXTURES})
   add_executable(${name} ${source})
   if(PROCONSUL_SANITIZE STREQUAL thread)
-    target_sources(${name} PRIVATE tsan_close.c)
+    target_sources(${name} PRIVATE tools/tsan_close.c)
   endif()
   if(directory STREQUAL "sim")
     string(REPLACE "test_" "" part ${name})
@@ -47,10 +47,10 @@ foreach(path IN LISTS UNIT_TESTS)
     target_link_libraries(${name} PRIVATE module::server_cluster_feed)
   endif()
   if(name MATCHES "^test_gossip_wire$")
-    target_compile_definitions(${name} PRIVATE GOSSIP_VECTORS="${CMAKE_CURRENT_SOURCE_DIR}/gossip/vectors")
+    target_compile_definitions(${name} PRIVATE GOSSIP_VECTORS="${CMAKE_CURRENT_SOURCE_DIR}/conformance/gossip/vectors")
   endif()
   if(name MATCHES "^test_server_(mux|bridge)$")
-    target_compile_definitions(${name} PRIVATE NET_VECTORS="${CMAKE_CURRENT_SOURCE_DIR}/wire/rpc-vectors")
+    target_compile_definitions(${name} PRIVATE NET_VECTORS="${CMAKE_CURRENT_SOURCE_DIR}/conformance/wire/rpc-vectors")
   endif()
 endforeach()
 target_link_options(test_dns_server PRIVATE LINKER:--wrap=bind)
@@ -71,14 +71,14 @@ function(proconsul_list_enumerators target name header)
   target_include_directories(${target} PRIVATE ${CMAKE_CURRENT_BINARY_DIR})
 endfunction()
 
-# These tests compare the formats with those of the releases. See compatibility/README.md.
+# These tests compare the formats with those of the releases. See stability/fixtures/README.md.
 proconsul_list_enumerators(test_state_releases command_type server/state/commands/command.h)
-target_compile_definitions(test_state_releases PRIVATE RELEASE_FIXTURES="${CMAKE_CURRENT_SOURCE_DIR}/compatibility")
+target_compile_definitions(test_state_releases PRIVATE RELEASE_FIXTURES="${CMAKE_CURRENT_SOURCE_DIR}/stability/fixtures")
 proconsul_list_enumerators(test_server_message_bytes message_type server/consensus/message.h)
 target_link_options(test_server_message_bytes PRIVATE
                     LINKER:--wrap=uv_now,--wrap=peers_send,--wrap=peers_send_all,--wrap=peers_send_all_lazily)
-# compatibility/record links these files with a release. This target only keeps them compiling.
-add_library(compatibility_tools OBJECT compatibility/capture.c compatibility/outcomes.c)
+# stability/fixtures/record links these files with a release. This target only keeps them compiling.
+add_library(compatibility_tools OBJECT stability/fixtures/capture.c stability/fixtures/outcomes.c)
 target_link_libraries(compatibility_tools PRIVATE module::server_state_commands)
 
 file(GLOB SIM_SOURCES CONFIGURE_DEPENDS sim/*.c)
@@ -99,9 +99,9 @@ add_executable(site_sim)
 target_link_libraries(site_sim PRIVATE site)
 
 # gossip_sim tests the gossip protocol by running many members in one process.
-add_executable(gossip_sim gossip/gossip_sim.c gossip/gossip_pool.c)
+add_executable(gossip_sim sim/gossip/gossip_sim.c sim/gossip/gossip_pool.c)
 target_link_libraries(gossip_sim PRIVATE module::server_gossip_core)
-add_executable(gossip_member gossip/gossip_member.c) # for tests/e2e/gossip/test_gossip.py
+add_executable(gossip_member sim/gossip/gossip_member.c) # for tests/e2e/gossip/test_gossip.py
 target_link_libraries(gossip_member PRIVATE module::server_gossip)
 
 # regex_compare compares the regular expression engine with Go's.
@@ -109,16 +109,16 @@ add_executable(regex_compare EXCLUDE_FROM_ALL conformance/regex/compare.c)
 target_link_libraries(regex_compare PRIVATE module::server_base_regex)
 
 # proconsul_defective is the program with the deliberate defects that test_harness.py selects.
-add_executable(proconsul_defective EXCLUDE_FROM_ALL ../server/main.c defects.c sanitizer_options.c)
+add_executable(proconsul_defective EXCLUDE_FROM_ALL ../server/main.c tools/defects.c tools/sanitizer_options.c)
 target_link_libraries(proconsul_defective PRIVATE server_cli)
 target_link_options(proconsul_defective PRIVATE LINKER:--wrap=kv_set,--wrap=kv_lock)
 
 # proconsul_recording is the program with a record of the commands that it applies.
 # replay_allocations applies them again, and makes each of their allocations fail once.
-add_executable(proconsul_recording EXCLUDE_FROM_ALL ../server/main.c allocations/record.c)
+add_executable(proconsul_recording EXCLUDE_FROM_ALL ../server/main.c sim/allocations/record.c)
 target_link_libraries(proconsul_recording PRIVATE server_cli)
 target_link_options(proconsul_recording PRIVATE LINKER:--wrap=command_apply)
-add_executable(replay_allocations EXCLUDE_FROM_ALL allocations/replay.c)
+add_executable(replay_allocations EXCLUDE_FROM_ALL sim/allocations/replay.c)
 target_link_libraries(replay_allocations PRIVATE module::server_state_commands)
 add_dependencies(replay_allocations proconsul_recording)
 

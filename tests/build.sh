@@ -1,11 +1,11 @@
 #!/bin/sh
-# Builds the program and its tests in build/PRESET, with the settings of tests/presets/PRESET.cmake:
+# Builds the program and its tests in build/PRESET, with tests/tools/presets/PRESET.cmake:
 #   sh tests/build.sh dev|debug|release|asan|tsan|coverage|fuzz|current [TARGET...]
 set -eu
 
 cd "$(dirname "$0")/.."
 preset=${1:-}
-if [ ! -f "tests/presets/$preset.cmake" ]; then
+if [ ! -f "tests/tools/presets/$preset.cmake" ]; then
     echo "usage: build.sh dev|debug|release|asan|tsan|coverage|fuzz|current [TARGET...]" >&2
     exit 2
 fi
@@ -14,5 +14,5 @@ shift
 if command -v ninja >/dev/null; then
     export CMAKE_GENERATOR=Ninja
 fi
-cmake -S . -B "build/$preset" -C "tests/presets/$preset.cmake"
+cmake -S . -B "build/$preset" -C "tests/tools/presets/$preset.cmake"
 cmake --build "build/$preset" --parallel "$(nproc)" ${1:+--target} "$@"

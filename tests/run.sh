@@ -89,19 +89,20 @@ if [ ! -e /etc/hosts ] && [ -w /etc ]; then
     echo "127.0.0.1 localhost" >/etc/hosts
 fi
 if [ $label = release ]; then
-    for commit in $(awk '/^[0-9]/ { print $3 }' tests/releases); do
+    for commit in $(awk '/^[0-9]/ { print $3 }' tests/stability/releases); do
         git cat-file -e $commit || fail "--release needs the commit $commit in this copy's git history"
     done
 fi
 if [ $label = release ] || [ $label = current ]; then
-    sh tests/get_conda.sh build/conda >/dev/null || fail "--$label needs PostgreSQL 17"
+    sh tests/tools/get_conda.sh build/conda >/dev/null || fail "--$label needs PostgreSQL 17"
 fi
 if [ $label = current ]; then
     echo "Fetching the current releases. Testing with:"
-    sh tests/current.sh fetch || fail "--current needs Debian's testing release and conda-forge"
+    sh tests/platforms/current.sh fetch ||
+        fail "--current needs Debian's testing release and conda-forge"
 fi
 if [ $label = release ] || [ $label = consul ]; then
-    CONSUL_BINARY=$(sh tests/get_consul.sh build/consul) || fail "--$label needs real Consul"
+    CONSUL_BINARY=$(sh tests/tools/get_consul.sh build/consul) || fail "--$label needs real Consul"
     echo "Testing with $("$CONSUL_BINARY" version | head -n 1)."
     export CONSUL_BINARY
 fi
@@ -120,4 +121,5 @@ case $label in
 default | system) tests_per_core=6 ;;
 *) tests_per_core=4 ;;
 esac
-exec python3 tests/tally.py build/$preset -L "^$label\$" -j $((tests_per_core * $(nproc))) "$@"
+exec python3 tests/tools/tally.py build/$preset -L "^$label\$" \
+    -j $((tests_per_core * $(nproc))) "$@"

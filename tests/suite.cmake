@@ -49,8 +49,8 @@ endfunction()
 # --- static checks ---
 proconsul_test(format system COST 90 COMMAND ${NICE} sh tests/lint/c.sh format)
 proconsul_test(ages default COMMAND sh tests/lint/c.sh ages)
-proconsul_test(includes default COST 150 COMMAND ${PYTHON} tests/check_includes.py)
-proconsul_test(docs default COMMAND ${PYTHON} tests/check_docs.py)
+proconsul_test(includes default COST 150 COMMAND ${PYTHON} tests/lint/check_includes.py)
+proconsul_test(docs default COMMAND ${PYTHON} tests/lint/check_docs.py)
 proconsul_test(destructive default COMMAND ${PYTHON} tests/lint/destructive.py)
 proconsul_test(lint_python system COST 90 COMMAND ${NICE} sh tests/lint/python.sh)
 proconsul_test(lint_javascript system COMMAND sh tests/lint/javascript.sh)
@@ -111,7 +111,7 @@ foreach(path IN LISTS UNIT_TESTS)
   if(name MATCHES ${THREADED} AND NOT name MATCHES ${NOT_UNDER_TSAN})
     list(APPEND tsan_targets ${name})
     proconsul_test(tsan_${name} analysis uncounted ${options} NEEDS build_tsan
-                   COMMAND env TSAN_OPTIONS=suppressions=${CMAKE_CURRENT_SOURCE_DIR}/tsan.supp
+                   COMMAND env TSAN_OPTIONS=suppressions=${CMAKE_CURRENT_SOURCE_DIR}/tools/tsan.supp
                            ${BUILDS}/tsan/tests/${name})
   endif()
 endforeach()
@@ -231,8 +231,8 @@ proconsul_gossip_simulation(gossip_halves system cut 50 25 60 1)
 proconsul_gossip_simulation(gossip_pool system pool 100 0 0)
 proconsul_gossip_simulation(gossip_stories system stories 1 100)
 
-proconsul_test(model_early_failover default COST 20 COMMAND sh tests/model/check.sh)
-proconsul_test(model_early_failover_variants deep COST 20 COMMAND sh tests/model/check.sh all)
+proconsul_test(model_early_failover default COST 20 COMMAND sh tests/sim/model/check.sh)
+proconsul_test(model_early_failover_variants deep COST 20 COMMAND sh tests/sim/model/check.sh all)
 proconsul_test(mutants deep COST 500 COMMAND ${NICE} ${PYTHON} tests/sim/mutants/run
                                              ${CMAKE_CURRENT_BINARY_DIR}/sim_mutants)
 proconsul_test(guarantees deep COST 500 COMMAND ${PYTHON} tests/sim/mutants/run --tests
@@ -306,7 +306,7 @@ set(RECORDING_PROGRAM $<TARGET_FILE:proconsul_recording>)
 # Runs a command, and makes each allocation fail in the log entries that its servers have applied.
 function(proconsul_allocation_test name)
   proconsul_test(allocations_${name} analysis uncounted COST 200
-                 COMMAND sh tests/allocations/run.sh $<TARGET_FILE:replay_allocations> ${ARGN})
+                 COMMAND sh tests/sim/allocations/run.sh $<TARGET_FILE:replay_allocations> ${ARGN})
   set_tests_properties(allocations_${name} PROPERTIES ENVIRONMENT PROCONSUL_BINARY=${RECORDING_PROGRAM})
 endfunction()
 
@@ -361,8 +361,8 @@ function(proconsul_pytest_labels path)
   if(text MATCHES "@needs_consul")
     list(APPEND found release)
   endif()
-  if(path MATCHES "^(release|dist|current)/")
-    set(found ${CMAKE_MATCH_1})
+  if(path MATCHES "^(platforms/)?(release|dist|current)/")
+    set(found ${CMAKE_MATCH_2})
   endif()
   list(REMOVE_DUPLICATES found)
   set(labels ${found} PARENT_SCOPE)
@@ -372,8 +372,11 @@ file(GLOB_RECURSE PYTEST_FILES CONFIGURE_DEPENDS RELATIVE ${CMAKE_CURRENT_SOURCE
 foreach(path IN LISTS PYTEST_FILES)
   proconsul_pytest_labels(${path})
   foreach(label IN LISTS labels)
-    # For example, e2e/daemon/test_cli.py becomes e2e_cli_default.
+    # For example, e2e/daemon/test_cli.py becomes e2e_cli_default, and tools/test_runner.py
+    # becomes runner_default.
     string(REGEX REPLACE "^e2e/[a-z]+/" "e2e/" name ${path})
+    string(REGEX REPLACE "^(platforms|stability|tools)/" "" name ${name})
+    string(REPLACE "lint/test_reference" "test_reference" name ${name})
     string(REGEX REPLACE "test_(.*)[.]py$" "\\1_${label}" name ${name})
     string(MAKE_C_IDENTIFIER ${name} name)
     set(cost 30)
@@ -383,7 +386,7 @@ foreach(path IN LISTS PYTEST_FILES)
     if(path MATCHES ${SLOWEST_FILES} AND label MATCHES "deep|release|dist")
       set(cost 400)
     endif()
-    if(path MATCHES "^${label}/")
+    if(path MATCHES "^(platforms/)?${label}/")
       string(REGEX REPLACE "_${label}$" "" name ${name})
     endif()
     set(needs ${NEEDS_${name}})
@@ -418,9 +421,9 @@ if(NOT this_release STREQUAL bookworm)
   set(this_release trixie)
   set(other_release bookworm)
 endif()
-set(in_other_release sh tests/root.sh run build/${other_release} sh tests/other_release.sh)
-proconsul_fixture(bare_root COMMAND sh tests/root.sh create build/bare ${this_release})
-proconsul_fixture(other_root COMMAND sh tests/root.sh create build/${other_release} ${other_release})
+set(in_other_release sh tests/tools/root.sh run build/${other_release} sh tests/platforms/other_debian.sh)
+proconsul_fixture(bare_root COMMAND sh tests/tools/root.sh create build/bare ${this_release})
+proconsul_fixture(other_root COMMAND sh tests/tools/root.sh create build/${other_release} ${other_release})
 proconsul_fixture(other_install NEEDS other_root COMMAND ${in_other_release} install)
 proconsul_fixture(other_build NEEDS other_install COMMAND ${NICE} ${in_other_release} build)
 foreach(stage unit e2e)
@@ -429,17 +432,17 @@ foreach(stage unit e2e)
 endforeach()
 
 # --- the release files ---
-set(arm64 sh tests/root.sh run build/static sh tests/dist/arm64.sh)
+set(arm64 sh tests/tools/root.sh run build/static sh tests/platforms/dist/arm64.sh)
 proconsul_fixture(build_dist
                   COMMAND ${NICE} sh -c "rm -rf build/dist && sh server/package/release.sh build/dist")
 proconsul_fixture(build_arm64 NEEDS build_dist COMMAND ${NICE} ${arm64} build)
 proconsul_test(arm64_unit dist uncounted COST 500 NEEDS build_arm64 COMMAND ${arm64} unit)
-proconsul_test(static_e2e dist uncounted NEEDS build_dist COMMAND sh tests/dist/static_e2e.sh)
+proconsul_test(static_e2e dist uncounted NEEDS build_dist COMMAND sh tests/platforms/dist/static_e2e.sh)
 proconsul_test(static_rhel_8 dist uncounted COST 400 NEEDS build_dist
-               COMMAND sh tests/dist/static_e2e.sh rhel-8)
+               COMMAND sh tests/platforms/dist/static_e2e.sh rhel-8)
 
 # --- a build with the compiler and the libraries of RHEL 9 ---
-proconsul_test(build_rhel_9 release uncounted COST 400 COMMAND sh tests/release/rhel_9.sh)
+proconsul_test(build_rhel_9 release uncounted COST 400 COMMAND sh tests/platforms/rhel_9.sh)
 
 # --- early failover, and federation with real Consul ---
 set(early_failover_scenarios tests/bench/early-failover --parallel 2
@@ -458,7 +461,7 @@ proconsul_test(consul_primary release consul uncounted
 function(proconsul_current_test path cost)
   string(REGEX REPLACE ".*/test_" "current_" name ${path})
   proconsul_test(${name} current COST ${cost}
-                 COMMAND sh tests/current.sh all ${PYTEST} tests/${path}.py ${ARGN})
+                 COMMAND sh tests/platforms/current.sh all ${PYTEST} tests/${path}.py ${ARGN})
 endfunction()
 
 # Some tests run with both the installed and a recent Patroni, which are the same here. The patterns
@@ -490,7 +493,7 @@ proconsul_current_test(e2e/dns/test_dns_cookies 60 -m deep)
 # Early failover
 proconsul_current_test(release/test_early_failover_guide 360)
 proconsul_test(current_early_failover_scenarios current COST 300
-               COMMAND sh tests/current.sh all ${early_failover_scenarios})
+               COMMAND sh tests/platforms/current.sh all ${early_failover_scenarios})
 # The status
 proconsul_current_test(e2e/diagnostics/test_prediction_live 260 -k "scenes_with_patroni_4 or one_name")
 proconsul_current_test(e2e/diagnostics/test_evidence_patroni 400 -k "not without")
@@ -507,10 +510,10 @@ proconsul_current_test(e2e/guides/test_live_guides 500)
 proconsul_current_test(release/test_site_guides 470)
 # This guide upgrades Patroni and PostgreSQL, so it begins with the installed releases.
 proconsul_test(current_maintenance_guide current COST 460
-               COMMAND sh tests/current.sh pgbouncer ${PYTEST} tests/release/test_maintenance_guide.py)
+               COMMAND sh tests/platforms/current.sh pgbouncer ${PYTEST} tests/release/test_maintenance_guide.py)
 
 # The newest compiler and libraries
-proconsul_fixture(build_current COMMAND ${NICE} sh tests/current.sh build)
+proconsul_fixture(build_current COMMAND ${NICE} sh tests/platforms/current.sh build)
 foreach(path IN LISTS UNIT_TESTS)
   get_filename_component(name ${path} NAME_WE)
   proconsul_test(current_${name} current NEEDS build_current COMMAND ${BUILDS}/current/tests/${name})

@@ -1,6 +1,6 @@
 /* Lists every metric that is known at compile time as METRIC(id, kind, name, label, help).
- * metrics.h builds an enum from the list, metrics.c builds the registry, and tests/check_docs.py
- * generates the table in docs/reference/metrics.md.
+ * metrics.h builds an enum from the list, metrics.c builds the registry, and
+ * tests/lint/check_docs.py generates the table in docs/reference/metrics.md.
  *
  * `name` excludes the prefix, and equals Consul's name if Consul has the same metric. `label` is
  * "" for no label, "node" or "datacenter" for this agent's, or a fixed pair such as "op=set". */

@@ -1,6 +1,6 @@
 /* Lists every configuration key of Consul 1.8 to 2.0 and of Proconsul, and how it is treated.
- * tests/check_docs.py generates the table in docs/reference/configuration.md from this file. An
- * unsupported security setting must be CONFIG_REFUSED: ignoring it would leave a site exposed.
+ * tests/lint/check_docs.py generates the table in docs/reference/configuration.md from this file.
+ * An unsupported security setting must be CONFIG_REFUSED: ignoring it would leave a site exposed.
  *
  * A row with FIELD is a plain key: the row alone decides how its value gets into struct config. See
  * struct config_key for the columns. The config_build*.c files read all other supported keys. */

@@ -157,7 +157,7 @@ struct consensus {
     bool leader_changed; /* the role, leader or term changed, or the link to the leader broke */
 
     /* Any file may read the following fields. Only the file named beside a field may change it.
-     * tests/check_includes.py verifies this. */
+     * tests/lint/check_includes.py verifies this. */
     struct consensus_writes writes;          /* consensus_write.c */
     struct consensus_reads reads;            /* consensus_read.c */
     struct consensus_apply apply;            /* consensus_apply.c */

@@ -30,12 +30,13 @@ build_in_root() {
     [ "$(id -u)" -eq 0 ] || fail "the build needs root"
     command -v debootstrap >/dev/null || fail "debootstrap is missing: apt-get install debootstrap"
     [ ! -e "$1" ] || [ -z "$(ls -A "$1")" ] || fail "$1 is not empty"
-    sh tests/root.sh create build/static $codename
+    sh tests/tools/root.sh create build/static $codename
     for type in deb deb-src; do
         echo "$type $(mirror Debian http://deb.debian.org/debian) $codename main"
         echo "$type $(mirror Debian-Security http://deb.debian.org/debian-security) $codename-security main"
     done >build/static/etc/apt/sources.list
-    sh tests/root.sh run build/static env CMAKE_C_COMPILER_LAUNCHER="${CMAKE_C_COMPILER_LAUNCHER:-}" \
+    sh tests/tools/root.sh run build/static \
+        env CMAKE_C_COMPILER_LAUNCHER="${CMAKE_C_COMPILER_LAUNCHER:-}" \
         sh server/package/release.sh --in-root
     mkdir -p "$1"
     cp build/static/var/tmp/build/files/* "$1"

@@ -129,7 +129,7 @@ def load_cases(options, default_directory, steps):
 
 
 class Report:
-    """Prints the results in the form that tests/tally.py reads."""
+    """Prints the results in the form that tests/tools/tally.py reads."""
 
     def __init__(self, verbose):
         self.verbose = verbose

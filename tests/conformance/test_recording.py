@@ -5,11 +5,16 @@ import pathlib
 
 import recording
 
+HERE = pathlib.Path(__file__).parent
+# These directories hold recorded packets, which are not scenarios.
+VECTORS = {HERE / "gossip", HERE / "wire"}
+
 
 def test_every_scenario_has_one_step_per_line():
     texts = {
         path: path.read_text(encoding="utf-8")
-        for path in pathlib.Path(__file__).parent.rglob("*.json")
+        for path in HERE.rglob("*.json")
+        if VECTORS.isdisjoint(path.parents)
     }
     assert texts
     wrong = [str(path) for path, text in texts.items() if recording.dumps(json.loads(text)) != text]

@@ -1,9 +1,9 @@
-"""Checks that the tests get the releases that tests/current.sh has mounted over the installed
-ones. Otherwise a run could pass with the installed releases, and prove nothing."""
+"""Checks that the tests get the releases that tests/platforms/current.sh has mounted over the
+installed ones. Otherwise a run could pass with the installed releases, and prove nothing."""
 import os
 from collections.abc import Callable
 
-# Each line is a name and a version. The variable is not set outside of tests/current.sh.
+# Each line is a name and a version. The variable is not set outside of tests/platforms/current.sh.
 RELEASES = os.environ.get("PROCONSUL_RELEASES", "").splitlines()
 PROBE = """
 /usr/bin/python3 -c '

@@ -17,7 +17,7 @@ from typing import Any, final
 from .logs import LOGS
 from .waiting import wait_for
 
-SANITIZER_STATUS = 86  # set by tests/sanitizer_options.c
+SANITIZER_STATUS = 86  # set by tests/tools/sanitizer_options.c
 CRASH_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV)
 # "panic: runtime error" comes from Consul or etcd, and not from UBSan.
 DEFECT = r"(?:ERROR|WARNING): \w+Sanitizer|(?<!panic): runtime error: |Assertion `.*' failed"

@@ -63,7 +63,7 @@ mount -t sysfs -o ro sysfs root/sys
 mount -t cgroup2 cgroup2 root/sys/fs/cgroup
 cp -r "$1/." files/. root
 rm -f root/var/lib/man-db/auto-update # Each installation would index all manual pages.
-# An overlay does not show the mounts with which tests/current.sh replaces programs.
+# An overlay does not show the mounts with which tests/platforms/current.sh replaces programs.
 for path in $(findmnt --raw --noheadings --output TARGET --options ro | grep ^/usr/); do
     mount --bind "$path" "root$path"
 done

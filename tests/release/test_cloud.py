@@ -23,7 +23,8 @@ def install_programs(tmp_path_factory):
     """Unpacks the package, puts its program into PATH, and returns its directory /usr."""
     directory = tmp_path_factory.mktemp("discover")
     script = GUIDE["package"].replace("build/discover", str(directory))
-    script += "sh tests/get_conda.sh {0} {0} moto=5.1 kubernetes-server=1.34 etcd".format(TOOLS)
+    packages = "moto=5.1 kubernetes-server=1.34 etcd"
+    script += "sh tests/tools/get_conda.sh {0} {0} {1}".format(TOOLS, packages)
     with online():
         run_program(["sh", "-ec", script], cwd=ROOT, check=True, timeout=3000)
     run_program(["dpkg-deb", "-x", *directory.glob("*.deb"), directory / "root"], check=True)

@@ -20,7 +20,7 @@ VARIANTS += "tight-limits activation auto-reload statsd backups quiet cloud".spl
 
 ENVIRONMENT = {
     "ASAN_OPTIONS": "handle_abort=1:quarantine_size_mb=64",
-    "TSAN_OPTIONS": "suppressions=%s/tests/tsan.supp" % ROOT,
+    "TSAN_OPTIONS": "suppressions=%s/tests/tools/tsan.supp" % ROOT,
     # Without sanitizers, the C library at least overwrites all freed memory.
     "GLIBC_TUNABLES": "glibc.malloc.perturb=165:glibc.malloc.tcache_count=0",
 }

@@ -1,5 +1,5 @@
 /* Implements the server's side of auto_encrypt: the internal endpoints behind the RPC methods
- * AutoEncrypt.Sign, ConnectCA.Sign and ConnectCA.Roots. Source: tests/wire/rpc-vectors.
+ * AutoEncrypt.Sign, ConnectCA.Sign and ConnectCA.Roots. Source: tests/conformance/wire/rpc-vectors.
  *
  * Signing reads only the local store and needs no leader, so an agent can restart during an
  * election or while the cluster has lost its quorum. */

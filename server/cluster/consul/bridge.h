@@ -6,7 +6,7 @@
  * Consul's servers speak only RPC on the server port. A bridge is a stream that takes one HTTP
  * request, makes the equivalent RPC call, and delivers the reply as the HTTP response that a Consul
  * agent would give. It is the inverse of server/api/consul/rpc. A request without an equivalent
- * gets a 501. All code runs on the event loop thread. Source: tests/wire, recorded from
+ * gets a 501. All code runs on the event loop thread. Source: tests/conformance/wire, recorded from
  * Consul 1.8.7. */
 
 #include "server/net/mux_conn.h"

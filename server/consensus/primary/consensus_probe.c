@@ -83,7 +83,7 @@ static void cluster_see_leader(struct consensus *consensus, struct store_txn *tx
 /* A primary that has lost the lock may take it again while a standby is still acting on the free
  * lock. That standby does not read the "sync" key again, and neither does the primary test the lock
  * again in that cycle. The new lock therefore lasts as long as a session does without a renewal
- * (tests/model/early_failover.pml). */
+ * (tests/sim/model/early_failover.pml). */
 static void cluster_see_lock(struct consensus_probed *cluster, uint64_t now_ms)
 {
     const struct early_plan *plan = &cluster->plan;

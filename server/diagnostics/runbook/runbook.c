@@ -1,4 +1,4 @@
-/* Maps problems to runbooks. tests/check_docs.py reads the table. */
+/* Maps problems to runbooks. tests/lint/check_docs.py reads the table. */
 
 #include "server/diagnostics/runbook/runbook.h"
 

@@ -3,7 +3,7 @@
 
 /* Converts records between Consul's two encodings: JSON in the HTTP API, and MessagePack in RPC and
  * snapshots. Both use the same field names, but they encode bytes, times and durations differently.
- * The formats are taken from the recordings in tests/wire. */
+ * The formats are taken from the recordings in tests/conformance/wire. */
 
 #include "kv/util/buffer.h"
 

@@ -221,7 +221,7 @@ def test_near_agent_means_each_clients_own_agent():
 def complete_prometheus(monkeypatch):
     """Selects conda-forge's Prometheus, because that of Debian 12 lacks consul_sd_configs."""
     directory = ROOT + "/build/prometheus"
-    command = ["sh", "tests/get_conda.sh", directory, directory, "prometheus=2.34"]
+    command = ["sh", "tests/tools/get_conda.sh", directory, directory, "prometheus=2.34"]
     with online():
         run_program(command, cwd=ROOT, check=True, timeout=900)
     monkeypatch.setenv("PATH", directory + "/bin", prepend=":")

@@ -139,7 +139,7 @@ class FakeConsulApi(http.server.BaseHTTPRequestHandler):
 
 
 class FakeConsul(http.server.ThreadingHTTPServer):
-    """Imitates the HTTP API of a Consul server. tests/gossip/gossip-tool provides its gossip."""
+    """Imitates the HTTP API of a Consul server. gossip-tool provides its gossip."""
 
     def __init__(self, peer):
         self.peer, self.address, self.member = peer, peer.site.network + "1", None

@@ -15,7 +15,7 @@ from harness.topics.doctor import findings, finds
 from harness.topics.replacement import REPLACEABLE, launch, terminate, wait_exact_voters
 from harness.topics.shims import preload_clock, set_host_clock
 
-CONSULS_SNAPSHOT = os.path.join(ROOT, "tests/wire/snapshot-vectors/keys.snap")
+CONSULS_SNAPSHOT = os.path.join(ROOT, "tests/conformance/wire/snapshot-vectors/keys.snap")
 NO_SIZE = {"bootstrap_expect": None}
 LOGGED = "intended size is unknown"
 SIZES = [1, pytest.param(3, marks=pytest.mark.deep)]

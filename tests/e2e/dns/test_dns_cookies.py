@@ -105,7 +105,7 @@ def recent_c_ares():
     if int(re.search(r"c-ares 1\.(\d+)", version)[1]) >= 34:
         return None
     directory = ROOT + "/build/c-ares"
-    command = ["sh", ROOT + "/tests/get_conda.sh", directory, directory, "c-ares=1.34"]
+    command = ["sh", ROOT + "/tests/tools/get_conda.sh", directory, directory, "c-ares=1.34"]
     with online():
         run_program(command, check=True, timeout=900)
     return directory + "/lib/libcares.so.2"

@@ -1,7 +1,8 @@
 """Tests gossip interoperability over real sockets.
 
-The members are Proconsul's gossip library (tests/gossip/gossip_member.c), an independent
-implementation (tests/gossip/gossip-tool), and Consul 1.8.7 agents if that binary is available."""
+The members are Proconsul's gossip library (tests/sim/gossip/gossip_member.c), an independent
+implementation (tests/conformance/gossip/gossip-tool), and Consul 1.8.7 agents if that binary is
+available."""
 import contextlib
 import os
 import sys

@@ -141,7 +141,7 @@ def build_programs(tmp_path_factory):
         ["javac", "-cp", CLASS_PATH, "WithJdbc.java"],
         [*debian, "build", "-o", "pgx4", "writers.go", "with_pgx4.go"],
         [*debian, "build", "-o", "pq-debian", "writers.go", "with_pq.go"],
-        ["sh", ROOT + "/tests/get_conda.sh", go, go, "go-nocgo=1.26"],
+        ["sh", ROOT + "/tests/tools/get_conda.sh", go, go, "go-nocgo=1.26"],
         [*current, "build", "-o", "pgx5", "writers.go", "with_pgx5.go"],
         [*current, "build", "-o", "pq-current", "writers.go", "with_pq.go"],
     ):

@@ -15,7 +15,7 @@ UNIT = pathlib.Path(ROOT, "server", "package", "proconsul.service")
 @pytest.fixture(name="packages", scope="module")
 def make_packages(tmp_path_factory):
     directory = tmp_path_factory.mktemp("packages")
-    # The release's packages use xz, which is slow. The tests in tests/dist cover those.
+    # The release's packages use xz, which is slow. The tests in tests/platforms/dist cover those.
     compression = "CPACK_DEBIAN_COMPRESSION_TYPE=gzip"
     output("cpack", "--config", BUILD + "/CPackConfig.cmake", "-D", compression, "-B", directory)
     return list(directory.glob("*.deb"))

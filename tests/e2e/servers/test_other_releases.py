@@ -1,5 +1,5 @@
 """Tests the formats against version 0.9.0, and against a program that pretends to be a later
-release (tests/later). docs/internals/feature-level.md has the rules."""
+release (tests/stability/later). docs/internals/feature-level.md has the rules."""
 import functools
 import io
 import json
@@ -45,7 +45,7 @@ SETTINGS = {
 @functools.cache
 def later():
     """Returns the path of the pretended later release's program."""
-    command = [sys.executable, os.path.join(ROOT, "tests", "later", "build.py")]
+    command = [sys.executable, os.path.join(ROOT, "tests", "stability", "later", "build.py")]
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
 
 

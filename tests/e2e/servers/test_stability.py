@@ -21,14 +21,15 @@ pytestmark = pytest.mark.deep
 
 
 def promised_names(release):
-    """Returns the lines of the release's own list of stable names."""
-    text = (release.sources() / "tests" / "stable-names.txt").read_text()
-    return {line for line in text.splitlines() if not line.startswith("#")}
+    """Returns the lines of the release's own list of stable names. Its directory depends on the
+    release."""
+    (path,) = release.sources().glob("tests/**/stable-names.txt")
+    return {line for line in path.read_text().splitlines() if not line.startswith("#")}
 
 
 @each_stable_release
 def test_the_list_of_stable_names_has_only_grown(release):
-    current = pathlib.Path(ROOT, "tests", "stable-names.txt").read_text().splitlines()
+    current = pathlib.Path(ROOT, "tests/stability/stable-names.txt").read_text().splitlines()
     assert promised_names(release) <= set(current)
 
 

@@ -1,6 +1,7 @@
 """Tests the upgrade and downgrade paths in docs/how-to/upgrade.md, with this version and an earlier
 release in one cluster. The tests that take `release` show what docs/reference/stability.md promises
-for every release in tests/releases. Those that need a program with a lower level use former()."""
+for every release in tests/stability/releases. Those that need a program with a lower level use
+former()."""
 import contextlib
 import functools
 import pathlib

@@ -1,6 +1,7 @@
 """Tests that a server whose allocation fails reaches the same state as the others.
 
-tests/allocations/replay.c tries every allocation. These tests show the retry in a running site."""
+tests/sim/allocations/replay.c tries every allocation. These tests show the retry in a running
+site."""
 import socket
 
 from harness import PATIENT, Site, wait_for

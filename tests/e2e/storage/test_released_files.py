@@ -1,5 +1,5 @@
 """Starts this version on the files that each release has written, and expects it to serve what that
-release served. See tests/compatibility/README.md."""
+release served. See tests/stability/fixtures/README.md."""
 import json
 import pathlib
 import subprocess
@@ -13,7 +13,7 @@ from harness.topics.releases import NEW_LEVEL, STABLE_RELEASES, data_format
 
 pytestmark = pytest.mark.default
 
-FIXTURES = pathlib.Path(ROOT, "tests", "compatibility")
+FIXTURES = pathlib.Path(ROOT, "tests", "stability", "fixtures")
 ADVICE = "%s differs from the release. Keep the old format; see docs/internals/feature-level.md"
 INDEXES = ("CreateIndex", "ModifyIndex", "RaftIndex")
 
@@ -66,7 +66,7 @@ def expect_names(agent, served):
 def test_each_stable_release_has_its_fixtures():
     for release in STABLE_RELEASES:
         path = FIXTURES / release.version / ("site-level-%d.tar.gz" % release.level)
-        assert path.exists(), "record it as tests/compatibility/README.md describes"
+        assert path.exists(), "record it as tests/stability/fixtures/README.md describes"
 
 
 @each_archive

@@ -86,7 +86,7 @@ def check_life_cycle(
         with online():
             output(
                 "sh",
-                ROOT + "/tests/root.sh",
+                ROOT + "/tests/tools/root.sh",
                 "run",
                 root,
                 "sh",

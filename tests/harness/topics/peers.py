@@ -5,7 +5,7 @@ import pytest
 
 from harness.sources import BINARY, CONSUL, ROOT
 
-TOOL = os.path.join(ROOT, "tests", "gossip", "gossip-tool")
+TOOL = os.path.join(ROOT, "tests", "conformance", "gossip", "gossip-tool")
 # tests/suite.cmake finds the tests that need Consul by this decorator's name.
 needs_consul = pytest.mark.consul
 # Runs a test with each of the two programs.

@@ -17,7 +17,7 @@ def unpacked_from_debian_13(package: str) -> Iterator[str]:
     with tempfile.TemporaryDirectory() as parent:
         os.chmod(parent, 0o755)
         directory = os.path.join(parent, package)
-        command = ["sh", ROOT + "/tests/get_debian.sh", directory, "trixie", package]
+        command = ["sh", ROOT + "/tests/tools/get_debian.sh", directory, "trixie", package]
         with online():
             subprocess.run(command, check=True, timeout=600)
         yield directory

@@ -17,7 +17,7 @@ VERSIONS = "/usr/lib/postgresql"
 
 def conda_directory() -> str:
     """Returns the directory with conda-forge's PostgreSQL 17, and installs it if necessary."""
-    script = ["sh", "tests/get_conda.sh", "build/conda"]
+    script = ["sh", "tests/tools/get_conda.sh", "build/conda"]
     with online():
         return run_program(script, cwd=ROOT, stderr=None, check=True, timeout=900).stdout.strip()
 

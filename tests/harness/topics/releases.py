@@ -42,7 +42,7 @@ class Release(NamedTuple):
 
 
 def read_releases() -> list[Release]:
-    lines = pathlib.Path(ROOT, "tests", "releases").read_text().splitlines()
+    lines = pathlib.Path(ROOT, "tests", "stability", "releases").read_text().splitlines()
     rows = [line.split() for line in lines if line and not line.startswith("#")]
     return [Release(version, int(level), commit) for version, level, commit in rows]
 

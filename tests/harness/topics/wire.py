@@ -1,4 +1,5 @@
-"""Helpers for Consul's RPC protocol and snapshot archives, built on the tools in tests/wire."""
+"""Helpers for Consul's RPC protocol and snapshot archives, built on the tools in
+tests/conformance/wire."""
 import importlib.machinery
 import json
 import pathlib
@@ -9,7 +10,7 @@ from typing import Any
 from harness.agent import SERVER_PORT, Agent
 from harness.sources import ROOT
 
-WIRE = pathlib.Path(ROOT, "tests", "wire")
+WIRE = pathlib.Path(ROOT, "tests", "conformance", "wire")
 
 
 def load(name: str) -> Any:

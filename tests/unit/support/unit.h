@@ -2,7 +2,7 @@
 #define TESTS_UNIT_SUPPORT_UNIT_H
 
 /* Selects and runs the cases of a unit test program. Every program uses RUN_TESTS in main(), and
- * tests/check_includes.py enforces that. */
+ * tests/lint/check_includes.py enforces that. */
 
 #include <fnmatch.h>
 #include <setjmp.h>

@@ -3,8 +3,8 @@
 
 /* Serves the RPC protocol of Consul's client agents through protocol adapters for the HTTP server.
  * Each call is translated into the equivalent HTTP request, and the response is translated into the
- * reply, so this module contains no endpoint logic. It runs on the event loop. Source: tests/wire,
- * recorded from Consul 1.8.7. */
+ * reply, so this module contains no endpoint logic. It runs on the event loop. Source:
+ * tests/conformance/wire, recorded from Consul 1.8.7. */
 
 #include "server/api/http/http.h"
 

@@ -26,7 +26,7 @@ bool consul_ca_read(const struct agent_cas *cas, uint64_t lifetime_s, struct con
 /* Frees the parsed CAs. */
 void consul_ca_deinit(struct consul_ca *ca);
 /* Appends the root at position `at` as the JSON of Consul's CARoot, without the closing brace. Sets
- * out->failed if memory runs out. Source: tests/wire/snapshot-vectors/mesh.json. */
+ * out->failed if memory runs out. Source: tests/conformance/wire/snapshot-vectors/mesh.json. */
 void consul_ca_put_root(struct buffer *out, const struct consul_ca *ca, size_t at);
 
 #endif

@@ -6,7 +6,7 @@
  *
  * The file is a MessagePack map followed by records. Each record is a type byte and one value.
  * Catalog and ACL records are converted through JSON, so that the parsers and encoders of the HTTP
- * endpoints can be reused. Any thread may call these functions. Source: tests/wire. */
+ * endpoints can be reused. Any thread may call these functions. Source: tests/conformance/wire. */
 
 #include "server/state/snapshot/archive.h"
 

@@ -14,7 +14,7 @@
 #include "server/gossip/events.h"
 #include "tests/unit/support/unit.h"
 
-/* An event recorded from a Consul agent (tests/gossip/vectors/07-user-event.json). */
+/* An event recorded from a Consul agent (tests/conformance/gossip/vectors/07-user-event.json). */
 static const unsigned char recorded[] = "\x87\xa2ID\xd9\x24"
                                         "c1b5610a-7930-4df2-9530-b40b80f965f5\xa1n\xa6"
                                         "deploy\xa2nf\xa4"

@@ -1,7 +1,7 @@
 /* Tests the lookup of host names. The program moves to a network namespace and a root directory of
  * its own, where it writes /etc/hosts and /etc/resolv.conf and runs two name servers. The same
- * expectations hold for every version of c-ares: tests/other_release.sh runs them with a second
- * one. */
+ * expectations hold for every version of c-ares: tests/platforms/other_debian.sh runs them with a
+ * second one. */
 
 #include <fcntl.h>
 #include <limits.h>

@@ -459,7 +459,7 @@ static void one_server_can_forbid_early_failover(void **state)
     site_end(&site);
 }
 
-/* A standby may still be acting on the free lock (tests/model/early_failover.pml). */
+/* A standby may still be acting on the free lock (tests/sim/model/early_failover.pml). */
 static void a_lock_that_the_primary_has_taken_again_lasts_for_the_ttl(void **state)
 {
     struct buffer command = {0};

@@ -1,5 +1,5 @@
-/* Tests that packets recorded from Consul 1.8.7 agents (tests/gossip/vectors) are decoded and
- * re-encoded byte for byte, and that invalid packets are rejected. */
+/* Tests that packets recorded from Consul 1.8.7 agents (tests/conformance/gossip/vectors) are
+ * decoded and re-encoded byte for byte, and that invalid packets are rejected. */
 
 #include <dirent.h>
 #include <jansson.h>

@@ -1,12 +1,13 @@
-/* Tests that the logs of each release in tests/compatibility give the same results and the same
- * state as with that release. Otherwise the servers of a site would diverge during an upgrade. */
+/* Tests that the logs of each release in tests/stability/fixtures give the same results and the
+ * same state as with that release. Otherwise the servers of a site would diverge during an
+ * upgrade. */
 
 #include <glob.h>
 #include <inttypes.h>
 #include <limits.h>
 #include <string.h>
 
-#include "tests/compatibility/replay.h"
+#include "tests/stability/fixtures/replay.h"
 #include "tests/unit/support/unit.h"
 
 /* The command types that no release has yet, each surrounded by spaces. */
@@ -88,7 +89,7 @@ static void every_type_of_command_has_the_outcomes_that_it_had_in_each_release(v
 #define ENUMERATOR(type)                                                                           \
     if (!effective[type] && strstr(unreleased_types, " " #type " ") == NULL) {                     \
         fail_msg("no log has a " #type " that changes the state. Add a new type to "               \
-                 "unreleased_types until its release; see tests/compatibility/README.md");         \
+                 "unreleased_types until its release; see tests/stability/fixtures/README.md");    \
     }
 #include "command_type.inc"
 }

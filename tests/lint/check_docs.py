@@ -1,0 +1,610 @@
+#!/usr/bin/python3
+"""Checks that the documentation agrees with the code.
+
+- The reference lists exactly the settings, metrics and findings of the sources, and the rules of
+  alerts.yml. test_reference.py checks the commands, because that needs the program.
+- The paragraphs about the findings are the program's texts. Each alert names its remedy.
+- Each value on the two pages of limits equals the constant that its row names.
+- Each relative link in a Markdown file leads to an existing file and heading.
+- docs/README.md lists every page once, except the runbooks, which the incident page lists.
+- Each source path in a Markdown file, and each docs/ path in any file, exists.
+- Each test that a page names exists.
+- Each guarantee has a test with a mutant, and all mutants still apply to the sources.
+- Each path, function and constant that docs/internals/architecture.md cites exists.
+
+    check_docs.py           prints one line per problem, then "N passed, M failed" (checks)
+    check_docs.py --write   regenerates the tables first
+"""
+import argparse
+import ast
+import collections
+import difflib
+import functools
+import os
+import pathlib
+import re
+import subprocess
+import sys
+import tomllib
+
+import yaml
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+SOURCE_DIRECTORIES = ("raft", "kv", "session", "dns", "server")
+INDEX_PAGE = "docs/README.md"
+INCIDENT_PAGE = "docs/how-to/troubleshooting.md"
+RUNBOOKS = "docs/runbooks/"
+LIMITS_PAGE = "docs/reference/limits.md"
+INTERNAL_LIMITS_PAGE = "docs/internals/limits.md"
+SETTINGS_PAGE = "docs/reference/configuration.md"
+DIFFERENCES_PAGE = "docs/internals/differences.md"
+METRICS_PAGE = "docs/reference/metrics.md"
+FINDINGS_PAGE = "docs/reference/doctor.md"
+GUARANTEES_PAGE = "docs/reference/guarantees.md"
+MUTANTS = "tests/sim/mutants/"
+ARCHITECTURE_PAGE = "docs/internals/architecture.md"
+ALERT_RULES = "docs/how-to/alerts.yml"
+WRITE_COMMAND = "tests/lint/check_docs.py --write"
+STRING_LITERALS = r'(?:"(?:[^"\\]|\\.)*"\s*)+'
+
+
+def read(path):
+    return (ROOT / path).read_text(encoding="utf-8", errors="replace")
+
+
+@functools.cache
+def project_files():
+    """Returns the relative path of every file, except build output and hidden directories."""
+    paths = []
+    for directory, subdirectories, names in os.walk(ROOT):
+        subdirectories[:] = [
+            name
+            for name in subdirectories
+            if not name.startswith(".") and name not in ("build", "__pycache__")
+        ]
+        paths += [os.path.relpath(os.path.join(directory, name), ROOT) for name in names]
+    return sorted(path for path in paths if (ROOT / path).is_file())
+
+
+def concatenate(literals):
+    """Returns the text of adjacent C string literals."""
+    return "".join(re.findall(r'"((?:[^"\\]|\\.)*)"', literals))
+
+
+def c_files():
+    return [
+        path
+        for path in project_files()
+        if path.split("/")[0] in SOURCE_DIRECTORIES and path.endswith((".c", ".h"))
+    ]
+
+
+def parse_rows(path, text, start, rest):
+    """Returns the groups of each row of a C table. A row that matches `start` must also match
+    `rest`, because a row of an unexpected form would otherwise escape all checks."""
+    rows = re.findall(start + rest, text, re.M)
+    if not rows or len(rows) != len(re.findall(start, text, re.M)):
+        raise ValueError("%s has a table row that tests/lint/check_docs.py cannot parse" % path)
+    return rows
+
+
+def section_of(path, heading):
+    """Returns the text under a heading such as "## Findings", including its subsections."""
+    text = read(path).partition("\n%s\n" % heading)[2]
+    return re.split(r"(?m)^#{1,%d} " % heading.count("#"), text)[0]
+
+
+def check_names(page, listed, actual):
+    """Checks that the list `listed` has each of the names in `actual` once, and no others."""
+    for name in sorted({*listed, *actual}):
+        if name not in actual:
+            yield "%s lists %s, which the program does not have" % (page, name)
+        elif name not in listed:
+            yield "%s does not list %s" % (page, name)
+        elif listed.count(name) > 1:
+            yield "%s lists %s more than once" % (page, name)
+
+
+def check_table(path, name, header, rows, write, command=WRITE_COMMAND):
+    """Compares a generated table with `rows`, or replaces it if `write` is true."""
+    if not rows:
+        yield "%s: found nothing in the sources to generate the table from" % path
+        return
+    lines = [
+        "| %s |" % " | ".join(cell.replace("|", "\\|") for cell in row) for row in [header] + rows
+    ]
+    lines.insert(1, "|" + "---|" * len(header))
+    yield from check_generated(path, name, lines, write, command)
+
+
+def check_generated(path, name, lines, write, command=WRITE_COMMAND):
+    """Compares the text between two markers with `lines`, or replaces it if `write` is true."""
+    before, begin, rest = read(path).partition("<!-- table: %s -->\n" % name)
+    shown, end, after = rest.partition("<!-- end of table -->")
+    if not end:
+        yield "%s: the markers of the table '%s' are missing" % (path, name)
+        return
+    if write:
+        (ROOT / path).write_text(
+            before + begin + "\n".join(lines) + "\n" + end + after, encoding="utf-8"
+        )
+        return
+    for line in list(difflib.unified_diff(shown.splitlines(), lines, n=0))[2:]:
+        if not line.startswith("@@"):
+            yield "%s is out of date (run %s): %s" % (path, command, line)
+
+
+# --- Settings ---
+
+KEY_TABLES = {"config_keys": "", "config_service_keys": "service.", "config_check_keys": "check."}
+KEY_STATUS = {
+    "HONOURED": "supported",
+    "IGNORED": "ignored",
+    "ALWAYS": "always true",
+    "REFUSED": "refused",
+}
+
+Setting = collections.namedtuple("Setting", "key type status note")
+
+
+def settings():
+    path = "server/config/config_keys.c"
+    text = read(path)
+    notes = dict(re.findall(r"static const char (\w+)\[\] =\s*(%s);" % STRING_LITERALS, text))
+    row = r'\s*"([^"]+)",\s*CONFIG_(\w+),\s*CONFIG_(\w+)(?:,\s*(note_\w+|%s))?' % STRING_LITERALS
+    for table, prefix in KEY_TABLES.items():
+        body = re.search(r"%s\[\] = \{(.*?)\n\};" % table, text, re.S)[1]
+        for key, kind, use, note in parse_rows(path, body, r"^    \{", row):
+            reason = concatenate(notes.get(note, note))
+            yield Setting(prefix + key, kind.lower(), KEY_STATUS[use], reason)
+
+
+def check_settings(write=False):
+    """The page groups the supported keys by section and type, and the others by their reason."""
+    supported, unsupported = collections.defaultdict(list), collections.defaultdict(list)
+    for key, kind, status, note in sorted(settings()):
+        if status == "supported":
+            section = "`%s`" % key.split(".")[0] if "." in key else "Top level"
+            supported[section, kind].append("`%s`" % key)
+        else:
+            unsupported[status, note].append("`%s`" % key)
+    for page, name, header, groups in (
+        (SETTINGS_PAGE, "supported keys", ("Section", "Type", "Keys"), supported),
+        (DIFFERENCES_PAGE, "unsupported keys", ("Status", "Reason", "Keys"), unsupported),
+    ):
+        rows = [(*group, ", ".join(keys)) for group, keys in sorted(groups.items())]
+        yield from check_table(page, name, header, rows, write)
+
+    known = {key for keys in supported.values() for key in keys}
+    for heading in ("## Common keys", "## Keys that only Proconsul has"):
+        for cell in re.findall(r"^\| (`.*?) \|", section_of(SETTINGS_PAGE, heading), re.M):
+            for key in sorted(set(cell.split(", ")) - known):
+                yield "%s describes %s, which is not supported" % (SETTINGS_PAGE, key)
+
+
+# --- Metrics ---
+
+# The files that compute the name for metrics_add: a pattern that finds the constant part of each
+# name, and the forms in which the page shows it.
+COMPUTED_METRICS = {
+    "server/api/http/http_timing.c": (r'sizeof\(name\), "(\w+)\.%s', ["%s.<METHOD>.<path>"]),
+    "server/daemon/server/wan_routes.c": (r'\[WAN_\w+\] =\s*\{"([^"]+)"', ["%s"]),
+    "server/consensus/consensus_metrics.c": (
+        r'follower_metric\(\s*metrics,\s*\w+,\s*"([^"]+)"',
+        ["raft.replication.%s.<id>", "raft.replication.%s"],
+    ),
+}
+
+
+def fixed_metrics():
+    """Yields the type, name and description of each series that exists from the start."""
+    path = "server/base/metrics_table.h"
+    row = r'\w+,\s*(GAUGE|COUNTER|SAMPLE),\s*"([^"]+)",\s*"(\w*)[^"]*",\s*(%s)\)' % STRING_LITERALS
+    for kind, name, label, text in parse_rows(path, read(path), r"^METRIC\(", row):
+        yield kind.lower(), "%s{%s}" % (name, label) if label else name, concatenate(text)
+    path = "server/base/metrics.c"
+    row = r'(\w+)",\s*"(gauge|counter)",\s*(%s),' % STRING_LITERALS
+    for name, kind, text in parse_rows(path, read(path), '"process_', row):
+        yield kind, "process_" + name, concatenate(text)
+
+
+def check_metrics(write=False):
+    metrics = sorted(set(fixed_metrics()))
+    for table in ("gauge", "counter", "sample"):
+        rows = [("`%s`" % name, text) for kind, name, text in metrics if kind == table]
+        yield from check_table(METRICS_PAGE, table + "s", ("Metric", "Description"), rows, write)
+
+    added = []
+    for path in c_files():
+        if path.startswith("server/base/metrics."):
+            continue
+        for name in re.findall(r"metrics_add\([^,]+,[^,]+,\s*([^,]+),", read(path)):
+            if name.startswith('"'):
+                added.append(concatenate(name))
+            elif path in COMPUTED_METRICS:
+                pattern, forms = COMPUTED_METRICS[path]
+                added += [form % part for part in re.findall(pattern, read(path)) for form in forms]
+            else:
+                yield "%s computes the name of a metric; add it to COMPUTED_METRICS" % path
+    section = section_of(METRICS_PAGE, "### Metrics that appear on demand")
+    yield from check_names(METRICS_PAGE, re.findall(r"^\| `([^`{]+)", section, re.M), added)
+
+
+# --- Findings and alerts ---
+
+
+def finding_codes():
+    """Returns the codes that `proconsul doctor` can report."""
+
+    def codes(path, prefix):
+        return set(parse_rows(path, read(path), r"^ +\[%s_\w+\] =\s*\{" % prefix, r'\s*"([^"]+)"'))
+
+    # Doctor appends a cluster's status to the code "patroni-".
+    own = codes("server/diagnostics/doctor/doctor_findings.c", "DOCTOR") - {"patroni-"}
+    statuses = codes("server/diagnostics/patroni/patroni_text.c", "PATRONI")
+    return own | {"patroni-" + status for status in statuses}
+
+
+PLACEHOLDERS = {
+    "Nodes": "`HOST`",
+    "Node": "`HOST`",
+    "Cluster": "`SCOPE`",
+    "Holder": "`MEMBER`",
+    "Role": "primary",
+}
+
+
+def finding_texts():
+    """Returns {code: (severity, summary, advice)}, with the texts as C expressions."""
+    text = r"\s*(%s|\w+)" % STRING_LITERALS
+    found = {}
+    path = "server/diagnostics/patroni/patroni_text.c"
+    row = r'\s*"([^"]+)",%s,%s,%s\}' % (text, text, text)
+    for status, fact, summary, advice in parse_rows(
+        path, read(path), r"^ +\[PATRONI_\w+\] =\s*\{", row
+    ):
+        if summary == "NULL":
+            summary = '"Patroni cluster {Cluster} " %s "."' % fact
+        if advice == "NULL":
+            advice = '"The advice depends on the reason; see docs/reference/patroni-status.md."'
+            reasons = re.findall(
+                r"%s,%s,%s\)" % (status.upper().replace("-", "_"), text, text),
+                read("server/diagnostics/patroni/patroni_reasons.h"),
+            )
+            if len(reasons) == 1:
+                advice = reasons[0][1]
+        found["patroni-" + status] = ("Status of a cluster", summary, advice)
+    path = "server/diagnostics/doctor/doctor_findings.c"
+    row = r'\s*"([^"]+)",\s*(\w+),[^,]+,%s,%s\}' % (text, text)
+    for code, severity, *texts in parse_rows(path, read(path), r"^ +\[DOCTOR_\w+\] =\s*\{", row):
+        found[code] = (severity.capitalize(), *texts)
+    return found
+
+
+def markdown_of(expression):
+    """Converts one of the program's texts, which is given as string literals or as a macro."""
+    if not expression.startswith('"'):
+        header = read("server/diagnostics/patroni/patroni_scan.h").replace("\\\n", "")
+        expression = re.search(r"#define %s (.*)" % expression, header)[1]
+    text = concatenate(expression).replace('\\"', '"')
+    text = re.sub(r"\{(\w+)\}", lambda name: PLACEHOLDERS.get(name[1], "…"), text)
+    return re.sub(r"docs/([\w/-]+\.md)(#[\w-]+)?", r"[\1](../\1\2)", text)
+
+
+def check_findings(write=False):
+    path = "server/diagnostics/runbook/runbook.c"
+    runbooks = collections.defaultdict(set)
+    reasons = read("server/diagnostics/patroni/patroni_reasons.h")
+    codes = finding_codes()
+    for code, reason, name in parse_rows(path, read(path), r"^    \{", r'"(.+)", (.+), "(.+)"\}'):
+        runbooks[code].add("[%s](../runbooks/%s.md)" % (name, name))
+        if code not in codes or (reason != "NULL" and reason not in reasons):
+            yield "%s: the program does not report %s, %s" % (path, code, reason)
+    texts, lines = finding_texts(), [""]
+    for code in sorted(codes):
+        severity, summary, advice = texts[code]
+        paragraph = "*%s.* %s %s" % (severity, markdown_of(summary), markdown_of(advice))
+        if not paragraph.endswith((".", "…")):
+            paragraph += "."
+        if links := sorted(runbooks[code]):
+            paragraph += " Runbook%s: %s." % ("s" * (len(links) > 1), ", ".join(links))
+        lines += ["### `%s`" % code, "", paragraph, ""]
+    yield from check_generated(FINDINGS_PAGE, "findings", lines, write)
+
+
+def check_alerts(write=False):
+    rows = []
+    for group in yaml.safe_load(read(ALERT_RULES))["groups"]:
+        for rule in group["rules"]:
+            page = rule["annotations"].get("page", "")
+            if not page.startswith(RUNBOOKS) and ("#" not in page or INCIDENT_PAGE in page):
+                yield "%s: %s does not link to a remedy" % (ALERT_RULES, rule["alert"])
+            path, _, anchor = page.partition("#")
+            yield from check_target(ALERT_RULES, path, anchor)
+            link = "[`%s`](../%s)" % (rule["alert"], page.removeprefix("docs/"))
+            rows.append((link, rule["labels"]["severity"], rule.get("for", "0s")))
+    header = ("Alert", "Severity", "Fires after")
+    yield from check_table(METRICS_PAGE, "alerts", header, sorted(rows), write)
+
+
+# --- Constants ---
+
+Constant = collections.namedtuple("Constant", "path name expression")
+
+
+def constants_in(path):
+    """Returns the file's enum constants that have an initializer, and its object-like macros."""
+    code = re.sub(r"/\*.*?\*/", " ", read(path), flags=re.S)
+    matches = list(re.finditer(r"^#define[ \t]+([A-Z][A-Z0-9_]*)[ \t]+(\S.*)$", code, re.M))
+    for body in re.finditer(r"\benum\b[^;{(]*\{(.*?)\}", code, re.S):
+        matches += re.compile(r"\b([A-Z][A-Z0-9_]*)\s*=\s*([^,}]+)").finditer(code, *body.span(1))
+    return [Constant(path, match[1], " ".join(match[2].split())) for match in matches]
+
+
+@functools.cache
+def constants():
+    return sorted(constant for path in c_files() for constant in constants_in(path))
+
+
+def find_constant(name, path=None):
+    """Returns the constant of that name, preferably the one in `path`, or None."""
+    return min(
+        (constant for constant in constants() if constant.name == name),
+        key=lambda constant: constant.path != path,
+        default=None,
+    )
+
+
+def value_of(constant):
+    """Returns the value of an integer constant, or None if it needs a compiler (sizeof)."""
+    text = re.sub(r"\((?:size_t|int|unsigned|u?int\d+_t)\)|\bU?INT\d+_C\b", "", constant.expression)
+    text = re.sub(r"\b(0[xX][0-9a-fA-F]+|\d+)[uUlL]+\b", r"\1", text).replace("/", "//")
+    try:
+        tree = ast.parse(text.strip(), mode="eval")
+    except SyntaxError:
+        return None
+    values = {}
+    for node in ast.walk(tree):
+        if isinstance(node, (ast.Call, ast.Attribute)):
+            return None
+        if isinstance(node, ast.Name):
+            operand = find_constant(node.id, constant.path)
+            values[node.id] = value_of(operand) if operand not in (None, constant) else None
+            if values[node.id] is None:
+                return None
+    # Only arithmetic is left.
+    return eval(compile(tree, constant.path, "eval"), {"__builtins__": {}}, values)
+
+
+# --- Limits ---
+
+BYTES = {"bytes": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
+SECONDS = {"s": 1, "minutes": 60, "hours": 3600}
+# The unit in a constant's name -> the units that the page may use for it.
+UNITS = {
+    "BYTES": BYTES,
+    "DAYS": {"days": 1},
+    "MS": {unit: factor * 10**3 for unit, factor in SECONDS.items()},
+    "NS": {unit: factor * 10**9 for unit, factor in SECONDS.items()},
+}
+
+
+def check_limits_on(page):
+    """Checks each row of the form | what | 64 KiB | optional effect | `CONSTANT` |."""
+    rows = re.findall(r"^\|[^|]*\| ([^|]*) \|.* `([A-Z][A-Z0-9_]*)` \|$", read(page), re.M)
+    if not rows:
+        yield "%s: no row names a constant" % page
+    for shown, name in rows:
+        constant = find_constant(name)
+        units = next((UNITS[word] for word in name.split("_") if word in UNITS), {"": 1})
+        number, _, unit = shown.replace(",", "").partition(" ")
+        if constant is None:
+            yield "%s: %s is not in the code" % (page, name)
+        elif (
+            not number.isdigit()
+            or unit not in units
+            or int(number) * units[unit] != value_of(constant)
+        ):
+            yield "%s: %s is shown as %s, but the code says %s" % (
+                page,
+                name,
+                shown,
+                value_of(constant),
+            )
+
+
+def check_limits():
+    yield from check_limits_on(LIMITS_PAGE)
+    yield from check_limits_on(INTERNAL_LIMITS_PAGE)
+
+
+# --- Links and paths ---
+
+
+def prose_of(path):
+    """Returns a Markdown file without its fenced code blocks."""
+    return re.sub(r"^ *```.*?^ *```", "", read(path), flags=re.M | re.S)
+
+
+@functools.cache
+def anchors_of(path):
+    """Returns the anchors that GitHub and GitLab derive from a Markdown file's headings."""
+    anchors, seen = set(), collections.Counter()
+    for heading in re.findall(r"^#+ +(.*?) *$", prose_of(path), re.M):
+        anchor = re.sub(r"[^\w -]", "", re.sub(r"\]\([^)]*\)", "", heading).lower()).replace(
+            " ", "-"
+        )
+        anchors.add("%s-%d" % (anchor, seen[anchor]) if seen[anchor] else anchor)
+        seen[anchor] += 1
+    return anchors
+
+
+def check_target(source, path, anchor):
+    if not (ROOT / path).exists():
+        yield "%s: %s does not exist" % (source, path)
+    elif anchor and path.endswith(".md") and anchor not in anchors_of(path):
+        yield "%s: %s has no heading #%s" % (source, path, anchor)
+
+
+def check_links():
+    for source in project_files():
+        if not source.endswith(".md"):
+            continue
+        text = prose_of(source)
+        inline_links = re.findall(r"\]\(([^)\s]+)\)", re.sub(r"`[^`\n]*`", "", text))
+        for link in inline_links + re.findall(r"^\[[^]]+\]: +(\S+)", text, re.M):
+            if not re.match(r"[a-z]+:", link):
+                name, _, anchor = link.partition("#")
+                path = (
+                    os.path.normpath(os.path.join(os.path.dirname(source), name))
+                    if name
+                    else source
+                )
+                yield from check_target(source, path, anchor)
+        # Other names below raft/, kv/ and session/ are data files or endpoints.
+        for pattern in re.findall(
+            r"`((?:server|tests)/[\w/.*-]+|(?:raft|kv|session|dns)/[\w/*-]+\.[ch])[` ]", text
+        ):
+            if not any(ROOT.glob(pattern.rstrip("/"))):
+                yield "%s: %s does not exist" % (source, pattern)
+
+
+def check_index():
+    """An entry is a list item that begins with a link."""
+    entries = re.findall(r"(?m)^- \[[^]]+\]\(([^)#]+)\)", prose_of(INDEX_PAGE))
+    listed = ["docs/" + link for link in entries]
+    for page in project_files():
+        if page.startswith(RUNBOOKS):
+            if page.removeprefix("docs") not in read(INCIDENT_PAGE):
+                yield "%s does not list %s" % (INCIDENT_PAGE, page)
+        elif page.startswith("docs/") and page.endswith(".md") and page != INDEX_PAGE:
+            if page not in listed:
+                yield "%s does not list %s" % (INDEX_PAGE, page)
+            elif listed.count(page) > 1:
+                yield "%s lists %s more than once" % (INDEX_PAGE, page)
+
+
+def check_docs_paths():
+    for source in project_files():
+        text = read(source)
+        if source.endswith((".c", ".h")):
+            # The formatter may split a path between literals.
+            text = re.sub(r'"\s*\n\s*"', "", text)
+        for path, anchor in re.findall(
+            r"\b(docs/[\w/-]+\.(?:md|yml|json|svg|png))\b(?:#([\w-]+))?", text
+        ):
+            yield from check_target(source, path, anchor)
+
+
+# --- Tests ---
+
+
+def check_named_tests():
+    """Checks each `test_file.py::test_name`, and each `name` in `tests/unit/file.c`."""
+    for page in project_files():
+        if not page.endswith(".md"):
+            continue
+        for file, test in re.findall(r"`(test_\w+\.py)::(\w+)`", read(page)):
+            paths = [path for path in project_files() if path.endswith("/" + file)]
+            if not any("\ndef %s(" % test in read(path) for path in paths):
+                yield "%s: %s has no test %s" % (page, file, test)
+        for test, file in re.findall(r"`(\w+)`\s+in\s+`(tests/unit/[\w/]+\.c)`", read(page)):
+            if (ROOT / file).exists() and "void %s(" % test not in read(file):
+                yield "%s: %s has no test %s" % (page, file, test)
+
+
+def check_guarantees():
+    """A guarantee is a list item that ends with lines of tests, which may begin with "Tests:". A
+    name without "::" is that of a test in suite.cmake. The first test must be the guarantee's own,
+    and must have a mutant."""
+    mutants = tomllib.loads(read(MUTANTS + "mutants.toml"))["mutant"]
+    mutated = {mutant["test"] for mutant in mutants if "test" in mutant}
+    suite = re.findall(
+        r"(?m)^proconsul_(?:test|simulation|site_fault)\((\w+) ", read("tests/suite.cmake")
+    )
+    named = set()
+    for item in re.findall(r"(?m)^- .*\n(?:\n?  .*\n)*", read(GUARANTEES_PAGE)):
+        lines = re.findall(r"(?m)^  (?:Tests: )?(?:`[\w.:]+`,? ?)+$", item)
+        tests = re.findall(r"`([^`]+)`", "".join(lines))
+        if not tests or tests[0] not in mutated - named:
+            yield "%s: no test with its own mutant comes first for: %s" % (
+                GUARANTEES_PAGE,
+                item.splitlines()[0],
+            )
+        for test in tests:
+            if "::" not in test and test not in suite:
+                yield "%s: tests/suite.cmake has no test %s" % (GUARANTEES_PAGE, test)
+        named.update(tests)
+    for test in sorted(mutated - named):
+        yield "%s does not name %s, which has a mutant" % (GUARANTEES_PAGE, test)
+
+
+def check_mutants():
+    command = [sys.executable, ROOT / MUTANTS / "weave.py", "--check"]
+    done = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
+    if done.returncode != 0:
+        yield "%smutants.toml needs an update: %s" % (MUTANTS, done.stderr.strip())
+
+
+def check_later_release():
+    command = [sys.executable, ROOT / "tests/stability/later/build.py", "--check"]
+    done = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
+    if done.returncode != 0:
+        yield "tests/stability/later/changes.toml needs an update: %s" % done.stderr.strip()
+
+
+def check_architecture():
+    """A path is relative to the root or to server/, or in a table's last column to tests/e2e. A
+    file may also be cited by its name alone."""
+    text = prose_of(ARCHITECTURE_PAGE)
+    last_column = r"(?m)[^|\n]*\|$"
+    for path in re.findall(r"`([^`]+)`", "".join(re.findall(last_column, text))):
+        yield from check_target(ARCHITECTURE_PAGE, "tests/e2e/" + path, "")
+    code = re.sub(r"/\*.*?\*/", "", "".join(map(read, c_files())), flags=re.S)
+    functions = set(re.findall(r"^\w[^(;\n]*?\b(\w+)\(", code, re.M))
+    files = {os.path.basename(path) for path in c_files()}
+    for name in re.findall(r"`([\w/.]+)`", re.sub(last_column, "", text)):
+        if "/" in name:
+            exists = (ROOT / name).exists() or (ROOT / "server" / name).exists()
+        elif name.endswith((".c", ".h")):
+            exists = name in files
+        elif name.isupper():
+            exists = find_constant(name) is not None
+        else:
+            exists = "_" not in name or name in functions
+        if not exists:
+            yield "%s: %s is not in the code" % (ARCHITECTURE_PAGE, name)
+
+
+def check_threat_model():
+    page = "docs/internals/attacks.md"
+    for statement, tests in re.findall(r"^\| (.+?) \|(.*)\|$", read(page), re.M):
+        if tests != " Test " and "`" not in tests:
+            yield "%s: no test is named for: %s" % (page, statement)
+
+
+def main():
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "--write", action="store_true", help="regenerate the tables before checking"
+    )
+    write = parser.parse_args().write
+    checks = [check_settings(write), check_metrics(write), check_findings(write)]
+    checks += [check_alerts(write)]
+    checks += [check_limits(), check_links(), check_docs_paths(), check_threat_model()]
+    checks += [check_named_tests(), check_guarantees(), check_mutants(), check_later_release()]
+    checks += [check_index(), check_architecture()]
+    failed = 0
+    for check in checks:
+        problems = list(check)
+        for problem in problems:
+            print("FAIL " + problem)
+        failed += bool(problems)
+    print("%d passed, %d failed" % (len(checks) - failed, failed))
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,3 +1,0 @@
-# A build that counts executed lines, for tests/coverage.
-include(${CMAKE_CURRENT_LIST_DIR}/dev.cmake)
-set(PROCONSUL_COVERAGE ON CACHE BOOL "")

@@ -4,7 +4,8 @@
 /* The DNS server. It serves UDP and TCP in its own threads, and answers from the local store
  * according to Consul's rules (conformance NOTES-dns-cli, sections 3 to 7). Each thread has its own
  * sockets and read transaction. Answering a query does not allocate memory, unless it executes a
- * prepared query. */
+ * prepared query. A query whose transaction fails gets SERVFAIL, so the callbacks that take a
+ * transaction report no error. */
 
 #include <netinet/in.h>
 #include <stdbool.h>
@@ -198,9 +199,9 @@ struct caller;
 struct dns_queries {
     void *context;
     /* Appends the result of the query `name` (kv/catalog/query_result.h) for the client at
-     * `address`, or nothing if there is no such query. Runs on the DNS threads. Returns false on an
-     * error. If this callback is NULL, there are no queries. */
-    bool (*execute)(void *context, struct store_txn *txn, const struct caller *caller,
+     * `address`, or nothing if there is no such query. Runs on the DNS threads. If this callback
+     * is NULL, there are no queries. */
+    void (*execute)(void *context, struct store_txn *txn, const struct caller *caller,
                     struct slice name, struct slice address, struct buffer *out);
 };
 
@@ -483,7 +484,7 @@ struct dns_peek *dns_peek_new(const struct dns_config *config, struct store *sto
 struct dns_peek *dns_server_peek(struct dns_server *dns);
 /* Resolves `name` in the own datacenter, and fills `out`. The lookup is not counted, and neither
  * fetches nor refreshes a mirror entry. Returns false if the mirror lacks the entry, if the name is
- * invalid, or if the answer is too long. */
+ * invalid, or if the answer is too long. A store error gives "SERVFAIL", for this name only. */
 bool dns_peek(struct dns_peek *peek, const char *name, struct dns_peeked *out);
 
 /* What a lookup of a primary's name gives for one service instance. */
@@ -495,11 +496,11 @@ enum dns_offer {
 
 struct catalog_service;
 
-/* Sets `*out` for an instance whose tags match the name. It reads the whole catalog in `txn`, and
- * ignores ACLs, so `peek` must be unrestricted and have no mirror. Borrows the arguments. Returns 0
- * or a store error. */
-int dns_peek_instance(struct dns_peek *peek, struct store_txn *txn,
-                      const struct catalog_service *service, enum dns_offer *out);
+/* Returns what DNS offers for an instance whose tags match the name. It reads the whole catalog in
+ * `txn`, and ignores ACLs, so `peek` must be unrestricted and have no mirror. Borrows the
+ * arguments. */
+enum dns_offer dns_peek_instance(struct dns_peek *peek, struct store_txn *txn,
+                                 const struct catalog_service *service);
 /* Returns the copy of the configuration, which is valid until dns_peek_free. */
 const struct dns_config *dns_peek_config(const struct dns_peek *peek);
 /* Accepts NULL. */

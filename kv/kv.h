@@ -5,7 +5,7 @@
  *
  * The functions are deterministic. Each write runs in the caller's write transaction, at the given
  * Raft index, which must be positive. The key and value of a write are copied, and must not point
- * into memory read from that transaction. Functions that return int return an enum store_error.
+ * into memory read from that transaction.
  *
  * This module does not check that the session of a lock exists. session_lock in session/session.h
  * does that before it calls kv_lock. */
@@ -34,31 +34,31 @@ struct kv_entry {
 /* Appends the entry's STORE_KV record, which does not include the key, to `out`. Sets out->failed
  * if memory runs out. */
 void kv_entry_encode(struct buffer *out, const struct kv_entry *entry);
-/* Decodes a STORE_KV record. `out` borrows from `key` and `record`. Returns STORE_ECORRUPT if the
- * record is invalid. */
-int kv_entry_decode(struct slice key, struct slice record, struct kv_entry *out);
+/* Decodes a STORE_KV record. `out` borrows from `key` and `record`. Returns false if the record is
+ * invalid. */
+bool kv_entry_decode(struct slice key, struct slice record, struct kv_entry *out);
 
-/* Reads an entry. `out` borrows from `key` and the transaction. Returns STORE_ENOTFOUND if the key
- * does not exist. */
-int kv_get(struct store_txn *txn, struct slice key, struct kv_entry *out);
-/* Gets the index of the last change to any key, including deletions, or 0 if there has been none.
- * This is the X-Consul-Index for a missing key. Returns 0 or a store error. */
-int kv_index(struct store_txn *txn, uint64_t *index);
+/* Reads an entry. `out` borrows from `key` and the transaction. Returns false if the key does not
+ * exist. */
+bool kv_find(struct store_txn *txn, struct slice key, struct kv_entry *out);
+/* Returns the index of the last change to any key, including deletions, or 0 if there has been
+ * none. This is the X-Consul-Index for a missing key. */
+uint64_t kv_index(struct store_txn *txn);
 
 /* An iterator over the entries under a prefix, in byte order. */
 struct kv_scan {
     struct store_scan scan;
 };
-/* Begins a scan of the entries under `prefix`, which is borrowed until kv_scan_end. On success, the
- * caller must call kv_scan_end. Returns 0 or a store error. */
-int kv_scan_begin(struct kv_scan *scan, struct store_txn *txn, struct slice prefix);
+/* Begins a scan of the entries under `prefix`, which is borrowed until the caller calls
+ * kv_scan_end. */
+void kv_scan_begin(struct kv_scan *scan, struct store_txn *txn, struct slice prefix);
 /* Like kv_scan_begin, but starts at the first key >= `from`. `from` must start with `prefix`, and
  * is borrowed only for the call. */
-int kv_scan_from(struct kv_scan *scan, struct store_txn *txn, struct slice prefix,
-                 struct slice from);
-/* Reads the next entry, or returns STORE_ENOTFOUND at the end. The entry's key is valid only until
- * the scan advances or ends. */
-int kv_scan_next(struct kv_scan *scan, struct kv_entry *out);
+void kv_scan_from(struct kv_scan *scan, struct store_txn *txn, struct slice prefix,
+                  struct slice from);
+/* Reads the next entry, or returns false at the end. The entry's key is valid only until the scan
+ * advances or ends. */
+bool kv_scan_next(struct kv_scan *scan, struct kv_entry *out);
 /* Ends a scan and frees its resources. */
 void kv_scan_end(struct kv_scan *scan);
 /* Raises `*index` to the Raft index of the latest deletion (tombstone) under `prefix`, if that is
@@ -67,47 +67,45 @@ void kv_scan_end(struct kv_scan *scan);
  * empty, the listing uses kv_index instead.
  *
  * One call reads at most `max` tombstones, starting at the key in `from`. Set `from` to the prefix
- * before the first call. The function updates `from` for the next call, and sets `*more` to false
- * at the end. Returns 0 or a store error. */
-int kv_tombstone_index(struct store_txn *txn, struct slice prefix, struct buffer *from, size_t max,
-                       uint64_t *index, bool *more);
+ * before the first call. Returns true at the end. Otherwise updates `from` for the next call. */
+bool kv_tombstone_index(struct store_txn *txn, struct slice prefix, struct buffer *from, size_t max,
+                        uint64_t *index);
 
 /* Creates or overwrites an entry. As in Consul, the write keeps Session but resets LockIndex to 0.
- * If the value, flags and LockIndex are all unchanged, ModifyIndex stays the
- * same and no waiter is woken. Returns 0 or a store error. */
-int kv_set(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
-           uint64_t flags);
+ * If the value, flags and LockIndex are all unchanged, ModifyIndex stays the same and no waiter is
+ * woken. */
+void kv_set(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
+            uint64_t flags);
 /* Like kv_set, but writes only if the entry's ModifyIndex equals `cas`. A `cas` of 0 requires that
- * the key does not exist. `*done` reports whether the condition held. */
-int kv_cas(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
-           uint64_t flags, uint64_t cas, bool *done);
-/* Deletes an entry, even if it is locked, and leaves a tombstone. Deleting a missing key succeeds
- * and changes nothing. Returns 0 or a store error. */
-int kv_delete(struct store_txn *txn, uint64_t index, struct slice key);
-/* Like kv_delete, but deletes only if the entry's ModifyIndex equals `cas`. `*done` is false if
- * ModifyIndex differs. It is true if the key was deleted or did not exist. */
-int kv_delete_cas(struct store_txn *txn, uint64_t index, struct slice key, uint64_t cas,
-                  bool *done);
+ * the key does not exist. Returns true if the condition held. */
+bool kv_cas(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
+            uint64_t flags, uint64_t cas);
+/* Deletes an entry, even if it is locked, and leaves a tombstone. Deleting a missing key changes
+ * nothing. */
+void kv_delete(struct store_txn *txn, uint64_t index, struct slice key);
+/* Like kv_delete, but deletes only if the entry's ModifyIndex equals `cas`. Returns true if the key
+ * was deleted or did not exist. */
+bool kv_delete_cas(struct store_txn *txn, uint64_t index, struct slice key, uint64_t cas);
 
 /* Acquires the lock on `key` for `session` and stores the value and flags. If another session holds
- * the lock, `*granted` is false and nothing changes. LockIndex increases by 1 unless `session`
- * already held the lock. The caller must have checked that the session exists and that no
- * lock-delay is in effect. Returns 0 or a store error. */
-int kv_lock(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
-            uint64_t flags, const struct uuid *session, bool *granted);
+ * the lock, returns false and changes nothing. LockIndex increases by 1 unless `session` already
+ * held the lock. The caller must have checked that the session exists and that no lock-delay is in
+ * effect. */
+bool kv_lock(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
+             uint64_t flags, const struct uuid *session);
 /* Releases the lock on `key` and stores the value and flags. If `session` does not hold the lock,
- * `*released` is false and nothing changes. Returns 0 or a store error. */
-int kv_unlock(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
-              uint64_t flags, const struct uuid *session, bool *released);
+ * returns false and changes nothing. */
+bool kv_unlock(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
+               uint64_t flags, const struct uuid *session);
 
 /* Releases the lock on `key`, no matter which session holds it. LockIndex, the value and the flags
  * stay the same. This function is used when a session with behavior "release" is invalidated.
- * Returns STORE_ENOTFOUND if the key does not exist. */
-int kv_lock_clear(struct store_txn *txn, uint64_t index, struct slice key);
+ * Returns false if the key does not exist. */
+bool kv_lock_clear(struct store_txn *txn, uint64_t index, struct slice key);
 
 /* Sets the entry's ModifyIndex to `index` and changes nothing else, so that a check-and-set with an
- * earlier index fails. Returns STORE_ENOTFOUND if the key does not exist. */
-int kv_touch(struct store_txn *txn, uint64_t index, struct slice key);
+ * earlier index fails. Returns false if the key does not exist. */
+bool kv_touch(struct store_txn *txn, uint64_t index, struct slice key);
 
 /* The functions that lock, unlock and delete keys also maintain the STORE_SESSION_KEY table. Scan
  * that table to find the keys that a session holds. */
@@ -128,11 +126,11 @@ struct kv_step {
     bool unfinished; /* The step has ended before all keys were handled. */
 };
 /* Deletes the entries whose keys start with `prefix`, until the step ends, and leaves a tombstone
- * for each. Returns 0 or a store error. */
-int kv_delete_prefix_step(struct store_txn *txn, uint64_t index, struct slice prefix,
-                          struct kv_step *step);
+ * for each. */
+void kv_delete_prefix_step(struct store_txn *txn, uint64_t index, struct slice prefix,
+                           struct kv_step *step);
 /* Removes the tombstones of deletions at or before `index`, until the step ends. It stores its
- * position, and the next call continues there. Returns 0 or a store error. */
-int kv_tombstones_reap_step(struct store_txn *txn, uint64_t index, struct kv_step *step);
+ * position, and the next call continues there. */
+void kv_tombstones_reap_step(struct store_txn *txn, uint64_t index, struct kv_step *step);
 
 #endif

@@ -5,26 +5,29 @@
 #include <assert.h>
 #include <string.h>
 
-int kv_list_begin(struct kv_list *list, struct store_txn *txn, struct slice prefix,
-                  struct buffer *last)
+void kv_list_begin(struct kv_list *list, struct store_txn *txn, struct slice prefix,
+                   struct buffer *last)
 {
-    list->prefix = prefix;
-    list->key = SLICE_EMPTY;
-    list->count = 0;
-    return last->size == 0 ? kv_scan_begin(&list->scan, txn, prefix)
-                           : kv_scan_from(&list->scan, txn, prefix, buffer_slice(last));
+    *list = (struct kv_list){.prefix = prefix, .key = SLICE_EMPTY};
+    if (last->size == 0) {
+        kv_scan_begin(&list->scan, txn, prefix);
+    } else {
+        kv_scan_from(&list->scan, txn, prefix, buffer_slice(last));
+    }
 }
 
-int kv_list_next(struct kv_list *list, struct kv_entry *entry, uint64_t *index)
+bool kv_list_next(struct kv_list *list, struct kv_entry *entry, uint64_t *index)
 {
-    const int rc = kv_scan_next(&list->scan, entry);
-
-    if (rc == STORE_OK) {
-        list->key = entry->key;
-        list->count++;
-        *index = entry->modify_index > *index ? entry->modify_index : *index;
+    if (!kv_scan_next(&list->scan, entry)) {
+        list->listed = true;
+        return false;
     }
-    return rc;
+    list->key = entry->key;
+    list->count++;
+    if (entry->modify_index > *index) {
+        *index = entry->modify_index;
+    }
+    return true;
 }
 
 bool kv_list_full(const struct kv_list *list)
@@ -32,44 +35,30 @@ bool kv_list_full(const struct kv_list *list)
     return list->count >= KV_LIST_COUNT_MAX;
 }
 
-int kv_list_end(struct kv_list *list, int rc, struct buffer *last, bool *listed)
+bool kv_list_end(struct kv_list *list, struct buffer *last)
 {
-    if (rc == STORE_OK) {
-        assert(list->count > 0);
-        buffer_clear(last);
-        buffer_append_slice(last, list->key);
-        /* Appending a NUL gives the smallest key after the last one read, where the next step
-         * resumes. */
-        buffer_append_char(last, '\0');
-    } else if (rc == STORE_ENOTFOUND) {
-        *listed = true;
-        buffer_clear(last);
+    if (list->listed) {
         /* kv_list_index scans the tombstones next, starting at the prefix. */
+        buffer_clear(last);
         buffer_append_slice(last, list->prefix);
-        rc = STORE_OK;
+    } else {
+        assert(list->count > 0);
+        store_key_after(last, list->key);
     }
+    store_require_memory(list->scan.scan.txn, !last->failed);
     kv_scan_end(&list->scan); /* End the scan last, because list->key may point into its memory. */
-    return last->failed ? STORE_ENOMEM : rc;
+    return list->listed;
 }
 
-int kv_list_index(struct store_txn *txn, struct slice prefix, struct buffer *last, uint64_t *index,
-                  bool *done)
+bool kv_list_index(struct store_txn *txn, struct slice prefix, struct buffer *last, uint64_t *index)
 {
-    bool more = false;
-    int rc = STORE_OK;
-
-    if (prefix.size == 0) {
-        /* A listing without a prefix uses the Raft index of the whole KV table, which is read below
-         * if `*index` is 0. */
-        *index = 0;
-    } else {
-        rc = kv_tombstone_index(txn, prefix, last, KV_LIST_TOMBSTONES_MAX, index, &more);
+    if (prefix.size > 0 && !kv_tombstone_index(txn, prefix, last, KV_LIST_TOMBSTONES_MAX, index)) {
+        return false;
     }
-    if (rc != STORE_OK || more) {
-        return rc;
+    if (prefix.size == 0 || *index == 0) {
+        *index = kv_index(txn);
     }
-    *done = true;
-    return *index == 0 ? kv_index(txn, index) : STORE_OK;
+    return true;
 }
 
 bool kv_list_name(struct buffer *name, struct slice key, struct slice prefix,

@@ -26,28 +26,27 @@ struct kv_list {
     struct slice prefix;
     struct slice key; /* The key of the last entry read; borrowed from the scan. */
     size_t count;
+    bool listed; /* All entries have been read. */
 };
 
 /* Begins one step of a listing. `last` holds the position where the previous step ended, and is
- * empty for the first step. `prefix` is borrowed until kv_list_end. On success, the caller must
- * call kv_list_end. Returns 0 or a store error. */
-int kv_list_begin(struct kv_list *list, struct store_txn *txn, struct slice prefix,
-                  struct buffer *last);
+ * empty for the first step. `prefix` is borrowed until the caller calls kv_list_end. */
+void kv_list_begin(struct kv_list *list, struct store_txn *txn, struct slice prefix,
+                   struct buffer *last);
 /* Reads the next entry, and raises `*index` to the entry's ModifyIndex if that is higher. Returns
- * STORE_ENOTFOUND at the end of the listing. */
-int kv_list_next(struct kv_list *list, struct kv_entry *entry, uint64_t *index);
+ * false at the end of the listing. */
+bool kv_list_next(struct kv_list *list, struct kv_entry *entry, uint64_t *index);
 /* Returns true if the step has read KV_LIST_COUNT_MAX entries and should end. */
 bool kv_list_full(const struct kv_list *list);
-/* Ends the step and saves the position for the next step in `last`. `rc` is the last result of
- * kv_list_next. If `rc` is STORE_ENOTFOUND, all entries have been read: the function sets
- * `*listed`, and the caller continues with kv_list_index. Returns 0 or a store error. */
-int kv_list_end(struct kv_list *list, int rc, struct buffer *last, bool *listed);
+/* Ends the step and saves the position for the next step in `last`. Returns true if all entries
+ * have been read. The caller then continues with kv_list_index. */
+bool kv_list_end(struct kv_list *list, struct buffer *last);
 
 /* Runs one step of finishing the listing's X-Consul-Index in `*index`, after all entries have been
  * read. It raises `*index` to that of the latest deletion under the prefix. Call it repeatedly with
- * the same `last` until it sets `*done`. Returns 0 or a store error. */
-int kv_list_index(struct store_txn *txn, struct slice prefix, struct buffer *last, uint64_t *index,
-                  bool *done);
+ * the same `last` until it returns true. */
+bool kv_list_index(struct store_txn *txn, struct slice prefix, struct buffer *last,
+                   uint64_t *index);
 
 /* Computes the name under which `key` appears in a listing of keys. The name ends with the first
  * separator after the prefix. Without such a separator, the name is the whole key. Stores the

@@ -56,8 +56,6 @@ const char *store_strerror(int code)
         return "I/O error in the state store";
     case STORE_EFULL:
         return "the state store is full";
-    case STORE_ENOTFOUND:
-        return "not found";
     case STORE_ECORRUPT:
         return "a record in the state store is corrupt";
     case STORE_EWORK:
@@ -66,13 +64,11 @@ const char *store_strerror(int code)
     return "unknown state store error";
 }
 
-int store_error_from(int rc)
+enum store_error store_error_from(int rc)
 {
     switch (rc) {
     case 0:
         return STORE_OK;
-    case MDB_NOTFOUND:
-        return STORE_ENOTFOUND;
     case MDB_MAP_FULL:
     case MDB_TXN_FULL:
     case MDB_PAGE_FULL:
@@ -93,21 +89,6 @@ int store_error_from(int rc)
     default:
         return STORE_EIO;
     }
-}
-
-int store_txn_error(struct store_txn *txn, int rc)
-{
-    if (rc == 0) {
-        return STORE_OK;
-    }
-    if (rc == MDB_BAD_TXN && txn->failure != 0) {
-        return txn->failure;
-    }
-    const int code = store_error_from(rc);
-    if (code != STORE_ENOTFOUND && txn->failure == 0) {
-        txn->failure = code;
-    }
-    return code;
 }
 
 /* --- opening and closing --- */
@@ -197,28 +178,14 @@ void store_before_read(struct store *store, int (*commit)(void *context), void *
     store->owner_thread = pthread_self();
 }
 
-static int store_read_prepare(const struct store *store)
+void store_read_begin(struct store *store, struct store_txn *txn)
 {
-    return store->before_read != NULL && pthread_equal(store->owner_thread, pthread_self())
-               ? store->before_read(store->context)
-               : STORE_OK;
-}
-
-int store_read_begin(struct store *store, struct store_txn *txn)
-{
+    /* Without this memory, each scan allocates its own cursor. */
     *txn = (struct store_txn){.store = store, .cursors = calloc(1, sizeof(*txn->cursors))};
-    if (txn->cursors == NULL) {
-        return STORE_ENOMEM;
-    }
-    const int rc = store_read_renew(txn);
-
-    if (rc != STORE_OK) {
-        store_read_end(txn);
-    }
-    return rc;
+    store_read_renew(txn);
 }
 
-void store_read_reset(struct store_txn *txn)
+static void store_read_release(struct store_txn *txn)
 {
     assert(!txn->write);
     if (txn->mdb_txn != NULL) {
@@ -227,27 +194,43 @@ void store_read_reset(struct store_txn *txn)
     }
 }
 
-int store_read_renew(struct store_txn *txn)
+int store_read_reset(struct store_txn *txn)
 {
-    MDB_txn *mdb_txn = NULL;
+    store_read_release(txn);
+    return txn->failure;
+}
+
+void store_read_renew(struct store_txn *txn)
+{
+    struct store *store = txn->store;
+    MDB_txn *mdb_txn;
 
     assert(!txn->write);
     if (txn->mdb_txn != NULL) {
-        return STORE_EIO; /* The transaction is still in use. */
+        store_fail(txn, STORE_EIO); /* The transaction is still in use. */
+        return;
     }
-    int rc = store_read_prepare(txn->store);
-
-    if (rc == STORE_OK) {
-        rc = store_error_from(store_env_read_begin(txn->store, &mdb_txn));
+    txn->failure = STORE_OK;
+    if (store->before_read != NULL && pthread_equal(store->owner_thread, pthread_self())) {
+        txn->failure = store->before_read(store->context);
     }
-    txn->failure = 0;
-    txn->mdb_txn = mdb_txn;
-    return rc;
+    if (store_ok(txn)) {
+        txn->failure = store_error_from(store_env_read_begin(store, &mdb_txn));
+    }
+    if (store_ok(txn)) {
+        txn->mdb_txn = mdb_txn;
+    }
 }
 
-void store_read_end(struct store_txn *txn)
+int store_read_end(struct store_txn *txn)
 {
-    store_read_reset(txn);
+    store_read_abort(txn);
+    return txn->failure;
+}
+
+void store_read_abort(struct store_txn *txn)
+{
+    store_read_release(txn);
     for (size_t i = 0; txn->cursors != NULL && i < STORE_DBI_COUNT; i++) {
         if (txn->cursors->at[i] != NULL) {
             mdb_cursor_close(txn->cursors->at[i]);
@@ -261,60 +244,55 @@ void store_read_end(struct store_txn *txn)
 uint64_t store_read_id(const struct store_txn *txn)
 {
     assert(!txn->write);
+    if (!store_ok(txn)) {
+        return 0;
+    }
     return (uint64_t)store_env_of(txn->mdb_txn)->number << STORE_ID_ENV_SHIFT |
            mdb_txn_id(txn->mdb_txn);
 }
 
-int store_write_begin_in(struct store *store, struct store_env *env, struct store_txn *txn)
+void store_write_begin_in(struct store *store, struct store_env *env, struct store_txn *txn)
 {
     MDB_txn *mdb_txn;
 
     *txn = (struct store_txn){.store = store, .write = true, .note_last_offset = SIZE_MAX};
     const bool others = atomic_exchange(&store->write_active, true);
     assert(!others); /* A second writer would block in LMDB, or lose its writes to a load. */
-    const int rc = mdb_txn_begin(env->mdb, NULL, 0, &mdb_txn);
-    if (rc != 0) {
+    if (!store_lmdb_ok(txn, mdb_txn_begin(env->mdb, NULL, 0, &mdb_txn))) {
         atomic_store(&store->write_active, false);
-        return store_error_from(rc);
+        return;
     }
     txn->mdb_txn = mdb_txn;
     txn->used_bytes = store_memory(store, mdb_txn).memory_bytes;
     store_cache_clear(&store->cache);
-    return STORE_OK;
 }
 
-int store_write_begin(struct store *store, struct store_txn *txn)
+void store_write_begin(struct store *store, struct store_txn *txn)
 {
-    return store_write_begin_in(store, store->env, txn);
+    store_write_begin_in(store, store->env, txn);
 }
 
 static void store_write_over(struct store_txn *txn)
 {
     atomic_store(&txn->store->write_active, false);
     txn->mdb_txn = NULL;
-    buffer_deinit(&txn->scratch);
 }
 
 int store_write_commit(struct store_txn *txn)
 {
     assert(txn->write);
-    assert(txn->mdb_txn != NULL);
     store_index_flush(txn);
     store_size_save(txn);
-    if (txn->failure == 0 && txn->changes.failed) {
-        txn->failure = STORE_ENOMEM;
+    if (store_ok(txn)) {
+        assert(txn->mdb_txn != NULL);
+        txn->failure = store_error_from(mdb_txn_commit(txn->mdb_txn));
+        store_write_over(txn);
     }
-    if (txn->failure != 0) {
+    if (!store_ok(txn)) {
         store_write_abort(txn);
-        return txn->failure;
     }
-    const int rc = store_error_from(mdb_txn_commit(txn->mdb_txn));
-
-    store_write_over(txn);
-    if (rc != STORE_OK) {
-        store_changes_free(txn);
-    }
-    return rc;
+    buffer_deinit(&txn->scratch);
+    return txn->failure;
 }
 
 void store_write_abort(struct store_txn *txn)
@@ -324,6 +302,7 @@ void store_write_abort(struct store_txn *txn)
         mdb_txn_abort(txn->mdb_txn);
         store_write_over(txn);
     }
+    buffer_deinit(&txn->scratch);
     store_changes_free(txn);
 }
 
@@ -338,17 +317,17 @@ static void store_cached_cursors_close(struct store_txn *txn)
     }
 }
 
-int store_savepoint_begin(struct store_txn *txn, struct store_savepoint *savepoint)
+void store_savepoint_begin(struct store_txn *txn, struct store_savepoint *savepoint)
 {
     MDB_txn *child;
 
     assert(txn->write);
-    assert(txn->mdb_txn != NULL);
+    savepoint->mdb_parent = NULL;
     store_index_flush(txn);
     store_cached_cursors_close(txn);
-    const int rc = mdb_txn_begin(mdb_txn_env(txn->mdb_txn), txn->mdb_txn, 0, &child);
-    if (rc != 0) {
-        return store_txn_error(txn, rc);
+    if (!store_ok(txn) ||
+        !store_lmdb_ok(txn, mdb_txn_begin(mdb_txn_env(txn->mdb_txn), txn->mdb_txn, 0, &child))) {
+        return;
     }
     *savepoint = (struct store_savepoint){
         .mdb_parent = txn->mdb_txn,
@@ -360,23 +339,28 @@ int store_savepoint_begin(struct store_txn *txn, struct store_savepoint *savepoi
         .note_last_offset = txn->note_last_offset,
     };
     txn->mdb_txn = child;
-    return STORE_OK;
 }
 
-int store_savepoint_commit(struct store_txn *txn, struct store_savepoint *savepoint)
+void store_savepoint_commit(struct store_txn *txn, struct store_savepoint *savepoint)
 {
+    if (!store_ok(txn)) {
+        store_savepoint_rollback(txn, savepoint);
+        return;
+    }
     assert(savepoint->mdb_parent != NULL);
     assert(savepoint->mdb_parent != txn->mdb_txn);
     store_cached_cursors_close(txn);
-    const int rc = mdb_txn_commit(txn->mdb_txn);
+    store_lmdb_ok(txn, mdb_txn_commit(txn->mdb_txn));
     txn->mdb_txn = savepoint->mdb_parent;
     savepoint->mdb_parent = NULL;
-    return store_txn_error(txn, rc);
 }
 
 void store_savepoint_rollback(struct store_txn *txn, struct store_savepoint *savepoint)
 {
-    assert(savepoint->mdb_parent != NULL);
+    if (savepoint->mdb_parent == NULL) {
+        assert(!store_ok(txn)); /* The savepoint has failed to begin. */
+        return;
+    }
     assert(savepoint->mdb_parent != txn->mdb_txn);
     assert(savepoint->changes_bytes <= txn->changes.size);
     store_cached_cursors_close(txn);

@@ -19,7 +19,14 @@
  * can be emptied. That limit counts LMDB's pages, which differ between servers. A replicated store
  * is therefore opened without it, and the state machine limits store_size_get instead.
  *
- * Unless stated otherwise, functions that return int return an enum store_error. */
+ * A transaction keeps its first error, as a buffer or a reader does. After that, lookups find
+ * nothing, numbers are 0, and writes do nothing. A function that takes a transaction therefore
+ * returns no store error, in this module or any other. The function that ends the transaction
+ * returns it. An error can look like an answer, such as a free key. Before a result leaves the
+ * process, enters a cache or is proposed, the transaction must have ended well, or store_ok must be
+ * true.
+ *
+ * Functions that return int return an enum store_error. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -27,24 +34,19 @@
 
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
+#include "kv/util/macros.h"
 #include "kv/util/slice.h"
 
 enum store_error {
     STORE_OK = 0,
     STORE_ENOMEM = -1,
     STORE_EIO = -2,
-    STORE_EFULL = -3, /* The store is full. The caller must abort the transaction. */
-    STORE_ENOTFOUND = -4,
-    STORE_ECORRUPT = -5, /* A record cannot be decoded. */
-    STORE_EWORK = -6, /* store_txn.work_max is exceeded. The caller must abort the transaction. */
+    STORE_EFULL = -3,    /* The store is full. */
+    STORE_ECORRUPT = -4, /* A record cannot be decoded, or contradicts another. */
+    STORE_EWORK = -5,    /* store_txn.work_max is exceeded. */
 };
 /* Returns a static message for an enum store_error. Unknown codes get a generic message. */
 const char *store_strerror(int code);
-/* Returns `rc`, but STORE_OK in place of STORE_ENOTFOUND, for a record that need not exist. */
-static inline int store_ignore_missing(int rc)
-{
-    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
-}
 
 /* LMDB limits the size of keys, so a key of this size or longer is stored as a series of chunks of
  * this size. */
@@ -164,6 +166,7 @@ struct store_txn {
     struct store *store;
     void *mdb_txn;
     bool write;
+    int failure; /* The first error, or STORE_OK. Set it only with store_fail. */
     /* The keys that this write transaction has changed, as recorded by store_note for waking
      * blocking queries. */
     struct buffer changes;
@@ -183,7 +186,6 @@ struct store_txn {
     int64_t growth_bytes;        /* The change of store_size_get since the transaction began. */
     int64_t staged_growth_bytes; /* The same for store_staged_size_get. */
     /* The remaining fields are private to the store. */
-    int failure;         /* The first error that broke the transaction, or 0. */
     uint64_t used_bytes; /* Upper estimate of the store's size, for checking the limit. */
     /* One bit for each topic whose change with an empty key is already in `changes`, so that
      * store_note records it only once. */
@@ -206,21 +208,59 @@ struct store_txn {
     } last_index;
 };
 
-/* Begins a read transaction, which sees the last committed state. End it with store_read_end, and
- * keep it short, because it prevents LMDB from reusing pages. Returns STORE_ENOMEM if memory or
- * reader slots run out. */
-int store_read_begin(struct store *store, struct store_txn *txn);
+/* Returns true if the transaction has had no error. */
+static inline bool store_ok(const struct store_txn *txn)
+{
+    return txn->failure == STORE_OK;
+}
+/* Makes the transaction fail with `error`, unless it has failed already. Returns false. */
+static inline bool store_fail(struct store_txn *txn, enum store_error error)
+{
+    if (store_ok(txn)) {
+        txn->failure = error;
+    }
+    return false;
+}
+/* Makes the transaction fail with STORE_ECORRUPT unless `valid` is true. Returns store_ok. */
+static inline bool store_require(struct store_txn *txn, bool valid)
+{
+    if (!valid) {
+        return store_fail(txn, STORE_ECORRUPT);
+    }
+    return store_ok(txn);
+}
+/* Makes the transaction fail with STORE_ENOMEM unless `allocated` is true. Returns store_ok. */
+static inline bool store_require_memory(struct store_txn *txn, bool allocated)
+{
+    if (!allocated) {
+        return store_fail(txn, STORE_ENOMEM);
+    }
+    return store_ok(txn);
+}
+/* Returns the contents of `buffer`, and borrows from it. If the buffer has failed, makes the
+ * transaction fail with STORE_ENOMEM. */
+static inline struct slice store_bytes(struct store_txn *txn, const struct buffer *buffer)
+{
+    store_require_memory(txn, !buffer->failed);
+    return buffer_slice(buffer);
+}
+
+/* Begins a read transaction, which sees the last committed state. Keep it short, because it
+ * prevents LMDB from reusing pages. It fails with STORE_ENOMEM if memory or reader slots run out.
+ * In any case, end it with store_read_end or store_read_abort. */
+void store_read_begin(struct store *store, struct store_txn *txn);
 /* Releases a read transaction's snapshot but keeps its cursors for store_read_renew. Slices read
- * earlier become invalid. */
-void store_read_reset(struct store_txn *txn);
-/* Restarts a read transaction after store_read_reset, on the last committed state. Returns 0 or a
- * store error. */
-int store_read_renew(struct store_txn *txn);
-/* Ends a read transaction and frees its resources. Does nothing if it has already ended or failed
- * to begin. */
-void store_read_end(struct store_txn *txn);
-/* Returns a nonzero ID of the state that a read transaction sees. Two read transactions on the same
- * store see the same state if their IDs are equal. */
+ * earlier become invalid. Returns the first error. After one, discard all results. */
+MUST_CHECK int store_read_reset(struct store_txn *txn);
+/* Restarts a read transaction after store_read_reset, on the last committed state and without its
+ * earlier error. */
+void store_read_renew(struct store_txn *txn);
+/* Like store_read_reset, but also frees the transaction's resources. Safe to call twice. */
+MUST_CHECK int store_read_end(struct store_txn *txn);
+/* Like store_read_end, for a transaction that has no unchecked result. Accepts a zeroed one. */
+void store_read_abort(struct store_txn *txn);
+/* Returns an ID of the state that a read transaction sees, or 0 if it has failed. Two read
+ * transactions on the same store see the same state if they have the same nonzero ID. */
 uint64_t store_read_id(const struct store_txn *txn);
 
 /* Registers a callback that commits pending writes before a read. It is meant for a writer that
@@ -230,13 +270,13 @@ uint64_t store_read_id(const struct store_txn *txn);
  * see only committed data. Call this function before any other thread uses the store. */
 void store_before_read(struct store *store, int (*commit)(void *context), void *context);
 
-/* Begins the write transaction. No other write transaction may be open. On success, end it with
- * store_write_commit or store_write_abort. Returns 0 or a store error. */
-int store_write_begin(struct store *store, struct store_txn *txn);
+/* Begins the write transaction. No other write transaction may be open. End it with
+ * store_write_commit or store_write_abort, even if it has failed. */
+void store_write_begin(struct store *store, struct store_txn *txn);
 /* Commits and ends the transaction. On success, the changes that store_note recorded remain
- * readable, and the caller frees them with store_changes_free. The commit fails if an earlier error
- * broke the transaction. On failure, returns a store error and leaves the store unchanged. */
-int store_write_commit(struct store_txn *txn);
+ * readable, and the caller frees them with store_changes_free. Otherwise returns the first error,
+ * and leaves the store unchanged. */
+MUST_CHECK int store_write_commit(struct store_txn *txn);
 /* Ends a write transaction. Discards its writes and the changes that store_note recorded. Safe to
  * call if the transaction has already ended. */
 void store_write_abort(struct store_txn *txn);
@@ -252,54 +292,55 @@ struct store_savepoint {
     size_t changes_bytes;
     size_t note_last_offset;
 };
-/* Begins a savepoint. On success, end it with store_savepoint_commit or store_savepoint_rollback.
- * Returns 0 or a store error. */
-int store_savepoint_begin(struct store_txn *txn, struct store_savepoint *savepoint);
-/* Makes the savepoint's writes part of the enclosing transaction. If this fails, the caller must
- * abort the transaction. */
-int store_savepoint_commit(struct store_txn *txn, struct store_savepoint *savepoint);
+/* Begins a savepoint. End it with store_savepoint_commit or store_savepoint_rollback. */
+void store_savepoint_begin(struct store_txn *txn, struct store_savepoint *savepoint);
+/* Makes the savepoint's writes part of the enclosing transaction. */
+void store_savepoint_commit(struct store_txn *txn, struct store_savepoint *savepoint);
 /* Discards the savepoint's writes and the changes that store_note recorded for them, and releases
- * their space. A transaction that was broken by STORE_EFULL or STORE_EIO remains broken. */
+ * their space. The transaction keeps its error, if it has one. */
 void store_savepoint_rollback(struct store_txn *txn, struct store_savepoint *savepoint);
 
-/* Looks up a record. `*value` borrows from the transaction. Returns STORE_ENOTFOUND if the key does
- * not exist. */
-int store_get(struct store_txn *txn, enum store_table table, struct slice key, struct slice *value);
-/* Like store_get, but faster for a small record that a write transaction reads repeatedly. `*value`
- * is valid only until the next operation on `txn`, even if that is a read. */
-int store_get_small(struct store_txn *txn, enum store_table table, struct slice key,
-                    struct slice *value);
+/* Looks up a record. Returns false, and leaves `*value` alone, if the key does not exist. `*value`
+ * borrows from the transaction. */
+bool store_find(struct store_txn *txn, enum store_table table, struct slice key,
+                struct slice *value);
+/* Like store_find, but faster for a small record that a write transaction reads repeatedly.
+ * `*value` is valid only until the next operation on `txn`, even if that is a read. */
+bool store_find_small(struct store_txn *txn, enum store_table table, struct slice key,
+                      struct slice *value);
+/* Returns true if the key exists. */
+bool store_has(struct store_txn *txn, enum store_table table, struct slice key);
+/* Returns true if any key starts with `prefix`. */
+bool store_has_prefix(struct store_txn *txn, enum store_table table, struct slice prefix);
 /* Inserts or replaces a record, copying the key and value. The value must not point into memory
- * read from this transaction. Returns STORE_EFULL if the size limit is reached. After a failure,
- * the caller must abort the transaction. */
-int store_put(struct store_txn *txn, enum store_table table, struct slice key, struct slice value);
-/* Like store_put, but takes the buffer and frees it. Returns STORE_ENOMEM if it has failed. */
-int store_put_buffer(struct store_txn *txn, enum store_table table, struct slice key,
-                     struct buffer *value);
+ * read from this transaction. Fails with STORE_EFULL if the size limit is reached. */
+void store_put(struct store_txn *txn, enum store_table table, struct slice key, struct slice value);
+/* Like store_put, but takes the buffer and frees it. Fails with STORE_ENOMEM if that has failed. */
+void store_put_buffer(struct store_txn *txn, enum store_table table, struct slice key,
+                      struct buffer *value);
 /* Like store_put, for the value that consists of `head` followed by `tail`. It saves the caller
  * from copying a large value in order to join the two. */
-int store_put_parts(struct store_txn *txn, enum store_table table, struct slice key,
-                    struct slice head, struct slice tail);
-/* Deletes a record. Returns STORE_ENOTFOUND if the key does not exist. */
-int store_delete(struct store_txn *txn, enum store_table table, struct slice key);
-/* Gets the number of records in a table without scanning it. Returns 0 or a store error. */
-int store_table_count(struct store_txn *txn, enum store_table table, uint64_t *count);
+void store_put_parts(struct store_txn *txn, enum store_table table, struct slice key,
+                     struct slice head, struct slice tail);
+/* Deletes a record. Returns false if the key does not exist. */
+bool store_delete(struct store_txn *txn, enum store_table table, struct slice key);
+/* Returns the number of records in a table, without scanning it. */
+uint64_t store_table_count(struct store_txn *txn, enum store_table table);
 /* Removes all records from a table other than STORE_META. No blocking query is woken. This takes
- * one scan, which STORE_STAGED usually does not need. Returns 0 or a store error. */
-int store_table_clear(struct store_txn *txn, enum store_table table);
+ * one scan, which STORE_STAGED usually does not need. */
+void store_table_clear(struct store_txn *txn, enum store_table table);
 
 /* What each record adds to the logical size, besides its key and value. */
 enum { STORE_RECORD_OVERHEAD_BYTES = 32 };
-/* Gets the logical size of the state in bytes, without scanning it. It is the sum of all records
+/* Returns the logical size of the state in bytes, without scanning it. It is the sum of all records
  * outside STORE_META and STORE_JOURNAL, which has a limit of its own. Equal states have equal sizes
- * on every server. Returns 0 or a store error. */
-int store_size_get(struct store_txn *txn, uint64_t *bytes);
-/* Gets the part of that size that is in STORE_STAGED. Returns 0 or a store error. */
-int store_staged_size_get(struct store_txn *txn, uint64_t *bytes);
+ * on every server. */
+uint64_t store_size_get(struct store_txn *txn);
+/* Returns the part of that size that is in STORE_STAGED. */
+uint64_t store_staged_size_get(struct store_txn *txn);
 
 /* An iterator over the records whose key starts with `prefix`, in byte order. Any write to the
- * table invalidates the scan. To modify records, collect them first, or restart with
- * store_scan_from after writing. */
+ * table invalidates the scan. To modify records, use a store_visit. */
 struct store_scan {
     struct store_txn *txn;
     enum store_table table;
@@ -320,54 +361,60 @@ struct store_scan {
     size_t steps;         /* Number of records read so far. */
     uintptr_t prefetched; /* Address of the last block of memory that was prefetched. */
 };
-/* Begins a scan of the keys that start with `prefix`, which is borrowed until store_scan_end. On
- * success, the caller must call store_scan_end. Returns 0 or a store error. */
-int store_scan_begin(struct store_scan *scan, struct store_txn *txn, enum store_table table,
-                     struct slice prefix);
+/* Begins a scan of the keys that start with `prefix`, which is borrowed until the caller calls
+ * store_scan_end. */
+void store_scan_begin(struct store_scan *scan, struct store_txn *txn, enum store_table table,
+                      struct slice prefix);
 /* Like store_scan_begin, but starts at the first key >= `from`. `from` must start with `prefix`,
  * and is borrowed only for the call. */
-int store_scan_from(struct store_scan *scan, struct store_txn *txn, enum store_table table,
-                    struct slice prefix, struct slice from);
-/* Reads the next record, or returns STORE_ENOTFOUND at the end. `*value` borrows from the
- * transaction. `*key` is valid only until the scan advances or ends. */
-int store_scan_next(struct store_scan *scan, struct slice *key, struct slice *value);
-/* Ends a scan and frees its resources. Safe to call twice, and if the scan failed to begin. */
+void store_scan_from(struct store_scan *scan, struct store_txn *txn, enum store_table table,
+                     struct slice prefix, struct slice from);
+/* Reads the next record, or returns false at the end. `*value` borrows from the transaction. `*key`
+ * is valid only until the scan advances or ends. */
+bool store_scan_next(struct store_scan *scan, struct slice *key, struct slice *value);
+/* Ends a scan and frees its resources. Safe to call twice. */
 void store_scan_end(struct store_scan *scan);
+/* Sets `out` to the smallest key after `key`, at which a later scan can resume. `key` must not
+ * point into `out`. Sets out->failed if memory runs out. */
+void store_key_after(struct buffer *out, struct slice key);
 
-/* The callback of store_visit. `key` and `value` are valid only during the call. A nonzero result
- * stops the iteration. */
-typedef int (*store_visit_each)(struct store_txn *txn, struct slice key, struct slice value,
-                                void *context);
-/* Calls `visit` for every record whose key starts with `prefix`, in byte order. Returns 0, a store
- * error, or the first nonzero result of `visit`.
- *
- * Records are copied in batches of a few hundred before they are visited, so use this function only
- * for tables with small values. Because of the copy, the callback may write to the table. If the
- * callback writes a record whose key sorts after the current one, that record may or may not be
- * visited. */
-int store_visit(struct store_txn *txn, enum store_table table, struct slice prefix,
-                store_visit_each visit, void *context);
-/* Like store_visit, but starts at the first key >= `first`, which must start with `prefix`. */
-int store_visit_from(struct store_txn *txn, enum store_table table, struct slice prefix,
-                     struct slice first, store_visit_each visit, void *context);
+/* A scan during which the caller may write to the table. It copies the records in batches of a few
+ * hundred, so use it only for tables with small values. A record that is written after the current
+ * key may or may not be visited. All fields are private to the store. */
+struct store_visit {
+    struct store_txn *txn;
+    enum store_table table;
+    struct slice prefix;
+    struct buffer from; /* The key at which the next batch starts. */
+    struct buffer batch;
+    struct reader rest; /* The part of `batch` that has not been returned. */
+    bool more;          /* Another batch may follow. */
+};
+/* Like store_scan_begin. The caller must call store_visit_end. */
+void store_visit_begin(struct store_visit *visit, struct store_txn *txn, enum store_table table,
+                       struct slice prefix);
+/* Like store_scan_from. The caller must call store_visit_end. */
+void store_visit_from(struct store_visit *visit, struct store_txn *txn, enum store_table table,
+                      struct slice prefix, struct slice from);
+/* Reads the next record, or returns false at the end. `*key` and `*value` are valid until the visit
+ * advances or ends, even if the caller writes. */
+bool store_visit_next(struct store_visit *visit, struct slice *key, struct slice *value);
+/* Ends a visit and frees its resources. */
+void store_visit_end(struct store_visit *visit);
 
-/* Gets the term and index of the last Raft entry that was applied, or zeros if there is none.
- * Returns 0 or a store error. */
-int store_applied_get(struct store_txn *txn, uint64_t *term, uint64_t *index);
+/* Gets the term and index of the last Raft entry that was applied, or zeros if there is none. */
+void store_applied_get(struct store_txn *txn, uint64_t *term, uint64_t *index);
 /* Records the term and index of the last applied Raft entry. Call it in the transaction that
- * applies the entry. Returns 0 or a store error. */
-int store_applied_set(struct store_txn *txn, uint64_t term, uint64_t index);
+ * applies the entry. */
+void store_applied_set(struct store_txn *txn, uint64_t term, uint64_t index);
 
-/* Gets the Raft index at which the table or topic `name` last changed, or 0 if it never has.
- * Returns 0 or a store error. */
-int store_index_get(struct store_txn *txn, struct slice name, uint64_t *index);
-/* Records that the table or topic `name` changed at Raft index `index`. Returns 0 or a store
- * error. */
-int store_index_set(struct store_txn *txn, struct slice name, uint64_t index);
+/* Returns the Raft index at which the table or topic `name` last changed, or 0 if it never has. */
+uint64_t store_index_get(struct store_txn *txn, struct slice name);
+/* Records that the table or topic `name` changed at Raft index `index`. */
+void store_index_set(struct store_txn *txn, struct slice name, uint64_t index);
 
 /* Records in a write transaction that `key` has changed in `topic`. After the commit, this record
- * is used to wake the blocking queries that wait for the key. The key is copied. If memory runs
- * out, the commit fails with STORE_ENOMEM. */
+ * is used to wake the blocking queries that wait for the key. The key is copied. */
 void store_note(struct store_txn *txn, enum store_topic topic, struct slice key);
 /* Returns an iterator over the changes recorded by store_note, in order. It is valid until
  * store_changes_free. */
@@ -397,32 +444,31 @@ struct store_txn store_changes_take(struct store_txn *txn);
  * Any thread may run a load, but all its calls must come from that thread, and no other write
  * transaction may be open. */
 struct store_load {
-    struct store_txn txn;
+    struct store_txn txn; /* It keeps the load's first error. */
     /* Private to the store. */
     struct store_env *env;  /* It receives the new state. */
     enum store_table table; /* The table of the previous record. */
     struct buffer key;      /* The key of the previous record. */
-    bool any;               /* True once a record has been put. */
 };
-/* Begins replacing the whole state, starting from empty tables. On success, end the load with
- * store_load_commit or store_load_abort. Returns 0, STORE_ENOMEM, STORE_EIO or STORE_EFULL. */
-int store_load_begin(struct store *store, struct store_load *load);
+/* Begins replacing the whole state, starting from empty tables. End the load with store_load_commit
+ * or store_load_abort, even if it has failed. */
+void store_load_begin(struct store *store, struct store_load *load);
 /* Adds a record, copying the key and value. Records must arrive in table order and then in strictly
- * ascending key order, and must not belong to STORE_META. Otherwise the result is STORE_ECORRUPT.
- * After any failure the load can only be aborted. */
-int store_load_put(struct store_load *load, enum store_table table, struct slice key,
-                   struct slice value);
+ * ascending key order, and must not belong to STORE_META. Otherwise the load fails with
+ * STORE_ECORRUPT. */
+void store_load_put(struct store_load *load, enum store_table table, struct slice key,
+                    struct slice value);
 /* Makes the loaded records the new state, and records (term, index) as the last applied Raft entry.
- * Always ends the load. On failure, returns a store error and keeps the old state. */
-int store_load_commit(struct store_load *load, uint64_t term, uint64_t index);
+ * Always ends the load. On failure, returns the first error and keeps the old state. */
+MUST_CHECK int store_load_commit(struct store_load *load, uint64_t term, uint64_t index);
 /* Ends a load and keeps the old state. */
 void store_load_abort(struct store_load *load);
 /* Returns the memory of the free pages, by loading a copy of the state. The rules of a load apply.
  * On failure, returns a store error and changes nothing. */
 int store_compact(struct store *store);
 
-/* Computes a checksum of all tables except STORE_META. Equal states have equal checksums on every
- * server. Returns 0 or a store error. */
-int store_checksum(struct store_txn *txn, uint64_t *checksum);
+/* Returns a checksum of all tables except STORE_META. Equal states have equal checksums on every
+ * server. */
+uint64_t store_checksum(struct store_txn *txn);
 
 #endif

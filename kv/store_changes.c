@@ -6,6 +6,9 @@ void store_note(struct store_txn *txn, enum store_topic topic, struct slice key)
 {
     assert(txn->write);
     assert(topic < STORE_TOPIC_COUNT);
+    if (!store_ok(txn)) {
+        return;
+    }
     if (key.size == 0) {
         if ((txn->topics_noted >> topic & 1) != 0) {
             return;
@@ -25,9 +28,8 @@ void store_note(struct store_txn *txn, enum store_topic topic, struct slice key)
     txn->note_last_offset = txn->changes.size;
     buffer_put_u8(&txn->changes, (uint8_t)topic);
     buffer_put_string(&txn->changes, key);
-    if (txn->changes.failed) {
-        /* The list is still read before the transaction fails, so it must not end in half an entry.
-         */
+    if (!store_require_memory(txn, !txn->changes.failed)) {
+        /* The list may still be read, so it must not end in half an entry. */
         txn->changes.size = txn->note_last_offset;
     }
 }

@@ -88,7 +88,7 @@ struct store_key {
 extern const char *const store_dbi_names[STORE_DBI_COUNT];
 
 /* Converts an LMDB error code to a store_error. */
-int store_error_from(int rc);
+enum store_error store_error_from(int rc);
 /* Opens an environment with empty tables. The caller owns one reference to `*out`. Returns an LMDB
  * error code. */
 int store_env_open(struct store *store, struct store_env **out);
@@ -102,11 +102,17 @@ void store_env_read_end(struct store *store, MDB_txn *mdb_txn);
 /* Returns the environment that `mdb_txn` belongs to. */
 struct store_env *store_env_of(MDB_txn *mdb_txn);
 /* Like store_write_begin, on an environment that need not be the current one. */
-int store_write_begin_in(struct store *store, struct store_env *env, struct store_txn *txn);
+void store_write_begin_in(struct store *store, struct store_env *env, struct store_txn *txn);
 
-/* Converts an LMDB error code to a store_error. Also saves the first error that breaks the
- * transaction, because LMDB reports only MDB_BAD_TXN for later calls. */
-int store_txn_error(struct store_txn *txn, int rc);
+/* Returns true if the LMDB result `rc` means success. Any other result than MDB_NOTFOUND makes the
+ * transaction fail. */
+static inline bool store_lmdb_ok(struct store_txn *txn, int rc)
+{
+    if (rc != 0 && rc != MDB_NOTFOUND) {
+        return store_fail(txn, store_error_from(rc));
+    }
+    return rc == 0;
+}
 /* Returns the total size of the pages that hold data, as seen by `mdb_txn`. This is cheap, because
  * LMDB maintains the page counts. */
 uint64_t store_used_bytes(const struct store *store, MDB_txn *mdb_txn);
@@ -114,32 +120,29 @@ uint64_t store_used_bytes(const struct store *store, MDB_txn *mdb_txn);
 /* Closes the LMDB cursor that the write transaction has cached for `table`, if there is one. */
 void store_cached_cursor_close(struct store_txn *txn, size_t table);
 
-/* Counts one operation on `bytes` bytes in a write transaction. Returns 0 or STORE_EWORK. */
-static inline int store_work_add(struct store_txn *txn, size_t bytes)
+/* Counts one operation on `bytes` bytes in a write transaction. Returns store_ok. */
+static inline bool store_work_add(struct store_txn *txn, size_t bytes)
 {
     if (!txn->write) {
-        return STORE_OK;
+        return store_ok(txn);
     }
     txn->work.operations++;
     txn->work.bytes += bytes;
-    if (txn->work_max.operations == 0 || (txn->work.operations <= txn->work_max.operations &&
-                                          txn->work.bytes <= txn->work_max.bytes)) {
-        return STORE_OK;
+    if (txn->work_max.operations > 0 && (txn->work.operations > txn->work_max.operations ||
+                                         txn->work.bytes > txn->work_max.bytes)) {
+        store_fail(txn, STORE_EWORK);
     }
-    if (txn->failure == 0) {
-        txn->failure = STORE_EWORK;
-    }
-    return STORE_EWORK;
+    return store_ok(txn);
 }
-/* Adds the transaction's growth to the logical sizes, before a commit. An error breaks `txn`. */
+/* Adds the transaction's growth to the logical sizes, before a commit. */
 void store_size_save(struct store_txn *txn);
 /* Writes txn->last_index to its table if necessary, and forgets it. It must precede a commit, a
- * savepoint, and any scan or other change of STORE_INDEX. An error breaks `txn`. */
+ * savepoint, and any scan or other change of STORE_INDEX. */
 void store_index_flush(struct store_txn *txn);
 
 /* Stores a record whose key sorts after all other keys of its table. */
-int store_append(struct store_txn *txn, enum store_table table, struct slice key,
-                 struct slice value);
+void store_append(struct store_txn *txn, enum store_table table, struct slice key,
+                  struct slice value);
 
 struct store_level store_level_table(const struct store *store, enum store_table table);
 struct store_level store_level_directory(const struct store *store, uint64_t id);
@@ -151,12 +154,11 @@ MDB_val store_key_compose(struct store_key *key, const struct store_level *level
 /* The inverse of store_key_compose. Returns true if the LMDB key belongs to `level`, and then sets
  * *chunk to the key chunk that follows the tag byte or directory ID. */
 bool store_key_split(const struct store_level *level, const MDB_val *mdb_key, struct slice *chunk);
-/* Decodes a value that consists of one little-endian u64. Returns 0 or STORE_ECORRUPT. */
-int store_number_decode(struct slice value, uint64_t *number);
-/* Descends one level in a long key: looks up the directory that the full-size chunk `chunk` points
- * to. */
-int store_level_enter(struct store_txn *txn, const struct store_level *level, struct slice chunk,
-                      struct store_level *directory);
+/* Decodes a value that consists of one little-endian u64. Any other makes the transaction fail. */
+uint64_t store_number_decode(struct store_txn *txn, struct slice value);
+/* Descends one level in a long key: replaces `level` with the directory that the full-size chunk
+ * `chunk` points to. Returns false if there is none. */
+bool store_level_enter(struct store_txn *txn, struct store_level *level, struct slice chunk);
 
 /* Returns the first chunk of a key that has at least STORE_KEY_INLINE_BYTES. */
 static inline struct slice store_chunk(struct slice rest)

@@ -58,30 +58,33 @@ bool store_key_split(const struct store_level *level, const MDB_val *mdb_key, st
     return true;
 }
 
-int store_number_decode(struct slice value, uint64_t *number)
+uint64_t store_number_decode(struct store_txn *txn, struct slice value)
 {
     struct reader reader = reader_from(value);
-    const uint64_t decoded = reader_u64(&reader);
+    const uint64_t number = reader_u64(&reader);
 
-    if (!reader_done(&reader)) {
-        return STORE_ECORRUPT;
+    if (!store_require(txn, reader_done(&reader))) {
+        return 0;
     }
-    *number = decoded;
-    return STORE_OK;
+    return number;
 }
 
-/* Gets the write transaction's cached cursor for the level's table, and opens it if necessary. The
- * cursor is cached because most writes replace the record that was just read, and a cursor that is
- * still on that record saves a second B-tree search. LMDB frees the cursor with the transaction.
- * Returns an LMDB error code. */
-static int store_cached_cursor(struct store_txn *txn, const struct store_level *level,
-                               MDB_cursor **cursor)
+/* Returns the write transaction's cached cursor for the level's table, and opens it if necessary.
+ * The cursor is cached because most writes replace the record that was just read, and a cursor that
+ * is still on that record saves a second B-tree search. LMDB frees the cursor with the transaction.
+ * Returns NULL if the transaction has failed. */
+static MDB_cursor *store_cached_cursor(struct store_txn *txn, const struct store_level *level)
 {
-    *cursor = txn->cached_cursors[level->table];
-    const int rc = *cursor != NULL ? 0 : mdb_cursor_open(txn->mdb_txn, level->dbi, cursor);
+    MDB_cursor *cursor = txn->cached_cursors[level->table];
 
-    txn->cached_cursors[level->table] = *cursor;
-    return rc;
+    if (!store_ok(txn)) {
+        return NULL;
+    }
+    assert(txn->mdb_txn != NULL);
+    if (cursor == NULL && store_lmdb_ok(txn, mdb_cursor_open(txn->mdb_txn, level->dbi, &cursor))) {
+        txn->cached_cursors[level->table] = cursor;
+    }
+    return cursor;
 }
 
 void store_cached_cursor_close(struct store_txn *txn, size_t table)
@@ -112,105 +115,106 @@ static void store_level_remember(struct store_txn *txn, const struct store_level
                                  struct slice chunk, const struct slice *value)
 {
     static_assert((int)STORE_CACHE_KEY_BYTES_MAX < (int)STORE_KEY_INLINE_BYTES, "see above");
-    if (txn->write && !level->directory) {
+    if (txn->write && !level->directory && store_ok(txn)) {
         store_cache_set(&txn->store->cache, level->table, chunk, value);
     }
 }
 
-static int store_level_get(struct store_txn *txn, const struct store_level *level,
-                           struct slice chunk, struct slice *value)
+static bool store_level_find(struct store_txn *txn, const struct store_level *level,
+                             struct slice chunk, struct slice *value)
 {
     struct store_key key;
     MDB_val mdb_key = store_key_compose(&key, level, chunk);
     MDB_val mdb_value;
-    MDB_cursor *cursor;
-    int rc;
+    bool found;
 
-    assert(txn->mdb_txn != NULL);
-    if (!txn->write) {
-        rc = mdb_get(txn->mdb_txn, level->dbi, &mdb_key, &mdb_value);
-    } else if ((rc = store_cached_cursor(txn, level, &cursor)) == 0) {
-        rc = mdb_cursor_get(cursor, &mdb_key, &mdb_value, MDB_SET);
+    if (txn->write) {
+        MDB_cursor *cursor = store_cached_cursor(txn, level);
+
+        found = cursor != NULL &&
+                store_lmdb_ok(txn, mdb_cursor_get(cursor, &mdb_key, &mdb_value, MDB_SET));
+    } else {
+        assert(txn->mdb_txn != NULL || !store_ok(txn));
+        found = store_ok(txn) &&
+                store_lmdb_ok(txn, mdb_get(txn->mdb_txn, level->dbi, &mdb_key, &mdb_value));
     }
-    if (rc == MDB_NOTFOUND) {
+    if (!found) {
         store_level_remember(txn, level, chunk, NULL);
-    }
-    if (rc != 0) {
-        return store_txn_error(txn, rc);
+        return false;
     }
     *value = slice_from(mdb_value.mv_data, mdb_value.mv_size);
     store_level_remember(txn, level, chunk, value);
-    return STORE_OK;
+    return true;
 }
 
 /* Stores a record whose value is `head` followed by `tail`. `flags` may be MDB_APPEND, if the key
  * is likely to sort after all others. */
-static int store_level_put_parts(struct store_txn *txn, const struct store_level *level,
-                                 struct slice chunk, struct slice head, struct slice tail,
-                                 unsigned flags)
+static void store_level_put_parts(struct store_txn *txn, const struct store_level *level,
+                                  struct slice chunk, struct slice head, struct slice tail,
+                                  unsigned flags)
 {
     struct store_key key;
     MDB_val mdb_key = store_key_compose(&key, level, chunk);
     MDB_val mdb_value = {head.size + tail.size, NULL};
-    MDB_cursor *cursor;
-    int rc = store_cached_cursor(txn, level, &cursor);
+    MDB_cursor *cursor = store_cached_cursor(txn, level);
 
-    if (rc == 0) {
-        rc = mdb_cursor_put(cursor, &mdb_key, &mdb_value, flags | MDB_RESERVE);
+    if (cursor == NULL) {
+        return;
     }
+    int rc = mdb_cursor_put(cursor, &mdb_key, &mdb_value, flags | MDB_RESERVE);
+
     if (rc == MDB_KEYEXIST) {
         rc = mdb_cursor_put(cursor, &mdb_key, &mdb_value, MDB_RESERVE);
     }
-    if (rc == 0 && head.size > 0) {
+    if (!store_require(txn, store_lmdb_ok(txn, rc))) {
+        return;
+    }
+    if (head.size > 0) {
         memcpy(mdb_value.mv_data, head.data, head.size);
     }
-    if (rc == 0 && tail.size > 0) {
+    if (tail.size > 0) {
         memcpy((char *)mdb_value.mv_data + head.size, tail.data, tail.size);
     }
-    if (rc == 0) {
-        const struct slice value = slice_from(mdb_value.mv_data, mdb_value.mv_size);
+    const struct slice value = slice_from(mdb_value.mv_data, mdb_value.mv_size);
 
-        store_level_remember(txn, level, chunk, &value);
-    }
-    if (rc == 0 && level->table == STORE_KV) {
+    store_level_remember(txn, level, chunk, &value);
+    if (level->table == STORE_KV) {
         store_count_page(txn, cursor);
     }
-    return store_txn_error(txn, rc);
 }
 
-static int store_level_put(struct store_txn *txn, const struct store_level *level,
-                           struct slice chunk, struct slice value)
+static void store_level_put(struct store_txn *txn, const struct store_level *level,
+                            struct slice chunk, struct slice value)
 {
-    return store_level_put_parts(txn, level, chunk, value, SLICE_EMPTY, 0);
+    store_level_put_parts(txn, level, chunk, value, SLICE_EMPTY, 0);
 }
 
-static int store_level_delete(struct store_txn *txn, const struct store_level *level,
-                              struct slice chunk)
+/* Deletes a record, which must exist. */
+static void store_level_delete(struct store_txn *txn, const struct store_level *level,
+                               struct slice chunk)
 {
     struct store_key key;
     MDB_val mdb_key = store_key_compose(&key, level, chunk);
 
-    store_cached_cursor_close(
-        txn, level->table); /* The delete may free the page that the cursor is on. */
+    if (!store_ok(txn)) {
+        return;
+    }
+    /* The delete may free the page that the cursor is on. */
+    store_cached_cursor_close(txn, level->table);
     store_level_remember(txn, level, chunk, NULL);
-    return store_txn_error(txn, mdb_del(txn->mdb_txn, level->dbi, &mdb_key, NULL));
+    store_require(txn, store_lmdb_ok(txn, mdb_del(txn->mdb_txn, level->dbi, &mdb_key, NULL)));
 }
 
-int store_level_enter(struct store_txn *txn, const struct store_level *level, struct slice chunk,
-                      struct store_level *directory)
+bool store_level_enter(struct store_txn *txn, struct store_level *level, struct slice chunk)
 {
-    struct slice value = SLICE_EMPTY;
-    uint64_t id;
+    struct slice value;
 
     assert(chunk.size == STORE_KEY_INLINE_BYTES);
-    int rc = store_level_get(txn, level, chunk, &value);
-    if (rc == STORE_OK) {
-        rc = store_number_decode(value, &id);
+    if (!store_level_find(txn, level, chunk, &value)) {
+        return false;
     }
-    if (rc == STORE_OK) {
-        *directory = store_level_directory(txn->store, id);
-    }
-    return rc;
+    *level = store_level_directory(txn->store, store_number_decode(txn, value));
+    return store_ok(txn);
 }
 
 static struct slice store_last_index_name(const struct store_txn *txn)
@@ -223,8 +227,9 @@ static struct slice store_last_index_value(const struct store_txn *txn)
     return slice_from(txn->last_index.value, sizeof(txn->last_index.value));
 }
 
-static int store_find(struct store_txn *txn, enum store_table table, struct slice key,
-                      struct slice *value)
+/* Like store_find, but counts no work. */
+static bool store_lookup(struct store_txn *txn, enum store_table table, struct slice key,
+                         struct slice *value)
 {
     struct store_level level = store_level_table(txn->store, table);
     struct slice rest = key;
@@ -232,108 +237,96 @@ static int store_find(struct store_txn *txn, enum store_table table, struct slic
     if (table == STORE_INDEX && txn->last_index.unsaved &&
         slice_equal(key, store_last_index_name(txn))) {
         *value = store_last_index_value(txn);
-        return STORE_OK;
+        return true;
     }
     while (rest.size >= STORE_KEY_INLINE_BYTES) {
-        const int rc = store_level_enter(txn, &level, store_chunk(rest), &level);
-        if (rc != 0) {
-            return rc;
+        if (!store_level_enter(txn, &level, store_chunk(rest))) {
+            return false;
         }
         rest = store_rest(rest);
     }
-    return store_level_get(txn, &level, rest, value);
+    return store_level_find(txn, &level, rest, value);
 }
 
-int store_get(struct store_txn *txn, enum store_table table, struct slice key, struct slice *value)
+bool store_find(struct store_txn *txn, enum store_table table, struct slice key,
+                struct slice *value)
 {
-    const int rc = store_find(txn, table, key, value);
-    const int counted = store_work_add(txn, key.size + (rc == STORE_OK ? value->size : 0));
+    struct slice record = SLICE_EMPTY;
+    const bool found = store_lookup(txn, table, key, &record);
 
-    if (counted != STORE_OK) {
-        return counted;
+    if (!store_work_add(txn, key.size + record.size) || !found) {
+        return false;
     }
-    return rc;
+    *value = record;
+    return true;
+}
+
+bool store_has(struct store_txn *txn, enum store_table table, struct slice key)
+{
+    struct slice value;
+
+    return store_find(txn, table, key, &value);
 }
 
 /* Returns what the cache knows about a record, or NULL. */
 static const struct store_cached *store_recall(struct store_txn *txn, enum store_table table,
                                                struct slice key)
 {
-    return txn->write ? store_cache_find(&txn->store->cache, table, key) : NULL;
+    return txn->write && store_ok(txn) ? store_cache_find(&txn->store->cache, table, key) : NULL;
 }
 
-int store_get_small(struct store_txn *txn, enum store_table table, struct slice key,
-                    struct slice *value)
+bool store_find_small(struct store_txn *txn, enum store_table table, struct slice key,
+                      struct slice *value)
 {
     const struct store_cached *cached = store_recall(txn, table, key);
 
     if (cached == NULL || cached->value_size > STORE_CACHE_VALUE_BYTES_MAX) {
-        return store_get(txn, table, key, value);
+        return store_find(txn, table, key, value);
     }
-    const int rc = store_work_add(txn, key.size + cached->value_size);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (!cached->exists) {
-        return STORE_ENOTFOUND;
+    if (!store_work_add(txn, key.size + cached->value_size) || !cached->exists) {
+        return false;
     }
     *value = slice_from(cached->value, cached->value_size);
-    return STORE_OK;
+    return true;
 }
 
 /* Reads a record that holds a number. A missing record counts as 0. */
-static int store_number_get(struct store_txn *txn, enum store_table table, struct slice name,
-                            uint64_t *number)
+static uint64_t store_number_get(struct store_txn *txn, enum store_table table, struct slice name)
 {
-    struct slice value = SLICE_EMPTY;
-    const int rc = store_get_small(txn, table, name, &value);
+    struct slice value;
 
-    if (rc == STORE_ENOTFOUND) {
-        *number = 0;
-        return STORE_OK;
+    if (!store_find_small(txn, table, name, &value)) {
+        return 0;
     }
-    if (rc != 0) {
-        return rc;
-    }
-    return store_number_decode(value, number);
+    return store_number_decode(txn, value);
 }
 
 /* --- counters in STORE_META --- */
 
-static int store_meta_number_set(struct store_txn *txn, struct slice name, uint64_t number)
+static void store_meta_number_set(struct store_txn *txn, struct slice name, uint64_t number)
 {
     const struct store_level meta = store_level_table(txn->store, STORE_META);
     const uint64_t value = htole64(number);
 
-    return store_level_put(txn, &meta, name, slice_from((const char *)&value, sizeof(value)));
+    store_level_put(txn, &meta, name, slice_from((const char *)&value, sizeof(value)));
 }
 
-/* Gets the value that a counter has after a change that is not saved yet. */
-static int store_counter_get(struct store_txn *txn, struct slice name, int64_t change,
-                             uint64_t *value)
+/* Returns the value that a counter has after a change that is not saved yet. */
+static uint64_t store_counter_get(struct store_txn *txn, struct slice name, int64_t change)
 {
-    const int rc = store_number_get(txn, STORE_META, name, value);
+    const uint64_t saved = store_number_get(txn, STORE_META, name);
 
-    if (rc == STORE_OK) {
-        *value += (uint64_t)change;
+    if (!store_ok(txn)) {
+        return 0;
     }
-    return rc;
+    return saved + (uint64_t)change;
 }
 
-static int store_counter_add(struct store_txn *txn, struct slice name, int64_t change)
+static void store_counter_add(struct store_txn *txn, struct slice name, int64_t change)
 {
-    uint64_t value;
-
-    if (change == 0) {
-        return STORE_OK;
+    if (change != 0) {
+        store_meta_number_set(txn, name, store_counter_get(txn, name, change));
     }
-    const int rc = store_counter_get(txn, name, change, &value);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return store_meta_number_set(txn, name, value);
 }
 
 /* --- writing long keys --- */
@@ -350,152 +343,91 @@ static struct slice store_surplus_name(enum store_table table, char out[2])
     return slice_from(out, 2);
 }
 
-static int store_surplus_add(struct store_txn *txn, enum store_table table, int64_t change)
+static void store_surplus_add(struct store_txn *txn, enum store_table table, int64_t change)
 {
     char text[2];
 
-    return store_counter_add(txn, store_surplus_name(table, text), change);
+    store_counter_add(txn, store_surplus_name(table, text), change);
 }
 
-/* Creates a directory, which groups the long keys that share the chunk `chunk`. It allocates a new
- * directory ID and stores that ID at `level` under `chunk`. */
-static int store_directory_make(struct store_txn *txn, const struct store_level *level,
-                                struct slice chunk, struct store_level *directory)
+/* Creates and returns a directory, which groups the long keys that share the chunk `chunk`. It
+ * allocates a new directory ID and stores that ID at `level` under `chunk`. */
+static struct store_level store_directory_make(struct store_txn *txn,
+                                               const struct store_level *level, struct slice chunk)
 {
     const struct slice name = SLICE_LITERAL("folder-id-last");
-    uint64_t id;
-
-    int rc = store_number_get(txn, STORE_META, name, &id);
-    if (rc != 0) {
-        return rc;
-    }
-    id++;
-    rc = store_meta_number_set(txn, name, id);
-    if (rc != 0) {
-        return rc;
-    }
+    const uint64_t id = store_counter_get(txn, name, 1);
     const uint64_t value = htole64(id);
-    rc = store_level_put(txn, level, chunk, slice_from((const char *)&value, sizeof(value)));
-    if (rc == 0) {
-        *directory = store_level_directory(txn->store, id);
-    }
-    return rc;
+
+    store_meta_number_set(txn, name, id);
+    store_level_put(txn, level, chunk, slice_from((const char *)&value, sizeof(value)));
+    return store_level_directory(txn->store, id);
 }
 
-static int store_put_long(struct store_txn *txn, enum store_table table, struct slice key,
-                          struct slice head, struct slice tail)
+static void store_put_long(struct store_txn *txn, enum store_table table, struct slice key,
+                           struct slice head, struct slice tail)
 {
     struct store_level level = store_level_table(txn->store, table);
     struct slice rest = key;
     struct slice previous;
     int64_t surplus = 0;
-    int rc;
 
     while (rest.size >= STORE_KEY_INLINE_BYTES) {
-        struct store_level directory;
-        rc = store_level_enter(txn, &level, store_chunk(rest), &directory);
-        if (rc == STORE_ENOTFOUND) {
-            rc = store_directory_make(txn, &level, store_chunk(rest), &directory);
+        if (!store_level_enter(txn, &level, store_chunk(rest))) {
             surplus -= level.directory ? 0 : 1;
+            level = store_directory_make(txn, &level, store_chunk(rest));
         }
-        if (rc != 0) {
-            return rc;
-        }
-        level = directory;
         rest = store_rest(rest);
     }
-    rc = store_level_get(txn, &level, rest, &previous);
-    if (rc == STORE_ENOTFOUND) {
+    if (!store_level_find(txn, &level, rest, &previous)) {
         surplus++;
-    } else if (rc != 0) {
-        return rc;
     }
-    rc = store_level_put_parts(txn, &level, rest, head, tail, 0);
-    if (rc != 0) {
-        return rc;
-    }
-    return store_surplus_add(txn, table, surplus);
+    store_level_put_parts(txn, &level, rest, head, tail, 0);
+    store_surplus_add(txn, table, surplus);
 }
 
-static int store_directory_is_empty(struct store_txn *txn, const struct store_level *directory,
-                                    bool *empty)
+static bool store_directory_has_records(struct store_txn *txn, const struct store_level *directory)
 {
     struct store_key key;
     MDB_val mdb_key = store_key_compose(&key, directory, SLICE_EMPTY);
     MDB_val mdb_value;
-    MDB_cursor *cursor;
+    MDB_cursor *cursor = store_cached_cursor(txn, directory);
     struct slice chunk;
 
-    int rc = mdb_cursor_open(txn->mdb_txn, directory->dbi, &cursor);
-    if (rc != 0) {
-        return store_txn_error(txn, rc);
-    }
-    rc = mdb_cursor_get(cursor, &mdb_key, &mdb_value, MDB_SET_RANGE);
-    if (rc == 0) {
-        *empty = !store_key_split(directory, &mdb_key, &chunk);
-    } else if (rc == MDB_NOTFOUND) {
-        *empty = true;
-        rc = 0;
-    }
-    mdb_cursor_close(cursor);
-    return store_txn_error(txn, rc);
+    return cursor != NULL &&
+           store_lmdb_ok(txn, mdb_cursor_get(cursor, &mdb_key, &mdb_value, MDB_SET_RANGE)) &&
+           store_key_split(directory, &mdb_key, &chunk);
 }
 
-/* After a long key was deleted, removes the directories on its path that are now empty, innermost
- * first. path[0] is the table, and path[depth] is the innermost directory. */
-static int store_directories_prune(struct store_txn *txn, const struct store_level *path,
-                                   size_t depth, struct slice key, int64_t *surplus)
+/* Deletes a long key, which must exist, and then the directories on its path that are now empty,
+ * innermost first. */
+static void store_delete_long(struct store_txn *txn, enum store_table table, struct slice key)
 {
-    while (depth > 0) {
-        bool empty = false;
-        int rc = store_directory_is_empty(txn, &path[depth], &empty);
-        if (rc != 0 || !empty) {
-            return rc;
-        }
-        depth--;
-        rc = store_level_delete(
-            txn, &path[depth],
-            slice_from(key.data + depth * STORE_KEY_INLINE_BYTES, STORE_KEY_INLINE_BYTES));
-        if (rc != 0) {
-            if (rc == STORE_ENOTFOUND) {
-                return STORE_ECORRUPT;
-            }
-            return rc;
-        }
-        if (depth == 0) {
-            (*surplus)++;
-        }
-    }
-    return STORE_OK;
-}
-
-static int store_delete_long(struct store_txn *txn, enum store_table table, struct slice key)
-{
-    const size_t depth = key.size / STORE_KEY_INLINE_BYTES;
+    size_t depth = key.size / STORE_KEY_INLINE_BYTES;
     struct store_level *path = calloc(depth + 1, sizeof(*path));
     struct slice rest = key;
-    int64_t surplus = -1;
-    int rc = STORE_OK;
 
     if (path == NULL) {
-        return STORE_ENOMEM;
+        store_fail(txn, STORE_ENOMEM);
+        return;
     }
     path[0] = store_level_table(txn->store, table);
-    for (size_t i = 0; rc == 0 && i < depth; i++) {
-        rc = store_level_enter(txn, &path[i], store_chunk(rest), &path[i + 1]);
+    for (size_t i = 1; i <= depth; i++) {
+        path[i] = path[i - 1];
+        store_require(txn, store_level_enter(txn, &path[i], store_chunk(rest)));
         rest = store_rest(rest);
     }
-    if (rc == 0) {
-        rc = store_level_delete(txn, &path[depth], rest);
-    }
-    if (rc == 0) {
-        rc = store_directories_prune(txn, path, depth, key, &surplus);
+    store_level_delete(txn, &path[depth], rest);
+    while (depth > 0 && !store_directory_has_records(txn, &path[depth])) {
+        depth--;
+        store_level_delete(
+            txn, &path[depth],
+            slice_from(key.data + depth * STORE_KEY_INLINE_BYTES, STORE_KEY_INLINE_BYTES));
     }
     free(path);
-    if (rc != 0) {
-        return rc;
+    if (depth > 0) { /* Otherwise the table has lost a record too. */
+        store_surplus_add(txn, table, -1);
     }
-    return store_surplus_add(txn, table, surplus);
 }
 
 /* --- the logical size --- */
@@ -521,44 +453,40 @@ static void store_size_add(struct store_txn *txn, enum store_table table, int64_
     }
 }
 
-int store_size_get(struct store_txn *txn, uint64_t *bytes)
+uint64_t store_size_get(struct store_txn *txn)
 {
-    return store_counter_get(txn, STORE_SIZE_NAME, txn->growth_bytes, bytes);
+    return store_counter_get(txn, STORE_SIZE_NAME, txn->growth_bytes);
 }
 
-int store_staged_size_get(struct store_txn *txn, uint64_t *bytes)
+uint64_t store_staged_size_get(struct store_txn *txn)
 {
-    return store_counter_get(txn, STORE_STAGED_SIZE_NAME, txn->staged_growth_bytes, bytes);
+    return store_counter_get(txn, STORE_STAGED_SIZE_NAME, txn->staged_growth_bytes);
 }
 
 void store_size_save(struct store_txn *txn)
 {
-    if (txn->failure == 0) {
-        txn->failure = store_counter_add(txn, STORE_SIZE_NAME, txn->growth_bytes);
-    }
-    if (txn->failure == 0) {
-        txn->failure = store_counter_add(txn, STORE_STAGED_SIZE_NAME, txn->staged_growth_bytes);
-    }
+    store_counter_add(txn, STORE_SIZE_NAME, txn->growth_bytes);
+    store_counter_add(txn, STORE_STAGED_SIZE_NAME, txn->staged_growth_bytes);
 }
 
-/* Subtracts the record that is about to be replaced or deleted from the logical size. Returns
- * STORE_ENOTFOUND if there is none. */
-static int store_size_release(struct store_txn *txn, enum store_table table, struct slice key)
+/* Subtracts the record that is about to be replaced or deleted from the logical size. Returns false
+ * if there is none. */
+static bool store_size_release(struct store_txn *txn, enum store_table table, struct slice key)
 {
     const struct store_cached *cached = store_recall(txn, table, key);
     struct slice previous = SLICE_EMPTY;
-    int rc;
+    bool exists;
 
     if (cached != NULL) {
         previous.size = cached->value_size;
-        rc = cached->exists ? STORE_OK : STORE_ENOTFOUND;
+        exists = cached->exists;
     } else {
-        rc = store_find(txn, table, key, &previous);
+        exists = store_lookup(txn, table, key, &previous);
     }
-    if (rc == STORE_OK) {
+    if (exists) {
         store_size_add(txn, table, -store_record_size(table, key, previous.size));
     }
-    return rc;
+    return exists;
 }
 
 /* --- writing --- */
@@ -592,11 +520,11 @@ static uint64_t store_record_bytes(const struct store *store, struct slice key, 
     return bytes;
 }
 
-/* Checks a put against the size limit of the store, and returns STORE_EFULL if it must be refused.
- * Above the limit, only two kinds of put are allowed: replacing a value with one that is no larger,
- * and writing to a table that deletions need. */
-static int store_put_fits(struct store_txn *txn, enum store_table table, struct slice key,
-                          size_t value_bytes)
+/* Returns true if a put fits into the size limit of the store. Above the limit, only two kinds of
+ * put are allowed: replacing a value with one that is no larger, and writing to a table that
+ * deletions need. */
+static bool store_put_fits(struct store_txn *txn, enum store_table table, struct slice key,
+                           size_t value_bytes)
 {
     const struct store *store = txn->store;
     const uint64_t record_bytes = store_record_bytes(store, key, value_bytes);
@@ -607,254 +535,208 @@ static int store_put_fits(struct store_txn *txn, enum store_table table, struct 
          * figure before refusing the put. */
         txn->used_bytes = store_used_bytes(store, txn->mdb_txn);
     }
-    if (txn->used_bytes + record_bytes > store->options.bytes_max &&
-        !store_table_is_bookkeeping(table)) {
-        const int rc = store_get(txn, table, key, &previous);
-        if (rc != 0 || previous.size < value_bytes) {
-            return rc == 0 || rc == STORE_ENOTFOUND ? STORE_EFULL : rc;
-        }
-    }
     txn->used_bytes += record_bytes;
-    return STORE_OK;
+    return txn->used_bytes <= store->options.bytes_max || store_table_is_bookkeeping(table) ||
+           (store_find(txn, table, key, &previous) && previous.size >= value_bytes);
 }
 
-int store_put(struct store_txn *txn, enum store_table table, struct slice key, struct slice value)
+void store_put(struct store_txn *txn, enum store_table table, struct slice key, struct slice value)
 {
-    return store_put_parts(txn, table, key, value, SLICE_EMPTY);
+    store_put_parts(txn, table, key, value, SLICE_EMPTY);
 }
 
-int store_put_buffer(struct store_txn *txn, enum store_table table, struct slice key,
-                     struct buffer *value)
+void store_put_buffer(struct store_txn *txn, enum store_table table, struct slice key,
+                      struct buffer *value)
 {
-    const int rc = value->failed ? STORE_ENOMEM : store_put(txn, table, key, buffer_slice(value));
-
+    store_put(txn, table, key, store_bytes(txn, value));
     buffer_deinit(value);
-    return rc;
 }
 
-int store_put_parts(struct store_txn *txn, enum store_table table, struct slice key,
-                    struct slice head, struct slice tail)
+void store_put_parts(struct store_txn *txn, enum store_table table, struct slice key,
+                     struct slice head, struct slice tail)
 {
-    assert(txn->write);
-    assert(txn->mdb_txn != NULL);
-    store_table_changes(txn, table);
-
     const size_t value_bytes = head.size + tail.size;
-    int rc = store_work_add(txn, key.size + value_bytes);
 
-    if (rc == STORE_OK && !txn->store->options.unlimited) {
-        rc = store_put_fits(txn, table, key, value_bytes);
+    assert(txn->write);
+    store_table_changes(txn, table);
+    if (!store_work_add(txn, key.size + value_bytes)) {
+        return;
     }
-    if (rc == STORE_OK) {
-        rc = store_size_release(txn, table, key);
+    if (!txn->store->options.unlimited && !store_put_fits(txn, table, key, value_bytes)) {
+        store_fail(txn, STORE_EFULL);
+        return;
     }
-    if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
-        if (txn->failure == 0) {
-            txn->failure = rc;
-        }
-        return rc;
-    }
+    const bool replaces = store_size_release(txn, table, key);
+
     store_size_add(txn, table, store_record_size(table, key, value_bytes));
     if (key.size >= STORE_KEY_INLINE_BYTES) {
-        return store_put_long(txn, table, key, head, tail);
+        store_put_long(txn, table, key, head, tail);
+        return;
     }
     const struct store_level level = store_level_table(txn->store, table);
     /* A restore stages most records in key order, and appending fills the pages completely. */
-    const bool appends = table == STORE_STAGED || (txn->ascending && rc == STORE_ENOTFOUND);
+    const bool appends = table == STORE_STAGED || (txn->ascending && !replaces);
 
-    return store_level_put_parts(txn, &level, key, head, tail, appends ? MDB_APPEND : 0);
+    store_level_put_parts(txn, &level, key, head, tail, appends ? MDB_APPEND : 0);
 }
 
-int store_append(struct store_txn *txn, enum store_table table, struct slice key,
-                 struct slice value)
+void store_append(struct store_txn *txn, enum store_table table, struct slice key,
+                  struct slice value)
 {
+    const struct store_level level = store_level_table(txn->store, table);
+
     assert(txn->write);
-    assert(txn->mdb_txn != NULL);
     store_size_add(txn, table, store_record_size(table, key, value.size));
     if (key.size >= STORE_KEY_INLINE_BYTES) {
-        return store_put_long(txn, table, key, value, SLICE_EMPTY);
+        store_put_long(txn, table, key, value, SLICE_EMPTY);
+    } else {
+        store_level_put_parts(txn, &level, key, value, SLICE_EMPTY, MDB_APPEND);
     }
-    const struct store_level level = store_level_table(txn->store, table);
-    return store_level_put_parts(txn, &level, key, value, SLICE_EMPTY, MDB_APPEND);
 }
 
-int store_delete(struct store_txn *txn, enum store_table table, struct slice key)
+bool store_delete(struct store_txn *txn, enum store_table table, struct slice key)
 {
-    assert(txn->write);
-    assert(txn->mdb_txn != NULL);
-    store_table_changes(txn, table);
-    int rc = store_work_add(txn, key.size);
+    const struct store_level level = store_level_table(txn->store, table);
 
-    if (rc != STORE_OK || (rc = store_size_release(txn, table, key)) != STORE_OK) {
-        return rc;
+    assert(txn->write);
+    store_table_changes(txn, table);
+    if (!store_work_add(txn, key.size) || !store_size_release(txn, table, key)) {
+        return false;
     }
     if (key.size >= STORE_KEY_INLINE_BYTES) {
-        return store_delete_long(txn, table, key);
+        store_delete_long(txn, table, key);
+    } else {
+        store_level_delete(txn, &level, key);
     }
-    const struct store_level level = store_level_table(txn->store, table);
-    return store_level_delete(txn, &level, key);
+    return store_ok(txn);
 }
 
-int store_table_count(struct store_txn *txn, enum store_table table, uint64_t *count)
+/* Returns the number of LMDB's records in a table or in STORE_DIRECTORIES. */
+static size_t store_dbi_count(struct store_txn *txn, size_t dbi_index)
 {
-    const struct store_level level = store_level_table(txn->store, table);
-    char text[2];
     MDB_stat stat;
-    uint64_t surplus;
 
-    int rc = store_txn_error(txn, mdb_stat(txn->mdb_txn, level.dbi, &stat));
-    if (rc == 0) {
-        rc = store_number_get(txn, STORE_META, store_surplus_name(table, text), &surplus);
+    if (!store_ok(txn) ||
+        !store_lmdb_ok(txn, mdb_stat(txn->mdb_txn, txn->store->dbis[dbi_index], &stat))) {
+        return 0;
     }
-    if (rc == 0) {
-        *count = stat.ms_entries + surplus;
-    }
-    return rc;
+    return stat.ms_entries;
+}
+
+uint64_t store_table_count(struct store_txn *txn, enum store_table table)
+{
+    char text[2];
+
+    assert(table < STORE_TABLE_COUNT);
+    const size_t count = store_dbi_count(txn, table);
+
+    return store_counter_get(txn, store_surplus_name(table, text), (int64_t)count);
 }
 
 /* Deletes a table's long keys one by one. Dropping the table would not remove them, because their
  * later chunks are in a separate LMDB database that all tables share. Long keys are rare, so this
  * is cheap enough. Also subtracts the other records from the logical size. */
-static int store_table_clear_long(struct store_txn *txn, enum store_table table)
+static void store_table_clear_long(struct store_txn *txn, enum store_table table)
 {
-    struct buffer key = {0};
-    int rc = STORE_OK;
+    struct buffer long_key = {0};
+    struct store_scan scan;
+    struct slice key, value;
 
-    while (rc == STORE_OK) {
-        struct store_scan scan;
-        struct slice found_key = SLICE_EMPTY;
-        struct slice value = SLICE_EMPTY;
-        bool found = false;
-
-        rc = store_scan_from(&scan, txn, table, SLICE_EMPTY, buffer_slice(&key));
-        if (rc != STORE_OK) {
-            break;
+    store_scan_begin(&scan, txn, table, SLICE_EMPTY);
+    while (store_scan_next(&scan, &key, &value)) {
+        if (key.size < STORE_KEY_INLINE_BYTES) {
+            store_size_add(txn, table, -store_record_size(table, key, value.size));
+            continue;
         }
-        while (!found && (rc = store_scan_next(&scan, &found_key, &value)) == STORE_OK) {
-            found = found_key.size >= STORE_KEY_INLINE_BYTES;
-            if (!found) {
-                store_size_add(txn, table, -store_record_size(table, found_key, value.size));
-            }
-        }
-        buffer_clear(&key);
-        buffer_append_slice(&key, found ? found_key : SLICE_EMPTY);
+        buffer_clear(&long_key);
+        buffer_append_slice(&long_key, key);
         store_scan_end(&scan);
-        if (rc == STORE_OK) {
-            rc = key.failed ? STORE_ENOMEM : store_delete(txn, table, buffer_slice(&key));
-        }
+        store_delete(txn, table, store_bytes(txn, &long_key));
+        store_scan_from(&scan, txn, table, SLICE_EMPTY, buffer_slice(&long_key));
     }
-    buffer_deinit(&key);
-    return store_ignore_missing(rc);
+    store_scan_end(&scan);
+    buffer_deinit(&long_key);
 }
 
-/* Does what must precede the drop of a table. Reads wait while a restore drops its records, so that
- * case avoids the scan if the store has no long keys. */
-static int store_table_release(struct store_txn *txn, enum store_table table)
-{
-    MDB_stat directories;
-    uint64_t bytes;
-
-    if (table != STORE_STAGED ||
-        mdb_stat(txn->mdb_txn, txn->store->dbis[STORE_DIRECTORIES], &directories) != 0 ||
-        directories.ms_entries > 0) {
-        return store_table_clear_long(txn, table);
-    }
-    const int rc = store_staged_size_get(txn, &bytes);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    store_size_add(txn, table, -(int64_t)bytes);
-    return store_work_add(txn, bytes); /* A large drop does not belong on the event loop. */
-}
-
-int store_table_clear(struct store_txn *txn, enum store_table table)
+void store_table_clear(struct store_txn *txn, enum store_table table)
 {
     assert(txn->write);
     assert(table > STORE_META && table < STORE_TABLE_COUNT);
     store_table_changes(txn, table);
-    const int rc = store_table_release(txn, table);
 
-    store_cached_cursor_close(txn, table);
-    if (rc != STORE_OK) {
-        return rc;
+    /* Reads wait while a restore drops its records, so that case avoids the scan if the store has
+     * no long keys. */
+    if (table == STORE_STAGED && store_dbi_count(txn, STORE_DIRECTORIES) == 0) {
+        const uint64_t bytes = store_staged_size_get(txn);
+
+        store_size_add(txn, table, -(int64_t)bytes);
+        store_work_add(txn, bytes); /* A large drop does not belong on the event loop. */
+    } else {
+        store_table_clear_long(txn, table);
     }
-    store_cache_clear(&txn->store->cache);
-    return store_txn_error(txn, mdb_drop(txn->mdb_txn, txn->store->dbis[table], 0));
+    if (store_ok(txn)) {
+        store_cached_cursor_close(txn, table);
+        store_cache_clear(&txn->store->cache);
+        store_lmdb_ok(txn, mdb_drop(txn->mdb_txn, txn->store->dbis[table], 0));
+    }
 }
 
 /* --- applied position and indexes --- */
 
-int store_applied_get(struct store_txn *txn, uint64_t *term, uint64_t *index)
+void store_applied_get(struct store_txn *txn, uint64_t *term, uint64_t *index)
 {
     struct slice value = SLICE_EMPTY;
-
-    const int rc = store_get(txn, STORE_META, SLICE_LITERAL("applied"), &value);
-    if (rc == STORE_ENOTFOUND) {
-        *term = 0;
-        *index = 0;
-        return STORE_OK;
-    }
-    if (rc != 0) {
-        return rc;
-    }
+    const bool found = store_find(txn, STORE_META, SLICE_LITERAL("applied"), &value);
     struct reader reader = reader_from(value);
-    const uint64_t found_term = reader_u64(&reader);
-    const uint64_t found_index = reader_u64(&reader);
-    if (!reader_done(&reader)) {
-        return STORE_ECORRUPT;
+
+    *term = reader_u64(&reader);
+    *index = reader_u64(&reader);
+    if (!found || !store_require(txn, reader_done(&reader))) {
+        *term = *index = 0;
     }
-    *term = found_term;
-    *index = found_index;
-    return STORE_OK;
 }
 
-int store_applied_set(struct store_txn *txn, uint64_t term, uint64_t index)
+void store_applied_set(struct store_txn *txn, uint64_t term, uint64_t index)
 {
     const uint64_t numbers[] = {htole64(term), htole64(index)};
     const struct slice value = slice_from((const char *)numbers, sizeof(numbers));
 
-    return store_put(txn, STORE_META, SLICE_LITERAL("applied"), value);
+    store_put(txn, STORE_META, SLICE_LITERAL("applied"), value);
 }
 
-int store_index_get(struct store_txn *txn, struct slice name, uint64_t *index)
+uint64_t store_index_get(struct store_txn *txn, struct slice name)
 {
-    return store_number_get(txn, STORE_INDEX, name, index);
+    return store_number_get(txn, STORE_INDEX, name);
 }
 
-int store_index_set(struct store_txn *txn, struct slice name, uint64_t index)
+void store_index_set(struct store_txn *txn, struct slice name, uint64_t index)
 {
     const uint64_t value = htole64(index);
-    int rc;
-
     const struct slice encoded = slice_from((const char *)&value, sizeof(value));
 
     if (name.size > 0 && slice_equal(name, store_last_index_name(txn))) {
         /* The work must equal that of a put, because servers group commands differently. */
-        rc = store_work_add(txn, name.size + sizeof(value));
-        if (rc == STORE_OK) {
+        if (store_work_add(txn, name.size + sizeof(value))) {
             memcpy(txn->last_index.value, &value, sizeof(value));
             txn->last_index.unsaved = true;
             txn->tables_written |= UINT64_C(1) << STORE_INDEX;
             store_cache_set(&txn->store->cache, STORE_INDEX, name, &encoded);
         }
-        return rc;
+        return;
     }
-    rc = store_put(txn, STORE_INDEX, name, encoded);
-    if (rc == STORE_OK && name.size > 0 && name.size <= sizeof(txn->last_index.name)) {
+    store_put(txn, STORE_INDEX, name, encoded);
+    if (name.size > 0 && name.size <= sizeof(txn->last_index.name)) {
         memcpy(txn->last_index.name, name.data, name.size);
         txn->last_index.name_size = name.size;
     }
-    return rc;
 }
 
 void store_index_flush(struct store_txn *txn)
 {
-    if (txn->last_index.unsaved && txn->failure == 0) {
+    if (txn->last_index.unsaved) {
         const struct store_level level = store_level_table(txn->store, STORE_INDEX);
 
-        txn->failure =
-            store_level_put(txn, &level, store_last_index_name(txn), store_last_index_value(txn));
+        store_level_put(txn, &level, store_last_index_name(txn), store_last_index_value(txn));
     }
     txn->last_index.name_size = 0;
     txn->last_index.unsaved = false;

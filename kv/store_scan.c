@@ -12,25 +12,22 @@ enum {
 
 enum { STORE_VISIT_COUNT = 256 }; /* Number of records that store_visit copies at a time. */
 
-static int store_cursor_open(struct store_txn *txn, size_t dbi_index, void **out)
+/* Returns a cursor, or NULL if the transaction has failed. */
+static MDB_cursor *store_cursor_open(struct store_txn *txn, size_t dbi_index)
 {
     MDB_cursor *cursor = NULL;
-    int rc;
 
-    if (txn->cursors != NULL && txn->cursors->at[dbi_index] != NULL) {
+    if (!store_ok(txn)) {
+        return NULL;
+    }
+    assert(txn->mdb_txn != NULL);
+    if (txn->cursors == NULL || txn->cursors->at[dbi_index] == NULL) {
+        store_lmdb_ok(txn, mdb_cursor_open(txn->mdb_txn, txn->store->dbis[dbi_index], &cursor));
+    } else if (store_lmdb_ok(txn, mdb_cursor_renew(txn->mdb_txn, txn->cursors->at[dbi_index]))) {
         cursor = txn->cursors->at[dbi_index];
         txn->cursors->at[dbi_index] = NULL;
-        rc = mdb_cursor_renew(txn->mdb_txn, cursor);
-        if (rc != 0) {
-            mdb_cursor_close(cursor);
-        }
-    } else {
-        rc = mdb_cursor_open(txn->mdb_txn, txn->store->dbis[dbi_index], &cursor);
     }
-    if (rc == 0) {
-        *out = cursor;
-    }
-    return store_txn_error(txn, rc);
+    return cursor;
 }
 
 static void store_cursor_close(struct store_txn *txn, size_t dbi_index, void *cursor)
@@ -64,162 +61,127 @@ static struct store_level store_scan_level(const struct store_scan *scan, size_t
     return store_level_directory(scan->txn->store, id);
 }
 
-static int store_scan_enter(struct store_scan *scan, struct slice chunk, uint64_t id)
+/* Enters the directory `id`, to which the key chunk `chunk` points. Returns store_ok. */
+static bool store_scan_enter(struct store_scan *scan, struct slice chunk, uint64_t id)
 {
     assert(scan->key.size == store_scan_depth(scan) * STORE_KEY_INLINE_BYTES);
     assert(chunk.size == STORE_KEY_INLINE_BYTES);
     buffer_append_slice(&scan->key, chunk);
     buffer_append(&scan->directories, &id, sizeof(id));
-    if (scan->key.failed || scan->directories.failed) {
-        return STORE_ENOMEM;
+    if (scan->cursor_long == NULL) {
+        scan->cursor_long = store_cursor_open(scan->txn, STORE_DIRECTORIES);
     }
-    return scan->cursor_long != NULL
-               ? STORE_OK
-               : store_cursor_open(scan->txn, STORE_DIRECTORIES, &scan->cursor_long);
+    return store_require_memory(scan->txn, !scan->key.failed && !scan->directories.failed);
 }
 
 /* Moves the cursor to the first record at or after the key chunk `chunk`, within the table or
- * directory that the scan is currently in. */
-static int store_scan_seek(struct store_scan *scan, struct slice chunk, MDB_val *mdb_key,
-                           MDB_val *mdb_value)
+ * directory that the scan is currently in. Returns true, and the record's value, if the record has
+ * exactly that chunk. */
+static bool store_scan_seek(struct store_scan *scan, struct slice chunk, struct slice *value)
 {
     const size_t depth = store_scan_depth(scan);
     const struct store_level level = store_scan_level(scan, depth);
+    MDB_cursor *cursor = depth == 0 ? scan->cursor : scan->cursor_long;
     struct store_key key;
+    MDB_val mdb_key = store_key_compose(&key, &level, chunk);
+    MDB_val mdb_value;
     struct slice found;
 
-    *mdb_key = store_key_compose(&key, &level, chunk);
-    const int rc = mdb_cursor_get(depth == 0 ? scan->cursor : scan->cursor_long, mdb_key, mdb_value,
-                                  MDB_SET_RANGE);
-    if (rc == MDB_NOTFOUND || (rc == 0 && !store_key_split(&level, mdb_key, &found))) {
+    if (!store_lmdb_ok(scan->txn, mdb_cursor_get(cursor, &mdb_key, &mdb_value, MDB_SET_RANGE)) ||
+        !store_key_split(&level, &mdb_key, &found)) {
         scan->position = STORE_SCAN_EXHAUSTED;
-        return STORE_OK;
+        return false;
     }
     scan->position = STORE_SCAN_FRESH;
-    return store_txn_error(scan->txn, rc);
+    *value = slice_from(mdb_value.mv_data, mdb_value.mv_size);
+    return slice_equal(found, chunk);
 }
 
 /* Handles a scan prefix that is at least one key chunk long. Each full chunk of the prefix names a
  * directory of long keys, and the function descends into these directories. The scan never leaves
- * them. */
-static int store_scan_enter_prefix(struct store_scan *scan)
+ * them. Returns false if one does not exist. */
+static bool store_scan_enter_prefix(struct store_scan *scan)
 {
     struct slice rest = scan->prefix;
 
     while (rest.size >= STORE_KEY_INLINE_BYTES) {
-        const struct store_level level = store_scan_level(scan, store_scan_depth(scan));
-        struct store_level directory;
-        int rc = store_level_enter(scan->txn, &level, store_chunk(rest), &directory);
-        if (rc == STORE_ENOTFOUND) {
-            scan->position = STORE_SCAN_OVER;
-            return STORE_OK;
-        }
-        if (rc == 0) {
-            rc = store_scan_enter(scan, store_chunk(rest), directory.id);
-        }
-        if (rc != 0) {
-            return rc;
+        struct store_level level = store_scan_level(scan, store_scan_depth(scan));
+
+        if (!store_level_enter(scan->txn, &level, store_chunk(rest)) ||
+            !store_scan_enter(scan, store_chunk(rest), level.id)) {
+            return false;
         }
         rest = store_rest(rest);
     }
     scan->floor = store_scan_depth(scan);
-    return STORE_OK;
+    return true;
 }
 
 /* Positions the scan at the first key at or after a start key. `rest` is the start key without the
  * leading chunks whose directories the scan has already entered. */
-static int store_scan_seek_rest(struct store_scan *scan, struct slice rest)
+static void store_scan_seek_rest(struct store_scan *scan, struct slice rest)
 {
-    MDB_val mdb_key;
-    MDB_val mdb_value;
-    int rc;
+    struct slice value;
 
     while (rest.size >= STORE_KEY_INLINE_BYTES) {
-        const struct store_level level = store_scan_level(scan, store_scan_depth(scan));
-        const struct slice wanted = store_chunk(rest);
-        struct slice chunk;
-        uint64_t id;
-
-        rc = store_scan_seek(scan, wanted, &mdb_key, &mdb_value);
-        if (rc != 0 || scan->position == STORE_SCAN_EXHAUSTED ||
-            !store_key_split(&level, &mdb_key, &chunk) || !slice_equal(chunk, wanted)) {
-            /* No stored key continues with this chunk, so the cursor is already past the start
-             * key. */
-            return rc;
-        }
-        rc = store_number_decode(slice_from(mdb_value.mv_data, mdb_value.mv_size), &id);
-        if (rc == 0) {
-            rc = store_scan_enter(scan, wanted, id);
-        }
-        if (rc != 0) {
-            return rc;
+        /* If no stored key continues with this chunk, the cursor is already past the start key. */
+        if (!store_scan_seek(scan, store_chunk(rest), &value) ||
+            !store_scan_enter(scan, store_chunk(rest), store_number_decode(scan->txn, value))) {
+            return;
         }
         rest = store_rest(rest);
     }
-    return store_scan_seek(scan, rest, &mdb_key, &mdb_value);
+    store_scan_seek(scan, rest, &value);
 }
 
-int store_scan_from(struct store_scan *scan, struct store_txn *txn, enum store_table table,
-                    struct slice prefix, struct slice from)
+void store_scan_from(struct store_scan *scan, struct store_txn *txn, enum store_table table,
+                     struct slice prefix, struct slice from)
 {
-    assert(txn->mdb_txn != NULL);
-    assert(slice_starts_with(from, prefix));
     *scan = (struct store_scan){
-        .txn = txn, .table = table, .prefix = prefix, .position = STORE_SCAN_FRESH};
-
+        .txn = txn, .table = table, .prefix = prefix, .position = STORE_SCAN_OVER};
     if (table == STORE_INDEX) {
         store_index_flush(txn);
     }
-    int rc = store_cursor_open(txn, table, &scan->cursor);
-    if (rc == 0) {
-        rc = store_scan_enter_prefix(scan);
+    scan->cursor = store_cursor_open(txn, table);
+    if (scan->cursor == NULL || !store_scan_enter_prefix(scan)) {
+        return;
     }
-    if (rc == 0 && scan->position != STORE_SCAN_OVER) {
-        const size_t entered_bytes = scan->floor * STORE_KEY_INLINE_BYTES;
-        rc = store_scan_seek_rest(scan,
-                                  slice_from(from.data + entered_bytes, from.size - entered_bytes));
-    }
-    if (rc != 0) {
-        store_scan_end(scan);
-    }
-    return rc;
+    const size_t entered_bytes = scan->floor * STORE_KEY_INLINE_BYTES;
+
+    assert(slice_starts_with(from, prefix));
+    store_scan_seek_rest(scan, slice_from(from.data + entered_bytes, from.size - entered_bytes));
 }
 
-int store_scan_begin(struct store_scan *scan, struct store_txn *txn, enum store_table table,
-                     struct slice prefix)
+void store_scan_begin(struct store_scan *scan, struct store_txn *txn, enum store_table table,
+                      struct slice prefix)
 {
-    return store_scan_from(scan, txn, table, prefix, prefix);
+    store_scan_from(scan, txn, table, prefix, prefix);
 }
 
 /* Leaves the directory of long keys that the scan has finished, so that it continues in the
- * enclosing directory or table. Returns STORE_ENOTFOUND if that ends the scan. */
-static int store_scan_leave(struct store_scan *scan)
+ * enclosing directory or table. That may end the scan. */
+static void store_scan_leave(struct store_scan *scan)
 {
     const size_t depth = store_scan_depth(scan);
+    struct slice value;
 
     if (depth == scan->floor) {
         scan->position = STORE_SCAN_OVER;
-        return STORE_ENOTFOUND;
+        return;
     }
     scan->directories.size -= sizeof(uint64_t);
-    scan->position = STORE_SCAN_VISITED;
     scan->key.size = (depth - 1) * STORE_KEY_INLINE_BYTES;
-    if (depth == 1) {
-        return STORE_OK; /* The table's cursor is still at the record that points to the directory.
-                          */
+
+    /* The table's cursor is still at the record that points to the directory just left. All
+     * directories share the other cursor, so move that one back. The record's key chunk was cut
+     * from scan->key above, but its bytes are still in the buffer. */
+    if (depth > 1) {
+        const struct slice chunk =
+            slice_from(scan->key.data + scan->key.size, STORE_KEY_INLINE_BYTES);
+
+        store_require(scan->txn, store_scan_seek(scan, chunk, &value));
     }
-
-    /* All directories share one cursor, so move it back to the record that points to the directory
-     * just left. That record's key chunk was cut from scan->key above, but its bytes are still in
-     * the buffer. */
-    const struct slice chunk = slice_from(scan->key.data + scan->key.size, STORE_KEY_INLINE_BYTES);
-    const struct store_level level = store_scan_level(scan, depth - 1);
-    struct store_key key;
-    MDB_val mdb_key = store_key_compose(&key, &level, chunk);
-    MDB_val mdb_value;
-    const int rc = mdb_cursor_get(scan->cursor_long, &mdb_key, &mdb_value, MDB_SET);
-
-    return rc == MDB_NOTFOUND ? STORE_ECORRUPT : store_txn_error(scan->txn, rc);
+    scan->position = STORE_SCAN_VISITED;
 }
 
 /* Returns true if the key chunk `chunk`, found at `depth`, matches the scan's prefix. The prefix
@@ -252,75 +214,52 @@ static void store_scan_prefetch(struct store_scan *scan, const char *record)
 }
 
 /* Reads the next record of the table or directory that the scan is currently in. The record holds
- * either a value or the ID of a nested directory of long keys. Returns STORE_ENOTFOUND if no
- * further record there matches the prefix. */
-static int store_scan_step(struct store_scan *scan, size_t depth, struct slice *chunk,
-                           struct slice *value)
+ * either a value or the ID of a nested directory of long keys. Returns false if no further record
+ * there matches the prefix. */
+static bool store_scan_step(struct store_scan *scan, size_t depth, struct slice *chunk,
+                            struct slice *value)
 {
     const struct store_level level = store_scan_level(scan, depth);
+    MDB_cursor *cursor = depth == 0 ? scan->cursor : scan->cursor_long;
+    const MDB_cursor_op move = scan->position == STORE_SCAN_FRESH ? MDB_GET_CURRENT : MDB_NEXT;
     MDB_val mdb_key;
     MDB_val mdb_value;
 
-    if (scan->position == STORE_SCAN_EXHAUSTED) {
-        return STORE_ENOTFOUND;
-    }
-    const int rc =
-        mdb_cursor_get(depth == 0 ? scan->cursor : scan->cursor_long, &mdb_key, &mdb_value,
-                       scan->position == STORE_SCAN_FRESH ? MDB_GET_CURRENT : MDB_NEXT);
-    if (rc != 0) {
-        return store_txn_error(scan->txn, rc);
-    }
-    if (!store_key_split(&level, &mdb_key, chunk) || !store_scan_within(scan, depth, *chunk)) {
-        return STORE_ENOTFOUND;
+    if (scan->position == STORE_SCAN_EXHAUSTED ||
+        !store_lmdb_ok(scan->txn, mdb_cursor_get(cursor, &mdb_key, &mdb_value, move)) ||
+        !store_key_split(&level, &mdb_key, chunk) || !store_scan_within(scan, depth, *chunk)) {
+        return false;
     }
     scan->position = STORE_SCAN_VISITED;
     store_scan_prefetch(scan, mdb_key.mv_data);
     *value = slice_from(mdb_value.mv_data, mdb_value.mv_size);
-    return chunk->size <= STORE_KEY_INLINE_BYTES ? STORE_OK : STORE_ECORRUPT;
+    return store_require(scan->txn, chunk->size <= STORE_KEY_INLINE_BYTES);
 }
 
-int store_scan_next(struct store_scan *scan, struct slice *key, struct slice *value)
+bool store_scan_next(struct store_scan *scan, struct slice *key, struct slice *value)
 {
-    if (scan->position == STORE_SCAN_OVER) {
-        return STORE_ENOTFOUND;
-    }
-    for (;;) {
+    while (scan->position != STORE_SCAN_OVER && store_ok(scan->txn)) {
         const size_t depth = store_scan_depth(scan);
         struct slice chunk = SLICE_EMPTY;
         struct slice found = SLICE_EMPTY;
-        MDB_val mdb_key;
-        MDB_val mdb_value;
-        uint64_t id;
 
         /* Keep only the chunks of the directories entered so far. */
         scan->key.size = depth * STORE_KEY_INLINE_BYTES;
-        int rc = store_scan_step(scan, depth, &chunk, &found);
-        if (rc == STORE_ENOTFOUND) {
-            rc = store_scan_leave(scan);
-        } else if (rc == 0 && chunk.size == STORE_KEY_INLINE_BYTES) {
-            rc = store_number_decode(found, &id);
-            if (rc == 0) {
-                rc = store_scan_enter(scan, chunk, id);
-            }
-            if (rc == 0) {
-                rc = store_scan_seek(scan, SLICE_EMPTY, &mdb_key, &mdb_value);
-            }
-        } else if (rc == 0) {
+        if (!store_scan_step(scan, depth, &chunk, &found)) {
+            store_scan_leave(scan);
+        } else if (chunk.size < STORE_KEY_INLINE_BYTES) {
             if (depth > 0) {
                 buffer_append_slice(&scan->key, chunk);
-                chunk = buffer_slice(&scan->key);
-            }
-            if (scan->key.failed) {
-                return STORE_ENOMEM;
+                chunk = store_bytes(scan->txn, &scan->key);
             }
             *key = chunk;
             *value = found;
             return store_work_add(scan->txn, chunk.size + found.size);
-        }
-        if (rc != 0) {
-            return rc;
+        } else if (store_scan_enter(scan, chunk, store_number_decode(scan->txn, found))) {
+            store_scan_seek(scan, SLICE_EMPTY, &found);
         }
     }
+    return false;
 }
 
 void store_scan_end(struct store_scan *scan)
@@ -335,72 +274,82 @@ void store_scan_end(struct store_scan *scan)
     *scan = (struct store_scan){.position = STORE_SCAN_OVER};
 }
 
+void store_key_after(struct buffer *out, struct slice key)
+{
+    buffer_clear(out);
+    buffer_append_slice(out, key);
+    buffer_append_char(out, '\0');
+}
+
+bool store_has_prefix(struct store_txn *txn, enum store_table table, struct slice prefix)
+{
+    struct store_scan scan;
+    struct slice key, value;
+
+    store_scan_begin(&scan, txn, table, prefix);
+    const bool found = store_scan_next(&scan, &key, &value);
+
+    store_scan_end(&scan);
+    return found;
+}
+
 /* --- visits --- */
 
-/* Copies the next batch of records into `batch`, starting at the key in `from`. Updates `from` for
- * the next call, and sets *more to false at the end of the scan. */
-static int store_visit_copy(struct store_txn *txn, enum store_table table, struct slice prefix,
-                            struct buffer *from, struct buffer *batch, bool *more)
+void store_visit_from(struct store_visit *visit, struct store_txn *txn, enum store_table table,
+                      struct slice prefix, struct slice from)
 {
+    *visit = (struct store_visit){.txn = txn, .table = table, .prefix = prefix, .more = true};
+    buffer_append_slice(&visit->from, from);
+}
+
+void store_visit_begin(struct store_visit *visit, struct store_txn *txn, enum store_table table,
+                       struct slice prefix)
+{
+    store_visit_from(visit, txn, table, prefix, prefix);
+}
+
+/* Copies the next batch of records. */
+static void store_visit_copy(struct store_visit *visit)
+{
+    struct store_txn *txn = visit->txn;
     struct store_scan scan;
     struct slice key = SLICE_EMPTY;
     struct slice value;
     size_t count = 0;
 
-    buffer_clear(batch);
-    int rc = store_scan_from(&scan, txn, table, prefix, buffer_slice(from));
-    if (rc != 0) {
-        return rc;
-    }
-    while (count < STORE_VISIT_COUNT && (rc = store_scan_next(&scan, &key, &value)) == 0) {
-        buffer_put_string(batch, key);
-        buffer_put_string(batch, value);
+    buffer_clear(&visit->batch);
+    store_scan_from(&scan, txn, visit->table, visit->prefix, store_bytes(txn, &visit->from));
+    while (count < STORE_VISIT_COUNT && store_scan_next(&scan, &key, &value)) {
+        buffer_put_string(&visit->batch, key);
+        buffer_put_string(&visit->batch, value);
         count++;
     }
-    *more = rc == 0;
-    if (rc == 0) {
-        /* The smallest key after this one is the same key with a zero byte appended. */
-        buffer_clear(from);
-        buffer_append_slice(from, key);
-        buffer_append_char(from, '\0');
+    visit->more = count == STORE_VISIT_COUNT;
+    if (visit->more) {
+        store_key_after(&visit->from, key);
     }
     store_scan_end(&scan);
-    if (batch->failed || from->failed) {
-        return STORE_ENOMEM;
-    }
-    return store_ignore_missing(rc);
+    visit->rest = reader_from(store_bytes(txn, &visit->batch));
 }
 
-int store_visit(struct store_txn *txn, enum store_table table, struct slice prefix,
-                store_visit_each visit, void *context)
+bool store_visit_next(struct store_visit *visit, struct slice *key, struct slice *value)
 {
-    return store_visit_from(txn, table, prefix, prefix, visit, context);
+    if (visit->rest.at == visit->rest.end && visit->more) {
+        store_visit_copy(visit);
+    }
+    if (visit->rest.at == visit->rest.end || !store_ok(visit->txn)) {
+        return false;
+    }
+    *key = reader_string(&visit->rest);
+    *value = reader_string(&visit->rest);
+    assert(!visit->rest.failed);
+    return true;
 }
 
-int store_visit_from(struct store_txn *txn, enum store_table table, struct slice prefix,
-                     struct slice first, store_visit_each visit, void *context)
+void store_visit_end(struct store_visit *visit)
 {
-    struct buffer from = {0};
-    struct buffer batch = {0};
-    bool more = true;
-
-    buffer_append_slice(&from, first);
-    int rc = from.failed ? STORE_ENOMEM : STORE_OK;
-
-    while (rc == 0 && more) {
-        rc = store_visit_copy(txn, table, prefix, &from, &batch, &more);
-        struct reader it = reader_from(buffer_slice(&batch));
-        while (rc == 0 && it.at < it.end) {
-            const struct slice key = reader_string(&it);
-            const struct slice value = reader_string(&it);
-
-            assert(!it.failed);
-            rc = visit(txn, key, value, context);
-        }
-    }
-    buffer_deinit(&from);
-    buffer_deinit(&batch);
-    return rc;
+    buffer_deinit(&visit->from);
+    buffer_deinit(&visit->batch);
 }
 
 /* --- checksum --- */
@@ -428,26 +377,21 @@ static uint64_t store_checksum_slice(uint64_t sum, struct slice bytes)
     return store_checksum_word(sum, tail);
 }
 
-int store_checksum(struct store_txn *txn, uint64_t *checksum)
+uint64_t store_checksum(struct store_txn *txn)
 {
     uint64_t sum = 0;
 
-    for (int table = STORE_META + 1; table < STORE_TABLE_COUNT; table++) {
+    for (enum store_table table = STORE_META + 1; table < STORE_TABLE_COUNT; table++) {
         struct store_scan scan;
-        struct slice key = SLICE_EMPTY;
-        struct slice value = SLICE_EMPTY;
+        struct slice key, value;
 
-        int rc = store_scan_begin(&scan, txn, (enum store_table)table, SLICE_EMPTY);
         sum = store_checksum_word(sum, (uint64_t)table);
-        while (rc == 0 && (rc = store_scan_next(&scan, &key, &value)) == 0) {
+        store_scan_begin(&scan, txn, table, SLICE_EMPTY);
+        while (store_scan_next(&scan, &key, &value)) {
             sum = store_checksum_slice(sum, key);
             sum = store_checksum_slice(sum, value);
         }
         store_scan_end(&scan);
-        if (rc != STORE_ENOTFOUND) {
-            return rc;
-        }
     }
-    *checksum = sum;
-    return STORE_OK;
+    return store_ok(txn) ? sum : 0;
 }

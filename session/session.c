@@ -124,78 +124,59 @@ static void session_node_prefix(struct buffer *out, struct slice node)
 
 /* --- reading --- */
 
-int session_get(struct store_txn *txn, const struct uuid *id, struct session *out)
+bool session_find(struct store_txn *txn, const struct uuid *id, struct session *out)
 {
     struct slice record;
-    const int rc = store_get(txn, STORE_SESSION, session_id_slice(id), &record);
 
-    if (rc != 0) {
-        return rc;
-    }
-    return session_decode(record, out) ? STORE_OK : STORE_ECORRUPT;
+    return store_find(txn, STORE_SESSION, session_id_slice(id), &record) &&
+           store_require(txn, session_decode(record, out));
 }
 
-int session_index(struct store_txn *txn, uint64_t *index)
+uint64_t session_index(struct store_txn *txn)
 {
-    return store_index_get(txn, SESSION_INDEX_NAME, index);
+    return store_index_get(txn, SESSION_INDEX_NAME);
 }
 
-int session_scan_begin(struct session_scan *scan, struct store_txn *txn)
+void session_scan_begin(struct session_scan *scan, struct store_txn *txn)
 {
     *scan = (struct session_scan){.by_node = false};
-    return store_scan_begin(&scan->scan, txn, STORE_SESSION, SLICE_EMPTY);
+    store_scan_begin(&scan->scan, txn, STORE_SESSION, SLICE_EMPTY);
 }
 
-int session_scan_begin_node(struct session_scan *scan, struct store_txn *txn, struct slice node)
+void session_scan_begin_node(struct session_scan *scan, struct store_txn *txn, struct slice node)
 {
     *scan = (struct session_scan){.by_node = true};
     session_node_prefix(&scan->prefix, node);
-    if (scan->prefix.failed) {
-        buffer_deinit(&scan->prefix);
-        return STORE_ENOMEM;
-    }
-    const int rc =
-        store_scan_begin(&scan->scan, txn, STORE_SESSION_NODE, buffer_slice(&scan->prefix));
-    if (rc != 0) {
-        buffer_deinit(&scan->prefix);
-    }
-    return rc;
+    store_scan_begin(&scan->scan, txn, STORE_SESSION_NODE, store_bytes(txn, &scan->prefix));
 }
 
-int session_scan_seek(struct session_scan *scan, struct slice key)
+void session_scan_seek(struct session_scan *scan, struct slice key)
 {
     struct store_txn *txn = scan->scan.txn;
     const enum store_table table = scan->scan.table;
 
     store_scan_end(&scan->scan);
-    return store_scan_from(&scan->scan, txn, table, buffer_slice(&scan->prefix), key);
+    store_scan_from(&scan->scan, txn, table, buffer_slice(&scan->prefix), key);
 }
 
-int session_scan_next(struct session_scan *scan, struct session *out)
+bool session_scan_next(struct session_scan *scan, struct session *out)
 {
-    struct slice key;
+    struct store_txn *txn = scan->scan.txn;
     struct slice record;
     struct uuid id;
 
-    int rc;
-    do {
-        rc = store_scan_next(&scan->scan, &key, &record);
-        if (rc != 0) {
-            return rc;
-        }
-        scan->key = key;
+    while (store_scan_next(&scan->scan, &scan->key, &record)) {
         if (!scan->by_node) {
-            return session_decode(record, out) ? STORE_OK : STORE_ECORRUPT;
+            return store_require(txn, session_decode(record, out));
         }
         /* The keys are the node name, a NUL and the session id. A longer key also matches the
-         * prefix, but belongs to another node whose name itself contains a NUL, so skip it. */
-    } while (key.size != scan->prefix.size + UUID_BYTES);
-    memcpy(id.bytes, key.data + scan->prefix.size, UUID_BYTES);
-    rc = session_get(scan->scan.txn, &id, out);
-    if (rc == STORE_ENOTFOUND) {
-        return STORE_ECORRUPT;
+         * prefix, but belongs to another node whose name itself contains a NUL. */
+        if (scan->key.size == scan->prefix.size + UUID_BYTES) {
+            memcpy(id.bytes, scan->key.data + scan->prefix.size, UUID_BYTES);
+            return store_require(txn, session_find(txn, &id, out));
+        }
     }
-    return rc;
+    return false;
 }
 
 void session_scan_end(struct session_scan *scan)
@@ -214,144 +195,103 @@ bool session_check_is(const struct catalog_check *check)
            memmem(check->definition.data, check->definition.size, member.data, member.size) != NULL;
 }
 
-static int session_check_verify(struct store_txn *txn, struct slice node, struct slice check_id,
-                                struct errmsg *err)
-{
-    struct catalog_check check;
-    const int rc = catalog_check_get(txn, node, check_id, &check);
-
-    if (rc == STORE_ENOTFOUND) {
-        return errmsg_set(err, SESSION_ECHECK, "Missing check '%.*s' registration",
-                          (int)check_id.size, check_id.data);
-    }
-    /* A check that follows a session is critical until that session has been created. */
-    if (rc == 0 && catalog_check_is_critical(&check) && !session_check_is(&check)) {
-        return errmsg_set(err, SESSION_ECHECK, "Check '%.*s' is in critical state",
-                          (int)check_id.size, check_id.data);
-    }
-    return rc;
-}
-
-/* Verifies that each listed check exists and is not critical. If `stride` is 2, the list contains
+/* Returns true if each listed check exists and is not critical. If `stride` is 2, the list contains
  * pairs, and the first string of each pair is the check id. */
-static int session_checks_verify(struct store_txn *txn, struct slice node, struct strings checks,
+static bool session_checks_allow(struct store_txn *txn, struct slice node, struct strings checks,
                                  uint32_t stride, struct errmsg *err)
 {
     struct reader it = strings_begin(checks);
-    struct slice each;
+    struct catalog_check check;
+    struct slice id;
 
-    for (uint32_t i = 0; strings_next(&it, &each); i++) {
-        if (i % stride == 0) {
-            const int rc = session_check_verify(txn, node, each, err);
-            if (rc != 0) {
-                return rc;
-            }
+    for (uint32_t i = 0; strings_next(&it, &id); i++) {
+        if (i % stride != 0) {
+            continue;
+        }
+        if (!catalog_check_find(txn, node, id, &check)) {
+            (void)errmsg_set(err, 0, "Missing check '%.*s' registration", (int)id.size, id.data);
+            return false;
+        }
+        /* A check that follows a session is critical until that session has been created. */
+        if (catalog_check_is_critical(&check) && !session_check_is(&check)) {
+            (void)errmsg_set(err, 0, "Check '%.*s' is in critical state", (int)id.size, id.data);
+            return false;
         }
     }
-    return STORE_OK;
-}
-
-static int session_verify(struct store_txn *txn, const struct session *session, struct errmsg *err)
-{
-    struct session existing;
-    struct catalog_node node;
-
-    int rc = session_get(txn, &session->id, &existing);
-    if (rc == 0) {
-        return errmsg_set(err, SESSION_EEXIST, "Session id is taken");
-    }
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    rc = catalog_node_get(txn, session->node, &node);
-    if (rc == STORE_ENOTFOUND) {
-        return errmsg_set(err, SESSION_ENODE, "Missing node registration");
-    }
-    /* Verify the three lists of checks in Consul's order, so that the same error is reported if
-     * several checks are bad. */
-    if (rc == 0) {
-        rc = session_checks_verify(txn, session->node, session->checks, 1, err);
-    }
-    if (rc == 0) {
-        rc = session_checks_verify(txn, session->node, session->node_checks, 1, err);
-    }
-    if (rc == 0) {
-        rc = session_checks_verify(txn, session->node, session->service_checks, 2, err);
-    }
-    return rc;
+    return true;
 }
 
 /* Adds or removes the STORE_SESSION_NODE record through which a node's sessions are found. */
-static int session_node_change(struct store_txn *txn, struct slice node, const struct uuid *id,
-                               bool present)
+static void session_node_change(struct store_txn *txn, struct slice node, const struct uuid *id,
+                                bool present)
 {
     struct buffer key = {0};
-    int rc = STORE_ENOMEM;
 
     session_node_prefix(&key, node);
     buffer_append_slice(&key, session_id_slice(id));
-    if (!key.failed) {
-        rc = present ? store_put(txn, STORE_SESSION_NODE, buffer_slice(&key), SLICE_EMPTY)
-                     : store_delete(txn, STORE_SESSION_NODE, buffer_slice(&key));
+    if (present) {
+        store_put(txn, STORE_SESSION_NODE, store_bytes(txn, &key), SLICE_EMPTY);
+    } else {
+        store_require(txn, store_delete(txn, STORE_SESSION_NODE, store_bytes(txn, &key)));
     }
     buffer_deinit(&key);
-    return !present && rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
 }
 
-static int session_changed(struct store_txn *txn, uint64_t index, const struct uuid *id)
+static void session_changed(struct store_txn *txn, uint64_t index, const struct uuid *id)
 {
-    const int rc = store_index_set(txn, SESSION_INDEX_NAME, index);
-
-    if (rc == 0) {
-        store_note(txn, STORE_TOPIC_SESSION, session_id_slice(id));
-    }
-    return rc;
+    store_index_set(txn, SESSION_INDEX_NAME, index);
+    store_note(txn, STORE_TOPIC_SESSION, session_id_slice(id));
 }
 
 /* `session` may borrow from the transaction. */
-static int session_put(struct store_txn *txn, const struct session *session)
+static void session_put(struct store_txn *txn, const struct session *session)
 {
     struct buffer record = {0};
 
     session_encode(&record, session);
-    return store_put_buffer(txn, STORE_SESSION, session_id_slice(&session->id), &record);
+    store_put_buffer(txn, STORE_SESSION, session_id_slice(&session->id), &record);
 }
 
-int session_set_accessor(struct store_txn *txn, const struct uuid *id, struct slice accessor)
+void session_set_accessor(struct store_txn *txn, const struct uuid *id, struct slice accessor)
 {
     struct session session;
-    const int rc = session_get(txn, id, &session);
 
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
+    if (session_find(txn, id, &session)) {
+        session.accessor = accessor;
+        session_put(txn, &session);
     }
-    session.accessor = accessor;
-    return session_put(txn, &session);
 }
 
 int session_create(struct store_txn *txn, uint64_t index, const struct session *session,
                    struct errmsg *err)
 {
     struct session created = *session;
+    struct session existing;
+    struct catalog_node node;
 
     assert(index > 0);
     assert(!uuid_is_zero(&session->id));
     assert(session->service_checks.count % 2 == 0);
-    int rc = session_verify(txn, session, err);
-    if (rc != 0) {
-        return rc;
+    if (session_find(txn, &session->id, &existing)) {
+        return errmsg_set(err, SESSION_EEXIST, "Session id is taken");
+    }
+    if (!catalog_node_find(txn, session->node, &node)) {
+        return errmsg_set(err, SESSION_ENODE, "Missing node registration");
+    }
+    /* Verify the three lists of checks in Consul's order, so that the same error is reported if
+     * several checks are bad. */
+    if (!session_checks_allow(txn, session->node, session->checks, 1, err) ||
+        !session_checks_allow(txn, session->node, session->node_checks, 1, err) ||
+        !session_checks_allow(txn, session->node, session->service_checks, 2, err)) {
+        return SESSION_ECHECK;
     }
     created.create_index = index;
     created.modify_index = index;
-    rc = session_put(txn, &created);
-    if (rc == 0) {
-        journal_hook_notify(txn, JOURNAL_HOOK_SESSION_CREATED, &created.id, SLICE_EMPTY);
-        rc = session_node_change(txn, created.node, &created.id, true);
-    }
-    if (rc != 0) {
-        return rc;
-    }
-    return session_changed(txn, index, &created.id);
+    session_put(txn, &created);
+    journal_hook_notify(txn, JOURNAL_HOOK_SESSION_CREATED, &created.id, SLICE_EMPTY);
+    session_node_change(txn, created.node, &created.id, true);
+    session_changed(txn, index, &created.id);
+    return 0;
 }
 
 /* --- lock-delay --- */
@@ -372,18 +312,19 @@ static uint64_t session_lock_delay_until_ms(struct session_stamp stamp, uint64_t
     return stamp.now_ms > UINT64_MAX - duration_ms ? UINT64_MAX : stamp.now_ms + duration_ms;
 }
 
-static int session_lock_delay_put(struct store_txn *txn, struct session_stamp stamp,
-                                  struct slice key, uint64_t duration_ns)
+static void session_lock_delay_put(struct store_txn *txn, struct session_stamp stamp,
+                                   struct slice key, uint64_t duration_ns)
 {
     struct buffer record = {0};
 
     buffer_put_u64(&record, stamp.term);
     buffer_put_u64(&record, session_lock_delay_until_ms(stamp, duration_ns));
     buffer_put_u64(&record, duration_ns);
-    return store_put_buffer(txn, STORE_LOCK_DELAY, key, &record);
+    store_put_buffer(txn, STORE_LOCK_DELAY, key, &record);
 }
 
-static int session_lock_delay_decode(struct slice record, struct session_lock_delay *out)
+static struct session_lock_delay session_lock_delay_decode(struct store_txn *txn,
+                                                           struct slice record)
 {
     struct reader reader = reader_from(record);
     struct session_lock_delay delay;
@@ -391,75 +332,53 @@ static int session_lock_delay_decode(struct slice record, struct session_lock_de
     delay.term = reader_u64(&reader);
     delay.until_ms = reader_u64(&reader);
     delay.duration_ns = reader_u64(&reader);
-    if (!reader_done(&reader)) {
-        return STORE_ECORRUPT;
-    }
-    *out = delay;
-    return STORE_OK;
+    store_require(txn, reader_done(&reader));
+    return delay;
 }
 
 /* Returns true if the delay has not expired. The clocks of different leaders are not comparable, so
  * a delay from another term always counts as active. */
-static bool session_lock_delay_runs(const struct session_lock_delay *delay,
-                                    struct session_stamp stamp)
+static bool session_lock_delay_runs(struct session_lock_delay delay, struct session_stamp stamp)
 {
-    return delay->term != stamp.term || stamp.now_ms < delay->until_ms;
+    return delay.term != stamp.term || stamp.now_ms < delay.until_ms;
 }
 
-int session_lock_delay_get(struct store_txn *txn, struct session_stamp stamp, struct slice key,
-                           bool *delayed)
+bool session_key_is_delayed(struct store_txn *txn, struct session_stamp stamp, struct slice key)
 {
     struct slice record;
-    struct session_lock_delay delay;
 
-    int rc = store_get(txn, STORE_LOCK_DELAY, key, &record);
-    if (rc == STORE_ENOTFOUND) {
-        *delayed = false;
-        return STORE_OK;
-    }
-    if (rc == 0) {
-        rc = session_lock_delay_decode(record, &delay);
-    }
-    if (rc == 0) {
-        *delayed = session_lock_delay_runs(&delay, stamp);
-    }
-    return rc;
+    return store_find(txn, STORE_LOCK_DELAY, key, &record) &&
+           session_lock_delay_runs(session_lock_delay_decode(txn, record), stamp);
 }
 
-static int session_lock_delay_restart_each(struct store_txn *txn, struct slice key,
-                                           struct slice record, void *context)
+void session_lock_delay_restart(struct store_txn *txn, struct session_stamp stamp)
 {
-    const struct session_stamp *stamp = context;
-    struct session_lock_delay delay;
-    const int rc = session_lock_delay_decode(record, &delay);
+    struct store_visit visit;
+    struct slice key, record;
 
-    if (rc != 0 || !session_lock_delay_runs(&delay, *stamp)) {
-        return rc;
+    store_visit_begin(&visit, txn, STORE_LOCK_DELAY, SLICE_EMPTY);
+    while (store_visit_next(&visit, &key, &record)) {
+        const struct session_lock_delay delay = session_lock_delay_decode(txn, record);
+
+        if (session_lock_delay_runs(delay, stamp)) {
+            session_lock_delay_put(txn, stamp, key, delay.duration_ns);
+        }
     }
-    return session_lock_delay_put(txn, *stamp, key, delay.duration_ns);
+    store_visit_end(&visit);
 }
 
-int session_lock_delay_restart(struct store_txn *txn, struct session_stamp stamp)
+void session_lock_delay_reap(struct store_txn *txn, struct session_stamp stamp)
 {
-    return store_visit(txn, STORE_LOCK_DELAY, SLICE_EMPTY, session_lock_delay_restart_each, &stamp);
-}
+    struct store_visit visit;
+    struct slice key, record;
 
-static int session_lock_delay_reap_each(struct store_txn *txn, struct slice key,
-                                        struct slice record, void *context)
-{
-    const struct session_stamp *stamp = context;
-    struct session_lock_delay delay;
-    const int rc = session_lock_delay_decode(record, &delay);
-
-    if (rc != 0 || session_lock_delay_runs(&delay, *stamp)) {
-        return rc;
+    store_visit_begin(&visit, txn, STORE_LOCK_DELAY, SLICE_EMPTY);
+    while (store_visit_next(&visit, &key, &record)) {
+        if (!session_lock_delay_runs(session_lock_delay_decode(txn, record), stamp)) {
+            store_delete(txn, STORE_LOCK_DELAY, key);
+        }
     }
-    return store_delete(txn, STORE_LOCK_DELAY, key);
-}
-
-int session_lock_delay_reap(struct store_txn *txn, struct session_stamp stamp)
-{
-    return store_visit(txn, STORE_LOCK_DELAY, SLICE_EMPTY, session_lock_delay_reap_each, &stamp);
+    store_visit_end(&visit);
 }
 
 /* --- ending --- */
@@ -475,110 +394,88 @@ static uint64_t session_lock_delay_effective_ns(const struct session *session)
                                                               : SESSION_LOCK_DELAY_NS_MAX;
 }
 
-/* The context for releasing or deleting the keys of a session that ends. */
-struct session_ending {
-    uint64_t index;
-    struct session_stamp stamp;
-    const struct uuid *id;
-    enum session_behavior behavior;
-    uint64_t lock_delay_ns;
-    struct buffer keys; /* the session's keys, for the log line about its end */
-};
-
 enum { SESSION_END_RECORD_BYTES = 512 };
 
-/* Releases or deletes one key that an ending session holds, and starts the key's lock-delay. It is
- * called for each of the session's STORE_SESSION_KEY records, whose `record_key` is the session id
- * followed by the KV key. */
-static int session_key_end(struct store_txn *txn, struct slice record_key, struct slice record,
-                           void *context)
+/* Adds a key to the list for the log line about a session's end. */
+static void session_list_key(struct buffer *keys, struct slice key)
 {
-    struct session_ending *ending = context;
-    struct kv_entry entry;
+    if (keys->size >= SESSION_END_RECORD_BYTES) {
+        return;
+    }
+    if (keys->size > 0) {
+        buffer_append_char(keys, ' ');
+    }
+    buffer_append_slice(keys, key);
+    if (keys->size >= SESSION_END_RECORD_BYTES) {
+        buffer_append_text(keys, " ...");
+    }
+}
 
-    (void)record;                          /* The record has no value. */
-    assert(record_key.size >= UUID_BYTES); /* The scan's prefix is the session id. */
-    const struct slice key = slice_from(record_key.data + UUID_BYTES, record_key.size - UUID_BYTES);
-    int rc = kv_get(txn, key, &entry);
-    if (rc == STORE_ENOTFOUND || (rc == 0 && !uuid_equal(&entry.session, ending->id))) {
-        /* STORE_SESSION_KEY says that this session holds the key, but the KV table disagrees. */
-        return STORE_ECORRUPT;
+/* Releases or deletes the keys that an ending session holds, starts their lock-delays, and lists
+ * them in `keys`. It uses none of the session's slices, which the first write invalidates. */
+static void session_end_locks(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                              const struct session *session, struct buffer *keys)
+{
+    const uint64_t delay_ns = session_lock_delay_effective_ns(session);
+    struct store_visit visit;
+    struct slice id_and_key, empty;
+
+    store_visit_begin(&visit, txn, STORE_SESSION_KEY, session_id_slice(&session->id));
+    while (store_visit_next(&visit, &id_and_key, &empty)) {
+        const struct slice key =
+            slice_from(id_and_key.data + UUID_BYTES, id_and_key.size - UUID_BYTES);
+        struct kv_entry entry;
+
+        store_require(txn, kv_find(txn, key, &entry) && uuid_equal(&entry.session, &session->id));
+        session_list_key(keys, key);
+        if (session->behavior == SESSION_DELETE) {
+            kv_delete(txn, index, key);
+        } else {
+            kv_lock_clear(txn, index, key);
+        }
+        if (delay_ns > 0) {
+            session_lock_delay_put(txn, stamp, key, delay_ns);
+        }
     }
-    if (rc != 0) {
-        return rc;
-    }
-    if (ending->stamp.end_records != NULL && ending->keys.size < SESSION_END_RECORD_BYTES) {
-        buffer_append_text(&ending->keys, ending->keys.size > 0 ? " " : "");
-        buffer_append_slice(&ending->keys, key);
-        buffer_append_text(&ending->keys,
-                           ending->keys.size < SESSION_END_RECORD_BYTES ? "" : " ...");
-    }
-    rc = ending->behavior == SESSION_DELETE ? kv_delete(txn, ending->index, key)
-                                            : kv_lock_clear(txn, ending->index, key);
-    if (rc == 0 && ending->lock_delay_ns > 0) {
-        rc = session_lock_delay_put(txn, ending->stamp, key, ending->lock_delay_ns);
-    }
-    return rc;
+    store_visit_end(&visit);
 }
 
 /* Ends a session. `check_id` is the check that caused the session to end, or empty. */
-static int session_end(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                       const struct uuid *id, struct slice check_id)
+static void session_end(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                        const struct uuid *id, struct slice check_id)
 {
-    /* Copy the id, because `id` may point into a record that is deleted below. */
-    const struct uuid ended = *id;
     struct buffer node = {0};
+    struct buffer keys = {0};
     struct session session;
 
     assert(index > 0);
-    int rc = session_get(txn, &ended, &session);
-    if (rc != 0) {
-        return store_ignore_missing(rc);
+    if (!session_find(txn, id, &session)) {
+        return;
     }
-    /* Copy the node name, because the first write to the store invalidates session.node. */
+    /* The first write invalidates session.node, and `id` too if it points into the store. */
     buffer_append_slice(&node, session.node);
-    if (node.failed) {
-        return STORE_ENOMEM;
-    }
-    struct session_ending ending = {
-        .index = index,
-        .stamp = stamp,
-        .id = &ended,
-        .behavior = session.behavior,
-        .lock_delay_ns = session_lock_delay_effective_ns(&session),
-    };
-
     if (stamp.end_records != NULL) {
-        buffer_append_slice(stamp.end_records, session_id_slice(&ended));
+        buffer_append_slice(stamp.end_records, session_id_slice(&session.id));
         buffer_put_string(stamp.end_records, session.name);
         buffer_put_string(stamp.end_records, session.node);
     }
-    journal_hook_notify(txn, JOURNAL_HOOK_SESSION_ENDS, &ended, check_id);
-    rc = store_visit(txn, STORE_SESSION_KEY, session_id_slice(&ended), session_key_end, &ending);
+    journal_hook_notify(txn, JOURNAL_HOOK_SESSION_ENDS, &session.id, check_id);
+    session_end_locks(txn, index, stamp, &session, &keys);
     if (stamp.end_records != NULL) {
-        buffer_put_string(stamp.end_records, buffer_slice(&ending.keys));
+        buffer_put_string(stamp.end_records, buffer_slice(&keys));
     }
-    buffer_deinit(&ending.keys);
-    if (rc == 0) {
-        rc = store_delete(txn, STORE_SESSION, session_id_slice(&ended));
-    }
-    if (rc == 0) {
-        rc = session_node_change(txn, buffer_slice(&node), &ended, false);
-    }
-    if (rc == 0) {
-        rc = query_remove_of_session(txn, index, &ended);
-    }
+    store_delete(txn, STORE_SESSION, session_id_slice(&session.id));
+    session_node_change(txn, store_bytes(txn, &node), &session.id, false);
+    query_remove_of_session(txn, index, &session.id);
+    session_changed(txn, index, &session.id);
+    buffer_deinit(&keys);
     buffer_deinit(&node);
-    if (rc != 0) {
-        return rc;
-    }
-    return session_changed(txn, index, &ended);
 }
 
-int session_invalidate(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                       const struct uuid *id)
+void session_invalidate(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                        const struct uuid *id)
 {
-    return session_end(txn, index, stamp, id, SLICE_EMPTY);
+    session_end(txn, index, stamp, id, SLICE_EMPTY);
 }
 
 /* The ids of a node's checks that have turned critical or were removed, in sorted order. The
@@ -648,96 +545,85 @@ bool session_lives_by_ttl(const struct session *session)
            session->service_checks.count == 0;
 }
 
-/* Ends the node's sessions that depend on a check in `lost`. If `lost` is NULL, ends all sessions
- * of the node. In that case, `spare_ttl` keeps the sessions that depend only on their TTL. */
-static int session_invalidate_of_node(struct store_txn *txn, uint64_t index,
-                                      struct session_stamp stamp, struct slice node,
-                                      const struct session_losses *lost, bool spare_ttl,
-                                      struct buffer *ended)
+/* Ends the sessions that are listed in `ended` from the offset `first` on. Each is an id and the
+ * position of its cause in `check_ids`. That is NULL if no check is the cause. */
+static void session_end_listed(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                               const struct buffer *ended, size_t first,
+                               const struct slice *check_ids)
 {
+    struct reader it = reader_from(store_bytes(txn, ended));
+
+    (void)reader_bytes(&it, first);
+    while (store_ok(txn) && !reader_done(&it)) {
+        const struct uuid id = reader_uuid(&it);
+        const uint32_t position = reader_u32(&it);
+
+        session_end(txn, index, stamp, &id, check_ids != NULL ? check_ids[position] : SLICE_EMPTY);
+    }
+}
+
+void session_invalidate_checks(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                               struct slice node, const struct slice *check_ids, size_t count,
+                               struct buffer *ended)
+{
+    const struct session_losses lost = {.check_ids = check_ids, .count = count};
+    const size_t first = ended->size;
     struct session_scan scan;
     struct session session;
-    const size_t ended_before_bytes = ended->size;
+    uint32_t position;
 
-    int rc = session_scan_begin_node(&scan, txn, node);
-    if (rc != 0) {
-        return rc;
-    }
-    while ((rc = session_scan_next(&scan, &session)) == 0) {
-        uint32_t position = 0;
-
-        if (lost != NULL ? session_depends_on(&session, lost, &position)
-                         : !spare_ttl || !session_lives_by_ttl(&session)) {
+    session_scan_begin_node(&scan, txn, node);
+    while (session_scan_next(&scan, &session)) {
+        if (session_depends_on(&session, &lost, &position)) {
             buffer_append(ended, session.id.bytes, UUID_BYTES);
             buffer_put_u32(ended, position);
         }
     }
     session_scan_end(&scan);
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    if (ended->failed) {
-        return STORE_ENOMEM;
-    }
-    struct reader it = reader_from(buffer_slice(ended));
-    (void)reader_bytes(&it, ended_before_bytes);
-    for (rc = STORE_OK; rc == STORE_OK && !reader_done(&it);) {
-        const struct uuid id = reader_uuid(&it);
-        const uint32_t position = reader_u32(&it);
-
-        rc = session_end(txn, index, stamp, &id,
-                         lost != NULL ? lost->check_ids[position] : SLICE_EMPTY);
-    }
-    return rc;
+    session_end_listed(txn, index, stamp, ended, first, check_ids);
 }
 
-int session_invalidate_checks(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                              struct slice node, const struct slice *check_ids, size_t count,
-                              struct buffer *ended)
+void session_invalidate_node(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                             struct slice node, bool spare_ttl, struct buffer *ended)
 {
-    const struct session_losses lost = {.check_ids = check_ids, .count = count};
+    const size_t first = ended->size;
+    struct session_scan scan;
+    struct session session;
 
-    return session_invalidate_of_node(txn, index, stamp, node, &lost, false, ended);
-}
-
-int session_invalidate_node(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                            struct slice node, bool spare_ttl, struct buffer *ended)
-{
-    return session_invalidate_of_node(txn, index, stamp, node, NULL, spare_ttl, ended);
+    session_scan_begin_node(&scan, txn, node);
+    while (session_scan_next(&scan, &session)) {
+        if (!spare_ttl || !session_lives_by_ttl(&session)) {
+            buffer_append(ended, session.id.bytes, UUID_BYTES);
+            buffer_put_u32(ended, 0);
+        }
+    }
+    session_scan_end(&scan);
+    session_end_listed(txn, index, stamp, ended, first, NULL);
 }
 
 /* --- locking --- */
 
-int session_lock(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                 struct slice key, struct slice value, uint64_t flags, const struct uuid *id,
-                 bool *granted, bool *delayed, struct errmsg *err)
+enum session_lock_result session_lock(struct store_txn *txn, uint64_t index,
+                                      struct session_stamp stamp, struct slice key,
+                                      struct slice value, uint64_t flags, const struct uuid *id,
+                                      struct errmsg *err)
 {
     struct session session;
     char text[UUID_TEXT_BYTES + 1];
-    bool delay_runs;
 
     /* Check the lock-delay first. During the delay, even an unknown session gets a plain refusal
      * instead of an error. */
-    int rc = session_lock_delay_get(txn, stamp, key, &delay_runs);
-    if (rc != 0) {
-        return rc;
-    }
-    if (delay_runs) {
+    if (session_key_is_delayed(txn, stamp, key)) {
         journal_hook_notify(txn, JOURNAL_HOOK_DELAYED, id, key);
-        *granted = false;
-        *delayed = true;
-        return STORE_OK;
+        return SESSION_LOCK_DELAYED;
     }
-    rc = session_get(txn, id, &session);
-    if (rc == STORE_ENOTFOUND) {
+    if (!session_find(txn, id, &session)) {
         uuid_format(id, text);
-        return errmsg_set(err, SESSION_EUNKNOWN, "invalid session \"%s\"", text);
+        (void)errmsg_set(err, 0, "invalid session \"%s\"", text);
+        return SESSION_LOCK_INVALID;
     }
-    if (rc == 0) {
-        rc = kv_lock(txn, index, key, value, flags, id, granted);
+    if (!kv_lock(txn, index, key, value, flags, id)) {
+        return SESSION_LOCK_HELD;
     }
-    if (rc == 0) {
-        *delayed = false;
-    }
-    return rc;
+    return SESSION_LOCK_GRANTED;
 }

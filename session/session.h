@@ -3,8 +3,7 @@
 
 /* Sessions, the locks that they hold on keys, and lock-delay. Like the functions in kv.h, these are
  * deterministic and access only the store. All times come from `stamp`, the term and clock reading
- * that the leader recorded in the command. Functions that return int return 0, a store_error, or
- * one of the errors below. */
+ * that the leader recorded in the command. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -19,13 +18,12 @@
 #include "kv/util/units.h"
 #include "kv/util/uuid.h"
 
+/* Why session_create refuses a session. */
 enum session_error {
-    /* Store errors (store_error, -1 to -99) are passed through unchanged. */
     SESSION_ENODE = -101, /* The session's node is not registered ("Missing node registration"). */
     /* One of the session's checks is missing or critical ("Missing check 'x' registration", "Check
      * 'x' is in critical state"). */
     SESSION_ECHECK = -102,
-    SESSION_EUNKNOWN = -103, /* The session does not exist (`invalid session "<id>"`). */
     /* The new session's id is already in use. The server that proposed it generates another id. */
     SESSION_EEXIST = -104,
 };
@@ -94,17 +92,17 @@ struct session_stamp {
 bool session_check_is(const struct catalog_check *check);
 
 /* Creates a session, with `index` as its create and modify index. `session` is borrowed, and its
- * slices must not point into this transaction. If the session is rejected, nothing changes, and the
- * result is SESSION_EEXIST, SESSION_ENODE or SESSION_ECHECK with the error text in `err`. */
+ * slices must not point into this transaction. Returns 0, or an enum session_error with its text in
+ * `err`. A refusal changes nothing. */
 int session_create(struct store_txn *txn, uint64_t index, const struct session *session,
                    struct errmsg *err);
 /* Replaces a session's `accessor`. No index changes, and a missing session is not an error. */
-int session_set_accessor(struct store_txn *txn, const struct uuid *id, struct slice accessor);
-/* Looks up a session. `*out` borrows from the transaction until its next write. Returns
- * STORE_ENOTFOUND if there is no such session, or STORE_ECORRUPT if its record is invalid. */
-int session_get(struct store_txn *txn, const struct uuid *id, struct session *out);
-/* Sets `*index` to the index of the last change to any session, or to 0 if there was none. */
-int session_index(struct store_txn *txn, uint64_t *index);
+void session_set_accessor(struct store_txn *txn, const struct uuid *id, struct slice accessor);
+/* Looks up a session. `*out` borrows from the transaction until its next write. Returns false if
+ * there is no such session. */
+bool session_find(struct store_txn *txn, const struct uuid *id, struct session *out);
+/* Returns the index of the last change to any session, or 0 if there was none. */
+uint64_t session_index(struct store_txn *txn);
 
 /* An iterator over sessions, in id order. */
 struct session_scan {
@@ -113,25 +111,23 @@ struct session_scan {
     bool by_node;
     struct slice key; /* the key of the last session read; valid until the scan advances */
 };
-/* Starts a scan of all sessions. On success, the caller must call session_scan_end. */
-int session_scan_begin(struct session_scan *scan, struct store_txn *txn);
-/* Starts a scan of the sessions of `node`, ignoring case. Copies `node`. On success, the caller
- * must call session_scan_end. May return STORE_ENOMEM. */
-int session_scan_begin_node(struct session_scan *scan, struct store_txn *txn, struct slice node);
-/* Moves the scan to the first key >= `key`, which must start like scan->key. Returns 0 or a store
- * error. The caller must call session_scan_end in either case. */
-int session_scan_seek(struct session_scan *scan, struct slice key);
-/* Returns the next session in `*out`, which borrows from the transaction. Returns STORE_ENOTFOUND
- * at the end, or STORE_ECORRUPT for an invalid record. */
-int session_scan_next(struct session_scan *scan, struct session *out);
+/* Starts a scan of all sessions. The caller must call session_scan_end. */
+void session_scan_begin(struct session_scan *scan, struct store_txn *txn);
+/* Starts a scan of the sessions of `node`, ignoring case. Copies `node`. The caller must call
+ * session_scan_end. */
+void session_scan_begin_node(struct session_scan *scan, struct store_txn *txn, struct slice node);
+/* Moves the scan to the first key >= `key`, which must start like scan->key. */
+void session_scan_seek(struct session_scan *scan, struct slice key);
+/* Reads the next session, which borrows from the transaction. Returns false at the end. */
+bool session_scan_next(struct session_scan *scan, struct session *out);
 /* Releases the scan's resources. Cannot fail. */
 void session_scan_end(struct session_scan *scan);
 
 /* Ends a session: removes it, releases or deletes the keys that it holds, starts their
  * lock-delay, and deletes its prepared queries. All changes happen at `index`. A missing session is
  * not an error. */
-int session_invalidate(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                       const struct uuid *id);
+void session_invalidate(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                        const struct uuid *id);
 
 /* Returns true if the session depends on the check `check_id` of its node, so that the session ends
  * when the check turns critical. Ignores case. */
@@ -141,35 +137,40 @@ bool session_names_check(const struct session *session, struct slice check_id);
  * turned critical or were removed. `check_ids` must be sorted by slice_compare_nocase. Names are
  * compared ignoring case, and must not point into this transaction. For each ended session, appends
  * to `ended` the session's id (16 bytes) and the position of its check in `check_ids` (u32). */
-int session_invalidate_checks(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                              struct slice node, const struct slice *check_ids, size_t count,
-                              struct buffer *ended);
+void session_invalidate_checks(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                               struct slice node, const struct slice *check_ids, size_t count,
+                               struct buffer *ended);
 /* Returns true if the session has a TTL and no health checks, like the sessions of Patroni. Such a
  * session depends only on being renewed, so it outlives the server through which it was created. */
 bool session_lives_by_ttl(const struct session *session);
 /* Ends all sessions of `node`. If `spare_ttl` is set, keeps those for which session_lives_by_ttl is
  * true. `node` is compared ignoring case and must not point into this transaction. For each ended
  * session, appends its id (16 bytes) and a zero (u32) to `ended`. */
-int session_invalidate_node(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                            struct slice node, bool spare_ttl, struct buffer *ended);
+void session_invalidate_node(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                             struct slice node, bool spare_ttl, struct buffer *ended);
 
-/* Sets `*delayed` if a lock-delay is active on `key` at the time of `stamp`. A delay that was
+/* Returns true if a lock-delay is active on `key` at the time of `stamp`. A delay that was
  * recorded in another Raft term always counts as active, because its end time is on another
  * leader's clock and the current leader has not restarted it yet. */
-int session_lock_delay_get(struct store_txn *txn, struct session_stamp stamp, struct slice key,
-                           bool *delayed);
+bool session_key_is_delayed(struct store_txn *txn, struct session_stamp stamp, struct slice key);
 
-/* Tries to acquire the lock on `key` for session `id`. During a lock-delay, the function clears
- * `*granted` and sets `*delayed` without looking up the session. If the session is unknown, it
- * returns SESSION_EUNKNOWN with Consul's text in `err`. Otherwise it calls kv_lock. */
-int session_lock(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                 struct slice key, struct slice value, uint64_t flags, const struct uuid *id,
-                 bool *granted, bool *delayed, struct errmsg *err);
+enum session_lock_result {
+    SESSION_LOCK_GRANTED,
+    SESSION_LOCK_HELD,    /* Another session holds the lock. */
+    SESSION_LOCK_DELAYED, /* The key's lock-delay is active. */
+    SESSION_LOCK_INVALID, /* The session does not exist. `err` has Consul's text. */
+};
+/* Tries to acquire the lock on `key` for session `id`, with kv_lock. Only a grant changes
+ * anything. */
+enum session_lock_result session_lock(struct store_txn *txn, uint64_t index,
+                                      struct session_stamp stamp, struct slice key,
+                                      struct slice value, uint64_t flags, const struct uuid *id,
+                                      struct errmsg *err);
 
 /* Restarts every active lock-delay with its full duration, counted from the time in `stamp`. A new
  * leader's first command does this, because the clocks of different leaders are not comparable. */
-int session_lock_delay_restart(struct store_txn *txn, struct session_stamp stamp);
+void session_lock_delay_restart(struct store_txn *txn, struct session_stamp stamp);
 /* Deletes the lock-delays that have expired at the time of `stamp`. */
-int session_lock_delay_reap(struct store_txn *txn, struct session_stamp stamp);
+void session_lock_delay_reap(struct store_txn *txn, struct session_stamp stamp);
 
 #endif

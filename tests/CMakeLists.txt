@@ -74,6 +74,8 @@ endfunction()
 # These tests compare the formats with those of the releases. See stability/fixtures/README.md.
 proconsul_list_enumerators(test_state_releases command_type server/state/commands/command.h)
 target_compile_definitions(test_state_releases PRIVATE RELEASE_FIXTURES="${CMAKE_CURRENT_SOURCE_DIR}/stability/fixtures")
+target_compile_definitions(test_state_interrupts PRIVATE RELEASE_FIXTURES="${CMAKE_CURRENT_SOURCE_DIR}/stability/fixtures")
+target_link_options(test_state_interrupts PRIVATE LINKER:--wrap=malloc,--wrap=calloc,--wrap=realloc)
 proconsul_list_enumerators(test_server_message_bytes message_type server/consensus/message.h)
 target_link_options(test_server_message_bytes PRIVATE
                     LINKER:--wrap=uv_now,--wrap=peers_send,--wrap=peers_send_all,--wrap=peers_send_all_lazily)

@@ -73,8 +73,6 @@ static bool versions_alike(const struct dns_versions *a, const struct dns_versio
 
 void dns_cache_renew(struct dns_cache *cache, struct store_txn *txn)
 {
-    struct dns_versions versions;
-
     if (cache->arena_dropped > cache->arena_used / 2 ||
         (cache->arena_dropped > 0 && cache->arena_used > DNS_CACHE_BYTES / 2)) {
         dns_cache_flush(cache);
@@ -82,13 +80,11 @@ void dns_cache_renew(struct dns_cache *cache, struct store_txn *txn)
     if (cache->txn_id == store_read_id(txn)) {
         return;
     }
-    cache->txn_id = store_read_id(txn);
-    if (catalog_index_nodes(txn, &versions.nodes) != 0 ||
-        catalog_index_services(txn, &versions.services) != 0 ||
-        catalog_index_checks(txn, &versions.checks) != 0) {
-        dns_cache_flush(cache);
-        /* Store impossible Raft indexes, so that the next comparison sees a change. */
-        memset(&cache->versions, 0xff, sizeof(cache->versions));
+    const struct dns_versions versions = {.nodes = catalog_index_nodes(txn),
+                                          .services = catalog_index_services(txn),
+                                          .checks = catalog_index_checks(txn)};
+
+    if (!store_ok(txn)) {
         return;
     }
     /* When nodes or services change, the cache usually need not be flushed, because each cached
@@ -103,6 +99,14 @@ void dns_cache_renew(struct dns_cache *cache, struct store_txn *txn)
         cache->reverse = DNS_REVERSE_UNQUERIED;
     }
     cache->versions = versions;
+    cache->txn_id = store_read_id(txn);
+}
+
+void dns_cache_reset_txn(struct dns_cache *cache, struct store_txn *txn)
+{
+    if (store_read_reset(txn) != STORE_OK) {
+        dns_cache_flush(cache);
+    }
 }
 
 static size_t cache_index(const struct dns_cache *cache, uint32_t hash, struct slice service)
@@ -357,20 +361,19 @@ static bool cache_read(struct dns_cache *cache, struct dns_resolver *r,
     struct dns_reading reading;
     struct dns_instance instance;
     size_t count = 0;
-    int rc = dns_reading_begin(&reading, r, slot->service);
+    bool fits = true;
 
-    if (rc != 0) {
-        return false;
-    }
-    while ((rc = dns_reading_next(&reading, r, &instance)) == 0) {
+    dns_reading_begin(&reading, r, slot->service);
+    while (dns_reading_next(&reading, r, &instance)) {
         if (count == slot->instance_count ||
             !keep_instance(cache, r, count == 0 ? NULL : &list[count - 1], &instance)) {
+            fits = false;
             break;
         }
         list[count++] = instance;
     }
     catalog_scan_end(&reading.scan);
-    return rc == STORE_ENOTFOUND && !r->failed && count == slot->instance_count;
+    return fits && count == slot->instance_count && store_ok(r->txn);
 }
 
 static void cache_list_healthy(const struct dns_resolver *r, struct dns_cache_slot *slot)
@@ -394,10 +397,10 @@ static void cache_fill(struct dns_cache *cache, struct dns_resolver *r, struct d
     struct dns_instance *list = dns_cache_take(cache, capacity * sizeof(*list));
     struct dns_instance **healthy = dns_cache_take(cache, capacity * sizeof(struct dns_instance *));
 
-    if (list == NULL || healthy == NULL ||
-        catalog_index_service(r->txn, slot->service, &slot->index) != 0 ||
-        !cache_read(cache, r, slot, list) || !keep_ip_names(cache, r, list, count)) {
-        slot->refused = true;
+    slot->index = catalog_index_service(r->txn, slot->service);
+    if (list == NULL || healthy == NULL || !cache_read(cache, r, slot, list) ||
+        !keep_ip_names(cache, r, list, count)) {
+        slot->refused = store_ok(r->txn); /* After a store error, the next query tries again. */
         cache->arena_used = arena_used;
         return;
     }
@@ -447,21 +450,19 @@ static bool cache_recheck_node(void *context, struct slice node)
     struct dns_instance *at = cache_find_node(recheck->slot, node);
     struct dns_reading reading;
     struct dns_instance now;
+    bool found = true;
 
-    if (dns_reading_begin(&reading, recheck->r, recheck->slot->service) != 0) {
-        return false;
-    }
-    int rc = catalog_instances_seek(&reading.scan, node);
-
-    for (; rc == 0 && at < end && slice_equal_nocase(at->node, node); at++) {
-        rc = dns_reading_next(&reading, recheck->r, &now);
-        if (rc == 0) {
+    dns_reading_begin(&reading, recheck->r, recheck->slot->service);
+    catalog_instances_seek(&reading.scan, node);
+    for (; found && at < end && slice_equal_nocase(at->node, node); at++) {
+        found = dns_reading_next(&reading, recheck->r, &now);
+        if (found) {
             at->state = now.state;
             at->weight = now.weight;
         }
     }
     catalog_scan_end(&reading.scan);
-    return rc == 0 && !recheck->r->failed;
+    return found;
 }
 
 static bool addresses_share_ip(const struct dns_address *a, const struct dns_address *b)
@@ -505,19 +506,18 @@ static bool keep_compare_added(const struct recheck *recheck, const struct dns_i
     return true;
 }
 
-/* Inserts the instances that `reading` finds on `node` at `first`. Returns false if they do not fit
- * or the read fails. */
+/* Inserts the instances that `reading` finds on `node` at `first`. Returns false if they do not
+ * fit. */
 static bool cache_insert_node(const struct recheck *recheck, struct dns_reading *reading,
                               struct slice node, struct dns_instance *first)
 {
     struct dns_cache_slot *slot = recheck->slot;
     struct dns_instance *at = first;
     struct dns_instance now;
-    int rc = catalog_instances_seek(&reading->scan, node);
 
     slot->last_node_index++;
-    while (rc == 0 && (rc = dns_reading_next(reading, recheck->r, &now)) == 0 &&
-           slice_equal_nocase(now.node, node)) {
+    catalog_instances_seek(&reading->scan, node);
+    while (dns_reading_next(reading, recheck->r, &now) && slice_equal_nocase(now.node, node)) {
         now.node_index = slot->last_node_index;
         if (slot->instance_count == slot->capacity ||
             !keep_instance(recheck->cache, recheck->r, at == first ? NULL : at - 1, &now)) {
@@ -531,7 +531,7 @@ static bool cache_insert_node(const struct recheck *recheck, struct dns_reading 
         }
     }
     keep_find_alone(recheck->cache, first, (size_t)(at - first), DNS_ACCEPT_COUNT);
-    return (rc == 0 || rc == STORE_ENOTFOUND) && !recheck->r->failed;
+    return true;
 }
 
 /* Replaces the service's instances on one node with those that are now in the store. */
@@ -552,9 +552,7 @@ static bool cache_reread_node(void *context, struct slice node)
         memmove(first, next, (size_t)(end - next) * sizeof(*next));
         slot->instance_count -= (size_t)(next - first);
     }
-    if (dns_reading_begin(&reading, recheck->r, slot->service) != 0) {
-        return false;
-    }
+    dns_reading_begin(&reading, recheck->r, slot->service);
     const bool ok = cache_insert_node(recheck, &reading, node, first);
 
     catalog_scan_end(&reading.scan);
@@ -582,19 +580,18 @@ static bool cache_follow(struct dns_cache *cache, struct dns_resolver *r,
     /* An unchanged Raft index normally proves that the service is unchanged. A client agent's
      * partial store (the mirror), however, can evict a service without changing its index. With a
      * mirror, any change to nodes or services therefore invalidates the cached instances. */
-    if ((!alike && r->view.mirror != NULL) ||
-        catalog_index_service(r->txn, slot->service, &slot->index) != 0) {
+    if (!alike && r->view.mirror != NULL) {
         return false;
     }
-    if (slot->index == index) {
-        return true;
+    slot->index = catalog_index_service(r->txn, slot->service);
+    if (slot->index != index) {
+        if (!catalog_nodes_changed(r->txn, versions_highest(&slot->versions),
+                                   alike ? cache_recheck_node : cache_reread_node, &recheck)) {
+            return false;
+        }
+        cache_list_healthy(r, slot);
     }
-    if (!catalog_nodes_changed(r->txn, versions_highest(&slot->versions),
-                               alike ? cache_recheck_node : cache_reread_node, &recheck)) {
-        return false;
-    }
-    cache_list_healthy(r, slot);
-    return true;
+    return store_ok(r->txn);
 }
 
 /* A service is cached only when it is queried twice without a change of nodes or services in

@@ -8,14 +8,6 @@
 #include "dns/resolver/dns_resolver.h"
 #include "kv/catalog/catalog_wan.h"
 
-bool dns_store_read_ok(struct dns_resolver *r, int rc)
-{
-    if (rc != 0 && rc != STORE_ENOTFOUND) {
-        r->failed = true;
-    }
-    return rc == 0;
-}
-
 /* --- addresses --- */
 
 enum dns_accept dns_accept_of(uint16_t type)
@@ -206,7 +198,7 @@ static bool bad_checks_grow(struct dns_resolver *r)
 }
 
 /* Returns the worst state among a node's own health checks. The node's service checks that are not
- * passing are stored in r->bad_checks. Sets r->failed if memory runs out.
+ * passing are stored in r->bad_checks.
  *
  * The node's serfHealth does not count if `ignores_failure` is set. */
 static enum dns_check_state node_read_checks(struct dns_resolver *r, struct slice node,
@@ -216,14 +208,11 @@ static enum dns_check_state node_read_checks(struct dns_resolver *r, struct slic
     struct catalog_scan scan;
     struct catalog_check check;
     enum dns_check_state worst = DNS_CHECK_PASSING;
-    int rc = catalog_checks_begin(&scan, r->txn, node);
 
     r->bad_check_count = 0;
     r->bad_checks_sorted = false;
-    if (!dns_store_read_ok(r, rc)) {
-        return DNS_CHECK_CRITICAL;
-    }
-    while ((rc = catalog_checks_next(&scan, &check)) == 0) {
+    catalog_checks_begin(&scan, r->txn, node);
+    while (catalog_checks_next(&scan, &check)) {
         const enum dns_check_state state = check_state(&check);
 
         if (state == DNS_CHECK_PASSING || instance_view_ignores_check(&view, &check)) {
@@ -234,13 +223,12 @@ static enum dns_check_state node_read_checks(struct dns_resolver *r, struct slic
             continue;
         }
         if (r->bad_check_count == r->bad_check_capacity && !bad_checks_grow(r)) {
-            r->failed = true;
+            store_fail(r->txn, STORE_ENOMEM);
             break;
         }
         r->bad_checks[r->bad_check_count++] =
             (struct dns_bad_check){.service_id = check.service_id, .state = state};
     }
-    (void)dns_store_read_ok(r, rc);
     catalog_scan_end(&scan);
     return worst;
 }
@@ -342,25 +330,20 @@ bool dns_token_sees(struct dns_resolver *r, struct slice node, struct slice serv
     return sees;
 }
 
-int dns_reading_begin(struct dns_reading *reading, struct dns_resolver *r, struct slice service)
+void dns_reading_begin(struct dns_reading *reading, struct dns_resolver *r, struct slice service)
 {
     reading->node_name = SLICE_EMPTY;
     reading->node_count = 0;
     reading->node_state = DNS_CHECK_CRITICAL;
-    return catalog_instances_begin(&reading->scan, r->txn, service);
+    catalog_instances_begin(&reading->scan, r->txn, service);
 }
 
-/* Determines the health of an instance, and fills in `out`. Returns 0 or a store error. */
-static int reading_evaluate(struct dns_reading *reading, struct dns_resolver *r,
-                            const struct catalog_service *service, const struct catalog_node *node,
-                            struct dns_instance *out)
+/* Determines the health of an instance, and fills in `out`. Returns store_ok. */
+static bool reading_evaluate(struct dns_reading *reading, struct dns_resolver *r,
+                             const struct catalog_service *service, const struct catalog_node *node,
+                             struct dns_instance *out)
 {
-    struct instance_view view;
-    const int rc = instance_view_get(r->txn, service, &view);
-
-    if (rc != 0) {
-        return rc;
-    }
+    const struct instance_view view = instance_view_get(r->txn, service);
     const bool first_on_node = !slice_equal(node->name, reading->node_name);
 
     if (first_on_node) {
@@ -394,35 +377,30 @@ static int reading_evaluate(struct dns_reading *reading, struct dns_resolver *r,
         .address = service->address,
         .tagged = service->tagged_addresses,
     };
-    return 0;
+    return store_ok(r->txn);
 }
 
-int dns_reading_next(struct dns_reading *reading, struct dns_resolver *r, struct dns_instance *out)
+bool dns_reading_next(struct dns_reading *reading, struct dns_resolver *r, struct dns_instance *out)
 {
     struct catalog_service service;
     struct catalog_node node;
-    int rc;
 
-    do {
-        rc = catalog_instances_next(&reading->scan, &service, &node);
-    } while (rc == 0 && !dns_token_sees(r, node.name, service.name));
-    if (rc != 0) {
-        return rc;
+    while (catalog_instances_next(&reading->scan, &service, &node)) {
+        if (dns_token_sees(r, node.name, service.name)) {
+            return reading_evaluate(reading, r, &service, &node, out);
+        }
     }
-    return reading_evaluate(reading, r, &service, &node, out);
+    return false;
 }
 
-int dns_instance_read(struct dns_resolver *r, const struct catalog_service *service,
-                      struct dns_instance *out)
+bool dns_instance_find(struct dns_resolver *r, const struct catalog_service *service,
+                       struct dns_instance *out)
 {
     struct dns_reading reading = {.node_name = SLICE_EMPTY};
     struct catalog_node node;
-    const int rc = catalog_node_get(r->txn, service->node, &node);
 
-    if (rc != 0) {
-        return rc;
-    }
-    return reading_evaluate(&reading, r, service, &node, out);
+    return catalog_node_find(r->txn, service->node, &node) &&
+           reading_evaluate(&reading, r, service, &node, out);
 }
 
 bool dns_instance_is_healthy(const struct dns_resolver *r, const struct dns_instance *instance)
@@ -489,12 +467,9 @@ static size_t collect_read(struct dns_resolver *r, struct slice service, struct 
     size_t total = 0;
     size_t index;
     bool declared = false;
-    int rc = dns_reading_begin(&reading, r, service);
 
-    if (!dns_store_read_ok(r, rc)) {
-        return 0;
-    }
-    while ((rc = dns_reading_next(&reading, r, &instance)) == 0) {
+    dns_reading_begin(&reading, r, service);
+    while (dns_reading_next(&reading, r, &instance)) {
         const bool included =
             corrected ? instance_correct(r, &reading.service, tag, &instance)
                       : dns_instance_is_healthy(r, &instance) && instance_has_tag(&instance, tag);
@@ -506,13 +481,16 @@ static size_t collect_read(struct dns_resolver *r, struct slice service, struct 
             r->list[index] = &r->instances[index];
         }
     }
-    (void)dns_store_read_ok(r, rc);
     catalog_scan_end(&reading.scan);
+    /* An incomplete list must not reach the cache, nor cause lookups of host names. */
+    if (!store_ok(r->txn)) {
+        return 0;
+    }
     r->look_count += total * DNS_CHAIN_READ_LOOKS;
     if (declared || (total > 0 && instance_is_leader_tag(tag))) {
         dns_primary_note(r, service);
     }
-    if (r->cache != NULL && !corrected && !r->failed) {
+    if (r->cache != NULL && !corrected) {
         dns_cache_note(r->cache, service, total);
     }
     return r->instance_count - first;

@@ -266,7 +266,7 @@ bool dns_node_find(struct dns_resolver *r, const struct dns_target *target,
     }
     dns_mirror_note(r, DNS_MIRROR_NODE, target->node);
     return dns_mirror_has(r, DNS_MIRROR_NODE, target->node, &mirrored) &&
-           dns_store_read_ok(r, catalog_node_find(r->txn, mirrored.name, out)) &&
+           catalog_node_resolve(r->txn, mirrored.name, out) &&
            dns_token_sees(r, out->name, SLICE_EMPTY);
 }
 

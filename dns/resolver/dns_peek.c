@@ -9,8 +9,8 @@
 struct dns_peek {
     struct dns_zone *zone;
     struct dns_resolver *resolver;
+    struct store *store; /* NULL if it is unavailable. `txn` is then zeroed. */
     struct store_txn txn;
-    bool txn_open;
     /* The resolver records the use of mirror entries here, where the mirror does not see it. */
     _Atomic uint32_t queried[DNS_QUERIED_SLOTS];
     uint8_t response[DNS_MESSAGE_BYTES_MAX];
@@ -26,8 +26,11 @@ struct dns_peek *dns_peek_new(const struct dns_config *config, struct store *sto
     }
     peek->zone = dns_zone_new(config);
     peek->resolver = dns_resolver_new();
-    peek->txn_open = store != NULL && store_read_begin(store, &peek->txn) == STORE_OK;
-    if (peek->zone == NULL || peek->resolver == NULL || (store != NULL && !peek->txn_open)) {
+    peek->store = store;
+    if (store != NULL) {
+        store_read_begin(store, &peek->txn);
+    }
+    if (peek->zone == NULL || peek->resolver == NULL || !store_ok(&peek->txn)) {
         dns_peek_free(peek);
         return NULL;
     }
@@ -39,9 +42,7 @@ struct dns_peek *dns_peek_new(const struct dns_config *config, struct store *sto
 void dns_peek_free(struct dns_peek *peek)
 {
     if (peek != NULL) {
-        if (peek->txn_open) {
-            store_read_end(&peek->txn);
-        }
+        store_read_abort(&peek->txn); /* The resolver has asked it for each name. */
         dns_resolver_free(peek->resolver);
         dns_zone_free(peek->zone);
         free(peek);
@@ -107,7 +108,11 @@ bool dns_peek(struct dns_peek *peek, const char *name, struct dns_peeked *out)
     struct dns_resolver *r = peek->resolver;
     struct buffer text = {0};
 
-    if (!peek_query(peek, peek->txn_open ? &peek->txn : NULL, slice_from_text(name))) {
+    if (!store_ok(&peek->txn)) { /* The previous name has got SERVFAIL for this error. */
+        store_read_abort(&peek->txn);
+        store_read_begin(peek->store, &peek->txn);
+    }
+    if (!peek_query(peek, peek->store != NULL ? &peek->txn : NULL, slice_from_text(name))) {
         return false;
     }
     *out = (struct dns_peeked){.found = false};
@@ -156,34 +161,29 @@ static enum dns_offer peek_host(struct dns_peek *peek, struct store_txn *txn, st
     return DNS_OFFER_BARE_CNAME;
 }
 
-int dns_peek_instance(struct dns_peek *peek, struct store_txn *txn,
-                      const struct catalog_service *service, enum dns_offer *out)
+enum dns_offer dns_peek_instance(struct dns_peek *peek, struct store_txn *txn,
+                                 const struct catalog_service *service)
 {
     struct dns_resolver *r = peek->resolver;
     struct dns_instance instance;
 
     r->zone = peek->zone;
     r->txn = txn;
-    r->failed = false;
-    const int rc = dns_instance_read(r, service, &instance);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (r->failed) {
-        return STORE_EIO;
+    if (!dns_instance_find(r, service, &instance) || !dns_instance_is_healthy(r, &instance) ||
+        instance.view.hides_leader_tags) {
+        return DNS_OFFER_NOTHING;
     }
     const struct dns_address address = dns_instance_address_plain(&instance, DNS_ACCEPT_ANY);
 
-    if (!dns_instance_is_healthy(r, &instance) || instance.view.hides_leader_tags ||
-        address.kind == DNS_ADDRESS_NONE) {
-        *out = DNS_OFFER_NOTHING;
-    } else if (address.kind == DNS_ADDRESS_IP) {
-        *out = DNS_OFFER_ADDRESS;
-    } else {
-        *out = peek_host(peek, txn, address.host);
+    switch (address.kind) {
+    case DNS_ADDRESS_IP:
+        return DNS_OFFER_ADDRESS;
+    case DNS_ADDRESS_HOST:
+        return peek_host(peek, txn, address.host);
+    case DNS_ADDRESS_NONE:
+        break;
     }
-    return STORE_OK;
+    return DNS_OFFER_NOTHING;
 }
 
 const struct dns_config *dns_peek_config(const struct dns_peek *peek)

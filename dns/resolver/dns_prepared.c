@@ -23,7 +23,7 @@ static struct slice client_address(const struct dns_resolver *r, char text[INET6
     return slice_from_text(inet_ntop(v4 ? AF_INET : AF_INET6, bytes, text, INET6_ADDRSTRLEN));
 }
 
-/* Gets the encoded result. Returns false, and sets r->failed, if it is not available. */
+/* Gets the encoded result. Returns false if it is not available, and the query then fails. */
 static bool result_get(struct dns_resolver *r, struct slice name, struct slice *bytes)
 {
     struct dns_prepared *prepared = &r->prepared;
@@ -39,14 +39,12 @@ static bool result_get(struct dns_resolver *r, struct slice name, struct slice *
         return found;
     }
     buffer_clear(&prepared->result);
-    if (prepared->queries.execute != NULL &&
-        !prepared->queries.execute(prepared->queries.context, r->txn, &r->zone->caller, name,
-                                   client_address(r, address), &prepared->result)) {
-        r->failed = true;
-        return false;
+    if (prepared->queries.execute != NULL) {
+        prepared->queries.execute(prepared->queries.context, r->txn, &r->zone->caller, name,
+                                  client_address(r, address), &prepared->result);
     }
-    *bytes = buffer_slice(&prepared->result);
-    return true;
+    *bytes = store_bytes(r->txn, &prepared->result);
+    return store_ok(r->txn);
 }
 
 /* Finds the node that result->near stands for. Returns true if that node has a coordinate. */

@@ -20,8 +20,8 @@ enum {
 
 struct dns_site {
     struct dns_remote *remote;
-    struct store_txn txn;
-    bool txn_open, txn_live;
+    struct store_txn txn; /* Zeroed until its first use. */
+    bool txn_live;
     /* Copied from `remote` before the transaction began, so that they hold for its data. */
     int64_t fresh_ms;
     uint64_t confirmed_ms;
@@ -81,7 +81,7 @@ static struct dns_site *site_new(struct dns_remote *remote)
     return site;
 }
 
-/* Returns the site with a live transaction, or NULL if memory or reader slots run out. */
+/* Returns the site with a live transaction, which may have failed, or NULL if memory runs out. */
 static struct dns_site *site_open(struct dns_resolver *r, size_t index, struct store *store)
 {
     struct dns_sites *sites = &r->sites;
@@ -97,38 +97,49 @@ static struct dns_site *site_open(struct dns_resolver *r, size_t index, struct s
     }
     site->fresh_ms = atomic_load(&site->remote->fresh_ms);
     site->confirmed_ms = atomic_load(&site->remote->confirmed_ms);
-    site->txn_live =
-        (site->txn_open ? store_read_renew(&site->txn) : store_read_begin(store, &site->txn)) == 0;
-    site->txn_open = site->txn_open || site->txn_live;
-    if (!site->txn_live) {
-        return NULL;
+    if (site->txn.store == NULL) {
+        store_read_begin(store, &site->txn);
+    } else {
+        store_read_renew(&site->txn);
     }
+    site->txn_live = true;
     dns_cache_renew(site->cache, &site->txn);
     return site;
+}
+
+bool dns_sites_ok(const struct dns_sites *sites)
+{
+    for (size_t i = 0; i < sites->count; i++) {
+        const struct dns_site *site = sites->list[i];
+
+        if (site != NULL && site->txn_live && !store_ok(&site->txn)) {
+            return false;
+        }
+    }
+    return true;
 }
 
 void dns_sites_reset(struct dns_sites *sites)
 {
     for (size_t i = 0; i < sites->count; i++) {
-        if (sites->list[i] != NULL && sites->list[i]->txn_live) {
-            store_read_reset(&sites->list[i]->txn);
-            sites->list[i]->txn_live = false;
+        struct dns_site *site = sites->list[i];
+
+        if (site != NULL && site->txn_live) {
+            dns_cache_reset_txn(site->cache, &site->txn);
+            site->txn_live = false;
         }
     }
 }
 
 void dns_sites_close(struct dns_sites *sites)
 {
-    dns_sites_reset(sites);
     for (size_t i = 0; i < sites->count; i++) {
         struct dns_site *site = sites->list[i];
 
         if (site == NULL) {
             continue;
         }
-        if (site->txn_open) {
-            store_read_end(&site->txn);
-        }
+        store_read_abort(&site->txn); /* Each query has asked dns_sites_ok. */
         dns_cache_free(site->cache);
         free(site);
         sites->list[i] = NULL;
@@ -233,10 +244,13 @@ static enum dns_remote_state remote_look(struct dns_resolver *r, struct slice da
 
     if (site != NULL) {
         dns_queried_record(remote->queried, r->view.now_s, kind, name);
-    }
-    if (site != NULL && remotes->find(&site->txn, kind, name, out) && site_is_usable(r, site)) {
-        *found = site;
-        return site->fresh_ms == DNS_FRESH_NOW ? DNS_REMOTE_CURRENT : DNS_REMOTE_REMEMBERED;
+        if (remotes->find(&site->txn, kind, name, out) && site_is_usable(r, site)) {
+            *found = site;
+            return site->fresh_ms == DNS_FRESH_NOW ? DNS_REMOTE_CURRENT : DNS_REMOTE_REMEMBERED;
+        }
+        if (!store_ok(&site->txn)) {
+            return DNS_REMOTE_UNREACHABLE;
+        }
     }
     return is_recent(atomic_load(&remote->unreachable_ms), r->sites.now_ms, DNS_UNREACHABLE_MS)
                ? DNS_REMOTE_UNREACHABLE

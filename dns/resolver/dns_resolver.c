@@ -240,7 +240,22 @@ static void respond_to_question(struct dns_resolver *r)
         }
         break;
     }
-    if (r->failed) { /* Discard the partial response, which could be wrong. */
+}
+
+/* Turns the response into SERVFAIL if the lookup or one of its transactions has failed. Every
+ * response that depends on a store passes through here. */
+static void discard_if_failed(struct dns_resolver *r)
+{
+    const bool stores_ok = (r->txn == NULL || store_ok(r->txn)) && dns_sites_ok(&r->sites);
+
+    /* After a store error, a name only seems to be missing, so nobody must be asked for it. */
+    if (r->from_store && !stores_ok) {
+        r->store_failed = true;
+        r->forward = false;
+        r->wanted_count = 0;
+        r->view.missing = false;
+    }
+    if (r->failed || r->store_failed) {
         r->rcode = DNS_SERVFAIL;
         r->answer_count = 0;
         r->authority_count = 0;
@@ -254,6 +269,7 @@ size_t dns_resolver_respond(struct dns_resolver *r, struct dns_zone *zone, struc
 {
     const enum dns_parse_result result = dns_query_parse(query, query_size, &r->query);
 
+    r->store_failed = false;
     r->forward = false;
     r->view.missing = false;
     r->wanted_count = 0;
@@ -282,5 +298,6 @@ size_t dns_resolver_respond(struct dns_resolver *r, struct dns_zone *zone, struc
     dns_target_parse(zone, &r->query.name, r->query.type, &r->target);
     resolver_begin(r);
     respond_to_question(r);
+    discard_if_failed(r);
     return dns_message_write(r, out, out_bytes);
 }

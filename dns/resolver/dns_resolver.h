@@ -394,6 +394,9 @@ struct dns_resolver {
     uint64_t *random;
     bool tcp;
     bool failed; /* The lookup failed, so the response is SERVFAIL. */
+    /* The response is SERVFAIL because a transaction has failed. The caller must then renew its own
+     * and call dns_sites_reset. */
+    bool store_failed;
     struct dns_query query;
     struct dns_target target;
     struct dns_name question_name;
@@ -486,7 +489,7 @@ void dns_resolver_free(struct dns_resolver *resolver);
  * serial, and `*random` is the state of the generator that shuffles the records. The response may
  * be provisional. Afterwards, `forward` in the resolver says whether the query should go to a
  * recursor, `wanted` lists external names to resolve, and `view.missing` says whether a mirror
- * entry must be fetched. */
+ * entry must be fetched. None of them is set if `store_failed` is. */
 size_t dns_resolver_respond(struct dns_resolver *resolver, struct dns_zone *zone,
                             struct store_txn *txn, const void *query, size_t query_size, bool tcp,
                             uint64_t now_s, uint64_t *random, void *out, size_t out_bytes);
@@ -501,6 +504,8 @@ void dns_cache_free(struct dns_cache *cache);
 /* Checks the cache against the catalog's current indexes. Call it before the first query in each
  * transaction. */
 void dns_cache_renew(struct dns_cache *cache, struct store_txn *txn);
+/* Resets the read transaction that `cache` belongs to. If that has failed, empties the cache. */
+void dns_cache_reset_txn(struct dns_cache *cache, struct store_txn *txn);
 /* Empties the cache. Call it when the zone changes, because cached names point into the zone. */
 void dns_cache_flush(struct dns_cache *cache);
 /* Returns the cached instances of a service, loading them first if the service was queried before.
@@ -552,7 +557,7 @@ void dns_mirror_miss(struct dns_resolver *r, struct slice datacenter, enum dns_m
 enum dns_remote_state {
     DNS_REMOTE_UNKNOWN,     /* The datacenter does not exist. */
     DNS_REMOTE_WAITING,     /* There is no usable entry, but it is worth waiting for one. */
-    DNS_REMOTE_UNREACHABLE, /* There is no usable entry, and none can be fetched. */
+    DNS_REMOTE_UNREACHABLE, /* There is no usable entry, and waiting does not help. */
     DNS_REMOTE_REMEMBERED,  /* The entry may be out of date, but is within max_stale. */
     DNS_REMOTE_CURRENT,
 };
@@ -578,6 +583,8 @@ struct dns_name *dns_node_suffix(const struct dns_resolver *r);
 struct dns_name *dns_addr_suffix(const struct dns_resolver *r);
 /* Returns true if the records that are being read are to be shown with their WAN addresses. */
 bool dns_site_translates(const struct dns_resolver *r);
+/* Returns true if no mirror's transaction has failed since dns_sites_reset. */
+bool dns_sites_ok(const struct dns_sites *sites);
 /* Releases the read transactions, so that the next lookups see the latest state. */
 void dns_sites_reset(struct dns_sites *sites);
 /* Frees the views and their caches. Call it when the zone changes, and before the thread ends. */
@@ -602,18 +609,17 @@ struct dns_reading {
     enum dns_check_state node_state;
 };
 
-/* Begins reading the instances of a service. On success, the caller must call catalog_scan_end on
- * reading->scan. Returns 0 or a store error. */
-int dns_reading_begin(struct dns_reading *reading, struct dns_resolver *r, struct slice service);
-/* Reads the next instance that the DNS token may see. `out` borrows from the transaction. Returns
- * STORE_ENOTFOUND at the end. */
-int dns_reading_next(struct dns_reading *reading, struct dns_resolver *r, struct dns_instance *out);
-/* Like dns_reading_next, for one given instance, whatever the DNS token may see. */
-int dns_instance_read(struct dns_resolver *r, const struct catalog_service *service,
+/* Begins reading the instances of a service. The caller must call catalog_scan_end on
+ * reading->scan. */
+void dns_reading_begin(struct dns_reading *reading, struct dns_resolver *r, struct slice service);
+/* Reads the next instance that the DNS token may see, or returns false at the end. `out` borrows
+ * from the transaction. */
+bool dns_reading_next(struct dns_reading *reading, struct dns_resolver *r,
                       struct dns_instance *out);
-/* Returns true if `rc` is 0. For any store error other than STORE_ENOTFOUND, also sets r->failed,
- * so that the response is SERVFAIL. */
-bool dns_store_read_ok(struct dns_resolver *r, int rc);
+/* Like dns_reading_next, for one given instance, whatever the DNS token may see. Returns false if
+ * its node does not exist. */
+bool dns_instance_find(struct dns_resolver *r, const struct catalog_service *service,
+                       struct dns_instance *out);
 /* Returns true if ACLs are disabled or the DNS token is known. Otherwise sets r->failed, so that
  * the response is SERVFAIL. */
 bool dns_token_ok(struct dns_resolver *r);
@@ -653,7 +659,8 @@ struct dns_name *dns_instance_node_name(struct dns_resolver *r,
 struct dns_name *dns_instance_ip_name(struct dns_resolver *r, const struct dns_instance *instance,
                                       const struct dns_ip *ip);
 /* Appends the healthy instances of a service to r->list, and returns their number. A nonempty `tag`
- * selects only instances with that tag. Errors set r->failed. */
+ * selects only instances with that tag. An unknown token or a missing mirror entry sets
+ * r->failed. */
 size_t dns_instances_collect(struct dns_resolver *r, struct slice service, struct slice tag);
 /* Returns the next instance in a random order, drawn from the `count` instances that start at
  * r->list[first]. Call it with `index` 0, 1, 2 and so on. Each call performs one step of a

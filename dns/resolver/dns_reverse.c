@@ -22,17 +22,13 @@ static struct dns_name *reverse_read_nodes(struct dns_resolver *r, const struct 
     struct catalog_scan scan;
     struct catalog_node node;
     struct dns_name *found = NULL;
-    int rc = catalog_nodes_begin(&scan, r->txn);
 
-    if (!dns_store_read_ok(r, rc)) {
-        return NULL;
-    }
-    while (found == NULL && (rc = catalog_nodes_next(&scan, &node)) == 0) {
+    catalog_nodes_begin(&scan, r->txn);
+    while (found == NULL && catalog_nodes_next(&scan, &node)) {
         if (text_is_ip(node.address, ip) && caller_sees(&r->zone->caller, node.name, SLICE_EMPTY)) {
             found = dns_name_from_text(r, node.name, &r->zone->node_name);
         }
     }
-    (void)dns_store_read_ok(r, rc);
     catalog_scan_end(&scan);
     return found;
 }
@@ -42,18 +38,14 @@ static struct dns_name *reverse_read_services(struct dns_resolver *r, const stru
     struct catalog_scan scan;
     struct catalog_service service;
     struct dns_name *found = NULL;
-    int rc = catalog_services_begin(&scan, r->txn, SLICE_EMPTY);
 
-    if (!dns_store_read_ok(r, rc)) {
-        return NULL;
-    }
-    while (found == NULL && (rc = catalog_services_next(&scan, &service)) == 0) {
+    catalog_services_begin(&scan, r->txn, SLICE_EMPTY);
+    while (found == NULL && catalog_services_next(&scan, &service)) {
         if (service.address.size > 0 && text_is_ip(service.address, ip) &&
             caller_sees(&r->zone->caller, service.node, service.name)) {
             found = dns_name_from_text(r, service.name, &r->zone->service_name);
         }
     }
-    (void)dns_store_read_ok(r, rc);
     catalog_scan_end(&scan);
     return found;
 }
@@ -105,44 +97,29 @@ static bool reverse_keep(struct dns_cache *cache, struct slice address, struct s
     return true;
 }
 
-static bool reverse_keep_nodes(struct dns_cache *cache, struct dns_resolver *r)
+/* Caches the addresses of all nodes and services. Returns false if the cache is full. */
+static bool reverse_keep_all(struct dns_cache *cache, struct dns_resolver *r)
 {
     struct catalog_scan scan;
     struct catalog_node node;
-    int rc = catalog_nodes_begin(&scan, r->txn);
-
-    if (!dns_store_read_ok(r, rc)) {
-        return rc == STORE_ENOTFOUND;
-    }
-    while ((rc = catalog_nodes_next(&scan, &node)) == 0) {
-        if (caller_sees(&r->zone->caller, node.name, SLICE_EMPTY) &&
-            !reverse_keep(cache, node.address, node.name, &r->zone->node_name)) {
-            break;
-        }
-    }
-    (void)dns_store_read_ok(r, rc);
-    catalog_scan_end(&scan);
-    return rc == STORE_ENOTFOUND;
-}
-
-static bool reverse_keep_services(struct dns_cache *cache, struct dns_resolver *r)
-{
-    struct catalog_scan scan;
     struct catalog_service service;
-    int rc = catalog_services_begin(&scan, r->txn, SLICE_EMPTY);
+    bool fits = true;
 
-    if (!dns_store_read_ok(r, rc)) {
-        return rc == STORE_ENOTFOUND;
-    }
-    while ((rc = catalog_services_next(&scan, &service)) == 0) {
-        if (caller_sees(&r->zone->caller, service.node, service.name) &&
-            !reverse_keep(cache, service.address, service.name, &r->zone->service_name)) {
-            break;
+    catalog_nodes_begin(&scan, r->txn);
+    while (fits && catalog_nodes_next(&scan, &node)) {
+        if (caller_sees(&r->zone->caller, node.name, SLICE_EMPTY)) {
+            fits = reverse_keep(cache, node.address, node.name, &r->zone->node_name);
         }
     }
-    (void)dns_store_read_ok(r, rc);
     catalog_scan_end(&scan);
-    return rc == STORE_ENOTFOUND;
+    catalog_services_begin(&scan, r->txn, SLICE_EMPTY);
+    while (fits && catalog_services_next(&scan, &service)) {
+        if (caller_sees(&r->zone->caller, service.node, service.name)) {
+            fits = reverse_keep(cache, service.address, service.name, &r->zone->service_name);
+        }
+    }
+    catalog_scan_end(&scan);
+    return fits;
 }
 
 /* Returns true if reverse lookups can be answered from the cache. The second reverse query after a
@@ -158,12 +135,14 @@ static bool reverse_is_cached(struct dns_cache *cache, struct dns_resolver *r)
         return false;
     case DNS_REVERSE_QUERIED:
         memset(cache->reverse_slots, 0, sizeof(cache->reverse_slots));
-        if (reverse_keep_nodes(cache, r) && reverse_keep_services(cache, r)) {
+        if (reverse_keep_all(cache, r) && store_ok(r->txn)) {
             cache->reverse = DNS_REVERSE_CACHED;
             return true;
         }
         cache->arena_used = arena_used;
-        cache->reverse = DNS_REVERSE_REFUSED;
+        if (store_ok(r->txn)) { /* After a store error, the next query tries again. */
+            cache->reverse = DNS_REVERSE_REFUSED;
+        }
         return false;
     case DNS_REVERSE_CACHED:
         return true;

@@ -81,7 +81,8 @@ static void waiter_want(const struct dns_worker *worker, const struct waiter *wa
     }
 }
 
-/* Returns true if the query need not wait for its entry any longer. */
+/* Returns true if the query need not wait for its entry any longer. After a store error, the
+ * query is resolved again in a new transaction, because the entry may have arrived. */
 static bool waiter_is_ready(struct dns_worker *worker, const struct waiter *waiter)
 {
     struct dns_resolver *resolver = worker->resolver;
@@ -90,7 +91,8 @@ static bool waiter_is_ready(struct dns_worker *worker, const struct waiter *wait
 
     if (waiter->datacenter[0] == '\0') {
         return worker->txn_live &&
-               resolver->view.mirror->find(&worker->txn, waiter->kind, name, &found);
+               (resolver->view.mirror->find(&worker->txn, waiter->kind, name, &found) ||
+                !store_ok(&worker->txn));
     }
     resolver->zone = worker->zone;
     resolver->sites.since_ms = waiter->since_ms;

@@ -52,9 +52,15 @@ static size_t worker_resolve(struct dns_worker *worker, const struct dns_sender 
     worker->resolver->prepared.sender = dns_sender_address(sender);
     worker->resolver->sites.since_ms =
         sender->mirror_deadline_ms != 0 ? sender->mirror_since_ms : worker->now_ms;
-    return dns_resolver_respond(
+    const size_t response_size = dns_resolver_respond(
         worker->resolver, worker->zone, store && worker->txn_live ? &worker->txn : NULL, query,
         size, sender->conn != NULL, (uint64_t)time(NULL), &worker->random, out, out_bytes);
+
+    /* The rest of the batch must not inherit the error. */
+    if (worker->resolver->store_failed) {
+        dns_worker_renew(worker);
+    }
+    return response_size;
 }
 
 size_t dns_worker_respond(struct dns_worker *worker, const struct dns_sender *sender,
@@ -122,7 +128,7 @@ static void worker_reset_txn(struct dns_worker *worker)
 {
     dns_sites_reset(&worker->resolver->sites);
     if (worker->txn_live) {
-        store_read_reset(&worker->txn);
+        dns_cache_reset_txn(worker->resolver->cache, &worker->txn);
         worker->txn_live = false;
     }
 }
@@ -136,17 +142,13 @@ void dns_worker_renew(struct dns_worker *worker)
         atomic_load_explicit(&worker->server->absent_from_ms, memory_order_relaxed)) {
         return;
     }
-    /* Renew the read transaction if it is open. Otherwise open it: this is its first use, or an
-     * earlier attempt ran out of LMDB reader slots or memory. */
-    if (!worker->txn_open) {
-        worker->txn_open = store_read_begin(worker->server->store, &worker->txn) == 0;
-        worker->txn_live = worker->txn_open;
+    if (worker->txn.store == NULL) {
+        store_read_begin(worker->server->store, &worker->txn);
     } else {
-        worker->txn_live = store_read_renew(&worker->txn) == 0;
+        store_read_renew(&worker->txn);
     }
-    if (worker->txn_live) {
-        dns_cache_renew(worker->resolver->cache, &worker->txn);
-    }
+    worker->txn_live = true;
+    dns_cache_renew(worker->resolver->cache, &worker->txn);
     const uint64_t fresh_ms = atomic_load_explicit(&worker->server->fresh_ms, memory_order_relaxed);
 
     worker->age_known = fresh_ms != 0;
@@ -312,12 +314,9 @@ static void *worker_main(void *argument)
             }
         }
     }
-    worker_reset_txn(worker);
     /* End the transaction here, because LMDB may tie a reader slot to a thread. */
     dns_sites_close(&worker->resolver->sites);
-    if (worker->txn_open) {
-        store_read_end(&worker->txn);
-    }
+    store_read_abort(&worker->txn); /* The resolver has asked it for each query. */
     return NULL;
 }
 

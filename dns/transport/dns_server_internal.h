@@ -188,10 +188,9 @@ struct dns_worker {
     /* A buffer of DNS_TCP_OUT_BYTES for TCP responses, delayed responses and responses from
      * recursors. */
     uint8_t *tcp_out;
-    struct store_txn txn;
-    bool txn_open;
-    bool txn_live;
-    bool logs; /* The result of dns_log.is_on in this event loop iteration. */
+    struct store_txn txn; /* Zeroed until its first use. */
+    bool txn_live;        /* It has been renewed and not reset. It may have failed. */
+    bool logs;            /* The result of dns_log.is_on in this event loop iteration. */
     uint64_t random;
     uint64_t now_ms;
     uint64_t now_ns;

@@ -6,8 +6,7 @@
  * server/state/commands/catalog_register.h covers writes.
  *
  * Reads work in any transaction, including those of the DNS threads. They do not allocate: keys are
- * built on the stack or in the scan, and records are decoded in place. Functions that return int
- * return an enum store_error.
+ * built on the stack or in the scan, and records are decoded in place.
  *
  * As in Consul, node names, service names, service IDs and check IDs are compared without regard to
  * ASCII case, but are shown as they were stored. They are in lower case in the store's keys.
@@ -168,30 +167,30 @@ bool catalog_check_is_critical(const struct catalog_check *check);
 bool catalog_check_concerns(const struct catalog_check *check,
                             const struct catalog_service *service);
 
-/* Looks up a node by name. `out` borrows from the transaction. Returns STORE_ENOTFOUND if there is
- * no such node or the name is invalid. */
-int catalog_node_get(struct store_txn *txn, struct slice node, struct catalog_node *out);
-/* Like catalog_node_get, but looks up the node by its full ID in text form. */
-int catalog_node_get_by_id(struct store_txn *txn, struct slice id, struct catalog_node *out);
+/* Looks up a node by name. `out` borrows from the transaction. Returns false if there is no such
+ * node or the name is invalid. */
+bool catalog_node_find(struct store_txn *txn, struct slice node, struct catalog_node *out);
+/* Like catalog_node_find, but looks up the node by its full ID in text form. */
+bool catalog_node_find_by_id(struct store_txn *txn, struct slice id, struct catalog_node *out);
 /* Looks up a node by name or, if no name matches, by a unique ID prefix. catalog/node/:node,
  * catalog/node-services/:node and DNS node lookups work this way. If the prefix has an odd length,
  * its last character is ignored. The rest must have an even number of hex digits, and may contain
- * dashes anywhere. `out` borrows from the transaction. Returns STORE_ENOTFOUND unless exactly one
- * node matches. */
-int catalog_node_find(struct store_txn *txn, struct slice name_or_id, struct catalog_node *out);
+ * dashes anywhere. `out` borrows from the transaction. Returns true if exactly one node matches. */
+bool catalog_node_resolve(struct store_txn *txn, struct slice name_or_id, struct catalog_node *out);
 /* Looks up a service instance by node name and service ID. `out` borrows from the transaction.
- * Returns STORE_ENOTFOUND if there is none. */
-int catalog_service_get(struct store_txn *txn, struct slice node, struct slice service_id,
-                        struct catalog_service *out);
-/* Looks up a check by node name and check ID. `out` borrows from the transaction. Returns
- * STORE_ENOTFOUND if there is none. */
-int catalog_check_get(struct store_txn *txn, struct slice node, struct slice check_id,
-                      struct catalog_check *out);
+ * Returns false if there is none. */
+bool catalog_service_find(struct store_txn *txn, struct slice node, struct slice service_id,
+                          struct catalog_service *out);
+/* Looks up a check by node name and check ID. `out` borrows from the transaction. Returns false if
+ * there is none. */
+bool catalog_check_find(struct store_txn *txn, struct slice node, struct slice check_id,
+                        struct catalog_check *out);
 
 /* An iterator over catalog records, ordered by node name and then by ID. The struct needs no
  * initialization. It must not be moved during the scan, because the scan points to the key prefix
- * inside the struct. Each successful _begin call must be paired with catalog_scan_end. The records
- * borrow from the transaction. One transaction may run several scans at once. */
+ * inside the struct. Each _begin call must be paired with catalog_scan_end. A _next function
+ * returns false at the end. The records borrow from the transaction. One transaction may run
+ * several scans at once. */
 struct catalog_scan {
     struct store_scan scan;
     /* True if no store scan is open, because the name was invalid or the scan has ended. */
@@ -200,62 +199,57 @@ struct catalog_scan {
     size_t prefix_size;
     char prefix[CATALOG_NAME_BYTES_MAX + 1];
 };
-/* Begins a scan of all nodes. Returns 0 or a store error. */
-int catalog_nodes_begin(struct catalog_scan *scan, struct store_txn *txn);
-/* Reads the next node. Returns STORE_ENOTFOUND at the end. */
-int catalog_nodes_next(struct catalog_scan *scan, struct catalog_node *out);
-/* Begins a scan of the services on `node`, or on all nodes if `node` is empty. Returns 0 or a store
- * error. */
-int catalog_services_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice node);
-/* Reads the next service. Returns STORE_ENOTFOUND at the end. */
-int catalog_services_next(struct catalog_scan *scan, struct catalog_service *out);
+/* Begins a scan of all nodes. */
+void catalog_nodes_begin(struct catalog_scan *scan, struct store_txn *txn);
+/* Reads the next node. */
+bool catalog_nodes_next(struct catalog_scan *scan, struct catalog_node *out);
+/* Begins a scan of the services on `node`, or on all nodes if `node` is empty. */
+void catalog_services_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice node);
+/* Reads the next service. */
+bool catalog_services_next(struct catalog_scan *scan, struct catalog_service *out);
 /* Begins a scan of the instances of the service named `service`. An empty or invalid name matches
- * nothing. Returns 0 or a store error. */
-int catalog_instances_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice service);
+ * nothing. */
+void catalog_instances_begin(struct catalog_scan *scan, struct store_txn *txn,
+                             struct slice service);
 /* Moves an open instance scan to the first instance on `node`, or on the next node that has one.
- * Returns STORE_ECORRUPT if `node` is not a valid name. */
-int catalog_instances_seek(struct catalog_scan *scan, struct slice node);
-/* Reads the next instance, and also its node unless `node` is NULL. Returns STORE_ENOTFOUND at the
- * end. */
-int catalog_instances_next(struct catalog_scan *scan, struct catalog_service *service,
-                           struct catalog_node *node);
-/* Begins a scan that returns the service name of every instance. Equal names are adjacent. Returns
- * 0 or a store error. */
-int catalog_names_begin(struct catalog_scan *scan, struct store_txn *txn);
-/* Reads the next service name, which is in lower case and valid until the scan advances. Returns
- * STORE_ENOTFOUND at the end. */
-int catalog_names_next(struct catalog_scan *scan, struct slice *name);
+ * Fails with STORE_ECORRUPT if `node` is not a valid name. */
+void catalog_instances_seek(struct catalog_scan *scan, struct slice node);
+/* Reads the next instance, and also its node unless `node` is NULL. */
+bool catalog_instances_next(struct catalog_scan *scan, struct catalog_service *service,
+                            struct catalog_node *node);
+/* Begins a scan that returns the service name of every instance. Equal names are adjacent. */
+void catalog_names_begin(struct catalog_scan *scan, struct store_txn *txn);
+/* Reads the next service name, which is in lower case and valid until the scan advances. */
+bool catalog_names_next(struct catalog_scan *scan, struct slice *name);
 /* Begins a scan of the checks on `node`, including those of its services, or of all checks if
- * `node` is empty. Returns 0 or a store error. */
-int catalog_checks_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice node);
-/* Reads the next check. Returns STORE_ENOTFOUND at the end. */
-int catalog_checks_next(struct catalog_scan *scan, struct catalog_check *out);
+ * `node` is empty. */
+void catalog_checks_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice node);
+/* Reads the next check. */
+bool catalog_checks_next(struct catalog_scan *scan, struct catalog_check *out);
 /* Moves the scan to the first record whose key is >= `key`. `key` must start with the scan's
- * prefix. To resume after a record, pass that record's key with a NUL appended. On failure, ends
- * the scan and returns a store error. */
-int catalog_scan_seek(struct catalog_scan *scan, struct slice key);
-/* Ends a scan and frees its resources. Safe to call twice, and if the scan failed to begin. */
+ * prefix. To resume after a record, use store_key_after. */
+void catalog_scan_seek(struct catalog_scan *scan, struct slice key);
+/* Ends a scan and frees its resources. Safe to call twice. */
 void catalog_scan_end(struct catalog_scan *scan);
 
-/* Gets the X-Consul-Index of the nodes table, or 0 if it has never changed. Returns 0 or a store
- * error. */
-int catalog_index_nodes(struct store_txn *txn, uint64_t *index);
+/* Returns the X-Consul-Index of the nodes table, or 0 if it has never changed. */
+uint64_t catalog_index_nodes(struct store_txn *txn);
 /* Like catalog_index_nodes, for the services table. */
-int catalog_index_services(struct store_txn *txn, uint64_t *index);
+uint64_t catalog_index_services(struct store_txn *txn);
 /* Like catalog_index_nodes, for the checks table. */
-int catalog_index_checks(struct store_txn *txn, uint64_t *index);
+uint64_t catalog_index_checks(struct store_txn *txn);
 /* Like catalog_index_nodes, for the highest index of those three tables. */
-int catalog_index_all(struct store_txn *txn, uint64_t *index);
-/* Gets the X-Consul-Index of a service name. The index covers the service's instances and their
+uint64_t catalog_index_all(struct store_txn *txn);
+/* Returns the X-Consul-Index of a service name. The index covers the service's instances and their
  * nodes and checks. For a name without instances, the result is the last index at which any service
  * lost its last instance. If that has never happened, the result is the highest index of the nodes,
- * services and checks tables. Returns 0 or a store error. */
-int catalog_index_service(struct store_txn *txn, struct slice service, uint64_t *index);
+ * services and checks tables. */
+uint64_t catalog_index_service(struct store_txn *txn, struct slice service);
 /* Calls `each` for every node that changed, or whose services or checks changed, since
  * catalog_index_all was `since`, so that a cache can reread only those nodes. A node may be
  * reported more than once. The node name borrows from the transaction. Only the last few dozen
- * changes are recorded. Returns false if the recorded changes do not reach back to `since`, if
- * `each` returns false, or on a read error. */
+ * changes are recorded. Returns false if the recorded changes do not reach back to `since`, or if
+ * `each` returns false. */
 bool catalog_nodes_changed(struct store_txn *txn, uint64_t since,
                            bool (*each)(void *context, struct slice node), void *context);
 

@@ -19,41 +19,35 @@ static const struct catalog_check *health_checks(const struct catalog_health *he
     return (const struct catalog_check *)(const void *)health->checks.data;
 }
 
-static int health_read_node(struct catalog_health *health, struct store_txn *txn, struct slice node)
+static void health_read_node(struct catalog_health *health, struct store_txn *txn,
+                             struct slice node)
 {
     struct catalog_scan scan;
     struct catalog_check check;
 
-    health->node = SLICE_EMPTY;
     buffer_clear(&health->checks);
-    int rc = catalog_checks_begin(&scan, txn, node);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
+    catalog_checks_begin(&scan, txn, node);
+    while (catalog_checks_next(&scan, &check)) {
         buffer_append(&health->checks, &check, sizeof(check));
     }
     catalog_scan_end(&scan);
-    if (rc != STORE_ENOTFOUND || health->checks.failed) {
-        return health->checks.failed ? STORE_ENOMEM : rc;
-    }
+    store_require_memory(txn, !health->checks.failed);
     if (health->checks.size > sizeof(check)) {
         qsort(health->checks.data, health->checks.size / sizeof(check), sizeof(check),
               health_compare);
     }
     health->node = node;
-    return STORE_OK;
 }
 
-int catalog_health_begin(struct catalog_health *health, struct store_txn *txn, struct slice node,
-                         struct slice service_id)
+void catalog_health_begin(struct catalog_health *health, struct store_txn *txn, struct slice node,
+                          struct slice service_id)
 {
     health->service_id = service_id;
     health->at = 0; /* Node-level checks have an empty service ID, so they sort first. */
     health->of_node = true;
-    return health->node.size > 0 && slice_equal(health->node, node)
-               ? STORE_OK
-               : health_read_node(health, txn, node);
+    if (health->node.size == 0 || !slice_equal(health->node, node)) {
+        health_read_node(health, txn, node);
+    }
 }
 
 /* Returns the position of the service's first check, found by binary search. */

@@ -28,10 +28,9 @@ struct catalog_health {
 /* Starts iterating over the checks of an instance. If `service_id` is empty, only the node-level
  * checks are returned. For speed, visit all instances of one node before moving to the next node;
  * catalog_instances_next returns them in that order. `node` must be spelled as in the store. Both
- * names are borrowed from `txn`, and all calls must use the same transaction. Returns 0 or a store
- * error. */
-int catalog_health_begin(struct catalog_health *health, struct store_txn *txn, struct slice node,
-                         struct slice service_id);
+ * names are borrowed from `txn`, and all calls must use the same transaction. */
+void catalog_health_begin(struct catalog_health *health, struct store_txn *txn, struct slice node,
+                          struct slice service_id);
 /* Returns the next check, or NULL at the end. Node-level checks come before the service's checks,
  * and each group is sorted by ID. The result is valid until the next catalog_health_begin. */
 const struct catalog_check *catalog_health_next(struct catalog_health *health);

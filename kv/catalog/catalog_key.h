@@ -42,13 +42,11 @@ void catalog_name_copy(struct catalog_name *copy, struct slice name);
 struct slice catalog_name_slice(const struct catalog_name *name);
 
 /* Begins a scan of the records in `table` whose first key part is `name`, or of all records if
- * `name` is empty. An invalid name matches nothing. On success, the caller must call
- * catalog_scan_end. Returns 0 or a store error. */
-int catalog_scan_begin(struct catalog_scan *scan, struct store_txn *txn, enum store_table table,
-                       struct slice name);
-/* Reads the next record without decoding it, like store_scan_next. Returns STORE_ENOTFOUND at the
- * end. */
-int catalog_scan_next(struct catalog_scan *scan, struct slice *key, struct slice *value);
+ * `name` is empty. An invalid name matches nothing. The caller must call catalog_scan_end. */
+void catalog_scan_begin(struct catalog_scan *scan, struct store_txn *txn, enum store_table table,
+                        struct slice name);
+/* Reads the next record without decoding it, like store_scan_next. */
+bool catalog_scan_next(struct catalog_scan *scan, struct slice *key, struct slice *value);
 
 /* Keys of the records in STORE_INDEX that hold the Raft index of the last change to each catalog
  * table. The last one holds the index at which a service most recently lost its last instance. */
@@ -73,8 +71,7 @@ struct reader catalog_recent_changes_at(struct store_txn *txn, uint64_t index);
 /* Builds the name of a service's STORE_INDEX record. Returns false if the service name is
  * invalid. */
 bool catalog_index_key(struct catalog_key *key, struct slice service);
-/* Returns 0 if the service has at least one instance, STORE_ENOTFOUND if it has none, or another
- * store error. */
-int catalog_service_exists(struct store_txn *txn, struct slice service);
+/* Returns true if the service has at least one instance. */
+bool catalog_service_has_instances(struct store_txn *txn, struct slice service);
 
 #endif

@@ -74,53 +74,37 @@ struct slice catalog_name_slice(const struct catalog_name *name)
 
 /* --- single records --- */
 
-static int node_read_at(struct store_txn *txn, struct slice key, struct catalog_node *out)
+static bool node_read_at(struct store_txn *txn, struct slice key, struct catalog_node *out)
 {
     struct slice value;
-    const int rc = store_get(txn, STORE_NODE, key, &value);
 
-    if (rc != 0) {
-        return rc;
-    }
-    return catalog_node_decode(value, out) ? 0 : STORE_ECORRUPT;
+    return store_find(txn, STORE_NODE, key, &value) &&
+           store_require(txn, catalog_node_decode(value, out));
 }
 
-int catalog_node_get(struct store_txn *txn, struct slice node, struct catalog_node *out)
+bool catalog_node_find(struct store_txn *txn, struct slice node, struct catalog_node *out)
 {
     struct catalog_key key;
 
-    if (!catalog_key_begin(&key, node)) {
-        return STORE_ENOTFOUND;
-    }
-    return node_read_at(txn, catalog_key_slice(&key), out);
+    return catalog_key_begin(&key, node) && node_read_at(txn, catalog_key_slice(&key), out);
 }
 
-int catalog_node_get_by_id(struct store_txn *txn, struct slice id, struct catalog_node *out)
+bool catalog_node_find_by_id(struct store_txn *txn, struct slice id, struct catalog_node *out)
 {
     struct catalog_key key;
     struct slice name;
 
-    if (id.size != UUID_TEXT_BYTES || !catalog_key_begin(&key, id)) {
-        return STORE_ENOTFOUND;
-    }
-    int rc = store_get(txn, STORE_NODE_ID, catalog_key_slice(&key), &name);
-    if (rc != 0) {
-        return rc;
-    }
-    rc = node_read_at(txn, name, out);
-    /* The ID-to-name record and the node record are always written together, so a missing node
-     * means corruption. */
-    if (rc == STORE_ENOTFOUND) {
-        return STORE_ECORRUPT;
-    }
-    return rc;
+    /* The ID-to-name record and the node record are always written together. */
+    return id.size == UUID_TEXT_BYTES && catalog_key_begin(&key, id) &&
+           store_find(txn, STORE_NODE_ID, catalog_key_slice(&key), &name) &&
+           store_require(txn, node_read_at(txn, name, out));
 }
 
 /* Converts an ID prefix to the stored form: lower case, with dashes after 8, 12, 16 and 20 digits.
  * Returns false if `text` is not a valid prefix. The rules are Consul's: the last character is
  * dropped if the length is odd, up to four dashes are ignored in any position, and the number of
  * digits must be even. */
-static bool node_find_prefix(struct slice text, char out[UUID_TEXT_BYTES], size_t *size)
+static bool node_id_prefix(struct slice text, char out[UUID_TEXT_BYTES], size_t *size)
 {
     enum {
         TEXT_BYTES_MIN = 2,
@@ -157,120 +141,94 @@ static bool node_find_prefix(struct slice text, char out[UUID_TEXT_BYTES], size_
     return count % 2 == 0 && dashes <= DASHES;
 }
 
-int catalog_node_find(struct store_txn *txn, struct slice name_or_id, struct catalog_node *out)
+bool catalog_node_resolve(struct store_txn *txn, struct slice name_or_id, struct catalog_node *out)
 {
     char prefix[UUID_TEXT_BYTES];
     size_t size;
     struct store_scan scan;
     struct slice key, name, other;
-    int rc = catalog_node_get(txn, name_or_id, out);
 
-    if (rc != STORE_ENOTFOUND || !node_find_prefix(name_or_id, prefix, &size)) {
-        return rc;
+    if (catalog_node_find(txn, name_or_id, out)) {
+        return true;
     }
-    rc = store_scan_begin(&scan, txn, STORE_NODE_ID, slice_from(prefix, size));
-    if (rc != 0) {
-        return rc;
+    if (!node_id_prefix(name_or_id, prefix, &size)) {
+        return false;
     }
-    rc = store_scan_next(&scan, &key, &name);
-    if (rc == 0) {
-        /* A prefix that matches more than one node counts as not found. */
-        const int next = store_scan_next(&scan, &key, &other);
-        if (next == 0) {
-            rc = STORE_ENOTFOUND;
-        } else {
-            rc = store_ignore_missing(next);
-        }
-    }
-    if (rc == 0) {
-        rc = node_read_at(txn, name, out);
-        rc = rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
-    }
+    store_scan_begin(&scan, txn, STORE_NODE_ID, slice_from(prefix, size));
+    const bool unique =
+        store_scan_next(&scan, &key, &name) && !store_scan_next(&scan, &key, &other);
+
     store_scan_end(&scan);
-    return rc;
+    return unique && store_require(txn, node_read_at(txn, name, out));
 }
 
-static int service_read_at(struct store_txn *txn, struct slice key, struct catalog_service *out)
+static bool service_read_at(struct store_txn *txn, struct slice key, struct catalog_service *out)
 {
     struct slice value;
-    const int rc = store_get(txn, STORE_SERVICE, key, &value);
 
-    if (rc != 0) {
-        return rc;
-    }
-    return catalog_service_decode(value, out) ? 0 : STORE_ECORRUPT;
+    return store_find(txn, STORE_SERVICE, key, &value) &&
+           store_require(txn, catalog_service_decode(value, out));
 }
 
-int catalog_service_get(struct store_txn *txn, struct slice node, struct slice service_id,
-                        struct catalog_service *out)
+bool catalog_service_find(struct store_txn *txn, struct slice node, struct slice service_id,
+                          struct catalog_service *out)
 {
     struct catalog_key key;
 
-    if (!catalog_key_begin(&key, node) || !catalog_key_add(&key, service_id)) {
-        return STORE_ENOTFOUND;
-    }
-    return service_read_at(txn, catalog_key_slice(&key), out);
+    return catalog_key_begin(&key, node) && catalog_key_add(&key, service_id) &&
+           service_read_at(txn, catalog_key_slice(&key), out);
 }
 
-int catalog_check_get(struct store_txn *txn, struct slice node, struct slice check_id,
-                      struct catalog_check *out)
+bool catalog_check_find(struct store_txn *txn, struct slice node, struct slice check_id,
+                        struct catalog_check *out)
 {
     struct catalog_key key;
     struct slice value;
 
-    if (!catalog_key_begin(&key, node) || !catalog_key_add(&key, check_id)) {
-        return STORE_ENOTFOUND;
-    }
-    const int rc = store_get(txn, STORE_CHECK, catalog_key_slice(&key), &value);
-    if (rc != 0) {
-        return rc;
-    }
-    return catalog_check_decode(value, out) ? 0 : STORE_ECORRUPT;
+    return catalog_key_begin(&key, node) && catalog_key_add(&key, check_id) &&
+           store_find(txn, STORE_CHECK, catalog_key_slice(&key), &value) &&
+           store_require(txn, catalog_check_decode(value, out));
 }
 
 /* --- scans --- */
 
-int catalog_scan_begin(struct catalog_scan *scan, struct store_txn *txn, enum store_table table,
-                       struct slice name)
+void catalog_scan_begin(struct catalog_scan *scan, struct store_txn *txn, enum store_table table,
+                        struct slice name)
 {
     scan->prefix_size = 0;
     scan->key = SLICE_EMPTY;
     scan->empty = name.size > 0 && !catalog_name_valid(name);
     if (scan->empty) {
-        return 0;
+        return;
     }
     scan->prefix_size = slice_copy_lower(name, scan->prefix).size;
     if (name.size > 0) {
         scan->prefix[scan->prefix_size++] = '\0';
     }
     assert(scan->prefix_size <= sizeof(scan->prefix));
-    return store_scan_begin(&scan->scan, txn, table, slice_from(scan->prefix, scan->prefix_size));
+    store_scan_begin(&scan->scan, txn, table, slice_from(scan->prefix, scan->prefix_size));
 }
 
-int catalog_scan_next(struct catalog_scan *scan, struct slice *key, struct slice *value)
+bool catalog_scan_next(struct catalog_scan *scan, struct slice *key, struct slice *value)
+{
+    if (scan->empty || !store_scan_next(&scan->scan, key, value)) {
+        scan->key = SLICE_EMPTY;
+        return false;
+    }
+    scan->key = *key;
+    return true;
+}
+
+void catalog_scan_seek(struct catalog_scan *scan, struct slice key)
 {
     if (scan->empty) {
-        return STORE_ENOTFOUND;
+        return;
     }
-    const int rc = store_scan_next(&scan->scan, key, value);
-
-    scan->key = rc == 0 ? *key : SLICE_EMPTY;
-    return rc;
-}
-
-int catalog_scan_seek(struct catalog_scan *scan, struct slice key)
-{
     struct store_txn *txn = scan->scan.txn;
     const enum store_table table = scan->scan.table;
 
-    if (scan->empty) {
-        return 0;
-    }
     store_scan_end(&scan->scan);
-    const int rc =
-        store_scan_from(&scan->scan, txn, table, slice_from(scan->prefix, scan->prefix_size), key);
-    scan->empty = rc != 0;
-    return rc;
+    store_scan_from(&scan->scan, txn, table, slice_from(scan->prefix, scan->prefix_size), key);
 }
 
 void catalog_scan_end(struct catalog_scan *scan)
@@ -281,208 +239,186 @@ void catalog_scan_end(struct catalog_scan *scan)
     scan->empty = true; /* Makes a second call harmless. */
 }
 
-int catalog_nodes_begin(struct catalog_scan *scan, struct store_txn *txn)
+void catalog_nodes_begin(struct catalog_scan *scan, struct store_txn *txn)
 {
-    return catalog_scan_begin(scan, txn, STORE_NODE, SLICE_EMPTY);
+    catalog_scan_begin(scan, txn, STORE_NODE, SLICE_EMPTY);
 }
 
-int catalog_nodes_next(struct catalog_scan *scan, struct catalog_node *out)
+bool catalog_nodes_next(struct catalog_scan *scan, struct catalog_node *out)
 {
     struct slice key, value;
-    const int rc = catalog_scan_next(scan, &key, &value);
 
-    if (rc != 0) {
-        return rc;
-    }
-    return catalog_node_decode(value, out) ? 0 : STORE_ECORRUPT;
+    return catalog_scan_next(scan, &key, &value) &&
+           store_require(scan->scan.txn, catalog_node_decode(value, out));
 }
 
-int catalog_services_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice node)
+void catalog_services_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice node)
 {
-    return catalog_scan_begin(scan, txn, STORE_SERVICE, node);
+    catalog_scan_begin(scan, txn, STORE_SERVICE, node);
 }
 
-int catalog_services_next(struct catalog_scan *scan, struct catalog_service *out)
+bool catalog_services_next(struct catalog_scan *scan, struct catalog_service *out)
 {
     struct slice key, value;
-    const int rc = catalog_scan_next(scan, &key, &value);
 
-    if (rc != 0) {
-        return rc;
-    }
-    return catalog_service_decode(value, out) ? 0 : STORE_ECORRUPT;
+    return catalog_scan_next(scan, &key, &value) &&
+           store_require(scan->scan.txn, catalog_service_decode(value, out));
 }
 
-int catalog_instances_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice service)
+void catalog_instances_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice service)
 {
-    const int rc = catalog_scan_begin(scan, txn, STORE_SERVICE_NAME, service);
+    catalog_scan_begin(scan, txn, STORE_SERVICE_NAME, service);
 
     /* An empty service name matches nothing, although catalog_scan_begin treats it as "all". */
-    if (rc == 0 && service.size == 0) {
+    if (service.size == 0) {
         catalog_scan_end(scan);
     }
-    return rc;
 }
 
-int catalog_instances_seek(struct catalog_scan *scan, struct slice node)
+void catalog_instances_seek(struct catalog_scan *scan, struct slice node)
 {
     struct catalog_key key;
 
     assert(!scan->empty);
-    return catalog_key_begin(&key, slice_from(scan->prefix, scan->prefix_size - 1)) &&
-                   catalog_key_add(&key, node)
-               ? catalog_scan_seek(scan, catalog_key_slice(&key))
-               : STORE_ECORRUPT;
+    const bool valid = catalog_key_begin(&key, slice_from(scan->prefix, scan->prefix_size - 1)) &&
+                       catalog_key_add(&key, node);
+
+    if (store_require(scan->scan.txn, valid)) {
+        catalog_scan_seek(scan, catalog_key_slice(&key));
+    }
 }
 
-int catalog_instances_next(struct catalog_scan *scan, struct catalog_service *service,
-                           struct catalog_node *node)
+/* Returns the first part of a key that must have several. */
+static struct slice key_first_part(struct store_txn *txn, struct slice key)
 {
-    struct slice key, value;
-    int rc = catalog_scan_next(scan, &key, &value);
-
-    if (rc != 0) {
-        return rc;
-    }
-    /* The key consists of the service name, the node name and the service ID. The last two parts
-     * form the key of the service record, and the node name alone is the key of the node record.
-     * Neither key needs to be copied. */
-    assert(key.size >= scan->prefix_size);
-    const struct slice service_key =
-        slice_from(key.data + scan->prefix_size, key.size - scan->prefix_size);
-    const char *node_end = memchr(service_key.data, '\0', service_key.size);
-    if (node_end == NULL) {
-        return STORE_ECORRUPT;
-    }
-    rc = service_read_at(scan->scan.txn, service_key, service);
-    if (rc == 0 && node != NULL) {
-        const size_t node_size = (size_t)(node_end - service_key.data);
-        rc = node_read_at(scan->scan.txn, slice_from(service_key.data, node_size), node);
-    }
-    /* Every entry in STORE_SERVICE_NAME must refer to an existing service and node. */
-    if (rc == STORE_ENOTFOUND) {
-        return STORE_ECORRUPT;
-    }
-    return rc;
-}
-
-int catalog_names_begin(struct catalog_scan *scan, struct store_txn *txn)
-{
-    return catalog_scan_begin(scan, txn, STORE_SERVICE_NAME, SLICE_EMPTY);
-}
-
-int catalog_names_next(struct catalog_scan *scan, struct slice *name)
-{
-    struct slice key, value;
-    const int rc = catalog_scan_next(scan, &key, &value);
-
-    if (rc != 0) {
-        return rc;
-    }
     const char *end = memchr(key.data, '\0', key.size);
 
     if (end == NULL) {
-        return STORE_ECORRUPT;
+        store_fail(txn, STORE_ECORRUPT);
+        return SLICE_EMPTY;
     }
-    *name = slice_from(key.data, (size_t)(end - key.data));
-    return 0;
+    return slice_from(key.data, (size_t)(end - key.data));
 }
 
-int catalog_checks_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice node)
-{
-    return catalog_scan_begin(scan, txn, STORE_CHECK, node);
-}
-
-int catalog_checks_next(struct catalog_scan *scan, struct catalog_check *out)
+bool catalog_instances_next(struct catalog_scan *scan, struct catalog_service *service,
+                            struct catalog_node *node)
 {
     struct slice key, value;
-    const int rc = catalog_scan_next(scan, &key, &value);
 
-    if (rc != 0) {
-        return rc;
+    if (!catalog_scan_next(scan, &key, &value)) {
+        return false;
     }
-    return catalog_check_decode(value, out) ? 0 : STORE_ECORRUPT;
+    /* The key consists of the service name, the node name and the service ID. The last two parts
+     * form the key of the service record, and the node name alone is the key of the node record.
+     * Both records must exist. */
+    assert(key.size >= scan->prefix_size);
+    struct store_txn *txn = scan->scan.txn;
+    const struct slice service_key =
+        slice_from(key.data + scan->prefix_size, key.size - scan->prefix_size);
+
+    store_require(txn, service_read_at(txn, service_key, service));
+    if (node != NULL) {
+        store_require(txn, node_read_at(txn, key_first_part(txn, service_key), node));
+    }
+    return store_ok(txn);
+}
+
+void catalog_names_begin(struct catalog_scan *scan, struct store_txn *txn)
+{
+    catalog_scan_begin(scan, txn, STORE_SERVICE_NAME, SLICE_EMPTY);
+}
+
+bool catalog_names_next(struct catalog_scan *scan, struct slice *name)
+{
+    struct slice key, value;
+
+    if (!catalog_scan_next(scan, &key, &value)) {
+        return false;
+    }
+    *name = key_first_part(scan->scan.txn, key);
+    return store_ok(scan->scan.txn);
+}
+
+void catalog_checks_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice node)
+{
+    catalog_scan_begin(scan, txn, STORE_CHECK, node);
+}
+
+bool catalog_checks_next(struct catalog_scan *scan, struct catalog_check *out)
+{
+    struct slice key, value;
+
+    return catalog_scan_next(scan, &key, &value) &&
+           store_require(scan->scan.txn, catalog_check_decode(value, out));
+}
+
+bool catalog_service_has_instances(struct store_txn *txn, struct slice service)
+{
+    struct catalog_scan scan;
+    struct slice key, value;
+
+    catalog_instances_begin(&scan, txn, service);
+    const bool found = catalog_scan_next(&scan, &key, &value);
+
+    catalog_scan_end(&scan);
+    return found;
 }
 
 /* --- indexes --- */
 
-int catalog_index_nodes(struct store_txn *txn, uint64_t *index)
+uint64_t catalog_index_nodes(struct store_txn *txn)
 {
-    return store_index_get(txn, CATALOG_INDEX_NODES, index);
+    return store_index_get(txn, CATALOG_INDEX_NODES);
 }
 
-int catalog_index_services(struct store_txn *txn, uint64_t *index)
+uint64_t catalog_index_services(struct store_txn *txn)
 {
-    return store_index_get(txn, CATALOG_INDEX_SERVICES, index);
+    return store_index_get(txn, CATALOG_INDEX_SERVICES);
 }
 
-int catalog_index_checks(struct store_txn *txn, uint64_t *index)
+uint64_t catalog_index_checks(struct store_txn *txn)
 {
-    return store_index_get(txn, CATALOG_INDEX_CHECKS, index);
+    return store_index_get(txn, CATALOG_INDEX_CHECKS);
 }
 
-int catalog_service_exists(struct store_txn *txn, struct slice service)
-{
-    struct catalog_scan scan;
-    struct slice key, value;
-    int rc = catalog_instances_begin(&scan, txn, service);
-
-    if (rc != 0) {
-        return rc;
-    }
-    rc = catalog_scan_next(&scan, &key, &value);
-    catalog_scan_end(&scan);
-    return rc;
-}
-
-int catalog_index_all(struct store_txn *txn, uint64_t *index)
+uint64_t catalog_index_all(struct store_txn *txn)
 {
     const struct slice names[] = {CATALOG_INDEX_NODES, CATALOG_INDEX_SERVICES,
                                   CATALOG_INDEX_CHECKS};
     uint64_t highest = 0;
 
     for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
-        uint64_t one;
-        const int rc = store_index_get(txn, names[i], &one);
-        if (rc != 0) {
-            return rc;
+        const uint64_t index = store_index_get(txn, names[i]);
+
+        if (index > highest) {
+            highest = index;
         }
-        highest = one > highest ? one : highest;
     }
-    *index = highest;
-    return 0;
+    return highest;
 }
 
-int catalog_index_service(struct store_txn *txn, struct slice service, uint64_t *index)
+uint64_t catalog_index_service(struct store_txn *txn, struct slice service)
 {
     struct catalog_key key;
-    uint64_t found = 0;
-    int rc = catalog_service_exists(txn, service);
+    struct slice name = CATALOG_INDEX_EXTINCTION;
 
-    if (rc == 0) {
-        const bool valid = catalog_index_key(&key, service);
-        assert(valid); /* The service exists, so its name is valid. */
-        rc = store_index_get(txn, catalog_key_slice(&key), &found);
-    } else if (rc == STORE_ENOTFOUND) {
-        rc = store_index_get(txn, CATALOG_INDEX_EXTINCTION, &found);
+    if (catalog_service_has_instances(txn, service) && catalog_index_key(&key, service)) {
+        name = catalog_key_slice(&key);
     }
-    if (rc != 0) {
-        return rc;
-    }
-    if (found == 0) {
+    const uint64_t index = store_index_get(txn, name);
+
+    if (index == 0) {
         /* As in Consul, while no service has ever lost its last instance. */
-        return catalog_index_all(txn, index);
+        return catalog_index_all(txn);
     }
-    *index = found;
-    return 0;
+    return index;
 }
 
 struct reader catalog_recent_changes_at(struct store_txn *txn, uint64_t index)
 {
     struct slice record = SLICE_EMPTY;
 
-    /* If the read fails, `record` stays empty and the caller sees no recorded changes. */
-    (void)store_get(txn, STORE_META, CATALOG_RECENT_CHANGES, &record);
+    store_find(txn, STORE_META, CATALOG_RECENT_CHANGES, &record);
     struct reader changes = reader_from(record);
 
     return reader_u64(&changes) == index ? changes : reader_from(SLICE_EMPTY);
@@ -491,11 +427,8 @@ struct reader catalog_recent_changes_at(struct store_txn *txn, uint64_t index)
 bool catalog_nodes_changed(struct store_txn *txn, uint64_t since,
                            bool (*each)(void *context, struct slice node), void *context)
 {
-    uint64_t index;
+    uint64_t index = catalog_index_all(txn);
 
-    if (catalog_index_all(txn, &index) != 0) {
-        return false;
-    }
     for (struct reader changes = catalog_recent_changes_at(txn, index); index != since;) {
         index = reader_u64(&changes);
         const struct slice node = reader_string(&changes);

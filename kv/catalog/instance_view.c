@@ -45,35 +45,29 @@ struct instance_view instance_view_of(unsigned flags)
     return view;
 }
 
-int instance_view_get(struct store_txn *txn, const struct catalog_service *service,
-                      struct instance_view *out)
+struct instance_view instance_view_get(struct store_txn *txn, const struct catalog_service *service)
 {
+    struct instance_view view = {0};
     struct primary_tie tie;
     struct slice stored;
-    int rc;
+    bool tied;
 
-    *out = (struct instance_view){0};
     if (primary_concerns(service)) {
-        rc = primary_tie_get(txn, service->node, service->id, &tie);
+        tied = primary_tie_find(txn, service->node, service->id, &tie);
     } else if (readers_mode_of(service) != READERS_MODE_UNSET) {
-        rc = readers_tie_get(txn, service->node, service->id, &tie);
+        tied = readers_tie_find(txn, service->node, service->id, &tie);
     } else {
-        return STORE_OK;
+        return view;
     }
-    if (rc == STORE_OK) {
-        *out = instance_view_of(tie.flags);
-    }
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    rc = instance_view_stored(txn, service->node, service->id, &stored);
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
-    }
-    struct reader it = reader_from(stored);
+    if (tied) {
+        view = instance_view_of(tie.flags);
+    } else if (instance_view_find_stored(txn, service->node, service->id, &stored)) {
+        struct reader it = reader_from(stored);
 
-    *out = instance_view_decode(&it);
-    return it.failed ? STORE_ECORRUPT : STORE_OK;
+        view = instance_view_decode(&it);
+        store_require(txn, !it.failed);
+    }
+    return view;
 }
 
 bool instance_is_declared(const struct catalog_service *service)
@@ -208,11 +202,11 @@ struct instance_view instance_view_decode(struct reader *it)
                                                                   : VIEW_UNKNOWN};
 }
 
-int instance_view_stored(struct store_txn *txn, struct slice node, struct slice service_id,
-                         struct slice *out)
+bool instance_view_find_stored(struct store_txn *txn, struct slice node, struct slice service_id,
+                               struct slice *out)
 {
     struct primary_key key;
 
-    return store_get(txn, STORE_PRIMARY,
-                     primary_key_of_instance(&key, PRIMARY_RECORD_VIEW, node, service_id), out);
+    return store_find(txn, STORE_PRIMARY,
+                      primary_key_of_instance(&key, PRIMARY_RECORD_VIEW, node, service_id), out);
 }

@@ -3,8 +3,7 @@
 
 /* Says what a lookup shows of a service instance, which depends on Patroni's leader lock and on the
  * rule for readers. DNS, the HTTP API, prepared queries and the change feed all use this view, and
- * never the flags of a tie (primary.h). Any thread may call these functions. Those that return int
- * return an enum store_error. */
+ * never the flags of a tie (primary.h). Any thread may call these functions. */
 
 #include "kv/catalog/primary.h"
 
@@ -21,10 +20,10 @@ struct instance_view {
     enum view_reason reason;
 };
 
-/* Gets an instance's view. A server derives it from the instance's tie, and a DNS mirror has stored
- * what a server sent. The store is read only if primary_may_tie is true. */
-int instance_view_get(struct store_txn *txn, const struct catalog_service *service,
-                      struct instance_view *out);
+/* Returns an instance's view. A server derives it from the instance's tie, and a DNS mirror has
+ * stored what a server sent. The store is read only if primary_may_tie is true. */
+struct instance_view instance_view_get(struct store_txn *txn,
+                                       const struct catalog_service *service);
 /* Returns the view of an instance whose tie has these primary_flag bits. */
 struct instance_view instance_view_of(unsigned flags);
 /* Returns true if the view shows the instance as it is registered. */
@@ -77,8 +76,8 @@ void instance_view_encode(struct buffer *out, const struct instance_view *view);
 /* Reads a view from untrusted bytes. Sets it->failed if it has an unknown effect. */
 struct instance_view instance_view_decode(struct reader *it);
 /* Gets a mirror's PRIMARY_RECORD_VIEW of an instance, which borrows from the transaction. Returns
- * STORE_ENOTFOUND if there is none. */
-int instance_view_stored(struct store_txn *txn, struct slice node, struct slice service_id,
-                         struct slice *out);
+ * false if there is none. */
+bool instance_view_find_stored(struct store_txn *txn, struct slice node, struct slice service_id,
+                               struct slice *out);
 
 #endif

@@ -140,56 +140,53 @@ bool primary_tie_decode(struct slice bytes, struct primary_tie *out)
 
 /* --- ties --- */
 
-int primary_is_on(struct store_txn *txn, bool *on)
+bool primary_is_on(struct store_txn *txn)
 {
-    struct slice value;
-    const int rc = store_get(txn, STORE_SETTING, PRIMARY_SETTING, &value);
-
-    *on = rc == STORE_OK;
-    return store_ignore_missing(rc);
+    return store_has(txn, STORE_SETTING, PRIMARY_SETTING);
 }
 
-int primary_index(struct store_txn *txn, uint64_t *index)
+uint64_t primary_index(struct store_txn *txn)
 {
-    return store_index_get(txn, PRIMARY_INDEX, index);
+    return store_index_get(txn, PRIMARY_INDEX);
 }
 
-int primary_tie_get(struct store_txn *txn, struct slice node, struct slice service_id,
-                    struct primary_tie *out)
+bool primary_tie_find(struct store_txn *txn, struct slice node, struct slice service_id,
+                      struct primary_tie *out)
 {
     struct primary_key key;
     struct slice value;
-    const int rc =
-        store_get(txn, STORE_PRIMARY, primary_key_of_tie(&key, node, service_id), &value);
 
-    return rc == STORE_OK && !primary_tie_decode(value, out) ? STORE_ECORRUPT : rc;
+    return store_find(txn, STORE_PRIMARY, primary_key_of_tie(&key, node, service_id), &value) &&
+           store_require(txn, primary_tie_decode(value, out));
 }
 
-int primary_scan_node(struct primary_scan *scan, struct store_txn *txn, struct slice node)
+void primary_scan_node(struct primary_scan *scan, struct store_txn *txn, struct slice node)
 {
-    return store_scan_begin(&scan->scan, txn, STORE_PRIMARY,
-                            primary_key_of_tie(&scan->prefix, node, SLICE_EMPTY));
+    store_scan_begin(&scan->scan, txn, STORE_PRIMARY,
+                     primary_key_of_tie(&scan->prefix, node, SLICE_EMPTY));
 }
 
-int primary_scan_cluster(struct primary_scan *scan, struct store_txn *txn, struct slice leader_key)
+void primary_scan_cluster(struct primary_scan *scan, struct store_txn *txn, struct slice leader_key)
 {
     key_begin(&scan->prefix, PRIMARY_RECORD_CLUSTER);
     if (leader_key.size > 0) {
         key_add_cluster(&scan->prefix, leader_key);
     }
-    return store_scan_begin(&scan->scan, txn, STORE_PRIMARY, key_slice(&scan->prefix));
+    store_scan_begin(&scan->scan, txn, STORE_PRIMARY, key_slice(&scan->prefix));
 }
 
-int primary_scan_next(struct primary_scan *scan, struct primary_tie *out)
+bool primary_scan_next(struct primary_scan *scan, struct primary_tie *out)
 {
+    struct store_txn *txn = scan->scan.txn;
     struct slice key, value;
-    int rc = store_scan_next(&scan->scan, &key, &value);
 
-    if (rc == STORE_OK && scan->prefix.data[0] == PRIMARY_RECORD_CLUSTER) {
-        rc = store_get(scan->scan.txn, STORE_PRIMARY, value, &value);
-        rc = rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+    if (!store_scan_next(&scan->scan, &key, &value)) {
+        return false;
     }
-    return rc == STORE_OK && !primary_tie_decode(value, out) ? STORE_ECORRUPT : rc;
+    if (scan->prefix.data[0] == PRIMARY_RECORD_CLUSTER) { /* Its value is the key of the tie. */
+        store_require(txn, store_find(txn, STORE_PRIMARY, value, &value));
+    }
+    return store_require(txn, primary_tie_decode(value, out));
 }
 
 void primary_scan_end(struct primary_scan *scan)

@@ -6,9 +6,7 @@
  * master.<service>.service.consul omit all other tied instances (docs/reference/primary-name.md).
  * The state machine updates the ties with every command (server/state/primary/primary_write.h), so
  * a tie's flags always agree with the keys and the catalog of the same transaction. Lookups
- * therefore need neither the keys nor the permission to read them. They use instance_view.h.
- *
- * Functions that return int return an enum store_error. */
+ * therefore need neither the keys nor the permission to read them. They use instance_view.h. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -132,16 +130,16 @@ static inline bool primary_is_stale_claim(unsigned flags)
 
 /* --- Ties --- */
 
-/* Sets `*on` if the cluster checks lookups of the primary against Patroni's leader lock (the
+/* Returns true if the cluster checks lookups of the primary against Patroni's leader lock (the
  * setting "primary-follows-lock"). While that is off, no instance is tied to a leader key. */
-int primary_is_on(struct store_txn *txn, bool *on);
-/* Gets the Raft index of the last change to any tie, or 0. Blocking queries can wait for such
+bool primary_is_on(struct store_txn *txn);
+/* Returns the Raft index of the last change to any tie, or 0. Blocking queries can wait for such
  * changes with STORE_TOPIC_PRIMARY. */
-int primary_index(struct store_txn *txn, uint64_t *index);
-/* Looks up the tie between an instance and its Patroni leader key. Returns STORE_ENOTFOUND if the
- * instance has none. */
-int primary_tie_get(struct store_txn *txn, struct slice node, struct slice service_id,
-                    struct primary_tie *out);
+uint64_t primary_index(struct store_txn *txn);
+/* Looks up the tie between an instance and its Patroni leader key. Returns false if the instance
+ * has none. */
+bool primary_tie_find(struct store_txn *txn, struct slice node, struct slice service_id,
+                      struct primary_tie *out);
 
 /* The kinds of record in the STORE_PRIMARY table. The value is the first byte of the record's key,
  * and the comments describe the rest as key -> value. */
@@ -184,13 +182,14 @@ struct primary_scan {
     struct store_scan scan;
     struct primary_key prefix;
 };
-/* Begins a scan of the ties on `node`. On success, the caller must call primary_scan_end. */
-int primary_scan_node(struct primary_scan *scan, struct store_txn *txn, struct slice node);
+/* Begins a scan of the ties on `node`. The caller must call primary_scan_end. */
+void primary_scan_node(struct primary_scan *scan, struct store_txn *txn, struct slice node);
 /* Begins a scan of the ties to `leader_key`. If that is empty, the scan covers all ties, and those
- * to the same key are adjacent. On success, the caller must call primary_scan_end. */
-int primary_scan_cluster(struct primary_scan *scan, struct store_txn *txn, struct slice leader_key);
-/* Reads the next tie. Returns STORE_ENOTFOUND at the end. */
-int primary_scan_next(struct primary_scan *scan, struct primary_tie *out);
+ * to the same key are adjacent. The caller must call primary_scan_end. */
+void primary_scan_cluster(struct primary_scan *scan, struct store_txn *txn,
+                          struct slice leader_key);
+/* Reads the next tie. Returns false at the end. */
+bool primary_scan_next(struct primary_scan *scan, struct primary_tie *out);
 /* Ends a scan and frees its resources. */
 void primary_scan_end(struct primary_scan *scan);
 

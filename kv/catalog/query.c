@@ -121,58 +121,52 @@ static struct slice key_of_session(struct link_key *key, const struct uuid *sess
     return slice_from(key->data, key->size);
 }
 
-static int get_by_key(struct store_txn *txn, struct slice id, struct query *out)
+static bool find_by_key(struct store_txn *txn, struct slice id, struct query *out)
 {
     struct slice record;
-    const int rc = store_get(txn, STORE_QUERY, id, &record);
 
-    return rc == STORE_OK && !query_decode(record, out) ? STORE_ECORRUPT : rc;
+    return store_find(txn, STORE_QUERY, id, &record) &&
+           store_require(txn, query_decode(record, out));
 }
 
-static int get_by_link(struct store_txn *txn, struct slice key, struct query *out)
+static bool find_by_link(struct store_txn *txn, struct slice key, struct query *out)
 {
     struct slice id;
-    const int rc = store_get(txn, STORE_QUERY_NAME, key, &id);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return get_by_key(txn, id, out);
+    return store_find(txn, STORE_QUERY_NAME, key, &id) && find_by_key(txn, id, out);
 }
 
-int query_get(struct store_txn *txn, const struct uuid *id, struct query *out)
+bool query_find(struct store_txn *txn, const struct uuid *id, struct query *out)
 {
-    return get_by_key(txn, id_slice(id), out);
+    return find_by_key(txn, id_slice(id), out);
 }
 
-int query_get_named(struct store_txn *txn, struct slice name, struct query *out)
+bool query_find_named(struct store_txn *txn, struct slice name, struct query *out)
 {
     struct link_key key;
 
-    return name.size > QUERY_NAME_BYTES_MAX ? STORE_ENOTFOUND
-                                            : get_by_link(txn, key_of_name(&key, name), out);
+    return name.size <= QUERY_NAME_BYTES_MAX && find_by_link(txn, key_of_name(&key, name), out);
 }
 
-int query_find(struct store_txn *txn, struct slice name, struct query *out, bool *by_id)
+bool query_resolve(struct store_txn *txn, struct slice name, struct query *out, bool *by_id)
 {
     struct link_key key;
     struct uuid id;
-    int rc = uuid_parse(name, &id) ? query_get(txn, &id, out) : STORE_ENOTFOUND;
 
-    *by_id = rc == STORE_OK;
-    if (rc != STORE_ENOTFOUND || name.size == 0 || name.size > QUERY_NAME_BYTES_MAX) {
-        return rc;
+    *by_id = uuid_parse(name, &id) && query_find(txn, &id, out);
+    if (*by_id) {
+        return true;
+    }
+    if (name.size == 0 || name.size > QUERY_NAME_BYTES_MAX) {
+        return false;
     }
     for (size_t size = key_of_name(&key, name).size; size > 0; size--) {
-        rc = get_by_link(txn, slice_from(key.data, size), out);
-        if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
-            return rc;
-        }
-        if (rc == STORE_OK && (size == key.size || query_is_template(out))) {
-            return rc;
+        if (find_by_link(txn, slice_from(key.data, size), out) &&
+            (size == key.size || query_is_template(out))) {
+            return true;
         }
     }
-    return STORE_ENOTFOUND;
+    return false;
 }
 
 /* --- selecting instances --- */
@@ -262,97 +256,79 @@ uint32_t query_health_weight(const struct query_health *health,
 
 /* --- writes --- */
 
-int query_link(struct store_txn *txn, const struct query *query)
+void query_link(struct store_txn *txn, const struct query *query)
 {
     const struct slice id = id_slice(&query->id);
     struct link_key key;
-    int rc = STORE_OK;
 
     if (query_is_named(query)) {
-        rc = store_put(txn, STORE_QUERY_NAME, key_of_name(&key, query->name), id);
+        store_put(txn, STORE_QUERY_NAME, key_of_name(&key, query->name), id);
     }
-    if (rc == STORE_OK && !uuid_is_zero(&query->session)) {
-        rc =
-            store_put(txn, STORE_QUERY_NAME, key_of_session(&key, &query->session, &query->id), id);
+    if (!uuid_is_zero(&query->session)) {
+        store_put(txn, STORE_QUERY_NAME, key_of_session(&key, &query->session, &query->id), id);
     }
-    return rc;
 }
 
-int query_changed(struct store_txn *txn, uint64_t index)
+void query_changed(struct store_txn *txn, uint64_t index)
 {
     store_note(txn, STORE_TOPIC_QUERY, SLICE_EMPTY);
-    return store_index_set(txn, QUERY_INDEX, index);
+    store_index_set(txn, QUERY_INDEX, index);
 }
 
 /* Deletes a link if it leads to the query `id`. A restored snapshot may give two queries one
  * name. */
-static int link_remove(struct store_txn *txn, struct slice key, const struct uuid *id)
+static void link_remove(struct store_txn *txn, struct slice key, const struct uuid *id)
 {
     struct slice target;
-    const int rc = store_get(txn, STORE_QUERY_NAME, key, &target);
 
-    if (rc == STORE_OK && slice_equal(target, id_slice(id))) {
-        return store_delete(txn, STORE_QUERY_NAME, key);
+    if (store_find(txn, STORE_QUERY_NAME, key, &target) && slice_equal(target, id_slice(id))) {
+        store_delete(txn, STORE_QUERY_NAME, key);
     }
-    return store_ignore_missing(rc);
 }
 
-int query_remove(struct store_txn *txn, uint64_t index, const struct uuid *id)
+bool query_remove(struct store_txn *txn, uint64_t index, const struct uuid *id)
 {
     struct link_key key;
     struct query query;
-    int rc = query_get(txn, id, &query);
 
-    if (rc != STORE_OK) {
-        return rc;
+    if (!query_find(txn, id, &query)) {
+        return false;
     }
     /* The name goes first, because the first write invalidates the slices of `query`. */
-    rc = link_remove(txn, key_of_name(&key, query.name), id);
-    if (rc == STORE_OK) {
-        rc = link_remove(txn, key_of_session(&key, &query.session, id), id);
-    }
-    if (rc == STORE_OK) {
-        rc = store_delete(txn, STORE_QUERY, id_slice(id));
-    }
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return query_changed(txn, index);
+    link_remove(txn, key_of_name(&key, query.name), id);
+    link_remove(txn, key_of_session(&key, &query.session, id), id);
+    store_delete(txn, STORE_QUERY, id_slice(id));
+    query_changed(txn, index);
+    return true;
 }
 
-static int remove_linked(struct store_txn *txn, struct slice key, struct slice value, void *context)
-{
-    const uint64_t *index = context;
-    struct reader it = reader_from(value);
-    const struct uuid id = reader_uuid(&it);
-    const int rc = query_remove(txn, *index, &id);
-
-    (void)key;
-    if (rc == STORE_ENOTFOUND) {
-        return STORE_ECORRUPT;
-    }
-    return rc;
-}
-
-int query_session_is_full(struct store_txn *txn, const struct uuid *session, bool *full)
+bool query_session_is_full(struct store_txn *txn, const struct uuid *session)
 {
     struct link_key prefix;
     struct store_scan scan;
     struct slice key, value;
-    int rc = store_scan_begin(&scan, txn, STORE_QUERY_NAME, key_of_session(&prefix, session, NULL));
+    size_t count = 0;
 
-    for (size_t count = 0; rc == STORE_OK && count < QUERY_PER_SESSION_MAX; count++) {
-        rc = store_scan_next(&scan, &key, &value);
+    store_scan_begin(&scan, txn, STORE_QUERY_NAME, key_of_session(&prefix, session, NULL));
+    while (count < QUERY_PER_SESSION_MAX && store_scan_next(&scan, &key, &value)) {
+        count++;
     }
     store_scan_end(&scan);
-    *full = rc == STORE_OK;
-    return store_ignore_missing(rc);
+    return count == QUERY_PER_SESSION_MAX;
 }
 
-int query_remove_of_session(struct store_txn *txn, uint64_t index, const struct uuid *session)
+void query_remove_of_session(struct store_txn *txn, uint64_t index, const struct uuid *session)
 {
-    struct link_key key;
+    struct link_key prefix;
+    struct store_visit visit;
+    struct slice key, value;
 
-    return store_visit(txn, STORE_QUERY_NAME, key_of_session(&key, session, NULL), remove_linked,
-                       &index);
+    store_visit_begin(&visit, txn, STORE_QUERY_NAME, key_of_session(&prefix, session, NULL));
+    while (store_visit_next(&visit, &key, &value)) {
+        struct reader it = reader_from(value);
+        const struct uuid id = reader_uuid(&it);
+
+        store_require(txn, query_remove(txn, index, &id));
+    }
+    store_visit_end(&visit);
 }

@@ -3,8 +3,7 @@
 
 /* Prepared queries: the record, its lookup, and the rules by which a query selects instances.
  * server/state/commands/query_write.h creates and changes queries. Any thread may call the
- * functions that read. Functions that return int return an enum store_error. Source: Consul 1.8, as
- * recorded in tests/conformance/http-query. */
+ * functions that read. Source: Consul 1.8, as recorded in tests/conformance/http-query. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -76,15 +75,15 @@ static inline bool query_is_named(const struct query *query)
     return query->name.size > 0 || query_is_template(query);
 }
 
-/* --- Lookups. `out` borrows from the transaction, and a missing query is STORE_ENOTFOUND. --- */
+/* --- Lookups. `out` borrows from the transaction, and a missing query gives false. --- */
 
 /* Looks up a query by its ID. */
-int query_get(struct store_txn *txn, const struct uuid *id, struct query *out);
+bool query_find(struct store_txn *txn, const struct uuid *id, struct query *out);
 /* Looks up the query or template that has exactly this name, ignoring case. */
-int query_get_named(struct store_txn *txn, struct slice name, struct query *out);
+bool query_find_named(struct store_txn *txn, struct slice name, struct query *out);
 /* Looks up a query by ID, then by name, and then finds the template whose name is the longest
  * prefix of `name`. Sets `*by_id` if `name` is the query's ID. */
-int query_find(struct store_txn *txn, struct slice name, struct query *out, bool *by_id);
+bool query_resolve(struct store_txn *txn, struct slice name, struct query *out, bool *by_id);
 
 /* --- Selecting instances --- */
 
@@ -108,15 +107,15 @@ uint32_t query_health_weight(const struct query_health *health,
 /* --- Writes, for the state machine --- */
 
 /* Writes the entries of STORE_QUERY_NAME for a query. `query` must not point into `txn`. */
-int query_link(struct store_txn *txn, const struct query *query);
+void query_link(struct store_txn *txn, const struct query *query);
 /* Advances the index of the queries and wakes their blocking queries. */
-int query_changed(struct store_txn *txn, uint64_t index);
-/* Deletes a query. Returns STORE_ENOTFOUND if it does not exist. */
-int query_remove(struct store_txn *txn, uint64_t index, const struct uuid *id);
-/* Sets `*full` if QUERY_PER_SESSION_MAX queries are bound to the session. */
-int query_session_is_full(struct store_txn *txn, const struct uuid *session, bool *full);
+void query_changed(struct store_txn *txn, uint64_t index);
+/* Deletes a query. Returns false if it does not exist. */
+bool query_remove(struct store_txn *txn, uint64_t index, const struct uuid *id);
+/* Returns true if QUERY_PER_SESSION_MAX queries are bound to the session. */
+bool query_session_is_full(struct store_txn *txn, const struct uuid *session);
 /* Deletes all queries that are bound to a session. */
-int query_remove_of_session(struct store_txn *txn, uint64_t index, const struct uuid *session);
+void query_remove_of_session(struct store_txn *txn, uint64_t index, const struct uuid *session);
 /* Returns whether the map `meta` has this value for this key. */
 bool query_meta_has(struct strings meta, struct slice wanted_key, struct slice wanted_value);
 

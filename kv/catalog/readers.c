@@ -76,16 +76,13 @@ bool readers_tie_decode(struct slice bytes, struct primary_tie *out)
            out->leader_key.size <= PRIMARY_KEY_BYTES_MAX;
 }
 
-int readers_tie_get(struct store_txn *txn, struct slice node, struct slice service_id,
-                    struct primary_tie *out)
+bool readers_tie_find(struct store_txn *txn, struct slice node, struct slice service_id,
+                      struct primary_tie *out)
 {
     struct primary_key key;
     struct slice value;
     const struct slice at = primary_key_of_instance(&key, PRIMARY_RECORD_READER, node, service_id);
-    const int rc = store_get(txn, STORE_PRIMARY, at, &value);
 
-    if (rc == STORE_OK && !readers_tie_decode(value, out)) {
-        return STORE_ECORRUPT;
-    }
-    return rc;
+    return store_find(txn, STORE_PRIMARY, at, &value) &&
+           store_require(txn, readers_tie_decode(value, out));
 }

@@ -7,8 +7,7 @@
  * primary's name can see them. The state machine maintains them (server/state/primary/readers.h).
  *
  * A reader's tie uses the fields flags, node, service_id, service, leader_key and member of struct
- * primary_tie. The last two are empty while the member is unknown. Functions that return int return
- * an enum store_error. */
+ * primary_tie. The last two are empty while the member is unknown. */
 
 #include "kv/catalog/primary.h"
 
@@ -29,9 +28,9 @@ enum readers_mode readers_mode_of(const struct catalog_service *service);
 void readers_tie_encode(struct buffer *out, const struct primary_tie *tie);
 /* Decodes a reader's tie, which borrows from `bytes`. Returns false if it is malformed. */
 bool readers_tie_decode(struct slice bytes, struct primary_tie *out);
-/* Looks up an instance's reader's tie, which borrows from the transaction. Returns STORE_ENOTFOUND
- * if it has none. */
-int readers_tie_get(struct store_txn *txn, struct slice node, struct slice service_id,
-                    struct primary_tie *out);
+/* Looks up an instance's reader's tie, which borrows from the transaction. Returns false if it has
+ * none. */
+bool readers_tie_find(struct store_txn *txn, struct slice node, struct slice service_id,
+                      struct primary_tie *out);
 
 #endif

@@ -1,7 +1,7 @@
 #ifndef KV_UTIL_MACROS_H
 #define KV_UTIL_MACROS_H
 
-/* Macros for arrays and for embedded structs. */
+/* Macros for arrays, embedded structs and declarations. */
 
 #include <stddef.h>
 
@@ -11,5 +11,8 @@
 /* Returns the struct of `type` whose `member` is at `pointer`, which must not be NULL. */
 #define CONTAINER_OF(pointer, type, member)                                                        \
     ((type *)(void *)((char *)(pointer) - offsetof(type, member)))
+
+/* Marks a function whose result must be used. GCC does not even accept a cast to void. */
+#define MUST_CHECK __attribute__((warn_unused_result))
 
 #endif

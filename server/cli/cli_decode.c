@@ -38,7 +38,7 @@ static void decode_record(struct buffer *out, enum store_table table, struct sli
     struct session session;
     struct kv_entry entry;
 
-    if (table == STORE_KV && kv_entry_decode(key, value, &entry) == STORE_OK) {
+    if (table == STORE_KV && kv_entry_decode(key, value, &entry)) {
         decode_begin(out, "KVS");
         record_json_kv_entry(out, &entry);
     } else if (table == STORE_SESSION && session_decode(value, &session)) {

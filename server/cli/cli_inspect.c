@@ -421,8 +421,7 @@ static bool locks_add(json_t *locks, json_t *sessions, enum store_table table, s
     struct buffer text = {0};
     bool added = true;
 
-    if (table == STORE_KV && kv_entry_decode(key, value, &entry) == STORE_OK &&
-        !uuid_is_zero(&entry.session)) {
+    if (table == STORE_KV && kv_entry_decode(key, value, &entry) && !uuid_is_zero(&entry.session)) {
         uuid_format(&entry.session, id);
         put_name(&text, key);
         buffer_append_char(&text, '\0');
@@ -447,8 +446,7 @@ static bool contents_add_key(struct cli_contents *contents, struct slice key, st
     struct slice prefix, suffix;
     struct buffer text = {0};
 
-    if (!patroni_key_split(key, &prefix, &suffix) ||
-        kv_entry_decode(key, value, &entry) != STORE_OK) {
+    if (!patroni_key_split(key, &prefix, &suffix) || !kv_entry_decode(key, value, &entry)) {
         return true;
     }
     put_name(&text, prefix);

@@ -238,29 +238,36 @@ static bool agents_have_changed(const struct consensus_agents *agents, struct sl
                    compare_hashes) != NULL;
 }
 
-/* Appends the lower-case services of the lock holders on the changed nodes, or on `all` nodes, as
- * strings. */
-static void agents_list_services(struct consensus *consensus, bool all, struct buffer *services)
+/* Wakes the watchers of the services of the lock holders on the changed nodes, or on `all` nodes.
+ * Returns false if the store cannot be read or memory runs out. */
+static bool agents_wake_services(struct consensus *consensus, bool all)
 {
+    struct buffer services = {0};
     struct catalog_key lower;
     struct primary_scan scan;
     struct primary_tie tie;
     struct store_txn txn;
 
-    if (store_read_begin(consensus->store, &txn) != STORE_OK) {
-        return;
-    }
-    if (primary_scan_cluster(&scan, &txn, SLICE_EMPTY) == STORE_OK) {
-        while (primary_scan_next(&scan, &tie) == STORE_OK) {
-            if ((tie.flags & PRIMARY_HOLDER) != 0 &&
-                (all || agents_have_changed(&consensus->agents, tie.node)) &&
-                catalog_key_begin(&lower, tie.service)) {
-                buffer_put_string(services, catalog_key_slice(&lower));
-            }
+    store_read_begin(consensus->store, &txn);
+    primary_scan_cluster(&scan, &txn, SLICE_EMPTY);
+    while (primary_scan_next(&scan, &tie)) {
+        if ((tie.flags & PRIMARY_HOLDER) != 0 &&
+            (all || agents_have_changed(&consensus->agents, tie.node)) &&
+            catalog_key_begin(&lower, tie.service)) {
+            buffer_put_string(&services, catalog_key_slice(&lower));
         }
-        primary_scan_end(&scan);
     }
-    store_read_end(&txn);
+    primary_scan_end(&scan);
+    struct reader it = reader_from(store_bytes(&txn, &services));
+    const bool complete = store_read_end(&txn) == STORE_OK;
+
+    buffer_clear(&consensus->agents.changed);
+    while (complete && !reader_done(&it)) {
+        watch_table_wake_key(consensus->options.watches, STORE_TOPIC_SERVICE_TIE,
+                             reader_string(&it));
+    }
+    buffer_deinit(&services);
+    return complete;
 }
 
 /* Tells the other servers which agents are silent. A server that has started since could otherwise
@@ -346,7 +353,6 @@ static void agents_save(struct consensus *consensus, uint64_t now_ms)
 void consensus_agents_sweep(struct consensus *consensus, uint64_t now_ms)
 {
     struct consensus_agents *agents = &consensus->agents;
-    struct buffer services = {0};
 
     agents_forget(agents, uv_now(consensus->options.loop));
     if (agents->expected.size > 0) {
@@ -363,21 +369,15 @@ void consensus_agents_sweep(struct consensus *consensus, uint64_t now_ms)
         agents->reported_ms = now_ms;
         agents_report_silent(consensus);
     }
-    if (agents->all_silent != consensus->disk.state_frozen) {
+    if (agents->all_silent != consensus->disk.state_frozen || agents->wake_failed ||
+        agents->changed.failed) {
         agents->all_silent = consensus->disk.state_frozen;
-        agents_list_services(consensus, true, &services);
+        agents->wake_failed = !agents_wake_services(consensus, true);
     } else if (agents->changed.size > 0) {
         qsort(agents->changed.data, agents->changed.size / sizeof(uint64_t), sizeof(uint64_t),
               compare_hashes);
-        agents_list_services(consensus, false, &services);
+        agents->wake_failed = !agents_wake_services(consensus, false);
     }
-    buffer_clear(&agents->changed);
-    for (struct reader it = reader_from(buffer_slice(&services));
-         !services.failed && !reader_done(&it);) {
-        watch_table_wake_key(consensus->options.watches, STORE_TOPIC_SERVICE_TIE,
-                             reader_string(&it));
-    }
-    buffer_deinit(&services);
 }
 
 void consensus_agents_deinit(struct consensus *consensus)

@@ -97,50 +97,49 @@ static bool consensus_apply_has_worked_enough(const struct store_txn *txn)
            txn->work.bytes > (uint64_t)APPLY_BATCH_WORK_FACTOR * CONSENSUS_COMMAND_WORK_BYTES_MAX;
 }
 
-/* Applies a command, or returns STORE_EWORK if it needs too much work for the event loop. The limit
- * only decides which thread applies the command, so it cannot make servers diverge. */
-static int consensus_apply_command(struct store_txn *txn, const struct raft_entry *entry,
-                                   const struct command_observer *observer,
-                                   struct command_result *result)
+/* Applies a command. `txn` fails with STORE_EWORK if that needs too much work for the event loop.
+ * The limit only decides which thread applies the command, so it cannot make servers diverge. */
+static void consensus_apply_command(struct store_txn *txn, const struct raft_entry *entry,
+                                    const struct command_observer *observer,
+                                    struct command_result *result)
 {
     const struct slice command = slice_from(entry->data, entry->size);
 
     txn->work_max =
         (struct store_work){.operations = txn->work.operations + CONSENSUS_COMMAND_OPERATIONS_MAX,
                             .bytes = txn->work.bytes + CONSENSUS_COMMAND_WORK_BYTES_MAX};
-    const int rc = command_apply(txn, entry->term, entry->index, command, observer, result);
-
-    txn->work_max = (struct store_work){0};
-    if (rc == COMMAND_EUNKNOWN) {
+    if (command_apply(txn, entry->term, entry->index, command, observer, result) ==
+        COMMAND_EUNKNOWN) {
         consensus_apply_unknown(entry->index, result);
     }
-    return rc;
+    txn->work_max = (struct store_work){0};
 }
 
 /* Undoes a command that was interrupted. It restarts the transaction and applies the entries up to
  * `last` again, which gives the same results. A savepoint around each command would cost more,
- * because few commands are interrupted. Returns a store error code. */
-static int consensus_apply_undo(struct consensus *consensus, struct store_txn *txn, raft_index last)
+ * because few commands are interrupted. */
+static void consensus_apply_undo(struct consensus *consensus, struct store_txn *txn,
+                                 raft_index last)
 {
     const raft_index first = consensus->apply.batch.index + 1;
 
     store_write_abort(txn);
-    int rc = store_write_begin(consensus->store, txn);
-
-    for (raft_index index = first; rc == STORE_OK && index <= last; index++) {
+    store_write_begin(consensus->store, txn);
+    for (raft_index index = first; store_ok(txn) && index <= last; index++) {
         struct command_result result;
         struct raft_entry entry;
 
         if (!consensus_log_entry(consensus, index, &entry)) {
-            return STORE_ENOMEM; /* The entries are retried, as after a lack of memory. */
+            store_fail(txn, STORE_ENOMEM); /* The entries are retried, as after a lack of memory. */
+            return;
         }
         if (entry.type == RAFT_ENTRY_COMMAND) {
-            rc = command_apply(txn, entry.term, index, slice_from(entry.data, entry.size), NULL,
-                               &result);
+            /* The command is known, because it has been applied before. */
+            (void)command_apply(txn, entry.term, index, slice_from(entry.data, entry.size), NULL,
+                                &result);
         }
         consensus->apply.term = entry.term;
     }
-    return rc;
 }
 
 static struct command_observer consensus_apply_observer(struct consensus *consensus,
@@ -159,9 +158,9 @@ static struct command_observer consensus_apply_observer(struct consensus *consen
 
 /* Applies entries up to `last` in `txn`, stopping early at an entry that is for a worker. Sets
  * `*reached` to the last entry applied. The results of local clients' transactions are appended to
- * `responses`. Returns a store error code. */
-static int consensus_apply_batch(struct consensus *consensus, struct store_txn *txn,
-                                 raft_index last, struct buffer *responses, raft_index *reached)
+ * `responses`. */
+static void consensus_apply_batch(struct consensus *consensus, struct store_txn *txn,
+                                  raft_index last, struct buffer *responses, raft_index *reached)
 {
     struct consensus_run run = {0};
     size_t bytes = 0;
@@ -170,7 +169,7 @@ static int consensus_apply_batch(struct consensus *consensus, struct store_txn *
     assert(*reached == consensus->apply.index);
     assert(last > consensus->apply.index);
     assert(last <= consensus->apply_index);
-    for (raft_index index = consensus->apply.index + 1; index <= last; index++) {
+    for (raft_index index = consensus->apply.index + 1; store_ok(txn) && index <= last; index++) {
         struct consensus_proposal *proposal = consensus_write_at(consensus, index);
         struct command_result ignored;
         struct raft_entry entry;
@@ -184,11 +183,8 @@ static int consensus_apply_batch(struct consensus *consensus, struct store_txn *
             const struct slice command = slice_from(entry.data, entry.size);
             struct command_result *result =
                 proposal != NULL && proposal->term == entry.term ? &proposal->result : &ignored;
-            int rc = consensus_feature_level_guard(consensus, txn, &entry);
 
-            if (rc != STORE_OK) {
-                return rc;
-            }
+            consensus_feature_level_guard(consensus, txn, &entry);
             if (index == consensus->apply.slow_index || command_replaces_state(command)) {
                 consensus->apply.slow_index = index;
                 break;
@@ -198,14 +194,14 @@ static int consensus_apply_batch(struct consensus *consensus, struct store_txn *
             observer.responses = result == &ignored ? NULL : responses;
             consensus_metrics_applying(consensus, &run, command);
             assert(index == *reached + 1);
-            rc = consensus_apply_command(txn, &entry, &observer, result);
-            if (rc == STORE_EWORK &&
-                (rc = consensus_apply_undo(consensus, txn, *reached)) == STORE_OK) {
+            consensus_apply_command(txn, &entry, &observer, result);
+            if (txn->failure == STORE_EWORK) {
+                consensus_apply_undo(consensus, txn, *reached);
                 consensus->apply.slow_index = index;
                 break;
             }
-            if (rc != STORE_OK) {
-                return rc;
+            if (!store_ok(txn)) {
+                return;
             }
         }
         consensus->apply.term = entry.term;
@@ -222,7 +218,6 @@ static int consensus_apply_batch(struct consensus *consensus, struct store_txn *
     }
     consensus_metrics_applying(consensus, &run, SLICE_EMPTY);
     consensus->apply.batch.bytes += bytes;
-    return txn->changes.failed ? STORE_ENOMEM : txn->failure;
 }
 
 void consensus_apply_failed(struct consensus *consensus, int rc, uint64_t now_ms)
@@ -273,10 +268,11 @@ static void consensus_apply_respond(struct consensus *consensus, raft_index firs
     consensus_write_complete(consensus);
 }
 
-/* Commits the transaction, or aborts it if `rc` is an error. */
-static int consensus_apply_end(struct consensus *consensus, int rc)
+/* Ends the transaction, and commits it if it has applied an entry. Returns its first error. */
+static int consensus_apply_end(struct consensus *consensus)
 {
     struct consensus_applying *applying = &consensus->apply.batch;
+    int rc = applying->txn.failure;
 
     assert(!consensus->apply.held);
     assert(applying->index <= consensus->apply.index);
@@ -286,8 +282,7 @@ static int consensus_apply_end(struct consensus *consensus, int rc)
         if ((applying->txn.tables_written & 1 << STORE_ACL) != 0) {
             consensus->apply.acl_index = consensus->apply.index;
         }
-        /* The transaction remembers a failure, which the commit then reports. */
-        (void)store_applied_set(&applying->txn, consensus->apply.term, consensus->apply.index);
+        store_applied_set(&applying->txn, consensus->apply.term, consensus->apply.index);
         rc = store_write_commit(&applying->txn);
     }
     store_write_abort(&applying->txn); /* Does nothing after a commit. */
@@ -301,10 +296,10 @@ static int consensus_apply_end(struct consensus *consensus, int rc)
 
 int consensus_apply_flush(struct consensus *consensus)
 {
-    return consensus->apply.batch.open ? consensus_apply_end(consensus, STORE_OK) : STORE_OK;
+    return consensus->apply.batch.open ? consensus_apply_end(consensus) : STORE_OK;
 }
 
-static int consensus_apply_begin(struct consensus *consensus, uint64_t now_ms)
+static void consensus_apply_begin(struct consensus *consensus, uint64_t now_ms)
 {
     struct consensus_applying *applying = &consensus->apply.batch;
 
@@ -315,12 +310,12 @@ static int consensus_apply_begin(struct consensus *consensus, uint64_t now_ms)
         /* Reuse the open transaction, but mark it as not open while commands are applied. Otherwise
          * consensus_apply_flush could commit a partly applied command. */
         applying->open = false;
-        return STORE_OK;
+        return;
     }
     *applying = (struct consensus_applying){.index = consensus->apply.index,
                                             .term = consensus->apply.term,
                                             .due_ms = now_ms + APPLY_OPEN_MS};
-    return store_write_begin(consensus->store, &applying->txn);
+    store_write_begin(consensus->store, &applying->txn);
 }
 
 /* Returns whether the store's transaction may stay open after a batch, so that clients get their
@@ -342,6 +337,7 @@ void consensus_apply(struct consensus *consensus)
     const raft_index before = consensus->apply.index;
     raft_index last = consensus->apply_index;
     raft_index reached = before;
+    struct store_txn *txn = &consensus->apply.batch.txn;
     struct buffer responses = {0};
 
     assert(consensus->loop.in_iteration);
@@ -357,19 +353,16 @@ void consensus_apply(struct consensus *consensus)
     }
     const uint64_t start_ns = uv_hrtime();
 
-    int rc = consensus_apply_begin(consensus, now_ms);
-    if (rc == STORE_OK) {
-        rc = consensus_apply_batch(consensus, &consensus->apply.batch.txn, last, &responses,
-                                   &reached);
-    }
-    struct store_txn noted = store_changes_take(&consensus->apply.batch.txn);
+    consensus_apply_begin(consensus, now_ms);
+    consensus_apply_batch(consensus, txn, last, &responses, &reached);
+    struct store_txn noted = store_changes_take(txn);
 
     assert(consensus->apply.index == before);
     assert(reached <= last);
     consensus->apply.index = reached;
     consensus->apply.batch.open =
-        rc == STORE_OK && reached > before && consensus_apply_may_stay_open(consensus);
-    if (!consensus->apply.batch.open && consensus_apply_end(consensus, rc) != STORE_OK) {
+        store_ok(txn) && reached > before && consensus_apply_may_stay_open(consensus);
+    if (!consensus->apply.batch.open && consensus_apply_end(consensus) != STORE_OK) {
         buffer_deinit(&responses);
         store_changes_free(&noted);
         return;

@@ -59,14 +59,13 @@ static bool journal_takes_locks(struct consensus *consensus, struct slice comman
 {
     struct store_txn txn;
 
-    if (command_type_of(command) != COMMAND_SESSION_DESTROY ||
-        store_read_begin(consensus->store, &txn) != STORE_OK) {
+    if (command_type_of(command) != COMMAND_SESSION_DESTROY) {
         return false;
     }
+    store_read_begin(consensus->store, &txn);
     const bool locks = command_ends_locks(&txn, command);
 
-    store_read_end(&txn);
-    return locks;
+    return store_read_end(&txn) == STORE_OK && locks;
 }
 
 /* --- origin: the circumstances that are attached to a command --- */
@@ -93,16 +92,15 @@ static bool journal_precedes_switchover(struct consensus *consensus, struct slic
     uint64_t due_ms;
 
     if (command_type_of(command) != COMMAND_KV ||
-        !patroni_leader_key(command_deleted_key(command), &prefix) ||
-        store_read_begin(consensus->store, &txn) != STORE_OK) {
+        !patroni_leader_key(command_deleted_key(command), &prefix)) {
         return false;
     }
+    store_read_begin(consensus->store, &txn);
     const bool scheduled =
-        patroni_get(&txn, prefix, PATRONI_FAILOVER, SLICE_EMPTY, &request) == STORE_OK &&
+        patroni_find(&txn, prefix, PATRONI_FAILOVER, SLICE_EMPTY, &request) &&
         wall_parse(patroni_json_text(patroni_json_get(request.value, "scheduled_at")), &due_ms);
 
-    store_read_end(&txn);
-    return scheduled &&
+    return store_read_end(&txn) == STORE_OK && scheduled &&
            due_ms > consensus_wall_ms(consensus, consensus_now_ms(consensus)) + CLOCK_SKEW_MS;
 }
 
@@ -136,14 +134,14 @@ static bool journal_find_events(struct consensus *consensus, struct slice comman
 {
     struct store_txn txn;
 
-    if (origin->kind != JOURNAL_ORIGIN || store_read_begin(consensus->store, &txn) != STORE_OK) {
+    if (origin->kind != JOURNAL_ORIGIN) {
         return false;
     }
+    store_read_begin(consensus->store, &txn);
     const bool single = command_events_find(&txn, command, origin, events);
     struct reader it = reader_from(buffer_slice(events));
 
-    store_read_end(&txn);
-    if (events->size == 0 || events->failed) {
+    if (store_read_end(&txn) != STORE_OK || events->size == 0 || events->failed) {
         return false;
     }
     if (single) {

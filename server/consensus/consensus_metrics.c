@@ -66,39 +66,42 @@ static void consensus_metrics_contact(struct consensus *consensus, struct metric
     }
 }
 
+static uint64_t consensus_metrics_count_services(struct store_txn *txn)
+{
+    struct catalog_scan scan;
+    struct buffer next = {0};
+    struct slice name;
+    uint64_t count = 0;
+
+    catalog_names_begin(&scan, txn);
+    while (catalog_names_next(&scan, &name)) {
+        /* Skip the other instances, whose keys continue with a NUL. */
+        buffer_clear(&next);
+        buffer_printf(&next, "%.*s\1", (int)name.size, name.data);
+        catalog_scan_seek(&scan, store_bytes(txn, &next));
+        count++;
+    }
+    catalog_scan_end(&scan);
+    buffer_deinit(&next);
+    return count;
+}
+
 static void consensus_metrics_catalog(struct store *store, struct metrics *metrics)
 {
     struct store_txn txn;
-    struct catalog_scan scan;
-    struct buffer last = {0};
-    struct slice name;
-    uint64_t keys, nodes, instances, services = 0;
 
-    if (store_read_begin(store, &txn) != STORE_OK) {
-        return;
-    }
-    if (store_table_count(&txn, STORE_KV, &keys) == STORE_OK) {
+    store_read_begin(store, &txn);
+    const uint64_t keys = store_table_count(&txn, STORE_KV);
+    const uint64_t nodes = store_table_count(&txn, STORE_NODE);
+    const uint64_t instances = store_table_count(&txn, STORE_SERVICE);
+    const uint64_t services = consensus_metrics_count_services(&txn);
+
+    if (store_read_end(&txn) == STORE_OK) {
         metrics_gauge(metrics, METRIC_STATE_KV_ENTRIES, (double)keys);
-    }
-    if (store_table_count(&txn, STORE_NODE, &nodes) == STORE_OK &&
-        store_table_count(&txn, STORE_SERVICE, &instances) == STORE_OK &&
-        catalog_names_begin(&scan, &txn) == STORE_OK) {
-        while (catalog_names_next(&scan, &name) == STORE_OK) {
-            /* Skip the other instances, whose keys continue with a NUL. */
-            buffer_clear(&last);
-            buffer_printf(&last, "%.*s\1", (int)name.size, name.data);
-            services++;
-            if (last.failed || catalog_scan_seek(&scan, buffer_slice(&last)) != STORE_OK) {
-                break;
-            }
-        }
-        buffer_deinit(&last);
-        catalog_scan_end(&scan);
         metrics_gauge(metrics, METRIC_STATE_NODES, (double)nodes);
         metrics_gauge(metrics, METRIC_STATE_SERVICES, (double)services);
         metrics_gauge(metrics, METRIC_STATE_SERVICE_INSTANCES, (double)instances);
     }
-    store_read_end(&txn);
 }
 
 void consensus_metrics(struct consensus *consensus)

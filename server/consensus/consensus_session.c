@@ -108,28 +108,24 @@ static bool session_load_timers(struct consensus *consensus)
     struct store_txn txn;
 
     assert(consensus->role == RAFT_LEADER);
-    if (store_read_begin(consensus->store, &txn) != STORE_OK) {
-        return false;
-    }
     if (session_timers_new(&timers) != STORE_OK) {
         consensus_fatal("out of memory");
     }
-    int rc = session_scan_begin(&scan, &txn);
-
-    if (rc == STORE_OK) {
-        while ((rc = session_scan_next(&scan, &session)) == STORE_OK) {
-            if (session.ttl_ms > 0) {
-                session_load_timer(consensus, timers, &session);
-            }
+    store_read_begin(consensus->store, &txn);
+    session_scan_begin(&scan, &txn);
+    while (session_scan_next(&scan, &session)) {
+        if (session.ttl_ms > 0) {
+            session_load_timer(consensus, timers, &session);
         }
-        session_scan_end(&scan);
     }
-    store_read_end(&txn);
-    if (rc == STORE_ENOTFOUND) {
+    session_scan_end(&scan);
+    const bool complete = store_read_end(&txn) == STORE_OK;
+
+    if (complete) {
         session_timers_swap(consensus->sessions.timers, timers);
     }
     session_timers_free(timers);
-    return rc == STORE_ENOTFOUND;
+    return complete;
 }
 
 /* Starts the timers once a new leader has applied an entry of its own term, and again after a
@@ -307,23 +303,16 @@ static void session_on_reap_done(void *context, enum consensus_error error,
     }
 }
 
-static bool session_nothing_to_reap(struct consensus *consensus)
+static bool session_needs_reaping(struct consensus *consensus)
 {
     struct store_txn txn;
-    uint64_t tombstones = 1;
-    uint64_t delays = 1;
-    uint64_t staged = 1;
 
-    if (store_read_begin(consensus->store, &txn) != STORE_OK) {
-        return false;
-    }
-    if (store_table_count(&txn, STORE_TOMBSTONE, &tombstones) != STORE_OK ||
-        store_table_count(&txn, STORE_LOCK_DELAY, &delays) != STORE_OK ||
-        store_table_count(&txn, STORE_STAGED, &staged) != STORE_OK) {
-        tombstones = 1;
-    }
-    store_read_end(&txn);
-    return tombstones == 0 && delays == 0 && staged == 0;
+    store_read_begin(consensus->store, &txn);
+    const bool needed = store_table_count(&txn, STORE_TOMBSTONE) > 0 ||
+                        store_table_count(&txn, STORE_LOCK_DELAY) > 0 ||
+                        store_table_count(&txn, STORE_STAGED) > 0;
+
+    return store_read_end(&txn) == STORE_OK && needed;
 }
 
 /* Every 30 seconds, each server records its applied index. The leader then proposes to reap the
@@ -345,7 +334,7 @@ void consensus_session_reap(struct consensus *consensus)
     }
     assert(consensus->sessions.reap_mark_count < CONSENSUS_REAP_MARKS);
     consensus->sessions.reap_marks[consensus->sessions.reap_mark_count++] = consensus->apply.index;
-    if (consensus->role != RAFT_LEADER || session_nothing_to_reap(consensus)) {
+    if (consensus->role != RAFT_LEADER || !session_needs_reaping(consensus)) {
         return;
     }
     buffer_clear(&consensus->command);
@@ -357,54 +346,58 @@ void consensus_session_reap(struct consensus *consensus)
 
 /* --- renewals on the leader --- */
 
-/* Error code for a session that cannot be renewed yet. Either the timers have not started, or the
- * session's TTL has expired and its destruction may still be committed. The value differs from all
- * store error codes. */
-enum { SESSION_EAGAIN = -301 };
+enum session_renewal_result {
+    SESSION_RENEWED,
+    SESSION_MISSING,
+    /* The session may still exist. It must not be reported as ended, because the client would
+     * abandon a live session. */
+    SESSION_UNDECIDED,
+};
 
-/* Restarts the timer of a session that has a TTL. Returns 0 or SESSION_EAGAIN. */
-static int session_renew_timer(struct consensus *consensus, const struct session *session,
-                               struct slice sender)
+/* Restarts the timer of a session that has a TTL. Returns false if that is not possible yet. Either
+ * the timers have not started, or the TTL has expired and the session's destruction may still be
+ * committed. */
+static bool session_renew_timer(struct consensus *consensus, const struct uuid *id, uint64_t ttl_ms,
+                                struct slice sender)
 {
     struct session_timers *timers = consensus->sessions.timers;
-    const struct session_timer *timer = session_timers_find(timers, &session->id);
+    const struct session_timer *timer = session_timers_find(timers, id);
     const uint64_t now_ms = consensus_now_ms(consensus);
 
     /* Every acknowledged renewal must reach a running timer. Otherwise the timer that the previous
      * leader passed on would replace it. */
     if (!consensus_leader_is_ready(consensus) || timer == NULL ||
-        timer->ending_index > consensus->apply.index ||
-        consensus_early_is_ending(consensus, &session->id)) {
-        return SESSION_EAGAIN;
+        timer->ending_index > consensus->apply.index || consensus_early_is_ending(consensus, id)) {
+        return false;
     }
-    if (session_timers_reset(timers, &session->id, session->ttl_ms, now_ms) != STORE_OK) {
+    if (session_timers_reset(timers, id, ttl_ms, now_ms) != STORE_OK) {
         consensus_fatal("out of memory");
     }
-    session_timers_renewed(timers, &session->id, now_ms, consensus->apply.index, sender);
-    return STORE_OK;
+    session_timers_renewed(timers, id, now_ms, consensus->apply.index, sender);
+    return true;
 }
 
-/* Restarts the session's timer and sets `*found` to whether the session exists. The store must be
- * up to date. After an error the session may still exist. The caller must then not report the
- * session as ended, because the client would abandon a live session. */
-static int session_touch(struct consensus *consensus, const struct uuid *id, struct slice sender,
-                         bool *found)
+/* Restarts the session's timer, if it has one. The store must be up to date. */
+static enum session_renewal_result session_touch(struct consensus *consensus, const struct uuid *id,
+                                                 struct slice sender)
 {
     struct session session;
     struct store_txn txn;
-    int rc = store_read_begin(consensus->store, &txn);
 
     assert(consensus->role == RAFT_LEADER); /* Only the leader has timers. */
-    if (rc != STORE_OK) {
-        return rc;
+    store_read_begin(consensus->store, &txn);
+    const bool found = session_find(&txn, id, &session);
+
+    if (store_read_end(&txn) != STORE_OK) {
+        return SESSION_UNDECIDED;
     }
-    rc = session_get(&txn, id, &session);
-    *found = rc == STORE_OK;
-    if (*found && session.ttl_ms > 0) {
-        rc = session_renew_timer(consensus, &session, sender);
+    if (!found) {
+        return SESSION_MISSING;
     }
-    store_read_end(&txn);
-    return store_ignore_missing(rc);
+    if (session.ttl_ms > 0 && !session_renew_timer(consensus, id, session.ttl_ms, sender)) {
+        return SESSION_UNDECIDED;
+    }
+    return SESSION_RENEWED;
 }
 
 /* Restarts the timer as soon as a renewal arrives, if the renewal has to wait for entries to be
@@ -412,11 +405,9 @@ static int session_touch(struct consensus *consensus, const struct uuid *id, str
 static void session_touch_early(struct consensus *consensus, const struct uuid *id,
                                 struct slice sender)
 {
-    bool found;
-
     if (consensus->apply.index < consensus->apply_index) {
         /* Only the second session_touch, after the wait, decides on the response. */
-        (void)session_touch(consensus, id, sender, &found);
+        (void)session_touch(consensus, id, sender);
     }
 }
 
@@ -445,20 +436,22 @@ static void session_on_remote_read(void *context, enum consensus_error error,
 {
     struct consensus_remote_renewal *remote = context;
     struct consensus *consensus = remote->consensus;
-    bool found = false;
+    enum session_renewal_result result = SESSION_UNDECIDED;
 
     (void)freshness;
     assert(remote->read.state == READ_DONE); /* The read is freed with the renewal. */
     assert(CONSENSUS_IS_LISTED(remote));
     TAILQ_REMOVE(&consensus->sessions.remote_renewals, remote, entry);
-    if (error != CONSENSUS_OK || consensus->role != RAFT_LEADER ||
-        session_touch(consensus, &remote->id, slice_from(remote->sender, remote->sender_size),
-                      &found) != STORE_OK) {
+    if (error == CONSENSUS_OK && consensus->role == RAFT_LEADER) {
+        result =
+            session_touch(consensus, &remote->id, slice_from(remote->sender, remote->sender_size));
+    }
+    if (result == SESSION_UNDECIDED) {
         /* Respond with MESSAGE_NOT_LEADER whatever the failure was, because that status makes the
          * follower resend the renewal. */
         session_respond_remote(consensus, remote, MESSAGE_NOT_LEADER, false);
     } else {
-        session_respond_remote(consensus, remote, MESSAGE_OK, found);
+        session_respond_remote(consensus, remote, MESSAGE_OK, result == SESSION_RENEWED);
     }
     free(remote);
 }
@@ -561,12 +554,10 @@ static bool session_is_here(struct consensus *consensus, const struct uuid *id)
     struct session session;
     struct store_txn txn;
 
-    if (store_read_begin(consensus->store, &txn) != STORE_OK) {
-        return false;
-    }
-    const bool here = session_get(&txn, id, &session) == STORE_OK;
-    store_read_end(&txn);
-    return here;
+    store_read_begin(consensus->store, &txn);
+    const bool here = session_find(&txn, id, &session);
+
+    return store_read_end(&txn) == STORE_OK && here;
 }
 
 void consensus_on_renewed(struct consensus *consensus, raft_id from, struct slice payload)
@@ -617,12 +608,16 @@ static void session_on_local_read(void *context, enum consensus_error error,
         if (renewal->state != READ_SENT || renewal->request != local->request) {
             continue;
         }
-        if (error != CONSENSUS_OK || consensus->role != RAFT_LEADER ||
-            session_touch(consensus, &renewal->id, buffer_slice(&renewal->sender),
-                          &renewal->found) != STORE_OK) {
+        enum session_renewal_result result = SESSION_UNDECIDED;
+
+        if (error == CONSENSUS_OK && consensus->role == RAFT_LEADER) {
+            result = session_touch(consensus, &renewal->id, buffer_slice(&renewal->sender));
+        }
+        if (result == SESSION_UNDECIDED) {
             /* The renewal is retried after the next periodic timeout check. */
             renewal->state = READ_QUEUED;
         } else {
+            renewal->found = result == SESSION_RENEWED;
             renewal->index = consensus->apply.index;
             renewal->state = READ_WAITING;
             consensus_wake(consensus);

@@ -32,8 +32,9 @@ static void fuzz_apply(struct store_txn *txn, uint64_t index, const struct acl_f
     struct buffer changes = {0}, command = {0};
     struct acl_difference difference = {.out = &changes};
     struct command_result result;
-    int rc = acl_difference(fetched, txn, 1, &difference);
+    int rc = 0;
 
+    acl_difference(fetched, txn, 1, &difference);
     for (struct reader it = reader_from(buffer_slice(&changes)); rc == 0 && it.at < it.end;) {
         buffer_clear(&command);
         command_encode_acl_copy(
@@ -53,9 +54,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct store_txn txn;
 
     (void)acl_source_parse(lists, &source);
-    if (store_write_begin(fuzz_store(), &txn) != 0) {
-        abort();
-    }
+    store_write_begin(fuzz_store(), &txn);
     for (size_t round = 0; round < 2; round++) {
         struct acl_fetched fetched = {.whole = {true, true, true}};
         bool ok = acl_fetched_init(&fetched);
@@ -78,6 +77,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         }
         acl_fetched_deinit(&fetched);
     }
+    assert(store_ok(&txn));
     store_write_abort(&txn);
     json_decref(lists);
     return 0;

@@ -46,10 +46,9 @@ static struct store *fuzz_store(enum feature_level level)
 
 static uint64_t fuzz_checksum(struct store_txn *txn)
 {
-    uint64_t checksum = 0;
-    const int rc = store_checksum(txn, &checksum);
+    const uint64_t checksum = store_checksum(txn);
 
-    assert(rc == 0);
+    assert(store_ok(txn));
     return checksum;
 }
 
@@ -58,9 +57,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct store_txn txn = {0};
     struct command_result result;
     struct reader reader = reader_from(slice_from((const char *)data, size));
-    int rc = store_write_begin(fuzz_store(fuzz_level(reader)), &txn);
 
-    assert(rc == 0);
+    store_write_begin(fuzz_store(fuzz_level(reader)), &txn);
     for (uint64_t index = 1; index <= FUZZ_COMMANDS_MAX && !reader_done(&reader); index++) {
         const struct slice bytes = reader_bytes(&reader, reader_u16(&reader));
         if (reader.failed) {
@@ -74,7 +72,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         const bool valid = command_valid(command);
         const uint64_t before = fuzz_checksum(&txn);
 
-        rc = command_apply(&txn, 1, index, command, NULL, &result);
+        const int rc = command_apply(&txn, 1, index, command, NULL, &result);
+
         assert(rc == (valid ? 0 : COMMAND_EUNKNOWN));
         if (!valid || result.status != COMMAND_DONE) {
             assert(fuzz_checksum(&txn) == before);

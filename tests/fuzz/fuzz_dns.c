@@ -20,7 +20,7 @@ static struct dns_zone *zones[FUZZ_SETTINGS];
 static void fixture_empty(void)
 {
     dns_cache_free(resolver->cache);
-    store_read_end(&fixture.txn);
+    DNS_REQUIRE(store_read_end(&fixture.txn) == STORE_OK);
     dns_fixture_close(&fixture);
     dns_resolver_free(resolver);
     for (size_t i = 0; i < FUZZ_SETTINGS; i++) {
@@ -53,7 +53,8 @@ static void fixture_fill(void)
                                                                    .service = "many",
                                                                    .meta = "some metadata"});
     }
-    DNS_REQUIRE(store_read_begin(fixture.store, &fixture.txn) == 0);
+    store_read_begin(fixture.store, &fixture.txn);
+    DNS_REQUIRE(store_ok(&fixture.txn));
     fixture.config.alt_domain = "alt.example";
     fixture.config.service_ttls[0] = (struct dns_service_ttl){"w*", 5};
     fixture.config.service_ttl_count = 1;

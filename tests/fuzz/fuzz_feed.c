@@ -94,14 +94,13 @@ static void fuzz_edits(struct store *store, struct slice edits)
     struct feed *feed = feed_new(watches, "dc1");
     struct subscriptions *all = subscriptions_new(feed);
 
-    if (store_read_begin(store, &txn) == STORE_OK) {
-        const int rc = subscription_poll_run(
-            all, &poll, &txn, &(struct caller){.unrestricted = true}, false, &response);
+    store_read_begin(store, &txn);
+    const enum subscription_result outcome = subscription_poll_run(
+        all, &poll, &txn, &(struct caller){.unrestricted = true}, false, &response);
+    const int rc = store_read_end(&txn);
 
-        assert(rc == SUBSCRIPTION_RESPONDS);
-        assert(feed_response_get(buffer_slice(&response), &head, &sections));
-        store_read_end(&txn);
-    }
+    assert(rc == STORE_OK && outcome == SUBSCRIPTION_RESPONDS);
+    assert(feed_response_get(buffer_slice(&response), &head, &sections));
     subscriptions_free(all);
     feed_free(feed);
     watch_table_free(watches); /* It asserts that no watch remains. */

@@ -33,24 +33,25 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct journal_entry entry;
     struct store_txn txn;
     struct buffer out = {0};
-    int rc = store != NULL ? 0 : store_open(&(struct store_options){0}, &store, NULL);
+    const int rc = store != NULL ? 0 : store_open(&(struct store_options){0}, &store, NULL);
 
-    rc = rc != 0 ? rc : store_write_begin(store, &txn);
-    while (rc == 0 && journal_decode(reader_bytes(&it, reader_u8(&it)), &entry) &&
+    assert(rc == 0);
+    store_write_begin(store, &txn);
+    while (journal_decode(reader_bytes(&it, reader_u8(&it)), &entry) &&
            entry.kind != JOURNAL_ORIGIN) {
         check_reencoding(&entry);
-        rc = journal_append(&txn, &entry);
+        journal_append(&txn, &entry);
     }
     struct inquiry *inquiry = explain_begin(&question);
 
-    for (bool done = false; rc == 0 && !done;) {
-        rc = explain_step(inquiry, &txn, &out, &(uint64_t){0}, &done);
+    for (bool done = false; store_ok(&txn) && !done;) {
+        done = explain_step(inquiry, &txn, &out, &(uint64_t){0});
     }
     explain_free(inquiry);
     json_t *response =
         json_loadb(out.data, out.size, JSON_ALLOW_NUL | JSON_DECODE_INT_AS_REAL, NULL);
 
-    assert(rc == 0 && response != NULL);
+    assert(store_ok(&txn) && response != NULL);
     json_decref(response);
     buffer_deinit(&out);
     store_write_abort(&txn);

@@ -143,7 +143,8 @@ static void fuzz_predict(struct slice input)
 static void fuzz_declare(struct store_txn *txn, struct slice input)
 {
     struct buffer members = {0};
-    const int rc = node_members_list(txn, SLICE_LITERAL("n"), &members);
+
+    node_members_list(txn, SLICE_LITERAL("n"), &members);
     struct declare_facts facts = {.url = SLICE_LITERAL("http://localhost:8008/primary"),
                                   .passed = true,
                                   .body = input,
@@ -151,7 +152,7 @@ static void fuzz_declare(struct store_txn *txn, struct slice input)
                                   .node_address = SLICE_LITERAL("1"),
                                   .current = {.leader_key = input, .member = input}};
 
-    assert(rc == 0);
+    assert(store_ok(txn));
     (void)declare_decide(&facts);
     facts.members = input;
     (void)declare_decide(&facts);
@@ -176,20 +177,20 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct patroni_health shown, counted;
     struct store_txn txn;
     struct buffer out = {0};
-    int rc = store != NULL ? 0 : store_open(&(struct store_options){0}, &store, NULL);
+    const int rc = store != NULL ? 0 : store_open(&(struct store_options){0}, &store, NULL);
 
-    rc = rc != 0 ? rc : store_write_begin(store, &txn);
     assert(rc == 0);
+    store_write_begin(store, &txn);
     (void)claim_record_valid(slice_from(input.data, size / 2),
                              slice_from(input.data + size / 2, size - size / 2));
     fuzz_strings(input);
     fuzz_predict(input);
     fuzz_write(&txn, input);
-    rc = patroni_evaluate(&view, &txn, SLICE_LITERAL("pg/leader"), &out, &shown);
-    rc = rc != 0 ? rc : patroni_evaluate(&view, &txn, SLICE_LITERAL("pg/leader"), NULL, &counted);
+    patroni_evaluate(&view, &txn, SLICE_LITERAL("pg/leader"), &out, &shown);
+    patroni_evaluate(&view, &txn, SLICE_LITERAL("pg/leader"), NULL, &counted);
     json_t *status = json_loadb(out.data, out.size, JSON_ALLOW_NUL, NULL);
 
-    assert(rc == 0 && status != NULL);
+    assert(store_ok(&txn) && status != NULL);
     assert(memcmp(shown.has, counted.has, sizeof(shown.has)) == 0);
     json_decref(status);
     buffer_clear(&out);
@@ -197,8 +198,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     assert(patroni_json_is_object(buffer_slice(&out)));
     (void)patroni_key_split(input, &(struct slice){0}, &(struct slice){0});
     buffer_deinit(&out);
-    rc = primary_switch(&(struct primary_write){.txn = &txn, .index = 1}, true);
-    assert(rc == 0);
+    primary_switch(&(struct primary_write){.txn = &txn, .index = 1}, true);
     fuzz_declare(&txn, input);
     store_write_abort(&txn);
     return 0;

@@ -19,12 +19,17 @@ static struct store_txn *fuzz_txn(void)
     char id[UUID_TEXT_BYTES + 1];
     struct errmsg err;
 
-    if (store == NULL &&
-        (store_open(&options, &store, &err) != 0 || store_write_begin(store, &txn) != 0 ||
-         !site_token_key_id(KEY, id) ||
-         acl_apply(&txn, 1, ACL_CREATE,
-                   &(struct acl_record){.kind = ACL_TOKEN, .id = slice_from_text(id), .name = KEY},
-                   &err) != 0)) {
+    if (store != NULL) {
+        return &txn;
+    }
+    if (store_open(&options, &store, &err) != 0) {
+        abort();
+    }
+    store_write_begin(store, &txn);
+    if (!site_token_key_id(KEY, id) ||
+        acl_apply(&txn, 1, ACL_CREATE,
+                  &(struct acl_record){.kind = ACL_TOKEN, .id = slice_from_text(id), .name = KEY},
+                  &err) != 0) {
         abort();
     }
     return &txn;
@@ -34,10 +39,11 @@ static void fuzz_secret(struct slice secret, const struct site_token *valid)
 {
     struct site_grant grant;
     struct acl_record token;
-    const int rc = site_token_verify(fuzz_txn(), secret, &token, &grant);
+    const bool accepted = site_token_authenticate(fuzz_txn(), secret, &token, &grant);
 
-    assert(rc == (slice_equal(secret, slice_from_text(valid->secret)) ? 0 : STORE_ENOTFOUND));
+    assert(accepted == slice_equal(secret, slice_from_text(valid->secret)));
     (void)site_token_id_is_issued(fuzz_txn(), secret);
+    assert(store_ok(fuzz_txn()));
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)

@@ -83,27 +83,25 @@ static void fuzz_file(const uint8_t *bytes, size_t size)
 static uint64_t fuzz_checksum(void)
 {
     struct store_txn txn;
-    uint64_t checksum = 0;
 
-    int rc = store_read_begin(fuzz.store, &txn);
+    store_read_begin(fuzz.store, &txn);
+    const uint64_t checksum = store_checksum(&txn);
+    const int rc = store_read_end(&txn);
+
     assert(rc == STORE_OK);
-    rc = store_checksum(&txn, &checksum);
-    assert(rc == STORE_OK);
-    store_read_end(&txn);
     return checksum;
 }
 
 /* A snapshot takes its level from the state, in which the fuzzer may have put any record. */
 static bool fuzz_level_is_supported(void)
 {
-    enum feature_level level;
     struct store_txn txn;
-    int rc = store_read_begin(fuzz.store, &txn);
 
-    assert(rc == STORE_OK);
-    rc = feature_level_get(&txn, &level);
-    store_read_end(&txn);
-    return rc == STORE_OK && level <= FEATURE_LEVEL_MAX;
+    store_read_begin(fuzz.store, &txn);
+    assert(store_ok(&txn));
+    const enum feature_level level = feature_level_get(&txn);
+
+    return store_read_end(&txn) == STORE_OK && level <= FEATURE_LEVEL_MAX;
 }
 
 /* Gives the fuzzed snapshot file the name that matches its metadata, and tries to load it. If that

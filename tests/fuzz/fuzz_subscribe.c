@@ -43,15 +43,15 @@ size_t upstream_exchange_count(const struct upstream *upstream)
     return remotes_open < 4 ? remotes_open : ROUTER_CLIENT_REQUESTS_MAX;
 }
 
-struct remote_watch *remote_watch_new(const struct subscribe_options *options,
-                                      const struct message_request *request,
-                                      remote_watch_handler on_change, void *context)
+int remote_watch_new(const struct subscribe_options *options, const struct message_request *request,
+                     remote_watch_handler on_change, void *context, struct remote_watch **out)
 {
     (void)options;
     (void)request;
     remotes_open++;
     remotes[remotes_begun] = (struct remote_watch){on_change, context};
-    return &remotes[remotes_begun++];
+    *out = &remotes[remotes_begun++];
+    return STORE_OK;
 }
 
 void remote_watch_free(struct remote_watch *watch)
@@ -72,17 +72,20 @@ static void fuzz_remote(uint8_t choice)
     if (watch->on_change == NULL) {
         return;
     }
-    if (choice < 224 && store_read_begin(fixture.server.store, &txn) == STORE_OK) {
+    if (choice < 224) {
         struct feed *feed = feed_new(fixture.server.watches, "dc2");
         struct feed_follower follower = {0};
 
-        if (feed_follow(feed, &follower, &view_format, SLICE_LITERAL("web")) &&
-            feed_read(&follower, &txn, &view) == STORE_OK) {
+        store_read_begin(fixture.server.store, &txn);
+        if (feed_follow(feed, &follower, &view_format, SLICE_LITERAL("web"))) {
+            view = feed_read(&follower, &txn);
+        }
+        if (view != NULL) {
             feed_view_ref(view)->index = choice / 4;
         }
         feed_unfollow(&follower);
         feed_free(feed);
-        store_read_end(&txn);
+        fake_read_end(&txn);
     }
     watch->on_change(watch->context, view, 100, "failed");
     feed_view_unref(view);

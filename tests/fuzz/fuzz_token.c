@@ -29,10 +29,12 @@ static bool fuzz_was_written(void)
     struct store_txn txn;
     struct kv_entry entry;
 
-    assert(store_read_begin(fixture.server.store, &txn) == STORE_OK);
-    const bool written = kv_get(&txn, SLICE_LITERAL("a"), &entry) == STORE_OK;
+    store_read_begin(fixture.server.store, &txn);
+    const bool written = kv_find(&txn, SLICE_LITERAL("a"), &entry);
 
-    store_read_end(&txn);
+    const int rc = store_read_end(&txn);
+
+    assert(rc == STORE_OK);
     return written;
 }
 

@@ -55,18 +55,20 @@ static void session_start_timers(struct sim *sim, size_t node)
     struct session session;
     struct store_txn txn;
 
-    if (store_read_begin(server->store, &txn) != STORE_OK) {
+    store_read_begin(server->store, &txn);
+    if (!store_ok(&txn)) {
+        store_read_abort(&txn);
         return; /* The commit before the read failed. The next tick tries again. */
     }
     session_timers_clear(server->timers);
-    sim_require(sim, session_scan_begin(&scan, &txn) == STORE_OK, "no scan");
-    while (session_scan_next(&scan, &session) == STORE_OK) {
+    session_scan_begin(&scan, &txn);
+    while (session_scan_next(&scan, &session)) {
         if (session.ttl_ms > 0) {
             session_reset(sim, node, &session.id, session.ttl_ms);
         }
     }
     session_scan_end(&scan);
-    store_read_end(&txn);
+    sim_require(sim, store_read_end(&txn) == STORE_OK, "no scan");
     server->timers_term = sim->nodes[node].term;
     server->held_ms = 0;
 }

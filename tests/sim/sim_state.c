@@ -42,13 +42,12 @@ static void state_read_applied(struct sim *sim, size_t node)
     struct sim_server *server = &sim->full->servers[node];
     struct store_txn txn;
 
-    state_require(sim, node, store_read_begin(server->store, &txn), "read");
-    state_require(sim, node, store_applied_get(&txn, &server->applied_term, &server->applied),
-                  "read");
+    store_read_begin(server->store, &txn);
+    store_applied_get(&txn, &server->applied_term, &server->applied);
     if (server->applied > 0) {
         sim_verify_state(sim, node, &txn);
     }
-    store_read_end(&txn);
+    state_require(sim, node, store_read_end(&txn), "read");
 }
 
 void sim_state_wipe(struct sim *sim, size_t node)
@@ -62,7 +61,7 @@ void sim_state_wipe(struct sim *sim, size_t node)
     server->store = stores[node];
     server->shown = 0;
     sim_txn_init(sim, node);
-    state_require(sim, node, store_load_begin(server->store, &load), "wipe");
+    store_load_begin(server->store, &load);
     state_require(sim, node, store_load_commit(&load, 0, 0), "wipe");
     found_store(server->store);
     server->applied = 0;
@@ -235,10 +234,9 @@ static void state_get(struct sim *sim, const struct sim_op *op, struct store_txn
 
     sim_verify_read(sim, op, index);
     sim_key(op->key, key);
-    const int rc = kv_get(txn, slice_from_text(key), &entry);
-    *response = (struct sim_response){.ok = true, .found = rc == STORE_OK};
-    if (rc != STORE_ENOTFOUND) {
-        state_require(sim, op->node, rc, "read");
+    *response =
+        (struct sim_response){.ok = true, .found = kv_find(txn, slice_from_text(key), &entry)};
+    if (response->found) {
         sim_require(sim, entry.value.size == sizeof(response->value), "a value that nobody wrote");
         memcpy(&response->value, entry.value.data, sizeof(response->value));
         response->index = entry.modify_index;
@@ -252,14 +250,15 @@ bool sim_state_get(struct sim *sim, const struct sim_op *op, struct sim_response
     raft_index index;
     raft_term term;
 
-    const int rc = store_read_begin(server->store, &txn);
-    if (rc == STORE_EFULL) {
+    store_read_begin(server->store, &txn);
+    if (txn.failure == STORE_EFULL) {
+        store_read_abort(&txn);
         return false;
     }
-    state_require(sim, op->node, rc, "read");
-    state_require(sim, op->node, store_applied_get(&txn, &term, &index), "read");
+    store_applied_get(&txn, &term, &index);
+    state_require(sim, op->node, txn.failure, "read");
     state_get(sim, op, &txn, index, response);
-    store_read_end(&txn);
+    state_require(sim, op->node, store_read_end(&txn), "read");
     return true;
 }
 
@@ -268,10 +267,9 @@ bool sim_state_session(struct sim *sim, size_t node, size_t session)
     struct session found;
     struct store_txn txn;
 
-    state_require(sim, node, store_read_begin(sim->full->servers[node].store, &txn), "read");
-    const int rc = session_get(&txn, &sim->full->sessions[session].id, &found);
-    sim_require(sim, rc == STORE_OK || rc == STORE_ENOTFOUND, "server %zu: read: %s", node + 1,
-                store_strerror(rc));
-    store_read_end(&txn);
-    return rc == STORE_OK;
+    store_read_begin(sim->full->servers[node].store, &txn);
+    const bool exists = session_find(&txn, &sim->full->sessions[session].id, &found);
+
+    state_require(sim, node, store_read_end(&txn), "read");
+    return exists;
 }

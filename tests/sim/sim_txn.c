@@ -48,8 +48,9 @@ static int txn_commit(struct sim *sim, size_t node)
         txn_roll_back(sim, node);
         return STORE_EFULL;
     }
-    int rc = store_applied_set(&txn->write, server->applied_term, server->applied);
-    rc = rc != STORE_OK ? rc : store_write_commit(&txn->write);
+    store_applied_set(&txn->write, server->applied_term, server->applied);
+    const int rc = store_write_commit(&txn->write);
+
     sim_require(sim, rc == STORE_OK, "server %zu: commit: %s", node + 1, store_strerror(rc));
     store_changes_free(&txn->write);
     txn->failed = false;
@@ -89,8 +90,7 @@ struct store_txn *sim_txn_begin_batch(struct sim *sim, size_t node)
     txn->index = server->applied;
     txn->term = server->applied_term;
     txn->due_ms = sim->now_ms + sim->parameters.txn_open_ms;
-    const int rc = store_write_begin(server->store, &txn->write);
-    sim_require(sim, rc == STORE_OK, "server %zu: apply: %s", node + 1, store_strerror(rc));
+    store_write_begin(server->store, &txn->write);
     return &txn->write;
 }
 

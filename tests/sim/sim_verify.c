@@ -53,9 +53,9 @@ void sim_verify_result(struct sim *sim, size_t node, raft_index index,
 void sim_verify_state(struct sim *sim, size_t node, struct store_txn *txn)
 {
     const struct sim_server *server = &sim->full->servers[node];
-    uint64_t checksum = 0;
+    uint64_t checksum = store_checksum(txn);
 
-    sim_require(sim, store_checksum(txn, &checksum) == STORE_OK, "no checksum");
+    sim_require(sim, store_ok(txn), "server %zu: %s", node + 1, store_strerror(txn->failure));
     uint64_t *known =
         verify_cell(sim, &sim->full->checksums, &sim->full->checksum_capacity, server->applied);
     checksum = checksum == 0 ? 1 : checksum;
@@ -91,9 +91,10 @@ static size_t verify_holder(struct sim *sim, struct store_txn *txn, size_t lock)
     char key[16];
 
     sim_lock_key(lock, key);
-    const int rc = kv_get(txn, slice_from_text(key), &entry);
-    sim_require(sim, rc == STORE_OK || rc == STORE_ENOTFOUND, "a key cannot be read");
-    return rc == STORE_OK && !uuid_is_zero(&entry.session) ? sim_session_of(&entry.session) : 0;
+    const bool found = kv_find(txn, slice_from_text(key), &entry);
+
+    sim_require(sim, store_ok(txn), "a key cannot be read");
+    return found && !uuid_is_zero(&entry.session) ? sim_session_of(&entry.session) : 0;
 }
 
 static void verify_lock(struct sim *sim, struct store_txn *txn, size_t at,
@@ -148,7 +149,7 @@ static void verify_check(struct sim *sim, struct store_txn *txn)
         const struct sim_session *session = &sim->full->sessions[i];
         struct session found;
         if (session->checked && session->created && !session->ended) {
-            sim_require(sim, session_get(txn, &session->id, &found) == STORE_ENOTFOUND,
+            sim_require(sim, !session_find(txn, &session->id, &found),
                         "session %zu lives on with a critical check", i);
         }
     }

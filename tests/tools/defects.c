@@ -48,23 +48,21 @@ static void misbehave(void)
     }
 }
 
-int __wrap_kv_set(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
-                  uint64_t flags)
+void __wrap_kv_set(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
+                   uint64_t flags)
 {
     misbehave();
     if (is_selected("lost-write") && memchr(key.data, '7', key.size) != NULL) {
-        return STORE_OK;
+        return;
     }
-    return __real_kv_set(txn, index, key, value, flags);
+    __real_kv_set(txn, index, key, value, flags);
 }
 
-int __wrap_kv_lock(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
-                   uint64_t flags, const struct uuid *session, bool *granted)
+bool __wrap_kv_lock(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
+                    uint64_t flags, const struct uuid *session)
 {
     misbehave();
-    const int rc = __real_kv_lock(txn, index, key, value, flags, session, granted);
-    if (is_selected("second-holder")) {
-        *granted = true;
-    }
-    return rc;
+    const bool granted = __real_kv_lock(txn, index, key, value, flags, session);
+
+    return granted || is_selected("second-holder");
 }

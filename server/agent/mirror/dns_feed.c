@@ -245,8 +245,14 @@ static struct upstream_call *fetch_send(struct feed_fetch *fetch, struct upstrea
     if (options->agent.upstream != NULL) {
         return upstream_call(options->agent.upstream, request, fetch_on_response, fetch);
     }
-    if (!acl_may_travel(options->agent.store, request->token)) {
+    struct store_txn txn;
+
+    store_read_begin(options->agent.store, &txn);
+    if (!acl_may_travel(&txn, request->token)) {
         request->token = SLICE_EMPTY;
+    }
+    if (store_read_end(&txn) != STORE_OK) {
+        return NULL; /* Without its token, the request could get an empty list. */
     }
     return router_call(options->agent.router, slice_from_text(options->datacenter), request,
                        fetch_on_response, fetch);
@@ -585,11 +591,7 @@ static int feed_clear(struct dns_feed *feed)
     if (feed->snapshots != NULL && snapshot_remove_all(feed->snapshots, &err) != 0) {
         log_write(LOG_WARN, "agent.dns", "failed to delete the saved DNS mirror: %s", err.text);
     }
-    const int rc = store_load_begin(feed->store, &nothing);
-
-    if (rc != 0) {
-        return rc;
-    }
+    store_load_begin(feed->store, &nothing);
     return store_load_commit(&nothing, 0, 0);
 }
 
@@ -606,7 +608,7 @@ static int feed_open(struct dns_feed *feed, struct errmsg *err)
         feed_path(feed->options.agent.config, feed->options.datacenter, path)) {
         feed_load(feed, path);
     }
-    feed->stamp_ms = mirror_stamp_get(feed->store);
+    const int rc = mirror_stamp_get(feed->store, &feed->stamp_ms);
     const uint64_t age_ms = duration_since_ms(feed->stamp_ms, wall_now_ms());
     /* A time in the future means that the clock was set back, so the age is not known. */
     const bool dated = feed->stamp_ms != 0 && feed->stamp_ms <= wall_now_ms();
@@ -616,7 +618,11 @@ static int feed_open(struct dns_feed *feed, struct errmsg *err)
     if (dated && feed->options.datacenter != NULL) {
         feed->loaded_fresh_ms = (int64_t)dns_feed_now_ms() - (int64_t)age_ms;
     }
-    if (dated && age_ms > SAVED_DAYS_MAX * UINT64_C(24) * 3600 * MS_PER_S) {
+    if (rc != STORE_OK) {
+        log_write(LOG_WARN, "agent.dns",
+                  "discarding the saved DNS mirror, whose age cannot be read: %s",
+                  store_strerror(rc));
+    } else if (dated && age_ms > SAVED_DAYS_MAX * UINT64_C(24) * 3600 * MS_PER_S) {
         log_write(LOG_WARN, "agent.dns",
                   "discarding the saved DNS mirror, whose last contact with the servers was more "
                   "than %d days ago",

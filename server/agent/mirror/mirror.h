@@ -170,7 +170,7 @@ uint64_t mirror_fresh_ms(const struct mirror *mirror, uint64_t now_ms);
 /* Records a Unix time in milliseconds in a mirror's store, to be saved with it. Returns 0 or a
  * store error. */
 int mirror_stamp_put(struct store *store, uint64_t wall_ms);
-/* Returns the time from mirror_stamp_put, or 0 if there is none. */
-uint64_t mirror_stamp_get(struct store *store);
+/* Gets the time from mirror_stamp_put, or 0 if there is none. Returns 0 or a store error. */
+int mirror_stamp_get(struct store *store, uint64_t *wall_ms);
 
 #endif

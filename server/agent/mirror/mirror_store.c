@@ -78,19 +78,39 @@ static bool mark_decode(struct slice value, struct mark *out)
     return !reader.failed; /* A later release may append optional fields. */
 }
 
-static int mark_get(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
-                    struct mark *out)
+static bool mark_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
+                      struct mark *out)
 {
     char key[MARK_KEY_BYTES];
     struct slice value;
-    const int rc = name.size > MIRROR_NAME_BYTES_MAX
-                       ? STORE_ENOTFOUND
-                       : store_get(txn, STORE_SETTING, mark_key(key, kind, name), &value);
 
-    return rc == 0 && !mark_decode(value, out) ? STORE_ECORRUPT : rc;
+    return name.size <= MIRROR_NAME_BYTES_MAX &&
+           store_find(txn, STORE_SETTING, mark_key(key, kind, name), &value) &&
+           store_require(txn, mark_decode(value, out));
 }
 
-static int mark_put_at(struct store_txn *txn, struct slice key, const struct mark *mark)
+/* Reads the next mark from a scan of marks. `*name` is valid until the scan advances. */
+static bool mark_next(struct store_scan *scan, enum dns_mirror_kind *kind, struct slice *name,
+                      struct mark *out)
+{
+    const size_t head = sizeof(MARK_PREFIX) - 1;
+    struct slice key, value;
+
+    if (!store_scan_next(scan, &key, &value)) {
+        return false;
+    }
+    const char *letter =
+        key.size > head ? memchr(mark_kinds, key.data[head], DNS_MIRROR_KINDS) : NULL;
+
+    if (!store_require(scan->txn, letter != NULL && mark_decode(value, out))) {
+        return false;
+    }
+    *kind = (enum dns_mirror_kind)(letter - mark_kinds);
+    *name = slice_from(key.data + head + 1, key.size - head - 1);
+    return true;
+}
+
+static void mark_put_at(struct store_txn *txn, struct slice key, const struct mark *mark)
 {
     struct buffer value = {0};
 
@@ -98,15 +118,15 @@ static int mark_put_at(struct store_txn *txn, struct slice key, const struct mar
     buffer_put_u8(&value, mark->exists);
     buffer_put_u8(&value, mark->of_service);
     buffer_put_string(&value, mark->name);
-    return store_put_buffer(txn, STORE_SETTING, key, &value);
+    store_put_buffer(txn, STORE_SETTING, key, &value);
 }
 
-static int mark_put(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
-                    const struct mark *mark)
+static void mark_put(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
+                     const struct mark *mark)
 {
     char key[MARK_KEY_BYTES];
 
-    return mark_put_at(txn, mark_key(key, kind, name), mark);
+    mark_put_at(txn, mark_key(key, kind, name), mark);
 }
 
 /* Returns the prefix of the keys of an address's records. */
@@ -127,10 +147,9 @@ static bool address_find(struct store_txn *txn, struct slice address, struct mar
     struct store_scan scan;
     struct slice key, value;
 
-    if (store_scan_begin(&scan, txn, STORE_SETTING, address_prefix(prefix, address)) != 0) {
-        return false;
-    }
-    const bool found = store_scan_next(&scan, &key, &value) == 0 && mark_decode(value, out);
+    store_scan_begin(&scan, txn, STORE_SETTING, address_prefix(prefix, address));
+    const bool found =
+        store_scan_next(&scan, &key, &value) && store_require(txn, mark_decode(value, out));
 
     store_scan_end(&scan);
     return found;
@@ -140,58 +159,59 @@ bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice 
                  struct dns_mirrored *out)
 {
     const bool address = kind == DNS_MIRROR_ADDRESS;
-    struct slice value;
     struct mark mark;
 
-    if (mark_get(txn, kind, address ? FEED_ALL : name, &mark) != 0) {
+    if (!mark_find(txn, kind, address ? FEED_ALL : name, &mark)) {
         return false;
     }
     /* After a restart, hide a saved entry until a server confirms it or the wait for that times
      * out. Addresses are exempt: a reverse lookup that finds no entry goes to the recursors, and
      * clients would cache their negative response. */
     if (!address && mark.index == MARK_INDEX_FORGOTTEN &&
-        store_get(txn, STORE_SETTING, WITHHOLD_KEY, &value) == 0) {
+        store_has(txn, STORE_SETTING, WITHHOLD_KEY)) {
         return false;
     }
     if (address && !address_find(txn, name, &mark)) {
         mark = (struct mark){.name = SLICE_EMPTY};
     }
     *out = (struct dns_mirrored){.name = mark.name, .of_service = mark.of_service};
-    return true;
+    return store_ok(txn); /* A failed read must not pass for an entry without records. */
 }
 
-/* Calls `visit` for each mark whose key starts with `prefix`. The callback must not write to the
- * store. */
-static int marks_visit(struct store_txn *txn, struct slice prefix,
-                       void (*visit)(void *context, enum dns_mirror_kind kind,
-                                     const struct mark *mark, struct slice name),
-                       void *context)
+/* --- transactions --- */
+
+/* Begins a write transaction, and returns the next value of the local counter. */
+static uint64_t write_begin(struct store *store, struct store_txn *txn)
 {
-    const size_t head = sizeof(MARK_PREFIX) - 1;
-    struct store_scan scan;
-    struct slice key, value;
-    struct mark mark;
-    int rc = store_scan_begin(&scan, txn, STORE_SETTING, prefix);
+    uint64_t term, applied;
 
-    if (rc != 0) {
-        return rc;
-    }
-    while ((rc = store_scan_next(&scan, &key, &value)) == 0) {
-        const char *letter =
-            key.size > head ? memchr(mark_kinds, key.data[head], DNS_MIRROR_KINDS) : NULL;
-
-        if (letter == NULL || !mark_decode(value, &mark)) {
-            rc = STORE_ECORRUPT;
-            break;
-        }
-        visit(context, (enum dns_mirror_kind)(letter - mark_kinds), &mark,
-              slice_from(key.data + head + 1, key.size - head - 1));
-    }
-    store_scan_end(&scan);
-    return store_ignore_missing(rc);
+    store_write_begin(store, txn);
+    store_applied_get(txn, &term, &applied);
+    store_index_set(txn, WRITTEN_KEY, applied + 1);
+    store_applied_set(txn, 1, applied + 1);
+    return applied + 1;
 }
 
-/* --- the transaction of a response --- */
+/* Ends a write transaction. Returns 0 or its first error. */
+static int write_commit(struct store_txn *txn)
+{
+    const int rc = store_write_commit(txn);
+
+    store_changes_free(txn);
+    return rc;
+}
+
+static void remove_all(struct store_txn *txn, enum store_table table, struct slice prefix)
+{
+    struct store_visit visit;
+    struct slice key, value;
+
+    store_visit_begin(&visit, txn, table, prefix);
+    while (store_visit_next(&visit, &key, &value)) {
+        store_delete(txn, table, key);
+    }
+    store_visit_end(&visit);
+}
 
 struct response {
     struct store_txn txn;
@@ -210,55 +230,29 @@ struct response {
     struct errmsg *err;
 };
 
-static int response_begin(struct response *response, struct store *store)
+static struct response response_of(const struct mirror_update *update, struct errmsg *err)
 {
-    uint64_t term, applied;
-    int rc = mirror_parse(&response->update, response->service, &response->contents, response->err);
-
-    if (rc != 0) {
-        return rc;
-    }
-    rc = store_write_begin(store, &response->txn);
-    if (rc != 0) {
-        return rc;
-    }
-    rc = store_applied_get(&response->txn, &term, &applied);
-    response->applied = applied + 1;
-    if (rc == 0) {
-        rc = store_index_set(&response->txn, WRITTEN_KEY, response->applied);
-    }
-    return rc == 0 ? store_applied_set(&response->txn, 1, response->applied) : rc;
+    return (struct response){.update = *update,
+                             .service =
+                                 update->kind == DNS_MIRROR_SERVICE ? update->name : SLICE_EMPTY,
+                             .err = err};
 }
 
-/* Commits the transaction if `rc` is 0 and aborts it otherwise, and frees the buffers. */
-static int response_end(struct response *response, int rc)
+static void response_deinit(struct response *response)
 {
-    if (response->txn.mdb_txn != NULL) {
-        if (rc == 0) {
-            rc = store_write_commit(&response->txn);
-            store_changes_free(&response->txn);
-        } else {
-            store_write_abort(&response->txn);
-        }
-    }
     mirror_contents_deinit(&response->contents);
     buffer_deinit(&response->scratch);
     buffer_deinit(&response->gone);
     buffer_deinit(&response->ended);
-    return rc;
 }
 
-static int remove_one(struct store_txn *txn, struct slice key, struct slice value, void *context)
+/* Like catalog_deregister. */
+static void response_deregister(struct response *response, struct slice node,
+                                struct slice service_id, struct slice check_id)
 {
-    const enum store_table *table = context;
-
-    (void)value;
-    return store_delete(txn, *table, key);
-}
-
-static int remove_all(struct store_txn *txn, enum store_table table, struct slice prefix)
-{
-    return store_visit(txn, table, prefix, remove_one, &table);
+    catalog_deregister(&response->txn, response->applied,
+                       (struct session_stamp){.term = 1, .now_ms = 1}, node, service_id, check_id,
+                       &response->ended);
 }
 
 /* --- nodes --- */
@@ -273,87 +267,77 @@ static struct slice node_key(char out[NODE_KEY_BYTES], struct slice node)
     return slice_from(out, size + node.size);
 }
 
-/* Sets `*newer` if a more recent response, for another mirror entry, has already described the
- * node. The Raft indexes of different responses can be compared for this, because a service's index
+/* Returns true if a more recent response, for another mirror entry, has already described the node.
+ * The Raft indexes of different responses can be compared for this, because a service's index
  * advances with every change to its nodes. */
-static int node_is_newer(struct response *response, struct slice node, bool *newer)
+static bool node_is_newer(struct response *response, struct slice node)
 {
     char key[NODE_KEY_BYTES];
-    uint64_t index;
-    const int rc = store_index_get(&response->txn, node_key(key, node), &index);
 
-    *newer = response->update.source != MIRROR_FROM_POLL && index > response->update.index;
-    return rc;
+    return response->update.source != MIRROR_FROM_POLL &&
+           store_index_get(&response->txn, node_key(key, node)) > response->update.index;
 }
 
-struct holder {
-    struct slice node;
-    bool held;
-};
-
-static void mark_holds_node(void *context, enum dns_mirror_kind kind, const struct mark *mark,
-                            struct slice name)
+static bool node_has_instances(struct store_txn *txn, struct slice node)
 {
-    struct holder *holder = context;
+    struct catalog_scan scan;
+    struct catalog_service service;
 
-    (void)name;
-    assert(kind == DNS_MIRROR_NODE);
-    holder->held = holder->held || slice_equal_nocase(mark->name, holder->node);
+    catalog_services_begin(&scan, txn, node);
+    const bool found = catalog_services_next(&scan, &service);
+
+    catalog_scan_end(&scan);
+    return found;
+}
+
+/* Returns true if a node entry resolves to the node. */
+static bool node_has_entry(struct store_txn *txn, struct slice node)
+{
+    struct store_scan scan;
+    enum dns_mirror_kind kind;
+    struct slice name;
+    struct mark mark;
+    bool found = false;
+
+    store_scan_begin(&scan, txn, STORE_SETTING, SLICE_LITERAL(MARK_PREFIX "n"));
+    while (!found && mark_next(&scan, &kind, &name, &mark)) {
+        found = slice_equal_nocase(mark.name, node);
+    }
+    store_scan_end(&scan);
+    return found;
 }
 
 /* Removes a node, unless a mirrored service instance or node entry still needs it. */
-static int node_release(struct response *response, struct slice node)
+static void node_release(struct response *response, struct slice node)
 {
-    struct holder holder = {.node = node};
-    struct catalog_scan scan;
-    struct catalog_service service;
     char key[NODE_KEY_BYTES];
-    int rc = catalog_services_begin(&scan, &response->txn, node);
 
-    if (rc != 0) {
-        return rc;
+    if (!node_has_instances(&response->txn, node) && !node_has_entry(&response->txn, node)) {
+        response_deregister(response, node, SLICE_EMPTY, SLICE_EMPTY);
+        store_delete(&response->txn, STORE_INDEX, node_key(key, node));
     }
-    rc = catalog_services_next(&scan, &service);
-    catalog_scan_end(&scan);
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    rc = marks_visit(&response->txn, SLICE_LITERAL(MARK_PREFIX "n"), mark_holds_node, &holder);
-    if (rc != 0 || holder.held) {
-        return rc;
-    }
-    rc = catalog_deregister(&response->txn, response->applied,
-                            (struct session_stamp){.term = 1, .now_ms = 1}, node, SLICE_EMPTY,
-                            SLICE_EMPTY, &response->ended);
-    if (rc == 0) {
-        rc = store_delete(&response->txn, STORE_INDEX, node_key(key, node));
-    }
-    return store_ignore_missing(rc);
 }
 
 /* --- adding records --- */
 
-/* Sets `*lost` if the registration is outdated because the instance has moved to another service.
+/* Returns true if the registration is outdated because the instance has moved to another service.
  * An instance ID can be registered again under a different service name. The mirror fetches the two
  * services separately, so the newer response for the new name may already be stored. */
-static int instance_is_lost(struct response *response,
-                            const struct catalog_registration *registration, bool *lost)
+static bool instance_is_lost(struct response *response,
+                             const struct catalog_registration *registration)
 {
+    struct store_txn *txn = &response->txn;
     char lower[MIRROR_NAME_BYTES_MAX];
     struct catalog_service service;
     struct mark mark;
-    int rc = catalog_service_get(&response->txn, registration->node.name, registration->service.id,
-                                 &service);
 
-    *lost = false;
-    if (rc != 0 || slice_equal_nocase(service.name, response->service) ||
-        service.name.size > sizeof(lower)) {
-        return store_ignore_missing(rc);
+    if (response->update.source == MIRROR_FROM_POLL ||
+        !catalog_service_find(txn, registration->node.name, registration->service.id, &service) ||
+        slice_equal_nocase(service.name, response->service) || service.name.size > sizeof(lower)) {
+        return false;
     }
-    rc = mark_get(&response->txn, DNS_MIRROR_SERVICE, slice_copy_lower(service.name, lower), &mark);
-    *lost = rc == 0 && response->update.source != MIRROR_FROM_POLL &&
-            mark.index > response->update.index;
-    return store_ignore_missing(rc);
+    return mark_find(txn, DNS_MIRROR_SERVICE, slice_copy_lower(service.name, lower), &mark) &&
+           mark.index > response->update.index;
 }
 
 /* Filters the registration's checks. Keeps the node-level checks if `of_node` is true, and the
@@ -388,20 +372,17 @@ static bool response_has_checks(const struct response *response)
     return response->service.size > 0 || response->update.source == MIRROR_FROM_QUERY;
 }
 
-static int response_register(struct response *response, struct feed_record *record)
+/* Returns false, with the reason in response->err, if the catalog refuses the record. */
+static bool response_register(struct response *response, struct feed_record *record)
 {
+    struct store_txn *txn = &response->txn;
     struct catalog_registration *registration = &record->registration;
+    const bool newer = node_is_newer(response, registration->node.name);
     char key[NODE_KEY_BYTES];
     struct errmsg err = {""};
-    bool newer;
-    bool lost = false;
-    int rc = node_is_newer(response, registration->node.name, &newer);
 
-    if (rc == 0 && response->service.size > 0) {
-        rc = instance_is_lost(response, registration, &lost);
-    }
-    if (rc != 0 || lost || (newer && response->service.size == 0)) {
-        return rc;
+    if (response->service.size > 0 ? instance_is_lost(response, registration) : newer) {
+        return true;
     }
     /* Clear the node ID. With an ID, catalog_register would detect a renamed or replaced node and
      * remove its old records, including those that belong to other mirror entries. Those entries
@@ -411,43 +392,48 @@ static int response_register(struct response *response, struct feed_record *reco
     registration->skip_node_update = newer;
     registration->has_service = response->service.size > 0;
     registration_keep_checks(response, registration, !newer, registration->has_service);
-    if (response->scratch.failed) {
-        return STORE_ENOMEM;
+    if (!store_require_memory(txn, !response->scratch.failed)) {
+        return true;
     }
-    rc = catalog_register(&response->txn, response->applied,
-                          (struct session_stamp){.term = 1, .now_ms = 1}, registration,
-                          &response->ended, &err);
-    if (rc == CATALOG_EINVAL) {
-        return errmsg_set(response->err, MIRROR_EINVAL,
-                          "the response contains an invalid record: %s", err.text);
+    const int refusal =
+        catalog_register(txn, response->applied, (struct session_stamp){.term = 1, .now_ms = 1},
+                         registration, &response->ended, &err);
+
+    /* A full store can cause a spurious refusal. It must be reported as full, so that the mirror
+     * evicts other entries. */
+    if (refusal != 0 && store_ok(txn)) {
+        return errmsg_fail(response->err, "the response contains an invalid record: %s", err.text);
     }
-    if (rc == 0 && registration->has_service) {
-        rc = feed_record_store(&response->txn, response->applied, record);
+    if (registration->has_service) {
+        feed_record_store(txn, response->applied, record);
     }
-    return rc != 0 || newer || !response_has_checks(response)
-               ? rc
-               : store_index_set(&response->txn, node_key(key, registration->node.name),
-                                 response->update.index);
+    if (!newer && response_has_checks(response)) {
+        store_index_set(txn, node_key(key, registration->node.name), response->update.index);
+    }
+    return true;
 }
 
-/* Registers the records. Sets `*first` to the name of the first node in the response. */
-static int response_register_all(struct response *response, struct slice *first)
+/* Registers the records. Sets `*first` to the name of the first node in the response. Returns false
+ * if the catalog refuses one. */
+static bool response_register_all(struct response *response, struct slice *first)
 {
     struct reader it = reader_from(response->update.records);
     struct feed_record record;
-    int rc = 0;
 
-    while (rc == 0 && feed_record_next(&it, &record)) {
+    while (store_ok(&response->txn) && feed_record_next(&it, &record)) {
         if (first->size == 0) {
             *first = record.registration.node.name;
         }
         /* The response for a node entry may also list the node's services. Skip them, because each
          * service is stored by its own mirror entry. */
-        if (response->service.size > 0 || !record.registration.has_service) {
-            rc = response_register(response, &record);
+        if (response->service.size == 0 && record.registration.has_service) {
+            continue;
+        }
+        if (!response_register(response, &record)) {
+            return false;
         }
     }
-    return rc;
+    return true;
 }
 
 /* --- removing records --- */
@@ -463,88 +449,70 @@ static void response_note_gone(struct response *response, const struct catalog_s
 
 /* Finds the instances that a partial response removes. One that has moved to another service may
  * already be stored under that name, and then stays. */
-static int response_find_removed(struct response *response)
+static void response_find_removed(struct response *response)
 {
     struct reader it = reader_from(response->update.removed);
     struct feed_record removed;
     struct catalog_service service;
 
     while (feed_record_next(&it, &removed)) {
-        const int rc = catalog_service_get(&response->txn, removed.registration.node.name,
-                                           removed.registration.service.id, &service);
-
-        if (rc == 0 && slice_equal_nocase(service.name, response->service)) {
+        if (catalog_service_find(&response->txn, removed.registration.node.name,
+                                 removed.registration.service.id, &service) &&
+            slice_equal_nocase(service.name, response->service)) {
             response_note_gone(response, &service);
-        } else if (rc != 0 && rc != STORE_ENOTFOUND) {
-            return rc;
         }
     }
-    return 0;
 }
 
 /* Finds the stored instances that are missing from a complete response. */
-static int response_find_missing(struct response *response)
+static void response_find_missing(struct response *response)
 {
     struct catalog_scan scan;
     struct catalog_service service;
-    int rc = catalog_instances_begin(&scan, &response->txn, response->service);
 
-    if (rc != 0) {
-        return rc;
-    }
-    while ((rc = catalog_instances_next(&scan, &service, NULL)) == 0) {
+    catalog_instances_begin(&scan, &response->txn, response->service);
+    while (catalog_instances_next(&scan, &service, NULL)) {
         response_note_gone(response, &service);
     }
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
 }
 
-static int response_remove_instances(struct response *response)
+static void response_remove_instances(struct response *response)
 {
-    int rc = response->update.partial ? response_find_removed(response)
-                                      : response_find_missing(response);
+    struct store_txn *txn = &response->txn;
 
-    rc = rc == 0 && response->gone.failed ? STORE_ENOMEM : rc;
-    struct reader it = reader_from(buffer_slice(&response->gone));
+    if (response->update.partial) {
+        response_find_removed(response);
+    } else {
+        response_find_missing(response);
+    }
+    struct reader it = reader_from(store_bytes(txn, &response->gone));
 
-    while (rc == 0 && !reader_done(&it)) {
+    while (store_ok(txn) && !reader_done(&it)) {
         const struct slice node = reader_string(&it);
         const struct slice id = reader_string(&it);
 
         assert(!it.failed); /* response_note_gone encoded these bytes. */
-        rc = catalog_deregister(&response->txn, response->applied,
-                                (struct session_stamp){.term = 1, .now_ms = 1}, node, id,
-                                SLICE_EMPTY, &response->ended);
-        if (rc == 0) {
-            rc = feed_record_forget(&response->txn, node, id);
-        }
-        if (rc == 0) {
-            rc = node_release(response, node);
-        }
+        response_deregister(response, node, id, SLICE_EMPTY);
+        feed_record_forget(txn, node, id);
+        node_release(response, node);
     }
     buffer_clear(&response->gone);
-    return rc;
 }
 
 /* Finds the node's stored checks that no longer exist, and adds them to response->gone. A check
  * counts as removed if the response lacks it although it would have listed it. That covers the
  * checks of the response's instances, and the node-level checks unless a newer response has
  * described the node. */
-static int response_find_checks(struct response *response, struct slice node)
+static void response_find_checks(struct response *response, struct slice node)
 {
     struct catalog_scan scan;
     struct catalog_service service;
     struct catalog_check check;
-    bool newer;
-    int rc = node_is_newer(response, node, &newer);
+    const bool newer = node_is_newer(response, node);
 
-    if (rc == 0) {
-        rc = catalog_checks_begin(&scan, &response->txn, node);
-    }
-    if (rc != 0) {
-        return rc;
-    }
-    while ((rc = catalog_checks_next(&scan, &check)) == 0) {
+    catalog_checks_begin(&scan, &response->txn, node);
+    while (catalog_checks_next(&scan, &check)) {
         /* Decide whether this response is authoritative for the check. For a service check, use the
          * service name stored for its instance, because the instance may have moved to another
          * service after this response was made. */
@@ -552,7 +520,7 @@ static int response_find_checks(struct response *response, struct slice node)
             check.service_id.size == 0
                 ? !newer
                 : mirror_ids_contain(&response->contents.instances, node, check.service_id) &&
-                      catalog_service_get(&response->txn, node, check.service_id, &service) == 0 &&
+                      catalog_service_find(&response->txn, node, check.service_id, &service) &&
                       slice_equal_nocase(service.name, response->service);
 
         if (listed && !mirror_ids_contain(&response->contents.checks, node, check.id)) {
@@ -561,35 +529,31 @@ static int response_find_checks(struct response *response, struct slice node)
         }
     }
     catalog_scan_end(&scan);
-    return rc != STORE_ENOTFOUND ? rc : response->gone.failed ? STORE_ENOMEM : 0;
 }
 
-static int response_remove_checks(struct response *response)
+static void response_remove_checks(struct response *response)
 {
+    struct store_txn *txn = &response->txn;
     struct reader it = reader_from(response->update.records);
     struct feed_record record;
     struct slice node = SLICE_EMPTY;
-    int rc = 0;
 
-    while (rc == 0 && feed_record_next(&it, &record)) {
+    while (store_ok(txn) && feed_record_next(&it, &record)) {
         /* Repeats of a node name are adjacent, so this visits each node once. */
         if (!slice_equal(record.registration.node.name, node)) {
             node = record.registration.node.name;
-            rc = response_find_checks(response, node);
+            response_find_checks(response, node);
         }
     }
-    it = reader_from(buffer_slice(&response->gone));
-    while (rc == 0 && !reader_done(&it)) {
+    it = reader_from(store_bytes(txn, &response->gone));
+    while (store_ok(txn) && !reader_done(&it)) {
         const struct slice of_node = reader_string(&it);
         const struct slice id = reader_string(&it);
 
         assert(!it.failed);
-        rc = catalog_deregister(&response->txn, response->applied,
-                                (struct session_stamp){.term = 1, .now_ms = 1}, of_node,
-                                SLICE_EMPTY, id, &response->ended);
+        response_deregister(response, of_node, SLICE_EMPTY, id);
     }
     buffer_clear(&response->gone);
-    return rc;
 }
 
 /* --- applying a response --- */
@@ -617,8 +581,8 @@ static bool address_normalize(struct slice text, char out[INET6_ADDRSTRLEN])
 }
 
 /* Stores or deletes the reverse lookup for one node or service. */
-static int response_set_address(struct response *response,
-                                const struct catalog_registration *registration, bool present)
+static void response_set_address(struct response *response,
+                                 const struct catalog_registration *registration, bool present)
 {
     const bool of_service = registration->has_service;
     const struct mark mark = {.exists = true,
@@ -633,121 +597,135 @@ static int response_set_address(struct response *response,
                            address) ||
         !catalog_key_begin(&owner, registration->node.name) ||
         (of_service && !catalog_key_add(&owner, registration->service.id))) {
-        return 0;
+        return;
     }
     buffer_clear(key);
     buffer_append_slice(key, address_prefix(prefix, slice_from_text(address)));
     buffer_put_u8(key, of_service);
     buffer_append_slice(key, catalog_key_slice(&owner));
-    if (key->failed) {
-        return STORE_ENOMEM;
+    if (present) {
+        mark_put_at(&response->txn, store_bytes(&response->txn, key), &mark);
+    } else {
+        store_delete(&response->txn, STORE_SETTING, store_bytes(&response->txn, key));
     }
-    const int rc = present ? mark_put_at(&response->txn, buffer_slice(key), &mark)
-                           : store_delete(&response->txn, STORE_SETTING, buffer_slice(key));
-
-    return store_ignore_missing(rc);
 }
 
-static int response_apply_addresses(struct response *response)
+static void response_apply_addresses(struct response *response)
 {
     struct reader removed = reader_from(response->update.removed);
     struct reader added = reader_from(response->update.records);
     struct feed_record record;
-    int rc = response->update.partial
-                 ? 0
-                 : remove_all(&response->txn, STORE_SETTING, SLICE_LITERAL(ADDRESS_PREFIX));
 
-    while (rc == 0 && feed_record_next(&removed, &record)) {
-        rc = response_set_address(response, &record.registration, false);
+    if (!response->update.partial) {
+        remove_all(&response->txn, STORE_SETTING, SLICE_LITERAL(ADDRESS_PREFIX));
     }
-    while (rc == 0 && feed_record_next(&added, &record)) {
-        rc = response_set_address(response, &record.registration, true);
+    while (feed_record_next(&removed, &record)) {
+        response_set_address(response, &record.registration, false);
     }
-    return rc;
+    while (store_ok(&response->txn) && feed_record_next(&added, &record)) {
+        response_set_address(response, &record.registration, true);
+    }
 }
 
 /* Updates the store to match the response. Fills in `mark`, the record that says that the entry has
- * been fetched. */
-static int response_apply(struct response *response, struct mark *mark)
+ * been fetched. Returns false if the catalog refuses a record. */
+static bool response_apply(struct response *response, struct mark *mark)
 {
+    struct store_txn *txn = &response->txn;
     const enum dns_mirror_kind kind = response->update.kind;
     const struct slice name = response->update.name;
-    struct mark before = {0};
+    struct mark before;
     char old_node[CATALOG_NAME_BYTES_MAX];
+    size_t old_size = 0;
     struct slice first = SLICE_EMPTY;
-    int rc = mark_get(&response->txn, kind, name, &before);
 
-    if (rc != 0 && rc != STORE_ENOTFOUND) {
-        return rc;
-    }
     /* Copy the name, because the first write invalidates slices read from the store. */
-    const size_t old_size = before.name.size <= sizeof(old_node) ? before.name.size : 0;
-
-    memcpy(old_node, old_size == 0 ? "" : before.name.data, old_size);
+    if (mark_find(txn, kind, name, &before) && before.name.size > 0 &&
+        before.name.size <= sizeof(old_node)) {
+        old_size = before.name.size;
+        memcpy(old_node, before.name.data, old_size);
+    }
     if (kind == DNS_MIRROR_ADDRESS) {
         mark->exists = true;
-        return response_apply_addresses(response);
+        response_apply_addresses(response);
+        return true;
     }
-    rc = response_register_all(response, &first);
+    if (!response_register_all(response, &first)) {
+        return false;
+    }
     mark->exists = first.size > 0;
-    if (rc == 0 && response_has_checks(response)) {
-        rc = response_remove_checks(response);
+    if (response_has_checks(response)) {
+        response_remove_checks(response);
     }
-    if (rc == 0 && kind == DNS_MIRROR_SERVICE) {
-        rc = response_remove_instances(response);
-        mark->exists = mark->exists || catalog_service_exists(&response->txn, name) == 0;
-        return rc;
+    if (kind == DNS_MIRROR_SERVICE) {
+        response_remove_instances(response);
+        mark->exists = mark->exists || catalog_service_has_instances(txn, name);
+        return true;
     }
     mark->name = first;
-    if (rc == 0 && old_size > 0 && !slice_equal_nocase(first, slice_from(old_node, old_size))) {
+    if (old_size > 0 && !slice_equal_nocase(first, slice_from(old_node, old_size))) {
         /* This node entry, whose name may be an ID prefix, used to resolve to another node. Update
          * the entry first, and then remove that node unless something else needs it. */
-        rc = mark_put(&response->txn, kind, name, mark);
-        rc = rc == 0 ? node_release(response, slice_from(old_node, old_size)) : rc;
+        mark_put(txn, kind, name, mark);
+        node_release(response, slice_from(old_node, old_size));
     }
-    return rc;
+    return true;
 }
 
-/* Fills in the mark of a prepared query, which holds its whole result. */
-static int result_mark(struct slice records, struct mark *mark, struct errmsg *err)
+/* Fills in the mark of a prepared query, which holds its whole result. Returns false if that is
+ * invalid. */
+static bool result_mark(struct slice records, struct mark *mark, struct errmsg *err)
 {
     struct query_result result;
 
     if (!query_result_valid(records)) {
-        return errmsg_set(err, MIRROR_EINVAL, "the response is not a valid query result");
+        return errmsg_fail(err, "the response is not a valid query result");
     }
     mark->name = records;
     /* A template matches names that clients invent, and those must not displace real entries. */
     mark->exists = query_result_decode(records, &result) && !result.failed &&
                    (!result.templated || result.instances.size > 0);
-    return 0;
+    return true;
 }
 
-static struct response response_of(const struct mirror_update *update, struct errmsg *err)
+/* Writes a response and its mark in one transaction. The result is as for mirror_store_put. */
+static int response_write(struct response *response, struct store *store, struct mark *mark)
 {
-    return (struct response){.update = *update,
-                             .service =
-                                 update->kind == DNS_MIRROR_SERVICE ? update->name : SLICE_EMPTY,
-                             .err = err};
+    const struct mirror_update *update = &response->update;
+    struct store_txn *txn = &response->txn;
+
+    response->applied = write_begin(store, txn);
+    if (!store_ok(txn)) {
+        return write_commit(txn);
+    }
+    const bool valid = mirror_holds_result(update->kind)
+                           ? result_mark(update->records, mark, response->err)
+                           : response_apply(response, mark);
+
+    if (!valid) {
+        store_write_abort(txn);
+        return MIRROR_EINVAL;
+    }
+    mark_put(txn, update->kind, update->name, mark);
+    return write_commit(txn);
 }
 
 int mirror_store_put(struct store *store, const struct mirror_update *update, bool *exists,
                      struct errmsg *err)
 {
-    const bool is_result = mirror_holds_result(update->kind);
-    struct response response = is_result ? (struct response){0} : response_of(update, err);
+    struct response response = response_of(update, err);
     struct mark mark = {.index = update->index, .name = SLICE_EMPTY};
-    int rc = response_begin(&response, store);
+    int rc = 0;
 
-    if (rc == 0) {
-        rc =
-            is_result ? result_mark(update->records, &mark, err) : response_apply(&response, &mark);
+    if (!mirror_holds_result(update->kind)) {
+        rc = mirror_parse(update, response.service, &response.contents, err);
     }
     if (rc == 0) {
-        rc = mark_put(&response.txn, update->kind, update->name, &mark);
+        rc = response_write(&response, store, &mark);
     }
+    response_deinit(&response);
     *exists = mark.exists;
-    return response_end(&response, rc);
+    return rc;
 }
 
 int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct slice name)
@@ -757,118 +735,86 @@ int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct sli
         &(struct mirror_update){.kind = kind, .name = name, .source = MIRROR_FROM_POLL}, NULL);
     char key[MARK_KEY_BYTES];
     struct mark mark = {.name = SLICE_EMPTY};
-    int rc = response_begin(&response, store);
 
-    if (rc == 0 && !mirror_holds_result(kind)) {
-        rc = response_apply(&response, &mark);
+    response.applied = write_begin(store, &response.txn);
+    if (!mirror_holds_result(kind)) {
+        (void)response_apply(&response, &mark); /* It has no record that could be refused. */
     }
-    if (rc == 0) {
-        rc = store_delete(&response.txn, STORE_SETTING, mark_key(key, kind, name));
-    }
-    return response_end(&response, store_ignore_missing(rc));
-}
-
-static int mark_forget_index(struct store_txn *txn, struct slice key, struct slice value,
-                             void *context)
-{
-    struct mark mark;
-
-    (void)context;
-    if (!mark_decode(value, &mark)) {
-        return STORE_ECORRUPT;
-    }
-    mark.index = MARK_INDEX_FORGOTTEN;
-    return mark_put_at(txn, key, &mark);
+    store_delete(&response.txn, STORE_SETTING, mark_key(key, kind, name));
+    response_deinit(&response);
+    return write_commit(&response.txn);
 }
 
 int mirror_store_forget_indexes(struct store *store)
 {
-    struct response response = {0};
-    int rc = response_begin(&response, store);
+    struct store_txn txn;
+    struct store_visit visit;
+    struct slice key, value;
+    struct mark mark;
 
-    if (rc == 0) {
-        rc = remove_all(&response.txn, STORE_INDEX, SLICE_LITERAL(NODE_PREFIX));
+    write_begin(store, &txn);
+    remove_all(&txn, STORE_INDEX, SLICE_LITERAL(NODE_PREFIX));
+    store_visit_begin(&visit, &txn, STORE_SETTING, SLICE_LITERAL(MARK_PREFIX));
+    while (store_visit_next(&visit, &key, &value) &&
+           store_require(&txn, mark_decode(value, &mark))) {
+        mark.index = MARK_INDEX_FORGOTTEN;
+        mark_put_at(&txn, key, &mark);
     }
-    if (rc == 0) {
-        rc = store_visit(&response.txn, STORE_SETTING, SLICE_LITERAL(MARK_PREFIX),
-                         mark_forget_index, NULL);
-    }
-    return response_end(&response, rc);
+    store_visit_end(&visit);
+    return write_commit(&txn);
 }
 
 int mirror_store_upgrade(struct store *store)
 {
-    struct response response = {0};
-    uint64_t term, applied, written;
-    int rc = store_write_begin(store, &response.txn);
+    struct store_txn txn;
+    uint64_t term, applied;
 
-    if (rc != 0 || (rc = store_applied_get(&response.txn, &term, &applied)) != 0 ||
-        (rc = store_index_get(&response.txn, WRITTEN_KEY, &written)) != 0 || written == applied) {
-        return response_end(&response, rc);
+    store_write_begin(store, &txn);
+    store_applied_get(&txn, &term, &applied);
+    if (store_index_get(&txn, WRITTEN_KEY) != applied) {
+        feed_legacy_convert_mirror(&txn, applied, SLICE_LITERAL(MARK_PREFIX));
+        store_index_set(&txn, WRITTEN_KEY, applied);
     }
-    rc = feed_legacy_convert_mirror(&response.txn, applied, SLICE_LITERAL(MARK_PREFIX));
-    if (rc == 0) {
-        rc = store_index_set(&response.txn, WRITTEN_KEY, applied);
-    }
-    return response_end(&response, rc);
+    return write_commit(&txn);
 }
 
 int mirror_store_withhold(struct store *store, bool withhold)
 {
-    struct response response = {0};
-    int rc = response_begin(&response, store);
+    struct store_txn txn;
 
-    if (rc == 0) {
-        rc = withhold ? store_put(&response.txn, STORE_SETTING, WITHHOLD_KEY, SLICE_LITERAL("1"))
-                      : store_delete(&response.txn, STORE_SETTING, WITHHOLD_KEY);
+    write_begin(store, &txn);
+    if (withhold) {
+        store_put(&txn, STORE_SETTING, WITHHOLD_KEY, SLICE_LITERAL("1"));
+    } else {
+        store_delete(&txn, STORE_SETTING, WITHHOLD_KEY);
     }
-    return response_end(&response, store_ignore_missing(rc));
+    return write_commit(&txn);
 }
 
 int mirror_stamp_put(struct store *store, uint64_t wall_ms)
 {
-    struct response response = {0};
-    int rc = response_begin(&response, store);
+    struct store_txn txn;
+    struct buffer value = {0};
 
-    buffer_put_u64(&response.scratch, wall_ms);
-    if (rc == 0) {
-        rc = response.scratch.failed ? STORE_ENOMEM
-                                     : store_put(&response.txn, STORE_SETTING, STAMP_KEY,
-                                                 buffer_slice(&response.scratch));
-    }
-    return response_end(&response, rc);
+    write_begin(store, &txn);
+    buffer_put_u64(&value, wall_ms);
+    store_put_buffer(&txn, STORE_SETTING, STAMP_KEY, &value);
+    return write_commit(&txn);
 }
 
-uint64_t mirror_stamp_get(struct store *store)
+int mirror_stamp_get(struct store *store, uint64_t *wall_ms)
 {
     struct store_txn txn;
     struct slice value;
-    uint64_t wall_ms = 0;
 
-    if (store_read_begin(store, &txn) != 0) {
-        return 0;
-    }
-    if (store_get(&txn, STORE_SETTING, STAMP_KEY, &value) == 0) {
+    *wall_ms = 0;
+    store_read_begin(store, &txn);
+    if (store_find(&txn, STORE_SETTING, STAMP_KEY, &value)) {
         struct reader reader = reader_from(value);
 
-        wall_ms = reader_u64(&reader);
+        *wall_ms = reader_u64(&reader);
     }
-    store_read_end(&txn);
-    return wall_ms;
-}
-
-struct each {
-    void (*visit)(void *context, enum dns_mirror_kind kind, struct slice name, uint64_t index,
-                  bool exists);
-    void *context;
-};
-
-static void each_mark(void *context, enum dns_mirror_kind kind, const struct mark *mark,
-                      struct slice name)
-{
-    const struct each *each = context;
-
-    each->visit(each->context, kind, name, mark->index, mark->exists);
+    return store_read_end(&txn);
 }
 
 int mirror_store_each(struct store *store,
@@ -876,13 +822,17 @@ int mirror_store_each(struct store *store,
                                     uint64_t index, bool exists),
                       void *context)
 {
-    struct each each = {visit, context};
     struct store_txn txn;
-    int rc = store_read_begin(store, &txn);
+    struct store_scan scan;
+    enum dns_mirror_kind kind;
+    struct slice name;
+    struct mark mark;
 
-    if (rc == 0) {
-        rc = marks_visit(&txn, SLICE_LITERAL(MARK_PREFIX), each_mark, &each);
-        store_read_end(&txn);
+    store_read_begin(store, &txn);
+    store_scan_begin(&scan, &txn, STORE_SETTING, SLICE_LITERAL(MARK_PREFIX));
+    while (mark_next(&scan, &kind, &name, &mark)) {
+        visit(context, kind, name, mark.index, mark.exists);
     }
-    return rc;
+    store_scan_end(&scan);
+    return store_read_end(&txn);
 }

@@ -37,7 +37,7 @@ struct mirror_update {
  * changes. */
 int mirror_store_put(struct store *store, const struct mirror_update *update, bool *exists,
                      struct errmsg *err);
-/* Removes an entry, and any records that no other entry needs. */
+/* Removes an entry, and any records that no other entry needs. Returns 0 or a store error. */
 int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct slice name);
 /* Converts the store if version 0.9.0 has saved it. Call it before any other write. Returns 0 or a
  * store error. */
@@ -49,7 +49,7 @@ int mirror_store_forget_indexes(struct store *store);
  * hides the services and nodes that have not been fetched again since mirror_store_forget_indexes.
  * Returns 0 or a store error. */
 int mirror_store_withhold(struct store *store, bool withhold);
-/* Calls `visit` for each entry in the store. */
+/* Calls `visit` for each entry in the store. Returns 0, or a store error if it has missed some. */
 int mirror_store_each(struct store *store,
                       void (*visit)(void *context, enum dns_mirror_kind kind, struct slice name,
                                     uint64_t index, bool exists),

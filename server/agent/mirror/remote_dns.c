@@ -387,20 +387,20 @@ void remote_dns_prefetch_own(struct remote_dns *remotes)
     struct primary_tie tie;
     struct store_txn txn;
 
-    if (remotes == NULL || dns_feed_now_ms() < remotes->prefetch_ms ||
-        store_read_begin(remotes->agent.store, &txn) != STORE_OK) {
+    if (remotes == NULL || dns_feed_now_ms() < remotes->prefetch_ms) {
         return;
     }
     remotes->prefetch_ms = dns_feed_now_ms() + REMOTE_PREFETCH_MS;
-    if (primary_scan_cluster(&scan, &txn, SLICE_EMPTY) == STORE_OK) {
-        while (primary_scan_next(&scan, &tie) == STORE_OK &&
-               catalog_key_begin(&lower, tie.service)) {
-            request.name = catalog_key_slice(&lower);
-            (void)remotes_fetch(remotes, &request);
-        }
-        primary_scan_end(&scan);
+    store_read_begin(remotes->agent.store, &txn);
+    primary_scan_cluster(&scan, &txn, SLICE_EMPTY);
+    while (primary_scan_next(&scan, &tie) && catalog_key_begin(&lower, tie.service)) {
+        request.name = catalog_key_slice(&lower);
+        (void)remotes_fetch(remotes, &request);
     }
-    store_read_end(&txn);
+    primary_scan_end(&scan);
+    if (store_read_end(&txn) != STORE_OK) {
+        remotes->prefetch_ms = 0; /* The next call tries again. */
+    }
     remotes_tick(remotes);
 }
 

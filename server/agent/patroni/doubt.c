@@ -256,30 +256,25 @@ static void instances_free(struct instance **instances, size_t count)
     free(instances);
 }
 
-/* Appends the tied instances of `service` to `list`, as pointers. Returns a store error, which is
- * STORE_ENOTFOUND if the list is complete. */
-static int service_scan(struct doubt *doubt, const struct service *service,
-                        const struct doubt_source *source, struct store_txn *txn,
-                        struct buffer *list)
+/* Appends the tied instances of `service` to `list`, as pointers. More than DOUBT_INSTANCES_MAX
+ * count as a lack of memory. */
+static void service_scan(struct doubt *doubt, const struct service *service,
+                         const struct doubt_source *source, struct store_txn *txn,
+                         struct buffer *list)
 {
     struct catalog_health health = {0};
     struct catalog_scan scan;
     struct catalog_service record;
     struct catalog_node node;
     struct tie_facts facts;
-    int rc = catalog_instances_begin(&scan, txn, service->name);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while (rc == STORE_OK && (rc = catalog_instances_next(&scan, &record, &node)) == STORE_OK) {
-        if (source->mirrored) {
-            rc = tie_facts_read_mirror(txn, &record, &facts);
-        } else {
-            rc = tie_facts_derive(txn, &health, &source->silence, &node, &record, &facts);
-        }
-        if (rc != STORE_OK) {
-            rc = store_ignore_missing(rc);
+    catalog_instances_begin(&scan, txn, service->name);
+    while (catalog_instances_next(&scan, &record, &node)) {
+        const bool tied = source->mirrored ? tie_facts_find_mirrored(txn, &record, &facts)
+                                           : tie_facts_find(txn, &health, &source->silence, &node,
+                                                            &record, &facts);
+
+        if (!tied) {
             continue;
         }
         const bool fits = list->size < DOUBT_INSTANCES_MAX * sizeof(struct instance *) &&
@@ -288,14 +283,13 @@ static int service_scan(struct doubt *doubt, const struct service *service,
             fits ? instance_new(doubt, service, &node, &record, &facts) : NULL;
 
         if (instance == NULL) {
-            rc = STORE_ENOMEM;
-        } else {
-            buffer_append(list, &instance, sizeof(struct instance *));
+            store_fail(txn, STORE_ENOMEM);
+            break;
         }
+        buffer_append(list, &instance, sizeof(struct instance *));
     }
     catalog_scan_end(&scan);
     catalog_health_deinit(&health);
-    return rc;
 }
 
 /* Replaces the service's instances with those in the store. After an error the service is not
@@ -307,9 +301,10 @@ static void service_read(struct doubt *doubt, struct service *service,
     struct store_txn txn;
     bool complete = false;
 
-    if (source->store != NULL && store_read_begin(source->store, &txn) == STORE_OK) {
-        complete = service_scan(doubt, service, source, &txn, &list) == STORE_ENOTFOUND;
-        store_read_end(&txn);
+    if (source->store != NULL) {
+        store_read_begin(source->store, &txn);
+        service_scan(doubt, service, source, &txn, &list);
+        complete = store_read_end(&txn) == STORE_OK;
     }
     struct instance **instances = (struct instance **)(void *)list.data;
     const size_t count = list.size / sizeof(struct instance *);

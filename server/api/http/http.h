@@ -102,9 +102,10 @@ struct http_route {
      * contains "//", "." or ".." segments. Consul always redirects such a path to its cleaned form,
      * so an object with a name like "http://host/" can never be requested by name. Proconsul serves
      * the path if the object exists, and redirects it otherwise. If this callback is NULL, such
-     * paths are always redirected. */
-    bool (*exists)(const struct http_request *request, enum caller_resource resource,
-                   struct slice name);
+     * paths are always redirected. `txn` is NULL on a client agent. If it fails, the client gets
+     * status 500. */
+    bool (*exists)(const struct http_request *request, struct store_txn *txn,
+                   enum caller_resource resource, struct slice name);
     /* Optional check that runs before the body is read, so that a client need not send a body for a
      * request that will be rejected. Returns false if it has sent a response. */
     bool (*check)(struct http_request *request);
@@ -435,7 +436,8 @@ bool http_shows(const struct http_request *request, bool may);
 /* Authorizes the request again: looks up the token's current permissions for request->caller, and
  * repeats the ACL check that route->authz selects. Call this function after a request has waited,
  * because the permissions may have changed. If the check fails, sends an error response and returns
- * false. http_read_start calls this function each time before it reads the store. */
+ * false. The status is 500 if the permissions cannot be read. http_read_start calls this function
+ * each time before it reads the store. */
 bool http_reauthorize(struct http_request *request);
 /* Authorizes and serves a request for which http_options.find_token has returned true. */
 void http_acl_resume(struct http_request *request);
@@ -459,9 +461,10 @@ struct slice http_other_datacenter(const struct http_request *request);
  * and of other servers, which change servers themselves. A request is therefore relayed only once.
  */
 bool http_may_delegate(const struct http_request *request);
-/* Returns the token secret to send to another datacenter for this request. It is empty for a local
- * token, which does not travel. The slice has the same lifetime as a result of http_header. */
-struct slice http_token_abroad(const struct http_request *request);
+/* Gets the token secret to send to another datacenter for this request. It is empty for a local
+ * token, which does not travel. The slice has the same lifetime as a result of http_header. Returns
+ * 0, or the error of its own read transaction. After an error, nothing may be sent. */
+MUST_CHECK int http_token_abroad(const struct http_request *request, struct slice *secret);
 /* Returns true if the client's agent has translate_wan_addrs. */
 bool http_translates(const struct http_request *request);
 /* Returns true if that agent is also in another datacenter, so that the response must have the WAN
@@ -535,6 +538,7 @@ struct http_read_result {
     const char *content_type; /* Defaults to "application/json". */
     uint64_t index;           /* Value of X-Consul-Index. 0 is sent as 1. */
     bool error;               /* `body` is an error message and is sent as text/plain. */
+    bool denied;              /* The client gets a 403 instead, because it lacks a permission. */
     /* Nothing is sent now. The handler responds later, for example with http_read_finish. */
     bool deferred;
 };
@@ -554,7 +558,7 @@ struct http_chunk {
     int status; /* If not 0, the status of a response that the first chunk has completed. */
     /* As in struct http_read_result. They may be set only together with `done`, and only if no
      * earlier chunk has had output. */
-    bool error, deferred;
+    bool error, denied, deferred;
     /* The output is complete, but more entries must still be read from the store to compute
      * X-Consul-Index. */
     bool listed;
@@ -607,10 +611,12 @@ struct http_read_spec {
     /* Used instead of `run` if the response is a listing that may have many entries. Each call
      * reads a bounded chunk, starting where the previous call stopped. All chunks come from the
      * same read transaction. */
-    int (*chunk)(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk);
-    /* Fills `result`. Returning a store error causes a 500, and returning CALLER_EDENIED a 403. */
-    int (*run)(struct http_request *request, struct store_txn *txn,
-               struct http_read_result *result);
+    void (*chunk)(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk);
+    /* Fills `result`. If the transaction fails here or in `chunk`, the result is discarded. The
+     * client then gets status 500, or a response that breaks off. Neither callback may respond,
+     * authorize the request again or propose a write. */
+    void (*run)(struct http_request *request, struct store_txn *txn,
+                struct http_read_result *result);
     /* Returns for how many milliseconds the response is to be delayed, or 0. It is called again
      * whenever a watch fires. A delay never outlasts the wait of a blocking query. May be NULL. */
     uint64_t (*hold_ms)(struct http_request *request);
@@ -622,6 +628,9 @@ struct http_read_spec {
  * runs `spec`. If the request is a blocking query, the response is delayed until the result changes
  * or the wait time expires. */
 void http_read_start(struct http_request *request, const struct http_read_spec *spec);
+/* Ends a read transaction that a handler has begun itself. If the transaction has failed, responds
+ * with 500 and returns false. */
+MUST_CHECK bool http_read_end(struct http_request *request, struct store_txn *txn);
 
 /* Each of the following functions runs one of the checks that http_read_start makes. They are for
  * handlers that must validate their own parameters between those checks. Each function sends an

@@ -177,6 +177,7 @@ static void request_use(struct http_request *request, struct http_token *token)
     const struct permissions *before = request->caller.permissions;
 
     request->private->token = token;
+    request->private->token_failed = false;
     request->caller.permissions = token != NULL && token_is_good(token) ? token->permissions : NULL;
     const struct permissions *after = request->caller.permissions;
 
@@ -200,7 +201,7 @@ void http_acl_release(struct http_request *request)
 
 /* Gives the request a new token with the permissions `permissions`, and takes ownership of
  * `permissions`. NULL means that the secret is unknown. If `keep` is true, also updates the token
- * cache. If memory runs out, the request has no permissions. */
+ * cache. If memory runs out, the token has failed (http_check_token). */
 static void request_grant(struct http_request *request, struct slice secret,
                           struct permissions *permissions, bool keep)
 {
@@ -210,8 +211,8 @@ static void request_grant(struct http_request *request, struct slice secret,
 
     if (token == NULL) {
         free(permissions);
-        request->private->token_failed = true;
         request_use(request, NULL);
+        request->private->token_failed = true;
         return;
     }
     *token = (struct http_token){
@@ -228,6 +229,16 @@ static void request_grant(struct http_request *request, struct slice secret,
         *slot = token;
     }
     request_use(request, token);
+}
+
+/* Like request_grant, but NULL means that the permissions could not be read or built. */
+static void request_grant_or_fail(struct http_request *request, struct slice secret,
+                                  struct permissions *permissions, bool keep)
+{
+    const bool failed = permissions == NULL;
+
+    request_grant(request, secret, permissions, keep);
+    request->private->token_failed |= failed;
 }
 
 /* Builds permissions that allow or deny everything. If `agent` is not NULL, adds the permissions of
@@ -255,36 +266,42 @@ static bool request_recovers(const struct http_request *request, struct slice se
            acl_secret_equal(secret, slice_from_text(recovery));
 }
 
+static void request_resolve_stored(struct http_request *request, struct slice secret)
+{
+    struct http_server *http = request->conn->http;
+    const struct http_options *options = &http->options;
+    struct store_txn *txn = http_read_txn(http);
+    struct permissions *permissions =
+        acl_resolve(txn, secret, options->datacenter, options->acl->allow, wall_now_ms());
+
+    if (store_read_reset(txn) != STORE_OK) {
+        request_grant_or_fail(request, secret, NULL, false);
+        return;
+    }
+    http->tokens_watch.on_wake = tokens_on_change;
+    http->tokens_watched =
+        http->tokens_watched ||
+        watch_add_prefix(options->watches, &http->tokens_watch, STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
+    request_grant(request, secret, permissions, http->tokens_watched && !http->delegates);
+}
+
 static void request_resolve(struct http_request *request, struct slice secret)
 {
     struct http_server *http = request->conn->http;
     const struct http_options *options = &http->options;
-    struct permissions *permissions = NULL;
     bool found;
     struct http_token **slot = token_slot(http, secret, &found);
 
-    request->private->token_failed = false;
     if (request_recovers(request, secret)) {
-        permissions = permissions_synthesize(false, options->node_name);
-        request->private->token_failed = permissions == NULL;
-        request_grant(request, secret, permissions, false);
+        request_grant_or_fail(request, secret, permissions_synthesize(false, options->node_name),
+                              false);
     } else if (found) {
         request_use(request, *slot);
     } else if (!acl_secret_valid(secret)) {
         request_use(request, NULL);
-    } else if (options->store != NULL && http_read_txn(http) == STORE_OK) {
-        const int rc = acl_resolve(&http->txn, secret, options->datacenter, options->acl->allow,
-                                   wall_now_ms(), &permissions);
-
-        request->private->token_failed = store_ignore_missing(rc) != STORE_OK;
-        store_read_reset(&http->txn);
-        http->tokens_watch.on_wake = tokens_on_change;
-        http->tokens_watched =
-            http->tokens_watched || watch_add_prefix(options->watches, &http->tokens_watch,
-                                                     STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
-        request_grant(request, secret, permissions, http->tokens_watched && !http->delegates);
+    } else if (options->store != NULL) {
+        request_resolve_stored(request, secret);
     } else {
-        request->private->token_failed = options->store != NULL;
         request_grant(request, secret, NULL, false);
     }
 }
@@ -314,6 +331,15 @@ void http_acl_identify(struct http_request *request)
 
 /* --- authorization --- */
 
+bool http_check_token(struct http_request *request)
+{
+    if (request->private->token_failed) {
+        http_reply_error(request, 500, "failed to read the token's permissions, try again");
+        return false;
+    }
+    return true;
+}
+
 void http_reply_denied(struct http_request *request)
 {
     const struct http_route *route = request->private->route;
@@ -325,11 +351,6 @@ void http_reply_denied(struct http_request *request)
                                             route->resource != RESOURCE_OPERATOR};
     struct buffer text = {0};
 
-    /* Patroni demotes its primary on a denial, but repeats a request that has failed. */
-    if (request->private->token_failed && request->caller.permissions == NULL) {
-        http_reply_error(request, 500, "failed to read the token's permissions, try again");
-        return;
-    }
     http_limit_refund(request);
     buffer_append_text(&text, caller_refusal(&request->caller));
     http_reply_buffer(request, 403, "text/plain; charset=utf-8", &meta, &text);
@@ -424,6 +445,9 @@ bool http_reauthorize(struct http_request *request)
     if (request->caller.unrestricted) {
         return true;
     }
+    if (!http_check_token(request)) {
+        return false;
+    }
     /* Resolve the token again unless it is still in the cache, which means that its permissions are
      * current. Permissions without an accessor ID are not resolved again either. They come from
      * acl.down_policy, and stay in effect for the whole request. */
@@ -433,6 +457,9 @@ bool http_reauthorize(struct http_request *request)
         request_use(request, token);
     } else {
         request_resolve(request, http_token_secret(request));
+    }
+    if (!http_check_token(request)) {
+        return false;
     }
     if (route_admits(request)) {
         return true;
@@ -526,39 +553,38 @@ static bool leader_is_optional(const struct http_request *request)
 
 /* Returns true if the request locks a Patroni member key with a session that this server does not
  * have yet. Behind a load balancer, another server may have created the session a moment ago. The
- * key would then tie no instance (primary_lock_trust). */
+ * key would then tie no instance (primary_lock_trust). A store error counts as a missing session.
+ */
 static bool lock_lacks_session(const struct http_request *request)
 {
-    struct http_server *http = request->conn->http;
     struct uuid id;
 
     if (!primary_is_member_key(request->rest) ||
-        !uuid_parse(http_param_value(request, "acquire"), &id) || http_read_txn(http) != STORE_OK) {
+        !uuid_parse(http_param_value(request, "acquire"), &id)) {
         return false;
     }
-    const bool lacks = primary_lock_lacks_session(&http->txn, &id);
+    struct store_txn *txn = http_read_txn(request->conn->http);
+    const bool lacks = primary_lock_lacks_session(txn, &id);
 
-    store_read_reset(&http->txn);
-    return lacks;
+    return store_read_reset(txn) != STORE_OK || lacks;
 }
 
 /* Returns true if the request renews a session that this server has, and that the caller may write.
  * A session's node never changes, so the leader could add nothing. */
 static bool renewal_is_granted(const struct http_request *request)
 {
-    struct http_server *http = request->conn->http;
     struct session session;
     struct uuid id;
 
     if (!slice_starts_with(request->path, SLICE_LITERAL("/v1/session/renew/")) ||
-        !uuid_parse(request->rest, &id) || http_read_txn(http) != STORE_OK) {
+        !uuid_parse(request->rest, &id)) {
         return false;
     }
-    const bool granted = session_get(&http->txn, &id, &session) == STORE_OK &&
-                         caller_may_write_session(&request->caller, &http->txn, &session);
+    struct store_txn *txn = http_read_txn(request->conn->http);
+    const bool granted = session_find(txn, &id, &session) &&
+                         caller_may_write_session(&request->caller, txn, &session);
 
-    store_read_reset(&http->txn);
-    return granted;
+    return store_read_reset(txn) == STORE_OK && granted;
 }
 
 /* Returns true if the local store must catch up with the leader before the request is authorized,
@@ -610,6 +636,9 @@ static bool token_is_sought(struct http_request *request)
     }
     if (request->caller.permissions == NULL) {
         request_resolve(request, http_token_secret(request));
+    }
+    if (request->private->token_failed) {
+        return false;
     }
     /* The anonymous token resolves even if it is not stored, but then has only the default policy.
      */
@@ -681,15 +710,14 @@ static void server_take_response(struct http_request *request,
     const struct slice secret = http_token_secret(request);
 
     request->private->token_confirmed = response->status == 200 || response->status == 403;
-    if (request->private->token_confirmed) {
-        struct permissions *permissions =
-            response->status == 200 ? permissions_new(response->body) : NULL;
-
-        request->private->token_failed = response->status == 200 && permissions == NULL;
-        request_grant(request, secret, permissions, true);
+    if (response->status == 200) {
+        request_grant_or_fail(request, secret, permissions_new(response->body), true);
+    } else if (response->status == 403) {
+        request_grant(request, secret, NULL, true);
     } else if (!server_is_optional(request)) {
-        request_grant(request, secret,
-                      permissions_synthesize(acl->down_policy == ACL_DOWN_ALLOW, NULL), false);
+        request_grant_or_fail(request, secret,
+                              permissions_synthesize(acl->down_policy == ACL_DOWN_ALLOW, NULL),
+                              false);
     }
 }
 

@@ -509,17 +509,12 @@ static bool agent_may_have_session(const struct http_agent *agent)
     struct session_scan scan;
     struct session session;
 
-    if (store_read_begin(agent->http->options.store, &txn) != STORE_OK) {
-        return true;
-    }
-    int rc = session_scan_begin_node(&scan, &txn, slice_from_text(agent->node));
+    store_read_begin(agent->http->options.store, &txn);
+    session_scan_begin_node(&scan, &txn, slice_from_text(agent->node));
+    const bool has_session = session_scan_next(&scan, &session);
 
-    if (rc == STORE_OK) {
-        rc = session_scan_next(&scan, &session);
-        session_scan_end(&scan);
-    }
-    store_read_end(&txn);
-    return rc != STORE_ENOTFOUND;
+    session_scan_end(&scan);
+    return store_read_end(&txn) != STORE_OK || has_session;
 }
 
 /* The server does not know which gossip key a connection has used, so a removal affects all older

@@ -172,7 +172,7 @@ struct http_request_private {
     /* The request is dispatched without its body, to find out whether its token grants anything. */
     bool authenticating : 1;
     bool token_confirmed : 1; /* The token's permissions are known to be current. */
-    bool token_failed : 1;    /* A store error or a lack of memory has left the token unresolved. */
+    bool token_failed : 1;    /* The token's permissions could not be read (http_check_token). */
     bool of_call : 1;   /* Another datacenter has forwarded it for a Consul agent's RPC call. */
     bool bad_query : 1; /* The query has a malformed escape or too many parameters. */
     uint16_t status;    /* The status of the response, or 0 if none has begun. */
@@ -418,7 +418,6 @@ struct http_server {
     unsigned char sender[16];
     char sender_text[INET6_ADDRSTRLEN]; /* The text form of `sender`. */
     struct store_txn txn;               /* Shared by all reads, and reset after each. */
-    bool txn_open;
     struct http_gzip_pool gzip;
     /* Identifies, by its uv_now, the last event loop iteration that compressed a response. */
     uint64_t gzip_iteration_ms;
@@ -478,6 +477,7 @@ struct http_server {
 
     struct watch_observer observer;
     uint64_t restore_index_max;  /* No restore that this server has applied has a higher index. */
+    bool restore_index_outdated; /* A store error has prevented an update of that field. */
     struct rate_bucket failures; /* Limits the rate at which failed requests are logged. */
     char denied_node[256];       /* See http_server_denied_patroni. */
     uint64_t denied_until_ms;
@@ -654,6 +654,10 @@ bool http_path_printable(struct slice path);
 /* --- http_acl.c --- */
 /* Fills request->caller from the token cache or the local store, without asking another server. */
 void http_acl_identify(struct http_request *request);
+/* Responds with 500 and returns false if the token's permissions could not be read. Such a token
+ * must not pass for an unknown one. Patroni demotes its primary on a denial, but repeats a request
+ * that has failed. */
+bool http_check_token(struct http_request *request);
 /* Runs the access checks that do not need the body. Returns false if it has responded. */
 bool http_acl_check(struct http_request *request);
 /* Returns true if http_limits.authenticate_first applies to the routed request, and its token is
@@ -735,9 +739,12 @@ void http_reply_redirect(struct http_request *request, struct slice location);
 void http_reply_refuse(struct http_conn *conn, int status, const char *text);
 
 /* --- http_read.c --- */
-/* Opens or renews http->txn, the transaction that all reads share. The caller must call
- * store_read_reset before returning to the event loop. Returns 0 or a store error. */
-int http_read_txn(struct http_server *http);
+/* Begins or renews http->txn, the transaction that all reads share, and returns it. The caller must
+ * call store_read_reset before it responds, calls this function again or returns to the event loop.
+ */
+struct store_txn *http_read_txn(struct http_server *http);
+/* Responds to a read with 500 and the store error, without the headers that the read has added. */
+void http_read_fail(struct http_request *request, int error);
 void http_read_cancel(struct http_request *request);
 /* Ends the wait of a blocking query and responds with the current result, because its wait time has
  * expired or the server is shutting down. */
@@ -836,8 +843,9 @@ struct upstream *http_remote_upstream(const struct http_request *request, struct
  * with http_overload_status and returns false. */
 bool http_remote_admit(struct http_request *request, const struct upstream *upstream,
                        struct slice datacenter, size_t body_bytes);
-/* Appends the head with which the request goes to another datacenter. */
-void http_remote_put_head(const struct http_request *request, struct buffer *out);
+/* Appends the head with which the request goes to another datacenter. If a store error leaves it
+ * unknown whether the token may travel, responds with 500 and returns false. */
+MUST_CHECK bool http_remote_put_head(struct http_request *request, struct buffer *out);
 
 /* --- http_agents.c --- */
 /* Removes the original client's address from the start of a channel's input. Returns false if more

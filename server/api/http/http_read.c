@@ -19,7 +19,6 @@
 #include "kv/watch.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/duration.h"
-#include "server/state/commands/authorize.h"
 
 enum {
     WAIT_DEFAULT_MS = 5 * 60 * 1000,
@@ -411,16 +410,30 @@ bool http_read_blocks(const struct http_request *request, uint64_t index)
            !private->timed_out && !request->conn->http->draining && private->spec.watch_count > 0;
 }
 
-int http_read_txn(struct http_server *http)
+struct store_txn *http_read_txn(struct http_server *http)
 {
-    int rc;
-
-    if (http->txn_open) {
-        return store_read_renew(&http->txn);
+    if (http->txn.store == NULL) {
+        store_read_begin(http->options.store, &http->txn);
+    } else {
+        store_read_renew(&http->txn);
     }
-    rc = store_read_begin(http->options.store, &http->txn);
-    http->txn_open = rc == 0;
-    return rc;
+    return &http->txn;
+}
+
+bool http_read_end(struct http_request *request, struct store_txn *txn)
+{
+    const int rc = store_read_end(txn);
+
+    if (rc != STORE_OK) {
+        http_reply_failure(request, 0, store_strerror(rc));
+    }
+    return rc == STORE_OK;
+}
+
+void http_read_fail(struct http_request *request, int error)
+{
+    request->private->headers.size = request->private->headers_before;
+    http_reply_failure(request, request->private->spec.flags, store_strerror(error));
 }
 
 /* Returns true if the request waits in Patroni's queue. The result is not stored, because the
@@ -454,34 +467,35 @@ static bool read_persists(const struct http_request *request)
 }
 
 /* Runs the endpoint's read and fills `result`. If the result is a long listing, reads only its
- * start and sets `*whole` to false. */
-static int read_call(struct http_request *request, struct http_read_result *result, bool *whole)
+ * start and returns false. */
+static bool read_call(struct http_request *request, struct store_txn *txn,
+                      struct http_read_result *result)
 {
     const struct http_read_spec *spec = &request->private->spec;
-    struct http_server *http = request->conn->http;
     struct http_chunk chunk = {.out = &result->body};
-    int rc;
 
-    *whole = true;
     /* Drop the headers that an earlier run added. */
     request->private->headers.size = request->private->headers_before;
     if (spec->chunk == NULL) {
-        return spec->run(request, &http->txn, result);
+        spec->run(request, txn, result);
+        return true;
     }
     const bool persists = read_persists(request);
     const uint64_t until_ns = uv_hrtime() + (uint64_t)HTTP_WHOLE_US_MAX * NS_PER_US;
 
     do {
-        rc = spec->chunk(request, &http->txn, &chunk);
-    } while (persists && rc == 0 && !chunk.done && result->body.size <= HTTP_WHOLE_BYTES_MAX &&
-             uv_hrtime() < until_ns);
-    *whole = chunk.done;
+        spec->chunk(request, txn, &chunk);
+    } while (persists && store_ok(txn) && !chunk.done &&
+             result->body.size <= HTTP_WHOLE_BYTES_MAX && uv_hrtime() < until_ns);
+    const bool whole = chunk.done;
+
     result->status = http_chunk_status(&chunk);
     result->index = chunk.index;
     result->error = chunk.error;
+    result->denied = chunk.denied;
     result->deferred = chunk.deferred;
     http_chunk_deinit(&chunk);
-    return rc;
+    return whole;
 }
 
 /* Parks the request if its endpoint wants to delay the response. Returns true if it has. */
@@ -583,7 +597,6 @@ static void read_run(struct http_request *request, const struct consensus_freshn
     struct http_server *http = request->conn->http;
     struct http_read_result result = {
         .status = 200, .content_type = "application/json", .body = http->body};
-    bool whole;
 
     /* Check the ACL permissions again, since the request may have waited. */
     if (!http_reauthorize(request) || read_hold(request)) {
@@ -599,23 +612,21 @@ static void read_run(struct http_request *request, const struct consensus_freshn
     if (read_may_share(request) && read_share(request, freshness)) {
         return;
     }
-    int rc = http_read_txn(http);
+    struct store_txn *txn = http_read_txn(http);
 
-    if (rc != 0) {
-        http_reply_failure(request, private->spec.flags, store_strerror(rc));
-        return;
-    }
     http->body = (struct buffer){0};
     buffer_clear(&result.body);
-    rc = read_call(request, &result, &whole);
-    store_read_reset(&http->txn);
-    if (rc != 0 || result.deferred) {
+    const bool whole = read_call(request, txn, &result);
+    const int rc = store_read_reset(txn);
+
+    if (rc != STORE_OK || result.denied || result.deferred) {
         http_shared_leave(request);
     }
-    if (rc == CALLER_EDENIED) {
+    /* The error comes first, because it can look like a denial, a missing key or an old index. */
+    if (rc != STORE_OK) {
+        http_read_fail(request, rc);
+    } else if (result.denied) {
         http_reply_denied(request);
-    } else if (rc != 0) {
-        http_reply_failure(request, private->spec.flags, store_strerror(rc));
     } else if (result.deferred) {
         assert(private->phase == HTTP_PHASE_HANDLER);
     } else if (!whole) {
@@ -830,11 +841,29 @@ void http_read_cache_header(struct http_request *request)
     *slot = hash;
 }
 
+/* A restore gives its own index to the KV table. A Raft snapshot can contain a restore, and the
+ * table's index is then at least as high. After a store error, the next read tries again. */
+static void read_update_restore_index(struct http_server *http)
+{
+    struct store_txn txn;
+
+    store_read_begin(http->options.store, &txn);
+    const uint64_t index = kv_index(&txn);
+
+    http->restore_index_outdated = store_read_end(&txn) != STORE_OK;
+    if (!http->restore_index_outdated) {
+        http->restore_index_max = index;
+    }
+}
+
 void http_read_start(struct http_request *request, const struct http_read_spec *spec)
 {
     struct http_request_private *private = request->private;
 
     assert(spec->watch_count <= HTTP_WATCHES_MAX);
+    if (request->conn->http->restore_index_outdated) {
+        read_update_restore_index(request->conn->http);
+    }
     private->spec = *spec;
     private->woken = false;
     private->claims_priority =
@@ -864,19 +893,13 @@ void http_read_start(struct http_request *request, const struct http_read_spec *
 
 /* --- restores --- */
 
-/* A restore gives its own index to the KV table. A Raft snapshot can contain a restore, and the
- * table's index is then at least as high. */
 static void read_on_replaced(struct watch_observer *observer)
 {
     struct http_server *http = CONTAINER_OF(observer, struct http_server, observer);
-    struct store_txn txn;
 
     /* A store that has been rebuilt can have other contents at the same applied index. */
     http->sharing.replaced = http->sharing.clock;
-    if (store_read_begin(http->options.store, &txn) == STORE_OK) {
-        (void)kv_index(&txn, &http->restore_index_max); /* A failure keeps the earlier value. */
-        store_read_end(&txn);
-    }
+    read_update_restore_index(http);
 }
 
 void http_read_open(struct http_server *http)

@@ -267,7 +267,6 @@ static bool relay_open(struct http_request *request, struct upstream *local,
     const unsigned char *client = conn->agent != NULL    ? request->caller.address
                                   : conn->client != NULL ? conn->client->address
                                                          : nobody;
-    struct http_relay *relay = calloc(1, sizeof(*relay));
     struct buffer bytes = {0};
     const struct upstream_terms terms = {
         .client = client,
@@ -277,18 +276,22 @@ static bool relay_open(struct http_request *request, struct upstream *local,
         .open_ended = open_ended,
     };
 
+    (void)buffer_reserve(&bytes, conn->head_bytes + request->body.size);
+    if (!remote) {
+        relay_put_head(request, &bytes);
+    } else if (!http_remote_put_head(request, &bytes)) {
+        buffer_deinit(&bytes);
+        return false;
+    }
+    struct http_relay *relay = calloc(1, sizeof(*relay));
+
     if (relay != NULL) {
-        (void)buffer_reserve(&bytes, conn->head_bytes + request->body.size);
-        if (remote) {
-            http_remote_put_head(request, &bytes);
-        } else {
-            relay_put_head(request, &bytes);
-        }
         buffer_append_slice(&bytes, request->body);
         relay->conn = conn;
         relay->exchange = upstream_open(upstream, &terms, &bytes, &relay_handlers, relay);
     }
     if (relay == NULL || relay->exchange == NULL) {
+        buffer_deinit(&bytes);
         free(relay);
         http_reply_error(request, 500, "out of memory");
         return false;

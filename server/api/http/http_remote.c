@@ -109,19 +109,32 @@ static struct slice remote_token(const struct http_request *request)
                : slice_from_text(conn->http->options.acl->tokens[ACL_USE_DEFAULT]);
 }
 
-static bool token_may_travel(const struct http_request *request, struct slice secret)
+/* Finds out whether the secret may go to another datacenter. Returns 0 or a store error. */
+static int token_check_travel(const struct http_request *request, struct slice secret,
+                              bool *travels)
 {
     const struct http_options *options = &request->conn->http->options;
+    struct store_txn txn;
 
-    return secret.size == 0 || !options->acl->enabled || acl_may_travel(options->store, secret);
+    if (secret.size == 0 || !options->acl->enabled) {
+        *travels = true;
+        return STORE_OK;
+    }
+    /* The caller may be inside a read that uses http->txn. */
+    store_read_begin(options->store, &txn);
+    *travels = acl_may_travel(&txn, secret);
+    return store_read_end(&txn);
 }
 
-struct slice http_token_abroad(const struct http_request *request)
+int http_token_abroad(const struct http_request *request, struct slice *secret)
 {
     const struct slice resolved = http_token_secret(request);
-    const struct slice secret = resolved.size > 0 ? resolved : remote_token(request);
+    const struct slice own = resolved.size > 0 ? resolved : remote_token(request);
+    bool travels = false;
+    const int rc = acl_secret_valid(own) ? token_check_travel(request, own, &travels) : STORE_OK;
 
-    return acl_secret_valid(secret) && token_may_travel(request, secret) ? secret : SLICE_EMPTY;
+    *secret = travels ? own : SLICE_EMPTY;
+    return rc;
 }
 
 /* Appends the request line without any ?token. */
@@ -183,17 +196,22 @@ static void put_origin(const struct http_request *request, struct buffer *out)
     }
 }
 
-void http_remote_put_head(const struct http_request *request, struct buffer *out)
+bool http_remote_put_head(struct http_request *request, struct buffer *out)
 {
     const struct http_conn *conn = request->conn;
     const struct slice secret = remote_token(request);
-    const bool travels = token_may_travel(request, secret);
     /* A handler that forwards its request has the body without the chunked encoding. */
     const bool decoded = request->chunked && conn->complete;
     struct slice lines = slice_from(conn->in.data, conn->head_bytes);
     const struct slice first = http_line_next(&lines);
     struct http_header header;
+    bool travels;
+    const int rc = token_check_travel(request, secret, &travels);
 
+    if (rc != STORE_OK) {
+        http_reply_failure(request, 0, store_strerror(rc));
+        return false;
+    }
     if (travels) {
         buffer_append_slice(out, first);
     } else {
@@ -212,4 +230,5 @@ void http_remote_put_head(const struct http_request *request, struct buffer *out
         }
     }
     buffer_append_slice(out, lines); /* Only the empty line remains. */
+    return true;
 }

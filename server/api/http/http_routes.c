@@ -114,18 +114,30 @@ static bool route_lacks_slash(const struct http_server *http, struct slice path)
     return http->routes[route_slot(http, slice_from(slashed, path.size + 1))] != NULL;
 }
 
-/* Returns true if the request path, taken literally with any "//" or dot segments, names an object
- * that exists. Such a path is served instead of being redirected to its cleaned form. */
-static bool path_exists(const struct http_request *request)
+/* Finds out whether the request path, taken literally with any "//" or dot segments, names an
+ * object that exists. Such a path is served instead of being redirected to its cleaned form.
+ * Returns false if it has responded with an error. */
+static bool path_look_up(struct http_request *request, bool *exists)
 {
-    const struct http_route *route = http_route_find(request->conn->http, request->path);
+    struct http_server *http = request->conn->http;
+    const struct http_route *route = http_route_find(http, request->path);
 
+    *exists = false;
     if (route == NULL || route->exists == NULL) {
-        return false;
+        return true;
     }
     const size_t size = strlen(route->path);
-    return route->exists(request, route->resource,
-                         slice_from(request->path.data + size, request->path.size - size));
+    const struct slice name = slice_from(request->path.data + size, request->path.size - size);
+    struct store_txn *txn = http->options.store != NULL ? http_read_txn(http) : NULL;
+
+    *exists = route->exists(request, txn, route->resource, name);
+    const int rc = txn != NULL ? store_read_reset(txn) : STORE_OK;
+
+    if (rc != STORE_OK) {
+        http_reply_failure(request, 0, store_strerror(rc));
+        return false;
+    }
+    return http_check_token(request);
 }
 
 /* Redirects a request whose path is not clean. Returns true if it has responded. */
@@ -133,8 +145,15 @@ static bool route_redirect(struct http_request *request)
 {
     struct buffer clean = {0};
     bool redirected = false;
+    bool exists;
 
-    if (http_is_call(request) || path_is_clean(request->path) || path_exists(request)) {
+    if (http_is_call(request) || path_is_clean(request->path)) {
+        return false;
+    }
+    if (!path_look_up(request, &exists)) {
+        return true;
+    }
+    if (exists) {
         return false;
     }
     url_path_clean(&clean, request->path);

@@ -736,10 +736,7 @@ void http_server_free(struct http_server *http)
     http_h2_close(http, true);
     http_acl_close(http);
     http_read_close(http);
-    if (http->txn_open) {
-        store_read_end(&http->txn);
-        http->txn_open = false;
-    }
+    store_read_abort(&http->txn);
     http_scheduler_close(http, server_on_handle_closed);
     uv_close((uv_handle_t *)&http->timer, server_on_handle_closed);
     uv_close((uv_handle_t *)&http->drain_timer, server_on_handle_closed);

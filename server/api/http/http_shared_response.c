@@ -249,20 +249,19 @@ void http_read_require_current(struct http_request *request)
  * more than its query watches, such as coordinates. Returns false if the store cannot be read. */
 static bool sharing_check_store(struct http_server *http)
 {
+    struct store_txn *txn = http_read_txn(http);
     uint64_t term;
     uint64_t index;
 
-    if (http_read_txn(http) != STORE_OK) {
+    store_applied_get(txn, &term, &index);
+    if (store_read_reset(txn) != STORE_OK) {
         return false;
     }
-    const int rc = store_applied_get(&http->txn, &term, &index);
-
-    store_read_reset(&http->txn);
-    if (rc == STORE_OK && index != http->sharing.applied_index) {
+    if (index != http->sharing.applied_index) {
         http->sharing.applied_index = index;
         http->sharing.changed = http->sharing.clock;
     }
-    return rc == STORE_OK;
+    return true;
 }
 
 static bool shared_is_usable(const struct http_shared_response *shared,

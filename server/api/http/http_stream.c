@@ -62,7 +62,7 @@ static void listing_close_snapshot(struct http_stream *stream)
     http_chunk_forget(&stream->chunk);
     http_chunk_forget(&stream->scout);
     if (stream->txn_open) {
-        store_read_end(&stream->txn);
+        store_read_abort(&stream->txn); /* listing_read has asked it after each chunk. */
         stream->txn_open = false;
         http->stream_snapshots--;
         listing_client(stream)->stream_snapshots--;
@@ -135,10 +135,20 @@ void http_stream_cancel(struct http_request *request)
 
 /* --- steps: each takes a bounded time, and a step that ends the response frees the stream --- */
 
-static void listing_fail(struct http_stream *stream, int rc)
+/* Reads the next chunk of the listing. Every read of a stream goes through this function, so that
+ * nothing is sent, shared or waited for after a store error. Returns false if the read has failed
+ * or was denied. The response has then ended, and the stream has been freed. */
+static bool listing_read(struct http_stream *stream, struct http_chunk *chunk)
 {
     struct http_request *request = stream->request;
     struct http_conn *conn = request->conn;
+
+    request->private->spec.chunk(request, &stream->txn, chunk);
+    store_require_memory(&stream->txn, !stream->body.failed);
+    if (store_ok(&stream->txn) && !chunk->denied) {
+        return true;
+    }
+    const int rc = stream->txn.failure;
 
     if (stream->state == HTTP_STREAM_SEND) {
         log_write(LOG_ERROR, "agent.http",
@@ -147,14 +157,19 @@ static void listing_fail(struct http_stream *stream, int rc)
         /* The response head has been sent, so an error status is no longer possible. The client
          * sees that the response is truncated. */
         http_conn_close(conn);
-        return;
+        return false;
     }
     http_read_unwatch(request);
     listing_free(stream);
     http_conn_enter(conn);
     http_request_set_phase(request, HTTP_PHASE_HANDLER);
-    http_reply_failure(request, request->private->spec.flags, store_strerror(rc));
+    if (rc != STORE_OK) {
+        http_read_fail(request, rc);
+    } else {
+        http_reply_denied(request);
+    }
     http_conn_leave(conn);
+    return false;
 }
 
 /* Opens a store snapshot and, for a blocking query, starts watching for later changes. */
@@ -162,12 +177,8 @@ static void listing_begin(struct http_stream *stream)
 {
     struct http_request *request = stream->request;
     struct http_server *http = listing_server(stream);
-    const int rc = store_read_begin(http->options.store, &stream->txn);
 
-    if (rc != 0) {
-        listing_fail(stream, rc);
-        return;
-    }
+    store_read_begin(http->options.store, &stream->txn);
     stream->txn_open = true;
     http->stream_snapshots++;
     listing_client(stream)->stream_snapshots++;
@@ -425,12 +436,13 @@ static void listing_collect(struct http_stream *stream)
     struct http_request *request = stream->request;
     const size_t whole_max = request->pretty ? HTTP_PRETTY_BYTES_MAX : HTTP_WHOLE_BYTES_MAX;
     const bool was_long = stream->body.size > whole_max;
-    const int rc = request->private->spec.chunk(request, &stream->txn, &stream->chunk);
+
+    if (!listing_read(stream, &stream->chunk)) {
+        return;
+    }
     const bool fits = stream->body.size <= whole_max || http_shared_grow(request, &stream->body);
 
-    if (rc != 0 || stream->body.failed) {
-        listing_fail(stream, rc != 0 ? rc : STORE_ENOMEM);
-    } else if (!fits && was_long) {
+    if (!fits && was_long) {
         listing_restart(stream);
     } else if (stream->chunk.done) {
         listing_respond_whole(stream);
@@ -441,17 +453,13 @@ static void listing_collect(struct http_stream *stream)
         stream->scout = (struct http_chunk){
             .begun = true, .listed = stream->chunk.listed, .index = stream->chunk.index};
         buffer_append_slice(&stream->scout.last, buffer_slice(&stream->chunk.last));
+        store_require_memory(&stream->txn, !stream->scout.last.failed);
     }
 }
 
 static void listing_index(struct http_stream *stream)
 {
-    struct http_request *request = stream->request;
-    const int rc = request->private->spec.chunk(request, &stream->txn, &stream->scout);
-
-    if (rc != 0) {
-        listing_fail(stream, rc);
-    } else if (stream->scout.done) {
+    if (listing_read(stream, &stream->scout) && stream->scout.done) {
         listing_open(stream, stream->scout.index);
     }
 }
@@ -491,14 +499,12 @@ static void listing_copy(struct http_stream *stream)
 {
     struct http_server *http = listing_server(stream);
     const size_t before = stream->body.size;
-    const int rc =
-        stream->request->private->spec.chunk(stream->request, &stream->txn, &stream->chunk);
-    const size_t grown = stream->body.size - before;
 
-    if (rc != 0 || stream->body.failed) {
-        listing_fail(stream, rc != 0 ? rc : STORE_ENOMEM);
+    if (!listing_read(stream, &stream->chunk)) {
         return;
     }
+    const size_t grown = stream->body.size - before;
+
     stream->copied_bytes += grown;
     http->stream_copied_bytes += grown;
     listing_client(stream)->stream_copied_bytes += grown;
@@ -532,13 +538,8 @@ static void listing_go_on(struct http_stream *stream)
         listing_slice(stream);
         return;
     }
-    if (!stream->chunk.done) {
-        const int rc = request->private->spec.chunk(request, &stream->txn, &stream->chunk);
-
-        if (rc != 0 || stream->body.failed) {
-            listing_fail(stream, rc != 0 ? rc : STORE_ENOMEM);
-            return;
-        }
+    if (!stream->chunk.done && !listing_read(stream, &stream->chunk)) {
+        return;
     }
     if (stream->chunk.done) {
         listing_close_snapshot(stream);

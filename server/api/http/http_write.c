@@ -92,21 +92,23 @@ static bool write_is_permitted(struct http_request *request, struct slice comman
     if (request->caller.unrestricted) {
         return true;
     }
-    int rc = http_read_txn(http);
+    struct store_txn *txn = http_read_txn(http);
+    const int refusal = command_authorize(txn, &request->caller, command, guarded, &err);
+    const int rc = store_read_reset(txn);
 
-    if (rc == STORE_OK) {
-        rc = command_authorize(&http->txn, &request->caller, command, guarded, &err);
-        store_read_reset(&http->txn);
+    if (rc != STORE_OK) {
+        http_reply_failure(request, 0, store_strerror(rc));
+        return false;
     }
     /* CALLER_EMISSING means that the record which determines the required permission does not
      * exist. That is normally a 500, but the endpoints for client agents respond with 403, because
      * an agent would keep retrying after a 500. */
-    if (rc == CALLER_EDENIED || (rc == CALLER_EMISSING && request->private->route->agents_only)) {
+    if (refusal == CALLER_EMISSING && !request->private->route->agents_only) {
+        http_reply_failure(request, 0, err.text);
+    } else if (refusal != 0) {
         http_reply_denied(request);
-    } else if (rc != 0) {
-        http_reply_failure(request, 0, rc == CALLER_EMISSING ? err.text : store_strerror(rc));
     }
-    return rc == 0;
+    return refusal == 0;
 }
 
 static void write_submit(struct http_request *request, struct slice command,

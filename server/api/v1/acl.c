@@ -65,8 +65,8 @@ bool acl_check_path_id(struct http_request *request, const char *before, const c
 /* --- Reading --- */
 
 static void read_start_chunks(struct http_request *request,
-                              int (*chunk)(struct http_request *, struct store_txn *,
-                                           struct http_chunk *))
+                              void (*chunk)(struct http_request *, struct store_txn *,
+                                            struct http_chunk *))
 {
     struct http_read_spec spec = {.flags = ACL_FLAGS, .chunk = chunk};
 
@@ -75,8 +75,8 @@ static void read_start_chunks(struct http_request *request,
 }
 
 void acl_read_start(struct http_request *request,
-                    int (*run)(struct http_request *, struct store_txn *,
-                               struct http_read_result *))
+                    void (*run)(struct http_request *, struct store_txn *,
+                                struct http_read_result *))
 {
     struct http_read_spec spec = {.flags = ACL_FLAGS, .run = run};
 
@@ -96,16 +96,13 @@ static enum acl_view token_view(const struct http_request *request)
                                                                                  : ACL_VIEW_HIDDEN;
 }
 
-/* Builds the response to a request for one token, policy or role. `rc` is the result of looking up
- * `record` in the store. An expired token is treated as not found. */
-static int read_show(struct http_request *request, struct store_txn *txn, int rc,
-                     const struct acl_record *record, enum acl_view view,
-                     struct http_read_result *result)
+/* Builds the response to a request for one token, policy or role. `record` is NULL if there is
+ * none. An expired token is treated as not found. */
+static void read_show(struct http_request *request, struct store_txn *txn,
+                      const struct acl_record *record, enum acl_view view,
+                      struct http_read_result *result)
 {
-    if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    if (rc == STORE_OK && !acl_is_expired(record->expires_ms, wall_now_ms())) {
+    if (record != NULL && !acl_is_expired(record->expires_ms, wall_now_ms())) {
         const bool expanded =
             record->kind == ACL_TOKEN && !is_self(request) && http_has_param(request, "expanded");
         /* The additional members are in the token for HTTP, but next to it in an RPC reply. */
@@ -132,25 +129,25 @@ static int read_show(struct http_request *request, struct store_txn *txn, int rc
                       : policy ? "Requested policy does not exist: "
                                : "token does not exist: ");
     }
-    return acl_index(txn, &result->index);
+    result->index = acl_index(txn);
 }
 
-static int run_by_id(struct http_request *request, struct store_txn *txn,
-                     struct http_read_result *result)
+static void run_by_id(struct http_request *request, struct store_txn *txn,
+                      struct http_read_result *result)
 {
     struct acl_record record;
-    const int rc = acl_get(txn, acl_kind_of(request), request->rest, &record);
+    const bool found = acl_find_by_id(txn, acl_kind_of(request), request->rest, &record);
 
-    return read_show(request, txn, rc, &record, token_view(request), result);
+    read_show(request, txn, found ? &record : NULL, token_view(request), result);
 }
 
-static int run_by_name(struct http_request *request, struct store_txn *txn,
-                       struct http_read_result *result)
+static void run_by_name(struct http_request *request, struct store_txn *txn,
+                        struct http_read_result *result)
 {
     struct acl_record record;
-    const int rc = acl_find(txn, acl_kind_of(request), request->rest, &record);
+    const bool found = acl_find_by_name(txn, acl_kind_of(request), request->rest, &record);
 
-    return read_show(request, txn, rc, &record, ACL_VIEW_WHOLE, result);
+    read_show(request, txn, found ? &record : NULL, ACL_VIEW_WHOLE, result);
 }
 
 static void acl_by_name(struct http_request *request)
@@ -171,36 +168,42 @@ bool acl_has_token(const struct http_request *request)
 
 /* Adds the cluster ID (struct acl_source) and the index of the last restore to the anonymous token,
  * for a secondary datacenter. */
-static int put_source(struct restore_history *restores, struct store_txn *txn, struct buffer *token)
+static void put_source(struct restore_history *restores, struct store_txn *txn,
+                       struct http_read_result *result)
 {
+    struct buffer *token = &result->body;
     char text[UUID_TEXT_BYTES + 1];
     struct uuid id;
-    int rc = cluster_id_get(txn, &id);
 
-    rc = rc != STORE_OK ? rc : restore_history_update(restores, txn);
-    if (rc == STORE_OK && !token->failed) {
+    if (!cluster_id_find(txn, &id)) {
+        buffer_clear(token);
+        buffer_append_text(token, "the cluster has no ID yet");
+        result->status = 500;
+        result->error = true;
+        return;
+    }
+    restore_history_update(restores, txn);
+    if (!token->failed) {
         uuid_format(&id, text);
         token->size--; /* Reopen the token's object. */
         json_member_text(token, "ClusterID", text);
         json_member_u64(token, "RestoreIndex", restores->indexes[0]);
         buffer_append_char(token, '}');
     }
-    return rc;
 }
 
-static int run_self(struct http_request *request, struct store_txn *txn,
-                    struct http_read_result *result)
+static void run_self(struct http_request *request, struct store_txn *txn,
+                     struct http_read_result *result)
 {
     struct acl_record record;
     const struct slice secret = http_token_secret(request);
-    const int found = acl_identify(txn, secret, &record);
-    const int rc = read_show(request, txn, found, &record, ACL_VIEW_WHOLE, result);
+    const bool found = acl_find_by_secret(txn, secret, &record);
 
-    return rc == STORE_OK && found == STORE_OK && http_is_remote(request) &&
-                   http_has_param(request, ACL_PRIMARY_PARAM) &&
-                   slice_equal(secret, SLICE_LITERAL(ACL_ANONYMOUS_SECRET))
-               ? put_source(&v1_of(request)->restores, txn, &result->body)
-               : rc;
+    read_show(request, txn, found ? &record : NULL, ACL_VIEW_WHOLE, result);
+    if (found && http_is_remote(request) && http_has_param(request, ACL_PRIMARY_PARAM) &&
+        slice_equal(secret, SLICE_LITERAL(ACL_ANONYMOUS_SECRET))) {
+        put_source(&v1_of(request)->restores, txn, result);
+    }
 }
 
 static void acl_self(struct http_request *request)
@@ -229,9 +232,8 @@ static bool token_is_for(const struct acl_record *token, struct slice service)
     return found;
 }
 
-static void list_one(void *context, const struct acl_record *record)
+static void list_one(struct listing *listing, const struct acl_record *record)
 {
-    struct listing *listing = context;
     const struct slice policy = http_param_value(listing->request, "policy");
     const struct slice role = http_param_value(listing->request, "role");
     const struct slice service = http_param_value(listing->request, "servicename");
@@ -251,21 +253,27 @@ static void list_one(void *context, const struct acl_record *record)
     }
 }
 
-static int list_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
+static void list_chunk(struct http_request *request, struct store_txn *txn,
+                       struct http_chunk *chunk)
 {
     struct listing listing = listing_of(request, txn, chunk);
-    int rc;
+    struct acl_record record;
+    struct acl_scan scan;
 
-    if (listing_is_waited_for(request, txn, chunk, acl_index, &rc)) {
-        return rc;
+    if (listing_is_waited_for(request, txn, chunk, acl_index)) {
+        return;
     }
-    do {
-        rc = acl_visit_from(txn, acl_kind_of(request), &chunk->last, 1, list_one, &listing);
-    } while (rc == STORE_OK && chunk->last.size > 0 && !listing_full(&listing));
+    acl_scan_from(&scan, txn, acl_kind_of(request), buffer_slice(&chunk->last));
+    while (acl_scan_next(&scan, &record)) {
+        list_one(&listing, &record);
+        if (listing_full(&listing)) {
+            break;
+        }
+    }
+    acl_scan_pause(&scan, &chunk->last);
     if (chunk->last.size == 0) {
         listing_close(&listing);
     }
-    return rc;
 }
 
 static void acl_list(struct http_request *request)
@@ -286,39 +294,35 @@ static enum caller_access batch_access(const struct http_request *request)
 }
 
 /* request->state holds the packed IDs. */
-static int batch_chunk(struct http_request *request, struct store_txn *txn,
-                       struct http_chunk *chunk)
+static void batch_chunk(struct http_request *request, struct store_txn *txn,
+                        struct http_chunk *chunk)
 {
     const struct slice ids = buffer_slice(request->state);
     const enum acl_kind kind = batch_has_tokens(request) ? ACL_TOKEN : ACL_POLICY;
     struct listing listing = listing_of(request, txn, chunk);
     struct reader it = reader_from(ids);
     struct acl_record record;
-    int rc;
 
     if (!caller_may(&request->caller, RESOURCE_ACL, SLICE_EMPTY, batch_access(request))) {
-        return CALLER_EDENIED;
+        chunk->denied = chunk->done = true;
+        return;
     }
-    if (listing_is_waited_for(request, txn, chunk, acl_index, &rc)) {
-        return rc;
+    if (listing_is_waited_for(request, txn, chunk, acl_index)) {
+        return;
     }
     (void)reader_bytes(&it, chunk->offset);
     while (it.at < it.end) {
-        rc = acl_get(txn, kind, reader_string(&it), &record);
-        if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
-            return rc;
-        }
-        if (rc == STORE_OK && !record.local && !acl_is_expired(record.expires_ms, wall_now_ms())) {
+        if (acl_find_by_id(txn, kind, reader_string(&it), &record) && !record.local &&
+            !acl_is_expired(record.expires_ms, wall_now_ms())) {
             listing_open(&listing);
             acl_put_record(chunk->out, txn, &record, ACL_VIEW_WHOLE);
         }
         if (listing_full(&listing)) {
             chunk->offset = (size_t)(it.at - ids.data);
-            return STORE_OK;
+            return;
         }
     }
     listing_close(&listing);
-    return STORE_OK;
 }
 
 /* Serves whole policies or global tokens, with their secrets, to a secondary datacenter. Only the
@@ -362,36 +366,39 @@ static bool token_has(struct store_txn *txn, const struct acl_record *token,
     bool has = is_linked(record->kind == ACL_ROLE ? token->roles : token->policies, record->id);
 
     while (!has && strings_next(&it, &id) && strings_next(&it, &name)) {
-        has = acl_get(txn, ACL_ROLE, id, &role) == STORE_OK && is_linked(role.policies, record->id);
+        has = acl_find_by_id(txn, ACL_ROLE, id, &role) && is_linked(role.policies, record->id);
     }
     return has;
 }
 
 /* Lets a token read its own policies and roles. Consul's client agents need them because they
  * authorize requests locally. The path ends with a comma-separated list of IDs. */
-static int run_own(struct http_request *request, struct store_txn *txn,
-                   struct http_read_result *result)
+static void run_own(struct http_request *request, struct store_txn *txn,
+                    struct http_read_result *result)
 {
     const enum acl_kind kind =
         acl_path_is_below(request, "/v1/internal/acl/roles/") ? ACL_ROLE : ACL_POLICY;
     struct acl_record token, record;
 
-    if (acl_find(txn, ACL_TOKEN, http_token_secret(request), &token) != STORE_OK) {
-        return CALLER_EDENIED;
+    if (!acl_find_by_name(txn, ACL_TOKEN, http_token_secret(request), &token)) {
+        result->denied = true;
+        return;
     }
     buffer_append_char(&result->body, '[');
     for (size_t at = 0; at + UUID_TEXT_BYTES <= request->rest.size; at += UUID_TEXT_BYTES + 1) {
-        if (acl_get(txn, kind, slice_from(request->rest.data + at, UUID_TEXT_BYTES), &record) !=
-            STORE_OK) {
+        const struct slice id = slice_from(request->rest.data + at, UUID_TEXT_BYTES);
+
+        if (!acl_find_by_id(txn, kind, id, &record)) {
             continue;
         }
         if (!token_has(txn, &token, &record) || result->body.size > 2 * ACL_PERMISSIONS_BYTES_MAX) {
-            return CALLER_EDENIED;
+            result->denied = true;
+            return;
         }
         acl_put_record(&result->body, txn, &record, ACL_VIEW_WHOLE);
     }
     buffer_append_char(&result->body, ']');
-    return acl_index(txn, &result->index);
+    result->index = acl_index(txn);
 }
 
 static void acl_own(struct http_request *request)

@@ -17,8 +17,8 @@ enum acl_kind acl_kind_of(const struct http_request *request);
 bool acl_check_path_id(struct http_request *request, const char *before, const char *what);
 /* Starts a blocking query that runs `run` whenever an ACL record changes. */
 void acl_read_start(struct http_request *request,
-                    int (*run)(struct http_request *, struct store_txn *,
-                               struct http_read_result *));
+                    void (*run)(struct http_request *, struct store_txn *,
+                                struct http_read_result *));
 /* Returns whether the request has a token, either one that the client sent or the agent's default
  * token. Consul's token/self and logout endpoints treat a missing token like an unknown one. */
 bool acl_has_token(const struct http_request *request);

@@ -137,6 +137,13 @@ static void write_on_response(void *context, const struct upstream_response *res
 static void write_forward(struct http_request *request, enum acl_table table)
 {
     const struct v1 *v1 = v1_of(request);
+    struct slice token;
+    const int rc = http_token_abroad(request, &token);
+
+    if (rc != STORE_OK) {
+        http_reply_failure(request, 0, store_strerror(rc));
+        return;
+    }
     struct primary_call *pending = primary_call_new(request);
     struct buffer target = {0};
 
@@ -146,7 +153,7 @@ static void write_forward(struct http_request *request, enum acl_table table)
         const struct upstream_request write = {
             .method = request->method == HTTP_METHOD_DELETE ? "DELETE" : "PUT",
             .target = buffer_slice(&target),
-            .token = http_token_abroad(request),
+            .token = token,
             .body = request->body};
 
         pending->table = table;
@@ -160,21 +167,13 @@ static void write_forward(struct http_request *request, enum acl_table table)
 }
 
 /* Returns true if the path, which may end in "/clone", names a local token. */
-static bool names_local_token(const struct http_request *request)
+static bool names_local_token(const struct http_request *request, struct store_txn *txn)
 {
-    struct acl_record token;
-    struct store_txn txn;
-
-    if (request->rest.size < UUID_TEXT_BYTES ||
-        store_read_begin(v1_of(request)->store, &txn) != STORE_OK) {
-        return false;
-    }
     const struct slice id = slice_from(request->rest.data, UUID_TEXT_BYTES);
-    const bool local = (acl_get(&txn, ACL_TOKEN, id, &token) == STORE_OK && token.local) ||
-                       site_token_id_is_issued(&txn, id);
+    struct acl_record token;
 
-    store_read_end(&txn);
-    return local;
+    return (acl_find_by_id(txn, ACL_TOKEN, id, &token) && token.local) ||
+           site_token_id_is_issued(txn, id);
 }
 
 /* Serves the creation or update of a token that is not stored as a local one. */
@@ -205,9 +204,21 @@ bool acl_secondary_serve(struct http_request *request, enum acl_kind kind)
                                                     : ACL_TOKENS;
     const bool reads = request->method == HTTP_METHOD_GET;
 
-    if (!acl_is_secondary(config) || (reads && acl_replicates(config, table)) ||
-        (kind == ACL_TOKEN && names_local_token(request))) {
+    if (!acl_is_secondary(config) || (reads && acl_replicates(config, table))) {
         return false;
+    }
+    if (kind == ACL_TOKEN && request->rest.size >= UUID_TEXT_BYTES) {
+        struct store_txn txn;
+
+        store_read_begin(v1_of(request)->store, &txn);
+        const bool local = names_local_token(request, &txn);
+
+        if (!http_read_end(request, &txn)) {
+            return true;
+        }
+        if (local) {
+            return false;
+        }
     }
     if (reads && http_is_remote(request)) { /* http_forward would refuse a second hop. */
         http_reply_error(request, 500, "%s does not replicate these records: read them from %s",
@@ -238,15 +249,13 @@ void acl_replication_read(struct http_request *request)
     struct acl_replication_status status = {0};
     struct buffer json = {0};
     struct store_txn txn;
-    int rc = enabled ? store_read_begin(v1->store, &txn) : STORE_OK;
 
-    if (enabled && rc == STORE_OK) {
-        rc = acl_replication_status_get(&txn, &status);
-        store_read_end(&txn);
-    }
-    if (rc != STORE_OK) {
-        http_reply_failure(request, 0, store_strerror(rc));
-        return;
+    if (enabled) {
+        store_read_begin(v1->store, &txn);
+        status = acl_replication_status_get(&txn);
+        if (!http_read_end(request, &txn)) {
+            return;
+        }
     }
     json_open(&json, '{');
     json_member_bool(&json, "Enabled", enabled);

@@ -66,8 +66,7 @@ static void expand_holder(struct expansion *expansion, const struct acl_record *
         const struct strings seen =
             strings_from_packed(buffer_slice(&expansion->seen), expansion->seen_count);
 
-        if (!strings_contain(seen, id) &&
-            acl_get(expansion->txn, ACL_POLICY, id, &policy) == STORE_OK) {
+        if (!strings_contain(seen, id) && acl_find_by_id(expansion->txn, ACL_POLICY, id, &policy)) {
             strings_pack_add(&expansion->seen, id);
             expansion->seen_count++;
             acl_put_record(expansion->out, expansion->txn, &policy, ACL_VIEW_WHOLE);
@@ -94,7 +93,7 @@ void acl_put_expansion(struct buffer *out, struct store_txn *txn, const struct a
     json_member_open(out, "ExpandedPolicies", '[');
     expand_holder(&expansion, token);
     while (strings_next(&it, &id) && strings_next(&it, &name) && !out->failed) {
-        if (acl_get(txn, ACL_ROLE, id, &role) == STORE_OK) {
+        if (acl_find_by_id(txn, ACL_ROLE, id, &role)) {
             expand_holder(&expansion, &role);
             acl_put_record(&roles, txn, &role, ACL_VIEW_WHOLE);
         }

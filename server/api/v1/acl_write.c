@@ -16,63 +16,61 @@
 
 /* --- Writing --- */
 
-/* Reads the token, policy or role with the ID request->id from the store and appends it to `out`.
- * The format is the binary one of acl_encode if `raw` is set, and otherwise JSON. On failure, sends
- * an error response and returns false. */
-static bool record_fetch(struct http_request *request, bool raw, struct buffer *out)
+/* Looks up the token, policy or role with the ID request->id. An expired token is not found. */
+static bool record_find(const struct http_request *request, struct store_txn *txn,
+                        struct acl_record *out)
 {
     char id[UUID_TEXT_BYTES + 1];
-    struct acl_record record;
-    struct store_txn txn;
-    int rc = store_read_begin(v1_of(request)->store, &txn);
 
-    if (rc == STORE_OK) {
-        uuid_format(&request->id, id);
-        rc = acl_get(&txn, acl_kind_of(request), slice_from_text(id), &record);
-        if (rc == STORE_OK && acl_is_expired(record.expires_ms, wall_now_ms())) {
-            rc = STORE_ENOTFOUND;
-        } else if (rc == STORE_OK && raw) {
-            acl_encode(out, &record);
-        } else if (rc == STORE_OK) {
-            acl_put_record(out, &txn, &record,
-                           acl_path_is_below(request, "/v1/acl/bootstrap") ? ACL_VIEW_BOOTSTRAP
-                                                                           : ACL_VIEW_WHOLE);
-        }
-        store_read_end(&txn);
-    }
-    rc = out->failed ? STORE_ENOMEM : rc;
-    if (rc == STORE_ENOTFOUND) {
-        http_reply_text(request, 403, SLICE_LITERAL("ACL not found"));
-    } else if (rc != STORE_OK) {
-        http_reply_failure(request, 0, store_strerror(rc));
-    }
-    return rc == STORE_OK;
+    uuid_format(&request->id, id);
+    return acl_find_by_id(txn, acl_kind_of(request), slice_from_text(id), out) &&
+           !acl_is_expired(out->expires_ms, wall_now_ms());
 }
 
+/* Responds with the record that has been written. If that cannot be read, the client must learn
+ * that it exists, so that it does not create a second one. */
 static void write_on_done(struct http_request *request, const struct command_result *result)
 {
+    const bool bootstrap = acl_path_is_below(request, "/v1/acl/bootstrap");
+    char id[UUID_TEXT_BYTES + 1];
     struct buffer json = {0};
+    struct acl_record record;
+    struct store_txn txn;
 
     (void)result;
-    if (record_fetch(request, false, &json)) {
+    store_read_begin(v1_of(request)->store, &txn);
+    const bool found = record_find(request, &txn, &record);
+
+    if (found) {
+        acl_put_record(&json, &txn, &record, bootstrap ? ACL_VIEW_BOOTSTRAP : ACL_VIEW_WHOLE);
+        store_require_memory(&txn, !json.failed);
+    }
+    const int rc = store_read_end(&txn);
+
+    if (rc != STORE_OK) {
+        uuid_format(&request->id, id);
+        http_reply_error(request, 500, "%s %s has been written, but cannot be read back: %s",
+                         acl_kind_name(acl_kind_of(request)), id, store_strerror(rc));
+    } else if (found) {
         http_reply_json(request, buffer_slice(&json));
+    } else {
+        http_reply_text(request, 403, SLICE_LITERAL("ACL not found"));
     }
     buffer_deinit(&json);
 }
 
-/* Copies the spelling of a token's accessor ID to `id`, if the token is stored. */
-static void token_copy_stored_id(const struct http_request *request, char id[UUID_TEXT_BYTES + 1])
+/* Copies the spelling of a token's accessor ID to `id`, if the token is stored. On failure, sends
+ * an error response and returns false. */
+static bool token_copy_stored_id(struct http_request *request, char id[UUID_TEXT_BYTES + 1])
 {
     struct acl_record stored;
     struct store_txn txn;
 
-    if (store_read_begin(v1_of(request)->store, &txn) != STORE_OK) {
-        return;
-    }
-    if (acl_get(&txn, ACL_TOKEN, slice_from_text(id), &stored) == STORE_OK) {
+    store_read_begin(v1_of(request)->store, &txn);
+    if (acl_find_by_id(&txn, ACL_TOKEN, slice_from_text(id), &stored)) {
         (void)slice_copy_text(stored.id, id, UUID_TEXT_BYTES + 1); /* A stored ID is a UUID. */
     }
-    store_read_end(&txn);
+    return http_read_end(request, &txn);
 }
 
 /* Submits an ACL write. If the record has no ID, generates a random one. A new token without a
@@ -92,7 +90,9 @@ static void write_start(struct http_request *request, enum acl_verb verb, struct
     /* Lookups ignore case, but a client expects its token's ID back as it has first written it. */
     if (chosen && record.kind == ACL_TOKEN && (verb == ACL_CREATE || verb == ACL_UPDATE)) {
         (void)slice_copy_text(record.id, id, sizeof(id)); /* It is a UUID. */
-        token_copy_stored_id(request, id);
+        if (!token_copy_stored_id(request, id)) {
+            return;
+        }
     }
     record.id = slice_from_text(id);
     if (record.name.size == 0 && verb != ACL_UPDATE && verb != ACL_DELETE) {
@@ -172,6 +172,29 @@ void v1_acl_create(struct http_request *request)
     }
 }
 
+/* Appends the token with the ID request->id to `out`, in the format of acl_encode. On failure,
+ * sends an error response and returns false. */
+static bool clone_fetch(struct http_request *request, struct buffer *out)
+{
+    struct acl_record record;
+    struct store_txn txn;
+
+    store_read_begin(v1_of(request)->store, &txn);
+    const bool found = record_find(request, &txn, &record);
+
+    if (found) {
+        acl_encode(out, &record);
+        store_require_memory(&txn, !out->failed);
+    }
+    if (!http_read_end(request, &txn)) {
+        return false;
+    }
+    if (!found) {
+        http_reply_text(request, 403, SLICE_LITERAL("ACL not found"));
+    }
+    return found;
+}
+
 void v1_acl_clone(struct http_request *request)
 {
     struct acl_form form = {0};
@@ -179,8 +202,8 @@ void v1_acl_clone(struct http_request *request)
     struct acl_record copy;
 
     if (form_read(request, ACL_TOKEN, &form) && acl_check_path_id(request, "", "token") &&
-        record_fetch(request, true, &bytes)) {
-        /* record_fetch has just encoded these bytes, so decoding them cannot fail. */
+        clone_fetch(request, &bytes)) {
+        /* clone_fetch has just encoded these bytes, so decoding them cannot fail. */
         (void)acl_decode(buffer_slice(&bytes), &copy);
         copy.id = copy.name = SLICE_EMPTY;
         copy.created_ms = wall_now_ms();
@@ -202,21 +225,20 @@ struct deletion {
     struct buffer dependents; /* The clusters whose primaries would be demoted. */
 };
 
-static int deletion_inspect(const struct http_request *request, struct store_txn *txn,
-                            struct deletion *out)
+static void deletion_inspect(const struct http_request *request, struct store_txn *txn,
+                             struct deletion *out)
 {
     const struct slice key = slice_from_text(v1_of(request)->config->acl.tokens[ACL_USE_SITE_KEY]);
     const struct slice id = request->rest;
     struct acl_record record = {0};
-    const int rc = acl_get(txn, acl_kind_of(request), id, &record);
 
-    out->stored = rc == STORE_OK;
-    if (acl_kind_of(request) != ACL_TOKEN || store_ignore_missing(rc) != STORE_OK) {
-        return store_ignore_missing(rc);
+    out->stored = acl_find_by_id(txn, acl_kind_of(request), id, &record);
+    if (acl_kind_of(request) != ACL_TOKEN) {
+        return;
     }
     if (record.expires_ms == ACL_REVOKED_MS) {
         out->final = true;
-        return STORE_OK;
+        return;
     }
     out->site_token = site_token_id_is_issued(txn, id) || site_token_id_is_removal(id);
     out->configured_key = out->stored && slice_equal(record.name, key);
@@ -225,12 +247,12 @@ static int deletion_inspect(const struct http_request *request, struct store_txn
         (key.size > 0 && slice_equal(record.description, SLICE_LITERAL(ACL_INITIAL_DESCRIPTION)));
     /* Consul's clients, such as Vault, expect the deletion of an ordinary token to succeed. */
     if (!out->final && !http_has_param(request, "careful")) {
-        return STORE_OK;
+        return;
     }
     const bool members =
         slice_equal(http_param_value(request, "careful"), SLICE_LITERAL("members"));
 
-    return site_token_put_dependents(&out->dependents, txn, id, members);
+    site_token_put_dependents(&out->dependents, txn, id, members);
 }
 
 static void deletion_start(struct http_request *request, const struct deletion *deletion)
@@ -263,15 +285,10 @@ void v1_acl_delete(struct http_request *request)
 {
     struct deletion deletion = {0};
     struct store_txn txn;
-    int rc = store_read_begin(v1_of(request)->store, &txn);
 
-    if (rc == STORE_OK) {
-        rc = deletion_inspect(request, &txn, &deletion);
-        store_read_end(&txn);
-    }
-    if (rc != STORE_OK) {
-        http_reply_failure(request, 0, store_strerror(rc));
-    } else if (http_check_datacenter(request, 0)) {
+    store_read_begin(v1_of(request)->store, &txn);
+    deletion_inspect(request, &txn, &deletion);
+    if (http_read_end(request, &txn) && http_check_datacenter(request, 0)) {
         deletion_start(request, &deletion);
     }
     buffer_deinit(&deletion.dependents);
@@ -323,27 +340,28 @@ static void bootstrap_start(struct http_request *request, struct slice secret)
                                          SLICE_LITERAL("Bootstrap Token (Global Management)"),
                                      .created_ms = wall_now_ms(),
                                      .modify_index = bootstrap_reset_index(request, false)};
-    struct errmsg err = {"the store cannot be read"};
     struct store_txn txn;
-    int rc = store_read_begin(v1->store, &txn);
+    struct errmsg err;
 
-    if (rc == STORE_OK) {
-        rc = acl_check_bootstrap(&txn, token.modify_index, &err);
-        if (rc == STORE_OK && secret.size > 0 && acl_token_id_is_taken(&txn, secret)) {
-            rc = errmsg_set(&err, ACL_EINVAL, "Invalid Token: SecretID is already in use");
-        }
-        store_read_end(&txn);
+    store_read_begin(v1->store, &txn);
+    int rc = acl_check_bootstrap(&txn, token.modify_index, &err);
+
+    if (rc == 0 && secret.size > 0 && acl_token_id_is_taken(&txn, secret)) {
+        rc = errmsg_set(&err, ACL_EINVAL, "Invalid Token: SecretID is already in use");
+    }
+    if (!http_read_end(request, &txn)) {
+        return;
     }
     /* If the configuration specifies a management token, the cluster's first leader creates it, but
      * may not have done so yet. Reject the request anyway, so that no client can bootstrap ACLs
      * before that token exists. */
-    if (rc == STORE_OK && token.modify_index == 0 &&
+    if (rc == 0 && token.modify_index == 0 &&
         v1->config->acl.tokens[ACL_USE_MANAGEMENT][0] != '\0') {
         rc = errmsg_set(&err, ACL_EBOOTSTRAPPED,
                         "Permission denied: ACL bootstrap no longer allowed: the configuration has "
                         "a management token");
     }
-    if (rc == STORE_OK) {
+    if (rc == 0) {
         write_start(request, ACL_BOOTSTRAP, token, bootstrap_on_done);
     } else {
         http_reply_text(request, rc == ACL_EBOOTSTRAPPED ? 403 : 500, slice_from_text(err.text));

@@ -605,11 +605,12 @@ static void agent_no_connect(struct http_request *request)
 #define GET HTTP_METHOD_GET, "OPTIONS,GET"
 #define PUT HTTP_METHOD_PUT, "OPTIONS,PUT"
 
-static bool agent_is_registered(const struct http_request *request, enum caller_resource resource,
-                                struct slice id)
+static bool agent_is_registered(const struct http_request *request, struct store_txn *txn,
+                                enum caller_resource resource, struct slice id)
 {
     const struct agent *agent = v1_of(request)->agent;
 
+    (void)txn;
     (void)resource;
     return agent != NULL && agent_has(agent, id);
 }

@@ -41,18 +41,20 @@ static void put_roots(struct buffer *out, const struct agent_cas *cas, const str
     buffer_append_text(out, "]}");
 }
 
-static int roots_run(struct http_request *request, struct store_txn *txn,
-                     struct http_read_result *result)
+static void roots_run(struct http_request *request, struct store_txn *txn,
+                      struct http_read_result *result)
 {
     struct v1 *v1 = v1_of(request);
-    struct agent_cas cas;
-    const int rc = agent_cas_get(txn, &cas);
+    const struct agent_cas cas = agent_cas_get(txn);
+
+    if (!store_ok(txn)) {
+        return; /* v1->agent_ca outlives the transaction. */
+    }
     const bool signs = consul_ca_read(&cas, v1->config->auto_encrypt.lifetime_s, &v1->agent_ca);
 
     result->status = 200;
     result->index = cas.index;
     put_roots(&result->body, &cas, signs ? &v1->agent_ca : NULL);
-    return rc;
 }
 
 static void auto_encrypt_roots(struct http_request *request)
@@ -138,20 +140,19 @@ static int put_signed(struct buffer *out, struct v1 *v1, const struct agent_cas 
 static void sign_reply(struct http_request *request, const struct pki_request *csr)
 {
     struct v1 *v1 = v1_of(request);
-    struct errmsg err = {"cannot read the CA from the store"};
+    const bool bare = slice_equal(request->rest, SLICE_LITERAL("leaf"));
     struct buffer out = {0};
-    struct agent_cas cas;
     struct store_txn txn;
-    int rc = store_read_begin(v1->store, &txn);
+    struct errmsg err;
 
-    if (rc == STORE_OK) {
-        rc = agent_cas_get(&txn, &cas);
-        rc = rc != STORE_OK ? rc
-                            : put_signed(&out, v1, &cas, csr,
-                                         slice_equal(request->rest, SLICE_LITERAL("leaf")), &err);
-        store_read_end(&txn);
-    }
-    if (rc != 0 || out.failed) {
+    store_read_begin(v1->store, &txn);
+    const struct agent_cas cas = agent_cas_get(&txn);
+    const bool issued = store_ok(&txn) && put_signed(&out, v1, &cas, csr, bare, &err) == 0;
+    const int rc = store_read_end(&txn);
+
+    if (rc != STORE_OK) {
+        http_reply_error(request, 500, "cannot read the CA from the store: %s", store_strerror(rc));
+    } else if (!issued || out.failed) {
         http_reply_error(request, 500, "%s", out.failed ? "out of memory" : err.text);
     } else {
         http_reply_json(request, buffer_slice(&out));

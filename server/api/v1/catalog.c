@@ -19,26 +19,27 @@ static const char *catalog_datacenter(const struct http_request *request)
 
 /* --- Nodes --- */
 
-int v1_catalog_nodes_begin(struct http_request *request, struct store_txn *txn,
-                           struct catalog_scan *scan)
+void v1_catalog_nodes_begin(struct http_request *request, struct store_txn *txn,
+                            struct catalog_scan *scan)
 {
     (void)request;
-    return catalog_nodes_begin(scan, txn);
+    catalog_nodes_begin(scan, txn);
 }
 
-static int catalog_put_node(struct listing *listing)
+static bool catalog_put_node(struct listing *listing)
 {
     struct catalog_node node;
-    const int rc = catalog_nodes_next(&listing->scan, &node);
 
-    if (rc != STORE_OK || !listing_meta_matches(listing->request, node.meta) ||
-        !listing_admit(listing, node.name, SLICE_EMPTY, &(struct filter_record){.node = &node})) {
-        return rc;
+    if (!catalog_nodes_next(&listing->scan, &node)) {
+        return false;
     }
-    listing_open(listing);
-    node = listing_node_shown(listing->request, &node);
-    catalog_json_node(listing->out, &node, catalog_datacenter(listing->request));
-    return STORE_OK;
+    if (listing_meta_matches(listing->request, node.meta) &&
+        listing_admit(listing, node.name, SLICE_EMPTY, &(struct filter_record){.node = &node})) {
+        listing_open(listing);
+        node = listing_node_shown(listing->request, &node);
+        catalog_json_node(listing->out, &node, catalog_datacenter(listing->request));
+    }
+    return true;
 }
 
 static void catalog_nodes(struct http_request *request)
@@ -57,33 +58,36 @@ static void catalog_nodes(struct http_request *request)
 
 /* --- One node and its services --- */
 
-int v1_catalog_index(struct store_txn *txn, uint64_t *index)
+uint64_t v1_catalog_index(struct store_txn *txn)
 {
-    const int rc = catalog_index_services(txn, index);
+    const uint64_t services = catalog_index_services(txn);
+    const uint64_t nodes = catalog_index_nodes(txn);
 
-    return rc != STORE_OK ? rc : listing_raise_index(txn, catalog_index_nodes, index);
+    return services > nodes ? services : nodes;
 }
 
 /* Starts a scan of a node's services. The path contains the node's name or a prefix of its ID. */
-static int catalog_node_scan(struct http_request *request, struct store_txn *txn,
-                             struct catalog_scan *scan)
+static void catalog_node_scan(struct http_request *request, struct store_txn *txn,
+                              struct catalog_scan *scan)
 {
     struct catalog_node node;
-    const int rc = catalog_node_find(txn, request->rest, &node);
+    const bool found = catalog_node_resolve(txn, request->rest, &node);
 
     /* The response is written in chunks that all read the same snapshot of the store. The first
      * chunk found the node, so a missing node means that the store is corrupt. */
-    return rc == STORE_OK ? catalog_services_begin(scan, txn, node.name)
-                          : (rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc);
+    store_require(txn, found);
+    catalog_services_begin(scan, txn, found ? node.name : SLICE_EMPTY);
 }
 
-static int catalog_put_service(struct listing *listing)
+static bool catalog_put_service(struct listing *listing)
 {
     struct catalog_service service;
-    const int rc = catalog_services_next(&listing->scan, &service);
 
-    if (rc == STORE_OK && listing_admit(listing, service.node, service.name,
-                                        &(struct filter_record){.service = &service})) {
+    if (!catalog_services_next(&listing->scan, &service)) {
+        return false;
+    }
+    if (listing_admit(listing, service.node, service.name,
+                      &(struct filter_record){.service = &service})) {
         if (listing->request->listing->by_name) {
             listing_open_member(listing, service.id);
         } else {
@@ -91,35 +95,31 @@ static int catalog_put_service(struct listing *listing)
         }
         listing_put_service(listing, &service);
     }
-    return rc;
+    return true;
 }
 
 /* Writes the next chunk of the response for one node and its services. If the node does not exist
  * or is hidden by ACLs, writes the text `nothing` instead. */
-static int catalog_chunk_node(struct http_request *request, struct store_txn *txn,
-                              struct http_chunk *chunk)
+static void catalog_chunk_node(struct http_request *request, struct store_txn *txn,
+                               struct http_chunk *chunk)
 {
     const char *nothing = request->listing->by_name ? "null" : "{\"Node\":null,\"Services\":null}";
     struct catalog_node node;
-    int rc;
 
     if (!chunk->indexed) {
-        rc = catalog_node_find(txn, request->rest, &node);
-        if (rc == STORE_ENOTFOUND) {
+        if (!catalog_node_resolve(txn, request->rest, &node)) {
             /* chunk->index stays 0 for an unknown node. As in Consul, the response then has an
              * X-Consul-Index of 1. */
             chunk->indexed = true;
             chunk->done = true;
             buffer_append_text(chunk->out, nothing);
-            return STORE_OK;
-        }
-        if (rc != STORE_OK) {
-            return rc;
+            return;
         }
         if (!http_shows(request, caller_sees(&request->caller, node.name, SLICE_EMPTY))) {
             chunk->indexed = chunk->done = true;
             buffer_append_text(chunk->out, nothing);
-            return v1_catalog_index(txn, &chunk->index);
+            chunk->index = v1_catalog_index(txn);
+            return;
         }
         buffer_append_char(chunk->out, '{');
         json_member(chunk->out, "Node");
@@ -127,11 +127,10 @@ static int catalog_chunk_node(struct http_request *request, struct store_txn *tx
         catalog_json_node(chunk->out, &node, catalog_datacenter(request));
         json_member(chunk->out, "Services");
     }
-    rc = listing_chunk(request, txn, chunk);
-    if (rc == STORE_OK && chunk->done) {
+    listing_chunk(request, txn, chunk);
+    if (chunk->done) {
         buffer_append_char(chunk->out, '}');
     }
-    return rc;
 }
 
 /* Returns whether `name` could be a prefix of a node ID instead of a node name. Watches are keyed
@@ -230,9 +229,9 @@ static struct catalog_names *catalog_names_of(struct http_chunk *chunk)
 }
 
 /* Adds one service instance to `names`: records its service name if that is new, and merges its
- * tags into the tags of that name. */
-static int catalog_collect_service(struct catalog_names *names,
-                                   const struct catalog_service *service)
+ * tags into the tags of that name. Returns false when out of memory. */
+static bool catalog_collect_service(struct catalog_names *names,
+                                    const struct catalog_service *service)
 {
     const struct slice name = service->name;
     json_t *tags = json_object_getn(names->tags, name.data, name.size);
@@ -240,8 +239,8 @@ static int catalog_collect_service(struct catalog_names *names,
     if (tags == NULL) {
         tags = json_object();
         if (json_object_setn_new_nocheck(names->tags, name.data, name.size, tags) != 0 ||
-            listing_order_add(names->order, 0, name) != STORE_OK) {
-            return STORE_ENOMEM;
+            !listing_order_add(names->order, 0, name)) {
+            return false;
         }
         names->bytes += CATALOG_NAME_COST_BYTES + name.size;
     }
@@ -252,11 +251,11 @@ static int catalog_collect_service(struct catalog_names *names,
             continue;
         }
         if (json_object_setn_new_nocheck(tags, tag.data, tag.size, json_true()) != 0) {
-            return STORE_ENOMEM;
+            return false;
         }
         names->bytes += CATALOG_NAME_COST_BYTES + tag.size;
     }
-    return names->bytes > LISTING_ORDER_BYTES_MAX ? STORE_ENOMEM : STORE_OK;
+    return names->bytes <= LISTING_ORDER_BYTES_MAX;
 }
 
 static int catalog_compare_tags(const void *left, const void *right)
@@ -300,7 +299,7 @@ static bool catalog_filter_takes(struct http_request *request, struct store_txn 
     if (request->filter == NULL) {
         return true;
     }
-    if (catalog_node_get(txn, service->node, &node) != STORE_OK ||
+    if (!catalog_node_find(txn, service->node, &node) ||
         !caller_sees(&request->caller, node.name, SLICE_EMPTY)) {
         return false; /* A filter must not reveal data of a node that the caller cannot read. */
     }
@@ -310,31 +309,31 @@ static bool catalog_filter_takes(struct http_request *request, struct store_txn 
 
 /* Scans service instances and collects their names and tags in `names`. Stops when all instances
  * have been read, or when this chunk of the response has reached its work limit. */
-static int catalog_collect_names(struct listing *listing, struct catalog_names *names)
+static void catalog_collect_names(struct listing *listing, struct catalog_names *names)
 {
     struct http_request *request = listing->request;
     const bool by_meta = http_has_param(request, "node-meta");
     struct catalog_service service;
     struct catalog_node node;
-    int rc = listing_resume(listing->chunk, &listing->scan);
 
-    while (rc == STORE_OK && (rc = catalog_services_next(&listing->scan, &service)) == STORE_OK) {
+    listing_resume(listing->chunk, &listing->scan);
+    while (catalog_services_next(&listing->scan, &service)) {
         const bool meta_matches =
-            !by_meta || (catalog_node_get(listing->txn, service.node, &node) == STORE_OK &&
+            !by_meta || (catalog_node_find(listing->txn, service.node, &node) &&
                          listing_meta_matches(request, node.meta));
 
         if (meta_matches &&
             http_shows(request,
                        caller_may(&request->caller, RESOURCE_SERVICE, service.name, ACCESS_READ)) &&
             catalog_filter_takes(request, listing->txn, &service)) {
-            rc = catalog_collect_service(names, &service);
+            store_require_memory(listing->txn, catalog_collect_service(names, &service));
         }
-        if (rc == STORE_OK && listing_full(listing)) {
-            return listing_pause(listing->chunk, listing->scan.key);
+        if (listing_full(listing)) {
+            listing_pause(listing, listing->scan.key);
+            return;
         }
     }
-    names->complete = rc == STORE_ENOTFOUND;
-    return names->complete ? STORE_OK : rc;
+    names->complete = true;
 }
 
 static void catalog_list_names(struct listing *listing, struct catalog_names *names)
@@ -354,32 +353,29 @@ static void catalog_list_names(struct listing *listing, struct catalog_names *na
     chunk->done = true;
 }
 
-static int catalog_chunk_services(struct http_request *request, struct store_txn *txn,
-                                  struct http_chunk *chunk)
+static void catalog_chunk_services(struct http_request *request, struct store_txn *txn,
+                                   struct http_chunk *chunk)
 {
+    const bool by_meta = http_has_param(request, "node-meta");
     struct listing listing = listing_of(request, txn, chunk);
-    struct catalog_names *names;
-    int rc;
 
     if (listing_is_waited_for(request, txn, chunk,
-                              http_has_param(request, "node-meta") ? v1_catalog_index
-                                                                   : catalog_index_services,
-                              &rc)) {
-        return rc;
+                              by_meta ? v1_catalog_index : catalog_index_services)) {
+        return;
     }
-    names = catalog_names_of(chunk);
-    if (names == NULL) {
-        return STORE_ENOMEM;
+    struct catalog_names *names = catalog_names_of(chunk);
+
+    if (!store_require_memory(txn, names != NULL)) {
+        return;
     }
-    if (!names->complete &&
-        (rc = catalog_services_begin(&listing.scan, txn, SLICE_EMPTY)) == STORE_OK) {
-        rc = catalog_collect_names(&listing, names);
+    if (!names->complete) {
+        catalog_services_begin(&listing.scan, txn, SLICE_EMPTY);
+        catalog_collect_names(&listing, names);
         catalog_scan_end(&listing.scan);
     }
-    if (rc == STORE_OK && names->complete) {
+    if (names->complete) {
         catalog_list_names(&listing, names);
     }
-    return rc;
 }
 
 static void catalog_services(struct http_request *request)
@@ -401,22 +397,23 @@ static void catalog_services(struct http_request *request)
 
 /* --- One service --- */
 
-static int catalog_put_instance(struct listing *listing)
+static bool catalog_put_instance(struct listing *listing)
 {
     struct catalog_service service;
     struct catalog_node node;
     bool wanted;
-    const int rc = listing_instance_next(listing, false, &service, &node, &wanted);
 
-    if (rc == STORE_OK && wanted &&
-        listing_admit(listing, node.name, service.name,
-                      &(struct filter_record){.node = &node, .service = &service})) {
+    if (!listing_instance_next(listing, false, &service, &node, &wanted)) {
+        return false;
+    }
+    if (wanted && listing_admit(listing, node.name, service.name,
+                                &(struct filter_record){.node = &node, .service = &service})) {
         listing_open(listing);
         node = listing_node_shown(listing->request, &node);
         service = listing_service_shown(listing->request, &service);
         catalog_json_instance(listing->out, &node, &service, catalog_datacenter(listing->request));
     }
-    return rc;
+    return true;
 }
 
 static void catalog_service(struct http_request *request)

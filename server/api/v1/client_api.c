@@ -29,17 +29,25 @@ static bool internal_shows(struct listing *listing, const struct catalog_registr
                                   registration->service.name));
 }
 
+/* Returns `index`, or that of the ACLs if it is higher, because they decide what a caller sees. */
+static uint64_t internal_index(struct store_txn *txn, uint64_t index)
+{
+    const uint64_t acls = acl_index(txn);
+
+    return acls > index ? acls : index;
+}
+
 /* Appends `registration` as a size-prefixed command, with the checks of its service, or with those
  * of its node if it has none. */
-static int internal_put(struct listing *listing, struct catalog_registration *registration)
+static void internal_put(struct listing *listing, struct catalog_registration *registration)
 {
     const struct catalog_check *check;
-    const int rc = catalog_health_begin(&listing->health, listing->txn, registration->node.name,
-                                        registration->service.id);
 
-    if (rc != STORE_OK || !internal_shows(listing, registration)) {
-        return rc;
+    if (!internal_shows(listing, registration)) {
+        return;
     }
+    catalog_health_begin(&listing->health, listing->txn, registration->node.name,
+                         registration->service.id);
     buffer_clear(&listing->scratch);
     while ((check = catalog_health_next(&listing->health)) != NULL) {
         if (!registration->has_service || check->service_id.size > 0) {
@@ -51,78 +59,68 @@ static int internal_put(struct listing *listing, struct catalog_registration *re
     command_encode_register(listing->out, registration);
     buffer_string_end(listing->out, start);
     listing->out->failed |= listing->scratch.failed;
-    return STORE_OK;
 }
 
 /* --- One node with its checks, followed by its services with their checks ---
  * With ?restored, restore_history_mark is applied to the services. */
 
-/* Gets the Raft index of the last change to the ACL records, nodes, services or checks. */
-static int internal_node_index(struct store_txn *txn, uint64_t *index)
+/* Returns the Raft index of the last change to the ACL records, nodes, services or checks. */
+static uint64_t internal_node_index(struct store_txn *txn)
 {
-    int rc = v1_catalog_index(txn, index);
-
-    if (rc == STORE_OK) {
-        rc = listing_raise_index(txn, catalog_index_checks, index);
-    }
-    return rc != STORE_OK ? rc : listing_raise_index(txn, acl_index, index);
+    return internal_index(txn, catalog_index_all(txn));
 }
 
-static int internal_node_begin(struct http_request *request, struct store_txn *txn,
-                               struct catalog_scan *scan)
+static void internal_node_begin(struct http_request *request, struct store_txn *txn,
+                                struct catalog_scan *scan)
 {
     struct catalog_node node;
-    const int rc = catalog_node_find(txn, request->rest, &node);
+    const bool known = catalog_node_resolve(txn, request->rest, &node);
 
     /* For an unknown node, scan under the requested name. That scan finds no services, so the
      * response is empty. */
-    return rc == STORE_OK || rc == STORE_ENOTFOUND
-               ? catalog_services_begin(scan, txn, rc == STORE_OK ? node.name : request->rest)
-               : rc;
+    catalog_services_begin(scan, txn, known ? node.name : request->rest);
 }
 
-static int internal_put_node(struct listing *listing)
+/* Appends the node that the path names. Returns false if there is none. */
+static bool internal_put_node(struct listing *listing)
 {
     struct catalog_registration registration = {0};
-    int rc = catalog_node_find(listing->txn, listing->request->rest, &registration.node);
 
-    if (rc == STORE_OK) {
-        rc = internal_put(listing, &registration);
+    if (!catalog_node_resolve(listing->txn, listing->request->rest, &registration.node)) {
+        return false;
     }
-    return rc;
+    internal_put(listing, &registration);
+    return true;
 }
 
-static int internal_put_node_service(struct listing *listing)
+static bool internal_put_node_service(struct listing *listing)
 {
     struct catalog_registration registration = {.has_service = true, .skip_node_update = true};
-    int rc;
 
     if (!listing->chunk->begun) {
         listing->chunk->begun = true;
-        rc = internal_put_node(listing);
-        if (rc != STORE_OK) {
-            return rc;
+        if (!internal_put_node(listing)) {
+            return false;
         }
     }
-    rc = catalog_services_next(&listing->scan, &registration.service);
-    if (rc == STORE_OK && http_param(listing->request, "restored") != NULL) {
-        rc = restore_history_mark(&v1_of(listing->request)->restores, listing->txn,
-                                  &registration.service);
+    if (!catalog_services_next(&listing->scan, &registration.service)) {
+        return false;
     }
-    if (rc == STORE_OK) {
-        registration.node.name = registration.service.node;
-        rc = internal_put(listing, &registration);
+    if (http_param(listing->request, "restored") != NULL) {
+        restore_history_mark(&v1_of(listing->request)->restores, listing->txn,
+                             &registration.service);
     }
-    return rc;
+    registration.node.name = registration.service.node;
+    internal_put(listing, &registration);
+    return true;
 }
 
-static int internal_run_node_page(struct http_request *request, struct store_txn *txn,
-                                  struct http_read_result *result)
+static void internal_run_node_page(struct http_request *request, struct store_txn *txn,
+                                   struct http_read_result *result)
 {
-    const int rc = internal_node_index(txn, &result->index);
-
+    result->index = internal_node_index(txn);
     result->content_type = "application/octet-stream";
-    return rc != STORE_OK ? rc : v1_put_node_page(request, txn, &result->body);
+    v1_put_node_page(request, txn, &result->body);
 }
 
 static void internal_node(struct http_request *request)
@@ -146,19 +144,22 @@ static void internal_node(struct http_request *request)
 
 /* --- The instances of one service, each with its node and all checks that affect it --- */
 
-static int internal_put_instance(struct listing *listing)
+static bool internal_put_instance(struct listing *listing)
 {
     struct catalog_service service;
     struct catalog_node node;
     struct feed_record record;
-    int rc = catalog_instances_next(&listing->scan, &service, &node);
 
-    if (rc == STORE_OK) {
-        rc = feed_record_read(listing->txn, &listing->health, &node, &service, false,
-                              &listing->scratch, &record);
+    if (!catalog_instances_next(&listing->scan, &service, &node)) {
+        return false;
     }
-    if (rc != STORE_OK || !internal_shows(listing, &record.registration)) {
-        return rc;
+    feed_record_read(listing->txn, &listing->health, &node, &service, false, &listing->scratch,
+                     &record);
+    if (!store_ok(listing->txn)) {
+        return false; /* The record's checks may be incomplete. */
+    }
+    if (!internal_shows(listing, &record.registration)) {
+        return true;
     }
     const size_t start = buffer_string_begin(listing->out);
 
@@ -168,7 +169,7 @@ static int internal_put_instance(struct listing *listing)
         feed_record_encode(listing->out, &record);
     }
     buffer_string_end(listing->out, start);
-    return STORE_OK;
+    return true;
 }
 
 static void internal_service(struct http_request *request)
@@ -188,33 +189,30 @@ static void internal_service(struct http_request *request)
 /* --- The instances on one node that are tied to a Patroni leader key. Each is sent as its service
  * ID (a string) and its enum primary_flag bits (u32). --- */
 
-static int internal_run_ties(struct http_request *request, struct store_txn *txn,
-                             struct http_read_result *result)
+static void internal_run_ties(struct http_request *request, struct store_txn *txn,
+                              struct http_read_result *result)
 {
     struct primary_scan scan;
     struct primary_tie tie;
-    int rc = primary_index(txn, &result->index);
 
-    rc = rc != STORE_OK ? rc : listing_raise_index(txn, acl_index, &result->index);
+    result->index = internal_index(txn, primary_index(txn));
     result->content_type = "application/octet-stream";
-    if (rc != STORE_OK || !caller_sees(&request->caller, request->rest, SLICE_EMPTY) ||
-        (rc = primary_scan_node(&scan, txn, request->rest)) != STORE_OK) {
-        return rc;
+    if (!caller_sees(&request->caller, request->rest, SLICE_EMPTY)) {
+        return;
     }
     /* An agent's token often covers only its node, and not the services on it. A caller that may
      * write the node therefore sees the node's instances without needing permission for their
      * services. */
     const bool own = caller_may(&request->caller, RESOURCE_NODE, request->rest, ACCESS_WRITE);
 
-    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK &&
-           (rc = early_agent_flags(txn, &tie, &tie.flags)) == STORE_OK) {
+    primary_scan_node(&scan, txn, request->rest);
+    while (primary_scan_next(&scan, &tie)) {
         if (own || caller_sees(&request->caller, tie.node, tie.service)) {
             buffer_put_string(&result->body, tie.service_id);
-            buffer_put_u32(&result->body, tie.flags);
+            buffer_put_u32(&result->body, early_agent_flags(txn, &tie));
         }
     }
     primary_scan_end(&scan);
-    return store_ignore_missing(rc);
 }
 
 static void internal_ties(struct http_request *request)
@@ -230,14 +228,13 @@ static void internal_ties(struct http_request *request)
 /* --- The Patroni members whose sessions are on one node. Only that node's agent needs them, and
  * its token may usually read no keys. --- */
 
-static int internal_run_members(struct http_request *request, struct store_txn *txn,
-                                struct http_read_result *result)
+static void internal_run_members(struct http_request *request, struct store_txn *txn,
+                                 struct http_read_result *result)
 {
     result->content_type = "application/octet-stream";
-    if (!caller_may(&request->caller, RESOURCE_NODE, request->rest, ACCESS_WRITE)) {
-        return STORE_OK;
+    if (caller_may(&request->caller, RESOURCE_NODE, request->rest, ACCESS_WRITE)) {
+        node_members_list(txn, request->rest, &result->body);
     }
-    return node_members_list(txn, request->rest, &result->body);
 }
 
 static void internal_members(struct http_request *request)
@@ -250,84 +247,89 @@ static void internal_members(struct http_request *request)
 
 /* --- JSON dumps for Consul's agents, which use them for reverse DNS and for their web UI --- */
 
-static int dump_services_begin(struct http_request *request, struct store_txn *txn,
-                               struct catalog_scan *scan)
+static void dump_services_begin(struct http_request *request, struct store_txn *txn,
+                                struct catalog_scan *scan)
 {
     (void)request;
-    return catalog_services_begin(scan, txn, SLICE_EMPTY);
+    catalog_services_begin(scan, txn, SLICE_EMPTY);
 }
 
 /* Appends the next service instance with its node and checks. If the request path ends with an
  * address, the format is that of /v1/catalog/service instead, and instances with a different
  * service address are skipped. */
-static int dump_put_service(struct listing *listing)
+static bool dump_put_service(struct listing *listing)
 {
     const struct slice address = listing->request->rest;
     struct catalog_service service;
     struct catalog_node node;
-    int rc = catalog_services_next(&listing->scan, &service);
 
-    if (rc != STORE_OK || (address.size > 0 && !slice_equal(address, service.address)) ||
-        (rc = catalog_node_get(listing->txn, service.node, &node)) != STORE_OK) {
-        return rc;
+    if (!catalog_services_next(&listing->scan, &service)) {
+        return false;
+    }
+    if (address.size > 0 && !slice_equal(address, service.address)) {
+        return true;
+    }
+    if (!catalog_node_find(listing->txn, service.node, &node)) {
+        return false;
     }
     if (address.size == 0) {
-        return v1_put_health(listing, &node, &service);
-    }
-    if (listing_admit(listing, node.name, service.name, NULL)) {
+        v1_put_health(listing, &node, &service);
+    } else if (listing_admit(listing, node.name, service.name, NULL)) {
         listing_open(listing);
         catalog_json_instance(listing->out, &node, &service,
                               v1_of(listing->request)->config->datacenter);
     }
-    return STORE_OK;
+    return true;
 }
 
-/* Appends a node's "Checks" member if `checks` is set, and otherwise its "Services" member. */
-static int dump_put_parts(struct listing *listing, struct slice node, bool checks)
+/* Appends a node's "Services" and "Checks" members. */
+static void dump_put_parts(struct listing *listing, struct slice node)
 {
     struct catalog_scan scan;
     struct catalog_service service;
     struct catalog_check check;
-    int rc = checks ? catalog_checks_begin(&scan, listing->txn, node)
-                    : catalog_services_begin(&scan, listing->txn, node);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    json_member_open(listing->out, checks ? "Checks" : "Services", '[');
-    while ((rc = checks ? catalog_checks_next(&scan, &check)
-                        : catalog_services_next(&scan, &service)) == STORE_OK) {
-        if (checks && caller_sees(&listing->request->caller, node, check.service_name)) {
-            listing_put_check(listing, &check);
-        } else if (!checks && caller_sees(&listing->request->caller, node, service.name)) {
+    json_member_open(listing->out, "Services", '[');
+    catalog_services_begin(&scan, listing->txn, node);
+    while (catalog_services_next(&scan, &service)) {
+        if (caller_sees(&listing->request->caller, node, service.name)) {
             listing_put_service(listing, &service);
         }
     }
-    buffer_append_char(listing->out, ']');
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
+    buffer_append_char(listing->out, ']');
+
+    json_member_open(listing->out, "Checks", '[');
+    catalog_checks_begin(&scan, listing->txn, node);
+    while (catalog_checks_next(&scan, &check)) {
+        if (caller_sees(&listing->request->caller, node, check.service_name)) {
+            listing_put_check(listing, &check);
+        }
+    }
+    catalog_scan_end(&scan);
+    buffer_append_char(listing->out, ']');
 }
 
 /* Appends the next node with its services and checks. If the path names a node, all others are
  * skipped. */
-static int dump_put_node(struct listing *listing)
+static bool dump_put_node(struct listing *listing)
 {
     const struct slice name = listing->request->rest;
     struct buffer *out = listing->out;
     struct catalog_node node;
-    int rc = catalog_nodes_next(&listing->scan, &node);
 
-    if (rc != STORE_OK || (name.size > 0 && !slice_equal_nocase(name, node.name)) ||
-        !listing_admit(listing, node.name, SLICE_EMPTY, NULL)) {
-        return rc;
+    if (!catalog_nodes_next(&listing->scan, &node)) {
+        return false;
     }
-    listing_open(listing);
-    catalog_json_node(out, &node, v1_of(listing->request)->config->datacenter);
-    out->size -= !out->failed; /* Remove the closing brace to add more members. */
-    rc = dump_put_parts(listing, node.name, false);
-    rc = rc != STORE_OK ? rc : dump_put_parts(listing, node.name, true);
-    buffer_append_char(out, '}');
-    return rc;
+    if ((name.size == 0 || slice_equal_nocase(name, node.name)) &&
+        listing_admit(listing, node.name, SLICE_EMPTY, NULL)) {
+        listing_open(listing);
+        catalog_json_node(out, &node, v1_of(listing->request)->config->datacenter);
+        out->size -= !out->failed; /* Remove the closing brace to add more members. */
+        dump_put_parts(listing, node.name);
+        buffer_append_char(out, '}');
+    }
+    return true;
 }
 
 static void internal_dump(struct http_request *request)

@@ -42,29 +42,30 @@ static void page_put(struct page *page, const struct catalog_registration *regis
     }
 }
 
-static int page_put_service(struct page *page, struct catalog_scan *scan)
+/* Appends the scan's next service. Returns false at the end. */
+static bool page_put_service(struct page *page, struct catalog_scan *scan)
 {
     struct catalog_registration registration = {
         .node.name = page->node.name, .skip_node_update = true, .has_service = true};
     struct catalog_service *service = &registration.service;
-    int rc = catalog_services_next(scan, service);
 
-    if (rc == STORE_OK && http_param(page->request, "restored") != NULL) {
-        rc = restore_history_mark(&v1_of(page->request)->restores, page->txn, service);
+    if (!catalog_services_next(scan, service)) {
+        return false;
     }
-    if (rc == STORE_OK) {
-        page_put(page, &registration, service->name, 's', service->id);
+    if (http_param(page->request, "restored") != NULL) {
+        restore_history_mark(&v1_of(page->request)->restores, page->txn, service);
     }
-    return rc;
+    page_put(page, &registration, service->name, 's', service->id);
+    return true;
 }
 
-static int page_put_check(struct page *page, struct catalog_scan *scan)
+/* Appends the scan's next check. Returns false at the end. */
+static bool page_put_check(struct page *page, struct catalog_scan *scan)
 {
     struct catalog_check check;
-    const int rc = catalog_checks_next(scan, &check);
 
-    if (rc != STORE_OK) {
-        return rc;
+    if (!catalog_checks_next(scan, &check)) {
+        return false;
     }
     check.service_tags = STRINGS_NULL; /* The agent does not compare this copy of the tags. */
     buffer_clear(&page->record);
@@ -79,55 +80,51 @@ static int page_put_check(struct page *page, struct catalog_scan *scan)
 
     page_put(page, &registration, check.service_id.size > 0 ? check.service_name : SLICE_EMPTY, 'c',
              check.id);
-    return STORE_OK;
+    return true;
 }
 
 /* Appends the services or the checks that follow the ID `after`, until the page is full. */
-static int page_fill(struct page *page, bool checks, struct slice after)
+static void page_fill(struct page *page, bool checks, struct slice after)
 {
     struct catalog_scan scan;
     struct catalog_key key;
-    int rc = checks ? catalog_checks_begin(&scan, page->txn, page->node.name)
-                    : catalog_services_begin(&scan, page->txn, page->node.name);
+    bool more = true;
 
-    if (rc != STORE_OK) {
-        return rc;
+    if (checks) {
+        catalog_checks_begin(&scan, page->txn, page->node.name);
+    } else {
+        catalog_services_begin(&scan, page->txn, page->node.name);
     }
     if (catalog_key_begin(&key, page->node.name) && catalog_key_add(&key, after)) {
-        buffer_clear(&page->record);
-        buffer_append_slice(&page->record, catalog_key_slice(&key));
-        buffer_append_char(&page->record, '\0');
-        rc = page->record.failed ? STORE_ENOMEM
-                                 : catalog_scan_seek(&scan, buffer_slice(&page->record));
+        store_key_after(&page->record, catalog_key_slice(&key));
+        catalog_scan_seek(&scan, store_bytes(page->txn, &page->record));
     }
-    while (rc == STORE_OK && !page->full) {
-        rc = checks ? page_put_check(page, &scan) : page_put_service(page, &scan);
+    while (more && !page->full) {
+        more = checks ? page_put_check(page, &scan) : page_put_service(page, &scan);
     }
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
 }
 
-int v1_put_node_page(struct http_request *request, struct store_txn *txn, struct buffer *out)
+void v1_put_node_page(struct http_request *request, struct store_txn *txn, struct buffer *out)
 {
     const struct slice cursor = http_param_value(request, "page");
     const struct slice after =
         cursor.size > 0 ? slice_from(cursor.data + 1, cursor.size - 1) : cursor;
     const bool in_checks = slice_starts_with(cursor, SLICE_LITERAL("c"));
     struct page page = {.request = request, .txn = txn, .out = out};
-    int rc = catalog_node_get(txn, request->rest, &page.node);
 
-    if (rc == STORE_OK && cursor.size == 0) {
+    if (!catalog_node_find(txn, request->rest, &page.node)) {
+        return;
+    }
+    if (cursor.size == 0) {
         page_put(&page, &(struct catalog_registration){.node = page.node}, SLICE_EMPTY, 's',
                  SLICE_EMPTY);
     }
-    if (rc == STORE_OK && !in_checks) {
-        rc = page_fill(&page, false, after);
+    if (!in_checks) {
+        page_fill(&page, false, after);
     }
-    if (rc == STORE_OK) {
-        rc = page_fill(&page, true, in_checks ? after : SLICE_EMPTY);
-    }
+    page_fill(&page, true, in_checks ? after : SLICE_EMPTY);
     buffer_deinit(&page.record);
     buffer_deinit(&page.checks);
     buffer_deinit(&page.command);
-    return store_ignore_missing(rc);
 }

@@ -158,48 +158,42 @@ static bool segment_wanted(const struct http_request *request)
     return http_param_value(request, "segment").size == 0;
 }
 
-static int coordinate_nodes_begin(struct http_request *request, struct store_txn *txn,
-                                  struct catalog_scan *scan)
+static void coordinate_nodes_begin(struct http_request *request, struct store_txn *txn,
+                                   struct catalog_scan *scan)
 {
     (void)request;
-    return coordinates_begin(scan, txn);
+    coordinates_begin(scan, txn);
 }
 
-static int coordinate_nodes_put(struct listing *listing)
+static bool coordinate_nodes_put(struct listing *listing)
 {
     struct coordinate coordinate;
-    const int rc = coordinates_next(&listing->scan, &coordinate);
 
-    if (rc == STORE_OK && segment_wanted(listing->request) &&
+    if (!coordinates_next(&listing->scan, &coordinate)) {
+        return false;
+    }
+    if (segment_wanted(listing->request) &&
         listing_admit(listing, coordinate.node, SLICE_EMPTY, NULL)) {
         listing_open(listing);
         record_json_coordinate(listing->out, &coordinate);
     }
-    return rc;
+    return true;
 }
 
-static int coordinate_run_node(struct http_request *request, struct store_txn *txn,
-                               struct http_read_result *result)
+static void coordinate_run_node(struct http_request *request, struct store_txn *txn,
+                                struct http_read_result *result)
 {
     struct coordinate coordinate;
-    int rc = coordinate_index(txn, &result->index);
 
-    if (rc == STORE_OK) {
-        rc = coordinate_get(txn, request->rest, &coordinate);
-    }
-    if (rc == STORE_ENOTFOUND ||
-        (rc == STORE_OK &&
-         (!segment_wanted(request) ||
-          !http_shows(request, caller_sees(&request->caller, coordinate.node, SLICE_EMPTY))))) {
+    result->index = coordinate_index(txn);
+    if (!coordinate_find(txn, request->rest, &coordinate) || !segment_wanted(request) ||
+        !http_shows(request, caller_sees(&request->caller, coordinate.node, SLICE_EMPTY))) {
         result->status = 404;
-        return STORE_OK;
+        return;
     }
-    if (rc == STORE_OK) {
-        buffer_append_char(&result->body, '[');
-        record_json_coordinate(&result->body, &coordinate);
-        buffer_append_char(&result->body, ']');
-    }
-    return rc;
+    buffer_append_char(&result->body, '[');
+    record_json_coordinate(&result->body, &coordinate);
+    buffer_append_char(&result->body, ']');
 }
 
 enum { COORDINATE_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS | HTTP_READ_BARE_404 };

@@ -14,12 +14,30 @@ struct doctor_request {
     struct http_request *request;
 };
 
-static void doctor_reply(struct http_request *request, bool quick)
+static void doctor_reply(struct http_request *request)
 {
     struct buffer json = {0};
 
-    (quick ? doctor_put_quick : doctor_put_result)(v1_of(request)->doctor, &request->caller, &json);
+    doctor_put_result(v1_of(request)->doctor, &request->caller, &json);
     http_reply_json_take(request, &json);
+}
+
+static void doctor_reply_quick(struct http_request *request)
+{
+    const struct v1 *v1 = v1_of(request);
+    struct buffer json = {0};
+    struct store_txn txn;
+
+    store_read_begin(v1->store, &txn);
+    doctor_put_quick(v1->doctor, &txn, &request->caller, &json);
+    const int rc = store_read_end(&txn);
+
+    if (rc == STORE_OK) {
+        http_reply_json_take(request, &json);
+    } else {
+        http_reply_failure(request, 0, store_strerror(rc));
+        buffer_deinit(&json);
+    }
 }
 
 static void doctor_on_done(struct doctor_waiter *waiter, bool finished)
@@ -34,7 +52,7 @@ static void doctor_on_done(struct doctor_waiter *waiter, bool finished)
     if (!finished) {
         http_reply_failure(request, 0, consensus_strerror(CONSENSUS_ESTOPPED));
     } else if (http_reauthorize(request)) {
-        doctor_reply(request, false);
+        doctor_reply(request);
     }
     http_conn_leave(conn);
 }
@@ -93,7 +111,6 @@ static void doctor_start_request(struct http_request *request, uint64_t settle_m
 static void doctor_get(struct http_request *request)
 {
     const struct doctor *doctor = v1_of(request)->doctor;
-    const bool quick = http_has_param(request, "quick");
     uint64_t settle_ms = DOCTOR_SETTLE_MS, max_age_ms = 0;
 
     if (!doctor_read_duration(request, "settle", &settle_ms) ||
@@ -104,8 +121,10 @@ static void doctor_get(struct http_request *request)
     settle_ms = settle_ms < DOCTOR_SETTLE_MS ? settle_ms : DOCTOR_SETTLE_MS;
     if (doctor == NULL) {
         http_reply_failure(request, 0, consensus_strerror(CONSENSUS_ESTOPPED));
-    } else if (quick || doctor_age_ms(doctor, settle_ms) < max_age_ms) {
-        doctor_reply(request, quick);
+    } else if (http_has_param(request, "quick")) {
+        doctor_reply_quick(request);
+    } else if (doctor_age_ms(doctor, settle_ms) < max_age_ms) {
+        doctor_reply(request);
     } else {
         doctor_start_request(request, settle_ms);
     }

@@ -31,17 +31,17 @@ static void feed_on_free(struct http_request *request)
     free(state);
 }
 
-static int feed_run(struct http_request *request, struct store_txn *txn,
-                    struct http_read_result *result)
+static void feed_run(struct http_request *request, struct store_txn *txn,
+                     struct http_read_result *result)
 {
     struct feed_state *state = request->state;
-    const int rc =
+    const enum subscription_result outcome =
         subscription_poll_run(v1_of(request)->subscriptions, &state->poll, txn, &request->caller,
                               http_read_blocks(request, INDEX_WAITS), &result->body);
 
     result->content_type = "application/octet-stream";
-    result->index = rc == SUBSCRIPTION_WAITS ? INDEX_WAITS : INDEX_RESPONDS;
-    if (rc == SUBSCRIPTION_GONE) {
+    result->index = outcome == SUBSCRIPTION_WAITS ? INDEX_WAITS : INDEX_RESPONDS;
+    if (outcome == SUBSCRIPTION_GONE) {
         result->status = FEED_STATUS_GONE;
         result->error = true;
         buffer_append_text(&result->body, "the subscription has ended, create another one");
@@ -51,7 +51,6 @@ static int feed_run(struct http_request *request, struct store_txn *txn,
         http_note_hidden(request);
     }
     (void)http_shows(request, !state->poll.filtered); /* The records are already filtered. */
-    return rc < 0 ? rc : STORE_OK;
 }
 
 bool v1_reader_is_legacy(const struct http_request *request)

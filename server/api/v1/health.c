@@ -45,30 +45,30 @@ static bool health_check_meta_matches(const struct http_request *request, struct
     if (!http_has_param(request, "node-meta") || health_is_by_node(request)) {
         return true;
     }
-    return catalog_node_get(txn, check->node, &node) == STORE_OK &&
-           listing_meta_matches(request, node.meta);
+    return catalog_node_find(txn, check->node, &node) && listing_meta_matches(request, node.meta);
 }
 
-static int health_checks_scan(struct http_request *request, struct store_txn *txn,
-                              struct catalog_scan *scan)
+static void health_checks_scan(struct http_request *request, struct store_txn *txn,
+                               struct catalog_scan *scan)
 {
-    return catalog_checks_begin(scan, txn,
-                                health_is_by_node(request) ? request->rest : SLICE_EMPTY);
+    catalog_checks_begin(scan, txn, health_is_by_node(request) ? request->rest : SLICE_EMPTY);
 }
 
-static int health_put_check(struct listing *listing)
+static bool health_put_check(struct listing *listing)
 {
     struct catalog_check check;
-    const int rc = catalog_checks_next(&listing->scan, &check);
 
-    if (rc == STORE_OK && health_check_is_named(listing->request, &check) &&
+    if (!catalog_checks_next(&listing->scan, &check)) {
+        return false;
+    }
+    if (health_check_is_named(listing->request, &check) &&
         health_check_meta_matches(listing->request, listing->txn, &check) &&
         listing_admit(listing, check.node, check.service_name,
                       &(struct filter_record){.checks = &check, .check_count = 1})) {
         listing_open(listing);
         listing_put_check(listing, &check);
     }
-    return rc;
+    return true;
 }
 
 /* Starts a listing of checks. If `named` is set, a blocking query watches `topic` for the name in
@@ -143,19 +143,14 @@ static bool health_check_excludes(const struct http_request *request,
 
 /* Adds the instance's checks to `record`, as the response shows them. They borrow from
  * listing->scratch and from `added`. */
-static int health_read_checks(struct listing *listing, struct filter_record *record,
-                              struct view_check *added)
+static void health_read_checks(struct listing *listing, struct filter_record *record,
+                               struct view_check *added)
 {
     struct buffer *checks = &listing->scratch;
     const struct catalog_check *check;
-    struct instance_view view;
-    int rc = catalog_health_begin(&listing->health, listing->txn, record->node->name,
-                                  record->service->id);
+    const struct instance_view view = instance_view_get(listing->txn, record->service);
 
-    if (rc != STORE_OK ||
-        (rc = instance_view_get(listing->txn, record->service, &view)) != STORE_OK) {
-        return rc;
-    }
+    catalog_health_begin(&listing->health, listing->txn, record->node->name, record->service->id);
     buffer_clear(checks);
     while ((check = catalog_health_next(&listing->health)) != NULL) {
         const struct catalog_check shown = instance_view_show_check(&view, check);
@@ -167,27 +162,31 @@ static int health_read_checks(struct listing *listing, struct filter_record *rec
     }
     record->checks = (const void *)checks->data;
     record->check_count = checks->size / sizeof(*check);
-    return checks->failed ? STORE_ENOMEM : STORE_OK;
+    store_require_memory(listing->txn, !checks->failed);
 }
 
-int v1_put_health(struct listing *listing, const struct catalog_node *node,
-                  const struct catalog_service *service)
+void v1_put_health(struct listing *listing, const struct catalog_node *node,
+                   const struct catalog_service *service)
 {
     const struct http_request *request = listing->request;
     const bool filters_checks = request->filter != NULL && filter_selects_checks(request->filter);
     struct filter_record record = {.node = node, .service = service};
     struct buffer *out = listing->out;
     struct view_check added;
-    /* Reading the checks costs most, so it waits for the filter's result whenever possible. */
-    int rc = filters_checks ? health_read_checks(listing, &record, &added) : STORE_OK;
 
-    if (rc != STORE_OK || !listing_admit(listing, node->name, service->name, &record) ||
-        (!filters_checks && (rc = health_read_checks(listing, &record, &added)) != STORE_OK)) {
-        return rc;
+    /* Reading the checks costs most, so it waits for the filter's result whenever possible. */
+    if (filters_checks) {
+        health_read_checks(listing, &record, &added);
+    }
+    if (!listing_admit(listing, node->name, service->name, &record)) {
+        return;
+    }
+    if (!filters_checks) {
+        health_read_checks(listing, &record, &added);
     }
     for (size_t i = 0; i < record.check_count; i++) {
         if (health_check_excludes(request, &record.checks[i])) {
-            return STORE_OK;
+            return;
         }
     }
     const struct catalog_node shown = listing_node_shown(request, node);
@@ -203,17 +202,21 @@ int v1_put_health(struct listing *listing, const struct catalog_node *node,
         listing_put_check(listing, &record.checks[i]);
     }
     buffer_append_text(out, "]}");
-    return STORE_OK;
 }
 
-static int health_put_instance(struct listing *listing)
+static bool health_put_instance(struct listing *listing)
 {
     struct catalog_service service;
     struct catalog_node node;
     bool wanted;
-    const int rc = listing_instance_next(listing, true, &service, &node, &wanted);
 
-    return rc != STORE_OK || !wanted ? rc : v1_put_health(listing, &node, &service);
+    if (!listing_instance_next(listing, true, &service, &node, &wanted)) {
+        return false;
+    }
+    if (wanted) {
+        v1_put_health(listing, &node, &service);
+    }
+    return true;
 }
 
 /* Validates the parameters shared by all service health listings. On failure, sends an error

@@ -115,37 +115,35 @@ static bool journal_matches(const struct http_request *request, const struct jou
 /* A callback that table_chunk calls for each record of a store table. If the record belongs in the
  * response, the callback appends its JSON to `item` and may raise `*index`, the response's
  * X-Consul-Index, to the record's index. */
-typedef int (*table_item)(const struct http_request *request, struct store_txn *txn,
-                          struct slice key, struct slice value, struct buffer *item,
-                          uint64_t *index);
+typedef void (*table_item)(const struct http_request *request, struct store_txn *txn,
+                           struct slice key, struct slice value, struct buffer *item,
+                           uint64_t *index);
 
 /* Writes the next chunk of a JSON array with the records of a store table, starting at the key in
  * chunk->last. `put` formats each record. chunk->name serves only as a flag for placing commas: it
  * is empty until the first item has been listed. */
-static int table_chunk(const struct http_request *request, struct store_txn *txn,
-                       struct http_chunk *chunk, enum store_table table, table_item put)
+static void table_chunk(const struct http_request *request, struct store_txn *txn,
+                        struct http_chunk *chunk, enum store_table table, table_item put)
 {
     struct buffer unwanted = {0}, item = {0};
     struct buffer *out = chunk->out != NULL ? chunk->out : &unwanted;
     const size_t full = out->size + HTTP_CHUNK_BYTES;
     struct store_scan scan;
     struct slice key, value;
-    int rc = store_scan_from(&scan, txn, table, SLICE_EMPTY, buffer_slice(&chunk->last));
+    bool paused = false;
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
+    store_scan_from(&scan, txn, table, SLICE_EMPTY, store_bytes(txn, &chunk->last));
     buffer_append_text(out, chunk->begun ? "" : "[");
     chunk->begun = true;
-    for (int i = 0; rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK;
-         i++) {
+    for (int i = 0; store_scan_next(&scan, &key, &value); i++) {
         if (i == JOURNAL_CHUNK_ENTRIES || out->size >= full) {
             buffer_clear(&chunk->last);
             buffer_append_slice(&chunk->last, key);
+            paused = true;
             break;
         }
         buffer_clear(&item);
-        rc = put(request, txn, key, value, &item, &chunk->index);
+        put(request, txn, key, value, &item, &chunk->index);
         if (item.size > 0) {
             buffer_append_char(chunk->name.size == 0 ? &chunk->name : out, ',');
             buffer_append_slice(out, buffer_slice(&item));
@@ -153,33 +151,31 @@ static int table_chunk(const struct http_request *request, struct store_txn *txn
         out->failed |= item.failed;
     }
     store_scan_end(&scan);
-    chunk->done = rc == STORE_ENOTFOUND;
+    chunk->done = !paused;
     buffer_append_text(out, chunk->done ? "]" : "");
     buffer_deinit(&unwanted);
     buffer_deinit(&item);
-    return chunk->last.failed || chunk->name.failed ? STORE_ENOMEM : chunk->done ? STORE_OK : rc;
+    store_require_memory(txn, !chunk->last.failed && !chunk->name.failed);
 }
 
-static int journal_item(const struct http_request *request, struct store_txn *txn, struct slice key,
-                        struct slice value, struct buffer *item, uint64_t *index)
+static void journal_item(const struct http_request *request, struct store_txn *txn,
+                         struct slice key, struct slice value, struct buffer *item, uint64_t *index)
 {
     const struct journal_range *range = request->state;
     struct journal_entry entry;
 
-    (void)txn;
-    if (!journal_record_decode(key, value, &entry)) {
-        return STORE_ECORRUPT;
+    if (!store_require(txn, journal_record_decode(key, value, &entry))) {
+        return;
     }
     if (entry.time_ms >= range->since_ms && entry.time_ms <= range->until_ms &&
         journal_redact(&request->caller, &entry) && journal_matches(request, &entry)) {
         explain_put_entry(item, &entry);
         *index = entry.index > *index ? entry.index : *index;
     }
-    return STORE_OK;
 }
 
-static int journal_chunk(struct http_request *request, struct store_txn *txn,
-                         struct http_chunk *chunk)
+static void journal_chunk(struct http_request *request, struct store_txn *txn,
+                          struct http_chunk *chunk)
 {
     struct journal_range range;
     uint64_t key;
@@ -189,10 +185,8 @@ static int journal_chunk(struct http_request *request, struct store_txn *txn,
         buffer_append_slice(&chunk->last, journal_key_behind(range.after, range.since_ms, &key));
     }
     request->state = &range;
-    const int rc = table_chunk(request, txn, chunk, STORE_JOURNAL, journal_item);
-
+    table_chunk(request, txn, chunk, STORE_JOURNAL, journal_item);
     request->state = NULL;
-    return rc;
 }
 
 static void journal_list(struct http_request *request)
@@ -205,8 +199,8 @@ static void journal_list(struct http_request *request)
 /* Runs one step of computing the history of a key, node or service for /v1/operator/explain/. The
  * whole response is written in the last step. Unlike other chunk callbacks, this one is therefore
  * never called with a NULL chunk->out just to compute X-Consul-Index. */
-static int explain_chunk(struct http_request *request, struct store_txn *txn,
-                         struct http_chunk *chunk)
+static void explain_chunk(struct http_request *request, struct store_txn *txn,
+                          struct http_chunk *chunk)
 {
     const char target = request->path.data[strlen("/v1/operator/explain/")];
     struct consensus_freshness freshness;
@@ -226,16 +220,17 @@ static int explain_chunk(struct http_request *request, struct store_txn *txn,
 
     if (chunk->state == NULL) {
         question.of_cluster =
-            target == 'k' && patroni_search_confirm(txn, request->rest, &(size_t){0}) == STORE_OK;
+            target == 'k' && patroni_search_is_cluster(txn, request->rest, &(size_t){0});
         if (target == 'k' && !question.of_cluster && caller_is_host(&request->caller)) {
-            return CALLER_EDENIED;
+            chunk->denied = chunk->done = true;
+            return;
         }
         chunk->state = explain_begin(&question);
         chunk->on_free = explain_free;
     }
-    return chunk->state == NULL
-               ? STORE_ENOMEM
-               : explain_step(chunk->state, txn, chunk->out, &chunk->index, &chunk->done);
+    if (store_require_memory(txn, chunk->state != NULL)) {
+        chunk->done = explain_step(chunk->state, txn, chunk->out, &chunk->index);
+    }
 }
 
 static void journal_explain(struct http_request *request)
@@ -314,26 +309,34 @@ static bool patroni_parse(const struct http_request *request, struct patroni_sca
     return valid && (sort.size == 0 || (scan->by_status && scan->after.size == 0));
 }
 
-static int patroni_chunk(struct http_request *request, struct store_txn *txn,
-                         struct http_chunk *chunk)
+/* The cache reads the store in transactions of its own, and their errors become that of `txn`. */
+static void patroni_chunk(struct http_request *request, struct store_txn *txn,
+                          struct http_chunk *chunk)
 {
-    const struct v1 *v1 = v1_of(request);
-    int rc = STORE_OK;
-
     if (!chunk->indexed) {
-        rc = patroni_cache_version(v1->patroni, &chunk->index);
+        const int rc = patroni_cache_version(v1_of(request)->patroni, &chunk->index);
+
+        if (rc != STORE_OK) {
+            store_fail(txn, rc);
+            return;
+        }
     }
-    if (rc != STORE_OK || listing_is_waited_for(request, txn, chunk, NULL, &rc)) {
-        return rc;
+    if (listing_is_waited_for(request, txn, chunk, NULL)) {
+        return;
     }
     if (chunk->state == NULL) {
         if ((chunk->state = malloc(sizeof(struct patroni_scan))) == NULL) {
-            return STORE_ENOMEM;
+            store_fail(txn, STORE_ENOMEM);
+            return;
         }
         chunk->on_free = patroni_free;
         (void)patroni_parse(request, chunk->state); /* journal_patroni has validated it. */
     }
-    return patroni_scan_step(chunk->state, chunk->out, &chunk->done);
+    const int rc = patroni_scan_step(chunk->state, chunk->out, &chunk->done);
+
+    if (rc != STORE_OK) {
+        store_fail(txn, rc);
+    }
 }
 
 static void journal_patroni(struct http_request *request)
@@ -408,26 +411,24 @@ static void journal_dismiss(struct http_request *request)
     }
 }
 
-static int locks_item(const struct http_request *request, struct store_txn *txn, struct slice key,
-                      struct slice value, struct buffer *item, uint64_t *index)
+static void locks_item(const struct http_request *request, struct store_txn *txn, struct slice key,
+                       struct slice value, struct buffer *item, uint64_t *index)
 {
+    const struct slice locked = slice_from(key.data + UUID_BYTES, key.size - UUID_BYTES);
     struct kv_entry entry;
-    const int rc = kv_get(txn, slice_from(key.data + UUID_BYTES, key.size - UUID_BYTES), &entry);
 
     (void)value;
     (void)index;
-    if (rc == STORE_OK && may_list(request, entry.key)) {
+    if (store_require(txn, kv_find(txn, locked, &entry)) && may_list(request, entry.key)) {
         record_json_kv_entry(item, &entry);
     }
-    return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
 }
 
-static int locks_chunk(struct http_request *request, struct store_txn *txn,
-                       struct http_chunk *chunk)
+static void locks_chunk(struct http_request *request, struct store_txn *txn,
+                        struct http_chunk *chunk)
 {
-    const int rc = kv_index(txn, &chunk->index);
-
-    return rc != STORE_OK ? rc : table_chunk(request, txn, chunk, STORE_SESSION_KEY, locks_item);
+    chunk->index = kv_index(txn);
+    table_chunk(request, txn, chunk, STORE_SESSION_KEY, locks_item);
 }
 
 /* Lists the keys that are locked by sessions, for the web UI. It reads the store's index of each

@@ -398,7 +398,7 @@ static uint32_t keyring_submit_pool(struct keyring_query *query, struct pool *po
 }
 
 static void keyring_submit_remote(struct keyring_request *pending, const char *datacenter,
-                                  const struct keyring_operation *operation)
+                                  struct slice token, const struct keyring_operation *operation)
 {
     const struct http_request *request = pending->request;
     struct keyring_remote *remote = &pending->remotes[pending->remote_count++];
@@ -419,7 +419,7 @@ static void keyring_submit_remote(struct keyring_request *pending, const char *d
                                                     : request->method == HTTP_METHOD_PUT  ? "PUT"
                                                                                          : "DELETE",
                                           .target = slice_from_text(target),
-                                          .token = http_token_abroad(request),
+                                          .token = token,
                                           .body = buffer_slice(&body),
                                           .timeout_ms = KEYRING_REMOTE_MS,
                                           .response_bytes_max =
@@ -465,7 +465,13 @@ static void keyring_submit(struct http_request *request, const struct keyring_op
     const char *datacenters[ROUTER_DATACENTERS_MAX + 1];
     const bool federated = !operation->local_only && v1->wan != NULL && wan_is_federated(v1->wan);
     const size_t count = federated ? router_datacenters(v1->router, datacenters) : 1;
+    struct slice token = SLICE_EMPTY;
+    const int rc = count > 1 ? http_token_abroad(request, &token) : STORE_OK;
 
+    if (rc != STORE_OK) {
+        http_reply_failure(request, 0, store_strerror(rc));
+        return;
+    }
     if (!keyring_check_reachable(request, datacenters, count)) {
         return;
     }
@@ -495,7 +501,7 @@ static void keyring_submit(struct http_request *request, const struct keyring_op
     }
     (void)uv_timer_start(&pending->timer, keyring_on_timer, timeout_ms, 0);
     for (size_t i = 1; i < count; i++) {
-        keyring_submit_remote(pending, datacenters[i], operation);
+        keyring_submit_remote(pending, datacenters[i], token, operation);
     }
 }
 

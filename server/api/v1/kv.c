@@ -7,7 +7,6 @@
 #include "kv/list.h"
 #include "server/api/v1/v1.h"
 #include "server/config/config.h"
-#include "server/state/commands/authorize.h"
 #include "server/state/json/record_json.h"
 
 /* --- Validation --- */
@@ -93,19 +92,19 @@ static bool kv_may_read(const struct http_request *request, struct slice key)
     return caller_may(&request->caller, RESOURCE_KEY, key, ACCESS_READ);
 }
 
-static int kv_run_get(struct http_request *request, struct store_txn *txn,
-                      struct http_read_result *result)
+static void kv_run_get(struct http_request *request, struct store_txn *txn,
+                       struct http_read_result *result)
 {
     struct kv_entry entry;
-    const int rc =
-        kv_may_read(request, request->rest) ? kv_get(txn, request->rest, &entry) : CALLER_EDENIED;
 
-    if (rc == STORE_ENOTFOUND) {
-        result->status = 404;
-        return kv_index(txn, &result->index);
+    if (!kv_may_read(request, request->rest)) {
+        result->denied = true;
+        return;
     }
-    if (rc != 0) {
-        return rc;
+    if (!kv_find(txn, request->rest, &entry)) {
+        result->status = 404;
+        result->index = kv_index(txn);
+        return;
     }
     result->index = entry.modify_index;
     if (http_has_param(request, "raw")) {
@@ -114,12 +113,11 @@ static int kv_run_get(struct http_request *request, struct store_txn *txn,
         http_add_header(request, "X-Content-Type-Options", "nosniff");
         http_add_header(request, "Content-Security-Policy", "sandbox");
         buffer_append_slice(&result->body, entry.value);
-        return 0;
+        return;
     }
     buffer_append_char(&result->body, '[');
     record_json_kv_entry(&result->body, &entry);
     buffer_append_char(&result->body, ']');
-    return 0;
 }
 
 static struct slice kv_separator(const struct http_request *request)
@@ -134,8 +132,8 @@ static struct slice kv_separator(const struct http_request *request)
 
 /* Appends the next entries of a listing, or their names for ?keys, until the chunk has reached its
  * limit on entries read or on JSON bytes written. */
-static int kv_chunk_entries(struct http_request *request, struct store_txn *txn,
-                            struct http_chunk *chunk, bool keys)
+static void kv_chunk_entries(struct http_request *request, struct store_txn *txn,
+                             struct http_chunk *chunk, bool keys)
 {
     const struct slice separator = keys ? kv_separator(request) : SLICE_EMPTY;
     struct buffer *out = chunk->out;
@@ -146,16 +144,8 @@ static int kv_chunk_entries(struct http_request *request, struct store_txn *txn,
     if (keys && chunk->last.size == 0 && out != NULL) {
         buffer_append_char(out, '[');
     }
-    if (request->caller.key_list &&
-        !caller_may(&request->caller, RESOURCE_KEY, request->rest, ACCESS_LIST)) {
-        return CALLER_EDENIED;
-    }
-    int rc = kv_list_begin(&list, txn, request->rest, &chunk->last);
-
-    if (rc != 0) {
-        return rc;
-    }
-    while ((rc = kv_list_next(&list, &entry, &chunk->index)) == 0) {
+    kv_list_begin(&list, txn, request->rest, &chunk->last);
+    while (kv_list_next(&list, &entry, &chunk->index)) {
         const bool seen = http_shows(request, kv_may_read(request, entry.key));
 
         if (seen && !keys) {
@@ -174,26 +164,31 @@ static int kv_chunk_entries(struct http_request *request, struct store_txn *txn,
             break;
         }
     }
-    rc = kv_list_end(&list, rc, &chunk->last, &chunk->listed);
-    return chunk->name.failed ? STORE_ENOMEM : rc;
+    chunk->listed = kv_list_end(&list, &chunk->last);
+    store_require_memory(txn, !chunk->name.failed);
 }
 
-static int kv_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
+static void kv_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
 {
     const bool keys = http_has_param(request, "keys");
-    int rc = chunk->listed ? 0 : kv_chunk_entries(request, txn, chunk, keys);
 
+    if (request->caller.key_list &&
+        !caller_may(&request->caller, RESOURCE_KEY, request->rest, ACCESS_LIST)) {
+        chunk->done = chunk->denied = true;
+        return;
+    }
+    if (!chunk->listed) {
+        kv_chunk_entries(request, txn, chunk, keys);
+    }
     /* After the last entry, read on to determine X-Consul-Index unless it is known. */
-    if (rc == 0 && chunk->listed && chunk->indexed) {
-        chunk->done = true;
-    } else if (rc == 0 && chunk->listed) {
-        rc = kv_list_index(txn, request->rest, &chunk->last, &chunk->index, &chunk->done);
+    if (chunk->listed) {
+        chunk->done =
+            chunk->indexed || kv_list_index(txn, request->rest, &chunk->last, &chunk->index);
     }
     chunk->missing = chunk->done && !chunk->begun && (!keys || request->rest.size > 0);
     if (chunk->out != NULL && chunk->done && (keys || chunk->begun)) {
         buffer_append_char(chunk->out, ']');
     }
-    return rc;
 }
 
 static uint64_t kv_hold_ms(struct http_request *request)
@@ -272,20 +267,16 @@ static bool kv_lock_session(struct http_request *request, const char *name, bool
     return false;
 }
 
-enum lock_trust v1_lock_trust(const struct http_request *request, struct slice key,
-                              const struct uuid *session)
+enum lock_trust v1_lock_trust(const struct http_request *request, struct store_txn *txn,
+                              struct slice key, const struct uuid *session)
 {
-    struct store_txn txn;
-    enum lock_trust trust = LOCK_UNTRUSTED;
-
     if (request->caller.unrestricted || !primary_is_member_key(key)) {
         return LOCK_TRUSTED;
     }
-    if (store_read_begin(v1_of(request)->store, &txn) == STORE_OK) {
-        trust = primary_lock_trust(&txn, &request->caller, key, session);
-        store_read_end(&txn);
+    if (txn->store == NULL) {
+        store_read_begin(v1_of(request)->store, txn);
     }
-    return trust;
+    return primary_lock_trust(txn, &request->caller, key, session);
 }
 
 static void kv_acquire(struct http_request *request, uint64_t flags)
@@ -296,7 +287,12 @@ static void kv_acquire(struct http_request *request, uint64_t flags)
         !kv_lock_session(request, "acquire", true, &session)) {
         return;
     }
-    const enum lock_trust trust = v1_lock_trust(request, request->rest, &session);
+    struct store_txn txn = {0};
+    const enum lock_trust trust = v1_lock_trust(request, &txn, request->rest, &session);
+
+    if (!http_read_end(request, &txn)) {
+        return;
+    }
     struct buffer *command = http_command(request);
 
     command_encode_lock(command, request->rest, request->body, flags, &session, trust);

@@ -79,7 +79,7 @@ static bool entry_before(const struct listing_order *order, const struct listing
     return slice_compare(entry_text(order, a), entry_text(order, b)) < 0;
 }
 
-int listing_order_add(struct listing_order *order, double distance, struct slice text)
+bool listing_order_add(struct listing_order *order, double distance, struct slice text)
 {
     const struct listing_entry entry = {
         .distance = distance, .text = order->texts.size, .size = text.size};
@@ -89,7 +89,8 @@ int listing_order_add(struct listing_order *order, double distance, struct slice
     buffer_append(&order->entries, &entry, sizeof(entry));
     if (order->texts.failed || order->entries.failed ||
         order->texts.size + order->entries.size > LISTING_ORDER_BYTES_MAX) {
-        return STORE_ENOMEM;
+        order->entries.size = at * sizeof(entry); /* The entry's text may be missing. */
+        return false;
     }
     while (at > 0) {
         const size_t above = (at - 1) / 2;
@@ -102,7 +103,7 @@ int listing_order_add(struct listing_order *order, double distance, struct slice
         at = above;
     }
     entry_set(order, at, &entry);
-    return STORE_OK;
+    return true;
 }
 
 bool listing_order_next(struct listing_order *order, struct slice *text)
@@ -172,9 +173,10 @@ static double listing_distance(const struct listing *listing, struct slice node)
     if (slice_equal_nocase(node, listing->from.node)) {
         return 0;
     }
-    return coordinate_get(listing->txn, node, &to) == STORE_OK
-               ? coordinate_distance(&listing->from, &to)
-               : INFINITY;
+    if (!coordinate_find(listing->txn, node, &to)) {
+        return INFINITY;
+    }
+    return coordinate_distance(&listing->from, &to);
 }
 
 bool listing_admit(struct listing *listing, struct slice node, struct slice service,
@@ -193,8 +195,10 @@ bool listing_admit(struct listing *listing, struct slice node, struct slice serv
         return false;
     }
     if (listing->order != NULL) {
-        listing->out->failed = listing_order_add(listing->order, listing_distance(listing, node),
-                                                 listing->scan.key) != STORE_OK;
+        const double distance = listing_distance(listing, node);
+
+        store_require_memory(listing->txn,
+                             listing_order_add(listing->order, distance, listing->scan.key));
     }
     return listing->order == NULL;
 }
@@ -253,24 +257,22 @@ bool listing_full(struct listing *listing)
     return now_ns >= listing->until_ns;
 }
 
-int listing_pause(struct http_chunk *chunk, struct slice key)
+void listing_pause(struct listing *listing, struct slice key)
 {
-    buffer_clear(&chunk->last);
-    buffer_append_slice(&chunk->last, key);
-    /* Appending a NUL gives the smallest key that sorts after `key`, where the next chunk
-     * starts. */
-    buffer_append_char(&chunk->last, '\0');
-    return chunk->last.failed ? STORE_ENOMEM : STORE_OK;
+    store_key_after(&listing->chunk->last, key);
+    store_require_memory(listing->txn, !listing->chunk->last.failed);
 }
 
-int listing_resume(struct http_chunk *chunk, struct catalog_scan *scan)
+void listing_resume(struct http_chunk *chunk, struct catalog_scan *scan)
 {
-    return chunk->last.size == 0 ? STORE_OK : catalog_scan_seek(scan, buffer_slice(&chunk->last));
+    if (chunk->last.size > 0) {
+        catalog_scan_seek(scan, buffer_slice(&chunk->last));
+    }
 }
 
 /* Sets up sorting for ?near. The listing stays in scan order if the parameter is missing or its
  * node has no coordinate. */
-static int listing_find_near(struct listing *listing)
+static void listing_find_near(struct listing *listing)
 {
     struct http_chunk *chunk = listing->chunk;
     struct slice near = http_param_value(listing->request, "near");
@@ -278,8 +280,8 @@ static int listing_find_near(struct listing *listing)
     if (slice_equal(near, SLICE_LITERAL("_agent"))) {
         near = v1_node_of(listing->request);
     }
-    if (near.size == 0 || coordinate_get(listing->txn, near, &listing->from) != STORE_OK) {
-        return STORE_OK;
+    if (near.size == 0 || !coordinate_find(listing->txn, near, &listing->from)) {
+        return;
     }
     if (chunk->state == NULL) {
         chunk->state = listing_order_new();
@@ -287,16 +289,16 @@ static int listing_find_near(struct listing *listing)
     }
     listing->order = chunk->state;
     listing->ordering = listing->order != NULL && !listing->order->complete;
-    return listing->order == NULL ? STORE_ENOMEM : STORE_OK;
+    store_require_memory(listing->txn, listing->order != NULL);
 }
 
-static int listing_end(struct listing *listing, const struct listing_source *source)
+static void listing_end(struct listing *listing, const struct listing_source *source)
 {
     struct http_chunk *chunk = listing->chunk;
 
     chunk->done = true;
     if (source->bare) {
-        return STORE_OK;
+        return;
     }
     if (chunk->begun) {
         buffer_append_char(chunk->out, source->by_name ? '}' : ']');
@@ -306,112 +308,91 @@ static int listing_end(struct listing *listing, const struct listing_source *sou
     } else {
         buffer_append_text(chunk->out, source->by_name ? "{}" : "[]");
     }
-    return STORE_OK;
 }
 
 /* Reads one chunk of records in the store's key order, starting where the previous chunk ended.
  * This is the only pass of an unsorted listing, and the first pass of one that is sorted by
  * ?near. */
-static int listing_put_scanned(struct listing *listing, const struct listing_source *source)
+static void listing_put_scanned(struct listing *listing, const struct listing_source *source)
 {
-    int rc = listing_resume(listing->chunk, &listing->scan);
-
-    while (rc == STORE_OK && (rc = source->put(listing)) == STORE_OK) {
+    listing_resume(listing->chunk, &listing->scan);
+    while (source->put(listing)) {
         if (listing_full(listing)) {
-            return listing_pause(listing->chunk, listing->scan.key);
+            listing_pause(listing, listing->scan.key);
+            return;
         }
     }
-    if (rc == STORE_ENOTFOUND && listing->ordering) {
+    if (listing->ordering) {
         listing->order->complete = true;
-        return STORE_OK;
+    } else {
+        listing_end(listing, source);
     }
-    return rc == STORE_ENOTFOUND ? listing_end(listing, source) : rc;
 }
 
 /* Writes one chunk of the second pass of a listing that is sorted by ?near. It takes the keys that
  * the first pass collected, nearest first, and looks up each record. */
-static int listing_put_ordered(struct listing *listing, const struct listing_source *source)
+static void listing_put_ordered(struct listing *listing, const struct listing_source *source)
 {
     struct slice key;
 
     while (listing_order_next(listing->order, &key)) {
-        int rc = catalog_scan_seek(&listing->scan, key);
-
-        if (rc == STORE_OK) {
-            rc = source->put(listing);
-        }
-        if (rc != STORE_OK) {
-            /* The record must exist: the first pass found it, and all chunks read the same
-             * snapshot. */
-            return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
-        }
-        if (listing_full(listing)) {
-            return STORE_OK;
+        catalog_scan_seek(&listing->scan, key);
+        /* The record must exist: the first pass found it, and all chunks read the same snapshot. */
+        if (!store_require(listing->txn, source->put(listing)) || listing_full(listing)) {
+            return;
         }
     }
-    return listing_end(listing, source);
-}
-
-int listing_raise_index(struct store_txn *txn, int (*read)(struct store_txn *txn, uint64_t *index),
-                        uint64_t *index)
-{
-    uint64_t other = 0;
-    const int rc = read(txn, &other);
-
-    *index = other > *index ? other : *index;
-    return rc;
+    listing_end(listing, source);
 }
 
 bool listing_is_waited_for(struct http_request *request, struct store_txn *txn,
-                           struct http_chunk *chunk,
-                           int (*index)(struct store_txn *txn, uint64_t *index), int *rc)
+                           struct http_chunk *chunk, uint64_t (*index)(struct store_txn *txn))
 {
     /* chunk->out is NULL only for listings that compute X-Consul-Index by scanning their records.
      * Those listings do not call this function. */
     assert(chunk->out != NULL);
-    *rc = STORE_OK;
     if (chunk->indexed) {
         return false;
     }
-    chunk->indexed = true;
-    if (index != NULL) {
-        *rc = listing_raise_index(txn, index, &chunk->index);
+    const uint64_t latest = index != NULL ? index(txn) : 0;
+
+    if (latest > chunk->index) {
+        chunk->index = latest;
     }
-    chunk->done = *rc == STORE_OK && http_read_blocks(request, chunk->index);
-    return *rc != STORE_OK || chunk->done;
+    chunk->indexed = true;
+    chunk->done = http_read_blocks(request, chunk->index);
+    return chunk->done;
 }
 
-int listing_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
+void listing_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
 {
     const struct listing_source *source = request->listing;
     struct listing listing = listing_of(request, txn, chunk);
-    int rc = STORE_OK;
 
     if (source->begin == NULL && !chunk->indexed) {
-        rc = catalog_index_service(txn, request->rest, &chunk->index);
+        chunk->index = catalog_index_service(txn, request->rest);
     }
-    if (rc != STORE_OK || listing_is_waited_for(request, txn, chunk, source->index, &rc)) {
-        return rc;
+    if (listing_is_waited_for(request, txn, chunk, source->index)) {
+        return;
     }
-    rc = source->fixed ? STORE_OK : listing_find_near(&listing);
-    if (rc == STORE_OK) {
-        rc = source->begin != NULL ? source->begin(request, txn, &listing.scan)
-                                   : catalog_instances_begin(&listing.scan, txn, request->rest);
+    if (!source->fixed) {
+        listing_find_near(&listing);
     }
-    if (rc != STORE_OK) {
-        return rc;
+    if (source->begin != NULL) {
+        source->begin(request, txn, &listing.scan);
+    } else {
+        catalog_instances_begin(&listing.scan, txn, request->rest);
     }
     if (listing.order == NULL || listing.ordering) {
-        rc = listing_put_scanned(&listing, source);
+        listing_put_scanned(&listing, source);
     }
-    if (rc == STORE_OK && listing.order != NULL && listing.order->complete) {
+    if (listing.order != NULL && listing.order->complete) {
         listing.ordering = false;
-        rc = listing_put_ordered(&listing, source);
+        listing_put_ordered(&listing, source);
     }
     catalog_scan_end(&listing.scan);
     buffer_deinit(&listing.scratch);
     catalog_health_deinit(&listing.health);
-    return rc;
 }
 
 void listing_start(struct http_request *request, struct http_read_spec *spec,
@@ -442,21 +423,23 @@ static bool listing_tags_match(const struct http_request *request, struct string
     return true;
 }
 
-int listing_instance_next(struct listing *listing, bool with_checks,
-                          struct catalog_service *service, struct catalog_node *node, bool *wanted)
+bool listing_instance_next(struct listing *listing, bool with_checks,
+                           struct catalog_service *service, struct catalog_node *node, bool *wanted)
 {
     struct instance_view view = {0};
-    int rc = catalog_instances_next(&listing->scan, service, node);
 
-    if (rc == STORE_OK && http_has_param(listing->request, "tag")) {
-        rc = instance_view_get(listing->txn, service, &view);
+    if (!catalog_instances_next(&listing->scan, service, node)) {
+        return false;
+    }
+    if (http_has_param(listing->request, "tag")) {
+        view = instance_view_get(listing->txn, service);
     }
     if (with_checks && view.critical) {
         view = (struct instance_view){0};
     }
-    *wanted = rc == STORE_OK && listing_tags_match(listing->request, service->tags, &view) &&
+    *wanted = listing_tags_match(listing->request, service->tags, &view) &&
               listing_meta_matches(listing->request, node->meta);
-    return rc;
+    return true;
 }
 
 void listing_start_service(struct http_request *request, unsigned flags, enum store_topic topic,
@@ -469,22 +452,21 @@ void listing_start_service(struct http_request *request, unsigned flags, enum st
     }
 }
 
-static int listing_run_indexed(struct http_request *request, struct store_txn *txn,
-                               struct http_read_result *result)
+static void listing_run_indexed(struct http_request *request, struct store_txn *txn,
+                                struct http_read_result *result)
 {
     (void)request;
     buffer_append_text(&result->body, "[]");
     /* Report the same X-Consul-Index as for a service that has no instances. */
-    return catalog_index_service(txn, SLICE_EMPTY, &result->index);
+    result->index = catalog_index_service(txn, SLICE_EMPTY);
 }
 
-int listing_run_none(struct http_request *request, struct store_txn *txn,
-                     struct http_read_result *result)
+void listing_run_none(struct http_request *request, struct store_txn *txn,
+                      struct http_read_result *result)
 {
     (void)request;
     (void)txn;
     buffer_append_text(&result->body, "[]");
-    return STORE_OK;
 }
 
 void listing_start_none(struct http_request *request, unsigned flags, bool indexed)
@@ -611,29 +593,26 @@ bool listing_filter_matches(const struct http_request *request, const struct fil
 
 /* --- Name lookups --- */
 
-bool v1_is_stored(const struct http_request *request, enum caller_resource resource,
-                  struct slice name)
+bool v1_is_stored(const struct http_request *request, struct store_txn *txn,
+                  enum caller_resource resource, struct slice name)
 {
-    struct store_txn txn;
     struct kv_entry entry;
     struct catalog_node node;
     struct catalog_service service;
     struct catalog_scan scan;
-    bool found = false;
 
-    if (v1_of(request)->store == NULL ||
-        !caller_may(&request->caller, resource, name, ACCESS_READ) ||
-        store_read_begin(v1_of(request)->store, &txn) != STORE_OK) {
+    if (txn == NULL || !caller_may(&request->caller, resource, name, ACCESS_READ)) {
         return false;
     }
     if (resource == RESOURCE_KEY) {
-        found = kv_get(&txn, name, &entry) == STORE_OK;
-    } else if (resource == RESOURCE_NODE) {
-        found = catalog_node_get(&txn, name, &node) == STORE_OK;
-    } else if (catalog_instances_begin(&scan, &txn, name) == STORE_OK) {
-        found = catalog_instances_next(&scan, &service, NULL) == STORE_OK;
-        catalog_scan_end(&scan);
+        return kv_find(txn, name, &entry);
     }
-    store_read_end(&txn);
+    if (resource == RESOURCE_NODE) {
+        return catalog_node_find(txn, name, &node);
+    }
+    catalog_instances_begin(&scan, txn, name);
+    const bool found = catalog_instances_next(&scan, &service, NULL);
+
+    catalog_scan_end(&scan);
     return found;
 }

@@ -6,7 +6,7 @@
  *
  * With ?near, elements are sorted by the distance of their nodes, which takes two passes. The first
  * pass collects each record's distance and key, and the second reads the records in sorted order.
- * Functions that return int return STORE_OK or a store error. */
+ */
 
 #include "kv/catalog/catalog.h"
 #include "kv/catalog/catalog_health.h"
@@ -48,12 +48,12 @@ struct listing {
 
 /* Describes the records of a listing and its output format. */
 struct listing_source {
-    int (*index)(struct store_txn *txn, uint64_t *index); /* see listing_is_waited_for */
+    uint64_t (*index)(struct store_txn *txn); /* see listing_is_waited_for */
     /* NULL scans the instances of the service in the path, and starts from that service's index. */
-    int (*begin)(struct http_request *request, struct store_txn *txn, struct catalog_scan *scan);
+    void (*begin)(struct http_request *request, struct store_txn *txn, struct catalog_scan *scan);
     /* Reads the scan's next record. To list it, the callback calls listing_admit and listing_open
-     * and appends the object. Returns STORE_ENOTFOUND at the end of the scan. */
-    int (*put)(struct listing *listing);
+     * and appends the object. Returns false at the end of the scan. */
+    bool (*put)(struct listing *listing);
     /* The response is a JSON object instead of an array, and `put` calls listing_open_member. */
     bool by_name;
     /* An empty result is written as null instead of [], unless the request has ?filter. */
@@ -79,24 +79,17 @@ void listing_start(struct http_request *request, struct http_read_spec *spec,
                    const struct listing_source *source);
 /* The default spec->chunk of listing_start. If the request is a blocking query that will keep
  * waiting, only the result's index is read. */
-int listing_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk);
-
-/* Raises `*index` to the index that `read` gets, if that is higher. */
-int listing_raise_index(struct store_txn *txn, int (*read)(struct store_txn *txn, uint64_t *index),
-                        uint64_t *index);
+void listing_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk);
 
 /* Decides whether a blocking query must keep waiting, for http_read_spec.chunk callbacks that do
- * not use listing_chunk. On the first chunk, it raises chunk->index to what `index` reads, if that
- * is set. Returns true if that read failed or the query must keep waiting. The callback must then
- * return `*rc` without listing anything. */
+ * not use listing_chunk. On the first chunk, it raises chunk->index to what `index` returns, if
+ * that is set. If the result is true, the callback must return without listing anything. */
 bool listing_is_waited_for(struct http_request *request, struct store_txn *txn,
-                           struct http_chunk *chunk,
-                           int (*index)(struct store_txn *txn, uint64_t *index), int *rc);
+                           struct http_chunk *chunk, uint64_t (*index)(struct store_txn *txn));
 
 /* Returns whether the scan's current record is to be written now. It is not if ACLs hide the `node`
  * or `service` that it belongs to, or if it does not match the filter. `service` is empty if there
- * is none, and `record` is NULL if the endpoint has no filter. An error sets
- * `listing->out->failed`. */
+ * is none, and `record` is NULL if the endpoint has no filter. */
 bool listing_admit(struct listing *listing, struct slice node, struct slice service,
                    const struct filter_record *record);
 /* Starts an array element. The caller appends the object to listing->out. */
@@ -122,24 +115,23 @@ void listing_put_check(struct listing *listing, const struct catalog_check *chec
 /* Counts one record and returns whether the current chunk has reached its limit on records, bytes
  * or time. Callbacks that do not use listing_chunk call it after each record. */
 bool listing_full(struct listing *listing);
-/* Records that the next chunk starts after `key`, which is copied. Returns STORE_ENOMEM when out of
- * memory. */
-int listing_pause(struct http_chunk *chunk, struct slice key);
+/* Records that the next chunk starts after `key`, which is copied. */
+void listing_pause(struct listing *listing, struct slice key);
 /* Moves `scan` to the position recorded by listing_pause. Does nothing on the first chunk. */
-int listing_resume(struct http_chunk *chunk, struct catalog_scan *scan);
+void listing_resume(struct http_chunk *chunk, struct catalog_scan *scan);
 
 /* --- Instances of the service named by request->rest --- */
 
 /* Reads the service's next instance and its node, both borrowed from the transaction. Sets
- * `*wanted` if they match every `tag` and `node-meta` parameter. Returns STORE_ENOTFOUND at the
- * end.
+ * `*wanted` if they match every `tag` and `node-meta` parameter. Returns false at the end.
  *
  * If the request asks for a Patroni leader tag such as "primary", an instance is not wanted while
  * another instance holds its leader lock. There is one exception: if the response includes checks
  * (`with_checks`) and the instance gets an extra critical check for not holding the lock, the
  * instance stays wanted. */
-int listing_instance_next(struct listing *listing, bool with_checks,
-                          struct catalog_service *service, struct catalog_node *node, bool *wanted);
+bool listing_instance_next(struct listing *listing, bool with_checks,
+                           struct catalog_service *service, struct catalog_node *node,
+                           bool *wanted);
 /* Starts a listing of the service's instances. The caller must already have validated the
  * parameters. A blocking query watches `topic` for this service. This function uses request->state
  * and sends the response, including any error. */
@@ -150,9 +142,9 @@ void listing_start_service(struct http_request *request, unsigned flags, enum st
  * same as for a service without instances. */
 void listing_start_none(struct http_request *request, unsigned flags, bool indexed);
 
-/* An http_read_spec.run callback that writes an empty list. Always returns STORE_OK. */
-int listing_run_none(struct http_request *request, struct store_txn *txn,
-                     struct http_read_result *result);
+/* An http_read_spec.run callback that writes an empty list. */
+void listing_run_none(struct http_request *request, struct store_txn *txn,
+                      struct http_read_result *result);
 
 /* Makes a blocking query wake up on any change in `topic`. `spec` must have a free watch slot. */
 void listing_watch(struct http_read_spec *spec, enum store_topic topic);
@@ -166,9 +158,9 @@ bool listing_watch_named(struct http_request *request, struct http_read_spec *sp
 struct listing_order *listing_order_new(void);
 /* Frees a struct listing_order. Accepts NULL. */
 void listing_order_free(void *order);
-/* Adds a copy of `text`. Returns STORE_ENOMEM when out of memory or if the queue would exceed
+/* Adds a copy of `text`. Returns false when out of memory or if the queue would exceed
  * LISTING_ORDER_BYTES_MAX. */
-int listing_order_add(struct listing_order *order, double distance, struct slice text);
+MUST_CHECK bool listing_order_add(struct listing_order *order, double distance, struct slice text);
 /* Removes the first string and stores it in `*text`, which is valid until the next
  * listing_order_add or listing_order_free. Returns false if the queue is empty. */
 bool listing_order_next(struct listing_order *order, struct slice *text);

@@ -8,16 +8,11 @@
 #include "server/gossip/membership.h"
 #include "server/state/commands/migration.h"
 
-static int migration_read(struct http_request *request, struct store_txn *txn,
-                          struct http_read_result *result)
+static void migration_read(struct http_request *request, struct store_txn *txn,
+                           struct http_read_result *result)
 {
     const struct v1 *v1 = v1_of(request);
-    struct migration_record record;
-    const int rc = migration_get(txn, &record);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
+    const struct migration_record record = migration_get(txn);
     json_t *json =
         json_pack("{s:s, s:I, s:b, s:o, s:o, s:I}", "Phase", migration_phase_name(record.phase),
                   "Serial", (json_int_t)record.serial, "Standby", v1->standby, "Settings",
@@ -28,13 +23,11 @@ static int migration_read(struct http_request *request, struct store_txn *txn,
     char *text = json_dumps(json, JSON_COMPACT);
 
     json_decref(json);
-    if (text == NULL) {
-        return STORE_ENOMEM;
+    if (store_require_memory(txn, text != NULL)) {
+        buffer_append_text(&result->body, text);
+        result->status = 200;
     }
-    buffer_append_text(&result->body, text);
     free(text);
-    result->status = 200;
-    return STORE_OK;
 }
 
 static void migration_handle(struct http_request *request)

@@ -74,8 +74,8 @@ static uint64_t raft_peer_index(const struct consensus_vitals *server,
     return index;
 }
 
-static int raft_run_configuration(struct http_request *request, struct store_txn *txn,
-                                  struct http_read_result *result)
+static void raft_run_configuration(struct http_request *request, struct store_txn *txn,
+                                   struct http_read_result *result)
 {
     struct consensus *consensus = v1_of(request)->consensus;
     struct consensus_vitals servers[CONSENSUS_HEALTH_MAX];
@@ -101,7 +101,6 @@ static int raft_run_configuration(struct http_request *request, struct store_txn
     buffer_append_char(out, ']');
     json_member_u64(out, "Index", consensus_peers_index(consensus));
     buffer_append_char(out, '}');
-    return 0;
 }
 
 static void raft_get_configuration(struct http_request *request)
@@ -151,21 +150,17 @@ static void raft_transfer_leader(struct http_request *request)
 
 /* --- The autopilot configuration --- */
 
-static int autopilot_run_configuration(struct http_request *request, struct store_txn *txn,
-                                       struct http_read_result *result)
+static void autopilot_run_configuration(struct http_request *request, struct store_txn *txn,
+                                        struct http_read_result *result)
 {
     struct autopilot_config config;
-    const int rc = autopilot_get(txn, &config);
 
-    if (rc == STORE_ENOTFOUND) {
+    if (!autopilot_config_find(txn, &config)) {
         /* The cluster has not stored an autopilot configuration yet. Show this server's own
          * settings, which a new leader stores as the initial configuration. */
         config = v1_of(request)->config->autopilot;
-    } else if (rc != STORE_OK) {
-        return rc;
     }
     record_json_autopilot(&result->body, config);
-    return 0;
 }
 
 /* The body of PUT /v1/operator/autopilot/configuration. As in Consul 1.16, a missing member gets
@@ -498,29 +493,29 @@ struct usage_counts {
     uint64_t servers; /* instances of the "consul" service */
 };
 
-/* Counts service names and instances for /v1/operator/usage. The work is split into chunks: returns
- * STORE_OK if another chunk is needed, and STORE_ENOTFOUND when all have been counted. */
-static int usage_count(struct listing *listing, struct usage_counts *counts)
+/* Counts service names and instances for /v1/operator/usage. Returns true when all have been
+ * counted, and false if another chunk is needed. */
+static bool usage_count(struct listing *listing, struct usage_counts *counts)
 {
     struct buffer *last = &listing->chunk->name;
     struct slice name;
-    int rc = listing_resume(listing->chunk, &listing->scan);
 
-    while (rc == STORE_OK && (rc = catalog_names_next(&listing->scan, &name)) == STORE_OK) {
+    listing_resume(listing->chunk, &listing->scan);
+    while (catalog_names_next(&listing->scan, &name)) {
         if (!slice_equal(name, buffer_slice(last))) {
             counts->services++;
             buffer_clear(last);
             buffer_append_slice(last, name);
+            store_require_memory(listing->txn, !last->failed);
         }
         counts->instances++;
         counts->servers += slice_equal(name, SLICE_LITERAL("consul")) ? 1 : 0;
-        if (last->failed) {
-            rc = STORE_ENOMEM;
-        } else if (listing_full(listing)) {
-            return listing_pause(listing->chunk, listing->scan.key);
+        if (listing_full(listing)) {
+            listing_pause(listing, listing->scan.key);
+            return false;
         }
     }
-    return rc;
+    return true;
 }
 
 /* Writes the usage response. Proconsul has no Connect, so all Connect counts are 0. */
@@ -561,32 +556,26 @@ static void usage_put(struct http_request *request, const struct usage_counts *c
     chunk->done = true;
 }
 
-static int usage_chunk(struct http_request *request, struct store_txn *txn,
-                       struct http_chunk *chunk)
+static void usage_chunk(struct http_request *request, struct store_txn *txn,
+                        struct http_chunk *chunk)
 {
     struct listing listing = {.request = request, .txn = txn, .chunk = chunk, .out = chunk->out};
-    uint64_t nodes;
-    int rc;
 
-    if (listing_is_waited_for(request, txn, chunk, v1_catalog_index, &rc)) {
-        return rc;
+    if (listing_is_waited_for(request, txn, chunk, v1_catalog_index)) {
+        return;
     }
     if (chunk->state == NULL) {
         chunk->state = calloc(1, sizeof(struct usage_counts));
         chunk->on_free = free;
     }
-    rc = chunk->state == NULL ? STORE_ENOMEM : catalog_names_begin(&listing.scan, txn);
-    if (rc == STORE_OK) {
-        rc = usage_count(&listing, chunk->state);
-        catalog_scan_end(&listing.scan);
+    if (!store_require_memory(txn, chunk->state != NULL)) {
+        return;
     }
-    if (rc == STORE_ENOTFOUND) {
-        rc = store_table_count(txn, STORE_NODE, &nodes);
-        if (rc == STORE_OK) {
-            usage_put(request, chunk->state, nodes, chunk);
-        }
+    catalog_names_begin(&listing.scan, txn);
+    if (usage_count(&listing, chunk->state)) {
+        usage_put(request, chunk->state, store_table_count(txn, STORE_NODE), chunk);
     }
-    return rc;
+    catalog_scan_end(&listing.scan);
 }
 
 static void operator_usage(struct http_request *request)

@@ -37,82 +37,81 @@ static enum overview_status overview_status_of(const struct catalog_check *check
                                              : STATUS_OTHER;
 }
 
-/* Finds the worst status among the checks of a node or, if `service_id` is set, of that service.
+/* Returns the worst status among the checks of a node or, if `service_id` is set, of that service.
  * As in Consul, the node's checks do not count for a service. */
-static int overview_worst(struct listing *listing, struct slice node, struct slice service_id,
-                          enum overview_status *worst)
+static enum overview_status overview_worst(struct listing *listing, struct slice node,
+                                           struct slice service_id)
 {
+    enum overview_status worst = STATUS_PASSING;
     const struct catalog_check *check;
-    const int rc = catalog_health_begin(&listing->health, listing->txn, node, service_id);
 
-    *worst = STATUS_PASSING;
-    while (rc == STORE_OK && (check = catalog_health_next(&listing->health)) != NULL) {
+    catalog_health_begin(&listing->health, listing->txn, node, service_id);
+    while ((check = catalog_health_next(&listing->health)) != NULL) {
         if ((check->service_id.size > 0) == (service_id.size > 0) &&
-            overview_status_of(check) > *worst) {
-            *worst = overview_status_of(check);
+            overview_status_of(check) > worst) {
+            worst = overview_status_of(check);
         }
     }
-    return rc;
+    return worst;
 }
 
-/* Adds the scan's next record to the order. Returns STORE_ENOTFOUND at the end. */
-static int overview_add_next(struct listing *listing, struct overview *overview)
+static void overview_add(struct listing *listing, struct overview *overview, struct slice name,
+                         enum overview_status status)
 {
-    struct catalog_node node;
-    struct catalog_service service = {0};
-    struct catalog_check check = {0};
-    struct slice name = SLICE_EMPTY;
-    enum overview_status status = STATUS_OTHER;
-    int rc;
-
-    if (overview->part == OVERVIEW_NODES) {
-        rc = catalog_nodes_next(&listing->scan, &node);
-        rc = rc != STORE_OK ? rc : overview_worst(listing, node.name, SLICE_EMPTY, &status);
-    } else if (overview->part == OVERVIEW_SERVICES) {
-        rc = catalog_services_next(&listing->scan, &service);
-        rc = rc != STORE_OK ? rc : overview_worst(listing, service.node, service.id, &status);
-        name = service.name;
-    } else {
-        rc = catalog_checks_next(&listing->scan, &check);
-        status = overview_status_of(&check);
-        name = check.name;
-    }
-    if (rc != STORE_OK) {
-        return rc;
-    }
     buffer_clear(&listing->scratch);
     buffer_append_slice(&listing->scratch, name);
     buffer_put_u8(&listing->scratch, 0);
     buffer_put_u8(&listing->scratch, (uint8_t)status);
-    return listing->scratch.failed
-               ? STORE_ENOMEM
-               : listing_order_add(overview->order, 0, buffer_slice(&listing->scratch));
+    const struct slice text = store_bytes(listing->txn, &listing->scratch);
+
+    store_require_memory(listing->txn, listing_order_add(overview->order, 0, text));
 }
 
-static int overview_sort(struct listing *listing, struct overview *overview)
+/* Adds the scan's next record to the order. Returns false at the end. */
+static bool overview_add_next(struct listing *listing, struct overview *overview)
 {
     struct catalog_scan *scan = &listing->scan;
-    int rc = overview->part == OVERVIEW_NODES ? catalog_nodes_begin(scan, listing->txn)
-             : overview->part == OVERVIEW_SERVICES
-                 ? catalog_services_begin(scan, listing->txn, SLICE_EMPTY)
-                 : catalog_checks_begin(scan, listing->txn, SLICE_EMPTY);
+    struct catalog_node node;
+    struct catalog_service service;
+    struct catalog_check check;
 
-    if (rc != STORE_OK) {
-        return rc;
+    if (overview->part == OVERVIEW_NODES && catalog_nodes_next(scan, &node)) {
+        overview_add(listing, overview, SLICE_EMPTY,
+                     overview_worst(listing, node.name, SLICE_EMPTY));
+    } else if (overview->part == OVERVIEW_SERVICES && catalog_services_next(scan, &service)) {
+        overview_add(listing, overview, service.name,
+                     overview_worst(listing, service.node, service.id));
+    } else if (overview->part == OVERVIEW_CHECKS && catalog_checks_next(scan, &check)) {
+        overview_add(listing, overview, check.name, overview_status_of(&check));
+    } else {
+        return false;
     }
-    rc = listing_resume(listing->chunk, scan);
-    while (rc == STORE_OK && (rc = overview_add_next(listing, overview)) == STORE_OK &&
-           !listing_full(listing)) {
+    return true;
+}
+
+static void overview_sort(struct listing *listing, struct overview *overview)
+{
+    struct catalog_scan *scan = &listing->scan;
+    bool paused = false;
+
+    if (overview->part == OVERVIEW_NODES) {
+        catalog_nodes_begin(scan, listing->txn);
+    } else if (overview->part == OVERVIEW_SERVICES) {
+        catalog_services_begin(scan, listing->txn, SLICE_EMPTY);
+    } else {
+        catalog_checks_begin(scan, listing->txn, SLICE_EMPTY);
     }
-    if (rc == STORE_OK) {
-        rc = listing_pause(listing->chunk, scan->key);
-    } else if (rc == STORE_ENOTFOUND) {
+    listing_resume(listing->chunk, scan);
+    while (!paused && overview_add_next(listing, overview)) {
+        paused = listing_full(listing);
+    }
+    if (paused) {
+        listing_pause(listing, scan->key);
+    } else {
         buffer_clear(&listing->chunk->last);
         overview->sorted = true;
-        rc = STORE_OK;
     }
     catalog_scan_end(scan);
-    return rc;
 }
 
 /* Writes the counts for the current name, if there are any, and resets them. */
@@ -163,19 +162,19 @@ static void overview_count(struct listing *listing, struct overview *overview)
     listing->chunk->done = overview->part == OVERVIEW_PARTS;
 }
 
-static int overview_chunk(struct http_request *request, struct store_txn *txn,
-                          struct http_chunk *chunk)
+static void overview_chunk(struct http_request *request, struct store_txn *txn,
+                           struct http_chunk *chunk)
 {
     struct listing listing = {.request = request, .txn = txn, .chunk = chunk, .out = chunk->out};
     struct overview *overview = chunk->state;
-    int rc = STORE_OK;
 
-    if (listing_is_waited_for(request, txn, chunk, catalog_index_checks, &rc)) {
-        return rc;
+    if (listing_is_waited_for(request, txn, chunk, catalog_index_checks)) {
+        return;
     }
     if (overview == NULL) {
         if ((overview = calloc(1, sizeof(*overview))) == NULL) {
-            return STORE_ENOMEM;
+            store_fail(txn, STORE_ENOMEM);
+            return;
         }
         chunk->state = overview;
         chunk->on_free = overview_free;
@@ -184,15 +183,14 @@ static int overview_chunk(struct http_request *request, struct store_txn *txn,
     }
     listing.began_bytes = chunk->out->size;
     if (overview->order == NULL) {
-        rc = STORE_ENOMEM;
+        store_fail(txn, STORE_ENOMEM);
     } else if (overview->sorted) {
         overview_count(&listing, overview);
     } else {
-        rc = overview_sort(&listing, overview);
+        overview_sort(&listing, overview);
     }
     buffer_deinit(&listing.scratch);
     catalog_health_deinit(&listing.health);
-    return rc;
 }
 
 /* As in Consul, operator:read reveals the names of all services and checks. */

@@ -9,28 +9,21 @@
 
 /* --- reading --- */
 
-static int read_error(struct http_read_result *result, int status, const char *text)
+void query_read_refuse(const struct http_request *request, const struct query_run *run, int refusal,
+                       struct http_read_result *result)
 {
-    buffer_clear(&result->body);
-    buffer_append_text(&result->body, text);
-    result->status = status;
     result->error = true;
-    return STORE_OK;
-}
-
-int query_read_failed(const struct http_request *request, const struct query_run *run, int rc,
-                      struct http_read_result *result)
-{
-    switch (rc) {
-    case STORE_ENOTFOUND:
+    buffer_clear(&result->body);
+    if (refusal == QUERY_EUNKNOWN) {
         /* A Consul agent expects an RPC error, but a 404 would become an empty reply. */
-        return read_error(result, http_is_call(request) ? 500 : 404, "Query not found");
-    case QUERY_EFAILED:
-        return read_error(result, 500, run->err.text);
-    case QUERY_ETOKEN:
-        return read_error(result, 403, "ACL not found");
-    default:
-        return rc;
+        result->status = http_is_call(request) ? 500 : 404;
+        buffer_append_text(&result->body, "Query not found");
+    } else if (refusal == QUERY_ETOKEN) {
+        result->status = 403;
+        buffer_append_text(&result->body, "ACL not found");
+    } else {
+        result->status = 500;
+        buffer_append_text(&result->body, run->err.text);
     }
 }
 
@@ -66,77 +59,72 @@ static void put_redacted(struct buffer *out, const struct http_request *request,
     query_put_json(out, &query);
 }
 
-static int list_index(struct store_txn *txn, uint64_t *index)
+static uint64_t list_index(struct store_txn *txn)
 {
-    return store_index_get(txn, QUERY_INDEX, index);
+    return store_index_get(txn, QUERY_INDEX);
 }
 
-static int list_scan(struct listing *listing, struct store_scan *scan)
+static void list_scan(struct listing *listing, struct store_scan *scan)
 {
     struct slice key, value;
     struct query query;
-    int rc;
 
-    while ((rc = store_scan_next(scan, &key, &value)) == STORE_OK) {
-        if (!query_decode(value, &query)) {
-            return STORE_ECORRUPT;
-        }
+    while (store_scan_next(scan, &key, &value) &&
+           store_require(listing->txn, query_decode(value, &query))) {
         if (http_shows(listing->request, caller_reads(listing->request, &query))) {
             listing_open(listing);
             put_redacted(listing->out, listing->request, query);
         }
         if (listing_full(listing)) {
-            return listing_pause(listing->chunk, key);
+            listing_pause(listing, key);
+            return;
         }
     }
     listing_close(listing);
-    return store_ignore_missing(rc);
 }
 
-static int list_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
+static void list_chunk(struct http_request *request, struct store_txn *txn,
+                       struct http_chunk *chunk)
 {
     struct listing listing = listing_of(request, txn, chunk);
     struct store_scan scan;
-    int rc;
 
-    if (listing_is_waited_for(request, txn, chunk, list_index, &rc)) {
-        return rc;
+    if (listing_is_waited_for(request, txn, chunk, list_index)) {
+        return;
     }
-    rc = store_scan_from(&scan, txn, STORE_QUERY, SLICE_EMPTY, buffer_slice(&chunk->last));
-    if (rc == STORE_OK) {
-        rc = list_scan(&listing, &scan);
-        store_scan_end(&scan);
-    }
-    return rc;
+    store_scan_from(&scan, txn, STORE_QUERY, SLICE_EMPTY, buffer_slice(&chunk->last));
+    list_scan(&listing, &scan);
+    store_scan_end(&scan);
 }
 
-static int run_get(struct http_request *request, struct store_txn *txn,
-                   struct http_read_result *result)
+static void run_get(struct http_request *request, struct store_txn *txn,
+                    struct http_read_result *result)
 {
     struct query query;
-    int rc = store_index_get(txn, QUERY_INDEX, &result->index);
 
-    if (rc != STORE_OK || (rc = query_get(txn, &request->id, &query)) != STORE_OK) {
-        return query_read_failed(request, NULL, rc, result);
+    result->index = list_index(txn);
+    if (!query_find(txn, &request->id, &query)) {
+        query_read_refuse(request, NULL, QUERY_EUNKNOWN, result);
+    } else if (query_is_named(&query) && !caller_reads(request, &query)) {
+        result->denied = true;
+    } else {
+        json_open(&result->body, '[');
+        put_redacted(&result->body, request, query);
+        buffer_append_char(&result->body, ']');
     }
-    if (query_is_named(&query) && !caller_reads(request, &query)) {
-        return CALLER_EDENIED;
-    }
-    json_open(&result->body, '[');
-    put_redacted(&result->body, request, query);
-    buffer_append_char(&result->body, ']');
-    return STORE_OK;
 }
 
-static int run_explain(struct http_request *request, struct store_txn *txn,
-                       struct http_read_result *result)
+static void run_explain(struct http_request *request, struct store_txn *txn,
+                        struct http_read_result *result)
 {
     struct query_run run = {.txn = txn};
-    int rc = query_run_find(&run, request->rest);
+    const int refusal = query_run_resolve(&run, request->rest);
 
-    if (rc == STORE_OK && !caller_reads(request, &run.query)) {
-        rc = CALLER_EDENIED;
-    } else if (rc == STORE_OK) {
+    if (refusal != 0) {
+        query_read_refuse(request, &run, refusal, result);
+    } else if (!caller_reads(request, &run.query)) {
+        result->denied = true;
+    } else {
         json_open(&result->body, '{');
         json_member(&result->body, "Query");
         put_redacted(&result->body, request, run.query);
@@ -144,7 +132,6 @@ static int run_explain(struct http_request *request, struct store_txn *txn,
         buffer_append_char(&result->body, '}');
     }
     query_run_deinit(&run);
-    return query_read_failed(request, &run, rc, result);
 }
 
 static void read_watching(struct http_request *request, struct http_read_spec spec)

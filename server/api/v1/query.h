@@ -18,10 +18,10 @@ static inline struct query_site query_site_of(const struct http_request *request
 
 /* --- query.c --- */
 
-/* Turns the failure of a query_run function into the response of a read, and returns the result
- * for http_read_spec.run. Returns 0 unchanged. */
-int query_read_failed(const struct http_request *request, const struct query_run *run, int rc,
-                      struct http_read_result *result);
+/* Makes a refusal, such as QUERY_EUNKNOWN, the response of a read. Only QUERY_EFAILED needs `run`.
+ */
+void query_read_refuse(const struct http_request *request, const struct query_run *run, int refusal,
+                       struct http_read_result *result);
 /* Appends the members that describe the read, which Consul includes in the body. */
 void query_put_meta(struct buffer *out, const struct http_request *request);
 
@@ -44,7 +44,7 @@ struct query_execution {
     uint64_t left;               /* How many instances remain to be written. */
 };
 /* Makes a new query_execution the state of the listing's chunk, which frees it. Returns false if
- * memory runs out. */
+ * memory runs out, which fails the transaction. */
 bool query_execution_start(struct listing *listing);
 
 /* Handles /v1/query/NAME/execute. request->rest is the name. */

@@ -13,74 +13,74 @@
 /* The position of the watch for the query's service, which is known only after the read. */
 enum { WATCH_SERVICE = 2 };
 
-/* Gets the index of the result for `service`, and makes a blocking query wait for that service. */
-static int result_index(struct http_request *request, struct store_txn *txn, struct slice service,
-                        uint64_t *index)
+/* Returns the index of the result for `service`, and makes a blocking query wait for that service.
+ */
+static uint64_t result_index(struct http_request *request, struct store_txn *txn,
+                             struct slice service)
 {
     char *key = request->state;
     const size_t size = service.size <= CATALOG_NAME_BYTES_MAX ? service.size : 0;
-    uint64_t indexes[3] = {0};
-    int rc = store_index_get(txn, QUERY_INDEX, &indexes[0]);
+    const uint64_t indexes[] = {store_index_get(txn, QUERY_INDEX), acl_index(txn),
+                                size > 0 ? catalog_index_service(txn, service) : 0};
+    uint64_t index = 0;
 
-    rc = rc != STORE_OK ? rc : acl_index(txn, &indexes[1]);
-    if (rc == STORE_OK && size > 0) {
-        rc = catalog_index_service(txn, service, &indexes[2]);
-    }
     for (size_t i = 0; i < ARRAY_COUNT(indexes); i++) {
-        *index = indexes[i] > *index ? indexes[i] : *index;
+        index = indexes[i] > index ? indexes[i] : index;
     }
     for (size_t i = 0; i < size; i++) {
         key[i] = slice_lower(service.data[i]);
     }
     http_read_set_watch(request, WATCH_SERVICE, slice_from(key, size));
-    return rc;
+    return index;
 }
 
 /* Finds the query and its index. Completes the response unless there are instances to read. */
-static int name_begin(struct listing *listing, struct query_execution *execution,
-                      const struct query_client *client)
+static void name_begin(struct listing *listing, struct query_execution *execution,
+                       const struct query_client *client)
 {
     struct http_request *request = listing->request;
     struct http_chunk *chunk = listing->chunk;
     struct query_run *run = &execution->run;
-    const bool found = query_run_find(run, request->rest) == STORE_OK;
-    int rc =
-        result_index(request, run->txn, found ? run->query.service : SLICE_EMPTY, &chunk->index);
+    const bool found = query_run_resolve(run, request->rest) == 0;
 
+    chunk->index = result_index(request, run->txn, found ? run->query.service : SLICE_EMPTY);
     chunk->done = true;
-    if (rc != STORE_OK || http_read_blocks(request, chunk->index)) {
-        return rc;
+    if (http_read_blocks(request, chunk->index)) {
+        return;
     }
     if (!found) {
-        return query_select(run->txn, run->site, client, request->rest, chunk->out);
+        query_select(run->txn, run->site, client, request->rest, chunk->out);
+    } else if (!query_run_find_permissions(run, client->caller)) {
+        query_run_put_result(run, client, false, chunk->out);
+    } else {
+        chunk->done = false;
     }
-    rc = query_run_authorize(run, client->caller);
-    chunk->done = rc != STORE_OK;
-    return rc == QUERY_ETOKEN ? query_run_put_result(run, client, false, chunk->out) : rc;
 }
 
 /* Reads the next instances, and writes the result after the last one. */
-static int name_collect(struct listing *listing, struct query_run *run,
-                        const struct query_client *client)
+static void name_collect(struct listing *listing, struct query_execution *execution,
+                         const struct query_client *client)
 {
-    int rc = catalog_instances_begin(&listing->scan, run->txn, run->query.service);
+    struct query_run *run = &execution->run;
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = listing_resume(listing->chunk, &listing->scan);
-    while (rc == STORE_OK && (rc = query_run_collect(run, client, &listing->scan)) == STORE_OK) {
+    catalog_instances_begin(&listing->scan, run->txn, run->query.service);
+    listing_resume(listing->chunk, &listing->scan);
+    listing->chunk->done = true;
+    while (query_run_collect_next(run, client, &listing->scan)) {
         if (listing_full(listing)) {
-            rc = listing_pause(listing->chunk, listing->scan.key);
+            listing_pause(listing, listing->scan.key);
+            listing->chunk->done = false;
             break;
         }
     }
     catalog_scan_end(&listing->scan);
-    listing->chunk->done = rc == STORE_ENOTFOUND;
-    return listing->chunk->done ? query_run_put_result(run, client, true, listing->out) : rc;
+    if (listing->chunk->done) {
+        query_run_put_result(run, client, true, listing->out);
+    }
 }
 
-static int name_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
+static void name_chunk(struct http_request *request, struct store_txn *txn,
+                       struct http_chunk *chunk)
 {
     struct listing listing = listing_of(request, txn, chunk);
     struct buffer unknown = {0};
@@ -88,20 +88,20 @@ static int name_chunk(struct http_request *request, struct store_txn *txn, struc
     const struct query_client client = {.caller = &request->caller,
                                         .agent = http_param_value(request, "agent"),
                                         .unknown_token = &unknown};
-    int rc = STORE_OK;
 
     if (chunk->state == NULL) {
-        rc = query_execution_start(&listing) ? name_begin(&listing, chunk->state, &client)
-                                             : STORE_ENOMEM;
+        if (!query_execution_start(&listing)) {
+            return;
+        }
+        name_begin(&listing, chunk->state, &client);
     }
-    if (rc == STORE_OK && !chunk->done) {
-        struct query_execution *execution = chunk->state;
-
-        rc = name_collect(&listing, &execution->run, &client);
+    if (!chunk->done) {
+        name_collect(&listing, chunk->state, &client);
     }
-    acl_lookups_add(v1_of(request)->acl_lookups, buffer_slice(&unknown));
+    if (store_ok(txn)) {
+        acl_lookups_add(v1_of(request)->acl_lookups, buffer_slice(&unknown));
+    }
     buffer_deinit(&unknown);
-    return rc;
 }
 
 void query_mirror_name(struct http_request *request)
@@ -158,12 +158,19 @@ void query_mirror_failover(struct http_request *request)
     if (!http_check_common(request, 0)) {
         return;
     }
+    struct slice token;
+    const int rc = http_token_abroad(request, &token);
+
+    if (rc != STORE_OK) {
+        http_reply_failure(request, 0, store_strerror(rc));
+        return;
+    }
     const struct v1 *v1 = v1_of(request);
     const struct query_fetch_options options = {
         .config = v1->config, .store = v1->store, .consensus = v1->consensus, .router = v1->router};
     const uint64_t wait_ms = http_wait_ms(request);
     const struct query_fetch_request want = {.key = request->rest,
-                                             .token = http_token_abroad(request),
+                                             .token = token,
                                              .index = http_wait_index(request),
                                              .wait_ms =
                                                  wait_ms * 7 / 8, /* The other side adds jitter. */

@@ -95,20 +95,16 @@ static void put_tail(struct buffer *out, const struct http_request *request,
     buffer_append_char(out, '}');
 }
 
-static int put_instance(struct listing *listing, const struct query_run *run,
-                        const struct query_instance *instance)
+static void put_instance(struct listing *listing, const struct query_run *run,
+                         const struct query_instance *instance)
 {
     struct buffer *out = listing->out;
     struct catalog_health *checks = &listing->health;
     const struct catalog_node node = listing_node_shown(listing->request, &instance->node);
+    const struct instance_view view = instance_view_get(run->txn, &instance->service);
     const struct catalog_check *check;
-    struct instance_view view;
-    int rc = instance_view_get(run->txn, &instance->service, &view);
 
-    if (rc != STORE_OK || (rc = catalog_health_begin(checks, run->txn, instance->node.name,
-                                                     instance->service.id)) != STORE_OK) {
-        return rc;
-    }
+    catalog_health_begin(checks, run->txn, instance->node.name, instance->service.id);
     json_open(out, '{');
     json_member(out, "Node");
     catalog_json_node(out, &node, run->site->datacenter);
@@ -121,7 +117,6 @@ static int put_instance(struct listing *listing, const struct query_run *run,
         listing_put_check(listing, &shown);
     }
     buffer_append_text(out, "]}");
-    return STORE_OK;
 }
 
 /* --- failover --- */
@@ -265,14 +260,16 @@ static void attempt_on_response(void *context, const struct upstream_response *r
 }
 
 /* Starts to ask the query's other datacenters, and sets chunk->deferred, if there are any. */
-static int failover_start(struct http_request *request, const struct query_run *run,
-                          struct http_chunk *chunk)
+static void failover_start(struct http_request *request, const struct query_run *run,
+                           struct http_chunk *chunk)
 {
     struct failover *failover = calloc(1, sizeof(*failover));
     struct query sent = run->query;
+    struct slice secret;
 
     if (failover == NULL) {
-        return STORE_ENOMEM;
+        store_fail(run->txn, STORE_ENOMEM);
+        return;
     }
     failover->request = request;
     failover->responded = slice_from_text(run->site->datacenter);
@@ -289,17 +286,24 @@ static int failover_start(struct http_request *request, const struct query_run *
     sent.token = SLICE_EMPTY; /* It travels as the request's token, unless it is local. */
     sent.as_targets = false;  /* Older servers refuse Failover.Targets. */
     query_put_json(&failover->definition, &sent);
-    buffer_append_slice(&failover->token, query_run_token(run, http_token_abroad(request)));
+    const int rc = http_token_abroad(request, &secret);
+
+    if (rc != STORE_OK) {
+        store_fail(run->txn, rc);
+        return;
+    }
+    buffer_append_slice(&failover->token, query_run_token(run, secret));
     put_head(&failover->response, &run->query);
-    if (failover->names.failed || failover->definition.failed || failover->token.failed) {
-        return STORE_ENOMEM;
+    store_require_memory(run->txn, !failover->names.failed && !failover->definition.failed &&
+                                       !failover->token.failed);
+    if (!store_ok(run->txn)) {
+        return; /* This datacenter may have instances after all. */
     }
     /* The timer starts the first attempt, because the response must not be sent within the read. */
     chunk->done = chunk->deferred = failover->count > 0;
     if (chunk->deferred) {
         (void)uv_timer_start(&failover->timer, failover_on_timer, 0, 0);
     }
-    return STORE_OK;
 }
 
 /* --- execution in chunks --- */
@@ -319,7 +323,7 @@ bool query_execution_start(struct listing *listing)
     struct query_execution *execution = calloc(1, sizeof(*execution));
 
     if (execution == NULL) {
-        return false;
+        return store_fail(listing->txn, STORE_ENOMEM);
     }
     execution->site = query_site_of(listing->request, &execution->names);
     execution->run = (struct query_run){.txn = listing->txn, .site = &execution->site};
@@ -329,7 +333,7 @@ bool query_execution_start(struct listing *listing)
     return true;
 }
 
-/* Sets run->query to the definition in the request's body. */
+/* Sets run->query to the definition in the request's body. Returns 0 or QUERY_EFAILED. */
 static int execution_read_body(const struct http_request *request, struct query_run *run)
 {
     json_t *root = json_loadb(request->body.data, request->body.size, JSON_ALLOW_NUL, NULL);
@@ -346,150 +350,152 @@ static int execution_read_body(const struct http_request *request, struct query_
 }
 
 /* Finds the query and its permissions. A query that another datacenter sent is not sorted and does
- * not fail over. */
+ * not fail over. Returns 0 or a refusal. */
 static int execution_begin(const struct http_request *request, struct query_execution *execution)
 {
     struct query_run *run = &execution->run;
     bool connect;
 
     execution->remote = request->method == HTTP_METHOD_POST;
-    int rc =
-        execution->remote ? execution_read_body(request, run) : query_run_find(run, request->rest);
+    const int refusal = execution->remote ? execution_read_body(request, run)
+                                          : query_run_resolve(run, request->rest);
 
-    if (rc != STORE_OK) {
-        return rc;
+    if (refusal != 0) {
+        return refusal;
     }
     (void)parse_connect(request, &connect);
     run->query.connect |= connect;
-    rc = query_run_authorize(run, &request->caller);
-    if (rc == QUERY_ETOKEN) {
-        acl_lookups_add(v1_of(request)->acl_lookups, run->query.token);
+    if (!query_run_find_permissions(run, &request->caller)) {
+        if (store_ok(run->txn)) {
+            acl_lookups_add(v1_of(request)->acl_lookups, run->query.token);
+        }
+        return QUERY_ETOKEN;
     }
     execution->near = execution->remote ? SLICE_EMPTY : near_node(request, run);
     execution->phase =
         slice_equal(execution->near, QUERY_NEAR_IP) ? QUERY_FINDS_CLIENT : QUERY_SELECTS;
     execution->order = listing_order_new();
-    return execution->order == NULL ? STORE_ENOMEM : rc;
+    store_require_memory(run->txn, execution->order != NULL);
+    return 0;
 }
 
-/* Each of the next three functions continues one phase. It returns STORE_ENOTFOUND when the phase
- * is complete, and 0 when the chunk is full. */
+/* Each of the next three functions continues one phase. It returns true when the phase is complete,
+ * and false when the chunk is full. */
 
-static int execution_find_client(struct listing *listing, struct query_execution *execution)
+static bool execution_find_client(struct listing *listing, struct query_execution *execution)
 {
     const struct slice address = client_address(listing->request);
     struct catalog_node node;
-    int rc = address.size == 0 ? STORE_ENOTFOUND : listing_resume(listing->chunk, &listing->scan);
 
     execution->near = SLICE_EMPTY;
-    while (rc == STORE_OK && (rc = catalog_nodes_next(&listing->scan, &node)) == STORE_OK) {
+    if (address.size == 0) {
+        return true;
+    }
+    listing_resume(listing->chunk, &listing->scan);
+    while (catalog_nodes_next(&listing->scan, &node)) {
         if (slice_equal(node.address, address)) {
             execution->near = node.name;
-            return STORE_ENOTFOUND;
+            return true;
         }
         if (listing_full(listing)) {
-            return listing_pause(listing->chunk, listing->scan.key);
+            listing_pause(listing, listing->scan.key);
+            return false;
         }
     }
-    return rc;
+    return true;
 }
 
-static int execution_select(struct listing *listing, struct query_execution *execution)
+static bool execution_select(struct listing *listing, struct query_execution *execution)
 {
+    struct store_txn *txn = listing->txn;
     const struct slice near = execution->near;
-    const bool located =
-        near.size > 0 && coordinate_get(listing->txn, near, &listing->from) == STORE_OK;
+    const bool located = near.size > 0 && coordinate_find(txn, near, &listing->from);
     struct buffer *entry = &listing->scratch;
     struct query_instance instance;
     bool selected;
-    int rc = listing_resume(listing->chunk, &listing->scan);
 
-    while (rc == STORE_OK && (rc = query_run_next(&execution->run, &listing->scan, near.size > 0,
-                                                  &instance, &selected)) == STORE_OK) {
+    listing_resume(listing->chunk, &listing->scan);
+    while (query_run_next(&execution->run, &listing->scan, near.size > 0, &instance, &selected)) {
         if (selected) {
+            const double distance =
+                query_distance(&instance, near, located ? &listing->from : NULL);
+
             /* The random prefix shuffles the instances that are equally far away. */
             buffer_clear(entry);
             buffer_put_u64(entry, http_request_random(listing->request));
             buffer_append_slice(entry, listing->scan.key);
-            rc = entry->failed ? STORE_ENOMEM
-                               : listing_order_add(execution->order,
-                                                   query_distance(&instance, near,
-                                                                  located ? &listing->from : NULL),
-                                                   buffer_slice(entry));
+            store_require_memory(
+                txn, listing_order_add(execution->order, distance, store_bytes(txn, entry)));
         }
-        if (rc == STORE_OK && listing_full(listing)) {
-            return listing_pause(listing->chunk, listing->scan.key);
+        if (listing_full(listing)) {
+            listing_pause(listing, listing->scan.key);
+            return false;
         }
     }
-    return rc;
+    return true;
 }
 
-static int execution_write(struct listing *listing, struct query_execution *execution)
+static bool execution_write(struct listing *listing, struct query_execution *execution)
 {
+    struct catalog_scan *scan = &listing->scan;
     struct query_instance instance;
     struct slice entry;
 
     while (execution->left > 0 && listing_order_next(execution->order, &entry)) {
-        int rc = catalog_scan_seek(&listing->scan, slice_from(entry.data + sizeof(uint64_t),
-                                                              entry.size - sizeof(uint64_t)));
-
-        if (rc == STORE_OK) {
-            rc = catalog_instances_next(&listing->scan, &instance.service, &instance.node);
+        catalog_scan_seek(scan,
+                          slice_from(entry.data + sizeof(uint64_t), entry.size - sizeof(uint64_t)));
+        /* The instance must exist, because all chunks read the same snapshot. */
+        if (!store_require(listing->txn,
+                           catalog_instances_next(scan, &instance.service, &instance.node))) {
+            return false;
         }
-        if (rc == STORE_OK) {
-            listing_open(listing);
-            rc = put_instance(listing, &execution->run, &instance);
-        }
+        listing_open(listing);
+        put_instance(listing, &execution->run, &instance);
         execution->left--;
-        if (rc != STORE_OK || listing_full(listing)) {
-            /* The instance must exist, because all chunks read the same snapshot. */
-            return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+        if (listing_full(listing)) {
+            return false;
         }
     }
-    return STORE_ENOTFOUND;
+    return true;
 }
 
 /* Fails over, or begins the response with the local instances. */
-static int execution_on_selected(struct listing *listing, struct query_execution *execution)
+static void execution_on_selected(struct listing *listing, struct query_execution *execution)
 {
     const struct query_run *run = &execution->run;
     uint64_t limit;
 
     (void)http_shows(listing->request, !run->hidden);
     if (!execution->remote && run->count == 0 && run->site->others.count > 0) {
-        const int rc = failover_start(listing->request, run, listing->chunk);
-
-        if (rc != STORE_OK || listing->chunk->deferred) {
-            return rc;
+        failover_start(listing->request, run, listing->chunk);
+        if (listing->chunk->deferred) {
+            return;
         }
     }
     (void)parse_limit(listing->request, &limit);
     execution->left = limit == 0 ? run->count : limit;
     execution->phase = QUERY_WRITES;
     put_head(listing->out, &run->query);
-    return STORE_OK;
 }
 
-/* Continues the current phase. Sets `*full` if the chunk has ended before the phase. */
-static int execution_step(struct listing *listing, struct query_execution *execution, bool *full)
+/* Continues the current phase. Returns false if the chunk has ended before the phase. */
+static bool execution_step(struct listing *listing, struct query_execution *execution)
 {
-    static int (*const phases[])(struct listing *, struct query_execution *) = {
+    static bool (*const phases[])(struct listing *, struct query_execution *) = {
         [QUERY_FINDS_CLIENT] = execution_find_client,
         [QUERY_SELECTS] = execution_select,
         [QUERY_WRITES] = execution_write};
-    int rc =
-        execution->phase == QUERY_FINDS_CLIENT
-            ? catalog_nodes_begin(&listing->scan, listing->txn)
-            : catalog_instances_begin(&listing->scan, listing->txn, execution->run.query.service);
 
-    if (rc != STORE_OK) {
-        return rc;
+    if (execution->phase == QUERY_FINDS_CLIENT) {
+        catalog_nodes_begin(&listing->scan, listing->txn);
+    } else {
+        catalog_instances_begin(&listing->scan, listing->txn, execution->run.query.service);
     }
-    rc = phases[execution->phase](listing, execution);
+    const bool complete = phases[execution->phase](listing, execution);
+
     catalog_scan_end(&listing->scan);
-    *full = rc == STORE_OK;
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
+    if (!complete) {
+        return false;
     }
     buffer_clear(&listing->chunk->last);
     switch (execution->phase) {
@@ -497,42 +503,40 @@ static int execution_step(struct listing *listing, struct query_execution *execu
         execution->phase = QUERY_SELECTS;
         break;
     case QUERY_SELECTS:
-        return execution_on_selected(listing, execution);
+        execution_on_selected(listing, execution);
+        break;
     case QUERY_WRITES:
         listing_close(listing);
         put_tail(listing->out, listing->request, slice_from_text(execution->site.datacenter), 0);
         break;
     }
-    return STORE_OK;
+    return true;
 }
 
-static int execution_chunk(struct http_request *request, struct store_txn *txn,
-                           struct http_chunk *chunk)
+static void execution_chunk(struct http_request *request, struct store_txn *txn,
+                            struct http_chunk *chunk)
 {
     struct listing listing = listing_of(request, txn, chunk);
     const bool first = chunk->state == NULL;
-    bool full = false;
 
     if (first && !query_execution_start(&listing)) {
-        return STORE_ENOMEM;
+        return;
     }
     struct query_execution *execution = chunk->state;
-    int rc = first ? execution_begin(request, execution) : STORE_OK;
+    const int refusal = first ? execution_begin(request, execution) : 0;
 
-    if (rc != STORE_OK) {
+    if (refusal != 0) {
         struct http_read_result result = {.body = *chunk->out};
 
-        rc = query_read_failed(request, &execution->run, rc, &result);
+        query_read_refuse(request, &execution->run, refusal, &result);
         *chunk->out = result.body;
         chunk->status = result.status;
         chunk->done = chunk->error = true;
     }
-    while (rc == STORE_OK && !chunk->done && !full) {
-        rc = execution_step(&listing, execution, &full);
+    while (store_ok(txn) && !chunk->done && execution_step(&listing, execution)) {
     }
     buffer_deinit(&listing.scratch);
     catalog_health_deinit(&listing.health);
-    return rc;
 }
 
 /* --- handlers --- */

@@ -109,21 +109,22 @@ static bool session_path_id(struct http_request *request, unsigned flags, struct
 }
 
 /* Checks that ACLs allow the caller to change the session. The required permission depends on the
- * session's node. If the permission is missing, sends a "Permission denied" response and returns
+ * session's node. If the permission is missing or the store cannot be read, responds and returns
  * false. Sets `*exists` to false if there is no such session. */
 static bool session_may_write(struct http_request *request, const struct uuid *id, bool *exists)
 {
     struct store_txn txn;
     struct session session;
-    bool may = request->caller.unrestricted || !*exists;
 
-    if (!may && store_read_begin(v1_of(request)->store, &txn) == STORE_OK) {
-        const int rc = session_get(&txn, id, &session);
+    if (request->caller.unrestricted || !*exists) {
+        return true;
+    }
+    store_read_begin(v1_of(request)->store, &txn);
+    *exists = session_find(&txn, id, &session);
+    const bool may = !*exists || caller_may_write_session(&request->caller, &txn, &session);
 
-        *exists = rc != STORE_ENOTFOUND;
-        may = !*exists ||
-              (rc == STORE_OK && caller_may_write_session(&request->caller, &txn, &session));
-        store_read_end(&txn);
+    if (!http_read_end(request, &txn)) {
+        return false;
     }
     if (!may) {
         http_reply_denied(request);
@@ -178,30 +179,31 @@ static void session_show(struct http_request *request)
     struct store_txn txn;
     struct session session;
     struct buffer json = {0};
-    int rc = store_read_begin(v1_of(request)->store, &txn);
 
-    if (rc == 0) {
-        rc = session_get(&txn, &request->id, &session);
-        if (rc == 0) {
-            buffer_append_char(&json, '[');
-            session_json_put(&json, &session);
-            buffer_append_char(&json, ']');
-        }
-        if (rc == 0 && accessor.size > 0 && !slice_equal(accessor, session.accessor)) {
+    store_read_begin(v1_of(request)->store, &txn);
+    const bool found = session_find(&txn, &request->id, &session);
+
+    if (found) {
+        buffer_append_char(&json, '[');
+        session_json_put(&json, &session);
+        buffer_append_char(&json, ']');
+        if (accessor.size > 0 && !slice_equal(accessor, session.accessor)) {
             command_encode_session_token(command, &request->id, accessor);
         }
-        store_read_end(&txn);
+        store_require_memory(&txn, !json.failed && !command->failed);
+    }
+    if (!http_read_end(request, &txn)) {
+        buffer_deinit(&json);
+        return;
     }
     if (command->size > 0) {
         consensus_propose(v1_of(request)->consensus, buffer_slice(command),
                           session_on_token_recorded, NULL);
     }
-    if (rc == STORE_ENOTFOUND) {
-        session_not_found(request);
-    } else if (rc != 0) {
-        http_reply_failure(request, 0, store_strerror(rc));
-    } else {
+    if (found) {
         http_reply_json(request, buffer_slice(&json));
+    } else {
+        session_not_found(request);
     }
     buffer_deinit(&json);
 }
@@ -269,63 +271,57 @@ static bool session_is_seen(const struct http_request *request, const struct ses
                       caller_may(&request->caller, RESOURCE_SESSION, session->node, ACCESS_READ));
 }
 
-static int session_run_info(struct http_request *request, struct store_txn *txn,
-                            struct http_read_result *result)
+static void session_run_info(struct http_request *request, struct store_txn *txn,
+                             struct http_read_result *result)
 {
     struct session session;
     struct uuid id;
-    int rc = STORE_ENOTFOUND;
 
     buffer_append_char(&result->body, '[');
-    if (uuid_parse(request->rest, &id)) {
-        rc = session_get(txn, &id, &session);
-    }
-    if (rc != 0 && rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    if (rc == 0 && session_is_seen(request, &session)) {
+    if (uuid_parse(request->rest, &id) && session_find(txn, &id, &session) &&
+        session_is_seen(request, &session)) {
         session_json_put(&result->body, &session);
     }
     buffer_append_char(&result->body, ']');
-    return session_index(txn, &result->index);
+    result->index = session_index(txn);
 }
 
-static int session_put_scan(struct listing *listing, struct session_scan *scan)
+static void session_put_scan(struct listing *listing, struct session_scan *scan)
 {
-    struct http_chunk *chunk = listing->chunk;
     struct session session;
-    int rc = chunk->last.size == 0 ? 0 : session_scan_seek(scan, buffer_slice(&chunk->last));
 
-    while (rc == 0 && (rc = session_scan_next(scan, &session)) == 0) {
+    if (listing->chunk->last.size > 0) {
+        session_scan_seek(scan, buffer_slice(&listing->chunk->last));
+    }
+    while (session_scan_next(scan, &session)) {
         if (session_is_seen(listing->request, &session)) {
             listing_open(listing);
             session_json_put(listing->out, &session);
         }
         if (listing_full(listing)) {
-            return listing_pause(chunk, scan->key);
+            listing_pause(listing, scan->key);
+            return;
         }
     }
     listing_close(listing);
-    return store_ignore_missing(rc);
 }
 
-static int session_list_chunk(struct http_request *request, struct store_txn *txn,
-                              struct http_chunk *chunk)
+static void session_list_chunk(struct http_request *request, struct store_txn *txn,
+                               struct http_chunk *chunk)
 {
     struct listing listing = listing_of(request, txn, chunk);
     struct session_scan scan;
-    int rc;
 
-    if (listing_is_waited_for(request, txn, chunk, session_index, &rc)) {
-        return rc;
+    if (listing_is_waited_for(request, txn, chunk, session_index)) {
+        return;
     }
-    rc = request->rest.size == 0 ? session_scan_begin(&scan, txn)
-                                 : session_scan_begin_node(&scan, txn, request->rest);
-    if (rc == 0) {
-        rc = session_put_scan(&listing, &scan);
-        session_scan_end(&scan);
+    if (request->rest.size == 0) {
+        session_scan_begin(&scan, txn);
+    } else {
+        session_scan_begin_node(&scan, txn, request->rest);
     }
-    return rc;
+    session_put_scan(&listing, &scan);
+    session_scan_end(&scan);
 }
 
 static void session_info(struct http_request *request)

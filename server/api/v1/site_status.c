@@ -78,13 +78,13 @@ static json_t *report_add_host(struct report *report, json_t *finding, const cha
 }
 
 /* Adds the findings for which `doctor` need not ask any host. */
-static void report_add_findings(struct report *report)
+static void report_add_findings(struct report *report, struct store_txn *txn)
 {
     struct buffer json = {0};
     json_t *finding, *server = NULL;
     size_t i;
 
-    doctor_put_quick(v1_of(report->request)->doctor, &report->request->caller, &json);
+    doctor_put_quick(v1_of(report->request)->doctor, txn, &report->request->caller, &json);
     json_t *quick = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
 
     report->listed.failed |= quick == NULL;
@@ -202,9 +202,9 @@ static void report_add_expiry(const struct report *report, struct store_txn *txn
     uint64_t remaining_ms;
 
     if (json_object_get(cluster, "HolderNode") == NULL || report->scan.view.outdated ||
-        kv_get(txn, json_get_slice(cluster, "LeaderKey"), &lock) != STORE_OK ||
+        !kv_find(txn, json_get_slice(cluster, "LeaderKey"), &lock) ||
         !slice_equal(lock.value, json_get_slice(cluster, "Holder")) ||
-        session_get(txn, &lock.session, &session) != STORE_OK ||
+        !session_find(txn, &lock.session, &session) ||
         !consensus_session_remaining(v1_of(report->request)->consensus, &session.id,
                                      &remaining_ms)) {
         return;
@@ -332,7 +332,7 @@ static json_t *report_summary(const struct report *report)
     return summary;
 }
 
-static int report_put(struct report *report, struct store_txn *txn, struct buffer *out)
+static void report_put(struct report *report, struct store_txn *txn, struct buffer *out)
 {
     const struct v1 *v1 = v1_of(report->request);
     const struct patroni_counts *counts = &report->scan.counts;
@@ -353,7 +353,7 @@ static int report_put(struct report *report, struct store_txn *txn, struct buffe
         complete = complete && !has_text(cluster, "Severity", "unknown");
     }
     if (whole_site) {
-        report_add_findings(report);
+        report_add_findings(report, txn);
     }
     if (!report->scan.view.outdated) {
         report_add_aliases(report);
@@ -370,12 +370,13 @@ static int report_put(struct report *report, struct store_txn *txn, struct buffe
         site_status_add_problem_text(json_array_get(report->problems, i));
     }
     char *text = json_dumps(root, JSON_COMPACT | JSON_REAL_PRECISION(12));
-    const bool failed = text == NULL || report->listed.failed || report->worst_key.failed;
 
-    buffer_append_text(out, failed ? "" : text);
+    if (store_require_memory(txn,
+                             text != NULL && !report->listed.failed && !report->worst_key.failed)) {
+        buffer_append_text(out, text);
+    }
     free(text);
     json_decref(root);
-    return failed ? STORE_ENOMEM : STORE_OK;
 }
 
 /* Returns true unless ?cluster names another cluster by its leader key, its name or its scope.
@@ -420,62 +421,85 @@ static void report_free(void *state)
     free(report);
 }
 
-/* Without `txn`, the clusters are omitted. */
-static int status_chunk(struct http_request *request, struct store_txn *txn,
-                        struct http_chunk *chunk)
+/* Returns the request's report, which the first call creates and `chunk` owns. Returns NULL if the
+ * transaction has failed. */
+static struct report *report_of(struct http_request *request, struct store_txn *txn,
+                                struct http_chunk *chunk)
 {
     const struct v1 *v1 = v1_of(request);
-    struct report *report = chunk->state;
 
     if (v1->doctor == NULL) {
-        return STORE_EIO; /* The server is stopping. */
+        store_fail(txn, STORE_EIO); /* The server is stopping. */
+        return NULL;
     }
+    if (chunk->state != NULL) {
+        return chunk->state;
+    }
+    const int rc = history_update(v1->history, v1->store);
+
+    if (rc != STORE_OK) {
+        store_fail(txn, rc);
+        return NULL;
+    }
+    struct report *report = malloc(sizeof(*report));
+
     if (report == NULL) {
-        if ((chunk->state = report = malloc(sizeof(*report))) == NULL) {
-            return STORE_ENOMEM;
-        }
-        chunk->on_free = report_free;
-        *report =
-            (struct report){.request = request, .problems = json_array(), .hosts = json_object()};
-        report->scan = (struct patroni_scan){
-            .cache = v1->patroni,
-            .view = {.caller = &request->caller,
-                     .key_access = request->caller.key_list ? ACCESS_LIST : ACCESS_READ},
-            .limit = STATUS_CLUSTERS_MAX,
-            .after = http_param_value(request, "after"),
-            .by_status = !http_has_param(request, "after"),
-            .selects = report_selects,
-            .context = report};
-        history_update(v1->history, v1->store);
+        store_fail(txn, STORE_ENOMEM);
+        return NULL;
     }
-    if (txn == NULL) {
-        buffer_append_text(&report->listed, "[]");
-        return report_put(report, txn, chunk->out);
+    chunk->state = report;
+    chunk->on_free = report_free;
+    *report = (struct report){.request = request, .problems = json_array(), .hosts = json_object()};
+    report->scan = (struct patroni_scan){
+        .cache = v1->patroni,
+        .view = {.caller = &request->caller,
+                 .key_access = request->caller.key_list ? ACCESS_LIST : ACCESS_READ},
+        .limit = STATUS_CLUSTERS_MAX,
+        .after = http_param_value(request, "after"),
+        .by_status = !http_has_param(request, "after"),
+        .selects = report_selects,
+        .context = report};
+    return report;
+}
+
+static void status_chunk(struct http_request *request, struct store_txn *txn,
+                         struct http_chunk *chunk)
+{
+    struct report *report = report_of(request, txn, chunk);
+
+    if (report == NULL) {
+        return;
     }
     if (!report->aliases.done && http_param_value(request, "cluster").size == 0) {
-        const int rc =
-            doctor_aliases_step(&report->aliases, v1->config, txn, &report->alias_findings);
-
-        if (rc != STORE_OK || !report->aliases.done) {
-            return rc;
+        doctor_aliases_step(&report->aliases, v1_of(request)->config, txn, &report->alias_findings);
+        if (!report->aliases.done) {
+            return;
         }
     }
     const int rc = patroni_scan_step(&report->scan, &report->listed, &chunk->done);
 
-    return rc == STORE_OK && chunk->done ? report_put(report, txn, chunk->out) : rc;
+    if (rc != STORE_OK) {
+        store_fail(txn, rc);
+    } else if (chunk->done) {
+        report_put(report, txn, chunk->out);
+    }
 }
 
-void v1_site_status(struct http_request *request)
+/* A restarted server has no data until there is a leader, but it can describe the servers. */
+static void status_reply_without_clusters(struct http_request *request)
 {
     struct buffer out = {0};
     struct http_chunk chunk = {.out = &out};
+    struct store_txn txn;
 
-    if (consensus_has_state(v1_of(request)->consensus)) {
-        http_read_start(request, &(struct http_read_spec){.chunk = status_chunk});
-        return;
+    store_read_begin(v1_of(request)->store, &txn);
+    struct report *report = report_of(request, &txn, &chunk);
+
+    if (report != NULL) {
+        buffer_append_text(&report->listed, "[]");
+        report_put(report, &txn, &out);
     }
-    /* A restarted server has no data until there is a leader, but it can describe the servers. */
-    const int rc = status_chunk(request, NULL, &chunk);
+    const int rc = store_read_end(&txn);
 
     if (rc == STORE_OK) {
         http_reply_json(request, buffer_slice(&out));
@@ -484,4 +508,13 @@ void v1_site_status(struct http_request *request)
     }
     http_chunk_deinit(&chunk);
     buffer_deinit(&out);
+}
+
+void v1_site_status(struct http_request *request)
+{
+    if (consensus_has_state(v1_of(request)->consensus)) {
+        http_read_start(request, &(struct http_read_spec){.chunk = status_chunk});
+    } else {
+        status_reply_without_clusters(request);
+    }
 }

@@ -29,6 +29,7 @@
 #include "server/state/snapshot/archive.h"
 
 #define SNAPSHOT_HTTP_LOG "agent.http.snapshot"
+#define RESTORE_UNREADABLE_MESSAGE "the store cannot be read"
 
 enum {
     /* A restore sends the snapshot's records in Raft commands of about this size. */
@@ -279,34 +280,46 @@ static void restore_done(struct snapshot_request *snapshot)
     snapshot_free(snapshot);
 }
 
-/* Returns the migration record. Its serial number is 0 if the store cannot be read. */
-static struct migration_record restore_read_migration(const struct snapshot_request *snapshot)
+/* Gets the migration record. Returns false if the store cannot be read. */
+static bool restore_read_migration(const struct snapshot_request *snapshot,
+                                   struct migration_record *record)
 {
-    struct migration_record record = {0};
     struct store_txn txn;
 
-    if (store_read_begin(snapshot->v1->store, &txn) == STORE_OK) {
-        (void)migration_get(&txn, &record);
-        store_read_end(&txn);
-    }
-    return record;
+    store_read_begin(snapshot->v1->store, &txn);
+    *record = migration_get(&txn);
+    return store_read_end(&txn) == STORE_OK;
 }
 
-/* Returns whether a copy for `proconsul migrate` has been overtaken by another run of that command.
- * A change of the migration record aborts a restore, but not one that begins later. */
-static bool restore_is_overtaken(const struct snapshot_request *snapshot)
+/* Fails a copy for `proconsul migrate` that has been overtaken by another run of that command, and
+ * returns false. A change of the migration record aborts a restore, but not one that begins later.
+ */
+static bool restore_check_serial(struct snapshot_request *snapshot)
 {
-    return snapshot->migration_serial != 0 &&
-           restore_read_migration(snapshot).serial != snapshot->migration_serial;
+    struct migration_record record;
+
+    if (snapshot->migration_serial == 0) {
+        return true;
+    }
+    if (!restore_read_migration(snapshot, &record)) {
+        restore_fail(snapshot, RESTORE_UNREADABLE_MESSAGE);
+        return false;
+    }
+    if (record.serial != snapshot->migration_serial) {
+        restore_fail(snapshot, "another `proconsul migrate` has started since this one");
+        return false;
+    }
+    return true;
 }
 
 /* Fails a restore whose command was refused. Only this server can tell that a migration has
  * discarded the staged records, because it knows the record from the start of the restore. */
 static void restore_refused(struct snapshot_request *snapshot, struct errmsg reason)
 {
-    const struct migration_record record = restore_read_migration(snapshot);
+    struct migration_record record;
 
-    if (strcmp(reason.text, RESTORE_DISCARDED_MESSAGE) == 0 &&
+    if (restore_read_migration(snapshot, &record) &&
+        strcmp(reason.text, RESTORE_DISCARDED_MESSAGE) == 0 &&
         record.serial != snapshot->first_serial && record.phase != MIGRATION_ESTABLISHED) {
         (void)errmsg_set(&reason, 0,
                          "the restore was cancelled because the migration from Consul has entered "
@@ -343,9 +356,7 @@ static void restore_on_proposed(void *context, enum consensus_error error,
     } else if (snapshot->proposed == COMMAND_RESTORE_FINISH) {
         restore_done(snapshot);
         return;
-    } else if (restore_is_overtaken(snapshot)) {
-        restore_fail(snapshot, "another `proconsul migrate` has started since this one");
-    } else {
+    } else if (restore_check_serial(snapshot)) {
         snapshot->retries = 0;
     }
     restore_advance(snapshot);
@@ -489,24 +500,23 @@ static bool restore_fits(const struct snapshot_request *snapshot)
     return 2 * bytes <= volume_measure(snapshot->v1->spool_dir).free_bytes;
 }
 
-/* Makes the restore keep the record that ACLs have been bootstrapped, if the archive lacks it.
- * Otherwise anybody could create a management token afterwards. Returns 0 or a store error. */
-static int restore_keep_bootstrap(struct snapshot_request *snapshot)
+/* Reads what the restore needs from the current state. Returns false if the store cannot be read.
+ */
+static bool restore_read_state(struct snapshot_request *snapshot)
 {
     struct store_txn txn;
     struct slice value;
-    int rc = store_read_begin(snapshot->v1->store, &txn);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = store_get(&txn, STORE_ACL, ACL_BOOTSTRAP_KEY, &value);
-    if (rc == STORE_OK && value.size == sizeof(snapshot->bootstrap)) {
+    store_read_begin(snapshot->v1->store, &txn);
+    /* Keep the record that ACLs have been bootstrapped, if the archive lacks it. Otherwise anybody
+     * could create a management token afterwards. */
+    if (store_find(&txn, STORE_ACL, ACL_BOOTSTRAP_KEY, &value) &&
+        value.size == sizeof(snapshot->bootstrap)) {
         memcpy(snapshot->bootstrap, value.data, value.size);
         snapshot->keeps_bootstrap = !archive_acls(snapshot->archive)->records.bootstrapped;
     }
-    store_read_end(&txn);
-    return store_ignore_missing(rc);
+    snapshot->first_serial = migration_get(&txn).serial;
+    return store_read_end(&txn) == STORE_OK;
 }
 
 /* Returns false and sets snapshot->err if the restore would weaken the protection of the snapshot's
@@ -522,9 +532,6 @@ static bool restore_check_acls(struct snapshot_request *snapshot)
         acl_is_secondary(snapshot->v1->config) && !acl_replicates(snapshot->v1->config, ACL_TOKENS);
     const char *loss = NULL;
 
-    if (restore_keep_bootstrap(snapshot) != STORE_OK) {
-        return errmsg_fail(&snapshot->err, "the store cannot be read");
-    }
     if (!here->enabled && (has_tokens || (lost & ACL_RESTRICTS_DEFAULT) != 0)) {
         loss = "the snapshot comes from a site with ACLs, but ACLs are disabled here, so its "
                "data would be unprotected: set acl.enabled, or";
@@ -564,6 +571,8 @@ static void snapshot_work_done(uv_work_t *work, int status)
         snapshot_reply_error(snapshot, "the server is shutting down");
     } else if (snapshot->step == STEP_SAVE) {
         snapshot_reply_saved(snapshot);
+    } else if (!restore_read_state(snapshot)) {
+        snapshot_reply_error(snapshot, RESTORE_UNREADABLE_MESSAGE);
     } else if (!restore_check_acls(snapshot)) {
         snapshot_reply_error(snapshot, snapshot->err.text);
     } else if (!restore_fits(snapshot)) {
@@ -578,7 +587,6 @@ static void snapshot_work_done(uv_work_t *work, int status)
         log_write(LOG_INFO, SNAPSHOT_HTTP_LOG, "restoring a snapshot: index=%llu records=%llu",
                   (unsigned long long)archive_meta(snapshot->archive)->index,
                   (unsigned long long)archive_record_count(snapshot->archive));
-        snapshot->first_serial = restore_read_migration(snapshot).serial;
         restore_propose(snapshot, COMMAND_RESTORE_BEGIN);
     }
 }

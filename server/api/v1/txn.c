@@ -92,6 +92,7 @@ struct txn_read {
     const struct http_request *request;
     const struct config *config;
     struct buffer ops;
+    struct store_txn txn; /* for v1_lock_trust */
     bool writes;
     bool reads_trees;
     bool abbreviated; /* The operations were parsed from the result of json_abbreviate. */
@@ -122,7 +123,7 @@ static void txn_put_op(struct txn_read *read, struct txn_op *op, struct slice ve
         op->verb = TXN_GET_OR_EMPTY;
     }
     if (op->verb == TXN_LOCK && uuid_parse(op->session, &session)) {
-        op->trust = v1_lock_trust(read->request, op->key, &session);
+        op->trust = v1_lock_trust(read->request, &read->txn, op->key, &session);
     }
     op->verb_text = op->verb == TXN_UNKNOWN ? verb : SLICE_EMPTY;
     read->writes = read->writes || txn_verb_writes(op->kind, op->verb);
@@ -332,11 +333,8 @@ static bool txn_read_all(struct http_request *request, const json_t *list, struc
         http_reply_text(request, 413, buffer_slice(&read->too_large));
         return false;
     }
-    if (read->ops.failed) {
-        http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
-        return false;
-    }
-    return true;
+    store_require_memory(&read->txn, !read->ops.failed);
+    return http_read_end(request, &read->txn);
 }
 
 /* --- The response --- */
@@ -471,83 +469,77 @@ static void txn_chunk_end(const struct http_request *request, struct http_chunk 
 
 /* Authorizes the operations and looks for errors before any result is written, because an error
  * changes the status. On success, chunk->state is a reader over the operations still to run. */
-static int txn_chunk_begin(struct http_request *request, struct store_txn *txn,
-                           struct http_chunk *chunk)
+static void txn_chunk_begin(struct http_request *request, struct store_txn *txn,
+                            struct http_chunk *chunk)
 {
     const struct slice ops = buffer_slice(request->state);
     const uint64_t start_ns = uv_hrtime();
     struct buffer response = {0};
-    bool ok = false;
-    int rc = caller_authorize_txn(&request->caller, &(struct facts){.txn = txn}, ops, &response)
-                 ? txn_run_dry(txn, ops, &response, &ok)
-                 : STORE_OK;
+    const bool ok =
+        caller_authorize_txn(&request->caller, &(struct facts){.txn = txn}, ops, &response) &&
+        txn_run_dry(txn, ops, &response);
 
     metrics_time_ns(v1_of(request)->metrics, METRIC_TXN_READ, uv_hrtime() - start_ns);
     chunk->indexed = true;
-    if (rc == 0 &&
-        (response.failed || (ok && (chunk->state = malloc(sizeof(struct reader))) == NULL))) {
-        rc = STORE_ENOMEM;
-    } else if (rc == 0 && ok) {
-        *(struct reader *)chunk->state = reader_from(ops);
+    if (ok) {
+        chunk->state = malloc(sizeof(struct reader));
         chunk->on_free = free;
-        buffer_append_text(chunk->out, "{\"Results\":[");
-    } else if (rc == 0) {
+        if (store_require_memory(txn, chunk->state != NULL)) {
+            *(struct reader *)chunk->state = reader_from(ops);
+            buffer_append_text(chunk->out, "{\"Results\":[");
+        }
+    } else if (store_require_memory(txn, !response.failed)) {
         chunk->status = txn_put_response(chunk->out, buffer_slice(&response), request);
         txn_chunk_end(request, chunk);
     }
     buffer_deinit(&response);
-    return rc;
 }
 
-/* Continues a get-tree until the output has `end_bytes` or the step has read enough entries. Sets
- * `*listed` at the end of the tree. */
-static int txn_chunk_tree(const struct http_request *request, struct store_txn *txn,
-                          struct http_chunk *chunk, struct slice prefix, size_t end_bytes,
-                          bool *listed)
+/* Continues a get-tree until the output has `end_bytes` or the step has read enough entries.
+ * Returns true at the end of the tree. */
+static bool txn_chunk_tree(const struct http_request *request, struct store_txn *txn,
+                           struct http_chunk *chunk, struct slice prefix, size_t end_bytes)
 {
     struct txn_result result = {.kind = TXN_KV};
     struct kv_list list;
-    int rc = kv_list_begin(&list, txn, prefix, &chunk->last);
 
-    if (rc != 0) {
-        return rc;
-    }
-    while ((rc = kv_list_next(&list, &result.entry, &chunk->index)) == 0) {
+    kv_list_begin(&list, txn, prefix, &chunk->last);
+    while (kv_list_next(&list, &result.entry, &chunk->index)) {
         txn_put_result(chunk->out, &result, request, &chunk->begun);
         if (kv_list_full(&list) || chunk->out->size >= end_bytes) {
             break;
         }
     }
-    return kv_list_end(&list, rc, &chunk->last, listed);
+    return kv_list_end(&list, &chunk->last);
 }
 
 /* Runs the single encoded operation `op`, which txn_chunk_begin has found to succeed. */
-static int txn_chunk_op(const struct http_request *request, struct store_txn *txn,
-                        struct http_chunk *chunk, struct slice op)
+static void txn_chunk_op(const struct http_request *request, struct store_txn *txn,
+                         struct http_chunk *chunk, struct slice op)
 {
     struct buffer response = {0};
     struct txn_result result;
-    bool ok;
-    const int rc = txn_run(txn, 0, (struct session_stamp){0}, op, NULL, &response, &ok);
-    struct reader it = reader_from(buffer_slice(&response));
 
-    if (rc == 0 && reader_u8(&it) != 0 && txn_result_next(&it, &result)) {
+    /* The first byte of the response repeats the result. */
+    (void)txn_run(txn, 0, (struct session_stamp){0}, op, NULL, &response);
+    struct reader it = reader_from(store_bytes(txn, &response));
+
+    if (reader_u8(&it) != 0 && txn_result_next(&it, &result)) {
         txn_put_result(chunk->out, &result, request, &chunk->begun);
     }
-    chunk->out->failed |= response.failed;
     buffer_deinit(&response);
-    return rc;
 }
 
 /* Serves a read-only transaction as a listing, so that a large tree does not block the event loop.
  * All chunks come from one store snapshot. */
-static int txn_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
+static void txn_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
 {
     const size_t end_bytes = chunk->out->size + HTTP_CHUNK_BYTES;
-    int rc = chunk->state == NULL ? txn_chunk_begin(request, txn, chunk) : 0;
-    bool complete = true;
 
-    while (rc == 0 && !chunk->done && complete && chunk->out->size < end_bytes) {
+    if (chunk->state == NULL) {
+        txn_chunk_begin(request, txn, chunk);
+    }
+    while (store_ok(txn) && !chunk->done && chunk->out->size < end_bytes) {
         struct reader *rest = chunk->state;
         struct reader after = *rest;
         struct txn_op op;
@@ -555,43 +547,38 @@ static int txn_chunk(struct http_request *request, struct store_txn *txn, struct
         if (!txn_op_next(&after, &op)) {
             buffer_append_text(chunk->out, "],\"Errors\":null");
             txn_chunk_end(request, chunk);
-            break;
+            return;
         }
-        complete = op.verb != TXN_GET_TREE;
-        rc = complete ? txn_chunk_op(request, txn, chunk,
-                                     slice_from(rest->at, (size_t)(after.at - rest->at)))
-                      : txn_chunk_tree(request, txn, chunk, op.key, end_bytes, &complete);
-        if (complete) {
-            *rest = after;
-            buffer_clear(&chunk->last);
+        if (op.verb != TXN_GET_TREE) {
+            txn_chunk_op(request, txn, chunk, slice_from(rest->at, (size_t)(after.at - rest->at)));
+        } else if (!txn_chunk_tree(request, txn, chunk, op.key, end_bytes)) {
+            return;
         }
+        *rest = after;
+        buffer_clear(&chunk->last);
     }
-    return rc;
 }
 
 /* Checks the caller's ACL permissions for each operation of a writing transaction. http_write_start
  * checks them again, but cannot list the denied operations in the response, as this function does.
- * Also checks the size of the trees that it reads. If any operation is rejected, sends the response
- * and returns false. */
+ * Also checks the size of the trees that it reads. If any operation is rejected or the store cannot
+ * be read, sends the response and returns false. */
 static bool txn_check_caller(struct http_request *request, struct slice ops)
 {
     struct buffer response = {0};
     struct store_txn txn;
-    bool may = true;
 
-    if (store_read_begin(v1_of(request)->store, &txn) == STORE_OK) {
-        may = caller_authorize_txn(&request->caller, &(struct facts){.txn = &txn}, ops, &response);
-        if (may) {
-            /* A store error leaves `may` set, and is reported when the transaction is applied. */
-            (void)txn_trees_fit(&txn, ops, &response, &may);
-        }
-        store_read_end(&txn);
-    }
-    if (!may) {
+    store_read_begin(v1_of(request)->store, &txn);
+    const bool may =
+        caller_authorize_txn(&request->caller, &(struct facts){.txn = &txn}, ops, &response) &&
+        txn_trees_fit(&txn, ops, &response);
+    const bool checked = http_read_end(request, &txn);
+
+    if (checked && !may) {
         txn_reply(request, buffer_slice(&response));
     }
     buffer_deinit(&response);
-    return may;
+    return checked && may;
 }
 
 static void txn_start_write(struct http_request *request, const struct txn_read *read)
@@ -644,6 +631,7 @@ static void txn_handle(struct http_request *request)
                                                               .chunk = txn_chunk});
         }
     }
+    store_read_abort(&read.txn); /* It is still open if the operations were invalid. */
     buffer_deinit(&read.ops);
     buffer_deinit(&read.too_large);
     json_decref(list);

@@ -164,10 +164,10 @@ void v1_catalog_register(struct http_request *request);
  * response, with Consul's status and message for invalid input. */
 void v1_catalog_deregister(struct http_request *request);
 /* A listing_source.begin callback that scans all nodes. */
-int v1_catalog_nodes_begin(struct http_request *request, struct store_txn *txn,
-                           struct catalog_scan *scan);
-/* A listing_source.index callback that gets the index of the last change to any node or service. */
-int v1_catalog_index(struct store_txn *txn, uint64_t *index);
+void v1_catalog_nodes_begin(struct http_request *request, struct store_txn *txn,
+                            struct catalog_scan *scan);
+/* Returns the index of the last change to any node or service. */
+uint64_t v1_catalog_index(struct store_txn *txn);
 /* An http_write_start callback that responds with request->id as {"ID":...}. */
 void v1_reply_id(struct http_request *request, const struct command_result *result);
 
@@ -183,27 +183,26 @@ void v1_keyring(struct http_request *request);
 void v1_keyring_hear(struct v1 *v1, bool wan, const struct gossip_event *event);
 
 /* An http_route.exists callback. Returns whether the store has a key, node or service with this
- * name that the caller may read. Returns false on a store error. */
-bool v1_is_stored(const struct http_request *request, enum caller_resource resource,
-                  struct slice name);
+ * name that the caller may read. */
+bool v1_is_stored(const struct http_request *request, struct store_txn *txn,
+                  enum caller_resource resource, struct slice name);
 
-/* Returns the result of primary_lock_trust for the request's lock on `key`, or LOCK_UNTRUSTED if
- * the store cannot be read. */
-enum lock_trust v1_lock_trust(const struct http_request *request, struct slice key,
-                              const struct uuid *session);
+/* Returns the result of primary_lock_trust for the request's lock on `key`. Most locks need no
+ * read, so `txn` starts zeroed and is begun on demand. End it before proposing the result. */
+enum lock_trust v1_lock_trust(const struct http_request *request, struct store_txn *txn,
+                              struct slice key, const struct uuid *session);
 
 /* Adds {"Node":...,"Service":...,"Checks":...} to a listing, unless the request's health filter,
- * such as ?passing, excludes the instance. Returns 0 or a store error. */
-int v1_put_health(struct listing *listing, const struct catalog_node *node,
-                  const struct catalog_service *service);
+ * such as ?passing, excludes the instance. */
+void v1_put_health(struct listing *listing, const struct catalog_node *node,
+                   const struct catalog_service *service);
 
 /* Handles /v1/internal/feed, whose route is in client_api.c. */
 void v1_feed(struct http_request *request);
 /* Returns true unless the request's ?level says that its sender understands a feed_record. */
 bool v1_reader_is_legacy(const struct http_request *request);
-/* Appends one page of a node's records for a client agent, as described in client_node.c. Returns 0
- * or a store error. */
-int v1_put_node_page(struct http_request *request, struct store_txn *txn, struct buffer *out);
+/* Appends one page of a node's records for a client agent, as described in client_node.c. */
+void v1_put_node_page(struct http_request *request, struct store_txn *txn, struct buffer *out);
 
 /* Responds to the requests that wait for this agent to leave the cluster. Call it directly after
  * http_server_drain. */

@@ -136,7 +136,7 @@ bool acl_fetched_complete(struct store_txn *txn, enum acl_table table, json_t *r
 
     if (!token || !slice_equal(id, SLICE_LITERAL(ACL_ANONYMOUS_ID))) {
         /* A token that was deleted and created again may have the same ID and another secret. */
-        if (acl_get(txn, kinds[table], id, &stored) != STORE_OK || stored.local ||
+        if (!acl_find_by_id(txn, kinds[table], id, &stored) || stored.local ||
             (token ? !time_of(record, "CreateTime", &created_ms) || created_ms != stored.created_ms
                    : stored.source_hash == 0 || stored.source_hash != hash_of(record))) {
             return false;
@@ -158,7 +158,6 @@ struct comparison {
     struct buffer changes; /* Those of the command that is being built. */
     json_t *linked;        /* The IDs that the fetched tokens and roles link to. */
     enum acl_table table;
-    int rc;
 };
 
 static void changes_flush(struct comparison *comparison)
@@ -166,7 +165,8 @@ static void changes_flush(struct comparison *comparison)
     if (comparison->changes.size > 0) {
         buffer_put_string(comparison->difference->out, buffer_slice(&comparison->changes));
     }
-    comparison->rc = comparison->changes.failed ? STORE_ENOMEM : comparison->rc;
+    store_require_memory(comparison->txn,
+                         !comparison->changes.failed && !comparison->difference->out->failed);
     buffer_clear(&comparison->changes);
 }
 
@@ -202,10 +202,10 @@ static bool links_prepare(struct comparison *comparison, enum acl_table table, j
 
         (void)json_object_del(link, "Name"); /* It may be missing. */
         if (json_object_set_new_nocheck(comparison->linked, id.data, json_true()) != 0) {
-            comparison->rc = STORE_ENOMEM;
+            store_fail(comparison->txn, STORE_ENOMEM);
         }
         found = found && (json_object_get(comparison->fetched->records[table], id.data) != NULL ||
-                          acl_get(comparison->txn, kinds[table], id, &target) == STORE_OK);
+                          acl_find_by_id(comparison->txn, kinds[table], id, &target));
     }
     return found;
 }
@@ -254,14 +254,13 @@ static bool is_stored(struct store_txn *txn, const struct acl_record *record)
     struct acl_record stored;
 
     /* Search by name, because a record that has lost its name to another one must get it back. */
-    if (acl_find(txn, record->kind, record->name, &stored) != STORE_OK) {
+    if (!acl_find_by_name(txn, record->kind, record->name, &stored)) {
         return false;
     }
     stored.create_index = stored.modify_index = 0;
     acl_encode(&wanted, record);
     acl_encode(&found, &stored);
-    const bool same =
-        !wanted.failed && !found.failed && slice_equal(buffer_slice(&wanted), buffer_slice(&found));
+    const bool same = slice_equal(store_bytes(txn, &wanted), store_bytes(txn, &found));
 
     buffer_deinit(&wanted);
     buffer_deinit(&found);
@@ -279,7 +278,7 @@ static void record_skip(struct comparison *comparison, const struct acl_record *
     (void)errmsg_set(&comparison->difference->skipped, 0, "cannot copy %s %.*s: %.300s",
                      acl_kind_name(record->kind), (int)record->id.size, record->id.data, reason);
     if (record->kind != ACL_POLICY ||
-        acl_get(comparison->txn, ACL_POLICY, record->id, &stand_in) != STORE_ENOTFOUND) {
+        acl_find_by_id(comparison->txn, ACL_POLICY, record->id, &stand_in)) {
         return;
     }
     for (enum caller_resource resource = 0; resource < RESOURCE_PUBLIC; resource++) {
@@ -290,8 +289,7 @@ static void record_skip(struct comparison *comparison, const struct acl_record *
         .id = record->id,
         .name = record->id,
         .description = SLICE_LITERAL("Denies everything, in place of a policy that is not valid"),
-        .compiled = buffer_slice(&compiled)};
-    comparison->rc = compiled.failed ? STORE_ENOMEM : comparison->rc;
+        .compiled = store_bytes(comparison->txn, &compiled)};
     change_add(comparison, &stand_in, false);
     buffer_deinit(&compiled);
 }
@@ -319,9 +317,8 @@ static void compare_fetched(struct comparison *comparison, const json_t *json)
     acl_form_deinit(&form);
 }
 
-static void compare_stored(void *context, const struct acl_record *stored)
+static void compare_stored(struct comparison *comparison, const struct acl_record *stored)
 {
-    struct comparison *comparison = context;
     char id[UUID_TEXT_BYTES + 1];
 
     (void)slice_copy_text(stored->id, id, sizeof(id)); /* acl_decode accepts only UUIDs. */
@@ -339,8 +336,8 @@ static void compare_stored(void *context, const struct acl_record *stored)
     }
 }
 
-int acl_difference(const struct acl_fetched *fetched, struct store_txn *txn, uint64_t now_ms,
-                   struct acl_difference *difference)
+void acl_difference(const struct acl_fetched *fetched, struct store_txn *txn, uint64_t now_ms,
+                    struct acl_difference *difference)
 {
     struct comparison comparison = {.fetched = fetched,
                                     .txn = txn,
@@ -349,7 +346,8 @@ int acl_difference(const struct acl_fetched *fetched, struct store_txn *txn, uin
                                     .linked = json_object()};
     const char *id;
     json_t *json;
-    int rc = STORE_OK;
+    struct acl_record stored;
+    struct acl_scan scan;
 
     for (enum acl_table table = 0; table < ACL_TABLES; table++) {
         comparison.table = table;
@@ -364,12 +362,18 @@ int acl_difference(const struct acl_fetched *fetched, struct store_txn *txn, uin
             }
         }
     }
-    for (enum acl_table table = 0; table < ACL_TABLES && rc == STORE_OK; table++) {
+    for (enum acl_table table = 0; table < ACL_TABLES; table++) {
+        if (!fetched->whole[table]) {
+            continue;
+        }
         comparison.table = table;
-        rc = fetched->whole[table] ? acl_visit(txn, kinds[table], compare_stored, &comparison) : 0;
+        acl_scan_begin(&scan, txn, kinds[table]);
+        while (acl_scan_next(&scan, &stored)) {
+            compare_stored(&comparison, &stored);
+        }
+        acl_scan_end(&scan);
     }
     changes_flush(&comparison);
     buffer_deinit(&comparison.changes);
     json_decref(comparison.linked);
-    return rc != STORE_OK ? rc : comparison.rc;
 }

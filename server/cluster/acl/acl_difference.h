@@ -52,8 +52,8 @@ struct acl_difference {
     struct errmsg skipped; /* Why a record could not be copied; empty if all could. */
 };
 /* Finds the changes that make the stored copies equal to `fetched`. `now_ms` is Unix time. Zero
- * `*difference` and set its `out` first. Returns 0 or a store error. */
-int acl_difference(const struct acl_fetched *fetched, struct store_txn *txn, uint64_t now_ms,
-                   struct acl_difference *difference);
+ * `*difference` and set its `out` first. `txn` fails if memory runs out. */
+void acl_difference(const struct acl_fetched *fetched, struct store_txn *txn, uint64_t now_ms,
+                    struct acl_difference *difference);
 
 #endif

@@ -158,21 +158,23 @@ static void id_add(struct acl_fetch *fetch, json_t *ids, const char *id)
 
 /* --- stages --- */
 
-static void plan_known_token(void *context, const struct acl_record *token)
-{
-    if (!token->local && !slice_equal(token->id, SLICE_LITERAL(ACL_ANONYMOUS_ID))) {
-        request_add(context, ACL_SOURCE_TARGET, token->name, SLICE_EMPTY);
-    }
-}
-
 static void plan_tokens(struct acl_fetch *fetch, struct store_txn *txn)
 {
+    struct acl_record token;
+    struct acl_scan scan;
+
     if (fetch->result.listed) {
         request_add(fetch, acl_list_targets[ACL_TOKENS], replication_token(fetch), SLICE_EMPTY);
-    } else {
-        request_add(fetch, ACL_SOURCE_TARGET, SLICE_LITERAL(ACL_ANONYMOUS_SECRET), SLICE_EMPTY);
-        fetch_check(fetch, acl_visit(txn, ACL_TOKEN, plan_known_token, fetch));
+        return;
     }
+    request_add(fetch, ACL_SOURCE_TARGET, SLICE_LITERAL(ACL_ANONYMOUS_SECRET), SLICE_EMPTY);
+    acl_scan_begin(&scan, txn, ACL_TOKEN);
+    while (acl_scan_next(&scan, &token)) {
+        if (!token.local && !slice_equal(token.id, SLICE_LITERAL(ACL_ANONYMOUS_ID))) {
+            request_add(fetch, ACL_SOURCE_TARGET, token.name, SLICE_EMPTY);
+        }
+    }
+    acl_scan_end(&scan);
 }
 
 /* A list has no secrets and no rules. Requests those that are needed and not known. */
@@ -239,11 +241,14 @@ static void plan_store(struct acl_fetch *fetch, struct store_txn *txn)
 {
     struct acl_fetched *fetched = &fetch->fetched;
     struct acl_difference difference = {.out = &fetch->changes};
-    bool first = fetch->adopt;
+    const bool first = fetch->adopt || !acl_source_is_stored(txn);
 
     fetched->whole[ACL_POLICIES] = fetched->whole[ACL_ROLES] = fetch->result.listed;
     fetched->whole[ACL_TOKENS] = fetch->all;
-    fetch_check(fetch, acl_difference(fetched, txn, wall_now_ms(), &difference));
+    acl_difference(fetched, txn, wall_now_ms(), &difference);
+    if (!store_ok(txn)) {
+        return; /* A false difference must not stop the replication. */
+    }
     fetch->result.written = difference.written;
     fetch->result.outdated = difference.outdated;
     fetch->result.removed = difference.removed;
@@ -256,13 +261,10 @@ static void plan_store(struct acl_fetch *fetch, struct store_txn *txn)
     if (fetch->rewound && !fetch->adopt && (!fetch->all || fetch->changes.size > 0)) {
         fetch_fail(fetch, ACL_REPLICATION_STOPPED, fetch_rewound_text, SLICE_EMPTY);
     }
-    if (!first) {
-        (void)acl_source_check(txn, &fetch->source, &first, NULL); /* source_take has checked it. */
-    }
     if (fetch->all && first && fetch->changes.size == 0) {
         buffer_put_string(&fetch->changes, SLICE_EMPTY); /* Store only the source. */
     }
-    fetch_check(fetch, fetch->changes.failed ? STORE_ENOMEM : STORE_OK);
+    store_require_memory(txn, !fetch->changes.failed);
     fetch->unstored = reader_from(fetch->preview ? SLICE_EMPTY : buffer_slice(&fetch->changes));
 }
 
@@ -301,16 +303,13 @@ static void stage_plan(struct acl_fetch *fetch, struct store_txn *txn)
 static void stage_begin(struct acl_fetch *fetch, enum stage stage)
 {
     struct store_txn txn;
-    const int rc = store_read_begin(fetch->options.store, &txn);
 
     fetch->stage = stage;
     fetch->sent = 0;
     (void)json_array_clear(fetch->queue);
-    fetch_check(fetch, rc);
-    if (rc == STORE_OK) {
-        stage_plan(fetch, &txn);
-        store_read_end(&txn);
-    }
+    store_read_begin(fetch->options.store, &txn);
+    stage_plan(fetch, &txn);
+    fetch_check(fetch, store_read_end(&txn));
 }
 
 /* --- responses --- */
@@ -331,7 +330,6 @@ static void source_take(struct acl_fetch *fetch, const json_t *anonymous, uint64
     const uint64_t copied = fetch->status.indexes[ACL_TOKENS];
     struct store_txn txn;
     struct errmsg err;
-    bool first;
 
     if (!acl_source_parse(anonymous, &fetch->source)) {
         fetch_fail(fetch, ACL_REPLICATION_FAILING, "the anonymous token is malformed", SLICE_EMPTY);
@@ -345,16 +343,14 @@ static void source_take(struct acl_fetch *fetch, const json_t *anonymous, uint64
         memcmp(&before, &fetch->source, sizeof(before)) != 0) {
         fetch_fail(fetch, ACL_REPLICATION_FAILING, "another cluster has responded", SLICE_EMPTY);
     }
-    int rc = fetch->adopt ? STORE_OK : store_read_begin(fetch->options.store, &txn);
-
-    if (!fetch->adopt && rc == STORE_OK) {
-        rc = acl_source_check(&txn, &fetch->source, &first, &err);
-        store_read_end(&txn);
+    if (fetch->adopt) {
+        return;
     }
-    if (rc == ACL_EINVAL) {
+    store_read_begin(fetch->options.store, &txn);
+    if (!acl_source_is_accepted(&txn, &fetch->source, &err) && store_ok(&txn)) {
         fetch_fail(fetch, ACL_REPLICATION_STOPPED, err.text, SLICE_EMPTY);
     }
-    fetch_check(fetch, rc);
+    fetch_check(fetch, store_read_end(&txn));
 }
 
 static void take_response(struct acl_fetch *fetch, const struct upstream_response *response)
@@ -454,7 +450,6 @@ static void fetch_on_stored(void *context, enum consensus_error error,
 {
     struct acl_fetch *fetch = context;
     struct store_txn txn;
-    uint64_t offset;
 
     fetch->proposing = false;
     if (fetch->done == NULL) {
@@ -465,11 +460,14 @@ static void fetch_on_stored(void *context, enum consensus_error error,
         fetch_fail(fetch, ACL_REPLICATION_FAILING, "cannot store the records: ",
                    slice_from_text(error != CONSENSUS_OK ? consensus_strerror(error)
                                                          : result->error.text));
-    } else if (result->ok && store_read_begin(fetch->options.store, &txn) == STORE_OK) {
-        if (restore_index_offset(&txn, &offset) == STORE_OK) {
+    } else if (result->ok) {
+        store_read_begin(fetch->options.store, &txn);
+        const uint64_t offset = restore_index_offset(&txn);
+
+        /* After an error, the older index only causes another round. */
+        if (store_read_end(&txn) == STORE_OK) {
             fetch->result.local_index = result->index + offset;
         }
-        store_read_end(&txn);
     }
     fetch_advance(fetch);
 }
@@ -557,8 +555,7 @@ static struct acl_fetch *fetch_new(const struct acl_fetch_options *options, acl_
     struct acl_fetch *fetch = calloc(1, sizeof(*fetch));
     struct store_txn txn;
 
-    if (fetch == NULL || store_read_begin(options->store, &txn) != STORE_OK) {
-        free(fetch);
+    if (fetch == NULL) {
         return NULL;
     }
     fetch->options = *options;
@@ -566,12 +563,13 @@ static struct acl_fetch *fetch_new(const struct acl_fetch_options *options, acl_
     fetch->context = context;
     fetch->queue = json_array();
     fetch->result.state = ACL_REPLICATION_HEALTHY;
-    fetch_check(fetch, acl_index(&txn, &fetch->base_index));
-    fetch_check(fetch, acl_replication_status_get(&txn, &fetch->status));
+    store_read_begin(options->store, &txn);
+    fetch->base_index = acl_index(&txn);
+    fetch->status = acl_replication_status_get(&txn);
+    fetch_check(fetch, store_read_end(&txn));
     /* Later writes raise Consul's indexes again, which must not end the stop. */
     fetch->rewound = fetch->status.state == ACL_REPLICATION_STOPPED &&
                      strcmp(fetch->status.error.text, fetch_rewound_text) == 0;
-    store_read_end(&txn);
     fetch->result.local_index = fetch->base_index;
     fetch_check(fetch, acl_fetched_init(&fetch->fetched) ? STORE_OK : STORE_ENOMEM);
     return fetch;

@@ -56,13 +56,11 @@ static bool token_is_missing(struct store *store, struct slice secret)
 {
     struct acl_record token;
     struct store_txn txn;
-    int rc = store_read_begin(store, &txn);
 
-    if (rc == STORE_OK) {
-        rc = acl_identify(&txn, secret, &token);
-        store_read_end(&txn);
-    }
-    return rc == STORE_ENOTFOUND;
+    store_read_begin(store, &txn);
+    const bool found = acl_find_by_secret(&txn, secret, &token);
+
+    return store_read_end(&txn) == STORE_OK && !found;
 }
 
 static struct acl_lookup *lookup_start(struct acl_lookups *lookups, struct slice secret)
@@ -130,11 +128,11 @@ struct permissions *acl_lookups_resolve(struct acl_lookups *lookups, struct stor
     const struct config *config = lookups->options.config;
     struct permissions *permissions = NULL;
 
-    if (config->acl.enabled) { /* A token that cannot be read is treated as unknown. */
-        (void)acl_resolve(txn, secret, config->datacenter, config->acl.allow, wall_now_ms(),
-                          &permissions);
+    if (config->acl.enabled) {
+        permissions =
+            acl_resolve(txn, secret, config->datacenter, config->acl.allow, wall_now_ms());
     }
-    if (permissions == NULL) {
+    if (permissions == NULL && store_ok(txn)) {
         acl_lookups_add(lookups, secret);
     }
     *out = (struct caller){.permissions = permissions, .unrestricted = !config->acl.enabled};

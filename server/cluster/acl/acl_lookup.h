@@ -47,7 +47,8 @@ void acl_lookups_stop(struct acl_lookups *lookups);
 /* Looks up the ACL token with this secret in `txn`, and fills `*out` so that it describes a caller
  * with that token. Returns the token's permissions. `*out` points to them, and they must be
  * released with free(). Returns NULL if ACLs are disabled or the token is unknown. A
- * secondary datacenter then looks the token up in the background. */
+ * secondary datacenter then looks the token up in the background. The result is also NULL if `txn`
+ * has failed, so ask it before refusing anything. */
 struct permissions *acl_lookups_resolve(struct acl_lookups *lookups, struct store_txn *txn,
                                         struct slice secret, struct caller *out);
 

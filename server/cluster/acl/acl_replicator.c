@@ -171,16 +171,14 @@ static void query_tokens_look_up(const struct acl_replicator_options *options)
     struct slice key, value;
     struct query query;
 
-    if (store_read_begin(options->fetch.store, &txn) != STORE_OK) {
-        return;
+    store_read_begin(options->fetch.store, &txn);
+    store_scan_begin(&scan, &txn, STORE_QUERY, SLICE_EMPTY);
+    while (store_scan_next(&scan, &key, &value) &&
+           store_require(&txn, query_decode(value, &query))) {
+        acl_lookups_add(options->lookups, query.token);
     }
-    if (store_scan_begin(&scan, &txn, STORE_QUERY, SLICE_EMPTY) == STORE_OK) {
-        while (store_scan_next(&scan, &key, &value) == STORE_OK && query_decode(value, &query)) {
-            acl_lookups_add(options->lookups, query.token);
-        }
-        store_scan_end(&scan);
-    }
-    store_read_end(&txn);
+    store_scan_end(&scan);
+    store_read_abort(&txn); /* store_require has asked it for each token. */
 }
 
 static uint64_t round_pause_ms(uint64_t took_ms, bool complete)
@@ -213,12 +211,14 @@ static void round_on_done(void *context, const struct acl_fetch_result *result)
 static void leadership_begin(struct acl_replicator *replication, struct store_txn *txn)
 {
     const struct config *config = replication->options.fetch.config;
+    const struct acl_replication_status status = acl_replication_status_get(txn);
 
+    if (!store_ok(txn)) {
+        return;
+    }
     replication->leads = replication->due = true;
     replication->pause_end_ms = replication->report_due_ms = 0;
-    if (acl_replication_status_get(txn, &replication->status) != STORE_OK) {
-        replication->status = (struct acl_replication_status){0};
-    }
+    replication->status = status;
     if (!acl_replicates(config, ACL_TOKENS)) {
         log_write(
             LOG_WARN, REPLICATION_LOG,
@@ -233,20 +233,23 @@ void acl_replicator_tick(struct acl_replicator *replication)
 {
     const struct acl_replicator_options *options = &replication->options;
     struct store_txn txn;
-    uint64_t index;
 
     if (!acl_is_secondary(options->fetch.config) ||
         !consensus_leads_with_state(options->fetch.consensus)) {
         acl_replicator_stop(replication);
         return;
     }
-    if (replication->fetch == NULL && store_read_begin(options->fetch.store, &txn) == STORE_OK) {
+    if (replication->fetch == NULL) {
+        store_read_begin(options->fetch.store, &txn);
         if (!replication->leads) {
             leadership_begin(replication, &txn);
         }
-        replication->due |=
-            acl_index(&txn, &index) == STORE_OK && index != replication->local_index;
-        store_read_end(&txn);
+        const uint64_t index = acl_index(&txn);
+
+        if (store_read_end(&txn) != STORE_OK) {
+            return; /* The next tick tries again. */
+        }
+        replication->due |= index != replication->local_index;
     }
     gauges_set(replication);
     if (replication->fetch == NULL && replication->due &&

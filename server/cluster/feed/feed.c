@@ -71,29 +71,27 @@ static bool name_may_be_id_prefix(struct slice name)
     return true;
 }
 
-static int topic_watch(struct feed_topic *topic)
+/* Starts the topic's watches. Returns false if memory runs out. */
+static bool topic_watch(struct feed_topic *topic)
 {
     struct watch_table *table = topic->feed->watches;
-    struct watch *first = &topic->watches[0].watch;
+    struct watch *first = &topic->watches[0].watch, *second = &topic->watches[1].watch;
     const enum feed_kind kind = topic->format->kind;
+    const struct slice name = topic_name(topic);
 
     topic_unwatch(topic);
     if (kind == FEED_SERVICE) {
-        const int rc = watch_add_key(table, first, STORE_TOPIC_SERVICE, topic_name(topic));
-
-        return rc != STORE_OK ? rc
-                              : watch_add_key(table, &topic->watches[1].watch,
-                                              STORE_TOPIC_SERVICE_TIE, topic_name(topic));
+        return watch_add_key(table, first, STORE_TOPIC_SERVICE, name) == 0 &&
+               watch_add_key(table, second, STORE_TOPIC_SERVICE_TIE, name) == 0;
     }
-    if (kind == FEED_NODE && !name_may_be_id_prefix(topic_name(topic))) {
-        return watch_add_key(table, first, STORE_TOPIC_NODE, topic_name(topic));
+    if (kind == FEED_ADDRESSES) {
+        return watch_add_prefix(table, first, STORE_TOPIC_NODE, SLICE_EMPTY) == 0 &&
+               watch_add_prefix(table, second, STORE_TOPIC_SERVICES, SLICE_EMPTY) == 0;
     }
-    const int rc = watch_add_prefix(table, first, STORE_TOPIC_NODE, SLICE_EMPTY);
-
-    return rc != STORE_OK || kind == FEED_NODE
-               ? rc
-               : watch_add_prefix(table, &topic->watches[1].watch, STORE_TOPIC_SERVICES,
-                                  SLICE_EMPTY);
+    if (name_may_be_id_prefix(name)) {
+        return watch_add_prefix(table, first, STORE_TOPIC_NODE, SLICE_EMPTY) == 0;
+    }
+    return watch_add_key(table, first, STORE_TOPIC_NODE, name) == 0;
 }
 
 /* Records the nodes that the current wake-up concerns. Every change to a service also names the
@@ -134,7 +132,7 @@ static void topic_on_wake(struct watch *watch)
     const bool was_current = topic->node_count == 0;
     struct feed_follower *follower;
 
-    if (!topic_note_nodes(topic) || topic_watch(topic) != STORE_OK) {
+    if (!topic_note_nodes(topic) || !topic_watch(topic)) {
         topic_untrack(topic);
     }
     if (was_current) {
@@ -145,44 +143,53 @@ static void topic_on_wake(struct watch *watch)
     }
 }
 
-static int topic_update(struct feed_topic *topic, struct store_txn *txn)
+/* Reads the index of a service's view. */
+static void topic_read_index(struct feed_topic *topic, struct store_txn *txn)
+{
+    if (topic->format->kind != FEED_SERVICE) {
+        return;
+    }
+    const uint64_t index = catalog_index_service(txn, topic_name(topic));
+
+    if (store_ok(txn)) {
+        topic->view->index = index > 0 ? index : 1; /* An agent takes 0 to mean no data. */
+    }
+}
+
+/* Makes the view current. After a failure, the next read starts from scratch. */
+static void topic_update(struct feed_topic *topic, struct store_txn *txn)
 {
     struct feed_reading reading = {.txn = txn,
                                    .datacenter = topic->feed->datacenter,
                                    .silence = topic->feed->silence,
                                    .previous = topic->view};
-    struct feed_view *view;
-    const int rc = feed_view_read(&reading, topic->format, topic_name(topic),
-                                  buffer_slice(&topic->nodes), &view);
+    struct feed_view *view =
+        feed_view_read(&reading, topic->format, topic_name(topic), buffer_slice(&topic->nodes));
 
     topic_untrack(topic);
-    if (rc != STORE_OK) {
-        return rc;
+    if (view == NULL) {
+        return;
     }
     feed_view_unref(topic->view);
     topic->view = view;
-    return topic_watch(topic);
+    topic_read_index(topic, txn);
+    topic->tracked = store_require_memory(txn, topic_watch(topic));
+    if (!topic->tracked) {
+        topic_unwatch(topic);
+    }
 }
 
-int feed_read(const struct feed_follower *follower, struct store_txn *txn, struct feed_view **out)
+struct feed_view *feed_read(const struct feed_follower *follower, struct store_txn *txn)
 {
     struct feed_topic *topic = follower->topic;
-    const bool current = topic->tracked && topic->node_count == 0;
-    int rc = current ? STORE_OK : topic_update(topic, txn);
 
-    topic->tracked = rc == STORE_OK;
-    /* The index of a service without instances changes without waking the watch. */
-    if (rc == STORE_OK && topic->format->kind == FEED_SERVICE &&
-        (!current || topic->view->count == 0)) {
-        rc = catalog_index_service(txn, topic_name(topic), &topic->view->index);
-        topic->view->index += topic->view->index == 0; /* An agent takes 0 to mean no data. */
+    if (!topic->tracked || topic->node_count > 0) {
+        topic_update(topic, txn);
+    } else if (topic->view->count == 0) {
+        /* The index of a service without instances changes without waking the watch. */
+        topic_read_index(topic, txn);
     }
-    if (rc == STORE_OK) {
-        *out = topic->view;
-    } else if (!current) {
-        topic_untrack(topic);
-    }
-    return rc;
+    return store_ok(txn) ? topic->view : NULL;
 }
 
 /* --- followers --- */

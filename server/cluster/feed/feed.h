@@ -9,7 +9,7 @@
  * Each follower keeps the view that it last sent, and sends the difference to the current one. The
  * feed therefore has no history and no queues, and a slow follower skips the intermediate states.
  *
- * All code runs on the event loop thread. Functions that return int return 0 or a store error. */
+ * All code runs on the event loop thread. */
 
 #include <sys/queue.h>
 
@@ -67,11 +67,11 @@ struct feed_reading {
 };
 
 /* Adds a copy of reading->encoded as the record of `service`, or of the node if that is NULL. */
-int feed_reading_add(struct feed_reading *reading, struct slice node,
-                     const struct catalog_service *service);
-/* Frees the reading. If `rc` is 0, stores a reference to the view in `*out`. That is the previous
- * view if nothing has changed. Returns `rc` or STORE_ENOMEM. */
-int feed_reading_end(struct feed_reading *reading, int rc, struct feed_view **out);
+void feed_reading_add(struct feed_reading *reading, struct slice node,
+                      const struct catalog_service *service);
+/* Frees a reading that has no transaction, and returns a reference to its view. That is the
+ * previous view if nothing has changed. Returns NULL if memory has run out. */
+struct feed_view *feed_reading_end(struct feed_reading *reading);
 
 /* --- topics --- */
 
@@ -79,8 +79,8 @@ int feed_reading_end(struct feed_reading *reading, int rc, struct feed_view **ou
 struct feed_format {
     enum feed_kind kind;
     /* Writes one record to the empty reading->encoded. `service` is NULL for a node's record. */
-    int (*encode)(struct feed_reading *reading, const struct catalog_node *node,
-                  const struct catalog_service *service);
+    void (*encode)(struct feed_reading *reading, const struct catalog_node *node,
+                   const struct catalog_service *service);
 };
 
 struct feed;
@@ -112,8 +112,8 @@ bool feed_follow(struct feed *feed, struct feed_follower *follower,
 void feed_unfollow(struct feed_follower *follower);
 /* Returns the lower-case name of the follower's topic, which is valid until feed_unfollow. */
 struct slice feed_name(const struct feed_follower *follower);
-/* Gets the topic's current view, which is borrowed until the next call of this module. `txn` must
- * have the latest state. */
-int feed_read(const struct feed_follower *follower, struct store_txn *txn, struct feed_view **out);
+/* Returns the topic's current view, which is borrowed until the next call of this module. `txn`
+ * must have the latest state. Returns NULL if it has failed, so a view is never incomplete. */
+struct feed_view *feed_read(const struct feed_follower *follower, struct store_txn *txn);
 
 #endif

@@ -15,49 +15,43 @@ static struct catalog_node node_for_dns(const struct catalog_node *node)
 }
 
 /* Reads an instance's record, and lets `encode` write it. */
-static int encode_with(struct feed_reading *reading, const struct catalog_node *node,
-                       const struct catalog_service *service,
-                       void (*encode)(struct buffer *out, const struct feed_record *record))
+static void encode_with(struct feed_reading *reading, const struct catalog_node *node,
+                        const struct catalog_service *service,
+                        void (*encode)(struct buffer *out, const struct feed_record *record))
 {
     struct feed_record record;
-    int rc = feed_record_read(reading->txn, &reading->health, node, service, true,
-                              &reading->scratch[0], &record);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = tie_facts_derive(reading->txn, &reading->health, &reading->silence, node, service,
-                          &record.facts);
-    record.has_facts = rc == STORE_OK;
+    feed_record_read(reading->txn, &reading->health, node, service, true, &reading->scratch[0],
+                     &record);
+    record.has_facts = tie_facts_find(reading->txn, &reading->health, &reading->silence, node,
+                                      service, &record.facts);
     record.registration.node = node_for_dns(node);
     record.registration.service.create_index = record.registration.service.modify_index = 0;
     encode(&reading->encoded, &record);
-    return store_ignore_missing(rc);
 }
 
-static int encode_instance(struct feed_reading *reading, const struct catalog_node *node,
-                           const struct catalog_service *service)
+static void encode_instance(struct feed_reading *reading, const struct catalog_node *node,
+                            const struct catalog_service *service)
 {
-    return encode_with(reading, node, service, feed_record_encode);
+    encode_with(reading, node, service, feed_record_encode);
 }
 
-static int encode_legacy(struct feed_reading *reading, const struct catalog_node *node,
-                         const struct catalog_service *service)
+static void encode_legacy(struct feed_reading *reading, const struct catalog_node *node,
+                          const struct catalog_service *service)
 {
-    return encode_with(reading, node, service, feed_legacy_encode);
+    encode_with(reading, node, service, feed_legacy_encode);
 }
 
-static int encode_node(struct feed_reading *reading, const struct catalog_node *node,
-                       const struct catalog_service *service)
+static void encode_node(struct feed_reading *reading, const struct catalog_node *node,
+                        const struct catalog_service *service)
 {
     (void)service;
     command_encode_register(&reading->encoded,
                             &(struct catalog_registration){.node = node_for_dns(node)});
-    return STORE_OK;
 }
 
-static int encode_address(struct feed_reading *reading, const struct catalog_node *node,
-                          const struct catalog_service *service)
+static void encode_address(struct feed_reading *reading, const struct catalog_node *node,
+                           const struct catalog_service *service)
 {
     struct catalog_registration registration = {.node.name = node->name};
 
@@ -69,7 +63,6 @@ static int encode_address(struct feed_reading *reading, const struct catalog_nod
             .id = service->id, .name = service->name, .address = service->address};
     }
     command_encode_register(&reading->encoded, &registration);
-    return STORE_OK;
 }
 
 const struct feed_format *feed_dns_format(enum feed_kind kind, bool legacy)

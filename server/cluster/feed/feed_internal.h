@@ -9,9 +9,10 @@
  * `legacy` is as in struct feed_request. */
 const struct feed_format *feed_dns_format(enum feed_kind kind, bool legacy);
 
-/* Builds the view of a topic, like feed_reading_end. If `nodes` is not empty, it lists as strings
- * all nodes that have changed since reading->previous, and only those are read. */
-int feed_view_read(struct feed_reading *reading, const struct feed_format *format,
-                   struct slice name, struct slice nodes, struct feed_view **out);
+/* Frees the reading, and returns a reference to the view of a topic, or NULL if the transaction has
+ * failed. If `nodes` is not empty, it lists as strings all nodes that have changed since
+ * reading->previous, and only those are read. */
+struct feed_view *feed_view_read(struct feed_reading *reading, const struct feed_format *format,
+                                 struct slice name, struct slice nodes);
 
 #endif

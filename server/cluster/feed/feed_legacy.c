@@ -139,77 +139,61 @@ bool feed_legacy_decode(struct slice bytes, struct feed_record *out)
 
 /* --- a saved mirror --- */
 
-struct conversion {
-    uint64_t index;
-    struct slice mark_prefix;
-};
-
-static int visit_delete(struct store_txn *txn, struct slice key, struct slice value, void *context)
+/* Gives the marks of 0.9.0 the prefix of this version. */
+static void marks_convert(struct store_txn *txn, struct slice mark_prefix)
 {
-    (void)value;
-    (void)context;
-    return store_delete(txn, STORE_SETTING, key);
-}
-
-static int visit_mark(struct store_txn *txn, struct slice key, struct slice value, void *context)
-{
-    const struct conversion *conversion = context;
+    struct store_visit visit;
     struct buffer moved = {0};
-    int rc = store_delete(txn, STORE_SETTING, key);
+    struct slice key, value;
 
-    buffer_append_slice(&moved, conversion->mark_prefix);
-    buffer_append(&moved, key.data + MARK_PREFIX.size, key.size - MARK_PREFIX.size);
-    if (moved.failed) {
-        rc = STORE_ENOMEM;
-    } else if (rc == STORE_OK) {
-        rc = store_put(txn, STORE_SETTING, buffer_slice(&moved), value);
+    store_visit_begin(&visit, txn, STORE_SETTING, MARK_PREFIX);
+    while (store_visit_next(&visit, &key, &value)) {
+        buffer_clear(&moved);
+        buffer_append_slice(&moved, mark_prefix);
+        buffer_append(&moved, key.data + MARK_PREFIX.size, key.size - MARK_PREFIX.size);
+        store_delete(txn, STORE_SETTING, key);
+        store_put(txn, STORE_SETTING, store_bytes(txn, &moved), value);
     }
+    store_visit_end(&visit);
     buffer_deinit(&moved);
-    return rc;
 }
 
 /* The marker and the check stay without effect until a server's first response replaces them. */
-static int visit_service(struct store_txn *txn, struct slice key, struct slice value, void *context)
+static void service_convert(struct store_txn *txn, uint64_t index, struct slice value)
 {
-    const struct conversion *conversion = context;
     struct feed_record record = {0};
     struct catalog_service *service = &record.registration.service;
     struct catalog_check check;
     struct facts_id id;
 
-    (void)key;
-    if (!catalog_service_decode(value, service)) {
-        return STORE_ECORRUPT;
-    }
-    if (!primary_concerns(service)) {
-        return STORE_OK;
-    }
-    const int rc = catalog_check_get(txn, service->node, facts_id(&id, service), &check);
-
-    if (store_ignore_missing(rc) != STORE_OK) {
-        return rc;
+    if (!store_require(txn, catalog_service_decode(value, service)) || !primary_concerns(service)) {
+        return;
     }
     record.registration.node.name = service->node;
-    record.has_facts = rc == STORE_OK && tie_facts_decode(check.name, &record.facts);
+    record.has_facts = catalog_check_find(txn, service->node, facts_id(&id, service), &check) &&
+                       tie_facts_decode(check.name, &record.facts);
     marker_take(&record);
-    return feed_record_store(txn, conversion->index, &record);
+    feed_record_store(txn, index, &record);
 }
 
-int feed_legacy_convert_mirror(struct store_txn *txn, uint64_t index, struct slice mark_prefix)
+void feed_legacy_convert_mirror(struct store_txn *txn, uint64_t index, struct slice mark_prefix)
 {
-    struct conversion conversion = {index, mark_prefix};
+    struct store_visit visit;
+    struct slice key, value;
+
     /* Marks and views of this version are from before a downgrade, and 0.9.0 has not updated them.
      */
-    int rc = store_visit(txn, STORE_SETTING, mark_prefix, visit_delete, NULL);
+    store_visit_begin(&visit, txn, STORE_SETTING, mark_prefix);
+    while (store_visit_next(&visit, &key, &value)) {
+        store_delete(txn, STORE_SETTING, key);
+    }
+    store_visit_end(&visit);
+    store_table_clear(txn, STORE_PRIMARY);
 
-    if (rc == STORE_OK) {
-        rc = store_table_clear(txn, STORE_PRIMARY);
+    marks_convert(txn, mark_prefix);
+    store_visit_begin(&visit, txn, STORE_SERVICE, SLICE_EMPTY);
+    while (store_visit_next(&visit, &key, &value)) {
+        service_convert(txn, index, value);
     }
-    if (rc == STORE_OK) {
-        rc = store_visit(txn, STORE_SETTING, MARK_PREFIX, visit_mark, &conversion);
-    }
-    if (rc == STORE_OK) {
-        rc = store_visit(txn, STORE_SERVICE, SLICE_EMPTY, visit_service, &conversion);
-    }
-    return rc;
+    store_visit_end(&visit);
 }

@@ -10,29 +10,24 @@ enum {
     FIELD_FACTS = FEED_REQUIRED | 1,
 };
 
-int feed_record_read(struct store_txn *txn, struct catalog_health *health,
-                     const struct catalog_node *node, const struct catalog_service *service,
-                     bool brief, struct buffer *checks, struct feed_record *out)
+void feed_record_read(struct store_txn *txn, struct catalog_health *health,
+                      const struct catalog_node *node, const struct catalog_service *service,
+                      bool brief, struct buffer *checks, struct feed_record *out)
 {
     const struct catalog_check *check;
-    const int rc = catalog_health_begin(health, txn, node->name, service->id);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
     *out = (struct feed_record){
         .registration = {.node = *node, .has_service = true, .service = *service}};
     buffer_clear(checks);
+    catalog_health_begin(health, txn, node->name, service->id);
     while ((check = catalog_health_next(health)) != NULL) {
         const struct catalog_check for_dns = {
             .id = check->id, .status = check->status, .service_id = check->service_id};
 
         catalog_registration_add_check(&out->registration, checks, brief ? &for_dns : check);
     }
-    if (checks->failed) {
-        return STORE_ENOMEM;
-    }
-    return instance_view_get(txn, service, &out->view);
+    store_require_memory(txn, !checks->failed);
+    out->view = instance_view_get(txn, service);
 }
 
 void feed_record_encode(struct buffer *out, const struct feed_record *record)
@@ -92,46 +87,41 @@ bool feed_record_next(struct reader *list, struct feed_record *out)
 /* --- in a DNS mirror --- */
 
 /* Stores `value`, or deletes the record if that is empty. */
-static int view_replace(struct store_txn *txn, struct slice node, struct slice service_id,
-                        struct slice value)
+static void view_replace(struct store_txn *txn, struct slice node, struct slice service_id,
+                         struct slice value)
 {
     struct primary_key key;
     const struct slice at = primary_key_of_instance(&key, PRIMARY_RECORD_VIEW, node, service_id);
 
     if (value.size == 0) {
-        return store_ignore_missing(store_delete(txn, STORE_PRIMARY, at));
+        store_delete(txn, STORE_PRIMARY, at);
+    } else {
+        store_put(txn, STORE_PRIMARY, at, value);
     }
-    return store_put(txn, STORE_PRIMARY, at, value);
 }
 
-int feed_record_forget(struct store_txn *txn, struct slice node, struct slice service_id)
+void feed_record_forget(struct store_txn *txn, struct slice node, struct slice service_id)
 {
-    return view_replace(txn, node, service_id, SLICE_EMPTY);
+    view_replace(txn, node, service_id, SLICE_EMPTY);
 }
 
-int feed_record_store(struct store_txn *txn, uint64_t index, const struct feed_record *record)
+void feed_record_store(struct store_txn *txn, uint64_t index, const struct feed_record *record)
 {
     const struct catalog_service *service = &record->registration.service;
     const struct slice node = record->registration.node.name;
     struct slice stored = SLICE_EMPTY;
     struct buffer value = {0};
-    int rc = store_ignore_missing(instance_view_stored(txn, node, service->id, &stored));
 
+    instance_view_find_stored(txn, node, service->id, &stored);
     if (record->has_facts || !instance_view_is_plain(&record->view)) {
         instance_view_encode(&value, &record->view);
     }
     if (record->has_facts) {
         tie_facts_encode(&value, &record->facts);
     }
-    if (value.failed) {
-        rc = STORE_ENOMEM;
-    }
-    if (rc == STORE_OK && !slice_equal(stored, buffer_slice(&value))) {
-        rc = view_replace(txn, node, service->id, buffer_slice(&value));
-        if (rc == STORE_OK) {
-            rc = catalog_touch_instance(txn, index, node, service->name);
-        }
+    if (!slice_equal(stored, store_bytes(txn, &value))) {
+        view_replace(txn, node, service->id, buffer_slice(&value));
+        catalog_touch_instance(txn, index, node, service->name);
     }
     buffer_deinit(&value);
-    return rc;
 }

@@ -2,8 +2,7 @@
 #define SERVER_CLUSTER_FEED_FEED_RECORD_H
 
 /* The record in which a server sends a service instance to a DNS mirror or another datacenter.
- * docs/internals/change-feed.md#records gives the format, and the rules for extending it. Functions
- * that return int return an enum store_error. */
+ * docs/internals/change-feed.md#records gives the format, and the rules for extending it. */
 
 #include "kv/catalog/instance_view.h"
 #include "server/cluster/feed/tie_facts.h"
@@ -18,9 +17,9 @@ struct feed_record {
 /* Fills in the record of an instance from a server's store, without facts. With `brief`, a check
  * has only what DNS needs. `health` is scratch space for this transaction. `out` borrows from the
  * transaction and from `checks`, which is overwritten. */
-int feed_record_read(struct store_txn *txn, struct catalog_health *health,
-                     const struct catalog_node *node, const struct catalog_service *service,
-                     bool brief, struct buffer *checks, struct feed_record *out);
+void feed_record_read(struct store_txn *txn, struct catalog_health *health,
+                      const struct catalog_node *node, const struct catalog_service *service,
+                      bool brief, struct buffer *checks, struct feed_record *out);
 /* Appends the record of an instance, and sets out->failed if memory runs out. */
 void feed_record_encode(struct buffer *out, const struct feed_record *record);
 /* Takes the next record from an untrusted list of strings. It may also be a registration command,
@@ -30,9 +29,9 @@ bool feed_record_next(struct reader *list, struct feed_record *out);
 
 /* Stores the view and the facts in a DNS mirror, which must have the instance. A change advances
  * the service's index to `index`. Only the facts may borrow from the store. */
-int feed_record_store(struct store_txn *txn, uint64_t index, const struct feed_record *record);
+void feed_record_store(struct store_txn *txn, uint64_t index, const struct feed_record *record);
 /* Removes what feed_record_store has stored for an instance, if anything. */
-int feed_record_forget(struct store_txn *txn, struct slice node, struct slice service_id);
+void feed_record_forget(struct store_txn *txn, struct slice node, struct slice service_id);
 
 /* --- feed_legacy.c: version 0.9.0 --- */
 
@@ -42,6 +41,6 @@ void feed_legacy_encode(struct buffer *out, const struct feed_record *record);
 bool feed_legacy_decode(struct slice bytes, struct feed_record *out);
 /* Converts a DNS mirror that 0.9.0 has saved, at `index`. `mark_prefix` starts the keys with which
  * this version marks its entries in STORE_SETTING. */
-int feed_legacy_convert_mirror(struct store_txn *txn, uint64_t index, struct slice mark_prefix);
+void feed_legacy_convert_mirror(struct store_txn *txn, uint64_t index, struct slice mark_prefix);
 
 #endif

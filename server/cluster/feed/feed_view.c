@@ -115,8 +115,8 @@ static struct feed_item *item_new(const struct feed_item *wanted)
     return item;
 }
 
-int feed_reading_add(struct feed_reading *reading, struct slice node,
-                     const struct catalog_service *service)
+void feed_reading_add(struct feed_reading *reading, struct slice node,
+                      const struct catalog_service *service)
 {
     const struct feed_view *previous = reading->previous;
     const struct feed_item wanted = {.node = node,
@@ -126,7 +126,8 @@ int feed_reading_add(struct feed_reading *reading, struct slice node,
     const struct feed_item *key = &wanted;
 
     if (reading->encoded.failed || buffer_reserve(&reading->items, POINTER_BYTES) == NULL) {
-        return STORE_ENOMEM;
+        reading->items.failed = true;
+        return;
     }
     struct feed_item *const *found =
         previous == NULL
@@ -137,10 +138,10 @@ int feed_reading_add(struct feed_reading *reading, struct slice node,
                                  : item_new(&wanted);
 
     if (item == NULL) {
-        return STORE_ENOMEM;
+        reading->items.failed = true;
+        return;
     }
     buffer_append(&reading->items, &item, POINTER_BYTES);
-    return STORE_OK;
 }
 
 /* Sorts the items from byte `start` on. */
@@ -179,11 +180,11 @@ static struct feed_view *reading_view(const struct feed_reading *reading)
     return view;
 }
 
-/* Like feed_reading_end, for items that are already sorted. */
-static int reading_finish(struct feed_reading *reading, int rc, struct feed_view **out)
+/* Like feed_reading_end, for items that are already sorted. Returns NULL unless they are
+ * `complete`. */
+static struct feed_view *reading_finish(struct feed_reading *reading, bool complete)
 {
-    struct feed_view *view =
-        rc == STORE_OK && !reading->items.failed ? reading_view(reading) : NULL;
+    struct feed_view *view = complete && !reading->items.failed ? reading_view(reading) : NULL;
 
     for (size_t at = 0; view == NULL && at < reading->items.size; at += POINTER_BYTES) {
         struct feed_item *item;
@@ -199,106 +200,96 @@ static int reading_finish(struct feed_reading *reading, int rc, struct feed_view
     for (size_t i = 0; i < sizeof(reading->scratch) / sizeof(reading->scratch[0]); i++) {
         buffer_deinit(&reading->scratch[i]);
     }
-    if (view == NULL) {
-        return rc != STORE_OK ? rc : STORE_ENOMEM;
-    }
-    *out = view;
-    return STORE_OK;
+    return view;
 }
 
-int feed_reading_end(struct feed_reading *reading, int rc, struct feed_view **out)
+struct feed_view *feed_reading_end(struct feed_reading *reading)
 {
+    assert(reading->txn == NULL);
     reading_sort(reading, 0);
-    return reading_finish(reading, rc, out);
+    return reading_finish(reading, true);
 }
 
 /* --- reading the store: an empty `only` selects all nodes --- */
 
-static int read_record(struct feed_reading *reading, const struct feed_format *format,
-                       const struct catalog_node *node, const struct catalog_service *service)
+static void read_record(struct feed_reading *reading, const struct feed_format *format,
+                        const struct catalog_node *node, const struct catalog_service *service)
 {
     buffer_clear(&reading->encoded);
-    const int rc = format->encode(reading, node, service);
-
-    return rc != STORE_OK ? rc : feed_reading_add(reading, node->name, service);
+    format->encode(reading, node, service);
+    feed_reading_add(reading, node->name, service);
+    store_require_memory(reading->txn, !reading->items.failed);
 }
 
-static int read_instances(struct feed_reading *reading, const struct feed_format *format,
-                          struct slice name, struct slice only)
+static void read_instances(struct feed_reading *reading, const struct feed_format *format,
+                           struct slice name, struct slice only)
 {
     struct catalog_scan scan;
     struct catalog_service service;
     struct catalog_node node;
-    int rc = catalog_instances_begin(&scan, reading->txn, name);
 
-    if (rc != STORE_OK) {
-        return rc;
+    catalog_instances_begin(&scan, reading->txn, name);
+    if (only.size > 0) {
+        catalog_instances_seek(&scan, only);
     }
-    rc = only.size > 0 ? catalog_instances_seek(&scan, only) : STORE_OK;
-    while (rc == STORE_OK && (rc = catalog_instances_next(&scan, &service, &node)) == STORE_OK &&
+    while (catalog_instances_next(&scan, &service, &node) &&
            (only.size == 0 || slice_equal_nocase(node.name, only))) {
-        rc = read_record(reading, format, &node, &service);
+        read_record(reading, format, &node, &service);
     }
     catalog_scan_end(&scan);
-    return rc;
 }
 
 /* Reads a node, and those of its services that have their own address. */
-static int read_node_addresses(struct feed_reading *reading, const struct feed_format *format,
-                               const struct catalog_node *node)
+static void read_node_addresses(struct feed_reading *reading, const struct feed_format *format,
+                                const struct catalog_node *node)
 {
     struct catalog_scan scan;
     struct catalog_service service;
-    int rc = read_record(reading, format, node, NULL);
 
-    if (rc != STORE_OK || (rc = catalog_services_begin(&scan, reading->txn, node->name)) != 0) {
-        return rc;
-    }
-    while (rc == STORE_OK && (rc = catalog_services_next(&scan, &service)) == STORE_OK) {
-        rc = service.address.size > 0 ? read_record(reading, format, node, &service) : STORE_OK;
+    read_record(reading, format, node, NULL);
+    catalog_services_begin(&scan, reading->txn, node->name);
+    while (catalog_services_next(&scan, &service)) {
+        if (service.address.size > 0) {
+            read_record(reading, format, node, &service);
+        }
     }
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
 }
 
-static int read_addresses(struct feed_reading *reading, const struct feed_format *format,
-                          struct slice only)
+static void read_addresses(struct feed_reading *reading, const struct feed_format *format,
+                           struct slice only)
 {
     struct catalog_scan scan;
     struct catalog_node node;
-    int rc;
 
     if (only.size > 0) {
-        rc = catalog_node_get(reading->txn, only, &node);
-        return rc != STORE_OK ? rc : read_node_addresses(reading, format, &node);
+        if (catalog_node_find(reading->txn, only, &node)) {
+            read_node_addresses(reading, format, &node);
+        }
+        return;
     }
-    if ((rc = catalog_nodes_begin(&scan, reading->txn)) != STORE_OK) {
-        return rc;
-    }
-    while (rc == STORE_OK && (rc = catalog_nodes_next(&scan, &node)) == STORE_OK) {
-        rc = read_node_addresses(reading, format, &node);
+    catalog_nodes_begin(&scan, reading->txn);
+    while (catalog_nodes_next(&scan, &node)) {
+        read_node_addresses(reading, format, &node);
     }
     catalog_scan_end(&scan);
-    return rc;
 }
 
 /* Appends the topic's records in sorted order. */
-static int read_sorted(struct feed_reading *reading, const struct feed_format *format,
-                       struct slice name, struct slice only)
+static void read_sorted(struct feed_reading *reading, const struct feed_format *format,
+                        struct slice name, struct slice only)
 {
     const size_t start = reading->items.size;
     struct catalog_node node;
-    int rc;
 
     if (format->kind == FEED_SERVICE) {
-        rc = read_instances(reading, format, name, only);
+        read_instances(reading, format, name, only);
     } else if (format->kind == FEED_ADDRESSES) {
-        rc = read_addresses(reading, format, only);
-    } else if ((rc = catalog_node_find(reading->txn, name, &node)) == STORE_OK) {
-        rc = read_record(reading, format, &node, NULL);
+        read_addresses(reading, format, only);
+    } else if (catalog_node_resolve(reading->txn, name, &node)) {
+        read_record(reading, format, &node, NULL);
     }
     reading_sort(reading, start);
-    return store_ignore_missing(rc);
 }
 
 /* Returns the position of the first item whose node does not sort before `node`. */
@@ -324,14 +315,13 @@ static int node_compare(const void *a, const void *b)
 }
 
 /* Reads the records of `count` sorted nodes, and takes all others from the previous view. */
-static int read_changed(struct feed_reading *reading, const struct feed_format *format,
-                        struct slice name, const struct slice *nodes, size_t count)
+static void read_changed(struct feed_reading *reading, const struct feed_format *format,
+                         struct slice name, const struct slice *nodes, size_t count)
 {
     const struct feed_view *previous = reading->previous;
     size_t at = 0;
-    int rc = STORE_OK;
 
-    for (size_t i = 0; rc == STORE_OK && i < count; i++) {
+    for (size_t i = 0; i < count; i++) {
         if (i > 0 && slice_equal_nocase(nodes[i], nodes[i - 1])) {
             continue;
         }
@@ -342,18 +332,16 @@ static int read_changed(struct feed_reading *reading, const struct feed_format *
         while (at < previous->count && slice_equal_nocase(previous->items[at]->node, nodes[i])) {
             at++;
         }
-        rc = read_sorted(reading, format, name, nodes[i]);
+        read_sorted(reading, format, name, nodes[i]);
     }
     buffer_append(&reading->items, previous->items + at, (previous->count - at) * POINTER_BYTES);
-    return rc;
 }
 
-int feed_view_read(struct feed_reading *reading, const struct feed_format *format,
-                   struct slice name, struct slice nodes, struct feed_view **out)
+struct feed_view *feed_view_read(struct feed_reading *reading, const struct feed_format *format,
+                                 struct slice name, struct slice nodes)
 {
     struct reader it = reader_from(nodes);
     struct buffer list = {0};
-    int rc;
 
     while (it.at < it.end) {
         const struct slice node = reader_string(&it);
@@ -361,13 +349,16 @@ int feed_view_read(struct feed_reading *reading, const struct feed_format *forma
         buffer_append(&list, &node, sizeof(node));
     }
     if (list.size == 0 || list.failed) {
-        rc = read_sorted(reading, format, name, SLICE_EMPTY);
+        read_sorted(reading, format, name, SLICE_EMPTY);
     } else {
         const size_t count = list.size / sizeof(struct slice);
 
         qsort(list.data, count, sizeof(struct slice), node_compare);
-        rc = read_changed(reading, format, name, (const struct slice *)(void *)list.data, count);
+        read_changed(reading, format, name, (const struct slice *)(void *)list.data, count);
     }
     buffer_deinit(&list);
-    return reading_finish(reading, rc, out);
+    struct feed_view *view = reading_finish(reading, store_ok(reading->txn));
+
+    store_require_memory(reading->txn, view != NULL);
+    return view;
 }

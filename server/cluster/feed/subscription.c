@@ -233,19 +233,18 @@ static void put_refusal(struct buffer *out, enum feed_kind kind, struct slice na
     feed_section_put(out, &(struct feed_section){.type = FEED_REFUSED, .kind = kind, .name = name});
 }
 
-static int response_put_member(struct response *response, struct member *member)
+static void response_put_member(struct response *response, struct member *member)
 {
     const struct slice name = feed_name(&member->follower);
-    struct feed_view *view;
-    const int rc = feed_read(&member->follower, response->txn, &view);
+    struct feed_view *view = feed_read(&member->follower, response->txn);
 
-    if (rc != STORE_OK) {
-        return rc;
+    if (view == NULL) {
+        return;
     }
     if (view->bytes > SUBSCRIPTION_RECORDS_BYTES_MAX) {
         put_refusal(response->sections, (enum feed_kind)member->kind, name);
         member_free(member);
-        return STORE_OK;
+        return;
     }
     if (member->sent == NULL) {
         response->records += view->count;
@@ -259,39 +258,36 @@ static int response_put_member(struct response *response, struct member *member)
         (void)member_charge(member, sizeof(*member)); /* A smaller charge is never refused. */
     }
     member_move(member, MEMBER_CURRENT);
-    return STORE_OK;
 }
 
 /* Appends the changes, and then as many copies as fit. */
-static int response_put_members(struct response *response, struct subscription *subscription)
+static void response_put_members(struct response *response, struct subscription *subscription)
 {
     struct member *member, *next;
-    int rc = STORE_OK;
 
-    for (member = TAILQ_FIRST(&subscription->members[MEMBER_CHANGED]);
-         rc == STORE_OK && member != NULL; member = next) {
+    for (member = TAILQ_FIRST(&subscription->members[MEMBER_CHANGED]); member != NULL;
+         member = next) {
         next = TAILQ_NEXT(member, entry);
         if (response->sections->size < SUBSCRIPTION_RESPONSE_BYTES) {
-            rc = response_put_member(response, member);
+            response_put_member(response, member);
         } else {
             feed_view_unref(member->sent);
             member->sent = NULL;
             member_move(member, MEMBER_UNSENT);
         }
     }
-    for (member = TAILQ_FIRST(&subscription->members[MEMBER_UNSENT]);
-         rc == STORE_OK && member != NULL; member = next) {
+    for (member = TAILQ_FIRST(&subscription->members[MEMBER_UNSENT]); member != NULL;
+         member = next) {
         next = TAILQ_NEXT(member, entry);
         if (response->sections->size < SUBSCRIPTION_RESPONSE_BYTES &&
             response->records < RESPONSE_RECORDS) {
-            rc = response_put_member(response, member);
+            response_put_member(response, member);
         } else {
             member->digest = 0; /* The mirror's other entries move on without this one. */
         }
     }
     buffer_deinit(&response->removed);
     buffer_deinit(&response->added);
-    return rc;
 }
 
 /* --- subscriptions --- */
@@ -403,14 +399,14 @@ static void subscription_edit(struct subscription *subscription, struct slice ed
 }
 
 /* Writes the response, and takes `sections`. */
-static int subscription_respond(struct subscription *subscription, struct store_txn *txn,
-                                struct buffer *sections, struct buffer *out)
+static void subscription_respond(struct subscription *subscription, struct store_txn *txn,
+                                 struct buffer *sections, struct buffer *out)
 {
     struct budget_charge *charge = &subscription->charge;
     struct feed_head head = {.subscription = subscription->id,
                              .position = ++subscription->position,
+                             .index = catalog_index_all(txn),
                              .more = !TAILQ_EMPTY(&subscription->members[MEMBER_UNSENT])};
-    const int rc = catalog_index_all(txn, &head.index);
 
     head.index += head.index == 0;
     feed_head_put(out, &head);
@@ -424,11 +420,12 @@ static int subscription_respond(struct subscription *subscription, struct store_
     budget_force(charge, charge->bytes - subscription->repeat.capacity + sections->capacity);
     buffer_deinit(&subscription->repeat);
     subscription->repeat = *sections;
-    return out->failed ? STORE_ENOMEM : rc;
+    store_require_memory(txn, !out->failed);
 }
 
-static int subscription_run(struct subscription *subscription, struct response *response,
-                            struct slice edits, bool may_wait, struct buffer *out)
+static enum subscription_result subscription_run(struct subscription *subscription,
+                                                 struct response *response, struct slice edits,
+                                                 bool may_wait, struct buffer *out)
 {
     struct buffer sections = {0};
 
@@ -440,41 +437,47 @@ static int subscription_run(struct subscription *subscription, struct response *
     buffer_append_slice(&sections, buffer_slice(&subscription->repeat));
     subscription_edit(subscription, edits, &sections);
     response->sections = &sections;
-    const int rc = response_put_members(response, subscription);
-
+    response_put_members(response, subscription);
     response->sections = NULL;
-    if (rc != STORE_OK || (may_wait && sections.size == 0 && !sections.failed)) {
+    if (may_wait && sections.size == 0 && !sections.failed) {
         buffer_deinit(&sections);
-        return rc != STORE_OK ? rc : SUBSCRIPTION_WAITS;
+        return SUBSCRIPTION_WAITS;
     }
-    return subscription_respond(subscription, response->txn, &sections, out);
+    subscription_respond(subscription, response->txn, &sections, out);
+    return SUBSCRIPTION_RESPONDS;
 }
 
-int subscription_poll_run(struct subscriptions *all, struct subscription_poll *poll,
-                          struct store_txn *txn, const struct caller *caller, bool may_wait,
-                          struct buffer *out)
+enum subscription_result subscription_poll_run(struct subscriptions *all,
+                                               struct subscription_poll *poll,
+                                               struct store_txn *txn, const struct caller *caller,
+                                               bool may_wait, struct buffer *out)
 {
     struct response response = {.poll = poll, .txn = txn, .caller = caller};
     const bool first = !poll->begun;
-    int rc = STORE_OK;
 
     poll->begun = true;
     if (first && poll->request.subscription != 0) {
         subscription_attach(all, poll);
-    } else if (first && !subscription_create(all, poll, caller)) {
-        rc = STORE_ENOMEM;
+    } else if (first) {
+        store_require_memory(txn, subscription_create(all, poll, caller));
     }
     if (poll->subscription == NULL) {
-        return rc != STORE_OK ? rc : SUBSCRIPTION_GONE;
+        return SUBSCRIPTION_GONE;
     }
-    if (rc == STORE_OK) {
-        rc = subscription_run(poll->subscription, &response,
-                              first ? poll->request.edits : SLICE_EMPTY, may_wait, out);
+    enum subscription_result result = SUBSCRIPTION_GONE;
+
+    if (store_ok(txn)) {
+        result = subscription_run(poll->subscription, &response,
+                                  first ? poll->request.edits : SLICE_EMPTY, may_wait, out);
     }
-    if (rc != SUBSCRIPTION_WAITS && (rc != SUBSCRIPTION_RESPONDS || poll->request.once)) {
+    /* The members may have moved on to views that the mirror will never get. */
+    if (!store_ok(txn)) {
+        result = SUBSCRIPTION_GONE;
+    }
+    if (result == SUBSCRIPTION_GONE || (result == SUBSCRIPTION_RESPONDS && poll->request.once)) {
         subscription_free(poll->subscription);
     }
-    return rc;
+    return result;
 }
 
 void subscription_poll_end(struct subscription_poll *poll, uint64_t now_ms)

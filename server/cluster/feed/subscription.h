@@ -41,7 +41,7 @@ struct subscription_poll {
     struct subscription *subscription;
 };
 
-/* Results of subscription_poll_run, besides store errors. */
+/* Results of subscription_poll_run. */
 enum subscription_result {
     SUBSCRIPTION_RESPONDS = 0,
     SUBSCRIPTION_WAITS, /* Nothing has changed. Call again after on_wake, or when the wait ends. */
@@ -50,11 +50,12 @@ enum subscription_result {
 };
 
 /* Applies the request's edits, and writes the response to the empty `out`. `txn` must have the
- * latest state. If `may_wait` is false, there is a response even if nothing has changed. Returns an
- * enum subscription_result, or a store error, which ends the subscription. */
-int subscription_poll_run(struct subscriptions *all, struct subscription_poll *poll,
-                          struct store_txn *txn, const struct caller *caller, bool may_wait,
-                          struct buffer *out);
+ * latest state. If `may_wait` is false, there is a response even if nothing has changed. If `txn`
+ * fails, the subscription ends, and the caller must discard the result and `out`. */
+enum subscription_result subscription_poll_run(struct subscriptions *all,
+                                               struct subscription_poll *poll,
+                                               struct store_txn *txn, const struct caller *caller,
+                                               bool may_wait, struct buffer *out);
 /* Reports that the request has ended, with or without a response. */
 void subscription_poll_end(struct subscription_poll *poll, uint64_t now_ms);
 

@@ -49,22 +49,17 @@ static unsigned flag_facts(const struct primary_tie *tie)
     return facts;
 }
 
-/* Adds TIE_OTHER_HOLDER if it applies. The member key has confirmed the instance's name, so no
+/* Returns true if TIE_OTHER_HOLDER applies. The member key has confirmed the instance's name, so no
  * typing error can be the reason that the name differs from the holder's. */
-static int facts_compare_holder(struct store_txn *txn, const struct primary_tie *tie,
-                                struct tie_facts *facts)
+static bool tie_has_other_holder(struct store_txn *txn, const struct primary_tie *tie)
 {
     struct patroni_lock lock;
 
     if ((tie->flags & (PRIMARY_LIVE | PRIMARY_CONFIRMED)) == 0 || tie->holder.size > 0) {
-        return STORE_OK;
+        return false;
     }
-    const int rc = patroni_lock_get(txn, facts->leader_key, &lock);
-
-    if (rc == STORE_OK && lock.own_session && !slice_equal(lock.holder, facts->member)) {
-        facts->flags |= TIE_OTHER_HOLDER;
-    }
-    return store_ignore_missing(rc);
+    return patroni_lock_find(txn, tie->leader_key, &lock) && lock.own_session &&
+           !slice_equal(lock.holder, tie->member);
 }
 
 static void facts_set_api(struct tie_facts *facts, const struct primary_endpoint *api,
@@ -84,23 +79,17 @@ static void facts_set_api(struct tie_facts *facts, const struct primary_endpoint
     facts->flags |= api->tls ? TIE_API_TLS : 0;
 }
 
-int tie_facts_derive(struct store_txn *txn, struct catalog_health *health,
-                     const struct tie_silence *silence, const struct catalog_node *node,
-                     const struct catalog_service *service, struct tie_facts *out)
+bool tie_facts_find(struct store_txn *txn, struct catalog_health *health,
+                    const struct tie_silence *silence, const struct catalog_node *node,
+                    const struct catalog_service *service, struct tie_facts *out)
 {
     const struct catalog_check *check;
     struct primary_tie tie;
-    struct slice member;
 
-    if (!primary_concerns(service)) {
-        return STORE_ENOTFOUND;
+    if (!primary_concerns(service) || !primary_tie_find(txn, node->name, service->id, &tie)) {
+        return false;
     }
-    int rc = primary_tie_get(txn, node->name, service->id, &tie);
-
-    if (rc != STORE_OK || (rc = primary_member_value(txn, &tie, &member)) != STORE_OK ||
-        (rc = catalog_health_begin(health, txn, node->name, service->id)) != STORE_OK) {
-        return rc;
-    }
+    const struct slice member = primary_member_value(txn, &tie);
     const struct primary_endpoint api = primary_api_endpoint(member);
 
     *out = (struct tie_facts){
@@ -108,6 +97,7 @@ int tie_facts_derive(struct store_txn *txn, struct catalog_health *health,
     if ((tie.flags & PRIMARY_HOLDER) != 0) {
         out->timeline = patroni_json_number(patroni_json_get(member, "timeline"));
     }
+    catalog_health_begin(health, txn, node->name, service->id);
     while ((check = catalog_health_next(health)) != NULL) {
         out->flags |= check_facts(check, &tie, &api);
     }
@@ -118,8 +108,11 @@ int tie_facts_derive(struct store_txn *txn, struct catalog_health *health,
     if ((tie.flags & (PRIMARY_HOLDER | PRIMARY_OUTDATED)) != PRIMARY_HOLDER) {
         out->flags &= ~(unsigned)TIE_UNHEARD;
     }
+    if (tie_has_other_holder(txn, &tie)) {
+        out->flags |= TIE_OTHER_HOLDER;
+    }
     facts_set_api(out, &api, node, service);
-    return facts_compare_holder(txn, &tie, out);
+    return store_ok(txn);
 }
 
 /* --- the mirror --- */
@@ -145,20 +138,16 @@ bool tie_facts_decode(struct slice bytes, struct tie_facts *out)
     return !it.failed; /* A later release may append optional fields. */
 }
 
-int tie_facts_read_mirror(struct store_txn *txn, const struct catalog_service *service,
-                          struct tie_facts *out)
+bool tie_facts_find_mirrored(struct store_txn *txn, const struct catalog_service *service,
+                             struct tie_facts *out)
 {
     struct slice stored;
-    const int rc = instance_view_stored(txn, service->node, service->id, &stored);
 
-    if (rc != STORE_OK) {
-        return rc;
+    if (!instance_view_find_stored(txn, service->node, service->id, &stored)) {
+        return false;
     }
     struct reader it = reader_from(stored);
 
     (void)instance_view_decode(&it); /* The facts follow the view. */
-    if (!tie_facts_decode(reader_bytes(&it, (size_t)(it.end - it.at)), out)) {
-        return STORE_ENOTFOUND;
-    }
-    return STORE_OK;
+    return tie_facts_decode(reader_bytes(&it, (size_t)(it.end - it.at)), out);
 }

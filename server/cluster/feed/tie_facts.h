@@ -4,9 +4,7 @@
 /* What an agent must know about a tied instance to ask its Patroni
  * (docs/internals/primary-name.md#e-an-agent-in-doubt-asks-patroni). A server derives these facts
  * from its store. The change feed sends them to the DNS mirrors in the instance's record
- * (feed_record.h), so they always agree with the rest of the mirror.
- *
- * Functions that return int return an enum store_error. */
+ * (feed_record.h), so they always agree with the rest of the mirror. */
 
 #include "kv/catalog/catalog_health.h"
 #include "kv/catalog/primary.h"
@@ -54,17 +52,17 @@ struct tie_silence {
 };
 
 /* Derives the facts from a server's store. `health` is scratch space for this transaction. `out`
- * borrows from `txn`. Returns STORE_ENOTFOUND if the instance is not tied. */
-int tie_facts_derive(struct store_txn *txn, struct catalog_health *health,
-                     const struct tie_silence *silence, const struct catalog_node *node,
-                     const struct catalog_service *service, struct tie_facts *out);
+ * borrows from `txn`. Returns false if the instance is not tied. */
+bool tie_facts_find(struct store_txn *txn, struct catalog_health *health,
+                    const struct tie_silence *silence, const struct catalog_node *node,
+                    const struct catalog_service *service, struct tie_facts *out);
 /* Appends the encoded facts, and sets out->failed if memory runs out. */
 void tie_facts_encode(struct buffer *out, const struct tie_facts *facts);
 /* Decodes untrusted facts, which borrow from `bytes`. Returns false if they are malformed. */
 bool tie_facts_decode(struct slice bytes, struct tie_facts *out);
-/* Reads the facts from a DNS mirror. `out` borrows from `txn`. Returns STORE_ENOTFOUND if the
- * instance has none, or if they are malformed. */
-int tie_facts_read_mirror(struct store_txn *txn, const struct catalog_service *service,
-                          struct tie_facts *out);
+/* Reads the facts from a DNS mirror. `out` borrows from `txn`. Returns false if the instance has
+ * none, or if they are malformed. */
+bool tie_facts_find_mirrored(struct store_txn *txn, const struct catalog_service *service,
+                             struct tie_facts *out);
 
 #endif

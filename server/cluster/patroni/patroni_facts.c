@@ -15,31 +15,31 @@ enum {
 
 /* --- reading --- */
 
-int patroni_members_visit(struct store_txn *txn, struct slice prefix,
-                          void (*visit)(void *context, const struct patroni_member_key *key),
-                          void *context, size_t *records)
+void patroni_members_visit(struct store_txn *txn, struct slice prefix,
+                           void (*visit)(void *context, const struct patroni_member_key *key),
+                           void *context, size_t *records)
 {
     struct patroni_key bytes;
     struct kv_scan scan;
     struct patroni_member_key key;
     const struct slice members = patroni_key(&bytes, prefix, PATRONI_MEMBERS, SLICE_EMPTY);
-    int rc = members.size > 0 ? kv_scan_begin(&scan, txn, members) : STORE_ENOTFOUND;
 
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
+    if (members.size == 0) {
+        return;
     }
-    for (int i = 0; i < PATRONI_RECORDS_MAX && rc == STORE_OK &&
-                    (rc = kv_scan_next(&scan, &key.entry)) == STORE_OK;
-         i++) {
+    kv_scan_begin(&scan, txn, members);
+    for (int i = 0; i < PATRONI_RECORDS_MAX && kv_scan_next(&scan, &key.entry); i++) {
         (*records)++;
         key.name = key.entry.key;
-        if (!uuid_is_zero(&key.entry.session) && slice_take_prefix(&key.name, members) &&
-            (rc = session_get(txn, &key.entry.session, &key.session)) == STORE_OK) {
-            visit(context, &key);
+        if (uuid_is_zero(&key.entry.session) || !slice_take_prefix(&key.name, members)) {
+            continue;
         }
+        if (!session_find(txn, &key.entry.session, &key.session)) {
+            break;
+        }
+        visit(context, &key);
     }
     kv_scan_end(&scan);
-    return store_ignore_missing(rc);
 }
 
 struct slice patroni_facts_admit(struct patroni_facts *facts, struct slice value, size_t *records)
@@ -62,8 +62,8 @@ static bool is_from_other_cluster(struct slice body, const struct primary_tie *t
            patroni_identity_compare(&sender, prefix, SLICE_EMPTY) == PATRONI_MATCH_DIFFERENT;
 }
 
-int patroni_facts_add_checks(struct patroni_facts *facts, struct store_txn *txn,
-                             const struct primary_tie *tie, size_t *records)
+void patroni_facts_add_checks(struct patroni_facts *facts, struct store_txn *txn,
+                              const struct primary_tie *tie, size_t *records)
 {
     struct patroni_member_facts *report = patroni_facts_member(facts, tie->member);
     struct catalog_scan scan;
@@ -72,14 +72,10 @@ int patroni_facts_add_checks(struct patroni_facts *facts, struct store_txn *txn,
     /* A member that has moved leaves its instance behind. */
     if (report == NULL ||
         (report->value.size > 0 && !slice_equal_nocase(report->node, tie->node))) {
-        return STORE_OK;
+        return;
     }
-    int rc = catalog_checks_begin(&scan, txn, tie->node);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
+    catalog_checks_begin(&scan, txn, tie->node);
+    while (catalog_checks_next(&scan, &check)) {
         (*records)++;
         if (check.modify_index <= report->body_index ||
             !slice_equal_nocase(check.service_id, tie->service_id)) {
@@ -93,7 +89,6 @@ int patroni_facts_add_checks(struct patroni_facts *facts, struct store_txn *txn,
         }
     }
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
 }
 
 struct patroni_member_facts *patroni_facts_member(struct patroni_facts *facts, struct slice name)

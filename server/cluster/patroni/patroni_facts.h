@@ -3,7 +3,7 @@
 
 /* What the members of a Patroni cluster report in their keys and to their checks, and what that
  * shows about replication. The replicas' levels and the cluster's status both build on it.
- * Functions that return int return an enum store_error. Results borrow from the arguments. */
+ * Results borrow from the arguments. */
 
 #include "server/cluster/patroni/patroni_history.h"
 #include "server/state/patroni/patroni_read.h"
@@ -65,14 +65,14 @@ struct patroni_member_key {
 };
 /* Visits the held member keys of the cluster with this prefix. Adds its work to `*records`, as the
  * next functions do. */
-int patroni_members_visit(struct store_txn *txn, struct slice prefix,
-                          void (*visit)(void *context, const struct patroni_member_key *key),
-                          void *context, size_t *records);
+void patroni_members_visit(struct store_txn *txn, struct slice prefix,
+                           void (*visit)(void *context, const struct patroni_member_key *key),
+                           void *context, size_t *records);
 /* Returns the value of a key. If it is too large, sets facts->too_large and returns nothing. */
 struct slice patroni_facts_admit(struct patroni_facts *facts, struct slice value, size_t *records);
 /* Adds what the checks of a tied instance show about its member. */
-int patroni_facts_add_checks(struct patroni_facts *facts, struct store_txn *txn,
-                             const struct primary_tie *tie, size_t *records);
+void patroni_facts_add_checks(struct patroni_facts *facts, struct store_txn *txn,
+                              const struct primary_tie *tie, size_t *records);
 /* Returns the member's element of facts->reports, and adds it if necessary. If there are too many
  * members, sets facts->too_large and returns NULL. */
 struct patroni_member_facts *patroni_facts_member(struct patroni_facts *facts, struct slice name);

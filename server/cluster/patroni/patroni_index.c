@@ -52,7 +52,7 @@ static void entry_record(const struct patroni_index *index, struct store_txn *tx
     struct kv_entry key;
 
     if (!patroni_leader_key(patroni_entry_key(entry), &prefix) ||
-        patroni_get(txn, prefix, suffix, member, &key) != STORE_OK ||
+        !patroni_find(txn, prefix, suffix, member, &key) ||
         key.value.size > PATRONI_VALUE_BYTES_MAX) {
         return;
     }
@@ -63,19 +63,19 @@ static void entry_record(const struct patroni_index *index, struct store_txn *tx
     }
 }
 
-int patroni_index_add(struct patroni_index *index, struct slice leader_key)
+bool patroni_index_insert(struct patroni_index *index, struct slice leader_key)
 {
     if (leader_key.size == 0 || leader_key.size > PRIMARY_KEY_BYTES_MAX ||
         memchr(leader_key.data, '\0', leader_key.size) != NULL ||
         patroni_index_find(index, leader_key) != NULL) {
-        return STORE_OK;
+        return true;
     }
     if (index->count == index->capacity) {
         const size_t capacity = 2 * index->capacity + 16;
         void *entries = realloc((void *)index->entries, capacity * sizeof(struct patroni_entry *));
 
         if (entries == NULL) {
-            return STORE_ENOMEM;
+            return false;
         }
         index->entries = (struct patroni_entry **)entries;
         index->capacity = capacity;
@@ -84,18 +84,17 @@ int patroni_index_add(struct patroni_index *index, struct slice leader_key)
     const size_t at = patroni_index_after(index, leader_key);
 
     if (entry == NULL) {
-        return STORE_ENOMEM;
+        return false;
     }
     entry->key_size = leader_key.size;
     memcpy(entry->key, leader_key.data, leader_key.size);
     memmove((void *)&index->entries[at + 1], (void *)&index->entries[at],
             (index->count++ - at) * sizeof(struct patroni_entry *));
     index->entries[at] = entry;
-    return STORE_OK;
+    return true;
 }
 
-/* Discards the results of an entry. */
-static void entry_forget(struct patroni_index *index, struct patroni_entry *entry)
+void patroni_index_forget(struct patroni_index *index, struct patroni_entry *entry)
 {
     index->current_count -= entry->current;
     buffer_deinit(&entry->proposal);
@@ -116,7 +115,7 @@ static void index_remove(struct patroni_index *index, size_t position)
 {
     struct patroni_entry *entry = index->entries[position];
 
-    entry_forget(index, entry);
+    patroni_index_forget(index, entry);
     entry_unlink(index, entry);
     index->listed_count -= entry->listed;
     free(entry);
@@ -150,29 +149,28 @@ static uint32_t index_hash(const struct patroni_index *index, struct slice servi
     return (uint32_t)(hash ^ hash >> 32);
 }
 
-int patroni_index_depend(struct patroni_index *index, struct patroni_entry *entry,
-                         struct slice service)
+void patroni_index_depend(struct patroni_index *index, struct store_txn *txn,
+                          struct patroni_entry *entry, struct slice service)
 {
     const uint32_t hash = index_hash(index, service);
 
     for (size_t i = 0; i < entry->service_count; i++) {
         if (entry->services[i].link.hash == hash) {
-            return STORE_OK;
+            return;
         }
     }
     /* The services of one state always fit. There are more only if a worker has committed other
      * ties since the evaluation. The report of that change will make the entry outdated anyway. */
     if (entry->service_count == ARRAY_COUNT(entry->services)) {
-        return STORE_OK;
+        return;
     }
-    if (!hash_table_reserve(&index->services)) {
-        return STORE_ENOMEM;
+    if (!store_require_memory(txn, hash_table_reserve(&index->services))) {
+        return;
     }
     struct patroni_dependency *dependency = &entry->services[entry->service_count++];
 
     dependency->entry = entry;
     hash_table_insert(&index->services, &dependency->link, hash);
-    return STORE_OK;
 }
 
 void patroni_index_expire_at(struct patroni_index *index, struct patroni_entry *entry,
@@ -182,69 +180,73 @@ void patroni_index_expire_at(struct patroni_index *index, struct patroni_entry *
     index->expiring |= end_ms != 0;
 }
 
-static int entry_evaluate(struct patroni_index *index, struct store_txn *txn,
-                          struct patroni_entry *entry, size_t *records)
+static void entry_evaluate(struct patroni_index *index, struct store_txn *txn,
+                           struct patroni_entry *entry, size_t *records)
 {
     entry_record(index, txn, entry, SLICE_EMPTY); /* The key may be older than the entry. */
-    entry_forget(index, entry);
+    patroni_index_forget(index, entry);
     entry_unlink(index, entry);
-    const int rc = patroni_levels_evaluate(index, txn, entry, records);
-
-    entry->current = rc == STORE_OK;
+    patroni_levels_evaluate(index, txn, entry, records);
+    if (!store_ok(txn)) {
+        patroni_index_forget(index, entry);
+        return;
+    }
+    entry->current = true;
+    index->current_count++;
     index->proposing |= entry->proposal.size > 0;
-    index->current_count += entry->current;
-    return rc;
 }
 
-static void entry_on_former(void *context, const struct claim *claim)
+static void note_former(void *context, const struct claim *claim)
 {
-    struct patroni_entry *entry = context;
+    bool *found = context;
 
     (void)claim;
-    entry->listed = true;
+    *found = true;
 }
 
-/* Lists a new cluster. Returns STORE_ENOTFOUND if it must be ignored. */
-static int entry_list(struct patroni_index *index, struct store_txn *txn,
-                      struct patroni_entry *entry)
+/* Returns true if a new cluster may be listed. One with a former primary is never ignored. */
+static bool index_admits(const struct patroni_index *index, struct store_txn *txn,
+                         struct slice leader_key)
 {
-    int rc = STORE_OK;
+    bool has_former = false;
 
-    entry->listed = index->listed_count < index->listed_max;
-    if (!entry->listed) {
-        rc = patroni_search_formers(txn, patroni_entry_key(entry), entry_on_former, entry);
+    if (index->listed_count < index->listed_max) {
+        return true;
     }
-    index->listed_count += entry->listed;
-    if (rc == STORE_OK && !entry->listed) {
-        index->overflowed = true;
-        return STORE_ENOTFOUND;
-    }
-    return rc;
+    patroni_search_formers(txn, leader_key, note_former, &has_former);
+    return has_former;
 }
 
-int patroni_index_refresh(struct patroni_index *index, struct store_txn *txn, size_t position,
-                          size_t *records)
+bool patroni_index_make_current(struct patroni_index *index, struct store_txn *txn, size_t position,
+                                size_t *records)
 {
     struct patroni_entry *entry = index->entries[position];
+    const struct slice key = patroni_entry_key(entry);
 
     if (entry->current) {
-        return STORE_OK;
+        return store_ok(txn);
     }
-    int rc = patroni_search_confirm(txn, patroni_entry_key(entry), records);
+    const bool exists = patroni_search_is_cluster(txn, key, records);
+    const bool listed = exists && (entry->listed || index_admits(index, txn, key));
 
-    if (rc == STORE_OK && !entry->listed) {
-        rc = entry_list(index, txn, entry);
+    /* An error looks like a removed cluster, whose history would be lost. */
+    if (!store_ok(txn)) {
+        return false;
     }
-    if (rc == STORE_OK) {
-        rc = entry_evaluate(index, txn, entry, records);
-    }
-    if (rc == STORE_ENOTFOUND) {
+    if (!listed) {
+        index->overflowed |= exists;
         if (entry->listed && index->overflowed) {
             index_restart_search(index, SEARCH_FORMER_PRIMARIES);
         }
         index_remove(index, position);
+        return false;
     }
-    return rc;
+    if (!entry->listed) {
+        entry->listed = true;
+        index->listed_count++;
+    }
+    entry_evaluate(index, txn, entry, records);
+    return entry->current;
 }
 
 /* --- following changes --- */
@@ -257,10 +259,10 @@ static bool index_touch(struct patroni_index *index, struct slice leader_key, bo
     struct patroni_entry *entry = patroni_index_find(index, leader_key);
 
     if (entry != NULL) {
-        entry_forget(index, entry);
+        patroni_index_forget(index, entry);
     } else if (creates && index->search_phase != SEARCH_UNUSED &&
                (index->count >= 2 * patroni_search_max(index) ||
-                patroni_index_add(index, leader_key) != STORE_OK)) {
+                !patroni_index_insert(index, leader_key))) {
         patroni_index_reset(index);
     }
     return entry != NULL || creates;
@@ -282,9 +284,10 @@ static void index_record(const struct patroni_index *index, struct slice prefix,
     struct patroni_entry *entry =
         patroni_index_find(index, patroni_key(&key, prefix, PATRONI_LEADER, SLICE_EMPTY));
 
-    if (entry != NULL && store_read_begin(index->store, &txn) == STORE_OK) {
+    if (entry != NULL) {
+        store_read_begin(index->store, &txn);
         entry_record(index, &txn, entry, member);
-        store_read_end(&txn);
+        store_read_abort(&txn); /* After an error, the history merely lacks this value. */
     }
 }
 
@@ -323,7 +326,7 @@ static bool index_touch_service(struct patroni_index *index, struct slice servic
     const bool touched = link != NULL || index->current_count < index->count;
 
     for (; link != NULL; link = hash_table_find_next(link)) {
-        entry_forget(index, CONTAINER_OF(link, struct patroni_dependency, link)->entry);
+        patroni_index_forget(index, CONTAINER_OF(link, struct patroni_dependency, link)->entry);
     }
     return touched;
 }
@@ -404,7 +407,7 @@ void patroni_index_observe(struct patroni_index *index, patroni_observer *observ
 void patroni_index_discard(struct patroni_index *index)
 {
     for (size_t i = 0; i < index->count; i++) {
-        entry_forget(index, index->entries[i]);
+        patroni_index_forget(index, index->entries[i]);
     }
     index->changed = true;
 }
@@ -429,14 +432,15 @@ static void index_sweep(struct patroni_index *index, struct store_txn *txn)
         index->sweep_at = 0;
         index->sweep_due_ms = index->now_ms + SWEEP_MS;
     }
-    while (index->sweep_at < index->count && records < SWEEP_RECORDS) {
+    while (index->sweep_at < index->count && records < SWEEP_RECORDS && store_ok(txn)) {
         records++;
-        const int rc = patroni_index_refresh(index, txn, index->sweep_at, &records);
+        const bool current = patroni_index_make_current(index, txn, index->sweep_at, &records);
 
-        if (rc == STORE_OK && index->observe != NULL) {
+        if (current && index->observe != NULL) {
             index->observe(index->observe_context, txn, index->entries[index->sweep_at], &records);
         }
-        if (rc != STORE_ENOTFOUND) {
+        /* A cluster that always fails must not hold up the others. */
+        if (current || !store_ok(txn)) {
             index->sweep_at++;
         }
     }
@@ -454,7 +458,7 @@ static void index_expire(struct patroni_index *index)
         if (entry->expires_ms > index->now_ms) {
             expiring = true;
         } else if (entry->expires_ms != 0) {
-            entry_forget(index, entry);
+            patroni_index_forget(index, entry);
         }
     }
     index->expiring = expiring;
@@ -470,17 +474,17 @@ void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms)
 
     index->now_ms += elapsed_ms;
     index_expire(index);
-    /* The next scan reports an error. */
-    if ((index->search_phase == SEARCH_DONE && index->current_count == index->count) ||
-        store_read_begin(index->store, &txn) != STORE_OK) {
+    if (index->search_phase == SEARCH_DONE && index->current_count == index->count) {
         return;
     }
+    store_read_begin(index->store, &txn);
     if (index->search_phase == SEARCH_DONE) {
         index_sweep(index, &txn);
     } else {
-        (void)patroni_search_step(index, &txn, &(size_t){0}); /* The next tick tries again. */
+        patroni_search_step(index, &txn, &(size_t){0});
     }
-    store_read_end(&txn);
+    store_read_abort(
+        &txn); /* Both have asked store_ok, and a later tick repeats what has failed. */
 }
 
 void patroni_index_disturb(struct patroni_index *index, uint64_t elapsed_ms)
@@ -488,7 +492,7 @@ void patroni_index_disturb(struct patroni_index *index, uint64_t elapsed_ms)
     index->disturbed_ms = index->now_ms + elapsed_ms;
     for (size_t i = 0; index->proposing && i < index->count; i++) {
         if (index->entries[i]->proposal.size > 0) {
-            entry_forget(index, index->entries[i]);
+            patroni_index_forget(index, index->entries[i]);
         }
     }
     index->proposing = false;
@@ -513,17 +517,20 @@ int patroni_index_version(struct patroni_index *index, uint64_t *version)
 {
     struct store_txn txn;
     uint64_t term, applied;
-    int rc = STORE_OK;
 
-    if (index->changed && (rc = store_read_begin(index->store, &txn)) == STORE_OK) {
-        if ((rc = store_applied_get(&txn, &term, &applied)) == STORE_OK) {
-            /* The applied index alone may not have grown: a worker commits its command before the
-             * event loop reports the command's changes. */
-            index->version = applied > index->version ? applied : index->version + 1;
-            index->changed = false;
+    if (index->changed) {
+        store_read_begin(index->store, &txn);
+        store_applied_get(&txn, &term, &applied);
+        const int rc = store_read_end(&txn);
+
+        if (rc != STORE_OK) {
+            return rc;
         }
-        store_read_end(&txn);
+        /* The applied index alone may not have grown: a worker commits its command before the event
+         * loop reports the command's changes. */
+        index->version = applied > index->version ? applied : index->version + 1;
+        index->changed = false;
     }
     *version = index->version;
-    return rc;
+    return STORE_OK;
 }

@@ -4,7 +4,9 @@
 /* Each server's index of the Patroni clusters. It follows the changes of the store, keeps each
  * cluster's history, and evaluates the replicas' levels. An observer can cache a result in each
  * entry. Use the index only from the event loop, and change its fields only through its functions.
- * Functions that return int return an enum store_error. */
+ *
+ * Nothing from a failed transaction enters the index. The entry stays outdated instead, so that the
+ * next sweep evaluates it again. */
 
 #include "kv/util/hash_table.h"
 #include "kv/watch.h"
@@ -122,19 +124,22 @@ int patroni_index_version(struct patroni_index *index, uint64_t *version);
 size_t patroni_index_after(const struct patroni_index *index, struct slice key);
 /* Returns the entry of a leader key, or NULL. */
 struct patroni_entry *patroni_index_find(const struct patroni_index *index, struct slice key);
-/* Adds an entry for `leader_key`, unless it has one or cannot be a leader key. */
-int patroni_index_add(struct patroni_index *index, struct slice leader_key);
+/* Adds an entry for `leader_key`, unless it has one or cannot be a leader key. Returns false if
+ * memory runs out. */
+bool patroni_index_insert(struct patroni_index *index, struct slice leader_key);
+/* Makes the entry outdated, and keeps its history. */
+void patroni_index_forget(struct patroni_index *index, struct patroni_entry *entry);
 /* Empties the index, so that the next scan searches for the clusters again. */
 void patroni_index_reset(struct patroni_index *index);
 /* Makes every entry outdated, and keeps the histories. */
 void patroni_index_discard(struct patroni_index *index);
-/* Makes the entry at `position` current. Adds its work to `*records`. Returns STORE_ENOTFOUND if it
- * has removed the entry. */
-int patroni_index_refresh(struct patroni_index *index, struct store_txn *txn, size_t position,
-                          size_t *records);
+/* Makes the entry at `position` current. Adds its work to `*records`. Returns false if it has
+ * removed the entry, or if the transaction has failed, which removes nothing. */
+bool patroni_index_make_current(struct patroni_index *index, struct store_txn *txn, size_t position,
+                                size_t *records);
 /* Lets a change of the service with this name make the entry outdated. */
-int patroni_index_depend(struct patroni_index *index, struct patroni_entry *entry,
-                         struct slice service);
+void patroni_index_depend(struct patroni_index *index, struct store_txn *txn,
+                          struct patroni_entry *entry, struct slice service);
 /* Makes the entry outdated at `end_ms` on the index's clock, unless that is 0. */
 void patroni_index_expire_at(struct patroni_index *index, struct patroni_entry *entry,
                              uint64_t end_ms);
@@ -143,19 +148,19 @@ void patroni_index_expire_at(struct patroni_index *index, struct patroni_entry *
 
 /* Evaluates the levels of the cluster's replicas, and fills the empty entry->proposal if they have
  * changed. Adds its work to `*records`. */
-int patroni_levels_evaluate(struct patroni_index *index, struct store_txn *txn,
-                            struct patroni_entry *entry, size_t *records);
+void patroni_levels_evaluate(struct patroni_index *index, struct store_txn *txn,
+                             struct patroni_entry *entry, size_t *records);
 
 /* --- patroni_search.c --- */
 
-/* Returns 0 if `leader_key` belongs to a cluster, and otherwise STORE_ENOTFOUND or an error. The
- * rules are in docs/reference/patroni-status.md#which-clusters-are-found. Adds its work to
- * `*records`. */
-int patroni_search_confirm(struct store_txn *txn, struct slice leader_key, size_t *records);
+/* Returns true if `leader_key` belongs to a cluster. The rules are in
+ * docs/reference/patroni-status.md#which-clusters-are-found. Adds its work to `*records`. */
+bool patroni_search_is_cluster(struct store_txn *txn, struct slice leader_key, size_t *records);
 /* Visits the members of a cluster that may accept writes without holding its lock. */
-int patroni_search_formers(struct store_txn *txn, struct slice leader_key,
-                           void (*visit)(void *context, const struct claim *claim), void *context);
-/* Does one step of the search that fills the index. Adds its work to `*records`. */
-int patroni_search_step(struct patroni_index *index, struct store_txn *txn, size_t *records);
+void patroni_search_formers(struct store_txn *txn, struct slice leader_key,
+                            void (*visit)(void *context, const struct claim *claim), void *context);
+/* Does one step of the search that fills the index. Adds its work to `*records`. If the
+ * transaction fails, the next call repeats the step. */
+void patroni_search_step(struct patroni_index *index, struct store_txn *txn, size_t *records);
 
 #endif

@@ -28,7 +28,7 @@ static void reading_add_member(void *context, const struct patroni_member_key *k
     }
 }
 
-static int reading_add_keys(struct reading *reading)
+static void reading_add_keys(struct reading *reading)
 {
     struct patroni_facts *facts = &reading->facts;
     const struct slice suffixes[] = {PATRONI_CONFIG, PATRONI_STATUS, PATRONI_SYNC,
@@ -37,73 +37,53 @@ static int reading_add_keys(struct reading *reading)
     struct kv_entry entry;
 
     for (size_t i = 0; i < ARRAY_COUNT(values); i++) {
-        const int rc = patroni_get(reading->txn, reading->prefix, suffixes[i], SLICE_EMPTY, &entry);
-
-        if (rc == STORE_OK) {
+        if (patroni_find(reading->txn, reading->prefix, suffixes[i], SLICE_EMPTY, &entry)) {
             *values[i] = patroni_facts_admit(facts, entry.value, &reading->records);
-        } else if (rc != STORE_ENOTFOUND) {
-            return rc;
         }
     }
-    return patroni_members_visit(reading->txn, reading->prefix, reading_add_member, reading,
-                                 &reading->records);
+    patroni_members_visit(reading->txn, reading->prefix, reading_add_member, reading,
+                          &reading->records);
 }
 
 /* Adds the checks of the tied instances, among which is the holder's. Any service can declare any
  * leader key, so a declared tie counts only while its member runs. */
-static int reading_add_ties(struct reading *reading)
+static void reading_add_ties(struct reading *reading)
 {
     struct primary_scan scan;
     struct primary_tie tie;
-    int rc = primary_scan_cluster(&scan, reading->txn, reading->leader_key);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while (rc == STORE_OK && (rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+    primary_scan_cluster(&scan, reading->txn, reading->leader_key);
+    while (primary_scan_next(&scan, &tie)) {
         if ((tie.flags & (PRIMARY_DECLARED | PRIMARY_LIVE)) == PRIMARY_DECLARED) {
             continue;
         }
-        rc = patroni_facts_add_checks(&reading->facts, reading->txn, &tie, &reading->records);
-        if (rc == STORE_OK && reading->entry->service_count < PATRONI_SERVICES_MAX) {
-            rc = patroni_index_depend(reading->index, reading->entry, tie.service);
+        patroni_facts_add_checks(&reading->facts, reading->txn, &tie, &reading->records);
+        if (reading->entry->service_count < PATRONI_SERVICES_MAX) {
+            patroni_index_depend(reading->index, reading->txn, reading->entry, tie.service);
         }
     }
     primary_scan_end(&scan);
-    return store_ignore_missing(rc);
 }
 
-static int reading_add_reader(void *context, const struct primary_tie *tie, bool opted_in)
+static void reading_add_readers(struct reading *reading)
 {
-    struct reading *reading = context;
-    struct patroni_member_facts *report = patroni_facts_member(&reading->facts, tie->member);
-    int rc = STORE_OK;
+    struct readers_scan scan;
+    struct primary_tie tie;
 
-    reading->has_readers = true;
-    /* A service from a file may have the only checks that call Patroni's REST API. */
-    if (opted_in) {
-        rc = patroni_facts_add_checks(&reading->facts, reading->txn, tie, &reading->records);
-    }
-    if (rc == STORE_OK && report != NULL && !report->serves) {
-        rc = readers_instance_serves(reading->txn, tie, opted_in, &report->serves);
-    }
-    return rc;
-}
+    readers_scan_begin(&scan, reading->txn, reading->leader_key);
+    while (readers_scan_next(&scan, &tie)) {
+        struct patroni_member_facts *report = patroni_facts_member(&reading->facts, tie.member);
 
-static int reading_run(struct reading *reading)
-{
-    int rc = readers_holder_get(reading->txn, reading->leader_key, &reading->facts.holder);
-
-    if (rc == STORE_OK) {
-        rc = reading_add_keys(reading);
+        reading->has_readers = true;
+        /* A service from a file may have the only checks that call Patroni's REST API. */
+        if (scan.opted_in) {
+            patroni_facts_add_checks(&reading->facts, reading->txn, &tie, &reading->records);
+        }
+        if (report != NULL && !report->serves) {
+            report->serves = readers_instance_serves(reading->txn, &tie, scan.opted_in);
+        }
     }
-    if (rc == STORE_OK) {
-        rc = reading_add_ties(reading);
-    }
-    if (rc == STORE_OK) {
-        rc = readers_visit(reading->txn, reading->leader_key, reading_add_reader, reading);
-    }
-    return rc;
+    readers_scan_end(&scan);
 }
 
 /* Returns true if the lists have the same elements. Their order follows the member keys. */
@@ -119,39 +99,38 @@ static bool lists_agree(struct slice a, struct slice b)
     return a.size == b.size;
 }
 
-static int reading_propose(const struct reading *reading)
+static void reading_propose(const struct reading *reading)
 {
+    struct store_txn *txn = reading->txn;
     struct patroni_entry *entry = reading->entry;
-    struct patroni_lag_input input = {.facts = &reading->facts,
-                                      .history = &entry->lag,
-                                      .disturbed_ms = reading->index->disturbed_ms,
-                                      .wall_ms = wall_now_ms()};
+    const struct patroni_lag_input input = {.facts = &reading->facts,
+                                            .history = &entry->lag,
+                                            .list = readers_list_get(txn, reading->leader_key),
+                                            .disturbed_ms = reading->index->disturbed_ms,
+                                            .wall_ms = wall_now_ms()};
     struct buffer list = {0};
     uint64_t expires_ms = 0;
-    int rc = readers_list_get(reading->txn, reading->leader_key, &input.list);
 
-    if (rc != STORE_OK) {
-        return rc;
+    /* Incomplete facts would stay in the history, and would affect later proposals. */
+    if (!store_ok(txn)) {
+        return;
     }
     patroni_lag_evaluate(&input, &list, &expires_ms);
     patroni_index_expire_at(reading->index, entry, expires_ms);
     const struct readers_finding finding = {.leader_key = reading->leader_key,
                                             .holder = reading->facts.holder,
-                                            .list = buffer_slice(&list)};
+                                            .list = store_bytes(txn, &list)};
 
-    if (!list.failed && !lists_agree(finding.list, input.list) &&
+    if (store_ok(txn) && !lists_agree(finding.list, input.list) &&
         readers_list_valid(finding.list)) {
         command_encode_readers(&entry->proposal, &finding);
-    }
-    if (list.failed || entry->proposal.failed) {
-        rc = STORE_ENOMEM;
+        store_require_memory(txn, !entry->proposal.failed);
     }
     buffer_deinit(&list);
-    return rc;
 }
 
-int patroni_levels_evaluate(struct patroni_index *index, struct store_txn *txn,
-                            struct patroni_entry *entry, size_t *records)
+void patroni_levels_evaluate(struct patroni_index *index, struct store_txn *txn,
+                             struct patroni_entry *entry, size_t *records)
 {
     struct reading reading = {.index = index,
                               .entry = entry,
@@ -160,13 +139,14 @@ int patroni_levels_evaluate(struct patroni_index *index, struct store_txn *txn,
                               .facts = {.history = &entry->history, .now_ms = index->now_ms}};
 
     if (index->outdated || !patroni_leader_key(reading.leader_key, &reading.prefix)) {
-        return STORE_OK;
+        return;
     }
-    const int rc = reading_run(&reading);
-
+    reading.facts.holder = readers_holder_get(txn, reading.leader_key);
+    reading_add_keys(&reading);
+    reading_add_ties(&reading);
+    reading_add_readers(&reading);
     *records += reading.records;
-    if (rc != STORE_OK || !reading.has_readers) {
-        return rc;
+    if (reading.has_readers) {
+        reading_propose(&reading);
     }
-    return reading_propose(&reading);
 }

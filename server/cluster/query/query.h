@@ -49,15 +49,17 @@ struct query_client {
     struct buffer *unknown_token;
 };
 /* Appends the result of the prepared query `name` (kv/catalog/query_result.h), or nothing if there
- * is no such query. Any thread may call this function. Returns 0 or a store error. */
-int query_select(struct store_txn *txn, const struct query_site *site,
-                 const struct query_client *client, struct slice name, struct buffer *out);
+ * is no such query. Any thread may call this function. */
+void query_select(struct store_txn *txn, const struct query_site *site,
+                  const struct query_client *client, struct slice name, struct buffer *out);
 
 /* --- The steps of an execution --- */
 
+/* The reasons for which an execution is refused. */
 enum {
-    QUERY_EFAILED = -851, /* The query cannot be executed; query_run.err has the reason. */
-    QUERY_ETOKEN = -852,  /* The token that applies does not exist. */
+    QUERY_EFAILED = -851,  /* The query cannot be executed; query_run.err has the reason. */
+    QUERY_ETOKEN = -852,   /* The token that applies does not exist. */
+    QUERY_EUNKNOWN = -853, /* No query has that ID or name. */
 };
 
 /* One execution of a query. Set the first two members and zero the rest. Free it with
@@ -75,32 +77,31 @@ struct query_run {
     struct catalog_health checks;
     struct buffer filled, found;
 };
-/* Sets run->query to the query for an ID or name. Returns 0, QUERY_EFAILED or a store error, which
- * is STORE_ENOTFOUND if there is no such query. */
-int query_run_find(struct query_run *run, struct slice name);
-/* Sets run->query to a copy of `query`. Returns 0, QUERY_EFAILED if it is too large, or
- * STORE_ENOMEM. */
+/* Sets run->query to the query for an ID or name. Returns 0, QUERY_EUNKNOWN or QUERY_EFAILED. */
+int query_run_resolve(struct query_run *run, struct slice name);
+/* Sets run->query to a copy of `query`. Returns 0, or QUERY_EFAILED if it is too large. */
 int query_run_copy(struct query_run *run, const struct query *query);
 /* Chooses the permissions that apply, which are those of the query's token or else of `caller`. The
- * caller's permissions are borrowed until query_run_deinit. Returns 0, QUERY_ETOKEN or a store
- * error. */
-int query_run_authorize(struct query_run *run, const struct caller *caller);
+ * caller's permissions are borrowed until query_run_deinit. Returns false if the token that applies
+ * does not exist. */
+bool query_run_find_permissions(struct query_run *run, const struct caller *caller);
 /* Reads the next instance from a scan of run->query.service (catalog_instances_begin). Sets
  * `*selected` if the query selects it and the permissions show it. Its coordinate is then set if
- * `locate` is true. Returns 0 or a store error, which is STORE_ENOTFOUND at the end. */
-int query_run_next(struct query_run *run, struct catalog_scan *scan, bool locate,
-                   struct query_instance *instance, bool *selected);
+ * `locate` is true. Returns false at the end. */
+bool query_run_next(struct query_run *run, struct catalog_scan *scan, bool locate,
+                    struct query_instance *instance, bool *selected);
 /* Like query_run_next, but keeps a selected instance for query_run_put_result. */
-int query_run_collect(struct query_run *run, const struct query_client *client,
-                      struct catalog_scan *scan);
+bool query_run_collect_next(struct query_run *run, const struct query_client *client,
+                            struct catalog_scan *scan);
 /* Packs the datacenters to which run->query fails over into `list`, and returns them. */
 struct strings query_run_failover(const struct query_run *run, struct buffer *list);
-/* Appends the query_result with the instances that query_run_collect has kept. `authorized` is
- * false if query_run_authorize has returned QUERY_ETOKEN. Returns 0 or a store error. */
-int query_run_put_result(struct query_run *run, const struct query_client *client, bool authorized,
-                         struct buffer *out);
+/* Appends the query_result with the instances that query_run_collect_next has kept. `authorized` is
+ * the result of query_run_find_permissions. */
+void query_run_put_result(struct query_run *run, const struct query_client *client, bool authorized,
+                          struct buffer *out);
 /* Returns the secret to send to other datacenters. That is the query's token, or `secret` if the
- * query has none. Returns an empty slice if the chosen token is local. */
+ * query has none. Returns an empty slice if the chosen token is local. Ask the transaction before
+ * sending the request. */
 struct slice query_run_token(const struct query_run *run, struct slice secret);
 void query_run_deinit(struct query_run *run);
 

@@ -5,7 +5,7 @@
 #include "server/cluster/acl/acl_lookup.h"
 #include "server/config/config.h"
 
-static bool queries_execute(void *context, struct store_txn *txn, const struct caller *caller,
+static void queries_execute(void *context, struct store_txn *txn, const struct caller *caller,
                             struct slice name, struct slice address, struct buffer *out)
 {
     struct query_dns *queries = context;
@@ -23,9 +23,10 @@ static bool queries_execute(void *context, struct store_txn *txn, const struct c
         site.others.packed = buffer_slice(&names);
     }
     (void)pthread_mutex_unlock(&queries->lock);
-    const bool ok = !names.failed && query_select(txn, &site, &client, name, out) == STORE_OK;
-
-    if (unknown.size > 0) {
+    if (store_require_memory(txn, !names.failed)) {
+        query_select(txn, &site, &client, name, out);
+    }
+    if (store_ok(txn) && unknown.size > 0) {
         (void)pthread_mutex_lock(&queries->lock);
         buffer_deinit(&queries->unknown_token);
         queries->unknown_token = unknown;
@@ -34,7 +35,6 @@ static bool queries_execute(void *context, struct store_txn *txn, const struct c
         buffer_deinit(&unknown); /* An empty buffer can own memory too. */
     }
     buffer_deinit(&names);
-    return ok;
 }
 
 void query_dns_refresh(struct query_dns *queries)

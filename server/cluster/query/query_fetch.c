@@ -100,7 +100,7 @@ static void fetch_send(struct query_fetch *fetch, const struct query_fetch_optio
     http_path_escape(&target, run->query.service);
     buffer_printf(&target, "?level=%d%s", FEATURE_LEVEL_MAX, want->stale ? "&stale" : "");
     request.target = buffer_slice(&target);
-    if (!target.failed && !fetch->query.failed) {
+    if (store_ok(run->txn) && !target.failed && !fetch->query.failed) {
         fetch->call = router_call(options->router, datacenter, &request, fetch_on_response, fetch);
     }
     buffer_deinit(&target);
@@ -116,23 +116,24 @@ static bool has_leader(const struct query_fetch_options *options)
     return freshness.known_leader;
 }
 
-/* Sets fetch->call, unless the key may be of a query that this server has not applied yet. */
+/* Sets fetch->call, unless the key may be of a query that this server has not applied yet, or the
+ * transaction fails. */
 static void fetch_start(struct query_fetch *fetch, const struct query_fetch_options *options,
                         struct query_run *run, const struct query_fetch_request *want)
 {
     struct query_failover_key key;
     struct buffer failover = {0};
-    uint64_t index;
 
-    if (!query_failover_key_parse(want->key, &key) ||
-        store_index_get(run->txn, QUERY_INDEX, &index) != STORE_OK) {
+    if (!query_failover_key_parse(want->key, &key)) {
         return;
     }
+    const uint64_t index = store_index_get(run->txn, QUERY_INDEX);
+
     /* The query's token must not be sent to a datacenter that the query does not name. */
-    if (query_run_find(run, key.name) == STORE_OK && run->query.modify_index == key.version &&
+    if (query_run_resolve(run, key.name) == 0 && run->query.modify_index == key.version &&
         strings_contain(query_run_failover(run, &failover), key.datacenter)) {
         fetch_send(fetch, options, run, key.datacenter, want);
-    } else if (index >= key.version || has_leader(options)) {
+    } else if (store_ok(run->txn) && (index >= key.version || has_leader(options))) {
         /* A call to no datacenter fails in the next loop iteration, which defers the callback. */
         fetch->gone = true;
         fetch->call =
@@ -153,11 +154,12 @@ struct query_fetch *query_fetch_start(const struct query_fetch_options *options,
     struct store_txn txn;
     struct query_run run = {.txn = &txn, .site = &site};
 
-    if (fetch != NULL && store_read_begin(options->store, &txn) == STORE_OK) {
+    if (fetch != NULL) {
         fetch->done = done;
         fetch->context = context;
+        store_read_begin(options->store, &txn);
         fetch_start(fetch, options, &run, want);
-        store_read_end(&txn);
+        store_read_abort(&txn); /* fetch_start has asked it before sending anything. */
     }
     query_run_deinit(&run);
     buffer_deinit(&names);

@@ -30,35 +30,40 @@ struct query_site query_site_get(const struct config *config, const struct route
                                 : strings_from_packed(buffer_slice(names), (uint32_t)count - 1)};
 }
 
-int query_run_find(struct query_run *run, struct slice name)
+/* Sets run->query to the query in run->filled. Returns 0, or QUERY_EFAILED with `too_large`. */
+static int run_decode_filled(struct query_run *run, const char *too_large)
+{
+    if (!query_decode(store_bytes(run->txn, &run->filled), &run->query)) {
+        return errmsg_set(&run->err, QUERY_EFAILED, "%s", too_large);
+    }
+    return 0;
+}
+
+int query_run_resolve(struct query_run *run, struct slice name)
 {
     bool by_id;
-    const int rc = query_find(run->txn, name, &run->query, &by_id);
 
-    if (rc != STORE_OK || !query_is_template(&run->query)) {
-        return rc;
+    if (!query_resolve(run->txn, name, &run->query, &by_id)) {
+        return QUERY_EUNKNOWN;
+    }
+    if (!query_is_template(&run->query)) {
+        return 0;
     }
     if (by_id) {
         return errmsg_set(&run->err, QUERY_EFAILED,
                           "prepared query templates can only be resolved up by name, not by ID");
     }
     if (!query_template_fill(&run->filled, &run->query, name, &run->err)) {
+        store_require_memory(run->txn, !run->filled.failed);
         return QUERY_EFAILED;
     }
-    return query_decode(buffer_slice(&run->filled), &run->query)
-               ? STORE_OK
-               : errmsg_set(&run->err, QUERY_EFAILED, "the filled-in template is too large");
+    return run_decode_filled(run, "the filled-in template is too large");
 }
 
 int query_run_copy(struct query_run *run, const struct query *query)
 {
     query_encode(&run->filled, query);
-    if (run->filled.failed) {
-        return STORE_ENOMEM;
-    }
-    return query_decode(buffer_slice(&run->filled), &run->query)
-               ? STORE_OK
-               : errmsg_set(&run->err, QUERY_EFAILED, "the query is too large");
+    return run_decode_filled(run, "the query is too large");
 }
 
 void query_run_deinit(struct query_run *run)
@@ -71,68 +76,55 @@ void query_run_deinit(struct query_run *run)
 
 /* --- instances --- */
 
-int query_run_authorize(struct query_run *run, const struct caller *caller)
+bool query_run_find_permissions(struct query_run *run, const struct caller *caller)
 {
     run->caller = *caller;
     run->caller.denial = NULL; /* It would keep a pointer to this copy. */
     if (caller->unrestricted) {
-        return STORE_OK;
+        return true;
     }
     if (run->query.token.size > 0) {
-        const int rc = acl_resolve(run->txn, run->query.token, run->site->datacenter,
-                                   run->site->allow, wall_now_ms(), &run->permissions);
-
-        if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
-            return rc;
-        }
+        run->permissions = acl_resolve(run->txn, run->query.token, run->site->datacenter,
+                                       run->site->allow, wall_now_ms());
         run->caller = (struct caller){.permissions = run->permissions};
     }
-    return run->caller.permissions == NULL ? QUERY_ETOKEN : STORE_OK;
+    return run->caller.permissions != NULL;
 }
 
-/* Sets `*selected` if the query selects the instance, and then also the instance's weight. */
-static int run_consider(const struct query_run *run, struct catalog_health *checks,
-                        struct query_instance *instance, bool *selected)
+/* Returns true if the query selects the instance, and then also sets the instance's weight. */
+static bool run_selects(struct query_run *run, struct query_instance *instance)
 {
+    const struct instance_view view = instance_view_get(run->txn, &instance->service);
     struct query_health health = {0};
     const struct catalog_check *check;
-    struct instance_view view;
-    int rc = instance_view_get(run->txn, &instance->service, &view);
 
-    *selected = false;
-    if (rc != STORE_OK || !query_matches(&run->query, &instance->node, &instance->service, &view) ||
-        (rc = catalog_health_begin(checks, run->txn, instance->node.name, instance->service.id)) !=
-            STORE_OK) {
-        return rc;
+    if (!query_matches(&run->query, &instance->node, &instance->service, &view)) {
+        return false;
     }
-    while ((check = catalog_health_next(checks)) != NULL) {
+    catalog_health_begin(&run->checks, run->txn, instance->node.name, instance->service.id);
+    while ((check = catalog_health_next(&run->checks)) != NULL) {
         query_health_add(&health, &run->query, &view, check);
     }
     instance->weight = query_health_weight(&health, &instance->service);
-    *selected = !health.excluded;
-    return STORE_OK;
+    return !health.excluded;
 }
 
-int query_run_next(struct query_run *run, struct catalog_scan *scan, bool locate,
-                   struct query_instance *instance, bool *selected)
+bool query_run_next(struct query_run *run, struct catalog_scan *scan, bool locate,
+                    struct query_instance *instance, bool *selected)
 {
-    const int rc = catalog_instances_next(scan, &instance->service, &instance->node);
-
     *selected = false;
-    if (rc != STORE_OK) {
-        return rc;
+    if (!catalog_instances_next(scan, &instance->service, &instance->node)) {
+        return false;
     }
     if (!caller_sees(&run->caller, instance->node.name, instance->service.name)) {
         run->hidden = true;
-        return STORE_OK;
+    } else if (run_selects(run, instance)) {
+        *selected = true;
+        instance->located =
+            locate && coordinate_find(run->txn, instance->node.name, &instance->coordinate);
+        run->count++;
     }
-    const int considered = run_consider(run, &run->checks, instance, selected);
-
-    instance->located =
-        *selected && locate &&
-        coordinate_get(run->txn, instance->node.name, &instance->coordinate) == STORE_OK;
-    run->count += *selected;
-    return considered;
+    return true;
 }
 
 /* --- other datacenters --- */
@@ -166,13 +158,9 @@ struct strings query_run_failover(const struct query_run *run, struct buffer *li
 
 struct slice query_run_token(const struct query_run *run, struct slice secret)
 {
-    struct acl_record token;
+    const struct slice chosen = run->query.token.size > 0 ? run->query.token : secret;
 
-    secret = run->query.token.size > 0 ? run->query.token : secret;
-    return !acl_secret_valid(secret) ||
-                   (acl_identify(run->txn, secret, &token) == STORE_OK && token.local)
-               ? SLICE_EMPTY
-               : secret;
+    return acl_secret_valid(chosen) && acl_may_travel(run->txn, chosen) ? chosen : SLICE_EMPTY;
 }
 
 /* --- results for DNS --- */
@@ -183,7 +171,7 @@ static void origins_add(struct strings *origins, struct buffer *packed, struct s
     struct coordinate coordinate;
     struct buffer encoded = {0};
 
-    if (coordinate_get(txn, node->name, &coordinate) == STORE_OK) {
+    if (coordinate_find(txn, node->name, &coordinate)) {
         coordinate_encode(&encoded, &coordinate);
     }
     packed->failed |= encoded.failed;
@@ -195,29 +183,24 @@ static void origins_add(struct strings *origins, struct buffer *packed, struct s
 
 /* Sets result->origins, which borrows from `packed`. A client agent gets every node that the token
  * may see, so that it can sort for any client without asking again. */
-static int run_origins(const struct query_run *run, const struct caller *caller,
-                       struct slice address, struct query_result *result, struct buffer *packed)
+static void run_origins(const struct query_run *run, const struct caller *caller,
+                        struct slice address, struct query_result *result, struct buffer *packed)
 {
     struct catalog_node node = {.name = result->near, .address = SLICE_EMPTY};
     struct catalog_scan scan;
 
     if (!slice_equal(result->near, QUERY_NEAR_IP)) {
         origins_add(&result->origins, packed, run->txn, &node);
-        return STORE_OK;
+        return;
     }
-    int rc = catalog_nodes_begin(&scan, run->txn);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = catalog_nodes_next(&scan, &node)) == STORE_OK) {
+    catalog_nodes_begin(&scan, run->txn);
+    while (catalog_nodes_next(&scan, &node)) {
         if ((address.size == 0 || slice_equal(address, node.address)) &&
             caller_sees(caller, node.name, SLICE_EMPTY)) {
             origins_add(&result->origins, packed, run->txn, &node);
         }
     }
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
 }
 
 static struct slice run_near(const struct query_run *run, struct slice agent)
@@ -241,29 +224,29 @@ static struct query_result run_head(const struct query_run *run, struct slice ag
                                  .near = run_near(run, agent)};
 }
 
-int query_run_collect(struct query_run *run, const struct query_client *client,
-                      struct catalog_scan *scan)
+bool query_run_collect_next(struct query_run *run, const struct query_client *client,
+                            struct catalog_scan *scan)
 {
     struct query_instance instance;
     bool selected;
-    const int rc =
-        query_run_next(run, scan, run_near(run, client->agent).size > 0, &instance, &selected);
 
+    if (!query_run_next(run, scan, run_near(run, client->agent).size > 0, &instance, &selected)) {
+        return false;
+    }
     if (selected) {
         query_result_put_instance(&run->found, &instance);
     }
-    return rc;
+    return true;
 }
 
-int query_run_put_result(struct query_run *run, const struct query_client *client, bool authorized,
-                         struct buffer *out)
+void query_run_put_result(struct query_run *run, const struct query_client *client, bool authorized,
+                          struct buffer *out)
 {
     struct query_result result = run_head(run, client->agent);
     struct buffer failover = {0}, origins = {0};
-    int rc = STORE_OK;
 
     if (result.near.size > 0 && run->count > 1) {
-        rc = run_origins(run, &run->caller, client->address, &result, &origins);
+        run_origins(run, &run->caller, client->address, &result, &origins);
     }
     result.failed = !authorized;
     if (result.failed && client->unknown_token != NULL) {
@@ -275,43 +258,34 @@ int query_run_put_result(struct query_run *run, const struct query_client *clien
     out->failed |= failover.failed || origins.failed || run->found.failed;
     buffer_deinit(&failover);
     buffer_deinit(&origins);
-    return rc;
 }
 
 /* Executes run->query in one step, and appends its query_result. */
-static int run_whole(struct query_run *run, const struct query_client *client, struct buffer *out)
+static void run_whole(struct query_run *run, const struct query_client *client, struct buffer *out)
 {
+    const bool authorized = query_run_find_permissions(run, client->caller);
     struct catalog_scan scan;
-    int rc = query_run_authorize(run, client->caller);
 
-    if (rc == QUERY_ETOKEN) {
-        return query_run_put_result(run, client, false, out);
+    if (authorized) {
+        catalog_instances_begin(&scan, run->txn, run->query.service);
+        while (query_run_collect_next(run, client, &scan)) {
+        }
+        catalog_scan_end(&scan);
     }
-    if (rc != STORE_OK ||
-        (rc = catalog_instances_begin(&scan, run->txn, run->query.service)) != STORE_OK) {
-        return rc;
-    }
-    do {
-        rc = query_run_collect(run, client, &scan);
-    } while (rc == STORE_OK);
-    catalog_scan_end(&scan);
-    return rc == STORE_ENOTFOUND ? query_run_put_result(run, client, true, out) : rc;
+    query_run_put_result(run, client, authorized, out);
 }
 
-int query_select(struct store_txn *txn, const struct query_site *site,
-                 const struct query_client *client, struct slice name, struct buffer *out)
+void query_select(struct store_txn *txn, const struct query_site *site,
+                  const struct query_client *client, struct slice name, struct buffer *out)
 {
     struct query_run run = {.txn = txn, .site = site};
-    int rc = query_run_find(&run, name);
+    const int refusal = query_run_resolve(&run, name);
 
-    if (rc == STORE_OK) {
-        rc = run_whole(&run, client, out);
-    } else if (rc == QUERY_EFAILED) {
+    if (refusal == 0) {
+        run_whole(&run, client, out);
+    } else if (refusal == QUERY_EFAILED) {
         query_result_put_head(out, &(struct query_result){.failed = true, .templated = true});
     }
     query_run_deinit(&run);
-    if (rc == STORE_OK || rc == STORE_ENOTFOUND || rc == QUERY_EFAILED) {
-        return out->failed ? STORE_ENOMEM : STORE_OK;
-    }
-    return rc;
+    store_require_memory(txn, !out->failed);
 }

@@ -24,6 +24,16 @@ struct reconcile_proposal {
     LIST_ENTRY(reconcile_proposal) entry;
 };
 
+/* Makes the next run follow soon, because the evidence is not conclusive. */
+static void reconcile_doubt(struct reconcile *reconcile)
+{
+    const uint64_t due_ms = uv_now(reconcile->options.loop) + RECONCILE_DOUBT_MS;
+
+    if (due_ms < reconcile->wake_ms) {
+        reconcile->wake_ms = due_ms;
+    }
+}
+
 static void reconcile_on_done(void *context, enum consensus_error error,
                               const struct command_result *result)
 {
@@ -222,7 +232,8 @@ static void reconcile_add_absent_servers(struct reconcile *reconcile, struct buf
 }
 
 /* Adds to `ids`, this server's report of failed members, the absent servers and the catalog nodes
- * that its gossip has not known for RECONCILE_UNSEEN_MS. */
+ * that its gossip has not known for RECONCILE_UNSEEN_MS. Sets ids->failed if the store cannot be
+ * read, so that the previous report stays. */
 static void reconcile_add_orphans(struct reconcile *reconcile, uint64_t now_ms, struct buffer *ids)
 {
     /* Only followers try to join the unknown nodes here. The leader already does that when it
@@ -240,12 +251,13 @@ static void reconcile_add_orphans(struct reconcile *reconcile, uint64_t now_ms, 
         return;
     }
     reconcile_add_absent_servers(reconcile, ids);
-    if (store_read_begin(reconcile->options.store, &txn) != STORE_OK) {
-        return; /* The next periodic run tries again. */
-    }
+    store_read_begin(reconcile->options.store, &txn);
     const uint64_t due_ms = reconcile_scan(&txn, &input, ids);
 
-    store_read_end(&txn);
+    if (store_read_end(&txn) != STORE_OK) {
+        ids->failed = true;
+        reconcile_doubt(reconcile);
+    }
     reconcile->wake_ms = due_ms < reconcile->wake_ms ? due_ms : reconcile->wake_ms;
     if (seeks) {
         reconcile_seek_end(reconcile);
@@ -274,15 +286,6 @@ static void reconcile_report_failures(struct reconcile *reconcile, uint64_t now_
 }
 
 /* --- evidence that outranks gossip --- */
-
-static void reconcile_doubt(struct reconcile *reconcile)
-{
-    const uint64_t due_ms = uv_now(reconcile->options.loop) + RECONCILE_DOUBT_MS;
-
-    if (due_ms < reconcile->wake_ms) {
-        reconcile->wake_ms = due_ms;
-    }
-}
 
 static bool reconcile_is_live(void *context, const struct catalog_node *node)
 {
@@ -535,12 +538,14 @@ static void reconcile_all(struct reconcile *reconcile)
     reconcile->wake_ms = now_ms + RECONCILE_MS;
     reconcile_report_failures(reconcile, now_ms);
     reconcile->rest_ms = now_ms + RECONCILE_SHARE * (uv_hrtime() - start_ns) / NS_PER_MS;
-    if (!reconcile_may_compare(reconcile, now_ms) ||
-        store_read_begin(reconcile->options.store, &txn) != STORE_OK) {
+    if (!reconcile_may_compare(reconcile, now_ms)) {
         return; /* The timer or the last pending command's result triggers the next run. */
     }
+    store_read_begin(reconcile->options.store, &txn);
     reconcile->again = !reconcile_with(reconcile, &txn, now_ms);
-    store_read_end(&txn);
+    if (store_read_end(&txn) != STORE_OK) {
+        reconcile_doubt(reconcile);
+    }
     reconcile_dismiss_removed(reconcile);
     const uint64_t spent_ns = uv_hrtime() - start_ns;
 

@@ -186,21 +186,19 @@ static bool reconcile_admits(const struct reconcile_comparison *comparison,
     if (!view->acls) {
         return true;
     }
-    const int rc = catalog_node_get(comparison->txn, member->name, &node);
+    const bool found = catalog_node_find(comparison->txn, member->name, &node);
 
     if (status != CATALOG_MEMBER_ALIVE) {
-        return rc == STORE_OK && !view->is_live(view->context, &node);
+        return found && !view->is_live(view->context, &node);
     }
-    if (member->peer || (rc == STORE_OK && slice_equal_nocase(node.id, member->id))) {
+    if (member->peer || (found && slice_equal_nocase(node.id, member->id))) {
         return true;
     }
-    if (view->site ||
-        catalog_node_get_by_id(comparison->txn, member->id, &other) != STORE_ENOTFOUND) {
+    if (view->site || catalog_node_find_by_id(comparison->txn, member->id, &other)) {
         return false;
     }
     /* As in Consul, an agent without a token gets a node, also when it returns after a leave. */
-    return rc == STORE_ENOTFOUND ||
-           (rc == STORE_OK && node.id.size == 0 && slice_equal(node.address, member->address));
+    return !found || (node.id.size == 0 && slice_equal(node.address, member->address));
 }
 
 /* Returns the ID with which a live member is registered. A node loses its services when its ID is
@@ -213,11 +211,12 @@ static struct slice reconcile_next_id(struct store_txn *txn, const struct reconc
     struct primary_scan scan;
     struct primary_tie tie;
 
-    if (catalog_node_get(txn, member->name, &node) != STORE_OK || node.id.size == 0 ||
-        slice_equal_nocase(node.id, id) || primary_scan_node(&scan, txn, node.name) != STORE_OK) {
+    if (!catalog_node_find(txn, member->name, &node) || node.id.size == 0 ||
+        slice_equal_nocase(node.id, id)) {
         return id;
     }
-    while (primary_scan_next(&scan, &tie) == STORE_OK) {
+    primary_scan_node(&scan, txn, node.name);
+    while (primary_scan_next(&scan, &tie)) {
         /* A remote instance moves to a substitute node instead. */
         if ((tie.flags & (PRIMARY_LIVE | PRIMARY_DECLARED | PRIMARY_REMOTE)) == PRIMARY_LIVE) {
             id = SLICE_EMPTY;
@@ -262,15 +261,20 @@ static void reconcile_member_is(struct reconcile_comparison *comparison,
         .check_count = 1,
         .checks = buffer_slice(&checks),
     };
-    if (!checks.failed && !meta.failed && comparison->proposals < RECONCILE_PROPOSALS_MAX &&
+    if (store_require_memory(comparison->txn,
+                             !check_bytes.failed && !checks.failed && !meta.failed) &&
+        comparison->proposals < RECONCILE_PROPOSALS_MAX &&
         !catalog_member_is_current(comparison->txn, status, &registration) &&
         reconcile_admits(comparison, member, status)) {
-        comparison->proposals++;
         if (alive) {
             registration.node.id = reconcile_next_id(comparison->txn, member);
         }
         command_encode_member(&command, status, &registration);
-        comparison->findings->say(comparison->findings->context, status, member->name, &command);
+        if (store_require_memory(comparison->txn, !command.failed)) {
+            comparison->proposals++;
+            comparison->findings->say(comparison->findings->context, status, member->name,
+                                      &command);
+        }
     }
     buffer_deinit(&command);
     buffer_deinit(&checks);
@@ -287,10 +291,10 @@ static bool reconcile_is_critical(const struct reconcile_comparison *comparison,
     struct catalog_node node;
     struct catalog_check check;
 
-    return catalog_node_get(comparison->txn, member->name, &node) == STORE_OK &&
+    return catalog_node_find(comparison->txn, member->name, &node) &&
            slice_equal_nocase(node.id, member->id) &&
-           catalog_check_get(comparison->txn, node.name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID),
-                             &check) == STORE_OK &&
+           catalog_check_find(comparison->txn, node.name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID),
+                              &check) &&
            catalog_check_is_critical(&check);
 }
 
@@ -330,12 +334,12 @@ static uint64_t reconcile_missed_ms(struct reconcile_orphans *orphans, struct sl
 
 /* Ends a scan of the catalog. The nodes without a gossip member that this scan recorded in `next`
  * become the `known` list, so nodes that have regained a member are forgotten. */
-static void reconcile_orphans_rotate(struct reconcile_orphans *orphans)
+static void reconcile_orphans_rotate(struct reconcile_orphans *orphans, const struct store_txn *txn)
 {
     const struct buffer known = orphans->known;
 
-    if (orphans->next.failed) {
-        buffer_clear(&orphans->next); /* Out of memory, so keep the previous list. */
+    if (!store_ok(txn) || orphans->next.failed) {
+        buffer_clear(&orphans->next); /* The new list is incomplete, so keep the previous one. */
         return;
     }
     if (orphans->next.size > 0) {
@@ -418,8 +422,8 @@ static void reconcile_orphan(struct reconcile_comparison *comparison,
     struct catalog_check check;
     enum catalog_member_status status;
 
-    if (catalog_check_get(comparison->txn, node->name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID),
-                          &check) != STORE_OK ||
+    if (!catalog_check_find(comparison->txn, node->name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID),
+                            &check) ||
         (heir != 0 && reconcile_admits(comparison, &comparison->view->members[heir - 1],
                                        CATALOG_MEMBER_ALIVE))) {
         return;
@@ -475,10 +479,8 @@ static void reconcile_compare_nodes(struct reconcile_comparison *comparison)
     struct catalog_scan scan;
     struct catalog_node node;
 
-    if (catalog_nodes_begin(&scan, comparison->txn) != STORE_OK) {
-        return;
-    }
-    while (catalog_nodes_next(&scan, &node) == STORE_OK) {
+    catalog_nodes_begin(&scan, comparison->txn);
+    while (catalog_nodes_next(&scan, &node)) {
         const uint32_t position = *reconcile_slot(comparison, &comparison->by_id, node.id);
         const struct reconcile_member own = {
             .id = node.id, .name = node.name, .address = node.address};
@@ -495,7 +497,7 @@ static void reconcile_compare_nodes(struct reconcile_comparison *comparison)
         }
     }
     catalog_scan_end(&scan);
-    reconcile_orphans_rotate(comparison->view->orphans);
+    reconcile_orphans_rotate(view->orphans, comparison->txn);
 }
 
 bool reconcile_compare(struct store_txn *txn, const struct reconcile_view *view,
@@ -503,7 +505,7 @@ bool reconcile_compare(struct store_txn *txn, const struct reconcile_view *view,
 {
     struct reconcile_comparison comparison = {.txn = txn, .view = view, .findings = findings};
 
-    if (reconcile_index_members(&comparison)) {
+    if (store_require_memory(txn, reconcile_index_members(&comparison))) {
         reconcile_compare_members(&comparison);
         reconcile_compare_nodes(&comparison);
     }
@@ -522,16 +524,13 @@ uint64_t reconcile_scan(struct store_txn *txn, const struct reconcile_scan *inpu
     uint64_t due_ms = UINT64_MAX;
     size_t reported = 0;
 
-    if (catalog_nodes_begin(&scan, txn) != STORE_OK) {
-        return due_ms;
-    }
-    while (catalog_nodes_next(&scan, &node) == STORE_OK) {
+    catalog_nodes_begin(&scan, txn);
+    while (catalog_nodes_next(&scan, &node)) {
         struct catalog_check check;
         struct uuid id;
 
         if (!uuid_parse(node.id, &id) || input->knows(input->context, &id) ||
-            catalog_check_get(txn, node.name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check) !=
-                STORE_OK) {
+            !catalog_check_find(txn, node.name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check)) {
             continue;
         }
         const uint64_t missed_ms = reconcile_missed_ms(input->orphans, node.id, input->now_ms);
@@ -552,6 +551,6 @@ uint64_t reconcile_scan(struct store_txn *txn, const struct reconcile_scan *inpu
         }
     }
     catalog_scan_end(&scan);
-    reconcile_orphans_rotate(input->orphans);
+    reconcile_orphans_rotate(input->orphans, txn);
     return due_ms;
 }

@@ -132,7 +132,7 @@ struct reconcile_findings {
 };
 
 /* Compares the catalog in `txn` with `view`, reports the differences to `findings`, and updates
- * view->orphans. Read errors and lack of memory are not reported; the next comparison tries again.
+ * view->orphans. It does neither once `txn` has failed, as it does if memory runs out.
  * Returns false if the comparison stopped after RECONCILE_PROPOSALS_MAX differences. The caller
  * should then apply the corrections and compare again. */
 bool reconcile_compare(struct store_txn *txn, const struct reconcile_view *view,
@@ -160,7 +160,7 @@ struct reconcile_scan {
  * reports that it needs.
  *
  * Returns the time at which the next unknown node is due for a join attempt or a report, or
- * UINT64_MAX. Read errors shorten the list, and lack of memory sets ids->failed. */
+ * UINT64_MAX. Lack of memory sets ids->failed. */
 uint64_t reconcile_scan(struct store_txn *txn, const struct reconcile_scan *input,
                         struct buffer *ids);
 

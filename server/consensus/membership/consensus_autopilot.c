@@ -24,34 +24,40 @@
 
 /* --- settings --- */
 
-/* Loads the cluster's autopilot settings. If the cluster has none yet, uses this server's own
- * settings and returns false. */
-static bool autopilot_load(struct consensus *consensus)
-{
-    struct store_txn txn;
-    int rc = store_read_begin(consensus->store, &txn);
+enum autopilot_source {
+    AUTOPILOT_STORED,
+    AUTOPILOT_OWN,     /* The cluster has no settings yet, so this server's own apply. */
+    AUTOPILOT_UNKNOWN, /* The store cannot be read, so the settings loaded before stay. */
+};
 
-    if (rc != STORE_OK) {
-        return true; /* Keep the settings that were loaded before. */
+/* Loads the cluster's autopilot settings, and returns where they come from. */
+static enum autopilot_source autopilot_load(struct consensus *consensus)
+{
+    struct autopilot_config config = consensus->options.autopilot;
+    struct store_txn txn;
+
+    store_read_begin(consensus->store, &txn);
+    const bool stored = autopilot_config_find(&txn, &config);
+
+    if (store_read_end(&txn) != STORE_OK) {
+        return AUTOPILOT_UNKNOWN;
     }
-    rc = autopilot_get(&txn, &consensus->autopilot.config);
-    store_read_end(&txn);
-    if (rc != STORE_OK) {
-        consensus->autopilot.config = consensus->options.autopilot;
-    }
-    return rc != STORE_ENOTFOUND;
+    consensus->autopilot.config = config;
+    return stored ? AUTOPILOT_STORED : AUTOPILOT_OWN;
 }
 
 void consensus_autopilot_start(struct consensus *consensus, struct buffer *out)
 {
-    if (!autopilot_load(consensus)) {
+    if (autopilot_load(consensus) == AUTOPILOT_OWN) {
         command_encode_autopilot(out, AUTOPILOT_SET_INITIAL, 0, &consensus->autopilot.config);
     }
 }
 
 uint64_t consensus_autopilot_min_quorum(struct consensus *consensus)
 {
-    (void)autopilot_load(consensus); /* A new cluster is about to store these settings. */
+    if (autopilot_load(consensus) == AUTOPILOT_UNKNOWN) {
+        return UINT64_MAX;
+    }
     return consensus->autopilot.config.min_quorum;
 }
 
@@ -199,7 +205,11 @@ void consensus_autopilot_sweep(struct consensus *consensus, uint64_t now_ms)
         return;
     }
     consensus->autopilot.next_ms = now_ms + CONSENSUS_AUTOPILOT_MS;
-    (void)autopilot_load(consensus);
+    /* A new leader may never have loaded the settings, and must not evaluate servers without them.
+     */
+    if (autopilot_load(consensus) == AUTOPILOT_UNKNOWN && consensus->autopilot.count == 0) {
+        return;
+    }
     autopilot_watch_all(consensus, now_ms);
 }
 

@@ -53,7 +53,8 @@ struct consensus_autopilot {
 /* Appends to `out` the command that stores the first autopilot settings, if the cluster has none.
  */
 void consensus_autopilot_start(struct consensus *consensus, struct buffer *out);
-/* Returns the MinQuorum in this server's current state. */
+/* Returns the MinQuorum in this server's current state. If that cannot be read, returns UINT64_MAX,
+ * so that no server counts as surplus. */
 uint64_t consensus_autopilot_min_quorum(struct consensus *consensus);
 void consensus_autopilot_sweep(struct consensus *consensus, uint64_t now_ms);
 /* The first function returns the next server to promote to voter, and the second returns the next

@@ -64,19 +64,18 @@ static void cluster_write(const struct consensus *consensus, const char *id)
 /* Reads the ID from the store and saves it in the file. Returns false if it is not new. */
 static bool cluster_learn(struct consensus *consensus)
 {
-    const struct uuid saved = consensus->cluster.id;
     char text[UUID_TEXT_BYTES + 1];
     struct store_txn txn;
-    int rc = store_read_begin(consensus->store, &txn);
+    struct uuid id;
 
-    if (rc != STORE_OK) {
-        return false; /* The next periodic check tries again. */
-    }
-    rc = cluster_id_get(&txn, &consensus->cluster.id);
-    store_read_end(&txn);
-    if (rc != STORE_OK || uuid_equal(&saved, &consensus->cluster.id)) {
+    store_read_begin(consensus->store, &txn);
+    const bool found = cluster_id_find(&txn, &id);
+
+    /* After an error, the next periodic check tries again. */
+    if (store_read_end(&txn) != STORE_OK || !found || uuid_equal(&id, &consensus->cluster.id)) {
         return false;
     }
+    consensus->cluster.id = id;
     uuid_format(&consensus->cluster.id, text);
     log_write(LOG_INFO, CONSENSUS_LOG, "the cluster's id is %s", text);
     cluster_write(consensus, text);

@@ -269,25 +269,23 @@ static void level_save(const struct consensus *consensus)
 enum feature_level consensus_feature_level(struct consensus *consensus)
 {
     struct consensus_feature_levels *levels = &consensus->feature_level;
-    enum feature_level stored;
     struct store_txn txn;
 
     assert(levels->cluster >= FEATURE_LEVEL_MIN);
     if (consensus_is_rebuilding(consensus) && levels->saved > levels->cluster) {
         return levels->saved; /* The store may not have reached the level again. */
     }
-    if (level_is_final(consensus) || store_read_begin(consensus->store, &txn) != STORE_OK) {
+    if (level_is_final(consensus)) {
         return levels->cluster;
     }
-    int rc = feature_level_get(&txn, &stored);
+    store_read_begin(consensus->store, &txn);
+    const enum feature_level stored = feature_level_get(&txn);
+    const uint64_t rise_index = feature_level_rise_get(&txn);
 
-    if (rc == STORE_OK) {
-        rc = feature_level_rise_get(&txn, &levels->rise_index);
-    }
-    store_read_end(&txn);
-    if (rc != STORE_OK) {
+    if (store_read_end(&txn) != STORE_OK) {
         return levels->cluster;
     }
+    levels->rise_index = rise_index;
     levels->stored = stored;
     if (stored <= levels->cluster) {
         return levels->cluster;
@@ -320,25 +318,17 @@ void consensus_feature_level_open(struct consensus *consensus, const struct raft
 
 /* --- entries from below the lowest level --- */
 
-int consensus_feature_level_guard(const struct consensus *consensus, struct store_txn *txn,
-                                  const struct raft_entry *entry)
+void consensus_feature_level_guard(const struct consensus *consensus, struct store_txn *txn,
+                                   const struct raft_entry *entry)
 {
-    bool needs_old_rules;
-
-    if (consensus->feature_level.stored >= FEATURE_LEVEL_REPLAY_MIN) {
-        return STORE_OK;
-    }
-    const int rc =
-        command_needs_old_rules(txn, slice_from(entry->data, entry->size), &needs_old_rules);
-
-    if (rc == STORE_OK && needs_old_rules) {
+    if (consensus->feature_level.stored < FEATURE_LEVEL_REPLAY_MIN &&
+        command_needs_old_rules(txn, slice_from(entry->data, entry->size)) && store_ok(txn)) {
         consensus_fatal(
             "entry %llu of the Raft log was written below feature level 6, and this "
             "version cannot apply it: let the other servers replace it with a snapshot, "
             "as in docs/how-to/upgrade.md#entries-from-below-level-6",
             (unsigned long long)entry->index);
     }
-    return rc;
 }
 
 /* --- raising the level --- */

@@ -25,9 +25,9 @@ struct consensus_feature_levels {
 };
 
 /* Ends the process if the command in `entry` needs the rules of a level below
- * FEATURE_LEVEL_REPLAY_MIN in the state of `txn`. Returns 0 or a store error. */
-int consensus_feature_level_guard(const struct consensus *consensus, struct store_txn *txn,
-                                  const struct raft_entry *entry);
+ * FEATURE_LEVEL_REPLAY_MIN in the state of `txn`. */
+void consensus_feature_level_guard(const struct consensus *consensus, struct store_txn *txn,
+                                   const struct raft_entry *entry);
 /* Reads the level from the store, and the removed servers from data_dir. Call it before connecting
  * to other servers. Errors are logged. */
 void consensus_feature_level_open(struct consensus *consensus, const struct raft_state *state);

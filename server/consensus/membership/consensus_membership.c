@@ -139,18 +139,20 @@ static bool membership_is_banned(const struct consensus *consensus, raft_id id, 
     return false;
 }
 
+static bool membership_is_removed(struct store_txn *txn, const struct member *member)
+{
+    return site_token_host_is_removed(txn, slice_from_text(member->name),
+                                      member_tag(member, MEMBER_TAG_TOKEN));
+}
+
 bool consensus_member_is_removed(const struct consensus *consensus, const struct member *member)
 {
     struct store_txn txn;
 
-    if (store_read_begin(consensus->store, &txn) != STORE_OK) {
-        return false;
-    }
-    const bool removed = site_token_host_is_removed(&txn, slice_from_text(member->name),
-                                                    member_tag(member, MEMBER_TAG_TOKEN));
+    store_read_begin(consensus->store, &txn);
+    const bool removed = membership_is_removed(&txn, member);
 
-    store_read_end(&txn);
-    return removed;
+    return store_read_end(&txn) == STORE_OK && removed;
 }
 
 /* --- changes that follow from gossip --- */
@@ -336,8 +338,14 @@ static bool membership_is_foreign(struct consensus *consensus, const struct memb
 static bool membership_refuses_removed(struct consensus *consensus, const struct member *member,
                                        uint64_t now_ms)
 {
-    const bool removed = consensus_member_is_removed(consensus, member);
+    struct store_txn txn;
 
+    store_read_begin(consensus->store, &txn);
+    const bool removed = membership_is_removed(&txn, member);
+
+    if (store_read_end(&txn) != STORE_OK) {
+        return true; /* The next pass over the members tries again. */
+    }
     if (removed && now_ms >= consensus->admission.removed_log_ms) {
         log_write(LOG_WARN, MEMBERSHIP_LOG,
                   "refusing to add a server that was removed from the site; stop it, or give it "

@@ -14,7 +14,8 @@
 #include "server/consensus/membership/consensus_size.h"
 
 /* Returns the number of voters that the site is meant to have, or 0 if that is unknown. The
- * bootstrap_expect of every server counts, so that the result does not depend on who leads. */
+ * bootstrap_expect of every server counts, so that the result does not depend on who leads.
+ * Returns UINT64_MAX if the store cannot be read. */
 static uint64_t surplus_intended_voters(struct consensus *consensus)
 {
     const struct raft_configuration *configuration = raft_configuration(consensus->raft);
@@ -97,7 +98,12 @@ bool consensus_surplus_size(struct consensus *consensus, uint64_t *intended, siz
         }
         count += server->voter;
     }
-    *intended = surplus_intended_voters(consensus);
+    const uint64_t wanted = surplus_intended_voters(consensus);
+
+    if (wanted == UINT64_MAX) {
+        return false;
+    }
+    *intended = wanted;
     *voters = count;
     return true;
 }

@@ -220,19 +220,21 @@ static bool early_end_is_possible(struct store_txn *txn, const struct consensus_
 {
     struct early_plan plan;
 
-    return early_inspect(txn, cluster->leader_key, &plan) == STORE_OK &&
-           plan.reason == EARLY_READY && plan.target.id == cluster->plan.target.id &&
+    early_inspect(txn, cluster->leader_key, &plan);
+    return store_ok(txn) && plan.reason == EARLY_READY &&
+           plan.target.id == cluster->plan.target.id &&
            plan.written_index == cluster->plan.written_index;
 }
 
 static void early_evaluate(struct consensus *consensus, struct store_txn *txn,
                            const struct consensus_probed *cluster)
 {
-    struct early_record before, after = {.leader_key = cluster->leader_key, .detail = SLICE_EMPTY};
+    const struct early_record before = early_record_get(txn, cluster->leader_key);
+    struct early_record after = {.leader_key = cluster->leader_key, .detail = SLICE_EMPTY};
     char name[NAME_BYTES] = "";
     struct named_evidence gathered;
 
-    if (early_record_get(txn, cluster->leader_key, &before) != STORE_OK) {
+    if (!store_ok(txn) || cluster->unread) {
         return;
     }
     if (cluster->plan.delay_ms > 0) {
@@ -253,7 +255,9 @@ static void early_evaluate(struct consensus *consensus, struct store_txn *txn,
         after.target_id = cluster->plan.target.id;
         after.detail = decision.phase == EARLY_PHASE_ARMED ? SLICE_EMPTY : slice_from_text(prober);
     }
-    early_propose_record(consensus, &before, &after);
+    if (store_ok(txn)) {
+        early_propose_record(consensus, &before, &after);
+    }
 }
 
 void consensus_early_sweep(struct consensus *consensus)
@@ -279,14 +283,14 @@ void consensus_early_sweep(struct consensus *consensus)
         early->since_ms = now_ms;
     }
     early->tick_ms = now_ms;
-    if (early_may_be_logged(consensus) || now_ms < early->next_ms ||
-        store_read_begin(consensus->store, &txn) != STORE_OK) {
+    if (early_may_be_logged(consensus) || now_ms < early->next_ms) {
         return;
     }
     early->ending_count = 0;
+    store_read_begin(consensus->store, &txn);
     TAILQ_FOREACH(cluster, &consensus->probes.clusters, entry)
     {
         early_evaluate(consensus, &txn, cluster);
     }
-    store_read_end(&txn);
+    store_read_abort(&txn); /* early_evaluate has asked it. The next sweep tries again. */
 }

@@ -92,10 +92,8 @@ static bool primary_holder_lives(struct consensus *consensus, struct store_txn *
     const struct session_timer *timer =
         session_timers_find(consensus->sessions.timers, &tie->session);
     struct session session;
-    uint64_t offset;
 
-    if (failed_index == 0 || session_get(txn, &tie->session, &session) != STORE_OK ||
-        restore_index_offset(txn, &offset) != STORE_OK) {
+    if (failed_index == 0 || !session_find(txn, &tie->session, &session)) {
         return false;
     }
     /* A timer runs for twice the TTL, so more than one TTL is left only during the first. Unlike
@@ -112,7 +110,7 @@ static bool primary_holder_lives(struct consensus *consensus, struct store_txn *
     /* A holder that is already kept need not have renewed after `failed_index`. That
      * index advances whenever the check is rewritten, but the check has been critical all
      * along, so the earlier renewal still counts. */
-    return kept || timer->renewal->index + offset >= failed_index;
+    return kept || timer->renewal->index + restore_index_offset(txn) >= failed_index;
 }
 
 void consensus_primary_stop(struct consensus *consensus)
@@ -121,6 +119,14 @@ void consensus_primary_stop(struct consensus *consensus)
         watch_table_ignore(consensus->options.watches, &consensus->primary.observer);
         consensus->primary.observer.on_change = NULL;
     }
+}
+
+/* Appends consensus->command to `commands`, as a string. */
+static void primary_add_command(struct consensus *consensus, struct store_txn *txn,
+                                struct buffer *commands)
+{
+    buffer_put_string(commands, store_bytes(txn, &consensus->command));
+    store_require_memory(txn, !commands->failed);
 }
 
 /* Appends a command to `commands` if the tie's `flag`, which is PRIMARY_KEPT or PRIMARY_RENEWED,
@@ -141,8 +147,7 @@ static void primary_review_keep(struct consensus *consensus, struct store_txn *t
     if (keep.kept != was_kept) {
         buffer_clear(&consensus->command);
         command_encode_primary_keep(&consensus->command, &keep);
-        buffer_put_string(commands, buffer_slice(&consensus->command));
-        commands->failed |= consensus->command.failed;
+        primary_add_command(consensus, txn, commands);
     }
 }
 
@@ -156,34 +161,32 @@ static void primary_find_keeps(struct consensus *consensus, struct store_txn *tx
     struct primary_tie tie;
     struct catalog_check check;
     bool troubled = false;
-    int rc;
 
     assert(consensus_leader_is_ready(consensus)); /* The timers hold the renewals. */
     assert(consensus->primary.proposals == 0);
-    if (consensus->primary.none_failed ||
-        primary_scan_cluster(&scan, txn, SLICE_EMPTY) != STORE_OK) {
+    if (consensus->primary.none_failed) {
         return;
     }
-    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+    primary_scan_cluster(&scan, txn, SLICE_EMPTY);
+    while (primary_scan_next(&scan, &tie)) {
         if (uuid_is_zero(&tie.session)) {
             continue;
         }
-        const bool failed = catalog_check_get(txn, tie.node, SLICE_LITERAL(CATALOG_SERF_CHECK_ID),
-                                              &check) == STORE_OK &&
-                            catalog_check_is_critical(&check);
+        const bool failed =
+            catalog_check_find(txn, tie.node, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check) &&
+            catalog_check_is_critical(&check);
         const bool unanswered = (tie.flags & PRIMARY_UNANSWERED) != 0;
-        struct primary_failures failures;
 
         troubled |= failed || unanswered;
         primary_review_keep(consensus, txn, &tie, PRIMARY_KEPT, failed ? check.modify_index : 0,
                             now_ms, commands);
-        if (unanswered && primary_failures_get(txn, &tie, &failures) == STORE_OK) {
-            primary_review_keep(consensus, txn, &tie, PRIMARY_RENEWED, failures.index, now_ms,
-                                commands);
+        if (unanswered) {
+            primary_review_keep(consensus, txn, &tie, PRIMARY_RENEWED,
+                                primary_failures_get(txn, &tie).index, now_ms, commands);
         }
     }
     primary_scan_end(&scan);
-    consensus->primary.none_failed = rc == STORE_ENOTFOUND && !troubled;
+    consensus->primary.none_failed = !troubled;
 }
 
 /* Appends a command to `commands` if the remembered ties of removed nodes need the time. */
@@ -191,17 +194,15 @@ static void primary_find_expiry(struct consensus *consensus, struct store_txn *t
                                 struct buffer *commands)
 {
     const uint64_t wall_ms = wall_now_ms();
-    bool due;
 
     if (now_ms < consensus->primary.next_expiry_ms) {
         return;
     }
     consensus->primary.next_expiry_ms = now_ms + PRIMARY_EXPIRY_MS;
-    if (primary_expiry_is_due(txn, wall_ms, &due) == STORE_OK && due) {
+    if (primary_expiry_is_due(txn, wall_ms)) {
         buffer_clear(&consensus->command);
         command_encode_primary_expire(&consensus->command, wall_ms);
-        buffer_put_string(commands, buffer_slice(&consensus->command));
-        commands->failed |= consensus->command.failed;
+        primary_add_command(consensus, txn, commands);
     }
 }
 
@@ -221,7 +222,6 @@ void consensus_primary_sweep(struct consensus *consensus, uint64_t now_ms)
 {
     struct buffer commands = {0};
     struct store_txn txn;
-    bool on;
 
     if (!consensus_leader_is_ready(consensus)) {
         return;
@@ -229,25 +229,29 @@ void consensus_primary_sweep(struct consensus *consensus, uint64_t now_ms)
     if (consensus->primary.proposals > 0 || now_ms < consensus->primary.next_ms) {
         return;
     }
-    if (store_read_begin(consensus->store, &txn) != STORE_OK) {
-        return;
-    }
     consensus->primary.next_ms = now_ms + PRIMARY_TICK_MS;
-    if (primary_is_on(&txn, &on) == STORE_OK && primary_is_wanted(consensus, on) != on) {
+    store_read_begin(consensus->store, &txn);
+    const bool on = primary_is_on(&txn);
+
+    if (store_ok(&txn) && primary_is_wanted(consensus, on) != on) {
         log_write(LOG_INFO, PRIMARY_LOG, "%s",
                   on ? "turning primary_follows_lock off, because a server has it set to false"
                      : "turning primary_follows_lock on, because all servers have it set");
         buffer_clear(&consensus->command);
         command_encode_primary_switch(&consensus->command, !on);
-        buffer_put_string(&commands, buffer_slice(&consensus->command));
-        commands.failed |= consensus->command.failed;
+        primary_add_command(consensus, &txn, &commands);
     } else {
         primary_find_keeps(consensus, &txn, now_ms, &commands);
         primary_find_expiry(consensus, &txn, now_ms, &commands);
     }
-    store_read_end(&txn);
-    for (struct reader it = reader_from(buffer_slice(&commands));
-         !commands.failed && !reader_done(&it);) {
+    if (store_read_end(&txn) != STORE_OK) {
+        /* The next sweep repeats both searches. */
+        consensus->primary.none_failed = false;
+        consensus->primary.next_expiry_ms = 0;
+        buffer_deinit(&commands);
+        return;
+    }
+    for (struct reader it = reader_from(buffer_slice(&commands)); !reader_done(&it);) {
         consensus->primary.proposals++;
         consensus_propose_journaled(consensus, reader_string(&it), &(struct journal_entry){0},
                                     primary_on_proposed, consensus);
@@ -303,21 +307,19 @@ void consensus_primary_metrics(struct consensus *consensus)
     struct primary_tie tie;
     struct store_txn txn;
     unsigned omitted = 0, kept = 0;
-    bool on;
 
-    if (store_read_begin(consensus->store, &txn) != STORE_OK) {
-        return;
+    store_read_begin(consensus->store, &txn);
+    const bool on = primary_is_on(&txn);
+
+    primary_scan_cluster(&scan, &txn, SLICE_EMPTY);
+    while (primary_scan_next(&scan, &tie)) {
+        kept += (tie.flags & PRIMARY_KEPT) != 0;
+        omitted += primary_is_stale_claim(tie.flags);
     }
-    if (primary_is_on(&txn, &on) == STORE_OK &&
-        primary_scan_cluster(&scan, &txn, SLICE_EMPTY) == STORE_OK) {
-        while (primary_scan_next(&scan, &tie) == STORE_OK) {
-            kept += (tie.flags & PRIMARY_KEPT) != 0;
-            omitted += primary_is_stale_claim(tie.flags);
-        }
-        primary_scan_end(&scan);
+    primary_scan_end(&scan);
+    if (store_read_end(&txn) == STORE_OK) {
         metrics_gauge(metrics, METRIC_PRIMARY_FOLLOWS_LOCK, on ? 1 : 0);
         metrics_gauge(metrics, METRIC_PRIMARY_KEPT, kept);
         metrics_gauge(metrics, METRIC_PRIMARY_OMITTED, omitted);
     }
-    store_read_end(&txn);
 }

@@ -49,6 +49,7 @@ static void cluster_list(struct consensus *consensus, struct slice leader_key)
         (cluster = calloc(1, sizeof(*cluster) + leader_key.size)) != NULL) {
         memcpy(cluster->key_bytes, leader_key.data, leader_key.size);
         cluster->leader_key = slice_from(cluster->key_bytes, leader_key.size);
+        cluster->unread = true;
         TAILQ_INSERT_TAIL(&consensus->probes.clusters, cluster, entry);
         consensus->probes.count++;
     }
@@ -72,8 +73,11 @@ static void cluster_see_leader(struct consensus *consensus, struct store_txn *tx
                                struct consensus_probed *cluster)
 {
     struct kv_entry entry;
-    const bool has_leader = kv_get(txn, cluster->leader_key, &entry) != STORE_ENOTFOUND;
+    const bool has_leader = kv_find(txn, cluster->leader_key, &entry);
 
+    if (!store_ok(txn)) {
+        return;
+    }
     if (cluster->had_leader && !has_leader) {
         cluster->lost_leader_ms = consensus_now_ms(consensus);
     }
@@ -108,14 +112,16 @@ static void cluster_refresh(struct consensus *consensus, struct store_txn *txn,
     const uint64_t before = cluster->plan.target.id;
     const uint64_t written_index = cluster->plan.written_index;
     const struct early_target *target = &cluster->plan.target;
-    struct early_record record;
+    const enum early_phase phase = early_record_get(txn, cluster->leader_key).phase;
+    struct early_plan plan;
 
-    cluster->phase = early_record_get(txn, cluster->leader_key, &record) == STORE_OK
-                         ? record.phase
-                         : EARLY_PHASE_NONE;
-    if (early_inspect(txn, cluster->leader_key, &cluster->plan) != STORE_OK) {
-        cluster->plan.reason = EARLY_BAD_CONFIG;
+    early_inspect(txn, cluster->leader_key, &plan);
+    if (!store_ok(txn)) {
+        return;
     }
+    cluster->unread = false;
+    cluster->phase = phase;
+    cluster->plan = plan;
     cluster_see_lock(cluster, consensus_now_ms(consensus));
     const bool probes = cluster->plan.reason == EARLY_READY && early_is_allowed(cluster->phase) &&
                         consensus->options.allow_early_failover && cluster->retaken_until_ms == 0;
@@ -138,45 +144,35 @@ static void cluster_refresh(struct consensus *consensus, struct store_txn *txn,
     cluster_see_leader(consensus, txn, cluster);
 }
 
-static int list_recorded(struct consensus *consensus, struct store_txn *txn)
+static void list_recorded(struct consensus *consensus, struct store_txn *txn)
 {
     static const char kind = PRIMARY_RECORD_EARLY;
     struct store_scan scan;
     struct slice key, value;
-    int rc = store_scan_begin(&scan, txn, STORE_PRIMARY, slice_from(&kind, 1));
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+    store_scan_begin(&scan, txn, STORE_PRIMARY, slice_from(&kind, 1));
+    while (store_scan_next(&scan, &key, &value)) {
         cluster_list(consensus, slice_from(key.data + 1, key.size - 1));
     }
     store_scan_end(&scan);
-    return store_ignore_missing(rc);
 }
 
 /* Lists the clusters that ask for the rule. Only the leader does, because it creates the records.
  */
-static int list_wanted(struct consensus *consensus, struct store_txn *txn)
+static void list_wanted(struct consensus *consensus, struct store_txn *txn)
 {
     struct slice previous = SLICE_EMPTY;
     struct primary_scan scan;
     struct primary_tie tie;
-    int rc = primary_scan_cluster(&scan, txn, SLICE_EMPTY);
 
-    while (rc == STORE_OK && (rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
-        bool wanted = false;
-
-        if (!slice_equal(tie.leader_key, previous)) {
-            rc = early_is_wanted(txn, tie.leader_key, &wanted);
-        }
-        if (wanted) {
+    primary_scan_cluster(&scan, txn, SLICE_EMPTY);
+    while (primary_scan_next(&scan, &tie)) {
+        if (!slice_equal(tie.leader_key, previous) && early_is_wanted(txn, tie.leader_key)) {
             cluster_list(consensus, tie.leader_key);
         }
         previous = tie.leader_key;
     }
     primary_scan_end(&scan);
-    return store_ignore_missing(rc);
 }
 
 /* A cluster may want the rule once its configuration or its ties have changed. */
@@ -194,7 +190,7 @@ static void probe_on_replaced(struct watch_observer *observer)
 }
 
 /* Runs list_wanted if its result may have changed. */
-static int probe_search(struct consensus *consensus, struct store_txn *txn)
+static void probe_search(struct consensus *consensus, struct store_txn *txn)
 {
     struct consensus_probes *probes = &consensus->probes;
 
@@ -203,41 +199,41 @@ static int probe_search(struct consensus *consensus, struct store_txn *txn)
             (struct watch_observer){.on_change = probe_on_change, .on_replaced = probe_on_replaced};
         watch_table_observe(consensus->options.watches, &probes->observer);
     }
-    if (probes->searched_leadership == consensus->leadership && !probes->changed) {
-        return STORE_OK;
+    if (probes->searched_leadership != consensus->leadership || probes->changed) {
+        list_wanted(consensus, txn);
+        probes->searched_leadership = consensus->leadership;
+        probes->changed = false;
     }
-    const int rc = list_wanted(consensus, txn);
-
-    probes->searched_leadership = consensus->leadership;
-    probes->changed = rc != STORE_OK;
-    return rc;
 }
 
 static void probe_refresh(struct consensus *consensus)
 {
     const bool leads = consensus->role == RAFT_LEADER;
+    struct consensus_probes *probes = &consensus->probes;
     struct consensus_probed *next;
     struct store_txn txn;
 
-    if (store_read_begin(consensus->store, &txn) != STORE_OK) {
-        return;
+    store_read_begin(consensus->store, &txn);
+    list_recorded(consensus, &txn);
+    if (leads) {
+        probe_search(consensus, &txn);
     }
-    int rc = list_recorded(consensus, &txn);
-
-    rc = rc == STORE_OK && leads ? probe_search(consensus, &txn) : rc;
-    for (struct consensus_probed *cluster = TAILQ_FIRST(&consensus->probes.clusters);
-         cluster != NULL; cluster = next) {
+    for (struct consensus_probed *cluster = TAILQ_FIRST(&probes->clusters); cluster != NULL;
+         cluster = next) {
         next = TAILQ_NEXT(cluster, entry);
         /* The leader also keeps a cluster whose record it has yet to create. */
         if (cluster->listed || (leads && cluster->plan.delay_ms > 0)) {
             cluster->listed = false;
             cluster_refresh(consensus, &txn, cluster);
-        } else {
+        } else if (store_ok(&txn)) {
             cluster_remove(consensus, cluster);
         }
     }
-    store_read_end(&txn);
-    consensus->probes.refreshed_index = rc == STORE_OK ? consensus->apply.index : 0;
+    probes->refreshed_index = consensus->apply.index;
+    if (store_read_end(&txn) != STORE_OK) {
+        probes->refreshed_index = 0; /* The next refresh repeats everything. */
+        probes->changed = true;
+    }
 }
 
 /* --- reports --- */
@@ -528,22 +524,22 @@ uint64_t consensus_read_hold_ms(struct consensus *consensus, struct slice node, 
 {
     struct consensus_probed *cluster = cluster_of_read(consensus, key, listing);
     struct store_txn txn;
-    bool waits = false;
 
     if (cluster == NULL || !early_is_allowed(cluster->phase) ||
-        !consensus->options.allow_early_failover ||
-        store_read_begin(consensus->store, &txn) != STORE_OK) {
+        !consensus->options.allow_early_failover) {
         return 0;
     }
+    store_read_begin(consensus->store, &txn);
     cluster_see_leader(consensus, &txn, cluster);
     const uint64_t lost_ms =
         duration_since_ms(cluster->lost_leader_ms, consensus_now_ms(consensus));
     const bool holds = cluster->lost_leader_ms != 0 && lost_ms < PROBE_HOLD_MS &&
-                       early_node_waits(&txn, cluster->leader_key, node, &waits) == STORE_OK &&
-                       waits;
+                       early_node_waits(&txn, cluster->leader_key, node);
 
-    store_read_end(&txn);
-    return holds ? PROBE_HOLD_MS - lost_ms : 0;
+    if (store_read_end(&txn) != STORE_OK || !holds) {
+        return 0;
+    }
+    return PROBE_HOLD_MS - lost_ms;
 }
 
 /* --- life cycle --- */

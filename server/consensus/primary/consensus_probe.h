@@ -21,6 +21,7 @@ struct consensus_probe_report {
 struct consensus_probed {
     TAILQ_ENTRY(consensus_probed) entry;
     bool listed; /* The current refresh has found the cluster. */
+    bool unread; /* No refresh has read the cluster yet, so `plan` and `phase` mean nothing. */
     struct early_plan plan;
     enum early_phase phase;    /* from the cluster's record */
     struct early_probe *probe; /* NULL unless the primary is being probed */

@@ -41,8 +41,8 @@ static void compare_on_work(uv_work_t *request)
     struct consensus *consensus = request->data;
     struct consensus_compare *compare = &consensus->compare;
 
-    compare->job.rc = store_checksum(&compare->job.txn, &compare->job.result.hash);
-    store_read_end(&compare->job.txn);
+    compare->job.result.hash = store_checksum(&compare->job.txn);
+    compare->job.rc = store_read_end(&compare->job.txn);
 }
 
 static void compare_on_worked(uv_work_t *request, int status)
@@ -64,9 +64,10 @@ void consensus_compare_start(struct consensus *consensus)
 {
     struct consensus_compare *compare = &consensus->compare;
 
-    if (compare->job.running || store_read_begin(consensus->store, &compare->job.txn) != STORE_OK) {
+    if (compare->job.running) {
         return;
     }
+    store_read_begin(consensus->store, &compare->job.txn);
     compare->hashed_ms = consensus_now_ms(consensus);
     compare->job.running = true;
     compare->job.outdated = false;

@@ -428,8 +428,8 @@ static bool open_empty_store(struct consensus *consensus)
     struct store_load load;
 
     (void)consensus_apply_flush(consensus); /* The result is discarded anyway. */
-    if (store_load_begin(consensus->store, &load) != STORE_OK ||
-        store_load_commit(&load, 0, 0) != STORE_OK) {
+    store_load_begin(consensus->store, &load);
+    if (store_load_commit(&load, 0, 0) != STORE_OK) {
         return false;
     }
     consensus_apply_restart(consensus);

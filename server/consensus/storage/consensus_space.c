@@ -112,16 +112,12 @@ uint64_t consensus_snapshot_bytes(const struct consensus *consensus)
 void consensus_space_read_state(struct consensus *consensus)
 {
     struct consensus_space *space = &consensus->space;
-    struct state_size state;
     struct store_txn txn;
 
-    if (store_read_begin(consensus->store, &txn) != STORE_OK) {
-        return;
-    }
-    const int rc = state_size_get(&txn, &state);
+    store_read_begin(consensus->store, &txn);
+    const struct state_size state = state_size_get(&txn);
 
-    store_read_end(&txn);
-    if (rc != STORE_OK) {
+    if (store_read_end(&txn) != STORE_OK) {
         return;
     }
     const uint64_t usable = state_reserve_start(state.limit_bytes);
@@ -162,13 +158,10 @@ bool consensus_space_spares(struct consensus *consensus, struct slice command)
     if (command_type_of(command) == COMMAND_ACL) {
         return true;
     }
-    if (store_read_begin(consensus->store, &txn) != STORE_OK) {
-        return false;
-    }
+    store_read_begin(consensus->store, &txn);
     const bool serves = command_serves_patroni(&txn, command);
 
-    store_read_end(&txn);
-    return serves;
+    return store_read_end(&txn) == STORE_OK && serves;
 }
 
 void consensus_space_check(struct consensus *consensus, size_t bytes)

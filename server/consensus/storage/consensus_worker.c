@@ -72,23 +72,16 @@ static void worker_on_work(uv_work_t *request)
                                                   consensus_observer_template.session_end_recorded,
                                               .responses = &job->responses};
 
-    job->rc = store_write_begin(job->consensus->store, &job->txn);
-    if (job->rc != STORE_OK) {
-        return;
-    }
+    store_write_begin(job->consensus->store, &job->txn);
     job->rc = command_apply(&job->txn, job->term, job->index, buffer_slice(&job->command),
                             &observer, &job->result);
-    if (job->rc == STORE_OK && job->ended.failed) {
-        job->rc = STORE_ENOMEM;
-    }
-    if (job->rc == STORE_OK) {
-        job->rc = store_applied_set(&job->txn, job->term, job->index);
-    }
-    if (job->rc == STORE_OK) {
-        job->rc = store_write_commit(&job->txn);
-    } else {
+    if (job->rc == COMMAND_EUNKNOWN) {
         store_write_abort(&job->txn);
+        return;
     }
+    store_require_memory(&job->txn, !job->ended.failed);
+    store_applied_set(&job->txn, job->term, job->index);
+    job->rc = store_write_commit(&job->txn);
 }
 
 /* Handles a command that failed, usually for lack of space. The transaction was aborted, so the

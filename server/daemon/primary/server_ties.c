@@ -8,28 +8,27 @@
 #include "kv/catalog/primary.h"
 #include "server/state/primary/node_members.h"
 
-/* Appends the ties of `node` in the encoding of agent_set_ties. Returns 0 or a store error. */
-static int ties_read(struct store_txn *txn, struct slice node, struct buffer *out)
+/* Appends the ties of `node` in the encoding of agent_set_ties. Returns false if the store cannot
+ * be read or memory runs out. */
+static bool ties_list(struct store *store, struct slice node, struct buffer *out)
 {
     struct primary_scan scan;
     struct primary_tie tie;
-    int rc = primary_scan_node(&scan, txn, node);
+    struct store_txn txn;
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+    store_read_begin(store, &txn);
+    primary_scan_node(&scan, &txn, node);
+    while (primary_scan_next(&scan, &tie)) {
         buffer_put_string(out, tie.service_id);
         buffer_put_u32(out, tie.flags);
     }
     primary_scan_end(&scan);
-    return rc != STORE_ENOTFOUND ? rc : out->failed ? STORE_ENOMEM : STORE_OK;
+    return store_read_end(&txn) == STORE_OK && !out->failed;
 }
 
 static void ties_update(struct server_ties *ties)
 {
     struct buffer node = {0}, encoded = {0};
-    struct store_txn txn;
 
     if (ties->agent == NULL || ties->current) {
         return;
@@ -37,11 +36,8 @@ static void ties_update(struct server_ties *ties)
     for (const char *at = ties->node; *at != '\0'; at++) {
         buffer_append_char(&node, slice_lower(*at));
     }
-    if (!node.failed && store_read_begin(ties->store, &txn) == STORE_OK) {
-        const int rc = ties_read(&txn, buffer_slice(&node), &encoded);
-
-        store_read_end(&txn);
-        ties->current = rc == STORE_OK && agent_set_ties(ties->agent, buffer_slice(&encoded)) &&
+    if (!node.failed && ties_list(ties->store, buffer_slice(&node), &encoded)) {
+        ties->current = agent_set_ties(ties->agent, buffer_slice(&encoded)) &&
                         watch_add_key(ties->watches, &ties->watch, STORE_TOPIC_PRIMARY,
                                       buffer_slice(&node)) == 0;
     }
@@ -55,14 +51,12 @@ static void members_update(const struct server_ties *ties)
     struct buffer members = {0};
     struct store_txn txn;
 
-    if (ties->agent == NULL || !agent_needs_members(ties->agent) ||
-        store_read_begin(ties->store, &txn) != STORE_OK) {
+    if (ties->agent == NULL || !agent_needs_members(ties->agent)) {
         return;
     }
-    const int rc = node_members_list(&txn, slice_from_text(ties->node), &members);
-
-    store_read_end(&txn);
-    if (rc == STORE_OK) {
+    store_read_begin(ties->store, &txn);
+    node_members_list(&txn, slice_from_text(ties->node), &members);
+    if (store_read_end(&txn) == STORE_OK && !members.failed) {
         (void)agent_set_members(ties->agent, buffer_slice(&members));
     }
     buffer_deinit(&members);

@@ -223,11 +223,11 @@ static bool server_host_is_removed(void *context, const char *node)
     struct store_txn txn;
     bool removed = false;
 
-    if (consensus_fitness(server->consensus) != CONSENSUS_FIT ||
-        store_read_begin(server->store, &txn) != STORE_OK) {
+    if (consensus_fitness(server->consensus) != CONSENSUS_FIT) {
         return false;
     }
-    if (catalog_node_get(&txn, name, &(struct catalog_node){0}) == STORE_ENOTFOUND) {
+    store_read_begin(server->store, &txn);
+    if (!catalog_node_find(&txn, name, &(struct catalog_node){0})) {
         const struct member *member = membership_find_name(server->daemon.membership, name);
 
         if (member != NULL) {
@@ -235,8 +235,7 @@ static bool server_host_is_removed(void *context, const char *node)
         }
         removed = site_token_host_is_removed(&txn, name, accessor);
     }
-    store_read_end(&txn);
-    return removed;
+    return store_read_end(&txn) == STORE_OK && removed;
 }
 
 static int server_start_http(struct server *server, struct errmsg *err)

@@ -20,22 +20,45 @@ enum {
     ACL_REAP_GROUPS = 32,
 };
 
+static bool acl_has_policy(struct store_txn *txn, struct slice id)
+{
+    return acl_find_by_id(txn, ACL_POLICY, id, &(struct acl_record){0});
+}
+
+/* Returns true if the leader must create the built-in ACL records again. A built-in policy is
+ * missing after restoring a snapshot from a cluster without ACLs, or from an older one. A restore
+ * does not bring back a revoked management token, so a site needs its current one. */
+static bool acl_lacks_builtins(struct store_txn *txn, const struct acl_settings *settings)
+{
+    const struct slice management = slice_from_text(settings->tokens[ACL_USE_MANAGEMENT]);
+
+    return !acl_has_policy(txn, SLICE_LITERAL(ACL_MANAGEMENT_ID)) ||
+           !acl_has_policy(txn, SLICE_LITERAL(ACL_READ_ONLY_ID)) ||
+           (settings->tokens[ACL_USE_SITE_KEY][0] != '\0' && management.size > 0 &&
+            !acl_token_id_is_taken(txn, management));
+}
+
 void server_acl_refresh(struct server_acl *acl)
 {
-    struct acl_record builtin;
+    const struct config *config = acl->options.config;
     struct store_txn txn;
     struct caller caller;
 
     /* Schedule an immediate retry by server_acl_tick (1 is a time in the past). If the refresh
      * succeeds, the code below replaces this value. */
     acl->dns_due_ms = 1;
-    if (!acl->running ||
-        store_read_begin(consensus_store(acl->options.consensus), &txn) != STORE_OK) {
+    if (!acl->running) {
         return;
     }
-    const struct config *config = acl->options.config;
+    store_read_begin(consensus_store(acl->options.consensus), &txn);
+    if (acl->initialized && acl_lacks_builtins(&txn, &config->acl) && store_ok(&txn)) {
+        acl->initialized = false;
+    }
+    /* After an error there are no permissions, so DNS responds with SERVFAIL until the retry. The
+     * earlier ones may have been revoked, and the error may be permanent. */
     struct permissions *permissions = acl_lookups_resolve(
         acl->options.lookups, &txn, acl_secret_for(&config->acl, ACL_USE_DNS), &caller);
+    const bool resolved = store_read_end(&txn) == STORE_OK;
 
     /* A server that was configured without ACLs has no token for DNS. Treat the token as unknown:
      * SERVFAIL makes resolvers try another server, whereas they would trust NXDOMAIN. */
@@ -46,27 +69,13 @@ void server_acl_refresh(struct server_acl *acl)
         free(permissions);
         permissions = NULL;
     }
-    /* If a built-in policy is missing, make the leader create the built-in ACL records again. This
-     * happens after restoring a snapshot from a cluster without ACLs, or from an older one. */
-    acl->initialized =
-        acl->initialized &&
-        acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_MANAGEMENT_ID), &builtin) == STORE_OK &&
-        acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_READ_ONLY_ID), &builtin) == STORE_OK;
-    /* A restore does not bring back a revoked management token, so a site needs its current one. */
-    const struct slice management = slice_from_text(config->acl.tokens[ACL_USE_MANAGEMENT]);
-
-    if (config->acl.tokens[ACL_USE_SITE_KEY][0] != '\0' && management.size > 0 &&
-        !acl_token_id_is_taken(&txn, management)) {
-        acl->initialized = false;
-    }
     acl->site_unchecked = true;
-    store_read_end(&txn);
     acl->watched = acl->watched || watch_add_prefix(acl->options.watches, &acl->watch,
                                                     STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
     if ((acl->options.dns == NULL ||
          dns_server_set_permissions(acl->options.dns, config->acl.enabled,
                                     permissions == NULL ? SLICE_EMPTY : permissions->bytes) == 0) &&
-        acl->watched) {
+        acl->watched && resolved) {
         acl->dns_due_ms = permissions != NULL        ? permissions->expires_ms
                           : acl_is_secondary(config) ? wall_now_ms() + ACL_LOOKUP_RETRY_MS
                                                      : 0;
@@ -125,20 +134,13 @@ static void acl_on_written(void *context, enum consensus_error error,
     (void)result;
 }
 
-/* Creates the built-in read-only policy if it is missing. ACL_INITIALIZE does not create it. */
+/* Creates the built-in read-only policy, which ACL_INITIALIZE does not create. */
 static void acl_add_read_only(struct server_acl *acl)
 {
     struct buffer rules = {0}, compiled = {0};
-    struct acl_record policy;
-    struct store_txn txn;
-    int rc = store_read_begin(consensus_store(acl->options.consensus), &txn);
+    const struct acl_record policy = acl_builtin_policy(ACCESS_READ, &rules, &compiled);
 
-    if (rc == STORE_OK) {
-        rc = acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_READ_ONLY_ID), &policy);
-        store_read_end(&txn);
-    }
-    policy = acl_builtin_policy(ACCESS_READ, &rules, &compiled);
-    if (rc == STORE_ENOTFOUND && !rules.failed && !compiled.failed) {
+    if (!rules.failed && !compiled.failed) {
         acl_propose(acl, ACL_CREATE, &policy, acl_on_written);
     }
     buffer_deinit(&rules);
@@ -149,7 +151,14 @@ static void acl_initialize(struct server_acl *acl)
 {
     const struct uuid accessor = random_uuid();
     char id[UUID_TEXT_BYTES + 1];
+    struct store_txn txn;
 
+    store_read_begin(consensus_store(acl->options.consensus), &txn);
+    const bool has_read_only = acl_has_policy(&txn, SLICE_LITERAL(ACL_READ_ONLY_ID));
+
+    if (store_read_end(&txn) != STORE_OK) {
+        return; /* The next tick tries again. */
+    }
     uuid_format(&accessor, id);
     const struct acl_record token = {
         .kind = ACL_TOKEN,
@@ -159,7 +168,9 @@ static void acl_initialize(struct server_acl *acl)
         .created_ms = wall_now_ms()};
 
     acl->initializing = true;
-    acl_add_read_only(acl);
+    if (!has_read_only) {
+        acl_add_read_only(acl);
+    }
     acl_propose(acl, ACL_INITIALIZE, &token, acl_on_initialized);
 }
 
@@ -181,7 +192,7 @@ static void site_key_store(struct server_acl *acl, struct store_txn *txn)
     char id[UUID_TEXT_BYTES + 1];
 
     if (key.size == 0 || acl_token_id_is_taken(txn, key) || !site_token_key_id(key, id) ||
-        acl_token_id_is_taken(txn, slice_from_text(id))) {
+        acl_token_id_is_taken(txn, slice_from_text(id)) || !store_ok(txn)) {
         return;
     }
     const struct acl_record token = {
@@ -215,19 +226,17 @@ static void site_store(struct server_acl *acl)
     const struct config *config = acl->options.config;
     struct store_txn txn;
 
-    if (store_read_begin(consensus_store(acl->options.consensus), &txn) != STORE_OK) {
-        return;
-    }
+    store_read_begin(consensus_store(acl->options.consensus), &txn);
     acl->site_unchecked = false;
     for (size_t i = 0; i < config->revoked_token_count; i++) {
         const struct slice id = slice_from_text(config->revoked_tokens[i]);
 
-        if (!acl_is_revoked(&txn, id)) {
+        if (!acl_is_revoked(&txn, id) && store_ok(&txn)) {
             site_revoke(acl, id);
         }
     }
     site_key_store(acl, &txn);
-    store_read_end(&txn);
+    acl->site_unchecked |= store_read_end(&txn) != STORE_OK;
 }
 
 /* --- expired tokens --- */
@@ -251,15 +260,21 @@ static void reap_on_deleted(void *context, enum consensus_error error,
     }
 }
 
-static void reap_consider(void *context, const struct acl_record *token)
+/* Proposes to delete the expired tokens among the next ACL_REAP_COUNT. */
+static void reap_group(struct server_acl *acl, struct store_txn *txn)
 {
-    struct server_acl *acl = context;
+    struct acl_record token;
+    struct acl_scan scan;
 
-    if (token->expires_ms != ACL_REVOKED_MS && acl_is_expired(token->expires_ms, wall_now_ms())) {
-        acl->reaping++;
-        acl_propose(acl, ACL_DELETE, &(struct acl_record){.kind = ACL_TOKEN, .id = token->id},
-                    reap_on_deleted);
+    acl_scan_from(&scan, txn, ACL_TOKEN, buffer_slice(&acl->reap_position));
+    for (unsigned i = 0; i < ACL_REAP_COUNT && acl_scan_next(&scan, &token); i++) {
+        if (token.expires_ms != ACL_REVOKED_MS && acl_is_expired(token.expires_ms, wall_now_ms())) {
+            acl->reaping++;
+            acl_propose(acl, ACL_DELETE, &(struct acl_record){.kind = ACL_TOKEN, .id = token.id},
+                        reap_on_deleted);
+        }
     }
+    acl_scan_pause(&scan, &acl->reap_position);
 }
 
 static void reap_step(struct server_acl *acl)
@@ -267,17 +282,14 @@ static void reap_step(struct server_acl *acl)
     struct store_txn txn;
     unsigned groups = 0;
 
-    if (store_read_begin(consensus_store(acl->options.consensus), &txn) != STORE_OK) {
-        return;
-    }
+    store_read_begin(consensus_store(acl->options.consensus), &txn);
     do {
-        if (acl_visit_from(&txn, ACL_TOKEN, &acl->reap_position, ACL_REAP_COUNT, reap_consider,
-                           acl) != STORE_OK) {
-            buffer_deinit(&acl->reap_position);
-        }
+        reap_group(acl, &txn);
     } while (acl->reap_position.size > 0 && acl->reaping < ACL_REAP_COUNT &&
              ++groups < ACL_REAP_GROUPS);
-    store_read_end(&txn);
+    if (store_read_end(&txn) != STORE_OK) {
+        buffer_deinit(&acl->reap_position); /* The next search starts over. */
+    }
 }
 
 static void reap_tick(struct server_acl *acl)

@@ -24,30 +24,27 @@ static void ca_refresh(struct server_ca *ca)
     const uint64_t lifetime_s = options->config->auto_encrypt.lifetime_s;
     struct buffer roots = {0};
     uint64_t change_ms = 0;
+    bool usable = false;
     struct consul_ca *present = ca->options.present;
-    struct agent_cas cas;
     struct store_txn txn;
 
     ca->due_ms = 0;
     ca->watched = ca->watched || watch_add_prefix(ca->options.watches, &ca->watch,
                                                   STORE_TOPIC_AGENT_CA, SLICE_EMPTY) == 0;
-    if (store_read_begin(consensus_store(ca->options.consensus), &txn) != STORE_OK) {
-        return;
-    }
-    const int rc = agent_cas_get(&txn, &cas);
+    store_read_begin(consensus_store(ca->options.consensus), &txn);
+    const struct agent_cas cas = agent_cas_get(&txn);
 
     if (consul_ca_read(&cas, lifetime_s, present)) {
         change_ms = present->parsed_signer->facts.not_after_ms - lifetime_s * MS_PER_S;
     }
-    ca->usable = false;
     for (size_t i = 0; i < cas.count; i++) {
         buffer_append_slice(&roots, cas.items[i].certificate);
         buffer_append_char(&roots, '\n');
-        ca->usable |= pki_ca_can_sign(&present->parsed[i], lifetime_s + CA_RENEW_S);
+        usable |= pki_ca_can_sign(&present->parsed[i], lifetime_s + CA_RENEW_S);
     }
-    store_read_end(&txn);
-    if (rc == STORE_OK && !roots.failed &&
+    if (store_read_end(&txn) == STORE_OK && !roots.failed &&
         options->trust(options->context, buffer_slice(&roots), change_ms) && ca->watched) {
+        ca->usable = usable;
         ca->due_ms = uv_now(options->loop) + CA_CHECK_MS;
     }
     buffer_deinit(&roots);
@@ -75,26 +72,24 @@ static void ca_on_proposed(void *context, enum consensus_error error,
 }
 
 /* Encodes the addition of a new CA. It goes behind the CA that signs now, because the clients of
- * the agents' HTTPS ports must first learn to trust it. Appends nothing if the store fails. */
+ * the agents' HTTPS ports must first learn to trust it. Sets command->failed if the store fails. */
 static void ca_encode(const struct server_ca *ca, const char *domain, struct agent_ca created,
                       struct buffer *command)
 {
-    struct agent_cas stored, added = {.domain = slice_from_text(domain)};
+    struct agent_cas added = {.domain = slice_from_text(domain)};
     struct consul_ca *present = ca->options.present;
     struct store_txn txn;
 
-    if (store_read_begin(consensus_store(ca->options.consensus), &txn) != STORE_OK) {
-        return;
+    store_read_begin(consensus_store(ca->options.consensus), &txn);
+    const struct agent_cas stored = agent_cas_get(&txn);
+
+    if (consul_ca_read(&stored, ca->options.config->auto_encrypt.lifetime_s, present)) {
+        added.domain = stored.domain;
+        added.items[added.count++] = *present->signer;
     }
-    if (agent_cas_get(&txn, &stored) == STORE_OK) {
-        if (consul_ca_read(&stored, ca->options.config->auto_encrypt.lifetime_s, present)) {
-            added.domain = stored.domain;
-            added.items[added.count++] = *present->signer;
-        }
-        added.items[added.count++] = created;
-        command_encode_agent_cas(command, &added);
-    }
-    store_read_end(&txn);
+    added.items[added.count++] = created;
+    command_encode_agent_cas(command, &added);
+    command->failed |= store_read_end(&txn) != STORE_OK;
 }
 
 static void ca_create(struct server_ca *ca)

@@ -20,74 +20,58 @@ struct server_catalog_fetch {
     struct buffer node;
 };
 
-static int server_catalog_report_services(const struct server_catalog_fetch *fetch,
-                                          struct store_txn *txn)
+static void server_catalog_report_services(const struct server_catalog_fetch *fetch,
+                                           struct store_txn *txn)
 {
     const struct agent_catalog_reader *reader = &fetch->reader;
     struct catalog_scan scan;
     struct catalog_service service;
-    int rc = catalog_services_begin(&scan, txn, buffer_slice(&fetch->node));
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = catalog_services_next(&scan, &service)) == STORE_OK &&
-           (rc = restore_history_mark(&fetch->catalog->restores, txn, &service)) == STORE_OK) {
-        if (caller_sees(&fetch->caller, service.node, service.name)) {
+    catalog_services_begin(&scan, txn, buffer_slice(&fetch->node));
+    while (catalog_services_next(&scan, &service)) {
+        restore_history_mark(&fetch->catalog->restores, txn, &service);
+        if (store_ok(txn) && caller_sees(&fetch->caller, service.node, service.name)) {
             reader->on_service(reader->context, &service);
         }
     }
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
 }
 
-static int server_catalog_report_checks(const struct server_catalog_fetch *fetch,
-                                        struct store_txn *txn)
+static void server_catalog_report_checks(const struct server_catalog_fetch *fetch,
+                                         struct store_txn *txn)
 {
     const struct agent_catalog_reader *reader = &fetch->reader;
     struct catalog_scan scan;
     struct catalog_check check;
-    int rc = catalog_checks_begin(&scan, txn, buffer_slice(&fetch->node));
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
+    catalog_checks_begin(&scan, txn, buffer_slice(&fetch->node));
+    while (catalog_checks_next(&scan, &check)) {
         if (caller_sees_check(&fetch->caller, &check)) {
             reader->on_check(reader->context, &check);
         }
     }
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
 }
 
-static int server_catalog_report(struct server_catalog_fetch *fetch)
+/* Passes the node's records to the reader. Returns false if they are incomplete. */
+static bool server_catalog_report_node(struct server_catalog_fetch *fetch)
 {
     const struct agent_catalog_reader *reader = &fetch->reader;
     struct catalog_node node;
     struct store_txn txn;
-    int rc = store_read_begin(consensus_store(fetch->catalog->consensus), &txn);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
+    store_read_begin(consensus_store(fetch->catalog->consensus), &txn);
     struct permissions *permissions = acl_lookups_resolve(
         fetch->catalog->lookups, &txn, slice_from_text(fetch->token), &fetch->caller);
 
-    rc = catalog_node_get(&txn, buffer_slice(&fetch->node), &node);
-    if (rc == STORE_OK && !caller_sees(&fetch->caller, node.name, SLICE_EMPTY)) {
-        rc = STORE_ENOTFOUND;
-    }
-    if (rc == STORE_OK) {
+    if (catalog_node_find(&txn, buffer_slice(&fetch->node), &node) &&
+        caller_sees(&fetch->caller, node.name, SLICE_EMPTY)) {
         reader->on_node(reader->context, &node);
-        rc = server_catalog_report_services(fetch, &txn);
-    }
-    if (rc == STORE_OK) {
-        rc = server_catalog_report_checks(fetch, &txn);
+        server_catalog_report_services(fetch, &txn);
+        server_catalog_report_checks(fetch, &txn);
     }
     free(permissions);
-    store_read_end(&txn);
-    return store_ignore_missing(rc);
+    return store_read_end(&txn) == STORE_OK;
 }
 
 static void server_catalog_end(struct server_catalog_fetch *fetch, const char *failure)
@@ -105,7 +89,7 @@ static void server_catalog_on_read(void *context, enum consensus_error error,
     const char *failure = error == CONSENSUS_OK ? NULL : consensus_strerror(error);
 
     (void)freshness;
-    if (failure == NULL && server_catalog_report(fetch) != STORE_OK) {
+    if (failure == NULL && !server_catalog_report_node(fetch)) {
         failure = "the local store cannot be read";
     }
     server_catalog_end(fetch, failure);
@@ -201,15 +185,15 @@ static void server_catalog_send(void *owner, struct slice token, const struct bu
     struct buffer guarded = {0};
     struct store_txn txn;
     struct caller caller;
-    int rc = store_read_begin(consensus_store(catalog->consensus), &txn);
 
-    if (rc == STORE_OK) {
-        struct permissions *permissions =
-            acl_lookups_resolve(catalog->lookups, &txn, token, &caller);
+    store_read_begin(consensus_store(catalog->consensus), &txn);
+    struct permissions *permissions = acl_lookups_resolve(catalog->lookups, &txn, token, &caller);
+    int rc = command_authorize(&txn, &caller, command, &guarded, &result.error);
+    const int failure = store_read_end(&txn);
 
-        rc = command_authorize(&txn, &caller, command, &guarded, &result.error);
-        free(permissions);
-        store_read_end(&txn);
+    free(permissions);
+    if (failure != STORE_OK) {
+        rc = failure;
     }
     if (rc == 0) {
         rc = validate_command(command, &result.error);

@@ -143,21 +143,22 @@ static bool lock_was_kept(struct store_txn *txn, const struct journal_entry *dem
 {
     struct kv_entry key;
 
-    return kv_get(txn, demotion->text[JOURNAL_KEY], &key) == STORE_OK &&
-           key.modify_index < demotion->index;
+    return kv_find(txn, demotion->text[JOURNAL_KEY], &key) && key.modify_index < demotion->index;
 }
 
-/* Notes that a demoted holder is the primary again. Returns true while the journal lacks that. */
+/* Notes that a demoted holder is the primary again. Returns true while the journal lacks that,
+ * or if the store cannot be read. */
 static bool restart_follow(const struct period *period)
 {
     const uint64_t id = json_get_u64(period->record, "DemotedID");
     struct journal_entry demotion;
     struct store_txn txn;
 
-    if (id == 0 || store_read_begin(period->report->store, &txn) != STORE_OK) {
+    if (id == 0) {
         return false;
     }
-    const bool found = journal_get(&txn, id, &demotion) == STORE_OK &&
+    store_read_begin(period->report->store, &txn);
+    const bool found = journal_find(&txn, id, &demotion) &&
                        period->health->primary_index >= demotion.index &&
                        lock_was_kept(&txn, &demotion);
 
@@ -177,8 +178,7 @@ static bool restart_follow(const struct period *period)
         }
         consensus_note(period->report->consensus, &note);
     }
-    store_read_end(&txn);
-    return found;
+    return store_read_end(&txn) != STORE_OK || found;
 }
 
 bool server_periods_follow(struct server_report *report, struct slice leader_key,

@@ -75,6 +75,8 @@ static void series_add_omitted(struct server_report *report, struct slice leader
     size_t i;
 
     if (patroni_scan_render(&report->scan, leader_key, &text) != STORE_OK) {
+        report->series[SERIES_OMITTED].failed = true;
+        report->scan_version = 0; /* The next scan tries again. */
         buffer_deinit(&text);
         return;
     }
@@ -207,18 +209,17 @@ static void server_scan_patroni(struct server_report *report, uint64_t elapsed_m
     struct patroni_scan *scan = &report->scan;
     uint64_t version = 0;
     bool done = false;
-    int rc = consensus_leads_with_state(report->consensus) ? STORE_OK : STORE_ENOTFOUND;
+    bool known = consensus_leads_with_state(report->consensus);
 
     report->scan_age_ms += elapsed_ms;
-    if (rc == STORE_OK && scan->cache == NULL) {
+    if (known && scan->cache == NULL) {
         if (report->scan_age_ms < SERVER_PATRONI_SCAN_MS) {
             return;
         }
-        rc = patroni_cache_version(report->patroni, &version);
+        known = patroni_cache_version(report->patroni, &version) == STORE_OK;
         version += report->history.version;
         /* If the clock has been set back, the published times may now be in the future. */
-        if (rc == STORE_OK && version == report->scan_version &&
-            wall_now_ms() >= report->scan_wall_ms) {
+        if (known && version == report->scan_version && wall_now_ms() >= report->scan_wall_ms) {
             return;
         }
         report->scan_version = version;
@@ -228,17 +229,17 @@ static void server_scan_patroni(struct server_report *report, uint64_t elapsed_m
                                       .view = {.caller = &anyone, .key_access = ACCESS_READ}};
     }
     report->scan_wall_ms = wall_now_ms();
-    for (int i = 0; i < SERVER_PATRONI_STEPS && rc == STORE_OK && !done; i++) {
-        rc = patroni_scan_step(scan, NULL, &done);
+    for (int i = 0; i < SERVER_PATRONI_STEPS && known && !done; i++) {
+        known = patroni_scan_step(scan, NULL, &done) == STORE_OK;
     }
-    if (rc != STORE_OK || done) {
-        server_publish_patroni(report, done);
+    if (!known || done) {
+        server_publish_patroni(report, known);
         patroni_scan_deinit(scan);
     }
-    if (done) {
-        report->scan_age_ms = 0;
-    } else if (rc != STORE_OK) {
+    if (!known) {
         report->scan_version = 0;
+    } else if (done) {
+        report->scan_age_ms = 0;
     }
 }
 
@@ -260,8 +261,9 @@ void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
 
     consensus_set_certificate_alarm(report->consensus,
                                     certificate_report_alarm(report->certificates));
-    history_update(&report->history, report->store); /* The scan relies on it. */
-    server_scan_patroni(report, elapsed_ms);
+    if (history_update(&report->history, report->store) == STORE_OK) { /* The scan relies on it. */
+        server_scan_patroni(report, elapsed_ms);
+    }
     (void)patroni_cache_follow_reload(report->patroni); /* The next scan reports an error. */
     consensus_freshness(report->consensus, &freshness);
     /* Gossip can miss a quick restart, and the stop would then be blamed for a later failure. */
@@ -301,17 +303,13 @@ static bool server_node_has_session(struct server_report *report, struct slice n
     struct store_txn txn;
     struct session_scan scan;
     struct session session;
-    bool found = false;
 
-    if (store_read_begin(report->store, &txn) != STORE_OK) {
-        return false;
-    }
-    if (session_scan_begin_node(&scan, &txn, node) == STORE_OK) {
-        found = session_scan_next(&scan, &session) == STORE_OK;
-        session_scan_end(&scan);
-    }
-    store_read_end(&txn);
-    return found;
+    store_read_begin(report->store, &txn);
+    session_scan_begin_node(&scan, &txn, node);
+    const bool found = session_scan_next(&scan, &session);
+
+    session_scan_end(&scan);
+    return store_read_end(&txn) == STORE_OK && found;
 }
 
 bool server_report_loss(struct server_report *report, const char *ip, double ratio,

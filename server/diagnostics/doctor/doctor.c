@@ -70,11 +70,26 @@ static void doctor_schedule(struct doctor *doctor, uint64_t after_ms)
     (void)uv_timer_start(&doctor->timer, doctor_on_timer, after_ms, 0); /* The handle is open. */
 }
 
-bool doctor_store_failed(struct doctor_round *round, int rc)
+void doctor_store_failed(struct doctor_round *round, int rc)
 {
-    doctor_add(&round->findings, DOCTOR_INCOMPLETE, (struct doctor_subject){0}, "%s",
-               store_strerror(rc));
-    return true;
+    /* Even one error counts, because a later round cannot confirm a finding that this one lacks. */
+    doctor_add(&round->findings, DOCTOR_INCOMPLETE, (struct doctor_subject){.confirmed = true},
+               "%s", store_strerror(rc));
+}
+
+void doctor_read_begin(const struct doctor_round *round, struct store_txn *txn)
+{
+    store_read_begin(consensus_store(round->options->consensus), txn);
+}
+
+bool doctor_read_end(struct doctor_round *round, struct store_txn *txn)
+{
+    const int rc = store_read_end(txn);
+
+    if (rc != STORE_OK) {
+        doctor_store_failed(round, rc);
+    }
+    return rc == STORE_OK;
 }
 
 /* --- one round --- */
@@ -98,6 +113,7 @@ static void round_begin(struct doctor *doctor)
 {
     struct doctor_round *round = &doctor->round;
     struct consensus *consensus = doctor->options.consensus;
+    struct store_txn txn;
 
     *round = (struct doctor_round){.options = &doctor->options,
                                    .current = consensus_fitness(consensus) == CONSENSUS_FIT,
@@ -107,7 +123,9 @@ static void round_begin(struct doctor *doctor)
     doctor->round_ms = uv_now(doctor->options.loop);
     doctor->full = doctor->phase == PHASE_IDLE || (round->current && !doctor->was_current);
     doctor->was_current = doctor->was_current || round->current;
-    doctor_check_servers(&doctor->options, &round->findings);
+    doctor_read_begin(round, &txn);
+    doctor_check_servers(&doctor->options, &txn, &round->findings);
+    doctor_read_end(round, &txn);
     if (!round->current) {
         doctor_add(&round->findings, DOCTOR_INCOMPLETE, (struct doctor_subject){0},
                    "%s has no current data, so Patroni, tokens and DNS were not checked",
@@ -120,15 +138,10 @@ static void round_begin(struct doctor *doctor)
 static bool round_check_aliases(struct doctor_round *round)
 {
     struct store_txn txn;
-    int rc = store_read_begin(consensus_store(round->options->consensus), &txn);
 
-    if (rc == STORE_OK) {
-        rc = doctor_aliases_step(&round->aliases, round->options->config, &txn, &round->findings);
-        store_read_end(&txn);
-    }
-    if (rc != STORE_OK) {
-        return doctor_store_failed(round, rc);
-    }
+    doctor_read_begin(round, &txn);
+    doctor_aliases_step(&round->aliases, round->options->config, &txn, &round->findings);
+    doctor_read_end(round, &txn);
     return round->aliases.done;
 }
 
@@ -385,11 +398,12 @@ void doctor_put_result(const struct doctor *doctor, const struct caller *caller,
     put_result(doctor, &doctor->last, caller, out);
 }
 
-void doctor_put_quick(const struct doctor *doctor, const struct caller *caller, struct buffer *out)
+void doctor_put_quick(const struct doctor *doctor, struct store_txn *txn,
+                      const struct caller *caller, struct buffer *out)
 {
     struct result result = {.time_ms = wall_now_ms()};
 
-    doctor_check_servers(&doctor->options, &result.findings);
+    doctor_check_servers(&doctor->options, txn, &result.findings);
     doctor_check_certificates(&doctor->options, &result.findings);
     put_result(doctor, &result, caller, out);
     doctor_findings_deinit(&result.findings);

@@ -80,8 +80,9 @@ uint64_t doctor_age_ms(const struct doctor *doctor, uint64_t settle_ms);
 void doctor_put_result(const struct doctor *doctor, const struct caller *caller,
                        struct buffer *out);
 /* Like doctor_put_result, but with the findings that this server has now from its own knowledge of
- * the servers and members. It asks no host, and does not read the store. */
-void doctor_put_quick(const struct doctor *doctor, const struct caller *caller, struct buffer *out);
+ * the servers and members. It asks no host, and reads only autopilot's settings from the store. */
+void doctor_put_quick(const struct doctor *doctor, struct store_txn *txn,
+                      const struct caller *caller, struct buffer *out);
 /* Returns true if the server is up, is a voter, and may use its vote. */
 bool doctor_server_votes(const struct consensus_vitals *server);
 /* Returns how many more of these servers can fail without a loss of quorum. It can be negative. */
@@ -95,9 +96,9 @@ struct doctor_aliases {
 
 /* Adds the aliases that lead to no address to `findings`. An alias is a service whose address is
  * another name in the DNS domain. Does a few milliseconds of work, so call it until aliases->done
- * is set. Borrows the arguments. Returns 0 or a store error, which also ends the search. */
-int doctor_aliases_step(struct doctor_aliases *aliases, const struct config *config,
-                        struct store_txn *txn, struct doctor_findings *findings);
+ * is set. Borrows the arguments. A failure of the transaction also ends the search. */
+void doctor_aliases_step(struct doctor_aliases *aliases, const struct config *config,
+                         struct store_txn *txn, struct doctor_findings *findings);
 
 /* --- the requests of hosts; `ticket` is untrusted --- */
 

@@ -63,68 +63,54 @@ static void alias_report(struct step *step, const struct catalog_service *servic
     json_decref(needs);
 }
 
-static int service_check(struct step *step, const struct catalog_service *service)
+static void service_check(struct step *step, const struct catalog_service *service)
 {
     struct catalog_node node = {.address = service->address};
-    enum dns_offer offer;
-    int rc = STORE_OK;
 
     /* The status of its cluster covers the address of a Patroni member. */
     if (primary_concerns(service)) {
-        return STORE_OK;
+        return;
     }
-    if (node.address.size == 0) {
-        rc = catalog_node_get(step->txn, service->node, &node);
+    if ((node.address.size == 0 && !catalog_node_find(step->txn, service->node, &node)) ||
+        !is_followed(step->config, node.address)) {
+        return;
     }
-    if (rc != STORE_OK || !is_followed(step->config, node.address)) {
-        return store_ignore_missing(rc);
+    if (step->peek == NULL) {
+        step->peek = dns_peek_new(step->config, NULL, NULL);
     }
-    if (step->peek == NULL && (step->peek = dns_peek_new(step->config, NULL, NULL)) == NULL) {
-        return STORE_ENOMEM;
+    if (!store_require_memory(step->txn, step->peek != NULL)) {
+        return;
     }
     step->alias_count++;
-    rc = dns_peek_instance(step->peek, step->txn, service, &offer);
-    if (rc == STORE_OK && offer == DNS_OFFER_BARE_CNAME) {
+    if (dns_peek_instance(step->peek, step->txn, service) == DNS_OFFER_BARE_CNAME &&
+        store_ok(step->txn)) {
         alias_report(step, service, node.address);
     }
-    return store_ignore_missing(rc);
 }
 
-static int services_scan(struct step *step, struct catalog_scan *scan, struct buffer *next)
-{
-    struct catalog_service service;
-    int rc = STORE_OK;
-
-    if (next->size > 0) {
-        rc = catalog_scan_seek(scan, buffer_slice(next));
-    }
-    for (int i = 0; i < STEP_SERVICES && step->alias_count < STEP_ALIASES && rc == STORE_OK; i++) {
-        if ((rc = catalog_services_next(scan, &service)) == STORE_OK) {
-            rc = service_check(step, &service);
-        }
-    }
-    if (rc == STORE_OK) {
-        buffer_clear(next);
-        buffer_append_slice(next, scan->key);
-        buffer_append_char(next, '\0');
-    }
-    return next->failed ? STORE_ENOMEM : rc;
-}
-
-int doctor_aliases_step(struct doctor_aliases *aliases, const struct config *config,
-                        struct store_txn *txn, struct doctor_findings *findings)
+void doctor_aliases_step(struct doctor_aliases *aliases, const struct config *config,
+                         struct store_txn *txn, struct doctor_findings *findings)
 {
     struct dns_config dns = config->dns;
     struct step step = {.config = &dns, .txn = txn, .findings = findings};
     struct catalog_scan scan;
-    int rc = catalog_services_begin(&scan, txn, SLICE_EMPTY);
+    struct catalog_service service;
+    bool paused = false;
 
     dns.restricted = false;
-    if (rc == STORE_OK) {
-        rc = services_scan(&step, &scan, &aliases->next);
-        catalog_scan_end(&scan);
+    catalog_services_begin(&scan, txn, SLICE_EMPTY);
+    if (aliases->next.size > 0) {
+        catalog_scan_seek(&scan, buffer_slice(&aliases->next));
     }
+    for (int count = 1; !paused && catalog_services_next(&scan, &service); count++) {
+        service_check(&step, &service);
+        paused = count == STEP_SERVICES || step.alias_count == STEP_ALIASES;
+    }
+    if (paused) {
+        store_key_after(&aliases->next, scan.key);
+        store_require_memory(txn, !aliases->next.failed);
+    }
+    catalog_scan_end(&scan);
     dns_peek_free(step.peek);
-    aliases->done = rc != STORE_OK;
-    return store_ignore_missing(rc);
+    aliases->done = !paused || !store_ok(txn);
 }

@@ -5,7 +5,6 @@
 
 #include "kv/catalog/readers.h"
 #include "kv/util/macros.h"
-#include "server/consensus/consensus.h"
 #include "server/diagnostics/doctor/doctor_internal.h"
 #include "server/state/patroni/patroni_api.h"
 #include "server/state/patroni/patroni_json.h"
@@ -59,7 +58,7 @@ static bool check_reflects_role(const struct doctor_round *round, const struct c
         if (slice_equal(path, slice_from_text(role_paths[i].path))) {
             (void)snprintf(role, sizeof(role), "%s %.*s", role_paths[i].failing_role,
                            (int)check->node.size, check->node.data);
-            return json_object_get(round->roles, role) != NULL;
+            return round->roles_incomplete || json_object_get(round->roles, role) != NULL;
         }
     }
     return false;
@@ -111,7 +110,7 @@ static void check_evaluate_readers(struct doctor_round *round, struct store_txn 
 
     if (!slice_equal(path_in(check->output), SLICE_LITERAL("replica")) ||
         patroni_check_body(check->output).size == 0 ||
-        catalog_service_get(txn, check->node, check->service_id, &service) != STORE_OK ||
+        !catalog_service_find(txn, check->node, check->service_id, &service) ||
         primary_concerns(&service) || readers_mode_of(&service) != READERS_MODE_UNSET ||
         !slice_copy_text(check->node, node, sizeof(node)) ||
         json_object_size(round->findings.map) >= DOCTOR_FINDINGS_MAX / 2) {
@@ -126,40 +125,26 @@ static void check_evaluate_readers(struct doctor_round *round, struct store_txn 
     json_decref(needs);
 }
 
-static int checks_scan(struct doctor_round *round, struct store_txn *txn, struct catalog_scan *scan)
-{
-    struct catalog_check check;
-    int rc = round->next_check.size == 0
-                 ? STORE_OK
-                 : catalog_scan_seek(scan, buffer_slice(&round->next_check));
-
-    for (int i = 0; i < STEP_CHECKS && rc == STORE_OK; i++) {
-        if ((rc = catalog_checks_next(scan, &check)) == STORE_OK) {
-            check_evaluate(round, &check);
-            check_evaluate_readers(round, txn, &check);
-        }
-    }
-    if (rc == STORE_OK) {
-        buffer_clear(&round->next_check);
-        buffer_append_slice(&round->next_check, scan->key);
-        buffer_append_char(&round->next_check, '\0');
-    }
-    return round->next_check.failed ? STORE_ENOMEM : rc;
-}
-
 bool doctor_checks_step(struct doctor_round *round)
 {
     struct store_txn txn;
     struct catalog_scan scan;
-    int rc = store_read_begin(consensus_store(round->options->consensus), &txn);
+    struct catalog_check check;
+    int count = 0;
 
-    if (rc != STORE_OK) {
-        return doctor_store_failed(round, rc);
+    doctor_read_begin(round, &txn);
+    catalog_checks_begin(&scan, &txn, SLICE_EMPTY);
+    if (round->next_check.size > 0) {
+        catalog_scan_seek(&scan, buffer_slice(&round->next_check));
     }
-    if ((rc = catalog_checks_begin(&scan, &txn, SLICE_EMPTY)) == STORE_OK) {
-        rc = checks_scan(round, &txn, &scan);
-        catalog_scan_end(&scan);
+    for (; count < STEP_CHECKS && catalog_checks_next(&scan, &check); count++) {
+        check_evaluate(round, &check);
+        check_evaluate_readers(round, &txn, &check);
     }
-    store_read_end(&txn);
-    return rc == STORE_ENOTFOUND || (rc != STORE_OK && doctor_store_failed(round, rc));
+    if (count == STEP_CHECKS) {
+        store_key_after(&round->next_check, scan.key);
+        store_require_memory(&txn, !round->next_check.failed);
+    }
+    catalog_scan_end(&scan);
+    return !doctor_read_end(round, &txn) || count < STEP_CHECKS;
 }

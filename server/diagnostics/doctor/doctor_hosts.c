@@ -210,19 +210,16 @@ static void host_put_names(struct doctor_round *round, const struct doctor_host 
 }
 
 /* The store lacks a token of another datacenter, whose lifetime then counts as unlimited. */
-static bool token_expires_soon(const struct doctor_round *round,
-                               const struct permissions *permissions)
+static bool token_expires_soon(struct doctor_round *round, const struct permissions *permissions)
 {
     struct acl_record token = {.expires_ms = permissions->expires_ms}, stored;
     struct store_txn txn;
 
-    if (store_read_begin(consensus_store(round->options->consensus), &txn) == STORE_OK) {
-        if (acl_get(&txn, ACL_TOKEN, permissions->accessor, &stored) == STORE_OK) {
-            token.created_ms = stored.created_ms;
-        }
-        store_read_end(&txn);
+    doctor_read_begin(round, &txn);
+    if (acl_find_by_id(&txn, ACL_TOKEN, permissions->accessor, &stored)) {
+        token.created_ms = stored.created_ms;
     }
-    return acl_is_expired(acl_warning_ms(&token), wall_now_ms());
+    return doctor_read_end(round, &txn) && acl_is_expired(acl_warning_ms(&token), wall_now_ms());
 }
 
 static void host_check_token(struct doctor_round *round, const struct doctor_host *host,

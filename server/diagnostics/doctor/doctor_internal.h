@@ -40,7 +40,8 @@ struct doctor_round {
     size_t cluster_count;
     size_t failsafe_notes; /* the number of findings DOCTOR_PATRONI_NO_FAILSAFE */
     json_t *roles; /* has the members "primary NODE" and "replica NODE" for all Patroni members */
-    json_t *switching; /* has the leader keys and the nodes of the clusters in a switchover */
+    bool roles_incomplete; /* A store error has ended the search for them. */
+    json_t *switching;     /* has the leader keys and the nodes of the clusters in a switchover */
     /* Maps the DNS name of each healthy primary to its Node, Service and Answer. */
     json_t *names;
     void *next_name; /* the iterator of `names` at the first one without an answer */
@@ -59,7 +60,8 @@ struct doctor_round {
 };
 
 /* Adds the findings that follow from this server's knowledge of the servers and members. */
-void doctor_check_servers(const struct doctor_options *options, struct doctor_findings *findings);
+void doctor_check_servers(const struct doctor_options *options, struct store_txn *txn,
+                          struct doctor_findings *findings);
 /* Adds the servers whose certificates are invalid. A run gets these from the hosts' reports. */
 void doctor_check_certificates(const struct doctor_options *options,
                                struct doctor_findings *findings);
@@ -84,7 +86,11 @@ bool doctor_hosts_take_report(struct doctor_round *round, const struct uuid *tic
                               struct slice report);
 void doctor_hosts_deinit(struct doctor_round *round);
 
-/* Records that a part of the round was skipped because of a store error. Returns true. */
-bool doctor_store_failed(struct doctor_round *round, int rc);
+/* Records that a part of the round was skipped because of the store error `rc`. */
+void doctor_store_failed(struct doctor_round *round, int rc);
+/* Begins a read transaction on this server's store. End it with doctor_read_end. */
+void doctor_read_begin(const struct doctor_round *round, struct store_txn *txn);
+/* Ends the transaction. If it has failed, calls doctor_store_failed and returns false. */
+bool doctor_read_end(struct doctor_round *round, struct store_txn *txn);
 
 #endif

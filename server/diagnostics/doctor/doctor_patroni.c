@@ -41,10 +41,12 @@ struct cluster {
 static struct slice cluster_json(const struct cluster *cluster, struct slice suffix)
 {
     struct kv_entry entry;
-    const int rc = patroni_get(cluster->txn, cluster->prefix, suffix, SLICE_EMPTY, &entry);
 
-    return rc == STORE_OK && entry.value.size <= PATRONI_VALUE_BYTES_MAX ? entry.value
-                                                                         : SLICE_EMPTY;
+    if (!patroni_find(cluster->txn, cluster->prefix, suffix, SLICE_EMPTY, &entry) ||
+        entry.value.size > PATRONI_VALUE_BYTES_MAX) {
+        return SLICE_EMPTY;
+    }
+    return entry.value;
 }
 
 static void cluster_need_key(const struct cluster *cluster, struct slice suffix, struct slice name)
@@ -166,17 +168,15 @@ static void round_find_switchovers(struct doctor_round *round, struct store_txn 
     char key[JOURNAL_TEXT_BYTES_MAX + 1];
 
     round->switching = json_object();
-    if (journal_scan_begin(&scan, txn, 0, wall_now_ms() - DOCTOR_SETTLE_MS) != STORE_OK) {
-        return;
-    }
+    journal_scan_begin(&scan, txn, 0, wall_now_ms() - DOCTOR_SETTLE_MS);
     scan.to_ms = wall_now_ms() + DOCTOR_SETTLE_MS; /* A wrong clock has dated any later entry. */
-    for (int i = 0; i < JOURNAL_ENTRIES_MAX && journal_scan_next(&scan, &entry) == STORE_OK; i++) {
+    for (int i = 0; i < JOURNAL_ENTRIES_MAX && journal_scan_next(&scan, &entry); i++) {
         if (entry.cause == JOURNAL_SWITCHOVER &&
             slice_copy_text(entry.text[JOURNAL_KEY], key, sizeof(key))) {
             (void)json_object_set_nocheck(round->switching, key, json_null());
         }
     }
-    store_scan_end(&scan.scan);
+    journal_scan_end(&scan);
 }
 
 /* Returns true if a switchover is in progress, and then adds the cluster to round->switching. */
@@ -226,16 +226,14 @@ static void cluster_check_members(const struct cluster *cluster)
         cluster_note_role(cluster, leads, member);
         cluster_need_key(cluster, PATRONI_MEMBERS, name);
         cluster_check_registration(cluster, member);
-        if (patroni_get(cluster->txn, cluster->prefix, PATRONI_MEMBERS, name, &entry) != STORE_OK ||
-            session_get(cluster->txn, &entry.session, &session) != STORE_OK) {
-            continue;
-        }
-        if (session_names_check(&session, SLICE_LITERAL("serfHealth"))) {
+        if (patroni_find(cluster->txn, cluster->prefix, PATRONI_MEMBERS, name, &entry) &&
+            session_find(cluster->txn, &entry.session, &session) &&
+            session_names_check(&session, SLICE_LITERAL("serfHealth"))) {
             buffer_append_text(&fragile, fragile.size > 0 ? ", " : "");
             buffer_append_slice(&fragile, name);
         }
     }
-    if (fragile.size > 0) {
+    if (store_require_memory(cluster->txn, !fragile.failed) && fragile.size > 0) {
         doctor_add(findings, DOCTOR_PATRONI_SERF_HEALTH, cluster->subject, "%.*s",
                    (int)fragile.size, fragile.data);
     }
@@ -255,13 +253,10 @@ static bool service_has_other_group(const struct cluster *cluster, struct slice 
     struct primary_tie tie;
     bool found = false;
 
-    if (catalog_instances_begin(&scan, cluster->txn, name) != STORE_OK) {
-        return false;
-    }
-    for (int i = 0;
-         !found && i < INSTANCES_MAX && catalog_instances_next(&scan, &service, NULL) == STORE_OK;
+    catalog_instances_begin(&scan, cluster->txn, name);
+    for (int i = 0; !found && i < INSTANCES_MAX && catalog_instances_next(&scan, &service, NULL);
          i++) {
-        found = primary_tie_get(cluster->txn, service.node, service.id, &tie) == STORE_OK &&
+        found = primary_tie_find(cluster->txn, service.node, service.id, &tie) &&
                 slice_starts_with(tie.leader_key, parent) && !slice_equal(tie.leader_key, own_key);
     }
     catalog_scan_end(&scan);
@@ -405,8 +400,8 @@ static bool cluster_queue(void *context, struct slice leader_key, struct slice s
     return false;
 }
 
-/* Refills the queue from the scan. Returns 0 or a store error. */
-static int clusters_refill(struct doctor_round *round)
+/* Refills the queue from the scan. Returns false after a store error. */
+static bool clusters_refill(struct doctor_round *round)
 {
     static const struct caller anyone = {.unrestricted = true};
     struct buffer unused = {0};
@@ -421,25 +416,26 @@ static int clusters_refill(struct doctor_round *round)
     const int rc = patroni_scan_step(&round->scan, &unused, &round->scanned);
 
     buffer_deinit(&unused);
-    return round->clusters.failed ? STORE_ENOMEM : rc;
+    if (rc != STORE_OK || round->clusters.failed) {
+        doctor_store_failed(round, rc != STORE_OK ? rc : STORE_ENOMEM);
+        return false;
+    }
+    return true;
 }
 
-/* Checks the next clusters in the queue. Returns 0 or a store error. */
-static int clusters_check(struct doctor_round *round)
+/* Checks the next clusters in the queue. Returns false after a store error. */
+static bool clusters_check(struct doctor_round *round)
 {
     const struct slice queue = buffer_slice(&round->clusters);
     struct reader reader =
         reader_from(slice_from(queue.data + round->clusters_at, queue.size - round->clusters_at));
     struct store_txn txn;
-    const int rc = store_read_begin(consensus_store(round->options->consensus), &txn);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
+    doctor_read_begin(round, &txn);
     if (round->switching == NULL) {
         round_find_switchovers(round, &txn);
     }
-    for (int i = 0; i < STEP_CLUSTERS && reader.at < reader.end; i++) {
+    for (int i = 0; i < STEP_CLUSTERS && reader.at < reader.end && store_ok(&txn); i++) {
         const struct slice json = reader_string(&reader);
         json_t *status = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
 
@@ -450,8 +446,7 @@ static int clusters_check(struct doctor_round *round)
         json_decref(status);
     }
     round->clusters_at = (size_t)(reader.at - queue.data);
-    store_read_end(&txn);
-    return STORE_OK;
+    return doctor_read_end(round, &txn);
 }
 
 bool doctor_patroni_step(struct doctor_round *round)
@@ -462,9 +457,10 @@ bool doctor_patroni_step(struct doctor_round *round)
         round->next_name = json_object_iter(round->names);
         return true;
     }
-    const int rc = queued ? clusters_check(round) : clusters_refill(round);
+    const bool ok = queued ? clusters_check(round) : clusters_refill(round);
 
-    return rc != STORE_OK && doctor_store_failed(round, rc);
+    round->roles_incomplete = !ok;
+    return !ok;
 }
 
 bool doctor_names_step(struct doctor_round *round)
@@ -479,16 +475,20 @@ bool doctor_names_step(struct doctor_round *round)
     struct dns_peek *peek = dns_peek_new(&config, consensus_store(round->options->consensus), NULL);
 
     if (peek == NULL) {
-        return doctor_store_failed(round, STORE_ENOMEM);
+        doctor_store_failed(round, STORE_ENOMEM);
+        return true;
     }
     for (int i = 0; i < STEP_NAMES && round->next_name != NULL; i++) {
         struct dns_peeked peeked;
+        const bool known = dns_peek(peek, json_object_iter_key(round->next_name), &peeked);
 
         /* A name without an answer is not checked. Its cluster has changed since it was evaluated,
          * or its service has a name that DNS cannot express. */
-        if (dns_peek(peek, json_object_iter_key(round->next_name), &peeked) && peeked.found) {
+        if (known && peeked.found) {
             (void)json_object_set_new(json_object_iter_value(round->next_name), "Answer",
                                       json_string(peeked.text));
+        } else if (known && strcmp(peeked.text, "SERVFAIL") == 0) {
+            doctor_store_failed(round, STORE_EIO);
         }
         round->next_name = json_object_iter_next(round->names, round->next_name);
     }

@@ -197,18 +197,12 @@ static void check_datacenters(const struct router *router, struct doctor_finding
 }
 
 /* Before 0.8.0, and in Consul 1.8, a partial update set the other members to zero. */
-static void check_autopilot(const struct doctor_options *options, struct doctor_findings *findings)
+static void check_autopilot(const struct doctor_options *options, struct store_txn *txn,
+                            struct doctor_findings *findings)
 {
     struct autopilot_config config;
-    struct store_txn txn;
 
-    if (store_read_begin(consensus_store(options->consensus), &txn) != STORE_OK) {
-        return; /* The later checks report the store's error. */
-    }
-    const int rc = autopilot_get(&txn, &config);
-
-    store_read_end(&txn);
-    if (rc != STORE_OK) {
+    if (!autopilot_config_find(txn, &config)) {
         return;
     }
     const int64_t contact_ms =
@@ -221,7 +215,8 @@ static void check_autopilot(const struct doctor_options *options, struct doctor_
     }
 }
 
-void doctor_check_servers(const struct doctor_options *options, struct doctor_findings *findings)
+void doctor_check_servers(const struct doctor_options *options, struct store_txn *txn,
+                          struct doctor_findings *findings)
 {
     struct consensus_vitals servers[CONSENSUS_HEALTH_MAX];
     const size_t count = consensus_vitals(options->consensus, servers, CONSENSUS_HEALTH_MAX);
@@ -240,7 +235,7 @@ void doctor_check_servers(const struct doctor_options *options, struct doctor_fi
     check_versions(findings, servers, count);
     check_members(options->membership, findings);
     check_bootstrap(options->membership, findings, count);
-    check_autopilot(options, findings);
+    check_autopilot(options, txn, findings);
     check_datacenters(options->router, findings);
 }
 

@@ -117,12 +117,14 @@ static bool node_runs(struct store_txn *txn, struct slice node, struct slice nam
     struct catalog_service service;
     bool runs = false;
 
-    if (node.size > 0 && catalog_services_begin(&scan, txn, node) == STORE_OK) {
-        while (!runs && catalog_services_next(&scan, &service) == STORE_OK) {
-            runs = slice_equal_nocase(service.name, name);
-        }
-        catalog_scan_end(&scan);
+    if (node.size == 0) {
+        return false;
     }
+    catalog_services_begin(&scan, txn, node);
+    while (!runs && catalog_services_next(&scan, &service)) {
+        runs = slice_equal_nocase(service.name, name);
+    }
+    catalog_scan_end(&scan);
     return runs;
 }
 
@@ -224,69 +226,75 @@ static bool inquiry_is_late(struct inquiry *inquiry, const struct journal_entry 
     return inquiry->question.last_id != 0 && entry->time_ms > inquiry->last_ms + EXPLAIN_AFTER_MS;
 }
 
-/* Scans up to STEP_ENTRIES more journal entries. Returns STORE_ENOTFOUND when the scan is
- * complete. */
-static int inquiry_collect(struct inquiry *inquiry)
+static struct clue clue_of(const struct journal_entry *entry)
+{
+    const struct slice *text = entry->text;
+
+    return (struct clue){.id = entry->id,
+                         .index = entry->index,
+                         .time_ms = entry->time_ms,
+                         .since_ms = entry->since_ms,
+                         .node = text[JOURNAL_NODE],
+                         .check = text[JOURNAL_CHECK],
+                         .service = text[JOURNAL_SERVICE],
+                         .shows = entry_shows(entry),
+                         .kind = entry->kind,
+                         .critical = slice_equal(text[JOURNAL_STATUS], SLICE_LITERAL("critical")),
+                         .from_agent = text[JOURNAL_AGENT].size > 0 &&
+                                       slice_equal_nocase(text[JOURNAL_AGENT], text[JOURNAL_NODE]),
+                         .loss = journal_is_loss(entry),
+                         .of_server = slice_equal(text[JOURNAL_DETAIL], SLICE_LITERAL("server"))};
+}
+
+/* Adds the entry to the clues and to the events, as far as it belongs there. */
+static void inquiry_add(struct inquiry *inquiry, struct journal_entry *entry)
+{
+    const struct explain_question *question = &inquiry->question;
+    const bool is_clue = entry->text[JOURNAL_SESSION].size == 0;
+    const bool wanted = inquiry_wants(inquiry, entry);
+
+    if (inquiry->begins_ms == 0 && !explain_is_after(entry->time_ms, question->now_ms)) {
+        inquiry->begins_ms = entry->time_ms;
+    }
+    if (!(is_clue || wanted) || !inquiry_redact(inquiry, entry)) {
+        inquiry->filtered |= wanted && explain_moves_lock(entry);
+        return;
+    }
+    inquiry->index = entry->index > inquiry->index ? entry->index : inquiry->index;
+    if (is_clue) {
+        const struct clue clue = clue_of(entry);
+
+        buffer_append(&inquiry->clues, &clue, sizeof(clue));
+    }
+    if (wanted) {
+        inquiry->muted = entry->kind == JOURNAL_SENDER_MUTED;
+        inquiry->events[inquiry->count++ % EXPLAIN_EVENTS_MAX] =
+            (struct event){entry->id, entry->time_ms, inquiry->clues.size / sizeof(struct clue)};
+    } else if (is_own_config(question, entry)) {
+        inquiry->configs[inquiry->config_count++ % CONFIG_EVENTS_MAX] =
+            (struct event){entry->id, entry->time_ms, 0};
+    }
+}
+
+/* Scans up to STEP_ENTRIES more journal entries. Returns true when the scan is complete. */
+static bool inquiry_collect(struct inquiry *inquiry)
 {
     struct journal_scan scan;
     struct journal_entry entry;
-    const struct explain_question *question = &inquiry->question;
-    int rc = journal_scan_begin(&scan, inquiry->txn, inquiry->after, question_from_ms(question));
+    int count = 0;
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    for (int i = 0; i < STEP_ENTRIES && (rc = journal_scan_next(&scan, &entry)) == STORE_OK; i++) {
-        const bool is_clue = entry.text[JOURNAL_SESSION].size == 0;
-        const bool wanted = inquiry_wants(inquiry, &entry);
-
+    journal_scan_begin(&scan, inquiry->txn, inquiry->after, question_from_ms(&inquiry->question));
+    for (; count < STEP_ENTRIES && journal_scan_next(&scan, &entry); count++) {
         inquiry->after = entry.id;
-        if (inquiry_is_late(inquiry, &entry)) {
-            if (++inquiry->late < LATE_ENTRIES_MAX) {
-                continue;
-            }
-            rc = STORE_ENOTFOUND;
+        if (!inquiry_is_late(inquiry, &entry)) {
+            inquiry_add(inquiry, &entry);
+        } else if (++inquiry->late >= LATE_ENTRIES_MAX) {
             break;
         }
-        if (inquiry->begins_ms == 0 && !explain_is_after(entry.time_ms, question->now_ms)) {
-            inquiry->begins_ms = entry.time_ms;
-        }
-        if (!(is_clue || wanted) || !inquiry_redact(inquiry, &entry)) {
-            inquiry->filtered |= wanted && explain_moves_lock(&entry);
-            continue;
-        }
-        inquiry->index = entry.index > inquiry->index ? entry.index : inquiry->index;
-        if (is_clue) {
-            const struct slice *text = entry.text;
-            const struct clue clue = {
-                .id = entry.id,
-                .index = entry.index,
-                .time_ms = entry.time_ms,
-                .since_ms = entry.since_ms,
-                .node = text[JOURNAL_NODE],
-                .check = text[JOURNAL_CHECK],
-                .service = text[JOURNAL_SERVICE],
-                .shows = entry_shows(&entry),
-                .kind = entry.kind,
-                .critical = slice_equal(text[JOURNAL_STATUS], SLICE_LITERAL("critical")),
-                .from_agent = text[JOURNAL_AGENT].size > 0 &&
-                              slice_equal_nocase(text[JOURNAL_AGENT], text[JOURNAL_NODE]),
-                .loss = journal_is_loss(&entry),
-                .of_server = slice_equal(text[JOURNAL_DETAIL], SLICE_LITERAL("server"))};
-
-            buffer_append(&inquiry->clues, &clue, sizeof(clue));
-        }
-        if (wanted) {
-            inquiry->muted = entry.kind == JOURNAL_SENDER_MUTED;
-            inquiry->events[inquiry->count++ % EXPLAIN_EVENTS_MAX] =
-                (struct event){entry.id, entry.time_ms, inquiry->clues.size / sizeof(struct clue)};
-        } else if (is_own_config(question, &entry)) {
-            inquiry->configs[inquiry->config_count++ % CONFIG_EVENTS_MAX] =
-                (struct event){entry.id, entry.time_ms, 0};
-        }
     }
-    store_scan_end(&scan.scan);
-    return inquiry->clues.failed ? STORE_ENOMEM : rc;
+    journal_scan_end(&scan);
+    store_require_memory(inquiry->txn, !inquiry->clues.failed);
+    return count < STEP_ENTRIES;
 }
 
 /* Returns the entry with this ID, or a zeroed entry if the ID is 0, the entry does not exist, or
@@ -295,10 +303,10 @@ static struct journal_entry inquiry_get(const struct inquiry *inquiry, uint64_t 
 {
     struct journal_entry entry;
 
-    return id != 0 && journal_get(inquiry->txn, id, &entry) == STORE_OK &&
-                   inquiry_redact(inquiry, &entry)
-               ? entry
-               : (struct journal_entry){0};
+    if (id != 0 && journal_find(inquiry->txn, id, &entry) && inquiry_redact(inquiry, &entry)) {
+        return entry;
+    }
+    return (struct journal_entry){0};
 }
 
 /* --- finding the journal entries that explain an event --- */
@@ -332,7 +340,7 @@ static bool inquiry_is_remote(const struct inquiry *inquiry, const struct event 
         slice_equal(address, SLICE_LITERAL("::1"))) {
         return false;
     }
-    return catalog_node_get(inquiry->txn, entry->text[JOURNAL_NODE], &node) != STORE_OK ||
+    return !catalog_node_find(inquiry->txn, entry->text[JOURNAL_NODE], &node) ||
            !slice_equal(node.address, address);
 }
 
@@ -556,7 +564,7 @@ static bool inquiry_is_of_standby_cluster(const struct inquiry *inquiry)
     struct kv_entry config;
 
     return inquiry->question.of_cluster && patroni_leader_key(inquiry->question.name, &prefix) &&
-           patroni_get(inquiry->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) == STORE_OK &&
+           patroni_find(inquiry->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) &&
            patroni_is_standby_cluster(config.value);
 }
 
@@ -655,8 +663,8 @@ static void inquiry_put_spans(struct inquiry *inquiry, struct buffer *out)
             last = next;
         }
     }
-    if (kv_get(inquiry->txn, question->name, &key) == STORE_OK &&
-        session_get(inquiry->txn, &key.session, &session) == STORE_OK) {
+    if (kv_find(inquiry->txn, question->name, &key) &&
+        session_find(inquiry->txn, &key.session, &session)) {
         uuid_format(&session.id, id);
         now.kind = JOURNAL_LOCK_RELEASED;
         inquiry->missed = last.id != 0 && last.kind != JOURNAL_LOCK_ACQUIRED;
@@ -763,25 +771,20 @@ struct inquiry *explain_begin(const struct explain_question *question)
     return inquiry;
 }
 
-int explain_step(struct inquiry *inquiry, struct store_txn *txn, struct buffer *out,
-                 uint64_t *index, bool *done)
+bool explain_step(struct inquiry *inquiry, struct store_txn *txn, struct buffer *out,
+                  uint64_t *index)
 {
     inquiry->txn = txn;
     if (inquiry->response.size == 0) {
-        int rc = inquiry_collect(inquiry);
-
-        if (rc != STORE_ENOTFOUND) {
-            return rc;
+        if (!inquiry_collect(inquiry)) {
+            return !store_ok(txn);
         }
         for (enum journal_rank rank = JOURNAL_RANK_ROUTINE; rank < JOURNAL_RANKS; rank++) {
-            rc = journal_thinned_ms(txn, rank, &inquiry->thinned_ms[rank]);
-            if (rc != STORE_OK) {
-                return rc;
-            }
+            inquiry->thinned_ms[rank] = journal_thinned_ms(txn, rank);
         }
         inquiry_put_head(inquiry, &inquiry->response);
     }
-    for (int i = 0; i < STEP_EVENTS && inquiry->reported < inquiry->count; i++) {
+    for (int i = 0; i < STEP_EVENTS && inquiry->reported < inquiry->count && store_ok(txn); i++) {
         const struct event *event = inquiry->by_time[inquiry->reported++];
         const struct explain_question *question = &inquiry->question;
 
@@ -790,13 +793,16 @@ int explain_step(struct inquiry *inquiry, struct store_txn *txn, struct buffer *
             inquiry_put_event(inquiry, event, &inquiry->response);
         }
     }
-    if (inquiry->reported == inquiry->count) {
-        buffer_append_slice(out, buffer_slice(&inquiry->response));
-        buffer_append_text(out, "]}");
-        *index = inquiry->index;
-        *done = true;
+    if (!store_require_memory(txn, !inquiry->response.failed)) {
+        return true;
     }
-    return inquiry->response.failed ? STORE_ENOMEM : STORE_OK;
+    if (inquiry->reported < inquiry->count) {
+        return false;
+    }
+    buffer_append_slice(out, buffer_slice(&inquiry->response));
+    buffer_append_text(out, "]}");
+    *index = inquiry->index;
+    return true;
 }
 
 void explain_free(void *inquiry)

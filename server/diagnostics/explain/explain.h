@@ -35,10 +35,10 @@ struct explain_question {
  * result. Returns an object to free with explain_free(), or NULL if out of memory. */
 struct inquiry *explain_begin(const struct explain_question *question);
 /* Does about a millisecond of work on the explanation. Call it repeatedly with the same transaction
- * until it sets `*done`. The last call appends the JSON result to `out` and sets `*index` to the
- * highest Raft index among the entries used. Returns 0 or a store error. */
-int explain_step(struct inquiry *inquiry, struct store_txn *txn, struct buffer *out,
-                 uint64_t *index, bool *done);
+ * until it returns true, which it also does if the transaction has failed. The last call appends
+ * the JSON result to `out` and sets `*index` to the highest Raft index among the entries used. */
+bool explain_step(struct inquiry *inquiry, struct store_txn *txn, struct buffer *out,
+                  uint64_t *index);
 /* Frees the result of explain_begin(). `inquiry` must not be NULL. */
 void explain_free(void *inquiry);
 

@@ -3,7 +3,6 @@
 
 #include "server/diagnostics/explain/history.h"
 
-#include "kv/kv.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
@@ -196,22 +195,24 @@ static bool history_explain(struct store_txn *txn, const struct explain_question
 {
     struct inquiry *inquiry = explain_begin(question);
     struct buffer json = {0};
-    bool done = false;
 
     if (inquiry == NULL) {
-        return false;
+        return store_fail(txn, STORE_ENOMEM);
     }
-    while (!done && explain_step(inquiry, txn, &json, &(uint64_t){0}, &done) == STORE_OK) {
+    while (!explain_step(inquiry, txn, &json, &(uint64_t){0})) {
     }
+    store_require_memory(txn, !json.failed);
     json_t *response = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
     const json_t *event = json_array_get(json_object_get(response, "Events"), 0);
+    const bool explained = store_ok(txn) && response != NULL;
 
-    done = response != NULL;
-    *incident = json_incref(json_object_get(event, "Incident"));
+    if (explained) {
+        *incident = json_incref(json_object_get(event, "Incident"));
+    }
     json_decref(response);
     buffer_deinit(&json);
     explain_free(inquiry);
-    return done;
+    return explained;
 }
 
 /* Looks whether the last election has ended a long outage of the servers. */
@@ -250,13 +251,10 @@ static void history_read(struct history *history, struct store_txn *txn)
     struct journal_scan scan;
     struct journal_entry entry;
 
-    if (journal_scan_begin(&scan, txn, history->after, 0) != STORE_OK) {
-        return;
-    }
-    for (int i = 0; i < UPDATE_ENTRIES && journal_scan_next(&scan, &entry) == STORE_OK; i++) {
+    journal_scan_begin(&scan, txn, history->after, 0);
+    for (int i = 0; i < UPDATE_ENTRIES && journal_scan_next(&scan, &entry); i++) {
         const struct slice key = entry.text[JOURNAL_KEY];
 
-        history->after = entry.id;
         /* A restore inserts older entries, so the journal must be read again. */
         if (entry.kind == JOURNAL_STATE_RESTORED && entry.id > history->restored) {
             history_deinit(history);
@@ -270,6 +268,10 @@ static void history_read(struct history *history, struct store_txn *txn)
         if (may_end_outage(&entry) && history->election_id != 0) {
             history_see_election(history, txn);
         }
+        if (!store_ok(txn)) {
+            break; /* The next update reads this entry again. */
+        }
+        history->after = entry.id;
         if (!patroni_leader_key(key, &(struct slice){0}) ||
             memchr(key.data, '\0', key.size) != NULL) {
             continue;
@@ -283,7 +285,7 @@ static void history_read(struct history *history, struct store_txn *txn)
             history_see_period(history, &entry);
         }
     }
-    store_scan_end(&scan.scan);
+    journal_scan_end(&scan);
 }
 
 /* Sets the record's LastChange. Returns true if later entries can no longer affect it. */
@@ -324,21 +326,12 @@ static bool history_describe(struct store_txn *txn, struct slice key, json_t *re
 /* Returns true if no key of the cluster is left. Its configuration outlasts any outage. */
 static bool cluster_is_removed(struct store_txn *txn, struct slice leader_key)
 {
-    struct kv_scan scan;
-    struct kv_entry entry;
     struct slice prefix;
 
-    if (!patroni_leader_key(leader_key, &prefix)) {
-        return false;
-    }
     /* The slash excludes clusters whose names only begin with this one. */
-    if (kv_scan_begin(&scan, txn, slice_from(prefix.data, prefix.size + 1)) != STORE_OK) {
-        return false;
-    }
-    const int rc = kv_scan_next(&scan, &entry);
-
-    kv_scan_end(&scan);
-    return rc == STORE_ENOTFOUND;
+    return patroni_leader_key(leader_key, &prefix) &&
+           !store_has_prefix(txn, STORE_KV, slice_from(prefix.data, prefix.size + 1)) &&
+           store_ok(txn);
 }
 
 static void history_forget_removed(struct history *history, struct store_txn *txn, uint64_t now_ms)
@@ -357,28 +350,30 @@ static void history_forget_removed(struct history *history, struct store_txn *tx
     }
 }
 
-void history_update(struct history *history, struct store *store)
+int history_update(struct history *history, struct store *store)
 {
     const uint64_t begun_ms = wall_now_ms();
     char key[JOURNAL_TEXT_BYTES_MAX + 1];
     struct store_txn txn;
 
-    if (store_read_begin(store, &txn) != STORE_OK) {
-        return;
-    }
+    store_read_begin(store, &txn);
     if (history->clusters == NULL) {
         history->clusters = json_object();
         history->pending = json_object();
     }
     history_read(history, &txn);
     if (history->forget_interval != begun_ms / FORGET_INTERVAL_MS) {
-        history->forget_interval = begun_ms / FORGET_INTERVAL_MS;
         history_forget_removed(history, &txn, begun_ms);
     }
+    if (!store_ok(&txn)) {
+        return store_read_end(&txn);
+    }
+    history->forget_interval = begun_ms / FORGET_INTERVAL_MS;
     const size_t count = json_object_size(history->pending);
 
     /* A record that stays pending moves to the end, so that it does not hold up the others. */
-    for (size_t i = 0; i < count && (i == 0 || wall_now_ms() - begun_ms < UPDATE_MS); i++) {
+    for (size_t i = 0;
+         i < count && store_ok(&txn) && (i == 0 || wall_now_ms() - begun_ms < UPDATE_MS); i++) {
         (void)snprintf(key, sizeof(key), "%s",
                        json_object_iter_key(json_object_iter(history->pending)));
         json_t *record = json_object_get(history->clusters, key);
@@ -388,8 +383,8 @@ void history_update(struct history *history, struct store *store)
             (void)json_object_set_nocheck(history->pending, key, record);
         }
     }
-    store_read_end(&txn);
     history->version += count;
+    return store_read_end(&txn);
 }
 
 const json_t *history_find(const struct history *history, struct slice leader_key)

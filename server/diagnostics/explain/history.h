@@ -22,9 +22,10 @@ struct history {
     uint64_t forget_interval;          /* the minute of the last search for removed clusters */
 };
 
-/* Catches up with the journal for a few milliseconds. After an error, the next call tries again.
- * It forgets a cluster that has no keys, 15 minutes after its lock has ended. */
-void history_update(struct history *history, struct store *store);
+/* Catches up with the journal for a few milliseconds. It forgets a cluster that has no keys, 15
+ * minutes after its lock has ended. Returns 0 or a store error. After an error, the history is
+ * merely out of date, and the next call tries again. */
+int history_update(struct history *history, struct store *store);
 /* Returns the record of a cluster, which is valid until the next update, or NULL. It has these
  * optional members, in which 0 stands for none:
  * - Ended: when the lock last ended, in Unix milliseconds.

@@ -8,8 +8,8 @@
 /* A cluster with more JSON and permissions is evaluated for each request that lists it. */
 enum { RESULT_BYTES_MAX = 16384 };
 
-/* Copies the results into one allocation of the exact size. */
-static int entry_keep(struct patroni_entry *entry, struct patroni_result *kept)
+/* Copies the results into one allocation of the exact size. Returns false if memory runs out. */
+static bool entry_keep(struct patroni_entry *entry, struct patroni_result *kept)
 {
     kept->has_permissions = kept->permissions.size <= RESULT_BYTES_MAX;
     if (kept->permissions.size + kept->json.size > RESULT_BYTES_MAX) {
@@ -22,7 +22,7 @@ static int entry_keep(struct patroni_entry *entry, struct patroni_result *kept)
         malloc(sizeof(*kept) + kept->permissions.size + kept->json.size);
 
     if (result == NULL) {
-        return STORE_ENOMEM;
+        return false;
     }
     *result = *kept;
     result->permissions.data =
@@ -31,7 +31,7 @@ static int entry_keep(struct patroni_entry *entry, struct patroni_result *kept)
         memcpy(result->bytes + kept->permissions.size, kept->json.data, kept->json.size);
     free(entry->result);
     entry->result = result;
-    return STORE_OK;
+    return true;
 }
 
 void patroni_cache_complete_view(const struct patroni_cache *cache, struct patroni_view *view)
@@ -43,9 +43,10 @@ void patroni_cache_complete_view(const struct patroni_cache *cache, struct patro
     view->disturbed_ms = cache->index->disturbed_ms;
 }
 
-/* Evaluates the status of a current entry, unless the entry already has it. */
-static int cache_fill(struct patroni_cache *cache, struct store_txn *txn,
-                      struct patroni_entry *entry, bool render, size_t *records)
+/* Evaluates the status of a current entry, unless the entry already has it. If the transaction
+ * fails, the entry becomes outdated, so that the next sweep tries again. */
+static void cache_fill(struct patroni_cache *cache, struct store_txn *txn,
+                       struct patroni_entry *entry, bool render, size_t *records)
 {
     static const struct caller anyone = {.unrestricted = true};
     const struct patroni_result *known = entry->result;
@@ -59,47 +60,43 @@ static int cache_fill(struct patroni_cache *cache, struct store_txn *txn,
                                 .lag = &entry->lag};
 
     if (known != NULL && (known->rendered || !render)) {
-        return STORE_OK;
+        return;
     }
     patroni_cache_complete_view(cache, &view);
-    int rc = patroni_evaluate(&view, txn, patroni_entry_key(entry), render ? &json : NULL,
-                              &result.health);
-
+    patroni_evaluate(&view, txn, patroni_entry_key(entry), render ? &json : NULL, &result.health);
     *records += result.health.records;
-    patroni_index_expire_at(cache->index, entry, result.health.expires_ms);
-    if (json.failed || inputs.permissions.failed || inputs.services.failed) {
-        rc = STORE_ENOMEM;
+    result.permissions = store_bytes(txn, &inputs.permissions);
+    result.json = store_bytes(txn, &json);
+    for (struct reader it = reader_from(store_bytes(txn, &inputs.services));
+         store_ok(txn) && !reader_done(&it);) {
+        patroni_index_depend(cache->index, txn, entry, reader_string(&it));
     }
-    for (struct reader it = reader_from(buffer_slice(&inputs.services));
-         rc == STORE_OK && !reader_done(&it);) {
-        rc = patroni_index_depend(cache->index, entry, reader_string(&it));
+    if (store_ok(txn)) {
+        patroni_index_expire_at(cache->index, entry, result.health.expires_ms);
+        store_require_memory(txn, entry_keep(entry, &result));
     }
-    if (rc == STORE_OK) {
-        result.permissions = buffer_slice(&inputs.permissions);
-        result.json = buffer_slice(&json);
-        rc = entry_keep(entry, &result);
+    if (!store_ok(txn)) {
+        patroni_index_forget(cache->index, entry);
     }
     buffer_deinit(&json);
     buffer_deinit(&inputs.permissions);
     buffer_deinit(&inputs.services);
-    return rc;
 }
 
-int patroni_cache_refresh(struct patroni_cache *cache, struct store_txn *txn, size_t position,
-                          bool render, size_t *records)
+bool patroni_cache_make_current(struct patroni_cache *cache, struct store_txn *txn, size_t position,
+                                bool render, size_t *records)
 {
-    const int rc = patroni_index_refresh(cache->index, txn, position, records);
-
-    if (rc != STORE_OK) {
-        return rc;
+    if (!patroni_index_make_current(cache->index, txn, position, records)) {
+        return false;
     }
-    return cache_fill(cache, txn, cache->index->entries[position], render, records);
+    cache_fill(cache, txn, cache->index->entries[position], render, records);
+    return store_ok(txn);
 }
 
 static void cache_observe(void *context, struct store_txn *txn, struct patroni_entry *entry,
                           size_t *records)
 {
-    (void)cache_fill(context, txn, entry, false, records); /* The next scan reports an error. */
+    cache_fill(context, txn, entry, false, records);
 }
 
 static bool dns_settings_equal(const struct dns_config *a, const struct dns_config *b)

@@ -32,16 +32,15 @@ static struct slice cluster_admit(struct patroni_cluster *cluster, struct slice 
     return patroni_facts_admit(&cluster->facts, value, &cluster->health->records);
 }
 
-/* Gets the value of one of the cluster's keys, which is empty if the key is missing. */
-static int cluster_get(struct patroni_cluster *cluster, struct slice suffix, struct slice *value)
+/* Returns the value of one of the cluster's keys, which is empty if the key is missing. */
+static struct slice cluster_get(struct patroni_cluster *cluster, struct slice suffix)
 {
     struct patroni_key bytes;
     struct kv_entry entry;
     const struct slice key = patroni_key(&bytes, cluster->prefix, suffix, SLICE_EMPTY);
-    const int rc = kv_get(cluster->txn, key, &entry);
 
-    *value = cluster_admit(cluster, key, rc == STORE_OK ? entry.value : SLICE_EMPTY);
-    return store_ignore_missing(rc);
+    return cluster_admit(cluster, key,
+                         kv_find(cluster->txn, key, &entry) ? entry.value : SLICE_EMPTY);
 }
 
 static void cluster_put_node(const struct patroni_cluster *cluster, const char *name,
@@ -54,19 +53,19 @@ static void cluster_put_node(const struct patroni_cluster *cluster, const char *
 
 /* --- the lock --- */
 
-static int cluster_read_holder(struct patroni_cluster *cluster)
+static void cluster_read_holder(struct patroni_cluster *cluster)
 {
     const char *slash = memrchr(cluster->prefix.data, '/', cluster->prefix.size);
     struct patroni_lock lock;
-    const int rc = patroni_lock_get(cluster->txn, cluster->leader_key, &lock);
 
     cluster->scope = cluster->prefix;
     if (slash != NULL) {
         cluster->scope.data = slash + 1;
         cluster->scope.size -= (size_t)(cluster->scope.data - cluster->prefix.data);
     }
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
+    if (!patroni_lock_find(cluster->txn, cluster->leader_key, &lock)) {
+        patroni_flag(cluster, PATRONI_NO_PRIMARY, SLICE_EMPTY);
+        return;
     }
     cluster->held = true;
     cluster->holder = lock.holder;
@@ -78,7 +77,6 @@ static int cluster_read_holder(struct patroni_cluster *cluster)
     if (lock.own_session) {
         cluster->scope = lock.scope;
     }
-    return STORE_OK;
 }
 
 /* --- former primaries --- */
@@ -119,30 +117,28 @@ static void cluster_report_former(void *context, const struct claim *claim)
 /* --- members --- */
 
 /* Reads the keys that describe the whole cluster. */
-static int cluster_read_config(struct patroni_cluster *cluster)
+static void cluster_read_config(struct patroni_cluster *cluster)
 {
     struct patroni_facts *facts = &cluster->facts;
     struct claim record;
-    int rc = claim_cluster_get(cluster->txn, cluster->prefix, &record);
 
-    facts->replicated = rc == STORE_OK && !record.single;
-    if ((rc = store_ignore_missing(rc)) != STORE_OK ||
-        (rc = cluster_get(cluster, PATRONI_CONFIG, &facts->config)) != STORE_OK ||
-        (rc = cluster_get(cluster, PATRONI_SYNC, &facts->sync)) != STORE_OK ||
-        (rc = cluster_get(cluster, PATRONI_STATUS, &facts->status)) != STORE_OK ||
-        (rc = cluster_get(cluster, PATRONI_FAILOVER, &facts->failover)) != STORE_OK) {
-        return rc;
-    }
+    facts->replicated =
+        claim_find(cluster->txn, CLAIM_CLUSTER, cluster->prefix, SLICE_EMPTY, &record) &&
+        !record.single;
+    facts->config = cluster_get(cluster, PATRONI_CONFIG);
+    facts->sync = cluster_get(cluster, PATRONI_SYNC);
+    facts->status = cluster_get(cluster, PATRONI_STATUS);
+    facts->failover = cluster_get(cluster, PATRONI_FAILOVER);
     cluster->health->paused = patroni_is_paused(facts->config);
     cluster->health->failsafe =
         patroni_json_is(patroni_json_find(facts->config, "failsafe_mode"), PATRONI_JSON_YES);
     if (cluster->out == NULL || facts->config.size == 0) {
-        return STORE_OK;
+        return;
     }
     json_member_bool(cluster->out, "Paused", cluster->health->paused);
     json_member_bool(cluster->out, "SynchronousMode",
                      patroni_sync_mode(facts->config) != PATRONI_SYNC_OFF);
-    return patroni_put_early(cluster);
+    patroni_put_early(cluster);
 }
 
 /* Appends the member's tags. Each value is given as JSON text, because Patroni treats the string
@@ -210,7 +206,7 @@ static bool cluster_token_expires(const struct patroni_cluster *cluster,
     struct acl_record token;
 
     if (session->accessor.size == 0 ||
-        acl_get(cluster->txn, ACL_TOKEN, session->accessor, &token) != STORE_OK ||
+        !acl_find_by_id(cluster->txn, ACL_TOKEN, session->accessor, &token) ||
         token.expires_ms == 0) {
         return false;
     }
@@ -270,8 +266,7 @@ static bool cluster_api_is_on_loopback(const struct patroni_cluster *cluster,
     uint32_t port;
 
     return patroni_url_endpoint(url, &host, &port) && host_is_loopback(host) &&
-           catalog_node_get(cluster->txn, report->node, &node) == STORE_OK &&
-           !host_is_loopback(node.address);
+           catalog_node_find(cluster->txn, report->node, &node) && !host_is_loopback(node.address);
 }
 
 static void cluster_read_member(void *context, const struct patroni_member_key *key)
@@ -383,27 +378,20 @@ static void cluster_put_member(void *context, const struct patroni_member_key *k
     buffer_append_char(out, '}');
 }
 
-static int cluster_visit_members(struct patroni_cluster *cluster,
-                                 void (*visit)(void *, const struct patroni_member_key *))
+static void cluster_visit_members(struct patroni_cluster *cluster,
+                                  void (*visit)(void *, const struct patroni_member_key *))
 {
-    return patroni_members_visit(cluster->txn, cluster->prefix, visit, cluster,
-                                 &cluster->health->records);
+    patroni_members_visit(cluster->txn, cluster->prefix, visit, cluster, &cluster->health->records);
 }
 
 /* --- the whole cluster --- */
 
 /* The key is empty while a member bootstraps the cluster. It matters only if no member has data. */
-static int cluster_read_initialize(struct patroni_cluster *cluster)
+static void cluster_read_initialize(struct patroni_cluster *cluster)
 {
-    struct slice value;
-
-    if (cluster->held || cluster->empty_members == 0) {
-        return STORE_OK;
+    if (!cluster->held && cluster->empty_members > 0) {
+        cluster->initialized = cluster_get(cluster, PATRONI_INITIALIZE).size > 0;
     }
-    const int rc = cluster_get(cluster, PATRONI_INITIALIZE, &value);
-
-    cluster->initialized = value.size > 0;
-    return rc;
 }
 
 /* Closes the open JSON array, and opens the array `name`. */
@@ -415,8 +403,63 @@ static void cluster_next_array(const struct patroni_cluster *cluster, const char
     }
 }
 
-int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
-                     struct slice leader_key, struct buffer *out, struct patroni_health *health)
+/* Reads the cluster's records, and appends the JSON members that list them. */
+static void cluster_read(struct patroni_cluster *cluster)
+{
+    const bool has_keys = cluster->prefix.size > 0;
+    struct buffer *out = cluster->out;
+
+    cluster_read_holder(cluster);
+    if (out != NULL && cluster->held) {
+        json_member_string(out, "Holder", cluster->holder);
+        cluster_put_node(cluster, "HolderNode", cluster->holder_node);
+    }
+    if (has_keys) {
+        cluster_read_config(cluster);
+    }
+    if (out != NULL) {
+        json_member_open(out, "FormerPrimaries", '[');
+    }
+    if (has_keys) {
+        patroni_search_formers(cluster->txn, cluster->leader_key, cluster_report_former, cluster);
+        cluster_visit_members(cluster, cluster_read_member);
+    }
+    cluster_read_initialize(cluster);
+    cluster_next_array(cluster, "Instances");
+    patroni_check_name(cluster);
+    if (has_keys) {
+        patroni_readers_read(cluster);
+    }
+    cluster_next_array(cluster, "Members");
+    if (has_keys && out != NULL) {
+        cluster_visit_members(cluster, cluster_put_member);
+    }
+    if (out != NULL) {
+        buffer_append_char(out, ']');
+    }
+}
+
+/* Makes the prediction, and rates the cluster's problems. */
+static void cluster_conclude(struct patroni_cluster *cluster)
+{
+    struct patroni_health *health = cluster->health;
+
+    cluster_note_primary(cluster);
+    cluster->facts.holder = cluster->holder;
+    cluster->facts.hidden |= health->has[PATRONI_HIDDEN];
+    cluster->facts.outdated = cluster->view->outdated;
+    if (cluster->view->outdated) {
+        memset(health->has, 0, sizeof(health->has));
+    }
+    patroni_predict(&cluster->facts, &cluster->prediction);
+    patroni_readers_evaluate(cluster);
+    patroni_lookups_evaluate(cluster);
+    patroni_flag_prediction(cluster);
+    patroni_rate(cluster);
+}
+
+void patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
+                      struct slice leader_key, struct buffer *out, struct patroni_health *health)
 {
     struct patroni_cluster cluster = {.view = view,
                                       .txn = txn,
@@ -427,60 +470,28 @@ int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
                                       .holder_node = SLICE_EMPTY,
                                       .holder_value = SLICE_EMPTY,
                                       .facts = {.history = view->history, .now_ms = view->now_ms}};
+    struct patroni_history before = {0};
 
+    if (view->history != NULL) {
+        before = *view->history;
+    }
     *health = (struct patroni_health){.records = 6};
     /* Service metadata can name any key as the leader key. */
     if (!patroni_leader_key(leader_key, &cluster.prefix)) {
         cluster.prefix = SLICE_EMPTY;
     }
-    const bool has_keys = cluster.prefix.size > 0;
-    int rc = cluster_read_holder(&cluster);
-
-    if (!cluster.held) {
-        patroni_flag(&cluster, PATRONI_NO_PRIMARY, SLICE_EMPTY);
-    }
     if (out != NULL) {
         json_open(out, '{');
         json_member_string(out, "LeaderKey", leader_key);
     }
-    if (out != NULL && cluster.held) {
-        json_member_string(out, "Holder", cluster.holder);
-        cluster_put_node(&cluster, "HolderNode", cluster.holder_node);
-    }
-    rc = rc != STORE_OK || !has_keys ? rc : cluster_read_config(&cluster);
-    if (out != NULL) {
-        json_member_open(out, "FormerPrimaries", '[');
-    }
-    if (rc == STORE_OK && has_keys) {
-        rc = patroni_search_formers(txn, leader_key, cluster_report_former, &cluster);
-    }
-    rc = rc != STORE_OK || !has_keys ? rc : cluster_visit_members(&cluster, cluster_read_member);
-    rc = rc != STORE_OK ? rc : cluster_read_initialize(&cluster);
-    cluster_next_array(&cluster, "Instances");
-    rc = rc != STORE_OK ? rc : patroni_check_name(&cluster);
-    rc = rc != STORE_OK || !has_keys ? rc : patroni_readers_read(&cluster);
-    cluster_next_array(&cluster, "Members");
-    if (rc == STORE_OK && has_keys && out != NULL) {
-        rc = cluster_visit_members(&cluster, cluster_put_member);
-    }
-    cluster_note_primary(&cluster);
-    cluster.facts.holder = cluster.holder;
-    cluster.facts.hidden |= health->has[PATRONI_HIDDEN];
-    cluster.facts.outdated = view->outdated;
-    if (view->outdated) {
-        memset(health->has, 0, sizeof(health->has));
-    }
-    patroni_predict(&cluster.facts, &cluster.prediction);
-    if (out != NULL) {
-        buffer_append_char(out, ']');
-    }
-    rc = rc != STORE_OK ? rc : patroni_readers_evaluate(&cluster);
-    rc = rc != STORE_OK ? rc : patroni_lookups_evaluate(&cluster);
-    patroni_flag_prediction(&cluster);
-    patroni_rate(&cluster);
+    cluster_read(&cluster);
+    cluster_conclude(&cluster);
     if (out != NULL) {
         patroni_put_problems(&cluster);
         buffer_append_char(out, '}');
     }
-    return rc;
+    /* An error looks like a free lock, and must neither begin nor end a state. */
+    if (view->history != NULL && !store_ok(txn)) {
+        *view->history = before;
+    }
 }

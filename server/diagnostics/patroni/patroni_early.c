@@ -64,14 +64,13 @@ static bool early_is_visible(const struct patroni_cluster *cluster)
     return visible;
 }
 
-int patroni_put_early(const struct patroni_cluster *cluster)
+void patroni_put_early(const struct patroni_cluster *cluster)
 {
     struct buffer *out = cluster->out;
-    struct early_status status;
-    const int rc = early_status(cluster->txn, cluster->leader_key, &status);
+    const struct early_status status = early_status(cluster->txn, cluster->leader_key);
 
-    if (rc != STORE_OK || (status.reason != EARLY_OFF && !early_is_visible(cluster))) {
-        return rc;
+    if (status.reason != EARLY_OFF && !early_is_visible(cluster)) {
+        return;
     }
     const char *description = reasons[status.reason].description;
     const bool named = strstr(description, "{Subject}") != NULL && status.detail.size > 0 &&
@@ -85,5 +84,4 @@ int patroni_put_early(const struct patroni_cluster *cluster)
     patroni_put_text(cluster, "Description", description,
                      named ? status.detail : SLICE_LITERAL("one of the nodes"));
     buffer_append_char(out, '}');
-    return STORE_OK;
 }

@@ -82,10 +82,10 @@ struct patroni_result {
 
 /* Sets the fields of `*view` that depend neither on the caller nor on the cluster. */
 void patroni_cache_complete_view(const struct patroni_cache *cache, struct patroni_view *view);
-/* Like patroni_index_refresh, but also makes entry->result a current struct patroni_result. With
- * `render`, it tries to provide the JSON. */
-int patroni_cache_refresh(struct patroni_cache *cache, struct store_txn *txn, size_t position,
-                          bool render, size_t *records);
+/* Like patroni_index_make_current, but also makes entry->result a current struct patroni_result.
+ * With `render`, it tries to provide the JSON. */
+bool patroni_cache_make_current(struct patroni_cache *cache, struct store_txn *txn, size_t position,
+                                bool render, size_t *records);
 
 /* Records a problem, unless the cluster already has it. */
 static inline void patroni_flag(struct patroni_cluster *cluster, enum patroni_problem problem,
@@ -130,31 +130,27 @@ void patroni_flag_prediction(struct patroni_cluster *cluster);
 /* Notes whether the cluster is in a state. Returns true once it has been so for `span_ms`. */
 bool patroni_state_lasts(const struct patroni_cluster *cluster, enum patroni_state state,
                          bool applies, uint64_t span_ms);
-/* Adds the warnings about replicas that a check keeps out of DNS to cluster->prediction. Returns 0
- * or a store error. */
-int patroni_lookups_evaluate(struct patroni_cluster *cluster);
+/* Adds the warnings about replicas that a check keeps out of DNS to cluster->prediction. */
+void patroni_lookups_evaluate(struct patroni_cluster *cluster);
 /* Completes cluster->health with the durations and severities, and records when each state began.
  */
 void patroni_rate(struct patroni_cluster *cluster);
-/* Records the problems of the primary's name, and appends the instances to the open JSON array.
- * Returns 0 or a store error. */
-int patroni_check_name(struct patroni_cluster *cluster);
+/* Records the problems of the primary's name, and appends the instances to the open JSON array. */
+void patroni_check_name(struct patroni_cluster *cluster);
 /* Notes an instance of the cluster. If it is not tied, `tie` has only the name of its member.
  * `checked` means that it has a check of its own. */
 void patroni_registration_add(struct patroni_cluster *cluster, const struct primary_tie *tie,
                               bool checked);
-/* Finds the members whose registration is lost, after all instances have been noted. Returns 0 or a
- * store error. */
-int patroni_registration_check(struct patroni_cluster *cluster);
-/* Adds what the checks of the services for readers show to cluster->facts. Returns 0 or a store
- * error. */
-int patroni_readers_read(struct patroni_cluster *cluster);
+/* Finds the members whose registration is lost, after all instances have been noted. */
+void patroni_registration_check(struct patroni_cluster *cluster);
+/* Adds what the checks of the services for readers show to cluster->facts. */
+void patroni_readers_read(struct patroni_cluster *cluster);
 /* Adds the warnings about readers to cluster->prediction, and appends the JSON member
- * LaggingReplicas to the cluster's open object. Returns 0 or a store error. */
-int patroni_readers_evaluate(struct patroni_cluster *cluster);
+ * LaggingReplicas to the cluster's open object. */
+void patroni_readers_evaluate(struct patroni_cluster *cluster);
 /* Appends the JSON member EarlyFailover to the cluster's open object, if the caller may see it. The
- * caller must be allowed to see the key "config". Returns 0 or a store error. */
-int patroni_put_early(const struct patroni_cluster *cluster);
+ * caller must be allowed to see the key "config". */
+void patroni_put_early(const struct patroni_cluster *cluster);
 /* Returns the member whose fault keeps WAL from `member` in a cascade, or an empty slice. Call it
  * after the prediction. */
 struct slice patroni_upstream_of(const struct patroni_cluster *cluster, struct slice member);

@@ -24,23 +24,21 @@ struct lookups {
     bool named[PATRONI_MEMBERS_MAX];
 };
 
-static int obstacles_find(const struct patroni_cluster *cluster, const struct primary_tie *tie,
-                          const struct patroni_member_facts *member, struct obstacles *out)
+static struct obstacles obstacles_find(const struct patroni_cluster *cluster,
+                                       const struct primary_tie *tie,
+                                       const struct patroni_member_facts *member)
 {
     const bool only_passing = dns_peek_config(cluster->view->dns)->only_passing;
     const struct catalog_service service = {.node = tie->node, .id = tie->service_id};
     const struct primary_endpoint api = primary_api_endpoint(member->value);
     bool follows_patroni = (tie->flags & PRIMARY_DECLARED) == 0;
+    struct obstacles found = {SLICE_EMPTY, SLICE_EMPTY};
     struct slice other = SLICE_EMPTY;
     struct catalog_scan scan;
     struct catalog_check check;
-    int rc = catalog_checks_begin(&scan, cluster->txn, tie->node);
 
-    *out = (struct obstacles){SLICE_EMPTY, SLICE_EMPTY};
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
+    catalog_checks_begin(&scan, cluster->txn, tie->node);
+    while (catalog_checks_next(&scan, &check)) {
         cluster->health->records++;
         /* The prediction has its own reasons for a failed node. */
         if (!catalog_check_concerns(&check, &service) ||
@@ -49,23 +47,23 @@ static int obstacles_find(const struct patroni_cluster *cluster, const struct pr
             (!only_passing && !catalog_check_is_critical(&check))) {
             continue;
         }
-        out->any = check.id;
+        found.any = check.id;
         if (primary_check_is_of_api(&check, tie, &api, FEATURE_LEVEL_MAX) ||
             patroni_api_identity(check.output).scope.size > 0) {
             follows_patroni = true;
         } else if (check.service_id.size == 0 ||
                    slice_starts_with(check.id, PRIMARY_MAINTENANCE_PREFIX)) {
-            out->lasting = check.id;
+            found.lasting = check.id;
         } else {
             other = check.id;
         }
     }
     catalog_scan_end(&scan);
     /* Unless Patroni decides the instance's role, another check must fail on every replica. */
-    if (out->lasting.size == 0 && follows_patroni) {
-        out->lasting = other;
+    if (found.lasting.size == 0 && follows_patroni) {
+        found.lasting = other;
     }
-    return store_ignore_missing(rc);
+    return found;
 }
 
 /* --- the names for readers --- */
@@ -111,109 +109,100 @@ static bool is_for_readers(const struct catalog_service *service)
     return readers_mode_of(service) != READERS_MODE_UNSET;
 }
 
-/* Examines an instance under a name for readers. Sets `*offer` to what DNS answers for it. */
-static int lookups_add_reader(struct lookups *lookups, const struct catalog_service *service,
-                              enum dns_offer *offer)
+/* Examines an instance under a name for readers. Returns true if DNS answers with it. */
+static bool lookups_add_reader(struct lookups *lookups, const struct catalog_service *service)
 {
     const struct patroni_cluster *cluster = lookups->cluster;
     const struct patroni_member_facts *member = reader_of(cluster, service);
     const struct primary_tie untied = {.node = service->node, .service_id = service->id};
-    struct obstacles obstacles;
-    int rc = dns_peek_instance(cluster->view->dns, cluster->txn, service, offer);
 
-    if (*offer != DNS_OFFER_NOTHING) {
+    if (dns_peek_instance(cluster->view->dns, cluster->txn, service) != DNS_OFFER_NOTHING) {
         lookups->reader = SLICE_EMPTY;
-    } else if (rc == STORE_OK && member != NULL) {
-        rc = obstacles_find(cluster, &untied, member, &obstacles);
-        if (obstacles.any.size > 0) {
-            lookups->reader = member->name;
-            lookups->reader_check = SLICE_EMPTY;
-            if (patroni_may(cluster->view, RESOURCE_NODE, service->node) &&
-                patroni_may(cluster->view, RESOURCE_SERVICE, service->name)) {
-                lookups->reader_check = obstacles.any;
-            }
+        return true;
+    }
+    if (member == NULL) {
+        return false;
+    }
+    const struct slice check = obstacles_find(cluster, &untied, member).any;
+
+    if (check.size > 0) {
+        lookups->reader = member->name;
+        lookups->reader_check = SLICE_EMPTY;
+        if (patroni_may(cluster->view, RESOURCE_NODE, service->node) &&
+            patroni_may(cluster->view, RESOURCE_SERVICE, service->name)) {
+            lookups->reader_check = check;
         }
     }
-    return rc;
+    return false;
 }
 
-/* Examines the readers of the tie's service, unless an empty name has already been found. */
-static int lookups_add_service(void *context, const struct primary_tie *tie, bool opted_in)
+/* Examines the readers of a service, unless an empty name has already been found. */
+static void lookups_add_service(struct lookups *lookups, struct slice name)
 {
-    struct lookups *lookups = context;
-    enum dns_offer offer = DNS_OFFER_NOTHING;
     struct catalog_service service;
     struct catalog_scan scan;
+    bool listed = false;
 
-    (void)opted_in;
     for (size_t i = 0; i < lookups->service_count; i++) {
-        if (slice_equal_nocase(lookups->services[i], tie->service)) {
-            return STORE_OK;
+        if (slice_equal_nocase(lookups->services[i], name)) {
+            return;
         }
     }
     if (lookups->reader.size > 0 || lookups->service_count == ARRAY_COUNT(lookups->services)) {
-        return STORE_OK;
+        return;
     }
-    lookups->services[lookups->service_count++] = tie->service;
-    patroni_depend(lookups->cluster->view, tie->service);
-    int rc = catalog_instances_begin(&scan, lookups->cluster->txn, tie->service);
-
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
-    }
-    for (int i = 0; i < PATRONI_RECORDS_MAX && rc == STORE_OK && offer == DNS_OFFER_NOTHING; i++) {
+    lookups->services[lookups->service_count++] = name;
+    patroni_depend(lookups->cluster->view, name);
+    catalog_instances_begin(&scan, lookups->cluster->txn, name);
+    for (int i = 0; i < PATRONI_RECORDS_MAX && !listed; i++) {
         lookups->cluster->health->records++;
-        rc = catalog_instances_next(&scan, &service, NULL);
-        if (rc == STORE_OK && is_for_readers(&service)) {
-            rc = lookups_add_reader(lookups, &service, &offer);
+        if (!catalog_instances_next(&scan, &service, NULL)) {
+            break;
+        }
+        if (is_for_readers(&service)) {
+            listed = lookups_add_reader(lookups, &service);
         }
     }
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
 }
 
 /* --- the primary's name --- */
 
-static int lookups_add_tie(struct lookups *lookups, const struct primary_tie *tie)
+static void lookups_add_tie(struct lookups *lookups, const struct primary_tie *tie)
 {
     const struct patroni_cluster *cluster = lookups->cluster;
-    struct obstacles obstacles;
 
     if ((tie->flags & (PRIMARY_LIVE | PRIMARY_OUTDATED)) != PRIMARY_LIVE) {
-        return STORE_OK;
+        return;
     }
-    int rc = lookups_add_service(lookups, tie, false);
-
-    for (size_t i = 0; rc == STORE_OK && i < cluster->facts.count; i++) {
+    lookups_add_service(lookups, tie->service);
+    for (size_t i = 0; i < cluster->facts.count; i++) {
         const struct patroni_member_facts *member = &cluster->facts.reports[i];
 
         if (cluster->prediction.could_win[i] && slice_equal(member->name, tie->member)) {
-            rc = obstacles_find(cluster, tie, member, &obstacles);
-            lookups->checks[i] = obstacles.lasting;
-            lookups->named[i] |= obstacles.lasting.size == 0;
+            lookups->checks[i] = obstacles_find(cluster, tie, member).lasting;
+            lookups->named[i] |= lookups->checks[i].size == 0;
         }
     }
-    return rc;
 }
 
-static int lookups_read(struct lookups *lookups)
+static void lookups_read(struct lookups *lookups)
 {
     const struct patroni_cluster *cluster = lookups->cluster;
-    struct primary_scan scan;
+    struct primary_scan ties;
+    struct readers_scan readers;
     struct primary_tie tie;
-    int rc = primary_scan_cluster(&scan, cluster->txn, cluster->leader_key);
 
-    if (rc != STORE_OK) {
-        return rc;
+    primary_scan_cluster(&ties, cluster->txn, cluster->leader_key);
+    while (primary_scan_next(&ties, &tie)) {
+        lookups_add_tie(lookups, &tie);
     }
-    while (rc == STORE_OK && (rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
-        rc = lookups_add_tie(lookups, &tie);
+    primary_scan_end(&ties);
+    readers_scan_begin(&readers, cluster->txn, cluster->leader_key);
+    while (readers_scan_next(&readers, &tie)) {
+        lookups_add_service(lookups, tie.service);
     }
-    primary_scan_end(&scan);
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    return readers_visit(cluster->txn, cluster->leader_key, lookups_add_service, lookups);
+    readers_scan_end(&readers);
 }
 
 /* Warns about `member`, which is empty for none. Checks also fail for a few seconds after a
@@ -226,14 +215,13 @@ static void cluster_warn(struct patroni_cluster *cluster, enum predict_reason re
         patroni_state_lasts(cluster, state, member.size > 0, PATRONI_OUTAGE_MS);
 }
 
-int patroni_lookups_evaluate(struct patroni_cluster *cluster)
+void patroni_lookups_evaluate(struct patroni_cluster *cluster)
 {
     struct lookups lookups = {.cluster = cluster};
     struct slice successor = SLICE_EMPTY;
-    int rc = STORE_OK;
 
     if (cluster->held && !cluster->facts.hidden && !cluster->facts.outdated) {
-        rc = lookups_read(&lookups);
+        lookups_read(&lookups);
     }
     for (size_t i = 0; i < cluster->facts.count && successor.size == 0; i++) {
         if (lookups.checks[i].size > 0 && !lookups.named[i]) {
@@ -244,5 +232,4 @@ int patroni_lookups_evaluate(struct patroni_cluster *cluster)
     cluster->reader_check = journal_cut(lookups.reader_check);
     cluster_warn(cluster, PREDICT_SUCCESSOR_NOT_IN_DNS, PATRONI_STATE_HIDDEN_SUCCESSOR, successor);
     cluster_warn(cluster, PREDICT_READERS_NOT_IN_DNS, PATRONI_STATE_NO_READERS, lookups.reader);
-    return rc;
 }

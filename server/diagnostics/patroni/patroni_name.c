@@ -78,11 +78,11 @@ static bool node_has_claim(const struct patroni_cluster *cluster, struct slice n
     struct claim claim;
     bool has = false;
 
-    if (cluster->prefix.size == 0 ||
-        claim_scan_begin(&scan, cluster->txn, state, cluster->prefix) != STORE_OK) {
+    if (cluster->prefix.size == 0) {
         return false;
     }
-    while (!has && claim_scan_next(&scan, &claim) == STORE_OK) {
+    claim_scan_begin(&scan, cluster->txn, state, cluster->prefix);
+    while (!has && claim_scan_next(&scan, &claim)) {
         has = slice_equal_nocase(claim.node, node);
     }
     primary_scan_end(&scan);
@@ -236,21 +236,18 @@ static void instance_report_check(struct patroni_cluster *cluster, const struct 
     }
 }
 
-/* Sets `*healthy` unless a check counts against the instance, and appends all such checks. */
-static int instance_check_health(struct patroni_cluster *cluster, struct instance *instance,
-                                 struct buffer *out, bool *healthy)
+/* Appends the checks that count against the instance. Returns true if there is none. */
+static bool instance_check_health(struct patroni_cluster *cluster, struct instance *instance,
+                                  struct buffer *out)
 {
     struct catalog_scan cursor;
     struct catalog_check check;
     const bool only_passing = dns_peek_config(cluster->view->dns)->only_passing;
     const struct instance_view view = instance_view_of(instance->tie.flags & PRIMARY_KEPT);
-    int rc = catalog_checks_begin(&cursor, cluster->txn, instance->service.node);
+    bool healthy = true;
 
-    *healthy = true;
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = catalog_checks_next(&cursor, &check)) == STORE_OK) {
+    catalog_checks_begin(&cursor, cluster->txn, instance->service.node);
+    while (catalog_checks_next(&cursor, &check)) {
         cluster->health->records++;
         /* An excused check is reported, because its failure needs attention. */
         if (!catalog_check_concerns(&check, &instance->service) ||
@@ -265,7 +262,7 @@ static int instance_check_health(struct patroni_cluster *cluster, struct instanc
         if (only_passing ? catalog_check_is_passing(&check) : !catalog_check_is_critical(&check)) {
             continue;
         }
-        *healthy = false;
+        healthy = false;
         if (instance->of_holder && instance->claims) {
             cluster->holder_failure = journal_cut(check.output.size > 0 ? check.output : check.id);
         }
@@ -279,7 +276,7 @@ static int instance_check_health(struct patroni_cluster *cluster, struct instanc
         }
     }
     catalog_scan_end(&cursor);
-    return store_ignore_missing(rc);
+    return healthy;
 }
 
 static void instance_put(struct buffer *out, const struct instance *instance)
@@ -309,22 +306,21 @@ static void instance_put(struct buffer *out, const struct instance *instance)
 }
 
 /* Appends the instance to the report, and records what it means for the primary's name. */
-static int instance_evaluate(struct naming *naming, struct instance *instance)
+static void instance_evaluate(struct naming *naming, struct instance *instance)
 {
     struct patroni_cluster *cluster = naming->cluster;
     struct buffer *out = cluster->out;
     const struct primary_tie *tie = &instance->tie;
     const struct slice who = tie->member.size > 0 ? tie->member : instance->service.id;
     enum dns_offer offer = DNS_OFFER_NOTHING;
-    bool healthy;
 
     if (out != NULL) {
         instance_put(out, instance);
     }
-    int rc = instance_check_health(cluster, instance, out, &healthy);
+    const bool healthy = instance_check_health(cluster, instance, out);
 
-    if (rc == STORE_OK && instance->claims) {
-        rc = dns_peek_instance(cluster->view->dns, cluster->txn, &instance->service, &offer);
+    if (instance->claims) {
+        offer = dns_peek_instance(cluster->view->dns, cluster->txn, &instance->service);
     }
     const bool named = offer != DNS_OFFER_NOTHING;
 
@@ -351,105 +347,96 @@ static int instance_evaluate(struct naming *naming, struct instance *instance)
     }
     cluster->facts.excused |= instance->of_holder && (tie->flags & PRIMARY_EXCUSED) != 0;
     naming->holder_named |= named && instance->of_holder;
-    return rc;
 }
 
-/* Determines why an instance has no tie, although it belongs to the running member `name`. */
-static int instance_find_reason(const struct patroni_cluster *cluster,
-                                const struct instance *instance, struct slice name,
-                                struct slice value, enum patroni_reason *reason)
+/* Returns why an instance has no tie, although it belongs to the running member `name`. */
+static enum patroni_reason instance_reason(const struct patroni_cluster *cluster,
+                                           const struct instance *instance, struct slice name,
+                                           struct slice value)
 {
-    struct patroni_key key;
+    struct patroni_key bytes;
     struct primary_key mark;
-    struct slice ignored;
-    const int rc = store_get(
-        cluster->txn, STORE_PRIMARY,
-        primary_key_untrusted(&mark, patroni_key(&key, cluster->prefix, PATRONI_MEMBERS, name)),
-        &ignored);
+    const struct slice key = patroni_key(&bytes, cluster->prefix, PATRONI_MEMBERS, name);
 
-    if (rc == STORE_OK) {
-        *reason = REASON_UNTRUSTED;
-    } else if (!patroni_member_is_at(value, instance->address, instance->service.port)) {
-        *reason = REASON_ADDRESS;
+    if (store_has(cluster->txn, STORE_PRIMARY, primary_key_untrusted(&mark, key))) {
+        return REASON_UNTRUSTED;
     }
-    return store_ignore_missing(rc);
+    if (!patroni_member_is_at(value, instance->address, instance->service.port)) {
+        return REASON_ADDRESS;
+    }
+    return REASON_NOT_TIED;
 }
 
-/* Guesses whose instance an untied one is. Returns STORE_ENOTFOUND if it does not concern the
- * cluster, and otherwise sets `*reason` to why it has no tie. */
-static int instance_attribute(const struct naming *naming, struct instance *instance,
-                              enum patroni_reason *reason)
+/* Guesses whose instance an untied one is. Returns false if it does not concern the cluster, and
+ * otherwise sets `*reason` to why it has no tie. */
+static bool instance_attribute(const struct naming *naming, struct instance *instance,
+                               enum patroni_reason *reason)
 {
     const struct patroni_cluster *cluster = naming->cluster;
     struct slice name = instance->service.id;
     struct patroni_member member;
     const bool by_patroni =
         slice_take_prefix(&name, cluster->scope) && slice_take_prefix(&name, SLICE_LITERAL("/"));
-    const int rc = by_patroni ? patroni_member_get(cluster->txn, cluster->prefix, name, &member)
-                              : STORE_ENOTFOUND;
 
-    *reason = by_patroni ? REASON_NOT_TIED : REASON_NOT_DECLARED;
-    if (rc == STORE_OK && instance_is_near(instance, member.node, member.value)) {
+    if (by_patroni && patroni_member_find(cluster->txn, cluster->prefix, name, &member) &&
+        instance_is_near(instance, member.node, member.value)) {
         instance->tie.member = name;
         instance->of_holder = slice_equal(name, cluster->holder);
-        return instance_find_reason(cluster, instance, name, member.value, reason);
+        *reason = instance_reason(cluster, instance, name, member.value);
+        return true;
     }
-    if (store_ignore_missing(rc) != STORE_OK) {
-        return rc;
-    }
+    *reason = by_patroni ? REASON_NOT_TIED : REASON_NOT_DECLARED;
     instance->of_holder = !naming->holder_tied &&
                           (!by_patroni || slice_equal(name, cluster->holder)) &&
                           instance_is_near(instance, cluster->holder_node, cluster->holder_value);
-    return instance->claims && (instance->of_holder || !is_group(cluster)) ? STORE_OK
-                                                                           : STORE_ENOTFOUND;
+    return instance->claims && (instance->of_holder || !is_group(cluster));
 }
 
-static int instance_locate(const struct patroni_cluster *cluster, struct instance *instance)
+/* Returns true if an instance that is tied to another cluster is under this one's primary name. */
+static bool instance_shares_name(const struct patroni_cluster *cluster,
+                                 const struct instance *instance)
 {
-    struct catalog_node node = {.address = instance->service.address};
-    const int rc = node.address.size > 0
-                       ? STORE_OK
-                       : catalog_node_get(cluster->txn, instance->service.node, &node);
+    const struct primary_tie *tie = &instance->tie;
+    const bool sibling = is_group(cluster) && slice_equal(before_group(tie->leader_key),
+                                                          before_group(cluster->leader_key));
 
-    instance->address = node.address;
-    return rc;
+    return instance->claims && (tie->flags & PRIMARY_OMITTED) == 0 && !sibling;
 }
 
-/* Examines one instance. Returns STORE_ENOTFOUND if it does not concern the cluster. */
-static int instance_check(struct naming *naming, struct instance *instance)
+/* Examines one instance, unless it does not concern the cluster. */
+static void instance_check(struct naming *naming, struct instance *instance)
 {
     struct patroni_cluster *cluster = naming->cluster;
     const struct catalog_service *service = &instance->service;
     struct primary_tie *tie = &instance->tie;
     enum patroni_reason reason = REASON_NONE;
-    int rc = instance_locate(cluster, instance);
+    struct catalog_node node;
 
-    rc = rc != STORE_OK ? rc : primary_tie_get(cluster->txn, service->node, service->id, tie);
+    instance->address = service->address;
+    if (service->address.size == 0 && catalog_node_find(cluster->txn, service->node, &node)) {
+        instance->address = node.address;
+    }
     instance->claims = naming_matches(naming, service->tags);
-    if (rc == STORE_ENOTFOUND) {
+    if (!primary_tie_find(cluster->txn, service->node, service->id, tie)) {
         *tie = (struct primary_tie){.member = SLICE_EMPTY};
-        rc = instance_attribute(naming, instance, &reason);
-    } else if (rc == STORE_OK && slice_equal(tie->leader_key, cluster->leader_key)) {
+        if (!instance_attribute(naming, instance, &reason)) {
+            return;
+        }
+    } else if (slice_equal(tie->leader_key, cluster->leader_key)) {
         /* Operators declare only the definition of their primary, which may have no tag. */
         instance->claims = (tie->flags & PRIMARY_DECLARED) != 0 || names_of(service->tags) != 0;
         instance->of_holder =
             slice_equal(tie->member, cluster->holder) && tie_is_confirmed(cluster, tie);
-    } else if (rc == STORE_OK) {
+    } else if (instance_shares_name(cluster, instance)) {
         instance->foreign = true;
-        if (!instance->claims || (tie->flags & PRIMARY_OMITTED) != 0 ||
-            (is_group(cluster) &&
-             slice_equal(before_group(tie->leader_key), before_group(cluster->leader_key)))) {
-            rc = STORE_ENOTFOUND;
-        }
-    }
-    if (rc != STORE_OK) {
-        return rc;
+    } else {
+        return;
     }
     naming->registered |= !instance->foreign;
     if (!patroni_may(cluster->view, RESOURCE_NODE, service->node) ||
         !patroni_may(cluster->view, RESOURCE_SERVICE, service->name)) {
         patroni_flag(cluster, PATRONI_HIDDEN, SLICE_EMPTY);
-        return STORE_OK;
+        return;
     }
     if (reason == REASON_NOT_DECLARED && cluster->reason == REASON_NONE) {
         cluster->undeclared_node = service->node;
@@ -457,33 +444,28 @@ static int instance_check(struct naming *naming, struct instance *instance)
     if (reason != REASON_NONE) {
         naming_unprotected(naming, reason, service->id);
     }
-    return instance_evaluate(naming, instance);
+    instance_evaluate(naming, instance);
 }
 
 /* --- the cluster's services --- */
 
-static int naming_check_service(struct naming *naming, struct slice name)
+static void naming_check_service(struct naming *naming, struct slice name)
 {
     struct catalog_scan cursor;
     struct catalog_service service;
-    int rc = catalog_instances_begin(&cursor, naming->cluster->txn, name);
 
     patroni_depend(naming->cluster->view, name);
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
-    }
-    for (int i = 0; i < PATRONI_RECORDS_MAX && rc == STORE_OK &&
-                    (rc = catalog_instances_next(&cursor, &service, NULL)) == STORE_OK;
+    catalog_instances_begin(&cursor, naming->cluster->txn, name);
+    for (int i = 0; i < PATRONI_RECORDS_MAX && catalog_instances_next(&cursor, &service, NULL);
          i++) {
         naming->cluster->health->records += 3;
-        rc = store_ignore_missing(instance_check(naming, &(struct instance){.service = service}));
+        instance_check(naming, &(struct instance){.service = service});
     }
     catalog_scan_end(&cursor);
-    return store_ignore_missing(rc);
 }
 
 /* Notes the service of a tie. A declared instance also shows how the primary is looked up. */
-static int naming_add_tie(struct naming *naming, const struct primary_tie *tie)
+static void naming_add_tie(struct naming *naming, const struct primary_tie *tie)
 {
     struct catalog_service service;
     size_t at = 0;
@@ -496,86 +478,64 @@ static int naming_add_tie(struct naming *naming, const struct primary_tie *tie)
     }
     naming->holder_tied |= slice_equal(tie->member, naming->cluster->holder);
     naming->holder_known |= tie->holder.size > 0;
-    if ((tie->flags & PRIMARY_DECLARED) == 0 || naming->names_known) {
-        return STORE_OK;
-    }
-    const int rc = catalog_service_get(naming->cluster->txn, tie->node, tie->service_id, &service);
-
-    if (rc == STORE_OK) {
+    if ((tie->flags & PRIMARY_DECLARED) != 0 && !naming->names_known &&
+        catalog_service_find(naming->cluster->txn, tie->node, tie->service_id, &service)) {
         patroni_depend(naming->cluster->view, tie->service);
         naming->names_known = true;
         naming->names = names_of(service.tags);
         naming->tags = service.tags;
     }
-    return store_ignore_missing(rc);
 }
 
-static int naming_read_ties(struct naming *naming)
+static void naming_read_ties(struct naming *naming)
 {
     struct primary_scan cursor;
     struct primary_tie tie;
-    int rc = primary_scan_cluster(&cursor, naming->cluster->txn, naming->cluster->leader_key);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while (rc == STORE_OK && (rc = primary_scan_next(&cursor, &tie)) == STORE_OK) {
+    primary_scan_cluster(&cursor, naming->cluster->txn, naming->cluster->leader_key);
+    while (primary_scan_next(&cursor, &tie)) {
         naming->cluster->health->records += 2;
         if (tie_is_confirmed(naming->cluster, &tie)) {
-            rc = naming_add_tie(naming, &tie);
+            naming_add_tie(naming, &tie);
         }
     }
     primary_scan_end(&cursor);
-    return store_ignore_missing(rc);
 }
 
-static int naming_check_guessed_service(struct naming *naming)
+static void naming_check_guessed_service(struct naming *naming)
 {
     struct buffer name = {0};
 
     patroni_service_name(&name, naming->cluster->scope);
-    const int rc = name.failed ? STORE_ENOMEM : naming_check_service(naming, buffer_slice(&name));
-
+    naming_check_service(naming, store_bytes(naming->cluster->txn, &name));
     buffer_deinit(&name);
-    return rc;
 }
 
-/* Warns that the cluster has no service, unless an operator has dismissed that. */
-static int naming_check_dismissal(struct naming *naming)
-{
-    const struct patroni_cluster *cluster = naming->cluster;
-    const int rc = patroni_get(cluster->txn, cluster->prefix, PATRONI_NO_SERVICE, SLICE_EMPTY,
-                               &(struct kv_entry){0});
-
-    if (rc == STORE_ENOTFOUND) {
-        naming_unprotected(naming, REASON_NO_SERVICE, SLICE_EMPTY);
-    }
-    return store_ignore_missing(rc);
-}
-
-int patroni_check_name(struct patroni_cluster *cluster)
+void patroni_check_name(struct patroni_cluster *cluster)
 {
     struct naming naming = {.cluster = cluster,
                             .names = patroni_member_is_standby_leader(cluster->holder_value)
                                          ? NAME_STANDBY_LEADER
                                          : NAME_PRIMARY | NAME_MASTER};
-    bool on = true;
-    int rc = naming_read_ties(&naming);
 
-    if (rc == STORE_OK && naming.service_count == 0) {
-        if ((rc = primary_is_on(cluster->txn, &on)) == STORE_OK && !on) {
+    naming_read_ties(&naming);
+    if (naming.service_count == 0) {
+        if (!primary_is_on(cluster->txn)) {
             naming_unprotected(&naming, REASON_RULE_OFF, SLICE_EMPTY);
         }
-        rc = rc != STORE_OK ? rc : naming_check_guessed_service(&naming);
+        naming_check_guessed_service(&naming);
     }
-    for (size_t i = 0; rc == STORE_OK && i < naming.service_count; i++) {
-        rc = naming_check_service(&naming, naming.services[i]);
+    for (size_t i = 0; i < naming.service_count; i++) {
+        naming_check_service(&naming, naming.services[i]);
     }
-    if (rc == STORE_OK) {
-        rc = patroni_registration_check(cluster);
-    }
+    patroni_registration_check(cluster);
     if (naming.service_count == 0 && !naming.registered && cluster->facts.lost.size == 0) {
-        return rc != STORE_OK ? rc : naming_check_dismissal(&naming);
+        /* The cluster has no service. An operator may have dismissed that warning. */
+        if (!patroni_find(cluster->txn, cluster->prefix, PATRONI_NO_SERVICE, SLICE_EMPTY,
+                          &(struct kv_entry){0})) {
+            naming_unprotected(&naming, REASON_NO_SERVICE, SLICE_EMPTY);
+        }
+        return;
     }
     if (naming.service_count > 0 && !naming.holder_known) {
         naming_unprotected(&naming, REASON_HOLDER, SLICE_EMPTY);
@@ -583,5 +543,4 @@ int patroni_check_name(struct patroni_cluster *cluster)
     if (cluster->held && !naming.holder_named && !cluster->health->has[PATRONI_HIDDEN]) {
         patroni_flag(cluster, PATRONI_NOT_IN_DNS, cluster->holder_failure);
     }
-    return rc;
 }

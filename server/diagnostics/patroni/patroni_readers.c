@@ -18,49 +18,52 @@ static const char *const explanations[READERS_REASONS] = {
 
 /* --- evidence --- */
 
-/* A service from a file may have the only checks that call Patroni's REST API. */
-static int instance_report_checks(void *context, const struct primary_tie *tie, bool opted_in)
+void patroni_readers_read(struct patroni_cluster *cluster)
 {
-    struct patroni_cluster *cluster = context;
+    struct readers_scan scan;
+    struct primary_tie tie;
 
-    cluster->has_readers = true;
-    cluster->health->records++;
-    if (!opted_in) {
-        return STORE_OK;
+    readers_scan_begin(&scan, cluster->txn, cluster->leader_key);
+    while (readers_scan_next(&scan, &tie)) {
+        cluster->has_readers = true;
+        cluster->health->records++;
+        /* A service from a file may have the only checks that call Patroni's REST API. */
+        if (scan.opted_in) {
+            patroni_facts_add_checks(&cluster->facts, cluster->txn, &tie,
+                                     &cluster->health->records);
+        }
     }
-    return patroni_facts_add_checks(&cluster->facts, cluster->txn, tie, &cluster->health->records);
-}
-
-int patroni_readers_read(struct patroni_cluster *cluster)
-{
-    return readers_visit(cluster->txn, cluster->leader_key, instance_report_checks, cluster);
+    readers_scan_end(&scan);
 }
 
 /* --- the report --- */
 
 struct omission {
-    struct patroni_cluster *cluster;
-    struct slice member;
     bool omitted; /* The rule omits an instance of the member that would otherwise be named. */
     bool named;   /* A name for readers returns an instance of the member. */
 };
 
-static int omission_add_instance(void *context, const struct primary_tie *tie, bool opted_in)
+static struct omission omission_of(const struct patroni_cluster *cluster, struct slice member)
 {
-    struct omission *omission = context;
-    bool serves = false;
-    int rc = STORE_OK;
+    struct omission omission = {0};
+    struct readers_scan scan;
+    struct primary_tie tie;
 
-    omission->cluster->health->records++;
-    if (slice_equal(tie->member, omission->member)) {
-        rc = readers_instance_serves(omission->cluster->txn, tie, opted_in, &serves);
+    readers_scan_begin(&scan, cluster->txn, cluster->leader_key);
+    while (readers_scan_next(&scan, &tie)) {
+        cluster->health->records++;
+        if (!slice_equal(tie.member, member) ||
+            !readers_instance_serves(cluster->txn, &tie, scan.opted_in)) {
+            continue;
+        }
+        if ((tie.flags & (PRIMARY_LAGGING | PRIMARY_NO_READERS)) != 0) {
+            omission.omitted = true;
+        } else {
+            omission.named = true;
+        }
     }
-    if ((tie->flags & (PRIMARY_LAGGING | PRIMARY_NO_READERS)) != 0) {
-        omission->omitted |= serves;
-    } else {
-        omission->named |= serves;
-    }
-    return rc;
+    readers_scan_end(&scan);
+    return omission;
 }
 
 /* Returns why a replica that has a level is late, or NULL if nothing shows that at present. */
@@ -119,20 +122,17 @@ static void cluster_warn(struct patroni_cluster *cluster, bool named, const char
     *subject = slice_from(text, at + added.size);
 }
 
-static int cluster_report_lag(struct patroni_cluster *cluster, const struct readers_lag *lag)
+static void cluster_report_lag(struct patroni_cluster *cluster, const struct readers_lag *lag)
 {
     enum { NAME_BYTES_SHOWN = 128 };
-    struct omission omission = {.cluster = cluster, .member = lag->member};
+    const struct omission omission = omission_of(cluster, lag->member);
     char since[WALL_TEXT_BYTES], summary[2 * NAME_BYTES_SHOWN + 256];
     const char *effect = "It still gets readers.";
     int name_bytes = NAME_BYTES_SHOWN;
-    const int rc =
-        readers_visit(cluster->txn, cluster->leader_key, omission_add_instance, &omission);
 
     /* The level of a member that is down, or has just been promoted, concerns no reader. */
-    if (rc != STORE_OK || (!omission.omitted && !omission.named) ||
-        slice_equal(lag->member, cluster->holder)) {
-        return rc;
+    if ((!omission.omitted && !omission.named) || slice_equal(lag->member, cluster->holder)) {
+        return;
     }
     if (omission.omitted) {
         effect = "It is omitted for readers.";
@@ -164,50 +164,45 @@ static int cluster_report_lag(struct patroni_cluster *cluster, const struct read
     if (cluster->out != NULL) {
         put_lag(cluster->out, lag, omission.omitted, summary);
     }
-    return STORE_OK;
 }
 
-static int cluster_report_list(struct patroni_cluster *cluster, struct slice list)
+static void cluster_report_list(struct patroni_cluster *cluster, struct slice list)
 {
     struct reader it = reader_from(list);
     struct readers_lag lag;
     struct patroni_key key;
-    int rc = STORE_OK;
 
     if (cluster->out != NULL) {
         json_member_open(cluster->out, "LaggingReplicas", '[');
     }
-    while (rc == STORE_OK && readers_lag_next(&it, &lag)) {
+    while (readers_lag_next(&it, &lag)) {
         if (patroni_sees(cluster,
                          patroni_key(&key, cluster->prefix, PATRONI_MEMBERS, lag.member))) {
-            rc = cluster_report_lag(cluster, &lag);
+            cluster_report_lag(cluster, &lag);
         }
     }
     if (cluster->out != NULL) {
         buffer_append_char(cluster->out, ']');
     }
-    return rc;
 }
 
-int patroni_readers_evaluate(struct patroni_cluster *cluster)
+void patroni_readers_evaluate(struct patroni_cluster *cluster)
 {
-    struct slice list;
     uint64_t limit_ms;
 
     if (cluster->facts.hidden || cluster->facts.outdated) {
-        return STORE_OK;
+        return;
     }
     if (!patroni_lag_limit(cluster->facts.config, &limit_ms)) {
         cluster->prediction.applies[PREDICT_INVALID_REPLICA_LAG] = true;
         cluster->prediction.member[PREDICT_INVALID_REPLICA_LAG] = SLICE_EMPTY;
     }
     if (!cluster->has_readers) {
-        return STORE_OK;
+        return;
     }
-    const int rc = readers_list_get(cluster->txn, cluster->leader_key, &list);
+    const struct slice list = readers_list_get(cluster->txn, cluster->leader_key);
 
-    if (rc != STORE_OK || list.size == 0) {
-        return rc;
+    if (list.size > 0) {
+        cluster_report_list(cluster, list);
     }
-    return cluster_report_list(cluster, list);
 }

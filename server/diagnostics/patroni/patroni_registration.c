@@ -34,26 +34,21 @@ void patroni_registration_add(struct patroni_cluster *cluster, const struct prim
     }
 }
 
-/* Sets `*missing` if the member has no instance, although it should have one. No key says whether
+/* Returns true if the member has no instance, although it should have one. No key says whether
  * register_service is on. The evidence is another member's instance, or the removal of the member's
  * own during its present session. */
-static int member_is_missing(struct patroni_cluster *cluster, size_t position, bool *missing)
+static bool member_is_missing(const struct patroni_cluster *cluster, size_t position)
 {
     const struct patroni_member_facts *report = &cluster->facts.reports[position];
-    const struct patroni_registration *registration = &cluster->registrations[position];
-    struct patroni_key id;
-    uint64_t removed_index;
+    struct patroni_key bytes;
 
-    *missing = !registration->listed && cluster->registers;
-    if (registration->listed || cluster->registers) {
-        return STORE_OK;
+    if (cluster->registrations[position].listed) {
+        return false;
     }
-    const int rc = primary_removal_index(
-        cluster->txn, report->node,
-        patroni_key(&id, cluster->scope, SLICE_LITERAL("/"), report->name), &removed_index);
+    const struct slice id = patroni_key(&bytes, cluster->scope, SLICE_LITERAL("/"), report->name);
 
-    *missing = removed_index > report->session_index;
-    return rc;
+    return cluster->registers ||
+           primary_removal_index(cluster->txn, report->node, id) > report->session_index;
 }
 
 /* Returns true once the member has had no checked instance for LOST_MS. */
@@ -82,7 +77,7 @@ static void lost_names_add(struct patroni_cluster *cluster, struct slice name)
     cluster->facts.lost = slice_from_text(names);
 }
 
-int patroni_registration_check(struct patroni_cluster *cluster)
+void patroni_registration_check(struct patroni_cluster *cluster)
 {
     for (size_t i = 0; i < cluster->facts.count; i++) {
         const struct patroni_member_facts *report = &cluster->facts.reports[i];
@@ -90,17 +85,12 @@ int patroni_registration_check(struct patroni_cluster *cluster)
         /* Patroni registers only in these states. */
         const bool runs =
             patroni_member_leads(report->value) || patroni_member_replicates(report->value);
-        bool missing;
-        const int rc = member_is_missing(cluster, i, &missing);
+        const bool missing = member_is_missing(cluster, i);
 
-        if (rc != STORE_OK) {
-            return rc;
-        }
         registration->lost =
             loss_lasts(cluster, report->name, runs && (missing || registration->unchecked));
         if (registration->lost) {
             lost_names_add(cluster, report->name);
         }
     }
-    return STORE_OK;
 }

@@ -32,30 +32,29 @@ static bool scan_may_reuse(const struct patroni_scan *scan, const struct patroni
     return true;
 }
 
-/* Reads the cluster at `position`. Returns STORE_ENOTFOUND if its entry has been removed. */
-static int scan_read(struct patroni_scan *scan, struct store_txn *txn, size_t position, bool render,
-                     struct row *row)
+/* Reads the cluster at `position`. Returns false if its entry has been removed, or if the
+ * transaction has failed. */
+static bool scan_read(struct patroni_scan *scan, struct store_txn *txn, size_t position,
+                      bool render, struct row *row)
 {
-    int rc = patroni_cache_refresh(scan->cache, txn, position, render, &scan->records);
-
-    if (rc != STORE_OK) {
-        return rc;
+    if (!patroni_cache_make_current(scan->cache, txn, position, render, &scan->records)) {
+        return false;
     }
     struct patroni_entry *entry = scan->cache->index->entries[position];
     const struct patroni_result *result = entry->result;
 
     if ((result->json.size > 0 || !render) && scan_may_reuse(scan, result)) {
         *row = (struct row){result->health, result->json};
-        return STORE_OK;
+        return true;
     }
     buffer_clear(&scan->json);
     scan->view.history = &entry->history;
     scan->view.lag = &entry->lag;
-    rc = patroni_evaluate(&scan->view, txn, patroni_entry_key(entry), render ? &scan->json : NULL,
-                          &row->health);
+    patroni_evaluate(&scan->view, txn, patroni_entry_key(entry), render ? &scan->json : NULL,
+                     &row->health);
     scan->records += row->health.records;
-    row->json = buffer_slice(&scan->json);
-    return scan->json.failed ? STORE_ENOMEM : rc;
+    row->json = store_bytes(txn, &scan->json);
+    return store_ok(txn);
 }
 
 static void scan_count(struct patroni_counts *counts, const struct patroni_health *health)
@@ -101,9 +100,9 @@ static void scan_put(struct patroni_scan *scan, struct buffer *out, struct slice
     buffer_append_slice(out, json);
 }
 
-/* Counts and lists the cluster at `position`. Returns STORE_ENOTFOUND if it has been removed. */
-static int scan_visit(struct patroni_scan *scan, struct store_txn *txn, size_t position,
-                      struct buffer *out)
+/* Counts and lists the cluster at `position`. Returns false if scan_read does. */
+static bool scan_visit(struct patroni_scan *scan, struct store_txn *txn, size_t position,
+                       struct buffer *out)
 {
     const struct slice key = patroni_entry_key(scan->cache->index->entries[position]);
     /* Once the page is full, the JSON is needed only for a cluster that displaces another. */
@@ -114,27 +113,29 @@ static int scan_visit(struct patroni_scan *scan, struct store_txn *txn, size_t p
     if (!patroni_may(&scan->view, RESOURCE_KEY, key)) {
         scan->counts.hidden += scan->selects != NULL && scan->selects(scan->context, key, NULL);
         /* While any entry is outdated, the change of any service wakes blocking queries. */
-        return patroni_cache_refresh(scan->cache, txn, position, false, &scan->records);
+        return patroni_cache_make_current(scan->cache, txn, position, false, &scan->records);
     }
-    int rc = scan_read(scan, txn, position, render, &row);
-
-    if (rc != STORE_OK ||
-        (scan->selects != NULL && !scan->selects(scan->context, key, &row.health))) {
-        return rc;
+    if (!scan_read(scan, txn, position, render, &row)) {
+        return false;
+    }
+    if (scan->selects != NULL && !scan->selects(scan->context, key, &row.health)) {
+        return true;
     }
     const size_t rank = rank_of(&row.health);
 
     scan_count(&scan->counts, &row.health);
-    if (out == NULL || scan_is_full(scan, rank) ||
-        (!render && (rc = scan_read(scan, txn, position, true, &row)) != STORE_OK)) {
-        return rc;
+    if (out == NULL || scan_is_full(scan, rank)) {
+        return true;
+    }
+    if (!render && !scan_read(scan, txn, position, true, &row)) {
+        return false;
     }
     scan->records += row.json.size /
                      (scan->matches != NULL ? FILTERED_BYTES_PER_RECORD : COPIED_BYTES_PER_RECORD);
     if (scan->matches != NULL &&
         !scan->matches(scan->context, key, slice_from_text(patroni_status(&row.health)),
                        row.json)) {
-        return STORE_OK;
+        return true;
     }
     if (scan->by_status) {
         buffer_put_string(&scan->ranks[rank].objects, row.json);
@@ -142,32 +143,30 @@ static int scan_visit(struct patroni_scan *scan, struct store_txn *txn, size_t p
     } else {
         scan_put(scan, out, row.json);
     }
-    return STORE_OK;
+    return true;
 }
 
-/* Visits the next clusters, until scan->records has reached `until`. */
-static int scan_advance(struct patroni_scan *scan, struct store_txn *txn, size_t until,
-                        struct buffer *out, bool *done)
+/* Visits the next clusters, until scan->records has reached `until`. Returns true if the scan is
+ * complete. */
+static bool scan_advance(struct patroni_scan *scan, struct store_txn *txn, size_t until,
+                         struct buffer *out)
 {
     const struct patroni_index *index = scan->cache->index;
     size_t position =
         patroni_index_after(index, scan->last.size > 0 ? buffer_slice(&scan->last) : scan->after);
 
     while (position < index->count && (scan->selects != NULL || !scan_is_full(scan, 0))) {
-        if (scan->records++ >= until) {
-            return STORE_OK;
+        if (!store_ok(txn) || scan->records++ >= until) {
+            return false;
         }
         buffer_clear(&scan->last);
         buffer_append_slice(&scan->last, patroni_entry_key(index->entries[position]));
-        const int rc = scan->last.failed ? STORE_ENOMEM : scan_visit(scan, txn, position, out);
-
-        if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
-            return rc;
+        store_require_memory(txn, !scan->last.failed);
+        if (scan_visit(scan, txn, position, out)) {
+            position++;
         }
-        position += rc == STORE_OK;
     }
-    *done = true;
-    return STORE_OK;
+    return store_ok(txn);
 }
 
 /* Appends the clusters that were held back for sorting, and closes the array. */
@@ -197,30 +196,26 @@ int patroni_scan_step(struct patroni_scan *scan, struct buffer *out, bool *done)
         return rc;
     }
     /* An older snapshot would leave outdated results in the index. */
-    rc = store_read_begin(index->store, &txn);
-    if (rc != STORE_OK) {
-        return rc;
-    }
+    store_read_begin(index->store, &txn);
     if (out != NULL && !scan->begun) {
         buffer_append_char(out, '[');
     }
     scan->begun = true;
     patroni_cache_complete_view(scan->cache, &scan->view);
-    while (rc == STORE_OK && index->search_phase != SEARCH_DONE &&
+    while (store_ok(&txn) && index->search_phase != SEARCH_DONE &&
            searched < PATRONI_STEP_RECORDS) {
-        rc = patroni_search_step(index, &txn, &searched);
+        patroni_search_step(index, &txn, &searched);
     }
     const size_t until = scan->records + PATRONI_STEP_RECORDS;
 
     scan->records += searched;
-    if (rc == STORE_OK && index->search_phase == SEARCH_DONE) {
-        rc = scan_advance(scan, &txn, until, out, done);
+    if (index->search_phase == SEARCH_DONE) {
+        *done = scan_advance(scan, &txn, until, out);
     }
-    store_read_end(&txn);
     if (*done && out != NULL) {
         scan_finish(scan, out);
     }
-    return rc;
+    return store_read_end(&txn);
 }
 
 int patroni_scan_render(const struct patroni_scan *scan, struct slice leader_key,
@@ -231,18 +226,14 @@ int patroni_scan_render(const struct patroni_scan *scan, struct slice leader_key
     struct store_txn txn;
 
     if (entry == NULL) {
-        return STORE_ENOTFOUND;
-    }
-    int rc = store_read_begin(scan->cache->index->store, &txn);
-
-    if (rc != STORE_OK) {
-        return rc;
+        return STORE_OK;
     }
     view.history = &entry->history;
     view.lag = &entry->lag;
-    rc = patroni_evaluate(&view, &txn, leader_key, out, &(struct patroni_health){0});
-    store_read_end(&txn);
-    return out->failed ? STORE_ENOMEM : rc;
+    store_read_begin(scan->cache->index->store, &txn);
+    patroni_evaluate(&view, &txn, leader_key, out, &(struct patroni_health){0});
+    store_require_memory(&txn, !out->failed);
+    return store_read_end(&txn);
 }
 
 void patroni_scan_deinit(struct patroni_scan *scan)

@@ -113,9 +113,9 @@ struct patroni_health {
  * object to the open array in `out`, unless that is NULL. The result depends only on the cluster's
  * keys, sessions, ties and claims, on the instances of its services, and on whether
  * primary_follows_lock is on. The cache relies on this until health->expires_ms.
- * Sets `*health` in any case. Returns 0 or a store error. */
-int patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
-                     struct slice leader_key, struct buffer *out, struct patroni_health *health);
+ * Sets `*health`. If the transaction fails, view->history remains unchanged. */
+void patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
+                      struct slice leader_key, struct buffer *out, struct patroni_health *health);
 
 /* Returns the static name of the cluster's first problem, or "ok". */
 const char *patroni_status(const struct patroni_health *health);
@@ -199,10 +199,11 @@ struct patroni_scan {
 /* Does a few milliseconds of work at most. Call it until it sets `*done`. Each call reads the
  * current state, in a transaction of its own. Together, the calls append a JSON array of the
  * clusters to `out`, which the caller may empty in between. If only the counts are needed, pass
- * NULL for `out` in every call. Returns 0 or a store error. */
+ * NULL for `out` in every call. Returns 0 or a store error, after which the output and the counts
+ * are incomplete. The callbacks never get a result from a failed transaction. */
 int patroni_scan_step(struct patroni_scan *scan, struct buffer *out, bool *done);
 /* Appends the JSON object of one cluster to the empty buffer `out`. A scan's callbacks may call it.
- * Returns 0, STORE_ENOTFOUND if the index lacks the cluster, or another store error. */
+ * Appends nothing if the index lacks the cluster. Returns 0 or a store error. */
 int patroni_scan_render(const struct patroni_scan *scan, struct slice leader_key,
                         struct buffer *out);
 /* Frees the scan's memory and zeroes it. */

@@ -174,7 +174,7 @@ static bool registration_keeps_node(struct facts *facts,
     /* The node's other fields need no fact, because the registration will skip the node. */
     return facts_node_name(facts, node->name, &name) &&
            (registration->skip_node_update ||
-            (catalog_node_get(facts->txn, node->name, &stored) == STORE_OK &&
+            (catalog_node_find(facts->txn, node->name, &stored) &&
              catalog_record_equal(&catalog_node_schema, node, &stored)));
 }
 
@@ -242,17 +242,11 @@ int caller_authorize_deregister(const struct caller *caller, struct facts *facts
 static bool session_locks_below(struct store_txn *txn, const struct uuid *id, struct slice prefix)
 {
     struct buffer start = {0};
-    struct store_scan scan = {0};
-    struct slice key, value;
 
     buffer_append(&start, id->bytes, UUID_BYTES);
     buffer_append_slice(&start, prefix);
-    const bool locks =
-        !start.failed &&
-        store_scan_begin(&scan, txn, STORE_SESSION_KEY, buffer_slice(&start)) == STORE_OK &&
-        store_scan_next(&scan, &key, &value) == STORE_OK;
+    const bool locks = store_has_prefix(txn, STORE_SESSION_KEY, store_bytes(txn, &start));
 
-    store_scan_end(&scan);
     buffer_deinit(&start);
     return locks;
 }
@@ -284,7 +278,7 @@ bool caller_may_lock_with(const struct caller *caller, struct store_txn *txn, co
     const struct slice scope = caller_scope(caller);
     struct session session;
 
-    return scope.size == 0 || session_get(txn, id, &session) != STORE_OK ||
+    return scope.size == 0 || !session_find(txn, id, &session) ||
            session_is_of_scope(txn, &session, scope);
 }
 

@@ -3,8 +3,8 @@
 
 /* ACL checks for catalog writes and transactions. These functions work out which permissions a
  * write needs, and caller_may checks each of those permissions. The rules are those of Consul 1.8,
- * as recorded in tests/conformance/NOTES-security.md. The functions read the state
- * through `facts`, so check facts->error before relying on a decision. */
+ * as recorded in tests/conformance/NOTES-security.md. After a store error, a permission is as
+ * unreliable as a denial, so ask the transaction before acting on either. */
 
 #include <jansson.h>
 

@@ -14,81 +14,72 @@ struct cost {
     size_t new_session_checks;
 };
 
-static int cost_add_check(struct cost *cost, const struct catalog_check *check)
+static void cost_add_check(struct cost *cost, const struct catalog_check *check)
 {
+    struct store_txn *txn = cost->txn;
     struct catalog_service service = {0};
     struct catalog_check stored = {0};
-    int rc = 0;
 
     if (cost->service != NULL && slice_equal_nocase(cost->service->id, check->service_id)) {
         service = *cost->service;
     } else if (check->service_id.size > 0) {
-        rc = catalog_service_get(cost->txn, cost->node, check->service_id, &service);
+        /* Validation has found this service. */
+        store_require(txn, catalog_service_find(txn, cost->node, check->service_id, &service));
     }
     const size_t tags_bytes = service.tags.packed.size;
 
-    if (rc == 0 && (tags_bytes > 0 || session_check_is(check))) {
-        rc = catalog_check_get(cost->txn, cost->node, check->id.size > 0 ? check->id : check->name,
-                               &stored);
+    if (tags_bytes > 0 || session_check_is(check)) {
+        /* A new check leaves `stored` empty. */
+        catalog_check_find(txn, cost->node, check->id.size > 0 ? check->id : check->name, &stored);
     }
     cost->copied_bytes += tags_bytes;
     if (tags_bytes > stored.service_tags.packed.size) {
         cost->new_bytes += tags_bytes - stored.service_tags.packed.size;
     }
     cost->new_session_checks += session_check_is(check) && !session_check_is(&stored);
-    return store_ignore_missing(rc);
 }
 
-/* Adds the number of the node's checks that follow a session to `*count`. */
-static int cost_count_session_checks(const struct cost *cost, size_t *count)
+/* Returns the number of the node's checks that follow a session. */
+static size_t cost_count_session_checks(const struct cost *cost)
 {
     struct catalog_scan scan;
     struct catalog_check check;
-    int rc = catalog_checks_begin(&scan, cost->txn, cost->node);
+    size_t count = 0;
 
-    if (rc != 0) {
-        return rc;
-    }
-    while ((rc = catalog_checks_next(&scan, &check)) == 0) {
-        *count += session_check_is(&check);
+    catalog_checks_begin(&scan, cost->txn, cost->node);
+    while (catalog_checks_next(&scan, &check)) {
+        count += session_check_is(&check);
     }
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
+    return count;
 }
 
-int catalog_cost_check(struct store_txn *txn, const struct catalog_registration *registration,
+bool catalog_cost_fits(struct store_txn *txn, const struct catalog_registration *registration,
                        const struct catalog_service *service, struct errmsg *err)
 {
     struct cost cost = {.txn = txn, .node = registration->node.name, .service = service};
     struct reader it = reader_from(registration->checks);
     struct catalog_check check;
-    int rc = 0;
 
-    for (uint32_t i = 0; rc == 0 && i < registration->check_count; i++) {
-        rc = catalog_check_decode(reader_string(&it), &check) ? cost_add_check(&cost, &check)
-                                                              : STORE_ECORRUPT;
-    }
-    size_t session_checks = cost.new_session_checks;
-
-    if (rc == 0 && session_checks > 0) {
-        rc = cost_count_session_checks(&cost, &session_checks);
+    for (uint32_t i = 0; i < registration->check_count; i++) {
+        if (store_require(txn, catalog_check_decode(reader_string(&it), &check))) {
+            cost_add_check(&cost, &check);
+        }
     }
     const size_t own_bytes =
         registration->checks.size + (service != NULL ? service->tags.packed.size : 0);
-    const bool tags_fit =
-        cost.new_bytes <= CATALOG_NEW_TAGS_BYTES + CATALOG_NEW_TAGS_FACTOR * own_bytes &&
-        cost.copied_bytes <= CATALOG_COPIED_TAGS_BYTES_MAX;
 
-    if (rc != 0 || (tags_fit && session_checks <= SESSION_CHECKS_PER_NODE_MAX)) {
-        return rc;
+    if (cost.new_bytes > CATALOG_NEW_TAGS_BYTES + CATALOG_NEW_TAGS_FACTOR * own_bytes ||
+        cost.copied_bytes > CATALOG_COPIED_TAGS_BYTES_MAX) {
+        return errmsg_fail(err,
+                           "the checks would hold %zu bytes of copies of their service's tags: use "
+                           "shorter tags or fewer checks",
+                           cost.copied_bytes);
     }
-    if (!tags_fit) {
-        return errmsg_set(err, CATALOG_EINVAL,
-                          "the checks would hold %zu bytes of copies of their service's tags: use "
-                          "shorter tags or fewer checks",
-                          cost.copied_bytes);
+    if (cost.new_session_checks > 0 &&
+        cost.new_session_checks + cost_count_session_checks(&cost) > SESSION_CHECKS_PER_NODE_MAX) {
+        return errmsg_fail(err, "too many checks of the type session on one node (limit: %d)",
+                           SESSION_CHECKS_PER_NODE_MAX);
     }
-    return errmsg_set(err, CATALOG_EINVAL,
-                      "too many checks of the type session on one node (limit: %d)",
-                      SESSION_CHECKS_PER_NODE_MAX);
+    return true;
 }

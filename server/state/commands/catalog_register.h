@@ -23,8 +23,8 @@ enum {
  * treated as for CATALOG_MEMBER_GONE. The rename is rejected if the new name belongs to a live
  * node, that is, a node whose serfHealth check exists and is not critical.
  *
- * The registration is validated first, so CATALOG_EINVAL leaves the transaction unchanged. After a
- * store error, the caller must abort the transaction. */
+ * Returns 0, or CATALOG_EINVAL with the reason in `err`. The registration is validated first, so a
+ * refusal leaves the transaction unchanged. */
 int catalog_register(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                      const struct catalog_registration *registration, struct buffer *ended,
                      struct errmsg *err);
@@ -54,7 +54,7 @@ enum catalog_member_status {
  *   their TTL, an empty, critical node stays for them, and the leader reports GONE again once they
  *   have ended.
  * - REMOVED: The node is removed with everything on it, including those sessions, as in Consul.
- * `ended` and the errors are as for catalog_register. */
+ * `ended` and the result are as for catalog_register. */
 int catalog_member_set(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                        enum catalog_member_status status,
                        const struct catalog_registration *registration, struct buffer *ended,

@@ -14,6 +14,9 @@
 
 /* --- applying --- */
 
+/* The apply_* functions that return a bool return the command's outcome, which becomes
+ * command_result.ok. */
+
 /* The context in which a command is applied. */
 struct apply {
     struct store_txn *txn;
@@ -29,13 +32,12 @@ struct apply {
     struct command_result *result;
 };
 
-/* Marks the command as rejected. The code that rejected it has put a message in result->error,
- * which is sent to the client. Returns 0, because a rejection is not a store error. */
-static int apply_refused(struct apply *apply)
+/* Marks the command as rejected, and returns false. The code that rejected it has put a message in
+ * result->error, which is sent to the client. */
+static bool apply_refused(struct apply *apply)
 {
     apply->result->status = COMMAND_REFUSED;
-    apply->result->ok = false;
-    return 0;
+    return false;
 }
 
 static void observe_ended(struct apply *apply, const struct uuid *id, struct slice cause)
@@ -64,83 +66,75 @@ static void observe_ended(struct apply *apply, const struct uuid *id, struct sli
     }
 }
 
-static int apply_lock(struct apply *apply, const struct command *command)
+static bool apply_lock(struct apply *apply, const struct command *command)
 {
-    bool granted = false;
-    bool delayed = false;
-    const int rc = session_lock(apply->txn, apply->index, apply->stamp, command->kv.key,
-                                command->kv.value, command->kv.flags, &command->kv.session,
-                                &granted, &delayed, &apply->result->error);
+    const enum session_lock_result lock =
+        session_lock(apply->txn, apply->index, apply->stamp, command->kv.key, command->kv.value,
+                     command->kv.flags, &command->kv.session, &apply->result->error);
 
-    if (rc == SESSION_EUNKNOWN) {
+    if (lock == SESSION_LOCK_INVALID) {
         return apply_refused(apply);
     }
-    assert(rc != 0 || !granted || !delayed);
-    apply->result->ok = granted;
-    return rc == 0 && granted ? primary_lock_granted(apply->txn, command->kv.key, command->kv.trust)
-                              : rc;
+    if (lock != SESSION_LOCK_GRANTED) {
+        return false;
+    }
+    primary_lock_granted(apply->txn, command->kv.key, command->kv.trust);
+    return true;
 }
 
 /* Deletes a tree or reaps tombstones. One entry does only one step of that work, because reads and
  * session renewals wait for the entry. */
-static int apply_step(struct apply *apply, const struct command *command)
+static void apply_step(struct apply *apply, const struct command *command)
 {
     struct kv_step step = {0};
-    int rc = 0;
 
     if (command->type == COMMAND_KV) {
-        rc = kv_delete_prefix_step(apply->txn, apply->index, command->kv.key, &step);
+        kv_delete_prefix_step(apply->txn, apply->index, command->kv.key, &step);
     } else if (command->tombstone_index > 0) {
-        rc = kv_tombstones_reap_step(apply->txn, command->tombstone_index + apply->offset, &step);
+        kv_tombstones_reap_step(apply->txn, command->tombstone_index + apply->offset, &step);
     }
     apply->result->unfinished = step.unfinished;
-    return rc;
 }
 
-static int apply_kv(struct apply *apply, const struct command *command)
+static bool apply_kv(struct apply *apply, const struct command *command)
 {
     struct store_txn *txn = apply->txn;
     const uint64_t index = apply->index;
     const struct slice key = command->kv.key;
     const struct slice value = command->kv.value;
     const uint64_t flags = command->kv.flags;
-    bool *ok = &apply->result->ok;
 
     switch (command->kv.verb) {
     case COMMAND_KV_SET:
-        *ok = true;
-        return kv_set(txn, index, key, value, flags);
+        kv_set(txn, index, key, value, flags);
+        break;
     case COMMAND_KV_CAS:
-        return kv_cas(txn, index, key, value, flags, command->kv.cas, ok);
+        return kv_cas(txn, index, key, value, flags, command->kv.cas);
     case COMMAND_KV_LOCK:
         return apply_lock(apply, command);
     case COMMAND_KV_UNLOCK:
-        return kv_unlock(txn, index, key, value, flags, &command->kv.session, ok);
+        return kv_unlock(txn, index, key, value, flags, &command->kv.session);
     case COMMAND_KV_DELETE:
-        *ok = true;
-        return kv_delete(txn, index, key);
+        kv_delete(txn, index, key);
+        break;
     case COMMAND_KV_DELETE_CAS:
-        return kv_delete_cas(txn, index, key, command->kv.cas, ok);
+        return kv_delete_cas(txn, index, key, command->kv.cas);
     case COMMAND_KV_DELETE_PREFIX:
-        *ok = true;
-        return apply_step(apply, command);
+        apply_step(apply, command);
+        break;
     }
-    assert(false); /* Decoding rejects any other verb. */
-    return STORE_ECORRUPT;
+    return true;
 }
 
 /* Reports the sessions that the command has created or ended. It runs last, because the command can
  * be rolled back until then. */
-static int observe_sessions(struct apply *apply, const struct command *command)
+static void observe_sessions(struct apply *apply, const struct command *command)
 {
     const struct command_observer *observer = apply->observer;
     struct reader it = reader_from(buffer_slice(&apply->ended));
     struct uuid id;
     struct slice cause;
 
-    if (apply->ended.failed) {
-        return STORE_ENOMEM;
-    }
     while (catalog_ended_next(&it, &id, &cause)) {
         observe_ended(apply, &id, cause);
     }
@@ -152,58 +146,51 @@ static int observe_sessions(struct apply *apply, const struct command *command)
         created.modify_index = apply->index;
         observer->session_created(observer->context, &created);
     }
-    return 0;
 }
 
-static int apply_session_create(struct apply *apply, const struct command *command)
+static bool apply_session_create(struct apply *apply, const struct command *command)
 {
     const int rc =
         session_create(apply->txn, apply->index, &command->create, &apply->result->error);
 
     if (rc == SESSION_EEXIST) {
         (void)errmsg_set(&apply->result->error, rc, "session id already exists");
-        return apply_refused(apply);
     }
-    if (rc == SESSION_ENODE || rc == SESSION_ECHECK) {
-        return apply_refused(apply);
-    }
-    apply->result->ok = true;
     if (rc != 0) {
-        return rc;
+        return apply_refused(apply);
     }
-    return session_checks_created(apply->txn, apply->index, apply->stamp, &command->create,
-                                  &apply->ended);
+    session_checks_created(apply->txn, apply->index, apply->stamp, &command->create, &apply->ended);
+    return true;
 }
 
-static int apply_session_destroy(struct apply *apply, const struct uuid *id, struct slice cause)
+/* Destroying a missing session succeeds. */
+static void apply_session_destroy(struct apply *apply, const struct uuid *id, struct slice cause)
 {
     struct session found;
-    int rc = session_get(apply->txn, id, &found);
 
-    if (rc == 0) {
-        rc = session_invalidate(apply->txn, apply->index, apply->stamp, id);
+    if (session_find(apply->txn, id, &found)) {
+        session_invalidate(apply->txn, apply->index, apply->stamp, id);
         buffer_append(&apply->ended, id->bytes, UUID_BYTES);
         buffer_put_string(&apply->ended, cause);
     }
-    apply->result->ok = true;
-    return store_ignore_missing(rc); /* Destroying a missing session succeeds. */
 }
 
-static int apply_early_end(struct apply *apply, const struct command *command,
-                           const struct primary_write *primary)
+static bool apply_early_end(struct apply *apply, const struct command *command,
+                            const struct primary_write *primary)
 {
-    struct uuid session;
-    const int rc = early_end_apply(primary, apply->stamp.term, &command->early_end, &session);
+    const struct uuid session = early_end_apply(primary, apply->stamp.term, &command->early_end);
 
-    return rc != 0 || uuid_is_zero(&session)
-               ? rc
-               : apply_session_destroy(apply, &session, SLICE_LITERAL("early failover"));
+    if (uuid_is_zero(&session)) {
+        return false;
+    }
+    apply_session_destroy(apply, &session, SLICE_LITERAL("early failover"));
+    return true;
 }
 
-static int apply_catalog(struct apply *apply, const struct command *command)
+static bool apply_catalog(struct apply *apply, const struct command *command)
 {
     struct buffer *ended = &apply->ended;
-    int rc;
+    int rc = 0;
 
     if (command->type == COMMAND_MEMBER) {
         rc = catalog_member_set(apply->txn, apply->index, apply->stamp, command->member_status,
@@ -212,43 +199,27 @@ static int apply_catalog(struct apply *apply, const struct command *command)
         rc = catalog_register(apply->txn, apply->index, apply->stamp, &command->registration, ended,
                               &apply->result->error);
     } else {
-        rc =
-            catalog_deregister(apply->txn, apply->index, apply->stamp, command->deregister.node,
-                               command->deregister.service_id, command->deregister.check_id, ended);
-    }
-    if (rc == CATALOG_EINVAL) {
-        assert(ended->size == 0);
-        return apply_refused(apply);
-    }
-    apply->result->ok = true;
-    return rc;
-}
-
-static int apply_reap(struct apply *apply, const struct command *command)
-{
-    int rc = apply_step(apply, command);
-
-    apply->result->ok = true;
-    if (rc == 0) {
-        rc = restore_reap(apply->txn, apply->stamp);
+        catalog_deregister(apply->txn, apply->index, apply->stamp, command->deregister.node,
+                           command->deregister.service_id, command->deregister.check_id, ended);
     }
     if (rc != 0) {
-        return rc;
+        assert(ended->size == 0 || !store_ok(apply->txn));
+        return apply_refused(apply);
     }
-    return session_lock_delay_reap(apply->txn, apply->stamp);
+    return true;
 }
 
-static int apply_restore(struct apply *apply, const struct command *command)
+static bool apply_restore(struct apply *apply, const struct command *command)
 {
     struct store_txn *txn = apply->txn;
     const struct uuid *id = &command->restore.id;
     struct errmsg *err = &apply->result->error;
     int rc = 0;
 
-    apply->result->ok = true;
     switch (command->restore.step) {
     case COMMAND_RESTORE_BEGIN:
-        return restore_begin(txn, apply->stamp, id);
+        restore_begin(txn, apply->stamp, id);
+        break;
     case COMMAND_RESTORE_ADD:
         rc = restore_add(txn, apply->stamp, id, command->restore.records, err);
         break;
@@ -257,265 +228,240 @@ static int apply_restore(struct apply *apply, const struct command *command)
                             &command->restore.origin, err);
         break;
     case COMMAND_RESTORE_ABORT:
-        return restore_abort(txn, id);
+        restore_abort(txn, id);
+        break;
     }
-    return rc == RESTORE_EINVAL ? apply_refused(apply) : rc;
-}
-
-static void txn_record_response(struct apply *apply, const struct buffer *response)
-{
-    struct buffer *responses = apply->observer == NULL ? NULL : apply->observer->responses;
-
-    if (responses != NULL) {
-        apply->result->responses = responses;
-        apply->result->response_offset = responses->size;
-        apply->result->response_bytes = response->size;
-        buffer_append_slice(responses, buffer_slice(response));
+    if (rc != 0) {
+        return apply_refused(apply);
     }
+    return true;
 }
 
 /* Applies a transaction. A failed operation does not make the command count as rejected. Instead,
- * result->ok is false and the response lists the errors. apply_atomically then rolls it back. */
-static int apply_txn(struct apply *apply, const struct command *command)
+ * the outcome is false and the response lists the errors. apply_atomically then rolls it back. */
+static bool apply_txn(struct apply *apply, const struct command *command)
 {
+    struct buffer *responses = apply->observer == NULL ? NULL : apply->observer->responses;
     struct buffer response = {0};
-    int rc = txn_run(apply->txn, apply->index, apply->stamp, command->txn_ops, &apply->ended,
-                     &response, &apply->result->ok);
+    const bool ok =
+        txn_run(apply->txn, apply->index, apply->stamp, command->txn_ops, &apply->ended, &response);
 
-    if (rc == 0 && response.failed) {
-        rc = STORE_ENOMEM;
-    }
-    if (rc == 0) {
-        txn_record_response(apply, &response);
+    if (responses != NULL && store_ok(apply->txn)) {
+        apply->result->responses = responses;
+        apply->result->response_offset = responses->size;
+        apply->result->response_bytes = response.size;
+        buffer_append_slice(responses, buffer_slice(&response));
     }
     buffer_deinit(&response);
-    return rc;
+    return ok;
 }
 
-static int apply_acl(struct apply *apply, const struct command *command)
+static bool apply_acl(struct apply *apply, const struct command *command)
 {
     const int rc = acl_apply(apply->txn, apply->index, command->acl.verb, &command->acl.record,
                              &apply->result->error);
 
-    apply->result->ok = rc == 0;
-    if (rc == ACL_EBOOTSTRAPPED) {
-        apply->result->status = COMMAND_DENIED;
-        return 0;
+    if (rc != 0) {
+        apply->result->status = rc == ACL_EBOOTSTRAPPED ? COMMAND_DENIED : COMMAND_REFUSED;
     }
-    return rc == ACL_EINVAL ? apply_refused(apply) : rc;
+    return rc == 0;
 }
 
-static int apply_query(struct apply *apply, const struct command *command)
+static bool apply_query(struct apply *apply, const struct command *command)
 {
-    const int rc = query_apply(apply->txn, apply->index, command->query.verb,
-                               &command->query.record, &apply->result->error);
-
-    apply->result->ok = rc == 0;
-    return rc == QUERY_EINVAL ? apply_refused(apply) : rc;
-}
-
-static int apply_acl_copy(struct apply *apply, const struct command *command)
-{
-    const int rc = acl_copy_apply(apply->txn, apply->index, &command->acl_copy, &apply->result->ok,
-                                  &apply->result->error);
-
-    return rc == ACL_EINVAL ? apply_refused(apply) : rc;
-}
-
-static int apply_feature_level(struct apply *apply, const struct command *command,
-                               const struct primary_write *primary)
-{
-    enum feature_level before;
-    int rc = feature_level_get(apply->txn, &before);
-
-    if (rc == 0) {
-        rc = feature_level_raise(apply->txn, command->feature_level);
+    if (!query_write(apply->txn, apply->index, command->query.verb, &command->query.record,
+                     &apply->result->error)) {
+        return apply_refused(apply);
     }
+    return true;
+}
+
+static bool apply_acl_copy(struct apply *apply, const struct command *command)
+{
+    const enum acl_copy_result copy =
+        acl_copy_apply(apply->txn, apply->index, &command->acl_copy, &apply->result->error);
+
+    if (copy == ACL_COPY_REFUSED) {
+        return apply_refused(apply);
+    }
+    return copy == ACL_COPY_ALONE;
+}
+
+static void apply_feature_level(struct apply *apply, const struct command *command,
+                                const struct primary_write *primary)
+{
+    const enum feature_level before = feature_level_get(apply->txn);
+
+    feature_level_raise(apply->txn, command->feature_level);
     /* The first level of a log is no rise, because only the founding commands precede it. */
-    if (rc == 0 && before > FEATURE_LEVEL_0_4 && command->feature_level > before &&
+    if (before > FEATURE_LEVEL_0_4 && command->feature_level > before &&
         command->feature_level >= FEATURE_LEVEL_1_0) {
-        rc = feature_level_rise_set(apply->txn, apply->index - apply->offset);
+        feature_level_rise_set(apply->txn, apply->index - apply->offset);
     }
     /* This level has new records for services and clusters that may exist already. */
-    if (rc == 0 && before < FEATURE_LEVEL_0_9 && command->feature_level >= FEATURE_LEVEL_0_9) {
-        rc = readers_rebuild(primary);
-        if (rc == 0) {
-            rc = claim_rebuild(primary);
-        }
+    if (before < FEATURE_LEVEL_0_9 && command->feature_level >= FEATURE_LEVEL_0_9) {
+        readers_rebuild(primary);
+        claim_rebuild(primary);
     }
-    if (rc != 0 || command->state_limit_bytes == 0) {
-        return rc;
+    if (command->state_limit_bytes > 0) {
+        state_limit_set(apply->txn, command->state_limit_bytes);
     }
-    return state_limit_set(apply->txn, command->state_limit_bytes);
 }
 
-static int apply_type(struct apply *apply, const struct command *command,
-                      const struct primary_write *primary)
+static bool apply_type(struct apply *apply, const struct command *command,
+                       const struct primary_write *primary)
 {
+    struct store_txn *txn = apply->txn;
+
     switch (command->type) {
-    case COMMAND_LEADER_START:
-        apply->result->ok = true;
-        return session_lock_delay_restart(apply->txn, apply->stamp);
+    /* These commands have a condition, or can be rejected. */
     case COMMAND_KV:
         return apply_kv(apply, command);
     case COMMAND_SESSION_CREATE:
         return apply_session_create(apply, command);
-    case COMMAND_SESSION_DESTROY:
-        return apply_session_destroy(apply, &command->destroy.id, command->destroy.cause);
-    case COMMAND_SESSION_TOKEN:
-        apply->result->ok = true;
-        return session_set_accessor(apply->txn, &command->session_token.id,
-                                    command->session_token.accessor);
     case COMMAND_REGISTER:
     case COMMAND_DEREGISTER:
     case COMMAND_MEMBER:
         return apply_catalog(apply, command);
-    case COMMAND_REAP:
-        return apply_reap(apply, command);
     case COMMAND_TXN:
         return apply_txn(apply, command);
     case COMMAND_RESTORE:
         return apply_restore(apply, command);
-    case COMMAND_COORDINATES:
-        apply->result->ok = true;
-        return coordinates_apply(apply->txn, apply->index, command->coordinates);
     case COMMAND_AUTOPILOT:
-        return autopilot_set(apply->txn, apply->index, command->autopilot.mode,
-                             command->autopilot.cas, &command->autopilot.config,
-                             &apply->result->ok);
+        return autopilot_set(txn, apply->index, command->autopilot.mode, command->autopilot.cas,
+                             &command->autopilot.config);
     case COMMAND_ACL:
         return apply_acl(apply, command);
+    case COMMAND_ACL_COPY:
+        return apply_acl_copy(apply, command);
     case COMMAND_QUERY:
         return apply_query(apply, command);
     case COMMAND_MIGRATION:
-        return migration_set(apply->txn, &command->migration, &apply->result->ok);
-    case COMMAND_ACL_COPY:
-        return apply_acl_copy(apply, command);
-    case COMMAND_ACL_STATUS:
-        apply->result->ok = true;
-        return acl_replication_status_set(apply->txn, command->acl_status);
+        return migration_set(txn, &command->migration);
     case COMMAND_CLUSTER_ID:
-        return cluster_id_set(apply->txn, &command->cluster_id, &apply->result->ok);
-    case COMMAND_FEATURE_LEVEL:
-        apply->result->ok = true;
-        return apply_feature_level(apply, command, primary);
-    case COMMAND_AGENT_CAS:
-        apply->result->ok = true;
-        return agent_cas_add(apply->txn, apply->index, &command->agent_cas);
-    case COMMAND_PRIMARY_SWITCH:
-        apply->result->ok = true;
-        return primary_switch(primary, command->primary_on);
-    case COMMAND_PRIMARY_KEEP:
-        apply->result->ok = true;
-        return primary_keep_apply(primary, &command->keep);
-    case COMMAND_READERS:
-        apply->result->ok = true;
-        return readers_finding_apply(primary, &command->readers);
+        return cluster_id_set(txn, &command->cluster_id);
     case COMMAND_DISMISS:
-        return claim_dismiss(primary, &command->dismissal, &apply->result->ok);
-    case COMMAND_PRIMARY_EXPIRE:
-        apply->result->ok = true;
-        return primary_expire(apply->txn, command->wall_ms);
-    case COMMAND_EARLY_RECORD:
-        apply->result->ok = true;
-        return early_record_apply(primary, &command->early_record);
+        return claim_dismiss(primary, &command->dismissal);
     case COMMAND_EARLY_END:
         return apply_early_end(apply, command, primary);
+    /* The others always succeed. */
+    case COMMAND_LEADER_START:
+        session_lock_delay_restart(txn, apply->stamp);
+        break;
+    case COMMAND_SESSION_DESTROY:
+        apply_session_destroy(apply, &command->destroy.id, command->destroy.cause);
+        break;
+    case COMMAND_SESSION_TOKEN:
+        session_set_accessor(txn, &command->session_token.id, command->session_token.accessor);
+        break;
+    case COMMAND_REAP:
+        apply_step(apply, command);
+        restore_reap(txn, apply->stamp);
+        session_lock_delay_reap(txn, apply->stamp);
+        break;
+    case COMMAND_COORDINATES:
+        coordinates_apply(txn, apply->index, command->coordinates);
+        break;
+    case COMMAND_ACL_STATUS:
+        acl_replication_status_set(txn, command->acl_status);
+        break;
+    case COMMAND_FEATURE_LEVEL:
+        apply_feature_level(apply, command, primary);
+        break;
+    case COMMAND_AGENT_CAS:
+        agent_cas_add(txn, apply->index, &command->agent_cas);
+        break;
+    case COMMAND_PRIMARY_SWITCH:
+        primary_switch(primary, command->primary_on);
+        break;
+    case COMMAND_PRIMARY_KEEP:
+        primary_keep_apply(primary, &command->keep);
+        break;
+    case COMMAND_READERS:
+        readers_finding_apply(primary, &command->readers);
+        break;
+    case COMMAND_PRIMARY_EXPIRE:
+        primary_expire(txn, command->wall_ms);
+        break;
+    case COMMAND_EARLY_RECORD:
+        early_record_apply(primary, &command->early_record);
+        break;
     case COMMAND_JOURNALED:
     case COMMAND_GUARDED:
-        apply->result->ok = true;
-        return 0;
+        break;
     }
-    assert(false); /* Decoding rejects any other type. */
-    return STORE_ECORRUPT;
+    return true;
+}
+
+static void apply_undo(struct apply *apply, struct store_savepoint *savepoint)
+{
+    store_savepoint_rollback(apply->txn, savepoint);
+    buffer_clear(apply->stamp.end_records); /* Those sessions have not ended after all. */
+    buffer_clear(&apply->ended);
 }
 
 /* Applies a command in a savepoint if it may have to be undone. That is the case for most
  * transactions, and for a command that might exceed the size limit of the state. */
-static int apply_atomically(struct apply *apply, const struct command *command,
-                            const struct primary_write *primary)
+static bool apply_atomically(struct apply *apply, const struct command *command,
+                             const struct primary_write *primary)
 {
+    const struct state_growth growth = state_growth_begin(apply->txn, apply->bytes);
     struct store_savepoint savepoint;
-    struct state_growth growth;
-    bool fits = true;
-    int rc = state_growth_begin(&growth, apply->txn, apply->bytes);
 
-    if (rc != 0) {
-        return rc;
-    }
     if (!growth.near_limit &&
         (command->type != COMMAND_TXN || !txn_may_need_undo(command->txn_ops))) {
         return apply_type(apply, command, primary);
     }
-    rc = store_savepoint_begin(apply->txn, &savepoint);
-    if (rc != 0) {
-        return rc;
-    }
-    rc = apply_type(apply, command, primary);
-    const bool failed = command->type == COMMAND_TXN && !apply->result->ok;
+    store_savepoint_begin(apply->txn, &savepoint);
+    const bool ok = apply_type(apply, command, primary);
 
-    if (rc == 0 && !failed && growth.near_limit) {
-        rc = state_growth_fits(&growth, apply->txn, command, &fits);
+    if (command->type == COMMAND_TXN && !ok) {
+        apply_undo(apply, &savepoint);
+        return false;
     }
-    if (rc == 0 && !failed && fits) {
-        return store_savepoint_commit(apply->txn, &savepoint);
-    }
-    store_savepoint_rollback(apply->txn, &savepoint);
-    buffer_clear(apply->stamp.end_records); /* Those sessions have not ended after all. */
-    buffer_clear(&apply->ended);
-    if (!fits) {
+    if (growth.near_limit && !state_growth_fits(&growth, apply->txn, command)) {
+        apply_undo(apply, &savepoint);
         (void)errmsg_set(&apply->result->error, 0, STATE_LIMIT_MESSAGE);
         apply->result->responses = NULL;
         return apply_refused(apply);
     }
-    return rc;
+    store_savepoint_commit(apply->txn, &savepoint);
+    return ok;
 }
 
 /* Applies the command unless a fact on which its authorization relied no longer holds. */
-static int apply_guarded(struct apply *apply, const struct command *command,
-                         const struct primary_write *primary)
+static bool apply_guarded(struct apply *apply, const struct command *command,
+                          const struct primary_write *primary)
 {
-    bool hold = true;
-    const int rc = command->facts.size == 0 ? 0 : facts_verify(apply->txn, command->facts, &hold);
-
-    if (rc != 0) {
-        return rc;
+    if (command->facts.size > 0 && !facts_hold(apply->txn, command->facts)) {
+        apply->result->status = COMMAND_OUTDATED;
+        return errmsg_fail(&apply->result->error,
+                           "the records changed while the write was being authorized, try again");
     }
-    if (hold) {
-        return apply_atomically(apply, command, primary);
-    }
-    apply->result->status = COMMAND_OUTDATED;
-    return errmsg_set(&apply->result->error, 0,
-                      "the records changed while the write was being authorized, try again");
+    return apply_atomically(apply, command, primary);
 }
 
-static int apply_command(struct apply *apply, const struct command *command)
+static void apply_command(struct apply *apply, const struct command *command)
 {
     const struct primary_write primary = {
         .txn = apply->txn,
         .index = apply->index,
         .report = apply->observer == NULL ? NULL : apply->observer->primary_changed};
     const size_t mark = store_changes_mark(apply->txn);
-    int rc = apply_guarded(apply, command, &primary);
 
-    if (rc != 0 || command->type == COMMAND_RESTORE) {
-        return rc;
+    apply->result->ok = apply_guarded(apply, command, &primary);
+    if (command->type == COMMAND_RESTORE) {
+        return;
     }
-    rc = session_checks_ended(apply->txn, apply->index, apply->stamp, &apply->ended);
-    if (rc != 0) {
-        return rc;
-    }
-    rc = claim_follow(&primary, mark);
-    if (rc != 0) {
-        return rc;
-    }
+    session_checks_ended(apply->txn, apply->index, apply->stamp, &apply->ended);
+    claim_follow(&primary, mark);
     /* Update the links between service instances and Patroni leader keys ("ties") to match the
      * command's changes. A restore rebuilds them itself, because it may write at a higher index
      * than apply->index. */
-    return primary_follow(&primary, mark);
+    primary_follow(&primary, mark);
 }
 
-static int apply_journaled(struct apply *apply, const struct command *command)
+static void apply_journaled(struct apply *apply, const struct command *command)
 {
     struct journal_recorder recorder = {.origin = command->origin,
                                         .compared = command->type == COMMAND_KV &&
@@ -526,13 +472,8 @@ static int apply_journaled(struct apply *apply, const struct command *command)
     }
     recorder.origin.index = apply->index;
     journal_recorder_begin(&recorder, apply->txn);
-    const int rc = apply_command(apply, command);
-    const int written = journal_recorder_end(&recorder, apply->txn, rc == 0 && apply->result->ok);
-
-    if (rc != 0) {
-        return rc;
-    }
-    return written;
+    apply_command(apply, command);
+    journal_recorder_end(&recorder, apply->txn, apply->result->ok);
 }
 
 struct slice command_response(const struct command_result *result)
@@ -574,40 +515,28 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
     apply.stamp =
         (struct session_stamp){.term = term, .now_ms = command.now_ms, .end_records = &end_records};
 
-    int rc = restore_index_offset(txn, &apply.offset);
-
+    apply.offset = restore_index_offset(txn);
     apply.index += apply.offset;
-    if (rc == 0) {
-        rc =
-            command.journaled ? apply_journaled(&apply, &command) : apply_command(&apply, &command);
+    if (command.journaled) {
+        apply_journaled(&apply, &command);
+    } else {
+        apply_command(&apply, &command);
     }
-    if (rc == 0) {
-        /* Some lookups treat an error like a missing record, so ask the transaction as well. */
-        rc = txn->failure != 0 ? txn->failure : observe_sessions(&apply, &command);
+    if (store_require_memory(txn, !apply.ended.failed)) {
+        observe_sessions(&apply, &command);
     }
     buffer_deinit(&apply.ended);
     buffer_deinit(&end_records);
-    /* The assertion allows only success or a store error. Every other error has been turned into a
-     * rejection in `result`. */
-    assert(rc == 0 || (rc < 0 && rc > -100));
-    return rc;
+    return txn->failure;
 }
 
 bool command_ends_locks(struct store_txn *txn, struct slice bytes)
 {
     struct command command;
-    struct store_scan scan;
-    struct slice key, value;
 
-    if (!command_decode(bytes, &command) || command.type != COMMAND_SESSION_DESTROY ||
-        store_scan_begin(&scan, txn, STORE_SESSION_KEY,
-                         slice_from((const char *)command.destroy.id.bytes, UUID_BYTES)) != 0) {
-        return false;
-    }
-    const bool holds = store_scan_next(&scan, &key, &value) == STORE_OK;
-
-    store_scan_end(&scan);
-    return holds;
+    return command_decode(bytes, &command) && command.type == COMMAND_SESSION_DESTROY &&
+           store_has_prefix(txn, STORE_SESSION_KEY,
+                            slice_from((const char *)command.destroy.id.bytes, UUID_BYTES));
 }
 
 struct slice command_deleted_key(struct slice bytes)
@@ -628,32 +557,29 @@ static bool type_founds_cluster(enum command_type type)
            type == COMMAND_CLUSTER_ID || type == COMMAND_FEATURE_LEVEL;
 }
 
-int command_needs_old_rules(struct store_txn *txn, struct slice bytes, bool *needs)
+bool command_needs_old_rules(struct store_txn *txn, struct slice bytes)
 {
     const enum command_type type = command_type_of(command_unwrap(bytes));
-    enum feature_level level;
-    struct state_size size;
-    uint64_t sessions, services;
-    int rc = feature_level_get(txn, &level);
+    const enum feature_level level = feature_level_get(txn);
 
-    *needs = false;
-    if (rc != STORE_OK || level >= FEATURE_LEVEL_REPLAY_MIN) {
-        return rc;
+    if (level >= FEATURE_LEVEL_REPLAY_MIN) {
+        return false;
     }
-    if ((rc = store_table_count(txn, STORE_SESSION, &sessions)) != STORE_OK ||
-        (rc = store_table_count(txn, STORE_SERVICE, &services)) != STORE_OK ||
-        (rc = state_size_get(txn, &size)) != STORE_OK) {
-        return rc;
-    }
+    const uint64_t sessions = store_table_count(txn, STORE_SESSION);
+    const uint64_t services = store_table_count(txn, STORE_SERVICE);
+    const struct state_size size = state_size_get(txn);
+
     if (level < FEATURE_LEVEL_0_5) {
-        *needs = !type_founds_cluster(type) || sessions > 0 || services > 0;
-        return STORE_OK;
+        return !type_founds_cluster(type) || sessions > 0 || services > 0;
     }
     /* Level 5 had other rules for Patroni's locks, and for restores. */
-    *needs = type == COMMAND_SESSION_CREATE || sessions > 0 || type == COMMAND_RESTORE;
+    if (type == COMMAND_SESSION_CREATE || sessions > 0 || type == COMMAND_RESTORE) {
+        return true;
+    }
     /* It did not limit the ties of one node. A transaction can add many at once. */
-    *needs |= services >= PRIMARY_SERVICE_TIES_MAX || type == COMMAND_TXN;
+    if (services >= PRIMARY_SERVICE_TIES_MAX || type == COMMAND_TXN) {
+        return true;
+    }
     /* It divided the reserve of a nearly full state differently. */
-    *needs |= size.bytes > size.limit_bytes / 2;
-    return STORE_OK;
+    return size.bytes > size.limit_bytes / 2;
 }

@@ -3,14 +3,12 @@
 #include "server/state/commands/authorize.h"
 #include "server/state/commands/command_internal.h"
 
-static bool authorize_session_destroy(struct store_txn *txn, const struct caller *caller,
-                                      const struct uuid *id)
+static bool may_destroy_session(struct store_txn *txn, const struct caller *caller,
+                                const struct uuid *id)
 {
     struct session session;
-    const int rc = session_get(txn, id, &session);
 
-    return rc == STORE_ENOTFOUND ||
-           (rc == STORE_OK && caller_may_write_session(caller, txn, &session));
+    return !session_find(txn, id, &session) || caller_may_write_session(caller, txn, &session);
 }
 
 static int authorize_command(const struct caller *caller, struct facts *facts,
@@ -38,7 +36,7 @@ static int authorize_command(const struct caller *caller, struct facts *facts,
         may = caller_may(caller, RESOURCE_SESSION, command->create.node, ACCESS_WRITE);
         break;
     case COMMAND_SESSION_DESTROY:
-        may = authorize_session_destroy(facts->txn, caller, &command->destroy.id);
+        may = may_destroy_session(facts->txn, caller, &command->destroy.id);
         break;
     case COMMAND_TXN:
         may = caller_authorize_txn(caller, facts, command->txn_ops, &refusals);
@@ -83,28 +81,25 @@ static int authorize_command(const struct caller *caller, struct facts *facts,
 
 /* Appends the form in which an authorized command must be proposed, if that differs from `bytes`.
  * `changed` is the registration if the authorization has changed it, and otherwise NULL. */
-static int put_guarded(struct buffer *out, struct facts *facts, struct slice bytes,
-                       const struct catalog_registration *changed)
+static void put_guarded(struct buffer *out, struct facts *facts, struct slice bytes,
+                        const struct catalog_registration *changed)
 {
     struct buffer encoded = {0};
     struct buffer registration = {0};
-    int rc = facts_encode(facts, &encoded);
 
+    facts_encode(facts, &encoded);
     if (changed != NULL) {
         command_encode_register(&registration, changed);
-        bytes = buffer_slice(&registration);
+        bytes = store_bytes(facts->txn, &registration);
     }
     if (encoded.size > 0) {
         command_encode_guarded(out, bytes, buffer_slice(&encoded));
     } else if (changed != NULL) {
         buffer_append_slice(out, bytes);
     }
-    if (registration.failed || out->failed) {
-        rc = STORE_ENOMEM;
-    }
+    store_require_memory(facts->txn, !out->failed);
     buffer_deinit(&registration);
     buffer_deinit(&encoded);
-    return rc;
 }
 
 int command_authorize(struct store_txn *txn, const struct caller *caller, struct slice bytes,
@@ -127,12 +122,10 @@ int command_authorize(struct store_txn *txn, const struct caller *caller, struct
     if (caller->permissions != NULL) {
         rc = authorize_command(caller, &facts, &command, err);
     }
-    if (facts.error != STORE_OK) {
-        rc = facts.error;
-    } else if (rc == 0) {
+    if (rc == 0) {
         const bool changed = sets_node && command.registration.skip_node_update;
 
-        rc = put_guarded(guarded, &facts, bytes, changed ? &command.registration : NULL);
+        put_guarded(guarded, &facts, bytes, changed ? &command.registration : NULL);
     }
     facts_deinit(&facts);
     return rc == CALLER_EDENIED ? errmsg_set(err, rc, "%s", caller_refusal(caller)) : rc;

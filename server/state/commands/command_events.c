@@ -17,9 +17,8 @@ struct search {
 static void search_add(struct search *search, const struct journal_entry *entry)
 {
     struct buffer record = {0};
-    enum feature_level level;
 
-    if (feature_level_get(search->txn, &level) != STORE_OK || level < FEATURE_LEVEL_1_0) {
+    if (feature_level_get(search->txn) < FEATURE_LEVEL_1_0) {
         return;
     }
     journal_encode(&record, entry);
@@ -49,10 +48,10 @@ static void search_config(struct search *search, struct slice key, const struct 
     struct slice prefix = key;
 
     if (!slice_take_suffix(&prefix, PATRONI_CONFIG) ||
-        journal_find_cluster(search->txn, prefix) != STORE_OK) {
+        !journal_cluster_exists(search->txn, prefix)) {
         return;
     }
-    const bool exists = kv_get(search->txn, key, &old) == STORE_OK;
+    const bool exists = kv_find(search->txn, key, &old);
     struct journal_entry entry = *search->origin;
 
     entry.text[JOURNAL_KEY] = key;
@@ -71,10 +70,8 @@ static void search_tree(struct search *search, struct slice prefix)
     struct kv_scan scan;
     struct kv_entry entry;
 
-    if (kv_scan_begin(&scan, search->txn, prefix) != STORE_OK) {
-        return;
-    }
-    while (search->keys++ < COMMAND_EVENTS_KEYS_MAX && kv_scan_next(&scan, &entry) == STORE_OK) {
+    kv_scan_begin(&scan, search->txn, prefix);
+    while (search->keys++ < COMMAND_EVENTS_KEYS_MAX && kv_scan_next(&scan, &entry)) {
         search_config(search, entry.key, NULL);
     }
     kv_scan_end(&scan);
@@ -112,14 +109,14 @@ static void search_member(struct search *search, struct slice key, struct slice 
     }
     const struct slice leader_key = patroni_key(&bytes, prefix, PATRONI_LEADER, SLICE_EMPTY);
 
-    if (leader_key.size == 0 || patroni_lock_get(search->txn, leader_key, &lock) != STORE_OK ||
+    if (leader_key.size == 0 || !patroni_lock_find(search->txn, leader_key, &lock) ||
         !lock.own_session || !slice_equal(lock.holder, name) ||
-        patroni_member_get(search->txn, prefix, name, &member) != STORE_OK ||
+        !patroni_member_find(search->txn, prefix, name, &member) ||
         !shows_demotion(member.value, value)) {
         return;
     }
     /* The state machine records the demotion of a whole cluster. */
-    if (patroni_get(search->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) == STORE_OK &&
+    if (patroni_find(search->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) &&
         patroni_is_standby_cluster(config.value)) {
         return;
     }

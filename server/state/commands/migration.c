@@ -26,58 +26,49 @@ enum migration_phase migration_phase_parse(struct slice name)
     return phase;
 }
 
-int migration_get(struct store_txn *txn, struct migration_record *out)
+struct migration_record migration_get(struct store_txn *txn)
 {
+    const struct migration_record none = {.phase = MIGRATION_NONE};
     struct slice value;
-    const int rc = store_get(txn, STORE_SETTING, MIGRATION_KEY, &value);
 
-    if (rc == STORE_ENOTFOUND) {
-        *out = (struct migration_record){.phase = MIGRATION_NONE};
-        return STORE_OK;
-    }
-    if (rc != STORE_OK) {
-        return rc;
+    if (!store_find(txn, STORE_SETTING, MIGRATION_KEY, &value)) {
+        return none;
     }
     struct reader reader = reader_from(value);
     const uint8_t phase = reader_u8(&reader);
     const bool hidden = reader_u8(&reader) != 0;
     const uint64_t serial = reader_u64(&reader);
 
-    if (!reader_done(&reader) || phase >= MIGRATION_PHASES) {
-        return STORE_ECORRUPT;
+    if (!store_require(txn, reader_done(&reader) && phase < MIGRATION_PHASES)) {
+        return none;
     }
-    *out = (struct migration_record){.phase = phase, .hidden = hidden, .serial = serial};
-    return STORE_OK;
+    return (struct migration_record){.phase = phase, .hidden = hidden, .serial = serial};
 }
 
-int migration_set(struct store_txn *txn, const struct migration_record *change, bool *done)
+bool migration_set(struct store_txn *txn, const struct migration_record *change)
 {
-    struct migration_record before = {0};
+    const struct migration_record before = migration_get(txn);
+    const enum feature_level level = feature_level_get(txn);
     struct buffer record = {0};
-    enum feature_level level = FEATURE_LEVEL_0_4;
-    int rc = migration_get(txn, &before);
 
-    if (rc == STORE_OK) {
-        rc = feature_level_get(txn, &level);
-    }
-    *done = rc == STORE_OK && before.serial == change->serial;
-    if (!*done) {
-        return rc;
+    if (before.serial != change->serial) {
+        return false;
     }
     buffer_put_u8(&record, (uint8_t)change->phase);
     buffer_put_u8(&record, before.serial == 0 ? change->hidden : before.hidden);
     buffer_put_u64(&record, before.serial + 1);
-    rc = store_put_buffer(txn, STORE_SETTING, MIGRATION_KEY, &record);
+    store_put_buffer(txn, STORE_SETTING, MIGRATION_KEY, &record);
     store_note(txn, STORE_TOPIC_MIGRATION, SLICE_EMPTY);
     /* A server records MIGRATION_ESTABLISHED by itself, which must not disturb an operator. */
-    if (rc != STORE_OK || change->phase == MIGRATION_ESTABLISHED) {
-        return rc;
+    if (change->phase == MIGRATION_ESTABLISHED) {
+        return true;
     }
     /* A server also enters the standby by itself, when a restored catalog has led it to a Consul
      * server. No copy of a migration can be in progress before that. */
     if (level >= FEATURE_LEVEL_1_0 && change->phase == MIGRATION_STANDBY &&
         (before.phase == MIGRATION_NONE || before.phase == MIGRATION_ESTABLISHED)) {
-        return STORE_OK;
+        return true;
     }
-    return restore_abort(txn, NULL);
+    restore_abort(txn, NULL);
+    return true;
 }

@@ -37,13 +37,12 @@ const char *migration_phase_name(enum migration_phase phase);
 /* Returns the phase with this name, or MIGRATION_PHASES if there is none. */
 enum migration_phase migration_phase_parse(struct slice name);
 
-/* Reads the record. A missing record reads as MIGRATION_NONE with serial number 0. Returns 0 or a
- * store error, in which case `*out` is unchanged. */
-int migration_get(struct store_txn *txn, struct migration_record *out);
-/* Sets the phase to change->phase if the serial number is still change->serial, and sets `*done`
- * accordingly. A successful write also aborts any restore in progress, so that a copy from Consul
- * cannot replace the state after the switch. The changes that a cluster makes by itself before a
- * migration abort nothing. Returns 0 or a store error. */
-int migration_set(struct store_txn *txn, const struct migration_record *change, bool *done);
+/* Returns the record. A missing record reads as MIGRATION_NONE with serial number 0. */
+struct migration_record migration_get(struct store_txn *txn);
+/* Sets the phase to change->phase and returns true, if the serial number is still change->serial. A
+ * successful write also aborts any restore in progress, so that a copy from Consul cannot replace
+ * the state after the switch. The changes that a cluster makes by itself before a migration abort
+ * nothing. */
+bool migration_set(struct store_txn *txn, const struct migration_record *change);
 
 #endif

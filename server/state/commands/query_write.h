@@ -12,17 +12,16 @@
 /* Commands contain these values. */
 enum query_verb { QUERY_CREATE = 1, QUERY_UPDATE, QUERY_DELETE };
 
-enum { QUERY_EINVAL = -451 }; /* The write is rejected, and nothing has changed. */
-
 /* Checks that the caller may write both `query` and the query that it replaces. A named query needs
  * write access to its name. Unlike in Consul, any other query needs write access to its session,
  * or read access to all queries. The caller's token must be known.
- * Returns 0, a store error, CALLER_EDENIED, or CALLER_EMISSING with Consul's message in `err`. */
+ * Returns 0, CALLER_EDENIED, or CALLER_EMISSING with Consul's message in `err`. */
 int query_authorize(const struct caller *caller, struct facts *facts, enum query_verb verb,
                     const struct query *query, struct errmsg *err);
 /* Applies a write at Raft index `index`. QUERY_DELETE uses only query->id. `query` must not point
- * into `txn`. Returns 0, a store error, or QUERY_EINVAL with Consul's message in `err`. */
-int query_apply(struct store_txn *txn, uint64_t index, enum query_verb verb,
-                const struct query *query, struct errmsg *err);
+ * into `txn`. If the write is rejected, changes nothing, and returns false with Consul's message
+ * in `err`. */
+bool query_write(struct store_txn *txn, uint64_t index, enum query_verb verb,
+                 const struct query *query, struct errmsg *err);
 
 #endif

@@ -33,7 +33,7 @@ void restore_record_put_compact(struct buffer *out, enum store_table table, stru
 {
     struct kv_entry entry;
 
-    if (table != STORE_KV || kv_entry_decode(key, value, &entry) != STORE_OK || entry.flags != 0 ||
+    if (table != STORE_KV || !kv_entry_decode(key, value, &entry) || entry.flags != 0 ||
         entry.lock_index != 0 || !uuid_is_zero(&entry.session)) {
         restore_record_put(out, table, key, value);
         return;
@@ -122,27 +122,23 @@ struct restore_head {
     bool done;
 };
 
-static int head_get(struct store_txn *txn, struct restore_head *out)
+static bool head_find(struct store_txn *txn, struct restore_head *out)
 {
     struct slice record;
-    const int rc = store_get(txn, STORE_STAGED, SLICE_EMPTY, &record);
 
-    if (rc != 0) {
-        return rc;
+    if (!store_find(txn, STORE_STAGED, SLICE_EMPTY, &record)) {
+        return false;
     }
     struct reader reader = reader_from(record);
-    out->id = reader_uuid(&reader);
 
+    out->id = reader_uuid(&reader);
     out->stamp.term = reader_u64(&reader);
     out->stamp.now_ms = reader_u64(&reader);
     out->done = reader_u8(&reader) != 0;
-    if (!reader_done(&reader)) {
-        return STORE_ECORRUPT;
-    }
-    return STORE_OK;
+    return store_require(txn, reader_done(&reader));
 }
 
-static int head_put(struct store_txn *txn, const struct restore_head *head)
+static void head_put(struct store_txn *txn, const struct restore_head *head)
 {
     struct buffer record = {0};
 
@@ -150,41 +146,38 @@ static int head_put(struct store_txn *txn, const struct restore_head *head)
     buffer_put_u64(&record, head->stamp.term);
     buffer_put_u64(&record, head->stamp.now_ms);
     buffer_put_u8(&record, head->done ? 1 : 0);
-    return store_put_buffer(txn, STORE_STAGED, SLICE_EMPTY, &record);
+    store_put_buffer(txn, STORE_STAGED, SLICE_EMPTY, &record);
 }
 
-/* Reads the head record. Returns RESTORE_EINVAL if it is missing or belongs to another restore. */
-static int head_expect(struct store_txn *txn, const struct uuid *id, struct restore_head *out,
-                       struct errmsg *err)
+/* Reads the head record. Returns the reason why the restore `id` cannot continue, or NULL. */
+static const char *head_fault(struct store_txn *txn, const struct uuid *id,
+                              struct restore_head *out)
 {
-    const int rc = head_get(txn, out);
-
-    if (rc == STORE_ENOTFOUND) {
-        return errmsg_set(err, RESTORE_EINVAL, RESTORE_DISCARDED_MESSAGE);
+    if (!head_find(txn, out)) {
+        return RESTORE_DISCARDED_MESSAGE;
     }
-    if (rc == 0 && !uuid_equal(&out->id, id)) {
-        return errmsg_set(err, RESTORE_EINVAL,
-                          "the restore was cancelled because another restore has started");
+    if (!uuid_equal(&out->id, id)) {
+        return "the restore was cancelled because another restore has started";
     }
-    return rc;
+    return NULL;
 }
 
-int restore_begin(struct store_txn *txn, struct session_stamp stamp, const struct uuid *id)
+/* Returns RESTORE_EINVAL with `fault` in `err`, or 0 if the transaction has failed. Records only
+ * seem to be missing then. A large restore regularly fails with STORE_EWORK, and is repeated. */
+static int restore_refuse(const struct store_txn *txn, const char *fault, struct errmsg *err)
+{
+    return store_ok(txn) ? errmsg_set(err, RESTORE_EINVAL, "%s", fault) : 0;
+}
+
+void restore_begin(struct store_txn *txn, struct session_stamp stamp, const struct uuid *id)
 {
     struct restore_head head;
-    int rc = head_get(txn, &head);
 
-    if (rc == 0 && uuid_equal(&head.id, id)) {
-        return 0;
+    if (head_find(txn, &head) && uuid_equal(&head.id, id)) {
+        return;
     }
-    if (rc == 0 || rc == STORE_ENOTFOUND) {
-        rc = store_table_clear(txn, STORE_STAGED);
-    }
-    head = (struct restore_head){.id = *id, .stamp = stamp};
-    if (rc != 0) {
-        return rc;
-    }
-    return head_put(txn, &head);
+    store_table_clear(txn, STORE_STAGED);
+    head_put(txn, &(struct restore_head){.id = *id, .stamp = stamp});
 }
 
 int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct uuid *id,
@@ -193,64 +186,53 @@ int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct 
     struct reader chunk = reader_from(records);
     struct chunk_record record;
     struct buffer entry_head = {0};
-    struct restore_head head = {.done = false};
-    int rc = head_expect(txn, id, &head, err);
+    struct restore_head head;
+    const char *fault = head_fault(txn, id, &head);
 
-    if (rc != 0 || head.done) {
-        return rc;
+    if (fault != NULL) {
+        return restore_refuse(txn, fault, err);
     }
-    while (rc == 0 && chunk_next(&chunk, &record)) {
+    if (head.done) {
+        return 0;
+    }
+    while (store_ok(txn) && chunk_next(&chunk, &record)) {
         buffer_clear(&entry_head);
         if (record.compact) {
             kv_entry_encode(&entry_head, &(struct kv_entry){.create_index = record.create_index,
                                                             .modify_index = record.modify_index});
         }
-        if (entry_head.failed) {
-            rc = STORE_ENOMEM;
-        } else {
-            rc = store_put_parts(txn, STORE_STAGED, record.staged_key, buffer_slice(&entry_head),
-                                 record.value);
-        }
+        store_put_parts(txn, STORE_STAGED, record.staged_key, store_bytes(txn, &entry_head),
+                        record.value);
     }
     buffer_deinit(&entry_head);
     head.stamp = stamp;
-    if (rc != 0) {
-        return rc;
-    }
-    return head_put(txn, &head);
+    head_put(txn, &head);
+    return 0;
 }
 
-int restore_abort(struct store_txn *txn, const struct uuid *id)
+void restore_abort(struct store_txn *txn, const struct uuid *id)
 {
     struct restore_head head;
-    const int rc = head_get(txn, &head);
 
-    if (rc == STORE_ENOTFOUND ||
-        (rc == 0 && (head.done || (id != NULL && !uuid_equal(&head.id, id))))) {
-        return 0;
+    if (head_find(txn, &head) && !head.done && (id == NULL || uuid_equal(&head.id, id))) {
+        store_table_clear(txn, STORE_STAGED);
     }
-    if (rc != 0) {
-        return rc;
-    }
-    return store_table_clear(txn, STORE_STAGED);
 }
 
-int restore_reap(struct store_txn *txn, struct session_stamp stamp)
+void restore_reap(struct store_txn *txn, struct session_stamp stamp)
 {
     struct restore_head head;
-    const int rc = head_get(txn, &head);
 
-    if (rc != 0) {
-        return store_ignore_missing(rc);
+    if (!head_find(txn, &head)) {
+        return;
     }
     if (head.stamp.term != stamp.term) {
         head.stamp = stamp; /* The new leader has a different clock, so restart the timeout. */
-        return head_put(txn, &head);
+        head_put(txn, &head);
+    } else if (stamp.now_ms >= head.stamp.now_ms &&
+               stamp.now_ms - head.stamp.now_ms >= RESTORE_IDLE_MS) {
+        store_table_clear(txn, STORE_STAGED);
     }
-    if (stamp.now_ms < head.stamp.now_ms || stamp.now_ms - head.stamp.now_ms < RESTORE_IDLE_MS) {
-        return 0;
-    }
-    return store_table_clear(txn, STORE_STAGED);
 }
 
 /* --- comparing --- */
@@ -266,36 +248,34 @@ struct restore_plan {
 struct restore_cursor {
     struct store_scan scan;
     struct slice key, value;
-    int rc; /* STORE_ENOTFOUND after the last record. */
+    bool found; /* False after the last record. */
 };
 
 static void cursor_next(struct restore_cursor *cursor)
 {
-    if (cursor->rc == STORE_OK) {
-        cursor->rc = store_scan_next(&cursor->scan, &cursor->key, &cursor->value);
-    }
+    cursor->found = store_scan_next(&cursor->scan, &cursor->key, &cursor->value);
 }
 
 /* Lists the keys that the table has in either state, except for plain records that are the same in
  * both and are not Patroni's. */
-static int plan_table(struct restore_plan *plan, struct store_txn *txn,
-                      const struct restore_table *rules)
+static void plan_table(struct restore_plan *plan, struct store_txn *txn,
+                       const struct restore_table *rules)
 {
     const char prefix[1] = {(char)rules->table};
     struct buffer *keys = &plan->keys[rules->table];
     struct restore_cursor old, staged;
 
-    old.rc = store_scan_begin(&old.scan, txn, rules->table, SLICE_EMPTY);
-    staged.rc = store_scan_begin(&staged.scan, txn, STORE_STAGED, slice_from(prefix, 1));
+    store_scan_begin(&old.scan, txn, rules->table, SLICE_EMPTY);
+    store_scan_begin(&staged.scan, txn, STORE_STAGED, slice_from(prefix, 1));
     cursor_next(&old);
-    for (cursor_next(&staged); staged.rc == STORE_OK; cursor_next(&staged)) {
+    for (cursor_next(&staged); staged.found; cursor_next(&staged)) {
         const struct slice key = slice_from(staged.key.data + 1, staged.key.size - 1);
         bool same = false;
 
-        for (; old.rc == STORE_OK && slice_compare(old.key, key) < 0; cursor_next(&old)) {
+        for (; old.found && slice_compare(old.key, key) < 0; cursor_next(&old)) {
             buffer_put_string(keys, old.key);
         }
-        if (old.rc == STORE_OK && slice_equal(old.key, key)) {
+        if (old.found && slice_equal(old.key, key)) {
             same = slice_equal(old.value, staged.value);
             cursor_next(&old);
         }
@@ -305,62 +285,59 @@ static int plan_table(struct restore_plan *plan, struct store_txn *txn,
         }
         plan->record_count++;
     }
-    for (; old.rc == STORE_OK; cursor_next(&old)) {
+    for (; old.found; cursor_next(&old)) {
         buffer_put_string(keys, old.key);
     }
     store_scan_end(&old.scan);
     store_scan_end(&staged.scan);
-    if (keys->failed) {
-        return STORE_ENOMEM;
-    }
-    return old.rc == STORE_ENOTFOUND ? store_ignore_missing(staged.rc) : old.rc;
+    store_require_memory(txn, !keys->failed);
 }
 
-/* Checks the staged records that have one of the `keys` against the other staged records. */
-static int table_fits(struct store_txn *txn, const struct restore_table *rules, struct slice keys,
-                      struct errmsg *err)
+/* Checks the staged records that have one of the `keys` against the other staged records. Returns
+ * the first fault, or NULL. */
+static const char *table_fault(struct store_txn *txn, const struct restore_table *rules,
+                               struct slice keys)
 {
     struct reader it = reader_from(keys);
-    int rc = STORE_OK;
+    struct slice key, value;
+    const char *fault = NULL;
 
-    while (rc == STORE_OK && rules->fits != NULL && !reader_done(&it)) {
-        const struct slice key = reader_string(&it);
-        struct slice value;
-
-        rc = restore_staged_get(txn, rules->table, key, &value);
-        if (rc == STORE_OK) {
-            rc = rules->fits(txn, key, value, err);
-        } else {
-            rc = store_ignore_missing(rc);
+    if (rules->fault == NULL) {
+        return NULL;
+    }
+    while (fault == NULL && store_ok(txn) && strings_next(&it, &key)) {
+        if (restore_staged_find(txn, rules->table, key, &value)) {
+            fault = rules->fault(txn, key, value);
         }
     }
-    if (rc == STORE_ENOTFOUND) {
-        return errmsg_set(
-            err, RESTORE_EINVAL,
-            "the snapshot refers to a node, service or session that it does not contain");
-    }
-    return rc;
+    return fault;
 }
 
-/* Fills the plan, and verifies that the staged records are consistent and complete. */
-static int plan_make(struct restore_plan *plan, struct store_txn *txn, uint64_t record_count,
-                     struct errmsg *err)
+/* Fills the plan. Returns a fault if the staged records are inconsistent or incomplete, or NULL. */
+static const char *plan_make(struct restore_plan *plan, struct store_txn *txn,
+                             uint64_t record_count)
 {
-    int rc = STORE_OK;
-
-    for (size_t i = 0; rc == STORE_OK && i < restore_table_count; i++) {
+    for (size_t i = 0; i < restore_table_count; i++) {
         const struct restore_table *rules = &restore_tables[i];
 
-        rc = plan_table(plan, txn, rules);
-        if (rc == STORE_OK) {
-            rc = table_fits(txn, rules, buffer_slice(&plan->keys[rules->table]), err);
+        plan_table(plan, txn, rules);
+        const char *fault = table_fault(txn, rules, buffer_slice(&plan->keys[rules->table]));
+
+        if (fault != NULL) {
+            return fault;
         }
     }
-    if (rc == STORE_OK && plan->record_count != record_count) {
-        return errmsg_set(err, RESTORE_EINVAL,
-                          "part of the snapshot did not reach the servers; run the restore again");
+    if (plan->record_count != record_count) {
+        return "part of the snapshot did not reach the servers; run the restore again";
     }
-    return rc;
+    return NULL;
+}
+
+static void plan_deinit(struct restore_plan *plan)
+{
+    for (size_t i = 0; i < STORE_TABLE_COUNT; i++) {
+        buffer_deinit(&plan->keys[i]);
+    }
 }
 
 /* --- importing from Consul --- */
@@ -400,33 +377,29 @@ bool restore_origin_decode(struct slice bytes, struct restore_origin *out)
            reader_done(&it) && out->index <= RESTORE_INDEX_MAX;
 }
 
-int restore_index_offset(struct store_txn *txn, uint64_t *offset)
+uint64_t restore_index_offset(struct store_txn *txn)
 {
-    return store_index_get(txn, RESTORE_OFFSET_NAME, offset);
+    return store_index_get(txn, RESTORE_OFFSET_NAME);
 }
 
 /* Applies the extra data of a state that is imported from Consul. Raises the offset that is added
- * to Raft log indexes to obtain the indexes in records, so that `*index` and all later indexes are
- * above Consul's last index. Also stores Consul's autopilot configuration, if present. */
-static int origin_apply(struct store_txn *txn, const struct restore_origin *origin, uint64_t *index)
+ * to Raft log indexes to obtain the indexes in records, so that `index` and all later indexes are
+ * above Consul's last index. Also stores Consul's autopilot configuration, if present. Returns the
+ * raised `index`. */
+static uint64_t origin_apply(struct store_txn *txn, const struct restore_origin *origin,
+                             uint64_t index)
 {
-    const uint64_t leap = 1 + (origin->index > *index ? origin->index - *index : 0);
-    uint64_t offset = 0;
-    bool done;
-    int rc = restore_index_offset(txn, &offset);
+    const uint64_t leap = 1 + (origin->index > index ? origin->index - index : 0);
 
-    *index += leap;
-    if (rc == 0) {
-        rc = store_index_set(txn, RESTORE_OFFSET_NAME, offset + leap);
+    store_index_set(txn, RESTORE_OFFSET_NAME, restore_index_offset(txn) + leap);
+    if (origin->has_autopilot) {
+        autopilot_set(txn, index + leap, AUTOPILOT_SET, 0, &origin->autopilot);
     }
-    if (rc != 0 || !origin->has_autopilot) {
-        return rc;
-    }
-    return autopilot_set(txn, *index, AUTOPILOT_SET, 0, &origin->autopilot, &done);
+    return index + leap;
 }
 
-/* Adds the size of the tags of a staged check's service to `*bytes`. */
-static int origin_add_tags(struct store_txn *txn, struct slice record, uint64_t *bytes)
+/* Returns the size of the tags of a staged check's service. */
+static size_t origin_tags_bytes(struct store_txn *txn, struct slice record)
 {
     struct catalog_check check;
     struct catalog_service service;
@@ -434,221 +407,203 @@ static int origin_add_tags(struct store_txn *txn, struct slice record, uint64_t 
 
     if (!catalog_check_decode(record, &check) || !catalog_key_begin(&key, check.node) ||
         !catalog_key_add(&key, check.service_id)) {
-        return STORE_OK; /* The check has no service. */
+        return 0; /* The check has no service. */
     }
-    const int rc = restore_staged_get(txn, STORE_SERVICE, catalog_key_slice(&key), &record);
-
-    if (rc == STORE_OK && catalog_service_decode(record, &service)) {
-        *bytes += service.tags.packed.size;
+    if (!restore_staged_find(txn, STORE_SERVICE, catalog_key_slice(&key), &record) ||
+        !catalog_service_decode(record, &service)) {
+        return 0; /* table_fault reports a missing service. */
     }
-    return store_ignore_missing(rc); /* table_fits reports a missing service. */
+    return service.tags.packed.size;
 }
 
-/* Refuses an import that would exceed the size limit of the state. Staging has counted all records
- * against the limit, but not the copy of its service's tags that each check gets. */
-static int origin_fits(struct store_txn *txn, uint64_t staged_bytes, struct errmsg *err)
+/* Returns false if an import would exceed the size limit of the state. Staging has counted all
+ * records against the limit, but not the copy of its service's tags that each check gets. */
+static bool origin_fits(struct store_txn *txn, uint64_t staged_bytes)
 {
     const char prefix[1] = {(char)STORE_CHECK};
     struct store_scan scan;
     struct slice key, value;
-    struct state_size size;
-    int rc = state_size_get(txn, &size);
+    struct state_size size = state_size_get(txn);
+    bool fits = true;
 
-    if (rc != STORE_OK || size.limit_bytes == 0 ||
-        (rc = store_scan_begin(&scan, txn, STORE_STAGED, slice_from(prefix, 1))) != STORE_OK) {
-        return rc;
+    if (size.limit_bytes == 0) {
+        return true;
     }
     if (staged_bytes > 0) {
         size.bytes = staged_bytes;
     }
-    while (rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
-        rc = origin_add_tags(txn, value, &size.bytes);
-        if (size.bytes > size.limit_bytes) {
-            rc = errmsg_set(err, RESTORE_EINVAL, STATE_LIMIT_MESSAGE);
-        }
+    store_scan_begin(&scan, txn, STORE_STAGED, slice_from(prefix, 1));
+    while (fits && store_scan_next(&scan, &key, &value)) {
+        size.bytes += origin_tags_bytes(txn, value);
+        fits = size.bytes <= size.limit_bytes;
     }
     store_scan_end(&scan);
-    return store_ignore_missing(rc);
+    return fits;
 }
 
 /* --- replacing --- */
 
 /* Stores a record of the backup, unless the table already holds the same one. `adopts` is true for
  * a state imported from Consul, whose records keep their indexes. `scratch` is working memory. */
-static int record_put(struct store_txn *txn, const struct restore_table *rules, struct slice key,
-                      struct slice value, uint64_t index, bool adopts, struct buffer *scratch)
+static void record_put(struct store_txn *txn, const struct restore_table *rules, struct slice key,
+                       struct slice value, uint64_t index, bool adopts, struct buffer *scratch)
 {
     struct slice previous;
-    const int rc = store_get(txn, rules->table, key, &previous);
-    bool ok = true;
 
-    if (rc != STORE_ENOTFOUND && (rc != STORE_OK || slice_equal(previous, value))) {
-        return rc;
+    if (store_find(txn, rules->table, key, &previous) && slice_equal(previous, value)) {
+        return;
     }
     buffer_clear(scratch);
     if (adopts && rules->adopt != NULL) {
-        ok = rules->adopt(txn, value, scratch);
+        store_require(txn, rules->adopt(txn, value, scratch));
     } else if (!adopts && rules->schema != NULL) {
-        ok = restore_catalog_adapt(rules->schema, value, index, scratch);
+        store_require(txn, restore_catalog_adapt(rules->schema, value, index, scratch));
     } else if (!adopts && rules->adapt != NULL) {
-        ok = rules->adapt(key, value, index, scratch);
+        store_require(txn, rules->adapt(key, value, index, scratch));
     } else {
         buffer_append_slice(scratch, value);
     }
-    if (!ok) {
-        return STORE_ECORRUPT;
+    store_put(txn, rules->table, key, store_bytes(txn, scratch));
+}
+
+/* Deletes a record that the backup lacks. A record of Patroni may be in neither state by now. */
+static void record_delete(struct store_txn *txn, const struct restore_table *rules,
+                          struct slice key, uint64_t index)
+{
+    const bool existed = store_delete(txn, rules->table, key);
+
+    if (existed && rules->deleted != NULL) {
+        rules->deleted(txn, key, index);
     }
-    return scratch->failed ? STORE_ENOMEM
-                           : store_put(txn, rules->table, key, buffer_slice(scratch));
 }
 
 /* Gives `key` the value that it has in the backup, or deletes it. `scratch` is working memory. */
-static int record_replace(struct store_txn *txn, const struct restore_table *rules,
-                          struct slice key, uint64_t index, bool adopts, struct buffer scratch[2])
+static void record_replace(struct store_txn *txn, const struct restore_table *rules,
+                           struct slice key, uint64_t index, bool adopts, struct buffer scratch[2])
 {
     struct slice value;
-    int rc = restore_staged_get(txn, rules->table, key, &value);
 
-    if (rc == STORE_ENOTFOUND && rules->merge == NULL) {
-        rc = store_delete(txn, rules->table, key);
-        if (rc == STORE_OK && rules->deleted != NULL) {
-            rc = rules->deleted(txn, key, index);
+    if (!restore_staged_find(txn, rules->table, key, &value)) {
+        if (rules->merge == NULL) {
+            record_delete(txn, rules, key, index);
         }
-        return store_ignore_missing(rc); /* A record of Patroni may be in neither state by now. */
-    }
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
+        return;
     }
     /* The value is borrowed from the store, so the first write would invalidate it. */
     buffer_clear(&scratch[0]);
     buffer_append_slice(&scratch[0], value);
+    if (!store_require_memory(txn, !scratch[0].failed)) {
+        return;
+    }
     value = buffer_slice(&scratch[0]);
-    if (scratch[0].failed) {
-        return STORE_ENOMEM;
-    }
     if (rules->merge != NULL) {
-        return rules->merge(txn, index, key, value);
+        rules->merge(txn, index, key, value);
+        return;
     }
-    rc = record_put(txn, rules, key, value, index, adopts, &scratch[1]);
-    if (rc == STORE_OK && rules->derive != NULL) {
-        rc = rules->derive(txn, key, value, index);
+    record_put(txn, rules, key, value, index, adopts, &scratch[1]);
+    if (rules->derive != NULL) {
+        rules->derive(txn, key, value, index);
     }
-    return rc;
 }
 
-static int table_replace(struct store_txn *txn, const struct restore_table *rules,
-                         const struct restore_plan *plan, uint64_t index, bool adopts)
+static void table_replace(struct store_txn *txn, const struct restore_table *rules,
+                          const struct restore_plan *plan, uint64_t index, bool adopts)
 {
     struct reader keys = reader_from(buffer_slice(&plan->keys[rules->table]));
     struct buffer scratch[2] = {0};
-    int rc = STORE_OK;
+    struct slice key;
 
     if (rules->secondary != STORE_META) {
-        rc = store_table_clear(txn, rules->secondary);
+        store_table_clear(txn, rules->secondary);
     }
     txn->ascending = true;
-    while (rc == STORE_OK && !reader_done(&keys)) {
-        rc = record_replace(txn, rules, reader_string(&keys), index, adopts, scratch);
+    while (store_ok(txn) && strings_next(&keys, &key)) {
+        record_replace(txn, rules, key, index, adopts, scratch);
     }
     txn->ascending = false;
     buffer_deinit(&scratch[0]);
     buffer_deinit(&scratch[1]);
-    for (size_t i = 0; rc == STORE_OK && i < RESTORE_INDEXES_MAX && rules->indexes[i] != NULL;
-         i++) {
-        rc = store_index_set(txn, slice_from_text(rules->indexes[i]), index);
+    for (size_t i = 0; i < RESTORE_INDEXES_MAX && rules->indexes[i] != NULL; i++) {
+        store_index_set(txn, slice_from_text(rules->indexes[i]), index);
     }
-    return rc;
 }
 
-/* Removes the index of a service name that no longer has instances. */
-static int service_index_prune(struct store_txn *txn, struct slice name, struct slice value,
-                               void *context)
+/* Removes the indexes of the service names that no longer have instances. */
+static void service_indexes_prune(struct store_txn *txn)
 {
-    const size_t prefix_bytes = CATALOG_INDEX_SERVICE_PREFIX.size;
-    const int rc =
-        catalog_service_exists(txn, slice_from(name.data + prefix_bytes, name.size - prefix_bytes));
+    const struct slice prefix = CATALOG_INDEX_SERVICE_PREFIX;
+    struct store_visit visit;
+    struct slice key, value;
 
-    (void)value;
-    (void)context;
-    if (rc == STORE_ENOTFOUND) {
-        return store_delete(txn, STORE_INDEX, name);
+    store_visit_begin(&visit, txn, STORE_INDEX, prefix);
+    while (store_visit_next(&visit, &key, &value)) {
+        const struct slice service = slice_from(key.data + prefix.size, key.size - prefix.size);
+
+        if (!catalog_service_has_instances(txn, service)) {
+            store_delete(txn, STORE_INDEX, key);
+        }
     }
-    return rc;
+    store_visit_end(&visit);
 }
 
-static int state_replace(struct store_txn *txn, const struct restore_plan *plan, uint64_t index,
-                         struct session_stamp stamp, bool adopts)
+static void state_replace(struct store_txn *txn, const struct restore_plan *plan, uint64_t index,
+                          struct session_stamp stamp, bool adopts)
 {
     struct buffer lasting = {0};
-    int rc = acl_lasting_save(txn, &lasting);
 
-    for (size_t i = 0; rc == STORE_OK && i < restore_table_count; i++) {
-        rc = table_replace(txn, &restore_tables[i], plan, index, adopts);
+    acl_lasting_save(txn, &lasting);
+    for (size_t i = 0; i < restore_table_count; i++) {
+        table_replace(txn, &restore_tables[i], plan, index, adopts);
     }
-    if (rc == STORE_OK) {
-        rc = acl_lasting_put(txn, index, buffer_slice(&lasting));
-    }
+    acl_lasting_put(txn, index, store_bytes(txn, &lasting));
     buffer_deinit(&lasting);
-    if (rc == STORE_OK) {
-        rc = store_visit(txn, STORE_INDEX, CATALOG_INDEX_SERVICE_PREFIX, service_index_prune, NULL);
-    }
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return session_lock_delay_restart(txn, stamp);
+    service_indexes_prune(txn);
+    session_lock_delay_restart(txn, stamp);
 }
 
 int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                    const struct uuid *id, uint64_t record_count,
                    const struct restore_origin *origin, struct errmsg *err)
 {
-    struct restore_head head = {.done = false};
+    const bool imports = origin->index > 0;
+    struct restore_head head;
     struct restore_plan plan = {0};
     struct agent_cas cas;
-    uint64_t staged_bytes;
-    int rc = head_expect(txn, id, &head, err);
+    const char *fault = head_fault(txn, id, &head);
 
-    if (rc != 0 || head.done) {
-        return rc;
+    if (fault != NULL) {
+        return restore_refuse(txn, fault, err);
     }
-    rc = store_staged_size_get(txn, &staged_bytes);
-    if (rc == 0 && origin->index > 0) {
-        rc = origin_fits(txn, staged_bytes, err);
+    if (head.done) {
+        return 0;
     }
-    if (rc == 0) {
-        rc = plan_make(&plan, txn, record_count, err);
+    const uint64_t staged_bytes = store_staged_size_get(txn);
+
+    if (imports && !origin_fits(txn, staged_bytes)) {
+        return restore_refuse(txn, STATE_LIMIT_MESSAGE, err);
     }
-    if (rc == 0 && origin->index > 0) {
-        rc = origin_apply(txn, origin, &index);
+    fault = plan_make(&plan, txn, record_count);
+    if (fault != NULL) {
+        plan_deinit(&plan);
+        return restore_refuse(txn, fault, err);
     }
-    if (rc == 0) {
-        rc = restore_spare_patroni(txn, index, plan.keys);
+
+    if (imports) {
+        index = origin_apply(txn, origin, index);
     }
-    if (rc == 0) {
-        rc = state_replace(txn, &plan, index, stamp, origin->index > 0);
+    restore_spare_patroni(txn, index, plan.keys);
+    state_replace(txn, &plan, index, stamp, imports);
+    plan_deinit(&plan);
+    primary_rebuild(&(struct primary_write){.txn = txn, .index = index});
+    claim_rebuild(&(struct primary_write){.txn = txn, .index = index});
+    if (agent_cas_decode(origin->agent_cas, &cas)) {
+        agent_cas_add(txn, index, &cas);
     }
-    for (size_t i = 0; i < STORE_TABLE_COUNT; i++) {
-        buffer_deinit(&plan.keys[i]);
-    }
-    if (rc == 0) {
-        rc = primary_rebuild(&(struct primary_write){.txn = txn, .index = index});
-    }
-    if (rc == 0) {
-        rc = claim_rebuild(&(struct primary_write){.txn = txn, .index = index});
-    }
-    if (rc == 0 && agent_cas_decode(origin->agent_cas, &cas)) {
-        rc = agent_cas_add(txn, index, &cas);
-    }
-    if (rc == 0) {
-        rc = store_table_clear(txn, STORE_STAGED);
-    }
+    store_table_clear(txn, STORE_STAGED);
     /* Tombstones and derived records may have taken the new state beyond its limit. */
-    if (rc == 0 && staged_bytes > 0) {
-        rc = state_reserve_renew(txn);
+    if (staged_bytes > 0) {
+        state_reserve_renew(txn);
     }
-    head = (struct restore_head){.id = *id, .stamp = stamp, .done = true};
-    if (rc != 0) {
-        return rc;
-    }
-    return head_put(txn, &head);
+    head_put(txn, &(struct restore_head){.id = *id, .stamp = stamp, .done = true});
+    return 0;
 }

@@ -30,8 +30,8 @@
 #include "session/session.h"
 
 enum restore_error {
-    /* Besides these codes, the functions below can return any store error. */
-    /* The restore was rejected and the state is unchanged. The errmsg says why. */
+    /* The restore was rejected and the state is unchanged. The errmsg says why. A transaction
+     * that has failed never causes this result. */
     RESTORE_EINVAL = -211,
 };
 
@@ -79,29 +79,29 @@ void restore_origin_encode(struct buffer *out, const struct restore_origin *orig
 /* Decodes the output of restore_origin_encode. Returns false if it is malformed or the index is too
  * high. */
 bool restore_origin_decode(struct slice bytes, struct restore_origin *out);
-/* Gets the offset that is added to a Raft log index to obtain the index stored in records. The
- * offset is 0 unless the state was imported from Consul. Returns 0 or a store error. */
-int restore_index_offset(struct store_txn *txn, uint64_t *offset);
+/* Returns the offset that is added to a Raft log index to obtain the index stored in records. The
+ * offset is 0 unless the state was imported from Consul. */
+uint64_t restore_index_offset(struct store_txn *txn);
 
 /* Begins a restore, and discards the records that any other restore has staged. Repeating the call
- * with the same ID has no effect. Returns 0 or a store error. */
-int restore_begin(struct store_txn *txn, struct session_stamp stamp, const struct uuid *id);
-/* Stages a chunk that restore_records_valid accepts. Adding a chunk twice is harmless. Returns
- * RESTORE_EINVAL if this restore has timed out or another one has begun since. */
+ * with the same ID has no effect. */
+void restore_begin(struct store_txn *txn, struct session_stamp stamp, const struct uuid *id);
+/* Stages a chunk that restore_records_valid accepts. Adding a chunk twice is harmless. Returns 0,
+ * or RESTORE_EINVAL if this restore has timed out or another one has begun since. */
 int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct uuid *id,
                 struct slice records, struct errmsg *err);
 /* Verifies the staged records and makes them the new state. This takes time proportional to the
- * size of the old and the new state. Returns RESTORE_EINVAL if the records are inconsistent, or if
- * there are not `record_count` of them. Repeating a successful call succeeds and has no effect. The
- * function does not record individual changes, so the caller must wake all blocking queries after
- * the commit. */
+ * size of the old and the new state. Returns 0, or RESTORE_EINVAL if the records are inconsistent
+ * or there are not `record_count` of them. Repeating a successful call succeeds and has no effect.
+ * The function does not record individual changes, so the caller must wake all blocking queries
+ * after the commit. */
 int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                    const struct uuid *id, uint64_t record_count,
                    const struct restore_origin *origin, struct errmsg *err);
 /* Discards the staged records if they belong to the restore `id`, or to any restore if `id` is
- * NULL. Returns 0 or a store error. */
-int restore_abort(struct store_txn *txn, const struct uuid *id);
-/* Discards a restore that has been idle for RESTORE_IDLE_MS. Returns 0 or a store error. */
-int restore_reap(struct store_txn *txn, struct session_stamp stamp);
+ * NULL. */
+void restore_abort(struct store_txn *txn, const struct uuid *id);
+/* Discards a restore that has been idle for RESTORE_IDLE_MS. */
+void restore_reap(struct store_txn *txn, struct session_stamp stamp);
 
 #endif

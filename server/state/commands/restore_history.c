@@ -7,16 +7,13 @@
 #include "server/state/tables/acl.h"
 #include "server/state/tables/journal.h"
 
-int restore_history_update(struct restore_history *history, struct store_txn *txn)
+void restore_history_update(struct restore_history *history, struct store_txn *txn)
 {
     struct journal_scan scan;
     struct journal_entry entry;
-    int rc = journal_scan_begin(&scan, txn, history->last_id, 0);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = journal_scan_next(&scan, &entry)) == STORE_OK) {
+    journal_scan_begin(&scan, txn, history->last_id, 0);
+    while (journal_scan_next(&scan, &entry)) {
         history->last_id = entry.id;
         if (entry.kind == JOURNAL_STATE_RESTORED && entry.index != history->indexes[0]) {
             memmove(history->indexes + 1, history->indexes,
@@ -24,26 +21,20 @@ int restore_history_update(struct restore_history *history, struct store_txn *tx
             history->indexes[0] = entry.index;
         }
     }
-    store_scan_end(&scan.scan);
-    return store_ignore_missing(rc);
+    journal_scan_end(&scan);
 }
 
-int restore_history_mark(struct restore_history *history, struct store_txn *txn,
-                         struct catalog_service *service)
+void restore_history_mark(struct restore_history *history, struct store_txn *txn,
+                          struct catalog_service *service)
 {
     if (!service->enable_tag_override) {
-        return STORE_OK;
+        return;
     }
-    uint64_t acls = 0;
-    int rc = restore_history_update(history, txn);
-
+    restore_history_update(history, txn);
     /* A restore can also be recognized without the journal. No other command writes both a service
      * and the index of the ACL table, so the two indexes are equal only if a restore wrote the
      * service. This works only until the next ACL change. */
-    if (rc == STORE_OK) {
-        rc = acl_index(txn, &acls);
-    }
-    if (service->modify_index == acls) {
+    if (service->modify_index == acl_index(txn)) {
         service->modify_index = 0;
     }
     for (size_t i = 0; i < RESTORE_HISTORY_MAX; i++) {
@@ -51,5 +42,4 @@ int restore_history_mark(struct restore_history *history, struct store_txn *txn,
             service->modify_index = 0;
         }
     }
-    return rc;
 }

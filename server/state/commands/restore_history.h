@@ -20,13 +20,13 @@ struct restore_history {
     uint64_t indexes[RESTORE_HISTORY_MAX];
 };
 
-/* Reads the journal entries that were added since the last call. Returns 0 or a store error. */
-int restore_history_update(struct restore_history *history, struct store_txn *txn);
+/* Reads the journal entries that were added since the last call. */
+void restore_history_update(struct restore_history *history, struct store_txn *txn);
 /* Sets service->modify_index to 0 if the service has EnableTagOverride and a restore wrote its
  * record. The service's agent then does not mistake the restored tags for a newer change and adopt
  * them. A restore that is not in the journal is recognized only until the next ACL change or
- * restore. Returns 0 or a store error. */
-int restore_history_mark(struct restore_history *history, struct store_txn *txn,
-                         struct catalog_service *service);
+ * restore. */
+void restore_history_mark(struct restore_history *history, struct store_txn *txn,
+                          struct catalog_service *service);
 
 #endif

@@ -11,8 +11,7 @@
 enum { RESTORE_INDEXES_MAX = 2 };
 
 /* Describes how a table is restored. Only `table` and `valid` are required. The functions borrow
- * their arguments, and those that return int return 0 or a store error. `index` is the index of the
- * restore's final command. */
+ * their arguments. `index` is the index of the restore's final command. */
 struct restore_table {
     enum store_table table;
     /* The fields of a catalog record. */
@@ -29,12 +28,12 @@ struct restore_table {
     /* Returns true if the record is well-formed and its key matches its contents. The other
      * functions receive only valid records. */
     bool (*valid)(struct slice key, struct slice value);
-    /* Returns true if the record needs neither `fits` nor `derive`. A restore skips such a record
+    /* Returns true if the record needs neither `fault` nor `derive`. A restore skips such a record
      * if the state already has it. */
     bool (*is_plain)(struct slice key, struct slice value);
-    /* Checks the record against the other staged records. Returns STORE_ENOTFOUND if it refers to
-     * one that is missing, or RESTORE_EINVAL with a message in `err` for any other conflict. */
-    int (*fits)(struct store_txn *txn, struct slice key, struct slice value, struct errmsg *err);
+    /* Checks the record against the other staged records. Returns the static reason why it does not
+     * fit them, or NULL if it does. */
+    const char *(*fault)(struct store_txn *txn, struct slice key, struct slice value);
     /* Appends to `out` the value to store for a record that differs from the current state. Returns
      * false if the record is malformed. Without this function, the value is stored unchanged. */
     bool (*adapt)(struct slice key, struct slice value, uint64_t index, struct buffer *out);
@@ -42,12 +41,12 @@ struct restore_table {
      * indexes. */
     bool (*adopt)(struct store_txn *txn, struct slice value, struct buffer *out);
     /* Writes the record's secondary entries. It is called for unchanged records too. */
-    int (*derive)(struct store_txn *txn, struct slice key, struct slice value, uint64_t index);
+    void (*derive)(struct store_txn *txn, struct slice key, struct slice value, uint64_t index);
     /* Is called after a record has been deleted because the backup lacks it. */
-    int (*deleted)(struct store_txn *txn, struct slice key, uint64_t index);
+    void (*deleted)(struct store_txn *txn, struct slice key, uint64_t index);
     /* If this function is set, the table keeps its records, and the function adds each record of
      * the backup to them. */
-    int (*merge)(struct store_txn *txn, uint64_t index, struct slice key, struct slice value);
+    void (*merge)(struct store_txn *txn, uint64_t index, struct slice key, struct slice value);
 };
 
 /* The tables that a restore transfers, in the order in which they are replaced. */
@@ -64,17 +63,18 @@ bool restore_catalog_adapt(const struct catalog_schema *schema, struct slice val
 /* Returns true if a KV entry may have this key and these indexes. */
 bool restore_entry_valid(struct slice key, uint64_t create_index, uint64_t modify_index);
 
-/* Gets the value of a staged record, which borrows from `txn`. Returns 0, STORE_ENOTFOUND or
- * another store error. */
-int restore_staged_get(struct store_txn *txn, enum store_table table, struct slice key,
-                       struct slice *value);
+/* Looks up a staged record. `*value` borrows from `txn`. Returns false if there is none. */
+bool restore_staged_find(struct store_txn *txn, enum store_table table, struct slice key,
+                         struct slice *value);
+/* Returns true if the record is staged. */
+bool restore_is_staged(struct store_txn *txn, enum store_table table, struct slice key);
 
 /* Edits the verified records in STORE_STAGED, so that each Patroni cluster keeps its current state.
  * A cluster that only the backup has is paused, and gets no leader.
  * `keys` lists, as strings, the keys of each table that the restore will visit. The function
- * examines only these, and appends those that it creates. Returns 0 or a store error. */
-int restore_spare_patroni(struct store_txn *txn, uint64_t index,
-                          struct buffer keys[STORE_TABLE_COUNT]);
+ * examines only these, and appends those that it creates. */
+void restore_spare_patroni(struct store_txn *txn, uint64_t index,
+                           struct buffer keys[STORE_TABLE_COUNT]);
 /* Returns true if restore_spare_patroni must see this KV key even if the backup has the same
  * record. */
 bool restore_is_patroni_key(struct slice key);

@@ -36,18 +36,10 @@ struct pass {
 
 typedef void (*pass_visit)(struct pass *pass, struct slice key, struct slice value);
 
-/* An error fails the pass. */
-static bool is_in(struct pass *pass, enum store_table set, struct slice key)
-{
-    const int rc = restore_staged_get(pass->txn, set, key, &(struct slice){0});
-
-    pass->puts.failed |= rc != STORE_OK && rc != STORE_ENOTFOUND;
-    return rc == STORE_OK;
-}
-
 static bool is_cluster(struct pass *pass, struct slice prefix)
 {
-    return is_in(pass, KNOWN_CLUSTERS, prefix) || is_in(pass, LOST_CLUSTERS, prefix);
+    return restore_is_staged(pass->txn, KNOWN_CLUSTERS, prefix) ||
+           restore_is_staged(pass->txn, LOST_CLUSTERS, prefix);
 }
 
 static void spare(struct pass *pass, struct slice key, struct slice value)
@@ -68,12 +60,12 @@ static void find_cluster(struct pass *pass, struct slice key, struct slice value
     struct kv_entry entry;
     struct slice prefix;
 
-    if (kv_entry_decode(key, value, &entry) != STORE_OK || !patroni_initializes(&entry, &prefix)) {
+    if (!kv_entry_decode(key, value, &entry) || !patroni_initializes(&entry, &prefix)) {
         return;
     }
     /* A leader writes a missing configuration from its own copy. */
-    const bool known = patroni_get(pass->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry) == 0 ||
-                       patroni_get(pass->txn, prefix, PATRONI_LEADER, SLICE_EMPTY, &entry) == 0;
+    const bool known = patroni_find(pass->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry) ||
+                       patroni_find(pass->txn, prefix, PATRONI_LEADER, SLICE_EMPTY, &entry);
 
     restore_record_put(&pass->puts, known ? KNOWN_CLUSTERS : LOST_CLUSTERS, prefix, SLICE_EMPTY);
 }
@@ -85,9 +77,8 @@ static void put_entry(struct pass *pass, struct slice key, struct slice value)
     struct buffer record = {0};
 
     kv_entry_encode(&record, &entry);
-    restore_record_put(&pass->puts, STORE_KV, key, buffer_slice(&record));
+    restore_record_put(&pass->puts, STORE_KV, key, store_bytes(pass->txn, &record));
     buffer_put_string(&pass->created, key);
-    pass->puts.failed |= record.failed;
     buffer_deinit(&record);
 }
 
@@ -98,17 +89,16 @@ static void visit_entry(struct pass *pass, struct slice key, struct slice value)
     struct patroni_key status;
 
     if (!patroni_key_split(key, &prefix, &suffix) || !is_cluster(pass, prefix) ||
-        kv_entry_decode(key, value, &entry) != STORE_OK) {
+        !kv_entry_decode(key, value, &entry)) {
         return;
     }
-    const bool lost = pass->staged && is_in(pass, LOST_CLUSTERS, prefix);
+    const bool lost = pass->staged && restore_is_staged(pass->txn, LOST_CLUSTERS, prefix);
 
     if (lost && slice_equal(suffix, PATRONI_CONFIG)) {
         struct buffer config = {0};
 
         patroni_config_pause(&config, entry.value);
-        put_entry(pass, key, buffer_slice(&config));
-        pass->puts.failed |= config.failed;
+        put_entry(pass, key, store_bytes(pass->txn, &config));
         buffer_deinit(&config);
     } else if (lost && slice_equal(suffix, PATRONI_INITIALIZE)) {
         put_entry(pass, patroni_key(&status, prefix, PATRONI_STATUS, SLICE_EMPTY), STATUS_UNKNOWN);
@@ -124,7 +114,7 @@ static void visit_session(struct pass *pass, struct slice key, struct slice valu
 {
     struct session session;
 
-    if (is_in(pass, SPARED_SESSIONS, key) && session_decode(value, &session)) {
+    if (restore_is_staged(pass->txn, SPARED_SESSIONS, key) && session_decode(value, &session)) {
         spare_node(pass, session.node);
         restore_record_put(&pass->puts, STORE_SESSION, key, value);
     }
@@ -157,7 +147,8 @@ static void visit_claim(struct pass *pass, struct slice key, struct slice value)
 {
     struct claim claim;
 
-    if (claim_decode(key, value, &claim) && is_in(pass, KNOWN_CLUSTERS, claim.prefix)) {
+    if (claim_decode(key, value, &claim) &&
+        restore_is_staged(pass->txn, KNOWN_CLUSTERS, claim.prefix)) {
         spare(pass, key, value);
     }
 }
@@ -172,18 +163,17 @@ static void visit_node(struct pass *pass, struct slice key, struct slice value)
     struct catalog_key id;
     struct slice owner;
 
-    if (!pass->staged && is_in(pass, SPARED_NODES, key)) {
+    if (!pass->staged && restore_is_staged(pass->txn, SPARED_NODES, key)) {
         spare(pass, key, value);
     } else if (pass->staged && catalog_node_decode(value, &node) &&
                catalog_key_begin(&id, node.id) &&
-               store_get(pass->txn, STORE_NODE_ID, catalog_key_slice(&id), &owner) == STORE_OK &&
-               is_in(pass, SPARED_NODES, owner)) {
+               store_find(pass->txn, STORE_NODE_ID, catalog_key_slice(&id), &owner) &&
+               restore_is_staged(pass->txn, SPARED_NODES, owner)) {
         struct buffer record = {0};
 
         node.id = SLICE_EMPTY;
         catalog_node_encode(&record, &node);
-        restore_record_put(&pass->puts, STORE_NODE, key, buffer_slice(&record));
-        pass->puts.failed |= record.failed;
+        restore_record_put(&pass->puts, STORE_NODE, key, store_bytes(pass->txn, &record));
         buffer_deinit(&record);
     }
 }
@@ -199,7 +189,7 @@ static void visit_registration(struct pass *pass, struct slice key, struct slice
         slice_take_suffix(&rest, SLICE_LITERAL("\0serfhealth"))) {
         return;
     }
-    if (is_in(pass, SPARED_NODES, node)) {
+    if (restore_is_staged(pass->txn, SPARED_NODES, node)) {
         spare(pass, key, value);
     }
 }
@@ -211,60 +201,52 @@ bool restore_is_patroni_key(struct slice key)
     return patroni_key_split(key, &(struct slice){0}, &(struct slice){0});
 }
 
-static int pass_collect(struct pass *pass, pass_visit visit, struct slice keys, bool staged)
+static void pass_collect(struct pass *pass, pass_visit visit, struct slice keys, bool staged)
 {
-    pass->staged = staged;
-    for (struct reader it = reader_from(keys); !reader_done(&it);) {
-        const struct slice key = reader_string(&it);
-        struct slice value;
+    struct reader it = reader_from(keys);
+    struct slice key, value;
 
+    pass->staged = staged;
+    while (store_ok(pass->txn) && strings_next(&it, &key)) {
         if (pass->table == STORE_KV && !restore_is_patroni_key(key)) {
             continue;
         }
-        const int rc = staged ? restore_staged_get(pass->txn, pass->table, key, &value)
-                              : store_get(pass->txn, pass->table, key, &value);
+        const bool found = staged ? restore_staged_find(pass->txn, pass->table, key, &value)
+                                  : store_find(pass->txn, pass->table, key, &value);
 
-        if (rc == STORE_OK) {
+        if (found) {
             visit(pass, key, value);
-        } else if (rc != STORE_ENOTFOUND) {
-            return rc;
         }
     }
-    return STORE_OK;
 }
 
 /* The current records are visited last, so that they replace the backup's. */
-static int pass_run(struct pass *pass, pass_visit visit, struct buffer *keys)
+static void pass_run(struct pass *pass, pass_visit visit, struct buffer *keys)
 {
-    int rc = pass_collect(pass, visit, buffer_slice(keys), true);
+    struct store_txn *txn = pass->txn;
+    struct slice key, value;
 
-    if (rc == STORE_OK) {
-        rc = pass_collect(pass, visit, buffer_slice(keys), false);
-    }
-    buffer_append_slice(keys, buffer_slice(&pass->created));
-    if (pass->puts.failed || pass->drops.failed || pass->created.failed || keys->failed) {
-        rc = STORE_ENOMEM;
-    }
-    struct reader drops = reader_from(buffer_slice(&pass->drops));
-    struct reader puts = reader_from(buffer_slice(&pass->puts));
+    pass_collect(pass, visit, buffer_slice(keys), true);
+    pass_collect(pass, visit, buffer_slice(keys), false);
+    buffer_append_slice(keys, store_bytes(txn, &pass->created));
+    store_require_memory(txn, !keys->failed);
 
-    while (rc == STORE_OK && !reader_done(&drops)) {
-        rc = store_delete(pass->txn, STORE_STAGED, reader_string(&drops));
-        (void)reader_string(&drops); /* The value does not matter. */
-    }
-    while (rc == STORE_OK && !reader_done(&puts)) {
-        const struct slice key = reader_string(&puts);
+    struct reader drops = reader_from(store_bytes(txn, &pass->drops));
+    struct reader puts = reader_from(store_bytes(txn, &pass->puts));
 
-        rc = store_put(pass->txn, STORE_STAGED, key, reader_string(&puts));
+    while (strings_next(&drops, &key) && strings_next(&drops, &value)) {
+        store_require(txn, store_delete(txn, STORE_STAGED, key));
+    }
+    while (strings_next(&puts, &key) && strings_next(&puts, &value)) {
+        store_put(txn, STORE_STAGED, key, value);
     }
     buffer_deinit(&pass->puts);
     buffer_deinit(&pass->drops);
     buffer_deinit(&pass->created);
-    return rc;
 }
 
-int restore_spare_patroni(struct store_txn *txn, uint64_t index,
-                          struct buffer keys[STORE_TABLE_COUNT])
+void restore_spare_patroni(struct store_txn *txn, uint64_t index,
+                           struct buffer keys[STORE_TABLE_COUNT])
 {
     /* Each pass fills the sets that the later ones read. */
     static const struct {
@@ -280,18 +262,15 @@ int restore_spare_patroni(struct store_txn *txn, uint64_t index,
         {STORE_SERVICE, visit_registration},
         {STORE_CHECK, visit_registration},
     };
-    struct migration_record migration;
-    /* During a migration, the copy from Consul is newer than the state that it replaces. */
-    int rc = migration_get(txn, &migration);
+    const enum migration_phase phase = migration_get(txn).phase;
 
-    if (rc != STORE_OK || migration.phase == MIGRATION_STANDBY ||
-        migration.phase == MIGRATION_SWITCHING || migration.phase == MIGRATION_RETURNED) {
-        return rc;
+    /* During a migration, the copy from Consul is newer than the state that it replaces. */
+    if (phase == MIGRATION_STANDBY || phase == MIGRATION_SWITCHING || phase == MIGRATION_RETURNED) {
+        return;
     }
-    for (size_t i = 0; rc == STORE_OK && i < ARRAY_COUNT(passes); i++) {
+    for (size_t i = 0; i < ARRAY_COUNT(passes); i++) {
         struct pass pass = {.txn = txn, .index = index, .table = passes[i].table};
 
-        rc = pass_run(&pass, passes[i].visit, &keys[pass.table]);
+        pass_run(&pass, passes[i].visit, &keys[pass.table]);
     }
-    return rc;
 }

@@ -16,6 +16,8 @@
 /* Maximum length of a KV key in a backup. */
 enum { RESTORE_KEY_BYTES_MAX = 64 * 1024 };
 
+#define FAULT_MISSING "the snapshot refers to a node, service or session that it does not contain"
+
 /* --- helpers --- */
 
 static bool indexes_valid(uint64_t create_index, uint64_t modify_index)
@@ -50,53 +52,54 @@ static bool kv_key_valid(struct slice key)
     return key.size > 0 && key.size <= RESTORE_KEY_BYTES_MAX;
 }
 
-int restore_staged_get(struct store_txn *txn, enum store_table table, struct slice key,
-                       struct slice *value)
+bool restore_staged_find(struct store_txn *txn, enum store_table table, struct slice key,
+                         struct slice *value)
 {
     struct buffer staged = {0};
 
     buffer_put_u8(&staged, (uint8_t)table);
     buffer_append_slice(&staged, key);
-    const int rc =
-        staged.failed ? STORE_ENOMEM : store_get(txn, STORE_STAGED, buffer_slice(&staged), value);
+    const bool found = store_find(txn, STORE_STAGED, store_bytes(txn, &staged), value);
 
     buffer_deinit(&staged);
-    return rc;
+    return found;
 }
 
-static int restore_staged_has(struct store_txn *txn, enum store_table table, struct slice key)
+bool restore_is_staged(struct store_txn *txn, enum store_table table, struct slice key)
 {
     struct slice value;
 
-    return restore_staged_get(txn, table, key, &value);
+    return restore_staged_find(txn, table, key, &value);
 }
 
-static int staged_has_node(struct store_txn *txn, struct slice name)
+/* Returns a fault unless the node is staged. */
+static const char *needs_node(struct store_txn *txn, struct slice name)
 {
     struct catalog_key key;
 
-    return catalog_key_begin(&key, name)
-               ? restore_staged_has(txn, STORE_NODE, catalog_key_slice(&key))
-               : STORE_ENOTFOUND;
+    if (catalog_key_begin(&key, name) &&
+        restore_is_staged(txn, STORE_NODE, catalog_key_slice(&key))) {
+        return NULL;
+    }
+    return FAULT_MISSING;
 }
 
-/* A zero ID means that the record has no session, so nothing is missing. */
-static int staged_has_session(struct store_txn *txn, const struct uuid *id)
+/* Returns a fault unless the session is staged. A zero ID means that the record has no session, so
+ * nothing is missing. */
+static const char *needs_session(struct store_txn *txn, const struct uuid *id)
 {
-    if (uuid_is_zero(id)) {
-        return STORE_OK;
+    if (uuid_is_zero(id) ||
+        restore_is_staged(txn, STORE_SESSION, slice_from((const char *)id->bytes, UUID_BYTES))) {
+        return NULL;
     }
-    return restore_staged_has(txn, STORE_SESSION, slice_from((const char *)id->bytes, UUID_BYTES));
+    return FAULT_MISSING;
 }
 
 /* Stores an empty value under `key`, and frees `key`. */
-static int put_empty(struct store_txn *txn, enum store_table table, struct buffer *key)
+static void put_empty(struct store_txn *txn, enum store_table table, struct buffer *key)
 {
-    const int rc =
-        key->failed ? STORE_ENOMEM : store_put(txn, table, buffer_slice(key), SLICE_EMPTY);
-
+    store_put(txn, table, store_bytes(txn, key), SLICE_EMPTY);
     buffer_deinit(key);
-    return rc;
 }
 
 /* --- lock-delays --- */
@@ -141,14 +144,15 @@ static bool session_valid(struct slice key, struct slice value)
            indexes_valid(session.create_index, session.modify_index);
 }
 
-static int session_fits(struct store_txn *txn, struct slice key, struct slice value,
-                        struct errmsg *err)
+static const char *session_fault(struct store_txn *txn, struct slice key, struct slice value)
 {
     struct session session;
 
     (void)key;
-    (void)err;
-    return session_decode(value, &session) ? staged_has_node(txn, session.node) : STORE_ECORRUPT;
+    if (!store_require(txn, session_decode(value, &session))) {
+        return NULL;
+    }
+    return needs_node(txn, session.node);
 }
 
 static bool session_adapt(struct slice key, struct slice value, uint64_t index, struct buffer *out)
@@ -164,21 +168,22 @@ static bool session_adapt(struct slice key, struct slice value, uint64_t index, 
     return true;
 }
 
-static int session_derive(struct store_txn *txn, struct slice key, struct slice value,
-                          uint64_t index)
+static void session_derive(struct store_txn *txn, struct slice key, struct slice value,
+                           uint64_t index)
 {
     struct session session;
     struct catalog_key node;
     struct buffer name = {0};
 
     (void)index;
-    if (!session_decode(value, &session) || !catalog_key_begin(&node, session.node)) {
-        return STORE_ECORRUPT;
+    if (!store_require(txn,
+                       session_decode(value, &session) && catalog_key_begin(&node, session.node))) {
+        return;
     }
     buffer_append_slice(&name, catalog_key_slice(&node));
     buffer_append_char(&name, '\0');
     buffer_append_slice(&name, key);
-    return put_empty(txn, STORE_SESSION_NODE, &name);
+    put_empty(txn, STORE_SESSION_NODE, &name);
 }
 
 /* --- KV entries --- */
@@ -192,31 +197,31 @@ static bool entry_valid(struct slice key, struct slice value)
 {
     struct kv_entry entry;
 
-    return kv_key_valid(key) && kv_entry_decode(key, value, &entry) == STORE_OK;
+    return kv_key_valid(key) && kv_entry_decode(key, value, &entry);
 }
 
 static bool entry_is_plain(struct slice key, struct slice value)
 {
     struct kv_entry entry;
 
-    return kv_entry_decode(key, value, &entry) == STORE_OK && uuid_is_zero(&entry.session);
+    return kv_entry_decode(key, value, &entry) && uuid_is_zero(&entry.session);
 }
 
-static int entry_fits(struct store_txn *txn, struct slice key, struct slice value,
-                      struct errmsg *err)
+static const char *entry_fault(struct store_txn *txn, struct slice key, struct slice value)
 {
     struct kv_entry entry;
 
-    (void)err;
-    return kv_entry_decode(key, value, &entry) == STORE_OK ? staged_has_session(txn, &entry.session)
-                                                           : STORE_ECORRUPT;
+    if (!store_require(txn, kv_entry_decode(key, value, &entry))) {
+        return NULL;
+    }
+    return needs_session(txn, &entry.session);
 }
 
 static bool entry_adapt(struct slice key, struct slice value, uint64_t index, struct buffer *out)
 {
     struct kv_entry entry;
 
-    if (kv_entry_decode(key, value, &entry) != STORE_OK) {
+    if (!kv_entry_decode(key, value, &entry)) {
         return false;
     }
     indexes_adapt(&entry.create_index, &entry.modify_index, index);
@@ -224,29 +229,27 @@ static bool entry_adapt(struct slice key, struct slice value, uint64_t index, st
     return true;
 }
 
-static int entry_derive(struct store_txn *txn, struct slice key, struct slice value, uint64_t index)
+static void entry_derive(struct store_txn *txn, struct slice key, struct slice value,
+                         uint64_t index)
 {
     struct kv_entry entry;
     struct buffer name = {0};
 
     (void)index;
-    if (kv_entry_decode(key, value, &entry) != STORE_OK) {
-        return STORE_ECORRUPT;
-    }
-    if (uuid_is_zero(&entry.session)) {
-        return STORE_OK;
+    if (!store_require(txn, kv_entry_decode(key, value, &entry)) || uuid_is_zero(&entry.session)) {
+        return;
     }
     buffer_append(&name, entry.session.bytes, UUID_BYTES);
     buffer_append_slice(&name, key);
-    return put_empty(txn, STORE_SESSION_KEY, &name);
+    put_empty(txn, STORE_SESSION_KEY, &name);
 }
 
 /* Leaves a tombstone, so that the index of a listing does not go backwards. */
-static int entry_deleted(struct store_txn *txn, struct slice key, uint64_t index)
+static void entry_deleted(struct store_txn *txn, struct slice key, uint64_t index)
 {
     const uint64_t number = htole64(index);
 
-    return store_put(txn, STORE_TOMBSTONE, key, slice_from((const char *)&number, sizeof(number)));
+    store_put(txn, STORE_TOMBSTONE, key, slice_from((const char *)&number, sizeof(number)));
 }
 
 /* --- nodes --- */
@@ -265,47 +268,39 @@ static bool node_valid(struct slice key, struct slice value)
 /* Rejects a second node with the same ID. The two nodes would share one STORE_NODE_ID record, so
  * removing one node would break the other. The IDs seen so far are recorded in STORE_STAGED, under
  * a table number that backups cannot use. */
-static int node_fits(struct store_txn *txn, struct slice key, struct slice value,
-                     struct errmsg *err)
+static const char *node_fault(struct store_txn *txn, struct slice key, struct slice value)
 {
     struct catalog_node node;
     struct catalog_key id;
     struct buffer staged = {0};
     struct slice holder;
+    const char *fault = NULL;
 
-    if (!catalog_node_decode(value, &node)) {
-        return STORE_ECORRUPT;
-    }
-    if (!catalog_key_begin(&id, node.id)) {
-        return STORE_OK;
+    if (!store_require(txn, catalog_node_decode(value, &node)) ||
+        !catalog_key_begin(&id, node.id)) {
+        return NULL;
     }
     buffer_put_u8(&staged, STORE_NODE_ID);
     buffer_append_slice(&staged, catalog_key_slice(&id));
-    int rc =
-        staged.failed ? STORE_ENOMEM : store_get(txn, STORE_STAGED, buffer_slice(&staged), &holder);
-
-    if (rc == STORE_ENOTFOUND) {
-        rc = store_put(txn, STORE_STAGED, buffer_slice(&staged), key);
-    } else if (rc == STORE_OK && !slice_equal(holder, key)) {
-        rc = errmsg_set(err, RESTORE_EINVAL, "the snapshot contains two nodes with the same ID");
+    if (!store_find(txn, STORE_STAGED, store_bytes(txn, &staged), &holder)) {
+        store_put(txn, STORE_STAGED, buffer_slice(&staged), key);
+    } else if (!slice_equal(holder, key)) {
+        fault = "the snapshot contains two nodes with the same ID";
     }
     buffer_deinit(&staged);
-    return rc;
+    return fault;
 }
 
-static int node_derive(struct store_txn *txn, struct slice key, struct slice value, uint64_t index)
+static void node_derive(struct store_txn *txn, struct slice key, struct slice value, uint64_t index)
 {
     struct catalog_node node;
     struct catalog_key id;
 
     (void)index;
-    if (!catalog_node_decode(value, &node)) {
-        return STORE_ECORRUPT;
+    /* A node without an ID gets no entry. */
+    if (store_require(txn, catalog_node_decode(value, &node)) && catalog_key_begin(&id, node.id)) {
+        store_put(txn, STORE_NODE_ID, catalog_key_slice(&id), key);
     }
-    if (!catalog_key_begin(&id, node.id)) {
-        return STORE_OK; /* The node has no ID. */
-    }
-    return store_put(txn, STORE_NODE_ID, catalog_key_slice(&id), key);
 }
 
 /* --- services --- */
@@ -321,34 +316,34 @@ static bool service_valid(struct slice key, struct slice value)
            indexes_valid(service.create_index, service.modify_index);
 }
 
-static int service_fits(struct store_txn *txn, struct slice key, struct slice value,
-                        struct errmsg *err)
+static const char *service_fault(struct store_txn *txn, struct slice key, struct slice value)
 {
     struct catalog_service service;
 
     (void)key;
-    (void)err;
-    return catalog_service_decode(value, &service) ? staged_has_node(txn, service.node)
-                                                   : STORE_ECORRUPT;
+    if (!store_require(txn, catalog_service_decode(value, &service))) {
+        return NULL;
+    }
+    return needs_node(txn, service.node);
 }
 
-static int service_derive(struct store_txn *txn, struct slice key, struct slice value,
-                          uint64_t index)
+static void service_derive(struct store_txn *txn, struct slice key, struct slice value,
+                           uint64_t index)
 {
     struct catalog_service service;
     struct catalog_key name;
 
     (void)key;
-    if (!catalog_service_decode(value, &service) || !catalog_key_begin(&name, service.name) ||
-        !catalog_key_add(&name, service.node) || !catalog_key_add(&name, service.id)) {
-        return STORE_ECORRUPT;
+    if (!store_require(txn, catalog_service_decode(value, &service) &&
+                                catalog_key_begin(&name, service.name) &&
+                                catalog_key_add(&name, service.node) &&
+                                catalog_key_add(&name, service.id))) {
+        return;
     }
-    int rc = store_put(txn, STORE_SERVICE_NAME, catalog_key_slice(&name), SLICE_EMPTY);
-
-    if (rc == STORE_OK && catalog_index_key(&name, service.name)) {
-        rc = store_index_set(txn, catalog_key_slice(&name), index);
+    store_put(txn, STORE_SERVICE_NAME, catalog_key_slice(&name), SLICE_EMPTY);
+    if (catalog_index_key(&name, service.name)) {
+        store_index_set(txn, catalog_key_slice(&name), index);
     }
-    return rc;
 }
 
 /* --- checks --- */
@@ -364,23 +359,23 @@ static bool check_valid(struct slice key, struct slice value)
            indexes_valid(check.create_index, check.modify_index);
 }
 
-static int check_fits(struct store_txn *txn, struct slice key, struct slice value,
-                      struct errmsg *err)
+static const char *check_fault(struct store_txn *txn, struct slice key, struct slice value)
 {
     struct catalog_check check;
     struct catalog_key service;
 
     (void)key;
-    (void)err;
-    if (!catalog_check_decode(value, &check)) {
-        return STORE_ECORRUPT;
+    if (!store_require(txn, catalog_check_decode(value, &check))) {
+        return NULL;
     }
     if (check.service_id.size == 0) {
-        return staged_has_node(txn, check.node);
+        return needs_node(txn, check.node);
     }
-    return catalog_key_begin(&service, check.node) && catalog_key_add(&service, check.service_id)
-               ? restore_staged_has(txn, STORE_SERVICE, catalog_key_slice(&service))
-               : STORE_ENOTFOUND;
+    if (catalog_key_begin(&service, check.node) && catalog_key_add(&service, check.service_id) &&
+        restore_is_staged(txn, STORE_SERVICE, catalog_key_slice(&service))) {
+        return NULL;
+    }
+    return FAULT_MISSING;
 }
 
 /* A check gets its service's name and tags, as in Consul's own restore. */
@@ -393,7 +388,7 @@ static bool check_adopt(struct store_txn *txn, struct slice value, struct buffer
         return false;
     }
     if (check.service_id.size > 0) {
-        if (catalog_service_get(txn, check.node, check.service_id, &service) != STORE_OK) {
+        if (!catalog_service_find(txn, check.node, check.service_id, &service)) {
             return false;
         }
         check.service_name = service.name;
@@ -425,14 +420,15 @@ static bool query_valid(struct slice key, struct slice value)
            indexes_valid(query.create_index, query.modify_index);
 }
 
-static int query_fits(struct store_txn *txn, struct slice key, struct slice value,
-                      struct errmsg *err)
+static const char *query_fault(struct store_txn *txn, struct slice key, struct slice value)
 {
     struct query query;
 
     (void)key;
-    (void)err;
-    return query_decode(value, &query) ? staged_has_session(txn, &query.session) : STORE_ECORRUPT;
+    if (!store_require(txn, query_decode(value, &query))) {
+        return NULL;
+    }
+    return needs_session(txn, &query.session);
 }
 
 static bool query_adapt(struct slice key, struct slice value, uint64_t index, struct buffer *out)
@@ -448,26 +444,22 @@ static bool query_adapt(struct slice key, struct slice value, uint64_t index, st
     return true;
 }
 
-static int query_derive(struct store_txn *txn, struct slice key, struct slice value, uint64_t index)
+static void query_derive(struct store_txn *txn, struct slice key, struct slice value,
+                         uint64_t index)
 {
     struct query query;
 
     (void)key;
-    if (!query_decode(value, &query)) {
-        return STORE_ECORRUPT;
+    if (store_require(txn, query_decode(value, &query))) {
+        query_link(txn, &query);
+        query_changed(txn, index);
     }
-    const int rc = query_link(txn, &query);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return query_changed(txn, index);
 }
 
-static int query_deleted(struct store_txn *txn, struct slice key, uint64_t index)
+static void query_deleted(struct store_txn *txn, struct slice key, uint64_t index)
 {
     (void)key;
-    return query_changed(txn, index);
+    query_changed(txn, index);
 }
 
 /* --- descriptors --- */
@@ -485,7 +477,7 @@ const struct restore_table restore_tables[] = {
         .indexes = {"sessions"},
         .level_of = session_entry_level,
         .valid = session_valid,
-        .fits = session_fits,
+        .fault = session_fault,
         .adapt = session_adapt,
         .derive = session_derive,
     },
@@ -495,7 +487,7 @@ const struct restore_table restore_tables[] = {
         .indexes = {"kvs", "tombstones"},
         .valid = entry_valid,
         .is_plain = entry_is_plain,
-        .fits = entry_fits,
+        .fault = entry_fault,
         .adapt = entry_adapt,
         .derive = entry_derive,
         .deleted = entry_deleted,
@@ -506,7 +498,7 @@ const struct restore_table restore_tables[] = {
         .secondary = STORE_NODE_ID,
         .indexes = {"nodes"},
         .valid = node_valid,
-        .fits = node_fits,
+        .fault = node_fault,
         .derive = node_derive,
     },
     {
@@ -515,7 +507,7 @@ const struct restore_table restore_tables[] = {
         .secondary = STORE_SERVICE_NAME,
         .indexes = {"services", "service_last_extinction"},
         .valid = service_valid,
-        .fits = service_fits,
+        .fault = service_fault,
         .derive = service_derive,
     },
     {
@@ -523,7 +515,7 @@ const struct restore_table restore_tables[] = {
         .schema = &catalog_check_schema,
         .indexes = {"checks"},
         .valid = check_valid,
-        .fits = check_fits,
+        .fault = check_fault,
         .adopt = check_adopt,
     },
     {
@@ -552,7 +544,7 @@ const struct restore_table restore_tables[] = {
         .table = STORE_QUERY,
         .secondary = STORE_QUERY_NAME,
         .valid = query_valid,
-        .fits = query_fits,
+        .fault = query_fault,
         .adapt = query_adapt,
         .derive = query_derive,
         .deleted = query_deleted,

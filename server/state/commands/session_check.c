@@ -22,14 +22,14 @@ struct followers {
     struct buffer list;
 };
 
-/* Appends the check to `list` if it names a session. Returns 0 or STORE_ENOMEM.
+/* Appends the check to `list` if it names a session.
  *
  * jansson must not read the definition. It reports a lack of memory as a syntax error, so one
  * server would ignore a check that the others update. */
-static int followers_add(struct buffer *list, const struct catalog_check *check)
+static void followers_add(struct buffer *list, const struct catalog_check *check)
 {
     if (!session_check_is(check)) {
-        return 0;
+        return;
     }
     const struct slice named = patroni_json_get_last(check->definition, "SessionName");
 
@@ -38,76 +38,65 @@ static int followers_add(struct buffer *list, const struct catalog_check *check)
         buffer_put_string(list, check->id);
         buffer_put_string(list, named);
     }
-    return list->failed ? STORE_ENOMEM : 0;
 }
 
 /* Lists the checks of `node`, unless they are listed already. */
-static int followers_load(struct followers *followers, struct slice node)
+static void followers_load(struct followers *followers, struct slice node)
 {
     struct catalog_scan scan;
     struct catalog_check check;
 
     if (slice_equal_nocase(buffer_slice(&followers->node), node)) {
-        return 0;
+        return;
     }
     buffer_clear(&followers->list);
     buffer_clear(&followers->node);
     buffer_append_slice(&followers->node, node);
-    int rc =
-        followers->node.failed ? STORE_ENOMEM : catalog_checks_begin(&scan, followers->txn, node);
-
-    if (rc != 0) {
-        return rc;
-    }
-    while (rc == 0 && (rc = catalog_checks_next(&scan, &check)) == 0) {
-        rc = followers_add(&followers->list, &check);
+    catalog_checks_begin(&scan, followers->txn, node);
+    while (catalog_checks_next(&scan, &check)) {
+        followers_add(&followers->list, &check);
     }
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
+    store_require_memory(followers->txn, !followers->node.failed && !followers->list.failed);
 }
 
 /* Formats the output of the checks that follow a session. Consul includes the session's ID. With
  * ACLs it is left out, because many clients that may read a check may not read the session. */
-static int format_output(struct store_txn *txn, const struct session *session, bool valid,
-                         char *output, size_t size)
+static void format_output(struct store_txn *txn, const struct session *session, bool valid,
+                          char *output, size_t size)
 {
     const char *state = valid ? "in force" : "is invalid";
+    const bool has_acls = store_table_count(txn, STORE_ACL) > 0;
     char id[UUID_TEXT_BYTES + 1];
-    uint64_t acl_records = 0;
-    const int rc = store_table_count(txn, STORE_ACL, &acl_records);
 
     uuid_format(&session->id, id);
-    (void)snprintf(output, size, "Session '%s' %s", acl_records > 0 ? "<hidden>" : id, state);
-    return rc;
+    (void)snprintf(output, size, "Session '%s' %s", has_acls ? "<hidden>" : id, state);
 }
 
 /* Sets the status and output of the stored check `id`. `*check` then borrows from `copy`. */
-static int follower_write(struct catalog_change *change, struct slice node, struct slice id,
-                          bool valid, const char *output, struct buffer *copy,
-                          struct catalog_check *check)
+static void follower_write(struct catalog_change *change, struct slice node, struct slice id,
+                           bool valid, const char *output, struct buffer *copy,
+                           struct catalog_check *check)
 {
-    const int rc = catalog_check_get(change->txn, node, id, check);
+    struct store_txn *txn = change->txn;
 
-    if (rc != 0) {
-        if (rc == STORE_ENOTFOUND) {
-            return STORE_ECORRUPT;
-        }
-        return rc;
+    if (!store_require(txn, catalog_check_find(txn, node, id, check))) {
+        return;
     }
     /* Copy the check, because the first write invalidates slices read from the store. */
     buffer_clear(copy);
     catalog_check_encode(copy, check);
-    if (copy->failed || !catalog_check_decode(buffer_slice(copy), check)) {
-        return STORE_ENOMEM;
+    if (!store_require(txn, catalog_check_decode(store_bytes(txn, copy), check))) {
+        return;
     }
     check->status = slice_from_text(valid ? "passing" : "critical");
     check->output = slice_from_text(output);
-    return catalog_write_check(change, check);
+    catalog_write_check(change, check);
 }
 
 /* Updates the checks that follow `session`, which has been created (`valid`) or has ended. Only the
  * session's ID, name and node are read, and all before another session ends. */
-static int followers_update(struct followers *followers, const struct session *session, bool valid)
+static void followers_update(struct followers *followers, const struct session *session, bool valid)
 {
     char output[UUID_TEXT_BYTES + sizeof("Session '' is invalid")];
     struct catalog_change change;
@@ -115,35 +104,33 @@ static int followers_update(struct followers *followers, const struct session *s
     struct buffer copy = {0};
 
     if (session->name.size == 0 || session->node.size == 0) {
-        return 0;
+        return;
     }
-    int rc = followers_load(followers, session->node);
-
-    if (rc != 0 || followers->list.size == 0) {
-        return rc;
+    followers_load(followers, session->node);
+    if (followers->list.size == 0) {
+        return;
     }
-    rc = format_output(followers->txn, session, valid, output, sizeof(output));
+    format_output(followers->txn, session, valid, output, sizeof(output));
     catalog_change_init(&change, followers->txn, followers->index, followers->stamp,
                         followers->ended);
     /* The service's tags may have grown since the check was registered, so do not copy them. */
     change.keep_tags = true;
     for (struct reader it = reader_from(buffer_slice(&followers->list));
-         rc == 0 && !reader_done(&it);) {
+         store_ok(followers->txn) && !reader_done(&it);) {
         const size_t at = (size_t)(it.at - followers->list.data);
         const bool updated = reader_u8(&it) != 0;
         const struct slice check_id = reader_string(&it);
 
         if (patroni_json_equals(reader_string(&it), session->name) && !updated) {
             followers->list.data[at] = 1;
-            rc = follower_write(&change, session->node, check_id, valid, output, &copy, &check);
+            follower_write(&change, session->node, check_id, valid, output, &copy, &check);
         }
     }
-    if (rc == 0 && check.node.size > 0) {
-        rc = catalog_change_finish(&change, check.node);
+    if (store_ok(followers->txn) && check.node.size > 0) {
+        catalog_change_finish(&change, check.node);
     }
     catalog_change_deinit(&change);
     buffer_deinit(&copy);
-    return rc;
 }
 
 static void followers_deinit(struct followers *followers)
@@ -152,25 +139,23 @@ static void followers_deinit(struct followers *followers)
     buffer_deinit(&followers->list);
 }
 
-int session_checks_created(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                           const struct session *session, struct buffer *ended)
+void session_checks_created(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                            const struct session *session, struct buffer *ended)
 {
     struct followers followers = {.txn = txn, .index = index, .stamp = stamp, .ended = ended};
-    const int rc = followers_update(&followers, session, true);
 
+    followers_update(&followers, session, true);
     followers_deinit(&followers);
-    return rc;
 }
 
-int session_checks_ended(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                         struct buffer *ended)
+void session_checks_ended(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                          struct buffer *ended)
 {
     struct followers followers = {.txn = txn, .index = index, .stamp = stamp, .ended = ended};
     const struct buffer *records = stamp.end_records;
-    int rc = 0;
 
     /* The buffer may grow and move during the loop, so the position is kept as an offset. */
-    for (size_t at = 0; rc == 0 && !records->failed && at < records->size;) {
+    for (size_t at = 0; store_require_memory(txn, !records->failed) && at < records->size;) {
         struct reader it = reader_from(slice_from(records->data + at, records->size - at));
         struct session session = {.id = reader_uuid(&it)};
 
@@ -179,8 +164,7 @@ int session_checks_ended(struct store_txn *txn, uint64_t index, struct session_s
         (void)reader_string(&it);
         assert(!it.failed); /* The session module has just written the record. */
         at = (size_t)(it.at - records->data);
-        rc = followers_update(&followers, &session, false);
+        followers_update(&followers, &session, false);
     }
     followers_deinit(&followers);
-    return rc == 0 && records->failed ? STORE_ENOMEM : rc;
 }

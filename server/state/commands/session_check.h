@@ -14,13 +14,13 @@
 enum { SESSION_CHECKS_PER_NODE_MAX = 64 };
 
 /* Makes the checks passing that follow `session`, which has just been created. `ended` is as for
- * catalog_register. Returns 0 or a store error. */
-int session_checks_created(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                           const struct session *session, struct buffer *ended);
+ * catalog_register. */
+void session_checks_created(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                            const struct session *session, struct buffer *ended);
 /* Makes the checks critical that follow the sessions in stamp.end_records. That invalidates the
  * sessions which depend on those checks. They are appended to `ended`, as by catalog_register, and
- * are handled in the same call. Returns 0 or a store error. */
-int session_checks_ended(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                         struct buffer *ended);
+ * are handled in the same call. */
+void session_checks_ended(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                          struct buffer *ended);
 
 #endif

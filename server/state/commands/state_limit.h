@@ -49,15 +49,14 @@ struct state_size {
      * already larger than that when the limit was set. */
     uint64_t reserve_from_bytes;
 };
-/* Gets the size of the state and its limit. Returns 0 or a store error. */
-int state_size_get(struct store_txn *txn, struct state_size *out);
+/* Returns the size of the state and its limit. */
+struct state_size state_size_get(struct store_txn *txn);
 /* Returns the size in bytes above which ordinary writes are refused. */
 uint64_t state_reserve_start(uint64_t limit_bytes);
-/* Stores the limit, which must not be 0. The first call reads the whole state. Returns 0 or a store
- * error. */
-int state_limit_set(struct store_txn *txn, uint64_t limit_bytes);
-/* Moves the reserve to the current size, if that is higher. Returns 0 or a store error. */
-int state_reserve_renew(struct store_txn *txn);
+/* Stores the limit, which must not be 0. The first call reads the whole state. */
+void state_limit_set(struct store_txn *txn, uint64_t limit_bytes);
+/* Moves the reserve to the current size, if that is higher. */
+void state_reserve_renew(struct store_txn *txn);
 
 /* The state before a command, for deciding whether the command fits. */
 struct state_growth {
@@ -67,12 +66,11 @@ struct state_growth {
     uint64_t records; /* The number of catalog and ACL records. */
 };
 struct command;
-/* Measures the state before the valid `command` is applied. `out` borrows `command`. Returns 0 or a
- * store error. */
-int state_growth_begin(struct state_growth *out, struct store_txn *txn, struct slice command);
-/* Sets `*fits` to whether the command, which has just been applied, may stay. The caller must roll
- * it back otherwise. Call it only if growth->near_limit is set. Returns 0 or a store error. */
-int state_growth_fits(const struct state_growth *growth, struct store_txn *txn,
-                      const struct command *command, bool *fits);
+/* Measures the state before the valid `command` is applied. The result borrows `command`. */
+struct state_growth state_growth_begin(struct store_txn *txn, struct slice command);
+/* Returns true if the command, which has just been applied, may stay. The caller must roll it back
+ * otherwise. Call it only if growth->near_limit is set. */
+bool state_growth_fits(const struct state_growth *growth, struct store_txn *txn,
+                       const struct command *command);
 
 #endif

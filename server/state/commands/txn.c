@@ -6,19 +6,21 @@
 
 #include "server/state/commands/command.h"
 
-static int txn_op_verify(struct txn_run_state *run, const struct txn_op *op)
+static void txn_op_verify(struct txn_run_state *run, const struct txn_op *op)
 {
     switch (op->kind) {
     case TXN_KV:
-        return txn_kv_verify(run, op);
+        txn_kv_verify(run, op);
+        break;
     case TXN_NODE:
-        return txn_node_verify(run, op);
+        txn_node_verify(run, op);
+        break;
     case TXN_SERVICE:
-        return txn_service_verify(run, op);
+        txn_service_verify(run, op);
+        break;
     case TXN_CHECK:
         break;
     }
-    return 0;
 }
 
 static bool txn_op_checks(const struct txn_op *op)
@@ -52,85 +54,76 @@ bool txn_may_need_undo(struct slice ops)
     return false;
 }
 
-static int txn_op_run(struct txn_run_state *run, const struct txn_op *op)
+static void txn_op_run(struct txn_run_state *run, const struct txn_op *op)
 {
     /* After a failed check, such a write would add no error, and nothing would undo it. */
     if (run->failed && txn_op_is_unconditional(op) && !txn_may_need_undo(run->ops)) {
-        return 0;
+        return;
     }
     switch (op->kind) {
     case TXN_KV:
-        return txn_kv_run(run, op);
+        txn_kv_run(run, op);
+        break;
     case TXN_NODE:
-        return txn_node_run(run, op);
+        txn_node_run(run, op);
+        break;
     case TXN_SERVICE:
-        return txn_service_run(run, op);
+        txn_service_run(run, op);
+        break;
     case TXN_CHECK:
-        return txn_check_run(run, op);
+        txn_check_run(run, op);
+        break;
     }
-    assert(false); /* Decoding rejects any other kind. */
-    return STORE_ECORRUPT;
 }
 
-/* Fails a writing transaction whose results have become too large. Every
- * server builds them, and each operation can return a large record. */
-static int txn_limit_results(struct txn_run_state *run, bool *stop)
-{
-    *stop = run->txn->write && run->results.size > TXN_RESPONSE_BYTES_MAX;
-    return *stop && !run->failed ? txn_refuse_text(run, "Result too large") : 0;
-}
-
-static int txn_run_pass(struct txn_run_state *run,
-                        int (*each)(struct txn_run_state *run, const struct txn_op *op))
+static void txn_run_pass(struct txn_run_state *run,
+                         void (*each)(struct txn_run_state *run, const struct txn_op *op))
 {
     struct reader it = reader_from(run->ops);
     struct txn_op op;
 
     for (run->op = 0; txn_op_next(&it, &op); run->op++) {
         assert(run->txn->write || !txn_verb_writes(op.kind, op.verb));
-        bool stop = false;
-        int rc = each(run, &op);
-
-        if (rc != 0 || (rc = txn_limit_results(run, &stop)) != 0 || stop) {
-            return rc;
+        each(run, &op);
+        /* Every server builds the results of a writing transaction, and each operation can return a
+         * large record. */
+        if (run->txn->write && run->results.size > TXN_RESPONSE_BYTES_MAX) {
+            if (!run->failed) {
+                txn_refuse_text(run, "Result too large");
+            }
+            return;
         }
     }
     assert(reader_done(&it)); /* txn_decode has validated the operations. */
-    return 0;
 }
 
-static int txn_run_both(struct txn_run_state *run, struct buffer *response, bool *ok)
+static bool txn_run_both(struct txn_run_state *run, struct buffer *response)
 {
-    int rc = txn_run_pass(run, txn_op_verify);
-
-    if (rc == 0 && !run->failed) {
-        rc = txn_run_pass(run, txn_op_run);
+    txn_run_pass(run, txn_op_verify);
+    if (!run->failed) {
+        txn_run_pass(run, txn_op_run);
     }
-    if (rc == 0 && (run->results.failed || run->errors.failed)) {
-        rc = STORE_ENOMEM;
-    }
-    if (rc == 0) {
-        *ok = !run->failed;
-        buffer_put_u8(response, run->failed ? 0 : 1);
-        buffer_append_slice(response, buffer_slice(run->failed ? &run->errors : &run->results));
-    }
+    buffer_put_u8(response, run->failed ? 0 : 1);
+    buffer_append_slice(response, buffer_slice(run->failed ? &run->errors : &run->results));
+    store_require_memory(run->txn,
+                         !run->results.failed && !run->errors.failed && !response->failed);
     buffer_deinit(&run->results);
     buffer_deinit(&run->errors);
-    return rc;
+    return !run->failed;
 }
 
-int txn_run(struct store_txn *txn, uint64_t index, struct session_stamp stamp, struct slice ops,
-            struct buffer *ended, struct buffer *response, bool *ok)
+bool txn_run(struct store_txn *txn, uint64_t index, struct session_stamp stamp, struct slice ops,
+             struct buffer *ended, struct buffer *response)
 {
     struct txn_run_state run = {
         .txn = txn, .ops = ops, .index = index, .stamp = stamp, .ended = ended};
 
-    return txn_run_both(&run, response, ok);
+    return txn_run_both(&run, response);
 }
 
-int txn_run_dry(struct store_txn *txn, struct slice ops, struct buffer *response, bool *ok)
+bool txn_run_dry(struct store_txn *txn, struct slice ops, struct buffer *response)
 {
     struct txn_run_state run = {.txn = txn, .ops = ops, .dry = true};
 
-    return txn_run_both(&run, response, ok);
+    return txn_run_both(&run, response);
 }

@@ -114,20 +114,20 @@ bool txn_may_need_undo(struct slice ops);
  * effects of the earlier ones. As in Consul, a first pass checks each operation on its own (key
  * present, no lock-delay, well-formed IDs), and nothing runs unless all pass.
  *
- * If any operation is rejected, `*ok` is false, the response lists all errors, and the caller must
- * undo any writes with store_savepoint_rollback. Invalidated sessions are appended to `ended` (see
- * catalog_ended_next).
+ * If any operation is rejected, returns false. The response then lists all errors, and the caller
+ * must undo any writes with store_savepoint_rollback. Invalidated sessions are appended to `ended`
+ * (see catalog_ended_next).
  *
- * If any operation writes, `txn` must be a write transaction and `index` must be positive. Returns
- * 0 or a store error, after which the caller must abort the transaction. */
-int txn_run(struct store_txn *txn, uint64_t index, struct session_stamp stamp, struct slice ops,
-            struct buffer *ended, struct buffer *response, bool *ok);
+ * If any operation writes, `txn` must be a write transaction and `index` must be positive. `txn`
+ * fails if `response` runs out of memory. */
+bool txn_run(struct store_txn *txn, uint64_t index, struct session_stamp stamp, struct slice ops,
+             struct buffer *ended, struct buffer *response);
 /* Like txn_run for operations that only read, but skips get-tree and leaves out all values. It
  * finds every error in a time that does not depend on the size of the results. */
-int txn_run_dry(struct store_txn *txn, struct slice ops, struct buffer *response, bool *ok);
-/* Sets `*fit` to whether the get-tree operations would read at most TXN_WRITE_TREES_BYTES_MAX. If
- * not, appends a response with the error to `response`. Call it before proposing a transaction, and
- * never while applying one. Returns 0 or a store error. */
-int txn_trees_fit(struct store_txn *txn, struct slice ops, struct buffer *response, bool *fit);
+bool txn_run_dry(struct store_txn *txn, struct slice ops, struct buffer *response);
+/* Returns true if the get-tree operations would read at most TXN_WRITE_TREES_BYTES_MAX. Otherwise
+ * appends a response with the error to `response`. Call it before proposing a transaction, and
+ * never while applying one. */
+bool txn_trees_fit(struct store_txn *txn, struct slice ops, struct buffer *response);
 
 #endif

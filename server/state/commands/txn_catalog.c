@@ -20,23 +20,22 @@ static const char *txn_register_fault(const char *text)
     return text;
 }
 
-/* Applies a registration. If it is rejected, records the error and sets *registered to false. */
-static int txn_register(struct txn_run_state *run, const struct catalog_registration *registration,
-                        bool *registered)
+/* Applies a registration. If it is rejected, records the error and returns false. */
+static bool txn_register(struct txn_run_state *run, const struct catalog_registration *registration)
 {
     struct errmsg err = {""};
-    const int rc =
-        catalog_register(run->txn, run->index, run->stamp, registration, run->ended, &err);
 
-    *registered = rc == 0;
-    return rc == CATALOG_EINVAL ? txn_refuse_text(run, txn_register_fault(err.text)) : rc;
+    if (catalog_register(run->txn, run->index, run->stamp, registration, run->ended, &err) != 0) {
+        txn_refuse_text(run, txn_register_fault(err.text));
+        return false;
+    }
+    return true;
 }
 
-static int txn_deregister(struct txn_run_state *run, struct slice node, struct slice service_id,
-                          struct slice check_id)
+static void txn_deregister(struct txn_run_state *run, struct slice node, struct slice service_id,
+                           struct slice check_id)
 {
-    return catalog_deregister(run->txn, run->index, run->stamp, node, service_id, check_id,
-                              run->ended);
+    catalog_deregister(run->txn, run->index, run->stamp, node, service_id, check_id, run->ended);
 }
 
 /* The node, service or check that a transaction operation refers to. */
@@ -65,7 +64,7 @@ static enum txn_step txn_refuse_step(struct txn_run_state *run, const struct txn
         phrases[count++] = (struct txn_phrase){" on node ", *target->node};
     }
     phrases[count++] = (struct txn_phrase){behind, TXN_NO_NAME};
-    (void)txn_refuse(run, phrases, count);
+    txn_refuse(run, phrases, count);
     return TXN_STEP_REFUSED;
 }
 
@@ -89,102 +88,92 @@ static enum txn_step txn_decide(struct txn_run_state *run, const struct txn_op *
         return same_index ? TXN_STEP_DELETE
                           : txn_refuse_step(run, target, "failed to delete ", ", index is stale");
     default: /* An unknown verb; decoding rejects KV-only verbs for these kinds. */
-        (void)TXN_REFUSE(run, {target->verb_unknown, op->verb_text});
+        TXN_REFUSE(run, {target->verb_unknown, op->verb_text});
         return TXN_STEP_REFUSED;
     }
 }
 
-int txn_node_verify(struct txn_run_state *run, const struct txn_op *op)
+void txn_node_verify(struct txn_run_state *run, const struct txn_op *op)
 {
     struct uuid id;
 
     if (op->verb == TXN_GET) {
-        return 0;
+        return;
     }
     if (op->node.name.size == 0) {
-        return txn_refuse_text(run, "Must provide node");
+        txn_refuse_text(run, "Must provide node");
+    } else if (op->node.id.size > 0 && op->node.id.size != UUID_TEXT_BYTES) {
+        txn_refuse_text(run, "Bad node ID: uuid string is wrong length");
+    } else if (op->node.id.size > 0 && !uuid_parse(op->node.id, &id)) {
+        txn_refuse_text(run, "Bad node ID: uuid is improperly formatted");
     }
-    if (op->node.id.size > 0 && op->node.id.size != UUID_TEXT_BYTES) {
-        return txn_refuse_text(run, "Bad node ID: uuid string is wrong length");
-    }
-    if (op->node.id.size > 0 && !uuid_parse(op->node.id, &id)) {
-        return txn_refuse_text(run, "Bad node ID: uuid is improperly formatted");
-    }
-    return 0;
 }
 
-static int txn_node_find(struct txn_run_state *run, const struct txn_op *op,
-                         struct catalog_node *node)
+static bool txn_node_find(struct txn_run_state *run, const struct txn_op *op,
+                          struct catalog_node *node)
 {
     if (op->verb == TXN_GET && op->node.id.size > 0) {
-        return catalog_node_get_by_id(run->txn, op->node.id, node);
+        return catalog_node_find_by_id(run->txn, op->node.id, node);
     }
-    return catalog_node_get(run->txn, op->node.name, node);
+    return catalog_node_find(run->txn, op->node.name, node);
 }
 
-static int txn_node_set(struct txn_run_state *run, const struct txn_op *op)
+static void txn_node_set(struct txn_run_state *run, const struct txn_op *op)
 {
     const struct catalog_registration registration = {.node = op->node, .address_optional = true};
     struct catalog_node node;
-    bool registered;
-    int rc = txn_register(run, &registration, &registered);
 
-    if (rc != 0 || !registered) {
-        return rc;
+    if (!txn_register(run, &registration)) {
+        return;
     }
-    rc = catalog_node_get(run->txn, op->node.name, &node);
-    if (rc != 0) {
-        return rc;
+    if (store_require(run->txn, catalog_node_find(run->txn, op->node.name, &node))) {
+        txn_result_put_node(run, &node);
     }
-    return txn_result_put_node(run, &node);
 }
 
-int txn_node_run(struct txn_run_state *run, const struct txn_op *op)
+void txn_node_run(struct txn_run_state *run, const struct txn_op *op)
 {
     struct catalog_node node = {0};
-    const int rc = txn_node_find(run, op, &node);
+    const bool found = txn_node_find(run, op, &node);
     const struct txn_target target = {
         .kind = "node ",
         .verb_unknown = "unknown Node verb ",
         .id = op->node.name,
-        .found = rc == 0,
+        .found = found,
         .modify_index = node.modify_index,
     };
 
-    if (rc != 0 && rc != STORE_ENOTFOUND) {
-        return rc;
-    }
     switch (txn_decide(run, op, &target)) {
     case TXN_STEP_GET:
-        return txn_result_put_node(run, &node);
+        txn_result_put_node(run, &node);
+        break;
     case TXN_STEP_SET:
-        return txn_node_set(run, op);
+        txn_node_set(run, op);
+        break;
     case TXN_STEP_DELETE:
-        return txn_deregister(run, op->node.name, SLICE_EMPTY, SLICE_EMPTY);
+        txn_deregister(run, op->node.name, SLICE_EMPTY, SLICE_EMPTY);
+        break;
     case TXN_STEP_REFUSED:
         break;
     }
-    return 0;
 }
 
-int txn_service_verify(struct txn_run_state *run, const struct txn_op *op)
+void txn_service_verify(struct txn_run_state *run, const struct txn_op *op)
 {
     const struct slice address = op->service.address;
 
     if (op->verb == TXN_GET) {
-        return 0;
+        return;
     }
     if (op->service.id.size > 0 && op->service.name.size == 0) {
-        return txn_refuse_text(run, "Must provide service name with ID");
+        txn_refuse_text(run, "Must provide service name with ID");
+    } else if (slice_equal(address, SLICE_LITERAL("0.0.0.0")) ||
+               slice_equal(address, SLICE_LITERAL("::"))) {
+        txn_refuse_text(run, "Invalid service address");
     }
-    if (slice_equal(address, SLICE_LITERAL("0.0.0.0")) ||
-        slice_equal(address, SLICE_LITERAL("::"))) {
-        return txn_refuse_text(run, "Invalid service address");
-    }
-    return 0;
 }
 
-static int txn_service_set(struct txn_run_state *run, const struct txn_op *op, struct slice id)
+static void txn_service_set(struct txn_run_state *run, const struct txn_op *op, struct slice id)
 {
     struct catalog_registration registration = {.node = {.name = op->service.node},
                                                 .skip_node_update = true,
@@ -192,151 +181,130 @@ static int txn_service_set(struct txn_run_state *run, const struct txn_op *op, s
                                                 .service = op->service};
     struct catalog_service service;
     struct catalog_node node;
-    bool registered;
-    int rc = catalog_node_get(run->txn, op->service.node, &node);
 
-    if (rc == STORE_ENOTFOUND) {
-        return txn_refuse_text(run, "Missing node registration");
-    }
-    if (rc != 0) {
-        return rc;
+    if (!catalog_node_find(run->txn, op->service.node, &node)) {
+        txn_refuse_text(run, "Missing node registration");
+        return;
     }
     registration.service.id = id;
-    rc = txn_register(run, &registration, &registered);
-    if (rc != 0 || !registered) {
-        return rc;
+    if (!txn_register(run, &registration)) {
+        return;
     }
-    rc = catalog_service_get(run->txn, op->service.node, id, &service);
-    if (rc != 0) {
-        return rc;
+    if (store_require(run->txn, catalog_service_find(run->txn, op->service.node, id, &service))) {
+        txn_result_put_service(run, &service);
     }
-    return txn_result_put_service(run, &service);
 }
 
-int txn_service_run(struct txn_run_state *run, const struct txn_op *op)
+void txn_service_run(struct txn_run_state *run, const struct txn_op *op)
 {
     const struct slice name = op->service.node;
     const struct slice id =
         op->verb != TXN_GET && op->service.id.size == 0 ? op->service.name : op->service.id;
     struct catalog_service service = {0};
-    const int rc = catalog_service_get(run->txn, name, id, &service);
+    const bool found = catalog_service_find(run->txn, name, id, &service);
     const struct txn_target target = {
         .kind = "service ",
         .verb_unknown = "unknown Service verb ",
         .id = id,
         .node = &name,
-        .found = rc == 0,
+        .found = found,
         .modify_index = service.modify_index,
     };
 
-    if (rc != 0 && rc != STORE_ENOTFOUND) {
-        return rc;
-    }
     switch (txn_decide(run, op, &target)) {
     case TXN_STEP_GET:
-        return txn_result_put_service(run, &service);
+        txn_result_put_service(run, &service);
+        break;
     case TXN_STEP_SET:
-        return txn_service_set(run, op, id);
+        txn_service_set(run, op, id);
+        break;
     case TXN_STEP_DELETE:
-        /* Do nothing for an empty service ID, because txn_deregister would then remove the whole
-         * node. */
-        return id.size == 0 ? 0 : txn_deregister(run, name, id, SLICE_EMPTY);
+        /* With an empty service ID, txn_deregister would remove the whole node. */
+        if (id.size > 0) {
+            txn_deregister(run, name, id, SLICE_EMPTY);
+        }
+        break;
     case TXN_STEP_REFUSED:
         break;
     }
-    return 0;
 }
 
-/* Validates the write of a health check. The error messages are those that Consul uses for
- * transactions, which differ from those of the catalog endpoint. If the write is rejected, returns
- * 0 and sets *fine to false. */
-static int txn_check_set_allowed(struct txn_run_state *run, const struct txn_op *op,
-                                 struct slice id, bool *fine)
+/* Returns the static error message for the write of a health check, or NULL if it is allowed. The
+ * messages are those that Consul uses for transactions, which differ from those of the catalog
+ * endpoint. */
+static const char *txn_check_fault(struct store_txn *txn, const struct catalog_check *check)
 {
     struct catalog_node node;
     struct catalog_service service;
-    int rc = catalog_node_get(run->txn, op->check.node, &node);
 
-    *fine = false;
-    if (rc == STORE_ENOTFOUND) {
-        return txn_refuse_text(run, "Missing node registration");
+    if (!catalog_node_find(txn, check->node, &node)) {
+        return "Missing node registration";
     }
-    if (rc == 0 && op->check.service_id.size > 0) {
-        rc = catalog_service_get(run->txn, op->check.node, op->check.service_id, &service);
-        if (rc == STORE_ENOTFOUND) {
-            return txn_refuse_text(run, "Missing service registration");
-        }
+    if (check->service_id.size > 0 &&
+        !catalog_service_find(txn, check->node, check->service_id, &service)) {
+        return "Missing service registration";
     }
-    if (rc == 0 && id.size == 0) {
-        return txn_refuse_text(run, "failed inserting check: object missing primary index");
+    if (check->id.size == 0) {
+        return "failed inserting check: object missing primary index";
     }
-    *fine = rc == 0;
-    return rc;
+    return NULL;
 }
 
-static int txn_check_set(struct txn_run_state *run, const struct txn_op *op, struct slice id)
+static void txn_check_set(struct txn_run_state *run, const struct txn_op *op, struct slice id)
 {
+    struct catalog_registration registration = {
+        .node = {.name = op->check.node}, .skip_node_update = true, .check_count = 1};
     struct catalog_check check = op->check;
     struct buffer record = {0};
-    bool registered = false;
-    bool fine;
-    int rc = txn_check_set_allowed(run, op, id, &fine);
 
-    if (rc != 0 || !fine) {
-        return rc;
-    }
     check.id = id;
+    const char *fault = txn_check_fault(run->txn, &check);
+
+    if (fault != NULL) {
+        txn_refuse_text(run, fault);
+        return;
+    }
     txn_put_record(&record, &catalog_check_schema, &check);
-    if (record.failed) {
-        buffer_deinit(&record);
-        return STORE_ENOMEM;
-    }
-    const struct catalog_registration registration = {.node = {.name = op->check.node},
-                                                      .skip_node_update = true,
-                                                      .check_count = 1,
-                                                      .checks = buffer_slice(&record)};
-    rc = txn_register(run, &registration, &registered);
+    registration.checks = store_bytes(run->txn, &record);
+    const bool registered = store_ok(run->txn) && txn_register(run, &registration);
+
     buffer_deinit(&record);
-    if (rc != 0 || !registered) {
-        return rc;
+    if (registered &&
+        store_require(run->txn, catalog_check_find(run->txn, op->check.node, id, &check))) {
+        txn_result_put_check(run, &check);
     }
-    rc = catalog_check_get(run->txn, op->check.node, id, &check);
-    if (rc != 0) {
-        return rc;
-    }
-    return txn_result_put_check(run, &check);
 }
 
-int txn_check_run(struct txn_run_state *run, const struct txn_op *op)
+void txn_check_run(struct txn_run_state *run, const struct txn_op *op)
 {
     const struct slice name = op->check.node;
     const struct slice id =
         op->verb != TXN_GET && op->check.id.size == 0 ? op->check.name : op->check.id;
     struct catalog_check check = {0};
-    const int rc = catalog_check_get(run->txn, name, id, &check);
+    const bool found = catalog_check_find(run->txn, name, id, &check);
     const struct txn_target target = {
         .kind = "check ",
         .verb_unknown = "unknown Check verb ",
         .id = id,
         .node = &name,
-        .found = rc == 0,
+        .found = found,
         .modify_index = check.modify_index,
     };
 
-    if (rc != 0 && rc != STORE_ENOTFOUND) {
-        return rc;
-    }
     switch (txn_decide(run, op, &target)) {
     case TXN_STEP_GET:
-        return txn_result_put_check(run, &check);
+        txn_result_put_check(run, &check);
+        break;
     case TXN_STEP_SET:
-        return txn_check_set(run, op, id);
+        txn_check_set(run, op, id);
+        break;
     case TXN_STEP_DELETE:
-        /* Do nothing for an empty check ID, because txn_deregister would then remove the whole
-         * node. */
-        return id.size == 0 ? 0 : txn_deregister(run, name, SLICE_EMPTY, id);
+        /* With an empty check ID, txn_deregister would remove the whole node. */
+        if (id.size > 0) {
+            txn_deregister(run, name, SLICE_EMPTY, id);
+        }
+        break;
     case TXN_STEP_REFUSED:
         break;
     }
-    return 0;
 }

@@ -29,37 +29,35 @@ struct txn_phrase {
 };
 #define TXN_NO_NAME ((struct slice){NULL, 0})
 
-/* These functions record an error for the current operation. They always return 0, so that an
- * operation can return their result directly. The caller of txn_run undoes the earlier
- * operations. */
-int txn_refuse(struct txn_run_state *run, const struct txn_phrase *phrases, size_t count);
-int txn_refuse_slice(struct txn_run_state *run, struct slice text);
-int txn_refuse_text(struct txn_run_state *run, const char *text);
+/* These functions record an error for the current operation. The caller of txn_run undoes the
+ * earlier operations. */
+void txn_refuse(struct txn_run_state *run, const struct txn_phrase *phrases, size_t count);
+void txn_refuse_slice(struct txn_run_state *run, struct slice text);
+void txn_refuse_text(struct txn_run_state *run, const char *text);
 #define TXN_REFUSE(run, ...)                                                                       \
     txn_refuse((run), (const struct txn_phrase[]){__VA_ARGS__},                                    \
                sizeof((const struct txn_phrase[]){__VA_ARGS__}) / sizeof(struct txn_phrase))
 
-/* These functions append a result for the current operation. They always return 0, and set
- * run->results.failed if memory runs out. */
-int txn_result_put_entry(struct txn_run_state *run, const struct kv_entry *entry, bool with_value);
-int txn_result_put_node(struct txn_run_state *run, const struct catalog_node *node);
-int txn_result_put_service(struct txn_run_state *run, const struct catalog_service *service);
-int txn_result_put_check(struct txn_run_state *run, const struct catalog_check *check);
+/* These functions append a result for the current operation. They set run->results.failed if memory
+ * runs out. */
+void txn_result_put_entry(struct txn_run_state *run, const struct kv_entry *entry, bool with_value);
+void txn_result_put_node(struct txn_run_state *run, const struct catalog_node *node);
+void txn_result_put_service(struct txn_run_state *run, const struct catalog_service *service);
+void txn_result_put_check(struct txn_run_state *run, const struct catalog_check *check);
 
 /* Appends a node, service or check as a string. Sets `out->failed` if memory runs out. */
 void txn_put_record(struct buffer *out, const struct catalog_schema *schema, const void *record);
 
 /* These functions perform the validation that Consul does before it appends an operation to its
- * log. They return 0 or a store error. Rejecting the operation also returns 0. */
-int txn_kv_verify(struct txn_run_state *run, const struct txn_op *op);
-int txn_node_verify(struct txn_run_state *run, const struct txn_op *op);
-int txn_service_verify(struct txn_run_state *run, const struct txn_op *op);
+ * log. */
+void txn_kv_verify(struct txn_run_state *run, const struct txn_op *op);
+void txn_node_verify(struct txn_run_state *run, const struct txn_op *op);
+void txn_service_verify(struct txn_run_state *run, const struct txn_op *op);
 
-/* These functions execute an operation. They return 0 or a store error. Rejecting the operation
- * also returns 0. */
-int txn_kv_run(struct txn_run_state *run, const struct txn_op *op);
-int txn_node_run(struct txn_run_state *run, const struct txn_op *op);
-int txn_service_run(struct txn_run_state *run, const struct txn_op *op);
-int txn_check_run(struct txn_run_state *run, const struct txn_op *op);
+/* These functions execute an operation, or reject it. */
+void txn_kv_run(struct txn_run_state *run, const struct txn_op *op);
+void txn_node_run(struct txn_run_state *run, const struct txn_op *op);
+void txn_service_run(struct txn_run_state *run, const struct txn_op *op);
+void txn_check_run(struct txn_run_state *run, const struct txn_op *op);
 
 #endif

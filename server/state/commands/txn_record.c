@@ -159,7 +159,7 @@ bool txn_decode(struct slice ops, uint32_t *count)
 
 /* --- errors --- */
 
-int txn_refuse(struct txn_run_state *run, const struct txn_phrase *phrases, size_t count)
+void txn_refuse(struct txn_run_state *run, const struct txn_phrase *phrases, size_t count)
 {
     uint8_t part_count = 0;
 
@@ -177,19 +177,17 @@ int txn_refuse(struct txn_run_state *run, const struct txn_phrase *phrases, size
         }
     }
     run->failed = true;
-    return 0;
 }
 
-int txn_refuse_slice(struct txn_run_state *run, struct slice text)
+void txn_refuse_slice(struct txn_run_state *run, struct slice text)
 {
     txn_error_put(&run->errors, run->op, text);
     run->failed = true;
-    return 0;
 }
 
-int txn_refuse_text(struct txn_run_state *run, const char *text)
+void txn_refuse_text(struct txn_run_state *run, const char *text)
 {
-    return txn_refuse_slice(run, slice_from_text(text));
+    txn_refuse_slice(run, slice_from_text(text));
 }
 
 void txn_error_put(struct buffer *response, uint32_t op, struct slice text)
@@ -219,7 +217,7 @@ bool txn_error_part(struct reader *it, enum txn_part *part, struct slice *text)
 
 /* --- results --- */
 
-int txn_result_put_entry(struct txn_run_state *run, const struct kv_entry *entry, bool with_value)
+void txn_result_put_entry(struct txn_run_state *run, const struct kv_entry *entry, bool with_value)
 {
     buffer_put_u8(&run->results, TXN_KV);
     buffer_put_u64(&run->results, entry->flags);
@@ -229,28 +227,24 @@ int txn_result_put_entry(struct txn_run_state *run, const struct kv_entry *entry
     buffer_append(&run->results, entry->session.bytes, UUID_BYTES);
     buffer_put_string(&run->results, entry->key);
     buffer_put_string(&run->results, with_value ? entry->value : SLICE_EMPTY);
-    return 0;
 }
 
-int txn_result_put_node(struct txn_run_state *run, const struct catalog_node *node)
+void txn_result_put_node(struct txn_run_state *run, const struct catalog_node *node)
 {
     buffer_put_u8(&run->results, TXN_NODE);
     txn_put_record(&run->results, &catalog_node_schema, node);
-    return 0;
 }
 
-int txn_result_put_service(struct txn_run_state *run, const struct catalog_service *service)
+void txn_result_put_service(struct txn_run_state *run, const struct catalog_service *service)
 {
     buffer_put_u8(&run->results, TXN_SERVICE);
     txn_put_record(&run->results, &catalog_service_schema, service);
-    return 0;
 }
 
-int txn_result_put_check(struct txn_run_state *run, const struct catalog_check *check)
+void txn_result_put_check(struct txn_run_state *run, const struct catalog_check *check)
 {
     buffer_put_u8(&run->results, TXN_CHECK);
     txn_put_record(&run->results, &catalog_check_schema, check);
-    return 0;
 }
 
 bool txn_result_next(struct reader *it, struct txn_result *out)

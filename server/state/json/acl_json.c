@@ -494,7 +494,7 @@ static void put_pairs(struct buffer *out, struct store_txn *txn, const char *mem
 
     json_member_open(out, member, '[');
     while (strings_next(&it, &first) && strings_next(&it, &target.name)) {
-        if (linked != 0 && txn != NULL && acl_get(txn, linked, first, &target) != STORE_OK) {
+        if (linked != 0 && txn != NULL && !acl_find_by_id(txn, linked, first, &target)) {
             continue;
         }
         json_open(out, '{');

@@ -60,41 +60,36 @@ struct slice patroni_key(struct patroni_key *key, struct slice prefix, struct sl
     return slice_from(key->text, size);
 }
 
-int patroni_get(struct store_txn *txn, struct slice prefix, struct slice suffix, struct slice name,
-                struct kv_entry *out)
+bool patroni_find(struct store_txn *txn, struct slice prefix, struct slice suffix,
+                  struct slice name, struct kv_entry *out)
 {
     struct patroni_key bytes;
     const struct slice key = patroni_key(&bytes, prefix, suffix, name);
-    const int rc = key.size > 0 ? kv_get(txn, key, out) : STORE_ENOTFOUND;
+    const bool found = key.size > 0 && kv_find(txn, key, out);
 
     out->key = SLICE_EMPTY;
-    return rc;
+    return found;
 }
 
-int patroni_locked_get(struct store_txn *txn, struct slice key, struct slice *value,
-                       struct session *session)
+bool patroni_locked_find(struct store_txn *txn, struct slice key, struct slice *value,
+                         struct session *session)
 {
     struct kv_entry entry;
-    const int rc = kv_get(txn, key, &entry);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (uuid_is_zero(&entry.session)) {
-        return STORE_ENOTFOUND;
+    if (!kv_find(txn, key, &entry) || uuid_is_zero(&entry.session)) {
+        return false;
     }
     *value = entry.value;
-    return session_get(txn, &entry.session, session);
+    return session_find(txn, &entry.session, session);
 }
 
-int patroni_lock_get(struct store_txn *txn, struct slice leader_key, struct patroni_lock *out)
+bool patroni_lock_find(struct store_txn *txn, struct slice leader_key, struct patroni_lock *out)
 {
     struct patroni_lock lock = {.scope = SLICE_EMPTY};
     struct slice prefix, scope;
-    const int rc = patroni_locked_get(txn, leader_key, &lock.holder, &lock.session);
 
-    if (rc != STORE_OK) {
-        return rc;
+    if (!patroni_locked_find(txn, leader_key, &lock.holder, &lock.session)) {
+        return false;
     }
     if (patroni_leader_key(leader_key, &prefix) &&
         patroni_session_matches(lock.session.name, prefix, lock.holder, &scope)) {
@@ -102,69 +97,57 @@ int patroni_lock_get(struct store_txn *txn, struct slice leader_key, struct patr
         lock.scope = scope;
     }
     *out = lock;
-    return STORE_OK;
+    return true;
 }
 
-int patroni_member_get(struct store_txn *txn, struct slice prefix, struct slice member,
-                       struct patroni_member *out)
+bool patroni_member_find(struct store_txn *txn, struct slice prefix, struct slice member,
+                         struct patroni_member *out)
 {
     struct patroni_key bytes;
     struct session session;
     struct slice value, scope;
     const struct slice key = patroni_key(&bytes, prefix, PATRONI_MEMBERS, member);
 
-    if (key.size == 0) {
-        return STORE_ENOTFOUND;
-    }
-    const int rc = patroni_locked_get(txn, key, &value, &session);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (!patroni_session_matches(session.name, prefix, member, &scope)) {
-        return STORE_ENOTFOUND;
+    if (key.size == 0 || !patroni_locked_find(txn, key, &value, &session) ||
+        !patroni_session_matches(session.name, prefix, member, &scope)) {
+        return false;
     }
     *out = (struct patroni_member){.value = value, .node = session.node};
-    return STORE_OK;
+    return true;
 }
 
-/* Sets `*paused` if `key` is the key of a running member, and either that key or the cluster's
- * configuration says so. The member's own view matters if the cluster has just been resumed. */
-static int member_is_paused(struct store_txn *txn, struct slice key, bool *paused)
+/* Returns true if `key` is the key of a running member, and either that key or the cluster's
+ * configuration says that it is paused. The member's own view matters if the cluster has just been
+ * resumed. */
+static bool member_is_paused(struct store_txn *txn, struct slice key)
 {
     struct slice prefix = SLICE_EMPTY, name;
     struct patroni_member member;
     struct kv_entry config;
-    int rc = STORE_ENOTFOUND;
 
-    while (rc == STORE_ENOTFOUND && key.size <= PRIMARY_KEY_BYTES_MAX &&
-           patroni_member_key_next(key, &prefix, &name)) {
-        rc = patroni_member_get(txn, prefix, name, &member);
+    while (key.size <= PRIMARY_KEY_BYTES_MAX && patroni_member_key_next(key, &prefix, &name)) {
+        if (patroni_member_find(txn, prefix, name, &member)) {
+            const bool configured = patroni_find(txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config);
+
+            return patroni_is_paused(member.value) ||
+                   (configured && patroni_is_paused(config.value));
+        }
     }
-    if (rc == STORE_OK) {
-        rc = patroni_get(txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config);
-        *paused |=
-            patroni_is_paused(member.value) || (rc == STORE_OK && patroni_is_paused(config.value));
-    }
-    return store_ignore_missing(rc);
+    return false;
 }
 
-int patroni_session_is_paused(struct store_txn *txn, const struct uuid *session, bool *paused)
+bool patroni_session_is_paused(struct store_txn *txn, const struct uuid *session)
 {
+    const struct slice id = slice_from((const char *)session->bytes, UUID_BYTES);
     struct store_scan scan;
     struct slice key, value;
-    const struct slice id = slice_from((const char *)session->bytes, UUID_BYTES);
-    int rc = store_scan_begin(&scan, txn, STORE_SESSION_KEY, id);
+    bool paused = false;
 
-    *paused = false;
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    for (int i = 0; i < SESSION_KEYS_MAX && rc == STORE_OK &&
-                    (rc = store_scan_next(&scan, &key, &value)) == STORE_OK;
-         i++) {
-        rc = slice_take_prefix(&key, id) ? member_is_paused(txn, key, paused) : STORE_ECORRUPT;
+    store_scan_begin(&scan, txn, STORE_SESSION_KEY, id);
+    for (int i = 0; i < SESSION_KEYS_MAX && store_scan_next(&scan, &key, &value); i++) {
+        store_require(txn, slice_take_prefix(&key, id));
+        paused |= member_is_paused(txn, key);
     }
     store_scan_end(&scan);
-    return store_ignore_missing(rc);
+    return paused;
 }

@@ -1,8 +1,7 @@
 #ifndef SERVER_STATE_PATRONI_PATRONI_READ_H
 #define SERVER_STATE_PATRONI_PATRONI_READ_H
 
-/* Reads the keys of a Patroni cluster from the store. Functions that return int return an enum
- * store_error, and their results borrow from the transaction. */
+/* Reads the keys of a Patroni cluster from the store. The results borrow from the transaction. */
 
 #include "kv/catalog/primary.h"
 #include "kv/kv.h"
@@ -33,15 +32,15 @@ struct patroni_key {
 /* Joins the three texts in `key` and returns the result, or an empty slice if it does not fit. */
 struct slice patroni_key(struct patroni_key *key, struct slice prefix, struct slice suffix,
                          struct slice name);
-/* Reads the entry whose key consists of the three texts. `out->key` is left empty. Returns
- * STORE_ENOTFOUND if there is none, or if the key is too long to be Patroni's. */
-int patroni_get(struct store_txn *txn, struct slice prefix, struct slice suffix, struct slice name,
-                struct kv_entry *out);
+/* Reads the entry whose key consists of the three texts. `out->key` is left empty. Returns false
+ * if there is none, or if the key is too long to be Patroni's. */
+bool patroni_find(struct store_txn *txn, struct slice prefix, struct slice suffix,
+                  struct slice name, struct kv_entry *out);
 
-/* Reads the value of `key` and the session that holds it. Returns STORE_ENOTFOUND if the key is
- * missing or not locked. */
-int patroni_locked_get(struct store_txn *txn, struct slice key, struct slice *value,
-                       struct session *session);
+/* Reads the value of `key` and the session that holds it. Returns false if the key is missing or
+ * not locked. */
+bool patroni_locked_find(struct store_txn *txn, struct slice key, struct slice *value,
+                         struct session *session);
 
 /* A leader key that some session holds. */
 struct patroni_lock {
@@ -53,18 +52,19 @@ struct patroni_lock {
     struct slice scope; /* The cluster's name, or empty unless `own_session` is set. */
 };
 /* Reads the lock on `leader_key`. That may be any key, because service metadata can name any.
- * Returns STORE_ENOTFOUND if the key is missing or not locked. */
-int patroni_lock_get(struct store_txn *txn, struct slice leader_key, struct patroni_lock *out);
+ * Returns false, and leaves `*out` alone, if the key is missing or not locked. */
+bool patroni_lock_find(struct store_txn *txn, struct slice leader_key, struct patroni_lock *out);
 
 /* What a running member reports. */
 struct patroni_member {
     struct slice value; /* The JSON in its member key. */
     struct slice node;  /* The node of its session. */
 };
-/* Reads a member key. Returns STORE_ENOTFOUND unless the member's own session holds it. */
-int patroni_member_get(struct store_txn *txn, struct slice prefix, struct slice member,
-                       struct patroni_member *out);
-/* Sets `*paused` if the session belongs to a Patroni member whose cluster is paused. */
-int patroni_session_is_paused(struct store_txn *txn, const struct uuid *session, bool *paused);
+/* Reads a member key. Returns false, and leaves `*out` alone, unless the member's own session holds
+ * it. */
+bool patroni_member_find(struct store_txn *txn, struct slice prefix, struct slice member,
+                         struct patroni_member *out);
+/* Returns true if the session belongs to a Patroni member whose cluster is paused. */
+bool patroni_session_is_paused(struct store_txn *txn, const struct uuid *session);
 
 #endif

@@ -5,78 +5,110 @@
 #include "kv/util/macros.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/claim_record.h"
+#include "server/state/primary/primary_internal.h"
 #include "server/state/tables/feature_level.h"
 
 enum { COMPARED_MEMBERS_MAX = 64 }; /* The addresses of further member keys are not compared. */
 
-/* --- one member --- */
+/* --- reading a cluster --- */
 
 /* A Patroni cluster whose claims are being updated. `prefix` does not borrow from the store. */
 struct cluster {
     const struct primary_write *write;
+    struct store_txn *txn;
     enum feature_level level;
     struct slice prefix;
 };
 
 /* Begins the update of a cluster, whose prefix the caller sets. */
-static int cluster_begin(struct cluster *cluster, const struct primary_write *write)
+static struct cluster cluster_begin(const struct primary_write *write)
 {
-    *cluster = (struct cluster){.write = write, .prefix = SLICE_EMPTY};
-    return feature_level_get(write->txn, &cluster->level);
+    return (struct cluster){.write = write,
+                            .txn = write->txn,
+                            .level = feature_level_get(write->txn),
+                            .prefix = SLICE_EMPTY};
 }
 
-/* Begins a scan of the cluster's member keys. Returns STORE_ENOTFOUND if it cannot have any. */
-static int cluster_scan_members(const struct cluster *cluster, struct patroni_key *key,
-                                struct kv_scan *scan)
+/* Begins a scan of the cluster's member keys. Returns false, without a scan, if it cannot have
+ * any. */
+static bool cluster_scan_members(const struct cluster *cluster, struct patroni_key *key,
+                                 struct kv_scan *scan)
 {
     const struct slice members = patroni_key(key, cluster->prefix, PATRONI_MEMBERS, SLICE_EMPTY);
 
     if (members.size == 0) {
-        return STORE_ENOTFOUND;
+        return false;
     }
-    return kv_scan_begin(scan, cluster->write->txn, members);
+    kv_scan_begin(scan, cluster->txn, members);
+    return true;
 }
 
-/* Reads the claim of `member`, whose state is CLAIM_NONE if there is none. */
-static int member_get_claim(const struct cluster *cluster, struct slice member, struct claim *out)
+/* Begins a visit of the cluster's claims in one state, or of all clusters' if its prefix is empty.
+ * The visit borrows `key`. */
+static void cluster_visit_begin(const struct cluster *cluster, enum claim_state state,
+                                struct primary_key *key, struct store_visit *visit)
 {
-    static const enum claim_state states[] = {CLAIM_ACTIVE, CLAIM_FORMER, CLAIM_SILENT};
-    int rc = STORE_ENOTFOUND;
-
-    *out = (struct claim){.node = SLICE_EMPTY, .address = SLICE_EMPTY};
-    for (size_t i = 0; rc == STORE_ENOTFOUND && i < ARRAY_COUNT(states); i++) {
-        struct primary_key bytes;
-        struct slice value;
-        const struct slice key = claim_key(&bytes, states[i], cluster->prefix, member);
-
-        rc = store_get(cluster->write->txn, STORE_CLAIM, key, &value);
-        if (rc == STORE_OK && !claim_decode(key, value, out)) {
-            return STORE_ECORRUPT;
-        }
-    }
-    out->prefix = cluster->prefix;
-    out->member = member;
-    return store_ignore_missing(rc);
+    store_visit_begin(visit, cluster->txn, STORE_CLAIM,
+                      claim_key(key, state, cluster->prefix, SLICE_EMPTY));
 }
 
-/* Gets the member that holds the leader lock, which borrows from the store, or an empty slice. Any
- * session counts, because Patroni's members give way to any lock. */
-static int cluster_get_holder(const struct cluster *cluster, struct slice *holder)
+/* Reads the next claim, which does not borrow from the store. Returns false at the end. */
+static bool cluster_visit_next(const struct cluster *cluster, struct store_visit *visit,
+                               struct claim *out)
+{
+    struct slice key, value;
+
+    return store_visit_next(visit, &key, &value) &&
+           store_require(cluster->txn, claim_decode(key, value, out));
+}
+
+/* Returns the member that holds the leader lock, which borrows from the store, or an empty slice.
+ * Any session counts, because Patroni's members give way to any lock. */
+static struct slice cluster_holder(const struct cluster *cluster)
 {
     struct patroni_key key;
     struct patroni_lock lock;
     const struct slice leader_key = patroni_key(&key, cluster->prefix, PATRONI_LEADER, SLICE_EMPTY);
 
-    *holder = SLICE_EMPTY;
-    if (leader_key.size == 0) {
-        return STORE_OK;
+    if (leader_key.size > 0 && patroni_lock_find(cluster->txn, leader_key, &lock)) {
+        return lock.holder;
     }
-    const int rc = patroni_lock_get(cluster->write->txn, leader_key, &lock);
+    return SLICE_EMPTY;
+}
 
-    if (rc == STORE_OK) {
-        *holder = lock.holder;
+static bool cluster_is_standby(const struct cluster *cluster)
+{
+    struct kv_entry config;
+
+    return patroni_find(cluster->txn, cluster->prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) &&
+           patroni_is_standby_cluster(config.value);
+}
+
+/* Returns true if the cluster has one of the keys that outlast its members. Operators delete
+ * "initialize" alone during a major upgrade of PostgreSQL. */
+static bool cluster_has_lasting_key(const struct cluster *cluster)
+{
+    struct kv_entry entry;
+
+    return patroni_find(cluster->txn, cluster->prefix, PATRONI_INITIALIZE, SLICE_EMPTY, &entry) ||
+           patroni_find(cluster->txn, cluster->prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry);
+}
+
+/* --- one member --- */
+
+/* Returns the claim of `member`, whose state is CLAIM_NONE if there is none. */
+static struct claim member_claim(const struct cluster *cluster, struct slice member)
+{
+    static const enum claim_state states[] = {CLAIM_ACTIVE, CLAIM_FORMER, CLAIM_SILENT};
+    struct claim claim;
+
+    for (size_t i = 0; i < ARRAY_COUNT(states); i++) {
+        if (claim_find(cluster->txn, states[i], cluster->prefix, member, &claim)) {
+            return claim;
+        }
     }
-    return store_ignore_missing(rc);
+    return (struct claim){
+        .prefix = cluster->prefix, .member = member, .node = SLICE_EMPTY, .address = SLICE_EMPTY};
 }
 
 /* Records an event of a former primary in the journal and the log. Returns the time of the command,
@@ -92,13 +124,12 @@ static uint64_t member_announce(const struct cluster *cluster, enum journal_kind
                                            [JOURNAL_STATUS] = claim->member,
                                            [JOURNAL_DETAIL] = holder}};
 
-    journal_see(cluster->write->txn, &entry);
-    if (cluster->write->report != NULL) {
-        cluster->write->report(kind, &(struct primary_tie){.node = claim->node,
-                                                           .leader_key = leader_key,
-                                                           .member = claim->member,
-                                                           .holder = journal_cut(holder)});
-    }
+    journal_see(cluster->txn, &entry);
+    primary_log(cluster->write, kind,
+                &(struct primary_tie){.node = claim->node,
+                                      .leader_key = leader_key,
+                                      .member = claim->member,
+                                      .holder = journal_cut(holder)});
     return entry.time_ms;
 }
 
@@ -156,11 +187,11 @@ static bool claim_is_unchanged(const struct claim *old, const struct claim *clai
 }
 
 /* Stores `claim` in place of `old`, and reports what has become of a former primary. */
-static int member_store(const struct cluster *cluster, const struct claim *old, struct claim claim,
-                        struct slice holder)
+static void member_store(const struct cluster *cluster, const struct claim *old, struct claim claim,
+                         struct slice holder)
 {
     if (claim_is_unchanged(old, &claim)) {
-        return STORE_OK;
+        return;
     }
     if (claim.state == CLAIM_FORMER) {
         claim.since_ms = member_announce(cluster, JOURNAL_FORMER_SILENT, &claim, holder);
@@ -169,7 +200,18 @@ static int member_store(const struct cluster *cluster, const struct claim *old, 
     } else if (old->state == CLAIM_FORMER) {
         (void)member_announce(cluster, JOURNAL_FORMER_RETURNED, &claim, holder);
     }
-    return claim_replace(cluster->write->txn, old->state, &claim);
+    claim_replace(cluster->txn, old->state, &claim);
+}
+
+/* Ends a claim without its member's demotion. `successor` is the member that runs in its place, or
+ * is empty. */
+static void member_dismiss(const struct cluster *cluster, const struct claim *claim,
+                           struct slice successor)
+{
+    if (claim->state == CLAIM_FORMER) {
+        (void)member_announce(cluster, JOURNAL_FORMER_DISMISSED, claim, successor);
+    }
+    claim_delete(cluster->txn, claim);
 }
 
 /* Returns true if the PostgreSQL of another member runs in the place of a silent claim, as after a
@@ -182,94 +224,68 @@ static bool member_succeeds(const struct patroni_member *other, const struct cla
            patroni_member_runs(other->value);
 }
 
-/* Ends a claim that has just become silent, if the member already has a successor. */
-static int member_yield(const struct cluster *cluster, struct claim *claim)
+/* Returns true if member_succeeds is true for any of the cluster's members. */
+static bool member_has_successor(const struct cluster *cluster, const struct claim *claim)
 {
+    const size_t name_at = cluster->prefix.size + PATRONI_MEMBERS.size;
     struct patroni_key key;
     struct kv_scan scan;
     struct kv_entry entry;
     struct patroni_member other;
-    const size_t name_at = cluster->prefix.size + PATRONI_MEMBERS.size;
-    int rc = cluster_scan_members(cluster, &key, &scan);
+    bool found = false;
 
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
+    if (!cluster_scan_members(cluster, &key, &scan)) {
+        return false;
     }
-    for (int i = 0; rc == STORE_OK && i < COMPARED_MEMBERS_MAX &&
-                    (rc = kv_scan_next(&scan, &entry)) == STORE_OK;
-         i++) {
+    for (int i = 0; !found && i < COMPARED_MEMBERS_MAX && kv_scan_next(&scan, &entry); i++) {
         const struct slice name = slice_from(entry.key.data + name_at, entry.key.size - name_at);
 
-        rc = patroni_member_get(cluster->write->txn, cluster->prefix, name, &other);
-        if (rc == STORE_OK && member_succeeds(&other, claim)) {
-            claim->state = CLAIM_NONE;
-        }
-        rc = store_ignore_missing(rc);
+        found = patroni_member_find(cluster->txn, cluster->prefix, name, &other) &&
+                member_succeeds(&other, claim);
     }
     kv_scan_end(&scan);
-    return store_ignore_missing(rc);
+    return found;
 }
 
 /* Adjusts a claim that begins or ends in a standby cluster. A replica that takes the lock there
  * does not promote, so only a real primary has a claim, and its end is the cluster's demotion. */
-static int member_follow_standby(const struct cluster *cluster, const struct patroni_member *report,
-                                 struct claim *claim, struct slice holder)
+static void member_follow_standby(const struct cluster *cluster,
+                                  const struct patroni_member *report, struct claim *claim,
+                                  struct slice holder)
 {
-    struct kv_entry config;
-    const int rc =
-        patroni_get(cluster->write->txn, cluster->prefix, PATRONI_CONFIG, SLICE_EMPTY, &config);
-
-    if (rc != STORE_OK || !patroni_is_standby_cluster(config.value)) {
-        return store_ignore_missing(rc);
-    }
     if (claim->state != CLAIM_ACTIVE) {
         (void)member_announce(cluster, JOURNAL_CLUSTER_DEMOTED, claim, holder);
     } else if (!patroni_member_writes(report->value, false)) {
         claim->state = CLAIM_NONE;
     }
-    return STORE_OK;
 }
 
 /* Brings the claim of `member` in line with the cluster's keys. `member` must not borrow from the
- * store. Sets `*running` if the member holds its member key. */
-static int member_update(const struct cluster *cluster, struct slice member, bool *running)
+ * store. Returns true if the member holds its member key. */
+static bool member_update(const struct cluster *cluster, struct slice member)
 {
-    const struct patroni_member *report = NULL;
-    struct patroni_member found;
-    struct claim old;
-    struct slice holder;
-    int rc = patroni_member_get(cluster->write->txn, cluster->prefix, member, &found);
+    struct patroni_member report;
+    const bool running = patroni_member_find(cluster->txn, cluster->prefix, member, &report);
+    const struct claim old = member_claim(cluster, member);
+    const struct slice holder = cluster_holder(cluster);
+    struct claim claim = member_evaluate(&old, running ? &report : NULL, holder);
+    const bool begins = old.state != CLAIM_ACTIVE && claim.state == CLAIM_ACTIVE;
+    const bool ends = old.state == CLAIM_ACTIVE && claim.state != CLAIM_ACTIVE;
 
-    *running = rc == STORE_OK;
-    if (rc == STORE_OK) {
-        report = &found;
-    } else if (rc != STORE_ENOTFOUND) {
-        return rc;
+    /* A claim does not become silent if its member already has a successor. */
+    if (!running && ends && cluster->level >= FEATURE_LEVEL_0_9 &&
+        member_has_successor(cluster, &claim)) {
+        claim.state = CLAIM_NONE;
     }
-    rc = member_get_claim(cluster, member, &old);
-    if (rc != STORE_OK) {
-        return rc;
+    if (running && (begins || ends) && cluster->level >= FEATURE_LEVEL_1_0 &&
+        cluster_is_standby(cluster)) {
+        member_follow_standby(cluster, &report, &claim, holder);
     }
-    rc = cluster_get_holder(cluster, &holder);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    struct claim claim = member_evaluate(&old, report, holder);
-
-    if (cluster->level >= FEATURE_LEVEL_0_9 && report == NULL && old.state == CLAIM_ACTIVE &&
-        claim.state != CLAIM_ACTIVE) {
-        rc = member_yield(cluster, &claim);
-    } else if (cluster->level >= FEATURE_LEVEL_1_0 && report != NULL &&
-               (old.state == CLAIM_ACTIVE) != (claim.state == CLAIM_ACTIVE)) {
-        rc = member_follow_standby(cluster, report, &claim, holder);
-    }
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return member_store(cluster, &old, claim, holder);
+    member_store(cluster, &old, claim, holder);
+    return running;
 }
 
-/* --- one cluster --- */
+/* --- the cluster's own record --- */
 
 /* Returns true if two member keys describe one PostgreSQL server. After a rename, the key with the
  * old name lasts until its session expires. */
@@ -280,258 +296,178 @@ static bool members_coincide(struct store_txn *txn, const struct kv_entry *first
     struct session one, other;
 
     return address.size > 0 && slice_equal(address, patroni_member_address(second->value)) &&
-           session_get(txn, &first->session, &one) == STORE_OK &&
-           session_get(txn, &second->session, &other) == STORE_OK &&
-           slice_equal_nocase(one.node, other.node);
+           session_find(txn, &first->session, &one) &&
+           session_find(txn, &second->session, &other) && slice_equal_nocase(one.node, other.node);
 }
 
 /* Counts the cluster's members, but no more than two. */
-static int cluster_count_members(const struct cluster *cluster, int *count)
+static int cluster_count_members(const struct cluster *cluster)
 {
     struct patroni_key key;
     struct kv_scan scan;
     struct kv_entry first, entry;
-    int rc = cluster_scan_members(cluster, &key, &scan);
+    int count = 0;
 
-    *count = 0;
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
+    if (!cluster_scan_members(cluster, &key, &scan)) {
+        return 0;
     }
-    rc = kv_scan_next(&scan, &first);
-    *count = rc == STORE_OK;
-    for (int i = 1;
-         *count == 1 && i < COMPARED_MEMBERS_MAX && (rc = kv_scan_next(&scan, &entry)) == STORE_OK;
-         i++) {
-        if (cluster->level < FEATURE_LEVEL_0_9 ||
-            !members_coincide(cluster->write->txn, &first, &entry)) {
-            *count = 2;
+    if (kv_scan_next(&scan, &first)) {
+        count = 1;
+    }
+    for (int i = 1; count == 1 && i < COMPARED_MEMBERS_MAX && kv_scan_next(&scan, &entry); i++) {
+        if (cluster->level < FEATURE_LEVEL_0_9 || !members_coincide(cluster->txn, &first, &entry)) {
+            count = 2;
         }
     }
     kv_scan_end(&scan);
-    return store_ignore_missing(rc);
+    return count;
 }
 
-/* Returns 0 if the cluster has one of the keys that outlast its members, and STORE_ENOTFOUND if it
- * has not. Operators delete "initialize" alone during a major upgrade of PostgreSQL. */
-static int cluster_find_lasting_key(const struct cluster *cluster)
+static bool cluster_find_record(const struct cluster *cluster, struct claim *out)
 {
-    struct store_txn *txn = cluster->write->txn;
-    struct kv_entry entry;
-    const int rc = patroni_get(txn, cluster->prefix, PATRONI_INITIALIZE, SLICE_EMPTY, &entry);
-
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    return patroni_get(txn, cluster->prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry);
+    return claim_find(cluster->txn, CLAIM_CLUSTER, cluster->prefix, SLICE_EMPTY, out);
 }
 
 /* Writes the cluster's own record. `before` is CLAIM_NONE if it has none yet. */
-static int cluster_put(const struct cluster *cluster, enum claim_state before, bool single)
+static void cluster_put(const struct cluster *cluster, enum claim_state before, bool single)
 {
-    return claim_replace(cluster->write->txn, before,
-                         &(struct claim){.state = CLAIM_CLUSTER,
-                                         .prefix = cluster->prefix,
-                                         .member = SLICE_EMPTY,
-                                         .node = SLICE_EMPTY,
-                                         .address = SLICE_EMPTY,
-                                         .single = single});
+    claim_replace(cluster->txn, before,
+                  &(struct claim){.state = CLAIM_CLUSTER,
+                                  .prefix = cluster->prefix,
+                                  .member = SLICE_EMPTY,
+                                  .node = SLICE_EMPTY,
+                                  .address = SLICE_EMPTY,
+                                  .single = single});
 }
 
 /* Records that the cluster exists, and whether it has had a second member. */
-static int cluster_record(const struct cluster *cluster)
+static void cluster_record(const struct cluster *cluster)
 {
     const bool records_single = cluster->level >= FEATURE_LEVEL_0_9;
     struct claim record;
-    int members;
-    int rc = claim_cluster_get(cluster->write->txn, cluster->prefix, &record);
-    const bool recorded = rc == STORE_OK;
 
-    if (store_ignore_missing(rc) != STORE_OK || (recorded && !(record.single && records_single))) {
-        return rc;
+    if (!cluster_find_record(cluster, &record)) {
+        const bool single = cluster_count_members(cluster) <= 1;
+
+        if (!single || records_single) {
+            cluster_put(cluster, CLAIM_NONE, single);
+        }
+    } else if (record.single && records_single && cluster_count_members(cluster) > 1) {
+        cluster_put(cluster, CLAIM_CLUSTER, false);
     }
-    rc = cluster_count_members(cluster, &members);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (recorded && members > 1) {
-        return cluster_put(cluster, CLAIM_CLUSTER, false);
-    }
-    if (!recorded && (members > 1 || records_single)) {
-        return cluster_put(cluster, CLAIM_NONE, members <= 1);
-    }
-    return STORE_OK;
 }
 
 /* Deletes the record of a cluster that has no keys left. A cluster that was never initialized thus
  * ends with its last member key, because `patronictl remove` would find nothing to delete. */
-static int cluster_forget_if_empty(const struct cluster *cluster)
+static void cluster_forget_if_empty(const struct cluster *cluster)
+{
+    struct claim record;
+
+    if (cluster->level >= FEATURE_LEVEL_0_9 && cluster_find_record(cluster, &record) &&
+        !cluster_has_lasting_key(cluster) && cluster_count_members(cluster) == 0) {
+        claim_delete(cluster->txn, &record);
+    }
+}
+
+/* --- all claims of a cluster --- */
+
+static void cluster_update_claims(const struct cluster *cluster, enum claim_state state)
 {
     struct primary_key key;
-    int members;
-
-    if (cluster->level < FEATURE_LEVEL_0_9) {
-        return STORE_OK;
-    }
-    int rc = claim_find(cluster->write->txn, CLAIM_CLUSTER, cluster->prefix, SLICE_EMPTY);
-
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
-    }
-    rc = cluster_find_lasting_key(cluster);
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    rc = cluster_count_members(cluster, &members);
-    if (rc != STORE_OK || members > 0) {
-        return rc;
-    }
-    claims_note(cluster->write->txn, cluster->prefix);
-    return store_delete(cluster->write->txn, STORE_CLAIM,
-                        claim_key(&key, CLAIM_CLUSTER, cluster->prefix, SLICE_EMPTY));
-}
-
-static int visit_update(struct store_txn *txn, struct slice key, struct slice value, void *context)
-{
+    struct store_visit visit;
     struct claim claim;
 
-    (void)txn;
-    if (!claim_decode(key, value, &claim)) {
-        return STORE_ECORRUPT;
+    cluster_visit_begin(cluster, state, &key, &visit);
+    while (cluster_visit_next(cluster, &visit, &claim)) {
+        member_update(cluster, claim.member);
     }
-    return member_update(context, claim.member, &(bool){false});
+    store_visit_end(&visit);
 }
 
-static int visit_dismiss(struct store_txn *txn, struct slice key, struct slice value, void *context)
-{
-    struct claim claim;
-
-    if (!claim_decode(key, value, &claim)) {
-        return STORE_ECORRUPT;
-    }
-    if (claim.state == CLAIM_FORMER) {
-        (void)member_announce(context, JOURNAL_FORMER_DISMISSED, &claim, SLICE_EMPTY);
-    }
-    claims_note(txn, claim.prefix);
-    return store_delete(txn, STORE_CLAIM, key);
-}
-
-static int cluster_visit(struct cluster *cluster, enum claim_state state, store_visit_each visit)
+static void cluster_dismiss_claims(const struct cluster *cluster, enum claim_state state)
 {
     struct primary_key key;
+    struct store_visit visit;
+    struct claim claim;
 
-    return store_visit(cluster->write->txn, STORE_CLAIM,
-                       claim_key(&key, state, cluster->prefix, SLICE_EMPTY), visit, cluster);
+    cluster_visit_begin(cluster, state, &key, &visit);
+    while (cluster_visit_next(cluster, &visit, &claim)) {
+        member_dismiss(cluster, &claim, SLICE_EMPTY);
+    }
+    store_visit_end(&visit);
 }
 
-static int cluster_follow_leader(struct cluster *cluster)
+/* Ends the claims in whose place `member` runs. That member must hold its member key, and its name
+ * must not borrow from the store. */
+static void cluster_dismiss_predecessors(const struct cluster *cluster, enum claim_state state,
+                                         struct slice member)
 {
-    struct patroni_key copy;
-    struct slice holder;
-    int rc = cluster_get_holder(cluster, &holder);
+    struct store_txn *txn = cluster->txn;
+    struct patroni_member report;
+    struct primary_key key;
+    struct store_visit visit;
+    struct claim claim;
 
-    if (rc != STORE_OK) {
-        return rc;
+    cluster_visit_begin(cluster, state, &key, &visit);
+    while (cluster_visit_next(cluster, &visit, &claim)) {
+        /* Read the member key each time, because a dismissal invalidates `report`. */
+        if (store_require(txn, patroni_member_find(txn, cluster->prefix, member, &report)) &&
+            member_succeeds(&report, &claim)) {
+            member_dismiss(cluster, &claim, member);
+        }
     }
-    holder = patroni_key(&copy, holder, SLICE_EMPTY, SLICE_EMPTY); /* Writes would invalidate it. */
+    store_visit_end(&visit);
+}
+
+/* --- following a command --- */
+
+static void cluster_follow_leader(const struct cluster *cluster)
+{
+    struct patroni_key copy; /* Writes would invalidate the holder's name. */
+    const struct slice holder =
+        patroni_key(&copy, cluster_holder(cluster), SLICE_EMPTY, SLICE_EMPTY);
+
     if (holder.size == 0) {
-        return cluster_visit(cluster, CLAIM_ACTIVE, visit_update);
+        cluster_update_claims(cluster, CLAIM_ACTIVE);
+        return;
     }
-    rc = member_update(cluster, holder, &(bool){false});
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = cluster_visit(cluster, CLAIM_ACTIVE, visit_update);
-    if (rc != STORE_OK) {
-        return rc;
-    }
+    member_update(cluster, holder);
+    cluster_update_claims(cluster, CLAIM_ACTIVE);
     /* A silent member becomes a former primary when another one takes the lock. */
-    return cluster_visit(cluster, CLAIM_SILENT, visit_update);
+    cluster_update_claims(cluster, CLAIM_SILENT);
 }
 
-/* A member that holds its member key. `name` does not borrow from the store. */
-struct successor {
-    const struct cluster *cluster;
-    struct slice name;
-};
-
-static int visit_predecessor(struct store_txn *txn, struct slice key, struct slice value,
-                             void *context)
+static void cluster_follow_member(const struct cluster *cluster, struct slice member)
 {
-    const struct successor *successor = context;
-    struct patroni_member member;
-    struct claim claim;
+    const bool running = member_update(cluster, member);
 
-    if (!claim_decode(key, value, &claim)) {
-        return STORE_ECORRUPT;
-    }
-    const int rc = patroni_member_get(txn, claim.prefix, successor->name, &member);
-
-    if (rc != STORE_OK || !member_succeeds(&member, &claim)) {
-        return rc;
-    }
-    if (claim.state == CLAIM_FORMER) {
-        (void)member_announce(successor->cluster, JOURNAL_FORMER_DISMISSED, &claim,
-                              successor->name);
-    }
-    claims_note(txn, claim.prefix);
-    return store_delete(txn, STORE_CLAIM, key);
-}
-
-/* Ends the silent claims in whose place `member` runs. */
-static int cluster_end_predecessors(const struct cluster *cluster, struct slice member)
-{
-    static const enum claim_state states[] = {CLAIM_SILENT, CLAIM_FORMER};
-    struct successor successor = {.cluster = cluster, .name = member};
-    struct primary_key key;
-    int rc = STORE_OK;
-
-    for (size_t i = 0; rc == STORE_OK && i < ARRAY_COUNT(states); i++) {
-        rc = store_visit(cluster->write->txn, STORE_CLAIM,
-                         claim_key(&key, states[i], cluster->prefix, SLICE_EMPTY),
-                         visit_predecessor, &successor);
-    }
-    return rc;
-}
-
-static int cluster_follow_member(const struct cluster *cluster, struct slice member)
-{
-    bool running;
-    int rc = member_update(cluster, member, &running);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
     if (!running) {
-        return cluster_forget_if_empty(cluster);
+        cluster_forget_if_empty(cluster);
+        return;
     }
-    rc = cluster_record(cluster);
-    if (rc != STORE_OK || cluster->level < FEATURE_LEVEL_0_9) {
-        return rc;
+    cluster_record(cluster);
+    if (cluster->level >= FEATURE_LEVEL_0_9) {
+        cluster_dismiss_predecessors(cluster, CLAIM_SILENT, member);
+        cluster_dismiss_predecessors(cluster, CLAIM_FORMER, member);
     }
-    return cluster_end_predecessors(cluster, member);
 }
 
 /* Forgets the claims if `patronictl remove` has deleted the cluster's keys. The ties stay, because
  * a cluster that is still running may have a former primary. */
-static int cluster_follow_removal(struct cluster *cluster)
+static void cluster_follow_removal(const struct cluster *cluster)
 {
-    int rc = cluster_find_lasting_key(cluster);
-
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
+    if (cluster_has_lasting_key(cluster)) {
+        return;
     }
-    rc = STORE_OK;
-    for (int state = CLAIM_SILENT; rc == STORE_OK && state <= CLAIM_FORMER; state++) {
-        if (state == CLAIM_CLUSTER && cluster->level >= FEATURE_LEVEL_0_9) {
-            rc = cluster_forget_if_empty(cluster);
-        } else {
-            rc = cluster_visit(cluster, (enum claim_state)state, visit_dismiss);
-        }
+    cluster_dismiss_claims(cluster, CLAIM_SILENT);
+    if (cluster->level >= FEATURE_LEVEL_0_9) {
+        cluster_forget_if_empty(cluster);
+    } else {
+        cluster_dismiss_claims(cluster, CLAIM_CLUSTER);
     }
-    return rc;
+    cluster_dismiss_claims(cluster, CLAIM_ACTIVE);
+    cluster_dismiss_claims(cluster, CLAIM_FORMER);
 }
-
-/* --- following a command --- */
 
 /* Removes the name of a key that outlasts the members from the end of the cluster's prefix. Returns
  * false if there is no such name. */
@@ -543,28 +479,23 @@ static bool cluster_take_lasting_key(struct cluster *cluster)
 }
 
 /* Updates the claims that depend on `key`, which must not borrow from the store. */
-static int follow_key(const struct primary_write *write, struct slice key)
+static void follow_key(const struct primary_write *write, struct slice key)
 {
-    struct cluster cluster;
+    struct cluster cluster = cluster_begin(write);
     struct slice member;
-    int rc = cluster_begin(&cluster, write);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
     cluster.prefix = key;
     if (slice_take_suffix(&cluster.prefix, PATRONI_LEADER) && cluster.prefix.size > 0) {
-        rc = cluster_follow_leader(&cluster);
+        cluster_follow_leader(&cluster);
     } else if (cluster_take_lasting_key(&cluster) && cluster.prefix.size > 0) {
-        rc = cluster_follow_removal(&cluster);
+        cluster_follow_removal(&cluster);
     }
     cluster.prefix = SLICE_EMPTY;
-    while (rc == STORE_OK && patroni_member_key_next(key, &cluster.prefix, &member)) {
+    while (patroni_member_key_next(key, &cluster.prefix, &member)) {
         if (member.size > 0) {
-            rc = cluster_follow_member(&cluster, member);
+            cluster_follow_member(&cluster, member);
         }
     }
-    return rc;
 }
 
 static bool key_matters(struct slice key)
@@ -574,182 +505,145 @@ static bool key_matters(struct slice key)
             slice_take_suffix(&key, PATRONI_INITIALIZE) || slice_take_suffix(&key, PATRONI_CONFIG));
 }
 
-int claim_follow(const struct primary_write *write, size_t mark)
+void claim_follow(const struct primary_write *write, size_t mark)
 {
     enum store_topic topic;
     struct slice key;
 
-    while (!write->txn->changes.failed) {
+    while (store_ok(write->txn)) {
         /* Following a key can add to the list of changes, which may then move in memory. */
         struct reader it = store_changes_since(write->txn, mark);
         const char *start = it.at;
         struct patroni_key copy;
 
         if (!store_changes_next(&it, &topic, &key)) {
-            return STORE_OK;
+            return;
         }
         mark += (size_t)(it.at - start);
-        if (topic != STORE_TOPIC_KV || !key_matters(key)) {
-            continue;
-        }
-        const int rc = follow_key(write, patroni_key(&copy, key, SLICE_EMPTY, SLICE_EMPTY));
-
-        if (rc != STORE_OK) {
-            return rc;
+        if (topic == STORE_TOPIC_KV && key_matters(key)) {
+            follow_key(write, patroni_key(&copy, key, SLICE_EMPTY, SLICE_EMPTY));
         }
     }
-    return STORE_ENOMEM;
 }
 
 /* --- all clusters at once --- */
 
-static int visit_lock(struct store_txn *txn, struct slice record, struct slice value, void *context)
+/* Forgets the clusters that have no keys. `all` has an empty prefix. */
+static void clusters_forget_empty(const struct cluster *all)
 {
-    (void)txn;
-    (void)value;
-    if (record.size < UUID_BYTES) {
-        return STORE_ECORRUPT;
-    }
-    const struct slice key = slice_from(record.data + UUID_BYTES, record.size - UUID_BYTES);
-
-    if (!key_matters(key)) {
-        return STORE_OK;
-    }
-    return follow_key(context, key);
-}
-
-static int visit_cluster(struct store_txn *txn, struct slice key, struct slice value, void *context)
-{
-    struct cluster cluster = *(const struct cluster *)context;
+    struct cluster cluster = *all;
+    struct primary_key key;
+    struct store_visit visit;
     struct claim record;
 
-    (void)txn;
-    if (!claim_decode(key, value, &record)) {
-        return STORE_ECORRUPT;
+    cluster_visit_begin(all, CLAIM_CLUSTER, &key, &visit);
+    while (cluster_visit_next(all, &visit, &record)) {
+        cluster.prefix = record.prefix;
+        cluster_forget_if_empty(&cluster);
     }
-    cluster.prefix = record.prefix;
-    return cluster_forget_if_empty(&cluster);
+    store_visit_end(&visit);
 }
 
-/* Returns 0 if `entry` is the key "initialize" of a cluster, and then sets `*prefix`. Otherwise
- * returns STORE_ENOTFOUND. */
-static int entry_shows_cluster(struct store_txn *txn, const struct kv_entry *entry,
-                               struct slice *prefix)
+/* Returns true if `entry` is the key "initialize" of a cluster, and then sets `*prefix`. */
+static bool entry_shows_cluster(struct store_txn *txn, const struct kv_entry *entry,
+                                struct slice *prefix)
 {
     if (patroni_initializes(entry, prefix) && prefix->size > 0) {
-        return STORE_OK;
+        return true;
     }
     *prefix = entry->key;
-    if (prefix->size > PRIMARY_KEY_BYTES_MAX || !slice_take_suffix(prefix, PATRONI_INITIALIZE) ||
-        !patroni_in_default_namespace(*prefix)) {
-        return STORE_ENOTFOUND;
-    }
-    return patroni_get(txn, *prefix, PATRONI_CONFIG, SLICE_EMPTY, &(struct kv_entry){0});
+    return prefix->size <= PRIMARY_KEY_BYTES_MAX && slice_take_suffix(prefix, PATRONI_INITIALIZE) &&
+           patroni_in_default_namespace(*prefix) &&
+           patroni_find(txn, *prefix, PATRONI_CONFIG, SLICE_EMPTY, &(struct kv_entry){0});
 }
 
-/* Appends the prefix of each initialized cluster to `prefixes`, as a string. */
-static int clusters_search(struct store_txn *txn, struct buffer *prefixes)
+/* Records the initialized clusters, which need not have a running member. */
+static void clusters_record_initialized(const struct cluster *all)
 {
+    struct cluster cluster = *all;
+    struct buffer prefixes = {0};
     struct kv_scan scan;
     struct kv_entry entry;
     struct slice prefix;
     size_t count = 0;
-    int rc = kv_scan_begin(&scan, txn, SLICE_EMPTY);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while (rc == STORE_OK && count < CLAIMS_MAX && (rc = kv_scan_next(&scan, &entry)) == STORE_OK) {
-        rc = entry_shows_cluster(txn, &entry, &prefix);
-        if (rc == STORE_OK) {
-            buffer_put_string(prefixes, prefix);
+    kv_scan_begin(&scan, all->txn, SLICE_EMPTY);
+    while (count < CLAIMS_MAX && kv_scan_next(&scan, &entry)) {
+        if (entry_shows_cluster(all->txn, &entry, &prefix)) {
+            buffer_put_string(&prefixes, prefix);
             count++;
         }
-        rc = store_ignore_missing(rc);
     }
     kv_scan_end(&scan);
-    if (prefixes->failed) {
-        return STORE_ENOMEM;
-    }
-    return store_ignore_missing(rc);
-}
-
-/* Records the clusters that have no running member, and forgets those that have no keys. */
-static int clusters_rebuild(struct cluster *cluster)
-{
-    struct store_txn *txn = cluster->write->txn;
-    struct buffer prefixes = {0};
-    int rc = cluster_visit(cluster, CLAIM_CLUSTER, visit_cluster);
-
-    store_note(txn, STORE_TOPIC_PATRONI, SLICE_EMPTY);
-    if (rc == STORE_OK) {
-        rc = clusters_search(txn, &prefixes);
-    }
-    for (struct reader it = reader_from(buffer_slice(&prefixes));
-         rc == STORE_OK && !reader_done(&it);) {
-        cluster->prefix = reader_string(&it);
-        rc = cluster_record(cluster);
+    for (struct reader it = reader_from(store_bytes(all->txn, &prefixes));
+         strings_next(&it, &cluster.prefix);) {
+        cluster_record(&cluster);
     }
     buffer_deinit(&prefixes);
-    return rc;
 }
 
-int claim_rebuild(const struct primary_write *write)
+static void follow_locked_keys(const struct primary_write *write)
 {
-    struct primary_write context = *write;
-    struct cluster cluster;
-    int rc = cluster_begin(&cluster, write);
+    struct store_visit visit;
+    struct slice record, value;
 
+    store_visit_begin(&visit, write->txn, STORE_SESSION_KEY, SLICE_EMPTY);
+    while (store_visit_next(&visit, &record, &value) &&
+           store_require(write->txn, record.size >= UUID_BYTES)) {
+        const struct slice key = slice_from(record.data + UUID_BYTES, record.size - UUID_BYTES);
+
+        if (key_matters(key)) {
+            follow_key(write, key);
+        }
+    }
+    store_visit_end(&visit);
+}
+
+void claim_rebuild(const struct primary_write *write)
+{
+    const struct cluster all = cluster_begin(write);
+
+    if (all.level >= FEATURE_LEVEL_0_9) {
+        clusters_forget_empty(&all);
+        store_note(write->txn, STORE_TOPIC_PATRONI, SLICE_EMPTY);
+        clusters_record_initialized(&all);
+    }
     /* The running clusters come last, so that a full table keeps their records. */
-    if (rc == STORE_OK && cluster.level >= FEATURE_LEVEL_0_9) {
-        rc = clusters_rebuild(&cluster);
-    }
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return store_visit(write->txn, STORE_SESSION_KEY, SLICE_EMPTY, visit_lock, &context);
+    follow_locked_keys(write);
 }
 
 /* --- dismissals --- */
 
-/* Forgets that the cluster has had a second member. */
-static int cluster_accept_single(const struct cluster *cluster, bool *found)
+/* Forgets that the cluster has had a second member. Returns false if that is not recorded. */
+static bool cluster_accept_single(const struct cluster *cluster)
 {
     struct claim record;
-    const int rc = claim_cluster_get(cluster->write->txn, cluster->prefix, &record);
 
-    if (rc != STORE_OK || record.single) {
-        return store_ignore_missing(rc);
+    if (!cluster_find_record(cluster, &record) || record.single) {
+        return false;
     }
-    *found = true;
-    return cluster_put(cluster, CLAIM_CLUSTER, true);
+    cluster_put(cluster, CLAIM_CLUSTER, true);
+    return true;
 }
 
-int claim_dismiss(const struct primary_write *write, const struct claim_dismissal *dismissal,
-                  bool *found)
+bool claim_dismiss(const struct primary_write *write, const struct claim_dismissal *dismissal)
 {
-    struct cluster cluster;
+    struct cluster cluster = cluster_begin(write);
     enum claim_state state = CLAIM_FORMER;
-    struct primary_key bytes;
-    struct slice value;
-    int rc = cluster_begin(&cluster, write);
+    struct claim claim;
 
-    *found = false;
-    if (rc != STORE_OK || !patroni_leader_key(dismissal->leader_key, &cluster.prefix)) {
-        return rc;
+    if (!patroni_leader_key(dismissal->leader_key, &cluster.prefix)) {
+        return false;
     }
     if (dismissal->member.size == 0 && cluster.level >= FEATURE_LEVEL_0_9) {
-        return cluster_accept_single(&cluster, found);
+        return cluster_accept_single(&cluster);
     }
     if (dismissal->member.size == 0) {
         state = CLAIM_CLUSTER;
     }
-    const struct slice key = claim_key(&bytes, state, cluster.prefix, dismissal->member);
-
-    rc = store_get(write->txn, STORE_CLAIM, key, &value);
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
+    if (!claim_find(write->txn, state, cluster.prefix, dismissal->member, &claim)) {
+        return false;
     }
-    *found = true;
-    return visit_dismiss(write->txn, key, value, &cluster);
+    member_dismiss(&cluster, &claim, SLICE_EMPTY);
+    return true;
 }

@@ -6,7 +6,7 @@
  * both keys, so that operators can be warned (docs/reference/patroni-status.md#former-primaries).
  *
  * The same table records which clusters exist. Claims are derived from Patroni's keys alone, and no
- * lookup depends on them. Functions that return int return an enum store_error. */
+ * lookup depends on them. */
 
 #include "server/state/primary/primary_write.h"
 
@@ -43,40 +43,40 @@ struct claim {
 
 /* --- reading --- */
 
-/* Begins a scan of a cluster's claims in one state, or of all clusters' if `prefix` is empty. On
- * success, the caller must call primary_scan_end. */
-int claim_scan_begin(struct primary_scan *scan, struct store_txn *txn, enum claim_state state,
-                     struct slice prefix);
-/* Reads the next claim, which is valid until the next call. Returns STORE_ENOTFOUND at the end. */
-int claim_scan_next(struct primary_scan *scan, struct claim *out);
-/* Returns 0 if the member has a claim in this state, and STORE_ENOTFOUND if it has not. */
-int claim_find(struct store_txn *txn, enum claim_state state, struct slice prefix,
-               struct slice member);
-/* Reads the CLAIM_CLUSTER record of the cluster whose keys start with `prefix`. `out` borrows from
- * `txn` and `prefix`. Returns STORE_ENOTFOUND if there is none. */
-int claim_cluster_get(struct store_txn *txn, struct slice prefix, struct claim *out);
+/* Begins a scan of a cluster's claims in one state, or of all clusters' if `prefix` is empty. The
+ * caller must call primary_scan_end. */
+void claim_scan_begin(struct primary_scan *scan, struct store_txn *txn, enum claim_state state,
+                      struct slice prefix);
+/* Reads the next claim, which is valid until the next call. Returns false at the end. */
+bool claim_scan_next(struct primary_scan *scan, struct claim *out);
+/* Returns true if the member has a claim in this state. */
+bool claim_exists(struct store_txn *txn, enum claim_state state, struct slice prefix,
+                  struct slice member);
+/* Reads the member's claim in this state. For CLAIM_CLUSTER, `member` is empty. `out` borrows from
+ * `txn`, `prefix` and `member`. Returns false if there is none. */
+bool claim_find(struct store_txn *txn, enum claim_state state, struct slice prefix,
+                struct slice member, struct claim *out);
 /* Decodes a STORE_CLAIM record, from which `out` borrows. Returns false if it is malformed. */
 bool claim_decode(struct slice key, struct slice value, struct claim *out);
 /* Returns true if a STORE_CLAIM record from a backup is well-formed. */
 bool claim_record_valid(struct slice key, struct slice value);
 
-/* --- writing; after an error, the caller must abort the transaction --- */
+/* --- writing --- */
 
 /* Updates the claims to match the changes that a command has made. `mark` is what
  * store_changes_mark returned before the command ran. */
-int claim_follow(const struct primary_write *write, size_t mark);
+void claim_follow(const struct primary_write *write, size_t mark);
 /* Updates the claims of all running members, and searches all keys for stopped clusters. Call it
  * after a restore and at FEATURE_LEVEL_0_9, because these clusters may not write again. */
-int claim_rebuild(const struct primary_write *write);
+void claim_rebuild(const struct primary_write *write);
 
 /* An operator's request to end a warning. An empty `member` stands for a missing replica. */
 struct claim_dismissal {
     struct slice leader_key;
     struct slice member;
 };
-/* Forgets a former primary, or that the cluster has had a second member. Sets `*found` if there was
- * such a record. */
-int claim_dismiss(const struct primary_write *write, const struct claim_dismissal *dismissal,
-                  bool *found);
+/* Forgets a former primary, or that the cluster has had a second member. Returns false if there was
+ * no such record. */
+bool claim_dismiss(const struct primary_write *write, const struct claim_dismissal *dismissal);
 
 #endif

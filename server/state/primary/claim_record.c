@@ -63,122 +63,94 @@ bool claim_record_valid(struct slice key, struct slice value)
     return claim_decode(key, value, &(struct claim){0});
 }
 
-int claim_scan_begin(struct primary_scan *scan, struct store_txn *txn, enum claim_state state,
-                     struct slice prefix)
+void claim_scan_begin(struct primary_scan *scan, struct store_txn *txn, enum claim_state state,
+                      struct slice prefix)
 {
-    return store_scan_begin(&scan->scan, txn, STORE_CLAIM,
-                            claim_key(&scan->prefix, state, prefix, SLICE_EMPTY));
+    store_scan_begin(&scan->scan, txn, STORE_CLAIM,
+                     claim_key(&scan->prefix, state, prefix, SLICE_EMPTY));
 }
 
-int claim_scan_next(struct primary_scan *scan, struct claim *out)
+bool claim_scan_next(struct primary_scan *scan, struct claim *out)
 {
     struct slice key, value;
-    const int rc = store_scan_next(&scan->scan, &key, &value);
 
-    if (rc == STORE_OK && !claim_decode(key, value, out)) {
-        return STORE_ECORRUPT;
-    }
-    return rc;
+    return store_scan_next(&scan->scan, &key, &value) &&
+           store_require(scan->scan.txn, claim_decode(key, value, out));
 }
 
-int claim_find(struct store_txn *txn, enum claim_state state, struct slice prefix,
-               struct slice member)
+bool claim_exists(struct store_txn *txn, enum claim_state state, struct slice prefix,
+                  struct slice member)
 {
     struct primary_key key;
-    struct slice value;
 
-    return store_get(txn, STORE_CLAIM, claim_key(&key, state, prefix, member), &value);
+    return store_has(txn, STORE_CLAIM, claim_key(&key, state, prefix, member));
 }
 
-int claim_cluster_get(struct store_txn *txn, struct slice prefix, struct claim *out)
+bool claim_find(struct store_txn *txn, enum claim_state state, struct slice prefix,
+                struct slice member, struct claim *out)
 {
     struct primary_key bytes;
     struct slice value;
-    const struct slice key = claim_key(&bytes, CLAIM_CLUSTER, prefix, SLICE_EMPTY);
-    const int rc = store_get(txn, STORE_CLAIM, key, &value);
+    const struct slice key = claim_key(&bytes, state, prefix, member);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (!claim_decode(key, value, out)) {
-        return STORE_ECORRUPT;
+    if (!store_find(txn, STORE_CLAIM, key, &value) ||
+        !store_require(txn, claim_decode(key, value, out))) {
+        return false;
     }
     out->prefix = prefix;
-    out->member = SLICE_EMPTY;
-    return STORE_OK;
+    out->member = member;
+    return true;
 }
 
-void claims_note(struct store_txn *txn, struct slice prefix)
+/* Reports a change of a cluster's claims, so that its status is evaluated again. */
+static void claims_note(struct store_txn *txn, struct slice prefix)
 {
     struct patroni_key key;
 
     store_note(txn, STORE_TOPIC_PATRONI, patroni_key(&key, prefix, PATRONI_LEADER, SLICE_EMPTY));
 }
 
-/* Deletes the first record, which is the least important one. */
-static int claims_drop_first(struct store_txn *txn)
+void claim_delete(struct store_txn *txn, const struct claim *claim)
 {
-    struct primary_scan scan;
     struct primary_key bytes;
-    struct claim first;
-    int rc = store_scan_begin(&scan.scan, txn, STORE_CLAIM, SLICE_EMPTY);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = claim_scan_next(&scan, &first);
-    if (rc != STORE_OK) {
-        primary_scan_end(&scan);
-        return rc;
-    }
-    const struct slice key = claim_key(&bytes, first.state, first.prefix, first.member);
-
-    claims_note(txn, first.prefix);
-    primary_scan_end(&scan);
-    return store_delete(txn, STORE_CLAIM, key);
-}
-
-/* Drops the least important records until one more fits. */
-static int claims_trim(struct store_txn *txn)
-{
-    uint64_t count;
-    int rc = store_table_count(txn, STORE_CLAIM, &count);
-
-    for (; rc == STORE_OK && count >= CLAIMS_MAX; count--) {
-        rc = claims_drop_first(txn);
-    }
-    return rc;
-}
-
-/* Like claim_replace. `value` is the encoded claim. */
-static int claim_replace_encoded(struct store_txn *txn, enum claim_state before,
-                                 const struct claim *claim, struct slice value)
-{
-    struct primary_key key;
-    int rc;
+    const struct slice key = claim_key(&bytes, claim->state, claim->prefix, claim->member);
 
     claims_note(txn, claim->prefix);
-    if (before == CLAIM_NONE) {
-        rc = claims_trim(txn);
-    } else {
-        rc = store_delete(txn, STORE_CLAIM, claim_key(&key, before, claim->prefix, claim->member));
-    }
-    if (rc != STORE_OK || claim->state == CLAIM_NONE) {
-        return rc;
-    }
-    return store_put(txn, STORE_CLAIM, claim_key(&key, claim->state, claim->prefix, claim->member),
-                     value);
+    store_require(txn, store_delete(txn, STORE_CLAIM, key));
 }
 
-int claim_replace(struct store_txn *txn, enum claim_state before, const struct claim *claim)
+/* Drops the first records, which are the least important ones, until one more fits. */
+static void claims_trim(struct store_txn *txn)
 {
-    struct buffer value = {0};
-    int rc = STORE_ENOMEM;
+    for (uint64_t count = store_table_count(txn, STORE_CLAIM); count >= CLAIMS_MAX; count--) {
+        struct primary_scan scan;
+        struct claim first;
 
-    claim_encode(&value, claim);
-    if (!value.failed) {
-        rc = claim_replace_encoded(txn, before, claim, buffer_slice(&value));
+        store_scan_begin(&scan.scan, txn, STORE_CLAIM, SLICE_EMPTY);
+        if (store_require(txn, claim_scan_next(&scan, &first))) {
+            claim_delete(txn, &first);
+        }
+        primary_scan_end(&scan);
+    }
+}
+
+void claim_replace(struct store_txn *txn, enum claim_state before, const struct claim *claim)
+{
+    struct primary_key bytes;
+    struct buffer value = {0};
+
+    claim_encode(&value, claim); /* The writes invalidate the claim's node and address. */
+    claims_note(txn, claim->prefix);
+    if (before == CLAIM_NONE) {
+        claims_trim(txn);
+    } else {
+        const struct slice key = claim_key(&bytes, before, claim->prefix, claim->member);
+
+        store_require(txn, store_delete(txn, STORE_CLAIM, key));
+    }
+    if (claim->state != CLAIM_NONE) {
+        store_put(txn, STORE_CLAIM, claim_key(&bytes, claim->state, claim->prefix, claim->member),
+                  store_bytes(txn, &value));
     }
     buffer_deinit(&value);
-    return rc;
 }

@@ -8,10 +8,10 @@
 /* Builds a record's key in `key`. If the names are too long, the result matches no record. */
 struct slice claim_key(struct primary_key *key, enum claim_state state, struct slice prefix,
                        struct slice member);
-/* Reports a change of a cluster's claims, so that its status is evaluated again. */
-void claims_note(struct store_txn *txn, struct slice prefix);
 /* Replaces the member's record in the state `before` with `claim`. Either state may be CLAIM_NONE.
- * The claim's node and address may borrow from the store. Returns 0 or a store error. */
-int claim_replace(struct store_txn *txn, enum claim_state before, const struct claim *claim);
+ * The claim's node and address may borrow from the store. */
+void claim_replace(struct store_txn *txn, enum claim_state before, const struct claim *claim);
+/* Deletes a stored claim. */
+void claim_delete(struct store_txn *txn, const struct claim *claim);
 
 #endif

@@ -5,7 +5,7 @@
  * cluster's keys, the record that says whether the rule is armed, and the command that ends the
  * primary's session (docs/reference/early-failover.md).
  *
- * All functions are deterministic. Those that return int return an enum store_error. */
+ * All functions are deterministic. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -83,15 +83,15 @@ struct early_plan {
     char standbys[EARLY_STANDBYS_MAX][EARLY_NAME_BYTES_MAX + 1];
 };
 
-/* Sets `*wanted` if the cluster's configuration mentions early failover. This is much cheaper than
- * early_inspect, which returns EARLY_OFF for every other cluster. */
-int early_is_wanted(struct store_txn *txn, struct slice leader_key, bool *wanted);
-/* Tests the conditions in the keys of the cluster with this leader key, and fills `*out`. */
-int early_inspect(struct store_txn *txn, struct slice leader_key, struct early_plan *out);
-/* Sets `*waits` if the cluster has no leader key, and the members on `node` can only wait for a
+/* Returns true if the cluster's configuration mentions early failover. This is much cheaper than
+ * early_inspect, which reports EARLY_OFF for every other cluster. */
+bool early_is_wanted(struct store_txn *txn, struct slice leader_key);
+/* Tests the conditions in the keys of the cluster with this leader key, and fills `*out`. A store
+ * error can hide an obstacle, so even EARLY_READY counts only with store_ok. */
+void early_inspect(struct store_txn *txn, struct slice leader_key, struct early_plan *out);
+/* Returns true if the cluster has no leader key, and the members on `node` can only wait for a
  * synchronous standby to take it. That requires strict synchronous mode. */
-int early_node_waits(struct store_txn *txn, struct slice leader_key, struct slice node,
-                     bool *waits);
+bool early_node_waits(struct store_txn *txn, struct slice leader_key, struct slice node);
 
 /* --- the record of a cluster --- */
 
@@ -128,23 +128,23 @@ static inline bool early_is_allowed(enum early_phase phase)
 void early_record_encode(struct buffer *out, const struct early_record *record);
 /* Decodes a record, which borrows from `bytes`. Returns false if it is malformed. */
 bool early_record_decode(struct slice bytes, struct early_record *out);
-/* Reads a cluster's record, which borrows from the transaction. A missing record is returned with
+/* Returns a cluster's record, which borrows from the transaction. A missing record is returned with
  * EARLY_PHASE_NONE. */
-int early_record_get(struct store_txn *txn, struct slice leader_key, struct early_record *out);
+struct early_record early_record_get(struct store_txn *txn, struct slice leader_key);
 /* Stores a record, or deletes it for EARLY_PHASE_NONE, and wakes the agents of the cluster. The
  * record must not borrow from the store. */
-int early_record_apply(const struct primary_write *write, const struct early_record *record);
-/* Gets the flags of `tie` that its agent is to receive: tie->flags, and those that are never
+void early_record_apply(const struct primary_write *write, const struct early_record *record);
+/* Returns the flags of `tie` that its agent is to receive: tie->flags, and those that are never
  * stored. */
-int early_agent_flags(struct store_txn *txn, const struct primary_tie *tie, unsigned *flags);
+unsigned early_agent_flags(struct store_txn *txn, const struct primary_tie *tie);
 
 struct early_status {
     enum early_reason reason; /* EARLY_READY means that the rule is armed. */
     uint32_t delay_ms;
     struct slice detail; /* the server or node that the reason concerns, or empty */
 };
-/* Combines early_inspect with the cluster's record. out->detail borrows from the transaction. */
-int early_status(struct store_txn *txn, struct slice leader_key, struct early_status *out);
+/* Combines early_inspect with the cluster's record. The detail borrows from the transaction. */
+struct early_status early_status(struct store_txn *txn, struct slice leader_key);
 
 /* --- ending the session --- */
 
@@ -158,13 +158,13 @@ struct early_end {
     struct slice standby; /* the node of a successor that could not reach the primary */
 };
 /* Tests all conditions again, for a command that is applied in `term`. If they hold, gives the
- * cluster's "sync" key a new ModifyIndex and sets `*session`, which the caller must then end in the
- * same transaction. Otherwise changes nothing and sets `*session` to zero.
+ * cluster's "sync" key a new ModifyIndex and returns the session, which the caller must then end in
+ * the same transaction. Otherwise changes nothing and returns zero.
  *
  * The new index is what prevents the loss of commits. The old primary stops waiting for a standby
  * only after a check-and-set of that key, and that write needs no lock. */
-int early_end_apply(const struct primary_write *write, uint64_t term, const struct early_end *end,
-                    struct uuid *session);
+struct uuid early_end_apply(const struct primary_write *write, uint64_t term,
+                            const struct early_end *end);
 
 /* --- what the probers exchange --- */
 

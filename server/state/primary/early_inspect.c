@@ -21,23 +21,13 @@ struct keys {
     struct slice leader_key, prefix;
     struct kv_entry config, sync, failover, leader;
     struct session session; /* the lock's session, once inspect_primary has found it */
-    int error;              /* the first store error other than STORE_ENOTFOUND */
 };
 
-/* Returns true if a lookup has succeeded, and saves any real error. */
-static bool found(struct keys *keys, int rc)
-{
-    if (keys->error == STORE_OK) {
-        keys->error = store_ignore_missing(rc);
-    }
-    return rc == STORE_OK;
-}
-
-static struct kv_entry keys_get(struct keys *keys, struct slice suffix)
+static struct kv_entry keys_get(const struct keys *keys, struct slice suffix)
 {
     struct kv_entry entry;
 
-    if (!found(keys, patroni_get(keys->txn, keys->prefix, suffix, SLICE_EMPTY, &entry))) {
+    if (!patroni_find(keys->txn, keys->prefix, suffix, SLICE_EMPTY, &entry)) {
         return (struct kv_entry){.value = SLICE_EMPTY};
     }
     return entry;
@@ -65,6 +55,12 @@ static void keys_read_rest(struct keys *keys)
 static bool is_unset_or(struct slice value, const char *words)
 {
     return value.size == 0 || patroni_json_is(value, words);
+}
+
+/* `json` is the value of a "config" key or of a member key. */
+static bool may_be_paused(struct slice json)
+{
+    return !is_unset_or(patroni_json_get(json, "pause"), PATRONI_JSON_NO);
 }
 
 /* Returns a JSON number times 1000. Returns 0 unless it has only digits and an optional fraction,
@@ -144,7 +140,7 @@ static enum early_reason inspect_settings(const struct keys *keys)
     if (!commits_wait(keys)) {
         return EARLY_LOCAL_COMMIT;
     }
-    if (!is_unset_or(patroni_json_get(config, "pause"), PATRONI_JSON_NO)) {
+    if (may_be_paused(config)) {
         return EARLY_PAUSED;
     }
     if (!is_unset_or(patroni_json_get(config, "standby_cluster"), "{}")) {
@@ -210,19 +206,16 @@ static bool target_read(struct early_target *target, struct slice member, struct
 
 /* Finds the address of the holder's instance. Only that address may be probed, because the right
  * to write a member key alone must not make the servers connect to arbitrary hosts. */
-static enum early_reason inspect_target(struct keys *keys, struct slice member,
+static enum early_reason inspect_target(const struct keys *keys, struct slice member,
                                         struct early_plan *plan)
 {
-    const unsigned both = PRIMARY_HOLDER | PRIMARY_LIVE;
     enum early_reason reason = EARLY_UNTIED;
     struct primary_scan scan;
     struct primary_tie tie;
 
-    if (!found(keys, primary_scan_cluster(&scan, keys->txn, keys->leader_key))) {
-        return reason;
-    }
-    while (found(keys, primary_scan_next(&scan, &tie))) {
-        if ((tie.flags & both) != both) {
+    primary_scan_cluster(&scan, keys->txn, keys->leader_key);
+    while (primary_scan_next(&scan, &tie)) {
+        if (!tie_is(&tie, PRIMARY_HOLDER) || !tie_is(&tie, PRIMARY_LIVE)) {
             continue;
         }
         plan->holder = early_prober_of(tie.node);
@@ -236,27 +229,42 @@ static enum early_reason inspect_target(struct keys *keys, struct slice member,
     return reason;
 }
 
+/* Reads the lock and its holder's member key. Returns false unless a running primary holds the lock
+ * with its own session, and that session has a TTL. */
+static bool keys_find_primary(const struct keys *keys, struct patroni_lock *lock,
+                              struct patroni_member *member)
+{
+    return patroni_lock_find(keys->txn, keys->leader_key, lock) && lock->own_session &&
+           lock->session.ttl_ms > 0 &&
+           patroni_member_find(keys->txn, keys->prefix, lock->holder, member) &&
+           patroni_json_is_object(member->value) && patroni_member_leads(member->value);
+}
+
+/* The prefix of a Citus group ends with the group's number instead of the scope. */
+static bool is_citus_group(struct slice prefix, struct slice scope)
+{
+    if (!slice_take_suffix(&prefix, scope)) {
+        return true;
+    }
+    return prefix.size > 0 && !slice_take_suffix(&prefix, SLICE_LITERAL("/"));
+}
+
 static enum early_reason inspect_primary(struct keys *keys, struct early_plan *plan)
 {
     struct patroni_lock lock;
     struct patroni_member member;
-    struct slice before = keys->prefix;
 
-    if (!found(keys, patroni_lock_get(keys->txn, keys->leader_key, &lock)) || !lock.own_session ||
-        lock.session.ttl_ms == 0 ||
-        !found(keys, patroni_member_get(keys->txn, keys->prefix, lock.holder, &member)) ||
-        !patroni_json_is_object(member.value) || !patroni_member_leads(member.value)) {
+    if (!keys_find_primary(keys, &lock, &member)) {
         return EARLY_NO_PRIMARY;
     }
-    if (!slice_take_suffix(&before, lock.scope) ||
-        (before.size > 0 && !slice_take_suffix(&before, SLICE_LITERAL("/")))) {
+    if (is_citus_group(keys->prefix, lock.scope)) {
         return EARLY_CITUS;
     }
     /* The member's own view matters if the configuration has just changed. */
     if (patroni_member_is_standby_leader(member.value)) {
         return EARLY_STANDBY_CLUSTER;
     }
-    if (!is_unset_or(patroni_json_get(member.value, "pause"), PATRONI_JSON_NO)) {
+    if (may_be_paused(member.value)) {
         return EARLY_PAUSED;
     }
     const enum early_reason reason = inspect_target(keys, member.value, plan);
@@ -289,6 +297,15 @@ static struct slice sync_text(const struct keys *keys, const char *name)
     return patroni_json_text(patroni_json_get(keys->sync.value, name));
 }
 
+/* Returns true if the "sync" key names the holder and at least one standby. */
+static bool sync_fences_holder(const struct keys *keys)
+{
+    /* The key shows a quorum until the primary has noticed that the mode was changed. */
+    return patroni_json_is_object(keys->sync.value) && sync_text(keys, "sync_standby").size > 0 &&
+           slice_equal(sync_text(keys, "leader"), keys->leader.value) &&
+           is_unset_or(patroni_json_get(keys->sync.value, "quorum"), "0");
+}
+
 static bool member_may_be_promoted(struct slice member)
 {
     const struct slice tags = patroni_json_get(member, "tags");
@@ -297,20 +314,30 @@ static bool member_may_be_promoted(struct slice member)
 
     /* Patroni converts this tag with Python's bool(), for which the string "false" is true. */
     return patroni_json_is_object(member) && patroni_member_replicates(member) &&
-           is_unset_or(patroni_json_get(member, "pause"), PATRONI_JSON_NO) &&
+           !may_be_paused(member) &&
            (nofailover.size == 0 || slice_equal(nofailover, SLICE_LITERAL("false"))) &&
            (priority.size == 0 || thousandths(priority) >= 1000);
+}
+
+/* Reads the member key of the tie's member. Returns false unless that member is a running
+ * synchronous standby whose tags allow a failover. */
+static bool keys_find_successor(const struct keys *keys, struct slice standbys,
+                                const struct primary_tie *tie, struct patroni_member *member)
+{
+    return tie_is(tie, PRIMARY_LIVE) && !tie_is(tie, PRIMARY_HOLDER) &&
+           sync_lists(standbys, tie->member) &&
+           patroni_member_find(keys->txn, keys->prefix, tie->member, member) &&
+           member_may_be_promoted(member->value);
 }
 
 /* Returns true if the agent of the tie's node runs on the member's host. A server need not, because
  * Patroni may reach it through a load balancer. It counts only if the instance has its address or
  * its name. */
-static bool agent_is_beside(struct keys *keys, const struct primary_tie *tie)
+static bool agent_is_beside(struct store_txn *txn, const struct primary_tie *tie)
 {
     struct catalog_node node;
-    bool server = false;
 
-    if (!found(keys, primary_node_is_server(keys->txn, tie->node, &server)) || !server) {
+    if (!primary_node_is_server(txn, tie->node)) {
         return true;
     }
     const char *dot = memchr(tie->address.data, '.', tie->address.size);
@@ -320,7 +347,7 @@ static bool agent_is_beside(struct keys *keys, const struct primary_tie *tie)
         label.size = (size_t)(dot - label.data);
     }
     return slice_equal_nocase(tie->node, tie->address) || slice_equal_nocase(tie->node, label) ||
-           (found(keys, catalog_node_get(keys->txn, tie->node, &node)) &&
+           (catalog_node_find(txn, tie->node, &node) &&
             slice_equal_nocase(node.address, tie->address));
 }
 
@@ -334,7 +361,7 @@ static bool plan_has_standby(const struct early_plan *plan, struct slice node)
     return false;
 }
 
-static enum early_reason inspect_standbys(struct keys *keys, struct early_plan *plan)
+static enum early_reason inspect_standbys(const struct keys *keys, struct early_plan *plan)
 {
     const struct slice standbys = sync_text(keys, "sync_standby");
     enum early_reason reason = EARLY_NO_SUCCESSOR;
@@ -342,30 +369,27 @@ static enum early_reason inspect_standbys(struct keys *keys, struct early_plan *
     struct primary_scan scan;
     struct primary_tie tie;
 
-    /* The key shows a quorum until the primary has noticed that the mode was changed. */
-    if (!patroni_json_is_object(keys->sync.value) || standbys.size == 0 ||
-        !slice_equal(sync_text(keys, "leader"), keys->leader.value) ||
-        !is_unset_or(patroni_json_get(keys->sync.value, "quorum"), "0") ||
-        !found(keys, primary_scan_cluster(&scan, keys->txn, keys->leader_key))) {
+    if (!sync_fences_holder(keys)) {
         return EARLY_NO_SYNC;
     }
-    while (found(keys, primary_scan_next(&scan, &tie))) {
-        if ((tie.flags & (PRIMARY_LIVE | PRIMARY_HOLDER)) != PRIMARY_LIVE ||
-            !sync_lists(standbys, tie.member) || plan_has_standby(plan, tie.node) ||
-            !found(keys, patroni_member_get(keys->txn, keys->prefix, tie.member, &member)) ||
-            !member_may_be_promoted(member.value)) {
+    primary_scan_cluster(&scan, keys->txn, keys->leader_key);
+    while (primary_scan_next(&scan, &tie)) {
+        if (plan_has_standby(plan, tie.node) ||
+            !keys_find_successor(keys, standbys, &tie, &member)) {
             continue;
         }
         reason = EARLY_NO_AGENT;
-        if (!slice_equal_nocase(member.node, tie.node) || !agent_is_beside(keys, &tie)) {
+        if (!slice_equal_nocase(member.node, tie.node) || !agent_is_beside(keys->txn, &tie)) {
             continue;
         }
         if (plan->standby_count == EARLY_STANDBYS_MAX) {
             plan->standby_count = 0;
             break;
         }
-        plan->standby_count += slice_copy_text(tie.node, plan->standbys[plan->standby_count],
-                                               sizeof(plan->standbys[0]));
+        if (slice_copy_text(tie.node, plan->standbys[plan->standby_count],
+                            sizeof(plan->standbys[0]))) {
+            plan->standby_count++;
+        }
     }
     primary_scan_end(&scan);
     plan->written_index = keys->sync.modify_index;
@@ -409,16 +433,14 @@ static bool patroni_keeps_fence(struct slice member)
 /* Returns the highest CreateIndex of the other sessions that have the name of the lock's session,
  * or 0. Patroni creates one when it restarts. A session on another node may belong to anyone, and
  * does not count. */
-static uint64_t namesake_index(struct keys *keys)
+static uint64_t namesake_index(const struct keys *keys)
 {
     struct session_scan scan;
     struct session other;
     uint64_t index = 0;
 
-    if (!found(keys, session_scan_begin_node(&scan, keys->txn, keys->session.node))) {
-        return 0;
-    }
-    while (found(keys, session_scan_next(&scan, &other))) {
+    session_scan_begin_node(&scan, keys->txn, keys->session.node);
+    while (session_scan_next(&scan, &other)) {
         if (slice_equal(other.name, keys->session.name) &&
             !uuid_equal(&other.id, &keys->session.id)) {
             index = index_max(index, other.create_index);
@@ -429,13 +451,12 @@ static uint64_t namesake_index(struct keys *keys)
 }
 
 /* Completes the plan with what the observation of the fence and the signs of life depend on. */
-static enum early_reason inspect_evidence(struct keys *keys, struct early_plan *plan)
+static enum early_reason inspect_evidence(const struct keys *keys, struct early_plan *plan)
 {
     struct early_target *target = &plan->target;
     struct kv_entry member;
 
-    if (!found(keys, patroni_get(keys->txn, keys->prefix, PATRONI_MEMBERS, keys->leader.value,
-                                 &member)) ||
+    if (!patroni_find(keys->txn, keys->prefix, PATRONI_MEMBERS, keys->leader.value, &member) ||
         !patroni_keeps_fence(member.value)) {
         return EARLY_OLD_PATRONI;
     }
@@ -458,114 +479,124 @@ static enum early_reason inspect_evidence(struct keys *keys, struct early_plan *
     return EARLY_READY;
 }
 
-static void inspect_all(struct keys *keys, struct store_txn *txn, struct slice leader_key,
-                        struct early_plan *out)
+/* --- all conditions --- */
+
+bool early_is_wanted(struct store_txn *txn, struct slice leader_key)
 {
+    struct keys keys;
+
+    return keys_begin(&keys, txn, leader_key);
+}
+
+void early_inspect(struct store_txn *txn, struct slice leader_key, struct early_plan *out)
+{
+    struct keys keys;
+
     *out = (struct early_plan){.reason = EARLY_OFF};
-    if (keys_begin(keys, txn, leader_key)) {
-        out->reason = inspect_delay(keys->config.value, &out->delay_ms);
+    if (keys_begin(&keys, txn, leader_key)) {
+        out->reason = inspect_delay(keys.config.value, &out->delay_ms);
     }
     if (out->reason == EARLY_READY) {
-        keys_read_rest(keys);
-        out->reason = inspect_settings(keys);
+        keys_read_rest(&keys);
+        out->reason = inspect_settings(&keys);
     }
     if (out->reason == EARLY_READY) {
-        out->reason = inspect_primary(keys, out);
+        out->reason = inspect_primary(&keys, out);
     }
     if (out->reason == EARLY_READY) {
-        out->reason = inspect_standbys(keys, out);
+        out->reason = inspect_standbys(&keys, out);
     }
     if (out->reason == EARLY_READY) {
-        out->reason = inspect_evidence(keys, out);
+        out->reason = inspect_evidence(&keys, out);
     }
 }
 
-int early_is_wanted(struct store_txn *txn, struct slice leader_key, bool *wanted)
+/* --- strict mode --- */
+
+/* Returns true if the leader key has vanished in strict mode, and a standby may take it. */
+static bool cluster_awaits_standby(const struct keys *keys)
 {
-    struct keys keys;
+    const struct slice strict = patroni_json_get(keys->config.value, "synchronous_mode_strict");
 
-    *wanted = keys_begin(&keys, txn, leader_key);
-    return keys.error;
+    return keys->leader.modify_index == 0 && sync_text(keys, "sync_standby").size > 0 &&
+           inspect_settings(keys) == EARLY_READY && patroni_json_is(strict, PATRONI_JSON_YES);
 }
 
-int early_inspect(struct store_txn *txn, struct slice leader_key, struct early_plan *out)
+static bool member_is_outside_sync(const struct keys *keys, struct slice member)
 {
-    struct keys keys;
-
-    inspect_all(&keys, txn, leader_key, out);
-    return keys.error;
+    return !sync_lists(sync_text(keys, "sync_standby"), member) &&
+           !slice_equal_nocase(sync_text(keys, "leader"), member);
 }
 
-int early_node_waits(struct store_txn *txn, struct slice leader_key, struct slice node, bool *waits)
+bool early_node_waits(struct store_txn *txn, struct slice leader_key, struct slice node)
 {
     struct primary_scan scan;
     struct primary_tie tie;
     struct keys keys;
     uint32_t delay_ms;
+    bool waits = false;
 
-    *waits = false;
     if (!keys_begin(&keys, txn, leader_key) ||
         inspect_delay(keys.config.value, &delay_ms) != EARLY_READY) {
-        return keys.error;
+        return false;
     }
     keys_read_rest(&keys);
-    const struct slice standbys = sync_text(&keys, "sync_standby");
-
-    if (keys.leader.modify_index != 0 || standbys.size == 0 ||
-        inspect_settings(&keys) != EARLY_READY ||
-        !patroni_json_is(patroni_json_get(keys.config.value, "synchronous_mode_strict"),
-                         PATRONI_JSON_YES) ||
-        !found(&keys, primary_scan_cluster(&scan, txn, leader_key))) {
-        return keys.error;
+    if (!cluster_awaits_standby(&keys)) {
+        return false;
     }
-    while (found(&keys, primary_scan_next(&scan, &tie))) {
+    /* The node must have a member, and all its members must wait. */
+    primary_scan_cluster(&scan, txn, leader_key);
+    while (primary_scan_next(&scan, &tie)) {
         if (slice_equal_nocase(tie.node, node)) {
-            *waits = agent_is_beside(&keys, &tie) && !sync_lists(standbys, tie.member) &&
-                     !slice_equal_nocase(sync_text(&keys, "leader"), tie.member);
-            if (!*waits) {
+            waits = agent_is_beside(txn, &tie) && member_is_outside_sync(&keys, tie.member);
+            if (!waits) {
                 break;
             }
         }
     }
     primary_scan_end(&scan);
-    return keys.error;
+    return waits;
 }
 
-int early_end_apply(const struct primary_write *write, uint64_t term, const struct early_end *end,
-                    struct uuid *session)
+/* --- ending the session --- */
+
+/* Returns true if the state on which the Raft leader based `end` is still that of `plan`. */
+static bool end_is_current(struct store_txn *txn, uint64_t term, const struct early_end *end,
+                           const struct early_plan *plan)
 {
-    struct early_record record;
-    struct early_plan plan;
-    struct patroni_key sync;
-    struct keys keys;
+    const struct early_record record = early_record_get(txn, end->leader_key);
 
-    *session = (struct uuid){{0}};
-    inspect_all(&keys, write->txn, end->leader_key, &plan);
-    if (keys.error != STORE_OK || plan.reason != EARLY_READY) {
-        return keys.error;
-    }
-    const int rc = early_record_get(write->txn, end->leader_key, &record);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
     /* A later leader has not seen the evidence. */
     if (term != end->term) {
-        return STORE_OK;
+        return false;
     }
     /* The evidence must be about the current primary, for which the rule is armed. */
     if (record.phase != EARLY_PHASE_ARMED || record.target_id != end->target_id ||
-        plan.target.id != end->target_id) {
-        return STORE_OK;
+        plan->target.id != end->target_id) {
+        return false;
     }
     /* A write since the evidence was collected shows that the primary is alive. */
-    if (plan.written_index != end->written_index) {
-        return STORE_OK;
+    if (plan->written_index != end->written_index) {
+        return false;
     }
-    if (plan.delay_ms != end->delay_ms || !plan_has_standby(&plan, end->standby)) {
-        return STORE_OK;
+    return plan->delay_ms == end->delay_ms && plan_has_standby(plan, end->standby);
+}
+
+struct uuid early_end_apply(const struct primary_write *write, uint64_t term,
+                            const struct early_end *end)
+{
+    struct store_txn *txn = write->txn;
+    struct early_plan plan;
+    struct patroni_key key;
+    struct slice prefix;
+
+    early_inspect(txn, end->leader_key, &plan);
+    if (plan.reason != EARLY_READY || !end_is_current(txn, term, end, &plan) ||
+        !patroni_leader_key(end->leader_key, &prefix)) {
+        return (struct uuid){{0}};
     }
-    *session = plan.session;
-    return kv_touch(write->txn, write->index,
-                    patroni_key(&sync, keys.prefix, PATRONI_SYNC, SLICE_EMPTY));
+    const struct slice sync_key = patroni_key(&key, prefix, PATRONI_SYNC, SLICE_EMPTY);
+
+    store_require(txn, kv_touch(txn, write->index, sync_key));
+    return plan.session;
 }

@@ -33,71 +33,54 @@ bool early_record_decode(struct slice bytes, struct early_record *out)
            out->detail.size <= EARLY_NAME_BYTES_MAX;
 }
 
-int early_record_get(struct store_txn *txn, struct slice leader_key, struct early_record *out)
+struct early_record early_record_get(struct store_txn *txn, struct slice leader_key)
 {
+    struct early_record record;
     struct primary_key key;
     struct slice value;
-    const int rc = store_get(txn, STORE_PRIMARY,
-                             primary_key_of_member(&key, PRIMARY_RECORD_EARLY, leader_key), &value);
+    const struct slice at = primary_key_of_member(&key, PRIMARY_RECORD_EARLY, leader_key);
 
-    *out = (struct early_record){.leader_key = leader_key, .detail = SLICE_EMPTY};
-    if (rc == STORE_OK && !early_record_decode(value, out)) {
-        return STORE_ECORRUPT;
+    if (store_find(txn, STORE_PRIMARY, at, &value) &&
+        store_require(txn, early_record_decode(value, &record))) {
+        return record;
     }
-    return store_ignore_missing(rc);
+    return (struct early_record){.leader_key = leader_key, .detail = SLICE_EMPTY};
 }
 
 /* Wakes the blocking queries with which the cluster's agents follow their ties. */
-static int wake_agents(const struct primary_write *write, struct slice leader_key)
+static void wake_agents(const struct primary_write *write, struct slice leader_key)
 {
     struct primary_scan scan;
     struct primary_tie tie;
     struct catalog_key node;
-    int rc = primary_scan_cluster(&scan, write->txn, leader_key);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+    primary_scan_cluster(&scan, write->txn, leader_key);
+    while (primary_scan_next(&scan, &tie)) {
         if (catalog_key_begin(&node, tie.node)) {
             store_note(write->txn, STORE_TOPIC_PRIMARY, catalog_key_slice(&node));
         }
     }
     primary_scan_end(&scan);
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    return store_index_set(write->txn, PRIMARY_INDEX, write->index);
+    store_index_set(write->txn, PRIMARY_INDEX, write->index);
 }
 
-int early_record_apply(const struct primary_write *write, const struct early_record *record)
+void early_record_apply(const struct primary_write *write, const struct early_record *record)
 {
-    struct early_record before;
-    struct primary_key bytes;
+    struct primary_key key;
     struct buffer value = {0};
-    const struct slice key =
-        primary_key_of_member(&bytes, PRIMARY_RECORD_EARLY, record->leader_key);
-    bool on = false;
-    int rc = early_record_get(write->txn, record->leader_key, &before);
+    const struct slice at = primary_key_of_member(&key, PRIMARY_RECORD_EARLY, record->leader_key);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = primary_is_on(write->txn, &on);
-    if (rc != STORE_OK || !on) {
-        return rc;
+    if (!primary_is_on(write->txn)) {
+        return;
     }
     if (record->phase == EARLY_PHASE_NONE) {
-        rc = store_ignore_missing(store_delete(write->txn, STORE_PRIMARY, key));
+        store_delete(write->txn, STORE_PRIMARY, at);
     } else {
         early_record_encode(&value, record);
-        rc = store_put_buffer(write->txn, STORE_PRIMARY, key, &value);
-    }
-    if (rc != STORE_OK) {
-        return rc;
+        store_put_buffer(write->txn, STORE_PRIMARY, at, &value);
     }
     store_note(write->txn, STORE_TOPIC_PATRONI, record->leader_key);
-    return wake_agents(write, record->leader_key);
+    wake_agents(write, record->leader_key);
 }
 
 static bool tie_is_contradicted(struct store_txn *txn, const struct primary_tie *tie)
@@ -106,28 +89,26 @@ static bool tie_is_contradicted(struct store_txn *txn, const struct primary_tie 
     struct slice prefix;
 
     if (!patroni_leader_key(tie->leader_key, &prefix) ||
-        patroni_member_get(txn, prefix, tie->member, &member) != STORE_OK) {
+        !patroni_member_find(txn, prefix, tie->member, &member)) {
         return false;
     }
-    if ((tie->flags & PRIMARY_REPLICA) != 0) {
+    if (tie_is(tie, PRIMARY_REPLICA)) {
         return !patroni_member_replicates(member.value);
     }
     return !patroni_member_leads(member.value);
 }
 
-int early_agent_flags(struct store_txn *txn, const struct primary_tie *tie, unsigned *flags)
+unsigned early_agent_flags(struct store_txn *txn, const struct primary_tie *tie)
 {
-    struct early_record record;
-    const int rc = early_record_get(txn, tie->leader_key, &record);
+    unsigned flags = tie->flags;
 
-    *flags = tie->flags;
-    if (record.phase > EARLY_PHASE_IDLE) {
-        *flags |= PRIMARY_PROBES;
+    if (early_record_get(txn, tie->leader_key).phase > EARLY_PHASE_IDLE) {
+        flags |= PRIMARY_PROBES;
     }
     if (tie_is_contradicted(txn, tie)) {
-        *flags |= PRIMARY_CONTRADICTED;
+        flags |= PRIMARY_CONTRADICTED;
     }
-    return rc;
+    return flags;
 }
 
 static enum early_reason record_reason(const struct early_record *record,
@@ -166,26 +147,24 @@ static enum early_reason record_reason(const struct early_record *record,
     return reason;
 }
 
-int early_status(struct store_txn *txn, struct slice leader_key, struct early_status *out)
+struct early_status early_status(struct store_txn *txn, struct slice leader_key)
 {
-    struct early_record record;
     struct early_plan plan;
-    int rc = early_inspect(txn, leader_key, &plan);
 
-    *out = (struct early_status){
+    early_inspect(txn, leader_key, &plan);
+    struct early_status status = {
         .reason = plan.reason, .delay_ms = plan.delay_ms, .detail = SLICE_EMPTY};
-    if (rc != STORE_OK || plan.reason != EARLY_READY) {
-        return rc;
+
+    if (plan.reason != EARLY_READY) {
+        return status;
     }
-    rc = early_record_get(txn, leader_key, &record);
-    if (rc != STORE_OK) {
-        return rc;
+    const struct early_record record = early_record_get(txn, leader_key);
+
+    status.reason = record_reason(&record, &plan);
+    if (status.reason != EARLY_PENDING) {
+        status.detail = record.detail;
     }
-    out->reason = record_reason(&record, &plan);
-    if (out->reason != EARLY_PENDING) {
-        out->detail = record.detail;
-    }
-    return STORE_OK;
+    return status;
 }
 
 /* --- what the probers exchange --- */

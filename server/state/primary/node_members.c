@@ -40,21 +40,15 @@ bool node_members_next(struct reader *list, struct node_member *out)
 
 /* The leader of a standby cluster fails a check of /primary. A tie would report that as an outage,
  * and an agent in doubt could name the read-only leader. */
-static int cluster_may_be_standby(struct store_txn *txn, struct slice prefix, bool *standby)
+static bool cluster_may_be_standby(struct store_txn *txn, struct slice prefix)
 {
     struct kv_entry config;
-    const int rc = patroni_get(txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config);
 
-    *standby = false;
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
+    if (!patroni_find(txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config)) {
+        return false;
     }
-    if (config.value.size > CONFIG_BYTES_MAX) {
-        *standby = true;
-        return STORE_OK;
-    }
-    *standby = patroni_json_truthy(patroni_json_get(config.value, "standby_cluster"));
-    return STORE_OK;
+    return config.value.size > CONFIG_BYTES_MAX ||
+           patroni_json_truthy(patroni_json_get(config.value, "standby_cluster"));
 }
 
 static bool search_exceeds_limits(const struct search *search)
@@ -63,93 +57,58 @@ static bool search_exceeds_limits(const struct search *search)
 }
 
 /* Appends the member of the locked key `key`, if that is a member key. */
-static int search_key(struct search *search, struct slice key)
+static void search_key(struct search *search, struct slice key)
 {
     struct primary_member found;
     struct patroni_key leader_key;
-    bool trusted, standby;
-    int rc = primary_member_get(&(struct primary_update){.txn = search->txn}, key, &found);
 
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
-    }
-    rc = primary_member_is_trusted(search->txn, key, &trusted);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = cluster_may_be_standby(search->txn, found.prefix, &standby);
-    if (rc != STORE_OK) {
-        return rc;
+    if (!primary_member_find(search->txn, key, &found)) {
+        return;
     }
     const struct node_member member = {
         .leader_key = patroni_key(&leader_key, found.prefix, PATRONI_LEADER, SLICE_EMPTY),
         .scope = found.scope,
         .name = found.name,
         .api_url = patroni_json_text(patroni_json_get_first(found.value, "api_url")),
-        .eligible = trusted && !standby};
+        .eligible = primary_member_is_trusted(search->txn, key) &&
+                    !cluster_may_be_standby(search->txn, found.prefix)};
 
     node_members_put(search->out, &member);
     search->members++;
-    return STORE_OK;
 }
 
-static int search_session(struct search *search, const struct session *session)
+static void search_session(struct search *search, const struct session *session)
 {
     const struct slice id = slice_from((const char *)session->id.bytes, UUID_BYTES);
     struct store_scan scan;
     struct slice key, value;
-    int rc = store_scan_begin(&scan, search->txn, STORE_SESSION_KEY, id);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while (rc == STORE_OK && !search_exceeds_limits(search)) {
-        rc = store_scan_next(&scan, &key, &value);
-        if (rc == STORE_OK) {
-            search->records++;
-            rc = search_key(search, slice_from(key.data + id.size, key.size - id.size));
-        }
+    store_scan_begin(&scan, search->txn, STORE_SESSION_KEY, id);
+    while (!search_exceeds_limits(search) && store_scan_next(&scan, &key, &value)) {
+        search->records++;
+        search_key(search, slice_from(key.data + id.size, key.size - id.size));
     }
     store_scan_end(&scan);
-    return store_ignore_missing(rc);
 }
 
-static int search_node(struct search *search, struct slice node)
-{
-    struct session_scan scan;
-    struct session session;
-    int rc = session_scan_begin_node(&scan, search->txn, node);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while (rc == STORE_OK && !search_exceeds_limits(search)) {
-        rc = session_scan_next(&scan, &session);
-        if (rc == STORE_OK) {
-            search->records++;
-            rc = search_session(search, &session);
-        }
-    }
-    session_scan_end(&scan);
-    return store_ignore_missing(rc);
-}
-
-int node_members_list(struct store_txn *txn, struct slice node, struct buffer *out)
+void node_members_list(struct store_txn *txn, struct slice node, struct buffer *out)
 {
     struct search search = {.txn = txn, .out = out};
     const size_t start = out->size;
-    bool on;
-    int rc = primary_is_on(txn, &on);
+    struct session_scan scan;
+    struct session session;
 
-    if (rc != STORE_OK || !on) {
-        return rc;
+    if (!primary_is_on(txn)) {
+        return;
     }
-    rc = search_node(&search, node);
-    if (out->failed) {
-        return STORE_ENOMEM;
+    session_scan_begin_node(&scan, txn, node);
+    while (!search_exceeds_limits(&search) && session_scan_next(&scan, &session)) {
+        search.records++;
+        search_session(&search, &session);
     }
+    session_scan_end(&scan);
+    store_require_memory(txn, !out->failed);
     if (search_exceeds_limits(&search)) {
         out->size = start;
     }
-    return rc;
 }

@@ -29,8 +29,8 @@ struct node_member {
 
 /* Appends the members of `node` to `out`. Appends nothing if the rule for the primary's name is
  * off. It also appends nothing if the node exceeds a limit, because a part of the list could hide a
- * second member with the same address. Returns an enum store_error. */
-int node_members_list(struct store_txn *txn, struct slice node, struct buffer *out);
+ * second member with the same address. */
+void node_members_list(struct store_txn *txn, struct slice node, struct buffer *out);
 /* Appends one member to a list, and sets out->failed if memory runs out. */
 void node_members_put(struct buffer *out, const struct node_member *member);
 /* Reads the next member of a list, which may consist of any bytes. Returns false at the end. If the

@@ -2,12 +2,52 @@
 
 #include "server/state/primary/primary_check.h"
 
+#include <assert.h>
+
 #include "server/state/patroni/patroni_api.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/tables/feature_level.h"
 
 enum { HTTP_PORT = 80, HTTPS_PORT = 443 };
+
+#define OWN_CHECK_PREFIX SLICE_LITERAL("service:")
+
+/* --- checks with known IDs --- */
+
+/* Looks up the check whose ID is `prefix` followed by the tie's service ID. */
+static bool check_find(struct store_txn *txn, const struct primary_tie *tie, struct slice prefix,
+                       struct catalog_check *out)
+{
+    char id[CATALOG_NAME_BYTES_MAX];
+    const size_t size = prefix.size + tie->service_id.size;
+
+    assert(size <= sizeof(id)); /* primary_tie_decode limits the service ID. */
+    memcpy(id, prefix.data, prefix.size);
+    memcpy(id + prefix.size, tie->service_id.data, tie->service_id.size);
+    return catalog_check_find(txn, tie->node, slice_from(id, size), out);
+}
+
+bool primary_check_is_own(const struct catalog_check *check, const struct primary_tie *tie)
+{
+    struct slice id = check->id;
+
+    return slice_take_prefix(&id, OWN_CHECK_PREFIX) && slice_equal(id, tie->service_id);
+}
+
+bool primary_own_check_is_critical(struct store_txn *txn, const struct primary_tie *tie)
+{
+    struct catalog_check check;
+
+    return check_find(txn, tie, OWN_CHECK_PREFIX, &check) && catalog_check_is_critical(&check);
+}
+
+bool primary_is_in_maintenance(struct store_txn *txn, const struct primary_tie *tie)
+{
+    struct catalog_check check;
+
+    return check_find(txn, tie, PRIMARY_MAINTENANCE_PREFIX, &check);
+}
 
 /* --- the REST API --- */
 
@@ -29,21 +69,16 @@ struct primary_endpoint primary_endpoint_of(struct slice url)
     return endpoint;
 }
 
-int primary_member_value(struct store_txn *txn, const struct primary_tie *tie, struct slice *value)
+struct slice primary_member_value(struct store_txn *txn, const struct primary_tie *tie)
 {
     struct patroni_member member;
     struct slice prefix;
 
-    *value = SLICE_EMPTY;
-    if ((tie->flags & PRIMARY_LIVE) == 0 || !patroni_leader_key(tie->leader_key, &prefix)) {
-        return STORE_OK;
+    if ((tie->flags & PRIMARY_LIVE) != 0 && patroni_leader_key(tie->leader_key, &prefix) &&
+        patroni_member_find(txn, prefix, tie->member, &member)) {
+        return member.value;
     }
-    const int rc = patroni_member_get(txn, prefix, tie->member, &member);
-
-    if (rc == STORE_OK) {
-        *value = member.value;
-    }
-    return store_ignore_missing(rc);
+    return SLICE_EMPTY;
 }
 
 struct primary_endpoint primary_api_endpoint(struct slice value)
@@ -85,12 +120,10 @@ bool primary_check_is_of_api(const struct catalog_check *check, const struct pri
                              const struct primary_endpoint *api, enum feature_level level)
 {
     const bool http = slice_equal(check->type, SLICE_LITERAL("http"));
-    struct slice id = check->id;
 
     /* Patroni registers exactly one check, which gets this ID. So does the only check of an
      * operator's registration, which can have any type. The catalog need not know the type. */
-    if ((tie->flags & PRIMARY_DECLARED) == 0 && slice_take_prefix(&id, SLICE_LITERAL("service:")) &&
-        slice_equal(id, tie->service_id)) {
+    if ((tie->flags & PRIMARY_DECLARED) == 0 && primary_check_is_own(check, tie)) {
         return http || check->type.size == 0;
     }
     if (!http) {
@@ -139,32 +172,21 @@ static void failures_add(struct primary_failures *failures, const struct catalog
     }
 }
 
-int primary_failures_get(struct store_txn *txn, const struct primary_tie *tie,
-                         struct primary_failures *out)
+struct primary_failures primary_failures_get(struct store_txn *txn, const struct primary_tie *tie)
 {
+    const struct primary_endpoint api = primary_api_endpoint(primary_member_value(txn, tie));
+    const enum feature_level level = feature_level_get(txn);
+    struct primary_failures failures = {.index = 0};
     struct catalog_scan scan;
     struct catalog_check check;
-    struct slice member;
-    enum feature_level level;
-    int rc = primary_member_value(txn, tie, &member);
-    const struct primary_endpoint api = primary_api_endpoint(member);
 
-    *out = (struct primary_failures){.index = 0};
-    if (rc == STORE_OK) {
-        rc = feature_level_get(txn, &level);
-    }
-    if (rc == STORE_OK) {
-        rc = catalog_checks_begin(&scan, txn, tie->node);
-    }
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
+    catalog_checks_begin(&scan, txn, tie->node);
+    while (catalog_checks_next(&scan, &check)) {
         if (catalog_check_is_critical(&check) &&
             slice_equal_nocase(check.service_id, tie->service_id)) {
-            failures_add(out, &check, tie, &api, level);
+            failures_add(&failures, &check, tie, &api, level);
         }
     }
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
+    return failures;
 }

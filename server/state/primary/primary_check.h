@@ -21,6 +21,14 @@ static inline bool primary_check_is_maintenance(struct slice id)
            slice_starts_with(id, PRIMARY_MAINTENANCE_PREFIX);
 }
 
+/* Returns true if the check has the ID of the one that Patroni registers with the tie's instance.
+ */
+bool primary_check_is_own(const struct catalog_check *check, const struct primary_tie *tie);
+/* Returns true if the catalog has that check, and it is critical. */
+bool primary_own_check_is_critical(struct store_txn *txn, const struct primary_tie *tie);
+/* Returns true if the tie's instance is in maintenance mode. That of its node does not count. */
+bool primary_is_in_maintenance(struct store_txn *txn, const struct primary_tie *tie);
+
 /* The address of a REST API. */
 struct primary_endpoint {
     struct slice host;
@@ -28,9 +36,8 @@ struct primary_endpoint {
     bool tls;
 };
 
-/* Reads the JSON in the tie's member key. It is empty after an error, and unless the tie has
- * PRIMARY_LIVE. Returns an enum store_error. */
-int primary_member_value(struct store_txn *txn, const struct primary_tie *tie, struct slice *value);
+/* Returns the JSON in the tie's member key. It is empty unless the tie has PRIMARY_LIVE. */
+struct slice primary_member_value(struct store_txn *txn, const struct primary_tie *tie);
 /* Returns the endpoint of an HTTP or HTTPS URL. */
 struct primary_endpoint primary_endpoint_of(struct slice url);
 /* Returns the endpoint of the api_url in `value`, the JSON in a member key. */
@@ -55,8 +62,7 @@ struct primary_failures {
     bool refused;    /* and has a result that is neither a lack of response nor maintenance mode. */
     uint64_t index;  /* The highest ModifyIndex of these checks, or 0 if there are none. */
 };
-/* Reads the critical checks of the tie's instance. Returns an enum store_error. */
-int primary_failures_get(struct store_txn *txn, const struct primary_tie *tie,
-                         struct primary_failures *out);
+/* Returns what the critical checks of the tie's instance show. */
+struct primary_failures primary_failures_get(struct store_txn *txn, const struct primary_tie *tie);
 
 #endif

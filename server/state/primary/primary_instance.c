@@ -34,22 +34,28 @@ static unsigned primary_tag_flags(struct strings tags)
     return flags;
 }
 
-int primary_instance_copies(struct store_txn *txn, struct slice service, struct slice service_id,
-                            struct buffer *nodes)
+bool primary_instance_split(struct slice key, struct slice *node, struct slice *service_id)
+{
+    const size_t size = strnlen(key.data, key.size);
+
+    if (size == key.size) {
+        return false;
+    }
+    *node = slice_from(key.data, size);
+    *service_id = slice_from(key.data + size + 1, key.size - size - 1);
+    return true;
+}
+
+void primary_instance_copies(struct store_txn *txn, struct slice service, struct slice service_id,
+                             struct buffer *nodes)
 {
     struct catalog_scan scan;
     struct slice key, value;
-    size_t found = 0;
-    int rc = catalog_scan_begin(&scan, txn, STORE_SERVICE_NAME, service);
+    size_t seen = 0, found = 0;
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    for (size_t seen = 0; seen < COPIES_REACH && found < COPIES_MAX; seen++) {
-        rc = catalog_scan_next(&scan, &key, &value);
-        if (rc != STORE_OK) {
-            break;
-        }
+    catalog_scan_begin(&scan, txn, STORE_SERVICE_NAME, service);
+    while (seen < COPIES_REACH && found < COPIES_MAX && catalog_scan_next(&scan, &key, &value)) {
+        seen++;
         /* The key consists of the service's name, the node and the ID, separated by NULs. */
         if (key.size <= service.size + service_id.size + 2) {
             continue;
@@ -64,29 +70,21 @@ int primary_instance_copies(struct store_txn *txn, struct slice service, struct 
         }
     }
     catalog_scan_end(&scan);
-    if (nodes->failed) {
-        return STORE_ENOMEM;
-    }
-    return store_ignore_missing(rc);
+    store_require_memory(txn, !nodes->failed);
 }
 
 /* Fills in what the catalog says about an instance. The leader key and the member are set only for
- * a declared tie. `out` borrows from the store. Returns STORE_ENOTFOUND if the instance does not
- * exist or cannot have a tie. */
-static int instance_read(const struct primary_update *update, struct slice node,
-                         struct slice service_id, struct primary_tie *out)
+ * a declared tie. `out` borrows from the store. Returns false if the instance does not exist or
+ * cannot have a tie. */
+static bool instance_read(struct store_txn *txn, struct slice node, struct slice service_id,
+                          struct primary_tie *out)
 {
     struct catalog_service service;
     struct catalog_node host;
-    bool moved;
-    int rc = catalog_service_get(update->txn, node, service_id, &service);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = catalog_node_get(update->txn, node, &host);
-    if (rc != STORE_OK) {
-        return rc;
+    if (!catalog_service_find(txn, node, service_id, &service) ||
+        !catalog_node_find(txn, node, &host)) {
+        return false;
     }
     *out = (struct primary_tie){.node = host.name,
                                 .service_id = service.id,
@@ -97,28 +95,24 @@ static int instance_read(const struct primary_update *update, struct slice node,
         out->address = host.address;
     }
     if (!primary_concerns(&service) || out->address.size > PRIMARY_ADDRESS_BYTES_MAX) {
-        return STORE_ENOTFOUND;
+        return false;
     }
     if (primary_declared(&service, &out->leader_key, &out->member)) {
         out->flags = PRIMARY_DECLARED;
-        return STORE_OK;
-    }
-    rc = primary_node_is_substitute(update->txn, node, &moved);
-    if (rc != STORE_OK) {
-        return rc;
+        return true;
     }
     out->flags = primary_tag_flags(service.tags);
-    if (moved) {
+    if (primary_node_is_substitute(txn, node)) {
         out->flags |= PRIMARY_MOVED;
     }
-    return STORE_OK;
+    return true;
 }
 
 /* Gives `tie` the leader key and member of `other`, if that was tied through a member key to the
  * same address and port. Returns false if it was not. */
 static bool instance_inherit(struct primary_tie *tie, const struct primary_tie *other)
 {
-    if ((other->flags & PRIMARY_DECLARED) != 0 || !primary_same_address(tie, other)) {
+    if (tie_is(other, PRIMARY_DECLARED) || !primary_same_address(tie, other)) {
         return false;
     }
     tie->leader_key = other->leader_key;
@@ -126,95 +120,68 @@ static bool instance_inherit(struct primary_tie *tie, const struct primary_tie *
     return true;
 }
 
-/* Calls instance_inherit for the copies on `nodes`, which are packed strings, until it succeeds.
- * Returns STORE_ENOTFOUND if it never does. */
-static int instance_inherit_first(struct store_txn *txn, struct slice nodes,
-                                  struct primary_tie *tie)
-{
-    for (struct reader it = reader_from(nodes); !reader_done(&it);) {
-        struct primary_tie other;
-        const int rc = primary_tie_get(txn, reader_string(&it), tie->service_id, &other);
-
-        if (rc == STORE_ENOTFOUND) {
-            continue;
-        }
-        if (rc != STORE_OK || instance_inherit(tie, &other)) {
-            return rc;
-        }
-    }
-    return STORE_ENOTFOUND;
-}
-
 /* Ties an instance on a server in the same way as its copy on another node. A server that was cut
- * off may report a registration only after the member key has expired. Returns STORE_ENOTFOUND if
- * there is no tied copy. */
-static int instance_inherit_copy(struct store_txn *txn, struct primary_tie *tie)
+ * off may report a registration only after the member key has expired. Returns false if there is no
+ * tied copy. */
+static bool instance_inherit_copy(struct store_txn *txn, struct primary_tie *tie)
 {
     struct buffer nodes = {0};
-    bool server;
-    int rc = primary_node_is_server(txn, tie->node, &server);
+    struct primary_tie copy;
+    struct slice node;
+    bool tied = false;
 
-    if (rc != STORE_OK) {
-        return rc;
+    if (!primary_node_is_server(txn, tie->node)) {
+        return false;
     }
-    if (!server) {
-        return STORE_ENOTFOUND;
-    }
-    rc = primary_instance_copies(txn, tie->service, tie->service_id, &nodes);
-    if (rc == STORE_OK) {
-        rc = instance_inherit_first(txn, buffer_slice(&nodes), tie);
+    primary_instance_copies(txn, tie->service, tie->service_id, &nodes);
+    for (struct reader it = reader_from(buffer_slice(&nodes)); !tied && strings_next(&it, &node);) {
+        tied = primary_tie_find(txn, node, tie->service_id, &copy) && instance_inherit(tie, &copy);
     }
     buffer_deinit(&nodes);
-    return rc;
+    return tied;
 }
 
 /* Sets the leader key and the member of a tie that is not declared. `old` is the instance's stored
- * or remembered tie, or NULL. `tie` then borrows from the store, `old` and `matches`. Returns
- * STORE_ENOTFOUND if the instance should have no tie. */
-static int instance_infer(const struct primary_update *update, const struct primary_tie *old,
-                          struct primary_matches *matches, struct primary_tie *tie)
+ * or remembered tie, or NULL. `tie` then borrows from the store, `old` and `matches`. Returns false
+ * if the instance should have no tie. */
+static bool instance_infer(struct store_txn *txn, const struct primary_tie *old,
+                           struct primary_matches *matches, struct primary_tie *tie)
 {
     const struct slice id = tie->service_id;
-    const int rc = primary_member_find(update, tie, matches);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
+    primary_member_search(txn, tie, matches);
     /* Two clusters describe this instance, and either could be the wrong one. */
     if (matches->count > 1) {
-        return STORE_ENOTFOUND;
+        return false;
     }
     if (matches->count == 1) {
         assert(matches->member_bytes < id.size); /* The ID is SCOPE/NAME. */
         tie->leader_key = buffer_slice(&matches->leader_key);
         tie->member = slice_from(id.data + id.size - matches->member_bytes, matches->member_bytes);
-        return STORE_OK;
+        return true;
     }
     /* A former primary's member key expires together with its leader lock, and the tie is needed to
      * stop listing that instance as the primary. */
     if (old != NULL && instance_inherit(tie, old)) {
-        return STORE_OK;
+        return true;
     }
-    return instance_inherit_copy(update->txn, tie);
+    return instance_inherit_copy(txn, tie);
 }
 
 /* Returns true if both ties are declared, or neither is. */
 static bool same_kind(const struct primary_tie *a, const struct primary_tie *b)
 {
-    return (a->flags & PRIMARY_DECLARED) == (b->flags & PRIMARY_DECLARED);
+    return tie_is(a, PRIMARY_DECLARED) == tie_is(b, PRIMARY_DECLARED);
 }
 
-int primary_instance_fits(struct store_txn *txn, const struct primary_tie *tie, bool *fits)
+bool primary_instance_fits(struct store_txn *txn, const struct primary_tie *tie)
 {
     struct primary_scan scan;
     struct primary_tie other;
     size_t of_kind = 0, of_service = 0, of_node = 0;
-    int rc = primary_scan_cluster(&scan, txn, tie->leader_key);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = primary_scan_next(&scan, &other)) == STORE_OK) {
+    primary_scan_cluster(&scan, txn, tie->leader_key);
+    while (primary_scan_next(&scan, &other)) {
         if (same_kind(&other, tie)) {
             of_kind++;
             of_service += slice_equal_nocase(other.service, tie->service);
@@ -222,12 +189,9 @@ int primary_instance_fits(struct store_txn *txn, const struct primary_tie *tie, 
         }
     }
     primary_scan_end(&scan);
-    *fits = of_kind < PRIMARY_CLUSTER_TIES_MAX && of_service < PRIMARY_SERVICE_TIES_MAX;
     /* One host must not take all ties of a cluster that it does not belong to. */
-    if (of_node >= PRIMARY_SERVICE_TIES_MAX) {
-        *fits = false;
-    }
-    return store_ignore_missing(rc);
+    return of_kind < PRIMARY_CLUSTER_TIES_MAX && of_service < PRIMARY_SERVICE_TIES_MAX &&
+           of_node < PRIMARY_SERVICE_TIES_MAX;
 }
 
 static bool instance_continues(const struct primary_tie *old, const struct primary_tie *wanted)
@@ -262,128 +226,74 @@ struct retie {
     struct primary_matches matches;
 };
 
-static int retie_read_stored(struct store_txn *txn, struct slice node, struct slice service_id,
-                             struct retie *retie)
+/* Fills in retie->wanted. Returns false if the instance should have no tie. */
+static bool retie_choose(struct store_txn *txn, struct slice node, struct slice service_id,
+                         struct retie *retie)
 {
-    const int rc = primary_tie_get(txn, node, service_id, &retie->before);
-
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
+    if (!instance_read(txn, node, service_id, &retie->wanted)) {
+        return false;
     }
-    retie->old = &retie->before;
-    retie->stored = true;
-    return primary_tie_detach(&retie->before, &retie->before_bytes);
-}
-
-/* Takes the tie that was remembered when the instance's node was removed, if there is one. */
-static int retie_recall(const struct primary_update *update, struct slice node,
-                        struct slice service_id, struct retie *retie)
-{
-    const int rc =
-        primary_node_recall(update->txn, node, service_id, &retie->before_bytes, &retie->before);
-
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
-    }
-    retie->old = &retie->before;
-    /* Deleting the remembered tie has invalidated the slices that point into the store. */
-    return instance_read(update, node, service_id, &retie->wanted);
-}
-
-/* Fills in retie->wanted. Returns STORE_ENOTFOUND if the instance should have no tie. */
-static int retie_choose(const struct primary_update *update, struct slice node,
-                        struct slice service_id, struct retie *retie)
-{
-    int rc = instance_read(update, node, service_id, &retie->wanted);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (!retie->stored) {
-        rc = retie_recall(update, node, service_id, retie);
-        if (rc != STORE_OK) {
-            return rc;
+    /* Take the tie that was remembered when the instance's node was removed, if there is one. */
+    if (!retie->stored &&
+        primary_node_recall(txn, node, service_id, &retie->before_bytes, &retie->before)) {
+        retie->old = &retie->before;
+        /* Deleting the remembered tie has invalidated the slices that point into the store. */
+        if (!instance_read(txn, node, service_id, &retie->wanted)) {
+            return false;
         }
     }
-    if ((retie->wanted.flags & PRIMARY_DECLARED) == 0) {
-        rc = instance_infer(update, retie->old, &retie->matches, &retie->wanted);
-        if (rc != STORE_OK) {
-            return rc;
-        }
+    if (!tie_is(&retie->wanted, PRIMARY_DECLARED) &&
+        !instance_infer(txn, retie->old, &retie->matches, &retie->wanted)) {
+        return false;
     }
-    return primary_tie_detach(&retie->wanted, &retie->wanted_bytes);
+    return primary_tie_detach(txn, &retie->wanted, &retie->wanted_bytes);
 }
 
 /* Replaces the old tie with the wanted one, unless that would exceed a limit. */
-static int retie_store(struct primary_update *update, struct retie *retie)
+static void retie_store(struct primary_update *update, struct retie *retie)
 {
     const bool continues = instance_continues(retie->old, &retie->wanted);
+    const bool already_counted = retie->stored && continues;
 
     if (retie->stored && !continues) {
-        const int rc = primary_tie_remove(update, retie->before);
-
-        if (rc != STORE_OK) {
-            return rc;
-        }
+        primary_tie_remove(update, retie->before);
     }
-    /* A stored tie that continues is already counted. */
-    if (!retie->stored || !continues) {
-        bool fits;
-        const int rc = primary_instance_fits(update->txn, &retie->wanted, &fits);
-
-        if (rc != STORE_OK || !fits) {
-            return rc;
-        }
+    if (!already_counted && !primary_instance_fits(update->txn, &retie->wanted)) {
+        return;
     }
     if (continues) {
         instance_carry_over(&retie->before, &retie->wanted);
     }
     primary_update_cluster_later(update, retie->wanted.leader_key, SLICE_EMPTY);
-    return primary_tie_put(update, retie->wanted);
+    primary_tie_put(update, retie->wanted);
 }
 
-static int retie_run(struct primary_update *update, struct slice node, struct slice service_id,
-                     struct retie *retie)
+void primary_instance_update(struct primary_update *update, struct slice node,
+                             struct slice service_id)
 {
-    int rc = retie_read_stored(update->txn, node, service_id, retie);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = retie_choose(update, node, service_id, retie);
-    if (rc == STORE_ENOTFOUND && retie->stored) {
-        return primary_tie_remove(update, retie->before);
-    }
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
-    }
-    return retie_store(update, retie);
-}
-
-int primary_instance_update(struct primary_update *update, struct slice node,
-                            struct slice service_id)
-{
+    struct store_txn *txn = update->txn;
     struct retie retie = {.old = NULL};
-    const int rc = retie_run(update, node, service_id, &retie);
 
+    if (primary_tie_find(txn, node, service_id, &retie.before) &&
+        primary_tie_detach(txn, &retie.before, &retie.before_bytes)) {
+        retie.old = &retie.before;
+        retie.stored = true;
+    }
+    if (retie_choose(txn, node, service_id, &retie)) {
+        retie_store(update, &retie);
+    } else if (retie.stored) {
+        primary_tie_remove(update, retie.before);
+    }
     buffer_deinit(&retie.matches.leader_key);
     buffer_deinit(&retie.wanted_bytes);
     buffer_deinit(&retie.before_bytes);
-    return rc;
 }
 
-int primary_instance_update_key(struct primary_update *update, struct slice key)
+void primary_instance_update_key(struct primary_update *update, struct slice key)
 {
-    if (key.size == 0) {
-        return STORE_ECORRUPT;
-    }
-    const char *nul = memchr(key.data, '\0', key.size);
+    struct slice node, service_id;
 
-    if (nul == NULL) {
-        return STORE_ECORRUPT;
+    if (store_require(update->txn, primary_instance_split(key, &node, &service_id))) {
+        primary_instance_update(update, node, service_id);
     }
-    const size_t size = (size_t)(nul - key.data);
-
-    return primary_instance_update(update, slice_from(key.data, size),
-                                   slice_from(nul + 1, key.size - size - 1));
 }

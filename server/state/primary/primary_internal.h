@@ -1,8 +1,7 @@
 #ifndef SERVER_STATE_PRIMARY_PRIMARY_INTERNAL_H
 #define SERVER_STATE_PRIMARY_PRIMARY_INTERNAL_H
 
-/* Shared by the files that implement primary_write.h. Functions that return int return an enum
- * store_error. */
+/* Shared by the files that implement primary_write.h. */
 
 #include "kv/catalog/catalog_key.h"
 #include "server/state/primary/primary_write.h"
@@ -37,6 +36,12 @@ struct primary_member {
     struct uuid session;
 };
 
+/* Returns true if the tie has the flag. */
+static inline bool tie_is(const struct primary_tie *tie, enum primary_flag flag)
+{
+    return (tie->flags & flag) != 0;
+}
+
 /* Returns true if two ties have the same address and port. */
 static inline bool primary_same_address(const struct primary_tie *a, const struct primary_tie *b)
 {
@@ -46,17 +51,22 @@ static inline bool primary_same_address(const struct primary_tie *a, const struc
 /* --- primary_tie.c --- */
 
 /* Encodes `*tie` into `bytes` and makes its slices point there. They then stay valid across writes,
- * which invalidate slices that point into the store. */
-int primary_tie_detach(struct primary_tie *tie, struct buffer *bytes);
-/* Appends the encoded tie to `out` as a packed string. Sets out->failed if memory runs out. */
-void primary_tie_pack(struct buffer *out, const struct primary_tie *tie);
+ * which invalidate slices that point into the store. Returns store_ok. */
+bool primary_tie_detach(struct store_txn *txn, struct primary_tie *tie, struct buffer *bytes);
+/* Appends the encoded tie to `out` as a packed string. */
+void primary_tie_pack(struct store_txn *txn, struct buffer *out, const struct primary_tie *tie);
+/* Reads the next tie that primary_tie_pack has appended. Returns false at the end. */
+bool primary_tie_unpack(struct store_txn *txn, struct reader *ties, struct primary_tie *out);
+/* Passes an event to write->report, unless the transaction has failed. */
+void primary_log(const struct primary_write *write, enum journal_kind kind,
+                 const struct primary_tie *tie);
 /* Adds a tie to the list of the ties to its leader key. */
-int primary_tie_list(struct store_txn *txn, const struct primary_tie *tie);
+void primary_tie_list(struct store_txn *txn, const struct primary_tie *tie);
 /* Stores a tie, unless the same tie is already stored. `tie` may borrow from the store. If the
  * instance already has a stored tie, that must have the same leader key. */
-int primary_tie_put(const struct primary_update *update, struct primary_tie tie);
+void primary_tie_put(const struct primary_update *update, struct primary_tie tie);
 /* Removes a stored tie, which must not borrow from the store. */
-int primary_tie_remove(struct primary_update *update, struct primary_tie tie);
+void primary_tie_remove(struct primary_update *update, struct primary_tie tie);
 
 /* --- primary_member.c --- */
 
@@ -64,21 +74,19 @@ int primary_tie_remove(struct primary_update *update, struct primary_tie tie);
  * it. */
 struct slice primary_member_service_id(const struct primary_member *member,
                                        char out[PRIMARY_ID_BYTES_MAX]);
-/* Reads the Patroni member key `key` into `*out`. Returns STORE_ENOTFOUND unless the key is locked
- * by that member's own session. */
-int primary_member_get(const struct primary_update *update, struct slice key,
-                       struct primary_member *out);
-/* Reads the Patroni member key `key` into `*out`, if the key describes the service instance in
- * `tie`. Only the tie's node, service, service ID, address and port are used. Returns
- * STORE_ENOTFOUND if the key does not match, or if the client that locked it lacked write access to
- * the service. */
-int primary_member_match(const struct primary_update *update, struct slice key,
-                         const struct primary_tie *tie, struct primary_member *out);
-/* Sets `*trusted` if the client that locked the member key `key` may write the service that Patroni
+/* Reads the Patroni member key `key` into `*out`. Returns false unless the key is locked by that
+ * member's own session. */
+bool primary_member_find(struct store_txn *txn, struct slice key, struct primary_member *out);
+/* Returns true if the member key `key` meets all conditions for tying the instance in `tie`
+ * (docs/internals/primary-name.md#ties). It then reads the key into `*out`. Only the tie's node,
+ * service, service ID, address and port are used. */
+bool primary_member_matches(struct store_txn *txn, struct slice key, const struct primary_tie *tie,
+                            struct primary_member *out);
+/* Returns true if the client that locked the member key `key` may write the service that Patroni
  * derives from the member's scope. */
-int primary_member_is_trusted(struct store_txn *txn, struct slice key, bool *trusted);
+bool primary_member_is_trusted(struct store_txn *txn, struct slice key);
 /* Updates the records about the member key `key`, which has changed. */
-int primary_member_update(const struct primary_update *update, struct slice key);
+void primary_member_update(struct store_txn *txn, struct slice key);
 
 /* The result of searching for the member keys that describe one service instance. */
 struct primary_matches {
@@ -86,54 +94,55 @@ struct primary_matches {
     struct buffer leader_key; /* The leader key of the last match. The caller frees it. */
     size_t member_bytes; /* Length of the member's name, which forms the end of the service ID. */
 };
-/* Finds the member keys for which primary_member_match succeeds. `matches` must be zeroed. */
-int primary_member_find(const struct primary_update *update, const struct primary_tie *tie,
-                        struct primary_matches *matches);
+/* Searches for the member keys for which primary_member_matches is true. `matches` must be
+ * zeroed. */
+void primary_member_search(struct store_txn *txn, const struct primary_tie *tie,
+                           struct primary_matches *matches);
 
 /* --- primary_instance.c --- */
 
+/* Splits an instance's key at the NUL between the node name and the service ID. Returns false if it
+ * has none. */
+bool primary_instance_split(struct slice key, struct slice *node, struct slice *service_id);
 /* Creates, updates or removes the tie between a service instance and a Patroni leader key. `node`
  * and `service_id` must not borrow from the store. */
-int primary_instance_update(struct primary_update *update, struct slice node,
-                            struct slice service_id);
-/* Like primary_instance_update, for a node name and a service ID that are separated by a NUL. */
-int primary_instance_update_key(struct primary_update *update, struct slice key);
+void primary_instance_update(struct primary_update *update, struct slice node,
+                             struct slice service_id);
+/* Like primary_instance_update, for the instance's key. */
+void primary_instance_update_key(struct primary_update *update, struct slice key);
 
-/* Sets `*fits` if the leader key of a new tie is below the limits. Declared ties are counted
+/* Returns true if the leader key of a new tie is below the limits. Declared ties are counted
  * separately, because declaring a key needs no permission on that key. */
-int primary_instance_fits(struct store_txn *txn, const struct primary_tie *tie, bool *fits);
+bool primary_instance_fits(struct store_txn *txn, const struct primary_tie *tie);
 /* Appends to `nodes`, as packed strings, the nodes that have an instance of `service` with this ID.
  * The search is limited, so it may miss instances of a very large service. */
-int primary_instance_copies(struct store_txn *txn, struct slice service, struct slice service_id,
-                            struct buffer *nodes);
+void primary_instance_copies(struct store_txn *txn, struct slice service, struct slice service_id,
+                             struct buffer *nodes);
 
 /* --- primary_node.c --- */
 
-/* Sets `*is` if `node` is a substitute node, which holds the instances of a removed node. */
-int primary_node_is_substitute(struct store_txn *txn, struct slice node, bool *is);
+/* Returns true if `node` is a substitute node, which holds the instances of a removed node. */
+bool primary_node_is_substitute(struct store_txn *txn, struct slice node);
 /* Reads the remembered tie of an instance, and deletes the record. `out` borrows from `bytes`.
- * Returns STORE_ENOTFOUND if there is none. */
-int primary_node_recall(struct store_txn *txn, struct slice node, struct slice service_id,
-                        struct buffer *bytes, struct primary_tie *out);
+ * Returns false if there is none. */
+bool primary_node_recall(struct store_txn *txn, struct slice node, struct slice service_id,
+                         struct buffer *bytes, struct primary_tie *out);
 /* Returns true if a PRIMARY_RECORD_REMEMBERED record is well-formed. */
 bool primary_remembered_valid(struct slice key, struct slice value);
 
 /* --- primary_cluster.c --- */
 
-/* Sets `*is` if `node` is a server. */
-int primary_node_is_server(struct store_txn *txn, struct slice node, bool *is);
-/* Sets `*critical` if the check that Patroni registers with the tie's instance is critical. */
-int primary_own_check_is_critical(struct store_txn *txn, const struct primary_tie *tie,
-                                  bool *critical);
+/* Returns true if `node` is a server. */
+bool primary_node_is_server(struct store_txn *txn, struct slice node);
 
 /* Makes primary_update_finish evaluate the ties to the leader key `prefix` + `rest`. */
 void primary_update_cluster_later(struct primary_update *update, struct slice prefix,
                                   struct slice rest);
 /* Recomputes the ties to each leader key that `update` has collected, once per key, and frees the
- * update. If `rc` is an error, it only frees the update and returns `rc`. */
-int primary_update_finish(struct primary_update *update, int rc);
+ * update. */
+void primary_update_finish(struct primary_update *update);
 /* Like primary_update_finish, but calls `each` for the leader keys. */
-typedef int (*primary_cluster_each)(const struct primary_update *update, struct slice leader_key);
-int primary_update_finish_with(struct primary_update *update, int rc, primary_cluster_each each);
+typedef void (*primary_cluster_each)(const struct primary_update *update, struct slice leader_key);
+void primary_update_finish_with(struct primary_update *update, primary_cluster_each each);
 
 #endif

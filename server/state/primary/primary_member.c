@@ -49,24 +49,20 @@ struct slice primary_member_service_id(const struct primary_member *member,
     return slice_from(out, member->scope.size + 1 + member->name.size);
 }
 
-int primary_member_get(const struct primary_update *update, struct slice key,
-                       struct primary_member *out)
+bool primary_member_find(struct store_txn *txn, struct slice key, struct primary_member *out)
 {
     struct session session;
     struct slice value;
-    const int rc = patroni_locked_get(update->txn, key, &value, &session);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (!member_of_session(key, &session, PRIMARY_SPLITS_MAX, out)) {
-        return STORE_ENOTFOUND;
+    if (!patroni_locked_find(txn, key, &value, &session) ||
+        !member_of_session(key, &session, PRIMARY_SPLITS_MAX, out)) {
+        return false;
     }
     out->value = value;
     if (value.size > MEMBER_VALUE_BYTES_MAX) {
         out->value.size = MEMBER_VALUE_BYTES_MAX;
     }
-    return STORE_OK;
+    return true;
 }
 
 /* Reads the address and port with which Patroni registers the member. If connect_address has no
@@ -84,6 +80,20 @@ static bool member_address(const struct primary_member *member, struct primary_t
 
 /* --- trust --- */
 
+/* Returns true if the caller may write the service that Patroni derives from `scope`. */
+static bool may_write_derived_service(struct store_txn *txn, const struct caller *caller,
+                                      struct slice scope)
+{
+    struct buffer name = {0};
+
+    patroni_service_name(&name, scope);
+    const bool may = store_require_memory(txn, !name.failed) &&
+                     caller_may(caller, RESOURCE_SERVICE, buffer_slice(&name), ACCESS_WRITE);
+
+    buffer_deinit(&name);
+    return may;
+}
+
 enum lock_trust primary_lock_trust(struct store_txn *txn, const struct caller *caller,
                                    struct slice key, const struct uuid *session)
 {
@@ -91,33 +101,30 @@ enum lock_trust primary_lock_trust(struct store_txn *txn, const struct caller *c
     struct catalog_service service;
     struct session found;
     struct primary_member member;
-    struct buffer name = {0};
 
     if (caller->unrestricted || !primary_is_member_key(key)) {
         return LOCK_TRUSTED;
     }
-    if (session_get(txn, session, &found) != STORE_OK) {
+    if (!session_find(txn, session, &found)) {
         return LOCK_UNTRUSTED;
     }
     if (!member_of_session(key, &found, SIZE_MAX, &member)) {
         return LOCK_TRUSTED;
     }
-    patroni_service_name(&name, member.scope);
-    const bool anywhere =
-        !name.failed && caller_may(caller, RESOURCE_SERVICE, buffer_slice(&name), ACCESS_WRITE);
-    const int rc =
-        catalog_service_get(txn, member.node, primary_member_service_id(&member, id), &service);
+    const bool anywhere = may_write_derived_service(txn, caller, member.scope);
 
-    buffer_deinit(&name);
-    if (rc == STORE_OK && caller_may(caller, RESOURCE_SERVICE, service.name, ACCESS_WRITE)) {
-        if (anywhere) {
-            return LOCK_TRUSTED;
+    if (catalog_service_find(txn, member.node, primary_member_service_id(&member, id), &service)) {
+        if (!caller_may(caller, RESOURCE_SERVICE, service.name, ACCESS_WRITE)) {
+            return LOCK_UNTRUSTED;
         }
-        return LOCK_TRUSTED_LOCALLY;
+        if (!anywhere) {
+            return LOCK_TRUSTED_LOCALLY;
+        }
+        return LOCK_TRUSTED;
     }
     /* If the session's node has no such instance, Patroni's registration is still to come or is on
      * another node. It then has the service name that Patroni derives from the scope. */
-    if (rc == STORE_ENOTFOUND && anywhere) {
+    if (anywhere && store_ok(txn)) {
         return LOCK_TRUSTED;
     }
     return LOCK_UNTRUSTED;
@@ -127,130 +134,103 @@ bool primary_lock_lacks_session(struct store_txn *txn, const struct uuid *sessio
 {
     struct session found;
 
-    return session_get(txn, session, &found) == STORE_ENOTFOUND;
+    return !session_find(txn, session, &found);
 }
 
-static int mark_get(struct store_txn *txn, enum primary_record mark, struct slice key, bool *set)
+static bool has_mark(struct store_txn *txn, enum primary_record mark, struct slice key)
 {
     struct primary_key bytes;
-    struct slice value;
-    const int rc = store_get(txn, STORE_PRIMARY, primary_key_of_member(&bytes, mark, key), &value);
 
-    *set = rc == STORE_OK;
-    return store_ignore_missing(rc);
+    return store_has(txn, STORE_PRIMARY, primary_key_of_member(&bytes, mark, key));
 }
 
 /* Sets or clears a mark on a member key. With `note`, a change is reported as a change of the key,
  * so that primary_follow sees it even if the KV entry itself is unchanged. */
-static int mark_set(struct store_txn *txn, enum primary_record mark, struct slice key, bool set,
-                    bool note)
+static void mark_set(struct store_txn *txn, enum primary_record mark, struct slice key, bool set,
+                     bool note)
 {
     struct primary_key bytes;
     const struct slice at = primary_key_of_member(&bytes, mark, key);
-    bool was_set;
-    const int rc = mark_get(txn, mark, key, &was_set);
 
-    if (rc != STORE_OK || set == was_set) {
-        return rc;
+    if (store_has(txn, STORE_PRIMARY, at) == set) {
+        return;
     }
     if (note) {
         store_note(txn, STORE_TOPIC_KV, key);
     }
     if (set) {
-        return store_put(txn, STORE_PRIMARY, at, SLICE_EMPTY);
+        store_put(txn, STORE_PRIMARY, at, SLICE_EMPTY);
+    } else {
+        store_delete(txn, STORE_PRIMARY, at);
     }
-    return store_delete(txn, STORE_PRIMARY, at);
 }
 
-int primary_lock_granted(struct store_txn *txn, struct slice key, enum lock_trust trust)
+void primary_lock_granted(struct store_txn *txn, struct slice key, enum lock_trust trust)
 {
-    bool on;
-
-    if (!primary_is_member_key(key)) {
-        return STORE_OK;
+    if (primary_is_member_key(key) && primary_is_on(txn)) {
+        mark_set(txn, PRIMARY_RECORD_UNTRUSTED, key, trust == LOCK_UNTRUSTED, true);
+        mark_set(txn, PRIMARY_RECORD_LOCAL, key, trust == LOCK_TRUSTED_LOCALLY, true);
     }
-    int rc = primary_is_on(txn, &on);
-
-    if (rc != STORE_OK || !on) {
-        return rc;
-    }
-    rc = mark_set(txn, PRIMARY_RECORD_UNTRUSTED, key, trust == LOCK_UNTRUSTED, true);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return mark_set(txn, PRIMARY_RECORD_LOCAL, key, trust == LOCK_TRUSTED_LOCALLY, true);
 }
 
-int primary_member_is_trusted(struct store_txn *txn, struct slice key, bool *trusted)
+bool primary_member_is_trusted(struct store_txn *txn, struct slice key)
 {
-    bool untrusted, local;
-    int rc = mark_get(txn, PRIMARY_RECORD_UNTRUSTED, key, &untrusted);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = mark_get(txn, PRIMARY_RECORD_LOCAL, key, &local);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    *trusted = !untrusted && !local;
-    return STORE_OK;
+    return !has_mark(txn, PRIMARY_RECORD_UNTRUSTED, key) &&
+           !has_mark(txn, PRIMARY_RECORD_LOCAL, key);
 }
 
-/* Returns STORE_ENOTFOUND unless the member key may tie the instance in `tie`. For other nodes than
+/* --- the conditions for a tie --- */
+
+/* Returns true if the instance's ID is SCOPE/NAME. */
+static bool member_has_id(const struct primary_member *member, const struct primary_tie *tie)
+{
+    char id[PRIMARY_ID_BYTES_MAX];
+
+    return slice_equal(primary_member_service_id(member, id), tie->service_id);
+}
+
+/* Returns true if the member's conn_url has the instance's address and port. */
+static bool member_has_address(const struct primary_member *member, const struct primary_tie *tie)
+{
+    struct primary_tie described;
+
+    return member_address(member, &described) && primary_same_address(&described, tie);
+}
+
+/* Returns true if the service has the name that Patroni derives from the member's scope. */
+static bool member_derives_service(struct store_txn *txn, const struct primary_member *member,
+                                   const struct primary_tie *tie)
+{
+    struct buffer name = {0};
+
+    patroni_service_name(&name, member->scope);
+    const bool derived = slice_equal(store_bytes(txn, &name), tie->service);
+
+    buffer_deinit(&name);
+    return derived;
+}
+
+/* Returns true if the client that locked the member key may tie the instance. For other nodes than
  * the session's, the permission was checked only for the service name that Patroni derives. A key
  * with a PRIMARY_RECORD_LOCAL mark has failed that check. It must not tie that service on the
  * session's node either, because the instance there may have been replaced since. */
-static int member_reaches(const struct primary_update *update, struct slice key,
-                          const struct primary_member *member, const struct primary_tie *tie)
+static bool member_may_tie(struct store_txn *txn, struct slice key,
+                           const struct primary_member *member, const struct primary_tie *tie)
 {
-    struct buffer name = {0};
-    bool local;
-    const int rc = mark_get(update->txn, PRIMARY_RECORD_LOCAL, key, &local);
-
-    if (rc != STORE_OK) {
-        return rc;
+    if (has_mark(txn, PRIMARY_RECORD_UNTRUSTED, key)) {
+        return false;
     }
-    patroni_service_name(&name, member->scope);
-    const bool failed = name.failed;
-    const bool derived = slice_equal(buffer_slice(&name), tie->service);
-
-    buffer_deinit(&name);
-    if (failed) {
-        return STORE_ENOMEM;
+    if (member_derives_service(txn, member, tie)) {
+        return !has_mark(txn, PRIMARY_RECORD_LOCAL, key);
     }
-    if (derived && local) {
-        return STORE_ENOTFOUND;
-    }
-    if (!derived && !slice_equal_nocase(member->node, tie->node)) {
-        return STORE_ENOTFOUND;
-    }
-    return STORE_OK;
+    return slice_equal_nocase(member->node, tie->node);
 }
 
-int primary_member_match(const struct primary_update *update, struct slice key,
-                         const struct primary_tie *tie, struct primary_member *out)
+bool primary_member_matches(struct store_txn *txn, struct slice key, const struct primary_tie *tie,
+                            struct primary_member *out)
 {
-    char id[PRIMARY_ID_BYTES_MAX];
-    struct primary_tie described;
-    bool untrusted;
-    int rc = primary_member_get(update, key, out);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (!slice_equal(primary_member_service_id(out, id), tie->service_id) ||
-        !member_address(out, &described) || !primary_same_address(&described, tie)) {
-        return STORE_ENOTFOUND;
-    }
-    rc = mark_get(update->txn, PRIMARY_RECORD_UNTRUSTED, key, &untrusted);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (untrusted) {
-        return STORE_ENOTFOUND;
-    }
-    return member_reaches(update, key, out, tie);
+    return primary_member_find(txn, key, out) && member_has_id(out, tie) &&
+           member_has_address(out, tie) && member_may_tie(txn, key, out, tie);
 }
 
 /* --- the index of member keys --- */
@@ -274,212 +254,114 @@ static void index_put_prefix(struct buffer *out, const struct primary_tie *tie, 
     index_put_lower(out, node);
 }
 
-/* Builds the key of the index record for a member key. Returns STORE_ENOTFOUND, and leaves `out`
- * empty, if the member key cannot tie any instance. */
-static int index_key(const struct primary_update *update, struct slice key, struct buffer *out)
+/* Builds the key of the index record for a member key in `out`, and returns it. The result is empty
+ * if the member key cannot tie any instance. */
+static struct slice index_key(struct store_txn *txn, struct slice key, struct buffer *out)
 {
     char id[PRIMARY_ID_BYTES_MAX];
     struct primary_member member;
     struct primary_tie described;
     struct slice node = SLICE_EMPTY;
-    bool untrusted, local;
-    int rc = primary_member_get(update, key, &member);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = mark_get(update->txn, PRIMARY_RECORD_UNTRUSTED, key, &untrusted);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = mark_get(update->txn, PRIMARY_RECORD_LOCAL, key, &local);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (untrusted || !member_address(&member, &described) ||
+    if (!primary_member_find(txn, key, &member) || has_mark(txn, PRIMARY_RECORD_UNTRUSTED, key) ||
+        !member_address(&member, &described) ||
         described.address.size > PRIMARY_ADDRESS_BYTES_MAX) {
-        return STORE_ENOTFOUND;
+        return SLICE_EMPTY;
     }
     described.service_id = primary_member_service_id(&member, id);
-    if (local) {
+    if (has_mark(txn, PRIMARY_RECORD_LOCAL, key)) {
         node = member.node;
     }
     index_put_prefix(out, &described, node);
     buffer_append_slice(out, key);
-    if (out->failed) {
-        return STORE_ENOMEM;
-    }
-    return STORE_OK;
-}
-
-/* Deletes the index record `stored`, whose key borrows from the store. */
-static int index_delete(struct store_txn *txn, struct slice stored)
-{
-    struct buffer copy = {0};
-    int rc = STORE_ENOMEM;
-
-    buffer_append_slice(&copy, stored);
-    if (!copy.failed) {
-        rc = store_ignore_missing(store_delete(txn, STORE_PRIMARY, buffer_slice(&copy)));
-    }
-    buffer_deinit(&copy);
-    return rc;
+    return store_bytes(txn, out);
 }
 
 /* Makes `wanted` the index record of the member key `key`. If it is empty, the key gets none. */
-static int index_replace(struct store_txn *txn, struct slice key, struct slice wanted)
+static void index_replace(struct store_txn *txn, struct slice key, struct slice wanted)
 {
     struct primary_key bytes;
     const struct slice at = primary_key_of_member(&bytes, PRIMARY_RECORD_MEMBER_KEY, key);
     struct slice stored = SLICE_EMPTY;
-    int rc = store_ignore_missing(store_get(txn, STORE_PRIMARY, at, &stored));
 
-    if (rc != STORE_OK || slice_equal(stored, wanted)) {
-        return rc;
+    store_find(txn, STORE_PRIMARY, at, &stored);
+    if (slice_equal(stored, wanted)) {
+        return;
     }
     if (stored.size > 0) {
-        rc = index_delete(txn, stored);
-        if (rc != STORE_OK) {
-            return rc;
-        }
+        struct buffer copy = {0}; /* The deletion invalidates `stored`. */
+
+        buffer_append_slice(&copy, stored);
+        store_delete(txn, STORE_PRIMARY, store_bytes(txn, &copy));
+        buffer_deinit(&copy);
     }
     if (wanted.size == 0) {
-        return store_delete(txn, STORE_PRIMARY, at);
+        store_delete(txn, STORE_PRIMARY, at);
+        return;
     }
-    rc = store_put(txn, STORE_PRIMARY, wanted, SLICE_EMPTY);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return store_put(txn, STORE_PRIMARY, at, wanted);
+    store_put(txn, STORE_PRIMARY, wanted, SLICE_EMPTY);
+    store_put(txn, STORE_PRIMARY, at, wanted);
 }
 
-static int index_update(const struct primary_update *update, struct slice key)
+void primary_member_update(struct store_txn *txn, struct slice key)
 {
     struct buffer wanted = {0};
-    int rc = store_ignore_missing(index_key(update, key, &wanted));
-
-    if (rc == STORE_OK) {
-        rc = index_replace(update->txn, key, buffer_slice(&wanted));
-    }
-    buffer_deinit(&wanted);
-    return rc;
-}
-
-static int marks_clear(struct store_txn *txn, struct slice key)
-{
-    const int rc = mark_set(txn, PRIMARY_RECORD_UNTRUSTED, key, false, false);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return mark_set(txn, PRIMARY_RECORD_LOCAL, key, false, false);
-}
-
-int primary_member_update(const struct primary_update *update, struct slice key)
-{
     struct session session;
     struct slice value;
-    int rc = patroni_locked_get(update->txn, key, &value, &session);
 
     /* The marks describe the client that locked the key, so they end with the lock. */
-    if (rc == STORE_ENOTFOUND) {
-        rc = marks_clear(update->txn, key);
+    if (!patroni_locked_find(txn, key, &value, &session)) {
+        mark_set(txn, PRIMARY_RECORD_UNTRUSTED, key, false, false);
+        mark_set(txn, PRIMARY_RECORD_LOCAL, key, false, false);
     }
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return index_update(update, key);
+    index_replace(txn, key, index_key(txn, key, &wanted));
+    buffer_deinit(&wanted);
 }
 
 /* --- finding the member keys of an instance --- */
 
-int primary_member_exists(struct store_txn *txn, struct slice service_id, bool *exists)
+bool primary_member_exists(struct store_txn *txn, struct slice service_id)
 {
     struct buffer prefix = {0};
-    struct store_scan scan;
-    struct slice key, value;
 
     buffer_append_char(&prefix, PRIMARY_RECORD_MEMBER);
     buffer_put_string(&prefix, service_id);
-    int rc = STORE_ENOMEM;
+    const bool exists = store_has_prefix(txn, STORE_PRIMARY, store_bytes(txn, &prefix));
 
-    if (!prefix.failed) {
-        rc = store_scan_begin(&scan, txn, STORE_PRIMARY, buffer_slice(&prefix));
-    }
-    if (rc == STORE_OK) {
-        rc = store_scan_next(&scan, &key, &value);
-        store_scan_end(&scan);
-    }
     buffer_deinit(&prefix);
-    *exists = rc == STORE_OK;
-    return store_ignore_missing(rc);
+    return exists;
 }
 
-/* Adds the member key `key` to `matches` if it describes the instance in `tie`. */
-static int find_try(const struct primary_update *update, struct slice key,
-                    const struct primary_tie *tie, struct primary_matches *matches)
+/* Examines the first member keys in the index for the instance and `node`. */
+static void search_index(struct store_txn *txn, const struct primary_tie *tie, struct slice node,
+                         struct primary_matches *matches)
 {
+    struct buffer prefix = {0};
     struct primary_member member;
-    const int rc = primary_member_match(update, key, tie, &member);
-
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
-    }
-    matches->count++;
-    matches->member_bytes = member.name.size;
-    buffer_clear(&matches->leader_key);
-    buffer_append_slice(&matches->leader_key, member.prefix);
-    buffer_append_slice(&matches->leader_key, PATRONI_LEADER);
-    if (matches->leader_key.failed) {
-        return STORE_ENOMEM;
-    }
-    return STORE_OK;
-}
-
-/* Examines the first index records whose keys consist of `prefix` and a member key. */
-static int find_below(const struct primary_update *update, struct slice prefix,
-                      const struct primary_tie *tie, struct primary_matches *matches)
-{
     struct store_scan scan;
-    struct slice key, value;
-    int rc = store_scan_begin(&scan, update->txn, STORE_PRIMARY, prefix);
+    struct slice record, value;
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    for (size_t i = 0; rc == STORE_OK && i < CANDIDATES_MAX; i++) {
-        rc = store_scan_next(&scan, &key, &value);
-        if (rc == STORE_OK) {
-            rc = find_try(update, slice_from(key.data + prefix.size, key.size - prefix.size), tie,
-                          matches);
+    index_put_prefix(&prefix, tie, node);
+    store_scan_begin(&scan, txn, STORE_PRIMARY, store_bytes(txn, &prefix));
+    for (size_t i = 0; i < CANDIDATES_MAX && store_scan_next(&scan, &record, &value); i++) {
+        const struct slice key = slice_from(record.data + prefix.size, record.size - prefix.size);
+
+        if (primary_member_matches(txn, key, tie, &member)) {
+            matches->count++;
+            matches->member_bytes = member.name.size;
+            buffer_clear(&matches->leader_key);
+            buffer_append_slice(&matches->leader_key, member.prefix);
+            buffer_append_slice(&matches->leader_key, PATRONI_LEADER);
+            store_require_memory(txn, !matches->leader_key.failed);
         }
     }
     store_scan_end(&scan);
-    return store_ignore_missing(rc);
-}
-
-static int find_in_index(const struct primary_update *update, const struct primary_tie *tie,
-                         struct slice node, struct primary_matches *matches)
-{
-    struct buffer prefix = {0};
-
-    index_put_prefix(&prefix, tie, node);
-    int rc = STORE_ENOMEM;
-
-    if (!prefix.failed) {
-        rc = find_below(update, buffer_slice(&prefix), tie, matches);
-    }
     buffer_deinit(&prefix);
-    return rc;
 }
 
-int primary_member_find(const struct primary_update *update, const struct primary_tie *tie,
-                        struct primary_matches *matches)
+void primary_member_search(struct store_txn *txn, const struct primary_tie *tie,
+                           struct primary_matches *matches)
 {
-    const int rc = find_in_index(update, tie, SLICE_EMPTY, matches);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return find_in_index(update, tie, tie->node, matches);
+    search_index(txn, tie, SLICE_EMPTY, matches);
+    search_index(txn, tie, tie->node, matches);
 }

@@ -11,7 +11,6 @@
 
 #include "server/state/primary/primary_internal.h"
 
-#include <assert.h>
 #include <stdlib.h>
 
 #include "server/state/patroni/patroni_read.h"
@@ -40,7 +39,7 @@ static bool remembered_decode(struct slice value, struct remembered *out)
     return !it.failed && primary_tie_decode(slice_from(it.at, (size_t)(it.end - it.at)), &out->tie);
 }
 
-static int remembered_put(struct store_txn *txn, const struct remembered *record)
+static void remembered_put(struct store_txn *txn, const struct remembered *record)
 {
     struct primary_key key;
     struct buffer value = {0};
@@ -49,7 +48,7 @@ static int remembered_put(struct store_txn *txn, const struct remembered *record
     buffer_put_u64(&value, record->index);
     buffer_put_u64(&value, record->wall_ms);
     primary_tie_encode(&value, &record->tie);
-    return store_put_buffer(txn, STORE_PRIMARY, at, &value);
+    store_put_buffer(txn, STORE_PRIMARY, at, &value);
 }
 
 bool primary_remembered_valid(struct slice key, struct slice value)
@@ -61,68 +60,56 @@ bool primary_remembered_valid(struct slice key, struct slice value)
            slice_equal(key, primary_key_remembered(&own, record.tie.node, record.tie.service_id));
 }
 
-int primary_node_recall(struct store_txn *txn, struct slice node, struct slice service_id,
-                        struct buffer *bytes, struct primary_tie *out)
+/* Returns only the `index` of an encoded record. */
+static uint64_t remembered_index(struct slice value)
+{
+    struct reader it = reader_from(value);
+
+    return reader_u64(&it);
+}
+
+bool primary_node_recall(struct store_txn *txn, struct slice node, struct slice service_id,
+                         struct buffer *bytes, struct primary_tie *out)
 {
     struct primary_key key;
     struct remembered record;
     struct slice value;
     const struct slice at = primary_key_remembered(&key, node, service_id);
-    int rc = store_get(txn, STORE_PRIMARY, at, &value);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (!remembered_decode(value, &record)) {
-        return STORE_ECORRUPT;
+    if (!store_find(txn, STORE_PRIMARY, at, &value) ||
+        !store_require(txn, remembered_decode(value, &record))) {
+        return false;
     }
     *out = record.tie;
-    rc = primary_tie_detach(out, bytes);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return store_delete(txn, STORE_PRIMARY, at);
+    primary_tie_detach(txn, out, bytes);
+    store_delete(txn, STORE_PRIMARY, at);
+    return store_ok(txn);
 }
 
-int primary_removal_index(struct store_txn *txn, struct slice node, struct slice service_id,
-                          uint64_t *index)
+uint64_t primary_removal_index(struct store_txn *txn, struct slice node, struct slice service_id)
 {
     struct primary_key key;
-    struct slice value = SLICE_EMPTY;
-    const int rc =
-        store_get(txn, STORE_PRIMARY, primary_key_remembered(&key, node, service_id), &value);
-    struct reader it = reader_from(value);
+    struct slice value;
 
-    *index = reader_u64(&it);
-    return store_ignore_missing(rc);
-}
-
-static int remembered_visit(struct store_txn *txn, store_visit_each visit, void *context)
-{
-    return store_visit(txn, STORE_PRIMARY, slice_from(&remembered_prefix, 1), visit, context);
-}
-
-static int visit_collect_index(struct store_txn *txn, struct slice key, struct slice value,
-                               void *context)
-{
-    struct reader it = reader_from(value);
-    const uint64_t index = reader_u64(&it);
-
-    (void)txn;
-    (void)key;
-    buffer_append(context, &index, sizeof(index));
-    return STORE_OK;
-}
-
-static int visit_evict(struct store_txn *txn, struct slice key, struct slice value, void *context)
-{
-    const uint64_t *last_evicted = context;
-    struct reader it = reader_from(value);
-
-    if (reader_u64(&it) > *last_evicted) {
-        return STORE_OK;
+    if (!store_find(txn, STORE_PRIMARY, primary_key_remembered(&key, node, service_id), &value)) {
+        return 0;
     }
-    return store_delete(txn, STORE_PRIMARY, key);
+    return remembered_index(value);
+}
+
+/* Forgets the ties whose nodes were removed at or before `index`. */
+static void remembered_evict(struct store_txn *txn, uint64_t index)
+{
+    struct store_visit visit;
+    struct slice key, value;
+
+    store_visit_begin(&visit, txn, STORE_PRIMARY, slice_from(&remembered_prefix, 1));
+    while (store_visit_next(&visit, &key, &value)) {
+        if (remembered_index(value) <= index) {
+            store_delete(txn, STORE_PRIMARY, key);
+        }
+    }
+    store_visit_end(&visit);
 }
 
 static int index_compare(const void *left, const void *right)
@@ -133,29 +120,28 @@ static int index_compare(const void *left, const void *right)
 }
 
 /* Forgets the nodes that were removed first, until at most PRIMARY_REMEMBERED_MAX ties are left. */
-static int remembered_trim(struct store_txn *txn)
+static void remembered_trim(struct store_txn *txn)
 {
     struct buffer bytes = {0};
-    int rc = remembered_visit(txn, visit_collect_index, &bytes);
-    uint64_t *indexes = (void *)bytes.data;
-    const size_t count = bytes.size / sizeof(*indexes);
+    struct store_scan scan;
+    struct slice key, value;
 
-    if (bytes.failed) {
-        rc = STORE_ENOMEM;
+    store_scan_begin(&scan, txn, STORE_PRIMARY, slice_from(&remembered_prefix, 1));
+    while (store_scan_next(&scan, &key, &value)) {
+        const uint64_t index = remembered_index(value);
+
+        buffer_append(&bytes, &index, sizeof(index));
     }
-    if (rc == STORE_OK && count > PRIMARY_REMEMBERED_MAX) {
+    store_scan_end(&scan);
+    uint64_t *indexes = (void *)bytes.data;
+    const size_t count = store_bytes(txn, &bytes).size / sizeof(*indexes);
+
+    if (count > PRIMARY_REMEMBERED_MAX) {
         qsort(indexes, count, sizeof(*indexes), index_compare);
-        rc = remembered_visit(txn, visit_evict, &indexes[count - PRIMARY_REMEMBERED_MAX - 1]);
+        remembered_evict(txn, indexes[count - PRIMARY_REMEMBERED_MAX - 1]);
     }
     buffer_deinit(&bytes);
-    return rc;
 }
-
-struct expiry {
-    uint64_t wall_ms;
-    bool writes;
-    bool due;
-};
 
 static bool remembered_is_expired(const struct remembered *record, uint64_t wall_ms)
 {
@@ -166,102 +152,95 @@ static bool remembered_is_expired(const struct remembered *record, uint64_t wall
     return wall_ms - record->wall_ms > REMEMBERED_MS;
 }
 
-static int visit_expire(struct store_txn *txn, struct slice key, struct slice value, void *context)
+bool primary_expiry_is_due(struct store_txn *txn, uint64_t wall_ms)
 {
-    struct expiry *expiry = context;
     struct remembered record;
+    struct store_scan scan;
+    struct slice key, value;
+    bool due = false;
 
-    if (!remembered_decode(value, &record)) {
-        return STORE_ECORRUPT;
+    store_scan_begin(&scan, txn, STORE_PRIMARY, slice_from(&remembered_prefix, 1));
+    while (!due && store_scan_next(&scan, &key, &value) &&
+           store_require(txn, remembered_decode(value, &record))) {
+        due = record.wall_ms == 0 || remembered_is_expired(&record, wall_ms);
     }
-    if (record.wall_ms != 0 && !remembered_is_expired(&record, expiry->wall_ms)) {
-        return STORE_OK;
-    }
-    expiry->due = true;
-    if (!expiry->writes) {
-        return STORE_OK;
-    }
-    if (record.wall_ms != 0) {
-        return store_delete(txn, STORE_PRIMARY, key);
-    }
-    record.wall_ms = expiry->wall_ms;
-    return remembered_put(txn, &record);
+    store_scan_end(&scan);
+    return due;
 }
 
-int primary_expiry_is_due(struct store_txn *txn, uint64_t wall_ms, bool *due)
+void primary_expire(struct store_txn *txn, uint64_t wall_ms)
 {
-    struct expiry expiry = {.wall_ms = wall_ms};
-    const int rc = remembered_visit(txn, visit_expire, &expiry);
+    struct remembered record;
+    struct store_visit visit;
+    struct slice key, value;
 
-    *due = expiry.due;
-    return rc;
-}
-
-int primary_expire(struct store_txn *txn, uint64_t wall_ms)
-{
-    return remembered_visit(txn, visit_expire,
-                            &(struct expiry){.wall_ms = wall_ms, .writes = true});
+    store_visit_begin(&visit, txn, STORE_PRIMARY, slice_from(&remembered_prefix, 1));
+    while (store_visit_next(&visit, &key, &value) &&
+           store_require(txn, remembered_decode(value, &record))) {
+        if (record.wall_ms == 0) {
+            record.wall_ms = wall_ms;
+            remembered_put(txn, &record);
+        } else if (remembered_is_expired(&record, wall_ms)) {
+            store_delete(txn, STORE_PRIMARY, key);
+        }
+    }
+    store_visit_end(&visit);
 }
 
 /* --- substitute nodes --- */
 
-int primary_node_is_substitute(struct store_txn *txn, struct slice node, bool *is)
+bool primary_node_is_substitute(struct store_txn *txn, struct slice node)
 {
     struct slice stem = node;
     struct catalog_node found;
 
-    *is = false;
-    if (!slice_take_suffix(&stem, PRIMARY_SUBSTITUTE_SUFFIX)) {
-        return STORE_OK;
-    }
-    const int rc = catalog_node_get(txn, node, &found);
-
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
-    }
-    return store_ignore_missing(catalog_node_read_retired(txn, &found, is));
+    return slice_take_suffix(&stem, PRIMARY_SUBSTITUTE_SUFFIX) &&
+           catalog_node_find(txn, node, &found) && catalog_node_is_retired(txn, &found);
 }
 
-/* Returns true if the tie describes the current registration of a running member that does not
- * depend on the instance's node. */
-static bool tie_outlives_node(unsigned flags)
+/* Returns true if instances may be moved to a node with this name. They must never take over a real
+ * node that happens to have it. */
+static bool substitute_is_available(struct store_txn *txn, struct slice substitute)
 {
-    return (flags & (PRIMARY_LIVE | PRIMARY_REMOTE | PRIMARY_OUTDATED)) ==
-           (PRIMARY_LIVE | PRIMARY_REMOTE);
+    struct catalog_node node;
+
+    if (!catalog_name_valid(substitute)) {
+        return false;
+    }
+    return !catalog_node_find(txn, substitute, &node) || catalog_node_is_retired(txn, &node);
 }
 
-int primary_node_review(struct store_txn *txn, struct slice node, bool *needed,
-                        struct buffer *obsolete)
+/* Returns true if the tie describes the current registration of a running member. */
+static bool tie_is_current(const struct primary_tie *tie)
+{
+    return tie_is(tie, PRIMARY_LIVE) && !tie_is(tie, PRIMARY_OUTDATED);
+}
+
+bool primary_node_review(struct store_txn *txn, struct slice node, struct buffer *obsolete)
 {
     struct primary_tie tie;
     struct catalog_scan services;
     struct catalog_service service;
-    bool substitute = false;
-    int rc = primary_node_is_substitute(txn, node, &substitute);
+    bool needed = false;
 
-    *needed = false;
-    if (rc != STORE_OK || !substitute) {
-        return rc;
+    if (!primary_node_is_substitute(txn, node)) {
+        return false;
     }
-    rc = catalog_services_begin(&services, txn, node);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while (rc == STORE_OK && (rc = catalog_services_next(&services, &service)) == STORE_OK) {
-        rc = primary_tie_get(txn, node, service.id, &tie);
-        if (rc == STORE_OK && tie_outlives_node(tie.flags)) {
-            *needed = true;
+    catalog_services_begin(&services, txn, node);
+    while (catalog_services_next(&services, &service)) {
+        if (primary_tie_find(txn, node, service.id, &tie) && tie_is_current(&tie) &&
+            tie_is(&tie, PRIMARY_REMOTE)) {
+            needed = true;
         } else {
             buffer_put_string(obsolete, service.id);
         }
-        rc = store_ignore_missing(rc);
     }
     catalog_scan_end(&services);
-    if (obsolete->failed) {
-        return STORE_ENOMEM;
-    }
-    return store_ignore_missing(rc);
+    store_require_memory(txn, !obsolete->failed);
+    return needed;
 }
+
+/* --- a node's departure --- */
 
 /* The removal of a node's services. */
 struct departure {
@@ -272,209 +251,134 @@ struct departure {
     struct buffer *moving;
 };
 
-/* Sets `*survives` if the session of the tie's member outlasts the retirement of its node. */
-static int member_survives(struct store_txn *txn, const struct primary_tie *tie, bool *survives)
+/* Returns true if the session of the tie's member outlasts the retirement of its node. */
+static bool member_survives(struct store_txn *txn, const struct primary_tie *tie)
 {
     struct patroni_key key;
     struct session session;
     struct slice prefix, value;
-    int rc = STORE_ENOTFOUND;
 
-    if (patroni_leader_key(tie->leader_key, &prefix)) {
-        rc = patroni_locked_get(txn, patroni_key(&key, prefix, PATRONI_MEMBERS, tie->member),
-                                &value, &session);
-    }
-    *survives = rc == STORE_OK && session_lives_by_ttl(&session);
-    return store_ignore_missing(rc);
+    return patroni_leader_key(tie->leader_key, &prefix) &&
+           patroni_locked_find(txn, patroni_key(&key, prefix, PATRONI_MEMBERS, tie->member), &value,
+                               &session) &&
+           session_lives_by_ttl(&session);
 }
 
-/* Sets `*blocked` if the instance or its node has a critical check other than serfHealth and the
- * check that Patroni registers. Maintenance mode is such a check. */
-static int instance_is_blocked(struct store_txn *txn, const struct primary_tie *tie, bool *blocked)
+/* Returns true if the instance or its node has a critical check other than serfHealth and the check
+ * that Patroni registers. Maintenance mode is such a check. */
+static bool instance_is_blocked(struct store_txn *txn, const struct primary_tie *tie)
 {
     struct catalog_scan scan;
     struct catalog_check check;
-    int rc = catalog_checks_begin(&scan, txn, tie->node);
+    bool blocked = false;
 
-    *blocked = false;
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while (!*blocked && (rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
-        struct slice id = check.id;
-
+    catalog_checks_begin(&scan, txn, tie->node);
+    while (!blocked && catalog_checks_next(&scan, &check)) {
         if (!catalog_check_is_critical(&check)) {
             continue;
         }
         if (check.service_id.size == 0) {
-            *blocked = !slice_equal_nocase(id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID));
+            blocked = !slice_equal_nocase(check.id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID));
         } else if (slice_equal_nocase(check.service_id, tie->service_id)) {
-            *blocked = !slice_take_prefix(&id, SLICE_LITERAL("service:")) ||
-                       !slice_equal(id, tie->service_id);
+            blocked = !primary_check_is_own(&check, tie);
         }
     }
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
+    return blocked;
 }
 
-/* Sets `*needed` if the tie's member keeps running, and will not register the instance again. */
-static int instance_is_needed(const struct departure *departure, const struct primary_tie *tie,
-                              bool *needed)
+/* Returns true if the tie's member keeps running, and will not register the instance again. */
+static bool instance_is_needed(const struct departure *departure, const struct primary_tie *tie)
 {
-    const unsigned local = tie->flags & (PRIMARY_LIVE | PRIMARY_REMOTE | PRIMARY_OUTDATED);
-    bool blocked;
-
-    *needed = tie_outlives_node(tie->flags);
-    if (!departure->moves_local || local != PRIMARY_LIVE) {
-        return STORE_OK;
+    if (!tie_is_current(tie)) {
+        return false;
     }
-    const int rc = instance_is_blocked(departure->txn, tie, &blocked);
-
-    if (rc != STORE_OK || blocked) {
-        return rc;
+    if (tie_is(tie, PRIMARY_REMOTE)) {
+        return true;
     }
-    return member_survives(departure->txn, tie, needed);
+    return departure->moves_local && !instance_is_blocked(departure->txn, tie) &&
+           member_survives(departure->txn, tie);
 }
 
-/* Sets `*moves` if the instance must be moved to the substitute node. It loses its checks there,
- * so an instance that they keep out of DNS is not moved. The holder's own check counts only if it
- * got a response, because the node may have failed before that check first passed. */
-static int instance_moves(const struct departure *departure, const struct primary_tie *tie,
-                          bool *moves)
+/* The holder's own check counts only if it got a response, because the node may have failed before
+ * that check first passed. */
+static bool instance_fails_its_check(struct store_txn *txn, const struct primary_tie *tie)
+{
+    if (tie_is(tie, PRIMARY_REFUSED)) {
+        return true;
+    }
+    return !tie_is(tie, PRIMARY_HOLDER) && primary_own_check_is_critical(txn, tie);
+}
+
+/* Returns true if the instance must be moved to the substitute node. It loses its checks there, so
+ * an instance that they keep out of DNS is not moved. */
+static bool instance_moves(const struct departure *departure, const struct primary_tie *tie)
 {
     struct store_txn *txn = departure->txn;
-    const struct slice substitute = departure->substitute;
-    char id[CATALOG_NAME_BYTES_MAX];
-    const struct slice prefix = PRIMARY_MAINTENANCE_PREFIX;
-    struct catalog_check check;
-    struct catalog_node node;
-    bool needed, critical = false;
-    int rc = instance_is_needed(departure, tie, &needed);
 
-    *moves = false;
-    if (rc != STORE_OK || !needed || !catalog_name_valid(substitute)) {
-        return rc;
-    }
-    if ((tie->flags & PRIMARY_REFUSED) != 0) {
-        return STORE_OK;
-    }
-    assert(prefix.size + tie->service_id.size <= sizeof(id));
-    memcpy(id, prefix.data, prefix.size);
-    memcpy(id + prefix.size, tie->service_id.data, tie->service_id.size);
-    rc = catalog_check_get(txn, tie->node, slice_from(id, prefix.size + tie->service_id.size),
-                           &check);
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    rc = primary_own_check_is_critical(txn, tie, &critical);
-    if (rc != STORE_OK || (critical && (tie->flags & PRIMARY_HOLDER) == 0)) {
-        return rc;
-    }
-    /* Never take over a real node that happens to have this name. */
-    rc = catalog_node_get(txn, substitute, &node);
-    if (rc == STORE_ENOTFOUND) {
-        *moves = true;
-        return STORE_OK;
-    }
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return catalog_node_read_retired(txn, &node, moves);
+    return instance_is_needed(departure, tie) && !primary_is_in_maintenance(txn, tie) &&
+           !instance_fails_its_check(txn, tie) &&
+           substitute_is_available(txn, departure->substitute);
 }
 
 /* Remembers a tie, which must not borrow from the store. If its instance must be moved, appends its
  * ID to departure->moving. */
-static int instance_departs(const struct departure *departure, struct primary_tie tie)
+static void instance_departs(const struct departure *departure, const struct primary_tie *tie)
 {
     struct store_txn *txn = departure->txn;
-    struct remembered record = {.index = departure->index, .tie = tie};
-    bool moves = false;
+    struct remembered record = {.index = departure->index, .tie = *tie};
 
     record.tie.flags = 0;
-    int rc = remembered_put(txn, &record);
-
-    if (rc != STORE_OK) {
-        return rc;
+    remembered_put(txn, &record);
+    if (!instance_moves(departure, tie)) {
+        return;
     }
-    rc = instance_moves(departure, &tie, &moves);
-    if (rc != STORE_OK || !moves) {
-        return rc;
-    }
-    buffer_put_string(departure->moving, tie.service_id);
+    buffer_put_string(departure->moving, tie->service_id);
+    store_require_memory(txn, !departure->moving->failed);
     /* The moved instance recalls this record, so that it does not wait for another renewal. */
-    record.tie.flags = tie.flags & PRIMARY_KEPT;
+    record.tie.flags = tie->flags & PRIMARY_KEPT;
     record.tie.node = departure->substitute;
-    if (departure->moving->failed) {
-        return STORE_ENOMEM;
-    }
-    return remembered_put(txn, &record);
+    remembered_put(txn, &record);
 }
 
-/* Appends the encoded ties on `node` to `out` as packed strings. Declared ties are left out,
- * because they return with their instances. */
-static int node_copy_ties(struct store_txn *txn, struct slice node, struct buffer *out)
+/* Packs the ties on `node` into `out`. Declared ties are left out, because they return with their
+ * instances. */
+static void node_copy_ties(struct store_txn *txn, struct slice node, struct buffer *out)
 {
     struct primary_scan scan;
     struct primary_tie tie;
-    int rc = primary_scan_node(&scan, txn, node);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
-        if ((tie.flags & (PRIMARY_DECLARED | PRIMARY_MOVED)) == 0) {
-            primary_tie_pack(out, &tie);
+    primary_scan_node(&scan, txn, node);
+    while (primary_scan_next(&scan, &tie)) {
+        if (!tie_is(&tie, PRIMARY_DECLARED) && !tie_is(&tie, PRIMARY_MOVED)) {
+            primary_tie_pack(txn, out, &tie);
         }
     }
     primary_scan_end(&scan);
-    if (out->failed) {
-        return STORE_ENOMEM;
-    }
-    return store_ignore_missing(rc);
 }
 
-/* Calls instance_departs for each of `ties`, which come from node_copy_ties. */
-static int instances_depart(const struct departure *departure, struct slice ties)
-{
-    for (struct reader it = reader_from(ties); !reader_done(&it);) {
-        struct primary_tie tie;
-        const bool decoded = primary_tie_decode(reader_string(&it), &tie);
-
-        assert(decoded); /* The scan has decoded the same ties. */
-        const int rc = instance_departs(departure, tie);
-
-        if (rc != STORE_OK) {
-            return rc;
-        }
-    }
-    return remembered_trim(departure->txn);
-}
-
-int primary_node_departs(struct store_txn *txn, uint64_t index, struct slice node, bool retires,
-                         struct buffer *substitute, struct buffer *moving)
+void primary_node_departs(struct store_txn *txn, uint64_t index, struct slice node, bool retires,
+                          struct buffer *substitute, struct buffer *moving)
 {
     struct buffer ties = {0};
-    enum feature_level level;
-    int rc = feature_level_get(txn, &level);
+    struct primary_tie tie;
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
     buffer_append_slice(substitute, node);
     buffer_append_slice(substitute, PRIMARY_SUBSTITUTE_SUFFIX);
-    if (substitute->failed) {
-        return STORE_ENOMEM;
-    }
-    const struct departure departure = {.txn = txn,
-                                        .index = index,
-                                        .substitute = buffer_slice(substitute),
-                                        .moves_local = retires && level >= FEATURE_LEVEL_0_9,
-                                        .moving = moving};
+    const struct departure departure = {
+        .txn = txn,
+        .index = index,
+        .substitute = store_bytes(txn, substitute),
+        .moves_local = retires && feature_level_get(txn) >= FEATURE_LEVEL_0_9,
+        .moving = moving,
+    };
 
-    rc = node_copy_ties(txn, node, &ties);
-    if (rc == STORE_OK && ties.size > 0) {
-        rc = instances_depart(&departure, buffer_slice(&ties));
+    node_copy_ties(txn, node, &ties);
+    for (struct reader it = reader_from(buffer_slice(&ties)); primary_tie_unpack(txn, &it, &tie);) {
+        instance_departs(&departure, &tie);
+    }
+    if (ties.size > 0) {
+        remembered_trim(txn);
     }
     buffer_deinit(&ties);
-    return rc;
 }

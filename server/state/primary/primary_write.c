@@ -15,29 +15,24 @@
 
 /* --- following a command --- */
 
-/* Updates an instance that a member key with this `prefix` may describe. Patroni rewrites that key
- * every few seconds, so an instance that is already tied through it is skipped. */
-static int follow_copy(struct primary_update *update, struct slice prefix, struct slice node,
-                       struct slice service_id)
+/* Returns true if a locked member key with this `prefix` already ties the instance. */
+static bool instance_is_live_in(struct store_txn *txn, struct slice prefix, struct slice node,
+                                struct slice service_id)
 {
     struct primary_tie tie;
     struct slice tied_prefix;
-    const int rc = primary_tie_get(update->txn, node, service_id, &tie);
 
-    if (rc == STORE_OK && (tie.flags & PRIMARY_LIVE) != 0 &&
-        patroni_leader_key(tie.leader_key, &tied_prefix) && slice_equal(tied_prefix, prefix)) {
-        return STORE_OK;
-    }
-    if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    return primary_instance_update(update, node, service_id);
+    return primary_tie_find(txn, node, service_id, &tie) && tie_is(&tie, PRIMARY_LIVE) &&
+           patroni_leader_key(tie.leader_key, &tied_prefix) && slice_equal(tied_prefix, prefix);
 }
 
-static int follow_member_key(struct primary_update *update, struct slice key)
+/* Updates the instances that a member key may describe: that on its session's node, and the copies
+ * on other nodes. */
+static void follow_member_key(struct primary_update *update, struct slice key)
 {
+    struct store_txn *txn = update->txn;
     char id[PRIMARY_ID_BYTES_MAX];
-    struct slice prefix = SLICE_EMPTY, name;
+    struct slice prefix = SLICE_EMPTY, name, node;
     struct buffer nodes = {0}, service = {0};
     struct primary_member member;
 
@@ -45,122 +40,81 @@ static int follow_member_key(struct primary_update *update, struct slice key)
          i++) {
         primary_update_cluster_later(update, prefix, PATRONI_LEADER);
     }
-    int rc = primary_member_get(update, key, &member);
-
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
+    if (!primary_member_find(txn, key, &member)) {
+        return;
     }
     const struct slice service_id = primary_member_service_id(&member, id);
 
     buffer_put_string(&nodes, member.node);
     patroni_service_name(&service, member.scope);
-    if (nodes.failed || service.failed) {
-        rc = STORE_ENOMEM;
-    } else {
-        rc = primary_instance_copies(update->txn, buffer_slice(&service), service_id, &nodes);
-    }
-    for (struct reader it = reader_from(buffer_slice(&nodes));
-         rc == STORE_OK && !reader_done(&it);) {
-        rc = follow_copy(update, member.prefix, reader_string(&it), service_id);
+    primary_instance_copies(txn, store_bytes(txn, &service), service_id, &nodes);
+    for (struct reader it = reader_from(buffer_slice(&nodes)); strings_next(&it, &node);) {
+        /* Patroni rewrites the key every few seconds, so skip the instances that it ties. */
+        if (!instance_is_live_in(txn, member.prefix, node, service_id)) {
+            primary_instance_update(update, node, service_id);
+        }
     }
     buffer_deinit(&service);
     buffer_deinit(&nodes);
-    return rc;
 }
 
-/* Updates the ties on a node after the node's record or its serfHealth check has changed. The
- * record matters because instances may use the node's address. */
-static int follow_node(struct primary_update *update, enum store_topic topic, struct slice node)
-{
-    struct primary_scan scan;
-    struct primary_tie tie;
-    struct buffer ids = {0};
-    int rc = primary_scan_node(&scan, update->txn, node);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
-        if (topic == STORE_TOPIC_NODE) {
-            buffer_put_string(&ids, tie.service_id);
-        } else {
-            primary_update_cluster_later(update, tie.leader_key, SLICE_EMPTY);
-        }
-    }
-    primary_scan_end(&scan);
-    rc = store_ignore_missing(rc);
-    if (ids.failed) {
-        rc = STORE_ENOMEM;
-    }
-    for (struct reader it = reader_from(buffer_slice(&ids)); rc == STORE_OK && !reader_done(&it);) {
-        rc = primary_instance_update(update, node, reader_string(&it));
-    }
-    buffer_deinit(&ids);
-    return rc;
-}
-
-/* Follows a change in STORE_TOPIC_TIE_HEALTH. An instance's own check matters because a healthy
- * instance replaces a moved one. */
-static int follow_health(struct primary_update *update, struct slice key)
-{
-    const char *nul = memchr(key.data, '\0', key.size);
-    struct primary_tie tie;
-
-    if (nul == NULL) {
-        return follow_node(update, STORE_TOPIC_TIE_HEALTH, key);
-    }
-    const size_t size = (size_t)(nul - key.data);
-    const int rc = primary_tie_get(update->txn, slice_from(key.data, size),
-                                   slice_from(nul + 1, key.size - size - 1), &tie);
-
-    if (rc == STORE_OK) {
-        primary_update_cluster_later(update, tie.leader_key, SLICE_EMPTY);
-    }
-    return store_ignore_missing(rc);
-}
-
-/* Follows a change of a cluster's configuration, which can begin or end a pause. */
-static int follow_config(struct primary_update *update, struct slice prefix)
-{
-    enum feature_level level;
-    const int rc = feature_level_get(update->txn, &level);
-
-    if (rc == STORE_OK && level >= FEATURE_LEVEL_0_9) {
-        primary_update_cluster_later(update, prefix, PATRONI_LEADER);
-    }
-    return rc;
-}
-
-static int follow_change(struct primary_update *update, enum store_topic topic, struct slice key)
+static void follow_key(struct primary_update *update, struct slice key)
 {
     struct slice prefix;
 
-    if (topic == STORE_TOPIC_TIE) {
-        return primary_instance_update_key(update, key);
-    }
-    if (topic == STORE_TOPIC_TIE_HEALTH) {
-        return follow_health(update, key);
-    }
-    if (topic == STORE_TOPIC_NODE) {
-        return follow_node(update, topic, key);
-    }
-    if (topic != STORE_TOPIC_KV) {
-        return STORE_OK;
-    }
     if (patroni_leader_key(key, &prefix)) {
         primary_update_cluster_later(update, key, SLICE_EMPTY);
     }
     if (primary_is_member_key(key)) {
-        const int rc = follow_member_key(update, key);
+        follow_member_key(update, key);
+    }
+    /* A change of the configuration can begin or end a pause. */
+    prefix = key;
+    if (slice_take_suffix(&prefix, PATRONI_CONFIG) &&
+        feature_level_get(update->txn) >= FEATURE_LEVEL_0_9) {
+        primary_update_cluster_later(update, prefix, PATRONI_LEADER);
+    }
+}
 
-        if (rc != STORE_OK) {
-            return rc;
+/* A node's record matters because its instances may use its address. */
+static void follow_node(struct primary_update *update, struct slice node)
+{
+    struct primary_scan scan;
+    struct primary_tie tie;
+    struct buffer ids = {0};
+    struct slice id;
+
+    primary_scan_node(&scan, update->txn, node);
+    while (primary_scan_next(&scan, &tie)) {
+        buffer_put_string(&ids, tie.service_id);
+    }
+    primary_scan_end(&scan);
+    for (struct reader it = reader_from(store_bytes(update->txn, &ids)); strings_next(&it, &id);) {
+        primary_instance_update(update, node, id);
+    }
+    buffer_deinit(&ids);
+}
+
+/* Follows a change in STORE_TOPIC_TIE_HEALTH. An instance's own check matters because a healthy
+ * instance replaces a moved one. */
+static void follow_health(struct primary_update *update, struct slice key)
+{
+    struct slice node, service_id;
+    struct primary_scan scan;
+    struct primary_tie tie;
+
+    if (primary_instance_split(key, &node, &service_id)) {
+        if (primary_tie_find(update->txn, node, service_id, &tie)) {
+            primary_update_cluster_later(update, tie.leader_key, SLICE_EMPTY);
         }
+        return;
     }
-    if (slice_take_suffix(&key, PATRONI_CONFIG)) {
-        return follow_config(update, key);
+    /* The key is the name of a node whose serfHealth check has changed. */
+    primary_scan_node(&scan, update->txn, key);
+    while (primary_scan_next(&scan, &tie)) {
+        primary_update_cluster_later(update, tie.leader_key, SLICE_EMPTY);
     }
-    return STORE_OK;
+    primary_scan_end(&scan);
 }
 
 static bool change_matters(enum store_topic topic, struct slice key)
@@ -176,265 +130,201 @@ static bool change_matters(enum store_topic topic, struct slice key)
            topic == STORE_TOPIC_NODE || topic == STORE_TOPIC_CHECK || topic == STORE_TOPIC_PATRONI;
 }
 
-/* Appends to `changes` the relevant changes since `*mark`, and moves the mark behind them. A copy
- * is needed because updating the ties appends to the transaction's list. */
-static int changes_collect(const struct store_txn *txn, size_t *mark, struct buffer *changes)
+/* Appends to `copy` the relevant changes since `*mark`, moves the mark behind them, and returns all
+ * of `copy`. A copy is needed because updating the ties appends to the transaction's list. */
+static struct slice changes_collect(struct store_txn *txn, size_t *mark, struct buffer *copy)
 {
     enum store_topic topic;
     struct slice key;
 
-    if (txn->changes.failed) {
-        return STORE_ENOMEM;
-    }
     for (struct reader it = store_changes_since(txn, *mark);
          store_changes_next(&it, &topic, &key);) {
         if (change_matters(topic, key)) {
-            buffer_put_u8(changes, (uint8_t)topic);
-            buffer_put_string(changes, key);
+            buffer_put_u8(copy, (uint8_t)topic);
+            buffer_put_string(copy, key);
         }
     }
     *mark = txn->changes.size;
-    return changes->failed ? STORE_ENOMEM : STORE_OK;
+    /* store_changes_next does not accept a truncated list. */
+    if (!store_require_memory(txn, !copy->failed)) {
+        return SLICE_EMPTY;
+    }
+    return buffer_slice(copy);
 }
 
-/* The first step: updates the ties of the affected instances, and collects their clusters. */
-static int follow_changes(struct primary_update *update, struct slice changes)
+/* Updates the ties of the affected instances, and then their clusters. */
+static void follow_changes(const struct primary_write *write, struct slice changes)
 {
+    struct primary_update update = {.write = write, .txn = write->txn};
     enum store_topic topic;
     struct slice key;
 
     /* Update the index of member keys first, because the instances are looked up in it. */
     for (struct reader it = reader_from(changes); store_changes_next(&it, &topic, &key);) {
-        if (topic != STORE_TOPIC_KV || !primary_is_member_key(key)) {
-            continue;
-        }
-        const int rc = primary_member_update(update, key);
-
-        if (rc != STORE_OK) {
-            return rc;
+        if (topic == STORE_TOPIC_KV && primary_is_member_key(key)) {
+            primary_member_update(write->txn, key);
         }
     }
     for (struct reader it = reader_from(changes); store_changes_next(&it, &topic, &key);) {
-        const int rc = follow_change(update, topic, key);
-
-        if (rc != STORE_OK) {
-            return rc;
+        if (topic == STORE_TOPIC_TIE) {
+            primary_instance_update_key(&update, key);
+        } else if (topic == STORE_TOPIC_TIE_HEALTH) {
+            follow_health(&update, key);
+        } else if (topic == STORE_TOPIC_NODE) {
+            follow_node(&update, key);
+        } else if (topic == STORE_TOPIC_KV) {
+            follow_key(&update, key);
         }
     }
-    return STORE_OK;
+    primary_update_finish(&update);
 }
 
-/* The rule for readers comes second, because it reads the flags of the primary's ties. It therefore
- * also follows the changes of those ties. */
-static int follow_if_on(const struct primary_write *write, size_t mark, struct buffer *changes)
+void primary_follow(const struct primary_write *write, size_t mark)
 {
-    struct primary_update update = {.write = write, .txn = write->txn};
-    bool on;
-    int rc = primary_is_on(write->txn, &on);
+    struct buffer copy = {0};
+    const struct slice changes = changes_collect(write->txn, &mark, &copy);
 
-    if (rc != STORE_OK || !on) {
-        return rc;
+    if (changes.size > 0 && primary_is_on(write->txn)) {
+        follow_changes(write, changes);
+        /* The rule for readers comes second, because it reads the flags of the primary's ties. It
+         * therefore also follows the changes of those ties. */
+        readers_update(write, changes_collect(write->txn, &mark, &copy));
     }
-    rc = primary_update_finish(&update, follow_changes(&update, buffer_slice(changes)));
-    if (rc == STORE_OK) {
-        rc = changes_collect(write->txn, &mark, changes);
-    }
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return readers_update(write, buffer_slice(changes));
-}
-
-int primary_follow(const struct primary_write *write, size_t mark)
-{
-    struct buffer changes = {0};
-    int rc = changes_collect(write->txn, &mark, &changes);
-
-    if (rc == STORE_OK && changes.size > 0) {
-        rc = follow_if_on(write, mark, &changes);
-    }
-    buffer_deinit(&changes);
-    return rc;
+    buffer_deinit(&copy);
 }
 
 /* --- all ties at once --- */
 
-static int visit_delete(struct store_txn *txn, struct slice key, struct slice value, void *context)
+static const char tie_prefix = PRIMARY_RECORD_TIE;
+
+static void delete_derived_records(struct store_txn *txn)
 {
-    (void)value;
-    (void)context;
-    return store_delete(txn, STORE_PRIMARY, key);
+    static const char kinds[] = {PRIMARY_RECORD_CLUSTER, PRIMARY_RECORD_MEMBER,
+                                 PRIMARY_RECORD_MEMBER_KEY, PRIMARY_RECORD_EARLY};
+    struct store_visit visit;
+    struct slice key, value;
+
+    for (size_t i = 0; i < ARRAY_COUNT(kinds); i++) {
+        store_visit_begin(&visit, txn, STORE_PRIMARY, slice_from(&kinds[i], 1));
+        while (store_visit_next(&visit, &key, &value)) {
+            store_delete(txn, STORE_PRIMARY, key);
+        }
+        store_visit_end(&visit);
+    }
 }
 
-static int visit_untie(struct store_txn *txn, struct slice key, struct slice value, void *context)
+static void rebuild_member_keys(struct store_txn *txn)
 {
-    struct primary_tie tie;
+    struct store_visit visit;
+    struct slice record, value;
 
-    (void)txn;
-    (void)key;
-    if (!primary_tie_decode(value, &tie)) {
-        return STORE_ECORRUPT;
-    }
-    return primary_tie_remove(context, tie);
-}
+    store_visit_begin(&visit, txn, STORE_SESSION_KEY, SLICE_EMPTY);
+    while (store_visit_next(&visit, &record, &value) &&
+           store_require(txn, record.size >= UUID_BYTES)) {
+        const struct slice key = slice_from(record.data + UUID_BYTES, record.size - UUID_BYTES);
 
-static int visit_member_key(struct store_txn *txn, struct slice key, struct slice value,
-                            void *context)
-{
-    (void)txn;
-    (void)value;
-    if (key.size < UUID_BYTES) {
-        return STORE_ECORRUPT;
-    }
-    const struct slice locked = slice_from(key.data + UUID_BYTES, key.size - UUID_BYTES);
-
-    if (!primary_is_member_key(locked)) {
-        return STORE_OK;
-    }
-    return primary_member_update(context, locked);
-}
-
-/* Handles one stored tie. Adds it to the list of ties of its leader key, and then updates or
- * removes it to match the service instance. */
-static int visit_tie(struct store_txn *txn, struct slice key, struct slice value, void *context)
-{
-    struct primary_update *update = context;
-    struct primary_tie tie;
-    bool fits;
-
-    (void)key;
-    if (!primary_tie_decode(value, &tie)) {
-        return STORE_ECORRUPT;
-    }
-    /* In a backup, these flags mean that the session was still being renewed when the backup was
-     * taken, which says nothing about the present. */
-    tie.flags &= ~(unsigned)(PRIMARY_KEPT | PRIMARY_RENEWED);
-    tie.flags &= ~(unsigned)PRIMARY_LAGGING; /* readers_rebuild forgets the lagging replicas. */
-    int rc = primary_instance_fits(txn, &tie, &fits);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    /* primary_tie_remove expects a listed tie too. */
-    rc = primary_tie_list(txn, &tie);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (!fits) {
-        return primary_tie_remove(update, tie);
-    }
-    rc = primary_tie_put(update, tie);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return primary_instance_update(update, tie.node, tie.service_id);
-}
-
-static int visit_instance(struct store_txn *txn, struct slice key, struct slice value,
-                          void *context)
-{
-    struct catalog_service service;
-
-    (void)txn;
-    if (!catalog_service_decode(value, &service)) {
-        return STORE_ECORRUPT;
-    }
-    if (!primary_concerns(&service)) {
-        return STORE_OK;
-    }
-    return primary_instance_update_key(context, key);
-}
-
-static int visit_records(struct primary_update *update, enum primary_record record,
-                         store_visit_each visit)
-{
-    const char prefix = (char)record;
-
-    return store_visit(update->txn, STORE_PRIMARY, slice_from(&prefix, 1), visit, update);
-}
-
-/* The first step for all instances: replaces the derived records, and collects the clusters. */
-static int rebuild_instances(struct primary_update *update)
-{
-    static const enum primary_record derived[] = {PRIMARY_RECORD_CLUSTER, PRIMARY_RECORD_MEMBER,
-                                                  PRIMARY_RECORD_MEMBER_KEY, PRIMARY_RECORD_EARLY};
-    int rc;
-
-    for (size_t i = 0; i < ARRAY_COUNT(derived); i++) {
-        rc = visit_records(update, derived[i], visit_delete);
-        if (rc != STORE_OK) {
-            return rc;
+        if (primary_is_member_key(key)) {
+            primary_member_update(txn, key);
         }
     }
-    rc = store_visit(update->txn, STORE_SESSION_KEY, SLICE_EMPTY, visit_member_key, update);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = visit_records(update, PRIMARY_RECORD_TIE, visit_tie);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return store_visit(update->txn, STORE_SERVICE, SLICE_EMPTY, visit_instance, update);
+    store_visit_end(&visit);
 }
 
-int primary_rebuild(const struct primary_write *write)
+/* Adds each stored tie to the list of its leader key, and then updates or removes it to match the
+ * service instance. */
+static void rebuild_ties(struct primary_update *update)
 {
-    struct primary_update update = {.write = write, .txn = write->txn};
-    bool on;
-    int rc = primary_is_on(write->txn, &on);
+    struct store_txn *txn = update->txn;
+    struct store_visit visit;
+    struct primary_tie tie;
+    struct slice key, value;
 
-    if (rc != STORE_OK) {
-        return rc;
+    store_visit_begin(&visit, txn, STORE_PRIMARY, slice_from(&tie_prefix, 1));
+    while (store_visit_next(&visit, &key, &value) &&
+           store_require(txn, primary_tie_decode(value, &tie))) {
+        const bool fits = primary_instance_fits(txn, &tie);
+
+        /* In a backup, these flags mean that the session was still being renewed when the backup
+         * was taken, which says nothing about the present. */
+        tie.flags &= ~(unsigned)(PRIMARY_KEPT | PRIMARY_RENEWED);
+        /* readers_rebuild forgets the lagging replicas. */
+        tie.flags &= ~(unsigned)PRIMARY_LAGGING;
+        primary_tie_list(txn, &tie); /* primary_tie_remove expects a listed tie too. */
+        if (fits) {
+            primary_tie_put(update, tie);
+            primary_instance_update(update, tie.node, tie.service_id);
+        } else {
+            primary_tie_remove(update, tie);
+        }
     }
-    store_note(write->txn, STORE_TOPIC_PATRONI, SLICE_EMPTY);
-    if (!on) {
-        return store_table_clear(write->txn, STORE_PRIMARY);
+    store_visit_end(&visit);
+}
+
+static void rebuild_instances(struct primary_update *update)
+{
+    struct catalog_service service;
+    struct store_visit visit;
+    struct slice key, value;
+
+    store_visit_begin(&visit, update->txn, STORE_SERVICE, SLICE_EMPTY);
+    while (store_visit_next(&visit, &key, &value) &&
+           store_require(update->txn, catalog_service_decode(value, &service))) {
+        if (primary_concerns(&service)) {
+            primary_instance_update_key(update, key);
+        }
     }
-    rc = store_index_set(write->txn, PRIMARY_INDEX, write->index);
-    if (rc != STORE_OK) {
-        return rc;
+    store_visit_end(&visit);
+}
+
+void primary_rebuild(const struct primary_write *write)
+{
+    struct store_txn *txn = write->txn;
+    struct primary_update update = {.write = write, .txn = txn};
+
+    store_note(txn, STORE_TOPIC_PATRONI, SLICE_EMPTY);
+    if (!primary_is_on(txn)) {
+        store_table_clear(txn, STORE_PRIMARY);
+        return;
     }
-    rc = primary_update_finish(&update, rebuild_instances(&update));
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return readers_rebuild(write);
+    store_index_set(txn, PRIMARY_INDEX, write->index);
+    delete_derived_records(txn);
+    rebuild_member_keys(txn);
+    rebuild_ties(&update);
+    rebuild_instances(&update);
+    primary_update_finish(&update);
+    readers_rebuild(write);
 }
 
 /* Removes the ties one by one, so that each change is published. */
-static int switch_off(const struct primary_write *write)
+static void remove_ties(const struct primary_write *write)
 {
     struct primary_update update = {.write = write, .txn = write->txn};
-    int rc =
-        primary_update_finish(&update, visit_records(&update, PRIMARY_RECORD_TIE, visit_untie));
+    struct store_visit visit;
+    struct primary_tie tie;
+    struct slice key, value;
 
-    if (rc != STORE_OK) {
-        return rc;
+    store_visit_begin(&visit, write->txn, STORE_PRIMARY, slice_from(&tie_prefix, 1));
+    while (store_visit_next(&visit, &key, &value) &&
+           store_require(write->txn, primary_tie_decode(value, &tie))) {
+        primary_tie_remove(&update, tie);
     }
-    rc = store_delete(write->txn, STORE_SETTING, PRIMARY_SETTING);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return readers_rebuild(write);
+    store_visit_end(&visit);
+    primary_update_finish(&update);
 }
 
-int primary_switch(const struct primary_write *write, bool on)
+void primary_switch(const struct primary_write *write, bool on)
 {
-    bool was_on;
-    int rc = primary_is_on(write->txn, &was_on);
-
-    if (rc != STORE_OK || on == was_on) {
-        return rc;
+    if (primary_is_on(write->txn) == on) {
+        return;
     }
     if (on) {
-        rc = store_put(write->txn, STORE_SETTING, PRIMARY_SETTING, SLICE_EMPTY);
+        store_put(write->txn, STORE_SETTING, PRIMARY_SETTING, SLICE_EMPTY);
     } else {
-        rc = switch_off(write);
+        remove_ties(write);
+        store_delete(write->txn, STORE_SETTING, PRIMARY_SETTING);
+        readers_rebuild(write);
     }
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return primary_rebuild(write);
+    primary_rebuild(write);
 }
 
 bool primary_record_valid(struct slice key, struct slice value)

@@ -5,8 +5,7 @@
  * As part of the state machine, it maintains "ties": records that link a service instance to its
  * cluster's leader key (kv/catalog/primary.h).
  *
- * Nothing here writes to the store before primary_switch has turned the rule on. Functions
- * that return int return an enum store_error, after which the caller must abort the transaction. */
+ * Nothing here writes to the store before primary_switch has turned the rule on. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -16,7 +15,7 @@
 #include "server/state/tables/journal.h"
 
 /* A callback that logs a JOURNAL_PRIMARY_* event, such as an instance no longer being listed as the
- * primary. The tie is borrowed for the call. */
+ * primary. The tie is borrowed for the call. A failed transaction reports nothing. */
 typedef void (*primary_report)(enum journal_kind kind, const struct primary_tie *tie);
 
 /* The transaction and the index of the command that is being applied. */
@@ -28,14 +27,14 @@ struct primary_write {
 
 /* Updates the ties of both kinds (kv/catalog/primary.h and readers.h) to match the changes that a
  * command has made. `mark` is what store_changes_mark returned before the command ran. */
-int primary_follow(const struct primary_write *write, size_t mark);
+void primary_follow(const struct primary_write *write, size_t mark);
 
 /* Turns on or off the rule that only the holder of a Patroni leader key is listed as the primary.
  * Turning it on creates ties for the existing instances. Turning it off removes all ties. */
-int primary_switch(const struct primary_write *write, bool on);
+void primary_switch(const struct primary_write *write, bool on);
 /* Recomputes all ties between service instances and Patroni leader keys from the KV store and the
  * catalog. Call it after a restore. */
-int primary_rebuild(const struct primary_write *write);
+void primary_rebuild(const struct primary_write *write);
 /* Returns true if a STORE_PRIMARY record from a backup is well-formed. */
 bool primary_record_valid(struct slice key, struct slice value);
 
@@ -50,24 +49,20 @@ bool primary_record_valid(struct slice key, struct slice value);
  * those instances to the node whose name is appended to `substitute`, because Patroni will not
  * register them again. `retires` means that no agent takes the node over, and that it keeps the
  * sessions that depend only on their TTL. `node` must not borrow from the store. */
-int primary_node_departs(struct store_txn *txn, uint64_t index, struct slice node, bool retires,
-                         struct buffer *substitute, struct buffer *moving);
-/* Sets `*needed` if `node` is a substitute node with an instance that its member still needs, and
- * appends the IDs of its other instances to `obsolete` as packed strings. For any other node,
- * clears
- * `*needed` and appends nothing. */
-int primary_node_review(struct store_txn *txn, struct slice node, bool *needed,
-                        struct buffer *obsolete);
-/* Gets the Raft index at which a tied instance was removed together with its node. It is 0 if that
+void primary_node_departs(struct store_txn *txn, uint64_t index, struct slice node, bool retires,
+                          struct buffer *substitute, struct buffer *moving);
+/* Returns true if `node` is a substitute node with an instance that its member still needs. Appends
+ * the IDs of a substitute node's other instances to `obsolete`, as packed strings. */
+bool primary_node_review(struct store_txn *txn, struct slice node, struct buffer *obsolete);
+/* Returns the Raft index at which a tied instance was removed together with its node, or 0 if that
  * tie is not remembered. */
-int primary_removal_index(struct store_txn *txn, struct slice node, struct slice service_id,
-                          uint64_t *index);
-/* Sets `*due` if primary_expire would change anything at the Unix time `wall_ms`. */
-int primary_expiry_is_due(struct store_txn *txn, uint64_t wall_ms, bool *due);
+uint64_t primary_removal_index(struct store_txn *txn, struct slice node, struct slice service_id);
+/* Returns true if primary_expire would change anything at the Unix time `wall_ms`. */
+bool primary_expiry_is_due(struct store_txn *txn, uint64_t wall_ms);
 /* Gives the time `wall_ms` to the remembered ties that have none yet, and deletes those that are
  * older than PRIMARY_REMEMBERED_DAYS. The state machine has no clock, so the leader sends the time
  * in a command. */
-int primary_expire(struct store_txn *txn, uint64_t wall_ms);
+void primary_expire(struct store_txn *txn, uint64_t wall_ms);
 
 /* --- keeping an instance whose node or check has failed --- */
 
@@ -89,7 +84,7 @@ struct primary_keep {
 /* Sets or clears the instance's flag PRIMARY_KEPT, which makes the instance
  * count as healthy despite a critical serfHealth check. Changes nothing if `keep` is out of date,
  * because it refers to another session or to an earlier failure of the node. */
-int primary_keep_apply(const struct primary_write *write, const struct primary_keep *keep);
+void primary_keep_apply(const struct primary_write *write, const struct primary_keep *keep);
 
 /* --- permissions --- */
 
@@ -105,7 +100,7 @@ enum lock_trust {
 /* Returns the trust in a lock on `key` by `caller`. Locking a member key ties the member's service
  * instance to a leader key. Without this check, anyone who may write some keys could tie an
  * instance to a leader key of their own, and so hide the instance. The result is LOCK_UNTRUSTED if
- * the state in `txn` cannot be read or does not have the session. */
+ * `txn` does not have the session. After a store error, the result must not be proposed. */
 enum lock_trust primary_lock_trust(struct store_txn *txn, const struct caller *caller,
                                    struct slice key, const struct uuid *session);
 /* Returns true if the state in `txn` does not have the session. The server must then catch up with
@@ -113,12 +108,12 @@ enum lock_trust primary_lock_trust(struct store_txn *txn, const struct caller *c
 bool primary_lock_lacks_session(struct store_txn *txn, const struct uuid *session);
 /* Call this after granting a lock on `key`. If the key is a Patroni member key, stores which
  * instances it may tie. */
-int primary_lock_granted(struct store_txn *txn, struct slice key, enum lock_trust trust);
+void primary_lock_granted(struct store_txn *txn, struct slice key, enum lock_trust trust);
 /* Returns true if `key` has the form of a Patroni member key, PREFIX/members/NAME. For other keys,
  * primary_lock_trust always returns LOCK_TRUSTED. */
 bool primary_is_member_key(struct slice key);
-/* Sets `*exists` if a locked member key may tie an instance with this service ID. That is never the
+/* Returns true if a locked member key may tie an instance with this service ID. That is never the
  * case while the rule is off. */
-int primary_member_exists(struct store_txn *txn, struct slice service_id, bool *exists);
+bool primary_member_exists(struct store_txn *txn, struct slice service_id);
 
 #endif

@@ -6,8 +6,7 @@
  * replicas in a command. The state machine combines that list with the instances' checks.
  *
  * Nothing here writes to the store below FEATURE_LEVEL_0_9, or while primary_follows_lock is off.
- * Functions that return int return an enum store_error, after which a writer must abort the
- * transaction. */
+ */
 
 #include "server/state/primary/primary_write.h"
 #include "server/state/primary/readers_rule.h"
@@ -50,8 +49,8 @@ bool readers_lag_next(struct reader *list, struct readers_lag *out);
 struct readers_lag readers_lag_find(struct slice list, struct slice member);
 /* Returns true if the untrusted `list` is well-formed and within the limits. */
 bool readers_list_valid(struct slice list);
-/* Gets a cluster's list, which borrows from the transaction. It is empty if there is none. */
-int readers_list_get(struct store_txn *txn, struct slice leader_key, struct slice *list);
+/* Returns a cluster's list, which borrows from the transaction. It is empty if there is none. */
+struct slice readers_list_get(struct store_txn *txn, struct slice leader_key);
 
 /* The Raft leader's finding about a cluster. */
 struct readers_finding {
@@ -59,32 +58,41 @@ struct readers_finding {
     struct slice holder; /* the result of readers_holder_get when the finding was made */
     struct slice list;
 };
-/* Gets the member that holds the leader lock with its own session, or an empty slice. The result
+/* Returns the member that holds the leader lock with its own session, or an empty slice. The result
  * borrows from the transaction. */
-int readers_holder_get(struct store_txn *txn, struct slice leader_key, struct slice *holder);
+struct slice readers_holder_get(struct store_txn *txn, struct slice leader_key);
 /* Replaces the cluster's list, unless the lock has changed hands since the finding. The caller must
  * then call primary_follow. `finding` must not borrow from the store. */
-int readers_finding_apply(const struct primary_write *write, const struct readers_finding *finding);
+void readers_finding_apply(const struct primary_write *write,
+                           const struct readers_finding *finding);
 
 /* --- instances --- */
 
-/* Receives a tie or a reader's tie, which borrows from the transaction. The function must not write
- * to the store. A nonzero result ends the iteration. */
-typedef int (*readers_visit_each)(void *context, const struct primary_tie *tie, bool opted_in);
-/* Visits the instances of a cluster that the rule concerns. These are Patroni's own instances, and
- * those of the services that have opted in. */
-int readers_visit(struct store_txn *txn, struct slice leader_key, readers_visit_each visit,
-                  void *context);
-/* Sets `*serves` if a name for readers would return the instance without the rule. It must then be
+/* An iterator over the instances of a cluster that the rule concerns. Patroni's own instances come
+ * first, and then those of the services that have opted in. It must not be moved during the scan,
+ * and a write to the store invalidates it. */
+struct readers_scan {
+    struct store_txn *txn;
+    struct slice leader_key;
+    struct primary_scan ties;
+    bool opted_in; /* The last tie read is a reader's tie. */
+};
+/* Begins a scan, which borrows `leader_key` until the caller calls readers_scan_end. */
+void readers_scan_begin(struct readers_scan *scan, struct store_txn *txn, struct slice leader_key);
+/* Reads the next tie or reader's tie, which borrows from the transaction. Returns false at the
+ * end. */
+bool readers_scan_next(struct readers_scan *scan, struct primary_tie *out);
+/* Ends a scan and frees its resources. */
+void readers_scan_end(struct readers_scan *scan);
+/* Returns true if a name for readers would return the instance without the rule. It must then be
  * under such a name, and all checks of it and its node must pass. */
-int readers_instance_serves(struct store_txn *txn, const struct primary_tie *tie, bool opted_in,
-                            bool *serves);
+bool readers_instance_serves(struct store_txn *txn, const struct primary_tie *tie, bool opted_in);
 
 /* --- all instances at once --- */
 
 /* Forgets all lagging replicas, and recomputes the readers' ties from the catalog. Call it when the
  * ties are rebuilt or turned off, and when the cluster reaches FEATURE_LEVEL_0_9. */
-int readers_rebuild(const struct primary_write *write);
+void readers_rebuild(const struct primary_write *write);
 /* Returns true if `key` is the key of one of this module's records in STORE_PRIMARY. */
 bool readers_owns_record(struct slice key);
 

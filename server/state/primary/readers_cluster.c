@@ -1,7 +1,6 @@
 /* Reads the facts about the instances that serve a cluster's readers, and stores what readers_omits
  * makes of them. */
 
-#include <assert.h>
 #include <stdlib.h>
 
 #include "kv/catalog/instance_view.h"
@@ -31,114 +30,84 @@ struct cluster {
 
 /* --- reading --- */
 
-static int visit_own_instances(struct store_txn *txn, struct slice leader_key,
-                               readers_visit_each visit, void *context)
+void readers_scan_begin(struct readers_scan *scan, struct store_txn *txn, struct slice leader_key)
 {
-    struct primary_scan scan;
-    struct primary_tie tie;
-    int rc = primary_scan_cluster(&scan, txn, leader_key);
+    scan->txn = txn;
+    scan->leader_key = leader_key;
+    scan->opted_in = false;
+    primary_scan_cluster(&scan->ties, txn, leader_key);
+}
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while (rc == STORE_OK && (rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
-        if ((tie.flags & PRIMARY_DECLARED) == 0) {
-            rc = visit(context, &tie, false);
+bool readers_scan_next(struct readers_scan *scan, struct primary_tie *out)
+{
+    struct primary_scan *ties = &scan->ties;
+    struct slice key, listed, value;
+
+    if (!scan->opted_in) {
+        while (primary_scan_next(ties, out)) {
+            if (!tie_is(out, PRIMARY_DECLARED)) {
+                return true;
+            }
         }
+        primary_scan_end(ties);
+        store_scan_begin(
+            &ties->scan, scan->txn, STORE_PRIMARY,
+            primary_key_of_cluster(&ties->prefix, PRIMARY_RECORD_READERS, scan->leader_key));
+        scan->opted_in = true;
     }
-    primary_scan_end(&scan);
-    return store_ignore_missing(rc);
+    return store_scan_next(&ties->scan, &key, &listed) &&
+           store_require(scan->txn, store_find(scan->txn, STORE_PRIMARY, listed, &value)) &&
+           store_require(scan->txn, readers_tie_decode(value, out));
 }
 
-static int visit_listed_reader(struct store_txn *txn, struct slice key, readers_visit_each visit,
-                               void *context)
+void readers_scan_end(struct readers_scan *scan)
 {
-    struct primary_tie tie;
-    struct slice value;
-    const int rc = store_get(txn, STORE_PRIMARY, key, &value);
-
-    if (rc == STORE_ENOTFOUND || (rc == STORE_OK && !readers_tie_decode(value, &tie))) {
-        return STORE_ECORRUPT;
-    }
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return visit(context, &tie, true);
-}
-
-int readers_visit(struct store_txn *txn, struct slice leader_key, readers_visit_each visit,
-                  void *context)
-{
-    struct primary_key prefix;
-    struct store_scan scan;
-    struct slice key, value;
-    int rc = visit_own_instances(txn, leader_key, visit, context);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = store_scan_begin(&scan, txn, STORE_PRIMARY,
-                          primary_key_of_cluster(&prefix, PRIMARY_RECORD_READERS, leader_key));
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while (rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
-        rc = visit_listed_reader(txn, value, visit, context);
-    }
-    store_scan_end(&scan);
-    return store_ignore_missing(rc);
+    primary_scan_end(&scan->ties);
 }
 
 /* A warning does not pass, because dns_config.only_passing and ?passing would drop the instance. */
-static int readers_instance_passes(struct store_txn *txn, const struct primary_tie *tie,
-                                   bool *passes)
+static bool instance_passes(struct store_txn *txn, const struct primary_tie *tie)
 {
     const struct catalog_service service = {.node = tie->node, .id = tie->service_id};
     const struct instance_view view = instance_view_of(tie->flags);
     struct catalog_scan scan;
     struct catalog_check check;
-    int rc = catalog_checks_begin(&scan, txn, tie->node);
+    bool passes = true;
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    *passes = true;
-    while (*passes && (rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
-        *passes = catalog_check_is_passing(&check) || !catalog_check_concerns(&check, &service) ||
-                  instance_view_ignores_check(&view, &check);
+    catalog_checks_begin(&scan, txn, tie->node);
+    while (passes && catalog_checks_next(&scan, &check)) {
+        passes = catalog_check_is_passing(&check) || !catalog_check_concerns(&check, &service) ||
+                 instance_view_ignores_check(&view, &check);
     }
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
+    return passes;
 }
 
-int readers_instance_serves(struct store_txn *txn, const struct primary_tie *tie, bool opted_in,
-                            bool *serves)
+bool readers_instance_serves(struct store_txn *txn, const struct primary_tie *tie, bool opted_in)
 {
-    *serves = false;
-    if (!opted_in && (tie->flags & PRIMARY_REPLICA) == 0) {
-        return STORE_OK;
-    }
-    return readers_instance_passes(txn, tie, serves);
+    return (opted_in || tie_is(tie, PRIMARY_REPLICA)) && instance_passes(txn, tie);
 }
 
-static int cluster_copy_tie(void *context, const struct primary_tie *tie, bool opted_in)
+/* Copies the ties to cluster->records, and counts them. */
+static void cluster_copy_ties(struct cluster *cluster, struct slice leader_key)
 {
-    struct cluster *cluster = context;
+    struct readers_scan scan;
+    struct primary_tie tie;
 
-    buffer_put_u8(&cluster->records, opted_in);
-    primary_tie_pack(&cluster->records, tie);
-    cluster->count++;
-    if (opted_in || (tie->flags & PRIMARY_LAGGING) != 0) {
-        cluster->may_change = true;
+    readers_scan_begin(&scan, cluster->txn, leader_key);
+    while (readers_scan_next(&scan, &tie)) {
+        buffer_put_u8(&cluster->records, scan.opted_in);
+        primary_tie_pack(cluster->txn, &cluster->records, &tie);
+        cluster->count++;
+        if (scan.opted_in || tie_is(&tie, PRIMARY_LAGGING)) {
+            cluster->may_change = true;
+        }
     }
-    if (cluster->records.failed) {
-        return STORE_ENOMEM;
-    }
-    return STORE_OK;
+    readers_scan_end(&scan);
 }
 
 /* Reads the facts that do not depend on other instances. */
-static int instance_read_facts(const struct cluster *cluster, struct instance *instance)
+static void instance_read_facts(const struct cluster *cluster, struct instance *instance)
 {
     const struct primary_tie *tie = &instance->tie;
     struct readers_facts *facts = &instance->facts;
@@ -148,44 +117,35 @@ static int instance_read_facts(const struct cluster *cluster, struct instance *i
     facts->level = readers_level_of(instance->reason);
     facts->holder = slice_equal(tie->member, cluster->holder);
     facts->mode = READERS_MODE_STALE;
-    if (instance->opted_in) {
-        const int rc = catalog_service_get(cluster->txn, tie->node, tie->service_id, &service);
-
-        if (rc != STORE_OK) {
-            return store_ignore_missing(rc);
-        }
-        facts->mode = readers_mode_of(&service);
-    } else if ((tie->flags & PRIMARY_REPLICA) == 0 || facts->holder) {
+    if (!instance->opted_in) {
         /* Patroni itself changes the tag of a replica that it promotes. */
-        return STORE_OK;
+        instance->serves = tie_is(tie, PRIMARY_REPLICA) && !facts->holder;
+    } else if (catalog_service_find(cluster->txn, tie->node, tie->service_id, &service)) {
+        instance->serves = true;
+        facts->mode = readers_mode_of(&service);
     }
-    instance->serves = true;
-    return readers_instance_passes(cluster->txn, tie, &facts->passes);
+    facts->passes = instance->serves && instance_passes(cluster->txn, tie);
 }
 
-static int cluster_read_instances(struct cluster *cluster)
+/* Fills cluster->instances from cluster->records. Returns store_ok. */
+static bool cluster_read_instances(struct cluster *cluster)
 {
+    struct store_txn *txn = cluster->txn;
     struct reader it = reader_from(buffer_slice(&cluster->records));
 
     cluster->instances = calloc(cluster->count, sizeof(*cluster->instances));
-    if (cluster->instances == NULL) {
-        return STORE_ENOMEM;
+    if (!store_require_memory(txn, cluster->instances != NULL)) {
+        return false;
     }
     for (size_t i = 0; i < cluster->count; i++) {
         struct instance *instance = &cluster->instances[i];
 
         instance->opted_in = reader_u8(&it) == 1;
-        if (!primary_tie_decode(reader_string(&it), &instance->tie)) {
-            return STORE_ECORRUPT;
-        }
-        const int rc = instance_read_facts(cluster, instance);
-
-        if (rc != STORE_OK) {
-            return rc;
+        if (store_require(txn, primary_tie_unpack(txn, &it, &instance->tie))) {
+            instance_read_facts(cluster, instance);
         }
     }
-    assert(reader_done(&it));
-    return STORE_OK;
+    return store_ok(txn);
 }
 
 /* --- counting members --- */
@@ -230,8 +190,8 @@ static void instance_count_members(const struct cluster *cluster, struct instanc
 
 /* --- storing --- */
 
-int readers_announce(const struct primary_update *update, const struct primary_tie *tie,
-                     const char *cause)
+void readers_announce(const struct primary_update *update, const struct primary_tie *tie,
+                      const char *cause)
 {
     struct journal_entry entry = {.kind = JOURNAL_READER_ADMITTED,
                                   .text = {[JOURNAL_KEY] = tie->leader_key,
@@ -245,88 +205,64 @@ int readers_announce(const struct primary_update *update, const struct primary_t
         entry.text[JOURNAL_DETAIL] = slice_from_text(cause);
     }
     journal_see(update->txn, &entry);
-    if (update->write->report != NULL) {
-        update->write->report(entry.kind, tie);
-    }
+    primary_log(update->write, entry.kind, tie);
     store_note(update->txn, STORE_TOPIC_PATRONI, tie->leader_key);
-    return catalog_touch_instance(update->txn, update->write->index, tie->node, tie->service);
+    catalog_touch_instance(update->txn, update->write->index, tie->node, tie->service);
 }
 
-static int instance_store(const struct cluster *cluster, const struct instance *instance)
+static void instance_store(const struct cluster *cluster, const struct instance *instance)
 {
     const bool omitted = instance->serves && readers_omits(&instance->facts);
+    const enum primary_flag flag = instance->opted_in ? PRIMARY_NO_READERS : PRIMARY_LAGGING;
     struct primary_tie tie = instance->tie;
-    unsigned flag = PRIMARY_LAGGING;
-    int rc;
 
-    if (instance->opted_in) {
-        flag = PRIMARY_NO_READERS;
-    }
-    if (omitted == ((tie.flags & flag) != 0)) {
-        return STORE_OK;
+    if (tie_is(&tie, flag) == omitted) {
+        return;
     }
     tie.flags ^= flag;
     if (instance->opted_in) {
-        rc = readers_tie_put(cluster->txn, &tie);
+        readers_tie_put(cluster->txn, &tie);
     } else {
-        rc = primary_tie_put(cluster->update, tie);
-    }
-    if (rc != STORE_OK) {
-        return rc;
+        primary_tie_put(cluster->update, tie);
     }
     if (!omitted) {
-        return readers_announce(cluster->update, &tie, NULL);
+        readers_announce(cluster->update, &tie, NULL);
+    } else if (instance->facts.holder) {
+        readers_announce(cluster->update, &tie, "primary");
+    } else {
+        readers_announce(cluster->update, &tie, readers_reason_names[instance->reason]);
     }
-    if (instance->facts.holder) {
-        return readers_announce(cluster->update, &tie, "primary");
-    }
-    return readers_announce(cluster->update, &tie, readers_reason_names[instance->reason]);
 }
 
-static int cluster_decide(struct cluster *cluster, struct slice leader_key)
+static void cluster_decide(struct cluster *cluster, struct slice leader_key)
 {
-    int rc = readers_holder_get(cluster->txn, leader_key, &cluster->holder);
-
-    if (rc != STORE_OK) {
-        return rc;
+    cluster->holder = readers_holder_get(cluster->txn, leader_key);
+    if (!cluster_read_instances(cluster)) {
+        return;
     }
-    rc = cluster_read_instances(cluster);
-    for (size_t i = 0; rc == STORE_OK && i < cluster->count; i++) {
+    for (size_t i = 0; i < cluster->count; i++) {
         cluster->instances[i].counts = is_first_of_member(cluster, &cluster->instances[i]);
     }
-    for (size_t i = 0; rc == STORE_OK && i < cluster->count; i++) {
+    for (size_t i = 0; i < cluster->count; i++) {
         instance_count_members(cluster, &cluster->instances[i]);
-        rc = instance_store(cluster, &cluster->instances[i]);
+        instance_store(cluster, &cluster->instances[i]);
     }
-    return rc;
 }
 
-static int cluster_run(struct cluster *cluster, struct slice leader_key)
-{
-    struct primary_key key;
-    int rc = readers_list_get(cluster->txn, leader_key, &cluster->list);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = readers_visit(cluster->txn, leader_key, cluster_copy_tie, cluster);
-    if (rc != STORE_OK || (cluster->list.size == 0 && !cluster->may_change)) {
-        return rc;
-    }
-    /* Nothing else would delete the list of a cluster that is gone. */
-    if (cluster->count == 0) {
-        return store_delete(cluster->txn, STORE_PRIMARY,
-                            primary_key_of_cluster(&key, PRIMARY_RECORD_LAGGING, leader_key));
-    }
-    return cluster_decide(cluster, leader_key);
-}
-
-int readers_cluster_update(const struct primary_update *update, struct slice leader_key)
+void readers_cluster_update(const struct primary_update *update, struct slice leader_key)
 {
     struct cluster cluster = {.update = update, .txn = update->txn};
-    const int rc = cluster_run(&cluster, leader_key);
+    struct primary_key key;
 
+    cluster.list = readers_list_get(cluster.txn, leader_key);
+    cluster_copy_ties(&cluster, leader_key);
+    if (cluster.count == 0 && cluster.list.size > 0) {
+        /* Nothing else would delete the list of a cluster that is gone. */
+        store_delete(cluster.txn, STORE_PRIMARY,
+                     primary_key_of_cluster(&key, PRIMARY_RECORD_LAGGING, leader_key));
+    } else if (cluster.list.size > 0 || cluster.may_change) {
+        cluster_decide(&cluster, leader_key);
+    }
     free(cluster.instances);
     buffer_deinit(&cluster.records);
-    return rc;
 }

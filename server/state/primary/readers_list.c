@@ -66,50 +66,41 @@ bool readers_list_valid(struct slice list)
     return !it.failed && count <= READERS_MEMBERS_MAX;
 }
 
-int readers_list_get(struct store_txn *txn, struct slice leader_key, struct slice *list)
+struct slice readers_list_get(struct store_txn *txn, struct slice leader_key)
 {
     struct primary_key key;
-    const struct slice at = primary_key_of_cluster(&key, PRIMARY_RECORD_LAGGING, leader_key);
-    const int rc = store_get(txn, STORE_PRIMARY, at, list);
+    struct slice list = SLICE_EMPTY;
 
-    if (rc != STORE_OK) {
-        *list = SLICE_EMPTY;
-    }
-    return store_ignore_missing(rc);
+    store_find(txn, STORE_PRIMARY, primary_key_of_cluster(&key, PRIMARY_RECORD_LAGGING, leader_key),
+               &list);
+    return list;
 }
 
-int readers_holder_get(struct store_txn *txn, struct slice leader_key, struct slice *holder)
+struct slice readers_holder_get(struct store_txn *txn, struct slice leader_key)
 {
     struct patroni_lock lock;
-    const int rc = patroni_lock_get(txn, leader_key, &lock);
 
-    *holder = SLICE_EMPTY;
-    if (rc == STORE_OK && lock.own_session) {
-        *holder = lock.holder;
+    if (patroni_lock_find(txn, leader_key, &lock) && lock.own_session) {
+        return lock.holder;
     }
-    return store_ignore_missing(rc);
+    return SLICE_EMPTY;
 }
 
-int readers_finding_apply(const struct primary_write *write, const struct readers_finding *finding)
+void readers_finding_apply(const struct primary_write *write, const struct readers_finding *finding)
 {
+    struct store_txn *txn = write->txn;
     struct primary_key key;
-    struct slice holder;
-    bool on;
-    int rc = primary_is_on(write->txn, &on);
-
-    if (rc != STORE_OK || !on) {
-        return rc;
-    }
-    rc = readers_holder_get(write->txn, finding->leader_key, &holder);
-    if (rc != STORE_OK || !slice_equal(holder, finding->holder)) {
-        return rc;
-    }
     const struct slice at =
         primary_key_of_cluster(&key, PRIMARY_RECORD_LAGGING, finding->leader_key);
 
-    store_note(write->txn, STORE_TOPIC_PATRONI, finding->leader_key);
-    if (finding->list.size == 0) {
-        return store_ignore_missing(store_delete(write->txn, STORE_PRIMARY, at));
+    if (!primary_is_on(txn) ||
+        !slice_equal(readers_holder_get(txn, finding->leader_key), finding->holder)) {
+        return;
     }
-    return store_put(write->txn, STORE_PRIMARY, at, finding->list);
+    store_note(txn, STORE_TOPIC_PATRONI, finding->leader_key);
+    if (finding->list.size == 0) {
+        store_delete(txn, STORE_PRIMARY, at);
+    } else {
+        store_put(txn, STORE_PRIMARY, at, finding->list);
+    }
 }

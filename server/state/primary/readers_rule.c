@@ -25,15 +25,19 @@ bool readers_omits(const struct readers_facts *facts)
     if (facts->level == READERS_CURRENT) {
         return false;
     }
+    /* The name leads only to current replicas. */
     if (facts->mode == READERS_MODE_NONE) {
         return true;
     }
+    /* The name leads to the primary while no replica is current. */
     if (facts->mode == READERS_MODE_PRIMARY && facts->current == 0 && facts->holder_serves) {
         return true;
     }
+    /* A broken replica's data only gets older, so it is named only if no working one is left. */
     if (facts->level == READERS_BROKEN) {
         return facts->current + facts->behind > 0;
     }
-    /* Lag is often caused by load, so it may at most double the load of the other replicas. */
+    /* Lag never empties the name, and takes at most half of the working replicas out of it. It is
+     * often caused by load, so it may at most double the load of the other replicas. */
     return facts->current > 0 && facts->current >= facts->behind;
 }

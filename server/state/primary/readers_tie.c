@@ -9,7 +9,7 @@
 
 /* --- records --- */
 
-int readers_tie_put(struct store_txn *txn, const struct primary_tie *tie)
+void readers_tie_put(struct store_txn *txn, const struct primary_tie *tie)
 {
     struct primary_key key;
     struct buffer bytes = {0};
@@ -17,158 +17,148 @@ int readers_tie_put(struct store_txn *txn, const struct primary_tie *tie)
         primary_key_of_instance(&key, PRIMARY_RECORD_READER, tie->node, tie->service_id);
 
     readers_tie_encode(&bytes, tie);
-    return store_put_buffer(txn, STORE_PRIMARY, at, &bytes);
+    store_put_buffer(txn, STORE_PRIMARY, at, &bytes);
 }
 
-/* Copies `*tie` into `bytes`, so that its slices stay valid across writes. */
-static int tie_detach(struct primary_tie *tie, struct buffer *bytes)
+/* Copies `*tie` into `bytes`, so that its slices stay valid across writes. Returns store_ok. */
+static bool tie_detach(struct store_txn *txn, struct primary_tie *tie, struct buffer *bytes)
 {
     readers_tie_encode(bytes, tie);
-    if (bytes->failed) {
-        return STORE_ENOMEM;
-    }
-    if (!readers_tie_decode(buffer_slice(bytes), tie)) {
-        return STORE_ECORRUPT;
-    }
-    return STORE_OK;
+    return store_require(txn, readers_tie_decode(store_bytes(txn, bytes), tie));
 }
 
-/* Sets `*fits` if fewer than `count_max` keys start with `prefix`. */
-static int records_fit(struct store_txn *txn, struct slice prefix, size_t count_max, bool *fits)
+static bool tie_has_member(const struct primary_tie *tie)
+{
+    return tie->leader_key.size > 0;
+}
+
+/* Returns the number of keys that start with `prefix`. */
+static size_t records_count(struct store_txn *txn, struct slice prefix)
 {
     struct store_scan scan;
     struct slice key, value;
     size_t count = 0;
-    int rc = store_scan_begin(&scan, txn, STORE_PRIMARY, prefix);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+    store_scan_begin(&scan, txn, STORE_PRIMARY, prefix);
+    while (store_scan_next(&scan, &key, &value)) {
         count++;
     }
     store_scan_end(&scan);
-    *fits = count < count_max;
-    return store_ignore_missing(rc);
+    return count;
+}
+
+static bool node_is_full(struct store_txn *txn, struct slice node)
+{
+    struct primary_key key;
+    const struct slice ties =
+        primary_key_of_instance(&key, PRIMARY_RECORD_READER, node, SLICE_EMPTY);
+
+    return records_count(txn, ties) >= READERS_NODE_TIES_MAX;
+}
+
+static bool cluster_is_full(struct store_txn *txn, struct slice leader_key)
+{
+    struct primary_key key;
+    const struct slice ties = primary_key_of_cluster(&key, PRIMARY_RECORD_READERS, leader_key);
+
+    return records_count(txn, ties) >= READERS_CLUSTER_TIES_MAX;
+}
+
+/* Has the cluster's omissions and its status evaluated again. */
+static void cluster_touch(struct primary_update *update, struct slice leader_key)
+{
+    primary_update_cluster_later(update, leader_key, SLICE_EMPTY);
+    store_note(update->txn, STORE_TOPIC_PATRONI, leader_key);
 }
 
 /* Removes a stored tie, which must not borrow from the store. */
-static int tie_remove(struct primary_update *update, const struct primary_tie *tie)
+static void tie_remove(struct primary_update *update, const struct primary_tie *tie)
 {
+    struct store_txn *txn = update->txn;
     struct primary_key key;
-    int rc = store_delete(
-        update->txn, STORE_PRIMARY,
-        primary_key_of_instance(&key, PRIMARY_RECORD_READER, tie->node, tie->service_id));
+    const struct slice at =
+        primary_key_of_instance(&key, PRIMARY_RECORD_READER, tie->node, tie->service_id);
 
-    if (rc != STORE_OK || tie->leader_key.size == 0) {
-        return rc;
+    store_require(txn, store_delete(txn, STORE_PRIMARY, at));
+    if (!tie_has_member(tie)) {
+        return;
     }
-    rc = store_delete(update->txn, STORE_PRIMARY,
-                      primary_key_listed(&key, PRIMARY_RECORD_READERS, tie));
-    if (rc != STORE_OK) {
-        return rc;
+    const struct slice listed = primary_key_listed(&key, PRIMARY_RECORD_READERS, tie);
+
+    store_require(txn, store_delete(txn, STORE_PRIMARY, listed));
+    cluster_touch(update, tie->leader_key);
+    if (tie_is(tie, PRIMARY_NO_READERS)) {
+        readers_announce(update, tie, NULL);
     }
-    primary_update_cluster_later(update, tie->leader_key, SLICE_EMPTY);
-    store_note(update->txn, STORE_TOPIC_PATRONI, tie->leader_key);
-    if ((tie->flags & PRIMARY_NO_READERS) != 0) {
-        return readers_announce(update, tie, NULL);
-    }
-    return STORE_OK;
 }
 
 /* Stores a new tie, which must not borrow from the store. A node's limit drops it, and a cluster's
  * limit leaves it without a member. */
-static int tie_add(struct primary_update *update, struct primary_tie tie)
+static void tie_add(struct primary_update *update, struct primary_tie tie)
 {
     struct store_txn *txn = update->txn;
     struct primary_key key, value;
-    bool fits;
-    int rc = records_fit(
-        txn, primary_key_of_instance(&key, PRIMARY_RECORD_READER, tie.node, SLICE_EMPTY),
-        READERS_NODE_TIES_MAX, &fits);
 
-    if (rc != STORE_OK || !fits) {
-        return rc;
+    if (node_is_full(txn, tie.node)) {
+        return;
     }
-    rc = records_fit(txn, primary_key_of_cluster(&key, PRIMARY_RECORD_READERS, tie.leader_key),
-                     READERS_CLUSTER_TIES_MAX, &fits);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (!fits || tie.leader_key.size == 0) {
-        tie.leader_key = tie.member = SLICE_EMPTY;
-        return readers_tie_put(txn, &tie);
-    }
-    rc =
+    if (tie_has_member(&tie) && !cluster_is_full(txn, tie.leader_key)) {
         store_put(txn, STORE_PRIMARY, primary_key_listed(&key, PRIMARY_RECORD_READERS, &tie),
                   primary_key_of_instance(&value, PRIMARY_RECORD_READER, tie.node, tie.service_id));
-    if (rc != STORE_OK) {
-        return rc;
+        cluster_touch(update, tie.leader_key);
+    } else {
+        tie.leader_key = tie.member = SLICE_EMPTY;
     }
-    primary_update_cluster_later(update, tie.leader_key, SLICE_EMPTY);
-    store_note(txn, STORE_TOPIC_PATRONI, tie.leader_key);
-    return readers_tie_put(txn, &tie);
+    readers_tie_put(txn, &tie);
 }
 
 /* --- finding an instance's member --- */
 
-/* Reads who has responded to the instance's checks. The scope is empty if no Patroni has. */
-static int sender_read(struct store_txn *txn, const struct primary_tie *tie,
-                       struct patroni_identity *sender)
+/* Returns who has responded to the instance's checks. The scope is empty if no Patroni has. */
+static struct patroni_identity sender_of(struct store_txn *txn, const struct primary_tie *tie)
 {
+    struct patroni_identity sender = {.scope = SLICE_EMPTY, .name = SLICE_EMPTY};
     struct catalog_scan scan;
     struct catalog_check check;
-    int rc = catalog_checks_begin(&scan, txn, tie->node);
 
-    *sender = (struct patroni_identity){.scope = SLICE_EMPTY, .name = SLICE_EMPTY};
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while (sender->scope.size == 0 && (rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
+    catalog_checks_begin(&scan, txn, tie->node);
+    while (sender.scope.size == 0 && catalog_checks_next(&scan, &check)) {
         if (slice_equal_nocase(check.service_id, tie->service_id)) {
-            *sender = patroni_api_identity(check.output);
+            sender = patroni_api_identity(check.output);
         }
     }
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
+    return sender;
 }
 
-/* Sets `*sent` if the member is the sender, and its token may write the cluster's service. */
-static int member_has_sent(struct store_txn *txn, const struct node_member *member,
-                           const struct patroni_identity *sender, bool *sent)
+/* Returns true if the member is the sender, and its token may write the cluster's service. */
+static bool member_has_sent(struct store_txn *txn, const struct node_member *member,
+                            const struct patroni_identity *sender)
 {
     struct patroni_key key;
     struct slice prefix;
 
-    *sent = false;
-    if (!patroni_leader_key(member->leader_key, &prefix) ||
-        patroni_identity_compare(sender, member->scope, member->name) != PATRONI_MATCH_SAME) {
-        return STORE_OK;
-    }
-    return primary_member_is_trusted(txn, patroni_key(&key, prefix, PATRONI_MEMBERS, member->name),
-                                     sent);
+    return patroni_leader_key(member->leader_key, &prefix) &&
+           patroni_identity_compare(sender, member->scope, member->name) == PATRONI_MATCH_SAME &&
+           primary_member_is_trusted(txn, patroni_key(&key, prefix, PATRONI_MEMBERS, member->name));
 }
 
 /* Sets the leader key and the member of `tie`, which has those of the stored tie. They may then
  * borrow from `members`. A tie outlasts the member key and a silent Patroni. */
-static int tie_choose_member(struct store_txn *txn, struct buffer *members, struct primary_tie *tie)
+static void tie_choose_member(struct store_txn *txn, struct buffer *members,
+                              struct primary_tie *tie)
 {
-    struct patroni_identity sender;
+    const struct patroni_identity sender = sender_of(txn, tie);
     struct node_member member;
     struct slice prefix;
     size_t count = 0;
-    int rc = sender_read(txn, tie, &sender);
 
-    if (rc != STORE_OK || sender.scope.size == 0) {
-        return rc;
+    if (sender.scope.size == 0) {
+        return;
     }
-    rc = node_members_list(txn, tie->node, members);
-    for (struct reader it = reader_from(buffer_slice(members));
-         rc == STORE_OK && node_members_next(&it, &member);) {
-        bool sent;
-
-        rc = member_has_sent(txn, &member, &sender, &sent);
-        if (rc == STORE_OK && sent) {
+    node_members_list(txn, tie->node, members);
+    for (struct reader it = reader_from(buffer_slice(members)); node_members_next(&it, &member);) {
+        if (member_has_sent(txn, &member, &sender)) {
             tie->leader_key = member.leader_key;
             tie->member = member.name;
             count++;
@@ -178,7 +168,6 @@ static int tie_choose_member(struct store_txn *txn, struct buffer *members, stru
         patroni_identity_compare(&sender, prefix, tie->member) == PATRONI_MATCH_DIFFERENT) {
         tie->leader_key = tie->member = SLICE_EMPTY;
     }
-    return rc;
 }
 
 /* The update of one instance's tie. instance_update frees the buffers. */
@@ -188,200 +177,151 @@ struct retie {
     struct buffer before_bytes, after_bytes, members;
 };
 
-static int retie_read(struct store_txn *txn, struct slice node, struct slice service_id,
-                      struct retie *retie)
+static void retie_read(struct store_txn *txn, struct slice node, struct slice service_id,
+                       struct retie *retie)
 {
     struct catalog_service service;
-    int rc = readers_tie_get(txn, node, service_id, &retie->before);
 
-    retie->stored = rc == STORE_OK;
-    retie->after = (struct primary_tie){.leader_key = SLICE_EMPTY, .member = SLICE_EMPTY};
+    retie->stored = readers_tie_find(txn, node, service_id, &retie->before) &&
+                    tie_detach(txn, &retie->before, &retie->before_bytes);
+    if (!catalog_service_find(txn, node, service_id, &service) ||
+        readers_mode_of(&service) == READERS_MODE_UNSET) {
+        return;
+    }
+    retie->after = (struct primary_tie){.node = service.node,
+                                        .service_id = service.id,
+                                        .service = service.name,
+                                        .leader_key = SLICE_EMPTY,
+                                        .member = SLICE_EMPTY};
     if (retie->stored) {
-        rc = tie_detach(&retie->before, &retie->before_bytes);
         retie->after.leader_key = retie->before.leader_key;
         retie->after.member = retie->before.member;
     }
-    if (store_ignore_missing(rc) != STORE_OK) {
-        return rc;
-    }
-    rc = catalog_service_get(txn, node, service_id, &service);
-    if (rc != STORE_OK || readers_mode_of(&service) == READERS_MODE_UNSET) {
-        return store_ignore_missing(rc);
-    }
-    retie->wanted = true;
-    retie->after.node = service.node;
-    retie->after.service_id = service.id;
-    retie->after.service = service.name;
-    rc = tie_choose_member(txn, &retie->members, &retie->after);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return tie_detach(&retie->after, &retie->after_bytes);
+    tie_choose_member(txn, &retie->members, &retie->after);
+    retie->wanted = tie_detach(txn, &retie->after, &retie->after_bytes);
 }
 
-static int retie_store(struct primary_update *update, const struct retie *retie)
+static bool tie_continues(const struct primary_tie *before, const struct primary_tie *after)
 {
-    const struct primary_tie *before = &retie->before, *after = &retie->after;
+    return slice_equal(before->leader_key, after->leader_key) &&
+           slice_equal(before->member, after->member) &&
+           slice_equal(before->service, after->service);
+}
 
-    if (retie->stored && retie->wanted && slice_equal(before->leader_key, after->leader_key) &&
-        slice_equal(before->member, after->member) &&
-        slice_equal(before->service, after->service)) {
+static void retie_store(struct primary_update *update, const struct retie *retie)
+{
+    if (retie->stored && retie->wanted && tie_continues(&retie->before, &retie->after)) {
         /* The instance's checks or its mode may have changed. The status reads those too. */
-        if (before->leader_key.size > 0) {
-            primary_update_cluster_later(update, before->leader_key, SLICE_EMPTY);
-            store_note(update->txn, STORE_TOPIC_PATRONI, before->leader_key);
+        if (tie_has_member(&retie->before)) {
+            cluster_touch(update, retie->before.leader_key);
         }
-        return STORE_OK;
+        return;
     }
     if (retie->stored) {
-        const int rc = tie_remove(update, before);
-
-        if (rc != STORE_OK) {
-            return rc;
-        }
+        tie_remove(update, &retie->before);
     }
     if (retie->wanted) {
-        return tie_add(update, *after);
+        tie_add(update, retie->after);
     }
-    return STORE_OK;
 }
 
 /* Creates, updates or removes an instance's tie. `key` is the instance's key in STORE_SERVICE, and
  * must not borrow from the store. */
-static int instance_update(struct primary_update *update, struct slice key)
+static void instance_update(struct primary_update *update, struct slice key)
 {
-    const size_t size = strnlen(key.data, key.size);
     struct retie retie = {.stored = false};
+    struct slice node, service_id;
 
-    if (size == key.size) {
-        return STORE_ECORRUPT;
+    if (!store_require(update->txn, primary_instance_split(key, &node, &service_id))) {
+        return;
     }
-    int rc = retie_read(update->txn, slice_from(key.data, size),
-                        slice_from(key.data + size + 1, key.size - size - 1), &retie);
-
-    if (rc == STORE_OK) {
-        rc = retie_store(update, &retie);
-    }
+    retie_read(update->txn, node, service_id, &retie);
+    retie_store(update, &retie);
     buffer_deinit(&retie.before_bytes);
     buffer_deinit(&retie.after_bytes);
     buffer_deinit(&retie.members);
-    return rc;
 }
 
 /* --- following a command --- */
 
-static int visit_update(struct store_txn *txn, struct slice key, struct slice value, void *context)
+/* Updates the readers' ties on a node. With `only_unknown`, it skips those that have a member. */
+static void node_update(struct primary_update *update, struct slice node, bool only_unknown)
 {
-    (void)txn;
-    (void)value;
-    return instance_update(context, slice_from(key.data + 1, key.size - 1));
-}
-
-/* Like visit_update, but skips an instance whose member is known. */
-static int visit_untied(struct store_txn *txn, struct slice key, struct slice value, void *context)
-{
+    struct primary_key prefix;
+    struct store_visit visit;
     struct primary_tie tie;
+    struct slice key, value;
 
-    if (!readers_tie_decode(value, &tie)) {
-        return STORE_ECORRUPT;
+    store_visit_begin(&visit, update->txn, STORE_PRIMARY,
+                      primary_key_of_instance(&prefix, PRIMARY_RECORD_READER, node, SLICE_EMPTY));
+    while (store_visit_next(&visit, &key, &value) &&
+           store_require(update->txn, readers_tie_decode(value, &tie))) {
+        if (!only_unknown || !tie_has_member(&tie)) {
+            instance_update(update, slice_from(key.data + 1, key.size - 1));
+        }
     }
-    if (tie.leader_key.size > 0) {
-        return STORE_OK;
-    }
-    return visit_update(txn, key, value, context);
-}
-
-static int visit_node(struct primary_update *update, struct slice node, store_visit_each visit)
-{
-    struct primary_key key;
-
-    return store_visit(update->txn, STORE_PRIMARY,
-                       primary_key_of_instance(&key, PRIMARY_RECORD_READER, node, SLICE_EMPTY),
-                       visit, update);
+    store_visit_end(&visit);
 }
 
 /* A check decides which instances can take readers, and its output says who has responded. */
-static int follow_checks(struct primary_update *update, struct slice node)
+static void follow_checks(struct primary_update *update, struct slice node)
 {
     struct primary_scan scan;
     struct primary_tie tie;
-    int rc = primary_scan_node(&scan, update->txn, node);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
-        if ((tie.flags & PRIMARY_REPLICA) != 0) {
+    primary_scan_node(&scan, update->txn, node);
+    while (primary_scan_next(&scan, &tie)) {
+        if (tie_is(&tie, PRIMARY_REPLICA)) {
             primary_update_cluster_later(update, tie.leader_key, SLICE_EMPTY);
         }
     }
     primary_scan_end(&scan);
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    return visit_node(update, node, visit_update);
+    node_update(update, node, false);
 }
 
-/* A check can pass before its member has a key. */
-static int follow_member_key(struct primary_update *update, struct slice key)
+static void follow_key(struct primary_update *update, struct slice key)
 {
     struct primary_member member;
-    const int rc = primary_member_get(update, key, &member);
-
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
-    }
-    return visit_node(update, member.node, visit_untied);
-}
-
-static int follow_change(struct primary_update *update, enum store_topic topic, struct slice key)
-{
     struct slice prefix;
 
-    if (key.size == 0) {
-        return STORE_OK;
-    }
-    if (topic == STORE_TOPIC_TIE) {
-        return instance_update(update, key);
-    }
-    if (topic == STORE_TOPIC_CHECK) {
-        return follow_checks(update, key);
-    }
-    if (topic == STORE_TOPIC_PATRONI ||
-        (topic == STORE_TOPIC_KV && patroni_leader_key(key, &prefix))) {
+    if (patroni_leader_key(key, &prefix)) {
         primary_update_cluster_later(update, key, SLICE_EMPTY);
     }
-    if (topic == STORE_TOPIC_KV && primary_is_member_key(key)) {
-        return follow_member_key(update, key);
+    /* A check can pass before its member has a key. */
+    if (primary_is_member_key(key) && primary_member_find(update->txn, key, &member)) {
+        node_update(update, member.node, true);
     }
-    return STORE_OK;
 }
 
-static int readers_is_on(struct store_txn *txn, bool *on)
+static bool readers_is_on(struct store_txn *txn)
 {
-    enum feature_level level;
-    const int rc = feature_level_get(txn, &level);
-
-    *on = false;
-    if (rc != STORE_OK || level < FEATURE_LEVEL_0_9) {
-        return rc;
-    }
-    return primary_is_on(txn, on);
+    return feature_level_get(txn) >= FEATURE_LEVEL_0_9 && primary_is_on(txn);
 }
 
-int readers_update(const struct primary_write *write, struct slice changes)
+void readers_update(const struct primary_write *write, struct slice changes)
 {
     struct primary_update update = {.write = write, .txn = write->txn};
-    struct reader it = reader_from(changes);
     enum store_topic topic;
     struct slice key;
-    bool on;
-    int rc = readers_is_on(write->txn, &on);
 
-    while (rc == STORE_OK && on && store_changes_next(&it, &topic, &key)) {
-        rc = follow_change(&update, topic, key);
+    if (!readers_is_on(write->txn)) {
+        return;
     }
-    return primary_update_finish_with(&update, rc, readers_cluster_update);
+    for (struct reader it = reader_from(changes); store_changes_next(&it, &topic, &key);) {
+        if (key.size == 0) {
+            continue;
+        }
+        if (topic == STORE_TOPIC_TIE) {
+            instance_update(&update, key);
+        } else if (topic == STORE_TOPIC_CHECK) {
+            follow_checks(&update, key);
+        } else if (topic == STORE_TOPIC_PATRONI) {
+            primary_update_cluster_later(&update, key, SLICE_EMPTY);
+        } else if (topic == STORE_TOPIC_KV) {
+            follow_key(&update, key);
+        }
+    }
+    primary_update_finish_with(&update, readers_cluster_update);
 }
 
 /* --- all instances at once --- */
@@ -394,49 +334,49 @@ bool readers_owns_record(struct slice key)
 }
 
 /* The records may come from a backup, so nothing relies on their values. */
-static int visit_delete(struct store_txn *txn, struct slice key, struct slice value, void *context)
+static void delete_records(const struct primary_update *update, enum primary_record kind)
 {
+    const char prefix = (char)kind;
+    struct store_visit visit;
     struct primary_tie tie;
+    struct slice key, value;
 
-    if (key.data[0] == PRIMARY_RECORD_READER && readers_tie_decode(value, &tie) &&
-        (tie.flags & PRIMARY_NO_READERS) != 0) {
-        const int rc = readers_announce(context, &tie, NULL);
-
-        if (rc != STORE_OK) {
-            return rc;
+    store_visit_begin(&visit, update->txn, STORE_PRIMARY, slice_from(&prefix, 1));
+    while (store_visit_next(&visit, &key, &value)) {
+        if (kind == PRIMARY_RECORD_READER && readers_tie_decode(value, &tie) &&
+            tie_is(&tie, PRIMARY_NO_READERS)) {
+            readers_announce(update, &tie, NULL);
         }
+        store_delete(update->txn, STORE_PRIMARY, key);
     }
-    return store_delete(txn, STORE_PRIMARY, key);
+    store_visit_end(&visit);
 }
 
-static int visit_service(struct store_txn *txn, struct slice key, struct slice value, void *context)
+static void rebuild_instances(struct primary_update *update)
 {
     struct catalog_service service;
+    struct store_visit visit;
+    struct slice key, value;
 
-    (void)txn;
-    if (!catalog_service_decode(value, &service)) {
-        return STORE_ECORRUPT;
+    store_visit_begin(&visit, update->txn, STORE_SERVICE, SLICE_EMPTY);
+    while (store_visit_next(&visit, &key, &value) &&
+           store_require(update->txn, catalog_service_decode(value, &service))) {
+        if (readers_mode_of(&service) != READERS_MODE_UNSET) {
+            instance_update(update, key);
+        }
     }
-    if (readers_mode_of(&service) == READERS_MODE_UNSET) {
-        return STORE_OK;
-    }
-    return instance_update(context, key);
+    store_visit_end(&visit);
 }
 
-int readers_rebuild(const struct primary_write *write)
+void readers_rebuild(const struct primary_write *write)
 {
-    static const char kinds[] = {PRIMARY_RECORD_READER, PRIMARY_RECORD_READERS,
-                                 PRIMARY_RECORD_LAGGING};
     struct primary_update update = {.write = write, .txn = write->txn};
-    bool on;
-    int rc = readers_is_on(write->txn, &on);
 
-    for (size_t i = 0; rc == STORE_OK && i < sizeof(kinds); i++) {
-        rc =
-            store_visit(write->txn, STORE_PRIMARY, slice_from(&kinds[i], 1), visit_delete, &update);
+    delete_records(&update, PRIMARY_RECORD_READER);
+    delete_records(&update, PRIMARY_RECORD_READERS);
+    delete_records(&update, PRIMARY_RECORD_LAGGING);
+    if (readers_is_on(write->txn)) {
+        rebuild_instances(&update);
     }
-    if (rc == STORE_OK && on) {
-        rc = store_visit(write->txn, STORE_SERVICE, SLICE_EMPTY, visit_service, &update);
-    }
-    return primary_update_finish_with(&update, rc, readers_cluster_update);
+    primary_update_finish_with(&update, readers_cluster_update);
 }

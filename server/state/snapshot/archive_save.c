@@ -308,12 +308,11 @@ static int archive_write(struct snapshot_file state, unsigned version,
 static int export_describe(struct store *store, struct snapshot_meta *meta, struct errmsg *err)
 {
     struct store_txn txn;
-    int rc = store_read_begin(store, &txn);
 
-    if (rc == STORE_OK) {
-        rc = snapshot_written_by(&txn, &meta->written_by);
-        store_read_end(&txn);
-    }
+    store_read_begin(store, &txn);
+    meta->written_by = snapshot_written_by(&txn);
+    const int rc = store_read_end(&txn);
+
     if (rc != STORE_OK) {
         return errmsg_set(err, SNAPSHOT_EIO, "cannot read the state: %s", store_strerror(rc));
     }

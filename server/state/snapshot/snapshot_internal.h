@@ -33,8 +33,8 @@ enum {
         SNAPSHOT_HEAD_BYTES + RAFT_CONFIGURATION_BYTES_MAX + SNAPSHOT_HEAD_END_BYTES,
 };
 
-/* Describes the state in `txn` as this program writes it. Returns 0 or a store error. */
-int snapshot_written_by(struct store_txn *txn, struct written_by *out);
+/* Describes the state in `txn` as this program writes it. */
+struct written_by snapshot_written_by(struct store_txn *txn);
 void snapshot_header_encode(const struct crc32c *crc32c, const struct snapshot_meta *meta,
                             struct buffer *out);
 /* Fills in the 16-byte block header at the start of `bytes`. The payload must already follow it. */

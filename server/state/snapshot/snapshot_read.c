@@ -423,21 +423,19 @@ static int snapshot_load_records(struct snapshot_reader *reader, struct store *s
     struct slice key = SLICE_EMPTY;
     struct slice value = SLICE_EMPTY;
     int rc = SNAPSHOT_OK;
-    int store_rc = store_load_begin(store, &load);
 
-    if (store_rc != STORE_OK) {
-        return snapshot_load_error(reader, store_rc);
-    }
-    while (store_rc == STORE_OK &&
+    store_load_begin(store, &load);
+    while (store_ok(&load.txn) &&
            (rc = snapshot_reader_next(reader, &table, &key, &value)) == SNAPSHOT_OK) {
-        store_rc = store_load_put(&load, table, key, value);
+        store_load_put(&load, table, key, value);
     }
-    if (store_rc == STORE_OK && rc == SNAPSHOT_ENOTFOUND) {
-        store_rc = store_load_commit(&load, reader->meta.term, reader->meta.index);
-        return store_rc == STORE_OK ? SNAPSHOT_OK : snapshot_load_error(reader, store_rc);
+    if (store_ok(&load.txn) && rc != SNAPSHOT_ENOTFOUND) {
+        store_load_abort(&load);
+        return rc;
     }
-    store_load_abort(&load);
-    return store_rc != STORE_OK ? snapshot_load_error(reader, store_rc) : rc;
+    const int store_rc = store_load_commit(&load, reader->meta.term, reader->meta.index);
+
+    return store_rc == STORE_OK ? SNAPSHOT_OK : snapshot_load_error(reader, store_rc);
 }
 
 int snapshot_load(struct snapshot_dir *dir, const struct snapshot_meta *meta, struct store *store,

@@ -36,15 +36,9 @@ struct snapshot_writer {
     struct buffer content; /* the encoded file */
 };
 
-int snapshot_written_by(struct store_txn *txn, struct written_by *out)
+struct written_by snapshot_written_by(struct store_txn *txn)
 {
-    enum feature_level level;
-    const int rc = feature_level_get(txn, &level);
-
-    if (rc == STORE_OK) {
-        *out = written_by_self((uint8_t)level);
-    }
-    return rc;
+    return written_by_self((uint8_t)feature_level_get(txn));
 }
 
 int snapshot_writer_begin(struct snapshot_dir *dir, struct store *store,
@@ -59,14 +53,12 @@ int snapshot_writer_begin(struct snapshot_dir *dir, struct store *store,
     writer->dir = dir;
     writer->fd = -1;
     writer->meta.configuration = *configuration;
-    int rc = store_read_begin(store, &writer->txn);
-    if (rc == STORE_OK) {
-        rc = store_applied_get(&writer->txn, &writer->meta.term, &writer->meta.index);
-    }
-    if (rc == STORE_OK) {
-        rc = snapshot_written_by(&writer->txn, &writer->meta.written_by);
-    }
-    if (rc != STORE_OK) {
+    store_read_begin(store, &writer->txn);
+    store_applied_get(&writer->txn, &writer->meta.term, &writer->meta.index);
+    writer->meta.written_by = snapshot_written_by(&writer->txn);
+    if (!store_ok(&writer->txn)) {
+        const int rc = store_read_end(&writer->txn);
+
         snapshot_writer_free(writer);
         return errmsg_set(err, rc == STORE_ENOMEM ? SNAPSHOT_ENOMEM : SNAPSHOT_EIO,
                           "cannot read the state: %s", store_strerror(rc));
@@ -98,7 +90,7 @@ void snapshot_writer_free(struct snapshot_writer *writer)
     }
     buffer_deinit(&writer->block);
     buffer_deinit(&writer->content);
-    store_read_end(&writer->txn);
+    store_read_abort(&writer->txn);
     free(writer);
 }
 
@@ -172,14 +164,12 @@ static int snapshot_writer_block_end(struct snapshot_writer *writer, uint16_t nu
 static int snapshot_writer_table(struct snapshot_writer *writer, enum store_table table)
 {
     struct store_scan scan;
-    struct slice key = SLICE_EMPTY;
-    struct slice value = SLICE_EMPTY;
+    struct slice key, value;
     int rc = SNAPSHOT_OK;
-    int store_rc = store_scan_begin(&scan, &writer->txn, table, SLICE_EMPTY);
 
     snapshot_writer_block_begin(writer);
-    while (rc == SNAPSHOT_OK && store_rc == STORE_OK &&
-           (store_rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+    store_scan_begin(&scan, &writer->txn, table, SLICE_EMPTY);
+    while (rc == SNAPSHOT_OK && store_scan_next(&scan, &key, &value)) {
         if ((uint64_t)key.size + value.size > SNAPSHOT_RECORD_BYTES_MAX) {
             rc = errmsg_set(
                 writer->err, SNAPSHOT_EINVAL,
@@ -197,7 +187,10 @@ static int snapshot_writer_table(struct snapshot_writer *writer, enum store_tabl
         }
     }
     store_scan_end(&scan);
-    if (rc == SNAPSHOT_OK && store_rc != STORE_ENOTFOUND) {
+    /* An error looks like the end of the table. */
+    if (rc == SNAPSHOT_OK && !store_ok(&writer->txn)) {
+        const int store_rc = store_read_end(&writer->txn);
+
         rc = errmsg_set(writer->err, store_rc == STORE_ENOMEM ? SNAPSHOT_ENOMEM : SNAPSHOT_EIO,
                         "cannot read table %s of the state: %s", store_table_name(table),
                         store_strerror(store_rc));
@@ -278,7 +271,7 @@ int snapshot_writer_run(struct snapshot_writer *writer, struct snapshot_task *ta
     snapshot_name(&writer->meta, SNAPSHOT_NAME_WHOLE, final_name);
     int rc = snapshot_writer_content(writer);
 
-    store_read_end(&writer->txn);
+    store_read_abort(&writer->txn); /* snapshot_writer_table has asked after each table. */
     if (rc == SNAPSHOT_OK) {
         rc = snapshot_writer_file(writer);
     }

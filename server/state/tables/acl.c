@@ -166,25 +166,32 @@ void acl_put_entries(struct buffer *chunk, const struct acl_record *record)
 
 /* --- reading --- */
 
-int acl_get(struct store_txn *txn, enum acl_kind kind, struct slice id, struct acl_record *out)
+bool acl_find_by_id(struct store_txn *txn, enum acl_kind kind, struct slice id,
+                    struct acl_record *out)
 {
     struct acl_key key;
     struct slice value;
-    const int rc = store_get(txn, STORE_ACL, key_of(&key, kind, id), &value);
 
-    return rc == STORE_OK && !acl_decode(value, out) ? STORE_ECORRUPT : rc;
+    return store_find(txn, STORE_ACL, key_of(&key, kind, id), &value) &&
+           store_require(txn, acl_decode(value, out));
 }
 
-int acl_find(struct store_txn *txn, enum acl_kind kind, struct slice name, struct acl_record *out)
+bool acl_find_by_name(struct store_txn *txn, enum acl_kind kind, struct slice name,
+                      struct acl_record *out)
 {
     struct acl_key key;
     struct slice id;
-    const int rc = store_get(txn, STORE_ACL, key_of_name(&key, kind, name), &id);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return acl_get(txn, kind, id, out);
+    return store_find(txn, STORE_ACL, key_of_name(&key, kind, name), &id) &&
+           acl_find_by_id(txn, kind, id, out);
+}
+
+bool acl_find_by_secret(struct store_txn *txn, struct slice secret, struct acl_record *out)
+{
+    struct site_grant grant;
+
+    return acl_find_by_name(txn, ACL_TOKEN, secret, out) ||
+           site_token_authenticate(txn, secret, out, &grant);
 }
 
 uint64_t acl_warning_ms(const struct acl_record *token)
@@ -206,61 +213,51 @@ bool acl_is_revoked(struct store_txn *txn, struct slice id)
 {
     struct acl_record token;
 
-    return acl_get(txn, ACL_TOKEN, id, &token) == STORE_OK && token.expires_ms == ACL_REVOKED_MS;
+    return acl_find_by_id(txn, ACL_TOKEN, id, &token) && token.expires_ms == ACL_REVOKED_MS;
 }
 
-int acl_identify(struct store_txn *txn, struct slice secret, struct acl_record *out)
+void acl_scan_from(struct acl_scan *scan, struct store_txn *txn, enum acl_kind kind,
+                   struct slice position)
 {
-    struct site_grant grant;
-    const int rc = acl_find(txn, ACL_TOKEN, secret, out);
+    scan->prefix = (char)kind;
+    const struct slice prefix = slice_from(&scan->prefix, 1);
 
-    if (rc == STORE_ENOTFOUND) {
-        return site_token_verify(txn, secret, out, &grant);
-    }
-    return rc;
+    store_scan_from(&scan->scan, txn, STORE_ACL, prefix, position.size > 0 ? position : prefix);
 }
 
-int acl_visit_from(struct store_txn *txn, enum acl_kind kind, struct buffer *position, size_t count,
-                   void (*visit)(void *context, const struct acl_record *record), void *context)
+void acl_scan_begin(struct acl_scan *scan, struct store_txn *txn, enum acl_kind kind)
 {
-    const char letter = (char)kind;
-    const struct slice prefix = slice_from(&letter, 1);
-    struct store_scan scan;
-    struct acl_record record;
+    acl_scan_from(scan, txn, kind, SLICE_EMPTY);
+}
+
+bool acl_scan_next(struct acl_scan *scan, struct acl_record *out)
+{
     struct slice key, value;
-    int rc = store_scan_from(&scan, txn, STORE_ACL, prefix,
-                             position->size > 0 ? buffer_slice(position) : prefix);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    while ((rc = store_scan_next(&scan, &key, &value)) == STORE_OK && count-- > 0) {
-        if (!acl_decode(value, &record)) {
-            rc = STORE_ECORRUPT;
-            break;
-        }
-        visit(context, &record);
-    }
+    return store_scan_next(&scan->scan, &key, &value) &&
+           store_require(scan->scan.txn, acl_decode(value, out));
+}
+
+void acl_scan_end(struct acl_scan *scan)
+{
+    store_scan_end(&scan->scan);
+}
+
+void acl_scan_pause(struct acl_scan *scan, struct buffer *position)
+{
+    struct slice key, value;
+
     buffer_clear(position);
-    if (rc == STORE_OK) {
+    if (store_scan_next(&scan->scan, &key, &value)) {
         buffer_append_slice(position, key);
-        rc = position->failed ? STORE_ENOMEM : STORE_OK;
+        store_require_memory(scan->scan.txn, !position->failed);
     }
-    store_scan_end(&scan);
-    return store_ignore_missing(rc);
+    acl_scan_end(scan);
 }
 
-int acl_visit(struct store_txn *txn, enum acl_kind kind,
-              void (*visit)(void *context, const struct acl_record *record), void *context)
+uint64_t acl_index(struct store_txn *txn)
 {
-    struct buffer position = {0};
-
-    return acl_visit_from(txn, kind, &position, SIZE_MAX, visit, context);
-}
-
-int acl_index(struct store_txn *txn, uint64_t *index)
-{
-    return store_index_get(txn, ACL_INDEX_NAME, index);
+    return store_index_get(txn, ACL_INDEX_NAME);
 }
 
 /* --- resolving a secret to permissions --- */
@@ -326,10 +323,9 @@ static void resolve_template(void *context, const struct acl_template *template,
     }
 }
 
-/* Appends the rules of a token or role to `out`. Fails if a linked policy cannot be read, because
- * that policy might contain deny rules. */
-static int resolve_holder(struct store_txn *txn, const struct acl_record *holder,
-                          const char *datacenter, struct buffer *out)
+/* Appends the rules of a token or role to `out`. */
+static void resolve_holder(struct store_txn *txn, const struct acl_record *holder,
+                           const char *datacenter, struct buffer *out)
 {
     struct reader it = strings_begin(holder->policies);
     struct resolution resolution = {datacenter, out};
@@ -339,16 +335,12 @@ static int resolve_holder(struct store_txn *txn, const struct acl_record *holder
     out->failed |= !acl_visit_templates(holder, resolve_template, &resolution);
     while (out->size <= ACL_PERMISSIONS_BYTES_MAX && strings_next(&it, &id) &&
            strings_next(&it, &name)) {
-        const int rc = acl_get(txn, ACL_POLICY, id, &policy);
-
-        if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
-            return rc;
-        }
-        if (rc == STORE_OK && counts_in(policy.datacenters.packed, datacenter)) {
+        if (acl_find_by_id(txn, ACL_POLICY, id, &policy) &&
+            counts_in(policy.datacenters.packed, datacenter)) {
             buffer_append_slice(out, policy.compiled);
         }
     }
-    return out->failed || out->size > ACL_PERMISSIONS_BYTES_MAX ? STORE_ENOMEM : STORE_OK;
+    store_require_memory(txn, !out->failed && out->size <= ACL_PERMISSIONS_BYTES_MAX);
 }
 
 static struct acl_record acl_anonymous(void)
@@ -359,69 +351,64 @@ static struct acl_record acl_anonymous(void)
                                .description = SLICE_LITERAL("Anonymous Token")};
 }
 
-bool acl_may_travel(struct store *store, struct slice secret)
+bool acl_may_travel(struct store_txn *txn, struct slice secret)
 {
-    struct store_txn txn;
     struct acl_record token;
 
-    if (store_read_begin(store, &txn) != STORE_OK) {
-        return false;
+    if (acl_find_by_secret(txn, secret, &token)) {
+        return !token.local;
     }
-    const int rc = acl_identify(&txn, secret, &token);
-
-    store_read_end(&txn);
-    return rc == STORE_ENOTFOUND || (rc == STORE_OK && !token.local);
+    return store_ok(txn);
 }
 
-int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacenter, bool allow,
-                uint64_t now_ms, struct permissions **out)
+struct permissions *acl_resolve(struct store_txn *txn, struct slice secret, const char *datacenter,
+                                bool allow, uint64_t now_ms)
 {
-    struct acl_record token = acl_anonymous();
-    struct acl_record role;
+    struct acl_record token, role;
+    struct site_grant grant = {.role = SITE_ROLES};
+    struct permissions *permissions = NULL;
     struct buffer bytes = {0};
     struct slice id, name;
-    struct site_grant grant = {.role = SITE_ROLES};
-    int rc = acl_find(txn, ACL_TOKEN, secret, &token);
 
-    if (rc == STORE_ENOTFOUND) {
-        rc = site_token_verify(txn, secret, &token, &grant);
-    }
-    /* Accept the anonymous token even before the leader has created it, so that the default policy
-     * applies. */
-    if (rc != STORE_OK && (rc != STORE_ENOTFOUND || !slice_equal(secret, token.name))) {
-        return rc;
+    if (!acl_find_by_name(txn, ACL_TOKEN, secret, &token) &&
+        !site_token_authenticate(txn, secret, &token, &grant)) {
+        /* Accept the anonymous token even before the leader has created it, so that the default
+         * policy applies. */
+        token = acl_anonymous();
+        if (!slice_equal(secret, token.name)) {
+            return NULL;
+        }
     }
     if (acl_is_expired(token.expires_ms, now_ms)) {
-        return STORE_ENOTFOUND;
+        return NULL;
     }
     struct reader it = strings_begin(token.roles);
 
     permissions_put_head(&bytes, token.id, token.expires_ms, allow);
     site_token_put_rules(&bytes, &grant);
-    rc = resolve_holder(txn, &token, datacenter, &bytes);
-    while (rc == STORE_OK && strings_next(&it, &id) && strings_next(&it, &name)) {
-        rc = acl_get(txn, ACL_ROLE, id, &role);
-        if (rc == STORE_OK) {
-            rc = resolve_holder(txn, &role, datacenter, &bytes);
-        } else {
-            rc = store_ignore_missing(rc);
+    resolve_holder(txn, &token, datacenter, &bytes);
+    while (strings_next(&it, &id) && strings_next(&it, &name)) {
+        if (acl_find_by_id(txn, ACL_ROLE, id, &role)) {
+            resolve_holder(txn, &role, datacenter, &bytes);
         }
     }
-    if (rc == STORE_OK) {
-        *out = permissions_new(buffer_slice(&bytes));
-        rc = *out == NULL ? STORE_ENOMEM : STORE_OK;
+    /* A record that could not be read might have deny rules. */
+    if (store_ok(txn)) {
+        permissions = permissions_new(buffer_slice(&bytes));
+        store_require_memory(txn, permissions != NULL);
     }
     buffer_deinit(&bytes);
-    return rc;
+    return permissions;
 }
 
-/* --- writing --- */
+/* --- writing ---
+ * A function that takes `err` and returns false has rejected the command and changed nothing. */
 
 /* Resolves `*links`, a record's links to policies or to roles. Looks up the ID of each link that is
  * given by name, and removes duplicates. Afterwards `*links` borrows from `out`. A link to a
- * missing record is an error, unless `err` is NULL, in which case the link is dropped. */
-static int links_resolve(struct store_txn *txn, enum acl_kind kind, struct strings *links,
-                         struct buffer *out, struct errmsg *err)
+ * missing record is rejected, unless `err` is NULL, in which case the link is dropped. */
+static bool links_resolve(struct store_txn *txn, enum acl_kind kind, struct strings *links,
+                          struct buffer *out, struct errmsg *err)
 {
     struct reader it = strings_begin(*links);
     struct acl_record target;
@@ -429,196 +416,164 @@ static int links_resolve(struct store_txn *txn, enum acl_kind kind, struct strin
 
     *links = (struct strings){0};
     while (strings_next(&it, &id) && strings_next(&it, &name)) {
-        const int rc =
-            id.size > 0 ? acl_get(txn, kind, id, &target) : acl_find(txn, kind, name, &target);
+        const bool found = id.size > 0 ? acl_find_by_id(txn, kind, id, &target)
+                                       : acl_find_by_name(txn, kind, name, &target);
 
-        if (rc == STORE_ENOTFOUND && err == NULL) {
-            continue;
+        if (!found && err != NULL) {
+            return errmsg_fail(err, "No such ACL %s with %s \"%.*s\"", acl_kind_name(kind),
+                               id.size > 0 ? "ID" : "name", TEXT(id.size > 0 ? id : name));
         }
-        if (rc == STORE_ENOTFOUND) {
-            return errmsg_set(err, ACL_EINVAL, "No such ACL %s with %s \"%.*s\"",
-                              acl_kind_name(kind), id.size > 0 ? "ID" : "name",
-                              TEXT(id.size > 0 ? id : name));
-        }
-        if (rc != STORE_OK) {
-            return rc;
-        }
-        if (!strings_contain(*links, target.id)) {
+        if (found && !strings_contain(*links, target.id)) {
             strings_pack_add(out, target.id);
             strings_pack_add(out, SLICE_EMPTY);
-            if (out->failed) {
-                return STORE_ENOMEM;
-            }
-            *links = strings_from_packed(buffer_slice(out), links->count + 2);
+            *links = strings_from_packed(store_bytes(txn, out), links->count + 2);
         }
     }
-    return STORE_OK;
+    return true;
 }
 
 /* Stores an ACL record under its ID and under its name. `before` is the stored version that the
  * record replaces, or NULL for a new record. */
-static int record_put(struct store_txn *txn, uint64_t index, struct acl_record record,
-                      const struct acl_record *before, struct errmsg *err)
+static bool record_put(struct store_txn *txn, uint64_t index, struct acl_record record,
+                       const struct acl_record *before, struct errmsg *err)
 {
     struct buffer policies = {0}, roles = {0}, bytes = {0};
     struct acl_key key, name_key;
-    const struct slice name = key_of_name(&name_key, record.kind, record.name);
-    int rc = links_resolve(txn, ACL_POLICY, &record.policies, &policies, err);
+    const bool linked = links_resolve(txn, ACL_POLICY, &record.policies, &policies, err) &&
+                        links_resolve(txn, ACL_ROLE, &record.roles, &roles, err);
 
-    if (rc == STORE_OK) {
-        rc = links_resolve(txn, ACL_ROLE, &record.roles, &roles, err);
-    }
-    /* Encode now, because the first write invalidates slices read from the store. */
-    if (rc == STORE_OK) {
+    if (linked) {
+        /* Encode now, because the first write invalidates slices read from the store. */
+        const struct slice name = key_of_name(&name_key, record.kind, record.name);
+
         record.create_index = before == NULL ? index : before->create_index;
         record.modify_index = index;
         acl_encode(&bytes, &record);
-        rc = bytes.failed ? STORE_ENOMEM : STORE_OK;
-    }
-    if (rc == STORE_OK && before != NULL) {
-        rc = store_delete(txn, STORE_ACL, key_of_name(&key, before->kind, before->name));
-    }
-    if (rc == STORE_OK || rc == STORE_ENOTFOUND) {
-        rc = store_put(txn, STORE_ACL, name, record.id);
-    }
-    if (rc == STORE_OK) {
-        rc = store_put(txn, STORE_ACL, key_of(&key, record.kind, record.id), buffer_slice(&bytes));
+        if (before != NULL) {
+            store_delete(txn, STORE_ACL, key_of_name(&key, before->kind, before->name));
+        }
+        store_put(txn, STORE_ACL, name, record.id);
+        store_put_buffer(txn, STORE_ACL, key_of(&key, record.kind, record.id), &bytes);
     }
     buffer_deinit(&policies);
     buffer_deinit(&roles);
-    buffer_deinit(&bytes);
-    return rc;
+    return linked;
 }
 
-static int check_name_is_free(struct store_txn *txn, const struct acl_record *record, bool update,
-                              struct errmsg *err)
+static bool name_is_free(struct store_txn *txn, const struct acl_record *record, bool update,
+                         struct errmsg *err)
 {
     const char *title = record->kind == ACL_POLICY ? "Policy" : "Role";
     struct acl_record other;
 
-    if (acl_find(txn, record->kind, record->name, &other) != STORE_OK ||
+    if (!acl_find_by_name(txn, record->kind, record->name, &other) ||
         slice_equal_nocase(other.id, record->id)) {
-        return STORE_OK;
+        return true;
     }
-    return errmsg_set(err, ACL_EINVAL, "Invalid %s: A %s with %s \"%.*s\" already exists", title,
-                      update ? acl_kind_name(record->kind) : title, update ? "name" : "Name",
-                      TEXT(record->name));
+    return errmsg_fail(err, "Invalid %s: A %s with %s \"%.*s\" already exists", title,
+                       update ? acl_kind_name(record->kind) : title, update ? "name" : "Name",
+                       TEXT(record->name));
 }
 
 bool acl_token_id_is_taken(struct store_txn *txn, struct slice id)
 {
     struct acl_record other;
 
-    return acl_get(txn, ACL_TOKEN, id, &other) == STORE_OK ||
-           acl_find(txn, ACL_TOKEN, id, &other) == STORE_OK;
+    return acl_find_by_id(txn, ACL_TOKEN, id, &other) ||
+           acl_find_by_name(txn, ACL_TOKEN, id, &other);
 }
 
-static int apply_create(struct store_txn *txn, uint64_t index, const struct acl_record *record,
-                        struct errmsg *err)
+static bool apply_create(struct store_txn *txn, uint64_t index, const struct acl_record *record,
+                         struct errmsg *err)
 {
     if (record->kind != ACL_TOKEN) {
-        const int rc = check_name_is_free(txn, record, false, err);
-
-        if (rc != STORE_OK) {
-            return rc;
+        if (!name_is_free(txn, record, false, err)) {
+            return false;
         }
-        return record_put(txn, index, *record, NULL, err);
-    }
-    if (acl_token_id_is_taken(txn, record->id)) {
-        return errmsg_set(err, ACL_EINVAL, "Invalid Token: AccessorID is already in use");
-    }
-    if (acl_token_id_is_taken(txn, record->name) || slice_equal_nocase(record->id, record->name)) {
-        return errmsg_set(err, ACL_EINVAL, "Invalid Token: SecretID is already in use");
+    } else if (acl_token_id_is_taken(txn, record->id)) {
+        return errmsg_fail(err, "Invalid Token: AccessorID is already in use");
+    } else if (acl_token_id_is_taken(txn, record->name) ||
+               slice_equal_nocase(record->id, record->name)) {
+        return errmsg_fail(err, "Invalid Token: SecretID is already in use");
     }
     return record_put(txn, index, *record, NULL, err);
 }
 
 /* Rejects an update that changes a token's secret, local flag or expiry time. Otherwise copies the
  * secret and the timestamps from `before` to `token`. */
-static int update_token(struct acl_record *token, const struct acl_record *before,
-                        struct errmsg *err)
+static bool update_token(struct acl_record *token, const struct acl_record *before,
+                         struct errmsg *err)
 {
     if (token->name.size > 0 && !slice_equal(token->name, before->name)) {
-        return errmsg_set(err, ACL_EINVAL, "Changing a tokens SecretID is not permitted");
+        return errmsg_fail(err, "Changing a tokens SecretID is not permitted");
     }
     if (token->local != before->local) {
-        return errmsg_set(err, ACL_EINVAL, "cannot toggle local mode of %.*s", TEXT(token->id));
+        return errmsg_fail(err, "cannot toggle local mode of %.*s", TEXT(token->id));
     }
     if (token->expires_ms != 0 && token->expires_ms != before->expires_ms) {
-        return errmsg_set(err, ACL_EINVAL, "Cannot change expiration time of %.*s",
-                          TEXT(token->id));
+        return errmsg_fail(err, "Cannot change expiration time of %.*s", TEXT(token->id));
     }
     token->name = before->name;
     token->created_ms = before->created_ms;
     token->expires_ms = before->expires_ms;
     token->expires_zone_minutes = before->expires_zone_minutes;
-    return STORE_OK;
+    return true;
 }
 
-static int apply_update(struct store_txn *txn, uint64_t index, struct acl_record record,
-                        struct errmsg *err)
+static bool apply_update(struct store_txn *txn, uint64_t index, struct acl_record record,
+                         struct errmsg *err)
 {
     struct acl_record before;
-    int rc = acl_get(txn, record.kind, record.id, &before);
 
-    if (rc == STORE_ENOTFOUND) {
-        return record.kind == ACL_TOKEN
-                   ? errmsg_set(err, ACL_EINVAL, "Cannot find token \"%.*s\"", TEXT(record.id))
-                   : errmsg_set(err, ACL_EINVAL, "cannot find %s %.*s", acl_kind_name(record.kind),
-                                TEXT(record.id));
-    }
-    if (rc != STORE_OK) {
-        return rc;
+    if (!acl_find_by_id(txn, record.kind, record.id, &before)) {
+        if (record.kind == ACL_TOKEN) {
+            return errmsg_fail(err, "Cannot find token \"%.*s\"", TEXT(record.id));
+        }
+        return errmsg_fail(err, "cannot find %s %.*s", acl_kind_name(record.kind), TEXT(record.id));
     }
     if (slice_equal(record.id, SLICE_LITERAL(ACL_MANAGEMENT_ID)) &&
         (record.datacenters.count > 0 || !slice_equal(record.rules, before.rules))) {
-        return errmsg_set(err, ACL_EINVAL,
-                          "Changing the %s the builtin global-management policy is not permitted",
-                          record.datacenters.count > 0 ? "Datacenters of" : "Rules for");
+        return errmsg_fail(err,
+                           "Changing the %s the builtin global-management policy is not permitted",
+                           record.datacenters.count > 0 ? "Datacenters of" : "Rules for");
     }
-    rc = record.kind == ACL_TOKEN ? update_token(&record, &before, err)
-                                  : check_name_is_free(txn, &record, true, err);
-    if (rc != STORE_OK) {
-        return rc;
+    const bool allowed = record.kind == ACL_TOKEN ? update_token(&record, &before, err)
+                                                  : name_is_free(txn, &record, true, err);
+
+    if (!allowed) {
+        return false;
     }
     return record_put(txn, index, record, &before, err);
 }
 
-static int apply_delete(struct store_txn *txn, const struct acl_record *record, struct errmsg *err)
+static bool apply_delete(struct store_txn *txn, const struct acl_record *record, struct errmsg *err)
 {
     struct acl_record before;
     struct acl_key key;
-    int rc = acl_get(txn, record->kind, record->id, &before);
 
-    if (rc == STORE_OK && (slice_equal(before.id, SLICE_LITERAL(ACL_MANAGEMENT_ID)) ||
-                           slice_equal(before.id, SLICE_LITERAL(ACL_ANONYMOUS_ID)))) {
-        return errmsg_set(err, ACL_EINVAL, "Delete operation not permitted on the %s",
-                          before.kind == ACL_TOKEN ? "anonymous token"
-
-                                                   : "builtin global-management policy");
+    if (acl_find_by_id(txn, record->kind, record->id, &before)) {
+        if (slice_equal(before.id, SLICE_LITERAL(ACL_MANAGEMENT_ID)) ||
+            slice_equal(before.id, SLICE_LITERAL(ACL_ANONYMOUS_ID))) {
+            return errmsg_fail(err, "Delete operation not permitted on the %s",
+                               before.kind == ACL_TOKEN ? "anonymous token"
+                                                        : "builtin global-management policy");
+        }
+        store_delete(txn, STORE_ACL, key_of_name(&key, before.kind, before.name));
     }
-    if (rc == STORE_OK) {
-        rc = store_delete(txn, STORE_ACL, key_of_name(&key, before.kind, before.name));
-    }
-    if (rc == STORE_OK || rc == STORE_ENOTFOUND) {
-        rc = store_delete(txn, STORE_ACL, key_of(&key, record->kind, record->id));
-    }
-    return store_ignore_missing(rc);
+    store_delete(txn, STORE_ACL, key_of(&key, record->kind, record->id));
+    return true;
 }
 
-static int apply_revoke(struct store_txn *txn, uint64_t index, struct acl_record token,
-                        struct errmsg *err)
+static bool apply_revoke(struct store_txn *txn, uint64_t index, struct acl_record token,
+                         struct errmsg *err)
 {
     struct acl_record before;
-    const int rc = acl_get(txn, ACL_TOKEN, token.id, &before);
 
     if (slice_equal(token.id, SLICE_LITERAL(ACL_ANONYMOUS_ID))) {
-        return errmsg_set(err, ACL_EINVAL, "Delete operation not permitted on the anonymous token");
+        return errmsg_fail(err, "Delete operation not permitted on the anonymous token");
     }
-    if (rc == STORE_OK) {
+    if (acl_find_by_id(txn, ACL_TOKEN, token.id, &before)) {
         token.name = before.name;
-    } else if (rc != STORE_ENOTFOUND) {
-        return rc;
     }
     token.expires_ms = ACL_REVOKED_MS;
     return record_put(txn, index, token, NULL, err);
@@ -654,58 +609,56 @@ struct acl_record acl_builtin_policy(enum caller_access access, struct buffer *r
         .compiled = buffer_slice(compiled)};
 }
 
-static int builtins_put(struct store_txn *txn, uint64_t index, uint64_t now_ms, struct errmsg *err)
+/* Creates the global-management policy and the anonymous token, unless that policy exists. */
+static void builtins_put(struct store_txn *txn, uint64_t index, uint64_t now_ms)
 {
     struct acl_record anonymous = acl_anonymous();
     struct acl_record policy;
     struct buffer rules = {0}, compiled = {0};
-    int rc = acl_get(txn, ACL_POLICY, SLICE_LITERAL(ACL_MANAGEMENT_ID), &policy);
 
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
+    if (acl_find_by_id(txn, ACL_POLICY, SLICE_LITERAL(ACL_MANAGEMENT_ID), &policy)) {
+        return;
     }
     policy = acl_builtin_policy(ACCESS_WRITE, &rules, &compiled);
-    rc = rules.failed || compiled.failed ? STORE_ENOMEM : record_put(txn, index, policy, NULL, err);
+    store_require_memory(txn, !rules.failed && !compiled.failed);
+    record_put(txn, index, policy, NULL, NULL);
     buffer_deinit(&rules);
     buffer_deinit(&compiled);
     anonymous.created_ms = now_ms;
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return record_put(txn, index, anonymous, NULL, err);
+    record_put(txn, index, anonymous, NULL, NULL);
 }
 
-static int apply_initialize(struct store_txn *txn, uint64_t index, struct acl_record token,
-                            struct errmsg *err)
+static void bootstrap_put(struct store_txn *txn, uint64_t index)
 {
-    struct buffer bytes = {0};
-    int rc = builtins_put(txn, index, token.created_ms, err);
+    const uint64_t bytes = htole64(index);
 
-    if (rc != STORE_OK || token.name.size == 0 || acl_token_id_is_taken(txn, token.name)) {
-        return rc;
+    store_put(txn, STORE_ACL, ACL_BOOTSTRAP_KEY, slice_from((const char *)&bytes, sizeof(bytes)));
+}
+
+static void apply_initialize(struct store_txn *txn, uint64_t index, struct acl_record token)
+{
+    struct buffer link = {0};
+
+    builtins_put(txn, index, token.created_ms);
+    if (token.name.size == 0 || acl_token_id_is_taken(txn, token.name)) {
+        return;
     }
-    strings_pack_add(&bytes, SLICE_LITERAL(ACL_MANAGEMENT_ID));
-    strings_pack_add(&bytes, SLICE_EMPTY);
-    token.policies = strings_from_packed(buffer_slice(&bytes), 2);
+    strings_pack_add(&link, SLICE_LITERAL(ACL_MANAGEMENT_ID));
+    strings_pack_add(&link, SLICE_EMPTY);
+    token.policies = strings_from_packed(store_bytes(txn, &link), 2);
     token.roles = (struct strings){0};
-    rc = bytes.failed ? STORE_ENOMEM : record_put(txn, index, token, NULL, err);
-    if (rc == STORE_OK) {
-        buffer_clear(&bytes);
-        /* Cannot fail, because the buffer has already held more bytes than this. */
-        buffer_put_u64(&bytes, index);
-        rc = store_put(txn, STORE_ACL, ACL_BOOTSTRAP_KEY, buffer_slice(&bytes));
-    }
-    buffer_deinit(&bytes);
-    return rc;
+    record_put(txn, index, token, NULL,
+               NULL); /* builtins_put has ensured that the policy exists. */
+    bootstrap_put(txn, index);
+    buffer_deinit(&link);
 }
 
 int acl_check_bootstrap(struct store_txn *txn, uint64_t reset_index, struct errmsg *err)
 {
     struct slice value;
-    const int rc = store_get(txn, STORE_ACL, ACL_BOOTSTRAP_KEY, &value);
 
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
+    if (!store_find(txn, STORE_ACL, ACL_BOOTSTRAP_KEY, &value)) {
+        return 0;
     }
     struct reader it = reader_from(value);
     const uint64_t last = reader_u64(&it);
@@ -721,147 +674,124 @@ int acl_check_bootstrap(struct store_txn *txn, uint64_t reset_index, struct errm
                           ", reset index: %" PRIu64 ")",
                           reset_index, last);
     }
-    return STORE_OK;
+    return 0;
+}
+
+static bool apply_verb(struct store_txn *txn, uint64_t index, enum acl_verb verb,
+                       const struct acl_record *record, struct errmsg *err)
+{
+    switch (verb) {
+    case ACL_CREATE:
+        return apply_create(txn, index, record, err);
+    /* A cloned token has a randomly generated ID and secret, so they need no uniqueness check. */
+    case ACL_CLONE:
+        return record_put(txn, index, *record, NULL, NULL);
+    case ACL_UPDATE:
+        return apply_update(txn, index, *record, err);
+    case ACL_DELETE:
+        return apply_delete(txn, record, err);
+    case ACL_REVOKE:
+        return apply_revoke(txn, index, *record, err);
+    case ACL_BOOTSTRAP:
+    case ACL_INITIALIZE:
+        apply_initialize(txn, index, *record);
+        return true;
+    }
+    return store_fail(txn, STORE_ECORRUPT);
 }
 
 int acl_apply(struct store_txn *txn, uint64_t index, enum acl_verb verb,
               const struct acl_record *record, struct errmsg *err)
 {
-    int rc = STORE_ECORRUPT;
+    if (verb == ACL_BOOTSTRAP) {
+        const int refusal = acl_check_bootstrap(txn, record->modify_index, err);
 
-    switch (verb) {
-    case ACL_CREATE:
-        rc = apply_create(txn, index, record, err);
-        break;
-    /* A cloned token has a randomly generated ID and secret, so they need no uniqueness check. */
-    case ACL_CLONE:
-        rc = record_put(txn, index, *record, NULL, NULL);
-        break;
-    case ACL_UPDATE:
-        rc = apply_update(txn, index, *record, err);
-        break;
-    case ACL_DELETE:
-        rc = apply_delete(txn, record, err);
-        break;
-    case ACL_REVOKE:
-        rc = apply_revoke(txn, index, *record, err);
-        break;
-    case ACL_BOOTSTRAP:
-        rc = acl_check_bootstrap(txn, record->modify_index, err);
-        if (rc == STORE_OK) {
-            rc = apply_initialize(txn, index, *record, err);
+        if (refusal != 0) {
+            return refusal;
         }
-        break;
-    case ACL_INITIALIZE:
-        rc = apply_initialize(txn, index, *record, err);
-        break;
     }
-    if (rc != STORE_OK) {
-        return rc;
+    if (!apply_verb(txn, index, verb, record, err)) {
+        return ACL_EINVAL;
     }
-    return acl_set_index(txn, index);
+    acl_set_index(txn, index);
+    return 0;
 }
 
-int acl_set_index(struct store_txn *txn, uint64_t index)
+void acl_set_index(struct store_txn *txn, uint64_t index)
 {
     store_note(txn, STORE_TOPIC_ACL, SLICE_EMPTY);
-    return store_index_set(txn, ACL_INDEX_NAME, index);
+    store_index_set(txn, ACL_INDEX_NAME, index);
 }
 
-int acl_set_bootstrapped(struct store_txn *txn, uint64_t index)
+void acl_set_bootstrapped(struct store_txn *txn, uint64_t index)
 {
-    const uint64_t bytes = htole64(index);
-    struct slice value;
-    const int rc = store_get(txn, STORE_ACL, ACL_BOOTSTRAP_KEY, &value);
-
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
+    if (!store_has(txn, STORE_ACL, ACL_BOOTSTRAP_KEY)) {
+        bootstrap_put(txn, index);
     }
-    return store_put(txn, STORE_ACL, ACL_BOOTSTRAP_KEY,
-                     slice_from((const char *)&bytes, sizeof(bytes)));
 }
 
 /* Removes the entry under a stored record's name, unless another record has taken that name. */
-static int name_release(struct store_txn *txn, const struct acl_record *stored)
+static void name_release(struct store_txn *txn, const struct acl_record *stored)
 {
     struct acl_key key;
     struct slice id;
     const struct slice name = key_of_name(&key, stored->kind, stored->name);
-    const int rc = store_get(txn, STORE_ACL, name, &id);
 
-    if (rc == STORE_OK && slice_equal_nocase(id, stored->id)) {
-        return store_delete(txn, STORE_ACL, name);
+    if (store_find(txn, STORE_ACL, name, &id) && slice_equal_nocase(id, stored->id)) {
+        store_delete(txn, STORE_ACL, name);
     }
-    return store_ignore_missing(rc);
 }
 
-int acl_overwrite(struct store_txn *txn, uint64_t index, const struct acl_record *record,
-                  bool remove)
+void acl_overwrite(struct store_txn *txn, uint64_t index, const struct acl_record *record,
+                   bool remove)
 {
     struct acl_record before, after = *record;
     struct buffer bytes = {0};
     struct acl_key key;
-    int rc = acl_get(txn, record->kind, record->id, &before);
+    const bool exists = acl_find_by_id(txn, record->kind, record->id, &before);
 
-    if (rc == STORE_ENOTFOUND && remove) {
-        return STORE_OK;
+    if (exists) {
+        name_release(txn, &before);
     }
-    after.create_index = rc == STORE_OK ? before.create_index : index;
-    after.modify_index = index;
-    if (rc == STORE_OK) {
-        rc = name_release(txn, &before);
-    } else {
-        rc = store_ignore_missing(rc);
+    if (!remove) {
+        after.create_index = exists ? before.create_index : index;
+        after.modify_index = index;
+        acl_encode(&bytes, &after);
+        store_put(txn, STORE_ACL, key_of_name(&key, after.kind, after.name), after.id);
+        store_put_buffer(txn, STORE_ACL, key_of(&key, after.kind, after.id), &bytes);
+    } else if (exists) {
+        store_delete(txn, STORE_ACL, key_of(&key, record->kind, record->id));
     }
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (remove) {
-        return store_delete(txn, STORE_ACL, key_of(&key, record->kind, record->id));
-    }
-    acl_encode(&bytes, &after);
-    rc = bytes.failed
-             ? STORE_ENOMEM
-             : store_put(txn, STORE_ACL, key_of_name(&key, after.kind, after.name), after.id);
-    if (rc == STORE_OK) {
-        rc = store_put(txn, STORE_ACL, key_of(&key, after.kind, after.id), buffer_slice(&bytes));
-    }
-    buffer_deinit(&bytes);
-    return rc;
 }
 
-static void lasting_add(void *context, const struct acl_record *token)
+void acl_lasting_save(struct store_txn *txn, struct buffer *out)
 {
-    struct buffer *out = context;
-    struct buffer bytes = {0};
+    struct acl_scan scan;
+    struct acl_record token;
 
-    if (token->expires_ms == ACL_REVOKED_MS || site_token_id_is_reserved(token->id)) {
-        acl_encode(&bytes, token);
-        buffer_put_string(out, buffer_slice(&bytes));
-        out->failed |= bytes.failed;
-        buffer_deinit(&bytes);
+    acl_scan_begin(&scan, txn, ACL_TOKEN);
+    while (acl_scan_next(&scan, &token)) {
+        if (token.expires_ms == ACL_REVOKED_MS || site_token_id_is_reserved(token.id)) {
+            const size_t start = buffer_string_begin(out);
+
+            acl_encode(out, &token);
+            buffer_string_end(out, start);
+        }
     }
+    acl_scan_end(&scan);
+    store_require_memory(txn, !out->failed);
 }
 
-int acl_lasting_save(struct store_txn *txn, struct buffer *out)
-{
-    const int rc = acl_visit(txn, ACL_TOKEN, lasting_add, out);
-
-    return out->failed ? STORE_ENOMEM : rc;
-}
-
-int acl_lasting_put(struct store_txn *txn, uint64_t index, struct slice saved)
+void acl_lasting_put(struct store_txn *txn, uint64_t index, struct slice saved)
 {
     struct reader it = reader_from(saved);
     struct acl_record token;
-    int rc = STORE_OK;
 
-    while (rc == STORE_OK && acl_decode(reader_string(&it), &token)) {
+    while (acl_decode(reader_string(&it), &token)) {
         if (!acl_is_revoked(txn, token.id)) {
-            rc = acl_overwrite(txn, index, &token, false);
+            acl_overwrite(txn, index, &token, false);
         }
     }
-    return rc;
 }
 
 /* --- settings --- */

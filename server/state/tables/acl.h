@@ -79,32 +79,45 @@ const char *acl_kind_name(enum acl_kind kind);
 
 /* --- reading --- */
 
-/* Looks up a record by ID. `out` borrows from `txn`. Returns STORE_ENOTFOUND if there is none. */
-int acl_get(struct store_txn *txn, enum acl_kind kind, struct slice id, struct acl_record *out);
-/* Like acl_get, but looks up a policy or role by its name (ignoring case), or a token by its
- * secret. Tokens are indexed by the SHA-256 of the secret, so the duration of a lookup reveals
- * nothing about other secrets. */
-int acl_find(struct store_txn *txn, enum acl_kind kind, struct slice name, struct acl_record *out);
-/* Looks up the token that has this secret. Unlike acl_find, this also finds a site token
+/* Looks up a record by ID. `out` borrows from `txn`. Returns false if there is none. */
+bool acl_find_by_id(struct store_txn *txn, enum acl_kind kind, struct slice id,
+                    struct acl_record *out);
+/* Like acl_find_by_id, but looks up a policy or role by its name (ignoring case), or a stored token
+ * by its secret. Tokens are indexed by the SHA-256 of the secret, so the duration of a lookup
+ * reveals nothing about other secrets. */
+bool acl_find_by_name(struct store_txn *txn, enum acl_kind kind, struct slice name,
+                      struct acl_record *out);
+/* Looks up the token that has this secret. Unlike acl_find_by_name, this also finds a site token
  * (site_token.h), in which case `out` borrows from `secret`. */
-int acl_identify(struct store_txn *txn, struct slice secret, struct acl_record *out);
-/* Calls `visit` for each record of a kind, in ID order. The record is borrowed for the call.
- * Returns 0 or a store error. */
-int acl_visit(struct store_txn *txn, enum acl_kind kind,
-              void (*visit)(void *context, const struct acl_record *record), void *context);
-/* Like acl_visit, but visits at most `count` records, starting at `position`. An empty position is
- * the first record. Leaves the position of the next record in that buffer, or empties it at the
- * end. The next call may use another transaction. */
-int acl_visit_from(struct store_txn *txn, enum acl_kind kind, struct buffer *position, size_t count,
-                   void (*visit)(void *context, const struct acl_record *record), void *context);
+bool acl_find_by_secret(struct store_txn *txn, struct slice secret, struct acl_record *out);
+
+/* An iterator over the records of one kind, in ID order. It must not be moved during the scan. */
+struct acl_scan {
+    struct store_scan scan;
+    char prefix;
+};
+/* Begins a scan. The caller must call acl_scan_end or acl_scan_pause. */
+void acl_scan_begin(struct acl_scan *scan, struct store_txn *txn, enum acl_kind kind);
+/* Like acl_scan_begin, but starts at a position from acl_scan_pause, unless that is empty. The
+ * position may come from another transaction, and is borrowed only for the call. */
+void acl_scan_from(struct acl_scan *scan, struct store_txn *txn, enum acl_kind kind,
+                   struct slice position);
+/* Reads the next record, which borrows from the transaction. Returns false at the end. */
+bool acl_scan_next(struct acl_scan *scan, struct acl_record *out);
+/* Ends a scan and frees its resources. */
+void acl_scan_end(struct acl_scan *scan);
+/* Like acl_scan_end, but leaves the position of the next record in `position`. Empties that buffer
+ * if no record is left. */
+void acl_scan_pause(struct acl_scan *scan, struct buffer *position);
+
 /* Calls `visit` for each templated policy, service identity and node identity of a token or role.
  * The slices are borrowed for the call. Returns false if memory ran out. */
 bool acl_visit_templates(const struct acl_record *holder,
                          void (*visit)(void *context, const struct acl_template *template,
                                        struct slice variable, struct slice packed_datacenters),
                          void *context);
-/* Gets the Raft index of the last change to any ACL record. Returns 0 or a store error. */
-int acl_index(struct store_txn *txn, uint64_t *index);
+/* Returns the Raft index of the last change to any ACL record. */
+uint64_t acl_index(struct store_txn *txn);
 
 /* Returns the Unix time in milliseconds from which the diagnostics warn about a token, or 0 if it
  * never expires. They warn in the last tenth of its lifetime, and at most 30 days ahead. */
@@ -123,15 +136,20 @@ enum { ACL_REVOKED_MS = 1 };
 /* Returns true if there is a revocation with this accessor ID. */
 bool acl_is_revoked(struct store_txn *txn, struct slice id);
 
-/* Computes the permissions that a token has in `datacenter`. `allow` is the default policy, and
- * `now_ms` is Unix time. The caller frees `*out` with free(). Returns STORE_ENOTFOUND if the token
- * does not exist or has expired, and STORE_ENOMEM if its rules exceed ACL_PERMISSIONS_BYTES_MAX. */
-int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacenter, bool allow,
-                uint64_t now_ms, struct permissions **out);
+/* Returns the permissions that a token has in `datacenter`, which the caller frees with free().
+ * `allow` is the default policy, and `now_ms` is Unix time. Returns NULL if the token does not
+ * exist or has expired.
+ *
+ * The result is also NULL if the transaction has failed, so permissions are never incomplete. Ask
+ * the transaction before refusing a request or caching a NULL: Patroni demotes its primary when its
+ * token is unknown. Rules above ACL_PERMISSIONS_BYTES_MAX make it fail with STORE_ENOMEM. */
+struct permissions *acl_resolve(struct store_txn *txn, struct slice secret, const char *datacenter,
+                                bool allow, uint64_t now_ms);
 
-/* Returns true if the secret may be sent to another datacenter. That of a local token may not. Nor
- * may any while the store cannot be read. */
-bool acl_may_travel(struct store *store, struct slice secret);
+/* Returns true if the secret may be sent to another datacenter. That of a local token may not, nor
+ * may any once the transaction has failed. In that case, do not send the request without its token,
+ * because the refusal would look like an answer. */
+bool acl_may_travel(struct store_txn *txn, struct slice secret);
 
 /* --- writing --- */
 
@@ -160,33 +178,29 @@ bool acl_token_id_is_taken(struct store_txn *txn, struct slice id);
 /* Checks whether ACL_BOOTSTRAP would succeed, without changing anything. `reset_index` is the index
  * that the operator supplied in order to bootstrap again. Returns the same codes as acl_apply. */
 int acl_check_bootstrap(struct store_txn *txn, uint64_t reset_index, struct errmsg *err);
-/* Applies an ACL command at Raft index `index`. Returns 0 or a store error. If the command is
- * rejected, nothing changes and the result is ACL_EINVAL or ACL_EBOOTSTRAPPED, with Consul's
- * message in `err`. */
+/* Applies an ACL command at Raft index `index`, and returns 0. If the command is rejected, nothing
+ * changes and the result is ACL_EINVAL or ACL_EBOOTSTRAPPED, with Consul's message in `err`. */
 int acl_apply(struct store_txn *txn, uint64_t index, enum acl_verb verb,
               const struct acl_record *record, struct errmsg *err);
 /* Stores `record` as it is, or removes the record with its kind and ID. Unlike acl_apply, this
  * checks nothing: links may dangle, and the record takes its name from any other that has it.
- * `record` must not borrow from `txn`. Call acl_set_index afterwards. Returns 0 or a store error.
- */
-int acl_overwrite(struct store_txn *txn, uint64_t index, const struct acl_record *record,
-                  bool remove);
-/* Records a change of the ACLs at Raft index `index`, and wakes its watchers. Returns 0 or a store
- * error. */
-int acl_set_index(struct store_txn *txn, uint64_t index);
-/* Forbids ACL_BOOTSTRAP from now on, unless it is already forbidden. Returns 0 or a store error. */
-int acl_set_bootstrapped(struct store_txn *txn, uint64_t index);
+ * `record` must not borrow from `txn`. Call acl_set_index afterwards. */
+void acl_overwrite(struct store_txn *txn, uint64_t index, const struct acl_record *record,
+                   bool remove);
+/* Records a change of the ACLs at Raft index `index`, and wakes its watchers. */
+void acl_set_index(struct store_txn *txn, uint64_t index);
+/* Forbids ACL_BOOTSTRAP from now on, unless it is already forbidden. */
+void acl_set_bootstrapped(struct store_txn *txn, uint64_t index);
 /* Returns the built-in policy that grants `access`, which is ACCESS_READ or ACCESS_WRITE, to
  * everything. The result borrows from the empty buffers `rules` and `compiled`. The caller checks
  * them for a failed allocation and frees them. */
 struct acl_record acl_builtin_policy(enum caller_access access, struct buffer *rules,
                                      struct buffer *compiled);
-/* Appends the tokens that outlast a restore to `out`. These are revocations
- * and site keys. Returns 0 or a store error. */
-int acl_lasting_save(struct store_txn *txn, struct buffer *out);
+/* Appends the tokens that outlast a restore to `out`. These are revocations and site keys. */
+void acl_lasting_save(struct store_txn *txn, struct buffer *out);
 /* Stores the output of acl_lasting_save in the restored state, whose own revocations take
- * precedence. Returns 0 or a store error. */
-int acl_lasting_put(struct store_txn *txn, uint64_t index, struct slice saved);
+ * precedence. */
+void acl_lasting_put(struct store_txn *txn, uint64_t index, struct slice saved);
 /* Returns true if a STORE_ACL entry from a backup is well-formed. */
 bool acl_entry_valid(struct slice key, struct slice value);
 /* Appends the record's two STORE_ACL entries, by ID and by name, to `chunk`, a chunk of the data

@@ -30,47 +30,47 @@ static const char *source_name(const struct acl_source *source, char text[UUID_T
     return uuid_is_zero(&source->cluster) ? "Consul" : text;
 }
 
-int acl_source_check(struct store_txn *txn, const struct acl_source *source, bool *first,
-                     struct errmsg *err)
+bool acl_source_is_stored(struct store_txn *txn)
+{
+    return store_has(txn, STORE_SETTING, SOURCE_KEY);
+}
+
+bool acl_source_is_accepted(struct store_txn *txn, const struct acl_source *source,
+                            struct errmsg *err)
 {
     char was[UUID_TEXT_BYTES + 1], is[UUID_TEXT_BYTES + 1];
     struct acl_record anonymous;
     struct slice value;
-    int rc = store_get(txn, STORE_SETTING, SOURCE_KEY, &value);
 
-    *first = rc == STORE_ENOTFOUND;
-    if (*first) {
-        rc = acl_get(txn, ACL_TOKEN, SLICE_LITERAL(ACL_ANONYMOUS_ID), &anonymous);
-        if (rc == STORE_OK && anonymous.created_ms != source->created_ms) {
-            return errmsg_set(err, ACL_EINVAL,
-                              "this datacenter has ACL records that did not come from the primary "
-                              "datacenter");
+    if (!store_find(txn, STORE_SETTING, SOURCE_KEY, &value)) {
+        if (acl_find_by_id(txn, ACL_TOKEN, SLICE_LITERAL(ACL_ANONYMOUS_ID), &anonymous) &&
+            anonymous.created_ms != source->created_ms) {
+            return errmsg_fail(err,
+                               "this datacenter has ACL records that did not come from the primary "
+                               "datacenter");
         }
-        return store_ignore_missing(rc);
-    }
-    if (rc != STORE_OK) {
-        return rc;
+        return true;
     }
     struct reader it = reader_from(value);
     const struct acl_source known = source_read(&it);
 
-    if (memcmp(known.cluster.bytes, source->cluster.bytes, UUID_BYTES) != 0) {
-        return errmsg_set(err, ACL_EINVAL,
-                          "the cluster ID of the primary datacenter has changed from %s to %s",
-                          source_name(&known, was), source_name(source, is));
+    if (!uuid_equal(&known.cluster, &source->cluster)) {
+        return errmsg_fail(err,
+                           "the cluster ID of the primary datacenter has changed from %s to %s",
+                           source_name(&known, was), source_name(source, is));
     }
-    return known.created_ms == source->created_ms
-               ? STORE_OK
-               : errmsg_set(err, ACL_EINVAL,
-                            "the ACLs of the primary datacenter were rebuilt or replaced");
+    if (known.created_ms != source->created_ms) {
+        return errmsg_fail(err, "the ACLs of the primary datacenter were rebuilt or replaced");
+    }
+    return true;
 }
 
-static int source_set(struct store_txn *txn, const struct acl_source *source)
+static void source_set(struct store_txn *txn, const struct acl_source *source)
 {
     struct buffer bytes = {0};
 
     source_encode(&bytes, source);
-    return store_put_buffer(txn, STORE_SETTING, SOURCE_KEY, &bytes);
+    store_put_buffer(txn, STORE_SETTING, SOURCE_KEY, &bytes);
 }
 
 /* --- copies --- */
@@ -130,8 +130,8 @@ bool acl_copy_collides(struct store_txn *txn, const struct acl_record *record)
     struct acl_record other;
 
     return record->kind == ACL_TOKEN &&
-           ((acl_get(txn, ACL_TOKEN, record->id, &other) == STORE_OK && other.local) ||
-            (acl_find(txn, ACL_TOKEN, record->name, &other) == STORE_OK && other.local));
+           ((acl_find_by_id(txn, ACL_TOKEN, record->id, &other) && other.local) ||
+            (acl_find_by_name(txn, ACL_TOKEN, record->name, &other) && other.local));
 }
 
 /* A tombstone keeps a fetch that is in progress from bringing a removed record back. It holds the
@@ -150,7 +150,7 @@ static struct slice tombstone_key(struct tombstone *tombstone, const struct acl_
     return slice_from(tombstone->key, sizeof(tombstone->key));
 }
 
-static int tombstone_put(struct store_txn *txn, uint64_t index, const struct acl_record *record)
+static void tombstone_put(struct store_txn *txn, uint64_t index, const struct acl_record *record)
 {
     struct tombstone tombstone;
     struct buffer value = {0};
@@ -158,75 +158,57 @@ static int tombstone_put(struct store_txn *txn, uint64_t index, const struct acl
 
     buffer_put_u64(&value, index);
     buffer_append(&value, tombstone.id.bytes, UUID_BYTES);
-    return store_put_buffer(txn, STORE_SETTING, key, &value);
+    store_put_buffer(txn, STORE_SETTING, key, &value);
 }
 
-/* Gets the index at which the record was last written or removed, or 0 if that is not known. */
-static int change_index(struct store_txn *txn, const struct acl_record *record, uint64_t *index)
+/* Returns the index at which the record was last written or removed, or 0 if that is not known. */
+static uint64_t change_index(struct store_txn *txn, const struct acl_record *record)
 {
     struct tombstone tombstone;
     struct acl_record stored;
     struct slice value;
-    int rc = acl_get(txn, record->kind, record->id, &stored);
 
-    *index = rc == STORE_OK ? stored.modify_index : 0;
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
+    if (acl_find_by_id(txn, record->kind, record->id, &stored)) {
+        return stored.modify_index;
     }
-    rc = store_get(txn, STORE_SETTING, tombstone_key(&tombstone, record), &value);
-    if (rc == STORE_OK) {
-        struct reader it = reader_from(value);
-        const uint64_t removed = reader_u64(&it);
-        const struct slice id = slice_from((const char *)tombstone.id.bytes, UUID_BYTES);
+    if (!store_find(txn, STORE_SETTING, tombstone_key(&tombstone, record), &value)) {
+        return 0;
+    }
+    struct reader it = reader_from(value);
+    const uint64_t removed = reader_u64(&it);
+    const struct slice id = slice_from((const char *)tombstone.id.bytes, UUID_BYTES);
 
-        *index = slice_equal(reader_bytes(&it, UUID_BYTES), id) ? removed : 0;
-    }
-    return store_ignore_missing(rc);
+    return slice_equal(reader_bytes(&it, UUID_BYTES), id) ? removed : 0;
 }
 
-static int change_apply(struct store_txn *txn, uint64_t index, uint64_t base_index,
-                        const struct acl_record *record, bool remove)
-{
-    uint64_t changed;
-    int rc = change_index(txn, record, &changed);
-
-    if (rc != STORE_OK || changed > base_index || acl_copy_collides(txn, record)) {
-        return rc;
-    }
-    rc = remove ? tombstone_put(txn, index, record) : STORE_OK;
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return acl_overwrite(txn, index, record, remove);
-}
-
-int acl_copy_apply(struct store_txn *txn, uint64_t index, const struct acl_copy *copy, bool *alone,
-                   struct errmsg *err)
+enum acl_copy_result acl_copy_apply(struct store_txn *txn, uint64_t index,
+                                    const struct acl_copy *copy, struct errmsg *err)
 {
     struct reader it = reader_from(copy->changes);
     struct acl_record record;
-    uint64_t last = 0;
-    bool first = true, remove;
-    int rc = copy->adopt ? STORE_OK : acl_source_check(txn, &copy->source, &first, err);
+    bool remove;
 
-    if (rc == STORE_OK && first) {
-        rc = source_set(txn, &copy->source);
+    if (!copy->adopt && !acl_source_is_accepted(txn, &copy->source, err)) {
+        return ACL_COPY_REFUSED;
     }
-    if (rc == STORE_OK) {
-        rc = acl_index(txn, &last);
+    if (copy->adopt || !acl_source_is_stored(txn)) {
+        source_set(txn, &copy->source);
     }
-    *alone = last == copy->base_index;
-    while (rc == STORE_OK && change_next(&it, &record, &remove)) {
-        rc = change_apply(txn, index, copy->base_index, &record, remove);
+    const bool alone = acl_index(txn) == copy->base_index;
+
+    while (change_next(&it, &record, &remove)) {
+        if (change_index(txn, &record) > copy->base_index || acl_copy_collides(txn, &record)) {
+            continue;
+        }
+        if (remove) {
+            tombstone_put(txn, index, &record);
+        }
+        acl_overwrite(txn, index, &record, remove);
     }
     /* Otherwise anyone could bootstrap a management token if this datacenter became the primary. */
-    if (rc == STORE_OK) {
-        rc = acl_set_bootstrapped(txn, index);
-    }
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return acl_set_index(txn, index);
+    acl_set_bootstrapped(txn, index);
+    acl_set_index(txn, index);
+    return alone ? ACL_COPY_ALONE : ACL_COPY_OVERLAPPED;
 }
 
 /* --- status --- */
@@ -257,19 +239,19 @@ bool acl_replication_status_decode(struct slice bytes, struct acl_replication_st
            reader_done(&it) && state <= ACL_REPLICATION_STOPPED;
 }
 
-int acl_replication_status_get(struct store_txn *txn, struct acl_replication_status *out)
+struct acl_replication_status acl_replication_status_get(struct store_txn *txn)
 {
+    struct acl_replication_status status;
     struct slice value;
-    const int rc = store_get(txn, STORE_SETTING, STATUS_KEY, &value);
 
-    *out = (struct acl_replication_status){0};
-    if (rc != STORE_OK) {
-        return store_ignore_missing(rc);
+    if (store_find(txn, STORE_SETTING, STATUS_KEY, &value) &&
+        store_require(txn, acl_replication_status_decode(value, &status))) {
+        return status;
     }
-    return acl_replication_status_decode(value, out) ? STORE_OK : STORE_ECORRUPT;
+    return (struct acl_replication_status){0};
 }
 
-int acl_replication_status_set(struct store_txn *txn, struct slice bytes)
+void acl_replication_status_set(struct store_txn *txn, struct slice bytes)
 {
-    return store_put(txn, STORE_SETTING, STATUS_KEY, bytes);
+    store_put(txn, STORE_SETTING, STATUS_KEY, bytes);
 }

@@ -16,12 +16,13 @@ struct acl_source {
     uint64_t created_ms; /* The CreateTime of the anonymous token, in Unix time. */
 };
 
-/* Checks whether records of `source` may be stored. They may if the stored copies came from that
- * source. Before the first copy, they may unless this datacenter has an anonymous token from a
- * different cluster. `*first` is set if nothing has been copied yet. Returns 0, a store error, or
- * ACL_EINVAL with the reason in `err`. */
-int acl_source_check(struct store_txn *txn, const struct acl_source *source, bool *first,
-                     struct errmsg *err);
+/* Returns true if a source has been stored, which the first copy does. */
+bool acl_source_is_stored(struct store_txn *txn);
+/* Returns true if records of `source` may be stored, and otherwise puts the reason in `err`. They
+ * may if the stored copies came from that source. Before the first copy, they may unless this
+ * datacenter has an anonymous token from a different cluster. */
+bool acl_source_is_accepted(struct store_txn *txn, const struct acl_source *source,
+                            struct errmsg *err);
 
 /* A batch of changes to the copies. */
 struct acl_copy {
@@ -43,11 +44,15 @@ bool acl_copy_decode(struct slice bytes, struct acl_copy *out);
 /* Returns true if `record` is a token whose accessor ID or secret belongs to a local token. Such a
  * record is never copied. */
 bool acl_copy_collides(struct store_txn *txn, const struct acl_record *record);
-/* Applies a batch at Raft index `index`. `*alone` is set if no ACL record had changed since
- * copy->base_index. Returns 0, a store error, or the ACL_EINVAL of acl_source_check, in which case
- * nothing has changed. */
-int acl_copy_apply(struct store_txn *txn, uint64_t index, const struct acl_copy *copy, bool *alone,
-                   struct errmsg *err);
+
+enum acl_copy_result {
+    ACL_COPY_ALONE,      /* No ACL record had changed since the batch's base_index. */
+    ACL_COPY_OVERLAPPED, /* Some had. The batch has been applied to the others. */
+    ACL_COPY_REFUSED,    /* The source is not accepted, and nothing has changed. See `err`. */
+};
+/* Applies a batch at Raft index `index`. */
+enum acl_copy_result acl_copy_apply(struct store_txn *txn, uint64_t index,
+                                    const struct acl_copy *copy, struct errmsg *err);
 
 /* The kinds of record, in the order in which they are stored: each may link to earlier ones. */
 enum acl_table { ACL_POLICIES, ACL_ROLES, ACL_TOKENS, ACL_TABLES };
@@ -71,10 +76,9 @@ struct acl_replication_status {
 void acl_replication_status_encode(struct buffer *out, const struct acl_replication_status *status);
 /* Decodes a status. Returns false if it is malformed. */
 bool acl_replication_status_decode(struct slice bytes, struct acl_replication_status *out);
-/* Gets the stored status, which is all zero if there is none. Returns 0 or a store error. */
-int acl_replication_status_get(struct store_txn *txn, struct acl_replication_status *out);
-/* Stores an encoded status. This does not count as a change of the ACLs. Returns 0 or a store
- * error. */
-int acl_replication_status_set(struct store_txn *txn, struct slice bytes);
+/* Returns the stored status, which is all zero if there is none. */
+struct acl_replication_status acl_replication_status_get(struct store_txn *txn);
+/* Stores an encoded status. This does not count as a change of the ACLs. */
+void acl_replication_status_set(struct store_txn *txn, struct slice bytes);
 
 #endif

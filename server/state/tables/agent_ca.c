@@ -48,34 +48,27 @@ void agent_cas_merge(struct agent_cas *cas, const struct agent_cas *older)
     }
 }
 
-int agent_cas_get(struct store_txn *txn, struct agent_cas *out)
+struct agent_cas agent_cas_get(struct store_txn *txn)
 {
+    struct agent_cas cas;
     struct slice value;
-    const int rc = store_get(txn, STORE_SETTING, AGENT_CA_KEY, &value);
 
-    if (rc == STORE_OK && agent_cas_decode(value, out)) {
-        return STORE_OK;
+    if (store_find(txn, STORE_SETTING, AGENT_CA_KEY, &value) &&
+        store_require(txn, agent_cas_decode(value, &cas))) {
+        return cas;
     }
-    *out = (struct agent_cas){.domain = SLICE_EMPTY};
-    if (rc == STORE_OK) {
-        return STORE_ECORRUPT;
-    }
-    return store_ignore_missing(rc);
+    return (struct agent_cas){.domain = SLICE_EMPTY};
 }
 
-int agent_cas_add(struct store_txn *txn, uint64_t index, const struct agent_cas *added)
+void agent_cas_add(struct store_txn *txn, uint64_t index, const struct agent_cas *added)
 {
-    struct agent_cas all = *added, stored;
+    const struct agent_cas stored = agent_cas_get(txn);
+    struct agent_cas all = *added;
     struct buffer record = {0};
-    int rc = agent_cas_get(txn, &stored);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
     all.index = index;
     agent_cas_merge(&all, &stored);
     agent_cas_encode(&record, &all);
-    rc = store_put_buffer(txn, STORE_SETTING, AGENT_CA_KEY, &record);
+    store_put_buffer(txn, STORE_SETTING, AGENT_CA_KEY, &record);
     store_note(txn, STORE_TOPIC_AGENT_CA, SLICE_EMPTY);
-    return rc;
 }

@@ -45,11 +45,11 @@ bool agent_cas_decode(struct slice bytes, struct agent_cas *out);
  * is also taken from `older`. `cas` then borrows from `older`'s memory as well. */
 void agent_cas_merge(struct agent_cas *cas, const struct agent_cas *older);
 
-/* Reads the stored list, which is empty if there is none. `*out` is valid until the transaction
- * writes or ends. Returns 0 or a store error. */
-int agent_cas_get(struct store_txn *txn, struct agent_cas *out);
+/* Returns the stored list, which is empty if there is none. Its slices are valid until the
+ * transaction writes or ends. */
+struct agent_cas agent_cas_get(struct store_txn *txn);
 /* Puts `added` in front of the stored list at Raft index `index`, and wakes the watchers of
- * STORE_TOPIC_AGENT_CA. Returns 0 or a store error. */
-int agent_cas_add(struct store_txn *txn, uint64_t index, const struct agent_cas *added);
+ * STORE_TOPIC_AGENT_CA. */
+void agent_cas_add(struct store_txn *txn, uint64_t index, const struct agent_cas *added);
 
 #endif

@@ -36,44 +36,43 @@ bool autopilot_config_read(struct reader *reader, struct autopilot_config *out)
 }
 
 /* The stored record consists of the create index, the modify index and the configuration. */
-int autopilot_get(struct store_txn *txn, struct autopilot_config *out)
+bool autopilot_config_find(struct store_txn *txn, struct autopilot_config *out)
 {
+    struct autopilot_config config;
     struct slice value;
-    const int rc = store_get(txn, STORE_SETTING, autopilot_key, &value);
 
-    if (rc != STORE_OK) {
-        return rc;
+    if (!store_find(txn, STORE_SETTING, autopilot_key, &value)) {
+        return false;
     }
     struct reader reader = reader_from(value);
     const uint64_t create_index = reader_u64(&reader);
     const uint64_t modify_index = reader_u64(&reader);
-    if (!autopilot_config_read(&reader, out) || !reader_done(&reader)) {
-        return STORE_ECORRUPT;
+
+    if (!store_require(txn, autopilot_config_read(&reader, &config) && reader_done(&reader))) {
+        return false;
     }
+    *out = config;
     out->create_index = create_index;
     out->modify_index = modify_index;
-    return STORE_OK;
+    return true;
 }
 
-int autopilot_set(struct store_txn *txn, uint64_t index, enum autopilot_set_mode mode, uint64_t cas,
-                  const struct autopilot_config *config, bool *done)
+bool autopilot_set(struct store_txn *txn, uint64_t index, enum autopilot_set_mode mode,
+                   uint64_t cas, const struct autopilot_config *config)
 {
     struct autopilot_config before;
     struct buffer record = {0};
-    int rc = autopilot_get(txn, &before);
-    const bool found = rc == STORE_OK;
+    const bool found = autopilot_config_find(txn, &before);
+    const bool holds = mode == AUTOPILOT_SET || (mode == AUTOPILOT_SET_INITIAL && !found) ||
+                       (mode == AUTOPILOT_SET_CAS && found && before.modify_index == cas);
 
     assert(index > 0);
-    if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    *done = mode == AUTOPILOT_SET || (mode == AUTOPILOT_SET_INITIAL && !found) ||
-            (mode == AUTOPILOT_SET_CAS && found && before.modify_index == cas);
-    if (!*done) {
-        return STORE_OK;
+    if (!holds) {
+        return false;
     }
     buffer_put_u64(&record, found ? before.create_index : index);
     buffer_put_u64(&record, index);
     autopilot_config_encode(&record, config);
-    return store_put_buffer(txn, STORE_SETTING, autopilot_key, &record);
+    store_put_buffer(txn, STORE_SETTING, autopilot_key, &record);
+    return true;
 }

@@ -43,18 +43,18 @@ void autopilot_config_encode(struct buffer *out, const struct autopilot_config *
  * malformed. */
 bool autopilot_config_read(struct reader *reader, struct autopilot_config *out);
 
-/* Copies the stored configuration to `out`. Returns STORE_ENOTFOUND if no leader has set one
- * yet. */
-int autopilot_get(struct store_txn *txn, struct autopilot_config *out);
+/* Copies the stored configuration to `out`. Returns false, and leaves `*out` alone, if no leader
+ * has set one yet. */
+bool autopilot_config_find(struct store_txn *txn, struct autopilot_config *out);
 
 enum autopilot_set_mode {
     AUTOPILOT_SET = 1,
     AUTOPILOT_SET_CAS,     /* Store only if the stored configuration's modify index equals `cas`. */
     AUTOPILOT_SET_INITIAL, /* Store only if no configuration exists yet. */
 };
-/* Stores the configuration at Raft index `index` if the condition of `mode` holds. Sets `*done` to
- * whether the configuration was stored. Returns 0 or a store error. */
-int autopilot_set(struct store_txn *txn, uint64_t index, enum autopilot_set_mode mode, uint64_t cas,
-                  const struct autopilot_config *config, bool *done);
+/* Stores the configuration at Raft index `index` if the condition of `mode` holds. Returns true if
+ * it held. */
+bool autopilot_set(struct store_txn *txn, uint64_t index, enum autopilot_set_mode mode,
+                   uint64_t cas, const struct autopilot_config *config);
 
 #endif

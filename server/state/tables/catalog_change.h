@@ -42,7 +42,7 @@ void catalog_change_init(struct catalog_change *change, struct store_txn *txn, u
 /* Completes a write that changed records of `node`. Invalidates the sessions that depend on checks
  * that became critical or were removed. Also updates the indexes and records the changes for
  * blocking queries. */
-int catalog_change_finish(struct catalog_change *change, struct slice node);
+void catalog_change_finish(struct catalog_change *change, struct slice node);
 /* Marks `node` as changed, so that blocking queries on it wake up. Use it when a write affects a
  * node other than the one passed to catalog_change_finish, as a rename does. */
 void catalog_change_note_node(struct catalog_change *change, struct slice node);
@@ -50,39 +50,33 @@ void catalog_change_deinit(struct catalog_change *change);
 
 /* Advances the index of the service name `service` after one of its instances was added, changed or
  * removed. If no instance is left, records instead that the name has disappeared. */
-int catalog_change_touch_service(struct catalog_change *change, struct slice service);
+void catalog_change_touch_service(struct catalog_change *change, struct slice service);
 /* Advances the indexes affected by adding, changing or removing a check. `check` may borrow from
  * the store, because the function does not read `check` after its first write. */
-int catalog_change_touch_check(struct catalog_change *change, struct slice node,
-                               const struct catalog_check *check);
+void catalog_change_touch_check(struct catalog_change *change, struct slice node,
+                                const struct catalog_check *check);
 /* Queues a check whose dependent sessions must be invalidated. catalog_change_finish handles all
  * queued checks in one pass over the node's sessions, because one pass per check would take
  * quadratic time. `reason` is a word such as "critical". */
-int catalog_change_lose_check(struct catalog_change *change, struct slice check_id,
-                              const char *reason);
+void catalog_change_lose_check(struct catalog_change *change, struct slice check_id,
+                               const char *reason);
 
 /* Invalidates all sessions of the node. With `spare_ttl`, sessions that depend only on their TTL
  * survive. */
-int catalog_change_end_sessions(struct catalog_change *change, struct slice node, bool spare_ttl);
+void catalog_change_end_sessions(struct catalog_change *change, struct slice node, bool spare_ttl);
 /* Must be called for both versions of a check of `node` that is written or removed. The ties depend
- * on the outputs of their instances' critical checks. Returns 0 or a store error. */
-int catalog_change_note_failure(const struct catalog_change *change, struct slice node,
-                                const struct catalog_check *check);
-/* Appends the IDs of a service's checks to `ids`, with buffer_put_string. Returns 0 or a store
- * error. */
-int catalog_collect_checks(struct catalog_change *change, struct slice node,
-                           struct slice service_id, struct buffer *ids);
+ * on the outputs of their instances' critical checks. */
+void catalog_change_note_failure(const struct catalog_change *change, struct slice node,
+                                 const struct catalog_check *check);
+/* Appends the IDs of a service's checks to `ids`, with buffer_put_string. */
+void catalog_collect_checks(struct catalog_change *change, struct slice node,
+                            struct slice service_id, struct buffer *ids);
 
 /* Removes all services and checks of a node, except the check with the ID `except_id` (which may be
  * empty). */
-int catalog_strip_node(struct catalog_change *change, struct slice node, struct slice except_id);
+void catalog_strip_node(struct catalog_change *change, struct slice node, struct slice except_id);
 
-/* Like catalog_node_is_retired, but reports store errors. */
-int catalog_node_read_retired(struct store_txn *txn, const struct catalog_node *node,
-                              bool *retired);
-
-/* The following functions remove a record, and succeed if it does not exist. `node` and the IDs
- * must not borrow from the store. */
-int catalog_remove_node(struct catalog_change *change, struct slice node);
+/* Removes a node with everything on it, if it exists. `node` must not borrow from the store. */
+void catalog_remove_node(struct catalog_change *change, struct slice node);
 
 #endif

@@ -38,67 +38,58 @@ static void change_note(struct catalog_change *change, enum store_topic topic, s
     struct catalog_key key;
     const bool valid = catalog_key_begin(&key, name);
 
-    assert(valid); /* Only valid names are ever stored. */
+    /* Only valid names are ever stored, but a failed lookup may have left the name empty. */
+    assert(valid || !store_ok(change->txn));
     store_note(change->txn, topic, catalog_key_slice(&key));
 }
 
 /* Advances the index of a service name. If the service has no instances left, records instead that
  * the name has disappeared. */
-static int change_move_service(struct catalog_change *change, struct slice service)
+static void change_move_service(struct catalog_change *change, struct slice service)
 {
+    struct store_txn *txn = change->txn;
     struct catalog_key key;
-    const bool valid = catalog_index_key(&key, service);
 
-    assert(valid);
     change_note(change, STORE_TOPIC_SERVICE, service);
-    int rc = catalog_service_exists(change->txn, service);
-    if (rc == 0) {
-        return store_index_set(change->txn, catalog_key_slice(&key), change->index);
+    if (!store_require(txn, catalog_index_key(&key, service))) {
+        return;
     }
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
+    if (catalog_service_has_instances(txn, service)) {
+        store_index_set(txn, catalog_key_slice(&key), change->index);
+        return;
     }
-    rc = store_delete(change->txn, STORE_INDEX, catalog_key_slice(&key));
-    if (rc == STORE_ENOTFOUND) {
-        /* The service name has no index any more, because its last instance was removed earlier.
-         * Only a check still referred to the name. */
-        return 0;
+    /* The name has no index any more if its last instance was removed earlier, and only a check
+     * still referred to it. */
+    if (store_delete(txn, STORE_INDEX, catalog_key_slice(&key))) {
+        store_index_set(txn, CATALOG_INDEX_EXTINCTION, change->index);
     }
-    if (rc != 0) {
-        return rc;
-    }
-    return store_index_set(change->txn, CATALOG_INDEX_EXTINCTION, change->index);
 }
 
-int catalog_change_touch_service(struct catalog_change *change, struct slice service)
+void catalog_change_touch_service(struct catalog_change *change, struct slice service)
 {
     change_note(change, STORE_TOPIC_INSTANCE, service);
-    return change_move_service(change, service);
+    change_move_service(change, service);
 }
 
 /* Advances the index of every service on the node. The writes go to a different table than the one
  * being scanned, so the scan stays valid. */
-static int change_touch_node(struct catalog_change *change, struct slice node)
+static void change_touch_node(struct catalog_change *change, struct slice node)
 {
     struct catalog_scan scan;
     struct catalog_service service;
     struct catalog_name name;
-    int rc = catalog_services_begin(&scan, change->txn, node);
 
-    if (rc != 0) {
-        return rc;
-    }
-    while ((rc = catalog_services_next(&scan, &service)) == 0) {
+    catalog_services_begin(&scan, change->txn, node);
+    while (catalog_services_next(&scan, &service)) {
         /* Copy the name, because the first write invalidates slices read from the store. */
         catalog_name_copy(&name, service.name);
-        rc = change->nodes ? catalog_change_touch_service(change, catalog_name_slice(&name))
-                           : change_move_service(change, catalog_name_slice(&name));
-        if (rc != 0) {
-            break;
+        if (change->nodes) {
+            catalog_change_touch_service(change, catalog_name_slice(&name));
+        } else {
+            change_move_service(change, catalog_name_slice(&name));
         }
     }
     catalog_scan_end(&scan);
-    return store_ignore_missing(rc);
 }
 
 /* --- sessions --- */
@@ -122,13 +113,13 @@ static int change_compare_losses(const void *left, const void *right)
     return (a->check_id.data > b->check_id.data) - (a->check_id.data < b->check_id.data);
 }
 
-int catalog_change_lose_check(struct catalog_change *change, struct slice check_id,
-                              const char *reason)
+void catalog_change_lose_check(struct catalog_change *change, struct slice check_id,
+                               const char *reason)
 {
     buffer_put_string(&change->lost, check_id);
     buffer_put_string(&change->lost, slice_from_text(reason));
     change->lost_count++;
-    return change->lost.failed ? STORE_ENOMEM : 0;
+    store_require_memory(change->txn, !change->lost.failed);
 }
 
 /* Appends an invalidated session and its cause to change->ended. */
@@ -146,10 +137,11 @@ static void change_put_ended(struct catalog_change *change, struct slice id, con
 
 /* Invalidates the sessions that depend on checks that became critical or were removed. `losses` and
  * `ids` are scratch arrays of change->lost_count elements. */
-static int change_end_by_losses(struct catalog_change *change, struct slice node,
-                                struct change_loss *losses, struct slice *ids, struct buffer *ended)
+static void change_end_by_losses(struct catalog_change *change, struct slice node,
+                                 struct change_loss *losses, struct slice *ids)
 {
     struct reader lost = reader_from(buffer_slice(&change->lost));
+    struct buffer ended = {0};
 
     for (size_t i = 0; i < change->lost_count; i++) {
         losses[i].check_id = reader_string(&lost);
@@ -160,46 +152,43 @@ static int change_end_by_losses(struct catalog_change *change, struct slice node
     for (size_t i = 0; i < change->lost_count; i++) {
         ids[i] = losses[i].check_id;
     }
-    const int rc = session_invalidate_checks(change->txn, change->index, change->stamp, node, ids,
-                                             change->lost_count, ended);
-    struct reader it = reader_from(buffer_slice(ended));
+    session_invalidate_checks(change->txn, change->index, change->stamp, node, ids,
+                              change->lost_count, &ended);
+    struct reader it = reader_from(store_bytes(change->txn, &ended));
 
-    while (rc == 0 && !reader_done(&it)) {
+    while (store_ok(change->txn) && !reader_done(&it)) {
         const struct slice id = reader_bytes(&it, UUID_BYTES);
         const uint32_t position = reader_u32(&it);
 
         assert(!it.failed && position < change->lost_count);
         change_put_ended(change, id, "check", losses[position].check_id, losses[position].reason);
     }
-    return rc;
+    buffer_deinit(&ended);
 }
 
-static int change_end_by_checks(struct catalog_change *change, struct slice node)
+static void change_end_by_checks(struct catalog_change *change, struct slice node)
 {
     if (change->lost_count == 0) {
-        return 0;
+        return;
     }
     struct change_loss *losses = calloc(change->lost_count, sizeof(*losses));
     struct slice *ids = calloc(change->lost_count, sizeof(*ids));
-    struct buffer ended = {0};
-    const int rc = losses == NULL || ids == NULL
-                       ? STORE_ENOMEM
-                       : change_end_by_losses(change, node, losses, ids, &ended);
 
-    buffer_deinit(&ended);
+    if (store_require_memory(change->txn, losses != NULL && ids != NULL)) {
+        change_end_by_losses(change, node, losses, ids);
+    }
     free(ids);
     free(losses);
-    return rc;
 }
 
-int catalog_change_end_sessions(struct catalog_change *change, struct slice node, bool spare_ttl)
+void catalog_change_end_sessions(struct catalog_change *change, struct slice node, bool spare_ttl)
 {
     struct buffer ended = {0};
-    const int rc =
-        session_invalidate_node(change->txn, change->index, change->stamp, node, spare_ttl, &ended);
-    struct reader it = reader_from(buffer_slice(&ended));
 
-    while (rc == 0 && !reader_done(&it)) {
+    session_invalidate_node(change->txn, change->index, change->stamp, node, spare_ttl, &ended);
+    struct reader it = reader_from(store_bytes(change->txn, &ended));
+
+    while (store_ok(change->txn) && !reader_done(&it)) {
         const struct slice id = reader_bytes(&it, UUID_BYTES);
 
         (void)reader_u32(&it);
@@ -207,35 +196,24 @@ int catalog_change_end_sessions(struct catalog_change *change, struct slice node
         change_put_ended(change, id, "node", node, SLICE_LITERAL("removed"));
     }
     buffer_deinit(&ended);
-    return rc;
 }
 
-int catalog_change_note_failure(const struct catalog_change *change, struct slice node,
-                                const struct catalog_check *check)
+void catalog_change_note_failure(const struct catalog_change *change, struct slice node,
+                                 const struct catalog_check *check)
 {
-    enum feature_level level;
-
-    if (check->service_id.size == 0 || !catalog_check_is_critical(check)) {
-        return 0;
-    }
-    const int rc = feature_level_get(change->txn, &level);
-
-    if (rc == 0 && level >= FEATURE_LEVEL_0_9) {
+    if (check->service_id.size > 0 && catalog_check_is_critical(check) &&
+        feature_level_get(change->txn) >= FEATURE_LEVEL_0_9) {
         primary_note_failure(change->txn, node, check);
     }
-    return rc;
 }
 
 /* --- finishing a write --- */
 
-static int change_table(struct catalog_change *change, bool changed, struct slice index_name,
-                        enum store_topic topic, struct slice node)
+static void change_table(struct catalog_change *change, struct slice index_name,
+                         enum store_topic topic, struct slice node)
 {
-    if (!changed) {
-        return 0;
-    }
     change_note(change, topic, node);
-    return store_index_set(change->txn, index_name, change->index);
+    store_index_set(change->txn, index_name, change->index);
 }
 
 void catalog_change_note_node(struct catalog_change *change, struct slice node)
@@ -249,15 +227,10 @@ void catalog_change_note_node(struct catalog_change *change, struct slice node)
 /* Adds `node` to the stored list of nodes whose records changed recently. Caches read that list
  * with catalog_nodes_changed, so that they can reread only those nodes. The entry includes the
  * previous index of the catalog, so this function must run before any table's index is advanced. */
-static int change_remember(struct catalog_change *change, struct slice node)
+static void change_remember(struct catalog_change *change, struct slice node)
 {
     struct buffer record = {0};
-    uint64_t before;
-    int rc = catalog_index_all(change->txn, &before);
-
-    if (rc != 0) {
-        return rc;
-    }
+    const uint64_t before = catalog_index_all(change->txn);
     const struct reader older = catalog_recent_changes_at(change->txn, before);
 
     buffer_put_u64(&record, change->index);
@@ -267,39 +240,34 @@ static int change_remember(struct catalog_change *change, struct slice node)
         buffer_append(&record, older.at, (size_t)(older.end - older.at));
     }
     record.size = record.size < RECENT_CHANGES_BYTES ? record.size : RECENT_CHANGES_BYTES;
-    return store_put_buffer(change->txn, STORE_META, CATALOG_RECENT_CHANGES, &record);
+    store_put_buffer(change->txn, STORE_META, CATALOG_RECENT_CHANGES, &record);
 }
 
-int catalog_change_finish(struct catalog_change *change, struct slice node)
+void catalog_change_finish(struct catalog_change *change, struct slice node)
 {
-    int rc = change_end_by_checks(change, node);
-
-    if (rc == 0 && change->node_wide) {
-        rc = change_touch_node(change, node);
+    change_end_by_checks(change, node);
+    if (change->node_wide) {
+        change_touch_node(change, node);
     }
-    if (rc == 0 && (change->nodes || change->services || change->checks)) {
-        rc = change_remember(change, node);
+    if (change->nodes || change->services || change->checks) {
+        change_remember(change, node);
     }
-    if (rc == 0) {
-        rc = change_table(change, change->nodes, CATALOG_INDEX_NODES, STORE_TOPIC_NODE, node);
+    if (change->nodes) {
+        change_table(change, CATALOG_INDEX_NODES, STORE_TOPIC_NODE, node);
     }
-    if (rc == 0) {
-        rc = change_table(change, change->services, CATALOG_INDEX_SERVICES, STORE_TOPIC_SERVICES,
-                          node);
+    if (change->services) {
+        change_table(change, CATALOG_INDEX_SERVICES, STORE_TOPIC_SERVICES, node);
     }
-    if (rc == 0) {
-        rc = change_table(change, change->checks, CATALOG_INDEX_CHECKS, STORE_TOPIC_CHECK, node);
+    if (change->checks) {
+        change_table(change, CATALOG_INDEX_CHECKS, STORE_TOPIC_CHECK, node);
     }
-    if (rc == 0 && change->ended->failed) {
-        rc = STORE_ENOMEM;
-    }
-    return rc;
+    store_require_memory(change->txn, !change->ended->failed);
 }
 
 /* --- removals --- */
 
-int catalog_change_touch_check(struct catalog_change *change, struct slice node,
-                               const struct catalog_check *check)
+void catalog_change_touch_check(struct catalog_change *change, struct slice node,
+                                const struct catalog_check *check)
 {
     struct catalog_service service;
     struct catalog_name names[2];
@@ -307,7 +275,7 @@ int catalog_change_touch_check(struct catalog_change *change, struct slice node,
 
     if (check->service_id.size == 0) {
         change->node_wide = true;
-        return 0;
+        return;
     }
     /* Two service names may be affected: the one stored in the check, and the service's current
      * name. They differ if the service was renamed after the check was written. */
@@ -316,282 +284,202 @@ int catalog_change_touch_check(struct catalog_change *change, struct slice node,
     }
     /* The removal of a service advances its current name anyway. Reading a large service again for
      * each of its checks would take quadratic time. */
-    int rc = change->service_goes
-                 ? STORE_ENOTFOUND
-                 : catalog_service_get(change->txn, node, check->service_id, &service);
-    if (rc == 0 && !slice_equal_nocase(service.name, check->service_name)) {
+    if (!change->service_goes &&
+        catalog_service_find(change->txn, node, check->service_id, &service) &&
+        !slice_equal_nocase(service.name, check->service_name)) {
         catalog_name_copy(&names[count++], service.name);
     }
-    rc = store_ignore_missing(rc);
-    for (size_t i = 0; rc == 0 && i < count; i++) {
+    for (size_t i = 0; i < count; i++) {
         change_note(change, STORE_TOPIC_SERVICE_CHECK, catalog_name_slice(&names[i]));
-        rc = change_move_service(change, catalog_name_slice(&names[i]));
+        change_move_service(change, catalog_name_slice(&names[i]));
     }
-    return rc;
 }
 
-static int catalog_remove_check(struct catalog_change *change, struct slice node,
-                                struct slice check_id, const char *reason)
+static void catalog_remove_check(struct catalog_change *change, struct slice node,
+                                 struct slice check_id, const char *reason)
 {
     struct catalog_key key;
     struct catalog_check check;
     struct catalog_name id;
-    int rc = catalog_check_get(change->txn, node, check_id, &check);
 
-    if (rc != 0) {
-        return store_ignore_missing(rc);
+    if (!catalog_check_find(change->txn, node, check_id, &check)) {
+        return;
     }
     catalog_name_copy(&id, check.id);
     primary_note_check(change->txn, node, &check);
-    rc = catalog_change_note_failure(change, node, &check);
-    if (rc != 0) {
-        return rc;
-    }
+    catalog_change_note_failure(change, node, &check);
     if (check.service_id.size == 0) {
         /* Consul advances the services index when a node-level check is removed, but not when one
          * is added. */
         change->services = true;
     }
-    rc = catalog_change_touch_check(change, node, &check);
-    if (rc != 0) {
-        return rc;
-    }
+    catalog_change_touch_check(change, node, &check);
     const bool valid = catalog_key_begin(&key, node) && catalog_key_add(&key, check_id);
+
     assert(valid); /* The lookup above succeeded with these names. */
-    rc = store_delete(change->txn, STORE_CHECK, catalog_key_slice(&key));
-    if (rc != 0) {
-        return rc;
-    }
+    store_delete(change->txn, STORE_CHECK, catalog_key_slice(&key));
     change->checks = true;
-    return catalog_change_lose_check(change, catalog_name_slice(&id), reason);
+    catalog_change_lose_check(change, catalog_name_slice(&id), reason);
 }
 
-int catalog_collect_checks(struct catalog_change *change, struct slice node,
-                           struct slice service_id, struct buffer *ids)
+void catalog_collect_checks(struct catalog_change *change, struct slice node,
+                            struct slice service_id, struct buffer *ids)
 {
     struct catalog_scan scan;
     struct catalog_check check;
-    int rc = catalog_checks_begin(&scan, change->txn, node);
 
-    if (rc != 0) {
-        return rc;
-    }
-    while ((rc = catalog_checks_next(&scan, &check)) == 0) {
+    catalog_checks_begin(&scan, change->txn, node);
+    while (catalog_checks_next(&scan, &check)) {
         if (slice_equal_nocase(check.service_id, service_id)) {
             buffer_put_string(ids, check.id);
         }
     }
     catalog_scan_end(&scan);
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    return ids->failed ? STORE_ENOMEM : 0;
+    store_require_memory(change->txn, !ids->failed);
 }
 
-static int remove_service_checks(struct catalog_change *change, struct slice node,
-                                 struct slice service_id)
+/* Removes the checks that are listed in `ids`. The caller then removes their services. */
+static void remove_checks(struct catalog_change *change, struct slice node,
+                          const struct buffer *ids, const char *reason)
 {
-    struct buffer ids = {0};
-    int rc = catalog_collect_checks(change, node, service_id, &ids);
-    struct reader it = reader_from(buffer_slice(&ids));
+    struct reader it = reader_from(store_bytes(change->txn, ids));
+    struct slice id;
 
     change->service_goes = true;
-    while (rc == 0 && !reader_done(&it)) {
-        const struct slice id = reader_string(&it);
-        assert(!it.failed); /* The IDs were encoded just above. */
-        rc = catalog_remove_check(change, node, id, "removed with its service");
+    while (strings_next(&it, &id)) {
+        catalog_remove_check(change, node, id, reason);
     }
     change->service_goes = false;
-    buffer_deinit(&ids);
-    return rc;
 }
 
-static int catalog_remove_service(struct catalog_change *change, struct slice node,
-                                  struct slice service_id)
+static void catalog_remove_service(struct catalog_change *change, struct slice node,
+                                   struct slice service_id)
 {
-    struct catalog_key key;
+    struct store_txn *txn = change->txn;
+    struct catalog_key key, name_key;
     struct catalog_service service;
     struct catalog_name name;
-    int rc = catalog_service_get(change->txn, node, service_id, &service);
+    struct buffer checks = {0};
 
-    if (rc != 0) {
-        return store_ignore_missing(rc);
+    if (!catalog_service_find(txn, node, service_id, &service)) {
+        return;
     }
+    const bool valid = catalog_key_begin(&key, node) && catalog_key_add(&key, service_id) &&
+                       catalog_key_begin(&name_key, service.name) &&
+                       catalog_key_add(&name_key, node) && catalog_key_add(&name_key, service_id);
+
+    assert(valid); /* Only valid names are ever stored. */
     catalog_name_copy(&name, service.name);
-    journal_see_service(change->txn, JOURNAL_SERVICE_REMOVED, &service);
-    primary_note_instance(change->txn, &service);
-    rc = remove_service_checks(change, node, service_id);
-    if (rc != 0) {
-        return rc;
-    }
+    journal_see_service(txn, JOURNAL_SERVICE_REMOVED, &service);
+    primary_note_instance(txn, &service);
+    catalog_collect_checks(change, node, service_id, &checks);
+    remove_checks(change, node, &checks, "removed with its service");
+    buffer_deinit(&checks);
 
-    bool valid = catalog_key_begin(&key, node) && catalog_key_add(&key, service_id);
-    assert(valid);
-    rc = store_delete(change->txn, STORE_SERVICE, catalog_key_slice(&key));
-    if (rc != 0) {
-        return rc;
-    }
-    valid = catalog_key_begin(&key, catalog_name_slice(&name)) && catalog_key_add(&key, node) &&
-            catalog_key_add(&key, service_id);
-    assert(valid);
-    rc = store_delete(change->txn, STORE_SERVICE_NAME, catalog_key_slice(&key));
-    if (rc != 0) {
-        if (rc == STORE_ENOTFOUND) {
-            return STORE_ECORRUPT;
-        }
-        return rc;
-    }
+    store_delete(txn, STORE_SERVICE, catalog_key_slice(&key));
+    store_require(txn, store_delete(txn, STORE_SERVICE_NAME, catalog_key_slice(&name_key)));
     change->services = true;
     change->checks = true; /* Consul advances the checks index even if the service has no checks. */
     if (change->lost_count > 0) { /* Its checks may have been written under an earlier name. */
         change_note(change, STORE_TOPIC_SERVICE_CHECK, catalog_name_slice(&name));
     }
-    return catalog_change_touch_service(change, catalog_name_slice(&name));
+    catalog_change_touch_service(change, catalog_name_slice(&name));
 }
 
-/* Collects the IDs of all the node's services, and of all its checks except `except_id`. */
-static int strip_node_collect(struct catalog_change *change, struct slice node,
-                              struct slice except_id, struct buffer *checks,
-                              struct buffer *services)
+void catalog_strip_node(struct catalog_change *change, struct slice node, struct slice except_id)
 {
+    struct buffer checks = {0}, services = {0};
     struct catalog_scan scan;
     struct catalog_check check;
     struct catalog_service service;
-    int rc = catalog_checks_begin(&scan, change->txn, node);
+    struct slice id;
 
-    if (rc != 0) {
-        return rc;
-    }
-    while ((rc = catalog_checks_next(&scan, &check)) == 0) {
+    catalog_checks_begin(&scan, change->txn, node);
+    while (catalog_checks_next(&scan, &check)) {
         if (!slice_equal_nocase(check.id, except_id)) {
-            buffer_put_string(checks, check.id);
+            buffer_put_string(&checks, check.id);
         }
     }
     catalog_scan_end(&scan);
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    rc = catalog_services_begin(&scan, change->txn, node);
-    if (rc != 0) {
-        return rc;
-    }
-    while ((rc = catalog_services_next(&scan, &service)) == 0) {
-        buffer_put_string(services, service.id);
+    catalog_services_begin(&scan, change->txn, node);
+    while (catalog_services_next(&scan, &service)) {
+        buffer_put_string(&services, service.id);
     }
     catalog_scan_end(&scan);
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
-    }
-    return checks->failed || services->failed ? STORE_ENOMEM : 0;
-}
-
-int catalog_strip_node(struct catalog_change *change, struct slice node, struct slice except_id)
-{
-    struct buffer checks = {0};
-    struct buffer services = {0};
-    int rc = strip_node_collect(change, node, except_id, &checks, &services);
-    struct reader it = reader_from(buffer_slice(&checks));
 
     /* Remove the checks first. Otherwise the removal of each service would have to scan all
      * checks. */
-    change->service_goes = true;
-    while (rc == 0 && !reader_done(&it)) {
-        rc = catalog_remove_check(change, node, reader_string(&it), "removed with its node");
-    }
-    change->service_goes = false;
-    it = reader_from(buffer_slice(&services));
-    while (rc == 0 && !reader_done(&it)) {
-        rc = catalog_remove_service(change, node, reader_string(&it));
+    remove_checks(change, node, &checks, "removed with its node");
+    struct reader it = reader_from(store_bytes(change->txn, &services));
+
+    while (strings_next(&it, &id)) {
+        catalog_remove_service(change, node, id);
     }
     buffer_deinit(&checks);
     buffer_deinit(&services);
-    return rc;
 }
 
-int catalog_remove_node(struct catalog_change *change, struct slice node)
+void catalog_remove_node(struct catalog_change *change, struct slice node)
 {
+    struct store_txn *txn = change->txn;
     struct catalog_key key, id_key;
     struct catalog_node found;
-    int rc = catalog_node_get(change->txn, node, &found);
 
-    if (rc != 0) {
-        return store_ignore_missing(rc);
+    if (!catalog_key_begin(&key, node) || !catalog_node_find(txn, node, &found)) {
+        return;
     }
     const bool has_id = catalog_key_begin(&id_key, found.id);
+
     assert(change->lost_count == 0); /* Removing a node is always the first step of a change. */
     /* End the sessions first, so that the recorded cause is the removal of the node and not the
      * removal of a check. */
-    rc = catalog_change_end_sessions(change, node, false);
-    if (rc == 0) {
-        rc = catalog_strip_node(change, node, SLICE_EMPTY);
-        /* Empty the list of removed checks, whose purpose is to invalidate the sessions that depend
-         * on them. This node's sessions have already ended. If the same write goes on to change
-         * another node, as a rename does, the check IDs must not be matched against that node's
-         * sessions. */
-        buffer_clear(&change->lost);
-        change->lost_count = 0;
+    catalog_change_end_sessions(change, node, false);
+    catalog_strip_node(change, node, SLICE_EMPTY);
+    /* Empty the list of removed checks, whose purpose is to invalidate the sessions that depend on
+     * them. This node's sessions have already ended. If the same write goes on to change another
+     * node, as a rename does, the check IDs must not be matched against that node's sessions. */
+    buffer_clear(&change->lost);
+    change->lost_count = 0;
+    coordinate_remove(txn, change->index, node);
+    if (has_id) {
+        store_require(txn, store_delete(txn, STORE_NODE_ID, catalog_key_slice(&id_key)));
     }
-    if (rc == 0) {
-        rc = coordinate_remove(change->txn, change->index, node);
-    }
-    if (rc == 0 && has_id) {
-        rc = store_delete(change->txn, STORE_NODE_ID, catalog_key_slice(&id_key));
-    }
-    if (rc == 0) {
-        const bool valid = catalog_key_begin(&key, node);
-        assert(valid); /* The lookup above succeeded with this name. */
-        rc = store_delete(change->txn, STORE_NODE, catalog_key_slice(&key));
-    }
-    if (rc != 0) {
-        if (rc == STORE_ENOTFOUND) {
-            return STORE_ECORRUPT;
-        }
-        return rc;
-    }
+    store_delete(txn, STORE_NODE, catalog_key_slice(&key));
     /* There is no need to set node_wide, because removing each service has already advanced that
      * service's index. */
     change->nodes = true;
-    return 0;
 }
 
-int catalog_touch_instance(struct store_txn *txn, uint64_t index, struct slice node,
-                           struct slice service)
+void catalog_touch_instance(struct store_txn *txn, uint64_t index, struct slice node,
+                            struct slice service)
 {
     struct catalog_change change;
     struct buffer ended = {0};
 
     catalog_change_init(&change, txn, index, (struct session_stamp){0}, &ended);
     change.services = true;
-    int rc = catalog_change_touch_service(&change, service);
-
-    if (rc == STORE_OK) {
-        rc = catalog_change_finish(&change, node);
-    }
+    catalog_change_touch_service(&change, service);
+    catalog_change_finish(&change, node);
     catalog_change_deinit(&change);
     assert(ended.size == 0); /* No session can have ended, because no check has changed. */
-    return rc;
 }
 
-int catalog_deregister(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                       struct slice node, struct slice service_id, struct slice check_id,
-                       struct buffer *ended)
+void catalog_deregister(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                        struct slice node, struct slice service_id, struct slice check_id,
+                        struct buffer *ended)
 {
     struct catalog_change change;
-    int rc;
 
     catalog_change_init(&change, txn, index, stamp, ended);
     if (service_id.size > 0) {
-        rc = catalog_remove_service(&change, node, service_id);
+        catalog_remove_service(&change, node, service_id);
     } else if (check_id.size > 0) {
-        rc = catalog_remove_check(&change, node, check_id, "removed");
+        catalog_remove_check(&change, node, check_id, "removed");
     } else {
-        rc = catalog_remove_node(&change, node);
+        catalog_remove_node(&change, node);
     }
-    if (rc == 0) {
-        rc = catalog_change_finish(&change, node);
-    }
+    catalog_change_finish(&change, node);
     catalog_change_deinit(&change);
-    return rc;
 }
 
 bool catalog_ended_next(struct reader *it, struct uuid *id, struct slice *cause)
@@ -604,21 +492,11 @@ bool catalog_ended_next(struct reader *it, struct uuid *id, struct slice *cause)
     return !it->failed;
 }
 
-int catalog_node_read_retired(struct store_txn *txn, const struct catalog_node *node, bool *retired)
-{
-    struct catalog_check check;
-    const int rc =
-        node->id.size == 0
-            ? catalog_check_get(txn, node->name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check)
-            : STORE_ENOTFOUND;
-
-    *retired = rc == 0 && slice_equal(check.output, CATALOG_RETIRED_OUTPUT);
-    return store_ignore_missing(rc);
-}
-
 bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *node)
 {
-    bool retired;
+    struct catalog_check check;
 
-    return catalog_node_read_retired(txn, node, &retired) == 0 && retired;
+    return node->id.size == 0 &&
+           catalog_check_find(txn, node->name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check) &&
+           slice_equal(check.output, CATALOG_RETIRED_OUTPUT);
 }

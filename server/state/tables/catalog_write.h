@@ -12,7 +12,6 @@
 #include "session/session.h"
 
 enum catalog_error {
-    /* Besides these codes, the functions below can return any store error. */
     /* The request is invalid and nothing has changed. The errmsg has Consul's message. */
     CATALOG_EINVAL = -201,
 };
@@ -25,16 +24,16 @@ bool catalog_ended_next(struct reader *it, struct uuid *id, struct slice *cause)
 
 /* Removes the service `service_id` if that is not empty. Otherwise removes the check `check_id`. If
  * both are empty, removes the node with everything on it. Removing something that does not exist
- * succeeds. Invalidated sessions are appended to `ended`. Returns 0 or a store error. */
-int catalog_deregister(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                       struct slice node, struct slice service_id, struct slice check_id,
-                       struct buffer *ended);
+ * changes nothing. Invalidated sessions are appended to `ended`. */
+void catalog_deregister(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                        struct slice node, struct slice service_id, struct slice check_id,
+                        struct buffer *ended);
 
 /* Advances the indexes as if an instance of `service` on `node` had been written. This wakes
  * blocking queries and the change feed, and makes the DNS threads reread the instance. The names
- * must not borrow from the store. Returns 0 or a store error. */
-int catalog_touch_instance(struct store_txn *txn, uint64_t index, struct slice node,
-                           struct slice service);
+ * must not borrow from the store. */
+void catalog_touch_instance(struct store_txn *txn, uint64_t index, struct slice node,
+                            struct slice service);
 
 /* Returns true if the node's gossip member has left, and the node remains in the catalog only
  * because it still has sessions. */

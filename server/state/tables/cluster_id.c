@@ -7,31 +7,26 @@
 
 static const struct slice cluster_id_key = {"cluster-id", sizeof("cluster-id") - 1};
 
-int cluster_id_get(struct store_txn *txn, struct uuid *out)
+bool cluster_id_find(struct store_txn *txn, struct uuid *out)
 {
     struct slice value;
-    const int rc = store_get(txn, STORE_SETTING, cluster_id_key, &value);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    if (value.size != UUID_BYTES) {
-        return STORE_ECORRUPT;
+    if (!store_find(txn, STORE_SETTING, cluster_id_key, &value) ||
+        !store_require(txn, value.size == UUID_BYTES)) {
+        return false;
     }
     memcpy(out->bytes, value.data, UUID_BYTES);
-    return STORE_OK;
+    return true;
 }
 
-int cluster_id_set(struct store_txn *txn, const struct uuid *id, bool *done)
+bool cluster_id_set(struct store_txn *txn, const struct uuid *id)
 {
     struct uuid before;
-    const int rc = cluster_id_get(txn, &before);
 
     assert(!uuid_is_zero(id));
-    *done = rc == STORE_ENOTFOUND;
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
+    if (cluster_id_find(txn, &before)) {
+        return false;
     }
-    return store_put(txn, STORE_SETTING, cluster_id_key,
-                     slice_from((const char *)id->bytes, UUID_BYTES));
+    store_put(txn, STORE_SETTING, cluster_id_key, slice_from((const char *)id->bytes, UUID_BYTES));
+    return true;
 }

@@ -10,11 +10,9 @@
 #include "kv/store.h"
 #include "kv/util/uuid.h"
 
-/* Gets the cluster ID. Returns 0, STORE_ENOTFOUND if none has been set yet, or another store
- * error. */
-int cluster_id_get(struct store_txn *txn, struct uuid *out);
-/* Sets the cluster ID unless there already is one. Sets `*done` to whether `id` was stored. `id`
- * must not be zero. Returns 0 or a store error. */
-int cluster_id_set(struct store_txn *txn, const struct uuid *id, bool *done);
+/* Gets the cluster ID. Returns false, and leaves `*out` alone, if none has been set yet. */
+bool cluster_id_find(struct store_txn *txn, struct uuid *out);
+/* Sets the cluster ID, which must not be zero. Returns false if there already is one. */
+bool cluster_id_set(struct store_txn *txn, const struct uuid *id);
 
 #endif

@@ -10,54 +10,40 @@
 
 /* --- reading --- */
 
-int coordinate_get(struct store_txn *txn, struct slice node, struct coordinate *out)
+bool coordinate_find(struct store_txn *txn, struct slice node, struct coordinate *out)
 {
     struct catalog_key key;
     struct slice record;
 
-    if (!catalog_key_begin(&key, node)) {
-        return STORE_ENOTFOUND;
-    }
-    const int rc = store_get(txn, STORE_COORDINATE, catalog_key_slice(&key), &record);
-
-    if (rc != 0) {
-        return rc;
-    }
-    return coordinate_decode(record, out) ? STORE_OK : STORE_ECORRUPT;
+    return catalog_key_begin(&key, node) &&
+           store_find(txn, STORE_COORDINATE, catalog_key_slice(&key), &record) &&
+           store_require(txn, coordinate_decode(record, out));
 }
 
-int coordinate_index(struct store_txn *txn, uint64_t *index)
+uint64_t coordinate_index(struct store_txn *txn)
 {
-    return store_index_get(txn, COORDINATE_INDEX_NAME, index);
+    return store_index_get(txn, COORDINATE_INDEX_NAME);
 }
 
-int coordinates_begin(struct catalog_scan *scan, struct store_txn *txn)
+void coordinates_begin(struct catalog_scan *scan, struct store_txn *txn)
 {
-    return catalog_scan_begin(scan, txn, STORE_COORDINATE, SLICE_EMPTY);
+    catalog_scan_begin(scan, txn, STORE_COORDINATE, SLICE_EMPTY);
 }
 
-int coordinates_next(struct catalog_scan *scan, struct coordinate *out)
+bool coordinates_next(struct catalog_scan *scan, struct coordinate *out)
 {
-    struct slice key;
-    struct slice record;
-    const int rc = catalog_scan_next(scan, &key, &record);
+    struct slice key, record;
 
-    if (rc != 0) {
-        return rc;
-    }
-    return coordinate_decode(record, out) ? STORE_OK : STORE_ECORRUPT;
+    return catalog_scan_next(scan, &key, &record) &&
+           store_require(scan->scan.txn, coordinate_decode(record, out));
 }
 
 /* --- writing --- */
 
-static int coordinates_changed(struct store_txn *txn, uint64_t index)
+static void coordinates_changed(struct store_txn *txn, uint64_t index)
 {
-    const int rc = store_index_set(txn, COORDINATE_INDEX_NAME, index);
-
-    if (rc == 0) {
-        store_note(txn, STORE_TOPIC_COORDINATE, SLICE_EMPTY);
-    }
-    return rc;
+    store_index_set(txn, COORDINATE_INDEX_NAME, index);
+    store_note(txn, STORE_TOPIC_COORDINATE, SLICE_EMPTY);
 }
 
 bool coordinates_valid(struct slice batch)
@@ -77,7 +63,7 @@ bool coordinates_valid(struct slice batch)
     return reader_done(&reader);
 }
 
-int coordinates_apply(struct store_txn *txn, uint64_t index, struct slice batch)
+void coordinates_apply(struct store_txn *txn, uint64_t index, struct slice batch)
 {
     struct reader reader = reader_from(batch);
     bool changed = false;
@@ -90,37 +76,25 @@ int coordinates_apply(struct store_txn *txn, uint64_t index, struct slice batch)
         const bool decoded = coordinate_decode(record, &coordinate);
 
         assert(decoded); /* Guaranteed by coordinates_valid. */
-        int rc = catalog_node_get(txn, coordinate.node, &node);
-        if (rc == STORE_ENOTFOUND) {
-            continue; /* The node has been removed or was never registered. */
+        if (catalog_key_begin(&key, coordinate.node) &&
+            catalog_node_find(txn, coordinate.node, &node)) {
+            store_put(txn, STORE_COORDINATE, catalog_key_slice(&key), record);
+            changed = true;
         }
-        if (rc == 0) {
-            const bool valid = catalog_key_begin(&key, coordinate.node);
-            assert(valid); /* The lookup above succeeded with this name. */
-            rc = store_put(txn, STORE_COORDINATE, catalog_key_slice(&key), record);
-        }
-        if (rc != 0) {
-            return rc;
-        }
-        changed = true;
     }
-    return changed ? coordinates_changed(txn, index) : 0;
+    if (changed) {
+        coordinates_changed(txn, index);
+    }
 }
 
-int coordinate_remove(struct store_txn *txn, uint64_t index, struct slice node)
+void coordinate_remove(struct store_txn *txn, uint64_t index, struct slice node)
 {
     struct catalog_key key;
 
     if (!catalog_key_begin(&key, node)) {
-        return 0;
+        return;
     }
-    const int rc = store_delete(txn, STORE_COORDINATE, catalog_key_slice(&key));
-
-    if (rc == STORE_ENOTFOUND) {
-        return 0;
+    if (store_delete(txn, STORE_COORDINATE, catalog_key_slice(&key))) {
+        coordinates_changed(txn, index);
     }
-    if (rc != 0) {
-        return rc;
-    }
-    return coordinates_changed(txn, index);
 }

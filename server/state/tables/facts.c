@@ -54,25 +54,22 @@ static void put_result(struct facts *facts, struct slice result)
     }
 }
 
-/* Records a lookup whose store operation has returned `rc`. Returns true if it found its record. */
-static bool put_lookup(struct facts *facts, enum fact_kind kind, struct slice name, int rc)
+/* Records a lookup, and whether it found its record. Returns `found`. */
+static bool put_lookup(struct facts *facts, enum fact_kind kind, struct slice name, bool found)
 {
-    if (facts->error == STORE_OK && rc != STORE_ENOTFOUND) {
-        facts->error = rc;
-    }
     if (facts->recording) {
         buffer_put_u8(&facts->lookups, (uint8_t)kind);
         buffer_put_string(&facts->lookups, name);
-        buffer_put_u8(&facts->results, rc == STORE_OK);
+        buffer_put_u8(&facts->results, found ? 1 : 0);
     }
-    return rc == STORE_OK;
+    return found;
 }
 
 static void put_node(struct facts *facts, struct slice node)
 {
     if (!slice_equal(node, facts->node)) {
         facts->node = node;
-        (void)put_lookup(facts, FACT_ON_NODE, node, STORE_OK);
+        put_lookup(facts, FACT_ON_NODE, node, true);
     }
 }
 
@@ -84,7 +81,7 @@ bool facts_node_name(struct facts *facts, struct slice node, struct slice *name)
 
     put_node(facts, node);
     if (!put_lookup(facts, FACT_NODE_NAME, SLICE_EMPTY,
-                    catalog_node_get(facts->txn, node, &stored))) {
+                    catalog_node_find(facts->txn, node, &stored))) {
         return false;
     }
     *name = stored.name;
@@ -97,7 +94,7 @@ bool facts_node_with_id(struct facts *facts, struct slice id, struct slice *name
     struct catalog_node stored;
 
     if (!put_lookup(facts, FACT_NODE_WITH_ID, id,
-                    catalog_node_get_by_id(facts->txn, id, &stored))) {
+                    catalog_node_find_by_id(facts->txn, id, &stored))) {
         return false;
     }
     *name = stored.name;
@@ -111,7 +108,7 @@ bool facts_service_name(struct facts *facts, struct slice node, struct slice id,
 
     put_node(facts, node);
     if (!put_lookup(facts, FACT_SERVICE_NAME, id,
-                    catalog_service_get(facts->txn, node, id, &stored))) {
+                    catalog_service_find(facts->txn, node, id, &stored))) {
         return false;
     }
     *name = stored.name;
@@ -125,21 +122,18 @@ size_t facts_service_spellings(struct facts *facts, struct slice name,
     struct catalog_scan scan;
     struct catalog_service instance;
     size_t count = 0;
-    int rc = catalog_instances_begin(&scan, facts->txn, name);
 
-    if (rc == STORE_OK) {
-        for (size_t i = 0; i < FACTS_SPELLINGS_MAX &&
-                           (rc = catalog_instances_next(&scan, &instance, NULL)) == STORE_OK;
-             i++) {
-            if (!slice_equal(instance.name, name)) {
-                others[count++] = instance.name;
-                put_result(facts, instance.name);
-            }
+    catalog_instances_begin(&scan, facts->txn, name);
+    for (size_t i = 0; i < FACTS_SPELLINGS_MAX && catalog_instances_next(&scan, &instance, NULL);
+         i++) {
+        if (!slice_equal(instance.name, name)) {
+            others[count++] = instance.name;
+            put_result(facts, instance.name);
         }
-        catalog_scan_end(&scan);
     }
+    catalog_scan_end(&scan);
     put_result(facts, SLICE_EMPTY); /* Ends the list. */
-    (void)put_lookup(facts, FACT_SERVICE_SPELLINGS, name, store_ignore_missing(rc));
+    put_lookup(facts, FACT_SERVICE_SPELLINGS, name, true);
     return count;
 }
 
@@ -147,22 +141,21 @@ bool facts_check_service(struct facts *facts, struct slice node, struct slice id
                          struct slice *name)
 {
     struct catalog_check check;
-    struct catalog_service service = {.name = SLICE_EMPTY};
-    int rc = catalog_check_get(facts->txn, node, id, &check);
+    struct catalog_service service;
 
-    /* The check's own copy of the name is outdated if its service has been renamed. */
-    if (rc == STORE_OK && check.service_id.size > 0) {
-        rc = catalog_service_get(facts->txn, node, check.service_id, &service);
-        if (rc == STORE_ENOTFOUND) {
-            service.name = check.service_name;
-            rc = STORE_OK;
-        }
-    }
     put_node(facts, node);
-    if (!put_lookup(facts, FACT_CHECK_SERVICE, id, rc)) {
+    if (!put_lookup(facts, FACT_CHECK_SERVICE, id,
+                    catalog_check_find(facts->txn, node, id, &check))) {
         return false;
     }
-    *name = service.name;
+    if (check.service_id.size == 0) {
+        *name = SLICE_EMPTY;
+    } else if (catalog_service_find(facts->txn, node, check.service_id, &service)) {
+        /* The check's own copy of the name is outdated if its service has been renamed. */
+        *name = service.name;
+    } else {
+        *name = check.service_name;
+    }
     put_result(facts, *name);
     return true;
 }
@@ -170,7 +163,7 @@ bool facts_check_service(struct facts *facts, struct slice node, struct slice id
 bool facts_check(struct facts *facts, struct slice node, struct slice id, struct catalog_check *out)
 {
     put_node(facts, node);
-    if (!put_lookup(facts, FACT_CHECK, id, catalog_check_get(facts->txn, node, id, out))) {
+    if (!put_lookup(facts, FACT_CHECK, id, catalog_check_find(facts->txn, node, id, out))) {
         return false;
     }
     if (facts->recording) {
@@ -182,7 +175,7 @@ bool facts_check(struct facts *facts, struct slice node, struct slice id, struct
 bool facts_query(struct facts *facts, const struct uuid *id, struct query *out)
 {
     if (!put_lookup(facts, FACT_QUERY, slice_from((const char *)id->bytes, UUID_BYTES),
-                    query_get(facts->txn, id, out))) {
+                    query_find(facts->txn, id, out))) {
         return false;
     }
     put_result(facts, out->name);
@@ -193,23 +186,22 @@ bool facts_query(struct facts *facts, const struct uuid *id, struct query *out)
 
 /* --- encoding and verifying --- */
 
-/* Leaves the digest of all results in facts->results. Returns 0 or a store error. */
-static int facts_finish(struct facts *facts)
+/* Ends the recording, and returns the digest of all results. It borrows from `facts`. */
+static struct slice facts_finish(struct facts *facts)
 {
     results_fold(facts);
-    return facts->lookups.failed || facts->results.failed ? STORE_ENOMEM : facts->error;
+    store_require_memory(facts->txn, !facts->lookups.failed);
+    return store_bytes(facts->txn, &facts->results);
 }
 
-int facts_encode(struct facts *facts, struct buffer *out)
+void facts_encode(struct facts *facts, struct buffer *out)
 {
-    if (facts->lookups.size == 0 && !facts->lookups.failed) {
-        return facts->error;
+    if (store_bytes(facts->txn, &facts->lookups).size == 0) {
+        return;
     }
-    const int rc = facts_finish(facts);
-
-    buffer_append_slice(out, buffer_slice(&facts->results));
+    buffer_append_slice(out, facts_finish(facts));
     buffer_append_slice(out, buffer_slice(&facts->lookups));
-    return out->failed ? STORE_ENOMEM : rc;
+    store_require_memory(facts->txn, !out->failed);
 }
 
 bool facts_valid(struct slice encoded)
@@ -241,31 +233,31 @@ static void lookup_repeat(struct facts *facts, enum fact_kind kind, struct slice
         put_node(facts, name);
         break;
     case FACT_NODE_NAME:
-        (void)facts_node_name(facts, facts->node, results);
+        facts_node_name(facts, facts->node, results);
         break;
     case FACT_NODE_WITH_ID:
-        (void)facts_node_with_id(facts, name, results);
+        facts_node_with_id(facts, name, results);
         break;
     case FACT_SERVICE_NAME:
-        (void)facts_service_name(facts, facts->node, name, results);
+        facts_service_name(facts, facts->node, name, results);
         break;
     case FACT_SERVICE_SPELLINGS:
-        (void)facts_service_spellings(facts, name, results);
+        facts_service_spellings(facts, name, results);
         break;
     case FACT_CHECK_SERVICE:
-        (void)facts_check_service(facts, facts->node, name, results);
+        facts_check_service(facts, facts->node, name, results);
         break;
     case FACT_CHECK:
-        (void)facts_check(facts, facts->node, name, &check);
+        facts_check(facts, facts->node, name, &check);
         break;
     case FACT_QUERY:
         memcpy(id.bytes, name.data, UUID_BYTES);
-        (void)facts_query(facts, &id, &query);
+        facts_query(facts, &id, &query);
         break;
     }
 }
 
-int facts_verify(struct store_txn *txn, struct slice encoded, bool *hold)
+bool facts_hold(struct store_txn *txn, struct slice encoded)
 {
     struct facts facts = {.txn = txn, .recording = true};
     struct reader it = reader_from(encoded);
@@ -276,9 +268,8 @@ int facts_verify(struct store_txn *txn, struct slice encoded, bool *hold)
 
         lookup_repeat(&facts, kind, reader_string(&it));
     }
-    const int rc = facts_finish(&facts);
+    const bool hold = slice_equal(digest, facts_finish(&facts));
 
-    *hold = slice_equal(digest, buffer_slice(&facts.results));
     facts_deinit(&facts);
-    return rc;
+    return hold;
 }

@@ -23,7 +23,6 @@ enum { FACTS_SPELLINGS_MAX = 16 };
 struct facts {
     struct store_txn *txn;
     bool recording;
-    int error; /* The first store error. A lookup that fails reports its record as missing. */
     /* The remaining members are private. */
     struct slice node; /* The node of the previous lookup. */
     struct buffer lookups, results;
@@ -55,12 +54,12 @@ bool facts_check(struct facts *facts, struct slice node, struct slice id,
 bool facts_query(struct facts *facts, const struct uuid *id, struct query *out);
 
 /* Ends the recording and appends the encoded facts to `out`. Appends nothing if no lookup was
- * recorded. Returns 0 or the first store error. */
-int facts_encode(struct facts *facts, struct buffer *out);
+ * recorded. */
+void facts_encode(struct facts *facts, struct buffer *out);
 /* Returns true if the untrusted `encoded` is well-formed output of facts_encode, and not empty. */
 bool facts_valid(struct slice encoded);
-/* Sets `*hold` to whether the lookups in `encoded` have the same results in `txn`. facts_valid must
- * have accepted `encoded`. Returns 0 or a store error. */
-int facts_verify(struct store_txn *txn, struct slice encoded, bool *hold);
+/* Returns true if the lookups in `encoded` have the same results in `txn`. facts_valid must have
+ * accepted `encoded`. */
+bool facts_hold(struct store_txn *txn, struct slice encoded);
 
 #endif

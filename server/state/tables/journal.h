@@ -250,15 +250,14 @@ enum journal_rank {
     JOURNAL_RANKS
 };
 
-/* Returns 0 if the keys below `prefix` are a Patroni cluster's, and otherwise STORE_ENOTFOUND or a
- * store error. Other programs also have keys called "leader" or "config", but lack the others. */
-int journal_find_cluster(struct store_txn *txn, struct slice prefix);
-/* Ranks an entry by the clusters that exist in `txn`. Returns 0 or a store error. */
-int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
-                    enum journal_rank *out);
-/* Gets the Unix time in milliseconds up to which entries of this rank may have been dropped while
- * those of a higher rank were kept, or 0. Returns 0 or a store error. */
-int journal_thinned_ms(struct store_txn *txn, enum journal_rank rank, uint64_t *out);
+/* Returns true if the keys below `prefix` are a Patroni cluster's. Other programs also have keys
+ * called "leader" or "config", but lack the others. */
+bool journal_cluster_exists(struct store_txn *txn, struct slice prefix);
+/* Ranks an entry by the clusters that exist in `txn`. */
+enum journal_rank journal_rank_of(struct store_txn *txn, const struct journal_entry *entry);
+/* Returns the Unix time in milliseconds up to which entries of this rank may have been dropped
+ * while those of a higher rank were kept, or 0. */
+uint64_t journal_thinned_ms(struct store_txn *txn, enum journal_rank rank);
 
 /* --- reading --- */
 
@@ -280,20 +279,22 @@ struct slice journal_key_behind(uint64_t after, uint64_t from_ms, uint64_t *byte
 
 /* An iterator over journal entries, oldest first. */
 struct journal_scan {
-    struct store_scan scan; /* Pass this to store_scan_end. */
+    struct store_scan scan;
     uint64_t from_ms;
     uint64_t to_ms; /* The caller may lower this to skip the entries with a later time. */
     bool all_kinds; /* The state machine sets this to get the unknown kinds too. */
 };
-/* Begins a scan of the entries with an ID above `after` and a time of `from_ms` or later. On
- * success, the caller must call store_scan_end on scan->scan. Returns 0 or a store error. */
-int journal_scan_begin(struct journal_scan *scan, struct store_txn *txn, uint64_t after,
-                       uint64_t from_ms);
-/* Reads the next entry, which borrows from the transaction. Returns STORE_ENOTFOUND at the end. */
-int journal_scan_next(struct journal_scan *scan, struct journal_entry *out);
-/* Looks up an entry by ID. `out` borrows from `txn`. Returns STORE_ENOTFOUND if there is none,
- * or if its kind is unknown. */
-int journal_get(struct store_txn *txn, uint64_t id, struct journal_entry *out);
+/* Begins a scan of the entries with an ID above `after` and a time of `from_ms` or later. The
+ * caller must call journal_scan_end. */
+void journal_scan_begin(struct journal_scan *scan, struct store_txn *txn, uint64_t after,
+                        uint64_t from_ms);
+/* Reads the next entry, which borrows from the transaction. Returns false at the end. */
+bool journal_scan_next(struct journal_scan *scan, struct journal_entry *out);
+/* Ends a scan and frees its resources. */
+void journal_scan_end(struct journal_scan *scan);
+/* Looks up an entry by ID. `out` borrows from `txn`. Returns false if there is none, or if its kind
+ * is unknown. */
+bool journal_find(struct store_txn *txn, uint64_t id, struct journal_entry *out);
 
 /* Clears the fields of `entry` that the caller may not read. Returns false if the caller may not
  * see the entry at all. */
@@ -315,7 +316,6 @@ struct journal_recorder {
     struct uuid ending; /* The session that is being invalidated. */
     struct slice check; /* The check that invalidates that session, if any. */
     bool paused;        /* That session has expired while its Patroni cluster was paused. */
-    int error;          /* A store error from a lookup, or 0. */
 };
 
 /* Starts collecting journal entries for the changes made in `txn`, until journal_recorder_end. To
@@ -324,10 +324,10 @@ struct journal_recorder {
 void journal_recorder_begin(struct journal_recorder *recorder, struct store_txn *txn);
 /* Stores the collected entries, removes the hook and frees the recorder's memory. Pass false for
  * `happened` if the command had no effect. Only the entries about refused lock attempts are then
- * stored. Returns 0 or a store error. */
-int journal_recorder_end(struct journal_recorder *recorder, struct store_txn *txn, bool happened);
+ * stored. Call it even if the transaction has failed. */
+void journal_recorder_end(struct journal_recorder *recorder, struct store_txn *txn, bool happened);
 /* Adds a journal entry for a change of a check's status. Does nothing unless journal_recorder_begin
- * has been called for the transaction. Errors are reported by journal_recorder_end. */
+ * has been called for the transaction. */
 void journal_see_check(struct store_txn *txn, const struct catalog_check *check);
 /* Like journal_see_check, but records that a service instance was added, changed or removed. */
 void journal_see_service(struct store_txn *txn, enum journal_kind kind,
@@ -337,15 +337,14 @@ void journal_see_service(struct store_txn *txn, enum journal_kind kind,
  * details that were attached to the current command, such as the sender. */
 void journal_see(struct store_txn *txn, struct journal_entry *entry);
 
-/* Stores an entry under the next ID, and drops entries that exceed the age or size limit. Returns 0
- * or a store error. */
-int journal_append(struct store_txn *txn, const struct journal_entry *entry);
+/* Stores an entry under the next ID, and drops entries that exceed the age or size limit. */
+void journal_append(struct store_txn *txn, const struct journal_entry *entry);
 /* Returns true if a STORE_JOURNAL record from a backup is well-formed. */
 bool journal_record_valid(struct slice key, struct slice value);
 /* Returns the feature level that a valid STORE_JOURNAL record needs. */
 enum feature_level journal_record_level(struct slice value);
 /* Adds a record from a backup unless its ID is already in use, so that a restore keeps the existing
- * journal. `index` is the Raft index of the restore. Returns 0 or a store error. */
-int journal_merge(struct store_txn *txn, uint64_t index, struct slice key, struct slice value);
+ * journal. `index` is the Raft index of the restore. */
+void journal_merge(struct store_txn *txn, uint64_t index, struct slice key, struct slice value);
 
 #endif

@@ -5,66 +5,48 @@
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/tables/journal.h"
 
-int journal_find_cluster(struct store_txn *txn, struct slice prefix)
+bool journal_cluster_exists(struct store_txn *txn, struct slice prefix)
 {
     struct patroni_key bytes;
     struct kv_entry entry;
-    struct kv_scan scan;
     const struct slice members = patroni_key(&bytes, prefix, PATRONI_MEMBERS, SLICE_EMPTY);
-    int rc = patroni_get(txn, prefix, PATRONI_INITIALIZE, SLICE_EMPTY, &entry);
 
-    if (rc != STORE_ENOTFOUND || members.size == 0) {
-        return rc;
-    }
-    rc = kv_scan_begin(&scan, txn, members);
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    rc = kv_scan_next(&scan, &entry);
-    kv_scan_end(&scan);
-    return rc;
+    return patroni_find(txn, prefix, PATRONI_INITIALIZE, SLICE_EMPTY, &entry) ||
+           (members.size > 0 && store_has_prefix(txn, STORE_KV, members));
 }
 
-/* Returns 0 if the entry's node has a tied instance of the entry's service, and otherwise
- * STORE_ENOTFOUND or an error. */
-static int find_tie(struct store_txn *txn, const struct journal_entry *entry)
+/* Returns true if the entry's node has a tied instance of the entry's service. A node with very
+ * many ties is assumed to have one, which bounds the work. */
+static bool service_is_tied(struct store_txn *txn, const struct journal_entry *entry)
 {
-    enum { TIES_MAX = 64 }; /* It bounds the work for a node that has very many. */
+    enum { TIES_MAX = 64 };
     const struct slice service = entry->text[JOURNAL_SERVICE];
     struct primary_scan scan;
     struct primary_tie tie;
+    bool tied = false;
 
     if (service.size == 0) {
-        return STORE_ENOTFOUND;
+        return false;
     }
-    int rc = primary_scan_node(&scan, txn, entry->text[JOURNAL_NODE]);
-
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    for (int i = 0; i < TIES_MAX && (rc = primary_scan_next(&scan, &tie)) == STORE_OK; i++) {
-        if (slice_equal_nocase(tie.service, service)) {
-            break;
-        }
+    primary_scan_node(&scan, txn, entry->text[JOURNAL_NODE]);
+    for (int count = 1; !tied && primary_scan_next(&scan, &tie); count++) {
+        tied = slice_equal_nocase(tie.service, service) || count == TIES_MAX;
     }
     primary_scan_end(&scan);
-    return rc;
+    return tied;
 }
 
-int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
-                    enum journal_rank *out)
+enum journal_rank journal_rank_of(struct store_txn *txn, const struct journal_entry *entry)
 {
-    enum journal_rank rank = JOURNAL_RANK_ROUTINE;
     struct slice prefix;
-    int rc = STORE_OK;
 
     switch (entry->kind) {
     case JOURNAL_LOCK_ACQUIRED:
     case JOURNAL_LOCK_RELEASED:
     case JOURNAL_LOCK_LOST:
-        if (patroni_leader_key(entry->text[JOURNAL_KEY], &prefix)) {
-            rank = JOURNAL_RANK_INCIDENT;
-            rc = journal_find_cluster(txn, prefix);
+        if (patroni_leader_key(entry->text[JOURNAL_KEY], &prefix) &&
+            journal_cluster_exists(txn, prefix)) {
+            return JOURNAL_RANK_INCIDENT;
         }
         break;
     case JOURNAL_LEADER_ELECTED:
@@ -79,13 +61,13 @@ int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
     case JOURNAL_PROBLEM_BEGAN:
     case JOURNAL_PROBLEM_ENDED:
     case JOURNAL_CLUSTER_DEMOTED:
-        rank = JOURNAL_RANK_INCIDENT;
-        break;
+        return JOURNAL_RANK_INCIDENT;
     case JOURNAL_CHECK_CHANGED:
     case JOURNAL_SERVICE_REGISTERED:
     case JOURNAL_SERVICE_REMOVED:
-        rank = JOURNAL_RANK_CLUE;
-        rc = find_tie(txn, entry);
+        if (service_is_tied(txn, entry)) {
+            return JOURNAL_RANK_CLUE;
+        }
         break;
     case JOURNAL_MEMBER_ALIVE:
     case JOURNAL_MEMBER_FAILED:
@@ -101,8 +83,7 @@ int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
     case JOURNAL_PRIMARY_REMOVED:
     case JOURNAL_READER_OMITTED:
     case JOURNAL_READER_ADMITTED:
-        rank = JOURNAL_RANK_CLUE;
-        break;
+        return JOURNAL_RANK_CLUE;
     case JOURNAL_ORIGIN:
     case JOURNAL_SESSION_CREATED:
     case JOURNAL_SESSION_ENDED:
@@ -114,6 +95,5 @@ int journal_rank_of(struct store_txn *txn, const struct journal_entry *entry,
     case JOURNAL_KINDS: /* The kinds of later releases have this rank too. */
         break;
     }
-    *out = rc == STORE_OK ? rank : JOURNAL_RANK_ROUTINE;
-    return store_ignore_missing(rc);
+    return JOURNAL_RANK_ROUTINE;
 }

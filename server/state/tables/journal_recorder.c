@@ -24,25 +24,13 @@ static struct journal_recorder *recorder_of(const struct store_txn *txn)
     return (struct journal_recorder *)(void *)txn->journal_hook;
 }
 
-/* Returns true if `rc`, the result of a store lookup, means success. Any error other than
- * STORE_ENOTFOUND is saved and later fails the command. Ignoring the error would make this server's
- * journal differ from the journals of the other servers. */
-static bool recorder_found(struct store_txn *txn, int rc)
-{
-    if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
-        recorder_of(txn)->error = rc;
-    }
-    return rc == STORE_OK;
-}
-
 static void recorder_add(struct store_txn *txn, struct journal_entry *entry)
 {
     struct journal_recorder *recorder = recorder_of(txn);
     const struct journal_entry *origin = &recorder->origin;
-    struct buffer record = {0};
     struct acl_record token;
 
-    if (recorder->count++ >= JOURNAL_COMMAND_ENTRIES_MAX) {
+    if (!store_ok(txn) || recorder->count++ >= JOURNAL_COMMAND_ENTRIES_MAX) {
         return;
     }
     entry->time_ms = origin->time_ms;
@@ -51,13 +39,14 @@ static void recorder_add(struct store_txn *txn, struct journal_entry *entry)
     }
     entry->later_fields = origin->later_fields;
     if (origin->text[JOURNAL_ACCESSOR].size > 0 &&
-        recorder_found(txn, acl_get(txn, ACL_TOKEN, origin->text[JOURNAL_ACCESSOR], &token))) {
+        acl_find_by_id(txn, ACL_TOKEN, origin->text[JOURNAL_ACCESSOR], &token)) {
         entry->text[JOURNAL_TOKEN] = token.description;
     }
-    journal_encode_effect(&record, entry, origin);
-    buffer_put_string(&recorder->entries, buffer_slice(&record));
-    recorder->entries.failed |= record.failed;
-    buffer_deinit(&record);
+    const size_t start = buffer_string_begin(&recorder->entries);
+
+    journal_encode_effect(&recorder->entries, entry, origin);
+    buffer_string_end(&recorder->entries, start);
+    store_require_memory(txn, !recorder->entries.failed);
 }
 
 static void describe_check(struct journal_entry *entry, const struct catalog_check *check)
@@ -72,10 +61,8 @@ static void describe_check(struct journal_entry *entry, const struct catalog_che
  * nothing when it is stopped during a pause, so such an expiry need not be a failure. */
 static bool expires_in_pause(struct store_txn *txn, const struct uuid *session)
 {
-    bool paused;
-
     return recorder_of(txn)->origin.cause == JOURNAL_TTL_EXPIRED &&
-           recorder_found(txn, patroni_session_is_paused(txn, session, &paused)) && paused;
+           patroni_session_is_paused(txn, session);
 }
 
 /* Fills in the reason why the session is ending. */
@@ -91,8 +78,7 @@ static void describe_end(struct store_txn *txn, struct journal_entry *entry)
         if (entry->cause == JOURNAL_EARLY_FAILOVER) {
             entry->text[JOURNAL_DETAIL] = recorder->origin.text[JOURNAL_DETAIL];
         }
-    } else if (recorder_found(txn, catalog_check_get(txn, entry->text[JOURNAL_NODE],
-                                                     recorder->check, &check))) {
+    } else if (catalog_check_find(txn, entry->text[JOURNAL_NODE], recorder->check, &check)) {
         entry->cause = recorder->origin.kind == JOURNAL_MEMBER_FAILED ? JOURNAL_NODE_FAILED
                                                                       : JOURNAL_CHECK_CRITICAL;
         describe_check(entry, &check);
@@ -112,7 +98,7 @@ static bool sent_by_node(struct store_txn *txn, struct slice name)
     if (sender[JOURNAL_AGENT].size > 0) {
         return slice_equal_nocase(sender[JOURNAL_AGENT], journal_cut(name));
     }
-    return recorder_found(txn, catalog_node_get(txn, name, &node)) &&
+    return catalog_node_find(txn, name, &node) &&
            slice_equal(node.address, sender[JOURNAL_ADDRESS]);
 }
 
@@ -126,10 +112,10 @@ static bool switchover_is_requested(struct store_txn *txn, struct slice key)
 
     buffer_append(&beside, key.data, slash == NULL ? 0 : (size_t)(slash + 1 - key.data));
     buffer_append_text(&beside, "failover");
-    const int rc = beside.failed ? STORE_ENOMEM : kv_get(txn, buffer_slice(&beside), &request);
+    const bool found = kv_find(txn, store_bytes(txn, &beside), &request);
 
     buffer_deinit(&beside);
-    return recorder_found(txn, rc) && request.value.size > strlen("{}");
+    return found && request.value.size > strlen("{}");
 }
 
 /* Determines why a key that a session on `node` had locked was deleted. Patroni gives up its
@@ -139,7 +125,6 @@ static bool switchover_is_requested(struct store_txn *txn, struct slice key)
 static enum journal_cause deletion_cause(struct store_txn *txn, struct slice key, struct slice node)
 {
     const struct journal_recorder *recorder = recorder_of(txn);
-    enum feature_level level;
 
     if (!recorder->compared) {
         return JOURNAL_DELETED;
@@ -147,8 +132,8 @@ static enum journal_cause deletion_cause(struct store_txn *txn, struct slice key
     if (sent_by_node(txn, node)) {
         return switchover_is_requested(txn, key) ? JOURNAL_SWITCHOVER : JOURNAL_STEPPED_DOWN;
     }
-    if (recorder_found(txn, feature_level_get(txn, &level)) && level >= FEATURE_LEVEL_0_9 &&
-        recorder->origin.cause != JOURNAL_NOT_DUE && switchover_is_requested(txn, key)) {
+    if (feature_level_get(txn) >= FEATURE_LEVEL_0_9 && recorder->origin.cause != JOURNAL_NOT_DUE &&
+        switchover_is_requested(txn, key)) {
         return JOURNAL_SWITCHOVER;
     }
     return JOURNAL_DELETED;
@@ -161,26 +146,21 @@ static bool refusal_repeats(struct store_txn *txn, const struct journal_entry *r
     const uint64_t now_ms = recorder_of(txn)->origin.time_ms;
     struct journal_scan scan;
     struct journal_entry entry;
-    enum feature_level level;
     bool repeats = false;
 
-    if (!recorder_found(txn, feature_level_get(txn, &level)) ||
-        !recorder_found(txn, journal_scan_begin(&scan, txn, 0, now_ms - REPEAT_MS))) {
-        return false;
-    }
+    journal_scan_begin(&scan, txn, 0, now_ms - REPEAT_MS);
     scan.all_kinds = true;
     /* Entries from the future would otherwise count as recent, and could fill the search. */
-    if (level >= FEATURE_LEVEL_1_0) {
+    if (feature_level_get(txn) >= FEATURE_LEVEL_1_0) {
         scan.to_ms = now_ms + REPEAT_MS;
     }
-    for (int i = 0; i < REPEAT_ENTRIES && recorder_found(txn, journal_scan_next(&scan, &entry));
-         i++) {
+    for (int i = 0; i < REPEAT_ENTRIES && journal_scan_next(&scan, &entry); i++) {
         if (slice_equal(entry.text[JOURNAL_SESSION], refusal->text[JOURNAL_SESSION]) &&
             slice_equal(entry.text[JOURNAL_KEY], journal_cut(refusal->text[JOURNAL_KEY]))) {
             repeats = entry.cause == refusal->cause;
         }
     }
-    store_scan_end(&scan.scan);
+    journal_scan_end(&scan);
     return repeats;
 }
 
@@ -191,8 +171,8 @@ static void recorder_on_event(struct store_txn *txn, enum journal_hook_event eve
     char id_text[UUID_TEXT_BYTES + 1];
     struct session session;
 
-    if (recorder->count >= JOURNAL_COMMAND_ENTRIES_MAX ||
-        !recorder_found(txn, session_get(txn, id, &session))) {
+    /* Events also arrive after the transaction has failed. No session is found then. */
+    if (recorder->count >= JOURNAL_COMMAND_ENTRIES_MAX || !session_find(txn, id, &session)) {
         return;
     }
     uuid_format(id, id_text);
@@ -274,11 +254,11 @@ void journal_see_service(struct store_txn *txn, enum journal_kind kind,
         buffer_append_text(&tags, tags.size > 0 ? ", " : "");
         buffer_append_slice(&tags, tag);
     }
-    recorder_add(txn, &(struct journal_entry){.kind = kind,
-                                              .text = {[JOURNAL_NODE] = service->node,
-                                                       [JOURNAL_SERVICE] = service->name,
-                                                       [JOURNAL_DETAIL] = buffer_slice(&tags)}});
-    recorder_of(txn)->entries.failed |= tags.failed;
+    recorder_add(txn,
+                 &(struct journal_entry){.kind = kind,
+                                         .text = {[JOURNAL_NODE] = service->node,
+                                                  [JOURNAL_SERVICE] = service->name,
+                                                  [JOURNAL_DETAIL] = store_bytes(txn, &tags)}});
     buffer_deinit(&tags);
 }
 
@@ -294,22 +274,20 @@ void journal_recorder_begin(struct journal_recorder *recorder, struct store_txn 
     }
 }
 
-int journal_recorder_end(struct journal_recorder *recorder, struct store_txn *txn, bool happened)
+void journal_recorder_end(struct journal_recorder *recorder, struct store_txn *txn, bool happened)
 {
     struct reader it = reader_from(buffer_slice(&recorder->entries));
     struct journal_entry entry;
-    int rc = recorder->entries.failed ? STORE_ENOMEM : recorder->error;
 
     txn->journal_hook = NULL;
-    while (rc == STORE_OK && !reader_done(&it)) {
+    while (store_ok(txn) && !reader_done(&it)) {
         const bool decoded = journal_decode(reader_string(&it), &entry);
 
         assert(decoded); /* recorder_add encoded these bytes. */
         entry.index = recorder->origin.index;
         if (happened || entry.kind == JOURNAL_LOCK_REFUSED) {
-            rc = journal_append(txn, &entry);
+            journal_append(txn, &entry);
         }
     }
     buffer_deinit(&recorder->entries);
-    return rc;
 }

@@ -80,22 +80,19 @@ static bool id_parse(struct slice accessor, struct uuid *id)
 }
 
 /* Finds the key that an accessor ID refers to, unless it is revoked. `*key` borrows from `txn`. */
-static int key_find(struct store_txn *txn, struct uuid id, struct slice *key)
+static bool key_find(struct store_txn *txn, struct uuid id, struct slice *key)
 {
     char text[UUID_TEXT_BYTES + 1];
     struct acl_record record;
 
     memset(id.bytes + ID_NONCE_AT, 0, UUID_BYTES - ID_NONCE_AT);
     uuid_format(&id, text);
-    const int rc = acl_get(txn, ACL_TOKEN, slice_from_text(text), &record);
-
-    if (rc == STORE_OK && record.expires_ms == ACL_REVOKED_MS) {
-        return STORE_ENOTFOUND;
+    if (!acl_find_by_id(txn, ACL_TOKEN, slice_from_text(text), &record) ||
+        record.expires_ms == ACL_REVOKED_MS) {
+        return false;
     }
-    if (rc == STORE_OK) {
-        *key = record.name;
-    }
-    return rc;
+    *key = record.name;
+    return true;
 }
 
 bool site_token_key_id(struct slice key, char out[UUID_TEXT_BYTES + 1])
@@ -112,14 +109,18 @@ bool site_token_id_is_reserved(struct slice accessor)
 
 bool site_token_id_is_issued(struct store_txn *txn, struct slice accessor)
 {
-    char expected[UUID_TEXT_BYTES + 1];
+    char expected[UUID_TEXT_BYTES + 1], key_id[UUID_TEXT_BYTES + 1];
     struct slice key;
     struct uuid id;
 
-    return id_parse(accessor, &id) && key_find(txn, id, &key) == STORE_OK &&
-           id_make(key, id.bytes + ID_NONCE_AT, expected) &&
+    if (!id_parse(accessor, &id) || !key_find(txn, id, &key)) {
+        return false;
+    }
+    const bool made = id_make(key, id.bytes + ID_NONCE_AT, expected) && id_make(key, NULL, key_id);
+
+    return store_require_memory(txn, made) &&
            slice_equal_nocase(accessor, slice_from_text(expected)) &&
-           id_make(key, NULL, expected) && !slice_equal_nocase(accessor, slice_from_text(expected));
+           !slice_equal_nocase(accessor, slice_from_text(key_id));
 }
 
 /* --- revocation --- */
@@ -156,28 +157,33 @@ static bool session_may_use(const struct session *session, struct slice accessor
     return site_token_id_covers(accessor, session->accessor);
 }
 
-int site_token_put_dependents(struct buffer *out, struct store_txn *txn, struct slice accessor,
-                              bool members)
+void site_token_put_dependents(struct buffer *out, struct store_txn *txn, struct slice accessor,
+                               bool members)
 {
-    struct store_scan scan = {0};
+    struct store_scan scan;
     struct slice key, value, prefix;
     struct session session;
     struct uuid id;
-    int rc = store_scan_begin(&scan, txn, STORE_SESSION_KEY, SLICE_EMPTY);
 
-    while (rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+    store_scan_begin(&scan, txn, STORE_SESSION_KEY, SLICE_EMPTY);
+    while (store_scan_next(&scan, &key, &value)) {
         const struct slice locked = slice_from(key.data + UUID_BYTES, key.size - UUID_BYTES);
         const bool leads = patroni_leader_key(locked, &prefix);
 
+        if (!leads && !members) {
+            continue;
+        }
         memcpy(id.bytes, key.data, UUID_BYTES);
-        if ((leads || members) && (rc = session_get(txn, &id, &session)) == STORE_OK &&
-            session_may_use(&session, accessor, leads)) {
+        if (!session_find(txn, &id, &session)) {
+            break;
+        }
+        if (session_may_use(&session, accessor, leads)) {
             buffer_append_text(out, out->size > 0 ? ", " : "");
             buffer_append_slice(out, leads ? prefix : locked);
         }
     }
     store_scan_end(&scan);
-    return out->failed ? STORE_ENOMEM : store_ignore_missing(rc);
+    store_require_memory(txn, !out->failed);
 }
 
 /* --- removed hosts --- */
@@ -207,7 +213,8 @@ bool site_token_host_is_removed(struct store_txn *txn, struct slice node, struct
 {
     char id[UUID_TEXT_BYTES + 1];
 
-    return site_token_removal_id(node, id) && acl_is_revoked(txn, slice_from_text(id)) &&
+    return store_require_memory(txn, site_token_removal_id(node, id)) &&
+           acl_is_revoked(txn, slice_from_text(id)) &&
            (!site_token_id_is_issued(txn, accessor) || acl_is_revoked(txn, accessor));
 }
 
@@ -253,8 +260,8 @@ static struct slice field_take(struct slice *rest, char separator)
     return field;
 }
 
-int site_token_verify(struct store_txn *txn, struct slice secret, struct acl_record *token,
-                      struct site_grant *grant)
+bool site_token_authenticate(struct store_txn *txn, struct slice secret, struct acl_record *token,
+                             struct site_grant *grant)
 {
     char expected[SIGNATURE_DIGITS + 1];
     struct acl_record revocation;
@@ -263,7 +270,7 @@ int site_token_verify(struct store_txn *txn, struct slice secret, struct acl_rec
 
     if (secret.size > ACL_SECRET_BYTES_MAX ||
         !slice_take_prefix(&rest, SLICE_LITERAL(SITE_PREFIX))) {
-        return STORE_ENOTFOUND;
+        return false;
     }
     const struct slice role_name = field_take(&rest, ':');
     const struct slice node = field_take(&rest, ':');
@@ -275,25 +282,17 @@ int site_token_verify(struct store_txn *txn, struct slice secret, struct acl_rec
         role++;
     }
     if (role == SITE_ROLES || rest.size != SIGNATURE_DIGITS || !id_parse(accessor, &id)) {
-        return STORE_ENOTFOUND;
+        return false;
     }
-    int rc = key_find(txn, id, &key);
+    const struct slice text = slice_from(secret.data, secret.size - rest.size);
 
-    if (rc != STORE_OK) {
-        return rc;
+    if (!key_find(txn, id, &key) || !store_require_memory(txn, signature_of(key, text, expected)) ||
+        CRYPTO_memcmp(expected, rest.data, SIGNATURE_DIGITS) != 0) {
+        return false;
     }
-    if (!signature_of(key, slice_from(secret.data, secret.size - rest.size), expected)) {
-        return STORE_ENOMEM;
-    }
-    if (CRYPTO_memcmp(expected, rest.data, SIGNATURE_DIGITS) != 0) {
-        return STORE_ENOTFOUND;
-    }
-    rc = acl_get(txn, ACL_TOKEN, accessor, &revocation);
-    if (rc == STORE_OK) {
-        return STORE_ENOTFOUND;
-    }
-    if (rc != STORE_ENOTFOUND) {
-        return rc;
+    /* A revocation that cannot be read must not make the token valid. */
+    if (acl_find_by_id(txn, ACL_TOKEN, accessor, &revocation) || !store_ok(txn)) {
+        return false;
     }
     struct slice description = slice_from(secret.data, (size_t)(accessor.data - secret.data));
 
@@ -309,7 +308,7 @@ int site_token_verify(struct store_txn *txn, struct slice secret, struct acl_rec
         (void)field_take(&grant->names, '/');
     }
     grant->key_prefix.size -= grant->names.size;
-    return STORE_OK;
+    return true;
 }
 
 /* --- permissions --- */

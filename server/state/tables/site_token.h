@@ -49,10 +49,10 @@ bool site_token_sign(struct slice key, const struct site_grant *grant,
 bool site_token_key_id(struct slice key, char out[UUID_TEXT_BYTES + 1]);
 
 /* Verifies the untrusted `secret`. On success, describes it as a local token without policies, and
- * sets `*grant`. Both borrow from `secret`. Returns STORE_ENOTFOUND if the secret is not a site
- * token, its key is not stored, its signature is wrong, or it has been revoked. */
-int site_token_verify(struct store_txn *txn, struct slice secret, struct acl_record *token,
-                      struct site_grant *grant);
+ * sets `*grant`. Both borrow from `secret`. Returns false if the secret is not a site token, its
+ * key is not stored, its signature is wrong, or it has been revoked. */
+bool site_token_authenticate(struct store_txn *txn, struct slice secret, struct acl_record *token,
+                             struct site_grant *grant);
 /* Appends the rules of a grant, encoded by permissions_put_rule. The role SITE_ROLES has none. Sets
  * out->failed if memory runs out. */
 void site_token_put_rules(struct buffer *out, const struct site_grant *grant);
@@ -70,9 +70,9 @@ bool site_token_id_is_issued(struct store_txn *txn, struct slice accessor);
 struct acl_record site_token_revocation(struct slice accessor, uint64_t now_ms);
 /* Lists the Patroni clusters whose lock holders may depend on the token or site key `accessor`.
  * Appends their key prefixes to the empty `out`, separated by commas. With `members`, also appends
- * the other keys that are locked with that token. Returns 0 or a store error. */
-int site_token_put_dependents(struct buffer *out, struct store_txn *txn, struct slice accessor,
-                              bool members);
+ * the other keys that are locked with that token. */
+void site_token_put_dependents(struct buffer *out, struct store_txn *txn, struct slice accessor,
+                               bool members);
 /* Returns true if `revoked` is the accessor ID `used`, or that of the key that has signed it. */
 bool site_token_id_covers(struct slice revoked, struct slice used);
 

@@ -122,7 +122,8 @@ static void child_apply(const struct entry *entry, struct outcome *outcome)
     outcome->status = result.status;
     outcome->ok = result.ok;
     if (outcome->rc == 0) {
-        outcome->rc = store_checksum(entry->txn, &outcome->checksum);
+        outcome->checksum = store_checksum(entry->txn);
+        outcome->rc = entry->txn->failure;
     }
     outcome->ended = true;
 }
@@ -225,8 +226,8 @@ static void replay(const char *path, struct outcome *shared, struct tally *tally
     assert(file != NULL);
     assert(rc == 0);
     while (read_entry(file, &command, &entry)) {
-        rc = store_write_begin(store, &txn);
-        assert(rc == 0);
+        store_write_begin(store, &txn);
+        assert(store_ok(&txn));
         check_entry(&entry, shared, tally);
         rc = command_apply(&txn, entry.term, entry.index, entry.bytes, NULL, &result);
         assert(rc == 0);

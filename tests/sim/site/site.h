@@ -5,6 +5,7 @@
  * simulated operating system of site_os.h. docs/internals/simulator.md describes it. Each run
  * has a real process of its own, so its state is global and is never freed. */
 
+#include "kv/store.h"
 #include "kv/util/buffer.h"
 #include "tests/sim/site/site_os.h"
 
@@ -316,6 +317,11 @@ void check_started(const struct node *node);
 /* Returns the Raft leader if it and its healthy followers form a majority of the servers. Otherwise
  * returns NULL. */
 struct node *check_leader(void);
+/* Begins a read of the server's store. Returns false, and leaves nothing to end, if the commit
+ * before the read has failed. */
+bool check_read_begin(const struct node *server, struct store_txn *txn);
+/* Ends that read, and fails the run if the transaction has had an error. */
+void check_read_end(const struct node *server, struct store_txn *txn);
 /* Returns NULL if the site has recovered: all servers and nodes are healthy, there is a primary,
  * and DNS on every node returns that primary and both replicas. Otherwise returns a static
  * description of what is missing. */
@@ -376,8 +382,6 @@ void change_saw_member_key(const struct node *member);
 void change_check(const struct node *node, enum name name, unsigned named, enum sight sight);
 
 /* --- site_fleet.c --- */
-
-struct store_txn;
 
 /* Compares the machines with the catalog and the sessions in `txn`, which reads the store of
  * `leader`. Must be called regularly, and after every commit. */

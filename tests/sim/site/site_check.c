@@ -325,12 +325,28 @@ bool check_restoring(void)
     return site.restored_at > now - CONVERGENCE;
 }
 
+bool check_read_begin(const struct node *server, struct store_txn *txn)
+{
+    store_read_begin(consensus_store(server->consensus), txn);
+    if (!store_ok(txn)) {
+        store_read_abort(txn);
+        return false;
+    }
+    return true;
+}
+
+void check_read_end(const struct node *server, struct store_txn *txn)
+{
+    if (store_read_end(txn) != STORE_OK) {
+        fail("state: the store of %s cannot be read", server->host->name);
+    }
+}
+
 static enum health read_health(struct store_txn *txn, const struct node *node, const char *id)
 {
     struct catalog_check check;
 
-    if (catalog_check_get(txn, slice_from_text(node->host->name), slice_from_text(id), &check) !=
-        0) {
+    if (!catalog_check_find(txn, slice_from_text(node->host->name), slice_from_text(id), &check)) {
         return HEALTH_UNKNOWN;
     }
     return catalog_check_is_critical(&check) ? HEALTH_CRITICAL : HEALTH_PASSING;
@@ -342,7 +358,7 @@ static bool has_member_key(struct store_txn *txn, const struct node *node)
     char key[64];
 
     (void)snprintf(key, sizeof(key), "service/" SCOPE "/members/%s", node->host->name);
-    return kv_get(txn, slice_from_text(key), &entry) == 0;
+    return kv_find(txn, slice_from_text(key), &entry);
 }
 
 void check_data_lost(void)
@@ -395,8 +411,8 @@ static void read_node(struct store_txn *txn, const struct node *node)
     }
     (void)snprintf(id, sizeof(id), "service:" SCOPE "/%s", node->host->name);
     view->health = read_health(txn, node, id);
-    view->role = catalog_service_get(txn, slice_from_text(node->host->name),
-                                     slice_from_text(strchr(id, ':') + 1), &service) != 0
+    view->role = !catalog_service_find(txn, slice_from_text(node->host->name),
+                                       slice_from_text(strchr(id, ':') + 1), &service)
                      ? ROLE_UNKNOWN
                  : strings_contain(service.tags, SLICE_LITERAL("master")) ? ROLE_PRIMARY
                                                                           : ROLE_REPLICA;
@@ -416,10 +432,8 @@ static void read_holder(struct store_txn *txn, const struct node *member)
     struct primary_scan scan;
     struct primary_tie tie;
 
-    if (primary_scan_cluster(&scan, txn, SLICE_LITERAL(LEADER_KEY)) != STORE_OK) {
-        return;
-    }
-    while (primary_scan_next(&scan, &tie) == STORE_OK) {
+    primary_scan_cluster(&scan, txn, SLICE_LITERAL(LEADER_KEY));
+    while (primary_scan_next(&scan, &tie)) {
         if (slice_equal(tie.member, slice_from_text(member->host->name)) &&
             (tie.flags & PRIMARY_OMITTED) != 0 && check_exceeds(CHECK_HOLDER, 1)) {
             fail("holder: the instance of %s on %.*s is omitted, although it holds the lock",
@@ -455,10 +469,10 @@ static const char *tie_violation(struct store_txn *txn, const struct primary_tie
     if ((tie->flags & PRIMARY_KEPT) == 0) {
         return NULL;
     }
-    if ((tie->flags & PRIMARY_OUTDATED) != 0 || session_get(txn, &tie->session, &session) != 0) {
+    if ((tie->flags & PRIMARY_OUTDATED) != 0 || !session_find(txn, &tie->session, &session)) {
         return "is kept, although it is outdated or its session has ended";
     }
-    if (catalog_check_get(txn, tie->node, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &serf) != 0 ||
+    if (!catalog_check_find(txn, tie->node, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &serf) ||
         !catalog_check_is_critical(&serf)) {
         return "is kept, although its node has not failed";
     }
@@ -471,10 +485,8 @@ static void read_ties(struct store_txn *txn, const struct node *member)
     struct primary_scan scan;
     struct primary_tie tie;
 
-    if (primary_scan_cluster(&scan, txn, SLICE_LITERAL(LEADER_KEY)) != STORE_OK) {
-        return;
-    }
-    while (primary_scan_next(&scan, &tie) == STORE_OK) {
+    primary_scan_cluster(&scan, txn, SLICE_LITERAL(LEADER_KEY));
+    while (primary_scan_next(&scan, &tie)) {
         const char *violation = tie_violation(txn, &tie, member);
 
         if (violation != NULL && check_exceeds(CHECK_TIES, 1)) {
@@ -493,11 +505,10 @@ static void read_catalog(void)
 
     /* A leader that is still replaying its log passes through old states, which nobody can read. */
     if (leader == NULL || !consensus_has_state(leader->consensus) ||
-        store_read_begin(consensus_store(leader->consensus), &txn) != STORE_OK) {
+        !check_read_begin(leader, &txn)) {
         return;
     }
-    const bool held =
-        kv_get(&txn, SLICE_LITERAL(LEADER_KEY), &key) == 0 && !uuid_is_zero(&key.session);
+    const bool held = kv_find(&txn, SLICE_LITERAL(LEADER_KEY), &key) && !uuid_is_zero(&key.session);
 
     for (const struct node *node = site.nodes; node < site.nodes + site.node_count; node++) {
         read_node(&txn, node);
@@ -510,7 +521,7 @@ static void read_catalog(void)
     if (site.fleet) {
         fleet_check(&txn, leader);
     }
-    store_read_end(&txn);
+    check_read_end(leader, &txn);
     if (found != holder) {
         trace("the lock belongs to %s", found == NULL ? "nobody" : found->host->name);
         holder = found;
@@ -892,15 +903,12 @@ static bool read_state(const struct node *server, uint64_t *index, uint64_t *che
     struct store_txn txn;
     uint64_t term;
 
-    if (!node_runs(server) || server->consensus == NULL ||
-        store_read_begin(consensus_store(server->consensus), &txn) != STORE_OK) {
+    if (!node_runs(server) || server->consensus == NULL || !check_read_begin(server, &txn)) {
         return false;
     }
-    if (store_applied_get(&txn, &term, index) != STORE_OK ||
-        store_checksum(&txn, checksum) != STORE_OK) {
-        fail("state: the store of %s cannot be read", server->host->name);
-    }
-    store_read_end(&txn);
+    store_applied_get(&txn, &term, index);
+    *checksum = store_checksum(&txn);
+    check_read_end(server, &txn);
     return true;
 }
 
@@ -913,15 +921,14 @@ static void check_progress(const struct node *server)
     } offered[HOSTS_MAX];
     const unsigned which = server->host->index;
     struct store_txn txn;
-    uint64_t term, index = 0;
+    uint64_t term, index;
 
     if (!node_runs(server) || server->consensus == NULL ||
-        !consensus_has_state(server->consensus) ||
-        store_read_begin(consensus_store(server->consensus), &txn) != STORE_OK) {
+        !consensus_has_state(server->consensus) || !check_read_begin(server, &txn)) {
         return;
     }
-    (void)store_applied_get(&txn, &term, &index); /* A failure leaves the index at 0. */
-    store_read_end(&txn);
+    store_applied_get(&txn, &term, &index);
+    check_read_end(server, &txn);
     if (offered[which].generation == server->generation && index < offered[which].index &&
         check_exceeds(CHECK_STATE, 1)) {
         fail("state: %s has gone back from index %" PRIu64 " to %" PRIu64, server->host->name,

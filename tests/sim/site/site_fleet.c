@@ -52,7 +52,7 @@ static bool is_passing(struct store_txn *txn, struct slice name)
 {
     struct catalog_check check;
 
-    return catalog_check_get(txn, name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check) != STORE_OK ||
+    return !catalog_check_find(txn, name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check) ||
            !catalog_check_is_critical(&check);
 }
 
@@ -60,7 +60,7 @@ static bool has_ended(struct store_txn *txn, const struct uuid *id)
 {
     struct session session;
 
-    return !uuid_is_zero(id) && session_get(txn, id, &session) != STORE_OK;
+    return !uuid_is_zero(id) && !session_find(txn, id, &session);
 }
 
 static void check_machine(struct store_txn *txn, const struct node *node)
@@ -69,7 +69,7 @@ static void check_machine(struct store_txn *txn, const struct node *node)
     const struct slice name = slice_from_text(node->host->name);
     struct catalog_node record;
 
-    machine->listed = catalog_node_get(txn, name, &record) == STORE_OK &&
+    machine->listed = catalog_node_find(txn, name, &record) &&
                       slice_equal(record.id, slice_from_text(machine->id));
     const bool passing = machine->listed && is_passing(txn, name);
 
@@ -138,10 +138,8 @@ static void check_services(struct store_txn *txn, const struct node *leader)
         checked_leader = leader->agent;
         unchecked_since = 0;
     }
-    if (catalog_instances_begin(&scan, txn, SLICE_LITERAL(SERVICE)) != STORE_OK) {
-        return;
-    }
-    while (catalog_instances_next(&scan, &service, &record) == STORE_OK) {
+    catalog_instances_begin(&scan, txn, SLICE_LITERAL(SERVICE));
+    while (catalog_instances_next(&scan, &service, &record)) {
         if (!is_passing(txn, record.name) || agent_runs(service.id, record.name)) {
             continue;
         }

@@ -10,7 +10,7 @@
 
 #include "kv/watch.h"
 #include "server/base/log.h"
-#include "server/consensus/consensus.h"
+#include "server/consensus/consensus_internal.h"
 #include "server/daemon/role.h"
 #include "tests/sim/site/site.h"
 
@@ -302,19 +302,27 @@ static void node_fail_transaction(struct store_txn *txn)
     const struct node *node = node_current();
 
     if (node->host->commits_fail && node->consensus != NULL && kernel_random(0, 1) == 0) {
-        txn->failure = STORE_EFULL;
+        store_fail(txn, STORE_EFULL);
     }
 }
 
-WRAP(int, store_applied_set, (struct store_txn * txn, uint64_t term, uint64_t index))
+WRAP(void, store_applied_set, (struct store_txn * txn, uint64_t term, uint64_t index))
 {
-    node_fail_transaction(txn);
-    return txn->failure != 0 ? txn->failure : REAL(store_applied_set)(txn, term, index);
+    if (store_ok(txn)) {
+        node_fail_transaction(txn);
+    }
+    REAL(store_applied_set)(txn, term, index);
 }
 
 WRAP(int, store_write_commit, (struct store_txn * txn))
 {
-    node_fail_transaction(txn);
+    const struct consensus *consensus = node_current()->consensus;
+
+    /* The event loop's batch draws a number even if it has failed, so that the seeds keep their
+     * digests. */
+    if (store_ok(txn) || (consensus != NULL && txn == &consensus->apply.batch.txn)) {
+        node_fail_transaction(txn);
+    }
     return REAL(store_write_commit)(txn);
 }
 

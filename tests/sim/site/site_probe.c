@@ -66,14 +66,13 @@ void sessions_read(const struct node *server)
     struct store_txn txn;
     struct session record;
 
-    if (!node_runs(server) || server->consensus == NULL ||
-        store_read_begin(consensus_store(server->consensus), &txn) != STORE_OK) {
+    if (!node_runs(server) || server->consensus == NULL || !check_read_begin(server, &txn)) {
         return;
     }
     for (struct watched *session = sessions; session < sessions + SESSIONS; session++) {
         const struct process **seen_by = &session->seen_by[server->host->index];
 
-        if (session->live && session_get(&txn, &session->id, &record) == STORE_OK) {
+        if (session->live && session_find(&txn, &session->id, &record)) {
             *seen_by = server->agent;
         } else if (session->live && *seen_by == server->agent && !site.rewound) {
             trace("%s has ended", session->target);
@@ -82,7 +81,7 @@ void sessions_read(const struct node *server)
             check_not_early(session);
         }
     }
-    store_read_end(&txn);
+    check_read_end(server, &txn);
 }
 
 void sessions_update(void)

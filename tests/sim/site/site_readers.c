@@ -68,21 +68,18 @@ static void stall(const struct node *node)
 static unsigned lagging_replicas(const struct node *leader)
 {
     struct store_txn txn;
-    struct slice list;
     unsigned lagging = 0;
 
-    if (store_read_begin(consensus_store(leader->consensus), &txn) != STORE_OK ||
-        readers_list_get(&txn, SLICE_LITERAL(LEADER_KEY), &list) != STORE_OK) {
-        fail("readers: the store of %s cannot be read", leader->host->name);
-        return 0;
-    }
+    store_read_begin(consensus_store(leader->consensus), &txn);
+    const struct slice list = readers_list_get(&txn, SLICE_LITERAL(LEADER_KEY));
+
     for (const struct node *node = site.databases; node < site.databases + DATABASES; node++) {
         if (readers_lag_find(list, slice_from_text(node->host->name)).reason !=
             READERS_REASON_NONE) {
             lagging |= node_bit(node);
         }
     }
-    store_read_end(&txn);
+    check_read_end(leader, &txn);
     return lagging;
 }
 

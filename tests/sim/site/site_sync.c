@@ -273,15 +273,14 @@ void sync_follow(const struct node *node, const struct node *holder)
 /* --- the fault --- */
 
 /* Checks each early end when the first server applies it. */
-WRAP(int, early_end_apply,
-     (const struct primary_write *write, uint64_t term, const struct early_end *end,
-      struct uuid *session))
+WRAP(struct uuid, early_end_apply,
+     (const struct primary_write *write, uint64_t term, const struct early_end *end))
 {
     static uint64_t checked_index;
-    const int rc = REAL(early_end_apply)(write, term, end, session);
+    const struct uuid session = REAL(early_end_apply)(write, term, end);
 
-    if (rc != 0 || uuid_is_zero(session) || write->index <= checked_index) {
-        return rc;
+    if (!store_ok(write->txn) || uuid_is_zero(&session) || write->index <= checked_index) {
+        return session;
     }
     const struct database *database = database_of(promoted);
 
@@ -302,7 +301,7 @@ WRAP(int, early_end_apply,
                  promoted->host->name, node->host->name);
         }
     }
-    return rc;
+    return session;
 }
 
 /* Returns the reason of early_status in the leader's store. */
@@ -312,9 +311,9 @@ static enum early_reason leader_reason(void)
     struct early_status status = {.reason = EARLY_PENDING};
     struct store_txn txn;
 
-    if (leader != NULL && store_read_begin(consensus_store(leader->consensus), &txn) == STORE_OK) {
-        (void)early_status(&txn, SLICE_LITERAL(LEADER_KEY), &status);
-        store_read_end(&txn);
+    if (leader != NULL && check_read_begin(leader, &txn)) {
+        status = early_status(&txn, SLICE_LITERAL(LEADER_KEY));
+        check_read_end(leader, &txn);
     }
     return status.reason;
 }

@@ -255,17 +255,15 @@ static struct slice many_key(int number, char out[700])
 static void many_write(struct story *story)
 {
     char key[700];
-    bool done;
 
-    check_ok(store_write_begin(story->fixture.store, &story->txn));
+    store_write_begin(story->fixture.store, &story->txn);
     story->index++;
     memset(story->words, 'S', sizeof(story->words));
     const struct uuid session = story_uuid(story, 0);
     for (int i = 0; i < MANY_KEYS; i++) {
-        check_ok(
-            kv_lock(&story->txn, story->index, many_key(i, key), text("v"), 0, &session, &done));
+        assert_true(kv_lock(&story->txn, story->index, many_key(i, key), text("v"), 0, &session));
     }
-    check_ok(kv_set(&story->txn, story->index, text("other"), text("v"), 0));
+    kv_set(&story->txn, story->index, text("other"), text("v"), 0);
     check_ok(store_write_commit(&story->txn));
     store_changes_free(&story->txn);
 }
@@ -273,11 +271,11 @@ static void many_write(struct story *story)
 static uint64_t many_count(struct story *story, enum store_table table)
 {
     struct store_txn txn;
-    uint64_t count;
 
-    check_ok(store_read_begin(story->fixture.store, &txn));
-    check_ok(store_table_count(&txn, table, &count));
-    store_read_end(&txn);
+    store_read_begin(story->fixture.store, &txn);
+    const uint64_t count = store_table_count(&txn, table);
+
+    check_ok(store_read_end(&txn));
     return count;
 }
 
@@ -292,8 +290,8 @@ static void deleting_many_keys_records_each_change(void **state)
     story_begin(&story);
     many_write(&story);
     assert_int_equal(many_count(&story, STORE_SESSION_KEY), MANY_KEYS);
-    check_ok(store_write_begin(story.fixture.store, &story.txn));
-    check_ok(kv_delete_prefix_step(&story.txn, ++story.index, text("many/"), &(struct kv_step){0}));
+    store_write_begin(story.fixture.store, &story.txn);
+    kv_delete_prefix_step(&story.txn, ++story.index, text("many/"), &(struct kv_step){0});
     check_ok(store_write_commit(&story.txn));
     struct reader it = store_changes_begin(&story.txn);
     while (store_changes_next(&it, &topic, &key)) {
@@ -318,23 +316,31 @@ static void reaping_many_tombstones_leaves_later_ones(void **state)
     story_begin(&story);
     many_write(&story);
     for (int pass = 0; pass < 2; pass++) {
-        check_ok(store_write_begin(story.fixture.store, &story.txn));
+        store_write_begin(story.fixture.store, &story.txn);
         story.index++;
         for (int i = pass; i < MANY_KEYS; i += 2) {
-            check_ok(kv_delete(&story.txn, story.index, many_key(i, key)));
+            kv_delete(&story.txn, story.index, many_key(i, key));
         }
         check_ok(store_write_commit(&story.txn));
         store_changes_free(&story.txn);
     }
-    check_ok(store_write_begin(story.fixture.store, &story.txn));
-    check_ok(kv_tombstones_reap_step(&story.txn, story.index - 1, &(struct kv_step){0}));
+    store_write_begin(story.fixture.store, &story.txn);
+    kv_tombstones_reap_step(&story.txn, story.index - 1, &(struct kv_step){0});
     check_ok(store_write_commit(&story.txn));
     assert_int_equal(many_count(&story, STORE_TOMBSTONE), MANY_KEYS / 2);
-    check_ok(store_write_begin(story.fixture.store, &story.txn));
-    check_ok(kv_tombstones_reap_step(&story.txn, story.index, &(struct kv_step){0}));
+    store_write_begin(story.fixture.store, &story.txn);
+    kv_tombstones_reap_step(&story.txn, story.index, &(struct kv_step){0});
     check_ok(store_write_commit(&story.txn));
     assert_int_equal(many_count(&story, STORE_TOMBSTONE), 0);
     story_end(&story);
+}
+
+/* Begins a write transaction in which the key "a" has the given record. */
+static void damaged_begin(struct story *story, struct slice record)
+{
+    store_write_begin(story->fixture.store, &story->txn);
+    store_put(&story->txn, STORE_KV, text("a"), record);
+    check_ok(story->txn.failure);
 }
 
 /* Records read from disk must be validated before they are used. */
@@ -355,15 +361,23 @@ static void a_damaged_record_is_an_error(void **state)
         struct kv_scan scan;
 
         story_begin(&story);
-        check_ok(store_write_begin(story.fixture.store, &story.txn));
-        check_ok(store_put(&story.txn, STORE_KV, text("a"), records[i]));
-        check_rc(kv_get(&story.txn, text("a"), &entry), STORE_ECORRUPT);
-        check_rc(kv_set(&story.txn, 1, text("a"), text("v"), 0), STORE_ECORRUPT);
-        check_rc(kv_delete(&story.txn, 1, text("a")), STORE_ECORRUPT);
-        check_ok(kv_scan_begin(&scan, &story.txn, SLICE_EMPTY));
-        check_rc(kv_scan_next(&scan, &entry), STORE_ECORRUPT);
+        damaged_begin(&story, records[i]);
+        assert_false(kv_find(&story.txn, text("a"), &entry));
+        check_rc(store_write_commit(&story.txn), STORE_ECORRUPT);
+
+        damaged_begin(&story, records[i]);
+        kv_set(&story.txn, 1, text("a"), text("v"), 0);
+        check_rc(store_write_commit(&story.txn), STORE_ECORRUPT);
+
+        damaged_begin(&story, records[i]);
+        kv_delete(&story.txn, 1, text("a"));
+        check_rc(store_write_commit(&story.txn), STORE_ECORRUPT);
+
+        damaged_begin(&story, records[i]);
+        kv_scan_begin(&scan, &story.txn, SLICE_EMPTY);
+        assert_false(kv_scan_next(&scan, &entry));
         kv_scan_end(&scan);
-        store_write_abort(&story.txn);
+        check_rc(store_write_commit(&story.txn), STORE_ECORRUPT);
         story_end(&story);
     }
 }
@@ -374,7 +388,6 @@ static void a_full_store_releases_and_deletes(void **state)
     static char value[3000];
     struct story story = {0};
     struct uuid session;
-    bool done;
     int rc = STORE_OK;
     int count = 0;
 
@@ -386,31 +399,26 @@ static void a_full_store_releases_and_deletes(void **state)
         do {
             char key[32];
             (void)snprintf(key, sizeof(key), "key/%05d", count);
-            check_ok(store_write_begin(story.fixture.store, &story.txn));
-            rc = kv_lock(&story.txn, (uint64_t)count + 1, text(key), slice_from(value, size), 0,
-                         &session, &done);
-            if (rc == STORE_OK) {
-                check_ok(store_write_commit(&story.txn));
-                store_changes_free(&story.txn);
-                count++;
-            } else {
-                store_write_abort(&story.txn);
-            }
+            store_write_begin(story.fixture.store, &story.txn);
+            (void)kv_lock(&story.txn, (uint64_t)count + 1, text(key), slice_from(value, size), 0,
+                          &session); /* The key is new, so only the store can refuse. */
+            rc = store_write_commit(&story.txn);
+            store_changes_free(&story.txn);
+            count += rc == STORE_OK;
         } while (rc == STORE_OK);
     }
     check_rc(rc, STORE_EFULL);
     story.index = (uint64_t)count;
-    check_ok(store_write_begin(story.fixture.store, &story.txn));
-    check_rc(kv_set(&story.txn, story.index + 1, text("one"), text("more"), 0), STORE_EFULL);
-    store_write_abort(&story.txn);
+    store_write_begin(story.fixture.store, &story.txn);
+    kv_set(&story.txn, story.index + 1, text("one"), text("more"), 0);
+    check_rc(store_write_commit(&story.txn), STORE_EFULL);
     const struct story_line lines[] = {{"clear key/00000", "yes !key/00000"},
                                        {"delete key/00001", "yes !key/00001"}};
     for (size_t i = 0; i < sizeof(lines) / sizeof(lines[0]); i++) {
         story_step(&story, &lines[i], story_run_kv_write, story_run_kv_read);
     }
-    check_ok(store_write_begin(story.fixture.store, &story.txn));
-    check_ok(
-        kv_delete_prefix_step(&story.txn, ++story.index, text("key/000"), &(struct kv_step){0}));
+    store_write_begin(story.fixture.store, &story.txn);
+    kv_delete_prefix_step(&story.txn, ++story.index, text("key/000"), &(struct kv_step){0});
     check_ok(store_write_commit(&story.txn));
     store_changes_free(&story.txn);
     story_step(&story, &(struct story_line){"set key/00001 small", "yes !key/00001"},

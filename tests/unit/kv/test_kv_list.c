@@ -25,11 +25,11 @@ static uint64_t write_entries(struct store_txn *txn)
 
     while (index < ENTRIES) {
         (void)snprintf(key, sizeof(key), "d/%05d/%0*d", (int)index, KEY_BYTES - 8, 0);
-        check_ok(kv_set(txn, ++index, text(key), text("v"), 0));
+        kv_set(txn, ++index, text(key), text("v"), 0);
     }
-    check_ok(kv_set(txn, ++index, text("e"), text("v"), 0));
+    kv_set(txn, ++index, text("e"), text("v"), 0);
     (void)snprintf(key, sizeof(key), "d/%05d/%0*d", 0, KEY_BYTES - 8, 0);
-    check_ok(kv_delete(txn, ++index, text(key)));
+    kv_delete(txn, ++index, text(key));
     return index;
 }
 
@@ -49,10 +49,9 @@ static void list_all(struct store_txn *txn, const char *prefix, struct buffer *n
     for (; !listed; ++*steps) {
         struct kv_list list;
         struct kv_entry entry;
-        int rc;
 
-        check_ok(kv_list_begin(&list, txn, text(prefix), &last));
-        while ((rc = kv_list_next(&list, &entry, index)) == STORE_OK) {
+        kv_list_begin(&list, txn, text(prefix), &last);
+        while (kv_list_next(&list, &entry, index)) {
             ++*entries;
             if (kv_list_name(&name, entry.key, text(prefix), text("/"))) {
                 buffer_append_slice(names, buffer_slice(&name));
@@ -62,10 +61,10 @@ static void list_all(struct store_txn *txn, const char *prefix, struct buffer *n
                 break;
             }
         }
-        check_ok(kv_list_end(&list, rc, &last, &listed));
+        listed = kv_list_end(&list, &last);
     }
     while (!done) {
-        check_ok(kv_list_index(txn, text(prefix), &last, index, &done));
+        done = kv_list_index(txn, text(prefix), &last, index);
     }
     buffer_append_char(names, '\0');
     buffer_deinit(&last);
@@ -94,7 +93,7 @@ static void a_listing_in_steps_misses_and_repeats_nothing(void **state)
 
     (void)state;
     fixture_init(&fixture);
-    check_ok(store_write_begin(fixture.store, &txn));
+    store_write_begin(fixture.store, &txn);
     const uint64_t deleted = write_entries(&txn);
 
     for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++) {
@@ -112,6 +111,7 @@ static void a_listing_in_steps_misses_and_repeats_nothing(void **state)
         }
         buffer_deinit(&names);
     }
+    check_ok(txn.failure);
     store_write_abort(&txn);
     fixture_deinit(&fixture);
 }

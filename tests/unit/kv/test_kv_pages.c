@@ -33,17 +33,16 @@ static uint64_t fill(struct store *store)
     for (uint64_t count = 0;; count += 500) {
         struct store_txn txn;
 
-        check_ok(store_write_begin(store, &txn));
+        store_write_begin(store, &txn);
         for (uint64_t i = count; i < count + 500; i++) {
             char key[32];
 
             (void)snprintf(key, sizeof(key), "%08llu", (unsigned long long)i);
-            const int rc = store_put(&txn, STORE_KV, text(key), slice_from(value, sizeof(value)));
-            if (rc != STORE_OK) {
-                check_rc(rc, STORE_EFULL);
-                store_write_abort(&txn);
-                return count * VALUE_BYTES;
-            }
+            store_put(&txn, STORE_KV, text(key), slice_from(value, sizeof(value)));
+        }
+        if (!store_ok(&txn)) {
+            check_rc(store_write_commit(&txn), STORE_EFULL);
+            return count * VALUE_BYTES;
         }
         check_ok(store_write_commit(&txn));
         store_changes_free(&txn);

@@ -1,5 +1,6 @@
 /* Tests the store. Its tables must behave like sorted arrays for keys of any length, and its
- * transactions must be atomic and isolated. A full store must still allow deletions. */
+ * transactions must be atomic and isolated. A full store must still allow deletions. A
+ * transaction must keep its first error. */
 
 #include <pthread.h>
 #include <setjmp.h>
@@ -8,6 +9,7 @@
 #include <stddef.h>
 #include <stdint.h>
 #include <string.h>
+#include <sys/resource.h>
 
 #include <cmocka.h>
 
@@ -118,11 +120,10 @@ static void check_scan(struct store_txn *txn, const struct model *model, struct 
     struct store_scan scan;
     struct slice key;
     struct slice value;
-    int rc;
 
     size_t at = model_position(model, from);
-    check_ok(store_scan_from(&scan, txn, STORE_KV, prefix, from));
-    while ((rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
+    store_scan_from(&scan, txn, STORE_KV, prefix, from);
+    while (store_scan_next(&scan, &key, &value)) {
         if (at == model->count || !slice_equal(key, model_key(&model->records[at]))) {
             fail_msg("scan gives a key of %zu bytes out of turn", key.size);
         }
@@ -131,8 +132,8 @@ static void check_scan(struct store_txn *txn, const struct model *model, struct 
         assert_memory_equal(value.data, &model->records[at].value, sizeof(uint64_t));
         at++;
     }
-    check_rc(rc, STORE_ENOTFOUND);
-    check_rc(store_scan_next(&scan, &key, &value), STORE_ENOTFOUND);
+    assert_false(store_scan_next(&scan, &key, &value));
+    check_ok(txn->failure);
     if (at < model->count && slice_starts_with(model_key(&model->records[at]), prefix)) {
         fail_msg("scan below %zu bytes ended before a key of %zu bytes", prefix.size,
                  model->records[at].key_size);
@@ -143,10 +144,8 @@ static void check_scan(struct store_txn *txn, const struct model *model, struct 
 static void check_all(struct store_txn *txn, const struct model *model, uint64_t *seed)
 {
     char buffer[MODEL_KEY_BYTES_MAX];
-    uint64_t count;
 
-    check_ok(store_table_count(txn, STORE_KV, &count));
-    assert_int_equal(count, model->count);
+    assert_int_equal(store_table_count(txn, STORE_KV), model->count);
     check_scan(txn, model, SLICE_EMPTY, SLICE_EMPTY);
     for (int i = 0; i < 20; i++) {
         const struct slice from = draw_key(seed, buffer);
@@ -166,17 +165,16 @@ static void step(struct store_txn *txn, struct model *model, uint64_t *seed)
     switch (number % 4) {
     case 0:
     case 1:
-        check_ok(store_put(txn, STORE_KV, key, slice_from((const char *)&number, sizeof(number))));
+        store_put(txn, STORE_KV, key, slice_from((const char *)&number, sizeof(number)));
         model_put(model, key, number);
         break;
     case 2:
-        check_rc(store_delete(txn, STORE_KV, key),
-                 model_delete(model, key) ? STORE_OK : STORE_ENOTFOUND);
+        assert_true(store_delete(txn, STORE_KV, key) == model_delete(model, key));
         break;
     default: {
         const size_t at = model_position(model, key);
         const bool there = model_has(model, at, key);
-        check_rc(store_get(txn, STORE_KV, key, &value), there ? STORE_OK : STORE_ENOTFOUND);
+        assert_true(store_find(txn, STORE_KV, key, &value) == there);
         if (there) {
             assert_memory_equal(value.data, &model->records[at].value, sizeof(uint64_t));
         }
@@ -197,16 +195,16 @@ static void tables_behave_like_sorted_arrays(void **state)
         print_message("seed %llu\n", (unsigned long long)run);
         fixture_init(&fixture);
         for (int batch = 0; batch < 25; batch++) {
-            check_ok(store_write_begin(fixture.store, &txn));
+            store_write_begin(fixture.store, &txn);
             for (int i = 0; i < 60; i++) {
                 step(&txn, model, &seed);
             }
             check_all(&txn, model, &seed);
             check_ok(store_write_commit(&txn));
             store_changes_free(&txn);
-            check_ok(store_read_begin(fixture.store, &txn));
+            store_read_begin(fixture.store, &txn);
             check_all(&txn, model, &seed);
-            store_read_end(&txn);
+            check_ok(store_read_end(&txn));
         }
         fixture_deinit(&fixture);
         model_free(model);
@@ -225,12 +223,12 @@ static void an_emptied_table_has_no_pages_left(void **state)
 
     (void)state;
     fixture_init(&fixture);
-    check_ok(store_write_begin(fixture.store, &txn));
-    check_ok(store_applied_set(&txn, 1, 1)); /* The store's own records keep one page. */
+    store_write_begin(fixture.store, &txn);
+    store_applied_set(&txn, 1, 1); /* The store's own records keep one page. */
     check_ok(store_write_commit(&txn));
     store_changes_free(&txn);
     store_usage(fixture.store, &before);
-    check_ok(store_write_begin(fixture.store, &txn));
+    store_write_begin(fixture.store, &txn);
     for (int i = 0; i < 500; i++) {
         step(&txn, model, &seed);
     }
@@ -240,7 +238,7 @@ static void an_emptied_table_has_no_pages_left(void **state)
         const struct model_record *record = &model->records[fixture_random(&seed) % model->count];
         const size_t size = record->key_size;
         memcpy(key, record->key, size);
-        check_ok(store_delete(&txn, STORE_KV, slice_from(key, size)));
+        assert_true(store_delete(&txn, STORE_KV, slice_from(key, size)));
         assert_true(model_delete(model, slice_from(key, size)));
     }
     check_all(&txn, model, &seed);
@@ -262,19 +260,20 @@ static void tables_are_independent(void **state)
     (void)state;
     memset(long_key, 'k', sizeof(long_key));
     fixture_init(&fixture);
-    check_ok(store_write_begin(fixture.store, &txn));
+    store_write_begin(fixture.store, &txn);
     for (int table = 0; table < STORE_TABLE_COUNT; table++) {
         const char letter = (char)('a' + table);
         const struct slice one = slice_from(&letter, 1);
-        check_ok(store_put(&txn, (enum store_table)table, text("key"), one));
-        check_ok(store_put(&txn, (enum store_table)table, slice_from(long_key, 1000), one));
+        store_put(&txn, (enum store_table)table, text("key"), one);
+        store_put(&txn, (enum store_table)table, slice_from(long_key, 1000), one);
     }
     for (int table = 0; table < STORE_TABLE_COUNT; table++) {
-        check_ok(store_get(&txn, (enum store_table)table, text("key"), &value));
+        assert_true(store_find(&txn, (enum store_table)table, text("key"), &value));
         assert_int_equal(value.data[0], 'a' + table);
-        check_ok(store_get(&txn, (enum store_table)table, slice_from(long_key, 1000), &value));
+        assert_true(store_find(&txn, (enum store_table)table, slice_from(long_key, 1000), &value));
         assert_int_equal(value.data[0], 'a' + table);
     }
+    check_ok(txn.failure);
     store_write_abort(&txn);
     fixture_deinit(&fixture);
 }
@@ -285,8 +284,8 @@ static void put_text(struct fixture *fixture, const char *key, const char *value
 {
     struct store_txn txn;
 
-    check_ok(store_write_begin(fixture->store, &txn));
-    check_ok(store_put(&txn, STORE_KV, text(key), text(value)));
+    store_write_begin(fixture->store, &txn);
+    store_put(&txn, STORE_KV, text(key), text(value));
     check_ok(store_write_commit(&txn));
     store_changes_free(&txn);
 }
@@ -300,21 +299,22 @@ static void an_aborted_transaction_changes_nothing(void **state)
     (void)state;
     fixture_init(&fixture);
     put_text(&fixture, "a", "1");
-    check_ok(store_write_begin(fixture.store, &txn));
-    check_ok(store_put(&txn, STORE_KV, text("a"), text("2")));
-    check_ok(store_applied_set(&txn, 3, 4));
+    store_write_begin(fixture.store, &txn);
+    store_put(&txn, STORE_KV, text("a"), text("2"));
+    store_applied_set(&txn, 3, 4);
     store_note(&txn, STORE_TOPIC_KV, text("a"));
+    check_ok(txn.failure);
     store_write_abort(&txn);
 
     uint64_t term;
     uint64_t index;
-    check_ok(store_read_begin(fixture.store, &txn));
-    check_ok(store_get(&txn, STORE_KV, text("a"), &value));
+    store_read_begin(fixture.store, &txn);
+    assert_true(store_find(&txn, STORE_KV, text("a"), &value));
     assert_true(slice_equal(value, text("1")));
-    check_ok(store_applied_get(&txn, &term, &index));
+    store_applied_get(&txn, &term, &index);
     assert_int_equal(term, 0);
     assert_int_equal(index, 0);
-    store_read_end(&txn);
+    check_ok(store_read_end(&txn));
     fixture_deinit(&fixture);
 }
 
@@ -327,16 +327,16 @@ static void a_reader_sees_one_state_until_renewed(void **state)
     (void)state;
     fixture_init(&fixture);
     put_text(&fixture, "a", "1");
-    check_ok(store_read_begin(fixture.store, &reader));
+    store_read_begin(fixture.store, &reader);
     put_text(&fixture, "a", "2");
-    check_ok(store_get(&reader, STORE_KV, text("a"), &value));
+    assert_true(store_find(&reader, STORE_KV, text("a"), &value));
     assert_true(slice_equal(value, text("1")));
-    store_read_reset(&reader);
-    check_ok(store_read_renew(&reader));
-    check_ok(store_get(&reader, STORE_KV, text("a"), &value));
+    check_ok(store_read_reset(&reader));
+    store_read_renew(&reader);
+    assert_true(store_find(&reader, STORE_KV, text("a"), &value));
     assert_true(slice_equal(value, text("2")));
-    store_read_end(&reader);
-    store_read_end(&reader); /* Ending the transaction twice is harmless. */
+    check_ok(store_read_end(&reader));
+    check_ok(store_read_end(&reader)); /* Ending the transaction twice is harmless. */
     fixture_deinit(&fixture);
 }
 
@@ -353,26 +353,26 @@ static void scans_nest_and_survive_renewal(void **state)
     fixture_init(&fixture);
     put_text(&fixture, "a", "1");
     put_text(&fixture, "b", "2");
-    check_ok(store_read_begin(fixture.store, &txn));
+    store_read_begin(fixture.store, &txn);
     for (int round = 0; round < 3; round++) {
         struct store_scan outer;
         int pairs = 0;
-        check_ok(store_scan_begin(&outer, &txn, STORE_KV, SLICE_EMPTY));
-        while (store_scan_next(&outer, &key, &value) == STORE_OK) {
+        store_scan_begin(&outer, &txn, STORE_KV, SLICE_EMPTY);
+        while (store_scan_next(&outer, &key, &value)) {
             struct store_scan inner;
-            check_ok(store_scan_begin(&inner, &txn, STORE_KV, SLICE_EMPTY));
-            while (store_scan_next(&inner, &key, &value) == STORE_OK) {
+            store_scan_begin(&inner, &txn, STORE_KV, SLICE_EMPTY);
+            while (store_scan_next(&inner, &key, &value)) {
                 pairs++;
             }
             store_scan_end(&inner);
         }
         store_scan_end(&outer);
         assert_int_equal(pairs, (2 + round) * (2 + round));
-        store_read_reset(&txn);
+        check_ok(store_read_reset(&txn));
         put_text(&fixture, round == 0 ? "c" : "d", "3");
-        check_ok(store_read_renew(&txn));
+        store_read_renew(&txn);
     }
-    store_read_end(&txn);
+    check_ok(store_read_end(&txn));
     fixture_deinit(&fixture);
 }
 
@@ -396,7 +396,7 @@ static void changes_are_recorded_in_order(void **state)
 
     (void)state;
     fixture_init(&fixture);
-    check_ok(store_write_begin(fixture.store, &txn));
+    store_write_begin(fixture.store, &txn);
     for (size_t i = 0; i < sizeof(notes) / sizeof(notes[0]); i++) {
         store_note(&txn, notes[i].topic, text(notes[i].key));
     }
@@ -419,17 +419,15 @@ static void indexes_are_stored_by_name(void **state)
 {
     struct fixture fixture;
     struct store_txn txn;
-    uint64_t index;
 
     (void)state;
     fixture_init(&fixture);
-    check_ok(store_write_begin(fixture.store, &txn));
-    check_ok(store_index_get(&txn, text("kvs"), &index));
-    assert_int_equal(index, 0);
-    check_ok(store_index_set(&txn, text("kvs"), 7));
-    check_ok(store_index_set(&txn, text("kv"), 8));
-    check_ok(store_index_get(&txn, text("kvs"), &index));
-    assert_int_equal(index, 7);
+    store_write_begin(fixture.store, &txn);
+    assert_int_equal(store_index_get(&txn, text("kvs")), 0);
+    store_index_set(&txn, text("kvs"), 7);
+    store_index_set(&txn, text("kv"), 8);
+    assert_int_equal(store_index_get(&txn, text("kvs")), 7);
+    check_ok(txn.failure);
     store_write_abort(&txn);
     fixture_deinit(&fixture);
 }
@@ -439,11 +437,11 @@ static void indexes_are_stored_by_name(void **state)
 static uint64_t checksum(struct fixture *fixture)
 {
     struct store_txn txn;
-    uint64_t sum;
 
-    check_ok(store_read_begin(fixture->store, &txn));
-    check_ok(store_checksum(&txn, &sum));
-    store_read_end(&txn);
+    store_read_begin(fixture->store, &txn);
+    const uint64_t sum = store_checksum(&txn);
+
+    check_ok(store_read_end(&txn));
     return sum;
 }
 
@@ -465,14 +463,14 @@ static void equal_states_have_equal_checksums(void **state)
         struct fixture *fixture = i < 20 ? &a : &b;
         memset(key, 'x', sizeof(key));
         key[100] = (char)('a' + (i < 20 ? i : 39 - i));
-        check_ok(store_write_begin(fixture->store, &txn));
-        check_ok(store_put(&txn, STORE_KV, slice_from(key, sizeof(key)), text("v")));
+        store_write_begin(fixture->store, &txn);
+        store_put(&txn, STORE_KV, slice_from(key, sizeof(key)), text("v"));
         if (i >= 20) {
             key[200] = 'q';
-            check_ok(store_put(&txn, STORE_KV, slice_from(key, sizeof(key)), text("v")));
-            check_ok(store_delete(&txn, STORE_KV, slice_from(key, sizeof(key))));
+            store_put(&txn, STORE_KV, slice_from(key, sizeof(key)), text("v"));
+            assert_true(store_delete(&txn, STORE_KV, slice_from(key, sizeof(key))));
         }
-        check_ok(store_applied_set(&txn, 1, (uint64_t)i));
+        store_applied_set(&txn, 1, (uint64_t)i);
         check_ok(store_write_commit(&txn));
         store_changes_free(&txn);
     }
@@ -502,8 +500,8 @@ static void different_states_have_different_checksums(void **state)
         struct fixture fixture;
         struct store_txn txn;
         fixture_init(&fixture);
-        check_ok(store_write_begin(fixture.store, &txn));
-        check_ok(store_put(&txn, cases[i].table, text(cases[i].key), text(cases[i].value)));
+        store_write_begin(fixture.store, &txn);
+        store_put(&txn, cases[i].table, text(cases[i].key), text(cases[i].value));
         check_ok(store_write_commit(&txn));
         store_changes_free(&txn);
         sums[i] = checksum(&fixture);
@@ -527,25 +525,22 @@ static int full_put(struct fixture *fixture, int number, size_t value_size)
     struct store_txn txn;
 
     (void)snprintf(key, sizeof(key), "key/%06d", number);
-    check_ok(store_write_begin(fixture->store, &txn));
-    const int rc = store_put(&txn, STORE_KV, text(key), slice_from(value, value_size));
-    if (rc != 0) {
-        store_write_abort(&txn);
-        return rc;
-    }
-    const int commit_rc = store_write_commit(&txn);
+    store_write_begin(fixture->store, &txn);
+    store_put(&txn, STORE_KV, text(key), slice_from(value, value_size));
+    const int rc = store_write_commit(&txn);
+
     store_changes_free(&txn);
-    return commit_rc;
+    return rc;
 }
 
 static uint64_t full_count(struct fixture *fixture)
 {
     struct store_txn txn;
-    uint64_t count;
 
-    check_ok(store_read_begin(fixture->store, &txn));
-    check_ok(store_table_count(&txn, STORE_KV, &count));
-    store_read_end(&txn);
+    store_read_begin(fixture->store, &txn);
+    const uint64_t count = store_table_count(&txn, STORE_KV);
+
+    check_ok(store_read_end(&txn));
     return count;
 }
 
@@ -576,12 +571,12 @@ static void a_full_store_reads_and_can_be_emptied(void **state)
         check_rc(full_put(&fixture, 0, 8 * FULL_VALUE_BYTES), STORE_EFULL);
         while (count > 0) {
             char key[32];
-            check_ok(store_write_begin(fixture.store, &txn));
+            store_write_begin(fixture.store, &txn);
             (void)snprintf(key, sizeof(key), "key/%06d", --count);
-            check_ok(store_delete(&txn, STORE_KV, text(key)));
-            check_ok(store_put(&txn, STORE_TOMBSTONE, text(key), text("12345678")));
-            check_ok(store_index_set(&txn, text("kvs"), 1));
-            check_ok(store_applied_set(&txn, 1, 1));
+            assert_true(store_delete(&txn, STORE_KV, text(key)));
+            store_put(&txn, STORE_TOMBSTONE, text(key), text("12345678"));
+            store_index_set(&txn, text("kvs"), 1);
+            store_applied_set(&txn, 1, 1);
             check_ok(store_write_commit(&txn));
             store_changes_free(&txn);
         }
@@ -610,9 +605,9 @@ static void a_full_store_accepts_only_bookkeeping_writes(void **state)
         const bool taken = table == STORE_META || table == STORE_INDEX ||
                            table == STORE_TOMBSTONE || table == STORE_LOCK_DELAY ||
                            table == STORE_JOURNAL || table == STORE_PRIMARY || table == STORE_CLAIM;
-        check_ok(store_write_begin(fixture.store, &txn));
-        check_rc(store_put(&txn, (enum store_table)table, text("new"), text("value")),
-                 taken ? STORE_OK : STORE_EFULL);
+        store_write_begin(fixture.store, &txn);
+        store_put(&txn, (enum store_table)table, text("new"), text("value"));
+        check_rc(txn.failure, taken ? STORE_OK : STORE_EFULL);
         store_write_abort(&txn);
     }
     fixture_deinit(&fixture);
@@ -624,15 +619,15 @@ static void a_failed_transaction_does_not_commit(void **state)
     struct fixture fixture;
     struct store_txn txn;
     static char value[512 * 1024];
-    int rc = STORE_OK;
 
     (void)state;
     fixture_open(&fixture, FULL_LIMIT_BYTES);
-    check_ok(store_write_begin(fixture.store, &txn));
-    for (char letter = 'a'; rc == STORE_OK && letter <= 'z'; letter++) {
-        rc = store_put(&txn, STORE_KV, slice_from(&letter, 1), slice_from(value, sizeof(value)));
+    store_write_begin(fixture.store, &txn);
+    for (char letter = 'a'; store_ok(&txn) && letter <= 'z'; letter++) {
+        store_note(&txn, STORE_TOPIC_KV, slice_from(&letter, 1));
+        store_put(&txn, STORE_KV, slice_from(&letter, 1), slice_from(value, sizeof(value)));
     }
-    check_rc(rc, STORE_EFULL);
+    check_rc(txn.failure, STORE_EFULL);
     store_note(&txn, STORE_TOPIC_KV, text("a"));
     check_rc(store_write_commit(&txn), STORE_EFULL);
     assert_int_equal(txn.changes.size, 0);
@@ -656,33 +651,28 @@ static void *threads_read(void *argument)
 {
     struct threads *threads = argument;
     struct store_txn txn;
+    bool good = true;
 
-    if (store_read_begin(threads->store, &txn) != STORE_OK) {
-        atomic_fetch_add(&threads->bad, 1);
-        return NULL;
-    }
-    while (!atomic_load(&threads->over)) {
+    store_read_begin(threads->store, &txn);
+    while (good && !atomic_load(&threads->over)) {
         struct store_scan scan;
         struct slice key;
         struct slice value;
         uint64_t term;
         uint64_t index;
-        bool good = store_applied_get(&txn, &term, &index) == STORE_OK &&
-                    store_scan_begin(&scan, &txn, STORE_KV, SLICE_EMPTY) == STORE_OK;
-        while (good && store_scan_next(&scan, &key, &value) == STORE_OK) {
+
+        store_applied_get(&txn, &term, &index);
+        store_scan_begin(&scan, &txn, STORE_KV, SLICE_EMPTY);
+        while (good && store_scan_next(&scan, &key, &value)) {
             good = value.size == sizeof(index) && memcmp(value.data, &index, sizeof(index)) == 0;
         }
-        if (!good) {
-            atomic_fetch_add(&threads->bad, 1);
-            break;
-        }
         store_scan_end(&scan);
-        store_read_reset(&txn);
-        if (store_read_renew(&txn) != STORE_OK) {
-            atomic_fetch_add(&threads->bad, 1);
-        }
+        good &= store_read_reset(&txn) == STORE_OK;
+        store_read_renew(&txn);
     }
-    store_read_end(&txn);
+    if (store_read_end(&txn) != STORE_OK || !good) {
+        atomic_fetch_add(&threads->bad, 1);
+    }
     return NULL;
 }
 
@@ -702,13 +692,13 @@ static void readers_in_threads_see_whole_commits(void **state)
     memset(key, 'k', sizeof(key));
     for (uint64_t round = 1; round <= THREADS_ROUNDS; round++) {
         struct store_txn txn;
-        check_ok(store_write_begin(fixture.store, &txn));
+        store_write_begin(fixture.store, &txn);
         for (char i = 0; i < THREADS_KEYS; i++) {
             key[0] = i;
-            check_ok(store_put(&txn, STORE_KV, slice_from(key, i % 2 == 0 ? 20 : sizeof(key)),
-                               slice_from((const char *)&round, sizeof(round))));
+            store_put(&txn, STORE_KV, slice_from(key, i % 2 == 0 ? 20 : sizeof(key)),
+                      slice_from((const char *)&round, sizeof(round)));
         }
-        check_ok(store_applied_set(&txn, 1, round));
+        store_applied_set(&txn, 1, round);
         check_ok(store_write_commit(&txn));
         store_changes_free(&txn);
     }
@@ -739,26 +729,26 @@ static void a_savepoint_is_undone_or_kept_as_a_whole(void **state)
     const struct slice deep = slice_from(long_key, sizeof(long_key));
     fixture_init(&fixture);
     put_text(&fixture, "a", "1");
-    check_ok(store_write_begin(fixture.store, &txn));
-    check_ok(store_put(&txn, STORE_KV, text("b"), text("1")));
+    store_write_begin(fixture.store, &txn);
+    store_put(&txn, STORE_KV, text("b"), text("1"));
     store_note(&txn, STORE_TOPIC_KV, text("b"));
-    check_ok(store_checksum(&txn, &checksum[0]));
+    checksum[0] = store_checksum(&txn);
 
-    check_ok(store_savepoint_begin(&txn, &savepoint));
-    check_ok(store_put(&txn, STORE_KV, text("a"), text("2")));
-    check_ok(store_put(&txn, STORE_KV, deep, text("2")));
-    check_ok(store_delete(&txn, STORE_KV, text("b")));
+    store_savepoint_begin(&txn, &savepoint);
+    store_put(&txn, STORE_KV, text("a"), text("2"));
+    store_put(&txn, STORE_KV, deep, text("2"));
+    assert_true(store_delete(&txn, STORE_KV, text("b")));
     store_note(&txn, STORE_TOPIC_KV, text("a"));
     store_note(&txn, STORE_TOPIC_SESSION, SLICE_EMPTY);
     store_savepoint_rollback(&txn, &savepoint);
-    check_ok(store_checksum(&txn, &checksum[1]));
+    checksum[1] = store_checksum(&txn);
     assert_int_equal(checksum[0], checksum[1]);
 
-    check_ok(store_savepoint_begin(&txn, &savepoint));
-    check_ok(store_put(&txn, STORE_KV, deep, text("3")));
+    store_savepoint_begin(&txn, &savepoint);
+    store_put(&txn, STORE_KV, deep, text("3"));
     store_note(&txn, STORE_TOPIC_SESSION, SLICE_EMPTY);
-    check_ok(store_savepoint_commit(&txn, &savepoint));
-    check_ok(store_checksum(&txn, &checksum[2]));
+    store_savepoint_commit(&txn, &savepoint);
+    checksum[2] = store_checksum(&txn);
     assert_int_not_equal(checksum[0], checksum[2]);
     check_ok(store_write_commit(&txn));
 
@@ -770,10 +760,10 @@ static void a_savepoint_is_undone_or_kept_as_a_whole(void **state)
     assert_int_equal(topic, STORE_TOPIC_SESSION);
     assert_false(store_changes_next(&it, &topic, &key));
     store_changes_free(&txn);
-    check_ok(store_read_begin(fixture.store, &txn));
-    check_ok(store_checksum(&txn, &checksum[0]));
+    store_read_begin(fixture.store, &txn);
+    checksum[0] = store_checksum(&txn);
     assert_int_equal(checksum[0], checksum[2]);
-    store_read_end(&txn);
+    check_ok(store_read_end(&txn));
     fixture_deinit(&fixture);
 }
 
@@ -814,47 +804,45 @@ static void compacting_keeps_the_state_and_returns_free_pages(void **state)
     fixture_init(&fixture);
     const int files = mapped_files();
 
-    check_ok(store_write_begin(fixture.store, &txn));
-    check_ok(store_put(&txn, STORE_KV, text("large"), slice_from(large, sizeof(large))));
-    check_ok(store_put(&txn, STORE_KV, slice_from(large, 1000), slice_from(large, 300000)));
-    check_ok(store_put(&txn, STORE_CLAIM, text("last"), text("table")));
-    check_ok(store_applied_set(&txn, 3, 7));
+    store_write_begin(fixture.store, &txn);
+    store_put(&txn, STORE_KV, text("large"), slice_from(large, sizeof(large)));
+    store_put(&txn, STORE_KV, slice_from(large, 1000), slice_from(large, 300000));
+    store_put(&txn, STORE_CLAIM, text("last"), text("table"));
+    store_applied_set(&txn, 3, 7);
     check_ok(store_write_commit(&txn));
-    check_ok(store_write_begin(fixture.store, &txn));
-    check_ok(store_delete(&txn, STORE_KV, text("large")));
+    store_write_begin(fixture.store, &txn);
+    assert_true(store_delete(&txn, STORE_KV, text("large")));
     check_ok(store_write_commit(&txn));
-    check_ok(store_read_begin(fixture.store, &busy));
-    check_ok(store_read_begin(fixture.store, &idle));
-    check_ok(store_checksum(&idle, &before));
-    store_read_reset(&idle);
+    store_read_begin(fixture.store, &busy);
+    store_read_begin(fixture.store, &idle);
+    before = store_checksum(&idle);
+    check_ok(store_read_reset(&idle));
 
     check_ok(store_compact(fixture.store));
     store_usage(fixture.store, &usage);
     assert_in_range(usage.memory_bytes, 1, sizeof(large) / 2);
-    check_ok(store_checksum(&busy, &after));
+    after = store_checksum(&busy);
     assert_int_equal(after, before);
     const uint64_t id = store_read_id(&busy);
 
     assert_true(mapped_files() > files);
-    store_read_end(&busy);
+    check_ok(store_read_end(&busy));
     assert_int_equal(mapped_files(), files);
 
-    check_ok(store_read_renew(&idle));
+    store_read_renew(&idle);
     assert_int_not_equal(store_read_id(&idle), id);
-    check_ok(store_checksum(&idle, &after));
+    after = store_checksum(&idle);
     assert_int_equal(after, before);
-    check_ok(store_applied_get(&idle, &term, &after));
+    store_applied_get(&idle, &term, &after);
     assert_int_equal(after, 7);
-    store_read_end(&idle);
+    check_ok(store_read_end(&idle));
     fixture_deinit(&fixture);
 }
 
 static void expect_index(struct store_txn *txn, const char *name, uint64_t expected)
 {
-    uint64_t index;
-
-    assert_int_equal(store_index_get(txn, slice_from_text(name), &index), STORE_OK);
-    assert_int_equal(index, expected);
+    assert_int_equal(store_index_get(txn, slice_from_text(name)), expected);
+    check_ok(txn->failure);
 }
 
 /* A write transaction caches small records. The names "a" and "b" share a slot. */
@@ -867,25 +855,27 @@ static void cached_records_follow_every_kind_of_change(void **state)
 
     (void)state;
     assert_int_equal(store_open(&(struct store_options){0}, &store, &err), STORE_OK);
-    assert_int_equal(store_write_begin(store, &txn), STORE_OK);
+    store_write_begin(store, &txn);
     expect_index(&txn, "a", 0);
-    assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), 1), STORE_OK);
+    store_index_set(&txn, SLICE_LITERAL("a"), 1);
     expect_index(&txn, "b", 0);
     expect_index(&txn, "a", 1);
-    assert_int_equal(store_savepoint_begin(&txn, &savepoint), STORE_OK);
-    assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), 2), STORE_OK);
+    store_savepoint_begin(&txn, &savepoint);
+    store_index_set(&txn, SLICE_LITERAL("a"), 2);
     expect_index(&txn, "a", 2);
     store_savepoint_rollback(&txn, &savepoint);
     expect_index(&txn, "a", 1);
-    assert_int_equal(store_delete(&txn, STORE_INDEX, SLICE_LITERAL("a")), STORE_OK);
+    assert_true(store_delete(&txn, STORE_INDEX, SLICE_LITERAL("a")));
     expect_index(&txn, "a", 0);
-    assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), 3), STORE_OK);
-    assert_int_equal(store_table_clear(&txn, STORE_INDEX), STORE_OK);
+    store_index_set(&txn, SLICE_LITERAL("a"), 3);
+    store_table_clear(&txn, STORE_INDEX);
     expect_index(&txn, "a", 0);
-    assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), 4), STORE_OK);
+    store_index_set(&txn, SLICE_LITERAL("a"), 4);
+    check_ok(txn.failure);
     store_write_abort(&txn);
-    assert_int_equal(store_write_begin(store, &txn), STORE_OK);
+    store_write_begin(store, &txn);
     expect_index(&txn, "a", 0);
+    check_ok(txn.failure);
     store_write_abort(&txn);
     store_close(store);
 }
@@ -905,37 +895,363 @@ static void a_repeated_index_has_its_last_value(void **state)
     for (uint64_t way = 0; way < 6; way++) {
         const uint64_t last = 10 * way + 2;
 
-        assert_int_equal(store_write_begin(store, &txn), STORE_OK);
-        assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), last - 1), STORE_OK);
+        store_write_begin(store, &txn);
+        store_index_set(&txn, SLICE_LITERAL("a"), last - 1);
         const struct store_work work = txn.work;
-        assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), last), STORE_OK);
+        store_index_set(&txn, SLICE_LITERAL("a"), last);
         assert_int_equal(txn.work.bytes, 2 * work.bytes);
         if (way == 1) {
-            assert_int_equal(store_get(&txn, STORE_INDEX, SLICE_LITERAL("a"), &value), STORE_OK);
+            assert_true(store_find(&txn, STORE_INDEX, SLICE_LITERAL("a"), &value));
             assert_int_equal(value.data[0], last);
         } else if (way == 2) {
-            assert_int_equal(store_scan_begin(&scan, &txn, STORE_INDEX, SLICE_EMPTY), STORE_OK);
-            assert_int_equal(store_scan_next(&scan, &key, &value), STORE_OK);
+            store_scan_begin(&scan, &txn, STORE_INDEX, SLICE_EMPTY);
+            assert_true(store_scan_next(&scan, &key, &value));
             assert_int_equal(value.data[0], last);
             store_scan_end(&scan);
         } else if (way == 3) {
-            assert_int_equal(store_index_set(&txn, SLICE_LITERAL("b"), 1), STORE_OK);
+            store_index_set(&txn, SLICE_LITERAL("b"), 1);
         } else if (way == 4) {
-            assert_int_equal(store_savepoint_begin(&txn, &savepoint), STORE_OK);
-            assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), 98), STORE_OK);
-            assert_int_equal(store_index_set(&txn, SLICE_LITERAL("a"), 99), STORE_OK);
+            store_savepoint_begin(&txn, &savepoint);
+            store_index_set(&txn, SLICE_LITERAL("a"), 98);
+            store_index_set(&txn, SLICE_LITERAL("a"), 99);
             store_savepoint_rollback(&txn, &savepoint);
         } else if (way == 5) {
-            assert_int_equal(store_delete(&txn, STORE_INDEX, SLICE_LITERAL("a")), STORE_OK);
+            assert_true(store_delete(&txn, STORE_INDEX, SLICE_LITERAL("a")));
         }
         expect_index(&txn, "a", way == 5 ? 0 : last);
         assert_int_equal(store_write_commit(&txn), STORE_OK);
         store_changes_free(&txn);
-        assert_int_equal(store_read_begin(store, &txn), STORE_OK);
+        store_read_begin(store, &txn);
         expect_index(&txn, "a", way == 5 ? 0 : last);
-        store_read_end(&txn);
+        check_ok(store_read_end(&txn));
     }
     store_close(store);
+}
+
+/* --- a transaction keeps its error --- */
+
+static const char zeros[FULL_LIMIT_BYTES];
+#define LONG_KEY slice_from(zeros, 2 * STORE_KEY_INLINE_BYTES + 1)
+
+/* Writes something for each kind of lookup to find. The repeated index is not saved yet, and the
+ * write transaction has cached the small records. */
+static void sample_write(struct store_txn *txn)
+{
+    store_put(txn, STORE_KV, text("a"), text("1"));
+    store_put(txn, STORE_KV, text("b"), text("2"));
+    store_put(txn, STORE_KV, LONG_KEY, text("3"));
+    store_put(txn, STORE_STAGED, text("a"), text("4"));
+    store_applied_set(txn, 5, 6);
+    store_index_set(txn, text("kvs"), 7);
+    store_index_set(txn, text("kvs"), 8);
+    store_note(txn, STORE_TOPIC_KV, text("a"));
+    check_ok(txn->failure);
+}
+
+/* Opens a small store that holds the sample, and returns its checksum. */
+static uint64_t sample_open(struct fixture *fixture)
+{
+    struct store_txn txn;
+
+    fixture_open(fixture, FULL_LIMIT_BYTES);
+    store_write_begin(fixture->store, &txn);
+    sample_write(&txn);
+    check_ok(store_write_commit(&txn));
+    store_changes_free(&txn);
+    return checksum(fixture);
+}
+
+static void check_key_is_hidden(struct store_txn *txn, enum store_table table, struct slice name)
+{
+    struct store_scan scan;
+    struct store_visit visit;
+    struct slice key, value = text("untouched");
+
+    assert_false(store_find(txn, table, name, &value));
+    assert_false(store_find_small(txn, table, name, &value));
+    assert_true(slice_equal(value, text("untouched")));
+    assert_false(store_has(txn, table, name));
+    assert_false(store_has_prefix(txn, table, name));
+    store_scan_from(&scan, txn, table, SLICE_EMPTY, name);
+    assert_false(store_scan_next(&scan, &key, &value));
+    store_scan_end(&scan);
+    store_visit_begin(&visit, txn, table, name);
+    assert_false(store_visit_next(&visit, &key, &value));
+    store_visit_end(&visit);
+    assert_int_equal(store_table_count(txn, table), 0);
+}
+
+/* Checks that a failed transaction finds nothing of the sample, and keeps `error`. */
+static void check_reads_find_nothing(struct store_txn *txn, int error)
+{
+    uint64_t term = 1, index = 1;
+
+    check_rc(txn->failure, error);
+    check_key_is_hidden(txn, STORE_INDEX, text("kvs"));
+    check_key_is_hidden(txn, STORE_KV, text("a"));
+    check_key_is_hidden(txn, STORE_KV, LONG_KEY);
+    assert_int_equal(store_index_get(txn, text("kvs")), 0);
+    assert_int_equal(store_size_get(txn), 0);
+    assert_int_equal(store_staged_size_get(txn), 0);
+    assert_int_equal(store_checksum(txn), 0);
+    store_applied_get(txn, &term, &index);
+    assert_int_equal(term, 0);
+    assert_int_equal(index, 0);
+
+    assert_false(store_require(txn, true));
+    assert_false(store_require(txn, false));
+    assert_false(store_require_memory(txn, true));
+    assert_false(store_require_memory(txn, false));
+    assert_false(store_fail(txn, STORE_EIO));
+    assert_false(store_ok(txn));
+    check_rc(txn->failure, error);
+}
+
+/* Tries each kind of write in a failed transaction, which must keep `error`. */
+static void try_writes(struct store_txn *txn, int error)
+{
+    const size_t changes_bytes = txn->changes.size;
+    struct store_savepoint savepoint;
+    struct buffer value = {0};
+
+    store_put(txn, STORE_KV, text("new"), text("v"));
+    store_put(txn, STORE_KV, LONG_KEY, slice_from(zeros, sizeof(zeros)));
+    store_put_parts(txn, STORE_KV, text("a"), text("head"), text("tail"));
+    buffer_append_text(&value, "v");
+    store_put_buffer(txn, STORE_KV, text("b"), &value);
+    assert_null(value.data);
+    assert_false(store_delete(txn, STORE_KV, text("a")));
+    assert_false(store_delete(txn, STORE_KV, LONG_KEY));
+    store_table_clear(txn, STORE_KV);
+    store_table_clear(txn, STORE_STAGED);
+    store_applied_set(txn, 50, 60);
+    store_index_set(txn, text("kvs"), 70);
+    store_index_set(txn, text("kvs"), 80);
+    store_note(txn, STORE_TOPIC_KV, text("new"));
+    store_savepoint_begin(txn, &savepoint);
+    store_savepoint_commit(txn, &savepoint);
+    store_savepoint_begin(txn, &savepoint);
+    store_savepoint_rollback(txn, &savepoint);
+    assert_int_equal(txn->changes.size, changes_bytes);
+    check_rc(txn->failure, error);
+}
+
+/* A commit would discard the writes anyway, so the error is lifted for a moment to see that nothing
+ * has reached the tables. */
+static void check_writes_do_nothing(struct store_txn *txn, int error, uint64_t sum)
+{
+    uint64_t term, index;
+
+    try_writes(txn, error);
+    txn->failure = STORE_OK;
+    txn->work_max = (struct store_work){0};
+    assert_int_equal(store_checksum(txn), sum);
+    store_applied_get(txn, &term, &index);
+    assert_int_equal(index, 6);
+    txn->failure = error;
+}
+
+/* Makes a write transaction fail with `error`, in the way that this error arises. */
+static void cause_error(struct store_txn *txn, int error)
+{
+    if (error == STORE_EWORK) {
+        txn->work_max = txn->work;
+        assert_false(store_has(txn, STORE_KV, text("a")));
+    } else if (error == STORE_EFULL) {
+        store_put(txn, STORE_KV, text("large"), slice_from(zeros, sizeof(zeros)));
+    } else if (error == STORE_ENOMEM) {
+        store_put_buffer(txn, STORE_KV, text("a"), &(struct buffer){.failed = true});
+    } else if (error == STORE_ECORRUPT) {
+        store_require(txn, store_has(txn, STORE_KV, text("missing")));
+    } else {
+        store_fail(txn, error);
+    }
+    check_rc(txn->failure, error);
+}
+
+static void after_an_error_a_writer_finds_nothing_and_writes_nothing(void **state)
+{
+    struct fixture fixture;
+    const uint64_t committed = sample_open(&fixture);
+
+    (void)state;
+    for (int error = STORE_EWORK; error < STORE_OK; error++) {
+        struct store_txn txn;
+
+        store_write_begin(fixture.store, &txn);
+        store_put(&txn, STORE_KV, text("earlier"), text("v"));
+        const uint64_t sum = store_checksum(&txn);
+
+        cause_error(&txn, error);
+        check_writes_do_nothing(&txn, error, sum);
+        check_rc(store_write_commit(&txn), error);
+
+        store_write_begin(fixture.store, &txn);
+        sample_write(&txn);
+        cause_error(&txn, error);
+        check_reads_find_nothing(&txn, error);
+        check_rc(store_write_commit(&txn), error);
+        assert_int_equal(txn.changes.size, 0);
+        store_write_abort(&txn); /* Ending the transaction twice is harmless. */
+        assert_int_equal(checksum(&fixture), committed);
+    }
+    fixture_deinit(&fixture);
+}
+
+static void an_error_ends_the_scans_and_visits_that_are_open(void **state)
+{
+    struct fixture fixture;
+    struct store_txn txn;
+    struct store_scan scan;
+    struct store_visit visit;
+    struct slice key, value;
+
+    (void)state;
+    sample_open(&fixture);
+    store_read_begin(fixture.store, &txn);
+    store_scan_begin(&scan, &txn, STORE_KV, SLICE_EMPTY);
+    store_visit_begin(&visit, &txn, STORE_KV, SLICE_EMPTY);
+    assert_true(store_scan_next(&scan, &key, &value));
+    assert_true(store_visit_next(&visit, &key, &value)); /* It has now copied all records. */
+    store_fail(&txn, STORE_EIO);
+    assert_false(store_scan_next(&scan, &key, &value));
+    assert_false(store_visit_next(&visit, &key, &value));
+    store_scan_end(&scan);
+    store_visit_end(&visit);
+    check_rc(store_read_end(&txn), STORE_EIO);
+    fixture_deinit(&fixture);
+}
+
+/* A rollback is for refusals. It must not let a transaction commit after a store error. */
+static void an_error_outlives_its_savepoint(void **state)
+{
+    struct fixture fixture;
+    const uint64_t committed = sample_open(&fixture);
+
+    (void)state;
+    for (int error = STORE_EWORK; error < STORE_OK; error++) {
+        for (int keeps = 0; keeps < 2; keeps++) {
+            struct store_savepoint savepoint;
+            struct store_txn txn;
+
+            store_write_begin(fixture.store, &txn);
+            store_put(&txn, STORE_KV, text("before"), text("v"));
+            store_savepoint_begin(&txn, &savepoint);
+            sample_write(&txn);
+            cause_error(&txn, error);
+            if (keeps) {
+                store_savepoint_commit(&txn, &savepoint);
+            } else {
+                store_savepoint_rollback(&txn, &savepoint);
+            }
+            check_reads_find_nothing(&txn, error);
+            check_rc(store_write_commit(&txn), error);
+            assert_int_equal(checksum(&fixture), committed);
+        }
+    }
+    fixture_deinit(&fixture);
+}
+
+/* Checks a failed read transaction, and then resets it. */
+static void check_reader_has_failed(struct store_txn *txn, int error)
+{
+    check_reads_find_nothing(txn, error);
+    assert_int_equal(store_read_id(txn), 0);
+    check_rc(store_read_reset(txn), error);
+}
+
+static void check_renewal_works(struct store_txn *txn, uint64_t sum)
+{
+    store_read_renew(txn);
+    assert_int_not_equal(store_read_id(txn), 0);
+    assert_int_equal(store_checksum(txn), sum);
+    assert_true(store_has(txn, STORE_KV, LONG_KEY));
+    check_ok(txn->failure);
+}
+
+static int return_code(void *context)
+{
+    return *(const int *)context;
+}
+
+static void a_failed_reader_finds_nothing_until_it_is_renewed(void **state)
+{
+    struct fixture fixture;
+    const uint64_t sum = sample_open(&fixture);
+    struct store_txn *others = calloc(STORE_READERS_MAX, sizeof(*others));
+    struct store_txn txn;
+    int pending_rc = STORE_OK;
+
+    (void)state;
+    store_before_read(fixture.store, return_code, &pending_rc);
+
+    /* The transaction cannot begin, because no reader slot is free. */
+    for (size_t i = 0; i < STORE_READERS_MAX; i++) {
+        store_read_begin(fixture.store, &others[i]);
+    }
+    store_read_begin(fixture.store, &txn);
+    check_reader_has_failed(&txn, STORE_ENOMEM);
+    for (size_t i = 0; i < STORE_READERS_MAX; i++) {
+        check_ok(store_read_end(&others[i]));
+    }
+    check_renewal_works(&txn, sum);
+
+    store_fail(&txn, STORE_ECORRUPT);
+    check_reader_has_failed(&txn, STORE_ECORRUPT);
+    check_renewal_works(&txn, sum);
+
+    /* The transaction cannot be renewed, because the pending writes fail to commit. */
+    check_ok(store_read_reset(&txn));
+    pending_rc = STORE_EFULL;
+    store_read_renew(&txn);
+    check_reader_has_failed(&txn, STORE_EFULL);
+    pending_rc = STORE_OK;
+    check_renewal_works(&txn, sum);
+
+    store_fail(&txn, STORE_EIO);
+    check_rc(store_read_end(&txn), STORE_EIO);
+    check_rc(store_read_end(&txn), STORE_EIO);
+    free(others);
+    fixture_deinit(&fixture);
+}
+
+/* Tries a load whose records are in order if `table` is STORE_KV. */
+static int load_try(struct store *store, enum store_table table)
+{
+    struct store_load load;
+
+    store_load_begin(store, &load);
+    store_load_put(&load, STORE_KV, text("x"), text("v"));
+    store_load_put(&load, table, text("y"), text("v"));
+    store_load_put(&load, STORE_CLAIM, LONG_KEY, slice_from(zeros, sizeof(zeros) / 2));
+    return store_load_commit(&load, 1, 1);
+}
+
+static void a_failed_load_keeps_the_old_state(void **state)
+{
+    struct fixture fixture;
+    const uint64_t sum = sample_open(&fixture);
+    struct store_load load;
+    struct rlimit limit;
+
+    (void)state;
+    check_rc(load_try(fixture.store, STORE_INDEX), STORE_ECORRUPT);
+    assert_int_equal(checksum(&fixture), sum);
+
+    /* Without descriptors, the load's write transaction cannot begin. */
+    assert_int_equal(getrlimit(RLIMIT_NOFILE, &limit), 0);
+    assert_int_equal(setrlimit(RLIMIT_NOFILE, &(struct rlimit){0, limit.rlim_max}), 0);
+    store_load_begin(fixture.store, &load);
+    assert_int_equal(setrlimit(RLIMIT_NOFILE, &limit), 0);
+    check_reads_find_nothing(&load.txn, STORE_EIO);
+    try_writes(&load.txn, STORE_EIO);
+    store_load_put(&load, STORE_META, text("invalid"), text("v"));
+    check_rc(store_load_commit(&load, 1, 1), STORE_EIO);
+    assert_int_equal(checksum(&fixture), sum);
+
+    check_ok(load_try(fixture.store, STORE_KV));
+    assert_int_not_equal(checksum(&fixture), sum);
+    fixture_deinit(&fixture);
 }
 
 int main(int argc, char **argv)
@@ -960,6 +1276,11 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_savepoint_is_undone_or_kept_as_a_whole),
         cmocka_unit_test(a_repeated_index_has_its_last_value),
         cmocka_unit_test(every_error_has_its_text),
+        cmocka_unit_test(after_an_error_a_writer_finds_nothing_and_writes_nothing),
+        cmocka_unit_test(an_error_ends_the_scans_and_visits_that_are_open),
+        cmocka_unit_test(an_error_outlives_its_savepoint),
+        cmocka_unit_test(a_failed_reader_finds_nothing_until_it_is_renewed),
+        cmocka_unit_test(a_failed_load_keeps_the_old_state),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -14,12 +14,7 @@
 
 /* store_visit copies records in batches. RECORD_COUNT is large enough to need more than two
  * batches. Some of the keys exceed LMDB's key size limit. */
-enum { RECORD_COUNT = 600, LONG_KEY_BYTES = 1200, FAILURE = -4711 };
-
-struct visit {
-    unsigned seen;
-    unsigned fail_at; /* fail at this record, counting from 1; 0 means never */
-};
+enum { RECORD_COUNT = 600, LONG_KEY_BYTES = 1200 };
 
 static void key_of(struct buffer *key, unsigned number)
 {
@@ -30,25 +25,31 @@ static void key_of(struct buffer *key, unsigned number)
     }
 }
 
-/* Checks each record, then deletes every second one and overwrites every fifth of the rest. */
-static int write_behind(struct store_txn *txn, struct slice key, struct slice value, void *context)
+/* Checks each record, then deletes every second one and overwrites every fifth of the rest. Fails
+ * the transaction at record `fail_at`, counting from 1. Returns the number of records seen. */
+static unsigned write_behind(struct store_txn *txn, unsigned fail_at)
 {
-    struct visit *visit = context;
+    struct store_visit visit;
     struct buffer expected = {0};
+    struct slice key, value;
+    unsigned seen = 0;
 
-    key_of(&expected, visit->seen);
-    assert_true(slice_equal(key, buffer_slice(&expected)));
-    assert_true(slice_equal(value, SLICE_LITERAL("value")));
+    store_visit_begin(&visit, txn, STORE_TOMBSTONE, SLICE_LITERAL("p/"));
+    while (store_visit_next(&visit, &key, &value)) {
+        key_of(&expected, seen++);
+        assert_true(slice_equal(key, buffer_slice(&expected)));
+        assert_true(slice_equal(value, SLICE_LITERAL("value")));
+        if (seen == fail_at) {
+            store_fail(txn, STORE_EIO);
+        } else if (seen % 2 == 0) {
+            assert_true(store_delete(txn, STORE_TOMBSTONE, key));
+        } else if (seen % 5 == 0) {
+            store_put(txn, STORE_TOMBSTONE, key, SLICE_LITERAL("again"));
+        }
+    }
+    store_visit_end(&visit);
     buffer_deinit(&expected);
-    visit->seen++;
-    if (visit->seen == visit->fail_at) {
-        return FAILURE;
-    }
-    if (visit->seen % 2 == 0) {
-        return store_delete(txn, STORE_TOMBSTONE, key);
-    }
-    return visit->seen % 5 == 0 ? store_put(txn, STORE_TOMBSTONE, key, SLICE_LITERAL("again"))
-                                : STORE_OK;
+    return seen;
 }
 
 static void fill(struct store_txn *txn)
@@ -57,28 +58,25 @@ static void fill(struct store_txn *txn)
 
     for (unsigned i = 0; i < RECORD_COUNT; i++) {
         key_of(&key, i);
-        check_ok(store_put(txn, STORE_TOMBSTONE, buffer_slice(&key), SLICE_LITERAL("value")));
+        store_put(txn, STORE_TOMBSTONE, buffer_slice(&key), SLICE_LITERAL("value"));
     }
     buffer_deinit(&key);
-    check_ok(store_put(txn, STORE_TOMBSTONE, SLICE_LITERAL("o"), SLICE_LITERAL("before")));
-    check_ok(store_put(txn, STORE_TOMBSTONE, SLICE_LITERAL("q"), SLICE_LITERAL("behind")));
+    store_put(txn, STORE_TOMBSTONE, SLICE_LITERAL("o"), SLICE_LITERAL("before"));
+    store_put(txn, STORE_TOMBSTONE, SLICE_LITERAL("q"), SLICE_LITERAL("behind"));
 }
 
 static void every_record_is_visited_once_although_the_visitor_writes(void **state)
 {
     struct fixture fixture;
     struct store_txn txn;
-    struct visit visit = {0};
-    uint64_t left = 0;
 
     (void)state;
     fixture_init(&fixture);
-    check_ok(store_write_begin(fixture.store, &txn));
+    store_write_begin(fixture.store, &txn);
     fill(&txn);
-    check_ok(store_visit(&txn, STORE_TOMBSTONE, SLICE_LITERAL("p/"), write_behind, &visit));
-    assert_int_equal(visit.seen, RECORD_COUNT);
-    check_ok(store_table_count(&txn, STORE_TOMBSTONE, &left));
-    assert_int_equal(left, RECORD_COUNT / 2 + 2);
+    assert_int_equal(write_behind(&txn, 0), RECORD_COUNT);
+    assert_int_equal(store_table_count(&txn, STORE_TOMBSTONE), RECORD_COUNT / 2 + 2);
+    check_ok(txn.failure);
     store_write_abort(&txn);
     fixture_deinit(&fixture);
 }
@@ -87,16 +85,13 @@ static void a_visit_ends_with_the_first_failure(void **state)
 {
     struct fixture fixture;
     struct store_txn txn;
-    struct visit visit = {.fail_at = RECORD_COUNT / 2};
 
     (void)state;
     fixture_init(&fixture);
-    check_ok(store_write_begin(fixture.store, &txn));
+    store_write_begin(fixture.store, &txn);
     fill(&txn);
-    assert_int_equal(store_visit(&txn, STORE_TOMBSTONE, SLICE_LITERAL("p/"), write_behind, &visit),
-                     FAILURE);
-    assert_int_equal(visit.seen, RECORD_COUNT / 2);
-    store_write_abort(&txn);
+    assert_int_equal(write_behind(&txn, RECORD_COUNT / 2), RECORD_COUNT / 2);
+    check_rc(store_write_commit(&txn), STORE_EIO);
     fixture_deinit(&fixture);
 }
 

@@ -33,8 +33,7 @@ static void record_put(struct story *story, enum store_table table, struct slice
         catalog_check_encode(
             &record, &(struct catalog_check){.node = node, .id = check_id, .status = value});
     }
-    check_ok(store_put(&story->txn, table, catalog_key_slice(&key), buffer_slice(&record)));
-    buffer_deinit(&record);
+    store_put_buffer(&story->txn, table, catalog_key_slice(&key), &record);
 }
 
 /* --- story commands --- */
@@ -95,10 +94,10 @@ static void story_create(struct story *story)
     };
 
     const int rc = session_create(&story->txn, story->index, &session, &err);
-    if (rc != STORE_OK) {
+    if (rc != 0) {
         assert_true(rc <= SESSION_ENODE);
     }
-    buffer_append_text(&story->out, rc == STORE_OK ? "yes" : err.text);
+    buffer_append_text(&story->out, rc == 0 ? "yes" : err.text);
     for (size_t i = 0; i < 3; i++) {
         buffer_deinit(&lists[i]);
     }
@@ -109,19 +108,15 @@ static void story_acquire(struct story *story)
 {
     const struct uuid id = story_uuid(story, 1);
     struct errmsg err = {""};
-    bool granted = false;
-    bool delayed = false;
-
-    const int rc =
+    const char *const texts[] = {[SESSION_LOCK_GRANTED] = "yes",
+                                 [SESSION_LOCK_HELD] = "no",
+                                 [SESSION_LOCK_DELAYED] = "delayed",
+                                 [SESSION_LOCK_INVALID] = err.text};
+    const enum session_lock_result result =
         session_lock(&story->txn, story->index, story_stamp(story, 4), story_slice(story, 2),
-                     story_slice(story, 3), 0, &id, &granted, &delayed, &err);
-    if (rc == SESSION_EUNKNOWN) {
-        buffer_append_text(&story->out, err.text);
-        return;
-    }
-    check_ok(rc);
-    assert_false(granted && delayed);
-    buffer_append_text(&story->out, granted ? "yes" : delayed ? "delayed" : "no");
+                     story_slice(story, 3), 0, &id, &err);
+
+    buffer_append_text(&story->out, texts[result]);
 }
 
 static void story_ended(struct story *story, struct buffer *ended)
@@ -157,20 +152,19 @@ static bool story_write(struct story *story)
         story_acquire(story);
     } else if (strcmp(verb, "destroy") == 0) {
         const struct uuid id = story_uuid(story, 1);
-        check_ok(session_invalidate(txn, story->index, story_stamp(story, 2), &id));
+        session_invalidate(txn, story->index, story_stamp(story, 2), &id);
     } else if (strcmp(verb, "check-ended") == 0) {
         const struct slice check_id = story_slice(story, 2);
-        check_ok(session_invalidate_checks(txn, story->index, story_stamp(story, 3), one, &check_id,
-                                           1, &ended));
+        session_invalidate_checks(txn, story->index, story_stamp(story, 3), one, &check_id, 1,
+                                  &ended);
         story_ended(story, &ended);
     } else if (strcmp(verb, "node-ended") == 0) {
-        check_ok(
-            session_invalidate_node(txn, story->index, story_stamp(story, 2), one, false, &ended));
+        session_invalidate_node(txn, story->index, story_stamp(story, 2), one, false, &ended);
         story_ended(story, &ended);
     } else if (strcmp(verb, "restart") == 0) {
-        check_ok(session_lock_delay_restart(txn, story_stamp(story, 1)));
+        session_lock_delay_restart(txn, story_stamp(story, 1));
     } else if (strcmp(verb, "reap-delays") == 0) {
-        check_ok(session_lock_delay_reap(txn, story_stamp(story, 1)));
+        session_lock_delay_reap(txn, story_stamp(story, 1));
     } else {
         return story_run_kv_write(story);
     }
@@ -181,15 +175,15 @@ static void story_sessions(struct story *story)
 {
     struct session_scan scan;
     struct session session;
-    int rc;
 
-    check_ok(story->words[1][0] == '\0'
-                 ? session_scan_begin(&scan, &story->txn)
-                 : session_scan_begin_node(&scan, &story->txn, story_slice(story, 1)));
-    while ((rc = session_scan_next(&scan, &session)) == STORE_OK) {
+    if (story->words[1][0] == '\0') {
+        session_scan_begin(&scan, &story->txn);
+    } else {
+        session_scan_begin_node(&scan, &story->txn, story_slice(story, 1));
+    }
+    while (session_scan_next(&scan, &session)) {
         buffer_printf(&story->out, "%s%c", story->out.size == 0 ? "" : " ", session.id.bytes[0]);
     }
-    check_rc(rc, STORE_ENOTFOUND);
     session_scan_end(&scan);
 }
 
@@ -198,16 +192,13 @@ static void story_sessions(struct story *story)
 static bool story_read(struct story *story)
 {
     const char *verb = story->words[0];
-    uint64_t number;
 
     if (strcmp(verb, "sessions") == 0) {
         story_sessions(story);
     } else if (strcmp(verb, "session-index") == 0) {
-        check_ok(session_index(&story->txn, &number));
-        buffer_printf(&story->out, "%" PRIu64, number);
+        buffer_printf(&story->out, "%" PRIu64, session_index(&story->txn));
     } else if (strcmp(verb, "delays") == 0) {
-        check_ok(store_table_count(&story->txn, STORE_LOCK_DELAY, &number));
-        buffer_printf(&story->out, "%" PRIu64, number);
+        buffer_printf(&story->out, "%" PRIu64, store_table_count(&story->txn, STORE_LOCK_DELAY));
     } else {
         return story_run_kv_read(story);
     }
@@ -296,8 +287,8 @@ static void a_session_round_trips(void **state)
         story_step(&story, &lines[i], story_write, story_read);
     }
     const struct uuid id = story_uuid(&story, 1);
-    check_ok(store_read_begin(story.fixture.store, &story.txn));
-    check_ok(session_get(&story.txn, &id, &session));
+    store_read_begin(story.fixture.store, &story.txn);
+    assert_true(session_find(&story.txn, &id, &session));
     assert_true(uuid_equal(&session.id, &id));
     assert_true(slice_equal(session.node, text("NODE")));
     assert_true(slice_equal(session.name, text("name")));
@@ -310,7 +301,7 @@ static void a_session_round_trips(void **state)
     assert_true(session.checks.null);
     assert_int_equal(session.create_index, 3);
     assert_int_equal(session.modify_index, 3);
-    store_read_end(&story.txn);
+    check_ok(store_read_end(&story.txn));
     story_end(&story);
 }
 
@@ -398,7 +389,6 @@ static void a_check_beyond_the_lost_ones_ends_no_session(void **state)
     const struct session_stamp stamp = {.term = 1, .now_ms = 1};
     struct buffer packed = {0}, ended = {0};
     struct story story = {0};
-    uint64_t sessions;
 
     (void)state;
     fixture_init(&story.fixture);
@@ -410,17 +400,15 @@ static void a_check_beyond_the_lost_ones_ends_no_session(void **state)
                                         .node_checks =
                                             strings_from_packed(buffer_slice(&packed), 1)};
 
-        check_ok(store_write_begin(story.fixture.store, &story.txn));
+        store_write_begin(story.fixture.store, &story.txn);
         record_put(&story, STORE_NODE, text("n"), SLICE_EMPTY, SLICE_EMPTY);
         record_put(&story, STORE_CHECK, text("n"), ids[count], text("passing"));
         check_ok(session_create(&story.txn, 1, &session, NULL));
-        check_ok(session_invalidate_checks(&story.txn, 2, stamp, text("n"), ids, count, &ended));
-        check_ok(store_table_count(&story.txn, STORE_SESSION, &sessions));
-        assert_int_equal(sessions, 1);
-        check_ok(
-            session_invalidate_checks(&story.txn, 3, stamp, text("n"), ids, count + 1, &ended));
-        check_ok(store_table_count(&story.txn, STORE_SESSION, &sessions));
-        assert_int_equal(sessions, 0);
+        session_invalidate_checks(&story.txn, 2, stamp, text("n"), ids, count, &ended);
+        assert_int_equal(store_table_count(&story.txn, STORE_SESSION), 1);
+        session_invalidate_checks(&story.txn, 3, stamp, text("n"), ids, count + 1, &ended);
+        assert_int_equal(store_table_count(&story.txn, STORE_SESSION), 0);
+        check_ok(story.txn.failure);
         store_write_abort(&story.txn);
     }
     buffer_deinit(&packed);
@@ -519,7 +507,6 @@ static void the_delay_is_rounded_up_and_capped(void **state)
         struct story story;
         char create[64];
         struct session_stamp stamp = {.term = 1, .now_ms = 1000};
-        bool delayed;
 
         (void)snprintf(create, sizeof(create), "create A n release %s", cases[i].lock_delay_ns);
         const struct story_line lines[] = {{"node n", ""},
@@ -531,18 +518,16 @@ static void the_delay_is_rounded_up_and_capped(void **state)
         for (size_t j = 0; j < sizeof(lines) / sizeof(lines[0]); j++) {
             story_step(&story, &lines[j], story_write, story_read);
         }
-        check_ok(store_read_begin(story.fixture.store, &story.txn));
+        store_read_begin(story.fixture.store, &story.txn);
         stamp.now_ms = 1000 + cases[i].expected_ms;
-        check_ok(session_lock_delay_get(&story.txn, stamp, text("l"), &delayed));
-        if (delayed) {
+        if (session_key_is_delayed(&story.txn, stamp, text("l"))) {
             fail_msg("%s: runs longer than %d ms", cases[i].name, (int)cases[i].expected_ms);
         }
         stamp.now_ms -= 1;
-        check_ok(session_lock_delay_get(&story.txn, stamp, text("l"), &delayed));
-        if (delayed != (cases[i].expected_ms > 0)) {
+        if (session_key_is_delayed(&story.txn, stamp, text("l")) != (cases[i].expected_ms > 0)) {
             fail_msg("%s: does not run for %d ms", cases[i].name, (int)cases[i].expected_ms);
         }
-        store_read_end(&story.txn);
+        check_ok(store_read_end(&story.txn));
         story_end(&story);
     }
 }
@@ -581,7 +566,6 @@ static void many_locks_end_at_once(void **state)
     static const struct story_line lines[] = {{"node n", ""},
                                               {"create A n delete 1000000", "yes !sessions"}};
     struct story story;
-    uint64_t count;
 
     (void)state;
     story_begin(&story);
@@ -591,31 +575,25 @@ static void many_locks_end_at_once(void **state)
     const struct uuid id = story_uuid(&story, 1);
     const struct session_stamp stamp = {.term = 1, .now_ms = 10};
     const struct session_stamp next = {.term = 2, .now_ms = 20};
-    check_ok(store_write_begin(story.fixture.store, &story.txn));
+    store_write_begin(story.fixture.store, &story.txn);
     for (int i = 0; i < COUNT; i++) {
         char key[600];
-        bool granted;
-        bool delayed;
         memset(key, 'k', sizeof(key));
         memcpy(key, &i, sizeof(i));
-        check_ok(session_lock(&story.txn, 3, stamp, slice_from(key, i % 2 == 0 ? 600 : 30),
-                              text("v"), 0, &id, &granted, &delayed, NULL));
-        assert_true(granted);
+        assert_int_equal(session_lock(&story.txn, 3, stamp, slice_from(key, i % 2 == 0 ? 600 : 30),
+                                      text("v"), 0, &id, NULL),
+                         SESSION_LOCK_GRANTED);
     }
-    check_ok(session_invalidate(&story.txn, 4, stamp, &id));
-    check_ok(store_table_count(&story.txn, STORE_KV, &count));
-    assert_int_equal(count, 0);
-    check_ok(store_table_count(&story.txn, STORE_SESSION_KEY, &count));
-    assert_int_equal(count, 0);
-    check_ok(session_lock_delay_restart(&story.txn, next));
-    check_ok(store_table_count(&story.txn, STORE_LOCK_DELAY, &count));
-    assert_int_equal(count, COUNT);
-    check_ok(session_lock_delay_reap(&story.txn, (struct session_stamp){.term = 2, .now_ms = 20}));
-    check_ok(store_table_count(&story.txn, STORE_LOCK_DELAY, &count));
-    assert_int_equal(count, COUNT); /* All delays were restarted, so none has expired. */
-    check_ok(session_lock_delay_reap(&story.txn, (struct session_stamp){.term = 2, .now_ms = 21}));
-    check_ok(store_table_count(&story.txn, STORE_LOCK_DELAY, &count));
-    assert_int_equal(count, 0);
+    session_invalidate(&story.txn, 4, stamp, &id);
+    assert_int_equal(store_table_count(&story.txn, STORE_KV), 0);
+    assert_int_equal(store_table_count(&story.txn, STORE_SESSION_KEY), 0);
+    session_lock_delay_restart(&story.txn, next);
+    assert_int_equal(store_table_count(&story.txn, STORE_LOCK_DELAY), COUNT);
+    session_lock_delay_reap(&story.txn, (struct session_stamp){.term = 2, .now_ms = 20});
+    /* All delays were restarted, so none has expired. */
+    assert_int_equal(store_table_count(&story.txn, STORE_LOCK_DELAY), COUNT);
+    session_lock_delay_reap(&story.txn, (struct session_stamp){.term = 2, .now_ms = 21});
+    assert_int_equal(store_table_count(&story.txn, STORE_LOCK_DELAY), 0);
     check_ok(store_write_commit(&story.txn));
     store_changes_free(&story.txn);
     story_end(&story);
@@ -639,15 +617,13 @@ static void held_locks_always_agree_with_the_entries(void **state)
 
     (void)state;
     story_begin(&story);
-    check_ok(store_write_begin(story.fixture.store, &story.txn));
+    store_write_begin(story.fixture.store, &story.txn);
     record_put(&story, STORE_NODE, text("n"), SLICE_EMPTY, SLICE_EMPTY);
     for (uint64_t index = 1; index <= STEPS; index++) {
         const uint64_t which = fixture_random(&seed) % KEYS;
         const struct slice key = text(keys[which]);
         struct session session = {.node = text("n"), .lock_delay_ns = DELAY_MS * 1000000};
         struct kv_entry entry = {0};
-        bool done;
-        bool delayed;
         int rc;
 
         memset(session.id.bytes, (int)('A' + fixture_random(&seed) % SESSIONS), UUID_BYTES);
@@ -656,50 +632,44 @@ static void held_locks_always_agree_with_the_entries(void **state)
         switch (fixture_random(&seed) % 6) {
         case 0:
             rc = session_create(&story.txn, index, &session, NULL);
-            assert_true(rc == STORE_OK || rc == SESSION_EEXIST);
+            assert_true(rc == 0 || rc == SESSION_EEXIST);
             break;
         case 1:
             for (int i = 0; i < KEYS; i++) {
-                rc = kv_get(&story.txn, text(keys[i]), &entry);
-                if (rc == STORE_OK && uuid_equal(&entry.session, &session.id)) {
+                if (kv_find(&story.txn, text(keys[i]), &entry) &&
+                    uuid_equal(&entry.session, &session.id)) {
                     free_at_ms[i] = stamp.now_ms + DELAY_MS;
                 }
             }
-            check_ok(session_invalidate(&story.txn, index, stamp, &session.id));
+            session_invalidate(&story.txn, index, stamp, &session.id);
             break;
         case 2:
-            check_ok(kv_unlock(&story.txn, index, key, text("u"), 0, &session.id, &done));
+            kv_unlock(&story.txn, index, key, text("u"), 0, &session.id);
             break;
         case 3:
-            check_ok(kv_delete(&story.txn, index, key));
+            kv_delete(&story.txn, index, key);
             break;
         default: {
-            const bool existed = kv_get(&story.txn, key, &entry) == STORE_OK;
+            const bool existed = kv_find(&story.txn, key, &entry);
             const struct uuid holder = entry.session;
-            rc = session_lock(&story.txn, index, stamp, key, text("v"), 0, &session.id, &done,
-                              &delayed, NULL);
-            if (rc == STORE_OK && done) {
+            if (session_lock(&story.txn, index, stamp, key, text("v"), 0, &session.id, NULL) ==
+                SESSION_LOCK_GRANTED) {
                 assert_true(stamp.now_ms >= free_at_ms[which]);
                 assert_true(!existed || uuid_is_zero(&holder) || uuid_equal(&holder, &session.id));
-                check_ok(session_get(&story.txn, &session.id, &session));
-            } else {
-                assert_true(rc == STORE_OK || rc == SESSION_EUNKNOWN);
+                assert_true(session_find(&story.txn, &session.id, &session));
             }
             break;
         }
         }
         uint64_t held = 0;
-        uint64_t holdings;
         for (int i = 0; i < KEYS; i++) {
-            if (kv_get(&story.txn, text(keys[i]), &entry) == STORE_OK &&
-                !uuid_is_zero(&entry.session)) {
+            if (kv_find(&story.txn, text(keys[i]), &entry) && !uuid_is_zero(&entry.session)) {
                 held++;
                 /* The holder must exist. */
-                check_ok(session_get(&story.txn, &entry.session, &session));
+                assert_true(session_find(&story.txn, &entry.session, &session));
             }
         }
-        check_ok(store_table_count(&story.txn, STORE_SESSION_KEY, &holdings));
-        assert_int_equal(holdings, held);
+        assert_int_equal(store_table_count(&story.txn, STORE_SESSION_KEY), held);
     }
     check_ok(store_write_commit(&story.txn));
     store_changes_free(&story.txn);

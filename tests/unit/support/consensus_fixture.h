@@ -358,14 +358,14 @@ static inline bool all_stores_equal(struct cluster *cluster)
 
     for (int i = 0; i < CLUSTER_SERVERS_MAX; i++) {
         struct store_txn txn;
-        uint64_t sum;
 
         if (cluster->servers[i].consensus == NULL) {
             continue;
         }
-        assert_int_equal(store_read_begin(cluster->servers[i].store, &txn), 0);
-        assert_int_equal(store_checksum(&txn, &sum), 0);
-        store_read_end(&txn);
+        store_read_begin(cluster->servers[i].store, &txn);
+        const uint64_t sum = store_checksum(&txn);
+
+        assert_int_equal(store_read_end(&txn), 0);
         if (have && sum != first) {
             return false;
         }

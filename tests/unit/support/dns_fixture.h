@@ -126,7 +126,7 @@ static inline void dns_fixture_add_check(struct buffer *checks,
  * per entry. */
 static inline void dns_fixture_begin(struct dns_fixture *fixture)
 {
-    DNS_REQUIRE(store_write_begin(fixture->store, &fixture->txn) == 0);
+    store_write_begin(fixture->store, &fixture->txn);
 }
 
 static inline void dns_fixture_commit(struct dns_fixture *fixture)

@@ -12,12 +12,11 @@
 static inline void found_store_at(struct store *store, enum feature_level level)
 {
     struct store_txn txn;
-    int rc = store_write_begin(store, &txn);
 
-    assert(rc == 0);
-    rc = feature_level_raise(&txn, level);
-    assert(rc == 0);
-    rc = store_write_commit(&txn);
+    store_write_begin(store, &txn);
+    feature_level_raise(&txn, level);
+    const int rc = store_write_commit(&txn);
+
     assert(rc == 0);
     store_changes_free(&txn);
 }

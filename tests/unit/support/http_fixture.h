@@ -137,24 +137,27 @@ static void fake_session_ended(void *context, const struct uuid *id, struct slic
  * commands. */
 static void fake_begin(struct consensus *consensus)
 {
-    const int rc = store_write_begin(consensus->server->store, &consensus->txn);
-
-    assert(rc == 0);
-    (void)rc;
+    store_write_begin(consensus->server->store, &consensus->txn);
     consensus->open = true;
 }
 
 static void fake_commit(struct consensus *consensus)
 {
-    int rc = store_applied_set(&consensus->txn, 1, consensus->index);
+    store_applied_set(&consensus->txn, 1, consensus->index);
+    const int rc = store_write_commit(&consensus->txn);
 
-    assert(rc == 0);
-    rc = store_write_commit(&consensus->txn);
     assert(rc == 0);
     (void)rc;
     consensus->open = false;
     watch_table_wake(consensus->server->watches, &consensus->txn);
     store_changes_free(&consensus->txn);
+}
+
+static void fake_read_end(struct store_txn *txn)
+{
+    const int rc = store_read_end(txn);
+
+    assert(rc == 0);
 }
 
 /* Applies one command, as the real consensus module does once the command is committed. */
@@ -203,15 +206,15 @@ static void fake_step(uv_timer_t *timer)
             struct store_txn txn;
             struct session session;
 
-            int rc = store_read_begin(consensus->server->store, &txn);
-            assert(rc == 0);
-            rc = session_get(&txn, &proposal->renew, &session);
-            if (rc == 0) {
+            store_read_begin(consensus->server->store, &txn);
+            const bool found = session_find(&txn, &proposal->renew, &session);
+
+            if (found) {
                 (void)session_timers_reset(consensus->timers, &proposal->renew, session.ttl_ms,
                                            uv_now(consensus->server->loop));
             }
-            store_read_end(&txn);
-            proposal->renew_done(proposal->context, consensus->failure, rc == 0);
+            fake_read_end(&txn);
+            proposal->renew_done(proposal->context, consensus->failure, found);
         } else if (proposal->operate_done != NULL) {
             proposal->operate_done(proposal->context, consensus->operate_failure, SLICE_EMPTY);
         } else if (consensus->failure != CONSENSUS_OK) {
@@ -743,11 +746,8 @@ static inline const char *fake_service_has(struct consensus *consensus, const ch
     struct slice tag;
     bool first = true;
 
-    const int rc = store_read_begin(consensus->server->store, &txn);
-
-    assert(rc == 0);
-    (void)rc;
-    if (catalog_service_get(&txn, slice_from_text(node), slice_from_text(id), &service) == 0) {
+    store_read_begin(consensus->server->store, &txn);
+    if (catalog_service_find(&txn, slice_from_text(node), slice_from_text(id), &service)) {
         buffer_printf(&out, "%.*s %.*s ", (int)service.id.size, service.id.data,
                       (int)service.name.size, service.name.data);
         struct reader it = strings_begin(service.tags);
@@ -757,7 +757,7 @@ static inline const char *fake_service_has(struct consensus *consensus, const ch
         }
         buffer_printf(&out, " %u", (unsigned)service.port);
     }
-    store_read_end(&txn);
+    fake_read_end(&txn);
     (void)snprintf(text, sizeof(text), "%.*s", (int)out.size, out.size == 0 ? "" : out.data);
     buffer_deinit(&out);
     return text;
@@ -773,15 +773,12 @@ static inline const char *fake_check_has(struct consensus *consensus, const char
     struct catalog_check check;
 
     text[0] = '\0';
-    const int rc = store_read_begin(consensus->server->store, &txn);
-
-    assert(rc == 0);
-    (void)rc;
-    if (catalog_check_get(&txn, slice_from_text(node), slice_from_text(id), &check) == 0) {
+    store_read_begin(consensus->server->store, &txn);
+    if (catalog_check_find(&txn, slice_from_text(node), slice_from_text(id), &check)) {
         (void)snprintf(text, sizeof(text), "%.*s: %.*s", (int)check.status.size, check.status.data,
                        (int)check.output.size, check.output.size == 0 ? "" : check.output.data);
     }
-    store_read_end(&txn);
+    fake_read_end(&txn);
     return text;
 }
 

@@ -67,13 +67,11 @@ static inline void story_put_entry(struct story *story, const struct kv_entry *e
 static inline void story_get(struct story *story)
 {
     struct kv_entry entry;
-    const int rc = kv_get(&story->txn, story_slice(story, 1), &entry);
 
-    if (rc == STORE_ENOTFOUND) {
+    if (!kv_find(&story->txn, story_slice(story, 1), &entry)) {
         buffer_append_text(&story->out, "none");
         return;
     }
-    check_ok(rc);
     story_put_entry(story, &entry);
 }
 
@@ -81,14 +79,12 @@ static inline void story_list(struct story *story)
 {
     struct kv_scan scan;
     struct kv_entry entry;
-    int rc;
 
-    check_ok(kv_scan_begin(&scan, &story->txn, story_slice(story, 1)));
-    while ((rc = kv_scan_next(&scan, &entry)) == STORE_OK) {
+    kv_scan_begin(&scan, &story->txn, story_slice(story, 1));
+    while (kv_scan_next(&scan, &entry)) {
         buffer_printf(&story->out, "%s%.*s@%" PRIu64, story->out.size == 0 ? "" : " ",
                       (int)entry.key.size, entry.key.data, entry.modify_index);
     }
-    check_rc(rc, STORE_ENOTFOUND);
     kv_scan_end(&scan);
 }
 
@@ -100,9 +96,9 @@ static inline void story_held(struct story *story)
     struct slice key;
     struct slice value;
 
-    check_ok(store_scan_begin(&scan, &story->txn, STORE_SESSION_KEY,
-                              slice_from((const char *)id.bytes, UUID_BYTES)));
-    while (store_scan_next(&scan, &key, &value) == STORE_OK) {
+    store_scan_begin(&scan, &story->txn, STORE_SESSION_KEY,
+                     slice_from((const char *)id.bytes, UUID_BYTES));
+    while (store_scan_next(&scan, &key, &value)) {
         buffer_printf(&story->out, "%s%.*s", story->out.size == 0 ? "" : " ",
                       (int)(key.size - UUID_BYTES), key.data + UUID_BYTES);
     }
@@ -115,11 +111,11 @@ static inline uint64_t story_tombstone(struct story *story, struct slice prefix)
 {
     struct buffer from = {0};
     uint64_t index = 0;
-    bool more = true;
+    bool done = false;
 
     buffer_append_slice(&from, prefix);
-    while (more) {
-        check_ok(kv_tombstone_index(&story->txn, prefix, &from, 2, &index, &more));
+    while (!done) {
+        done = kv_tombstone_index(&story->txn, prefix, &from, 2, &index);
     }
     buffer_deinit(&from);
     return index;
@@ -128,7 +124,6 @@ static inline uint64_t story_tombstone(struct story *story, struct slice prefix)
 static inline bool story_run_kv_read(struct story *story)
 {
     const char *verb = story->words[0];
-    uint64_t index;
 
     if (strcmp(verb, "get") == 0) {
         story_get(story);
@@ -137,8 +132,7 @@ static inline bool story_run_kv_read(struct story *story)
     } else if (strcmp(verb, "held") == 0) {
         story_held(story);
     } else if (strcmp(verb, "index") == 0) {
-        check_ok(kv_index(&story->txn, &index));
-        buffer_printf(&story->out, "%" PRIu64, index);
+        buffer_printf(&story->out, "%" PRIu64, kv_index(&story->txn));
     } else if (strcmp(verb, "tombstone") == 0) {
         buffer_printf(&story->out, "%" PRIu64, story_tombstone(story, story_slice(story, 1)));
     } else {
@@ -163,26 +157,24 @@ static inline bool story_run_kv_write(struct story *story)
     if (strcmp(verb, "set") == 0) {
         const size_t mark = store_changes_mark(txn);
 
-        check_ok(kv_set(txn, story->index, one, two, story_number(story, 3)));
+        kv_set(txn, story->index, one, two, story_number(story, 3));
         done = store_changes_mark(txn) > mark;
     } else if (strcmp(verb, "cas") == 0) {
-        check_ok(kv_cas(txn, story->index, two, three, 0, story_number(story, 1), &done));
+        done = kv_cas(txn, story->index, two, three, 0, story_number(story, 1));
     } else if (strcmp(verb, "lock") == 0) {
-        check_ok(kv_lock(txn, story->index, two, three, story_number(story, 4), &session, &done));
+        done = kv_lock(txn, story->index, two, three, story_number(story, 4), &session);
     } else if (strcmp(verb, "unlock") == 0) {
-        check_ok(kv_unlock(txn, story->index, two, three, story_number(story, 4), &session, &done));
+        done = kv_unlock(txn, story->index, two, three, story_number(story, 4), &session);
     } else if (strcmp(verb, "clear") == 0) {
-        const int rc = kv_lock_clear(txn, story->index, one);
-        done = rc == STORE_OK;
-        check_rc(rc, done ? STORE_OK : STORE_ENOTFOUND);
+        done = kv_lock_clear(txn, story->index, one);
     } else if (strcmp(verb, "delete") == 0) {
-        check_ok(kv_delete(txn, story->index, one));
+        kv_delete(txn, story->index, one);
     } else if (strcmp(verb, "delete-cas") == 0) {
-        check_ok(kv_delete_cas(txn, story->index, two, story_number(story, 1), &done));
+        done = kv_delete_cas(txn, story->index, two, story_number(story, 1));
     } else if (strcmp(verb, "delete-prefix") == 0) {
-        check_ok(kv_delete_prefix_step(txn, story->index, one, &(struct kv_step){0}));
+        kv_delete_prefix_step(txn, story->index, one, &(struct kv_step){0});
     } else if (strcmp(verb, "reap") == 0) {
-        check_ok(kv_tombstones_reap_step(txn, story_number(story, 1), &(struct kv_step){0}));
+        kv_tombstones_reap_step(txn, story_number(story, 1), &(struct kv_step){0});
     } else {
         return false;
     }
@@ -233,7 +225,7 @@ static inline void story_step(struct story *story, const struct story_line *line
 {
     story_split(story, line->command);
     buffer_clear(&story->out);
-    check_ok(store_write_begin(story->fixture.store, &story->txn));
+    store_write_begin(story->fixture.store, &story->txn);
     story->index++;
     if (write(story)) {
         check_ok(store_write_commit(&story->txn));
@@ -242,11 +234,11 @@ static inline void story_step(struct story *story, const struct story_line *line
     } else {
         story->index--;
         store_write_abort(&story->txn);
-        check_ok(store_read_begin(story->fixture.store, &story->txn));
+        store_read_begin(story->fixture.store, &story->txn);
         if (!read(story)) {
             fail_msg("no such command: %s", line->command);
         }
-        store_read_end(&story->txn);
+        check_ok(store_read_end(&story->txn));
     }
     if (!slice_equal(buffer_slice(&story->out), text(line->expected))) {
         fail_msg("%s\n     got: %.*s\nexpected: %s", line->command, (int)story->out.size,

@@ -65,7 +65,7 @@ static inline void machine_commit(struct machine *machine)
 {
     assert_int_equal(store_write_commit(&machine->txn), 0);
     store_changes_free(&machine->txn);
-    assert_int_equal(store_write_begin(machine->store, &machine->txn), 0);
+    store_write_begin(machine->store, &machine->txn);
 }
 
 /* Opens a machine with ties enabled. A `limit_bytes` of 0 sets no limit. */
@@ -76,7 +76,7 @@ static inline void machine_open(struct machine *machine, uint64_t limit_bytes)
     *machine = (struct machine){0};
     assert_int_equal(store_open(&options, &machine->store, NULL), 0);
     found_store(machine->store);
-    assert_int_equal(store_write_begin(machine->store, &machine->txn), 0);
+    store_write_begin(machine->store, &machine->txn);
     if (limit_bytes > 0) {
         command_encode_state_limit(&machine->command, FEATURE_LEVEL_MAX, limit_bytes);
         assert_true(machine_apply(machine));
@@ -87,6 +87,7 @@ static inline void machine_open(struct machine *machine, uint64_t limit_bytes)
 
 static inline void machine_close(struct machine *machine)
 {
+    assert_true(store_ok(&machine->txn));
     store_write_abort(&machine->txn);
     store_close(machine->store);
     buffer_deinit(&machine->command);
@@ -94,18 +95,12 @@ static inline void machine_close(struct machine *machine)
 
 static inline uint64_t machine_size(struct machine *machine)
 {
-    uint64_t bytes = 0;
-
-    assert_int_equal(store_size_get(&machine->txn, &bytes), 0);
-    return bytes;
+    return store_size_get(&machine->txn);
 }
 
 static inline uint64_t machine_count(struct machine *machine, enum store_table table)
 {
-    uint64_t count = 0;
-
-    assert_int_equal(store_table_count(&machine->txn, table, &count), 0);
-    return count;
+    return store_table_count(&machine->txn, table);
 }
 
 /* --- parts of commands --- */

@@ -39,8 +39,8 @@ static const char *worst_of(struct store_txn *txn, const struct catalog_service 
     struct catalog_scan scan;
     struct catalog_check check;
 
-    assert_int_equal(catalog_checks_begin(&scan, txn, service->node), 0);
-    while (catalog_checks_next(&scan, &check) == 0) {
+    catalog_checks_begin(&scan, txn, service->node);
+    while (catalog_checks_next(&scan, &check)) {
         if (catalog_check_concerns(&check, service) && !catalog_check_is_passing(&check)) {
             worst = catalog_check_is_critical(&check) ? "(critical)" : "(warning)";
         }
@@ -77,14 +77,12 @@ static void change_catalog(struct store *store, struct watch_table *watches, uin
     struct store_txn txn;
     char address[16];
 
-    assert_int_equal(store_write_begin(store, &txn), 0);
+    store_write_begin(store, &txn);
     if (random_below(seed, 4) == 0) {
         const unsigned what = random_below(seed, 4);
 
-        assert_int_equal(catalog_deregister(&txn, index, stamp, node, what < 2 ? id : SLICE_EMPTY,
-                                            what == 2 ? SLICE_LITERAL("alive") : SLICE_EMPTY,
-                                            &ended),
-                         0);
+        catalog_deregister(&txn, index, stamp, node, what < 2 ? id : SLICE_EMPTY,
+                           what == 2 ? SLICE_LITERAL("alive") : SLICE_EMPTY, &ended);
     } else {
         (void)snprintf(address, sizeof(address), "10.0.0.%u", random_below(seed, 4));
         struct catalog_registration registration = {
@@ -120,21 +118,21 @@ static void print_catalog(struct store *store, bool mirror, struct buffer *out)
     struct dns_mirrored found;
 
     buffer_clear(out);
-    assert_int_equal(store_read_begin(store, &txn), 0);
+    store_read_begin(store, &txn);
     for (unsigned i = 0; i < RANDOM_ENTRIES; i++) {
         const struct slice name = slice_from_text(random_names[i]);
 
         buffer_printf(out, "\n%s:", random_names[i]);
         assert_true(!mirror || mirror_find(&txn, random_kind(i), name, &found));
         if (random_kind(i) == DNS_MIRROR_NODE) {
-            if (mirror ? found.name.size > 0 : catalog_node_get(&txn, name, &node) == 0) {
-                assert_int_equal(catalog_node_get(&txn, name, &node), 0);
+            if (mirror ? found.name.size > 0 : catalog_node_find(&txn, name, &node)) {
+                assert_true(catalog_node_find(&txn, name, &node));
                 buffer_printf(out, " %.*s", (int)node.address.size, node.address.data);
             }
             continue;
         }
-        assert_int_equal(catalog_instances_begin(&scan, &txn, name), 0);
-        while (catalog_instances_next(&scan, &service, &node) == 0) {
+        catalog_instances_begin(&scan, &txn, name);
+        while (catalog_instances_next(&scan, &service, &node)) {
             buffer_printf(out, " %.*s/%.*s@%.*s%s", (int)node.name.size, node.name.data,
                           (int)service.id.size, service.id.data, (int)node.address.size,
                           node.address.data, worst_of(&txn, &service));
@@ -142,7 +140,7 @@ static void print_catalog(struct store *store, bool mirror, struct buffer *out)
         catalog_scan_end(&scan);
     }
     buffer_append_char(out, '\0');
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
 }
 
 #endif

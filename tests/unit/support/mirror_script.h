@@ -217,7 +217,7 @@ static void show(enum dns_mirror_kind kind, const char *name)
     struct catalog_node node;
     struct buffer line = {0};
 
-    assert_int_equal(store_read_begin(world.store, &txn), 0);
+    store_read_begin(world.store, &txn);
     buffer_printf(&line, "%s %s:", kinds[kind], name);
     if (!mirror_find(&txn, kind, slice_from_text(name), &found)) {
         buffer_append_text(&line, " unknown");
@@ -225,14 +225,14 @@ static void show(enum dns_mirror_kind kind, const char *name)
         struct catalog_scan scan;
         struct catalog_service service;
 
-        assert_int_equal(catalog_instances_begin(&scan, &txn, slice_from_text(name)), 0);
-        while (catalog_instances_next(&scan, &service, &node) == 0) {
+        catalog_instances_begin(&scan, &txn, slice_from_text(name));
+        while (catalog_instances_next(&scan, &service, &node)) {
             buffer_printf(&line, " %.*s@%.*s%s", (int)node.name.size, node.name.data,
                           (int)node.address.size, node.address.data, worst_of(&txn, &service));
         }
         catalog_scan_end(&scan);
     } else if (kind == DNS_MIRROR_NODE && found.name.size > 0) {
-        assert_int_equal(catalog_node_get(&txn, found.name, &node), 0);
+        assert_true(catalog_node_find(&txn, found.name, &node));
         buffer_printf(&line, " %.*s@%.*s", (int)node.name.size, node.name.data,
                       (int)node.address.size, node.address.data);
     } else {
@@ -241,18 +241,18 @@ static void show(enum dns_mirror_kind kind, const char *name)
     }
     say("%.*s", (int)line.size, line.data);
     buffer_deinit(&line);
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
 }
 
 static void count_nodes(void)
 {
     struct store_txn txn;
-    uint64_t count;
 
-    assert_int_equal(store_read_begin(world.store, &txn), 0);
-    assert_int_equal(store_table_count(&txn, STORE_NODE, &count), 0);
+    store_read_begin(world.store, &txn);
+    const uint64_t count = store_table_count(&txn, STORE_NODE);
+
     say("%llu nodes", (unsigned long long)count);
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
 }
 
 /* --- script interpreter --- */

@@ -212,14 +212,13 @@ static inline unsigned records_lookup(struct http_fixture *fixture, const char *
     struct store_txn txn;
     uint8_t query[512];
     uint64_t random = 1;
-    const int rc = store_read_begin(fixture->server.store, &txn);
 
-    assert(rc == 0);
+    store_read_begin(fixture->server.store, &txn);
     const size_t size =
         dns_respond(&txn, &config, query, dns_fixture_query(question, 0, query, sizeof(query)), tcp,
                     1, &random, response, sizeof(response));
 
-    store_read_end(&txn);
+    fake_read_end(&txn);
     assert(size >= DNS_HEADER_BYTES);
     return (unsigned)response[6] << 8 | response[7];
 }

@@ -100,7 +100,7 @@ static inline void snapshot_fill(struct store *store, uint64_t seed, int count, 
     static char value[9000];
     struct store_txn txn;
 
-    check_ok(store_write_begin(store, &txn));
+    store_write_begin(store, &txn);
     for (int table = STORE_META + 1; table < STORE_TABLE_COUNT; table++) {
         for (int n = 0; n < count; n++) {
             const int i = backwards ? count - 1 - n : n;
@@ -115,11 +115,11 @@ static inline void snapshot_fill(struct store *store, uint64_t seed, int count, 
             for (size_t at = 0; at < value_size; at++) {
                 value[at] = (char)fixture_random(&random);
             }
-            check_ok(store_put(&txn, (enum store_table)table, slice_from(key, key_size),
-                               slice_from(value, value_size)));
+            store_put(&txn, (enum store_table)table, slice_from(key, key_size),
+                      slice_from(value, value_size));
         }
     }
-    check_ok(store_applied_set(&txn, term, index));
+    store_applied_set(&txn, term, index);
     check_ok(store_write_commit(&txn));
     store_changes_free(&txn);
 }
@@ -128,12 +128,12 @@ static inline void snapshot_fill(struct store *store, uint64_t seed, int count, 
 static inline uint64_t snapshot_sum(struct store *store, uint64_t *term, uint64_t *index)
 {
     struct store_txn txn;
-    uint64_t sum = 0;
 
-    check_ok(store_read_begin(store, &txn));
-    check_ok(store_checksum(&txn, &sum));
-    check_ok(store_applied_get(&txn, term, index));
-    store_read_end(&txn);
+    store_read_begin(store, &txn);
+    const uint64_t sum = store_checksum(&txn);
+
+    store_applied_get(&txn, term, index);
+    check_ok(store_read_end(&txn));
     return sum;
 }
 

@@ -62,7 +62,7 @@ static inline void fixture_close(struct fixture *fixture)
 
 static inline void fixture_begin(struct fixture *fixture)
 {
-    assert_int_equal(store_write_begin(fixture->store, &fixture->txn), 0);
+    store_write_begin(fixture->store, &fixture->txn);
 }
 
 static inline void fixture_commit(struct fixture *fixture)
@@ -71,11 +71,18 @@ static inline void fixture_commit(struct fixture *fixture)
     store_changes_free(&fixture->txn);
 }
 
+/* Discards the writes of a transaction that has had no error. */
+static inline void fixture_abort(struct fixture *fixture)
+{
+    assert_int_equal(fixture->txn.failure, STORE_OK);
+    store_write_abort(&fixture->txn);
+}
+
 static inline uint64_t fixture_checksum(struct store_txn *txn)
 {
-    uint64_t checksum = 0;
+    const uint64_t checksum = store_checksum(txn);
 
-    assert_int_equal(store_checksum(txn, &checksum), 0);
+    assert_true(store_ok(txn));
     return checksum;
 }
 

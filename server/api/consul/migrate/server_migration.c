@@ -271,6 +271,7 @@ static bool migration_screens(const struct server_migration *migration)
            !migration_is_informed(migration);
 }
 
+/* Keeps the earlier answer if the store cannot be read. */
 static bool migration_has_ttl_session(const struct server_migration *migration)
 {
     struct session_scan scan;
@@ -278,17 +279,13 @@ static bool migration_has_ttl_session(const struct server_migration *migration)
     struct store_txn txn;
     bool found = false;
 
-    if (store_read_begin(migration->options.store, &txn) != STORE_OK) {
-        return migration->in_use;
+    store_read_begin(migration->options.store, &txn);
+    session_scan_begin(&scan, &txn);
+    while (!found && session_scan_next(&scan, &session)) {
+        found = session.ttl_ms > 0;
     }
-    if (session_scan_begin(&scan, &txn) == STORE_OK) {
-        while (!found && session_scan_next(&scan, &session) == STORE_OK) {
-            found = session.ttl_ms > 0;
-        }
-        session_scan_end(&scan);
-    }
-    store_read_end(&txn);
-    return found;
+    session_scan_end(&scan);
+    return store_read_end(&txn) == STORE_OK ? found : migration->in_use;
 }
 
 bool server_migration_contested(const struct server_migration *migration)
@@ -299,27 +296,20 @@ bool server_migration_contested(const struct server_migration *migration)
 
 /* Returns how long the cluster must stay as it is now to count as established, or UINT64_MAX if it
  * is unused. */
-static uint64_t migration_probation_ms(const struct server_migration *migration)
+static uint64_t migration_probation_ms(const struct server_migration *migration,
+                                       struct store_txn *txn)
 {
     const struct membership *membership = migration->options.membership;
-    uint64_t sessions = 0, keys = 0, offset = 0;
-    struct store_txn txn;
+    const uint64_t sessions = store_table_count(txn, STORE_SESSION);
 
-    if (store_read_begin(migration->options.store, &txn) == STORE_OK) {
-        /* An error leaves the number at 0. */
-        (void)store_table_count(&txn, STORE_SESSION, &sessions);
-        (void)store_table_count(&txn, STORE_KV, &keys);
-        (void)restore_index_offset(&txn, &offset);
-        store_read_end(&txn);
-    }
     /* Sessions that were imported from Consul may stem from a rehearsal that recorded no phase. */
-    if (sessions > 0 && offset == 0) {
+    if (sessions > 0 && restore_index_offset(txn) == 0) {
         return 0;
     }
     if (sessions > 0 || membership_count(membership) > membership_server_count(membership)) {
         return MIGRATION_AGENTS_MS;
     }
-    return keys > 0 ? MIGRATION_KEYS_MS : UINT64_MAX;
+    return store_table_count(txn, STORE_KV) > 0 ? MIGRATION_KEYS_MS : UINT64_MAX;
 }
 
 /* Finds the first phase of a cluster that has recorded none. A cluster that is in use when it first
@@ -337,9 +327,17 @@ static void migration_begin(struct server_migration *migration)
     }
     const bool sees_consul =
         server_migration_contested(migration) || now_ms < migration->postponed_end_ms;
-    const uint64_t probation_ms =
-        migration->standby || sees_consul ? UINT64_MAX : migration_probation_ms(migration);
+    uint64_t probation_ms = UINT64_MAX;
 
+    if (!migration->standby && !sees_consul) {
+        struct store_txn txn;
+
+        store_read_begin(migration->options.store, &txn);
+        probation_ms = migration_probation_ms(migration, &txn);
+        if (store_read_end(&txn) != STORE_OK) {
+            return; /* The next tick tries again. */
+        }
+    }
     if (probation_ms != migration->probation_ms) {
         migration->probation_ms = probation_ms;
         migration->used_ms = now_ms;
@@ -585,10 +583,41 @@ static void migration_watch_switch(struct server_migration *migration)
     migration->stranded = stranded;
 }
 
+/* Copies the replicated record. An error keeps the old copy, and the next tick tries again. */
+static void migration_read(struct server_migration *migration)
+{
+    struct store_txn txn;
+
+    store_read_begin(migration->options.store, &txn);
+    const struct migration_record record = migration_get(&txn);
+
+    migration->outdated = store_read_end(&txn) != STORE_OK;
+    if (!migration->outdated) {
+        migration->record = record;
+    }
+}
+
+/* Takes over a change of the replicated record. */
+static void migration_update(struct server_migration *migration)
+{
+    const uint64_t serial = migration->record.serial;
+
+    migration_read(migration);
+    migration->consul.counted = false; /* Which servers count depends on the phase. */
+    if (migration->record.serial != serial) {
+        migration->switch_end_ms = migration->record.phase == MIGRATION_SWITCHING
+                                       ? uv_now(migration->options.loop) + MIGRATION_SWITCH_MS
+                                       : 0;
+    }
+}
+
 void server_migration_tick(struct server_migration *migration)
 {
     if (migration->watch.on_wake == NULL) {
         return;
+    }
+    if (migration->outdated) {
+        migration_update(migration);
     }
     migration_decide(migration);
     if (migration->record.phase == MIGRATION_NONE) {
@@ -607,14 +636,8 @@ void server_migration_tick(struct server_migration *migration)
     migration_release(migration);
 }
 
-static void migration_read(struct server_migration *migration)
+static void migration_watch_record(struct server_migration *migration)
 {
-    struct store_txn txn;
-
-    if (store_read_begin(migration->options.store, &txn) == STORE_OK) {
-        (void)migration_get(&txn, &migration->record); /* An error keeps the old record. */
-        store_read_end(&txn);
-    }
     /* Adding the watch fails only if memory is exhausted. */
     (void)watch_add_prefix(migration->options.watches, &migration->watch, STORE_TOPIC_MIGRATION,
                            SLICE_EMPTY);
@@ -623,15 +646,9 @@ static void migration_read(struct server_migration *migration)
 static void migration_on_wake(struct watch *watch)
 {
     struct server_migration *migration = CONTAINER_OF(watch, struct server_migration, watch);
-    const uint64_t serial = migration->record.serial;
 
-    migration_read(migration);
-    migration->consul.counted = false; /* Which servers count depends on the phase. */
-    if (migration->record.serial != serial) {
-        migration->switch_end_ms = migration->record.phase == MIGRATION_SWITCHING
-                                       ? uv_now(migration->options.loop) + MIGRATION_SWITCH_MS
-                                       : 0;
-    }
+    migration_update(migration);
+    migration_watch_record(migration);
     server_migration_tick(migration);
 }
 
@@ -642,6 +659,7 @@ void server_migration_start(struct server_migration *migration,
     migration->watch.on_wake = migration_on_wake;
     migration->started_ms = migration->served_ms = uv_now(migration->options.loop);
     migration_read(migration);
+    migration_watch_record(migration);
     server_migration_tick(migration);
 }
 

@@ -43,6 +43,7 @@ struct server_migration {
     struct server_migration_options options;
     struct migration_record record; /* a copy of the replicated record */
     struct watch watch;             /* keeps `record` current */
+    bool outdated;                  /* A store error has prevented an update of `record`. */
     struct {
         bool counted; /* the other fields reflect the current gossip member list */
         bool any, alive;

@@ -37,17 +37,21 @@ struct exporter {
     struct snapshot_meta *meta;
 };
 
-/* Converts the JSON in exporter->json to MessagePack and appends it as a record. */
-static bool put_record(struct exporter *exporter, enum consul_type type)
+/* Converts the JSON in exporter->json to MessagePack, appends it as a record, and clears it. */
+static void put_record(struct exporter *exporter, enum consul_type type)
 {
+    struct store_txn *txn = &exporter->txn;
+
     buffer_put_u8(&exporter->out, (uint8_t)type);
-    return !exporter->json.failed &&
-           record_from_json(&exporter->out, buffer_slice(&exporter->json));
+    if (store_require_memory(txn, !exporter->json.failed)) {
+        store_require(txn, record_from_json(&exporter->out, buffer_slice(&exporter->json)));
+    }
+    buffer_clear(&exporter->json);
 }
 
 /* Appends a KV entry directly as MessagePack, because JSON would alter a key that is not valid
  * UTF-8. */
-static bool put_key(struct buffer *out, const struct kv_entry *entry)
+static void put_key(struct buffer *out, const struct kv_entry *entry)
 {
     static const char *const names[] = {"Flags", "LockIndex", "CreateIndex", "ModifyIndex"};
     const uint64_t numbers[] = {entry->flags, entry->lock_index, entry->create_index,
@@ -68,7 +72,6 @@ static bool put_key(struct buffer *out, const struct kv_entry *entry)
     pack_put_text(out, uuid_is_zero(&entry->session) ? "" : session);
     pack_put_text(out, "Value");
     pack_raw(&packer, entry->value.size > 0 ? entry->value : (struct slice){0});
-    return !out->failed;
 }
 
 /* Returns whether the node is a Proconsul server without sessions. The export omits the record of
@@ -79,15 +82,14 @@ static bool is_idle_server(struct store_txn *txn, struct slice node)
     struct session_scan scan;
     struct session session;
 
-    if (catalog_service_get(txn, node, SLICE_LITERAL(CATALOG_CONSUL_SERVICE_ID), &service) !=
-            STORE_OK ||
-        session_scan_begin_node(&scan, txn, node) != STORE_OK) {
+    if (!catalog_service_find(txn, node, SLICE_LITERAL(CATALOG_CONSUL_SERVICE_ID), &service)) {
         return false;
     }
-    const int rc = session_scan_next(&scan, &session);
+    session_scan_begin_node(&scan, txn, node);
+    const bool has_session = session_scan_next(&scan, &session);
 
     session_scan_end(&scan);
-    return rc == STORE_ENOTFOUND;
+    return !has_session;
 }
 
 /* Appends a service without the fields of the service mesh, which Proconsul never validated. */
@@ -109,7 +111,7 @@ static void put_service(struct buffer *json, struct catalog_service service)
 }
 
 /* Appends a registration of a node alone, or of a node with one service or one check. */
-static bool put_registration(struct exporter *exporter, struct slice name,
+static void put_registration(struct exporter *exporter, struct slice name,
                              const struct catalog_service *service, struct catalog_check *check)
 {
     const struct slice own = service != NULL ? service->id
@@ -121,10 +123,10 @@ static bool put_registration(struct exporter *exporter, struct slice name,
     if (slice_equal_nocase(own, SLICE_LITERAL(CATALOG_CONSUL_SERVICE_ID)) ||
         (check != NULL && slice_equal(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) ||
         (service == NULL && check == NULL && is_idle_server(&exporter->txn, name))) {
-        return true;
+        return;
     }
-    if (catalog_node_get(&exporter->txn, name, &node) != STORE_OK) {
-        return false;
+    if (!store_require(&exporter->txn, catalog_node_find(&exporter->txn, name, &node))) {
+        return;
     }
     json_open(json, '{');
     json_member_string(json, "Node", node.name);
@@ -144,13 +146,13 @@ static bool put_registration(struct exporter *exporter, struct slice name,
         catalog_json_check_stored(json, check);
     }
     buffer_append_char(json, '}');
-    return put_record(exporter, CONSUL_REGISTER);
+    put_record(exporter, CONSUL_REGISTER);
 }
 
 /* Appends a check. The export normally omits the serfHealth check. If that check is critical, it is
  * exported under another ID instead. Otherwise Consul would report a dead node, such as a database
  * primary, as healthy indefinitely. */
-static bool put_check(struct exporter *exporter, struct catalog_check *check)
+static void put_check(struct exporter *exporter, struct catalog_check *check)
 {
     if (slice_equal(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID)) &&
         catalog_check_is_critical(check)) {
@@ -158,10 +160,10 @@ static bool put_check(struct exporter *exporter, struct catalog_check *check)
          * with the catalog. */
         check->id = SLICE_LITERAL("serfHealth-before");
     }
-    return put_registration(exporter, check->node, NULL, check);
+    put_registration(exporter, check->node, NULL, check);
 }
 
-static bool put_acl(struct exporter *exporter, struct slice key, struct slice value)
+static void put_acl(struct exporter *exporter, struct slice key, struct slice value)
 {
     struct reader it = reader_from(value);
     struct acl_record record;
@@ -170,117 +172,114 @@ static bool put_acl(struct exporter *exporter, struct slice key, struct slice va
         buffer_printf(&exporter->json,
                       "{\"Key\":\"" CONSUL_BOOTSTRAP_INDEX "\",\"Value\":%" PRIu64 "}",
                       reader_u64(&it));
-        return put_record(exporter, CONSUL_INDEX);
+        put_record(exporter, CONSUL_INDEX);
+        return;
     }
     if (!acl_decode(value, &record)) {
         /* This store entry is not a token, policy or role. It only maps a name to one of them, so
          * it is not exported. */
-        return true;
+        return;
     }
     acl_put_record(&exporter->json, &exporter->txn, &record, ACL_VIEW_WHOLE);
-    return put_record(exporter, record.kind == ACL_TOKEN  ? CONSUL_TOKEN
-                                : record.kind == ACL_ROLE ? CONSUL_ROLE
-                                                          : CONSUL_POLICY);
+    put_record(exporter, record.kind == ACL_TOKEN  ? CONSUL_TOKEN
+                         : record.kind == ACL_ROLE ? CONSUL_ROLE
+                                                   : CONSUL_POLICY);
 }
 
-static bool put_entry(struct exporter *exporter, enum store_table table, struct slice key,
+static void put_entry(struct exporter *exporter, enum store_table table, struct slice key,
                       struct slice value)
 {
+    struct store_txn *txn = &exporter->txn;
     struct catalog_service service;
     struct catalog_check check;
     struct session session;
     struct kv_entry entry;
     struct query query;
 
-    buffer_clear(&exporter->json);
     switch (table) {
     case STORE_NODE:
-        return put_registration(exporter, key, NULL, NULL);
+        put_registration(exporter, key, NULL, NULL);
+        break;
     case STORE_SERVICE:
-        return catalog_service_decode(value, &service) &&
-               put_registration(exporter, service.node, &service, NULL);
+        if (store_require(txn, catalog_service_decode(value, &service))) {
+            put_registration(exporter, service.node, &service, NULL);
+        }
+        break;
     case STORE_CHECK:
-        return catalog_check_decode(value, &check) && put_check(exporter, &check);
+        if (store_require(txn, catalog_check_decode(value, &check))) {
+            put_check(exporter, &check);
+        }
+        break;
     case STORE_SESSION:
-        if (!session_decode(value, &session)) {
-            return false;
+        if (store_require(txn, session_decode(value, &session))) {
+            session_json_put(&exporter->json, &session);
+            put_record(exporter, CONSUL_SESSION);
         }
-        session_json_put(&exporter->json, &session);
-        return put_record(exporter, CONSUL_SESSION);
+        break;
     case STORE_QUERY:
-        if (!query_decode(value, &query)) {
-            return false;
+        if (store_require(txn, query_decode(value, &query))) {
+            query.as_targets = false; /* Consul 1.8 knows only Failover.Datacenters. */
+            query_put_json(&exporter->json, &query);
+            put_record(exporter, CONSUL_QUERY);
         }
-        query.as_targets = false; /* Consul 1.8 knows only Failover.Datacenters. */
-        query_put_json(&exporter->json, &query);
-        return put_record(exporter, CONSUL_QUERY);
+        break;
     case STORE_ACL:
-        return put_acl(exporter, key, value);
+        put_acl(exporter, key, value);
+        break;
     default:
-        return kv_entry_decode(key, value, &entry) == STORE_OK && put_key(&exporter->out, &entry);
+        if (store_require(txn, kv_entry_decode(key, value, &entry))) {
+            put_key(&exporter->out, &entry);
+        }
+        break;
     }
 }
 
 /* Exports the entries of a table whose keys start with `prefix`. Each node is followed by its
  * services and checks. */
-static int put_table(struct exporter *exporter, enum store_table table, struct slice prefix)
+static void put_table(struct exporter *exporter, enum store_table table, struct slice prefix)
 {
     char node[CATALOG_NAME_BYTES_MAX + 1];
     struct store_scan scan;
     struct slice key, value;
-    int rc = SNAPSHOT_OK, found;
 
-    if (store_scan_begin(&scan, &exporter->txn, table, prefix) != STORE_OK) {
-        return SNAPSHOT_EIO;
-    }
-    while (rc == SNAPSHOT_OK && (found = store_scan_next(&scan, &key, &value)) != STORE_ENOTFOUND) {
-        rc = found != STORE_OK || !put_entry(exporter, table, key, value) ? SNAPSHOT_EIO
-                                                                          : SNAPSHOT_OK;
-        if (rc == SNAPSHOT_OK && table == STORE_NODE && slice_copy_text(key, node, sizeof(node))) {
-            rc = put_table(exporter, STORE_SERVICE, slice_from(node, key.size + 1));
-            rc = rc != SNAPSHOT_OK
-                     ? rc
-                     : put_table(exporter, STORE_CHECK, slice_from(node, key.size + 1));
+    store_scan_begin(&scan, &exporter->txn, table, prefix);
+    while (store_scan_next(&scan, &key, &value)) {
+        put_entry(exporter, table, key, value);
+        store_require_memory(&exporter->txn, !exporter->out.failed);
+        if (table == STORE_NODE && slice_copy_text(key, node, sizeof(node))) {
+            put_table(exporter, STORE_SERVICE, slice_from(node, key.size + 1));
+            put_table(exporter, STORE_CHECK, slice_from(node, key.size + 1));
         }
     }
     store_scan_end(&scan);
-    return rc;
 }
 
 /* Completes the JSON object in exporter->json with its indexes, and appends it as a record. Consul
  * numbers its certificates from the index of the CA's key, so a high index repeats no number. */
-static bool put_ca_record(struct exporter *exporter, enum consul_type type)
+static void put_ca_record(struct exporter *exporter, enum consul_type type)
 {
     json_member_u64(&exporter->json, "CreateIndex", exporter->meta->index);
     json_member_u64(&exporter->json, "ModifyIndex", exporter->meta->index);
     buffer_append_char(&exporter->json, '}');
-    const bool ok = put_record(exporter, type);
-
-    buffer_clear(&exporter->json);
-    return ok;
+    put_record(exporter, type);
 }
 
 /* Exports the CAs of auto_encrypt as Consul's built-in CA with its default settings. Consul then
  * accepts the agents' certificates, and issues new ones that their clients trust. */
-static int put_cas(struct exporter *exporter)
+static void put_cas(struct exporter *exporter)
 {
+    const struct agent_cas cas = agent_cas_get(&exporter->txn);
     struct buffer *json = &exporter->json;
-    struct agent_cas cas;
     struct consul_ca ca = {0};
-    bool ok = true;
 
-    if (agent_cas_get(&exporter->txn, &cas) != STORE_OK) {
-        return SNAPSHOT_EIO;
-    }
     if (cas.domain.size == 0 || !consul_ca_read(&cas, CA_LEAF_LIFETIME_S, &ca)) {
         consul_ca_deinit(&ca);
-        return SNAPSHOT_OK;
+        return;
     }
-    buffer_clear(json);
-    for (size_t i = 0; ok && i < cas.count; i++) {
+    for (size_t i = 0; i < cas.count; i++) {
         if (ca.is_root[i]) {
             consul_ca_put_root(json, &ca, i);
-            ok = put_ca_record(exporter, CONSUL_CA_ROOT);
+            put_ca_record(exporter, CONSUL_CA_ROOT);
         }
     }
     json_open(json, '{');
@@ -292,64 +291,56 @@ static int put_cas(struct exporter *exporter)
         json_member_text(json, "ID", CA_KEY_ID_SECONDARY);
         json_member_string(json, "IntermediateCert", ca.signer->certificate);
     }
-    ok = ok && put_ca_record(exporter, CONSUL_CA_KEY);
+    put_ca_record(exporter, CONSUL_CA_KEY);
 
     json_open(json, '{');
     json_member_string(json, "ClusterID", cas.domain);
     json_member_text(json, "Provider", "consul");
     json_member_json(json, "Config", "{\"LeafCertTTL\":\"72h\",\"IntermediateCertTTL\":\"8760h\"}");
-    ok = ok && put_ca_record(exporter, CONSUL_CA_CONFIG);
+    put_ca_record(exporter, CONSUL_CA_CONFIG);
     consul_ca_deinit(&ca);
-    return ok ? SNAPSHOT_OK : SNAPSHOT_ENOMEM;
 }
 
 /* Exports the whole state except the nodes' network coordinates, which the agents report again
  * within a minute. */
-static int put_state(struct exporter *exporter)
+static void put_state(struct exporter *exporter)
 {
     static const enum store_table tables[] = {STORE_NODE, STORE_SESSION, STORE_ACL, STORE_KV,
                                               STORE_QUERY};
     msgpack_packer packer = pack_into(&exporter->out);
     struct snapshot_meta *meta = exporter->meta;
     struct autopilot_config autopilot;
-    uint64_t offset;
-    int rc = SNAPSHOT_OK;
 
-    if (store_applied_get(&exporter->txn, &meta->term, &meta->index) != STORE_OK ||
-        restore_index_offset(&exporter->txn, &offset) != STORE_OK) {
-        return SNAPSHOT_EIO;
-    }
-    meta->index += offset;
+    store_applied_get(&exporter->txn, &meta->term, &meta->index);
+    meta->index += restore_index_offset(&exporter->txn);
     msgpack_pack_map(&packer, 1);
     pack_put_text(&exporter->out, "LastIndex");
     msgpack_pack_uint64(&packer, meta->index);
-    if (autopilot_get(&exporter->txn, &autopilot) == STORE_OK) {
+    if (autopilot_config_find(&exporter->txn, &autopilot)) {
         record_json_autopilot(&exporter->json, autopilot);
-        rc = put_record(exporter, CONSUL_AUTOPILOT) ? SNAPSHOT_OK : SNAPSHOT_ENOMEM;
+        put_record(exporter, CONSUL_AUTOPILOT);
     }
-    for (size_t i = 0; rc == SNAPSHOT_OK && i < ARRAY_COUNT(tables); i++) {
-        rc = put_table(exporter, tables[i], SLICE_EMPTY);
+    for (size_t i = 0; i < ARRAY_COUNT(tables); i++) {
+        put_table(exporter, tables[i], SLICE_EMPTY);
     }
-    if (rc == SNAPSHOT_OK) {
-        rc = put_cas(exporter);
-    }
-    return exporter->out.failed ? SNAPSHOT_ENOMEM : rc;
+    put_cas(exporter);
+    store_require_memory(&exporter->txn, !exporter->out.failed);
 }
 
 int consul_export(struct store *store, const char *directory, int fd, struct snapshot_meta *meta,
                   struct errmsg *err)
 {
     struct exporter exporter = {.meta = meta};
-    int rc = errmsg_set(err, SNAPSHOT_EIO, "cannot export the state: read error or out of memory");
+    int rc;
 
-    if (store_read_begin(store, &exporter.txn) == STORE_OK) {
-        rc = put_state(&exporter);
-        store_read_end(&exporter.txn);
-    }
+    store_read_begin(store, &exporter.txn);
+    put_state(&exporter);
     /* The disk may stall, so it is written only after the transaction has ended. */
-    if (rc == SNAPSHOT_OK) {
+    if (store_read_end(&exporter.txn) == STORE_OK) {
         meta->bytes = exporter.out.size;
         rc = archive_file_write(directory, fd, buffer_slice(&exporter.out), 0, err);
+    } else {
+        rc = errmsg_set(err, SNAPSHOT_EIO, "cannot export the state: read error or out of memory");
     }
     buffer_deinit(&exporter.json);
     buffer_deinit(&exporter.out);

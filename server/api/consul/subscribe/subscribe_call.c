@@ -121,13 +121,11 @@ static void call_on_change(struct feed_follower *follower)
 static int call_read(struct call *call)
 {
     struct store_txn txn;
-    struct feed_view *view;
-    int rc = store_read_begin(call->subscribe->options.store, &txn);
 
-    if (rc == STORE_OK) {
-        rc = feed_read(&call->follower, &txn, &view);
-        store_read_end(&txn);
-    }
+    store_read_begin(call->subscribe->options.store, &txn);
+    struct feed_view *view = feed_read(&call->follower, &txn);
+    const int rc = store_read_end(&txn);
+
     if (rc == STORE_OK) {
         feed_view_ref(view);
         feed_view_unref(call->view);
@@ -138,70 +136,98 @@ static int call_read(struct call *call)
 
 /* --- grants --- */
 
+/* Stores the token's owned permissions in `*out`, or NULL if it is unknown. Returns 0 or a store
+ * error, which also leaves NULL. */
 static int grant_resolve(struct subscribe *subscribe, struct slice secret, struct permissions **out)
 {
     const struct subscribe_options *options = &subscribe->options;
     struct store_txn txn;
-    int rc = acl_secret_valid(secret) ? store_read_begin(options->store, &txn) : STORE_ENOTFOUND;
 
-    if (rc == STORE_OK) {
-        rc =
-            acl_resolve(&txn, secret, options->datacenter, options->acl->allow, wall_now_ms(), out);
-        store_read_end(&txn);
+    *out = NULL;
+    if (!acl_secret_valid(secret)) {
+        return STORE_OK;
     }
-    if (rc == STORE_OK && (*out)->expires_ms != 0 &&
+    store_read_begin(options->store, &txn);
+    *out = acl_resolve(&txn, secret, options->datacenter, options->acl->allow, wall_now_ms());
+    if (*out != NULL && (*out)->expires_ms != 0 &&
         (subscribe->expiry_ms == 0 || (*out)->expires_ms < subscribe->expiry_ms)) {
         subscribe->expiry_ms = (*out)->expires_ms;
     }
-    return rc;
+    return store_read_end(&txn);
 }
 
-/* Returns true if the token still has the grant's permissions. */
-static bool grant_holds(struct subscribe *subscribe, struct grant *grant)
+/* Revokes the grant if its token no longer has those permissions. Returns 0 or a store error, after
+ * which the grant must not be used until it has been verified. */
+static int grant_verify(struct subscribe *subscribe, struct grant *grant)
 {
-    struct permissions *permissions = NULL;
+    struct permissions *permissions;
 
-    if (!grant->revoked && grant->acl_changes != subscribe->acl_changes) {
-        grant->acl_changes = subscribe->acl_changes;
-        grant->revoked = grant_resolve(subscribe, slice_from(grant->secret, grant->size),
-                                       &permissions) != STORE_OK ||
-                         !slice_equal(permissions->bytes, grant->permissions->bytes);
-        if (grant->revoked) {
-            LIST_REMOVE(grant, entry);
-        }
-        free(permissions);
+    if (grant->revoked || grant->acl_changes == subscribe->acl_changes) {
+        return STORE_OK;
     }
-    return !grant->revoked;
+    const int rc = grant_resolve(subscribe, slice_from(grant->secret, grant->size), &permissions);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    grant->acl_changes = subscribe->acl_changes;
+    if (permissions == NULL || !slice_equal(permissions->bytes, grant->permissions->bytes)) {
+        grant->revoked = true;
+        LIST_REMOVE(grant, entry);
+    }
+    free(permissions);
+    return STORE_OK;
 }
 
-/* Stores a reference to the token's grant in `*out`. Returns STORE_ENOTFOUND for an unknown token,
- * or another store error. */
+/* Like grant_get, for a token that has no valid grant. */
+static int grant_add(struct subscribe *subscribe, struct slice secret, struct grant **out)
+{
+    struct permissions *permissions;
+    const int rc = grant_resolve(subscribe, secret, &permissions);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (permissions == NULL) {
+        acl_lookups_add(subscribe->options.lookups, secret);
+        return STORE_OK;
+    }
+    struct grant *grant = calloc(1, sizeof(*grant) + secret.size);
+
+    if (grant == NULL) {
+        free(permissions);
+        return STORE_ENOMEM;
+    }
+    grant->references = 1;
+    grant->permissions = permissions;
+    grant->acl_changes = subscribe->acl_changes;
+    grant->size = secret.size;
+    memcpy(grant->secret, secret.data, secret.size);
+    LIST_INSERT_HEAD(&subscribe->grants[bucket_of(secret)], grant, entry);
+    *out = grant;
+    return STORE_OK;
+}
+
+/* Stores a reference to the token's grant in `*out`, or NULL if the token is unknown. Returns 0 or
+ * a store error. */
 static int grant_get(struct subscribe *subscribe, struct slice secret, struct grant **out)
 {
     struct grant *grant;
 
+    *out = NULL;
     LIST_FOREACH(grant, &subscribe->grants[bucket_of(secret)], entry)
     {
         if (acl_secret_equal(slice_from(grant->secret, grant->size), secret)) {
             break;
         }
     }
-    if (grant == NULL || !grant_holds(subscribe, grant)) {
-        grant = calloc(1, sizeof(*grant) + secret.size);
-        const int rc =
-            grant == NULL ? STORE_ENOMEM : grant_resolve(subscribe, secret, &grant->permissions);
+    const int rc = grant == NULL ? STORE_OK : grant_verify(subscribe, grant);
 
-        if (rc == STORE_ENOTFOUND) {
-            acl_lookups_add(subscribe->options.lookups, secret);
-        }
-        if (rc != STORE_OK) {
-            free(grant);
-            return rc;
-        }
-        grant->acl_changes = subscribe->acl_changes;
-        grant->size = secret.size;
-        memcpy(grant->secret, secret.data, secret.size);
-        LIST_INSERT_HEAD(&subscribe->grants[bucket_of(secret)], grant, entry);
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    if (grant == NULL || grant->revoked) {
+        return grant_add(subscribe, secret, out);
     }
     grant->references++;
     *out = grant;
@@ -437,12 +463,15 @@ static bool call_authenticate(struct call *call, struct slice token)
     const struct slice secret = token.size > 0 ? token : SLICE_LITERAL(ACL_ANONYMOUS_SECRET);
     const int rc = grant_get(call->subscribe, secret, &call->grant);
 
-    if (rc == STORE_ENOTFOUND) {
-        call_end(call, GRPC_UNKNOWN, "ACL not found");
-    } else if (rc != STORE_OK) {
+    if (rc != STORE_OK) {
         call_end(call, GRPC_UNAVAILABLE, store_strerror(rc));
+        return false;
     }
-    return rc == STORE_OK;
+    if (call->grant == NULL) {
+        call_end(call, GRPC_UNKNOWN, "ACL not found");
+        return false;
+    }
+    return true;
 }
 
 static struct caller call_caller(const struct call *call)
@@ -513,12 +542,15 @@ static void call_step(struct call *call)
     if (call->state == CALL_STARTING && call->view == NULL && !call_start(call)) {
         return;
     }
-    if (call->grant != NULL && !grant_holds(subscribe, call->grant)) {
+    int rc = call->grant == NULL ? STORE_OK : grant_verify(subscribe, call->grant);
+
+    if (call->grant != NULL && call->grant->revoked) {
         call_end(call, GRPC_ABORTED, CALL_RESET);
         return;
     }
-    int rc = calls_watch(subscribe) ? STORE_OK : STORE_ENOMEM;
-
+    if (rc == STORE_OK && !calls_watch(subscribe)) {
+        rc = STORE_ENOMEM;
+    }
     if (rc == STORE_OK && call->remote == NULL) {
         rc = call_read(call);
     }
@@ -749,9 +781,10 @@ static void call_start_remote(struct call *call)
         call_schedule(call);
         return;
     }
-    call->remote = remote_watch_new(options, &call->request, call_on_remote, call);
-    if (call->remote == NULL) {
-        call_end(call, GRPC_UNAVAILABLE, "out of memory");
+    const int rc = remote_watch_new(options, &call->request, call_on_remote, call, &call->remote);
+
+    if (rc != STORE_OK) {
+        call_end(call, GRPC_UNAVAILABLE, store_strerror(rc));
         return;
     }
     call->confirmed = true; /* The leader over there responds. */

@@ -75,10 +75,9 @@ struct remote_watch;
 typedef void (*remote_watch_handler)(void *context, struct feed_view *view, size_t bytes,
                                      const char *problem);
 /* Starts following the service in the datacenter that `request` names. A local token is not sent.
- * Returns NULL if memory runs out. */
-struct remote_watch *remote_watch_new(const struct subscribe_options *options,
-                                      const struct message_request *request,
-                                      remote_watch_handler on_change, void *context);
+ * Returns 0 or a store error. */
+int remote_watch_new(const struct subscribe_options *options, const struct message_request *request,
+                     remote_watch_handler on_change, void *context, struct remote_watch **out);
 /* Accepts NULL. */
 void remote_watch_free(struct remote_watch *watch);
 

@@ -59,14 +59,14 @@ static void watch_on_response(void *context, const struct upstream_response *res
     watch->on_change(watch->context, NULL, 0, problem);
 }
 
-struct remote_watch *remote_watch_new(const struct subscribe_options *options,
-                                      const struct message_request *request,
-                                      remote_watch_handler on_change, void *context)
+int remote_watch_new(const struct subscribe_options *options, const struct message_request *request,
+                     remote_watch_handler on_change, void *context, struct remote_watch **out)
 {
     struct remote_watch *watch = calloc(1, sizeof(*watch));
+    struct store_txn txn;
 
     if (watch == NULL) {
-        return NULL;
+        return STORE_ENOMEM;
     }
     watch->on_change = on_change;
     watch->context = context;
@@ -75,12 +75,16 @@ struct remote_watch *remote_watch_new(const struct subscribe_options *options,
     buffer_append_text(&watch->path, "/v1/internal/service/");
     percent_encode(&watch->path, request->service, "");
     buffer_printf(&watch->path, "?level=%d", FEATURE_LEVEL_MAX);
-    if (acl_secret_valid(request->token) && acl_may_travel(options->store, request->token)) {
+    store_read_begin(options->store, &txn);
+    if (acl_secret_valid(request->token) && acl_may_travel(&txn, request->token)) {
         buffer_append_slice(&watch->token, request->token);
     }
-    if (watch->path.failed || watch->token.failed) {
+    store_require_memory(&txn, !watch->path.failed && !watch->token.failed);
+    const int rc = store_read_end(&txn);
+
+    if (rc != STORE_OK) {
         watch_destroy(watch);
-        return NULL;
+        return rc;
     }
     const struct blocking_query_options query = {.loop = options->loop,
                                                  .router = options->router,
@@ -92,7 +96,8 @@ struct remote_watch *remote_watch_new(const struct subscribe_options *options,
                                                  .on_stopped = watch_destroy};
 
     blocking_query_start(&watch->query, &query);
-    return watch;
+    *out = watch;
+    return STORE_OK;
 }
 
 void remote_watch_free(struct remote_watch *watch)

@@ -6,7 +6,7 @@
 
 /* Encodes an instance into the empty reading->encoded. The agent filters by tags and checks itself,
  * so the instance's view is written into those. */
-static int record_encode(struct feed_reading *reading, const struct feed_record *record)
+static void record_encode(struct feed_reading *reading, const struct feed_record *record)
 {
     struct buffer *out = &reading->encoded, *tags = &reading->scratch[0];
     struct catalog_service service = record->registration.service;
@@ -24,20 +24,17 @@ static int record_encode(struct feed_reading *reading, const struct feed_record 
     if (instance_view_added_check(&record->view, &service, &added) != NULL) {
         message_put_check(out, &added.check);
     }
-    return tags->failed ? STORE_ENOMEM : STORE_OK;
+    out->failed |= tags->failed;
 }
 
-static int view_encode(struct feed_reading *reading, const struct catalog_node *node,
-                       const struct catalog_service *service)
+static void view_encode(struct feed_reading *reading, const struct catalog_node *node,
+                        const struct catalog_service *service)
 {
     struct feed_record record;
-    const int rc = feed_record_read(reading->txn, &reading->health, node, service, false,
-                                    &reading->scratch[1], &record);
 
-    if (rc != STORE_OK) {
-        return rc;
-    }
-    return record_encode(reading, &record);
+    feed_record_read(reading->txn, &reading->health, node, service, false, &reading->scratch[1],
+                     &record);
+    record_encode(reading, &record);
 }
 
 const struct feed_format view_format = {FEED_SERVICE, view_encode};
@@ -49,16 +46,24 @@ int view_decode(struct slice records, const char *datacenter, struct feed_view *
     struct reader it = reader_from(records);
     struct feed_record record;
     const struct catalog_registration *registration = &record.registration;
-    int rc = STORE_OK;
 
-    while (rc == STORE_OK && feed_record_next(&it, &record)) {
-        buffer_clear(&reading.encoded);
-        rc = registration->has_service ? record_encode(&reading, &record) : STORE_ECORRUPT;
-        if (rc == STORE_OK) {
-            rc = feed_reading_add(&reading, registration->node.name, &registration->service);
+    while (feed_record_next(&it, &record)) {
+        if (!registration->has_service) {
+            it.failed = true;
+            break;
         }
+        buffer_clear(&reading.encoded);
+        record_encode(&reading, &record);
+        feed_reading_add(&reading, registration->node.name, &registration->service);
     }
-    return feed_reading_end(&reading, it.failed ? STORE_ECORRUPT : rc, out);
+    struct feed_view *view = feed_reading_end(&reading);
+
+    if (it.failed || view == NULL) {
+        feed_view_unref(view);
+        return it.failed ? STORE_ECORRUPT : STORE_ENOMEM;
+    }
+    *out = view;
+    return STORE_OK;
 }
 
 void view_put_instance(struct buffer *out, const struct feed_view *view, size_t at,

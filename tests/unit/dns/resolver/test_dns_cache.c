@@ -82,12 +82,12 @@ static void expect_equal_responses(struct dns_zone *zone, struct dns_zone *other
     };
     const size_t question_count = sizeof(questions) / sizeof(questions[0]);
 
-    assert_int_equal(store_read_begin(fixture.store, &fixture.txn), 0);
+    store_read_begin(fixture.store, &fixture.txn);
     dns_cache_renew(cached->cache, &fixture.txn);
     for (unsigned i = 0; i < 3 * question_count; i++) {
         expect_equal_response(zone, other, questions[i % question_count], i);
     }
-    store_read_end(&fixture.txn);
+    assert_int_equal(store_read_end(&fixture.txn), 0);
 }
 
 static void register_any(void)
@@ -129,12 +129,10 @@ static void deregister_any(void)
 
     (void)snprintf(node, sizeof(node), "n%u", below(6));
     (void)snprintf(id, sizeof(id), "i%u", below(6));
-    assert_int_equal(store_write_begin(fixture.store, &fixture.txn), 0);
-    assert_int_equal(
-        catalog_deregister(&fixture.txn, ++fixture.index,
-                           (struct session_stamp){.term = 1, .now_ms = 1}, slice_from_text(node),
-                           below(6) == 0 ? SLICE_EMPTY : slice_from_text(id), SLICE_EMPTY, &ended),
-        0);
+    store_write_begin(fixture.store, &fixture.txn);
+    catalog_deregister(&fixture.txn, ++fixture.index,
+                       (struct session_stamp){.term = 1, .now_ms = 1}, slice_from_text(node),
+                       below(6) == 0 ? SLICE_EMPTY : slice_from_text(id), SLICE_EMPTY, &ended);
     assert_int_equal(store_write_commit(&fixture.txn), 0);
     store_changes_free(&fixture.txn);
     buffer_deinit(&ended);
@@ -174,16 +172,16 @@ static void responses_are_the_same_with_and_without_the_cache(void **state)
 
 static void write_key(void)
 {
-    assert_int_equal(store_write_begin(fixture.store, &fixture.txn), 0);
-    assert_int_equal(store_index_set(&fixture.txn, SLICE_LITERAL("kvs"), ++fixture.index), 0);
-    assert_int_equal(store_applied_set(&fixture.txn, 1, fixture.index), 0);
+    store_write_begin(fixture.store, &fixture.txn);
+    store_index_set(&fixture.txn, SLICE_LITERAL("kvs"), ++fixture.index);
+    store_applied_set(&fixture.txn, 1, fixture.index);
     assert_int_equal(store_write_commit(&fixture.txn), 0);
     store_changes_free(&fixture.txn);
 }
 
 static void renew(void)
 {
-    assert_int_equal(store_read_begin(fixture.store, &fixture.txn), 0);
+    store_read_begin(fixture.store, &fixture.txn);
     dns_cache_renew(cached->cache, &fixture.txn);
 }
 
@@ -212,26 +210,26 @@ static void a_service_stays_cached(void **state)
         (void)snprintf(question, sizeof(question), "x%u.service.consul A", i);
         (void)respond(cached, zone, question, 0, false, 1, out);
     }
-    store_read_end(&fixture.txn);
+    assert_int_equal(store_read_end(&fixture.txn), 0);
     write_key();
     renew();
     (void)respond(cached, zone, "steady.service.consul SRV", 0, false, 1, out);
     assert_int_equal(cached->cache->slot_count, 1);
     assert_int_equal(cached->cache->arena_used, used_bytes);
-    store_read_end(&fixture.txn);
+    assert_int_equal(store_read_end(&fixture.txn), 0);
     dns_fixture_register(&fixture, &(struct dns_fixture_entry){
                                        .node = "far", .address = "10.0.0.3", .service = "other"});
     renew();
     (void)respond(cached, zone, "steady.service.consul A", 0, false, 1, out);
     assert_non_null(cached->list[0]->cached);
-    store_read_end(&fixture.txn);
+    assert_int_equal(store_read_end(&fixture.txn), 0);
     dns_fixture_register(&fixture, &(struct dns_fixture_entry){
                                        .node = "calm", .address = "10.0.0.2", .service = "steady"});
     renew();
     (void)respond(cached, zone, "steady.service.consul A", 0, false, 1, out);
     assert_non_null(cached->list[0]->cached);
     assert_true(slice_equal(cached->list[0]->node_address, SLICE_LITERAL("10.0.0.2")));
-    store_read_end(&fixture.txn);
+    assert_int_equal(store_read_end(&fixture.txn), 0);
     dns_zone_free(zone);
 }
 
@@ -300,7 +298,7 @@ static void a_cached_service_is_correct_after_any_changes(void **state)
         (void)snprintf(question, sizeof(question), "s%u.service.consul SRV", below(5));
         renew();
         expect_equal_response(zone, other, question, round);
-        store_read_end(&fixture.txn);
+        assert_int_equal(store_read_end(&fixture.txn), 0);
     }
     dns_zone_free(zone);
     dns_zone_free(other);
@@ -351,7 +349,7 @@ static void large_services_are_cached(void **state)
         assert_int_equal(cached->list[0]->cached != NULL, i > 0);
     }
     assert_int_equal(cached->instance_count, plain->instance_count);
-    store_read_end(&fixture.txn);
+    assert_int_equal(store_read_end(&fixture.txn), 0);
     dns_zone_free(zone);
     dns_zone_free(other);
 }
@@ -374,11 +372,11 @@ static void reverse_lookups_are_cached(void **state)
         (void)respond(cached, zone, "2.4.0.10.in-addr.arpa PTR", 0, false, 1, out);
         assert_int_equal(out[3] & 0xf, DNS_NXDOMAIN);
     }
-    store_read_end(&fixture.txn);
+    assert_int_equal(store_read_end(&fixture.txn), 0);
     dns_fixture_register(&fixture,
                          &(struct dns_fixture_entry){.node = "new", .address = "10.0.4.2"});
     for (unsigned renewed = 0; renewed < 2; renewed++) {
-        assert_int_equal(store_read_begin(fixture.store, &fixture.txn), 0);
+        store_read_begin(fixture.store, &fixture.txn);
         if (renewed == 1) {
             dns_cache_renew(cached->cache, &fixture.txn);
         }
@@ -388,7 +386,7 @@ static void reverse_lookups_are_cached(void **state)
             (void)respond(cached, zone, "1.4.0.10.in-addr.arpa PTR", 0, false, 1, out);
             assert_int_equal(out[7], 1);
         }
-        store_read_end(&fixture.txn);
+        assert_int_equal(store_read_end(&fixture.txn), 0);
     }
     dns_zone_free(zone);
 }
@@ -429,7 +427,7 @@ static void cached_cname_targets_are_examined_within_a_bound(void **state)
         assert_int_equal(out[7], LED);
         assert_int_equal(out[10] << 8 | out[11], dns_zone_udp_answers_max(zone) * followed);
     }
-    store_read_end(&fixture.txn);
+    assert_int_equal(store_read_end(&fixture.txn), 0);
     dns_zone_free(zone);
 }
 
@@ -475,7 +473,7 @@ static void services_that_do_not_fit_are_read_from_the_store(void **state)
                          i % 2 == 1 && i / 2 < DNS_CACHE_SERVICES_MAX - 1);
     }
     assert_int_equal(cached->cache->slot_count, DNS_CACHE_SERVICES_MAX);
-    store_read_end(&fixture.txn);
+    assert_int_equal(store_read_end(&fixture.txn), 0);
     dns_zone_free(zone);
 }
 
@@ -497,7 +495,7 @@ static void a_repaired_state_may_have_another_number_of_instances(void **state)
         dns_cache_note(cached->cache, SLICE_LITERAL("repaired"), count);
         expect_equal_response(zone, other, "repaired.service.consul SRV", count);
     }
-    store_read_end(&fixture.txn);
+    assert_int_equal(store_read_end(&fixture.txn), 0);
     dns_zone_free(zone);
     dns_zone_free(other);
 }

@@ -33,10 +33,10 @@ static size_t respond_raw(const struct dns_config *config, struct slice query, b
     size_t size;
 
     DNS_REQUIRE(zone != NULL);
-    DNS_REQUIRE(store_read_begin(fixture.store, &fixture.txn) == 0);
+    store_read_begin(fixture.store, &fixture.txn);
     size = dns_resolver_respond(resolver, zone, &fixture.txn, query.data, query.size, tcp,
                                 DNS_FIXTURE_NOW_S, &random_state, out, sizeof(out));
-    store_read_end(&fixture.txn);
+    assert_int_equal(store_read_end(&fixture.txn), 0);
     dns_zone_free(zone);
     return size;
 }
@@ -672,7 +672,7 @@ static void the_order_is_uniform(void **state)
 
     assert_non_null(zone);
     for (int cached = 0; cached < 2; cached++) { /* Run without the cache first, then with it. */
-        DNS_REQUIRE(store_read_begin(fixture.store, &fixture.txn) == 0);
+        store_read_begin(fixture.store, &fixture.txn);
         if (cached != 0) {
             resolver->cache = dns_cache_new();
             dns_cache_renew(resolver->cache, &fixture.txn);
@@ -703,7 +703,7 @@ static void the_order_is_uniform(void **state)
                 }
             }
         }
-        store_read_end(&fixture.txn);
+        assert_int_equal(store_read_end(&fixture.txn), 0);
     }
     dns_cache_free(resolver->cache);
     resolver->cache = NULL;

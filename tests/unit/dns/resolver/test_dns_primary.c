@@ -454,7 +454,7 @@ static void run_apply(struct run *run)
 {
     struct store_txn txn;
 
-    assert_int_equal(store_write_begin(run->store, &txn), 0);
+    store_write_begin(run->store, &txn);
     apply_in(&txn, ++run->index, buffer_slice(&run->command));
     commit(&txn);
     buffer_put_string(&run->log, buffer_slice(&run->command));
@@ -607,12 +607,12 @@ static bool encode_departure(struct run *run, enum catalog_member_status status)
     struct catalog_registration registration = {0};
     struct store_txn txn;
 
-    assert_int_equal(store_read_begin(run->store, &txn), 0);
-    assert_int_equal(catalog_node_get(&txn, word(run, 1), &registration.node), 0);
+    store_read_begin(run->store, &txn);
+    assert_true(catalog_node_find(&txn, word(run, 1), &registration.node));
     command_encode_member(&run->command, status, &registration);
     const bool current = catalog_member_is_current(&txn, status, &registration);
 
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     return current;
 }
 
@@ -651,8 +651,8 @@ static void encode_keep(struct run *run)
     if (is(run, "renewed")) {
         (void)snprintf(id, sizeof(id), "service:%s", run->words[2]);
     }
-    assert_int_equal(store_read_begin(run->store, &txn), 0);
-    assert_int_equal(catalog_check_get(&txn, word(run, 1), slice_from_text(id), &check), 0);
+    store_read_begin(run->store, &txn);
+    assert_true(catalog_check_find(&txn, word(run, 1), slice_from_text(id), &check));
     command_encode_primary_keep(&run->command,
                                 &(struct primary_keep){.node = word(run, 1),
                                                        .service_id = word(run, 2),
@@ -660,7 +660,7 @@ static void encode_keep(struct run *run)
                                                        .check_index = check.modify_index,
                                                        .kept = run->words[4][0] == '1',
                                                        .of_checks = is(run, "renewed")});
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
 }
 
 static void encode_restore(struct run *run)
@@ -681,16 +681,16 @@ static void run_save(struct run *run)
     struct store_scan scan;
     struct slice key, value;
 
-    assert_int_equal(store_read_begin(run->store, &txn), 0);
+    store_read_begin(run->store, &txn);
     for (enum store_table table = STORE_INDEX; table < STORE_TABLE_COUNT; table++) {
-        assert_int_equal(store_scan_begin(&scan, &txn, table, SLICE_EMPTY), 0);
-        while (restore_takes(table) && store_scan_next(&scan, &key, &value) == 0) {
+        store_scan_begin(&scan, &txn, table, SLICE_EMPTY);
+        while (restore_takes(table) && store_scan_next(&scan, &key, &value)) {
             restore_record_put(&run->backup, table, key, value);
             run->record_count++;
         }
         store_scan_end(&scan);
     }
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
 }
 
 /* --- expectations --- */
@@ -708,12 +708,11 @@ static struct store *mirror_of(struct store_txn *txn, bool legacy)
     struct feed_record record;
     struct store_txn into;
 
-    assert_int_equal(catalog_instances_begin(&scan, txn, SLICE_LITERAL("pg")), 0);
-    while (catalog_instances_next(&scan, &service, &node) == 0) {
+    catalog_instances_begin(&scan, txn, SLICE_LITERAL("pg"));
+    while (catalog_instances_next(&scan, &service, &node)) {
         const size_t start = buffer_string_begin(&sent);
 
-        assert_int_equal(feed_record_read(txn, &health, &node, &service, false, &checks, &record),
-                         0);
+        feed_record_read(txn, &health, &node, &service, false, &checks, &record);
         if (legacy) {
             feed_legacy_encode(&sent, &record);
         } else {
@@ -722,13 +721,13 @@ static struct store *mirror_of(struct store_txn *txn, bool legacy)
         buffer_string_end(&sent, start);
     }
     catalog_scan_end(&scan);
-    assert_int_equal(store_write_begin(mirror, &into), 0);
+    store_write_begin(mirror, &into);
     for (struct reader it = reader_from(buffer_slice(&sent)); !reader_done(&it);) {
         assert_true(feed_record_next(&it, &record));
         buffer_clear(&command);
         command_encode_register(&command, &record.registration);
         apply_in(&into, 1, buffer_slice(&command));
-        assert_int_equal(feed_record_store(&into, 1, &record), 0);
+        feed_record_store(&into, 1, &record);
     }
     commit(&into);
     catalog_health_deinit(&health);
@@ -754,7 +753,7 @@ static void resolve(struct dns_resolver *resolver, struct dns_zone *zone, struct
                    tag[0] == '-' ? "" : ".");
     const size_t size = dns_fixture_query(question, 0, query, sizeof(query));
 
-    assert_int_equal(store_read_begin(store, &txn), 0);
+    store_read_begin(store, &txn);
     if (resolver->cache != NULL) {
         dns_cache_renew(resolver->cache, &txn);
     }
@@ -762,7 +761,7 @@ static void resolve(struct dns_resolver *resolver, struct dns_zone *zone, struct
                       dns_resolver_respond(resolver, zone, &txn, query, size, true,
                                            DNS_FIXTURE_NOW_S, &seed, response, sizeof(response)),
                       &text);
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     assert_null(strstr(text.data, "SERVFAIL"));
     strcpy(hosts, "-");
     for (const char *at = text.data; (at = strstr(at, "10.0.0.")) != NULL; at++) {
@@ -780,10 +779,10 @@ static void run_query(struct run *run)
     resolve(run->plain, run->plain_zone, run->store, run->words[1], plain);
     resolve(run->cached, run->cached_zone, run->store, run->words[1], cached);
     for (int legacy = 0; legacy <= 1; legacy++) {
-        assert_int_equal(store_read_begin(run->store, &txn), 0);
+        store_read_begin(run->store, &txn);
         struct store *mirror = mirror_of(&txn, legacy);
 
-        store_read_end(&txn);
+        assert_int_equal(store_read_end(&txn), 0);
         resolve(run->plain, run->plain_zone, mirror, run->words[1], mirrored);
         store_close(mirror);
         if (strcmp(plain, run->words[2]) != 0 || strcmp(cached, plain) != 0 ||
@@ -802,8 +801,8 @@ static void run_flags(struct run *run)
     struct primary_tie tie;
     struct store_txn txn;
 
-    assert_int_equal(store_read_begin(run->store, &txn), 0);
-    if (primary_tie_get(&txn, word(run, 1), word(run, 2), &tie) == 0) {
+    store_read_begin(run->store, &txn);
+    if (primary_tie_find(&txn, word(run, 1), word(run, 2), &tie)) {
         memset(found, 0, sizeof(found));
         found[0] = '-';
         for (size_t bit = 0, count = 0; letters[bit] != '\0'; bit++) {
@@ -812,7 +811,7 @@ static void run_flags(struct run *run)
             }
         }
     }
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     assert_string_equal(found, run->words[3]);
 }
 
@@ -938,16 +937,16 @@ static void expect_same_in_one_batch(struct run *run)
     struct store_txn txn;
     uint64_t batched, single;
 
-    assert_int_equal(store_write_begin(other, &txn), 0);
+    store_write_begin(other, &txn);
     for (uint64_t index = 1; !reader_done(&it); index++) {
         apply_in(&txn, index, reader_string(&it));
     }
-    assert_int_equal(store_checksum(&txn, &batched), 0);
+    batched = store_checksum(&txn);
     commit(&txn);
     store_close(other);
-    assert_int_equal(store_read_begin(run->store, &txn), 0);
-    assert_int_equal(store_checksum(&txn, &single), 0);
-    store_read_end(&txn);
+    store_read_begin(run->store, &txn);
+    single = store_checksum(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     assert_int_equal(batched, single);
 }
 

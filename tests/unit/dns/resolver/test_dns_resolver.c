@@ -135,10 +135,10 @@ static const char *query_as(const struct dns_config *config, const char *questio
     uint8_t query[DNS_UDP_BYTES_DEFAULT];
     const size_t query_size = dns_fixture_query(question, edns_size, query, sizeof(query));
 
-    DNS_REQUIRE(store_read_begin(fixture.store, &fixture.txn) == 0);
+    store_read_begin(fixture.store, &fixture.txn);
     *size = dns_respond(&fixture.txn, config, query, query_size, tcp, DNS_FIXTURE_NOW_S, &random,
                         out, sizeof(out));
-    store_read_end(&fixture.txn);
+    assert_int_equal(store_read_end(&fixture.txn), 0);
     assert_true(*size > 0);
     assert_true(tcp || *size <= (edns_size > DNS_UDP_BYTES_DEFAULT ? edns_size : 512));
     buffer_clear(&text);
@@ -596,7 +596,7 @@ static void labels_with_special_bytes_match_nothing(void **state)
     uint64_t random = 1;
 
     (void)state;
-    DNS_REQUIRE(store_read_begin(fixture.store, &fixture.txn) == 0);
+    store_read_begin(fixture.store, &fixture.txn);
     for (size_t i = 0; i < sizeof(labels) / sizeof(labels[0]); i++) {
         uint8_t query[DNS_UDP_BYTES_DEFAULT];
         struct dns_writer writer = {.data = query, .limit = sizeof(query)};
@@ -613,7 +613,7 @@ static void labels_with_special_bytes_match_nothing(void **state)
             fail_msg("label %zu: rcode %d", i, out[3] & 0xf);
         }
     }
-    store_read_end(&fixture.txn);
+    assert_int_equal(store_read_end(&fixture.txn), 0);
 }
 
 /* The server may have no read transaction, for example when it is out of memory. Queries that need

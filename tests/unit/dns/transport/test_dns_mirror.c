@@ -46,7 +46,7 @@ static bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct
     char key[300];
     struct slice value;
 
-    if (store_get(txn, STORE_SETTING, mirror_key(key, kind, name), &value) != 0) {
+    if (!store_find(txn, STORE_SETTING, mirror_key(key, kind, name), &value)) {
         return false;
     }
     *out = (struct dns_mirrored){.name = value};
@@ -98,10 +98,8 @@ static void mirror_fill(enum dns_mirror_kind kind, const char *name, const char 
     char key[300];
 
     dns_fixture_begin(&fixture);
-    assert_int_equal(store_put(&fixture.txn, STORE_SETTING,
-                               mirror_key(key, kind, slice_from_text(name)),
-                               slice_from_text(value)),
-                     0);
+    store_put(&fixture.txn, STORE_SETTING, mirror_key(key, kind, slice_from_text(name)),
+              slice_from_text(value));
     dns_fixture_commit(&fixture);
     dns_server_wake(server);
 }

@@ -113,12 +113,11 @@ static uint64_t checks_index(struct fixture *fixture, const char *id)
     struct catalog_check check;
     struct store_txn txn;
 
-    assert_int_equal(store_read_begin(fixture->http.server.store, &txn), STORE_OK);
-    assert_int_equal(catalog_check_get(&txn, SLICE_LITERAL("node1"), slice_from_text(id), &check),
-                     STORE_OK);
+    store_read_begin(fixture->http.server.store, &txn);
+    assert_true(catalog_check_find(&txn, SLICE_LITERAL("node1"), slice_from_text(id), &check));
     const uint64_t index = check.modify_index;
 
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     return index;
 }
 

@@ -256,19 +256,19 @@ static struct backup backup_save(struct fixture *fixture)
     struct backup backup = {0};
     struct store_txn txn;
 
-    assert_int_equal(store_read_begin(fixture->http.server.store, &txn), STORE_OK);
+    store_read_begin(fixture->http.server.store, &txn);
     for (size_t i = 0; i < sizeof(tables) / sizeof(tables[0]); i++) {
         struct store_scan scan;
         struct slice key, value;
 
-        assert_int_equal(store_scan_begin(&scan, &txn, tables[i], SLICE_EMPTY), STORE_OK);
-        while (store_scan_next(&scan, &key, &value) == STORE_OK) {
+        store_scan_begin(&scan, &txn, tables[i], SLICE_EMPTY);
+        while (store_scan_next(&scan, &key, &value)) {
             restore_record_put(&backup.records, tables[i], key, value);
             backup.record_count++;
         }
         store_scan_end(&scan);
     }
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     return backup;
 }
 

@@ -35,12 +35,12 @@ static void on_read(void *context, enum consensus_error error,
 
     (void)freshness;
     assert_int_equal(error, CONSENSUS_OK);
-    assert_int_equal(store_read_begin(reading->server->store, &txn), 0);
-    assert_int_equal(kv_get(&txn, slice_from_text(reading->key), &entry), 0);
+    store_read_begin(reading->server->store, &txn);
+    assert_true(kv_find(&txn, slice_from_text(reading->key), &entry));
     assert_in_range(entry.value.size, 0, sizeof(reading->value) - 1);
     memcpy(reading->value, entry.value.data, entry.value.size);
     reading->value[entry.value.size] = 0;
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     reading->cluster->open--;
 }
 
@@ -358,7 +358,6 @@ static void a_forwarded_batch_goes_into_the_log_as_a_whole(void **state)
                                       2000, 100};
     struct cluster *cluster = cluster_new(1);
     struct consensus *consensus = cluster->servers[0].consensus;
-    uint64_t keys = 0;
     uint64_t expected = 0;
     struct store_txn txn;
 
@@ -388,9 +387,10 @@ static void a_forwarded_batch_goes_into_the_log_as_a_whole(void **state)
     }
     cluster_written(cluster);
     cluster_wait(cluster, server_0_has_applied_all);
-    assert_int_equal(store_read_begin(cluster->servers[0].store, &txn), 0);
-    assert_int_equal(store_table_count(&txn, STORE_KV, &keys), 0);
-    store_read_end(&txn);
+    store_read_begin(cluster->servers[0].store, &txn);
+    const uint64_t keys = store_table_count(&txn, STORE_KV);
+
+    assert_int_equal(store_read_end(&txn), 0);
     assert_int_equal(keys, expected);
     cluster_free(cluster);
 }

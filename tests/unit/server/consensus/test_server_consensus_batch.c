@@ -29,9 +29,11 @@ static void *count_records(void *argument)
     struct count *count = argument;
     struct store_txn txn;
 
-    if (store_read_begin(count->store, &txn) == STORE_OK) {
-        (void)store_table_count(&txn, count->table, &count->records);
-        store_read_end(&txn);
+    store_read_begin(count->store, &txn);
+    const uint64_t records = store_table_count(&txn, count->table);
+
+    if (store_read_end(&txn) == STORE_OK) {
+        count->records = records;
     }
     return NULL;
 }
@@ -168,7 +170,7 @@ static void an_acknowledged_write_outlives_a_failed_commit_and_no_read_misses_it
     struct reading first, second;
 
     (void)state;
-    cluster->servers[0].consensus->apply.batch.txn.failure = STORE_EFULL;
+    store_fail(&cluster->servers[0].consensus->apply.batch.txn, STORE_EFULL);
     start_reading(cluster, &first, CONSENSUS_DEFAULT);
     cluster_wait(cluster, all_have_responses);
     assert_true(first.error == CONSENSUS_EFULLHERE || first.keys == keys);

@@ -89,11 +89,11 @@ static bool has_key(struct consensus *consensus)
     struct store_txn txn;
     struct kv_entry entry;
 
-    assert_int_equal(store_read_begin(consensus_store(consensus), &txn), 0);
-    const int rc = kv_get(&txn, KEY, &entry);
+    store_read_begin(consensus_store(consensus), &txn);
+    const bool found = kv_find(&txn, KEY, &entry);
 
-    store_read_end(&txn);
-    return rc == STORE_OK;
+    assert_int_equal(store_read_end(&txn), 0);
+    return found;
 }
 
 static bool target_has_forwarded(struct cluster *cluster)

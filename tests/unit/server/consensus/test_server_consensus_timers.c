@@ -448,11 +448,11 @@ static void a_series_of_slow_commands_does_not_stop_the_timers(void **state)
 static uint64_t tombstones_of(struct consensus *consensus)
 {
     struct store_txn txn;
-    uint64_t count;
 
-    assert_int_equal(store_read_begin(consensus->store, &txn), STORE_OK);
-    assert_int_equal(store_table_count(&txn, STORE_TOMBSTONE, &count), STORE_OK);
-    store_read_end(&txn);
+    store_read_begin(consensus->store, &txn);
+    const uint64_t count = store_table_count(&txn, STORE_TOMBSTONE);
+
+    assert_int_equal(store_read_end(&txn), 0);
     return count;
 }
 

@@ -160,10 +160,10 @@ static bool alone_has(const struct alone *alone, const char *key)
     struct kv_entry entry;
     struct store_txn txn;
 
-    assert_int_equal(store_read_begin(consensus_store(alone->consensus), &txn), 0);
-    const bool found = kv_get(&txn, slice_from_text(key), &entry) == STORE_OK;
+    store_read_begin(consensus_store(alone->consensus), &txn);
+    const bool found = kv_find(&txn, slice_from_text(key), &entry);
 
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     return found;
 }
 

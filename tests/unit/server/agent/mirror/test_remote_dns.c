@@ -13,8 +13,11 @@
 #define dns_server_wake fake_wake
 #define primary_scan_cluster fake_scan_cluster
 #include "server/agent/mirror/remote_dns.c"
+#undef primary_scan_cluster
 #include "tests/unit/support/kv_fixture.h"
 #include "tests/unit/support/unit.h"
+
+__typeof__(fake_scan_cluster) primary_scan_cluster;
 
 static uint64_t clock_ms = 1;
 static unsigned searches;
@@ -29,13 +32,10 @@ void fake_wake(struct dns_server *dns)
     (void)dns;
 }
 
-int fake_scan_cluster(struct primary_scan *scan, struct store_txn *txn, struct slice leader_key)
+void fake_scan_cluster(struct primary_scan *scan, struct store_txn *txn, struct slice leader_key)
 {
-    (void)scan;
-    (void)txn;
-    (void)leader_key;
     searches++;
-    return STORE_ENOTFOUND;
+    primary_scan_cluster(scan, txn, leader_key);
 }
 
 static struct dns_server *no_responder(void *context)

@@ -388,10 +388,10 @@ static bool is_mirrored(unsigned number)
     char name[16];
 
     (void)snprintf(name, sizeof(name), "s%u", number);
-    assert_int_equal(store_read_begin(world.store, &txn), 0);
+    store_read_begin(world.store, &txn);
     const bool mirrored = mirror_find(&txn, DNS_MIRROR_SERVICE, slice_from_text(name), &found);
 
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     return mirrored;
 }
 
@@ -603,8 +603,8 @@ static void put_registration(struct buffer *out, struct store_txn *txn,
     if (service != NULL) {
         registration.service = *service;
     }
-    assert_int_equal(catalog_checks_begin(&scan, txn, node->name), 0);
-    while (catalog_checks_next(&scan, &check) == 0) {
+    catalog_checks_begin(&scan, txn, node->name);
+    while (catalog_checks_next(&scan, &check)) {
         if (service == NULL ? check.service_id.size == 0
                             : catalog_check_concerns(&check, service)) {
             buffer_clear(&record);
@@ -634,25 +634,25 @@ static uint64_t read_response(struct store *store, unsigned entry, struct buffer
     uint64_t index, other;
 
     buffer_clear(out);
-    assert_int_equal(store_read_begin(store, &txn), 0);
+    store_read_begin(store, &txn);
     if (random_kind(entry) == DNS_MIRROR_SERVICE) {
-        assert_int_equal(catalog_index_service(&txn, name, &index), 0);
-        assert_int_equal(catalog_instances_begin(&scan, &txn, name), 0);
-        while (catalog_instances_next(&scan, &service, &node) == 0) {
+        index = catalog_index_service(&txn, name);
+        catalog_instances_begin(&scan, &txn, name);
+        while (catalog_instances_next(&scan, &service, &node)) {
             put_registration(out, &txn, &node, &service);
         }
         catalog_scan_end(&scan);
     } else {
-        assert_int_equal(catalog_index_nodes(&txn, &index), 0);
-        assert_int_equal(catalog_index_services(&txn, &other), 0);
+        index = catalog_index_nodes(&txn);
+        other = catalog_index_services(&txn);
         index = other > index ? other : index;
-        assert_int_equal(catalog_index_checks(&txn, &other), 0);
+        other = catalog_index_checks(&txn);
         index = other > index ? other : index;
-        if (catalog_node_get(&txn, name, &node) == 0) {
+        if (catalog_node_find(&txn, name, &node)) {
             put_registration(out, &txn, &node, NULL);
         }
     }
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     return index;
 }
 

@@ -93,14 +93,14 @@ static bool serve(struct call *call)
         return false;
     }
     call->woken = false;
-    assert_int_equal(store_read_begin(world.catalog, &txn), 0);
-    const int rc = subscription_poll_run(world.subscriptions, &call->poll, &txn, &world.caller,
-                                         call->poll.request.waits, &call->response);
+    store_read_begin(world.catalog, &txn);
+    const enum subscription_result result =
+        subscription_poll_run(world.subscriptions, &call->poll, &txn, &world.caller,
+                              call->poll.request.waits, &call->response);
 
-    store_read_end(&txn);
-    assert_true(rc >= 0);
-    call->state = rc == SUBSCRIPTION_WAITS ? CALL_PARKED : CALL_RESPONDED;
-    call->outcome = rc == SUBSCRIPTION_GONE ? MIRROR_GONE : MIRROR_RESPONDED;
+    assert_int_equal(store_read_end(&txn), 0);
+    call->state = result == SUBSCRIPTION_WAITS ? CALL_PARKED : CALL_RESPONDED;
+    call->outcome = result == SUBSCRIPTION_GONE ? MIRROR_GONE : MIRROR_RESPONDED;
     if (call->state == CALL_RESPONDED) {
         subscription_poll_end(&call->poll, world.now_ms);
     }
@@ -238,11 +238,10 @@ static void write_catalog(const char *node, const char *address, const char *ser
     struct store_txn txn;
     struct errmsg err;
 
-    assert_int_equal(store_write_begin(world.catalog, &txn), 0);
+    store_write_begin(world.catalog, &txn);
     if (service == NULL) {
-        assert_int_equal(catalog_deregister(&txn, ++world.index, stamp, slice_from_text(node),
-                                            SLICE_EMPTY, SLICE_EMPTY, &ended),
-                         0);
+        catalog_deregister(&txn, ++world.index, stamp, slice_from_text(node), SLICE_EMPTY,
+                           SLICE_EMPTY, &ended);
     } else {
         struct catalog_registration registration = {
             .node = {.name = slice_from_text(node), .address = slice_from_text(address)},
@@ -283,15 +282,15 @@ static int healthy(const char *name)
     struct catalog_service service;
     int count = -1;
 
-    assert_int_equal(store_read_begin(world.store, &txn), 0);
+    store_read_begin(world.store, &txn);
     if (mirror_find(&txn, DNS_MIRROR_SERVICE, slice_from_text(name), &found)) {
-        assert_int_equal(catalog_instances_begin(&scan, &txn, slice_from_text(name)), 0);
-        for (count = 0; catalog_instances_next(&scan, &service, NULL) == 0;) {
+        catalog_instances_begin(&scan, &txn, slice_from_text(name));
+        for (count = 0; catalog_instances_next(&scan, &service, NULL);) {
             count += worst_of(&txn, &service)[0] == '\0';
         }
         catalog_scan_end(&scan);
     }
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     return count;
 }
 
@@ -301,10 +300,10 @@ static void assert_reverse(const char *address, const char *name)
     struct dns_mirrored found;
     char text[32];
 
-    assert_int_equal(store_read_begin(world.store, &txn), 0);
+    store_read_begin(world.store, &txn);
     assert_true(mirror_find(&txn, DNS_MIRROR_ADDRESS, slice_from_text(address), &found));
     assert_true(slice_copy_text(found.name, text, sizeof(text)));
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     assert_string_equal(text, name);
 }
 
@@ -775,15 +774,23 @@ static void only_optional_sections_are_skipped(void **state)
     }
 }
 
-static int append_later_field(struct store_txn *txn, struct slice key, struct slice value,
-                              void *count)
+static int append_later_fields(struct store_txn *txn)
 {
-    struct buffer longer = {0};
+    struct store_visit visit;
+    struct slice key, value;
+    int count = 0;
 
-    buffer_append_slice(&longer, value);
-    buffer_append_text(&longer, "a later field");
-    ++*(int *)count;
-    return store_put_buffer(txn, STORE_SETTING, key, &longer);
+    store_visit_begin(&visit, txn, STORE_SETTING, SLICE_LITERAL("entry "));
+    while (store_visit_next(&visit, &key, &value)) {
+        struct buffer longer = {0};
+
+        buffer_append_slice(&longer, value);
+        buffer_append_text(&longer, "a later field");
+        store_put_buffer(txn, STORE_SETTING, key, &longer);
+        count++;
+    }
+    store_visit_end(&visit);
+    return count;
 }
 
 static void a_saved_entry_may_have_later_fields(void **state)
@@ -794,16 +801,14 @@ static void a_saved_entry_may_have_later_fields(void **state)
     struct store *store;
     struct store_txn txn;
     bool exists;
-    int count = 0;
 
     (void)state;
     assert_int_equal(store_open(&(struct store_options){0}, &store, NULL), 0);
     assert_int_equal(mirror_store_put(store, &update, &exists, NULL), 0);
-    assert_int_equal(store_write_begin(store, &txn), 0);
-    assert_int_equal(
-        store_visit(&txn, STORE_SETTING, SLICE_LITERAL("entry "), append_later_field, &count), 0);
-    assert_int_equal(count, 1);
+    store_write_begin(store, &txn);
+    assert_int_equal(append_later_fields(&txn), 1);
     assert_true(mirror_find(&txn, update.kind, update.name, &found));
+    assert_true(store_ok(&txn));
     store_write_abort(&txn);
     store_close(store);
 }

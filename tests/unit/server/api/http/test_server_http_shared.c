@@ -27,27 +27,27 @@ static struct {
 } listing;
 
 /* Lists the padding, and then the value of the key "k". */
-static int test_chunk(struct http_request *request, struct store_txn *txn, struct http_chunk *chunk)
+static void test_chunk(struct http_request *request, struct store_txn *txn,
+                       struct http_chunk *chunk)
 {
     struct kv_entry entry;
 
-    assert_int_equal(kv_get(txn, SLICE_LITERAL("k"), &entry), STORE_OK);
+    assert_true(kv_find(txn, SLICE_LITERAL("k"), &entry));
     chunk->index = entry.modify_index;
     chunk->indexed = true;
     if (listing.stalls) {
-        return STORE_OK;
+        return;
     }
     if (chunk->offset < listing.padding) {
         memset(buffer_reserve(chunk->out, MIB), ' ', MIB);
         chunk->out->size += MIB;
         chunk->offset += MIB;
-        return STORE_OK;
+        return;
     }
     buffer_append_slice(chunk->out, entry.value);
     assert_true(listing.reads < sizeof(listing.order) - 1);
     listing.order[listing.reads++] = request->rest.data[0];
     chunk->done = true;
-    return STORE_OK;
 }
 
 static void test_handle(struct http_request *request)

@@ -120,10 +120,8 @@ static void set_flags(unsigned flags)
                                              .member = SLICE_LITERAL("a"),
                                              .flags = flags});
     fake_begin(consensus);
-    assert_int_equal(store_put_buffer(&consensus->txn, STORE_PRIMARY,
-                                      primary_key_of_tie(&key, NODE, ID), &record),
-                     0);
-    assert_int_equal(catalog_touch_instance(&consensus->txn, ++consensus->index, NODE, SERVICE), 0);
+    store_put_buffer(&consensus->txn, STORE_PRIMARY, primary_key_of_tie(&key, NODE, ID), &record);
+    catalog_touch_instance(&consensus->txn, ++consensus->index, NODE, SERVICE);
     fake_commit(consensus);
 }
 
@@ -157,11 +155,11 @@ static void mirror_update(bool legacy)
     struct subscription_poll poll = {
         .request = {.edits = buffer_slice(&edits), .once = true, .legacy = legacy}};
 
-    assert_int_equal(store_read_begin(world.own.store, &txn), 0);
+    store_read_begin(world.own.store, &txn);
     assert_int_equal(subscription_poll_run(all, &poll, &txn, &(struct caller){.unrestricted = true},
                                            false, &response),
                      SUBSCRIPTION_RESPONDS);
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     assert_true(feed_response_get(buffer_slice(&response), &head, &sections));
     assert_true(feed_section_next(&sections, &section));
     assert_int_equal(mirror_put(legacy, section.added), 0);
@@ -179,25 +177,24 @@ static void mirror_expect_facts(bool legacy)
     struct catalog_service service;
     struct catalog_node node;
     struct tie_facts derived, stored;
-    uint64_t check_count;
 
-    assert_int_equal(store_read_begin(world.own.store, &server), 0);
-    assert_int_equal(store_read_begin(world.mirrors[legacy].store, &mirror), 0);
-    assert_int_equal(catalog_node_get(&mirror, NODE, &node), 0);
-    assert_int_equal(catalog_service_get(&mirror, NODE, ID, &service), 0);
-    assert_int_equal(
-        tie_facts_derive(&server, &health, &(struct tie_silence){0}, &node, &service, &derived), 0);
-    assert_int_equal(tie_facts_read_mirror(&mirror, &service, &stored), 0);
+    store_read_begin(world.own.store, &server);
+    store_read_begin(world.mirrors[legacy].store, &mirror);
+    assert_true(catalog_node_find(&mirror, NODE, &node));
+    assert_true(catalog_service_find(&mirror, NODE, ID, &service));
+    assert_true(
+        tie_facts_find(&server, &health, &(struct tie_silence){0}, &node, &service, &derived));
+    assert_true(tie_facts_find_mirrored(&mirror, &service, &stored));
     assert_int_equal(stored.flags, derived.flags);
     assert_true(slice_equal(stored.member, derived.member));
     assert_int_equal(service.extra.size, 0);
-    assert_int_equal(catalog_check_get(&mirror, NODE, SLICE_LITERAL("_patroni_tie:pg/a"),
-                                       &(struct catalog_check){0}),
-                     STORE_ENOTFOUND);
-    assert_int_equal(store_table_count(&mirror, STORE_CHECK, &check_count), 0);
+    assert_false(catalog_check_find(&mirror, NODE, SLICE_LITERAL("_patroni_tie:pg/a"),
+                                    &(struct catalog_check){0}));
+    const uint64_t check_count = store_table_count(&mirror, STORE_CHECK);
+
     assert_true(legacy || (check_count == 3 && service.tags.count == ARRAY_COUNT(lookups)));
-    store_read_end(&mirror);
-    store_read_end(&server);
+    assert_int_equal(store_read_end(&mirror), 0);
+    assert_int_equal(store_read_end(&server), 0);
     catalog_health_deinit(&health);
 }
 
@@ -214,12 +211,12 @@ static bool resolves(struct resolving *dns, const char *tag)
     (void)snprintf(question, sizeof(question), "%s.pg.service.consul A", tag);
     const size_t size = dns_fixture_query(question, 0, query, sizeof(query));
 
-    assert_int_equal(store_read_begin(dns->store, &txn), 0);
+    store_read_begin(dns->store, &txn);
     dns_cache_renew(dns->resolver->cache, &txn);
     assert_true(dns_resolver_respond(dns->resolver, dns->zone, &txn, query, size, true,
                                      DNS_FIXTURE_NOW_S, &seed, response,
                                      sizeof(response)) >= DNS_HEADER_BYTES);
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     return response[7] == 1; /* the number of answers */
 }
 
@@ -281,13 +278,13 @@ static bool by_stream(const char *tag)
 {
     struct feed *feed = feed_new(world.server.server.watches, "dc1");
     struct feed_follower follower = {0};
-    struct feed_view *view;
     struct store_txn txn;
 
     assert_true(feed_follow(feed, &follower, &view_format, SERVICE));
-    assert_int_equal(store_read_begin(world.own.store, &txn), 0);
-    assert_int_equal(feed_read(&follower, &txn, &view), 0);
-    store_read_end(&txn);
+    store_read_begin(world.own.store, &txn);
+    struct feed_view *view = feed_read(&follower, &txn);
+
+    assert_int_equal(store_read_end(&txn), 0);
     const bool selected = agent_selects(feed_view_ref(view), tag);
 
     feed_unfollow(&follower);
@@ -387,16 +384,16 @@ static void the_other_flags_do_not_change_the_view(void **state)
 static void a_mirror_removes_the_view_with_the_instance(void **state)
 {
     struct store_txn txn;
-    uint64_t count;
 
     (void)state;
     set_situation(&situations[0]);
     set_flags(PRIMARY_OMITTED);
     mirror_update(false);
     assert_int_equal(mirror_put(false, SLICE_EMPTY), 0);
-    assert_int_equal(store_read_begin(world.mirrors[false].store, &txn), 0);
-    assert_int_equal(store_table_count(&txn, STORE_PRIMARY, &count), 0);
-    store_read_end(&txn);
+    store_read_begin(world.mirrors[false].store, &txn);
+    const uint64_t count = store_table_count(&txn, STORE_PRIMARY);
+
+    assert_int_equal(store_read_end(&txn), 0);
     assert_int_equal(count, 0);
 }
 

@@ -158,14 +158,14 @@ static void a_mirror_keeps_the_keys_and_the_bytes_of_its_marks(void **state)
     assert_int_equal(mirror_stamp_put(store, 3), 0);
     assert_int_equal(mirror_store_withhold(store, true), 0);
 
-    assert_int_equal(store_read_begin(store, &txn), 0);
+    store_read_begin(store, &txn);
     for (size_t i = 0; i < ARRAY_COUNT(pins); i++) {
         struct slice value = SLICE_EMPTY;
 
-        (void)store_get(&txn, STORE_SETTING, pins[i].key, &value); /* No pin is empty. */
+        store_find(&txn, STORE_SETTING, pins[i].key, &value); /* No pin is empty. */
         expect_hex(pins[i].key.data, value, pins[i].hex);
     }
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     store_close(store);
 }
 

@@ -68,7 +68,7 @@ static void copy_at(struct site *site, uint64_t base_index, const char *policies
         json_decref(json);
     }
     site->difference = (struct acl_difference){.out = &changes};
-    assert_int_equal(acl_difference(&fetched, &site->fixture.txn, 1, &site->difference), 0);
+    acl_difference(&fetched, &site->fixture.txn, 1, &site->difference);
     for (struct reader it = reader_from(buffer_slice(&changes)); it.at < it.end;) {
         struct buffer command = {0};
 
@@ -90,13 +90,15 @@ static void copy(struct site *site, const char *policies, const char *tokens)
 /* Returns 1 if the token may write the key, 0 if it may not, and -1 if it is unknown. */
 static int writes(struct site *site, const char *secret, bool allow)
 {
-    struct permissions *permissions = NULL;
-    const int rc = acl_resolve(&site->fixture.txn, text(secret), "dc2", allow, 1, &permissions);
+    struct permissions *permissions =
+        acl_resolve(&site->fixture.txn, text(secret), "dc2", allow, 1);
+    const bool known = permissions != NULL;
     const bool may = caller_may(&(struct caller){.permissions = permissions}, RESOURCE_KEY,
                                 text("k"), ACCESS_WRITE);
 
     free(permissions);
-    return rc == STORE_OK ? may : -1;
+    assert_true(store_ok(&site->fixture.txn));
+    return known ? may : -1;
 }
 
 static void equal_records_are_not_written_again(void **state)
@@ -120,9 +122,9 @@ static void names_and_secrets_can_change_hands(void **state)
     copy(site, "[" POLICY(1, "a", "write") "," POLICY(2, "b", "deny") "]", TOKEN(3, "s", LINK(2)));
     copy(site, "[" POLICY(1, "b", "write") "," POLICY(2, "a", "deny") "]", TOKEN(4, "s", LINK(1)));
     assert_int_equal(writes(site, "s", false), 1);
-    assert_int_equal(acl_find(&site->fixture.txn, ACL_POLICY, text("a"), &found), 0);
+    assert_true(acl_find_by_name(&site->fixture.txn, ACL_POLICY, text("a"), &found));
     assert_true(slice_equal(found.id, text(ID(2))));
-    assert_int_equal(acl_find(&site->fixture.txn, ACL_POLICY, text("b"), &found), 0);
+    assert_true(acl_find_by_name(&site->fixture.txn, ACL_POLICY, text("b"), &found));
     assert_true(slice_equal(found.id, text(ID(1))));
 }
 

@@ -387,9 +387,9 @@ static void compare_at(struct fixture *fixture, uint64_t now_ms, struct reconcil
     const struct reconcile_findings findings = {.context = &commands, .say = on_difference};
     struct store_txn txn;
 
-    assert_int_equal(store_read_begin(fixture->http.server.store, &txn), STORE_OK);
+    store_read_begin(fixture->http.server.store, &txn);
     assert_true(reconcile_compare(&txn, &view, &findings));
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     struct reader it = reader_from(buffer_slice(&commands));
     while (!reader_done(&it)) {
         struct buffer command = {0};

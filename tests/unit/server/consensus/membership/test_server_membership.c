@@ -276,11 +276,11 @@ static void a_server_that_joins_gets_a_vote_once_it_is_stable(void **state)
         struct autopilot_config config;
         struct store_txn txn;
 
-        assert_int_equal(store_read_begin(cluster->servers[i].store, &txn), 0);
-        assert_int_equal(autopilot_get(&txn, &config), 0);
+        store_read_begin(cluster->servers[i].store, &txn);
+        assert_true(autopilot_config_find(&txn, &config));
         assert_int_equal(config.server_stabilization_time_ns,
                          cluster->servers[0].options.autopilot.server_stabilization_time_ns);
-        store_read_end(&txn);
+        assert_int_equal(store_read_end(&txn), 0);
     }
     cluster_free(cluster);
 }

@@ -231,11 +231,11 @@ static bool site_has_lock(struct site *site)
     struct store_txn txn;
     struct kv_entry entry;
 
-    assert_int_equal(store_read_begin(consensus_store(virtual_leader(site->cluster)), &txn), 0);
-    const int rc = kv_get(&txn, LEADER_KEY, &entry);
+    store_read_begin(consensus_store(virtual_leader(site->cluster)), &txn);
+    const bool found = kv_find(&txn, LEADER_KEY, &entry);
 
-    store_read_end(&txn);
-    return rc == STORE_OK;
+    assert_int_equal(store_read_end(&txn), 0);
+    return found;
 }
 
 /* Runs the site for `ms`, or until the primary has lost its lock. Returns whether it has kept it.
@@ -252,17 +252,17 @@ static bool site_keeps_lock(struct site *site, uint64_t ms)
 /* Gives the servers time to react, and checks the status that an operator would then see. */
 static void site_expect_status(struct site *site, enum early_reason reason, const char *detail)
 {
-    struct early_status status;
     struct store_txn txn;
 
     assert_true(site_keeps_lock(site, 2 * EARLY_ABSENT_MS));
-    assert_int_equal(store_read_begin(consensus_store(virtual_follower(site->cluster)), &txn), 0);
-    assert_int_equal(early_status(&txn, LEADER_KEY, &status), 0);
+    store_read_begin(consensus_store(virtual_follower(site->cluster)), &txn);
+    const struct early_status status = early_status(&txn, LEADER_KEY);
+
     if (status.reason != reason || !slice_equal(status.detail, slice_from_text(detail))) {
         fail_msg("reason %d \"%.*s\", expected %d \"%s\"", status.reason, (int)status.detail.size,
                  status.detail.data, reason, detail);
     }
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
 }
 
 static void site_kill_primary(struct site *site, enum objection objection)

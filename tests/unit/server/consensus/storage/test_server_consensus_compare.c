@@ -26,8 +26,8 @@ static void damage(struct cluster *cluster, int which, const char *key)
     struct store_txn txn;
 
     assert_int_equal(consensus_apply_flush(cluster->servers[which].consensus), 0);
-    assert_int_equal(store_write_begin(cluster->servers[which].store, &txn), 0);
-    assert_int_equal(store_delete(&txn, STORE_KV, slice_from_text(key)), 0);
+    store_write_begin(cluster->servers[which].store, &txn);
+    assert_true(store_delete(&txn, STORE_KV, slice_from_text(key)));
     assert_int_equal(store_write_commit(&txn), 0);
 }
 

@@ -87,11 +87,11 @@ static void fill(struct cluster *cluster, enum command_kv_verb verb)
 static uint64_t count(struct cluster *cluster, enum store_table table)
 {
     struct store_txn txn;
-    uint64_t records;
 
-    assert_int_equal(store_read_begin(cluster->servers[0].store, &txn), 0);
-    assert_int_equal(store_table_count(&txn, table, &records), 0);
-    store_read_end(&txn);
+    store_read_begin(cluster->servers[0].store, &txn);
+    const uint64_t records = store_table_count(&txn, table);
+
+    assert_int_equal(store_read_end(&txn), 0);
     return records;
 }
 

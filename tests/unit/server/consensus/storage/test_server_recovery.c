@@ -518,9 +518,9 @@ static void expect_key(struct cluster *cluster, int which, const char *key)
     struct store_txn txn;
     struct kv_entry entry;
 
-    assert_int_equal(store_read_begin(cluster->servers[which].store, &txn), 0);
-    assert_int_equal(kv_get(&txn, slice_from_text(key), &entry), 0);
-    store_read_end(&txn);
+    store_read_begin(cluster->servers[which].store, &txn);
+    assert_true(kv_find(&txn, slice_from_text(key), &entry));
+    assert_int_equal(store_read_end(&txn), 0);
 }
 
 static bool target_has_usable_files(struct cluster *cluster)

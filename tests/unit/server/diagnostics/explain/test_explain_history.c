@@ -30,20 +30,20 @@ static void a_removed_cluster_is_forgotten(void **state)
 
     (void)state;
     assert_int_equal(store_open(&(struct store_options){0}, &store, &err), STORE_OK);
-    assert_int_equal(store_write_begin(store, &txn), STORE_OK);
-    assert_int_equal(kv_set(&txn, 1, SLICE_LITERAL("service/shop/config"), SLICE_EMPTY, 0), 0);
+    store_write_begin(store, &txn);
+    kv_set(&txn, 1, SLICE_LITERAL("service/shop/config"), SLICE_EMPTY, 0);
     for (size_t i = 0; i < ARRAY_COUNT(clusters); i++) {
         const struct journal_entry entry = {
             .kind = JOURNAL_LOCK_LOST,
             .time_ms = wall_now_ms() - clusters[i].lost_minutes_ago * 60 * 1000,
             .text[JOURNAL_KEY] = slice_from_text(clusters[i].leader_key)};
 
-        assert_int_equal(journal_append(&txn, &entry), STORE_OK);
+        journal_append(&txn, &entry);
     }
     assert_int_equal(store_write_commit(&txn), STORE_OK);
     store_changes_free(&txn);
 
-    history_update(&history, store);
+    assert_int_equal(history_update(&history, store), 0);
     for (size_t i = 0; i < ARRAY_COUNT(clusters); i++) {
         const json_t *record = history_find(&history, slice_from_text(clusters[i].leader_key));
 
@@ -84,7 +84,7 @@ static void append(struct fixture *fixture, enum journal_kind kind, const char *
         entry.cause = JOURNAL_TTL_EXPIRED;
         entry.since_ms = entry.time_ms - 20 * 1000;
     }
-    assert_int_equal(journal_append(&fixture->txn, &entry), STORE_OK);
+    journal_append(&fixture->txn, &entry);
 }
 
 static const struct {
@@ -110,7 +110,7 @@ static void open_failover(struct fixture *fixture, int64_t start_ms,
 {
     fixture_open(fixture);
     fixture_begin(fixture);
-    assert_int_equal(kv_set(&fixture->txn, 1, text("service/shop/config"), SLICE_EMPTY, 0), 0);
+    kv_set(&fixture->txn, 1, text("service/shop/config"), SLICE_EMPTY, 0);
     for (size_t i = 0; i < ARRAY_COUNT(failover); i++) {
         const int64_t time_ms = start_ms + failover[i].at_s * 1000;
 
@@ -129,7 +129,7 @@ static json_t *last_change(int64_t start_ms, const struct wrong_entry *wrong)
     struct fixture fixture;
 
     open_failover(&fixture, start_ms, wrong);
-    history_update(&history, fixture.store);
+    assert_int_equal(history_update(&history, fixture.store), 0);
     const json_t *record = history_find(&history, text(LEADER_KEY));
     json_t *change = json_incref(json_object_get(record, "LastChange"));
 
@@ -191,7 +191,7 @@ static void an_entry_from_the_future_is_neither_the_journals_beginning_nor_its_e
                   &(struct wrong_entry){0, JOURNAL_LOCK_LOST, "b", YEAR_MS});
     fixture_begin(&fixture);
     for (bool done = false; !done;) {
-        assert_int_equal(explain_step(inquiry, &fixture.txn, &out, &(uint64_t){0}, &done), 0);
+        done = explain_step(inquiry, &fixture.txn, &out, &(uint64_t){0});
     }
     fixture_commit(&fixture);
     json_t *response = json_loadb(out.data, out.size, 0, NULL);
@@ -260,7 +260,7 @@ static void append_sequel(struct fixture *fixture, const struct sequel *sequel, 
         entry.text[JOURNAL_KEY] = text(LEADER_KEY);
     }
     fixture_begin(fixture);
-    assert_int_equal(journal_append(&fixture->txn, &entry), STORE_OK);
+    journal_append(&fixture->txn, &entry);
     fixture_commit(fixture);
 }
 
@@ -276,11 +276,11 @@ static void the_last_change_follows_restarts_and_the_return_of_the_name(void **s
 
         open_failover(&fixture, start_ms, NULL);
         for (const struct sequel *one = sequels[i].entries; one->status != NULL; one++) {
-            history_update(&histories[0], fixture.store);
+            assert_int_equal(history_update(&histories[0], fixture.store), 0);
             append_sequel(&fixture, one, start_ms);
         }
         for (size_t k = 0; k < ARRAY_COUNT(histories); k++) {
-            history_update(&histories[k], fixture.store);
+            assert_int_equal(history_update(&histories[k], fixture.store), 0);
             const json_t *record = history_find(&histories[k], text(LEADER_KEY));
             const json_t *change = json_object_get(record, "LastChange");
             const double seconds = json_number_value(json_object_get(change, "OutageSeconds"));

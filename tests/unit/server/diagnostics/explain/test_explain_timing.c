@@ -143,13 +143,13 @@ static json_t *explain(struct fixture *fixture, const struct step *steps)
     for (size_t i = 0; i < STEPS_MAX && steps[i].kind != NONE; i++) {
         const struct journal_entry entry = entry_of(steps[i]);
 
-        assert_int_equal(journal_append(&fixture->txn, &entry), 0);
+        journal_append(&fixture->txn, &entry);
     }
     for (bool done = false; !done;) {
-        assert_int_equal(explain_step(inquiry, &fixture->txn, &out, &(uint64_t){0}, &done), 0);
+        done = explain_step(inquiry, &fixture->txn, &out, &(uint64_t){0});
     }
     explain_free(inquiry);
-    store_write_abort(&fixture->txn);
+    fixture_abort(fixture);
     json_t *response = json_loadb(out.data, out.size, 0, NULL);
     json_t *event = json_incref(json_array_get(json_object_get(response, "Events"), 0));
 

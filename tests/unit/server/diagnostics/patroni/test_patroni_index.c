@@ -36,7 +36,7 @@ static void apply(struct site *site)
     fixture_begin(&site->fixture);
     assert_int_equal(
         command_apply(txn, 1, ++site->applied, buffer_slice(&site->command), NULL, &result), 0);
-    assert_int_equal(store_applied_set(txn, 1, site->applied), 0);
+    store_applied_set(txn, 1, site->applied);
     assert_int_equal(store_write_commit(txn), 0);
     watch_table_wake(site->watches, txn);
     store_changes_free(txn);
@@ -282,16 +282,15 @@ static void list_slowly(struct site *site, const struct patroni_view *view, stru
 
     buffer_clear(out);
     buffer_append_char(out, '[');
-    assert_int_equal(store_read_begin(site->fixture.store, &txn), 0);
+    store_read_begin(site->fixture.store, &txn);
     for (size_t i = 0; i < json_array_size(clusters); i++) {
         const struct slice key = json_get_slice(json_array_get(clusters, i), "LeaderKey");
 
         if (caller_may(view->caller, RESOURCE_KEY, key, ACCESS_READ)) {
-            assert_int_equal(patroni_evaluate(view, &txn, key, out, &(struct patroni_health){0}),
-                             0);
+            patroni_evaluate(view, &txn, key, out, &(struct patroni_health){0});
         }
     }
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     buffer_append(out, "]", 2);
     json_decref(clusters);
 }

@@ -48,7 +48,7 @@ static struct permissions *permissions_of(const char *node)
 /* Discards the state, and begins a new one. */
 static void site_reset(struct site *site)
 {
-    store_write_abort(&site->fixture.txn);
+    fixture_abort(&site->fixture);
     fixture_begin(&site->fixture);
 }
 
@@ -68,7 +68,7 @@ static int site_close(void **state)
 {
     struct site *site = *state;
 
-    store_write_abort(&site->fixture.txn);
+    fixture_abort(&site->fixture);
     fixture_close(&site->fixture);
     free(site->tenant);
     free(site->host);
@@ -211,12 +211,12 @@ static void dump_others(struct store_txn *txn, struct buffer *out)
     struct slice key, value;
 
     for (size_t i = 0; i < ARRAY_COUNT(tables); i++) {
-        assert_int_equal(store_scan_begin(&scan, txn, tables[i], SLICE_EMPTY), 0);
-        while (store_scan_next(&scan, &key, &value) == STORE_OK) {
+        store_scan_begin(&scan, txn, tables[i], SLICE_EMPTY);
+        while (store_scan_next(&scan, &key, &value)) {
             const bool of_service =
                 tables[i] == STORE_CHECK
                     ? catalog_check_decode(value, &check) &&
-                          catalog_service_get(txn, check.node, check.service_id, &service) == 0
+                          catalog_service_find(txn, check.node, check.service_id, &service)
                     : tables[i] == STORE_SERVICE && catalog_service_decode(value, &service);
 
             if (!of_service || !slice_equal(service.name, text("web"))) {
@@ -307,7 +307,7 @@ static void unrelated_changes_do_not_outdate_a_write(void **state)
     apply_write(site, other);
     apply_write(site, (struct write){.node = "b", .service_id = "s", .service = "web"});
     assert_int_equal(apply(site, &command), COMMAND_DONE);
-    assert_int_equal(catalog_node_get(&site->fixture.txn, text("a"), &node), 0);
+    assert_true(catalog_node_find(&site->fixture.txn, text("a"), &node));
     assert_true(slice_equal(node.locality.zone, text("changed")));
 }
 

@@ -95,8 +95,9 @@ static int step_do(struct store_txn *txn, uint64_t index, const struct step *ste
     if (step->op == '+') {
         return step_register(txn, index, step, ended, err);
     }
-    return catalog_deregister(txn, index, stamp, text(step->node), text(step->service_id),
-                              text(step->check), ended);
+    catalog_deregister(txn, index, stamp, text(step->node), text(step->service_id),
+                       text(step->check), ended);
+    return 0;
 }
 
 /* Writes to `out` the letters (see step.moved) of the catalog indexes that equal `index`. */
@@ -105,12 +106,12 @@ static void moved_by(struct store_txn *txn, uint64_t index, char out[8])
     static const char letters[] = "NSCwax";
     uint64_t values[6];
 
-    assert_int_equal(catalog_index_nodes(txn, &values[0]), 0);
-    assert_int_equal(catalog_index_services(txn, &values[1]), 0);
-    assert_int_equal(catalog_index_checks(txn, &values[2]), 0);
-    assert_int_equal(catalog_index_service(txn, SLICE_LITERAL("WEB"), &values[3]), 0);
-    assert_int_equal(catalog_index_service(txn, SLICE_LITERAL("api"), &values[4]), 0);
-    assert_int_equal(catalog_index_service(txn, SLICE_LITERAL("never"), &values[5]), 0);
+    values[0] = catalog_index_nodes(txn);
+    values[1] = catalog_index_services(txn);
+    values[2] = catalog_index_checks(txn);
+    values[3] = catalog_index_service(txn, SLICE_LITERAL("WEB"));
+    values[4] = catalog_index_service(txn, SLICE_LITERAL("api"));
+    values[5] = catalog_index_service(txn, SLICE_LITERAL("never"));
     for (size_t i = 0; i < 6; i++) {
         if (values[i] == index) {
             *out++ = letters[i];
@@ -419,36 +420,31 @@ static void test_names_that_do_not_fit_a_key_are_refused_and_not_found(void **st
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++) {
         struct catalog_registration registration = {
             .node = {.name = bad[i], .address = SLICE_LITERAL("1.1.1.1")}};
-        uint64_t index = 0;
 
         assert_int_equal(catalog_register(&fixture.txn, 2, stamp, &registration, &ended, NULL),
                          CATALOG_EINVAL);
-        assert_int_equal(catalog_deregister(&fixture.txn, 2, stamp, bad[i], bad[i], bad[i], &ended),
-                         0);
-        assert_int_equal(catalog_node_get(&fixture.txn, bad[i], &node), STORE_ENOTFOUND);
-        assert_int_equal(catalog_node_find(&fixture.txn, bad[i], &node), STORE_ENOTFOUND);
-        assert_int_equal(catalog_node_get_by_id(&fixture.txn, bad[i], &node), STORE_ENOTFOUND);
-        assert_int_equal(catalog_service_get(&fixture.txn, text("n1"), bad[i], &service),
-                         STORE_ENOTFOUND);
-        assert_int_equal(catalog_check_get(&fixture.txn, bad[i], text("c"), &check),
-                         STORE_ENOTFOUND);
-        assert_int_equal(catalog_instances_begin(&scan, &fixture.txn, bad[i]), 0);
-        assert_int_equal(catalog_instances_next(&scan, &service, &node), STORE_ENOTFOUND);
+        catalog_deregister(&fixture.txn, 2, stamp, bad[i], bad[i], bad[i], &ended);
+        assert_false(catalog_node_find(&fixture.txn, bad[i], &node));
+        assert_false(catalog_node_resolve(&fixture.txn, bad[i], &node));
+        assert_false(catalog_node_find_by_id(&fixture.txn, bad[i], &node));
+        assert_false(catalog_service_find(&fixture.txn, text("n1"), bad[i], &service));
+        assert_false(catalog_check_find(&fixture.txn, bad[i], text("c"), &check));
+        catalog_instances_begin(&scan, &fixture.txn, bad[i]);
+        assert_false(catalog_instances_next(&scan, &service, &node));
         catalog_scan_end(&scan);
-        assert_int_equal(catalog_index_service(&fixture.txn, bad[i], &index), 0);
-        assert_int_equal(index, 1);
+        assert_int_equal(catalog_index_service(&fixture.txn, bad[i]), 1);
     }
     long_name[CATALOG_NAME_BYTES_MAX] = '\0'; /* The longest valid name is accepted. */
     do_step(&fixture, 3,
             &(struct step){"longest", '+', .node = long_name, .address = "1.1.1.1",
                            .service_id = long_name, .service = long_name, .check = long_name,
                            .check_service = long_name});
-    assert_int_equal(catalog_instances_begin(&scan, &fixture.txn, text(long_name)), 0);
-    assert_int_equal(catalog_instances_next(&scan, &service, &node), 0);
+    catalog_instances_begin(&scan, &fixture.txn, text(long_name));
+    assert_true(catalog_instances_next(&scan, &service, &node));
     assert_slice(node.address, "1.1.1.1");
     catalog_scan_end(&scan);
     do_step(&fixture, 4, &(struct step){"gone", '-', .node = long_name});
-    assert_int_equal(catalog_node_get(&fixture.txn, text(long_name), &node), STORE_ENOTFOUND);
+    assert_false(catalog_node_find(&fixture.txn, text(long_name), &node));
     buffer_deinit(&ended);
     fixture_commit(&fixture);
     fixture_close(&fixture);
@@ -480,12 +476,12 @@ static void test_instances_join_service_and_node_in_order(void **state)
                            .service = "webby"});
     fixture_commit(&fixture);
 
-    assert_int_equal(store_read_begin(fixture.store, &read), 0);
+    store_read_begin(fixture.store, &read);
     /* Run the scan twice, to check that the same `scan` struct can be reused. */
     for (int round = 0; round < 2; round++) {
         buffer_clear(&seen);
-        assert_int_equal(catalog_instances_begin(&scan, &read, SLICE_LITERAL("WEB")), 0);
-        while (catalog_instances_next(&scan, &service, &node) == 0) {
+        catalog_instances_begin(&scan, &read, SLICE_LITERAL("WEB"));
+        while (catalog_instances_next(&scan, &service, &node)) {
             buffer_printf(&seen, "%.*s/%.*s/%.*s/%.*s ", (int)service.name.size, service.name.data,
                           (int)node.name.size, node.name.data, (int)service.id.size,
                           service.id.data, (int)node.address.size, node.address.data);
@@ -493,23 +489,23 @@ static void test_instances_join_service_and_node_in_order(void **state)
         catalog_scan_end(&scan);
         assert_slice(buffer_slice(&seen), "wEB/alpha/w9/10.0.0.1 web/Beta/W1/10.0.0.2 "
                                           "Web/Beta/w2/10.0.0.2 ");
-        store_read_reset(&read);
-        assert_int_equal(store_read_renew(&read), 0);
+        assert_int_equal(store_read_reset(&read), 0);
+        store_read_renew(&read);
     }
 
     size_t count = 0;
-    assert_int_equal(catalog_services_begin(&scan, &read, SLICE_EMPTY), 0);
-    while (catalog_services_next(&scan, &service) == 0) {
+    catalog_services_begin(&scan, &read, SLICE_EMPTY);
+    while (catalog_services_next(&scan, &service)) {
         count++;
     }
     catalog_scan_end(&scan);
     assert_int_equal(count, 4);
-    assert_int_equal(catalog_services_begin(&scan, &read, SLICE_LITERAL("BETA")), 0);
-    assert_int_equal(catalog_services_next(&scan, &service), 0);
+    catalog_services_begin(&scan, &read, SLICE_LITERAL("BETA"));
+    assert_true(catalog_services_next(&scan, &service));
     assert_slice(service.node, "Beta");
     assert_slice(service.id, "W1");
     catalog_scan_end(&scan);
-    store_read_end(&read);
+    assert_int_equal(store_read_end(&read), 0);
     buffer_deinit(&seen);
     fixture_close(&fixture);
 }
@@ -527,7 +523,7 @@ static void test_checks_take_name_and_tags_when_they_are_registered(void **state
     do_step(&fixture, 1,
             &(struct step){"", '+', N1, .service_id = "w1", .service = "web", .tag = "a"});
     do_step(&fixture, 2, &check_step);
-    assert_int_equal(catalog_check_get(&fixture.txn, text("N1"), text("C"), &check), 0);
+    assert_true(catalog_check_find(&fixture.txn, text("N1"), text("C"), &check));
     assert_slice(check.node, "n1");
     assert_slice(check.service_name, "web");
     assert_true(strings_contain(check.service_tags, text("a")));
@@ -537,17 +533,17 @@ static void test_checks_take_name_and_tags_when_they_are_registered(void **state
 
     do_step(&fixture, 3,
             &(struct step){"", '+', N1, .service_id = "w1", .service = "new", .tag = "b"});
-    assert_int_equal(catalog_check_get(&fixture.txn, text("n1"), text("c"), &check), 0);
+    assert_true(catalog_check_find(&fixture.txn, text("n1"), text("c"), &check));
     /* As in Consul, the check keeps the old service name until it is registered again. */
     assert_slice(check.service_name, "web");
     assert_int_equal(check.modify_index, 2);
     do_step(&fixture, 4, &check_step);
-    assert_int_equal(catalog_check_get(&fixture.txn, text("n1"), text("c"), &check), 0);
+    assert_true(catalog_check_find(&fixture.txn, text("n1"), text("c"), &check));
     assert_slice(check.service_name, "new");
     assert_true(strings_contain(check.service_tags, text("b")));
     assert_int_equal(check.create_index, 2);
     assert_int_equal(check.modify_index, 4);
-    assert_int_equal(catalog_service_get(&fixture.txn, text("n1"), text("W1"), &service), 0);
+    assert_true(catalog_service_find(&fixture.txn, text("n1"), text("W1"), &service));
     assert_true(catalog_check_concerns(&check, &service));
     service.id = SLICE_LITERAL("w2");
     assert_false(catalog_check_concerns(&check, &service));
@@ -595,16 +591,15 @@ static void test_a_renamed_node_keeps_its_create_index_and_loses_its_services(vo
     do_step(&fixture, 4,
             &(struct step){"", '+', .node = "e", .node_id = "cafebabe-0000-4000-8000-00000000abc1",
                            .address = "1.1.1.1"});
-    assert_int_equal(catalog_node_get(&fixture.txn, text("b"), &node), 0);
+    assert_true(catalog_node_find(&fixture.txn, text("b"), &node));
     assert_int_equal(node.create_index, 1);
     assert_int_equal(node.modify_index, 2);
-    assert_int_equal(catalog_service_get(&fixture.txn, text("b"), text("web"), &service),
-                     STORE_ENOTFOUND);
+    assert_false(catalog_service_find(&fixture.txn, text("b"), text("web"), &service));
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        const int rc = catalog_node_find(&fixture.txn, text(cases[i].text), &node);
-        if (rc != (cases[i].found == NULL ? STORE_ENOTFOUND : 0) ||
-            (rc == 0 && !slice_equal(node.name, text(cases[i].found)))) {
-            fail_msg("'%s': %d", cases[i].text, rc);
+        const bool found = catalog_node_resolve(&fixture.txn, text(cases[i].text), &node);
+        if (found != (cases[i].found != NULL) ||
+            (found && !slice_equal(node.name, text(cases[i].found)))) {
+            fail_msg("'%s': %d", cases[i].text, found);
         }
     }
     fixture_commit(&fixture);
@@ -741,8 +736,7 @@ static void test_sessions_end_with_what_they_depend_on(void **state)
         /* The list of ended sessions must have no further entry, so no session is reported
          * twice. */
         assert_true(reader_done(&it));
-        assert_int_equal(session_get(&fixture.txn, &session.id, &session),
-                         over ? STORE_ENOTFOUND : 0);
+        assert_int_equal(session_find(&fixture.txn, &session.id, &session), !over);
         buffer_deinit(&checks);
         buffer_deinit(&ended);
         fixture_commit(&fixture);
@@ -907,7 +901,7 @@ static uint64_t check_index(struct store_txn *txn, const char *id)
 {
     struct catalog_check check;
 
-    assert_int_equal(catalog_check_get(txn, text("n1"), text(id), &check), 0);
+    assert_true(catalog_check_find(txn, text("n1"), text(id), &check));
     return check.modify_index;
 }
 

@@ -161,7 +161,7 @@ static void test_each_command_has_its_effect(void **state)
     run_kv(&r, COMMAND_KV_SET, "p/1", 0, NULL, true, NULL);
     run_kv(&r, COMMAND_KV_DELETE_PREFIX, "p/", 0, NULL, true, NULL);
     run_kv(&r, COMMAND_KV_DELETE_PREFIX, "", 0, NULL, true, NULL);
-    assert_int_equal(kv_get(&r.fixture.txn, text("p/1"), &entry), STORE_ENOTFOUND);
+    assert_false(kv_find(&r.fixture.txn, text("p/1"), &entry));
 
     encode_session(&r.command, &sid1, "n1", NULL);
     runner_apply(&r, "no node", false, "Missing node registration", "");
@@ -184,7 +184,7 @@ static void test_each_command_has_its_effect(void **state)
 
     encode_register(&r.command, "n1", "10.0.0.1", "web", "c", "critical");
     runner_apply(&r, "critical", true, NULL, "-1 check 'c' critical; ");
-    assert_int_equal(kv_get(&r.fixture.txn, text("l"), &entry), 0);
+    assert_true(kv_find(&r.fixture.txn, text("l"), &entry));
     assert_true(uuid_is_zero(&entry.session));
     /* The key is free, but locking it fails because the ended session's lock-delay is still in
      * force. */

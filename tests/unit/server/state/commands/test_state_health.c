@@ -56,9 +56,8 @@ static void node_checks_come_before_service_checks(void **state)
         const struct catalog_check *check;
         struct buffer seen = {0};
 
-        assert_int_equal(catalog_health_begin(&health, &fixture.txn, text(instances[i].node),
-                                              text(instances[i].service_id)),
-                         STORE_OK);
+        catalog_health_begin(&health, &fixture.txn, text(instances[i].node),
+                             text(instances[i].service_id));
         while ((check = catalog_health_next(&health)) != NULL) {
             buffer_append_slice(&seen, check->id);
             buffer_append_char(&seen, ' ');

@@ -172,20 +172,20 @@ static void show_node(struct store_txn *txn, const struct catalog_node *node, ch
     size_t at = strlen(out);
     bool any = false;
 
-    assert_int_equal(catalog_check_get(txn, node->name, text("serfHealth"), &check), 0);
+    assert_true(catalog_check_find(txn, node->name, text("serfHealth"), &check));
     at += (size_t)sprintf(out + at, "%.*s=%c %.*s", (int)node->name.size, node->name.data,
                           node->id.size == 0 ? '-' : node->id.data[0], (int)check.status.size,
                           check.status.data);
-    assert_int_equal(catalog_services_begin(&services, txn, node->name), 0);
-    while (catalog_services_next(&services, &service) == 0) {
+    catalog_services_begin(&services, txn, node->name);
+    while (catalog_services_next(&services, &service)) {
         at += (size_t)sprintf(out + at, " %.*s", (int)service.id.size, service.id.data);
         any = true;
     }
     catalog_scan_end(&services);
     at += any ? 0 : (size_t)sprintf(out + at, " -");
     any = false;
-    assert_int_equal(session_scan_begin_node(&sessions, txn, node->name), 0);
-    while (session_scan_next(&sessions, &session) == 0) {
+    session_scan_begin_node(&sessions, txn, node->name);
+    while (session_scan_next(&sessions, &session)) {
         at += (size_t)sprintf(out + at, " %.*s", (int)session.name.size, session.name.data);
         any = true;
     }
@@ -199,8 +199,8 @@ static void show(struct store_txn *txn, char *out)
     struct catalog_node node;
 
     out[0] = '\0';
-    assert_int_equal(catalog_nodes_begin(&scan, txn), 0);
-    while (catalog_nodes_next(&scan, &node) == 0) {
+    catalog_nodes_begin(&scan, txn);
+    while (catalog_nodes_next(&scan, &node)) {
         show_node(txn, &node, out);
     }
     catalog_scan_end(&scan);
@@ -234,7 +234,7 @@ static void test_members_are_matched_by_their_id(void **state)
         if (strcmp(shown, story->shown) != 0) {
             fail_msg("%s: \"%s\", not \"%s\"", story->name, shown, story->shown);
         }
-        store_write_abort(&fixture.txn);
+        fixture_abort(&fixture);
         fixture_close(&fixture);
     }
 }
@@ -275,7 +275,7 @@ static void test_an_applied_status_is_not_proposed_again(void **state)
         buffer_deinit(&ended);
         buffer_deinit(&checks);
     }
-    store_write_abort(&fixture.txn);
+    fixture_abort(&fixture);
     fixture_close(&fixture);
 }
 

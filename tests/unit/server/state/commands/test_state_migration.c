@@ -30,13 +30,13 @@ static void a_change_needs_the_current_serial_number(void **state)
     for (size_t i = 0; i < sizeof(story) / sizeof(story[0]); i++) {
         struct buffer command = {0};
         struct command_result result;
-        struct migration_record stored;
 
         command_encode_migration(&command, &story[i].change);
         fixture_begin(&fixture);
         assert_int_equal(
             command_apply(&fixture.txn, 1, i + 1, buffer_slice(&command), NULL, &result), 0);
-        assert_int_equal(migration_get(&fixture.txn, &stored), STORE_OK);
+        const struct migration_record stored = migration_get(&fixture.txn);
+
         if (result.ok != story[i].done || stored.phase != story[i].stored.phase ||
             stored.hidden != story[i].stored.hidden || stored.serial != story[i].stored.serial) {
             fail_msg("%s: done %d, phase %s, hidden %d, serial %llu", story[i].name, result.ok,

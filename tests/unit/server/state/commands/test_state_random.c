@@ -319,7 +319,7 @@ static bool follow(struct machine *follower, struct generator *chance, struct sl
     assert_int_equal(rc, STORE_EWORK);
     assert_int_equal(follower->sessions_created + follower->sessions_ended, 0);
     store_write_abort(&follower->txn);
-    assert_int_equal(store_write_begin(follower->store, &follower->txn), 0);
+    store_write_begin(follower->store, &follower->txn);
     assert_int_equal(machine_try(follower, command), 0);
     return true;
 }
@@ -329,20 +329,21 @@ static void reload(struct machine *follower, struct machine *leader)
 {
     struct store_load load;
 
+    assert_true(store_ok(&follower->txn));
     store_write_abort(&follower->txn);
-    assert_int_equal(store_load_begin(follower->store, &load), 0);
+    store_load_begin(follower->store, &load);
     for (enum store_table table = STORE_META + 1; table < STORE_TABLE_COUNT; table++) {
         struct store_scan scan;
         struct slice key, value;
 
-        assert_int_equal(store_scan_begin(&scan, &leader->txn, table, SLICE_EMPTY), 0);
-        while (store_scan_next(&scan, &key, &value) == 0) {
-            assert_int_equal(store_load_put(&load, table, key, value), 0);
+        store_scan_begin(&scan, &leader->txn, table, SLICE_EMPTY);
+        while (store_scan_next(&scan, &key, &value)) {
+            store_load_put(&load, table, key, value);
         }
         store_scan_end(&scan);
     }
     assert_int_equal(store_load_commit(&load, 1, leader->index), 0);
-    assert_int_equal(store_write_begin(follower->store, &follower->txn), 0);
+    store_write_begin(follower->store, &follower->txn);
 }
 
 /* --- the bounds --- */

@@ -85,7 +85,7 @@ static void dump(struct fixture *fixture, struct buffer *records, uint64_t *reco
 {
     struct store_txn txn;
 
-    assert_int_equal(store_read_begin(fixture->store, &txn), 0);
+    store_read_begin(fixture->store, &txn);
     for (int table = STORE_META + 1; table < STORE_TABLE_COUNT; table++) {
         struct store_scan scan;
         struct slice key, value;
@@ -93,14 +93,14 @@ static void dump(struct fixture *fixture, struct buffer *records, uint64_t *reco
         if (!restore_takes((enum store_table)table)) {
             continue;
         }
-        assert_int_equal(store_scan_begin(&scan, &txn, (enum store_table)table, SLICE_EMPTY), 0);
-        while (store_scan_next(&scan, &key, &value) == 0) {
+        store_scan_begin(&scan, &txn, (enum store_table)table, SLICE_EMPTY);
+        while (store_scan_next(&scan, &key, &value)) {
             restore_record_put(records, (enum store_table)table, key, value);
             (*record_count)++;
         }
         store_scan_end(&scan);
     }
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     assert_false(records->failed);
 }
 
@@ -120,11 +120,9 @@ static struct command_result step(struct fixture *fixture, uint64_t index,
 
 static struct kv_entry entry(struct store_txn *txn, const char *key)
 {
-    struct kv_entry found = {.modify_index = 0};
-    const int rc = kv_get(txn, text(key), &found);
+    struct kv_entry found;
 
-    assert_true(rc == STORE_OK || rc == STORE_ENOTFOUND);
-    return found;
+    return kv_find(txn, text(key), &found) ? found : (struct kv_entry){.modify_index = 0};
 }
 
 static void restored_state_is_the_saved_one_and_indexes_rise(void **state)
@@ -137,8 +135,7 @@ static void restored_state_is_the_saved_one_and_indexes_rise(void **state)
     struct catalog_node node;
     struct coordinate coordinate;
     struct buffer from = {0};
-    uint64_t index, count;
-    bool more;
+    uint64_t index;
 
     (void)state;
     fixture_open(&fixture);
@@ -153,7 +150,7 @@ static void restored_state_is_the_saved_one_and_indexes_rise(void **state)
     assert_true(
         step(&fixture, 32, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, record_count).ok);
 
-    assert_int_equal(store_read_begin(fixture.store, &txn), 0);
+    store_read_begin(fixture.store, &txn);
     assert_true(slice_equal(entry(&txn, "a").value, text("old")));
     /* "a" changed after the snapshot was saved, so the restore gives it the restore's own log
      * index. */
@@ -167,32 +164,29 @@ static void restored_state_is_the_saved_one_and_indexes_rise(void **state)
     assert_int_equal(entry(&txn, "b").modify_index, 0);
     index = 0;
     buffer_append_text(&from, "b");
-    assert_int_equal(kv_tombstone_index(&txn, text("b"), &from, SIZE_MAX, &index, &more), 0);
+    assert_true(kv_tombstone_index(&txn, text("b"), &from, SIZE_MAX, &index));
     assert_int_equal(index, 32);
     buffer_deinit(&from);
-    assert_int_equal(session_get(&txn, &session_id, &session), 0);
+    assert_true(session_find(&txn, &session_id, &session));
     assert_int_equal(session.create_index, 3);
-    assert_int_equal(catalog_node_get(&txn, text("N2"), &node), STORE_ENOTFOUND);
-    assert_int_equal(catalog_index_service(&txn, text("web"), &index), 0);
-    assert_int_equal(index, 32);
-    assert_int_equal(catalog_index_service(&txn, text("db"), &index), 0);
-    assert_int_equal(index, 32);
-    assert_int_equal(coordinate_get(&txn, text("n1"), &coordinate), 0);
+    assert_false(catalog_node_find(&txn, text("N2"), &node));
+    assert_int_equal(catalog_index_service(&txn, text("web")), 32);
+    assert_int_equal(catalog_index_service(&txn, text("db")), 32);
+    assert_true(coordinate_find(&txn, text("n1"), &coordinate));
     assert_true(coordinate.height == 0.5);
-    assert_int_equal(store_table_count(&txn, STORE_STAGED, &count), 0);
     /* The staging table, which collected the snapshot's records, retains only the restore's header,
      * so that a repeated finish command is recognized. */
-    assert_int_equal(count, 1);
-    store_read_end(&txn);
+    assert_int_equal(store_table_count(&txn, STORE_STAGED), 1);
+    assert_int_equal(store_read_end(&txn), 0);
 
     /* The restored lock still works: destroying the session releases the key. */
     struct buffer command = {0};
     command_encode_session_destroy(&command, &session_id, text("test"));
     assert_true(apply(&fixture, 40, &command).ok);
-    assert_int_equal(store_read_begin(fixture.store, &txn), 0);
+    store_read_begin(fixture.store, &txn);
     const struct kv_entry freed = entry(&txn, "lock");
     assert_true(uuid_is_zero(&freed.session));
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     buffer_deinit(&command);
     buffer_deinit(&records);
     fixture_close(&fixture);
@@ -214,11 +208,11 @@ static void indexes_from_another_log_are_lowered(void **state)
     (void)step(&to, 1, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, 0);
     (void)step(&to, 2, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), 0);
     assert_true(step(&to, 3, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, record_count).ok);
-    assert_int_equal(store_read_begin(to.store, &txn), 0);
+    store_read_begin(to.store, &txn);
     found = entry(&txn, "a");
     assert_int_equal(found.create_index, 3);
     assert_int_equal(found.modify_index, 3);
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     buffer_deinit(&records);
     fixture_close(&from);
     fixture_close(&to);
@@ -238,13 +232,13 @@ static void incomplete_or_contradicting_restores_change_nothing(void **state)
     fixture_open(&fixture);
     make_state(&fixture);
     dump(&fixture, &records, &record_count);
-    assert_int_equal(store_read_begin(fixture.store, &txn), 0);
-    assert_int_equal(store_scan_begin(&scan, &txn, STORE_SERVICE, SLICE_EMPTY), 0);
-    assert_int_equal(store_scan_next(&scan, &key, &value), 0);
+    store_read_begin(fixture.store, &txn);
+    store_scan_begin(&scan, &txn, STORE_SERVICE, SLICE_EMPTY);
+    assert_true(store_scan_next(&scan, &key, &value));
     restore_record_put(&only_service, STORE_SERVICE, key, value);
     store_scan_end(&scan);
     const struct kv_entry before = entry(&txn, "a");
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
 
     (void)step(&fixture, 30, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, 0);
     result = step(&fixture, 31, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, record_count);
@@ -271,9 +265,9 @@ static void incomplete_or_contradicting_restores_change_nothing(void **state)
     result = step(&fixture, 39, COMMAND_RESTORE_FINISH, &other_id, SLICE_EMPTY, record_count);
     assert_int_equal(result.status, COMMAND_REFUSED);
 
-    assert_int_equal(store_read_begin(fixture.store, &txn), 0);
+    store_read_begin(fixture.store, &txn);
     assert_int_equal(entry(&txn, "a").modify_index, before.modify_index);
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     buffer_deinit(&records);
     buffer_deinit(&only_service);
     fixture_close(&fixture);
@@ -310,7 +304,7 @@ static void every_arrangement_of_differences_is_restored(void **state)
         (void)step(&to, 8, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), 0);
         assert_true(
             step(&to, 9, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, record_count).ok);
-        assert_int_equal(store_read_begin(to.store, &txn), 0);
+        store_read_begin(to.store, &txn);
         for (unsigned i = 0; i < 4; i++) {
             const uint64_t indexes[] = {[SAVED] = 9, [CURRENT] = 0, [SAME] = 1 + i, [CHANGED] = 9};
             const struct kv_entry found = entry(&txn, keys[i]);
@@ -318,7 +312,7 @@ static void every_arrangement_of_differences_is_restored(void **state)
             assert_int_equal(found.modify_index, indexes[cases >> 2 * i & 3]);
             assert_true(found.modify_index == 0 || slice_equal(found.value, text("saved")));
         }
-        store_read_end(&txn);
+        assert_int_equal(store_read_end(&txn), 0);
         buffer_deinit(&records);
         fixture_close(&from);
         fixture_close(&to);
@@ -392,9 +386,9 @@ static void restore_steps_are_idempotent(void **state)
     (void)step(&fixture, 52, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), 0);
     assert_true(
         step(&fixture, 53, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, record_count).ok);
-    assert_int_equal(store_read_begin(fixture.store, &txn), 0);
+    store_read_begin(fixture.store, &txn);
     assert_true(slice_equal(entry(&txn, "a").value, text("written after it")));
-    store_read_end(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     buffer_deinit(&records);
     fixture_close(&fixture);
 }
@@ -405,7 +399,6 @@ static void abandoned_restores_are_discarded(void **state)
     struct buffer records = {0}, command = {0};
     uint64_t record_count = 0;
     struct store_txn txn;
-    uint64_t count;
 
     (void)state;
     fixture_open(&fixture);
@@ -416,17 +409,15 @@ static void abandoned_restores_are_discarded(void **state)
     for (uint64_t index = 32; index <= 31 + RESTORE_IDLE_MS / 1000; index += 100) {
         command_encode_reap(&command, 1);
         (void)apply(&fixture, index, &command);
-        assert_int_equal(store_read_begin(fixture.store, &txn), 0);
-        assert_int_equal(store_table_count(&txn, STORE_STAGED, &count), 0);
-        assert_true(count > 1);
-        store_read_end(&txn);
+        store_read_begin(fixture.store, &txn);
+        assert_true(store_table_count(&txn, STORE_STAGED) > 1);
+        assert_int_equal(store_read_end(&txn), 0);
     }
     command_encode_reap(&command, 1);
     (void)apply(&fixture, 31 + RESTORE_IDLE_MS / 1000, &command);
-    assert_int_equal(store_read_begin(fixture.store, &txn), 0);
-    assert_int_equal(store_table_count(&txn, STORE_STAGED, &count), 0);
-    assert_int_equal(count, 0);
-    store_read_end(&txn);
+    store_read_begin(fixture.store, &txn);
+    assert_int_equal(store_table_count(&txn, STORE_STAGED), 0);
+    assert_int_equal(store_read_end(&txn), 0);
     buffer_deinit(&records);
     buffer_deinit(&command);
     fixture_close(&fixture);
@@ -470,19 +461,19 @@ static uint64_t checksum_when_staged(struct slice records)
     assert_true(step(&fixture, 3, COMMAND_RESTORE_ADD, &restore_id, records, 0).ok);
     assert_true(step(&fixture, 4, COMMAND_RESTORE_ADD, &restore_id, records, 0).ok);
     assert_int_equal(store_compact(fixture.store), 0);
-    assert_int_equal(store_read_begin(fixture.store, &txn), 0);
-    assert_int_equal(store_checksum(&txn, &checksum), 0);
-    assert_int_equal(store_size_get(&txn, &bytes), 0);
-    assert_int_equal(store_staged_size_get(&txn, &staged_bytes), 0);
-    store_read_end(&txn);
+    store_read_begin(fixture.store, &txn);
+    checksum = store_checksum(&txn);
+    bytes = store_size_get(&txn);
+    staged_bytes = store_staged_size_get(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     assert_true(staged_bytes > records.size);
     const uint64_t other_bytes = bytes - staged_bytes;
 
     (void)step(&fixture, 5, COMMAND_RESTORE_ABORT, &restore_id, SLICE_EMPTY, 0);
-    assert_int_equal(store_read_begin(fixture.store, &txn), 0);
-    assert_int_equal(store_size_get(&txn, &bytes), 0);
-    assert_int_equal(store_staged_size_get(&txn, &staged_bytes), 0);
-    store_read_end(&txn);
+    store_read_begin(fixture.store, &txn);
+    bytes = store_size_get(&txn);
+    staged_bytes = store_staged_size_get(&txn);
+    assert_int_equal(store_read_end(&txn), 0);
     assert_int_equal(bytes, other_bytes);
     assert_int_equal(staged_bytes, 0);
     fixture_close(&fixture);

@@ -21,12 +21,12 @@ static bool follows(const char *definition, struct slice name)
     assert_true(machine_apply(&machine));
     encode_session(&machine.command, 1, text("n"), name, SLICE_EMPTY);
     assert_true(machine_apply(&machine));
-    assert_int_equal(catalog_check_get(&machine.txn, text("n"), text("c0"), &check), 0);
+    assert_true(catalog_check_find(&machine.txn, text("n"), text("c0"), &check));
     const bool passes = !catalog_check_is_critical(&check);
 
     command_encode_session_destroy(&machine.command, &id, text("test"));
     assert_true(machine_apply(&machine));
-    assert_int_equal(catalog_check_get(&machine.txn, text("n"), text("c0"), &check), 0);
+    assert_true(catalog_check_find(&machine.txn, text("n"), text("c0"), &check));
     assert_true(catalog_check_is_critical(&check));
     machine_close(&machine);
     return passes;

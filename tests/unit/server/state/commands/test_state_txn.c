@@ -246,7 +246,7 @@ static void an_undone_node_delete_ends_no_session(void **state)
                      0);
     assert_false(result.ok);
     assert_int_equal(reported, 0);
-    assert_int_equal(session_get(&fixture.txn, &sid, &session), 0);
+    assert_true(session_find(&fixture.txn, &sid, &session));
 
     buffer_clear(&command);
     command_encode_txn(&command, slice_from(ops.data, alone));
@@ -254,7 +254,7 @@ static void an_undone_node_delete_ends_no_session(void **state)
                      0);
     assert_true(result.ok);
     assert_int_equal(reported, 1);
-    assert_int_equal(session_get(&fixture.txn, &sid, &session), STORE_ENOTFOUND);
+    assert_false(session_find(&fixture.txn, &sid, &session));
     buffer_deinit(&ops);
     buffer_deinit(&command);
     fixture_commit(&fixture);

@@ -213,7 +213,7 @@ static void run_begin(struct run *run, const char *script)
 
 static void run_end(struct run *run)
 {
-    store_write_abort(&run->fixture.txn);
+    fixture_abort(&run->fixture);
     fixture_close(&run->fixture);
     buffer_deinit(&run->command);
 }
@@ -224,10 +224,8 @@ static void describe_claims(struct run *run, struct buffer *out)
         struct primary_scan scan;
         struct claim claim;
 
-        assert_int_equal(
-            claim_scan_begin(&scan, &run->fixture.txn, (enum claim_state)state, text(run->prefix)),
-            0);
-        while (claim_scan_next(&scan, &claim) == STORE_OK) {
+        claim_scan_begin(&scan, &run->fixture.txn, (enum claim_state)state, text(run->prefix));
+        while (claim_scan_next(&scan, &claim)) {
             const int letter = state == CLAIM_CLUSTER ? '2' - claim.single : claim.member.data[0];
 
             buffer_printf(out, state == CLAIM_SILENT ? "?%c" : "%c",
@@ -242,15 +240,15 @@ static void describe_journal(struct run *run, struct buffer *out)
     struct journal_scan scan;
     struct journal_entry entry;
 
-    assert_int_equal(journal_scan_begin(&scan, &run->fixture.txn, 0, 0), 0);
-    while (journal_scan_next(&scan, &entry) == STORE_OK) {
+    journal_scan_begin(&scan, &run->fixture.txn, 0, 0);
+    while (journal_scan_next(&scan, &entry)) {
         if (journal_is_of_former(entry.kind)) {
             buffer_printf(out, "%s ", strrchr(journal_kind_names[entry.kind], '-') + 1);
         } else if (slice_equal(entry.text[JOURNAL_STATUS], JOURNAL_PAUSED)) {
             buffer_append_text(out, "paused ");
         }
     }
-    store_scan_end(&scan.scan);
+    journal_scan_end(&scan);
 }
 
 static void run_cases(const struct claim_case *table, size_t count)
@@ -304,7 +302,6 @@ static void only_a_primary_that_steps_down_demotes_its_cluster(void **state)
 static void abandoned_clusters_do_not_displace_a_former_primary(void **state)
 {
     struct run run;
-    uint64_t count;
 
     (void)state;
     run_begin(&run, FAILOVER "session c");
@@ -312,10 +309,9 @@ static void abandoned_clusters_do_not_displace_a_former_primary(void **state)
         (void)snprintf(run.prefix, sizeof(run.prefix), "n%d/pg", i);
         run_script(&run, "say c primary running; put config {}; del members/c");
     }
-    assert_int_equal(store_table_count(&run.fixture.txn, STORE_CLAIM, &count), 0);
-    assert_int_equal(count, CLAIMS_MAX);
-    assert_int_equal(claim_find(&run.fixture.txn, CLAIM_FORMER, text("service/pg"), text("a")), 0);
-    assert_int_equal(claim_find(&run.fixture.txn, CLAIM_ACTIVE, text("service/pg"), text("b")), 0);
+    assert_int_equal(store_table_count(&run.fixture.txn, STORE_CLAIM), CLAIMS_MAX);
+    assert_true(claim_exists(&run.fixture.txn, CLAIM_FORMER, text("service/pg"), text("a")));
+    assert_true(claim_exists(&run.fixture.txn, CLAIM_ACTIVE, text("service/pg"), text("b")));
     run_end(&run);
 }
 

@@ -179,7 +179,7 @@ static void run_begin(struct run *run, const char *prefix)
 
 static void run_end(struct run *run)
 {
-    store_write_abort(&run->fixture.txn);
+    fixture_abort(&run->fixture);
     fixture_close(&run->fixture);
     buffer_deinit(&run->command);
 }
@@ -188,7 +188,7 @@ static struct early_plan run_inspect(struct run *run, struct slice leader_key)
 {
     struct early_plan plan;
 
-    assert_int_equal(early_inspect(&run->fixture.txn, leader_key, &plan), 0);
+    early_inspect(&run->fixture.txn, leader_key, &plan);
     return plan;
 }
 
@@ -223,9 +223,8 @@ static bool run_ends(struct run *run, const struct early_end *end)
     command_encode_early_end(&run->command, end);
     const bool ended = run_apply(run);
 
-    assert_int_equal(session_get(&run->fixture.txn, &(struct uuid){{'a'}}, &session),
-                     ended ? STORE_ENOTFOUND : STORE_OK);
-    assert_int_equal(kv_get(&run->fixture.txn, text("service/pg/sync"), &sync), 0);
+    assert_int_equal(session_find(&run->fixture.txn, &(struct uuid){{'a'}}, &session), !ended);
+    assert_true(kv_find(&run->fixture.txn, text("service/pg/sync"), &sync));
     assert_int_equal(sync.modify_index == run->index, ended);
     return ended;
 }
@@ -255,7 +254,7 @@ static void a_foreign_declaration_does_not_change_the_plan(void **state)
         command_encode_register(&run.command, &foreign);
         buffer_deinit(&meta);
         assert_true(run_apply(&run));
-        assert_int_equal(primary_tie_get(&run.fixture.txn, text("0"), foreign.service.id, &tie), 0);
+        assert_true(primary_tie_find(&run.fixture.txn, text("0"), foreign.service.id, &tie));
     }
     const struct early_plan plan = run_inspect(&run, LEADER_KEY);
 
@@ -308,8 +307,7 @@ static void an_outdated_decision_has_no_effect(void **state)
     run_record(&run, EARLY_PHASE_FORBIDDEN, 0);
     assert_false(run_ends(&run, &end));
     (void)run_arm(&run);
-    assert_int_equal(
-        primary_rebuild(&(struct primary_write){.txn = &run.fixture.txn, .index = run.index}), 0);
+    primary_rebuild(&(struct primary_write){.txn = &run.fixture.txn, .index = run.index});
     assert_false(run_ends(&run, &end)); /* A restore disarms the rule. */
     (void)run_arm(&run);
     run_session(&run, 'y', "a", "c"); /* Anyone can use that name on another node. */
@@ -387,10 +385,7 @@ static void a_citus_group_waits_for_the_ttl(void **state)
 
 static bool run_waits(struct run *run, const char *node)
 {
-    bool waits;
-
-    assert_int_equal(early_node_waits(&run->fixture.txn, LEADER_KEY, text(node), &waits), 0);
-    return waits;
+    return early_node_waits(&run->fixture.txn, LEADER_KEY, text(node));
 }
 
 static void only_a_replica_that_cannot_lead_waits_for_the_next_holder(void **state)
@@ -443,7 +438,6 @@ static void the_status_ignores_a_record_about_another_primary(void **state)
         {EARLY_PHASE_ASKING, EARLY_NO_RESPONSE, EARLY_NO_RESPONSE},
         {EARLY_PHASE_NONE, EARLY_PENDING, EARLY_PENDING},
     };
-    struct early_status status;
     struct run run;
 
     (void)state;
@@ -452,16 +446,13 @@ static void the_status_ignores_a_record_about_another_primary(void **state)
 
     for (size_t i = 0; i < ARRAY_COUNT(phases); i++) {
         run_record(&run, phases[i].phase, id);
-        assert_int_equal(early_status(&run.fixture.txn, LEADER_KEY, &status), 0);
-        assert_int_equal(status.reason, phases[i].same);
+        assert_int_equal(early_status(&run.fixture.txn, LEADER_KEY).reason, phases[i].same);
         run_record(&run, phases[i].phase, id + 1);
-        assert_int_equal(early_status(&run.fixture.txn, LEADER_KEY, &status), 0);
-        assert_int_equal(status.reason, phases[i].other);
+        assert_int_equal(early_status(&run.fixture.txn, LEADER_KEY).reason, phases[i].other);
     }
     run_record(&run, EARLY_PHASE_ARMED, id);
     run_put(&run, "config", CONFIG(",'pause':true"), 0);
-    assert_int_equal(early_status(&run.fixture.txn, LEADER_KEY, &status), 0);
-    assert_int_equal(status.reason, EARLY_PAUSED);
+    assert_int_equal(early_status(&run.fixture.txn, LEADER_KEY).reason, EARLY_PAUSED);
     run_end(&run);
 }
 

@@ -31,7 +31,7 @@ static void put(struct fixture *fixture, uint64_t index, const char *key, struct
     fixture_begin(fixture);
     assert_int_equal(command_apply(&fixture->txn, 1, index, buffer_slice(&command), NULL, &result),
                      0);
-    assert_int_equal(store_applied_set(&fixture->txn, 1, index), 0);
+    store_applied_set(&fixture->txn, 1, index);
     fixture_commit(fixture);
     buffer_deinit(&command);
 }

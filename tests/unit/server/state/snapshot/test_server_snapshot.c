@@ -92,11 +92,9 @@ static void test_a_snapshot_round_trips(void **state)
         /* The loaded store must be fully usable. Its record counts must be right. Later writes,
          * including writes of long keys, must produce the same state as in the original store. */
         struct store_txn txn;
-        check_ok(store_write_begin(other.store, &txn));
+        store_write_begin(other.store, &txn);
         for (int table = STORE_META + 1; table < STORE_TABLE_COUNT; table++) {
-            uint64_t count;
-            check_ok(store_table_count(&txn, (enum store_table)table, &count));
-            assert_int_equal(count, counts[i]);
+            assert_int_equal(store_table_count(&txn, (enum store_table)table), counts[i]);
         }
         check_ok(store_write_commit(&txn));
         store_changes_free(&txn);
@@ -124,21 +122,21 @@ static void test_equal_states_give_equal_bytes(void **state)
      * write the original ones. */
     snapshot_fill(fixture.store.store, 6, 350, false, 1, 20);
     struct store_txn txn;
-    check_ok(store_write_begin(fixture.store.store, &txn));
+    store_write_begin(fixture.store.store, &txn);
     for (int table = STORE_META + 1; table < STORE_TABLE_COUNT; table++) {
         struct store_scan scan;
         struct slice key;
         struct slice value;
         static char copy[4096];
         for (;;) {
-            check_ok(store_scan_begin(&scan, &txn, (enum store_table)table, SLICE_EMPTY));
-            if (store_scan_next(&scan, &key, &value) != STORE_OK) {
+            store_scan_begin(&scan, &txn, (enum store_table)table, SLICE_EMPTY);
+            if (!store_scan_next(&scan, &key, &value)) {
                 break;
             }
             memcpy(copy, key.data, key.size);
             const size_t size = key.size;
             store_scan_end(&scan);
-            check_ok(store_delete(&txn, (enum store_table)table, slice_from(copy, size)));
+            assert_true(store_delete(&txn, (enum store_table)table, slice_from(copy, size)));
         }
         store_scan_end(&scan);
     }
@@ -187,9 +185,6 @@ static void test_readers_keep_the_old_state_until_they_renew(void **state)
     (void)state;
     struct fixture other;
     struct store_txn txn;
-    uint64_t before;
-    uint64_t during;
-    uint64_t after;
     uint64_t term;
     uint64_t index;
 
@@ -197,18 +192,21 @@ static void test_readers_keep_the_old_state_until_they_renew(void **state)
     const struct snapshot_meta meta = take();
     fixture_init(&other);
     snapshot_fill(other.store, 6, 130, false, 1, 7);
-    check_ok(store_read_begin(other.store, &txn));
-    check_ok(store_checksum(&txn, &before));
+    store_read_begin(other.store, &txn);
+    const uint64_t before = store_checksum(&txn);
+
     check_snapshot(&fixture, snapshot_load(fixture.dir, &meta, other.store, NULL, &fixture.err),
                    SNAPSHOT_OK);
-    check_ok(store_checksum(&txn, &during));
-    check_ok(store_applied_get(&txn, &term, &index));
+    const uint64_t during = store_checksum(&txn);
+
+    store_applied_get(&txn, &term, &index);
     assert_int_equal(during, before);
     assert_int_equal(index, 7);
-    store_read_reset(&txn);
-    check_ok(store_read_renew(&txn));
-    check_ok(store_checksum(&txn, &after));
-    store_read_end(&txn);
+    check_ok(store_read_reset(&txn));
+    store_read_renew(&txn);
+    const uint64_t after = store_checksum(&txn);
+
+    check_ok(store_read_end(&txn));
     assert_int_equal(after, snapshot_sum(fixture.store.store, &term, &index));
     fixture_deinit(&other);
 }
@@ -223,29 +221,28 @@ static void test_a_full_store_can_still_be_replaced(void **state)
     uint64_t term;
     uint64_t index;
     static char value[4000];
-    int rc = STORE_OK;
 
     fixture_open(&other, (size_t)8 << 20);
-    check_ok(store_write_begin(other.store, &txn));
-    for (uint32_t i = 0; rc == STORE_OK; i++) {
-        rc = store_put(&txn, STORE_KV, slice_from((const char *)&i, sizeof(i)),
-                       slice_from(value, sizeof(value)));
-        if (i % 100 == 99 && rc == STORE_OK) {
+    store_write_begin(other.store, &txn);
+    for (uint32_t i = 0; store_ok(&txn); i++) {
+        store_put(&txn, STORE_KV, slice_from((const char *)&i, sizeof(i)),
+                  slice_from(value, sizeof(value)));
+        if (i % 100 == 99 && store_ok(&txn)) {
             check_ok(store_write_commit(&txn));
             store_changes_free(&txn);
-            check_ok(store_write_begin(other.store, &txn));
+            store_write_begin(other.store, &txn);
         }
     }
-    check_rc(rc, STORE_EFULL);
+    check_rc(txn.failure, STORE_EFULL);
     store_write_abort(&txn);
     /* Keep a read transaction open during the load, so that the store cannot reuse the pages of the
      * old state. */
-    check_ok(store_read_begin(other.store, &txn));
+    store_read_begin(other.store, &txn);
     snapshot_fill(fixture.store.store, 5, 300, false, 2, 50);
     const struct snapshot_meta meta = take();
     check_snapshot(&fixture, snapshot_load(fixture.dir, &meta, other.store, NULL, &fixture.err),
                    SNAPSHOT_OK);
-    store_read_end(&txn);
+    check_ok(store_read_end(&txn));
     assert_int_equal(snapshot_sum(other.store, &term, &index),
                      snapshot_sum(fixture.store.store, &term, &index));
     fixture_deinit(&other);
@@ -406,8 +403,8 @@ static void test_a_snapshot_names_its_version_and_level(void **state)
     struct store_txn txn;
 
     snapshot_fill(fixture.store.store, 5, 0, false, 2, 50);
-    assert_int_equal(store_write_begin(fixture.store.store, &txn), 0);
-    assert_int_equal(feature_level_raise(&txn, FEATURE_LEVEL_MIN), 0);
+    store_write_begin(fixture.store.store, &txn);
+    feature_level_raise(&txn, FEATURE_LEVEL_MIN);
     assert_int_equal(store_write_commit(&txn), 0);
     store_changes_free(&txn);
     (void)take();

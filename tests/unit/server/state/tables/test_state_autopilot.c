@@ -45,13 +45,12 @@ static void each_mode_sets_the_configuration_under_its_condition(void **state)
         fixture_begin(&fixture);
         assert_int_equal(
             command_apply(&fixture.txn, 1, i + 1, buffer_slice(&command), NULL, &result), 0);
-        const int rc = autopilot_get(&fixture.txn, &config);
+        const bool found = autopilot_config_find(&fixture.txn, &config);
 
-        if (result.ok != story[i].done ||
-            rc != (story[i].create_index == 0 ? STORE_ENOTFOUND : STORE_OK) ||
-            (rc == STORE_OK && (config.max_trailing_logs != story[i].kept_logs ||
-                                config.create_index != story[i].create_index ||
-                                config.modify_index != story[i].modify_index))) {
+        if (result.ok != story[i].done || found != (story[i].create_index != 0) ||
+            (found && (config.max_trailing_logs != story[i].kept_logs ||
+                       config.create_index != story[i].create_index ||
+                       config.modify_index != story[i].modify_index))) {
             fail_msg("%s: done %d, logs %llu, created at %llu, changed at %llu", story[i].name,
                      result.ok, (unsigned long long)config.max_trailing_logs,
                      (unsigned long long)config.create_index,

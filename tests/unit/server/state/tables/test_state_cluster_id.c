@@ -39,9 +39,9 @@ static void expect_id(struct fixture *fixture, const struct uuid *id)
     struct store_txn txn;
     struct uuid found;
 
-    assert_int_equal(store_read_begin(fixture->store, &txn), 0);
-    assert_int_equal(cluster_id_get(&txn, &found), id == NULL ? STORE_ENOTFOUND : STORE_OK);
-    store_read_end(&txn);
+    store_read_begin(fixture->store, &txn);
+    assert_int_equal(cluster_id_find(&txn, &found), id != NULL);
+    assert_int_equal(store_read_end(&txn), 0);
     assert_true(id == NULL || uuid_equal(&found, id));
 }
 

@@ -20,12 +20,12 @@ static void apply(struct fixture *fixture, uint64_t index, struct buffer *comman
 
 static enum feature_level stored_level(struct fixture *fixture)
 {
-    enum feature_level level;
     struct store_txn txn;
 
-    assert_int_equal(store_read_begin(fixture->store, &txn), 0);
-    assert_int_equal(feature_level_get(&txn, &level), 0);
-    store_read_end(&txn);
+    store_read_begin(fixture->store, &txn);
+    const enum feature_level level = feature_level_get(&txn);
+
+    assert_int_equal(store_read_end(&txn), 0);
     return level;
 }
 
@@ -43,7 +43,7 @@ static void the_level_rises_and_never_falls(void **state)
     assert_int_equal(stored_level(&fixture), FEATURE_LEVEL_0_5);
 
     fixture_begin(&fixture);
-    assert_int_equal(feature_level_raise(&fixture.txn, FEATURE_LEVEL_0_4), 0);
+    feature_level_raise(&fixture.txn, FEATURE_LEVEL_0_4);
     fixture_commit(&fixture);
     command_encode_restore(&command, COMMAND_RESTORE_BEGIN, &restore, SLICE_EMPTY, 0);
     apply(&fixture, 3, &command);
@@ -71,16 +71,16 @@ static void only_a_rise_to_level_9_or_higher_records_its_index(void **state)
         struct buffer command = {0};
         struct fixture fixture;
         struct store_txn txn;
-        uint64_t rise_index;
 
         fixture_open_at(&fixture, FEATURE_LEVEL_0_4);
         for (uint64_t index = 1; index <= 3; index++) {
             command_encode_feature_level(&command, cases[i].levels[index - 1]);
             apply(&fixture, index, &command);
         }
-        assert_int_equal(store_read_begin(fixture.store, &txn), 0);
-        assert_int_equal(feature_level_rise_get(&txn, &rise_index), 0);
-        store_read_end(&txn);
+        store_read_begin(fixture.store, &txn);
+        const uint64_t rise_index = feature_level_rise_get(&txn);
+
+        assert_int_equal(store_read_end(&txn), 0);
         assert_int_equal(rise_index, cases[i].rise_index);
         fixture_close(&fixture);
     }
@@ -135,13 +135,13 @@ static bool needs_old_rules(struct fixture *fixture, struct buffer *command)
 {
     struct buffer journaled = {0};
     struct store_txn txn;
-    bool plain, wrapped;
 
     command_encode_journaled(&journaled, &(struct journal_entry){0}, buffer_slice(command));
-    assert_int_equal(store_read_begin(fixture->store, &txn), 0);
-    assert_int_equal(command_needs_old_rules(&txn, buffer_slice(command), &plain), 0);
-    assert_int_equal(command_needs_old_rules(&txn, buffer_slice(&journaled), &wrapped), 0);
-    store_read_end(&txn);
+    store_read_begin(fixture->store, &txn);
+    const bool plain = command_needs_old_rules(&txn, buffer_slice(command));
+    const bool wrapped = command_needs_old_rules(&txn, buffer_slice(&journaled));
+
+    assert_int_equal(store_read_end(&txn), 0);
     buffer_deinit(&journaled);
     buffer_deinit(command);
     assert_int_equal(plain, wrapped);

@@ -21,15 +21,12 @@ static void add(struct fixture *fixture, uint64_t time_ms, size_t bytes)
         entry.text[field] = journal_cut(slice_from(filler, bytes));
         bytes -= entry.text[field].size;
     }
-    assert_int_equal(journal_append(&fixture->txn, &entry), 0);
+    journal_append(&fixture->txn, &entry);
 }
 
 static uint64_t count(struct fixture *fixture)
 {
-    uint64_t entries;
-
-    assert_int_equal(store_table_count(&fixture->txn, STORE_JOURNAL, &entries), 0);
-    return entries;
+    return store_table_count(&fixture->txn, STORE_JOURNAL);
 }
 
 static void the_pages_stay_within_the_bound_whatever_the_sizes(void **state)
@@ -82,7 +79,7 @@ static void flood(struct fixture *fixture, enum journal_kind kind, const char *k
     }
     /* A large record counts four times. */
     for (size_t written = 0; written <= bytes; written += 4 * 8 * sizeof(filler)) {
-        assert_int_equal(journal_append(&fixture->txn, &entry), 0);
+        journal_append(&fixture->txn, &entry);
     }
 }
 
@@ -92,11 +89,11 @@ static size_t count_kind(struct fixture *fixture, enum journal_kind kind, const 
     struct journal_scan scan;
     size_t found = 0;
 
-    assert_int_equal(journal_scan_begin(&scan, &fixture->txn, 0, 0), 0);
-    while (journal_scan_next(&scan, &entry) == STORE_OK) {
+    journal_scan_begin(&scan, &fixture->txn, 0, 0);
+    while (journal_scan_next(&scan, &entry)) {
         found += entry.kind == kind && slice_equal(entry.text[JOURNAL_KEY], slice_from_text(key));
     }
-    store_scan_end(&scan.scan);
+    journal_scan_end(&scan);
     return found;
 }
 
@@ -144,14 +141,12 @@ static void no_entry_displaces_one_of_a_higher_rank(void **state)
 static void entries_have_no_rank_below_level_7(void **state)
 {
     struct fixture fixture;
-    uint64_t thinned_ms;
 
     (void)state;
     begin_failover(&fixture, FEATURE_LEVEL_0_6);
     flood(&fixture, JOURNAL_CHECK_CHANGED, "", JOURNAL_BYTES_MAX);
     assert_int_equal(count_kind(&fixture, JOURNAL_LOCK_LOST, "pg/leader"), 0);
-    assert_int_equal(journal_thinned_ms(&fixture.txn, JOURNAL_RANK_ROUTINE, &thinned_ms), 0);
-    assert_int_equal(thinned_ms, 0);
+    assert_int_equal(journal_thinned_ms(&fixture.txn, JOURNAL_RANK_ROUTINE), 0);
     fixture_commit(&fixture);
     fixture_close(&fixture);
 }
@@ -161,14 +156,12 @@ static void entries_have_no_rank_below_level_7(void **state)
 static void an_entry_from_the_future_does_not_move_the_thinned_period(void **state)
 {
     struct fixture fixture;
-    uint64_t thinned_ms;
 
     (void)state;
     begin_failover(&fixture, FEATURE_LEVEL_0_8);
     add(&fixture, NOW_MS + 10 * DAY_MS, 10);
     flood(&fixture, JOURNAL_CHECK_CHANGED, "", 2 * JOURNAL_BYTES_MAX);
-    assert_int_equal(journal_thinned_ms(&fixture.txn, JOURNAL_RANK_ROUTINE, &thinned_ms), 0);
-    assert_int_equal(thinned_ms, NOW_MS);
+    assert_int_equal(journal_thinned_ms(&fixture.txn, JOURNAL_RANK_ROUTINE), NOW_MS);
     fixture_commit(&fixture);
     fixture_close(&fixture);
 }
@@ -236,7 +229,7 @@ static void a_restore_adds_old_incidents_to_a_full_journal(void **state)
         const struct slice key = journal_key_behind(0, old.time_ms + i, &bytes);
 
         journal_encode(&record, &old);
-        assert_int_equal(journal_merge(&fixture.txn, 2, key, buffer_slice(&record)), 0);
+        journal_merge(&fixture.txn, 2, key, buffer_slice(&record));
         buffer_deinit(&record);
     }
     flood(&fixture, JOURNAL_CHECK_CHANGED, "", JOURNAL_BYTES_MAX);
@@ -308,10 +301,10 @@ static void a_journaled_command_is_not_nested_and_gets_the_leaders_time(void **s
     fixture_open(&fixture);
     fixture_begin(&fixture);
     assert_int_equal(command_apply(&fixture.txn, 1, 7, buffer_slice(&once), NULL, &result), 0);
-    assert_int_equal(journal_scan_begin(&scan, &fixture.txn, 0, NOW_MS), 0);
-    assert_int_equal(journal_scan_next(&scan, &entry), 0);
+    journal_scan_begin(&scan, &fixture.txn, 0, NOW_MS);
+    assert_true(journal_scan_next(&scan, &entry));
     assert_true(entry.index == 7 && entry.time_ms == NOW_MS);
-    store_scan_end(&scan.scan);
+    journal_scan_end(&scan);
     fixture_commit(&fixture);
     fixture_close(&fixture);
     buffer_deinit(&once);
@@ -366,12 +359,12 @@ static void later_entries_are_restored_unchanged_and_never_shown(void **state)
     fixture_begin(&fixture);
     journal_encode(&record, &entry);
     assert_true(journal_record_valid(key, buffer_slice(&record)));
-    assert_int_equal(journal_merge(&fixture.txn, 2, key, buffer_slice(&record)), 0);
-    assert_int_equal(store_get(&fixture.txn, STORE_JOURNAL, key, &stored), 0);
+    journal_merge(&fixture.txn, 2, key, buffer_slice(&record));
+    assert_true(store_find(&fixture.txn, STORE_JOURNAL, key, &stored));
     assert_true(slice_equal(stored, buffer_slice(&record)));
     assert_int_equal(count_kind(&fixture, LATER_KIND, ""), 0);
     assert_false(journal_redact(&(struct caller){.unrestricted = true}, &entry));
-    assert_int_equal(journal_get(&fixture.txn, NOW_MS * 1000, &entry), STORE_ENOTFOUND);
+    assert_false(journal_find(&fixture.txn, NOW_MS * 1000, &entry));
     fixture_commit(&fixture);
     fixture_close(&fixture);
     buffer_deinit(&record);

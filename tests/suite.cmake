@@ -335,7 +335,7 @@ string(CONCAT SLOWEST_FILES "/test_(ansible.*|container|etcd_guide|migration_gui
 # CI repeats these files under ASan and UBSan: keys, sessions, DNS, agents and restarts. The label
 # analysis repeats the other end-to-end tests, except those in NOT_UNDER_ASAN.
 string(CONCAT ASAN_IN_CI "/test_(cluster|session_moves|client_dns|dns_decoder|primary_name|"
-              "agent|client_agent|restart|archive|overlap)[.]py$")
+              "agent|client_agent|restart|archive|overlap|store_faults|store_outage)[.]py$")
 # These files measure memory, replace the allocator, depend on the speed of the program, or do not
 # run the built one.
 string(CONCAT NOT_UNDER_ASAN "^e2e/(packaging|guides)/|"

@@ -337,7 +337,7 @@ static int agent_service_authorize(struct agent_service_input *input)
     }
     if (rc == AGENT_OK && input->client != NULL) {
         const struct slice denied =
-            caller_denied_destination(input->client->caller, input->spec.common.proxy);
+            authorize_denied_destination(input->client->caller, input->spec.common.proxy);
 
         if (denied.size > 0) {
             rc = agent_authorize_name(input->agent, input->client, denied, input->err);

@@ -162,7 +162,7 @@ static enum consensus_error write_refusal(struct consensus *consensus, struct sl
         return CONSENSUS_ELOGFULL;
     }
     if (consensus->disk.commits_stalled && consensus->role == RAFT_LEADER) {
-        return consensus->disk.stalled ? CONSENSUS_EDISK : CONSENSUS_EQUORUMDISK;
+        return consensus->disk.sync_stalled ? CONSENSUS_EDISK : CONSENSUS_EQUORUMDISK;
     }
     /* When the store is almost full, only the leader refuses commands that add data, to keep a
      * reserve free for deletes. A follower has to apply whatever the leader commits anyway, so it

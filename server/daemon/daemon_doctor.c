@@ -230,7 +230,7 @@ static void inspect_limits(const struct daemon *daemon, struct doctor_findings *
     }
     usage_read(&usage);
     if (usage.max_fds > 0) {
-        /* HTTP clients may be refused as soon as three quarters are open (http_share.c). */
+        /* HTTP clients may be refused as soon as three quarters are open (http_quota.c). */
         inspect_limit(findings, "open files", usage.open_fds / (usage.max_fds * 3 / 4));
     }
 }

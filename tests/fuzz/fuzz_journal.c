@@ -42,12 +42,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         check_reencoding(&entry);
         journal_append(&txn, &entry);
     }
-    struct inquiry *inquiry = explain_begin(&question);
+    struct explain *explain = explain_begin(&question);
 
     for (bool done = false; store_ok(&txn) && !done;) {
-        done = explain_step(inquiry, &txn, &out, &(uint64_t){0});
+        done = explain_step(explain, &txn, &out, &(uint64_t){0});
     }
-    explain_free(inquiry);
+    explain_free(explain);
     json_t *response =
         json_loadb(out.data, out.size, JSON_ALLOW_NUL | JSON_DECODE_INT_AS_REAL, NULL);
 

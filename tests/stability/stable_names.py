@@ -135,7 +135,7 @@ PARAMETER_READERS = (
     "kv_lock_session range_time"
 ).split()
 # These files and parameters serve only other agents and `proconsul migrate`.
-INTERNAL_FILES = ("client_api.c", "client_node.c", "feed.c", "migration.c", "query_dns.c")
+INTERNAL_FILES = ("internal.c", "internal_node.c", "feed.c", "migration.c", "query_dns.c")
 INTERNAL_PARAMETERS = (
     "agent",
     "forwarded",

@@ -582,7 +582,7 @@ static bool renewal_is_granted(const struct http_request *request)
     }
     struct store_txn *txn = http_read_txn(request->conn->http);
     const bool granted = session_find(txn, &id, &session) &&
-                         caller_may_write_session(&request->caller, txn, &session);
+                         authorize_session_write(&request->caller, txn, &session);
 
     return store_read_reset(txn) == STORE_OK && granted;
 }

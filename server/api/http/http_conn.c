@@ -123,7 +123,7 @@ void http_conn_close(struct http_conn *conn)
     handshake_cancel(&conn->handshake);
     http_defer_cancel(conn);
     conn_cancel_request(conn);
-    http_share_leave(conn);
+    http_quota_leave(conn);
     http_client_put(conn->http, conn->client);
     conn->client = NULL;
     http_archive_release(conn);
@@ -405,8 +405,8 @@ void http_conn_responded(struct http_conn *conn)
 static void conn_sent(struct http_conn *conn)
 {
     /* A relayed request's error can be compressed in a stream, so the stream comes first. */
-    if (conn->private.stream != NULL) {
-        http_stream_sent(conn);
+    if (conn->private.chunks != NULL) {
+        http_chunks_sent(conn);
     } else if (conn->private.relay != NULL) {
         http_relay_sent(conn);
     } else if (conn->file != NULL) {

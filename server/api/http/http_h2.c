@@ -478,7 +478,7 @@ static void connection_on_down(struct h2_session *session, const char *reason)
     struct http_server *http = owner->http;
 
     log_write(LOG_DEBUG, "agent.http", "an HTTP/2 connection has ended: reason=\"%s\"", reason);
-    http_share_give_back(http, owner->client);
+    http_quota_give_back(http, owner->client);
     http_client_put(http, owner->client);
     LIST_REMOVE(owner, entry);
     free(owner);

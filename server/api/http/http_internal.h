@@ -93,24 +93,24 @@ enum {
     HTTP_PRETTY_BYTES_MAX = 16 * 1024 * 1024,
     /* Maximum number of store snapshots (read transactions) that listings hold open. Further
      * listings are queued. */
-    HTTP_STREAMS_MAX = 32,
+    HTTP_CHUNKS_SNAPSHOTS_MAX = 32,
     /* A client that reads a streamed listing at fewer bytes per second than this counts as
      * stalled. */
-    HTTP_STREAM_RATE_BYTES = 1024 * 1024,
+    HTTP_CHUNKS_RATE_BYTES = 1024 * 1024,
     /* A streamed listing holds a store snapshot (read transaction) open. Once its client has
      * stalled for this long, the rest of the listing is buffered in memory so that the snapshot can
      * be closed. */
-    HTTP_STREAM_STALL_MS = 5000,
-    /* A shorter stall time that replaces HTTP_STREAM_STALL_MS while other listings are waiting for
+    HTTP_CHUNKS_STALL_MS = 5000,
+    /* A shorter stall time that replaces HTTP_CHUNKS_STALL_MS while other listings are waiting for
      * a store snapshot to become available. */
-    HTTP_STREAM_WANTED_MS = 1000,
+    HTTP_CHUNKS_WANTED_MS = 1000,
     /* Interval between checks for clients that read a streamed listing too slowly. */
-    HTTP_STREAM_TICK_MS = 1000,
+    HTTP_CHUNKS_TICK_MS = 1000,
     /* Maximum size of a listing that is buffered for one stalled client. Beyond it, the connection
      * is closed. */
-    HTTP_STREAM_COPY_BYTES_MAX = 64 * 1024 * 1024,
+    HTTP_CHUNKS_COPY_BYTES_MAX = 64 * 1024 * 1024,
     /* Maximum total size of the listings that are buffered for all stalled clients. */
-    HTTP_STREAM_COPIES_BYTES_MAX = 256 * 1024 * 1024,
+    HTTP_CHUNKS_COPIES_BYTES_MAX = 256 * 1024 * 1024,
 };
 
 /* The header with which a client agent marks the requests of its clients. A server does not let
@@ -156,7 +156,7 @@ struct http_file;
 #define HTTP_BODY_UNLIMITED (UINT64_MAX / 64)
 
 struct http_spool;
-struct http_stream;
+struct http_chunks;
 
 struct http_request_private {
     enum http_phase phase;
@@ -210,9 +210,9 @@ struct http_request_private {
     uint64_t ready;            /* http_sharing.clock when the query last became ready to read. */
     /* The response that this query is reading for others, or is waiting for. May be NULL. */
     struct http_shared_response *shared;
-    /* The state of a response that is sent in chunks (http_stream.c), or NULL. Owned by the
+    /* The state of a response that is sent in chunks (http_chunks.c), or NULL. Owned by the
      * request. */
-    struct http_stream *stream;
+    struct http_chunks *chunks;
     /* The state of a request that is forwarded to a server (http_relay.c), or NULL.
      * Owned by the request. */
     struct http_relay *relay;
@@ -231,7 +231,7 @@ enum http_conn_state {
     HTTP_CONN_CLOSED, /* stream_close has been called. */
 };
 
-/* The part of its client's allowance that a connection is counted in (http_share.c). */
+/* The part of its client's allowance that a connection is counted in (http_quota.c). */
 enum http_share {
     HTTP_SHARE_NONE,
     HTTP_SHARE_QUEUED, /* The connection waits for a slot in the general share. */
@@ -346,24 +346,24 @@ struct http_conn {
     struct stream stream;
 };
 
-/* The stages of a long listing, which is a response with many entries that http_stream.c reads and
+/* The stages of a long listing, which is a response with many entries that http_chunks.c reads and
  * sends in chunks. */
-enum http_stream_state {
-    /* Waiting to open a store snapshot (read transaction), of which only HTTP_STREAMS_MAX may be
-     * open. */
-    HTTP_STREAM_QUEUED,
-    HTTP_STREAM_COLLECT, /* Encoding into memory, in case the listing turns out to be short. */
+enum http_chunks_state {
+    /* Waiting to open a store snapshot (read transaction), of which only HTTP_CHUNKS_SNAPSHOTS_MAX
+     * may be open. */
+    HTTP_CHUNKS_QUEUED,
+    HTTP_CHUNKS_COLLECT, /* Encoding into memory, in case the listing turns out to be short. */
     /* The listing is too long to buffer. X-Consul-Index must be sent before the body, so the stream
      * first reads to the end to compute it. */
-    HTTP_STREAM_INDEX,
-    HTTP_STREAM_SEND,
+    HTTP_CHUNKS_INDEX,
+    HTTP_CHUNKS_SEND,
 };
 
-struct http_stream {
-    TAILQ_ENTRY(http_stream) entry;
+struct http_chunks {
+    TAILQ_ENTRY(http_chunks) entry;
     struct http_request *request;
     struct consensus_freshness freshness;
-    enum http_stream_state state;
+    enum http_chunks_state state;
     bool waits; /* Waiting for the client to read the previous chunk. */
     /* The client reads too slowly, so the rest of the listing is being copied into `body`, which
      * lets the store snapshot be closed. */
@@ -387,7 +387,7 @@ struct http_stream {
 };
 
 struct http_agent;
-TAILQ_HEAD(http_stream_list, http_stream);
+TAILQ_HEAD(http_chunks_list, http_chunks);
 TAILQ_HEAD(http_follow_list, http_follow);
 
 enum { HTTP_ROUTE_SLOTS = 509 };
@@ -459,8 +459,8 @@ struct http_server {
     size_t queued_count;              /* Number of connections in all queues. */
     struct http_conn *resuming;       /* The connection whose deferred work is running, or NULL. */
     struct http_sharing sharing;
-    struct http_stream_list streams;        /* Listings that are being read or sent. */
-    struct http_stream_list streams_queued; /* Listings that wait for a store snapshot. */
+    struct http_chunks_list streams;        /* Listings that are being read or sent. */
+    struct http_chunks_list streams_queued; /* Listings that wait for a store snapshot. */
     size_t stream_snapshots;
     uint64_t stream_copied_bytes;
     uv_timer_t stream_timer; /* Checks for stalled clients, and frees unused shared responses. */
@@ -604,20 +604,20 @@ void http_conn_advance(struct http_conn *conn);
 /* Responds to malformed input with `status` and `text`, and then closes the connection. */
 void http_conn_refuse(struct http_conn *conn, int status, const char *text);
 
-/* --- http_share.c --- */
+/* --- http_quota.c --- */
 /* Counts a new connection against its client's limit, and starts, queues or refuses it. */
-void http_share_admit(struct http_conn *conn);
+void http_quota_admit(struct http_conn *conn);
 /* Starts or refuses a connection that has waited in HTTP_SHARE_QUEUED for too long. */
-void http_share_end_wait(struct http_conn *conn);
+void http_quota_end_wait(struct http_conn *conn);
 /* Notes the status of the response to the connection's request, which may protect its slot. */
-void http_share_note_response(struct http_conn *conn, int status);
+void http_quota_note_response(struct http_conn *conn, int status);
 /* Moves the connection to the share that its new request needs. If that share is full, responds
  * with http_overload_status and returns false. */
-bool http_share_check(struct http_conn *conn);
+bool http_quota_check(struct http_conn *conn);
 /* Takes the connection out of its share, which may start a queued connection. */
-void http_share_leave(struct http_conn *conn);
+void http_quota_leave(struct http_conn *conn);
 /* Frees a slot in the client's general share that no http_conn holds any more. */
-void http_share_give_back(struct http_server *http, struct http_client *client);
+void http_quota_give_back(struct http_server *http, struct http_client *client);
 
 /* --- http_h2.c --- */
 /* Serves HTTP/2 on a connection that has just completed its TLS handshake, and closes `conn`. */
@@ -784,27 +784,27 @@ void http_scheduler_start(struct http_server *http);
 /* Starts http->stream_timer, unless it is already running. */
 void http_scheduler_start_timer(struct http_server *http);
 
-/* --- http_stream.c --- */
+/* --- http_chunks.c --- */
 /* Responds with a long listing, which the endpoint's http_read_spec.chunk callback reads in
  * chunks. If `first` is true, the listing gets a snapshot before its client's other queued ones. */
-void http_stream_start(struct http_request *request, const struct consensus_freshness *freshness,
+void http_chunks_start(struct http_request *request, const struct consensus_freshness *freshness,
                        bool first);
-void http_stream_cancel(struct http_request *request);
+void http_chunks_cancel(struct http_request *request);
 /* Sends a body that is already complete in chunks, and compresses those if `compress` is true.
  * Returns true if this function has taken over the request. Returns false if it did nothing, in
  * which case the caller sends the body as it is. */
-bool http_stream_body(struct http_request *request, int status, const char *content_type,
+bool http_chunks_body(struct http_request *request, int status, const char *content_type,
                       const struct http_meta *meta, struct http_body *body, bool compress);
 /* Called when the previous chunk has been written to the client. */
-void http_stream_sent(struct http_conn *conn);
-bool http_stream_can_step(const struct http_stream *stream);
+void http_chunks_sent(struct http_conn *conn);
+bool http_chunks_can_step(const struct http_chunks *chunks);
 /* Returns the queued listing that gets the next store snapshot, or NULL if the queue is empty or no
  * snapshot is available. */
-struct http_stream *http_stream_next(struct http_server *http);
+struct http_chunks *http_chunks_next(struct http_server *http);
 /* Does a bounded amount of work on the listing. It may free `stream`. */
-void http_stream_step(struct http_stream *stream);
-/* Checks whether the client has stalled. Called every HTTP_STREAM_TICK_MS. */
-void http_stream_tick(struct http_stream *stream);
+void http_chunks_step(struct http_chunks *chunks);
+/* Checks whether the client has stalled. Called every HTTP_CHUNKS_TICK_MS. */
+void http_chunks_tick(struct http_chunks *chunks);
 
 /* --- http_follow.c --- */
 void http_follow_end_all(struct http_server *http);

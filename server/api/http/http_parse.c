@@ -233,7 +233,7 @@ static void conn_take_request(struct http_conn *conn)
         http_conn_refuse(conn, status, text);
         return;
     }
-    if (!http_share_check(conn)) {
+    if (!http_quota_check(conn)) {
         return;
     }
     conn->end = conn->head_bytes;

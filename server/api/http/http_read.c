@@ -630,7 +630,7 @@ static void read_run(struct http_request *request, const struct consensus_freshn
     } else if (result.deferred) {
         assert(private->phase == HTTP_PHASE_HANDLER);
     } else if (!whole) {
-        http_stream_start(request, freshness, read_is_patronis(request));
+        http_chunks_start(request, freshness, read_is_patronis(request));
     } else if (!result.error && http_read_blocks(request, result.index)) {
         http_shared_publish(request, &(struct http_read_result){.index = result.index}, NULL);
         read_block(request, result.index);
@@ -813,7 +813,7 @@ void http_read_cancel(struct http_request *request)
         http_read_unwatch(request);
         break;
     case HTTP_PHASE_STREAM:
-        http_stream_cancel(request);
+        http_chunks_cancel(request);
         break;
     case HTTP_PHASE_BODY:
     case HTTP_PHASE_HANDLER:

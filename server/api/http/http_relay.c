@@ -108,7 +108,7 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
         if (http_head_status(head) / 100 != 1) {
             relay->headed = true;
             conn->private.status = (uint16_t)http_head_status(head);
-            http_share_note_response(conn, conn->private.status);
+            http_quota_note_response(conn, conn->private.status);
             if (conn->has_token && conn->private.status == 200) {
                 budget_set_anonymous(&conn->charge, false); /* The server accepts the token. */
             }

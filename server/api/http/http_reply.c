@@ -99,7 +99,7 @@ static void put_head(struct http_request *request, int status, const char *conte
     struct buffer *out = &http->out;
 
     buffer_clear(out);
-    http_share_note_response(request->conn, status);
+    http_quota_note_response(request->conn, status);
     conn->private.status = (uint16_t)status;
     http_put_status_line(out, conn->http_1_0, status);
     if (content_type != NULL) {
@@ -153,7 +153,7 @@ static void reply_compose_body(struct http_request *request, int status, const c
     /* TLS copies all that it is given, so each of many watchers would hold a whole shared body. */
     if (request->private->min_index > 0 && body->bytes.size > HTTP_WHOLE_BYTES_MAX &&
         !body->bytes.failed && !http_is_call(request) &&
-        http_stream_body(request, status, content_type, meta, body, false)) {
+        http_chunks_body(request, status, content_type, meta, body, false)) {
         return;
     }
     if (body->bytes.size <= HTTP_COPY_BYTES_MAX && !body->bytes.failed) {
@@ -215,7 +215,7 @@ static bool reply_send_packed(struct http_request *request, int status, const ch
 
     if (body->packed == NULL && reply_gzips(request, body->bytes.size)) {
         if (!reply_pack(http, buffer_slice(&body->bytes))) {
-            return http_stream_body(request, status, content_type, meta, body, true);
+            return http_chunks_body(request, status, content_type, meta, body, true);
         }
         body->packed = http_body_new(&http->packed);
     }
@@ -244,7 +244,7 @@ static bool reply_send_packed_text(struct http_request *request, int status,
     buffer_append_slice(&copy, text);
     struct http_body *body = copy.failed ? NULL : http_body_new(&copy);
     const bool sent =
-        body != NULL && http_stream_body(request, status, content_type, meta, body, true);
+        body != NULL && http_chunks_body(request, status, content_type, meta, body, true);
 
     http_body_unref(body);
     buffer_deinit(&copy);

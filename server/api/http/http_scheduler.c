@@ -12,36 +12,37 @@
 
 static bool streams_can_step(const struct http_server *http)
 {
-    const struct http_stream *stream;
+    const struct http_chunks *chunks;
 
-    TAILQ_FOREACH(stream, &http->streams, entry)
+    TAILQ_FOREACH(chunks, &http->streams, entry)
     {
-        if (http_stream_can_step(stream)) {
+        if (http_chunks_can_step(chunks)) {
             return true;
         }
     }
-    return http->stream_snapshots < HTTP_STREAMS_MAX && !TAILQ_EMPTY(&http->streams_queued);
+    return http->stream_snapshots < HTTP_CHUNKS_SNAPSHOTS_MAX &&
+           !TAILQ_EMPTY(&http->streams_queued);
 }
 
 /* Steps the runnable streams round-robin until `until_ns`. */
 static void scheduler_run_streams(struct http_server *http, uint64_t until_ns)
 {
     do {
-        struct http_stream *stream = http_stream_next(http);
+        struct http_chunks *chunks = http_chunks_next(http);
 
-        if (stream != NULL) {
+        if (chunks != NULL) {
             /* The stream was queued for a store snapshot. Its first step opens one and takes it off
              * the queue. */
-            http_stream_step(stream);
+            http_chunks_step(chunks);
             continue;
         }
-        stream = TAILQ_FIRST(&http->streams);
+        chunks = TAILQ_FIRST(&http->streams);
 
-        TAILQ_REMOVE(&http->streams, stream,
+        TAILQ_REMOVE(&http->streams, chunks,
                      entry); /* Rotate the list, so that another stream runs next. */
-        TAILQ_INSERT_TAIL(&http->streams, stream, entry);
-        if (http_stream_can_step(stream)) {
-            http_stream_step(stream);
+        TAILQ_INSERT_TAIL(&http->streams, chunks, entry);
+        if (http_chunks_can_step(chunks)) {
+            http_chunks_step(chunks);
         }
     } while (streams_can_step(http) && uv_hrtime() < until_ns);
 }
@@ -64,11 +65,11 @@ static void scheduler_on_idle(uv_idle_t *idle)
 static void scheduler_on_timer(uv_timer_t *timer)
 {
     struct http_server *http = timer->data;
-    struct http_stream *stream;
+    struct http_chunks *chunks;
 
-    TAILQ_FOREACH(stream, &http->streams, entry)
+    TAILQ_FOREACH(chunks, &http->streams, entry)
     {
-        http_stream_tick(stream);
+        http_chunks_tick(chunks);
     }
     http_sharing_tick(http);
     if (TAILQ_EMPTY(&http->streams) && TAILQ_EMPTY(&http->streams_queued) &&
@@ -87,8 +88,8 @@ void http_scheduler_start(struct http_server *http)
 void http_scheduler_start_timer(struct http_server *http)
 {
     if (!uv_is_active((uv_handle_t *)&http->stream_timer)) {
-        (void)uv_timer_start(&http->stream_timer, scheduler_on_timer, HTTP_STREAM_TICK_MS,
-                             HTTP_STREAM_TICK_MS);
+        (void)uv_timer_start(&http->stream_timer, scheduler_on_timer, HTTP_CHUNKS_TICK_MS,
+                             HTTP_CHUNKS_TICK_MS);
     }
 }
 

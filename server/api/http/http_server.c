@@ -173,7 +173,7 @@ void http_conn_set_deadline(struct http_conn *conn, uint64_t after_ms)
 static void conn_on_deadline(struct http_conn *conn)
 {
     if (conn->share == HTTP_SHARE_QUEUED) {
-        http_share_end_wait(conn);
+        http_quota_end_wait(conn);
         return;
     }
     switch (conn->state) {
@@ -403,7 +403,7 @@ static void server_on_connection(struct stream_listener *listener, int status)
     }
     conn->https = listener >= &http->listeners[http->plain_count];
     conn_identify(conn);
-    http_share_admit(conn);
+    http_quota_admit(conn);
 }
 
 static void server_on_listener_closed(struct stream_listener *listener)

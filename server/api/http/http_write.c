@@ -100,10 +100,10 @@ static bool write_is_permitted(struct http_request *request, struct slice comman
         http_reply_failure(request, 0, store_strerror(rc));
         return false;
     }
-    /* CALLER_EMISSING means that the record which determines the required permission does not
+    /* AUTHORIZE_EMISSING means that the record which determines the required permission does not
      * exist. That is normally a 500, but the endpoints for client agents respond with 403, because
      * an agent would keep retrying after a 500. */
-    if (refusal == CALLER_EMISSING && !request->private->route->agents_only) {
+    if (refusal == AUTHORIZE_EMISSING && !request->private->route->agents_only) {
         http_reply_failure(request, 0, err.text);
     } else if (refusal != 0) {
         http_reply_denied(request);

@@ -121,7 +121,7 @@ static bool session_may_write(struct http_request *request, const struct uuid *i
     }
     store_read_begin(v1_of(request)->store, &txn);
     *exists = session_find(&txn, id, &session);
-    const bool may = !*exists || caller_may_write_session(&request->caller, &txn, &session);
+    const bool may = !*exists || authorize_session_write(&request->caller, &txn, &session);
 
     if (!http_read_end(request, &txn)) {
         return false;

@@ -344,7 +344,7 @@ static bool txn_read_all(struct http_request *request, const json_t *list, struc
 static void txn_put_result(struct buffer *out, const struct txn_result *result,
                            const struct http_request *request, bool *begun)
 {
-    if (!http_shows(request, caller_sees_result(&request->caller, result))) {
+    if (!http_shows(request, authorize_txn_result(&request->caller, result))) {
         return;
     }
     buffer_append_text(out, *begun ? ",{" : "{");
@@ -475,9 +475,8 @@ static void txn_chunk_begin(struct http_request *request, struct store_txn *txn,
     const struct slice ops = buffer_slice(request->state);
     const uint64_t start_ns = uv_hrtime();
     struct buffer response = {0};
-    const bool ok =
-        caller_authorize_txn(&request->caller, &(struct facts){.txn = txn}, ops, &response) &&
-        txn_run_dry(txn, ops, &response);
+    const bool ok = authorize_txn(&request->caller, &(struct guard){.txn = txn}, ops, &response) &&
+                    txn_run_dry(txn, ops, &response);
 
     metrics_time_ns(v1_of(request)->metrics, METRIC_TXN_READ, uv_hrtime() - start_ns);
     chunk->indexed = true;
@@ -570,7 +569,7 @@ static bool txn_check_caller(struct http_request *request, struct slice ops)
 
     store_read_begin(v1_of(request)->store, &txn);
     const bool may =
-        caller_authorize_txn(&request->caller, &(struct facts){.txn = &txn}, ops, &response) &&
+        authorize_txn(&request->caller, &(struct guard){.txn = &txn}, ops, &response) &&
         txn_trees_fit(&txn, ops, &response);
     const bool checked = http_read_end(request, &txn);
 

@@ -197,11 +197,11 @@ enum lock_trust v1_lock_trust(const struct http_request *request, struct store_t
 void v1_put_health(struct listing *listing, const struct catalog_node *node,
                    const struct catalog_service *service);
 
-/* Handles /v1/internal/feed, whose route is in client_api.c. */
+/* Handles /v1/internal/feed, whose route is in internal.c. */
 void v1_feed(struct http_request *request);
 /* Returns true unless the request's ?level says that its sender understands a feed_record. */
 bool v1_reader_is_legacy(const struct http_request *request);
-/* Appends one page of a node's records for a client agent, as described in client_node.c. */
+/* Appends one page of a node's records for a client agent, as described in internal_node.c. */
 void v1_put_node_page(struct http_request *request, struct store_txn *txn, struct buffer *out);
 
 /* Responds to the requests that wait for this agent to leave the cluster. Call it directly after

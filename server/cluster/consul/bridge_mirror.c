@@ -1,5 +1,5 @@
 /* Converts Consul's catalog records to the format of /v1/internal/, which the DNS mirror reads
- * (server/api/v1/client_api.c). Only the fields that DNS uses are converted. */
+ * (server/api/v1/internal.c). Only the fields that DNS uses are converted. */
 
 #include <stdio.h>
 

@@ -118,7 +118,7 @@ bool consensus_server_can_vote(const struct consensus *consensus, const struct r
         return false;
     }
     if (server->id == consensus->id) {
-        return !consensus->disk.stalled && !atomic_load(&consensus->log.full);
+        return !consensus->disk.sync_stalled && !atomic_load(&consensus->log.full);
     }
     return progress.last_contact_ms < election_ms &&
            (peer_status == NULL || !peer_status->status.catching_up);
@@ -167,7 +167,7 @@ static uint64_t handover_probe_ms(const struct consensus *consensus)
 {
     const uint64_t quarter_ms = (consensus->options.disk_stall_timeout_ms + UINT64_C(3)) / 4;
 
-    if (!consensus->disk.stalled) {
+    if (!consensus->disk.sync_stalled) {
         return CONSENSUS_PROBE_MS_MAX;
     }
     return quarter_ms < CONSENSUS_PROBE_MS_MAX ? quarter_ms : CONSENSUS_PROBE_MS_MAX;
@@ -183,7 +183,7 @@ bool consensus_hand_over_if_helpful(struct consensus *consensus, const char *rea
                                      .entry_count = 1};
     /* A probe delays other writes. It is pointless unless the majority has stored the previous
      * probe, and the entry for which a stalled disk keeps this server waiting. */
-    raft_index index = consensus->disk.stalled ? raft_durable_index(consensus->raft) + 1 : 0;
+    raft_index index = consensus->disk.sync_stalled ? raft_durable_index(consensus->raft) + 1 : 0;
     struct handover_avoid avoid;
 
     assert(consensus->role == RAFT_LEADER);

@@ -36,7 +36,7 @@ static struct consensus_condition peer_status_condition(const struct consensus *
                                         .disk_free_bytes = consensus->space.volume.free_bytes,
                                         .short_of_space =
                                             consensus->space.low || consensus->space.state_large,
-                                        .disk_stalled = consensus->disk.stalled};
+                                        .disk_stalled = consensus->disk.sync_stalled};
 }
 
 void consensus_set_certificate_alarm(struct consensus *consensus, enum certificate_alarm alarm)

@@ -33,7 +33,7 @@ bool consensus_compare_wants(const struct consensus *consensus, const struct raf
     /* During a stall, the workers may all be waiting for the disk. */
     return entry->type == RAFT_ENTRY_NOOP && entry->index > consensus->rebuild.last_index &&
            compare_is_enabled(consensus) && !consensus->compare.job.running &&
-           !consensus->disk.stalled;
+           !consensus->disk.sync_stalled;
 }
 
 static void compare_on_work(uv_work_t *request)

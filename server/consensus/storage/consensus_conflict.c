@@ -86,7 +86,7 @@ static bool conflict_encode_commit(struct consensus *consensus, bool due)
 void consensus_conflict_stop(struct consensus *consensus)
 {
     /* A stalled disk must not delay the exit. After an error, the older index remains valid. */
-    if (consensus->raft != NULL && !consensus->disk.stalled &&
+    if (consensus->raft != NULL && !consensus->disk.sync_stalled &&
         conflict_encode_commit(consensus, true)) {
         (void)file_replace(consensus->options.data_dir, COMMIT_FILE,
                            buffer_slice(&consensus->scratch), true);

@@ -127,7 +127,7 @@ static void disk_hand_over(struct consensus *consensus, uint64_t now_ms)
 {
     struct consensus_disk *disk = &consensus->disk;
 
-    assert(disk->stalled);
+    assert(disk->sync_stalled);
     if (now_ms >= disk->retry_ms &&
         consensus_hand_over_if_helpful(
             consensus,
@@ -202,15 +202,15 @@ void consensus_disk_announce(struct consensus *consensus, uint64_t now_ms)
     disk_watch_progress(consensus, now_ms);
     disk_watch_commits(consensus, now_ms);
     if (limit_ms == 0 || age_ms - disk->window.excused_us / 1000 < limit_ms) {
-        if (disk->stalled) {
+        if (disk->sync_stalled) {
             log_write(LOG_INFO, CONSENSUS_LOG, "the disk of the Raft log is responding again");
         }
-        disk->stalled = false;
+        disk->sync_stalled = false;
         disk->retry_ms = 0;
         return;
     }
-    if (!disk->stalled) {
-        disk->stalled = true;
+    if (!disk->sync_stalled) {
+        disk->sync_stalled = true;
         log_write(LOG_ERROR, CONSENSUS_LOG,
                   "the disk of the Raft log has not responded for %" PRIu64 "ms", age_ms);
     }

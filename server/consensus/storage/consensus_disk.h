@@ -1,7 +1,28 @@
 #ifndef SERVER_CONSENSUS_STORAGE_CONSENSUS_DISK_H
 #define SERVER_CONSENSUS_STORAGE_CONSENSUS_DISK_H
 
-/* Detects a slow or unresponsive disk. */
+/* Detects a slow or unresponsive disk. Three conditions have different thresholds and effects:
+ *
+ *   Condition        Threshold                      Effects
+ *   ---------------  -----------------------------  ---------------------------------------------
+ *   sync_stalled     A write to this server's log   The server reports it to the others, and the
+ *                    has waited for                 leader keeps the entries that it lacks. It
+ *                    disk_stall_timeout_ms (by      postpones some maintenance of its files. A
+ *                    default, 1 s multiplied by     leader tries to hand over if it is unfit, or
+ *                    raft_multiplier).              if too many entries wait in memory.
+ *
+ *   state_frozen     The store has not been         All agents count as silent. Outdated data on
+ *                    current, or no waiting entry   Patroni's clusters stays outdated, even if a
+ *                    has been committed, for        leader is heard from again.
+ *                    CONSENSUS_OUTAGE_MS (3 s).
+ *
+ *   commits_stalled  Under a leader, entries have   The leader refuses new writes, and waiting
+ *                    waited without a commit for    writes fail. Reads and renewals continue.
+ *                    CONSENSUS_COMMIT_STALL_MS
+ *                    (6 s), and for at least twice
+ *                    disk_stall_timeout_ms.
+ *
+ * If disk_stall_timeout_ms is 0, only state_frozen can be set. */
 
 #include <stdatomic.h>
 
@@ -41,8 +62,8 @@ struct consensus_sync_window {
 struct consensus_disk {
     atomic_uint_least64_t last_sync_us; /* duration of the latest sync; set by the log's thread */
     struct consensus_sync_window window;
-    uint64_t sync_us; /* the latest result of consensus_sync_time_us */
-    bool stalled;     /* A log write has been waiting for disk_stall_timeout_ms. */
+    uint64_t sync_us;  /* the latest result of consensus_sync_time_us */
+    bool sync_stalled; /* A log write has been waiting for disk_stall_timeout_ms. */
     /* No entry has been committed for too long. Writes fail while this is set. */
     bool commits_stalled;
     /* For CONSENSUS_OUTAGE_MS, the store has not been current or no entry could be committed. */

@@ -391,7 +391,7 @@ static raft_index snapshot_level_start(struct consensus *consensus, uint64_t now
         }
     }
     /* A leader that becomes short of space hands over, and this work is not worth an election. */
-    if (now_ms < snapshots->rise_due_ms || consensus->disk.stalled ||
+    if (now_ms < snapshots->rise_due_ms || consensus->disk.sync_stalled ||
         !consensus_volume_has_slack(consensus)) {
         return 0;
     }
@@ -579,7 +579,7 @@ static void snapshot_consider_verifying(struct consensus *consensus, uint64_t no
                                  (1 + bytes / CONSENSUS_VERIFY_BYTES_PER_INTERVAL);
 
     if (interval_ms != 0 && duration_since_ms(snapshots->verified_ms, now_ms) >= interval_ms &&
-        snapshots->work == NULL && snapshots->fetch.from == 0 && !consensus->disk.stalled) {
+        snapshots->work == NULL && snapshots->fetch.from == 0 && !consensus->disk.sync_stalled) {
         snapshot_start(consensus, SNAPSHOT_VERIFY, NULL, NULL, &snapshots->newest, NULL);
     }
 }
@@ -611,7 +611,7 @@ static void snapshot_consider_compacting(struct consensus *consensus, uint64_t n
     /* During a stall, the workers may all be waiting for the disk. */
     if (usage->memory_bytes <
             usage->used_bytes + usage->used_bytes / 2 + CONSENSUS_COMPACT_FREE_BYTES ||
-        usage->used_bytes > CONSENSUS_COMPACT_BYTES_MAX || consensus->disk.stalled) {
+        usage->used_bytes > CONSENSUS_COMPACT_BYTES_MAX || consensus->disk.sync_stalled) {
         consensus->snapshots.compact_ms = now_ms;
     }
     if (consensus->snapshots.work != NULL || consensus->apply.held ||

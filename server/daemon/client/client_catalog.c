@@ -71,7 +71,7 @@ static bool client_pass_registration(const struct agent_catalog_reader *reader,
 }
 
 /* Passes a server's response to the reader, first the node and services and then the checks.
- * Sets `*cursor` if another page follows (server/api/v1/client_node.c). Returns NULL, or an error
+ * Sets `*cursor` if another page follows (server/api/v1/internal_node.c). Returns NULL, or an error
  * text.
  */
 static const char *client_pass_registrations(const struct client_read *read, struct slice body,

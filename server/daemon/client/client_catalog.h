@@ -2,7 +2,7 @@
 #define SERVER_DAEMON_CLIENT_CLIENT_CATALOG_H
 
 /* A client agent's access to the cluster catalog. It sends HTTP requests to a server, which handles
- * them in server/api/v1/client_api.c. */
+ * them in server/api/v1/internal.c. */
 
 #include <sys/queue.h>
 #include <uv.h>

@@ -210,7 +210,7 @@ static void server_catalog_send(void *owner, struct slice token, const struct bu
     /* The write was not denied, so propose it. If the permission check could not be completed,
      * propose an empty command instead. The consensus module rejects that as malformed, which
      * reports a failure to the agent, and the agent retries the write later. */
-    if (rc != CALLER_EDENIED && rc != CALLER_EMISSING && rc != VALIDATE_EINVAL) {
+    if (rc != AUTHORIZE_EDENIED && rc != AUTHORIZE_EMISSING && rc != VALIDATE_EINVAL) {
         const struct journal_entry origin = {.text[JOURNAL_AGENT] =
                                                  slice_from_text(catalog->config->node_name)};
 

@@ -40,7 +40,7 @@ struct event {
     size_t clues;
 };
 
-struct inquiry {
+struct explain {
     struct store_txn *txn;
     struct explain_question question;
     uint64_t after, index;  /* ID of the last entry scanned; highest Raft index seen */
@@ -56,7 +56,7 @@ struct inquiry {
     struct event configs[CONFIG_EVENTS_MAX];
     size_t config_count;
     uint64_t last_ms; /* the time of the entry question.last_id */
-    size_t late;      /* number of entries that inquiry_is_late has skipped */
+    size_t late;      /* number of entries that explain_is_late has skipped */
     size_t count;     /* number of events found; capped at EXPLAIN_EVENTS_MAX after the scan */
     bool missed;   /* The journal lacks the current holder's acquisition, so outages are unknown. */
     bool filtered; /* The caller may not see a change of the lock. */
@@ -137,9 +137,9 @@ static bool node_runs(struct store_txn *txn, struct slice node, struct slice nam
  * Until a first entry has been selected, membership changes are skipped, and so are elections that
  * do not record when the cluster lost its leader. A cluster's history has only the first of
  * consecutive notices, so that other clients cannot displace its incidents. */
-static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_entry *entry)
+static bool explain_wants(const struct explain *explain, const struct journal_entry *entry)
 {
-    const struct explain_question *question = &inquiry->question;
+    const struct explain_question *question = &explain->question;
 
     if (question->target != EXPLAIN_SERVERS &&
         explain_is_about(entry, question->target, question->name)) {
@@ -149,13 +149,13 @@ static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_en
     }
     if (entry->kind == JOURNAL_STATE_RESTORED ||
         (entry->kind == JOURNAL_LEADER_ELECTED &&
-         (inquiry->count > 0 || entry->since_ms != 0 || question->target == EXPLAIN_SERVERS))) {
+         (explain->count > 0 || entry->since_ms != 0 || question->target == EXPLAIN_SERVERS))) {
         return true;
     }
     return question->target == JOURNAL_SERVICE
-               ? inquiry->count > 0 && is_of_member(entry->kind) &&
-                     node_runs(inquiry->txn, entry->text[JOURNAL_NODE], question->name)
-               : entry->kind == JOURNAL_SENDER_MUTED && !(question->of_cluster && inquiry->muted);
+               ? explain->count > 0 && is_of_member(entry->kind) &&
+                     node_runs(explain->txn, entry->text[JOURNAL_NODE], question->name)
+               : entry->kind == JOURNAL_SENDER_MUTED && !(question->of_cluster && explain->muted);
 }
 
 static bool entry_registers_tag(const struct journal_entry *entry, const char *tag)
@@ -192,9 +192,9 @@ static bool is_own_config(const struct explain_question *question,
 }
 
 /* Like journal_redact, but shows a host the history of a cluster, without sessions and tokens. */
-static bool inquiry_redact(const struct inquiry *inquiry, struct journal_entry *entry)
+static bool explain_redact(const struct explain *explain, struct journal_entry *entry)
 {
-    const struct explain_question *question = &inquiry->question;
+    const struct explain_question *question = &explain->question;
 
     if (!question->of_cluster || !caller_is_host(question->caller) ||
         !(journal_is_of_cluster(entry->kind) || is_own_config(question, entry) ||
@@ -218,12 +218,12 @@ static uint64_t question_from_ms(const struct explain_question *question)
 }
 
 /* Returns true if the entry follows question.last_id, and is dated too long after it to matter. */
-static bool inquiry_is_late(struct inquiry *inquiry, const struct journal_entry *entry)
+static bool explain_is_late(struct explain *explain, const struct journal_entry *entry)
 {
-    if (entry->id <= inquiry->question.last_id) {
-        inquiry->last_ms = entry->time_ms;
+    if (entry->id <= explain->question.last_id) {
+        explain->last_ms = entry->time_ms;
     }
-    return inquiry->question.last_id != 0 && entry->time_ms > inquiry->last_ms + EXPLAIN_AFTER_MS;
+    return explain->question.last_id != 0 && entry->time_ms > explain->last_ms + EXPLAIN_AFTER_MS;
 }
 
 static struct clue clue_of(const struct journal_entry *entry)
@@ -247,63 +247,63 @@ static struct clue clue_of(const struct journal_entry *entry)
 }
 
 /* Adds the entry to the clues and to the events, as far as it belongs there. */
-static void inquiry_add(struct inquiry *inquiry, struct journal_entry *entry)
+static void explain_add(struct explain *explain, struct journal_entry *entry)
 {
-    const struct explain_question *question = &inquiry->question;
+    const struct explain_question *question = &explain->question;
     const bool is_clue = entry->text[JOURNAL_SESSION].size == 0;
-    const bool wanted = inquiry_wants(inquiry, entry);
+    const bool wanted = explain_wants(explain, entry);
 
-    if (inquiry->begins_ms == 0 && !explain_is_after(entry->time_ms, question->now_ms)) {
-        inquiry->begins_ms = entry->time_ms;
+    if (explain->begins_ms == 0 && !explain_is_after(entry->time_ms, question->now_ms)) {
+        explain->begins_ms = entry->time_ms;
     }
-    if (!(is_clue || wanted) || !inquiry_redact(inquiry, entry)) {
-        inquiry->filtered |= wanted && explain_moves_lock(entry);
+    if (!(is_clue || wanted) || !explain_redact(explain, entry)) {
+        explain->filtered |= wanted && explain_moves_lock(entry);
         return;
     }
-    inquiry->index = entry->index > inquiry->index ? entry->index : inquiry->index;
+    explain->index = entry->index > explain->index ? entry->index : explain->index;
     if (is_clue) {
         const struct clue clue = clue_of(entry);
 
-        buffer_append(&inquiry->clues, &clue, sizeof(clue));
+        buffer_append(&explain->clues, &clue, sizeof(clue));
     }
     if (wanted) {
-        inquiry->muted = entry->kind == JOURNAL_SENDER_MUTED;
-        inquiry->events[inquiry->count++ % EXPLAIN_EVENTS_MAX] =
-            (struct event){entry->id, entry->time_ms, inquiry->clues.size / sizeof(struct clue)};
+        explain->muted = entry->kind == JOURNAL_SENDER_MUTED;
+        explain->events[explain->count++ % EXPLAIN_EVENTS_MAX] =
+            (struct event){entry->id, entry->time_ms, explain->clues.size / sizeof(struct clue)};
     } else if (is_own_config(question, entry)) {
-        inquiry->configs[inquiry->config_count++ % CONFIG_EVENTS_MAX] =
+        explain->configs[explain->config_count++ % CONFIG_EVENTS_MAX] =
             (struct event){entry->id, entry->time_ms, 0};
     }
 }
 
 /* Scans up to STEP_ENTRIES more journal entries. Returns true when the scan is complete. */
-static bool inquiry_collect(struct inquiry *inquiry)
+static bool explain_collect(struct explain *explain)
 {
     struct journal_scan scan;
     struct journal_entry entry;
     int count = 0;
 
-    journal_scan_begin(&scan, inquiry->txn, inquiry->after, question_from_ms(&inquiry->question));
+    journal_scan_begin(&scan, explain->txn, explain->after, question_from_ms(&explain->question));
     for (; count < STEP_ENTRIES && journal_scan_next(&scan, &entry); count++) {
-        inquiry->after = entry.id;
-        if (!inquiry_is_late(inquiry, &entry)) {
-            inquiry_add(inquiry, &entry);
-        } else if (++inquiry->late >= LATE_ENTRIES_MAX) {
+        explain->after = entry.id;
+        if (!explain_is_late(explain, &entry)) {
+            explain_add(explain, &entry);
+        } else if (++explain->late >= LATE_ENTRIES_MAX) {
             break;
         }
     }
     journal_scan_end(&scan);
-    store_require_memory(inquiry->txn, !inquiry->clues.failed);
+    store_require_memory(explain->txn, !explain->clues.failed);
     return count < STEP_ENTRIES;
 }
 
 /* Returns the entry with this ID, or a zeroed entry if the ID is 0, the entry does not exist, or
  * the caller may not read it. */
-static struct journal_entry inquiry_get(const struct inquiry *inquiry, uint64_t id)
+static struct journal_entry explain_get(const struct explain *explain, uint64_t id)
 {
     struct journal_entry entry;
 
-    if (id != 0 && journal_find(inquiry->txn, id, &entry) && inquiry_redact(inquiry, &entry)) {
+    if (id != 0 && journal_find(explain->txn, id, &entry) && explain_redact(explain, &entry)) {
         return entry;
     }
     return (struct journal_entry){0};
@@ -322,15 +322,15 @@ static int compare_clues(const void *left, const void *right)
 
 /* Returns true if the client of the entry's session is known to run on another host than the
  * session's node. The end of a session may lack the address, so earlier events are searched too. */
-static bool inquiry_is_remote(const struct inquiry *inquiry, const struct event *event,
+static bool explain_is_remote(const struct explain *explain, const struct event *event,
                               const struct journal_entry *entry)
 {
     struct slice address =
         entry->cause == JOURNAL_TTL_EXPIRED ? entry->text[JOURNAL_ADDRESS] : SLICE_EMPTY;
     struct catalog_node node;
 
-    while (address.size == 0 && entry->text[JOURNAL_SESSION].size > 0 && event > inquiry->events) {
-        const struct journal_entry earlier = inquiry_get(inquiry, (--event)->id);
+    while (address.size == 0 && entry->text[JOURNAL_SESSION].size > 0 && event > explain->events) {
+        const struct journal_entry earlier = explain_get(explain, (--event)->id);
 
         if (slice_equal(earlier.text[JOURNAL_SESSION], entry->text[JOURNAL_SESSION])) {
             address = earlier.text[JOURNAL_ADDRESS];
@@ -340,17 +340,17 @@ static bool inquiry_is_remote(const struct inquiry *inquiry, const struct event 
         slice_equal(address, SLICE_LITERAL("::1"))) {
         return false;
     }
-    return !catalog_node_find(inquiry->txn, entry->text[JOURNAL_NODE], &node) ||
+    return !catalog_node_find(explain->txn, entry->text[JOURNAL_NODE], &node) ||
            !slice_equal(node.address, address);
 }
 
 /* Finds the journal entries that may explain found->entry, such as an outage of its node or a
  * leader election, and stores them and the conclusion in `found`. */
-static void inquiry_match(struct inquiry *inquiry, const struct event *event,
+static void explain_match(struct explain *explain, const struct event *event,
                           struct explain_case *found)
 {
-    const struct clue *clues = (const void *)inquiry->clues.data;
-    const size_t count = inquiry->clues.size / sizeof(*clues);
+    const struct clue *clues = (const void *)explain->clues.data;
+    const size_t count = explain->clues.size / sizeof(*clues);
     const struct journal_entry *entry = &found->entry;
     uint64_t election = 0, missed = 0;
     size_t own = 0;
@@ -374,41 +374,41 @@ static void inquiry_match(struct inquiry *inquiry, const struct event *event,
                    clue->time_ms < entry->time_ms + SLACK_MS) {
             missed = clue->id;
         } else if (slice_equal_nocase(clue->node, entry->text[JOURNAL_NODE])) {
-            sorted &= own == 0 || inquiry->of_node[own - 1]->time_ms <= clue->time_ms;
-            inquiry->of_node[own++] = clue;
+            sorted &= own == 0 || explain->of_node[own - 1]->time_ms <= clue->time_ms;
+            explain->of_node[own++] = clue;
         }
     }
     /* The clues are not in time order if an entry was written to the journal late, for example
      * because there was no leader. */
     if (!sorted) {
-        qsort((void *)inquiry->of_node, own, sizeof(const struct clue *), compare_clues);
+        qsort((void *)explain->of_node, own, sizeof(const struct clue *), compare_clues);
     }
-    explain_weigh(entry, inquiry->of_node, own, &found->findings);
+    explain_weigh(entry, explain->of_node, own, &found->findings);
     for (size_t i = 0; i < found->findings.evidence_count; i++) {
-        found->evidence[i] = inquiry_get(inquiry, found->findings.evidence[i]);
+        found->evidence[i] = explain_get(explain, found->findings.evidence[i]);
     }
     found->clues = clues;
     found->clue_count = count;
-    found->election = inquiry_get(inquiry, election);
-    found->missed = inquiry_get(inquiry, missed);
+    found->election = explain_get(explain, election);
+    found->missed = explain_get(explain, missed);
     found->remote =
-        found->findings.blame == BLAME_SERVER && inquiry_is_remote(inquiry, event, entry);
+        found->findings.blame == BLAME_SERVER && explain_is_remote(explain, event, entry);
     /* The winner had not seen a leader since its start, although the cluster is not new. */
     found->restarted =
         found->election.text[JOURNAL_STATUS].size > 0 ||
-        (found->election.since_ms == 0 && found->election.time_ms > inquiry->begins_ms + SLACK_MS);
+        (found->election.since_ms == 0 && found->election.time_ms > explain->begins_ms + SLACK_MS);
     found->sees_node =
-        caller_sees(inquiry->question.caller, entry->text[JOURNAL_NODE], SLICE_EMPTY) &&
-        duration_since_ms(inquiry->thinned_ms[JOURNAL_RANK_CLUE], entry->time_ms) > RECENT_MS;
+        caller_sees(explain->question.caller, entry->text[JOURNAL_NODE], SLICE_EMPTY) &&
+        duration_since_ms(explain->thinned_ms[JOURNAL_RANK_CLUE], entry->time_ms) > RECENT_MS;
 }
 
 /* Finds the first period without the primary's name that ends after the entry `id`, and belongs to
  * the same holder. */
-static void inquiry_find_unnamed(const struct inquiry *inquiry, uint64_t id,
+static void explain_find_unnamed(const struct explain *explain, uint64_t id,
                                  struct explain_case *found)
 {
-    for (size_t i = 0; i < inquiry->count && found->unnamed_end.id == 0; i++) {
-        const struct journal_entry entry = inquiry_get(inquiry, inquiry->events[i].id);
+    for (size_t i = 0; i < explain->count && found->unnamed_end.id == 0; i++) {
+        const struct journal_entry entry = explain_get(explain, explain->events[i].id);
 
         if (!explain_is_of_name(&entry) && !explain_moves_lock(&entry)) {
             continue;
@@ -427,13 +427,13 @@ static void inquiry_find_unnamed(const struct inquiry *inquiry, uint64_t id,
 
 /* Appends the Incident for a restart, unless an earlier event has it. A leader repeats its entry
  * until it sees it in the journal. */
-static void inquiry_put_restart(const struct inquiry *inquiry, struct explain_case *found,
+static void explain_add_restart(const struct explain *explain, struct explain_case *found,
                                 struct buffer *out)
 {
     const struct journal_entry *entry = &found->entry;
 
-    for (size_t i = 0; i < inquiry->count && inquiry->events[i].id < entry->id; i++) {
-        const struct journal_entry earlier = inquiry_get(inquiry, inquiry->events[i].id);
+    for (size_t i = 0; i < explain->count && explain->events[i].id < entry->id; i++) {
+        const struct journal_entry earlier = explain_get(explain, explain->events[i].id);
 
         if (journal_is_restart(&earlier) && earlier.since_ms == entry->since_ms) {
             return;
@@ -442,16 +442,16 @@ static void inquiry_put_restart(const struct inquiry *inquiry, struct explain_ca
             found->promoted_ms = earlier.time_ms;
         }
     }
-    inquiry_find_unnamed(inquiry, entry->id, found);
-    explain_put_restart(out, found, inquiry->question.now_ms);
+    explain_find_unnamed(explain, entry->id, found);
+    explain_put_restart(out, found, explain->question.now_ms);
 }
 
 /* Finds the entries that follow the end of a cluster's leader lock. */
-static void inquiry_follow(const struct inquiry *inquiry, struct explain_case *found)
+static void explain_follow(const struct explain *explain, struct explain_case *found)
 {
     found->next_end_id = UINT64_MAX;
-    for (size_t i = 0; i < inquiry->count && found->next_end_id == UINT64_MAX; i++) {
-        const struct journal_entry next = inquiry_get(inquiry, inquiry->events[i].id);
+    for (size_t i = 0; i < explain->count && found->next_end_id == UINT64_MAX; i++) {
+        const struct journal_entry next = explain_get(explain, explain->events[i].id);
 
         if (next.id <= found->entry.id) {
             continue;
@@ -462,7 +462,7 @@ static void inquiry_follow(const struct inquiry *inquiry, struct explain_case *f
             found->next_end_id = next.id;
         } else if (next.kind == JOURNAL_LOCK_ACQUIRED) {
             found->acquired = next;
-            inquiry_find_unnamed(inquiry, next.id, found);
+            explain_find_unnamed(explain, next.id, found);
         }
     }
 }
@@ -470,7 +470,7 @@ static void inquiry_follow(const struct inquiry *inquiry, struct explain_case *f
 /* Returns true if the member that `demotion` names has given up its lock in `end` as a part of that
  * demotion. Patroni reports its new role just before or after it deletes the key. A member that has
  * become the standby leader has completed its demotion, and steps down for another reason. */
-static bool demotion_ends_lock(const struct inquiry *inquiry, const struct journal_entry *demotion,
+static bool demotion_ends_lock(const struct explain *explain, const struct journal_entry *demotion,
                                const struct journal_entry *end)
 {
     return demotion->kind == JOURNAL_CLUSTER_DEMOTED &&
@@ -478,21 +478,21 @@ static bool demotion_ends_lock(const struct inquiry *inquiry, const struct journ
            slice_equal(explain_member(end, &(struct slice){0}), demotion->text[JOURNAL_STATUS]) &&
            end->time_ms < demotion->time_ms + DEMOTION_MS &&
            demotion->time_ms < end->time_ms + DEMOTION_MS &&
-           !explain_was_standby_leader(end, (const void *)inquiry->clues.data,
-                                       inquiry->clues.size / sizeof(struct clue));
+           !explain_was_standby_leader(end, (const void *)explain->clues.data,
+                                       explain->clues.size / sizeof(struct clue));
 }
 
 /* Returns true if `entry` and another event are a demotion and the end of the lock in it. */
-static bool inquiry_pairs_demotion(const struct inquiry *inquiry, const struct journal_entry *entry)
+static bool explain_pairs_demotion(const struct explain *explain, const struct journal_entry *entry)
 {
     if (entry->kind != JOURNAL_CLUSTER_DEMOTED && !explain_moves_lock(entry)) {
         return false;
     }
-    for (size_t i = 0; i < inquiry->count; i++) {
-        const struct journal_entry other = inquiry_get(inquiry, inquiry->events[i].id);
+    for (size_t i = 0; i < explain->count; i++) {
+        const struct journal_entry other = explain_get(explain, explain->events[i].id);
 
-        if (demotion_ends_lock(inquiry, entry, &other) ||
-            demotion_ends_lock(inquiry, &other, entry)) {
+        if (demotion_ends_lock(explain, entry, &other) ||
+            demotion_ends_lock(explain, &other, entry)) {
             return true;
         }
     }
@@ -508,23 +508,23 @@ static bool bounds_period(const struct journal_entry *entry, struct slice proble
 
 /* Returns true if `event` ends the lock, and the outage of that change of primary is taken to have
  * begun by the time `since_ms`. */
-static bool inquiry_change_covers(struct inquiry *inquiry, const struct event *event,
+static bool explain_change_covers(struct explain *explain, const struct event *event,
                                   uint64_t since_ms)
 {
-    struct explain_case change = {.entry = inquiry_get(inquiry, event->id)};
+    struct explain_case change = {.entry = explain_get(explain, event->id)};
 
-    if (inquiry->missed ||
+    if (explain->missed ||
         (change.entry.kind != JOURNAL_LOCK_RELEASED && change.entry.kind != JOURNAL_LOCK_LOST)) {
         return false;
     }
-    inquiry_match(inquiry, event, &change);
-    inquiry_follow(inquiry, &change);
+    explain_match(explain, event, &change);
+    explain_follow(explain, &change);
     return explain_change_start_ms(&change) <= since_ms + SLACK_MS;
 }
 
 /* Appends the Incident for the period that found->entry opens. It appends nothing if the period was
  * already open, because a leader repeats its entry until it sees it in the journal. */
-static void inquiry_put_period(struct inquiry *inquiry, const struct explain_case *found,
+static void explain_add_period(struct explain *explain, const struct explain_case *found,
                                struct buffer *out)
 {
     const struct journal_entry *begin = &found->entry;
@@ -532,8 +532,8 @@ static void inquiry_put_period(struct inquiry *inquiry, const struct explain_cas
     struct journal_entry before = {0}, end = {0};
     const struct event *ending = NULL;
 
-    for (size_t i = 0; i < inquiry->count; i++) {
-        const struct journal_entry other = inquiry_get(inquiry, inquiry->events[i].id);
+    for (size_t i = 0; i < explain->count; i++) {
+        const struct journal_entry other = explain_get(explain, explain->events[i].id);
 
         if (!bounds_period(&other, problem)) {
             continue;
@@ -543,7 +543,7 @@ static void inquiry_put_period(struct inquiry *inquiry, const struct explain_cas
         } else if (other.id > begin->id && (end.id == 0 || other.id < end.id) &&
                    !journal_begins_period(other.kind)) {
             end = other;
-            ending = &inquiry->events[i];
+            ending = &explain->events[i];
         }
     }
     if (problem.size == 0 || journal_begins_period(before.kind)) {
@@ -551,48 +551,48 @@ static void inquiry_put_period(struct inquiry *inquiry, const struct explain_cas
     }
     /* A dead primary lacks its name until its lock expires, which is one outage and not two. */
     if (ending != NULL && explain_is_of_name(begin) &&
-        inquiry_change_covers(inquiry, ending, begin->since_ms)) {
+        explain_change_covers(explain, ending, begin->since_ms)) {
         return;
     }
     json_member(out, "Incident");
-    explain_put_period(out, found, &end, inquiry->question.now_ms);
+    explain_put_period(out, found, &end, explain->question.now_ms);
 }
 
-static bool inquiry_is_of_standby_cluster(const struct inquiry *inquiry)
+static bool explain_is_of_standby_cluster(const struct explain *explain)
 {
     struct slice prefix;
     struct kv_entry config;
 
-    return inquiry->question.of_cluster && patroni_leader_key(inquiry->question.name, &prefix) &&
-           patroni_find(inquiry->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) &&
+    return explain->question.of_cluster && patroni_leader_key(explain->question.name, &prefix) &&
+           patroni_find(explain->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) &&
            patroni_is_standby_cluster(config.value);
 }
 
-static void inquiry_put_event(struct inquiry *inquiry, const struct event *event,
+static void explain_put_event(struct explain *explain, const struct event *event,
                               struct buffer *out)
 {
-    struct explain_case found = {.entry = inquiry_get(inquiry, event->id)};
+    struct explain_case found = {.entry = explain_get(explain, event->id)};
 
-    inquiry_match(inquiry, event, &found);
-    found.demoted = inquiry_pairs_demotion(inquiry, &found.entry);
-    found.standby = inquiry_is_of_standby_cluster(inquiry);
+    explain_match(explain, event, &found);
+    found.demoted = explain_pairs_demotion(explain, &found.entry);
+    found.standby = explain_is_of_standby_cluster(explain);
     json_open(out, '{');
     explain_put_time(out, "Time", found.entry.time_ms);
     explain_put_words(out, &found);
     if (found.entry.kind == JOURNAL_CLUSTER_DEMOTED && !found.demoted) {
         explain_put_demotion(out, &found);
     }
-    if (inquiry->question.of_cluster && !inquiry->filtered && !inquiry->missed &&
+    if (explain->question.of_cluster && !explain->filtered && !explain->missed &&
         (found.entry.kind == JOURNAL_LOCK_RELEASED || found.entry.kind == JOURNAL_LOCK_LOST)) {
-        inquiry_follow(inquiry, &found);
-        explain_put_change(out, &found, inquiry->question.now_ms);
+        explain_follow(explain, &found);
+        explain_put_change(out, &found, explain->question.now_ms);
     }
-    if (inquiry->question.of_cluster && !inquiry->filtered &&
+    if (explain->question.of_cluster && !explain->filtered &&
         journal_begins_period(found.entry.kind)) {
-        inquiry_put_period(inquiry, &found, out);
+        explain_add_period(explain, &found, out);
     }
-    if (inquiry->question.of_cluster && journal_is_restart(&found.entry)) {
-        inquiry_put_restart(inquiry, &found, out);
+    if (explain->question.of_cluster && journal_is_restart(&found.entry)) {
+        explain_add_restart(explain, &found, out);
     }
     json_member(out, "Entry");
     explain_put_entry(out, &found.entry);
@@ -603,10 +603,10 @@ static void inquiry_put_event(struct inquiry *inquiry, const struct event *event
 
 /* Appends one span, which is a period in which the lock's holder did not change. `holder` is NULL
  * if the lock was free. A time of 0 means unknown. `open` is true if the span has not ended yet. */
-static void inquiry_put_span(const struct inquiry *inquiry, const struct journal_entry *holder,
+static void explain_put_span(const struct explain *explain, const struct journal_entry *holder,
                              uint64_t from_ms, uint64_t to_ms, bool open, struct buffer *out)
 {
-    if ((to_ms != 0 ? to_ms : from_ms) < inquiry->question.since_ms ||
+    if ((to_ms != 0 ? to_ms : from_ms) < explain->question.since_ms ||
         (holder == NULL && (from_ms == 0 || to_ms == 0))) {
         return;
     }
@@ -628,7 +628,7 @@ static void inquiry_put_span(const struct inquiry *inquiry, const struct journal
 /* Appends the period between two consecutive journal entries about the lock, `last` and `next`. The
  * two may be inconsistent, for example two acquisitions in a row. The journal has then missed a
  * change, and the time of that change is reported as unknown. */
-static void inquiry_put_between(const struct inquiry *inquiry, const struct journal_entry *last,
+static void explain_put_between(const struct explain *explain, const struct journal_entry *last,
                                 const struct journal_entry *next, bool open, struct buffer *out)
 {
     const bool held = last->kind == JOURNAL_LOCK_ACQUIRED;
@@ -638,15 +638,15 @@ static void inquiry_put_between(const struct inquiry *inquiry, const struct jour
              : !ends;
 
     if (held && !fits) {
-        inquiry_put_span(inquiry, last, last->time_ms, 0, false, out);
+        explain_put_span(explain, last, last->time_ms, 0, false, out);
     }
-    inquiry_put_span(inquiry, ends ? next : NULL, fits ? last->time_ms : 0, next->time_ms, open,
+    explain_put_span(explain, ends ? next : NULL, fits ? last->time_ms : 0, next->time_ms, open,
                      out);
 }
 
-static void inquiry_put_spans(struct inquiry *inquiry, struct buffer *out)
+static void explain_put_spans(struct explain *explain, struct buffer *out)
 {
-    const struct explain_question *question = &inquiry->question;
+    const struct explain_question *question = &explain->question;
     /* `now` is a made-up journal entry for the current state of the lock. It ends the last period
      * in the lock's history. */
     struct journal_entry last = {0},
@@ -655,28 +655,28 @@ static void inquiry_put_spans(struct inquiry *inquiry, struct buffer *out)
     struct kv_entry key;
     struct session session;
 
-    for (size_t i = 0; i < inquiry->count; i++) {
-        const struct journal_entry next = inquiry_get(inquiry, inquiry->events[i].id);
+    for (size_t i = 0; i < explain->count; i++) {
+        const struct journal_entry next = explain_get(explain, explain->events[i].id);
 
         if (explain_moves_lock(&next)) {
-            inquiry_put_between(inquiry, &last, &next, false, out);
+            explain_put_between(explain, &last, &next, false, out);
             last = next;
         }
     }
-    if (kv_find(inquiry->txn, question->name, &key) &&
-        session_find(inquiry->txn, &key.session, &session)) {
+    if (kv_find(explain->txn, question->name, &key) &&
+        session_find(explain->txn, &key.session, &session)) {
         uuid_format(&session.id, id);
         now.kind = JOURNAL_LOCK_RELEASED;
-        inquiry->missed = last.id != 0 && last.kind != JOURNAL_LOCK_ACQUIRED;
+        explain->missed = last.id != 0 && last.kind != JOURNAL_LOCK_ACQUIRED;
         now.text[JOURNAL_SESSION] = slice_from_text(id);
         now.text[JOURNAL_SESSION_NAME] = session.name;
         now.text[JOURNAL_NODE] = session.node;
         now.text[JOURNAL_KEY] = question->name;
-        if (!inquiry_redact(inquiry, &now)) {
+        if (!explain_redact(explain, &now)) {
             now.text[JOURNAL_SESSION_NAME] = now.text[JOURNAL_NODE] = SLICE_EMPTY;
         }
     }
-    inquiry_put_between(inquiry, &last, &now, true, out);
+    explain_put_between(explain, &last, &now, true, out);
 }
 
 /* --- building the response --- */
@@ -700,114 +700,114 @@ static int compare_times(const void *left, const void *right)
 
 /* Fills `by_time`. An event from the future is placed before the next one that was written, because
  * it would otherwise appear to be the latest until its time has come. */
-static void inquiry_sort_by_time(struct inquiry *inquiry)
+static void explain_sort_by_time(struct explain *explain)
 {
-    uint64_t next_ms = inquiry->question.now_ms;
+    uint64_t next_ms = explain->question.now_ms;
 
-    for (size_t i = inquiry->count; i-- > 0;) {
-        struct event *event = &inquiry->events[i];
+    for (size_t i = explain->count; i-- > 0;) {
+        struct event *event = &explain->events[i];
 
-        if (explain_is_after(event->time_ms, inquiry->question.now_ms)) {
+        if (explain_is_after(event->time_ms, explain->question.now_ms)) {
             event->time_ms = next_ms;
         }
         next_ms = event->time_ms;
-        inquiry->by_time[i] = event;
+        explain->by_time[i] = event;
     }
-    qsort((void *)inquiry->by_time, inquiry->count, sizeof(const struct event *), compare_times);
+    qsort((void *)explain->by_time, explain->count, sizeof(const struct event *), compare_times);
 }
 
 /* Returns the time since which the explanation lacks nothing that the journal has recorded. For a
  * cluster, that refers to its incidents. */
-static uint64_t inquiry_reach_ms(const struct inquiry *inquiry, bool truncated)
+static uint64_t explain_reach_ms(const struct explain *explain, bool truncated)
 {
-    uint64_t reach_ms = inquiry->begins_ms;
+    uint64_t reach_ms = explain->begins_ms;
 
-    if (!inquiry->question.of_cluster && inquiry->thinned_ms[JOURNAL_RANK_ROUTINE] > reach_ms) {
-        reach_ms = inquiry->thinned_ms[JOURNAL_RANK_ROUTINE];
+    if (!explain->question.of_cluster && explain->thinned_ms[JOURNAL_RANK_ROUTINE] > reach_ms) {
+        reach_ms = explain->thinned_ms[JOURNAL_RANK_ROUTINE];
     }
-    if (truncated && inquiry->events[0].time_ms > reach_ms) {
-        reach_ms = inquiry->events[0].time_ms;
+    if (truncated && explain->events[0].time_ms > reach_ms) {
+        reach_ms = explain->events[0].time_ms;
     }
     return reach_ms;
 }
 
 /* Appends the part of the response that precedes the events, and sorts the events. */
-static void inquiry_put_head(struct inquiry *inquiry, struct buffer *out)
+static void explain_put_head(struct explain *explain, struct buffer *out)
 {
-    const struct explain_question *question = &inquiry->question;
-    const bool more = inquiry->count > EXPLAIN_EVENTS_MAX;
+    const struct explain_question *question = &explain->question;
+    const bool more = explain->count > EXPLAIN_EVENTS_MAX;
 
-    inquiry->count = more ? EXPLAIN_EVENTS_MAX : inquiry->count;
+    explain->count = more ? EXPLAIN_EVENTS_MAX : explain->count;
     for (size_t i = 0;
-         i < CONFIG_EVENTS_MAX && inquiry->config_count > 0 && inquiry->count < EXPLAIN_EVENTS_MAX;
+         i < CONFIG_EVENTS_MAX && explain->config_count > 0 && explain->count < EXPLAIN_EVENTS_MAX;
          i++) {
-        inquiry->events[inquiry->count++] =
-            inquiry->configs[--inquiry->config_count % CONFIG_EVENTS_MAX];
+        explain->events[explain->count++] =
+            explain->configs[--explain->config_count % CONFIG_EVENTS_MAX];
     }
-    qsort(inquiry->events, inquiry->count, sizeof(struct event), compare_ids);
-    inquiry_sort_by_time(inquiry);
+    qsort(explain->events, explain->count, sizeof(struct event), compare_ids);
+    explain_sort_by_time(explain);
     json_open(out, '{');
     explain_put_time(out, "Now", question->now_ms);
     json_member_bool(out, "KnownLeader", question->known_leader);
-    explain_put_time(out, "JournalBegins", inquiry_reach_ms(inquiry, more));
-    json_member_bool(out, "Truncated", more && inquiry->events[0].time_ms >= question->since_ms);
-    json_member_bool(out, "Filtered", question->of_cluster && inquiry->filtered);
+    explain_put_time(out, "JournalBegins", explain_reach_ms(explain, more));
+    json_member_bool(out, "Truncated", more && explain->events[0].time_ms >= question->since_ms);
+    json_member_bool(out, "Filtered", question->of_cluster && explain->filtered);
     json_member_open(out, "Spans", '[');
     if (question->target == JOURNAL_KEY) {
-        inquiry_put_spans(inquiry, out);
+        explain_put_spans(explain, out);
     }
     buffer_append_char(out, ']');
-    json_member_bool(out, "Summarized", question->of_cluster && !inquiry->missed);
+    json_member_bool(out, "Summarized", question->of_cluster && !explain->missed);
     json_member_open(out, "Events", '[');
 }
 
-struct inquiry *explain_begin(const struct explain_question *question)
+struct explain *explain_begin(const struct explain_question *question)
 {
-    struct inquiry *inquiry = calloc(1, sizeof(*inquiry));
+    struct explain *explain = calloc(1, sizeof(*explain));
 
-    if (inquiry != NULL) {
-        inquiry->question = *question;
+    if (explain != NULL) {
+        explain->question = *question;
     }
-    return inquiry;
+    return explain;
 }
 
-bool explain_step(struct inquiry *inquiry, struct store_txn *txn, struct buffer *out,
+bool explain_step(struct explain *explain, struct store_txn *txn, struct buffer *out,
                   uint64_t *index)
 {
-    inquiry->txn = txn;
-    if (inquiry->response.size == 0) {
-        if (!inquiry_collect(inquiry)) {
+    explain->txn = txn;
+    if (explain->response.size == 0) {
+        if (!explain_collect(explain)) {
             return !store_ok(txn);
         }
         for (enum journal_rank rank = JOURNAL_RANK_ROUTINE; rank < JOURNAL_RANKS; rank++) {
-            inquiry->thinned_ms[rank] = journal_thinned_ms(txn, rank);
+            explain->thinned_ms[rank] = journal_thinned_ms(txn, rank);
         }
-        inquiry_put_head(inquiry, &inquiry->response);
+        explain_put_head(explain, &explain->response);
     }
-    for (int i = 0; i < STEP_EVENTS && inquiry->reported < inquiry->count && store_ok(txn); i++) {
-        const struct event *event = inquiry->by_time[inquiry->reported++];
-        const struct explain_question *question = &inquiry->question;
+    for (int i = 0; i < STEP_EVENTS && explain->reported < explain->count && store_ok(txn); i++) {
+        const struct event *event = explain->by_time[explain->reported++];
+        const struct explain_question *question = &explain->question;
 
         if (event->id == question->only_id ||
             (question->only_id == 0 && event->time_ms >= question->since_ms)) {
-            inquiry_put_event(inquiry, event, &inquiry->response);
+            explain_put_event(explain, event, &explain->response);
         }
     }
-    if (!store_require_memory(txn, !inquiry->response.failed)) {
+    if (!store_require_memory(txn, !explain->response.failed)) {
         return true;
     }
-    if (inquiry->reported < inquiry->count) {
+    if (explain->reported < explain->count) {
         return false;
     }
-    buffer_append_slice(out, buffer_slice(&inquiry->response));
+    buffer_append_slice(out, buffer_slice(&explain->response));
     buffer_append_text(out, "]}");
-    *index = inquiry->index;
+    *index = explain->index;
     return true;
 }
 
-void explain_free(void *inquiry)
+void explain_free(void *explain)
 {
-    buffer_deinit(&((struct inquiry *)inquiry)->clues);
-    buffer_deinit(&((struct inquiry *)inquiry)->response);
-    free(inquiry);
+    buffer_deinit(&((struct explain *)explain)->clues);
+    buffer_deinit(&((struct explain *)explain)->response);
+    free(explain);
 }

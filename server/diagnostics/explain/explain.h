@@ -33,14 +33,14 @@ struct explain_question {
 
 /* Starts an explanation. Copies `question`, but borrows its name and caller, which must outlive the
  * result. Returns an object to free with explain_free(), or NULL if out of memory. */
-struct inquiry *explain_begin(const struct explain_question *question);
+struct explain *explain_begin(const struct explain_question *question);
 /* Does about a millisecond of work on the explanation. Call it repeatedly with the same transaction
  * until it returns true, which it also does if the transaction has failed. The last call appends
  * the JSON result to `out` and sets `*index` to the highest Raft index among the entries used. */
-bool explain_step(struct inquiry *inquiry, struct store_txn *txn, struct buffer *out,
+bool explain_step(struct explain *explain, struct store_txn *txn, struct buffer *out,
                   uint64_t *index);
-/* Frees the result of explain_begin(). `inquiry` must not be NULL. */
-void explain_free(void *inquiry);
+/* Frees the result of explain_begin(). `explain` must not be NULL. */
+void explain_free(void *explain);
 
 /* Appends the entry to `out` as a JSON object, omitting empty fields. Sets `out->failed` if out of
  * memory. */

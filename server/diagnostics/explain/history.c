@@ -193,13 +193,13 @@ static void history_see_period(struct history *history, const struct journal_ent
 static bool history_explain(struct store_txn *txn, const struct explain_question *question,
                             json_t **incident)
 {
-    struct inquiry *inquiry = explain_begin(question);
+    struct explain *explain = explain_begin(question);
     struct buffer json = {0};
 
-    if (inquiry == NULL) {
+    if (explain == NULL) {
         return store_fail(txn, STORE_ENOMEM);
     }
-    while (!explain_step(inquiry, txn, &json, &(uint64_t){0})) {
+    while (!explain_step(explain, txn, &json, &(uint64_t){0})) {
     }
     store_require_memory(txn, !json.failed);
     json_t *response = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
@@ -211,7 +211,7 @@ static bool history_explain(struct store_txn *txn, const struct explain_question
     }
     json_decref(response);
     buffer_deinit(&json);
-    explain_free(inquiry);
+    explain_free(explain);
     return explained;
 }
 

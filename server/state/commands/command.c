@@ -9,8 +9,8 @@
 #include "server/state/commands/state_limit.h"
 #include "server/state/tables/cluster_id.h"
 #include "server/state/tables/coordinate.h"
-#include "server/state/tables/facts.h"
 #include "server/state/tables/feature_level.h"
+#include "server/state/tables/guard.h"
 
 /* --- applying --- */
 
@@ -433,7 +433,7 @@ static bool apply_atomically(struct apply *apply, const struct command *command,
 static bool apply_guarded(struct apply *apply, const struct command *command,
                           const struct primary_write *primary)
 {
-    if (command->facts.size > 0 && !facts_hold(apply->txn, command->facts)) {
+    if (command->guard.size > 0 && !guard_holds(apply->txn, command->guard)) {
         apply->result->status = COMMAND_OUTDATED;
         return errmsg_fail(&apply->result->error,
                            "the records changed while the write was being authorized, try again");

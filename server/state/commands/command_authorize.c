@@ -8,10 +8,10 @@ static bool may_destroy_session(struct store_txn *txn, const struct caller *call
 {
     struct session session;
 
-    return !session_find(txn, id, &session) || caller_may_write_session(caller, txn, &session);
+    return !session_find(txn, id, &session) || authorize_session_write(caller, txn, &session);
 }
 
-static int authorize_command(const struct caller *caller, struct facts *facts,
+static int authorize_command(const struct caller *caller, struct guard *guard,
                              struct command *command, struct errmsg *err)
 {
     struct buffer refusals = {0};
@@ -19,31 +19,31 @@ static int authorize_command(const struct caller *caller, struct facts *facts,
 
     switch (command->type) {
     case COMMAND_REGISTER:
-        return caller_authorize_register(caller, facts, &command->registration, err);
+        return authorize_register(caller, guard, &command->registration, err);
     case COMMAND_DEREGISTER:
-        return caller_authorize_deregister(caller, facts, command->deregister.node,
-                                           command->deregister.service_id,
-                                           command->deregister.check_id, err);
+        return authorize_deregister(caller, guard, command->deregister.node,
+                                    command->deregister.service_id, command->deregister.check_id,
+                                    err);
     case COMMAND_KV:
         may = caller_may(caller, RESOURCE_KEY, command->kv.key,
                          command->kv.verb == COMMAND_KV_DELETE_PREFIX ? ACCESS_WRITE_TREE
                                                                       : ACCESS_WRITE);
         if (may && command->kv.verb == COMMAND_KV_LOCK) {
-            may = caller_may_lock_with(caller, facts->txn, &command->kv.session);
+            may = authorize_lock_with(caller, guard->txn, &command->kv.session);
         }
         break;
     case COMMAND_SESSION_CREATE:
         may = caller_may(caller, RESOURCE_SESSION, command->create.node, ACCESS_WRITE);
         break;
     case COMMAND_SESSION_DESTROY:
-        may = may_destroy_session(facts->txn, caller, &command->destroy.id);
+        may = may_destroy_session(guard->txn, caller, &command->destroy.id);
         break;
     case COMMAND_TXN:
-        may = caller_authorize_txn(caller, facts, command->txn_ops, &refusals);
+        may = authorize_txn(caller, guard, command->txn_ops, &refusals);
         buffer_deinit(&refusals);
         break;
     case COMMAND_QUERY:
-        return query_authorize(caller, facts, command->query.verb, &command->query.record, err);
+        return query_authorize(caller, guard, command->query.verb, &command->query.record, err);
     case COMMAND_DISMISS:
         may = caller_may(caller, RESOURCE_KEY, command->dismissal.leader_key, ACCESS_WRITE);
         break;
@@ -76,28 +76,28 @@ static int authorize_command(const struct caller *caller, struct facts *facts,
     case COMMAND_GUARDED:
         break;
     }
-    return may ? 0 : CALLER_EDENIED;
+    return may ? 0 : AUTHORIZE_EDENIED;
 }
 
 /* Appends the form in which an authorized command must be proposed, if that differs from `bytes`.
  * `changed` is the registration if the authorization has changed it, and otherwise NULL. */
-static void put_guarded(struct buffer *out, struct facts *facts, struct slice bytes,
+static void put_guarded(struct buffer *out, struct guard *guard, struct slice bytes,
                         const struct catalog_registration *changed)
 {
     struct buffer encoded = {0};
     struct buffer registration = {0};
 
-    facts_encode(facts, &encoded);
+    guard_encode(guard, &encoded);
     if (changed != NULL) {
         command_encode_register(&registration, changed);
-        bytes = store_bytes(facts->txn, &registration);
+        bytes = store_bytes(guard->txn, &registration);
     }
     if (encoded.size > 0) {
         command_encode_guarded(out, bytes, buffer_slice(&encoded));
     } else if (changed != NULL) {
         buffer_append_slice(out, bytes);
     }
-    store_require_memory(facts->txn, !out->failed);
+    store_require_memory(guard->txn, !out->failed);
     buffer_deinit(&registration);
     buffer_deinit(&encoded);
 }
@@ -114,19 +114,19 @@ int command_authorize(struct store_txn *txn, const struct caller *caller, struct
         return 0;
     }
     /* The write of a key has no facts. */
-    struct facts facts = {.txn = txn, .recording = command.type != COMMAND_KV};
+    struct guard guard = {.txn = txn, .recording = command.type != COMMAND_KV};
     const bool sets_node =
         command.type == COMMAND_REGISTER && !command.registration.skip_node_update;
-    int rc = CALLER_EDENIED;
+    int rc = AUTHORIZE_EDENIED;
 
     if (caller->permissions != NULL) {
-        rc = authorize_command(caller, &facts, &command, err);
+        rc = authorize_command(caller, &guard, &command, err);
     }
     if (rc == 0) {
         const bool changed = sets_node && command.registration.skip_node_update;
 
-        put_guarded(guarded, &facts, bytes, changed ? &command.registration : NULL);
+        put_guarded(guarded, &guard, bytes, changed ? &command.registration : NULL);
     }
-    facts_deinit(&facts);
-    return rc == CALLER_EDENIED ? errmsg_set(err, rc, "%s", caller_refusal(caller)) : rc;
+    guard_deinit(&guard);
+    return rc == AUTHORIZE_EDENIED ? errmsg_set(err, rc, "%s", caller_refusal(caller)) : rc;
 }

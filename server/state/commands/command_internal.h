@@ -16,7 +16,7 @@ struct command {
     bool journaled;
     struct journal_entry origin;
     /* The encoded facts of a COMMAND_GUARDED, or empty. `type` is the wrapped command's type. */
-    struct slice facts;
+    struct slice guard;
     /* The gossip member's status in a COMMAND_MEMBER. The member's node and checks are in
      * `registration`. */
     enum catalog_member_status member_status;
@@ -87,8 +87,8 @@ struct command {
     };
 };
 
-/* Wraps an encoded command together with the output of facts_encode. */
-void command_encode_guarded(struct buffer *out, struct slice command, struct slice facts);
+/* Wraps an encoded command together with the output of guard_encode. */
+void command_encode_guarded(struct buffer *out, struct slice command, struct slice guard);
 /* Decodes a command. Returns false if the bytes are not a valid command. */
 bool command_decode(struct slice bytes, struct command *out);
 

@@ -7,7 +7,7 @@
 #include "server/state/commands/lock_record.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/tables/coordinate.h"
-#include "server/state/tables/facts.h"
+#include "server/state/tables/guard.h"
 
 enum {
     COMMAND_STAMP_OFFSET = 2, /* The timestamp follows the version and type bytes. */
@@ -272,12 +272,12 @@ void command_encode_journaled(struct buffer *out, const struct journal_entry *or
     journal_encode(out, origin);
 }
 
-void command_encode_guarded(struct buffer *out, struct slice command, struct slice facts)
+void command_encode_guarded(struct buffer *out, struct slice command, struct slice guard)
 {
     encode_header_at(out, COMMAND_GUARDED,
                      feature_level_higher(FEATURE_LEVEL_0_5, command_feature_level(command)));
     buffer_put_string(out, command);
-    buffer_append_slice(out, facts);
+    buffer_append_slice(out, guard);
 }
 
 /* If `command` has the type `wrapper`, returns the command that is stored `offset` bytes after its
@@ -666,8 +666,8 @@ static bool decode_guarded(struct slice bytes, struct command *out)
         return false;
     }
     out->now_ms = now_ms;
-    out->facts = slice_from(reader.at, (size_t)(reader.end - reader.at));
-    return facts_valid(out->facts);
+    out->guard = slice_from(reader.at, (size_t)(reader.end - reader.at));
+    return guard_valid(out->guard);
 }
 
 bool command_decode(struct slice bytes, struct command *out)
@@ -675,7 +675,7 @@ bool command_decode(struct slice bytes, struct command *out)
     struct reader reader = reader_from(bytes);
     const uint8_t version = reader_u8(&reader);
 
-    out->facts = SLICE_EMPTY;
+    out->guard = SLICE_EMPTY;
     out->journaled = version == COMMAND_VERSION && reader_u8(&reader) == COMMAND_JOURNALED;
     if (!out->journaled) {
         return decode_guarded(bytes, out);

@@ -45,33 +45,34 @@ static int authorize_definition(const struct caller *caller, struct store_txn *t
     struct session session;
 
     if (query_is_named(query)) {
-        return caller_may(caller, RESOURCE_QUERY, query->name, ACCESS_WRITE) ? 0 : CALLER_EDENIED;
+        return caller_may(caller, RESOURCE_QUERY, query->name, ACCESS_WRITE) ? 0
+                                                                             : AUTHORIZE_EDENIED;
     }
     if (!find_session(txn, query, &session, err)) {
-        return CALLER_EMISSING;
+        return AUTHORIZE_EMISSING;
     }
-    return may_use_any_session(caller) || caller_may_write_session(caller, txn, &session)
+    return may_use_any_session(caller) || authorize_session_write(caller, txn, &session)
                ? 0
-               : CALLER_EDENIED;
+               : AUTHORIZE_EDENIED;
 }
 
-int query_authorize(const struct caller *caller, struct facts *facts, enum query_verb verb,
+int query_authorize(const struct caller *caller, struct guard *guard, enum query_verb verb,
                     const struct query *query, struct errmsg *err)
 {
     struct query stored;
 
     if (verb != QUERY_CREATE) {
-        if (!facts_query(facts, &query->id, &stored)) {
+        if (!guard_query(guard, &query->id, &stored)) {
             refuse_missing(query, err);
-            return CALLER_EMISSING;
+            return AUTHORIZE_EMISSING;
         }
-        const int rc = authorize_definition(caller, facts->txn, &stored, err);
+        const int rc = authorize_definition(caller, guard->txn, &stored, err);
 
         if (rc != 0 || verb == QUERY_DELETE) {
             return rc;
         }
     }
-    return authorize_definition(caller, facts->txn, query, err);
+    return authorize_definition(caller, guard->txn, query, err);
 }
 
 /* Returns false with Consul's message in `err` if the name would find another query. */

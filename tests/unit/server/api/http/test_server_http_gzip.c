@@ -687,16 +687,16 @@ static void a_slow_gzip_reader_releases_its_snapshot_and_gets_the_whole_listing(
     request_both(fixture, "GET /v1/kv/long/?recurse", &plain, &packed);
     step_until(fixture, http->conns == NULL);
     request_and_stall(fixture, &client, "GET /v1/kv/long/?recurse");
-    const struct http_stream *stream = http->conns->private.stream;
+    const struct http_chunks *chunks = http->conns->private.chunks;
 
     assert_int_equal(http->gzip.count, 1);
     assert_int_equal(http->stream_snapshots, 1);
-    for (int ms = 0; ms <= HTTP_STREAM_STALL_MS; ms += HTTP_STREAM_TICK_MS) {
-        http_stream_tick(TAILQ_FIRST(&http->streams));
+    for (int ms = 0; ms <= HTTP_CHUNKS_STALL_MS; ms += HTTP_CHUNKS_TICK_MS) {
+        http_chunks_tick(TAILQ_FIRST(&http->streams));
     }
     step_until(fixture, http->stream_snapshots == 0);
-    assert_in_range(http->stream_copied_bytes, 1, HTTP_STREAM_COPY_BYTES_MAX);
-    assert_true(stream->packed.size <= HTTP_COPY_BYTES_MAX + 2 * HTTP_GZIP_CHUNK_BYTES);
+    assert_in_range(http->stream_copied_bytes, 1, HTTP_CHUNKS_COPY_BYTES_MAX);
+    assert_true(chunks->packed.size <= HTTP_COPY_BYTES_MAX + 2 * HTTP_GZIP_CHUNK_BYTES);
     http_fixture_put(fixture, "long/00000/x", "is not seen", 11);
     expect_response(fixture, &client, false, &packed);
     assert_true(packed.gzip);

@@ -98,7 +98,7 @@ static struct http_conn *query_from(struct http_fixture *fixture, struct client 
     step_until(fixture, http->conns != NULL && http->conns->private.route == NULL);
     client_send(fixture, client, request);
     step_until(fixture, http->conns->private.route != NULL && http->queued_count == 0 &&
-                            http_stream_next(fixture->server.http) == NULL);
+                            http_chunks_next(fixture->server.http) == NULL);
     return http->conns;
 }
 
@@ -187,7 +187,7 @@ static void a_query_does_not_park_on_an_outdated_index(void **state)
     /* The second read begins after this query has arrived, and the key changes during it. */
     (void)query(fixture, &clients[2], "test/a?index=2");
     http_conn_close(first);
-    step_until(fixture, second->private.stream != NULL && second->private.stream->txn_open);
+    step_until(fixture, second->private.chunks != NULL && second->private.chunks->txn_open);
     put(fixture, "k", "<new>");
     listing.stalls = false;
     expect_all(fixture, &clients[2], 1, "<new>");
@@ -265,8 +265,8 @@ static void queries_are_served_singly_at_the_limit_on_memory(void **state)
 
         step_until(fixture, stalled->state == HTTP_CONN_WRITE);
         /* A long body is sent in chunks even if it is shared. */
-        assert_non_null(stalled->private.stream);
-        singly += stalled->private.stream->whole == NULL;
+        assert_non_null(stalled->private.chunks);
+        singly += stalled->private.chunks->whole == NULL;
         for (; stalled != NULL; stalled = stalled->next) {
             http_conn_set_deadline(stalled, UINT64_MAX);
         }
@@ -339,14 +339,14 @@ static bool stream_overtakes(struct http_fixture *fixture, const char *target, c
     struct http_server *http = fixture->server.http;
     struct client clients[2];
 
-    http->stream_snapshots += HTTP_STREAMS_MAX;
+    http->stream_snapshots += HTTP_CHUNKS_SNAPSHOTS_MAX;
     const struct http_conn *first = query_from(fixture, &clients[0], "127.0.0.1", target, TOKEN);
     const struct http_conn *second = query_from(fixture, &clients[1], "127.0.0.1", target, headers);
 
-    http->stream_snapshots -= HTTP_STREAMS_MAX;
+    http->stream_snapshots -= HTTP_CHUNKS_SNAPSHOTS_MAX;
     assert_int_equal(first->private.phase, HTTP_PHASE_STREAM);
     assert_int_equal(second->private.phase, HTTP_PHASE_STREAM);
-    const bool overtakes = http_stream_next(http) == second->private.stream;
+    const bool overtakes = http_chunks_next(http) == second->private.chunks;
 
     expect_all(fixture, clients, 2, "200 OK");
     step_until(fixture, http->conns == NULL);
@@ -387,13 +387,13 @@ static void a_query_does_not_wait_for_the_backlog_of_the_host_that_reads(void **
 
     listing.stalls = true;
     (void)query(*state, &clients[0], "test/a?index=1");
-    http->stream_snapshots += HTTP_STREAMS_MAX;
+    http->stream_snapshots += HTTP_CHUNKS_SNAPSHOTS_MAX;
     (void)query(*state, &clients[1], "test/b?index=1");
     const struct http_conn *reader = query(*state, &clients[2], "test/c?index=1");
 
     (void)query_from(*state, &clients[3], "127.0.0.2", "test/c?index=1", "");
-    http->stream_snapshots -= HTTP_STREAMS_MAX;
-    assert_ptr_equal(http_stream_next(http), reader->private.stream);
+    http->stream_snapshots -= HTTP_CHUNKS_SNAPSHOTS_MAX;
+    assert_ptr_equal(http_chunks_next(http), reader->private.chunks);
     listing.stalls = false;
     expect_all(*state, clients, 4, "<old>");
 }

@@ -579,11 +579,11 @@ static void a_stalled_client_holds_one_chunk_and_no_snapshot(void **state)
     assert_int_equal(write(client.fd, text, sizeof(text) - 1), sizeof(text) - 1);
     struct http_conn *conn = run_until(fixture, false);
 
-    for (int ms = 0; ms <= HTTP_STREAM_STALL_MS; ms += HTTP_STREAM_TICK_MS) {
-        http_stream_tick(conn->private.stream);
+    for (int ms = 0; ms <= HTTP_CHUNKS_STALL_MS; ms += HTTP_CHUNKS_TICK_MS) {
+        http_chunks_tick(conn->private.chunks);
     }
     step_until(fixture, fixture->server.http->stream_snapshots == 0);
-    assert_in_range(fixture->server.http->stream_copied_bytes, 1, HTTP_STREAM_COPY_BYTES_MAX);
+    assert_in_range(fixture->server.http->stream_copied_bytes, 1, HTTP_CHUNKS_COPY_BYTES_MAX);
 
     /* A client that reads only a byte at a time must not extend its write timeout. When that
      * timeout expires, the server closes the connection and frees its in-memory copy of the

@@ -181,7 +181,7 @@ static void an_entry_from_the_future_is_neither_the_journals_beginning_nor_its_e
                                               .caller = &(struct caller){.unrestricted = true},
                                               .now_ms = wall_now_ms(),
                                               .of_cluster = true};
-    struct inquiry *inquiry = explain_begin(&question);
+    struct explain *explain = explain_begin(&question);
     struct buffer out = {0};
     struct fixture fixture;
     uint64_t begins_ms;
@@ -191,7 +191,7 @@ static void an_entry_from_the_future_is_neither_the_journals_beginning_nor_its_e
                   &(struct wrong_entry){0, JOURNAL_LOCK_LOST, "b", YEAR_MS});
     fixture_begin(&fixture);
     for (bool done = false; !done;) {
-        done = explain_step(inquiry, &fixture.txn, &out, &(uint64_t){0});
+        done = explain_step(explain, &fixture.txn, &out, &(uint64_t){0});
     }
     fixture_commit(&fixture);
     json_t *response = json_loadb(out.data, out.size, 0, NULL);
@@ -203,7 +203,7 @@ static void an_entry_from_the_future_is_neither_the_journals_beginning_nor_its_e
     assert_string_equal(json_get_text(json_object_get(first, "Incident"), "To"), "a");
     json_decref(response);
     buffer_deinit(&out);
-    explain_free(inquiry);
+    explain_free(explain);
     fixture_close(&fixture);
 }
 

@@ -136,7 +136,7 @@ static json_t *explain(struct fixture *fixture, const struct step *steps)
                                               .key_access = ACCESS_READ,
                                               .now_ms = START_MS,
                                               .caller = &(struct caller){.unrestricted = true}};
-    struct inquiry *inquiry = explain_begin(&question);
+    struct explain *explain = explain_begin(&question);
     struct buffer out = {0};
 
     fixture_begin(fixture);
@@ -146,9 +146,9 @@ static json_t *explain(struct fixture *fixture, const struct step *steps)
         journal_append(&fixture->txn, &entry);
     }
     for (bool done = false; !done;) {
-        done = explain_step(inquiry, &fixture->txn, &out, &(uint64_t){0});
+        done = explain_step(explain, &fixture->txn, &out, &(uint64_t){0});
     }
-    explain_free(inquiry);
+    explain_free(explain);
     fixture_abort(fixture);
     json_t *response = json_loadb(out.data, out.size, 0, NULL);
     json_t *event = json_incref(json_array_get(json_object_get(response, "Events"), 0));

@@ -361,7 +361,7 @@ static void a_node_token_reports_but_does_not_redefine_a_check(void **state)
     assert_int_equal(apply(site, &command), COMMAND_DONE);
     write.notes = "other";
     encode(&command, &write);
-    assert_int_equal(authorize(site, site->host, &command), CALLER_EDENIED);
+    assert_int_equal(authorize(site, site->host, &command), AUTHORIZE_EDENIED);
     buffer_deinit(&command);
 }
 

@@ -30,7 +30,7 @@ static void note_effect(const struct command *command)
 {
     effective[command->type] = true;
     effective[COMMAND_JOURNALED] |= command->journaled;
-    effective[COMMAND_GUARDED] |= command->facts.size > 0;
+    effective[COMMAND_GUARDED] |= command->guard.size > 0;
 }
 
 static void compare_outcomes(const char *directory, struct replay *replay, struct reader *outcomes)

@@ -327,7 +327,7 @@ static void a_blocking_listing_sleeps_and_sees_what_changes_while_it_is_read(voi
                    (unsigned long long)fixture->consensus.index);
     client_send(fixture, &client, request);
     step_until(fixture, !TAILQ_EMPTY(&fixture->server.http->streams_queued));
-    http_stream_step(TAILQ_FIRST(&fixture->server.http->streams_queued));
+    http_chunks_step(TAILQ_FIRST(&fixture->server.http->streams_queued));
     assert_int_equal(fixture->server.http->stream_snapshots, 1);
     put(fixture, "long/00001/x", "changed");
     expect_chunks(fixture, &client, &body);
@@ -407,7 +407,7 @@ static void on_no_tick(uv_timer_t *timer)
 }
 
 /* Disables the timer that detects clients that have stopped reading. A listing for such a client
- * then releases its store snapshot only when the test calls http_stream_tick(), even on a slow
+ * then releases its store snapshot only when the test calls http_chunks_tick(), even on a slow
  * machine. Call this before the first listing. */
 static void stop_ticks(struct http_fixture *fixture)
 {
@@ -432,8 +432,8 @@ static struct http_conn *run_until_stalled(struct http_fixture *fixture)
 
 static void stall(struct http_fixture *fixture)
 {
-    for (int ms = 0; ms <= HTTP_STREAM_STALL_MS; ms += HTTP_STREAM_TICK_MS) {
-        http_stream_tick(TAILQ_FIRST(&fixture->server.http->streams));
+    for (int ms = 0; ms <= HTTP_CHUNKS_STALL_MS; ms += HTTP_CHUNKS_TICK_MS) {
+        http_chunks_tick(TAILQ_FIRST(&fixture->server.http->streams));
     }
     step_until(fixture, fixture->server.http->stream_snapshots == 0);
 }
@@ -451,7 +451,7 @@ static void a_slow_reader_releases_its_snapshot_and_gets_the_whole_listing(void 
     (void)run_until_stalled(fixture);
     assert_int_equal(fixture->server.http->stream_snapshots, 1);
     stall(fixture);
-    assert_in_range(fixture->server.http->stream_copied_bytes, 1, HTTP_STREAM_COPY_BYTES_MAX);
+    assert_in_range(fixture->server.http->stream_copied_bytes, 1, HTTP_CHUNKS_COPY_BYTES_MAX);
     put(fixture, "long/00000/x", "is not seen");
     expect_chunks(fixture, &client, &body);
     assert_long_listing(body.data, LONG_COUNT * 4);
@@ -501,7 +501,7 @@ static void read_from(struct client *clients, size_t first, size_t count)
 
 static void listings_queue_for_snapshots_and_all_complete(void **state)
 {
-    enum { CLIENTS = HTTP_STREAMS_MAX + 8 };
+    enum { CLIENTS = HTTP_CHUNKS_SNAPSHOTS_MAX + 8 };
     struct http_fixture *fixture = *state;
     struct client clients[CLIENTS];
     struct buffer body = {0}, first = {0};
@@ -513,13 +513,13 @@ static void listings_queue_for_snapshots_and_all_complete(void **state)
         small_window(&clients[i]);
         client_send(fixture, &clients[i], list_request);
     }
-    step_until(fixture, fixture->server.http->stream_snapshots == HTTP_STREAMS_MAX);
+    step_until(fixture, fixture->server.http->stream_snapshots == HTTP_CHUNKS_SNAPSHOTS_MAX);
     /* Extend the connections' timeouts, so that they cannot expire on a slow machine. */
     for (struct http_conn *conn = fixture->server.http->conns; conn != NULL; conn = conn->next) {
         http_conn_set_deadline(conn, 3600 * 1000);
     }
     loop_steps(fixture, 50);
-    assert_int_equal(fixture->server.http->stream_snapshots, HTTP_STREAMS_MAX);
+    assert_int_equal(fixture->server.http->stream_snapshots, HTTP_CHUNKS_SNAPSHOTS_MAX);
     for (size_t i = 0; i < CLIENTS; i++) {
         /* Read from all remaining clients, so that none of them times out on a slow machine. */
         step_until(fixture, (read_from(clients, i, CLIENTS), has_end(&clients[i])));
@@ -547,18 +547,18 @@ static void a_stalled_reader_yields_its_snapshot_to_a_waiting_listing(void **sta
     client_open(fixture, &client);
     small_window(&client);
     client_send(fixture, &client, list_request);
-    struct http_stream *stream = run_until_stalled(fixture)->private.stream;
-    assert_non_null(stream);
-    /* At most HTTP_STREAMS_MAX listings may hold a store snapshot at once. Pretend that this limit
-     * is reached, so that the next listing has to queue. */
-    http->stream_snapshots += HTTP_STREAMS_MAX - 1;
+    struct http_chunks *chunks = run_until_stalled(fixture)->private.chunks;
+    assert_non_null(chunks);
+    /* At most HTTP_CHUNKS_SNAPSHOTS_MAX listings may hold a store snapshot at once. Pretend that
+     * this limit is reached, so that the next listing has to queue. */
+    http->stream_snapshots += HTTP_CHUNKS_SNAPSHOTS_MAX - 1;
     client_open(fixture, &other);
     client_send(fixture, &other, list_request);
     step_until(fixture, !TAILQ_EMPTY(&http->streams_queued));
-    stream->sent_bytes = 0;
-    http_stream_tick(stream);
-    assert_true(stream->copies);
-    http->stream_snapshots -= HTTP_STREAMS_MAX - 1;
+    chunks->sent_bytes = 0;
+    http_chunks_tick(chunks);
+    assert_true(chunks->copies);
+    http->stream_snapshots -= HTTP_CHUNKS_SNAPSHOTS_MAX - 1;
     expect_chunks(fixture, &other, &body);
     assert_long_listing(body.data, LONG_COUNT * 4);
     client_close(&other);
@@ -568,10 +568,10 @@ static void a_stalled_reader_yields_its_snapshot_to_a_waiting_listing(void **sta
 
 static size_t queued(const struct http_fixture *fixture)
 {
-    const struct http_stream *stream;
+    const struct http_chunks *chunks;
     size_t count = 0;
 
-    TAILQ_FOREACH(stream, &fixture->server.http->streams_queued, entry)
+    TAILQ_FOREACH(chunks, &fixture->server.http->streams_queued, entry)
     {
         count++;
     }
@@ -597,7 +597,7 @@ static void request_and_stop(struct http_fixture *fixture, struct client *client
  * the client address that holds the fewest. */
 static void a_client_with_many_listings_keeps_no_other_waiting(void **state)
 {
-    enum { SLOW = 6, HOLDERS = 2, OTHERS = HTTP_STREAMS_MAX - HOLDERS };
+    enum { SLOW = 6, HOLDERS = 2, OTHERS = HTTP_CHUNKS_SNAPSHOTS_MAX - HOLDERS };
     struct http_fixture *fixture = *state;
     struct http_server *http = fixture->server.http;
     struct client slow[SLOW], other;
@@ -649,11 +649,11 @@ static void the_largest_copy_is_dropped_at_the_memory_limit(void **state)
     (void)run_until_stalled(fixture);
     stall(fixture);
     const uint64_t others =
-        HTTP_STREAM_COPIES_BYTES_MAX - http->stream_copied_bytes - HTTP_CHUNK_BYTES;
+        HTTP_CHUNKS_COPIES_BYTES_MAX - http->stream_copied_bytes - HTTP_CHUNK_BYTES;
     request_and_stop(fixture, &client, "127.0.0.3");
-    struct http_stream *stream = run_until_stalled(fixture)->private.stream;
+    struct http_chunks *chunks = run_until_stalled(fixture)->private.chunks;
     http->stream_copied_bytes += others;
-    stream->copies = true;
+    chunks->copies = true;
     http_scheduler_start(http);
     /* Wait for the server to disconnect `hoarder` before reading from that client. Reading earlier
      * might let it receive its whole listing. */

@@ -174,7 +174,7 @@ double http_server_conns_used(const struct http_server *http)
     return used;
 }
 
-void http_share_note_response(struct http_conn *conn, int status)
+void http_quota_note_response(struct http_conn *conn, int status)
 {
     const struct http_request *request = &conn->request;
 
@@ -185,7 +185,7 @@ void http_share_note_response(struct http_conn *conn, int status)
     }
 }
 
-void http_share_leave(struct http_conn *conn)
+void http_quota_leave(struct http_conn *conn)
 {
     if (conn->share != HTTP_SHARE_NONE) {
         share_set(conn, HTTP_SHARE_NONE);
@@ -193,7 +193,7 @@ void http_share_leave(struct http_conn *conn)
     }
 }
 
-void http_share_give_back(struct http_server *http, struct http_client *client)
+void http_quota_give_back(struct http_server *http, struct http_client *client)
 {
     client->shares[HTTP_SHARE_GENERAL]--;
     share_start_next(http, client);
@@ -201,13 +201,13 @@ void http_share_give_back(struct http_server *http, struct http_client *client)
 
 static void share_reject(struct http_conn *conn, int status)
 {
-    http_share_leave(conn);
+    http_quota_leave(conn);
     http_conn_refuse(conn, status,
                      "Your IP is issuing too many concurrent connections, please rate limit your "
                      "calls\n");
 }
 
-void http_share_end_wait(struct http_conn *conn)
+void http_quota_end_wait(struct http_conn *conn)
 {
     char head[HTTP_PEEK_BYTES] = "";
 
@@ -233,7 +233,7 @@ void http_share_end_wait(struct http_conn *conn)
     }
 }
 
-void http_share_admit(struct http_conn *conn)
+void http_quota_admit(struct http_conn *conn)
 {
     if (share_takes_reserve(conn, 1)) {
         log_write(LOG_WARN, "agent.http",
@@ -249,7 +249,7 @@ void http_share_admit(struct http_conn *conn)
         share_set(conn, HTTP_SHARE_QUEUED);
         http_conn_set_deadline(conn, HTTP_QUEUED_MS);
         if (full && conn->share == HTTP_SHARE_QUEUED) {
-            http_share_end_wait(TAILQ_FIRST(&conn->client->waiting));
+            http_quota_end_wait(TAILQ_FIRST(&conn->client->waiting));
         }
     }
 }
@@ -296,7 +296,7 @@ static bool share_fits_request(struct http_conn *conn)
            share_displace(conn, HTTP_SHARE_WATCH);
 }
 
-bool http_share_check(struct http_conn *conn)
+bool http_quota_check(struct http_conn *conn)
 {
     if (conn->client == NULL || conn->agent != NULL || share_fits_request(conn)) {
         return true;

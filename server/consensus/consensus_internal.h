@@ -58,6 +58,7 @@
 #include "server/consensus/storage/consensus_recover.h"
 #include "server/consensus/storage/consensus_rejoin.h"
 #include "server/consensus/storage/consensus_snapshot.h"
+#include "server/consensus/storage/consensus_snapshot_fetch.h"
 #include "server/consensus/storage/consensus_snapshot_send.h"
 #include "server/consensus/storage/consensus_space.h"
 #include "server/consensus/storage/consensus_volume.h"
@@ -168,6 +169,7 @@ struct consensus {
     struct consensus_deadlines deadlines;
     struct consensus_succession succession;           /* consensus_succession.c */
     struct consensus_snapshots snapshots;             /* consensus_snapshot.c */
+    struct consensus_fetches fetches;                 /* consensus_snapshot_fetch.c */
     struct consensus_sends sends;                     /* consensus_snapshot_send.c */
     struct consensus_pace pace;                       /* consensus_pace.c */
     struct consensus_disk disk;                       /* consensus_disk.c */

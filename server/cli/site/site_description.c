@@ -1,8 +1,10 @@
-/* Reads description.hcl, and writes changes back into its text. */
+/* Reads description.hcl, derives names from it, completes it, and writes changes back into its
+ * text. */
 
 #include "kv/util/macros.h"
 #include "server/base/hcl.h"
 #include "server/cli/site/site_internal.h"
+#include "server/state/patroni/patroni.h"
 
 static const struct attribute {
     const char *block; /* empty at the top level */
@@ -274,4 +276,148 @@ json_t *site_description_write(struct site *site)
     put_new_blocks(site, &out, "host");
     put_new_blocks(site, &out, "cluster");
     return site_keep_buffer(site, &out);
+}
+
+/* --- derived names --- */
+
+const char *site_service_of(struct site *site, const char *scope)
+{
+    struct buffer name = {0};
+
+    patroni_service_name(&name, slice_from_text(scope));
+    return json_string_value(site_keep_buffer(site, &name));
+}
+
+const char *site_coordinator_service(struct site *site, const char *scope)
+{
+    return site_format(site, "%s-coordinator", site_service_of(site, scope));
+}
+
+const char *site_only_cluster(const struct site *site, const char *host)
+{
+    const char *scope, *found = NULL;
+    size_t count = 0;
+    json_t *cluster;
+
+    json_object_foreach(site->clusters, scope, cluster)
+    {
+        if (site_list_has(cluster, "hosts", host)) {
+            found = scope;
+            count++;
+        }
+    }
+    if (count != 1) {
+        return NULL;
+    }
+    return found;
+}
+
+const char *site_database_name(struct site *site, const char *item)
+{
+    return site_format(site, "%.*s", (int)strcspn(item, "="), item);
+}
+
+/* --- completing --- */
+
+const char *site_port_rival(const struct site *site, const json_t *cluster, json_int_t port)
+{
+    const char *scope, *host;
+    json_t *other;
+
+    json_object_foreach(site->clusters, scope, other)
+    {
+        if (other == cluster || json_integer_value(json_object_get(other, "port")) != port) {
+            continue;
+        }
+        for (size_t i = 0; (host = site_item(cluster, "hosts", i)) != NULL; i++) {
+            if (site_list_has(other, "hosts", host)) {
+                return scope;
+            }
+        }
+    }
+    return NULL;
+}
+
+void site_use_all_clusters(struct site *site, json_t *host)
+{
+    const char *scope;
+    json_t *cluster;
+
+    json_object_foreach(site->clusters, scope, cluster)
+    {
+        site_list_add(host, "uses", scope);
+    }
+}
+
+void site_complete_cluster(struct site *site, const char *scope)
+{
+    json_t *cluster = json_object_get(site->clusters, scope);
+
+    if (json_object_get(cluster, "databases") == NULL) {
+        site_list_add(cluster, "databases", scope);
+    }
+    if (json_object_get(cluster, "port") == NULL && site_port_rival(site, cluster, 0) == NULL &&
+        site_port_rival(site, cluster, SITE_DEFAULT_PORT) == NULL) {
+        (void)json_object_set_new(cluster, "port", json_integer(SITE_DEFAULT_PORT));
+    }
+}
+
+/* Returns true if two hosts have exactly the same clusters, and the same role in Citus. */
+static bool hosts_are_alike(const struct site *site, const char *first, const char *second)
+{
+    const char *scope;
+    json_t *cluster;
+
+    json_object_foreach(site->clusters, scope, cluster)
+    {
+        if (site_list_has(cluster, "hosts", first) != site_list_has(cluster, "hosts", second)) {
+            return false;
+        }
+    }
+    return json_is_true(json_object_get(json_object_get(site->hosts, first), "coordinator")) ==
+           json_is_true(json_object_get(json_object_get(site->hosts, second), "coordinator"));
+}
+
+/* Returns true if the host belonged to the cluster when the files were last generated. */
+static bool host_was_member(struct site *site, const char *name, const char *scope)
+{
+    return json_object_get(site->checksums,
+                           site_format(site, "hosts/%s/patroni-%s.yml", name, scope)) != NULL;
+}
+
+/* On a host with several clusters, the description does not say which of them the service belongs
+ * to. Only a host with the same clusters can therefore be the model. */
+static void host_inherit_readers(struct site *site, const char *name, const char *scope)
+{
+    const json_t *cluster = json_object_get(site->clusters, scope);
+    json_t *host = json_object_get(site->hosts, name);
+    const char *peer, *port;
+
+    for (size_t i = 0; (peer = site_item(cluster, "hosts", i)) != NULL; i++) {
+        const json_t *model = json_object_get(site->hosts, peer);
+
+        if (json_object_get(host, "replica_ports") == NULL &&
+            site_list_has(model, "services", SITE_REPLICA_SERVICE) &&
+            host_was_member(site, peer, scope) && hosts_are_alike(site, name, peer)) {
+            site_list_add(host, "services", SITE_REPLICA_SERVICE);
+            for (size_t k = 0; (port = site_item(model, "replica_ports", k)) != NULL; k++) {
+                site_list_add(host, "replica_ports", port);
+            }
+        }
+    }
+}
+
+void site_complete_new_members(struct site *site)
+{
+    const char *scope, *name;
+    json_t *cluster;
+
+    json_object_foreach(site->clusters, scope, cluster)
+    {
+        for (size_t i = 0; (name = site_item(cluster, "hosts", i)) != NULL; i++) {
+            if (json_object_get(site->hosts, name) != NULL && !host_was_member(site, name, scope)) {
+                host_inherit_readers(site, name, scope);
+            }
+        }
+    }
 }

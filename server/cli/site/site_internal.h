@@ -102,11 +102,6 @@ const char *site_setting(struct site *site, const char *key);
 bool site_is_server(const json_t *host);
 /* Returns the number of servers in the description. */
 size_t site_server_count(const struct site *site);
-
-/* --- site_validate.c --- */
-
-/* Checks that the description is valid and unambiguous. */
-bool site_validate(struct site *site);
 /* Gives a new cluster the defaults that it lacks: its scope as the database, and the default port
  * unless another cluster on one of its hosts may have that port. */
 void site_complete_cluster(struct site *site, const char *scope);
@@ -123,6 +118,14 @@ const char *site_coordinator_service(struct site *site, const char *scope);
 const char *site_only_cluster(const struct site *site, const char *host);
 /* Returns the name by which clients know an item of `databases`, which is "NAME[=DATABASE]". */
 const char *site_database_name(struct site *site, const char *item);
+/* Returns the scope of another cluster that has `port` on a host of `cluster`, or NULL. The port 0
+ * stands for an unknown one. */
+const char *site_port_rival(const struct site *site, const json_t *cluster, json_int_t port);
+
+/* --- site_validate.c --- */
+
+/* Checks that the description is valid and unambiguous. */
+bool site_validate(struct site *site);
 
 /* --- site_secrets.c --- */
 

@@ -16,6 +16,7 @@
 #include "server/consensus/membership/consensus_handover.h"
 #include "server/consensus/membership/consensus_peer_status.h"
 #include "server/consensus/storage/consensus_snapshot.h"
+#include "server/consensus/storage/consensus_snapshot_fetch.h"
 
 /* The interval between rounds grows by check_interval_ms for each such amount of state. */
 enum { COMPARE_BYTES_PER_INTERVAL = 64 * 1024 * 1024 };

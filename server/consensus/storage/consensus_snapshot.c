@@ -1,4 +1,4 @@
-/* Takes snapshots to keep the Raft log short, and fetches and installs those of other servers.
+/* Takes snapshots to keep the Raft log short, and installs those of other servers.
  * server/state/snapshot manages the files. Slow steps run in libuv's thread pool. */
 
 #include "server/consensus/storage/consensus_snapshot.h"
@@ -19,40 +19,10 @@
 #include "server/consensus/membership/consensus_peer_status.h"
 #include "server/consensus/storage/consensus_compare.h"
 #include "server/consensus/storage/consensus_open.h"
+#include "server/consensus/storage/consensus_snapshot_fetch.h"
 #include "server/consensus/storage/consensus_snapshot_send.h"
+#include "server/consensus/storage/consensus_snapshot_work.h"
 #include "server/consensus/storage/consensus_volume.h"
-
-enum snapshot_step {
-    SNAPSHOT_TAKE,
-    SNAPSHOT_RECEIVE,
-    SNAPSHOT_FINISH,
-    SNAPSHOT_LOAD,
-    SNAPSHOT_COMPACT,
-    SNAPSHOT_VERIFY
-};
-
-/* A slow snapshot operation that runs on a worker thread: writing a new snapshot, storing a
- * received chunk, verifying a received snapshot, loading one into the store, compacting the store,
- * or verifying the files. */
-struct consensus_snapshot_work {
-    uv_work_t request;
-    struct consensus *consensus;
-    enum snapshot_step step;
-    struct snapshot_dir *dir;
-    struct snapshot_task task;
-    struct snapshot_writer *writer;
-    struct snapshot_receive *receive;
-    struct snapshot_meta meta;
-    /* the snapshot to remove after a success, unless its index is 0 */
-    struct snapshot_meta unusable;
-    struct buffer data; /* the received chunk, which belongs at `offset` in the file */
-    uint64_t offset;
-    uint64_t start_ms;
-    uint64_t start_ns; /* uv_hrtime at the start, for metrics */
-    bool log_damaged;
-    int rc;
-    struct errmsg err;
-};
 
 bool consensus_snapshot_is_usable(const struct consensus *consensus)
 {
@@ -138,7 +108,6 @@ static void snapshot_on_work(uv_work_t *request)
 }
 
 static void snapshot_taken(struct consensus *consensus, struct consensus_snapshot_work *work);
-static void snapshot_received(struct consensus *consensus, struct consensus_snapshot_work *work);
 static void snapshot_finished(struct consensus *consensus, struct consensus_snapshot_work *work);
 static void snapshot_loaded(struct consensus *consensus, struct consensus_snapshot_work *work);
 static void snapshot_compacted(struct consensus *consensus,
@@ -160,7 +129,7 @@ static void snapshot_on_worked(uv_work_t *request, int status)
             snapshot_taken(consensus, work);
             break;
         case SNAPSHOT_RECEIVE:
-            snapshot_received(consensus, work);
+            consensus_snapshot_received(consensus, work);
             break;
         case SNAPSHOT_FINISH:
             snapshot_finished(consensus, work);
@@ -183,11 +152,10 @@ static void snapshot_on_worked(uv_work_t *request, int status)
     free(work);
 }
 
-/* Starts a job on a worker thread. Takes ownership of `writer` and `receive`, and copies
- * `meta` and `message`. */
-static void snapshot_start(struct consensus *consensus, enum snapshot_step step,
-                           struct snapshot_writer *writer, struct snapshot_receive *receive,
-                           const struct snapshot_meta *meta, const struct message_snapshot *message)
+void consensus_snapshot_start(struct consensus *consensus, enum snapshot_step step,
+                              struct snapshot_writer *writer, struct snapshot_receive *receive,
+                              const struct snapshot_meta *meta,
+                              const struct message_snapshot *message)
 {
     struct consensus_snapshot_work *work = calloc(1, sizeof(*work));
 
@@ -565,7 +533,7 @@ static void snapshot_consider(struct consensus *consensus, raft_index level_star
                     uv_hrtime() - start_ns);
     /* The log must leave space for this attempt, even if the last one did not fit. */
     atomic_store(&consensus->volume.snapshot_failed, false);
-    snapshot_start(consensus, SNAPSHOT_TAKE, writer, NULL, NULL, NULL);
+    consensus_snapshot_start(consensus, SNAPSHOT_TAKE, writer, NULL, NULL, NULL);
 }
 
 /* --- verifying --- */
@@ -579,8 +547,9 @@ static void snapshot_consider_verifying(struct consensus *consensus, uint64_t no
                                  (1 + bytes / CONSENSUS_VERIFY_BYTES_PER_INTERVAL);
 
     if (interval_ms != 0 && duration_since_ms(snapshots->verified_ms, now_ms) >= interval_ms &&
-        snapshots->work == NULL && snapshots->fetch.from == 0 && !consensus->disk.sync_stalled) {
-        snapshot_start(consensus, SNAPSHOT_VERIFY, NULL, NULL, &snapshots->newest, NULL);
+        snapshots->work == NULL && consensus->fetches.current.from == 0 &&
+        !consensus->disk.sync_stalled) {
+        consensus_snapshot_start(consensus, SNAPSHOT_VERIFY, NULL, NULL, &snapshots->newest, NULL);
     }
 }
 
@@ -620,7 +589,7 @@ static void snapshot_consider_compacting(struct consensus *consensus, uint64_t n
     }
     (void)consensus_apply_flush(consensus); /* A failure is logged and retried. */
     consensus_apply_hold(consensus, true);
-    snapshot_start(consensus, SNAPSHOT_COMPACT, NULL, NULL, NULL, NULL);
+    consensus_snapshot_start(consensus, SNAPSHOT_COMPACT, NULL, NULL, NULL, NULL);
 }
 
 static void snapshot_compacted(struct consensus *consensus,
@@ -631,117 +600,6 @@ static void snapshot_compacted(struct consensus *consensus,
     if (work->rc != STORE_OK) {
         log_write(LOG_WARN, SNAPSHOT_LOG, "cannot return the state's unused memory, will retry: %s",
                   store_strerror(work->rc));
-    }
-}
-
-/* --- fetching --- */
-
-static void snapshot_request(struct consensus *consensus, uint64_t now_ms)
-{
-    struct message_snapshot question = {.index = consensus->snapshots.fetch.meta.index,
-                                        .term = consensus->snapshots.fetch.meta.term,
-                                        .bytes = consensus->snapshots.fetch.meta.bytes,
-                                        .checksum = consensus->snapshots.fetch.meta.checksum,
-                                        .data = SLICE_EMPTY};
-
-    assert(consensus->snapshots.fetch.from != 0);
-    if (consensus->snapshots.fetch.receive != NULL) {
-        question.offset = snapshot_receive_offset(consensus->snapshots.fetch.receive);
-    }
-    consensus->snapshots.fetch.requested_ms = now_ms;
-    buffer_clear(&consensus->scratch);
-    message_put_snapshot(&consensus->scratch, &question);
-    (void)peers_send(consensus->peers, consensus->snapshots.fetch.from, MESSAGE_SNAPSHOT_GET,
-                     buffer_slice(&consensus->scratch));
-}
-
-static void snapshot_fetch_end(struct consensus *consensus)
-{
-    snapshot_receive_free(consensus->snapshots.fetch.receive);
-    memset(&consensus->snapshots.fetch, 0, sizeof(consensus->snapshots.fetch));
-}
-
-/* Abandons the current fetch after an error, which is usually a lack of disk space. The Raft core
- * keeps requesting the snapshot, so the log message is rate-limited. */
-static void snapshot_fetch_failed(struct consensus *consensus, const struct errmsg *err)
-{
-    const uint64_t now_ms = consensus_now_ms(consensus);
-
-    consensus->snapshots.fetch_retry_ms = now_ms + CONSENSUS_SNAPSHOT_RETRY_MS;
-    if (now_ms >= consensus->snapshots.fetch_log_ms) {
-        consensus->snapshots.fetch_log_ms = now_ms + CONSENSUS_SNAPSHOT_LOG_MS;
-        log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot receive a snapshot, will retry: %s", err->text);
-    }
-    snapshot_fetch_end(consensus);
-}
-
-/* Starts fetching a snapshot of at least `index` from server `from`. The Raft core repeats this
- * request for as long as it needs the snapshot. */
-void consensus_snapshot_want(struct consensus *consensus, raft_id from, raft_index index)
-{
-    const uint64_t now_ms = consensus_now_ms(consensus);
-
-    if (consensus->snapshots.dir == NULL || consensus->snapshots.fetch.from != 0 ||
-        consensus->snapshots.work != NULL || consensus->snapshots.load_waits.index > 0 ||
-        consensus->stopping || now_ms < consensus->snapshots.fetch_retry_ms) {
-        return;
-    }
-    if (now_ms >= consensus->snapshots.fetch_log_ms) {
-        log_write(LOG_INFO, SNAPSHOT_LOG, "fetching a snapshot from another server: index>=%llu",
-                  (unsigned long long)index);
-    }
-    assert(consensus->snapshots.fetch.receive == NULL);
-    consensus->snapshots.fetch.from = from;
-    consensus->snapshots.fetch.index = index;
-    snapshot_request(consensus, now_ms);
-}
-
-void consensus_on_snapshot_chunk(struct consensus *consensus, raft_id from, struct slice payload)
-{
-    struct snapshot_receive *receive = consensus->snapshots.fetch.receive;
-    struct message_snapshot chunk;
-
-    if (!message_get_snapshot(payload, &chunk)) {
-        log_write(LOG_WARN, SNAPSHOT_LOG, "dropped a malformed snapshot chunk");
-        return;
-    }
-    /* If another job is running, the fetch's timeout requests the chunk again. */
-    if (from != consensus->snapshots.fetch.from || chunk.index < consensus->snapshots.fetch.index ||
-        consensus->snapshots.work != NULL) {
-        return;
-    }
-    assert(consensus->snapshots.load_waits.index == 0);
-    if (!consensus_snapshot_is_named(&consensus->snapshots.fetch.meta, &chunk)) {
-        /* Switch to the snapshot that the sender has now. */
-        snapshot_receive_free(receive);
-        receive = NULL;
-        consensus->snapshots.fetch.meta = (struct snapshot_meta){.index = chunk.index,
-                                                                 .term = chunk.term,
-                                                                 .bytes = chunk.bytes,
-                                                                 .checksum = chunk.checksum};
-    }
-    consensus->snapshots.fetch.receive = NULL;
-    snapshot_start(consensus, SNAPSHOT_RECEIVE, NULL, receive, &consensus->snapshots.fetch.meta,
-                   &chunk);
-}
-
-static void snapshot_received(struct consensus *consensus, struct consensus_snapshot_work *work)
-{
-    struct snapshot_receive *receive = work->receive;
-
-    assert(consensus->snapshots.fetch.from != 0);
-    assert(consensus->snapshots.fetch.receive == NULL);
-    if (work->rc != SNAPSHOT_OK) {
-        snapshot_fetch_failed(consensus, &work->err);
-        return;
-    }
-    work->receive = NULL;
-    if (snapshot_receive_complete(receive)) {
-        snapshot_fetch_end(consensus);
-        snapshot_start(consensus, SNAPSHOT_FINISH, NULL, receive, NULL, NULL);
-    } else {
-        consensus->snapshots.fetch.receive = receive;
-        snapshot_request(consensus, consensus_now_ms(consensus));
     }
 }
 
@@ -760,7 +618,7 @@ static void snapshot_finished(struct consensus *consensus, struct consensus_snap
                                             .configuration = &work->meta.configuration}};
     int rc = RAFT_OK;
 
-    assert(consensus->snapshots.fetch.from == 0);
+    assert(consensus->fetches.current.from == 0);
     assert(consensus->snapshots.load_waits.index == 0);
     if (work->rc != SNAPSHOT_OK) {
         log_write(LOG_ERROR, SNAPSHOT_LOG, "failed to verify and store the received snapshot: %s",
@@ -803,7 +661,7 @@ static void snapshot_finished(struct consensus *consensus, struct consensus_snap
     }
     assert(consensus->apply_index >= work->meta.index);
     assert(consensus->snapshots.newest.index >= work->meta.index);
-    snapshot_start(consensus, SNAPSHOT_LOAD, NULL, NULL, &work->meta, NULL);
+    consensus_snapshot_start(consensus, SNAPSHOT_LOAD, NULL, NULL, &work->meta, NULL);
 }
 
 /* Keeps the old state after a load has failed for lack of memory, and schedules another attempt. */
@@ -858,22 +716,11 @@ void consensus_snapshot_tick(struct consensus *consensus, uint64_t now_ms)
     }
     assert(consensus->snapshots.load_waits.index == 0 || consensus->apply.held);
     assert(consensus->worker_job == NULL || consensus->apply.held);
-    if (consensus->snapshots.fetch.from != 0 && consensus->snapshots.work == NULL &&
-        duration_since_ms(consensus->snapshots.fetch.requested_ms, now_ms) >=
-            consensus_extended_ms(consensus, CONSENSUS_SNAPSHOT_REQUEST_MS)) {
-        if (consensus->role == RAFT_LEADER ||
-            consensus->snapshots.fetch.from != consensus->leader) {
-            /* The server that we were fetching from is no longer the leader. The chunks received so
-             * far stay on disk. */
-            snapshot_fetch_end(consensus);
-        } else {
-            snapshot_request(consensus, now_ms);
-        }
-    }
+    consensus_snapshot_fetch_tick(consensus, now_ms);
     if (consensus->snapshots.load_waits.index > 0 && !consensus->apply.stalled &&
         consensus->snapshots.work == NULL) {
-        snapshot_start(consensus, SNAPSHOT_LOAD, NULL, NULL, &consensus->snapshots.load_waits,
-                       NULL);
+        consensus_snapshot_start(consensus, SNAPSHOT_LOAD, NULL, NULL,
+                                 &consensus->snapshots.load_waits, NULL);
     }
     const raft_index level_start = snapshot_level_start(consensus, now_ms);
 
@@ -902,7 +749,7 @@ void consensus_snapshot_stop(struct consensus *consensus)
         (void)uv_run(consensus->options.loop, UV_RUN_ONCE);
     }
     if (consensus->snapshots.dir != NULL) {
-        snapshot_fetch_end(consensus);
+        consensus_snapshot_fetch_end(consensus);
     }
 }
 
@@ -938,7 +785,7 @@ void consensus_snapshot_set_files(struct consensus *consensus, const struct cons
 void consensus_snapshot_close(struct consensus *consensus)
 {
     assert(consensus->snapshots.work == NULL);
-    snapshot_fetch_end(consensus);
+    consensus_snapshot_fetch_end(consensus);
     consensus_snapshot_deinit(consensus);
     consensus->snapshots.dir = NULL;
     consensus->snapshots.damaged = false;

@@ -1,7 +1,7 @@
 #ifndef SERVER_CONSENSUS_STORAGE_CONSENSUS_SNAPSHOT_H
 #define SERVER_CONSENSUS_STORAGE_CONSENSUS_SNAPSHOT_H
 
-/* Takes, fetches and installs snapshots. */
+/* Takes and installs snapshots. */
 
 #include "raft/raft.h"
 #include "server/consensus/consensus.h"
@@ -52,22 +52,12 @@ struct consensus_snapshots {
     struct snapshot_meta load_waits;
     /* number of other modules' worker jobs that consensus_stop must wait for */
     unsigned store_holds;
-    struct {
-        raft_id from; /* the server from which a snapshot is being fetched, or 0 */
-        raft_index index;
-        /* the snapshot being fetched; its index is 0 until the first chunk arrives */
-        struct snapshot_meta meta;
-        struct snapshot_receive *receive; /* NULL at first, and while a worker stores a chunk */
-        uint64_t requested_ms;
-    } fetch;
     uint64_t verified_ms;    /* when the files were last verified, or the server started */
     bool damaged;            /* the file of `newest` is damaged or missing */
     uint64_t alarm_until_ms; /* until when a damaged snapshot or log is reported */
     uint64_t compact_ms;     /* when the store last had few free pages, or was compacted */
     uint64_t rise_due_ms;    /* when to drop the entries of lower feature levels, or 0 if unknown */
     uint64_t failed_ms;      /* when an attempt to take a snapshot last failed */
-    uint64_t fetch_retry_ms; /* earliest time to fetch a snapshot again after a failure */
-    uint64_t fetch_log_ms;   /* earliest time to log another failed fetch */
 };
 
 struct consensus_files;
@@ -85,8 +75,6 @@ void consensus_snapshot_close(struct consensus *consensus);
 void consensus_snapshot_deinit(struct consensus *consensus);
 void consensus_snapshot_tick(struct consensus *consensus, uint64_t now_ms);
 void consensus_snapshot_stop(struct consensus *consensus);
-void consensus_snapshot_want(struct consensus *consensus, raft_id from, raft_index index);
-void consensus_on_snapshot_chunk(struct consensus *consensus, raft_id from, struct slice payload);
 /* Returns false if the newest snapshot is damaged, or may have been taken from a wrong state. */
 bool consensus_snapshot_is_usable(const struct consensus *consensus);
 

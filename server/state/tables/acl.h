@@ -76,6 +76,8 @@ bool acl_decode(struct slice bytes, struct acl_record *out);
 enum feature_level acl_record_level(const struct acl_record *record);
 /* Returns the static string "policy", "role" or "token". */
 const char *acl_kind_name(enum acl_kind kind);
+/* Returns the built-in anonymous token. Its strings are static. */
+struct acl_record acl_anonymous(void);
 
 /* --- reading --- */
 

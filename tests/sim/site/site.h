@@ -260,7 +260,7 @@ void fault_reuse(void);
 /* Lets the last application host forge gossip about all other hosts. */
 void fault_forge(void);
 
-/* --- site_check.c --- */
+/* --- site_check.c and site_check_*.c --- */
 
 enum check {
     CHECK_GUARANTEE,
@@ -367,7 +367,7 @@ bool doubt_corrects(const struct node *node);
 int doubt_respond(const struct node *node, struct buffer *body);
 /* Reports a violation if a correction disagrees with the roles that the members have had lately. */
 void doubt_check(void);
-/* Returns true if the node is in contact with a healthy majority (site_check.c). */
+/* Returns true if the node is in contact with a healthy majority (site_check_contact.c). */
 bool check_in_contact(const struct node *node);
 
 /* --- site_change.c --- */

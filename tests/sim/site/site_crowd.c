@@ -1,5 +1,5 @@
 /* Counts the requests that a hundred agents in doubt send to Patroni's replicas. The agents of the
- * crowd only look up the primary's name, and the checks of site_check.c do not see them. */
+ * crowd only look up the primary's name, and the checks of site_check*.c do not see them. */
 
 #include <stdio.h>
 

@@ -10,7 +10,7 @@
 
 #define STAGING_KEY "/v1/kv/staging"
 
-/* An agent of staging. The checks of site_check.c do not see it. */
+/* An agent of staging. The checks of site_check*.c do not see it. */
 struct guest {
     const char *name;
     bool server;

@@ -417,23 +417,23 @@ void kv_tombstones_reap_step(struct store_txn *txn, uint64_t index, struct kv_st
     struct store_visit visit;
     struct slice from = SLICE_EMPTY;
     struct slice key, record;
-    bool more;
+    bool finished = true;
 
     if (index == 0) {
         return; /* Raft indexes start at 1, so no tombstone is that old. */
     }
     store_find(txn, STORE_SETTING, KV_REAP_FROM_KEY, &from);
     store_visit_from(&visit, txn, STORE_TOMBSTONE, SLICE_EMPTY, from);
-    while ((more = store_visit_next(&visit, &key, &record)) &&
-           kv_step_add(step, key.size + record.size)) {
-        if (store_number_decode(txn, record) <= index) {
+    while (finished && store_visit_next(&visit, &key, &record)) {
+        if (!kv_step_add(step, key.size + record.size)) {
+            store_put(txn, STORE_SETTING, KV_REAP_FROM_KEY, key);
+            finished = false;
+        } else if (store_number_decode(txn, record) <= index) {
             store_delete(txn, STORE_TOMBSTONE, key);
         }
     }
-    if (more) {
-        store_put(txn, STORE_SETTING, KV_REAP_FROM_KEY, key);
-    } else {
+    store_visit_end(&visit);
+    if (finished) {
         store_delete(txn, STORE_SETTING, KV_REAP_FROM_KEY);
     }
-    store_visit_end(&visit);
 }

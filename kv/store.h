@@ -246,8 +246,8 @@ static inline struct slice store_bytes(struct store_txn *txn, const struct buffe
 }
 
 /* Begins a read transaction, which sees the last committed state. Keep it short, because it
- * prevents LMDB from reusing pages. It fails with STORE_ENOMEM if memory or reader slots run out.
- * In any case, end it with store_read_end or store_read_abort. */
+ * prevents LMDB from reusing pages. It fails with STORE_ENOMEM if LMDB runs out of memory or reader
+ * slots. In any case, end it with store_read_end or store_read_abort. */
 void store_read_begin(struct store *store, struct store_txn *txn);
 /* Releases a read transaction's snapshot but keeps its cursors for store_read_renew. Slices read
  * earlier become invalid. Returns the first error. After one, discard all results. */
@@ -255,9 +255,10 @@ MUST_CHECK int store_read_reset(struct store_txn *txn);
 /* Restarts a read transaction after store_read_reset, on the last committed state and without its
  * earlier error. */
 void store_read_renew(struct store_txn *txn);
-/* Like store_read_reset, but also frees the transaction's resources. Safe to call twice. */
+/* Like store_read_reset, but also frees the transaction's resources. Safe to call twice, and on a
+ * zeroed transaction. */
 MUST_CHECK int store_read_end(struct store_txn *txn);
-/* Like store_read_end, for a transaction that has no unchecked result. Accepts a zeroed one. */
+/* Like store_read_end, for a transaction that has no unchecked result. */
 void store_read_abort(struct store_txn *txn);
 /* Returns an ID of the state that a read transaction sees, or 0 if it has failed. Two read
  * transactions on the same store see the same state if they have the same nonzero ID. */

@@ -166,7 +166,8 @@ static void store_level_put_parts(struct store_txn *txn, const struct store_leve
     if (rc == MDB_KEYEXIST) {
         rc = mdb_cursor_put(cursor, &mdb_key, &mdb_value, MDB_RESERVE);
     }
-    if (!store_require(txn, store_lmdb_ok(txn, rc))) {
+    if (rc != 0) {
+        store_fail(txn, store_error_from(rc));
         return;
     }
     if (head.size > 0) {
@@ -425,7 +426,8 @@ static void store_delete_long(struct store_txn *txn, enum store_table table, str
             slice_from(key.data + depth * STORE_KEY_INLINE_BYTES, STORE_KEY_INLINE_BYTES));
     }
     free(path);
-    if (depth > 0) { /* Otherwise the table has lost a record too. */
+    /* At depth 0, the table's pointer has gone with the key, so the surplus stays the same. */
+    if (depth > 0) {
         store_surplus_add(txn, table, -1);
     }
 }
@@ -520,11 +522,11 @@ static uint64_t store_record_bytes(const struct store *store, struct slice key, 
     return bytes;
 }
 
-/* Returns true if a put fits into the size limit of the store. Above the limit, only two kinds of
- * put are allowed: replacing a value with one that is no larger, and writing to a table that
- * deletions need. */
-static bool store_put_fits(struct store_txn *txn, enum store_table table, struct slice key,
-                           size_t value_bytes)
+/* Adds a put to txn->used_bytes, and returns false if the size limit of the store forbids it. Above
+ * the limit, only two kinds of put are allowed: replacing a value with one that is no larger, and
+ * writing to a table that deletions need. */
+static bool store_put_reserve(struct store_txn *txn, enum store_table table, struct slice key,
+                              size_t value_bytes)
 {
     const struct store *store = txn->store;
     const uint64_t record_bytes = store_record_bytes(store, key, value_bytes);
@@ -562,7 +564,7 @@ void store_put_parts(struct store_txn *txn, enum store_table table, struct slice
     if (!store_work_add(txn, key.size + value_bytes)) {
         return;
     }
-    if (!txn->store->options.unlimited && !store_put_fits(txn, table, key, value_bytes)) {
+    if (!txn->store->options.unlimited && !store_put_reserve(txn, table, key, value_bytes)) {
         store_fail(txn, STORE_EFULL);
         return;
     }

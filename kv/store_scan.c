@@ -1,4 +1,4 @@
-/* Scans the store's tables in key order. store_visit and store_checksum are built on these scans.
+/* Scans the store's tables in key order. Visits and store_checksum are built on these scans.
  * store_internal.h explains how long keys are split into chunks and stored in directories. */
 
 #include "kv/store_internal.h"
@@ -10,7 +10,7 @@ enum {
     STORE_SCAN_OVER,
 };
 
-enum { STORE_VISIT_COUNT = 256 }; /* Number of records that store_visit copies at a time. */
+enum { STORE_VISIT_COUNT = 256 }; /* Number of records that a visit copies at a time. */
 
 /* Returns a cursor, or NULL if the transaction has failed. */
 static MDB_cursor *store_cursor_open(struct store_txn *txn, size_t dbi_index)

@@ -99,9 +99,8 @@ int consensus_start(struct consensus *consensus, struct membership *membership, 
 /* Returns the consensus module's store, which is valid until consensus_free. */
 struct store *consensus_store(const struct consensus *consensus);
 /* Returns true if this server's state says that `site remove` has removed the member. The leader
- * does not add such a server. Returns false if the store cannot be read. The caller must have no
- * open transaction. */
-bool consensus_member_is_removed(const struct consensus *consensus, const struct member *member);
+ * does not add such a server. */
+bool consensus_member_is_removed(struct store_txn *txn, const struct member *member);
 /* Returns the server port, so that other protocols can be served on it. The port is valid from
  * consensus_start until consensus_stop. */
 struct port *consensus_port(const struct consensus *consensus);

@@ -227,7 +227,7 @@ static void fetch_put_name(struct buffer *out, struct slice name)
 }
 
 /* Sends the request whose target is in `target`. If `at_home` is set, a client agent's own
- * servers handle it. Returns NULL if memory runs out. */
+ * servers handle it. Returns NULL if memory runs out or the store cannot be read. */
 static struct upstream_call *fetch_send(struct feed_fetch *fetch, struct upstream_request *request,
                                         struct buffer *target, bool at_home)
 {

@@ -553,8 +553,7 @@ static bool leader_is_optional(const struct http_request *request)
 
 /* Returns true if the request locks a Patroni member key with a session that this server does not
  * have yet. Behind a load balancer, another server may have created the session a moment ago. The
- * key would then tie no instance (primary_lock_trust). A store error counts as a missing session.
- */
+ * key would then tie no instance (primary_lock_trust). A store error counts as no session. */
 static bool lock_lacks_session(const struct http_request *request)
 {
     struct uuid id;

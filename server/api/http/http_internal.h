@@ -740,8 +740,7 @@ void http_reply_refuse(struct http_conn *conn, int status, const char *text);
 
 /* --- http_read.c --- */
 /* Begins or renews http->txn, the transaction that all reads share, and returns it. The caller must
- * call store_read_reset before it responds, calls this function again or returns to the event loop.
- */
+ * call store_read_reset before it responds, calls this again or returns to the event loop. */
 struct store_txn *http_read_txn(struct http_server *http);
 /* Responds to a read with 500 and the store error, without the headers that the read has added. */
 void http_read_fail(struct http_request *request, int error);

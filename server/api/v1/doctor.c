@@ -30,12 +30,9 @@ static void doctor_reply_quick(struct http_request *request)
 
     store_read_begin(v1->store, &txn);
     doctor_put_quick(v1->doctor, &txn, &request->caller, &json);
-    const int rc = store_read_end(&txn);
-
-    if (rc == STORE_OK) {
+    if (http_read_end(request, &txn)) {
         http_reply_json_take(request, &json);
     } else {
-        http_reply_failure(request, 0, store_strerror(rc));
         buffer_deinit(&json);
     }
 }

@@ -269,7 +269,7 @@ static bool dump_put_service(struct listing *listing)
     if (address.size > 0 && !slice_equal(address, service.address)) {
         return true;
     }
-    if (!catalog_node_find(listing->txn, service.node, &node)) {
+    if (!store_require(listing->txn, catalog_node_find(listing->txn, service.node, &node))) {
         return false;
     }
     if (address.size == 0) {

@@ -5,8 +5,7 @@
  * which takes bounded time. Elements that do not match the request's filter are omitted.
  *
  * With ?near, elements are sorted by the distance of their nodes, which takes two passes. The first
- * pass collects each record's distance and key, and the second reads the records in sorted order.
- */
+ * pass collects each record's distance and key, and the second reads the records in order. */
 
 #include "kv/catalog/catalog.h"
 #include "kv/catalog/catalog_health.h"

@@ -18,8 +18,7 @@ static inline struct query_site query_site_of(const struct http_request *request
 
 /* --- query.c --- */
 
-/* Makes a refusal, such as QUERY_EUNKNOWN, the response of a read. Only QUERY_EFAILED needs `run`.
- */
+/* Makes a refusal, such as QUERY_EUNKNOWN, a read's response. Only QUERY_EFAILED needs `run`. */
 void query_read_refuse(const struct http_request *request, const struct query_run *run, int refusal,
                        struct http_read_result *result);
 /* Appends the members that describe the read, which Consul includes in the body. */

@@ -13,8 +13,7 @@
 /* The position of the watch for the query's service, which is known only after the read. */
 enum { WATCH_SERVICE = 2 };
 
-/* Returns the index of the result for `service`, and makes a blocking query wait for that service.
- */
+/* Returns the index of the result for `service`, and makes a blocking query wait for it. */
 static uint64_t result_index(struct http_request *request, struct store_txn *txn,
                              struct slice service)
 {

@@ -499,12 +499,8 @@ static void status_reply_without_clusters(struct http_request *request)
         buffer_append_text(&report->listed, "[]");
         report_put(report, &txn, &out);
     }
-    const int rc = store_read_end(&txn);
-
-    if (rc == STORE_OK) {
+    if (http_read_end(request, &txn)) {
         http_reply_json(request, buffer_slice(&out));
-    } else {
-        http_reply_failure(request, 0, store_strerror(rc));
     }
     http_chunk_deinit(&chunk);
     buffer_deinit(&out);

@@ -292,8 +292,7 @@ static bool restore_read_migration(const struct snapshot_request *snapshot,
 }
 
 /* Fails a copy for `proconsul migrate` that has been overtaken by another run of that command, and
- * returns false. A change of the migration record aborts a restore, but not one that begins later.
- */
+ * returns false. A change of the migration record aborts a restore, but not a later one. */
 static bool restore_check_serial(struct snapshot_request *snapshot)
 {
     struct migration_record record;
@@ -500,8 +499,7 @@ static bool restore_fits(const struct snapshot_request *snapshot)
     return 2 * bytes <= volume_measure(snapshot->v1->spool_dir).free_bytes;
 }
 
-/* Reads what the restore needs from the current state. Returns false if the store cannot be read.
- */
+/* Reads what the restore needs from the current state. Returns false after a store error. */
 static bool restore_read_state(struct snapshot_request *snapshot)
 {
     struct store_txn txn;

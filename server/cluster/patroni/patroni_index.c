@@ -94,7 +94,7 @@ bool patroni_index_insert(struct patroni_index *index, struct slice leader_key)
     return true;
 }
 
-void patroni_index_forget(struct patroni_index *index, struct patroni_entry *entry)
+static void entry_forget(struct patroni_index *index, struct patroni_entry *entry)
 {
     index->current_count -= entry->current;
     buffer_deinit(&entry->proposal);
@@ -115,7 +115,7 @@ static void index_remove(struct patroni_index *index, size_t position)
 {
     struct patroni_entry *entry = index->entries[position];
 
-    patroni_index_forget(index, entry);
+    entry_forget(index, entry);
     entry_unlink(index, entry);
     index->listed_count -= entry->listed;
     free(entry);
@@ -184,11 +184,11 @@ static void entry_evaluate(struct patroni_index *index, struct store_txn *txn,
                            struct patroni_entry *entry, size_t *records)
 {
     entry_record(index, txn, entry, SLICE_EMPTY); /* The key may be older than the entry. */
-    patroni_index_forget(index, entry);
+    entry_forget(index, entry);
     entry_unlink(index, entry);
     patroni_levels_evaluate(index, txn, entry, records);
     if (!store_ok(txn)) {
-        patroni_index_forget(index, entry);
+        entry_forget(index, entry);
         return;
     }
     entry->current = true;
@@ -259,7 +259,7 @@ static bool index_touch(struct patroni_index *index, struct slice leader_key, bo
     struct patroni_entry *entry = patroni_index_find(index, leader_key);
 
     if (entry != NULL) {
-        patroni_index_forget(index, entry);
+        entry_forget(index, entry);
     } else if (creates && index->search_phase != SEARCH_UNUSED &&
                (index->count >= 2 * patroni_search_max(index) ||
                 !patroni_index_insert(index, leader_key))) {
@@ -326,7 +326,7 @@ static bool index_touch_service(struct patroni_index *index, struct slice servic
     const bool touched = link != NULL || index->current_count < index->count;
 
     for (; link != NULL; link = hash_table_find_next(link)) {
-        patroni_index_forget(index, CONTAINER_OF(link, struct patroni_dependency, link)->entry);
+        entry_forget(index, CONTAINER_OF(link, struct patroni_dependency, link)->entry);
     }
     return touched;
 }
@@ -407,7 +407,7 @@ void patroni_index_observe(struct patroni_index *index, patroni_observer *observ
 void patroni_index_discard(struct patroni_index *index)
 {
     for (size_t i = 0; i < index->count; i++) {
-        patroni_index_forget(index, index->entries[i]);
+        entry_forget(index, index->entries[i]);
     }
     index->changed = true;
 }
@@ -458,7 +458,7 @@ static void index_expire(struct patroni_index *index)
         if (entry->expires_ms > index->now_ms) {
             expiring = true;
         } else if (entry->expires_ms != 0) {
-            patroni_index_forget(index, entry);
+            entry_forget(index, entry);
         }
     }
     index->expiring = expiring;
@@ -483,8 +483,8 @@ void patroni_index_tick(struct patroni_index *index, uint64_t elapsed_ms)
     } else {
         patroni_search_step(index, &txn, &(size_t){0});
     }
-    store_read_abort(
-        &txn); /* Both have asked store_ok, and a later tick repeats what has failed. */
+    /* Both have asked store_ok, and a later tick repeats what has failed. */
+    store_read_abort(&txn);
 }
 
 void patroni_index_disturb(struct patroni_index *index, uint64_t elapsed_ms)
@@ -492,7 +492,7 @@ void patroni_index_disturb(struct patroni_index *index, uint64_t elapsed_ms)
     index->disturbed_ms = index->now_ms + elapsed_ms;
     for (size_t i = 0; index->proposing && i < index->count; i++) {
         if (index->entries[i]->proposal.size > 0) {
-            patroni_index_forget(index, index->entries[i]);
+            entry_forget(index, index->entries[i]);
         }
     }
     index->proposing = false;

@@ -127,8 +127,6 @@ struct patroni_entry *patroni_index_find(const struct patroni_index *index, stru
 /* Adds an entry for `leader_key`, unless it has one or cannot be a leader key. Returns false if
  * memory runs out. */
 bool patroni_index_insert(struct patroni_index *index, struct slice leader_key);
-/* Makes the entry outdated, and keeps its history. */
-void patroni_index_forget(struct patroni_index *index, struct patroni_entry *entry);
 /* Empties the index, so that the next scan searches for the clusters again. */
 void patroni_index_reset(struct patroni_index *index);
 /* Makes every entry outdated, and keeps the histories. */

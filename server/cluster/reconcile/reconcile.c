@@ -521,9 +521,15 @@ static void reconcile_dismiss_removed(const struct reconcile *reconcile)
 
     for (size_t i = 0; i < membership_count(membership); i++) {
         const struct member *member = membership_at(membership, i);
+        struct store_txn txn;
 
-        if (member->status == MEMBER_FAILED &&
-            consensus_member_is_removed(reconcile->options.consensus, member)) {
+        if (member->status != MEMBER_FAILED) {
+            continue;
+        }
+        store_read_begin(reconcile->options.store, &txn);
+        const bool removed = consensus_member_is_removed(&txn, member);
+
+        if (store_read_end(&txn) == STORE_OK && removed) {
             (void)membership_force_leave(membership, slice_from_text(member->name), false);
         }
     }

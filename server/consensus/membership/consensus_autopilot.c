@@ -205,8 +205,7 @@ void consensus_autopilot_sweep(struct consensus *consensus, uint64_t now_ms)
         return;
     }
     consensus->autopilot.next_ms = now_ms + CONSENSUS_AUTOPILOT_MS;
-    /* A new leader may never have loaded the settings, and must not evaluate servers without them.
-     */
+    /* A new leader may never have loaded the settings, and needs them to evaluate servers. */
     if (autopilot_load(consensus) == AUTOPILOT_UNKNOWN && consensus->autopilot.count == 0) {
         return;
     }

@@ -139,20 +139,10 @@ static bool membership_is_banned(const struct consensus *consensus, raft_id id, 
     return false;
 }
 
-static bool membership_is_removed(struct store_txn *txn, const struct member *member)
+bool consensus_member_is_removed(struct store_txn *txn, const struct member *member)
 {
     return site_token_host_is_removed(txn, slice_from_text(member->name),
                                       member_tag(member, MEMBER_TAG_TOKEN));
-}
-
-bool consensus_member_is_removed(const struct consensus *consensus, const struct member *member)
-{
-    struct store_txn txn;
-
-    store_read_begin(consensus->store, &txn);
-    const bool removed = membership_is_removed(&txn, member);
-
-    return store_read_end(&txn) == STORE_OK && removed;
 }
 
 /* --- changes that follow from gossip --- */
@@ -341,7 +331,7 @@ static bool membership_refuses_removed(struct consensus *consensus, const struct
     struct store_txn txn;
 
     store_read_begin(consensus->store, &txn);
-    const bool removed = membership_is_removed(&txn, member);
+    const bool removed = consensus_member_is_removed(&txn, member);
 
     if (store_read_end(&txn) != STORE_OK) {
         return true; /* The next pass over the members tries again. */

@@ -46,6 +46,9 @@ const char *consensus_surplus_refusal(struct consensus *consensus, raft_id id)
     if (server == NULL || !server->voter) {
         return "this server is not a voter";
     }
+    if (removal.minimum == UINT64_MAX) {
+        return "the state store cannot be read";
+    }
     for (size_t i = 0; i < configuration->count; i++) {
         const struct raft_server *other = &configuration->servers[i];
 

@@ -1,8 +1,7 @@
 #ifndef SERVER_CONSENSUS_STORAGE_CONSENSUS_SNAPSHOT_WORK_H
 #define SERVER_CONSENSUS_STORAGE_CONSENSUS_SNAPSHOT_WORK_H
 
-/* The jobs that consensus_snapshot.c runs on worker threads, also for consensus_snapshot_fetch.c.
- */
+/* The jobs that consensus_snapshot.c runs on worker threads, also for fetches. */
 
 #include <uv.h>
 

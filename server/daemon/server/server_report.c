@@ -209,7 +209,9 @@ static void server_scan_patroni(struct server_report *report, uint64_t elapsed_m
     struct patroni_scan *scan = &report->scan;
     uint64_t version = 0;
     bool done = false;
-    bool known = consensus_leads_with_state(report->consensus);
+    /* Every server keeps the history, on which the scan relies. */
+    bool known = history_update(&report->history, report->store) == STORE_OK &&
+                 consensus_leads_with_state(report->consensus);
 
     report->scan_age_ms += elapsed_ms;
     if (known && scan->cache == NULL) {
@@ -261,9 +263,7 @@ void server_report_tick(struct server_report *report, uint64_t elapsed_ms)
 
     consensus_set_certificate_alarm(report->consensus,
                                     certificate_report_alarm(report->certificates));
-    if (history_update(&report->history, report->store) == STORE_OK) { /* The scan relies on it. */
-        server_scan_patroni(report, elapsed_ms);
-    }
+    server_scan_patroni(report, elapsed_ms);
     (void)patroni_cache_follow_reload(report->patroni); /* The next scan reports an error. */
     consensus_freshness(report->consensus, &freshness);
     /* Gossip can miss a quick restart, and the stop would then be blamed for a later failure. */

@@ -62,6 +62,16 @@ static void hosts_add(struct doctor_round *round, const struct member *member)
     memcpy(&host->ticket, &position, sizeof(position));
 }
 
+static bool host_is_removed(struct doctor_round *round, const struct member *member)
+{
+    struct store_txn txn;
+
+    doctor_read_begin(round, &txn);
+    const bool removed = consensus_member_is_removed(&txn, member);
+
+    return doctor_read_end(round, &txn) && removed;
+}
+
 void doctor_hosts_begin(struct doctor_round *round, const json_t *only)
 {
     const struct membership *membership = round->options->membership;
@@ -79,7 +89,7 @@ void doctor_hosts_begin(struct doctor_round *round, const json_t *only)
             (only != NULL && json_object_get(only, member->name) == NULL)) {
             continue;
         }
-        if (consensus_member_is_removed(round->options->consensus, member)) {
+        if (host_is_removed(round, member)) {
             doctor_add(&round->findings, DOCTOR_HOST_REMOVED,
                        (struct doctor_subject){.node = member->name}, "%s", "");
         } else if (!member_can_report(member)) {

@@ -44,7 +44,7 @@ void patroni_cache_complete_view(const struct patroni_cache *cache, struct patro
 }
 
 /* Evaluates the status of a current entry, unless the entry already has it. If the transaction
- * fails, the entry becomes outdated, so that the next sweep tries again. */
+ * fails, the entry stays current without a status. Diagnostics must not discard its proposal. */
 static void cache_fill(struct patroni_cache *cache, struct store_txn *txn,
                        struct patroni_entry *entry, bool render, size_t *records)
 {
@@ -74,9 +74,6 @@ static void cache_fill(struct patroni_cache *cache, struct store_txn *txn,
     if (store_ok(txn)) {
         patroni_index_expire_at(cache->index, entry, result.health.expires_ms);
         store_require_memory(txn, entry_keep(entry, &result));
-    }
-    if (!store_ok(txn)) {
-        patroni_index_forget(cache->index, entry);
     }
     buffer_deinit(&json);
     buffer_deinit(&inputs.permissions);

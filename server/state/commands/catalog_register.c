@@ -525,8 +525,8 @@ static bool write_check_is_same(struct catalog_change *change, struct catalog_ch
     return slice_equal(encode_check(change, &check), old_bytes);
 }
 
-/* Stores a check that is new or has changed. `old` is its stored version, and is zeroed unless
- * that `exists`. Both may borrow from the store, except for check->node. */
+/* Stores a check that is new or has changed. `old` is its stored version, and is zeroed if
+ * `exists` is false. Both may borrow from the store, except for check->node. */
 static void write_check_record(struct catalog_change *change, struct slice key,
                                const struct catalog_check *check, const struct catalog_check *old,
                                bool exists)

@@ -522,7 +522,8 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
     } else {
         apply_command(&apply, &command);
     }
-    if (store_require_memory(txn, !apply.ended.failed)) {
+    store_require_memory(txn, !apply.ended.failed);
+    if (store_ok(txn)) {
         observe_sessions(&apply, &command);
     }
     buffer_deinit(&apply.ended);

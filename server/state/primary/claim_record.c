@@ -128,7 +128,7 @@ static void claims_trim(struct store_txn *txn)
 
         store_scan_begin(&scan.scan, txn, STORE_CLAIM, SLICE_EMPTY);
         if (store_require(txn, claim_scan_next(&scan, &first))) {
-            claim_delete(txn, &first);
+            claim_delete(txn, &first); /* It copies the key, and the scan does not go on. */
         }
         primary_scan_end(&scan);
     }

@@ -21,8 +21,7 @@ static inline bool primary_check_is_maintenance(struct slice id)
            slice_starts_with(id, PRIMARY_MAINTENANCE_PREFIX);
 }
 
-/* Returns true if the check has the ID of the one that Patroni registers with the tie's instance.
- */
+/* Returns true if the check has the ID of the one that Patroni registers with the instance. */
 bool primary_check_is_own(const struct catalog_check *check, const struct primary_tie *tie);
 /* Returns true if the catalog has that check, and it is critical. */
 bool primary_own_check_is_critical(struct store_txn *txn, const struct primary_tie *tie);

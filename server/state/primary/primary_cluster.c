@@ -211,8 +211,7 @@ static void cluster_share_proof(struct cluster *cluster, const struct instance *
     }
 }
 
-/* Returns true if another instance replaces the moved one, for example after its server's return.
- */
+/* Returns true if another instance replaces the moved one, as after its server's return. */
 static bool cluster_has_working_copy(const struct cluster *cluster, const struct instance *moved)
 {
     size_t tried = 0;

@@ -124,7 +124,7 @@ enum lock_trust primary_lock_trust(struct store_txn *txn, const struct caller *c
     }
     /* If the session's node has no such instance, Patroni's registration is still to come or is on
      * another node. It then has the service name that Patroni derives from the scope. */
-    if (anywhere && store_ok(txn)) {
+    if (anywhere) {
         return LOCK_TRUSTED;
     }
     return LOCK_UNTRUSTED;

@@ -182,13 +182,14 @@ static void follow_changes(const struct primary_write *write, struct slice chang
 void primary_follow(const struct primary_write *write, size_t mark)
 {
     struct buffer copy = {0};
-    const struct slice changes = changes_collect(write->txn, &mark, &copy);
+    struct slice changes = changes_collect(write->txn, &mark, &copy);
 
     if (changes.size > 0 && primary_is_on(write->txn)) {
         follow_changes(write, changes);
         /* The rule for readers comes second, because it reads the flags of the primary's ties. It
          * therefore also follows the changes of those ties. */
-        readers_update(write, changes_collect(write->txn, &mark, &copy));
+        changes = changes_collect(write->txn, &mark, &copy);
+        readers_update(write, changes);
     }
     buffer_deinit(&copy);
 }

@@ -514,8 +514,8 @@ static void apply_initialize(struct store_txn *txn, uint64_t index, struct acl_r
     strings_pack_add(&link, SLICE_EMPTY);
     token.policies = strings_from_packed(store_bytes(txn, &link), 2);
     token.roles = (struct strings){0};
-    record_put(txn, index, token, NULL,
-               NULL); /* builtins_put has ensured that the policy exists. */
+    /* builtins_put has ensured that the policy exists. */
+    record_put(txn, index, token, NULL, NULL);
     bootstrap_put(txn, index);
     buffer_deinit(&link);
 }

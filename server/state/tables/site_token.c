@@ -174,10 +174,8 @@ void site_token_put_dependents(struct buffer *out, struct store_txn *txn, struct
             continue;
         }
         memcpy(id.bytes, key.data, UUID_BYTES);
-        if (!session_find(txn, &id, &session)) {
-            break;
-        }
-        if (session_may_use(&session, accessor, leads)) {
+        if (store_require(txn, session_find(txn, &id, &session)) &&
+            session_may_use(&session, accessor, leads)) {
             buffer_append_text(out, out->size > 0 ? ", " : "");
             buffer_append_slice(out, leads ? prefix : locked);
         }

@@ -63,7 +63,7 @@ int remote_watch_new(const struct subscribe_options *options, const struct messa
                      remote_watch_handler on_change, void *context, struct remote_watch **out)
 {
     struct remote_watch *watch = calloc(1, sizeof(*watch));
-    struct store_txn txn;
+    struct store_txn txn = {0};
 
     if (watch == NULL) {
         return STORE_ENOMEM;
@@ -75,9 +75,11 @@ int remote_watch_new(const struct subscribe_options *options, const struct messa
     buffer_append_text(&watch->path, "/v1/internal/service/");
     percent_encode(&watch->path, request->service, "");
     buffer_printf(&watch->path, "?level=%d", FEATURE_LEVEL_MAX);
-    store_read_begin(options->store, &txn);
-    if (acl_secret_valid(request->token) && acl_may_travel(&txn, request->token)) {
-        buffer_append_slice(&watch->token, request->token);
+    if (acl_secret_valid(request->token)) {
+        store_read_begin(options->store, &txn);
+        if (acl_may_travel(&txn, request->token)) {
+            buffer_append_slice(&watch->token, request->token);
+        }
     }
     store_require_memory(&txn, !watch->path.failed && !watch->token.failed);
     const int rc = store_read_end(&txn);

@@ -60,9 +60,9 @@ void membership_join(struct membership *membership, const char *address,
 }
 
 /* No member here has been removed from a site. test_site_removal.py covers such members. */
-bool consensus_member_is_removed(const struct consensus *consensus, const struct member *member)
+bool consensus_member_is_removed(struct store_txn *txn, const struct member *member)
 {
-    (void)consensus;
+    (void)txn;
     (void)member;
     return false;
 }

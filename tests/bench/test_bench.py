@@ -3,10 +3,12 @@ that the scripts run."""
 import os
 import pathlib
 import sys
+import types
 
 import pytest
 
 import failover_scenarios
+import growth_report
 import loads
 import naming
 import reader_scenes
@@ -159,6 +161,45 @@ def test_the_watchers_benchmark_runs():
 
 
 @pytest.mark.deep
+def test_the_growth_benchmark_runs():
+    arguments = ["a=" + BINARY, "b=" + BINARY, "--sizes=1", "--rounds=1"]
+    done = run_program([sys.executable, HERE + "/growth", *arguments], timeout=900)
+    assert done.returncode == 0, done
+    for row in [*growth_report.TARGETS, "catch_up_peak_mib"]:
+        assert "`%s`" % row in done.stdout
+
+
+def test_the_growth_benchmark_reports_ranges_ratios_and_missed_targets():
+    results = growth_report.Results(["old", "new"])
+    for old, new in ((100, 30), (200, 40), (600, 50)):
+        results.add("status", 10, "old", old, 7)
+        results.add("status", 10, "new", new, None)
+    cells = ["200 (100–600)", "40 (30–50)", "0.200", "7 / –", "0.1, **missed**"]
+    assert results.line("status", 10)[2:] == cells
+    assert results.problems() == ["target missed: status"]
+
+
+@pytest.mark.parametrize(
+    "body, exact, agrees",
+    [
+        (b'[{"Node":"ab","ModifyIndex":12345}]', True, True),
+        (b'[{"Node":"a","ModifyIndex":12}]', True, False),
+        (b'[{"Node":"a","ModifyIndex":12}]', False, True),
+        (b"[]", False, False),
+    ],
+)
+def test_the_growth_benchmark_notices_a_shorter_response(body, exact, agrees):
+    def run(response):
+        lengths = [growth_report.comparable_length(response)]
+        return types.SimpleNamespace(lengths=lengths, exact=exact, is_proconsul=True, size=1)
+
+    results = growth_report.Results(["old", "new"])
+    runs = {"old": run(b'[{"Node":"ab","ModifyIndex":9}]'), "new": run(body)}
+    results.compare_lengths("node", runs)
+    assert (results.problems() == []) is agrees
+
+
+@pytest.mark.deep
 def test_the_storage_benchmark_runs():
     arguments = "--only change transactions large --rounds=1 --seconds=1 --scale=0.01".split()
     done = run_program(
@@ -199,6 +240,7 @@ def test_the_primary_name_benchmark_computes_its_figures(holder, named, writable
     "script, word",
     [
         ("site-growth", "extrapolates"),
+        ("growth", "store grows"),
         ("elections", "Measures elections"),
         ("overload", "large site"),
         ("steady-load", "descriptors"),

@@ -1,0 +1,110 @@
+"""The parts of the benchmark `growth` that add client agents, or services on one of them."""
+import statistics
+import time
+
+from growth_records import instance_records, node_records, where
+from growth_run import REACTION_S, Client, Part, bytes_each, get, idle, only_proconsul, repeat
+from harness import wait_for
+
+SERVICES = [
+    {"name": "task-%d" % number, "port": 80, "check": {"ttl": "1h", "status": "passing"}}
+    for number in range(20)
+]
+
+
+def fill_agents(run):
+    if not run.before:
+        run.transact(node_records("db", 1) + instance_records("db", "db"))
+    agents = [run.site.start_agent({"services": SERVICES}, settled=False) for _ in run.added(3)]
+    run.site.settle(agents, 120)
+    for agent in run.site.agents:
+        run.resolve(agent, "db.service.consul")
+
+
+def agents_token_write(run):
+    """The agents' heartbeats cost as much as the write, so each round also measures pauses."""
+
+    def pause():
+        time.sleep(REACTION_S)
+
+    def write():
+        run.call("PUT", "/acl/token", {})
+        pause()
+
+    run.idle = {}
+    with run.recording():
+        write()
+    while True:
+        costs = [run.cost(write) - run.cost(pause) for _ in range(5)]
+        yield max(statistics.median(costs), 0.001)
+
+
+def register(run, name):
+    body = {"Name": name, "Port": 80, "Check": {"TTL": "1h", "Status": "passing"}}
+    run.call("PUT", "/agent/service/register", body)
+
+
+def fill_local(run):
+    for number in run.added(100):
+        register(run, "task-%d" % number)
+    path = "/health/node/" + run.agent.name
+    wait_for("the catalog", lambda: len(run.call("GET", path)) == 100 * run.size + 1, 120)
+
+
+def service_comes_and_goes(run):
+    register(run, "new")
+    run.call("PUT", "/agent/service/deregister/new")
+
+
+def ttl_heartbeat(run):
+    run.call("PUT", "/agent/check/pass/service:task-1")
+
+
+def ttl_changes(run):
+    for verb in ("fail", "pass"):
+        run.call("PUT", "/agent/check/%s/service:task-2" % verb)
+
+
+def full_sync_us_each(run):
+    """The agent restores a service that another client has removed. Consul's takes minutes."""
+
+    def is_repaired():
+        time.sleep(0.2)
+        return run.call("GET", "/catalog/service/task-0")
+
+    def repair():
+        body = {"Node": run.agent.name, "ServiceID": "task-0"}
+        Client(run.server)("PUT", "/catalog/deregister", body)
+        wait_for("the repair", is_repaired, 120)
+
+    yield run.cost(repair, run.server, run.agent) * 1000 / (100 * run.size)
+
+
+AGENT_ROWS = {
+    "agent_bytes": bytes_each(3),
+    "agents_idle_ms_per_s": idle(5),
+    "agents_token_write": agents_token_write,
+}
+LOCAL_ROWS = {
+    "local_service_comes_and_goes": repeat(service_comes_and_goes, with_agent=True),
+    "local_ttl_heartbeat": repeat(ttl_heartbeat, with_agent=True),
+    "local_ttl_changes": repeat(ttl_changes, 2, with_agent=True),
+    "local_health": get("/agent/health/service/name/task-1", 1, with_agent=True),
+    "local_services_by_filter": get(
+        "/agent/services?" + where('Service == "task-1"'), 1, with_agent=True
+    ),
+    "local_full_sync_us_each": only_proconsul(full_sync_us_each),
+}
+PARTS = {
+    "agents": Part(
+        "3 further client agents with 20 services each, which have resolved a name. They do not"
+        " use the written tokens.",
+        fill_agents,
+        AGENT_ROWS,
+    ),
+    "local": Part(
+        "100 services with a TTL check on the client agent. The CPU time includes that agent's.",
+        fill_local,
+        LOCAL_ROWS,
+    ),
+}

@@ -107,8 +107,10 @@ enum store_topic {
      * both. */
     STORE_TOPIC_SERVICE,
     STORE_TOPIC_COORDINATE, /* The whole coordinate table; the key is empty. */
-    STORE_TOPIC_ACL,        /* The whole ACL table; the key is empty. */
-    STORE_TOPIC_JOURNAL,    /* The whole journal; the key is empty. */
+    /* The ACL table. The key is the lower-case accessor ID of a token on which no other depends. It
+     * is empty if any token may be affected. */
+    STORE_TOPIC_ACL,
+    STORE_TOPIC_JOURNAL, /* The whole journal; the key is empty. */
     /* The ties between a node's instances and Patroni leader keys; the key is the lower-case node
      * name. */
     STORE_TOPIC_PRIMARY,

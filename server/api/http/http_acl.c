@@ -1,9 +1,9 @@
 /* Resolves the token of a request to its permissions (see caller.h), and authorizes the request.
  *
- * A server reads permissions from its store and caches them until any token, policy or role
- * changes. A client agent needs permissions only for its local endpoints. It fetches them from a
- * server and caches them for acl.token_ttl. An unknown token is never cached, because it may be
- * created a moment later. */
+ * A server reads permissions from its store and caches them until a change concerns their token
+ * (acl_change.h). A client agent needs permissions only for its local endpoints. It fetches them
+ * from a server and caches them for acl.token_ttl. An unknown token is never cached, because it may
+ * be created a moment later. */
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -13,6 +13,7 @@
 #include "kv/util/macros.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/wall.h"
+#include "server/cluster/acl/acl_change.h"
 #include "server/cluster/acl/acl_lookup.h"
 #include "server/cluster/forward/upstream.h"
 #include "server/state/commands/authorize.h"
@@ -120,20 +121,34 @@ void http_acl_forget_tokens(struct http_server *http)
     }
 }
 
-/* Flushes the token cache after an ACL change. Also ends the blocking queries on the endpoints that
- * serve only client agents. Those agents hold DNS data that was filtered with the old permissions,
- * and must read it again. */
+/* Drops the tokens that an ACL change concerns, and ends their blocking queries on the endpoints
+ * that serve only agents. Those agents hold data that was filtered with the old permissions. An
+ * agent whose write was denied tries again when its query ends, and may use any token for that. */
 static void tokens_on_change(struct watch *watch)
 {
     struct http_server *http = CONTAINER_OF(watch, struct http_server, tokens_watch);
+    struct buffer change = {0};
 
-    http->tokens_watched = false;
-    http_acl_forget_tokens(http);
+    /* Without the watch, no token may stay in use. */
+    http->tokens_watched =
+        watch_add_prefix(http->options.watches, watch, STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
+    if (http->tokens_watched) {
+        acl_change_read(http->options.watches, &change);
+    }
+    for (size_t i = 0; i < HTTP_TOKENS_MAX; i++) {
+        if (http->tokens[i] != NULL && acl_change_concerns(&change, http->tokens[i]->permissions)) {
+            token_drop(&http->tokens[i]);
+        }
+    }
     for (struct http_conn *conn = http->conns; conn != NULL; conn = conn->next) {
-        if (conn->private.phase == HTTP_PHASE_PARKED && conn->private.route->agents_only) {
+        if (conn->private.phase == HTTP_PHASE_PARKED && conn->private.route->agents_only &&
+            (http_agent_is_denied(conn) ||
+             acl_change_concerns(&change, conn->request.caller.permissions))) {
+            http_read_wake(&conn->request); /* Unlike the end of a wait, this needs no leader. */
             http_conn_set_deadline(conn, 0);
         }
     }
+    buffer_deinit(&change);
 }
 
 void http_server_acl_changed(struct http_server *http)
@@ -270,7 +285,15 @@ static void request_resolve_stored(struct http_request *request, struct slice se
 {
     struct http_server *http = request->conn->http;
     const struct http_options *options = &http->options;
+
+    http->tokens_watch.on_wake = tokens_on_change;
+    http->tokens_watched =
+        http->tokens_watched ||
+        watch_add_prefix(options->watches, &http->tokens_watch, STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
     struct store_txn *txn = http_read_txn(http);
+
+    /* Without the watch, a blocking query would outlast its token. */
+    store_require_memory(txn, http->tokens_watched);
     struct permissions *permissions =
         acl_resolve(txn, secret, options->datacenter, options->acl->allow, wall_now_ms());
 
@@ -278,11 +301,7 @@ static void request_resolve_stored(struct http_request *request, struct slice se
         request_grant_or_fail(request, secret, NULL, false);
         return;
     }
-    http->tokens_watch.on_wake = tokens_on_change;
-    http->tokens_watched =
-        http->tokens_watched ||
-        watch_add_prefix(options->watches, &http->tokens_watch, STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
-    request_grant(request, secret, permissions, http->tokens_watched && !http->delegates);
+    request_grant(request, secret, permissions, !http->delegates);
 }
 
 static void request_resolve(struct http_request *request, struct slice secret)
@@ -352,6 +371,7 @@ void http_reply_denied(struct http_request *request)
     struct buffer text = {0};
 
     http_limit_refund(request);
+    http_agent_set_denied(request, true);
     buffer_append_text(&text, caller_refusal(&request->caller));
     http_reply_buffer(request, 403, "text/plain; charset=utf-8", &meta, &text);
     buffer_deinit(&text);
@@ -790,6 +810,7 @@ void http_acl_dispatch(struct http_request *request)
     const bool asks_server = options->upstream != NULL ||
                              (request->conn->http->delegates && http_is_local(request->path));
 
+    http_agent_set_denied(request, false);
     /* The cluster's ACL settings may have changed while the body was being read. */
     if (!route->relayed && request->caller.unrestricted == options->acl->enabled) {
         http_acl_identify(request);

@@ -52,6 +52,7 @@ struct http_agent {
     size_t references;
     char node[256];
     bool remote;           /* The peer is a server of another datacenter. */
+    bool denied;           /* See http_agent_is_denied. */
     uint64_t key_removals; /* http_server.key_removals when the connection was accepted. */
     uint64_t end_ms;       /* When the connection is closed, or 0 unless it has been dismissed. */
 
@@ -119,6 +120,19 @@ bool http_is_remote(const struct http_request *request)
 bool http_is_from_consul(const struct http_request *request)
 {
     return request->conn->agent != NULL && request->conn->agent->adapter != NULL;
+}
+
+void http_agent_set_denied(const struct http_request *request, bool denied)
+{
+    if (request->conn->agent != NULL &&
+        slice_equal(request->path, SLICE_LITERAL("/v1/internal/catalog"))) {
+        request->conn->agent->denied = denied;
+    }
+}
+
+bool http_agent_is_denied(const struct http_conn *conn)
+{
+    return conn->agent != NULL && conn->agent->denied;
 }
 
 bool http_agent_take_address(struct http_conn *conn)

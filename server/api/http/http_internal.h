@@ -468,8 +468,8 @@ struct http_server {
 
     /* The cache of ACL tokens and their permissions, which http_acl.c manages. */
     struct http_token *tokens[HTTP_TOKENS_MAX]; /* Token cache. Each entry holds a reference. */
-    /* Watches the tokens, policies and roles in the store, so that the token cache is flushed when
-     * any of them changes. */
+    /* Watches the tokens, policies and roles in the store, so that the token cache stays
+     * current. */
     struct watch tokens_watch;
     bool tokens_watched;
     uint64_t tokens_seed;        /* Hash seed for the token cache. */
@@ -852,6 +852,11 @@ MUST_CHECK bool http_remote_put_head(struct http_request *request, struct buffer
 bool http_agent_take_address(struct http_conn *conn);
 /* Returns true if the request was translated from the RPC of a Consul agent. */
 bool http_is_from_consul(const struct http_request *request);
+/* Sets the result of http_agent_is_denied, if the request is an agent's write to the catalog. */
+void http_agent_set_denied(const struct http_request *request, bool denied);
+/* Returns true if ACLs have denied a write of the connection's agent to the catalog, and the agent
+ * has sent no other since. It then waits for a change of the ACLs (client_catalog.c). */
+bool http_agent_is_denied(const struct http_conn *conn);
 /* Releases the connection's agent and adapter state before the connection is freed. */
 void http_agent_forget(struct http_conn *conn);
 /* Stops accepting client agents, and tells the connected ones not to send new requests. */

@@ -10,14 +10,34 @@
 
 /* --- the local result --- */
 
-/* The position of the watch for the query's service, which is known only after the read. */
-enum { WATCH_SERVICE = 2 };
+/* The positions of the watches whose keys are known only after the read. */
+enum { WATCH_TOKEN = 1, WATCH_SERVICE = 2 };
+
+struct watch_keys {
+    char accessor[UUID_TEXT_BYTES];
+    char service[CATALOG_NAME_BYTES_MAX];
+};
+
+/* Makes a blocking query wait for the token that filters its result, which may be stored in the
+ * prepared query. If that token is unknown or can expire, the query waits for every token. The
+ * changes that concern all tokens end the query in http_acl.c. */
+static void result_watch_token(struct http_request *request, const struct permissions *permissions)
+{
+    struct watch_keys *keys = request->state;
+    struct slice prefix = SLICE_EMPTY;
+
+    if (permissions != NULL && permissions->expires_ms == 0 &&
+        permissions->accessor.size == sizeof(keys->accessor)) {
+        prefix = slice_copy_lower(permissions->accessor, keys->accessor);
+    }
+    http_read_set_watch(request, WATCH_TOKEN, prefix);
+}
 
 /* Returns the index of the result for `service`, and makes a blocking query wait for it. */
 static uint64_t result_index(struct http_request *request, struct store_txn *txn,
                              struct slice service)
 {
-    char *key = request->state;
+    struct watch_keys *keys = request->state;
     const size_t size = service.size <= CATALOG_NAME_BYTES_MAX ? service.size : 0;
     const uint64_t indexes[] = {store_index_get(txn, QUERY_INDEX), acl_index(txn),
                                 size > 0 ? catalog_index_service(txn, service) : 0};
@@ -26,10 +46,8 @@ static uint64_t result_index(struct http_request *request, struct store_txn *txn
     for (size_t i = 0; i < ARRAY_COUNT(indexes); i++) {
         index = indexes[i] > index ? indexes[i] : index;
     }
-    for (size_t i = 0; i < size; i++) {
-        key[i] = slice_lower(service.data[i]);
-    }
-    http_read_set_watch(request, WATCH_SERVICE, slice_from(key, size));
+    http_read_set_watch(request, WATCH_SERVICE,
+                        slice_copy_lower(slice_from(service.data, size), keys->service));
     return index;
 }
 
@@ -41,7 +59,9 @@ static void name_begin(struct listing *listing, struct query_execution *executio
     struct http_chunk *chunk = listing->chunk;
     struct query_run *run = &execution->run;
     const bool found = query_run_resolve(run, request->rest) == 0;
+    const bool permitted = found && query_run_find_permissions(run, client->caller);
 
+    result_watch_token(request, found ? run->caller.permissions : client->caller->permissions);
     chunk->index = result_index(request, run->txn, found ? run->query.service : SLICE_EMPTY);
     chunk->done = true;
     if (http_read_blocks(request, chunk->index)) {
@@ -49,7 +69,7 @@ static void name_begin(struct listing *listing, struct query_execution *executio
     }
     if (!found) {
         query_select(run->txn, run->site, client, request->rest, chunk->out);
-    } else if (!query_run_find_permissions(run, client->caller)) {
+    } else if (!permitted) {
         query_run_put_result(run, client, false, chunk->out);
     } else {
         chunk->done = false;
@@ -105,18 +125,19 @@ static void name_chunk(struct http_request *request, struct store_txn *txn,
 
 void query_mirror_name(struct http_request *request)
 {
-    request->state = malloc(CATALOG_NAME_BYTES_MAX);
+    request->state = malloc(sizeof(struct watch_keys));
     request->on_free = v1_free_state;
     if (request->state == NULL) {
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
         return;
     }
-    http_read_start(request, &(struct http_read_spec){.flags = QUERY_READ_FLAGS,
-                                                      .watches = {{.topic = STORE_TOPIC_QUERY},
-                                                                  {.topic = STORE_TOPIC_ACL},
-                                                                  {.topic = STORE_TOPIC_SERVICE}},
-                                                      .watch_count = WATCH_SERVICE + 1,
-                                                      .chunk = name_chunk});
+    http_read_start(request,
+                    &(struct http_read_spec){.flags = QUERY_READ_FLAGS,
+                                             .watches = {{.topic = STORE_TOPIC_QUERY},
+                                                         {.topic = STORE_TOPIC_ACL, .prefix = true},
+                                                         {.topic = STORE_TOPIC_SERVICE}},
+                                             .watch_count = WATCH_SERVICE + 1,
+                                             .chunk = name_chunk});
 }
 
 /* --- the instances of another datacenter --- */

@@ -567,9 +567,28 @@ static bool apply_verb(struct store_txn *txn, uint64_t index, enum acl_verb verb
     return store_fail(txn, STORE_ECORRUPT);
 }
 
+/* Returns the key under which a command is noted in STORE_TOPIC_ACL. It is empty if the command can
+ * affect a token with another accessor ID. Site tokens depend on the records with reserved IDs, and
+ * a secret that is not a UUID might hide a site token or the anonymous token. */
+static struct slice change_key(enum acl_verb verb, const struct acl_record *record,
+                               char key[UUID_TEXT_BYTES])
+{
+    const bool ordinary =
+        verb == ACL_CREATE || verb == ACL_CLONE || verb == ACL_UPDATE || verb == ACL_DELETE;
+
+    if (!ordinary || record->kind != ACL_TOKEN || record->id.size != UUID_TEXT_BYTES ||
+        site_token_id_is_reserved(record->id) ||
+        (record->name.size != 0 && record->name.size != UUID_TEXT_BYTES)) {
+        return SLICE_EMPTY;
+    }
+    return slice_copy_lower(record->id, key);
+}
+
 int acl_apply(struct store_txn *txn, uint64_t index, enum acl_verb verb,
               const struct acl_record *record, struct errmsg *err)
 {
+    char key[UUID_TEXT_BYTES];
+
     if (verb == ACL_BOOTSTRAP) {
         const int refusal = acl_check_bootstrap(txn, record->modify_index, err);
 
@@ -580,7 +599,8 @@ int acl_apply(struct store_txn *txn, uint64_t index, enum acl_verb verb,
     if (!apply_verb(txn, index, verb, record, err)) {
         return ACL_EINVAL;
     }
-    acl_set_index(txn, index);
+    store_note(txn, STORE_TOPIC_ACL, change_key(verb, record, key));
+    store_index_set(txn, ACL_INDEX_NAME, index);
     return 0;
 }
 

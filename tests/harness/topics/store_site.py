@@ -160,35 +160,48 @@ class AgentLink:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.socket.sendall(b"A\x09\x03dc1\x06shop-1")
         self.frames, self.channel = rpc.Frames(), -1
+        self.received: dict[int, bytes] = {}
+        self.ended: set[int] = set()  # the channels whose responses are complete
 
     def request(self, method: str, path: str, body: Any = None, token: str = MASTER) -> Any:
         """Returns (status, body) or FAILED."""
-        text = "" if body is None else json.dumps(body)
-        head = "%s %s HTTP/1.1\r\nHost: x\r\nX-Consul-Token: %s\r\nContent-Length: %d\r\n\r\n"
-        data = b"\x04\x7f\0\0\1" + (head % (method, path, token, len(text)) + text).encode()
-        self.channel += 2
-        self.socket.sendall(rpc.FRAME.pack(0, rpc.DATA, rpc.SYN, self.channel, len(data)) + data)
-        received: Any = Received(self._receive())
-        reply = http.client.HTTPResponse(received)
-        reply.begin()
+        reply = self.response(self.send(method, path, body, token))
         with contextlib.suppress(http.client.IncompleteRead):
             if reply.status != 500:
                 return reply.status, reply.read()
         return FAILED
 
-    def _receive(self) -> bytes:
-        received, ended = b"", False
-        while not ended:
-            data = self.socket.recv(65536)
-            assert data, "the server has closed the connection"
-            for kind, flags, channel, length, payload in self.frames.feed(data):
-                if kind == rpc.PING and flags & rpc.SYN:
-                    self.socket.sendall(rpc.FRAME.pack(0, rpc.PING, rpc.ACK, 0, length))
-                elif channel == self.channel:
-                    received += payload or b""
-                    ended = ended or bool(flags & (rpc.FIN | rpc.RST))
-        self.socket.sendall(rpc.FRAME.pack(0, rpc.WINDOW, rpc.FIN, self.channel, 0))
-        return received
+    def send(self, method: str, path: str, body: Any = None, token: str = MASTER) -> int:
+        """Sends a request, and returns its channel."""
+        text = "" if body is None else json.dumps(body)
+        head = "%s %s HTTP/1.1\r\nHost: x\r\nX-Consul-Token: %s\r\nContent-Length: %d\r\n\r\n"
+        data = b"\x04\x7f\0\0\1" + (head % (method, path, token, len(text)) + text).encode()
+        self.channel += 2
+        self.received[self.channel] = b""
+        self.socket.sendall(rpc.FRAME.pack(0, rpc.DATA, rpc.SYN, self.channel, len(data)) + data)
+        return self.channel
+
+    def response(self, channel: int) -> http.client.HTTPResponse:
+        """Waits for the response on a channel, and closes the channel."""
+        while channel not in self.ended:
+            self._receive()
+        self.ended.remove(channel)
+        self.socket.sendall(rpc.FRAME.pack(0, rpc.WINDOW, rpc.FIN, channel, 0))
+        received: Any = Received(self.received.pop(channel))
+        reply = http.client.HTTPResponse(received)
+        reply.begin()
+        return reply
+
+    def _receive(self) -> None:
+        data = self.socket.recv(65536)
+        assert data, "the server has closed the connection"
+        for kind, flags, channel, length, payload in self.frames.feed(data):
+            if kind == rpc.PING and flags & rpc.SYN:
+                self.socket.sendall(rpc.FRAME.pack(0, rpc.PING, rpc.ACK, 0, length))
+            elif channel in self.received:
+                self.received[channel] += payload or b""
+                if flags & (rpc.FIN | rpc.RST):
+                    self.ended.add(channel)
 
 
 class Subscription:

@@ -128,12 +128,17 @@ class Peer:
         self.link.close()
 
     def subscribe(
-        self, key: str, complete: bool = True, index: int = 0, repeated: bool = False
+        self,
+        key: str,
+        complete: bool = True,
+        index: int = 0,
+        repeated: bool = False,
+        token: str = MASTER,
     ) -> int:
         """Queues a call, and returns its stream. An agent of Consul 1.15 or later marks a call as
         `repeated` after a refusal."""
         stream: int = self.session.get_next_available_stream_id()
-        request = Request(Topic=1, Key=key, Index=index, Token=MASTER).SerializeToString()
+        request = Request(Topic=1, Key=key, Index=index, Token=token).SerializeToString()
         headers = [(":method", "POST"), (":scheme", "http"), (":authority", "s"), (":path", PATH)]
         if repeated:
             headers.append(("grpc-previous-rpc-attempts", "1"))

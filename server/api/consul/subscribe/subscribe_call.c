@@ -15,6 +15,7 @@
 #include "kv/util/macros.h"
 #include "server/api/consul/subscribe/subscribe_internal.h"
 #include "server/base/wall.h"
+#include "server/cluster/acl/acl_change.h"
 #include "server/cluster/acl/acl_lookup.h"
 
 #define CALL_PATH "/subscribe.StateChangeSubscription/Subscribe"
@@ -42,9 +43,8 @@ struct grant {
     LIST_ENTRY(grant) entry; /* In use unless `revoked` is set. */
     size_t references;
     struct permissions *permissions;
-    /* The value of subscribe->acl_changes at which `permissions` was verified. */
-    uint64_t acl_changes;
-    bool revoked; /* The token is gone, or its permissions differ from `permissions`. */
+    bool verified; /* No change has concerned the token since `permissions` was verified. */
+    bool revoked;  /* The token is gone, or its permissions differ from `permissions`. */
     size_t size;
     char secret[];
 };
@@ -162,7 +162,7 @@ static int grant_verify(struct subscribe *subscribe, struct grant *grant)
 {
     struct permissions *permissions;
 
-    if (grant->revoked || grant->acl_changes == subscribe->acl_changes) {
+    if (grant->revoked || grant->verified) {
         return STORE_OK;
     }
     const int rc = grant_resolve(subscribe, slice_from(grant->secret, grant->size), &permissions);
@@ -170,7 +170,7 @@ static int grant_verify(struct subscribe *subscribe, struct grant *grant)
     if (rc != STORE_OK) {
         return rc;
     }
-    grant->acl_changes = subscribe->acl_changes;
+    grant->verified = true;
     if (permissions == NULL || !slice_equal(permissions->bytes, grant->permissions->bytes)) {
         grant->revoked = true;
         LIST_REMOVE(grant, entry);
@@ -200,7 +200,7 @@ static int grant_add(struct subscribe *subscribe, struct slice secret, struct gr
     }
     grant->references = 1;
     grant->permissions = permissions;
-    grant->acl_changes = subscribe->acl_changes;
+    grant->verified = true;
     grant->size = secret.size;
     memcpy(grant->secret, secret.data, secret.size);
     LIST_INSERT_HEAD(&subscribe->grants[bucket_of(secret)], grant, entry);
@@ -392,31 +392,41 @@ void calls_end_held(struct subscribe *subscribe)
 
 /* --- changes that concern all calls --- */
 
-static void calls_check_tokens(struct subscribe *subscribe)
+/* Makes the calls that `change` concerns (acl_change.h) verify their grants. */
+static void calls_check_tokens(struct subscribe *subscribe, const struct buffer *change)
 {
     struct call *call;
 
-    subscribe->acl_changes++;
-    subscribe->expiry_ms = 0;
     LIST_FOREACH(call, &subscribe->calls, entry)
     {
-        call_schedule(call);
+        if (call->grant != NULL && acl_change_concerns(change, call->grant->permissions)) {
+            call->grant->verified = false;
+            call_schedule(call);
+        }
     }
 }
 
 void calls_check_expiry(struct subscribe *subscribe)
 {
     if (subscribe->expiry_ms != 0 && acl_is_expired(subscribe->expiry_ms, wall_now_ms())) {
-        calls_check_tokens(subscribe);
+        subscribe->expiry_ms = 0; /* Verifying all grants finds the next one. */
+        calls_check_tokens(subscribe, &(struct buffer){0});
     }
 }
 
 static void calls_on_acl_change(struct watch *watch)
 {
     struct subscribe *subscribe = CONTAINER_OF(watch, struct subscribe, acl_watch);
+    struct watch_table *table = subscribe->options.watches;
+    struct buffer change = {0};
 
-    calls_check_tokens(subscribe);
-    subscribe->acl_watched = false;
+    /* After a failure, every call is scheduled, and ends unless it can start the watch. */
+    subscribe->acl_watched = watch_add_prefix(table, watch, STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
+    if (subscribe->acl_watched) {
+        acl_change_read(table, &change);
+    }
+    calls_check_tokens(subscribe, &change);
+    buffer_deinit(&change);
 }
 
 void subscribe_acl_changed(struct subscribe *subscribe)

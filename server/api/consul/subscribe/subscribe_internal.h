@@ -98,9 +98,8 @@ struct subscribe {
     LIST_HEAD(, grant) grants[SUBSCRIBE_BUCKETS]; /* Hash table by token secret. */
     struct watch acl_watch, restore_watch;
     bool acl_watched, restore_watched;
-    uint64_t acl_changes; /* Counts the changes to tokens, policies and roles. */
-    uint64_t expiry_ms;   /* The earliest expiry of a token in use, as Unix time, or 0. */
-    bool holds;           /* Some calls may be held. */
+    uint64_t expiry_ms; /* The earliest expiry of a token in use, as Unix time, or 0. */
+    bool holds;         /* Some calls may be held. */
     /* The addresses that were recently sent to other servers (subscribe.c). NULL until needed. */
     struct subscribe_refusal *refusals;
     bool transfers;        /* The replica is transferring the leadership for a call. */

@@ -34,6 +34,7 @@ const char *const store_dbi_names[STORE_DBI_COUNT] = {
     [STORE_QUERY] = "query",
     [STORE_QUERY_NAME] = "query-name",
     [STORE_CLAIM] = "claim",
+    [STORE_DERIVED] = "derived",
     [STORE_DIRECTORIES] = "folders",
 };
 

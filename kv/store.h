@@ -86,7 +86,10 @@ enum store_table {
     STORE_QUERY,      /* query UUID -> prepared query (kv/catalog/query.h) */
     STORE_QUERY_NAME, /* a query's name or session -> query UUID */
     STORE_CLAIM, /* Patroni members that may be accepting writes (server/state/primary/claim.h). */
-    STORE_TABLE_COUNT
+    STORE_TABLE_COUNT,
+    /* derived key -> number of records that have it (store_options.derive). Only the store writes
+     * it. It is not part of the state, so no snapshot, checksum or logical size includes it. */
+    STORE_DERIVED = STORE_TABLE_COUNT
 };
 /* Returns the static name of a table, such as "lock-delay". */
 const char *store_table_name(enum store_table table);
@@ -127,6 +130,9 @@ enum store_topic {
     STORE_TOPIC_PATRONI,
     STORE_TOPIC_SERVICE_TIE, /* The ties of a service's instances; the key is its lower-case name.
                               */
+    /* The checks that have or had a status other than "passing"; the key is that status in lower
+     * case. */
+    STORE_TOPIC_STATUS,
     STORE_TOPIC_COUNT
 };
 
@@ -140,6 +146,10 @@ struct store_options {
     /* Opening LMDB needs a temporary directory for a moment. It is created here if neither /dev/shm
      * nor /tmp is writable. May be NULL, and must outlive the store. */
     const char *fallback_dir;
+    /* Appends the derived keys of a node, service or check to `keys`, as nonempty strings. They
+     * must depend on the record alone. If this is NULL, a scan of STORE_DERIVED fails. */
+    void (*derive)(struct buffer *keys, enum store_table table, struct slice key,
+                   struct slice value);
 };
 
 /* Creates an empty store, which the caller closes with store_close. On failure, returns STORE_EIO,
@@ -199,7 +209,7 @@ struct store_txn {
     uintptr_t kv_last;
     /* A write transaction's LMDB cursors, one per table. Each stays at the record used last, so
      * that overwriting a record that was just read needs no second search. */
-    void *cached_cursors[STORE_TABLE_COUNT + 1];
+    void *cached_cursors[STORE_DERIVED + 2];
     /* The index that was set last. Every write of a key sets the same one, so further values stay
      * here until store_index_flush. */
     struct {

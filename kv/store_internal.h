@@ -30,8 +30,8 @@ enum {
     STORE_DIRECTORY_ID_BYTES = 8,
     /* Size of the longest key that is passed to LMDB: a directory ID and a full chunk. */
     STORE_LMDB_KEY_BYTES_MAX = STORE_DIRECTORY_ID_BYTES + STORE_KEY_INLINE_BYTES,
-    STORE_DBI_COUNT = STORE_TABLE_COUNT + 1,
-    STORE_DIRECTORIES = STORE_TABLE_COUNT, /* Index of the `folders` database in store.dbis. */
+    STORE_DIRECTORIES = STORE_DERIVED + 1, /* Index of the `folders` database in store.dbis. */
+    STORE_DBI_COUNT = STORE_DIRECTORIES + 1,
     STORE_KEY_TAG = 'k',
 };
 

@@ -12,7 +12,7 @@ enum { STORE_LMDB_RECORD_BYTES = 16 };
 
 struct store_level store_level_table(const struct store *store, enum store_table table)
 {
-    assert(table < STORE_TABLE_COUNT);
+    assert(table <= STORE_DERIVED);
     return (struct store_level){.dbi = store->dbis[table], .table = table};
 }
 
@@ -493,6 +493,83 @@ static bool store_size_release(struct store_txn *txn, enum store_table table, st
 
 /* --- writing --- */
 
+/* Stores a record with a key of any size. `flags` are as for store_level_put_parts. */
+static void store_record_put(struct store_txn *txn, enum store_table table, struct slice key,
+                             struct slice head, struct slice tail, unsigned flags)
+{
+    const struct store_level level = store_level_table(txn->store, table);
+
+    if (key.size >= STORE_KEY_INLINE_BYTES) {
+        store_put_long(txn, table, key, head, tail);
+    } else {
+        store_level_put_parts(txn, &level, key, head, tail, flags);
+    }
+}
+
+/* Deletes a record, which must exist, with a key of any size. */
+static void store_record_delete(struct store_txn *txn, enum store_table table, struct slice key)
+{
+    const struct store_level level = store_level_table(txn->store, table);
+
+    if (key.size >= STORE_KEY_INLINE_BYTES) {
+        store_delete_long(txn, table, key);
+    } else {
+        store_level_delete(txn, &level, key);
+    }
+}
+
+/* Adds `change` to the number of records that have the derived key. Ignores an empty key. */
+static void store_derived_add(struct store_txn *txn, struct slice key, int64_t change)
+{
+    if (key.size == 0) {
+        return;
+    }
+    const uint64_t count = htole64(store_number_get(txn, STORE_DERIVED, key) + (uint64_t)change);
+
+    if (count == 0) {
+        store_record_delete(txn, STORE_DERIVED, key);
+    } else {
+        store_record_put(txn, STORE_DERIVED, key, slice_from((const char *)&count, sizeof(count)),
+                         SLICE_EMPTY, 0);
+    }
+}
+
+/* Updates STORE_DERIVED before a record gets `value`, which is NULL for a deletion. */
+static void store_derive(struct store_txn *txn, enum store_table table, struct slice key,
+                         const struct slice *value)
+{
+    const struct store_options *options = &txn->store->options;
+
+    if (options->derive == NULL ||
+        (table != STORE_NODE && table != STORE_SERVICE && table != STORE_CHECK)) {
+        return;
+    }
+    struct buffer before = {0}, after = {0};
+    struct slice previous;
+
+    if (store_lookup(txn, table, key, &previous)) {
+        options->derive(&before, table, key, previous);
+    }
+    if (value != NULL) {
+        options->derive(&after, table, key, *value);
+    }
+    struct reader old_keys = reader_from(store_bytes(txn, &before));
+    struct reader new_keys = reader_from(store_bytes(txn, &after));
+
+    while (store_ok(txn) && !(reader_done(&old_keys) && reader_done(&new_keys))) {
+        struct slice old_key = SLICE_EMPTY, new_key = SLICE_EMPTY;
+
+        strings_next(&old_keys, &old_key);
+        strings_next(&new_keys, &new_key);
+        if (!slice_equal(old_key, new_key)) {
+            store_derived_add(txn, new_key, 1);
+            store_derived_add(txn, old_key, -1);
+        }
+    }
+    buffer_deinit(&before);
+    buffer_deinit(&after);
+}
+
 /* Prepares a change of `table`. */
 static void store_table_changes(struct store_txn *txn, enum store_table table)
 {
@@ -560,6 +637,7 @@ void store_put_parts(struct store_txn *txn, enum store_table table, struct slice
     const size_t value_bytes = head.size + tail.size;
 
     assert(txn->write);
+    assert(tail.size == 0 || table == STORE_KV || table == STORE_STAGED); /* See store_derive. */
     store_table_changes(txn, table);
     if (!store_work_add(txn, key.size + value_bytes)) {
         return;
@@ -568,48 +646,33 @@ void store_put_parts(struct store_txn *txn, enum store_table table, struct slice
         store_fail(txn, STORE_EFULL);
         return;
     }
+    store_derive(txn, table, key, &head);
     const bool replaces = store_size_release(txn, table, key);
-
-    store_size_add(txn, table, store_record_size(table, key, value_bytes));
-    if (key.size >= STORE_KEY_INLINE_BYTES) {
-        store_put_long(txn, table, key, head, tail);
-        return;
-    }
-    const struct store_level level = store_level_table(txn->store, table);
     /* A restore stages most records in key order, and appending fills the pages completely. */
     const bool appends = table == STORE_STAGED || (txn->ascending && !replaces);
 
-    store_level_put_parts(txn, &level, key, head, tail, appends ? MDB_APPEND : 0);
+    store_size_add(txn, table, store_record_size(table, key, value_bytes));
+    store_record_put(txn, table, key, head, tail, appends ? MDB_APPEND : 0);
 }
 
 void store_append(struct store_txn *txn, enum store_table table, struct slice key,
                   struct slice value)
 {
-    const struct store_level level = store_level_table(txn->store, table);
-
     assert(txn->write);
+    store_derive(txn, table, key, &value);
     store_size_add(txn, table, store_record_size(table, key, value.size));
-    if (key.size >= STORE_KEY_INLINE_BYTES) {
-        store_put_long(txn, table, key, value, SLICE_EMPTY);
-    } else {
-        store_level_put_parts(txn, &level, key, value, SLICE_EMPTY, MDB_APPEND);
-    }
+    store_record_put(txn, table, key, value, SLICE_EMPTY, MDB_APPEND);
 }
 
 bool store_delete(struct store_txn *txn, enum store_table table, struct slice key)
 {
-    const struct store_level level = store_level_table(txn->store, table);
-
     assert(txn->write);
     store_table_changes(txn, table);
     if (!store_work_add(txn, key.size) || !store_size_release(txn, table, key)) {
         return false;
     }
-    if (key.size >= STORE_KEY_INLINE_BYTES) {
-        store_delete_long(txn, table, key);
-    } else {
-        store_level_delete(txn, &level, key);
-    }
+    store_derive(txn, table, key, NULL);
+    store_record_delete(txn, table, key);
     return store_ok(txn);
 }
 
@@ -637,7 +700,7 @@ uint64_t store_table_count(struct store_txn *txn, enum store_table table)
 
 /* Deletes a table's long keys one by one. Dropping the table would not remove them, because their
  * later chunks are in a separate LMDB database that all tables share. Long keys are rare, so this
- * is cheap enough. Also subtracts the other records from the logical size. */
+ * is cheap enough. Also subtracts the other records from the logical size and the derived keys. */
 static void store_table_clear_long(struct store_txn *txn, enum store_table table)
 {
     struct buffer long_key = {0};
@@ -648,6 +711,7 @@ static void store_table_clear_long(struct store_txn *txn, enum store_table table
     while (store_scan_next(&scan, &key, &value)) {
         if (key.size < STORE_KEY_INLINE_BYTES) {
             store_size_add(txn, table, -store_record_size(table, key, value.size));
+            store_derive(txn, table, key, NULL);
             continue;
         }
         buffer_clear(&long_key);

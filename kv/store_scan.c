@@ -141,6 +141,8 @@ void store_scan_from(struct store_scan *scan, struct store_txn *txn, enum store_
         .txn = txn, .table = table, .prefix = prefix, .position = STORE_SCAN_OVER};
     if (table == STORE_INDEX) {
         store_index_flush(txn);
+    } else if (table == STORE_DERIVED) {
+        store_require(txn, txn->store->options.derive != NULL);
     }
     scan->cursor = store_cursor_open(txn, table);
     if (scan->cursor == NULL || !store_scan_enter_prefix(scan)) {

@@ -186,6 +186,25 @@ bool catalog_service_find(struct store_txn *txn, struct slice node, struct slice
 bool catalog_check_find(struct store_txn *txn, struct slice node, struct slice check_id,
                         struct catalog_check *out);
 
+/* The store_options.derive of a server's store. A mirror needs no derived keys, because DNS reads
+ * none. Commands must not read them either. The keys of a record are at most three times its size.
+ * Sets keys->failed if memory runs out. */
+void catalog_derive(struct buffer *keys, enum store_table table, struct slice key,
+                    struct slice value);
+/* Returns true if `address` has a dot and is not an IPv4 address. */
+bool catalog_is_host_name(struct slice address);
+
+/* A set of records that the derived keys lead to. Names are hashed, so the keys may also lead to
+ * other records, and a reader must test each one. */
+struct catalog_group {
+    enum catalog_group_kind {
+        CATALOG_GROUP_SERVICE = 's', /* The checks whose service ID or service name is `name`. */
+        CATALOG_GROUP_STATUS = 'f', /* The checks whose status is `name`, unless it is "passing". */
+        CATALOG_GROUP_HOST = 'h',   /* The nodes and services with a host name as their address. */
+    } kind;
+    struct slice name; /* Its case does not matter. */
+};
+
 /* An iterator over catalog records, ordered by node name and then by ID. The struct needs no
  * initialization. It must not be moved during the scan, because the scan points to the key prefix
  * inside the struct. Each _begin call must be paired with catalog_scan_end. A _next function
@@ -196,6 +215,8 @@ struct catalog_scan {
     /* True if no store scan is open, because the name was invalid or the scan has ended. */
     bool empty;
     struct slice key; /* The key of the last record read; valid until the scan advances. */
+    struct catalog_group wanted; /* The group from catalog_scan_miss. */
+    size_t misses;               /* The calls of catalog_scan_miss since the last seek. */
     size_t prefix_size;
     char prefix[CATALOG_NAME_BYTES_MAX + 1];
 };
@@ -226,6 +247,14 @@ bool catalog_names_next(struct catalog_scan *scan, struct slice *name);
 void catalog_checks_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice node);
 /* Reads the next check. */
 bool catalog_checks_next(struct catalog_scan *scan, struct catalog_check *out);
+/* Begins a scan of the distinct pairs of a service name and a list of tags. */
+void catalog_tags_begin(struct catalog_scan *scan, struct store_txn *txn);
+/* Reads the next pair into the name and tags of `out`. They are valid until the scan advances. */
+bool catalog_tags_next(struct catalog_scan *scan, struct catalog_service *out);
+/* Tells a scan of all checks or all services that the caller has no use for the records from the
+ * current one up to the next member of `wanted`. The scan may then skip them. Borrows the group's
+ * name until the scan ends. */
+void catalog_scan_miss(struct catalog_scan *scan, struct catalog_group wanted);
 /* Moves the scan to the first record whose key is >= `key`. `key` must start with the scan's
  * prefix. To resume after a record, use store_key_after. */
 void catalog_scan_seek(struct catalog_scan *scan, struct slice key);

@@ -2,89 +2,85 @@
 
 #include "kv/catalog/catalog_health.h"
 
-#include <stdlib.h>
+#include "kv/catalog/catalog_key.h"
 
-static int health_compare(const void *left, const void *right)
+/* Scanning fewer checks than this is faster than looking up those of one instance. */
+enum { HEALTH_SCAN_MAX = 12 };
+
+/* Adds the node-level checks and the instance's by scanning the node's checks. Returns false if the
+ * node has too many for that. */
+static bool health_scan(struct catalog_health *health, struct store_txn *txn, struct slice node,
+                        struct slice service_id)
 {
-    const struct catalog_check *a = left;
-    const struct catalog_check *b = right;
-    const int by_service = slice_compare_nocase(a->service_id, b->service_id);
-
-    return by_service != 0 ? by_service : slice_compare_nocase(a->id, b->id);
-}
-
-static const struct catalog_check *health_checks(const struct catalog_health *health, size_t *count)
-{
-    *count = health->checks.size / sizeof(struct catalog_check);
-    return (const struct catalog_check *)(const void *)health->checks.data;
-}
-
-static void health_read_node(struct catalog_health *health, struct store_txn *txn,
-                             struct slice node)
-{
+    struct catalog_check check, own[HEALTH_SCAN_MAX];
     struct catalog_scan scan;
-    struct catalog_check check;
+    size_t count = 0, own_count = 0;
 
     buffer_clear(&health->checks);
     catalog_checks_begin(&scan, txn, node);
-    while (catalog_checks_next(&scan, &check)) {
-        buffer_append(&health->checks, &check, sizeof(check));
+    for (; count < HEALTH_SCAN_MAX && catalog_checks_next(&scan, &check); count++) {
+        if (check.service_id.size == 0) {
+            buffer_append(&health->checks, &check, sizeof(check));
+        } else if (slice_equal_nocase(check.service_id, service_id)) {
+            own[own_count++] = check;
+        }
     }
     catalog_scan_end(&scan);
-    store_require_memory(txn, !health->checks.failed);
-    if (health->checks.size > sizeof(check)) {
-        qsort(health->checks.data, health->checks.size / sizeof(check), sizeof(check),
-              health_compare);
+    buffer_append(&health->checks, own, own_count * sizeof(check));
+    return count < HEALTH_SCAN_MAX;
+}
+
+/* Adds the node's checks that have `service_id`, through the derived keys. */
+static void health_look_up(struct catalog_health *health, struct store_txn *txn, struct slice node,
+                           struct slice service_id)
+{
+    const struct catalog_group group = {CATALOG_GROUP_SERVICE, service_id};
+    struct catalog_key of_node, prefix;
+    struct catalog_check check;
+    struct store_scan scan;
+    struct slice key, value;
+
+    if (!catalog_key_begin(&of_node, node)) {
+        return;
     }
-    health->node = node;
+    of_node.data[of_node.size++] = '\0';
+    store_scan_begin(&scan, txn, STORE_DERIVED,
+                     catalog_group_key(&prefix, group, catalog_key_slice(&of_node)));
+    while (store_scan_next(&scan, &key, &value)) {
+        const struct slice id = slice_from(key.data + prefix.size, key.size - prefix.size);
+
+        if (store_require(txn, catalog_check_find(txn, node, id, &check)) &&
+            slice_equal_nocase(check.service_id, service_id)) {
+            buffer_append(&health->checks, &check, sizeof(check));
+        }
+    }
+    store_scan_end(&scan);
 }
 
 void catalog_health_begin(struct catalog_health *health, struct store_txn *txn, struct slice node,
                           struct slice service_id)
 {
-    health->service_id = service_id;
-    health->at = 0; /* Node-level checks have an empty service ID, so they sort first. */
-    health->of_node = true;
-    if (health->node.size == 0 || !slice_equal(health->node, node)) {
-        health_read_node(health, txn, node);
-    }
-}
-
-/* Returns the position of the service's first check, found by binary search. */
-static size_t health_find_service(const struct catalog_health *health)
-{
-    size_t end;
-    const struct catalog_check *checks = health_checks(health, &end);
-    size_t begin = 0;
-
-    while (begin < end) {
-        const size_t middle = begin + (end - begin) / 2;
-
-        if (slice_compare_nocase(checks[middle].service_id, health->service_id) < 0) {
-            begin = middle + 1;
-        } else {
-            end = middle;
+    /* A node is scanned at most once, however many instances it has. */
+    if (slice_equal(health->node, node) || !health_scan(health, txn, node, service_id)) {
+        buffer_clear(&health->checks);
+        health_look_up(health, txn, node, SLICE_EMPTY);
+        if (service_id.size > 0) {
+            health_look_up(health, txn, node, service_id);
         }
     }
-    return begin;
+    store_require_memory(txn, !health->checks.failed);
+    health->node = node;
+    health->at = 0;
 }
 
 const struct catalog_check *catalog_health_next(struct catalog_health *health)
 {
-    size_t count;
-    const struct catalog_check *checks = health_checks(health, &count);
+    const struct catalog_check *checks = (const void *)health->checks.data;
 
-    if (health->of_node) {
-        if (health->at < count && checks[health->at].service_id.size == 0) {
-            return &checks[health->at++];
-        }
-        health->of_node = false;
-        health->at = health_find_service(health);
+    if (health->at == health->checks.size / sizeof(*checks)) {
+        return NULL;
     }
-    return health->at < count && health->service_id.size > 0 &&
-                   slice_equal_nocase(checks[health->at].service_id, health->service_id)
-               ? &checks[health->at++]
-               : NULL;
+    return &checks[health->at++];
 }
 
 void catalog_health_deinit(struct catalog_health *health)

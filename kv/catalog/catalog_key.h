@@ -48,6 +48,16 @@ void catalog_scan_begin(struct catalog_scan *scan, struct store_txn *txn, enum s
 /* Reads the next record without decoding it, like store_scan_next. */
 bool catalog_scan_next(struct catalog_scan *scan, struct slice *key, struct slice *value);
 
+/* The derived key of a group's member is a prefix of this size, followed by the record's key. */
+enum { CATALOG_GROUP_BYTES = 1 + sizeof(uint32_t) };
+/* Starts a key with that prefix, and appends `member`, which is a record's key or the start of one.
+ * Returns the key, borrowed from `key`. */
+struct slice catalog_group_key(struct catalog_key *key, struct catalog_group group,
+                               struct slice member);
+/* Each service has a derived key with this first part, followed by its name (string) and its tags
+ * (strings). A key for each tag would repeat the name, and could be 200 times the record's size. */
+#define CATALOG_TAGS SLICE_LITERAL("t")
+
 /* Keys of the records in STORE_INDEX that hold the Raft index of the last change to each catalog
  * table. The last one holds the index at which a service most recently lost its last instance. */
 #define CATALOG_INDEX_NODES SLICE_LITERAL("nodes")

@@ -6,6 +6,10 @@
 #include "kv/util/macros.h"
 #include "kv/util/uuid.h"
 
+/* A scan skips after this many misses. Skipping takes two seeks, and would slow down a listing that
+ * wants most records if it followed each miss. */
+enum { SCAN_MISSES_MAX = 32 };
+
 /* --- keys --- */
 
 bool catalog_name_valid(struct slice name)
@@ -196,6 +200,7 @@ void catalog_scan_begin(struct catalog_scan *scan, struct store_txn *txn, enum s
                         struct slice name)
 {
     scan->prefix_size = 0;
+    scan->misses = 0;
     scan->key = SLICE_EMPTY;
     scan->empty = name.size > 0 && !catalog_name_valid(name);
     if (scan->empty) {
@@ -209,8 +214,40 @@ void catalog_scan_begin(struct catalog_scan *scan, struct store_txn *txn, enum s
     store_scan_begin(&scan->scan, txn, table, slice_from(scan->prefix, scan->prefix_size));
 }
 
+void catalog_scan_miss(struct catalog_scan *scan, struct catalog_group wanted)
+{
+    assert(scan->prefix_size == 0);
+    scan->wanted = wanted;
+    scan->misses++;
+}
+
+/* Moves the scan to the next member of the wanted group. Returns false if there is none. */
+static bool scan_skip(struct catalog_scan *scan)
+{
+    struct catalog_key from;
+    struct store_scan members;
+    struct slice member, count;
+
+    catalog_group_key(&from, scan->wanted, scan->key);
+    from.data[from.size++] = '\0'; /* The current record may be a member by a hash collision. */
+    const struct slice prefix = slice_from(from.data, CATALOG_GROUP_BYTES);
+
+    store_scan_from(&members, scan->scan.txn, STORE_DERIVED, prefix, catalog_key_slice(&from));
+    const bool found =
+        store_scan_next(&members, &member, &count) && slice_take_prefix(&member, prefix);
+
+    if (found) {
+        catalog_scan_seek(scan, member);
+    }
+    store_scan_end(&members);
+    return found;
+}
+
 bool catalog_scan_next(struct catalog_scan *scan, struct slice *key, struct slice *value)
 {
+    if (!scan->empty && scan->misses == SCAN_MISSES_MAX && !scan_skip(scan)) {
+        return false;
+    }
     if (scan->empty || !store_scan_next(&scan->scan, key, value)) {
         scan->key = SLICE_EMPTY;
         return false;
@@ -227,6 +264,7 @@ void catalog_scan_seek(struct catalog_scan *scan, struct slice key)
     struct store_txn *txn = scan->scan.txn;
     const enum store_table table = scan->scan.table;
 
+    scan->misses = 0;
     store_scan_end(&scan->scan);
     store_scan_from(&scan->scan, txn, table, slice_from(scan->prefix, scan->prefix_size), key);
 }
@@ -350,6 +388,26 @@ bool catalog_checks_next(struct catalog_scan *scan, struct catalog_check *out)
 
     return catalog_scan_next(scan, &key, &value) &&
            store_require(scan->scan.txn, catalog_check_decode(value, out));
+}
+
+void catalog_tags_begin(struct catalog_scan *scan, struct store_txn *txn)
+{
+    catalog_scan_begin(scan, txn, STORE_DERIVED, CATALOG_TAGS);
+}
+
+bool catalog_tags_next(struct catalog_scan *scan, struct catalog_service *out)
+{
+    struct slice key, count;
+
+    if (!catalog_scan_next(scan, &key, &count)) {
+        return false;
+    }
+    struct reader reader = reader_from(key);
+
+    reader_bytes(&reader, scan->prefix_size);
+    out->name = reader_string(&reader);
+    out->tags = reader_strings(&reader);
+    return store_require(scan->scan.txn, reader_done(&reader));
 }
 
 bool catalog_service_has_instances(struct store_txn *txn, struct slice service)

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/catalog/catalog.h"
 #include "server/state/commands/command.h"
 #include "tests/unit/support/founding.h"
 
@@ -34,7 +35,8 @@ static struct store *fuzz_store(enum feature_level level)
     struct errmsg err = {""};
 
     if (stores[level] == NULL) {
-        const struct store_options options = {.bytes_max = FUZZ_STORE_BYTES};
+        const struct store_options options = {.bytes_max = FUZZ_STORE_BYTES,
+                                              .derive = catalog_derive};
         if (store_open(&options, &stores[level], &err) != 0) {
             (void)fprintf(stderr, "%s\n", err.text);
             abort();

@@ -113,7 +113,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     const struct slice input = slice_from((const char *)data, size);
 
     if (store == NULL &&
-        store_open(&(struct store_options){.bytes_max = 64 << 20}, &store, NULL) != 0) {
+        store_open(&(struct store_options){.bytes_max = 64 << 20, .derive = catalog_derive}, &store,
+                   NULL) != 0) {
         abort();
     }
     fuzz_edits(store, input);

@@ -11,6 +11,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "kv/catalog/catalog.h"
 #include "server/base/log.h"
 #include "server/state/snapshot/snapshot_internal.h"
 #include "server/state/tables/feature_level.h"
@@ -53,7 +54,7 @@ static int fuzz_sync(void *context, int fd)
 static void fuzz_open(void)
 {
     static struct wal_files ops;
-    const struct store_options options = {.bytes_max = FUZZ_STORE_BYTES};
+    const struct store_options options = {.bytes_max = FUZZ_STORE_BYTES, .derive = catalog_derive};
     struct errmsg err = {""};
 
     (void)snprintf(fuzz.path, sizeof(fuzz.path), "/dev/shm/fuzz_snapshot.%d", (int)getpid());

@@ -192,6 +192,7 @@ static void catalog_node_services(struct http_request *request)
 struct catalog_names {
     json_t *tags; /* maps each service name to an object whose keys are the service's tags */
     struct listing_order *order;
+    struct buffer next; /* the key at which the scan of one node's services continues, if any */
     bool complete;
     size_t bytes; /* estimated memory use of the collected names and tags */
 };
@@ -205,6 +206,7 @@ static void catalog_names_free(void *state)
 
     json_decref(names->tags);
     listing_order_free(names->order);
+    buffer_deinit(&names->next);
     free(names);
 }
 
@@ -290,50 +292,85 @@ static void catalog_put_name(struct buffer *out, struct slice name, json_t *tags
     free(sorted);
 }
 
-/* Returns whether the instance, together with its node, matches ?filter. */
-static bool catalog_filter_takes(struct http_request *request, struct store_txn *txn,
-                                 const struct catalog_service *service)
+static bool catalog_shows_name(const struct http_request *request, struct slice name)
 {
-    struct catalog_node node;
-
-    if (request->filter == NULL) {
-        return true;
-    }
-    if (!catalog_node_find(txn, service->node, &node) ||
-        !caller_sees(&request->caller, node.name, SLICE_EMPTY)) {
-        return false; /* A filter must not reveal data of a node that the caller cannot read. */
-    }
-    return listing_filter_matches(request,
-                                  &(struct filter_record){.node = &node, .service = service});
+    return http_shows(request, caller_may(&request->caller, RESOURCE_SERVICE, name, ACCESS_READ));
 }
 
-/* Scans service instances and collects their names and tags in `names`. Stops when all instances
- * have been read, or when this chunk of the response has reached its work limit. */
-static void catalog_collect_names(struct listing *listing, struct catalog_names *names)
+/* Collects the names and tags of all services. Returns false if the chunk is full first. */
+static bool catalog_collect_all(struct listing *listing, struct catalog_names *names)
 {
-    struct http_request *request = listing->request;
-    const bool by_meta = http_has_param(request, "node-meta");
     struct catalog_service service;
-    struct catalog_node node;
 
+    catalog_tags_begin(&listing->scan, listing->txn);
     listing_resume(listing->chunk, &listing->scan);
-    while (catalog_services_next(&listing->scan, &service)) {
-        const bool meta_matches =
-            !by_meta || (catalog_node_find(listing->txn, service.node, &node) &&
-                         listing_meta_matches(request, node.meta));
-
-        if (meta_matches &&
-            http_shows(request,
-                       caller_may(&request->caller, RESOURCE_SERVICE, service.name, ACCESS_READ)) &&
-            catalog_filter_takes(request, listing->txn, &service)) {
+    while (catalog_tags_next(&listing->scan, &service)) {
+        if (catalog_shows_name(listing->request, service.name)) {
             store_require_memory(listing->txn, catalog_collect_service(names, &service));
         }
         if (listing_full(listing)) {
             listing_pause(listing, listing->scan.key);
-            return;
+            return false;
         }
     }
-    names->complete = true;
+    return true;
+}
+
+/* Like catalog_collect_all, for the instances on `node` that match ?filter. */
+static bool catalog_collect_node(struct listing *listing, struct catalog_names *names,
+                                 const struct catalog_node *node)
+{
+    const struct http_request *request = listing->request;
+    /* A filter must not reveal data of a node that the caller cannot read. */
+    const bool hidden =
+        request->filter != NULL && !caller_sees(&request->caller, node->name, SLICE_EMPTY);
+    struct catalog_scan scan;
+    struct catalog_service service;
+    const struct filter_record record = {.node = node, .service = &service};
+    bool full = false;
+
+    catalog_services_begin(&scan, listing->txn, node->name);
+    if (names->next.size > 0) {
+        catalog_scan_seek(&scan, buffer_slice(&names->next));
+        buffer_clear(&names->next);
+    }
+    while (!full && catalog_services_next(&scan, &service)) {
+        if (catalog_shows_name(request, service.name) && !hidden &&
+            listing_filter_matches(request, &record)) {
+            store_require_memory(listing->txn, catalog_collect_service(names, &service));
+        }
+        full = listing_full(listing);
+    }
+    if (full) {
+        store_key_after(&names->next, scan.key);
+        store_require_memory(listing->txn, !names->next.failed);
+    }
+    catalog_scan_end(&scan);
+    return !full;
+}
+
+/* Like catalog_collect_all, for the instances that match ?node-meta and ?filter. */
+static bool catalog_collect_nodes(struct listing *listing, struct catalog_names *names)
+{
+    struct buffer *last = &listing->chunk->last;
+    struct catalog_node node;
+
+    catalog_nodes_begin(&listing->scan, listing->txn);
+    listing_resume(listing->chunk, &listing->scan);
+    while (catalog_nodes_next(&listing->scan, &node)) {
+        if (listing_meta_matches(listing->request, node.meta) &&
+            !catalog_collect_node(listing, names, &node)) {
+            buffer_clear(last); /* The next chunk starts at this node, and not after it. */
+            buffer_append_slice(last, listing->scan.key);
+            store_require_memory(listing->txn, !last->failed);
+            return false;
+        }
+        if (listing_full(listing)) {
+            listing_pause(listing, listing->scan.key);
+            return false;
+        }
+    }
+    return true;
 }
 
 static void catalog_list_names(struct listing *listing, struct catalog_names *names)
@@ -369,8 +406,11 @@ static void catalog_chunk_services(struct http_request *request, struct store_tx
         return;
     }
     if (!names->complete) {
-        catalog_services_begin(&listing.scan, txn, SLICE_EMPTY);
-        catalog_collect_names(&listing, names);
+        if (by_meta || request->filter != NULL) {
+            names->complete = catalog_collect_nodes(&listing, names);
+        } else {
+            names->complete = catalog_collect_all(&listing, names);
+        }
         catalog_scan_end(&listing.scan);
     }
     if (names->complete) {

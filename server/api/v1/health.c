@@ -1,7 +1,7 @@
 /* Implements the /v1/health/ endpoints, which list checks and service instances from the local
  * store. */
 
-#include "kv/catalog/catalog.h"
+#include "kv/catalog/catalog_key.h"
 #include "kv/catalog/instance_view.h"
 #include "server/api/v1/listing.h"
 #include "server/api/v1/v1.h"
@@ -19,6 +19,18 @@ static bool health_is_by_node(const struct http_request *request)
     return slice_starts_with(request->path, SLICE_LITERAL("/v1/health/node/"));
 }
 
+static bool health_is_by_state(const struct http_request *request)
+{
+    return slice_starts_with(request->path, SLICE_LITERAL("/v1/health/state/"));
+}
+
+/* Returns whether the path names a state other than "any" and "passing". */
+static bool health_is_by_failure(const struct http_request *request)
+{
+    return health_is_by_state(request) && !slice_equal(request->rest, SLICE_LITERAL("any")) &&
+           !slice_equal(request->rest, SLICE_LITERAL("passing"));
+}
+
 /* Returns whether the check has the node, state or service that the path names. */
 static bool health_check_is_named(const struct http_request *request,
                                   const struct catalog_check *check)
@@ -26,7 +38,7 @@ static bool health_check_is_named(const struct http_request *request,
     if (health_is_by_node(request)) {
         return slice_equal_nocase(check->node, request->rest);
     }
-    if (slice_starts_with(request->path, SLICE_LITERAL("/v1/health/state/"))) {
+    if (health_is_by_state(request)) {
         return slice_equal(request->rest, SLICE_LITERAL("any")) ||
                slice_equal(request->rest, check->status);
     }
@@ -54,6 +66,16 @@ static void health_checks_scan(struct http_request *request, struct store_txn *t
     catalog_checks_begin(scan, txn, health_is_by_node(request) ? request->rest : SLICE_EMPTY);
 }
 
+/* Lets the scan skip checks, after one that the path does not name. */
+static void health_checks_miss(const struct http_request *request, struct catalog_scan *scan)
+{
+    if (health_is_by_failure(request)) {
+        catalog_scan_miss(scan, (struct catalog_group){CATALOG_GROUP_STATUS, request->rest});
+    } else if (!health_is_by_state(request) && !health_is_by_node(request)) {
+        catalog_scan_miss(scan, (struct catalog_group){CATALOG_GROUP_SERVICE, request->rest});
+    }
+}
+
 static bool health_put_check(struct listing *listing)
 {
     struct catalog_check check;
@@ -61,10 +83,11 @@ static bool health_put_check(struct listing *listing)
     if (!catalog_checks_next(&listing->scan, &check)) {
         return false;
     }
-    if (health_check_is_named(listing->request, &check) &&
-        health_check_meta_matches(listing->request, listing->txn, &check) &&
-        listing_admit(listing, check.node, check.service_name,
-                      &(struct filter_record){.checks = &check, .check_count = 1})) {
+    if (!health_check_is_named(listing->request, &check)) {
+        health_checks_miss(listing->request, &listing->scan);
+    } else if (health_check_meta_matches(listing->request, listing->txn, &check) &&
+               listing_admit(listing, check.node, check.service_name,
+                             &(struct filter_record){.checks = &check, .check_count = 1})) {
         listing_open(listing);
         listing_put_check(listing, &check);
     }
@@ -102,7 +125,14 @@ static void health_node(struct http_request *request)
 
 static void health_state_checks(struct http_request *request)
 {
-    health_start_checks(request, "Missing check state", false, STORE_TOPIC_CHECK);
+    /* A change of a node's metadata does not advance the index of the checks. A query with
+     * ?node-meta learns of it from the next change of any check. */
+    if (health_is_by_failure(request) && catalog_name_valid(request->rest) &&
+        !http_has_param(request, "node-meta")) {
+        health_start_checks(request, "Missing check state", true, STORE_TOPIC_STATUS);
+    } else {
+        health_start_checks(request, "Missing check state", false, STORE_TOPIC_CHECK);
+    }
 }
 
 static void health_service_checks(struct http_request *request)

@@ -10,6 +10,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/watch.h"
 #include "server/base/data_format.h"
 #include "server/base/log.h"
@@ -47,7 +48,8 @@ static int open_store(struct consensus *consensus, struct errmsg *err)
     const struct store_options options = {.bytes_max =
                                               consensus->memory_bytes / 4 * OPEN_STORE_QUARTERS,
                                           .unlimited = true,
-                                          .fallback_dir = consensus->options.data_dir};
+                                          .fallback_dir = consensus->options.data_dir,
+                                          .derive = catalog_derive};
 
     return store_open(&options, &consensus->store, err);
 }

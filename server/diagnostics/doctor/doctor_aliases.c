@@ -63,16 +63,12 @@ static void alias_report(struct step *step, const struct catalog_service *servic
     json_decref(needs);
 }
 
-static void service_check(struct step *step, const struct catalog_service *service)
+/* Reports the service if it is an unresolved alias. `address` is its own or else its node's. */
+static void service_check(struct step *step, const struct catalog_service *service,
+                          struct slice address)
 {
-    struct catalog_node node = {.address = service->address};
-
     /* The status of its cluster covers the address of a Patroni member. */
-    if (primary_concerns(service)) {
-        return;
-    }
-    if ((node.address.size == 0 && !catalog_node_find(step->txn, service->node, &node)) ||
-        !is_followed(step->config, node.address)) {
+    if (primary_concerns(service) || !is_followed(step->config, address)) {
         return;
     }
     if (step->peek == NULL) {
@@ -84,7 +80,7 @@ static void service_check(struct step *step, const struct catalog_service *servi
     step->alias_count++;
     if (dns_peek_instance(step->peek, step->txn, service) == DNS_OFFER_BARE_CNAME &&
         store_ok(step->txn)) {
-        alias_report(step, service, node.address);
+        alias_report(step, service, address);
     }
 }
 
@@ -103,7 +99,16 @@ void doctor_aliases_step(struct doctor_aliases *aliases, const struct config *co
         catalog_scan_seek(&scan, buffer_slice(&aliases->next));
     }
     for (int count = 1; !paused && catalog_services_next(&scan, &service); count++) {
-        service_check(&step, &service);
+        struct catalog_node node;
+
+        if (catalog_is_host_name(service.address)) {
+            service_check(&step, &service, service.address);
+        } else if (!catalog_node_find(txn, service.node, &node) ||
+                   !catalog_is_host_name(node.address)) {
+            catalog_scan_miss(&scan, (struct catalog_group){.kind = CATALOG_GROUP_HOST});
+        } else if (service.address.size == 0) {
+            service_check(&step, &service, node.address);
+        }
         paused = count == STEP_SERVICES || step.alias_count == STEP_ALIASES;
     }
     if (paused) {

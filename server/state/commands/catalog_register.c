@@ -429,6 +429,7 @@ static void write_check_index(struct catalog_change *change, struct slice node, 
         return;
     }
     check.modify_index = change->index;
+    catalog_change_note_check(change, &check);
     store_put(txn, STORE_CHECK, catalog_key_slice(&key), encode_check(change, &check));
 }
 

@@ -51,6 +51,9 @@ void catalog_change_deinit(struct catalog_change *change);
 /* Advances the index of the service name `service` after one of its instances was added, changed or
  * removed. If no instance is left, records instead that the name has disappeared. */
 void catalog_change_touch_service(struct catalog_change *change, struct slice service);
+/* Wakes the blocking queries for the checks with this one's service name, and with its status
+ * unless that is "passing". catalog_change_touch_check includes this. */
+void catalog_change_note_check(struct catalog_change *change, const struct catalog_check *check);
 /* Advances the indexes affected by adding, changing or removing a check. `check` may borrow from
  * the store, because the function does not read `check` after its first write. */
 void catalog_change_touch_check(struct catalog_change *change, struct slice node,

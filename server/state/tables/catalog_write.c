@@ -266,6 +266,16 @@ void catalog_change_finish(struct catalog_change *change, struct slice node)
 
 /* --- removals --- */
 
+void catalog_change_note_check(struct catalog_change *change, const struct catalog_check *check)
+{
+    if (!catalog_check_is_passing(check) && catalog_name_valid(check->status)) {
+        change_note(change, STORE_TOPIC_STATUS, check->status);
+    }
+    if (catalog_name_valid(check->service_name)) {
+        change_note(change, STORE_TOPIC_SERVICE_CHECK, check->service_name);
+    }
+}
+
 void catalog_change_touch_check(struct catalog_change *change, struct slice node,
                                 const struct catalog_check *check)
 {
@@ -273,6 +283,7 @@ void catalog_change_touch_check(struct catalog_change *change, struct slice node
     struct catalog_name names[2];
     size_t count = 0;
 
+    catalog_change_note_check(change, check);
     if (check->service_id.size == 0) {
         change->node_wide = true;
         return;

@@ -81,6 +81,10 @@ def test_an_alias_is_found_behind_many_other_services(server):
     register(server, "master.green.service.consul")
     finds(server, "alias-unresolved")
     assert len(problems(server)) == 1
+    register(server, "", node_address="master.red.service.consul")
+    assert problems(server) == [
+        "The alias shop leads to master.red.service.consul, which has no address."
+    ]
     register(server, BLUE)
     finds(server, "")
     assert problems(server) == []

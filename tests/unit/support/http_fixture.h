@@ -19,6 +19,7 @@
 #include <unistd.h>
 #include <uv.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/watch.h"
 #include "server/api/http/http_internal.h"
 #include "server/api/v1/v1.h"
@@ -662,7 +663,7 @@ static void http_fixture_open(struct http_fixture *fixture, int port)
 
     assert(made != NULL);
     (void)made;
-    const struct store_options options = {.bytes_max = 256U << 20};
+    const struct store_options options = {.bytes_max = 256U << 20, .derive = catalog_derive};
     int rc = uv_loop_init(&fixture->loop);
 
     assert(rc == 0);

@@ -69,10 +69,9 @@ static inline void machine_commit(struct machine *machine)
 }
 
 /* Opens a machine with ties enabled. A `limit_bytes` of 0 sets no limit. */
-static inline void machine_open(struct machine *machine, uint64_t limit_bytes)
+static inline void machine_open_with(struct machine *machine, uint64_t limit_bytes,
+                                     struct store_options options)
 {
-    const struct store_options options = {.bytes_max = (size_t)1 << 30, .unlimited = true};
-
     *machine = (struct machine){0};
     assert_int_equal(store_open(&options, &machine->store, NULL), 0);
     found_store(machine->store);
@@ -83,6 +82,13 @@ static inline void machine_open(struct machine *machine, uint64_t limit_bytes)
     }
     command_encode_primary_switch(&machine->command, true);
     assert_true(machine_apply(machine));
+}
+
+/* Like machine_open_with, with the store of a server. */
+static inline void machine_open(struct machine *machine, uint64_t limit_bytes)
+{
+    machine_open_with(machine, limit_bytes,
+                      (struct store_options){.unlimited = true, .derive = catalog_derive});
 }
 
 static inline void machine_close(struct machine *machine)

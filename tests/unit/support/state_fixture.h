@@ -15,6 +15,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/store.h"
 #include "tests/unit/support/founding.h"
 
@@ -34,7 +35,8 @@ static inline void fixture_open_at(struct fixture *fixture, enum feature_level l
     memset(fixture, 0, sizeof(*fixture));
     strcpy(fixture->dir, "/tmp/proconsul-state-XXXXXX");
     assert_non_null(mkdtemp(fixture->dir));
-    const struct store_options options = {.bytes_max = FIXTURE_STORE_BYTES};
+    const struct store_options options = {.bytes_max = FIXTURE_STORE_BYTES,
+                                          .derive = catalog_derive};
     if (store_open(&options, &fixture->store, &err) != 0) {
         fail_msg("%s", err.text);
     }

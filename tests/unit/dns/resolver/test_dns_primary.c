@@ -416,7 +416,8 @@ struct run {
 
 static struct store *store_in_memory(void)
 {
-    const struct store_options options = {.bytes_max = DNS_FIXTURE_STORE_BYTES};
+    const struct store_options options = {.bytes_max = DNS_FIXTURE_STORE_BYTES,
+                                          .derive = catalog_derive};
     struct store *store;
     struct errmsg err;
 

@@ -196,7 +196,8 @@ static int setup(void **state)
     (void)state;
     world = (struct world){.now_ms = 1000000, .index = 10, .caller.unrestricted = true};
     check_output = SLICE_EMPTY;
-    assert_int_equal(store_open(&options, &world.catalog, NULL), 0);
+    assert_int_equal(
+        store_open(&(struct store_options){.derive = catalog_derive}, &world.catalog, NULL), 0);
     assert_int_equal(store_open(&options, &world.store, NULL), 0);
     assert_int_equal(watch_table_new(&world.watches), 0);
     world.feed = feed_new(world.watches, "dc1");

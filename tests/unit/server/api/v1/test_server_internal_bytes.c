@@ -8,6 +8,7 @@
 
 #include <cmocka.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/util/macros.h"
 #include "server/agent/mirror/mirror_store.h"
 #include "server/cluster/feed/feed_message.h"
@@ -149,7 +150,10 @@ static void a_mirror_keeps_the_keys_and_the_bytes_of_its_marks(void **state)
     struct store_txn txn;
 
     (void)state;
-    assert_int_equal(store_open(&(struct store_options){.bytes_max = 64 << 20}, &store, NULL), 0);
+    assert_int_equal(
+        store_open(&(struct store_options){.bytes_max = 64 << 20, .derive = catalog_derive}, &store,
+                   NULL),
+        0);
     mirror_put(store, DNS_MIRROR_SERVICE, "s", fetch("%00%01s").added);
     mirror_put(store, DNS_MIRROR_NODE, "n", fetch("%01%01n").added);
     mirror_put(store, DNS_MIRROR_ADDRESS, "all", fetch("%02%03all").added);

@@ -365,6 +365,9 @@ static struct store_level store_directory_make(struct store_txn *txn,
     return store_level_directory(txn->store, id);
 }
 
+/* The counter of the long keys that have been put into STORE_STAGED since it was last cleared. */
+#define STORE_STAGED_LONG_NAME SLICE_LITERAL("staged-long")
+
 static void store_put_long(struct store_txn *txn, enum store_table table, struct slice key,
                            struct slice head, struct slice tail)
 {
@@ -385,6 +388,9 @@ static void store_put_long(struct store_txn *txn, enum store_table table, struct
     }
     store_level_put_parts(txn, &level, rest, head, tail, 0);
     store_surplus_add(txn, table, surplus);
+    if (table == STORE_STAGED) {
+        store_counter_add(txn, STORE_STAGED_LONG_NAME, 1);
+    }
 }
 
 static bool store_directory_has_records(struct store_txn *txn, const struct store_level *directory)
@@ -676,26 +682,17 @@ bool store_delete(struct store_txn *txn, enum store_table table, struct slice ke
     return store_ok(txn);
 }
 
-/* Returns the number of LMDB's records in a table or in STORE_DIRECTORIES. */
-static size_t store_dbi_count(struct store_txn *txn, size_t dbi_index)
-{
-    MDB_stat stat;
-
-    if (!store_ok(txn) ||
-        !store_lmdb_ok(txn, mdb_stat(txn->mdb_txn, txn->store->dbis[dbi_index], &stat))) {
-        return 0;
-    }
-    return stat.ms_entries;
-}
-
 uint64_t store_table_count(struct store_txn *txn, enum store_table table)
 {
+    const struct store_level level = store_level_table(txn->store, table);
     char text[2];
+    const uint64_t surplus = store_number_get(txn, STORE_META, store_surplus_name(table, text));
+    MDB_stat stat;
 
-    assert(table < STORE_TABLE_COUNT);
-    const size_t count = store_dbi_count(txn, table);
-
-    return store_counter_get(txn, store_surplus_name(table, text), (int64_t)count);
+    if (!store_ok(txn) || !store_lmdb_ok(txn, mdb_stat(txn->mdb_txn, level.dbi, &stat))) {
+        return 0;
+    }
+    return stat.ms_entries + surplus;
 }
 
 /* Deletes a table's long keys one by one. Dropping the table would not remove them, because their
@@ -730,15 +727,18 @@ void store_table_clear(struct store_txn *txn, enum store_table table)
     assert(table > STORE_META && table < STORE_TABLE_COUNT);
     store_table_changes(txn, table);
 
-    /* Reads wait while a restore drops its records, so that case avoids the scan if the store has
-     * no long keys. */
-    if (table == STORE_STAGED && store_dbi_count(txn, STORE_DIRECTORIES) == 0) {
+    /* Reads wait while a restore drops its records, so that case avoids the scan if there are no
+     * long keys among them. */
+    if (table == STORE_STAGED && store_number_get(txn, STORE_META, STORE_STAGED_LONG_NAME) == 0) {
         const uint64_t bytes = store_staged_size_get(txn);
 
         store_size_add(txn, table, -(int64_t)bytes);
         store_work_add(txn, bytes); /* A large drop does not belong on the event loop. */
     } else {
         store_table_clear_long(txn, table);
+    }
+    if (table == STORE_STAGED) {
+        store_delete(txn, STORE_META, STORE_STAGED_LONG_NAME);
     }
     if (store_ok(txn)) {
         store_cached_cursor_close(txn, table);

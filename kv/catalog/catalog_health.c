@@ -26,6 +26,7 @@ static bool health_scan(struct catalog_health *health, struct store_txn *txn, st
         }
     }
     catalog_scan_end(&scan);
+    health->node_bytes = health->checks.size;
     buffer_append(&health->checks, own, own_count * sizeof(check));
     return count < HEALTH_SCAN_MAX;
 }
@@ -57,16 +58,25 @@ static void health_look_up(struct catalog_health *health, struct store_txn *txn,
     store_scan_end(&scan);
 }
 
+static void health_look_up_own(struct catalog_health *health, struct store_txn *txn,
+                               struct slice node, struct slice service_id)
+{
+    if (service_id.size > 0) {
+        health_look_up(health, txn, node, service_id);
+    }
+}
+
 void catalog_health_begin(struct catalog_health *health, struct store_txn *txn, struct slice node,
                           struct slice service_id)
 {
-    /* A node is scanned at most once, however many instances it has. */
-    if (slice_equal(health->node, node) || !health_scan(health, txn, node, service_id)) {
+    if (slice_equal(health->node, node)) {
+        health->checks.size = health->node_bytes;
+        health_look_up_own(health, txn, node, service_id);
+    } else if (!health_scan(health, txn, node, service_id)) {
         buffer_clear(&health->checks);
         health_look_up(health, txn, node, SLICE_EMPTY);
-        if (service_id.size > 0) {
-            health_look_up(health, txn, node, service_id);
-        }
+        health->node_bytes = health->checks.size;
+        health_look_up_own(health, txn, node, service_id);
     }
     store_require_memory(txn, !health->checks.failed);
     health->node = node;

@@ -16,6 +16,7 @@
 struct catalog_health {
     struct buffer checks; /* The instance's checks, as an array of struct catalog_check. */
     struct slice node;    /* The instance's node. */
+    size_t node_bytes;    /* The node-level checks are this first part of `checks`. */
     size_t at;
 };
 

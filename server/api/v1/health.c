@@ -126,7 +126,8 @@ static void health_node(struct http_request *request)
 static void health_state_checks(struct http_request *request)
 {
     /* A change of a node's metadata does not advance the index of the checks. A query with
-     * ?node-meta learns of it from the next change of any check. */
+     * ?node-meta learns of it from the next change of any check. New permissions show with the
+     * next wake-up too. */
     if (health_is_by_failure(request) && catalog_name_valid(request->rest) &&
         !http_has_param(request, "node-meta")) {
         health_start_checks(request, "Missing check state", true, STORE_TOPIC_STATUS);

@@ -250,6 +250,39 @@ static void an_emptied_table_has_no_pages_left(void **state)
     model_free(model);
 }
 
+/* Clearing STORE_STAGED needs a scan only if that table has long keys. */
+static void staged_records_are_dropped_with_or_without_long_keys(void **state)
+{
+    static const char long_key[STORE_KEY_INLINE_BYTES + 20] = "long";
+    struct fixture fixture;
+    struct store_txn txn;
+
+    (void)state;
+    fixture_init(&fixture);
+    store_write_begin(fixture.store, &txn);
+    store_put(&txn, STORE_KV, slice_from(long_key, sizeof(long_key)), text("v"));
+    for (int round = 0; round < 4; round++) {
+        const bool has_long_key = round % 2 == 1;
+
+        for (uint8_t i = 0; i < 100; i++) {
+            store_put(&txn, STORE_STAGED, slice_from((const char *)&i, 1), text("v"));
+        }
+        if (has_long_key) {
+            store_put(&txn, STORE_STAGED, slice_from(long_key, sizeof(long_key)), text("v"));
+        }
+        const uint64_t operations = txn.work.operations;
+
+        store_table_clear(&txn, STORE_STAGED);
+        assert_int_equal(txn.work.operations - operations > 100, has_long_key);
+        assert_int_equal(store_table_count(&txn, STORE_STAGED), 0);
+        assert_int_equal(store_staged_size_get(&txn), 0);
+    }
+    assert_true(store_has(&txn, STORE_KV, slice_from(long_key, sizeof(long_key))));
+    check_ok(store_write_commit(&txn));
+    store_changes_free(&txn);
+    fixture_deinit(&fixture);
+}
+
 static void tables_are_independent(void **state)
 {
     struct fixture fixture;
@@ -1259,6 +1292,7 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(tables_behave_like_sorted_arrays),
         cmocka_unit_test(an_emptied_table_has_no_pages_left),
+        cmocka_unit_test(staged_records_are_dropped_with_or_without_long_keys),
         cmocka_unit_test(tables_are_independent),
         cmocka_unit_test(an_aborted_transaction_changes_nothing),
         cmocka_unit_test(a_reader_sees_one_state_until_renewed),

@@ -121,6 +121,26 @@ void http_acl_forget_tokens(struct http_server *http)
     }
 }
 
+/* Makes the listings that `change` concerns start again if they still wait for a snapshot. They
+ * would filter it with the old permissions, but report the new index. */
+static void tokens_restart_listings(struct http_server *http, const struct buffer *change)
+{
+    struct http_chunks *next = TAILQ_FIRST(&http->streams_queued);
+
+    while (next != NULL) {
+        struct http_request *request = next->request;
+
+        next = TAILQ_NEXT(next, entry);
+        if (acl_change_concerns(change, request->caller.permissions)) {
+            http_chunks_cancel(request);
+            http_shared_leave(request);
+            request->private->changed = true; /* It has had no watches. */
+            http_request_set_phase(request, HTTP_PHASE_QUEUED);
+            http_read_enqueue(request);
+        }
+    }
+}
+
 /* Drops the tokens that an ACL change concerns, and ends their blocking queries on the endpoints
  * that serve only agents. Those agents hold data that was filtered with the old permissions. An
  * agent whose write was denied tries again when its query ends, and may use any token for that. */
@@ -148,6 +168,7 @@ static void tokens_on_change(struct watch *watch)
             http_conn_set_deadline(conn, 0);
         }
     }
+    tokens_restart_listings(http, &change);
     buffer_deinit(&change);
 }
 
@@ -371,7 +392,7 @@ void http_reply_denied(struct http_request *request)
     struct buffer text = {0};
 
     http_limit_refund(request);
-    http_agent_set_denied(request, true);
+    http_agent_note_denial(request);
     buffer_append_text(&text, caller_refusal(&request->caller));
     http_reply_buffer(request, 403, "text/plain; charset=utf-8", &meta, &text);
     buffer_deinit(&text);
@@ -810,7 +831,6 @@ void http_acl_dispatch(struct http_request *request)
     const bool asks_server = options->upstream != NULL ||
                              (request->conn->http->delegates && http_is_local(request->path));
 
-    http_agent_set_denied(request, false);
     /* The cluster's ACL settings may have changed while the body was being read. */
     if (!route->relayed && request->caller.unrestricted == options->acl->enabled) {
         http_acl_identify(request);

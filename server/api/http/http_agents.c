@@ -39,6 +39,9 @@ enum {
     AGENTS_REVIEW_MS = 2000, /* The interval at which connections are checked for authorization. */
     /* The time that the open requests of a dismissed connection get to complete. */
     AGENTS_DISMISSED_MS = 10 * 1000,
+    /* An agent repeats a denied write at each full sync. The longest interval between two is 13.75
+     * minutes, with GOSSIP_MEMBERS_MAX members (agent_cluster_size). */
+    AGENTS_DENIED_MS = 15 * 60 * 1000,
 };
 
 struct http_agent {
@@ -52,9 +55,9 @@ struct http_agent {
     size_t references;
     char node[256];
     bool remote;           /* The peer is a server of another datacenter. */
-    bool denied;           /* See http_agent_is_denied. */
     uint64_t key_removals; /* http_server.key_removals when the connection was accepted. */
     uint64_t end_ms;       /* When the connection is closed, or 0 unless it has been dismissed. */
+    uint64_t denied_until_ms; /* See http_agent_is_denied. */
 
     /* Translates the agent's protocol, such as Consul's RPC, to HTTP. NULL for a Proconsul agent,
      * which sends HTTP. */
@@ -122,17 +125,18 @@ bool http_is_from_consul(const struct http_request *request)
     return request->conn->agent != NULL && request->conn->agent->adapter != NULL;
 }
 
-void http_agent_set_denied(const struct http_request *request, bool denied)
+void http_agent_note_denial(const struct http_request *request)
 {
     if (request->conn->agent != NULL &&
         slice_equal(request->path, SLICE_LITERAL("/v1/internal/catalog"))) {
-        request->conn->agent->denied = denied;
+        request->conn->agent->denied_until_ms =
+            uv_now(request->conn->http->loop) + AGENTS_DENIED_MS;
     }
 }
 
 bool http_agent_is_denied(const struct http_conn *conn)
 {
-    return conn->agent != NULL && conn->agent->denied;
+    return conn->agent != NULL && uv_now(conn->http->loop) < conn->agent->denied_until_ms;
 }
 
 bool http_agent_take_address(struct http_conn *conn)

@@ -852,10 +852,10 @@ MUST_CHECK bool http_remote_put_head(struct http_request *request, struct buffer
 bool http_agent_take_address(struct http_conn *conn);
 /* Returns true if the request was translated from the RPC of a Consul agent. */
 bool http_is_from_consul(const struct http_request *request);
-/* Sets the result of http_agent_is_denied, if the request is an agent's write to the catalog. */
-void http_agent_set_denied(const struct http_request *request, bool denied);
-/* Returns true if ACLs have denied a write of the connection's agent to the catalog, and the agent
- * has sent no other since. It then waits for a change of the ACLs (client_catalog.c). */
+/* Notes a denial for http_agent_is_denied, if the request is an agent's write to the catalog. */
+void http_agent_note_denial(const struct http_request *request);
+/* Returns true if ACLs have denied a write of the connection's agent to the catalog within
+ * AGENTS_DENIED_MS. The agent may then be waiting for a change of the ACLs (client_catalog.c). */
 bool http_agent_is_denied(const struct http_conn *conn);
 /* Releases the connection's agent and adapter state before the connection is freed. */
 void http_agent_forget(struct http_conn *conn);

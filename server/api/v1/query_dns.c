@@ -103,7 +103,8 @@ static void name_chunk(struct http_request *request, struct store_txn *txn,
 {
     struct listing listing = listing_of(request, txn, chunk);
     struct buffer unknown = {0};
-    /* The agent is a parameter, because requests with equal parameters share their response. */
+    /* Equal requests must not share a response (HTTP_READ_SHARED). A request learns which stored
+     * token to watch only from its own read. */
     const struct query_client client = {.caller = &request->caller,
                                         .agent = http_param_value(request, "agent"),
                                         .unknown_token = &unknown};

@@ -50,8 +50,8 @@ struct blocking_query_options {
     void (*on_stopped)(void *context);
 };
 
-/* The owner embeds this struct and must not move it. It may read `sent_index`. A zeroed struct is a
- * stopped query. */
+/* The owner embeds this struct and must not move it. It may read `sent_index` and `sent_to`. A
+ * zeroed struct is a stopped query. */
 struct blocking_query {
     struct blocking_query_options options;
     bool running;

@@ -175,6 +175,7 @@ static void client_fetch(void *context, struct slice node, bool stale,
         reader->on_done(reader->context, "out of memory");
         return;
     }
+    catalog->denied = false; /* The comparison repeats the denied writes. */
     LIST_INSERT_HEAD(&catalog->reads, read, entry);
     read->reader = *reader;
     read->upstream = catalog->upstream;
@@ -238,14 +239,17 @@ static void client_on_watched(void *context, const struct upstream_response *res
         return;
     }
     /* The response's index advances when any node changes, so compare a hash of the body to see
-     * whether this node's records changed. If ACLs denied our last write, treat a new index as a
-     * change too, because the ACLs may now allow the write. */
+     * whether this node's records changed. If ACLs denied a write, treat a new index as a
+     * change too, because the ACLs may now allow the write. The same holds for a new server, which
+     * reports the repair of a service's token only after it has denied the write itself. */
+    const bool advanced = sent_index != 0 && response->index != sent_index;
+    const bool moved = !uuid_equal(&catalog->watch.sent_to, &catalog->last_server);
     const uint64_t hash = hash_slice(HASH_INITIAL, response->body);
-    const bool changed = hash != catalog->watched_hash ||
-                         (catalog->denied && sent_index != 0 && response->index != sent_index);
+    const bool changed = hash != catalog->watched_hash || (catalog->denied && (advanced || moved));
 
     catalog->rechecks = changed && hash == catalog->last_hash ? catalog->rechecks + 1 : 0;
     catalog->last_hash = hash;
+    catalog->last_server = catalog->watch.sent_to;
     catalog->watched_hash = hash;
     if (changed) {
         agent_catalog_changed(catalog->watcher);
@@ -302,7 +306,7 @@ static void client_on_written(void *context, const struct upstream_response *res
     struct client_catalog *catalog = write->catalog;
     struct command_result result = {.status = COMMAND_DONE, .ok = true};
 
-    catalog->denied = response->status == 403;
+    catalog->denied |= response->status == 403;
     if (response->status == 200) {
         /* The write succeeded. If someone undoes it before our blocking query sees it, the query's
          * response looks unchanged. So reset watched_hash, which makes the next response trigger a

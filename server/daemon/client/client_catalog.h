@@ -40,7 +40,8 @@ struct client_catalog {
     /* Number of consecutive responses that were treated as a change although their content was the
      * same as before. */
     unsigned rechecks;
-    bool denied; /* ACLs denied the agent's last catalog write. */
+    struct uuid last_server; /* the server that sent the watch's last response */
+    bool denied;             /* ACLs have denied a write since the last comparison began. */
     /* How often the agent has had to undo someone else's changes to this node's records
      * (agent_repairs), as of the last change that the watch saw. */
     uint64_t repairs;

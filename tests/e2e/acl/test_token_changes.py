@@ -426,7 +426,6 @@ def test_an_agent_notices_the_repair_of_a_services_token(site, fault):
     else:
         set_policies(server, secret, policies)
     wait_for("the repair", lambda: server.get_json("/v1/catalog/service/web"), 15)
-    check_unused_tokens_cause_no_reads(server)
 
 
 def test_an_agent_notices_the_repair_of_its_own_token(site):

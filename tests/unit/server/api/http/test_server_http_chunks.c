@@ -634,6 +634,42 @@ static void a_client_with_many_listings_keeps_no_other_waiting(void **state)
     buffer_deinit(&body);
 }
 
+/* Regression test: a listing read a later snapshot with the permissions that it had when it was
+ * queued. The second query waits for the response of the first. */
+static void a_queued_listing_is_authorized_again_after_a_change_of_its_token(void **state)
+{
+    const struct acl_record token = {.kind = ACL_TOKEN,
+                                     .id = SLICE_LITERAL("11111111-1111-4111-8111-111111111111")};
+    struct http_fixture *fixture = *state;
+    struct http_server *http = fixture->server.http;
+    struct buffer command = {0};
+    struct command_result result;
+    struct client clients[2];
+
+    put_many(fixture, LONG_COUNT, LONG_VALUE_BYTES);
+    http_fixture_deny(fixture, "secret");
+    http->stream_snapshots += HTTP_CHUNKS_SNAPSHOTS_MAX;
+    for (size_t i = 0; i < 2; i++) {
+        client_open(fixture, &clients[i]);
+        client_send(fixture, &clients[i],
+                    "GET /v1/kv/long/?recurse&index=1&token=secret HTTP/1.1\r\nHost: x\r\n\r\n");
+    }
+    run_until_queued(fixture, 1);
+    step_until(fixture, http->conns->private.shared != NULL &&
+                            !TAILQ_EMPTY(&http->conns->private.shared->waiting));
+    command_encode_acl(&command, ACL_DELETE, &token);
+    fake_apply(&fixture->consensus, &command, &result);
+    assert_int_equal(result.status, COMMAND_DONE);
+    buffer_deinit(&command);
+    http->stream_snapshots -= HTTP_CHUNKS_SNAPSHOTS_MAX;
+    http_scheduler_start(http);
+    for (size_t i = 0; i < 2; i++) {
+        client_expect(fixture, &clients[i], "\r\n\r\n", 1);
+        assert_int_equal(count_text(&clients[i], "HTTP/1.1 403"), 1);
+        client_close(&clients[i]);
+    }
+}
+
 /* When a client stops reading, the server copies the rest of its listing into memory, up to a total
  * limit for all clients. At that limit, the server must disconnect the client that uses the most
  * memory. Regression test: it disconnected the next client that needed a copy instead. */
@@ -880,6 +916,7 @@ int main(int argc, char **argv)
         TEST(listings_queue_for_snapshots_and_all_complete),
         TEST(a_stalled_reader_yields_its_snapshot_to_a_waiting_listing),
         TEST(a_client_with_many_listings_keeps_no_other_waiting),
+        TEST(a_queued_listing_is_authorized_again_after_a_change_of_its_token),
         TEST(the_largest_copy_is_dropped_at_the_memory_limit),
         TEST(concurrent_listings_start_over_several_loop_iterations),
         TEST(a_server_may_stop_during_listings),

@@ -10,6 +10,7 @@
 
 #include "tests/unit/support/http_client.h"
 
+#include "kv/util/macros.h"
 #include "server/daemon/client/client_catalog.h"
 #include "server/net/port.h"
 #include "tests/unit/support/unit.h"
@@ -19,7 +20,10 @@ struct fixture {
     struct port *port;
     struct upstream *upstream;
     struct client_catalog catalog;
-    struct agent *agent; /* NULL unless the test starts one */
+    struct agent *agent;  /* NULL unless the test starts one */
+    unsigned comparisons; /* how often that agent has read the catalog */
+    uint8_t switches;     /* determines the ID of the server */
+    struct slice token;   /* the token of send_service */
     /* a transcript of the catalog callbacks so far, one per line, which the tests compare with the
      * expected text */
     char transcript[1024];
@@ -39,7 +43,7 @@ static void say(struct fixture *fixture, const char *format, ...)
 
 static void set_servers(struct fixture *fixture, size_t count)
 {
-    const struct upstream_server server = {.id = {{1}},
+    const struct upstream_server server = {.id = {{1, fixture->switches}},
                                            .name = "server-1",
                                            .address = "127.0.0.1",
                                            .port = port_number(fixture->port)};
@@ -167,7 +171,7 @@ static void send_service(struct fixture *fixture, const char *address, const cha
     registration.checks = buffer_slice(&checks);
     buffer_clear(&record);
     command_encode_register(&record, &registration);
-    catalog.send(catalog.context, SLICE_EMPTY, &record, on_written, fixture);
+    catalog.send(catalog.context, fixture->token, &record, on_written, fixture);
     buffer_deinit(&record);
     buffer_deinit(&checks);
 }
@@ -294,15 +298,23 @@ static bool watch_waits(struct fixture *fixture)
     return fixture->catalog.watch.index != 0 && fixture->catalog.watched_hash != 0;
 }
 
+static void fetch_counted(void *context, struct slice node, bool stale,
+                          const struct agent_catalog_reader *reader)
+{
+    CONTAINER_OF(context, struct fixture, catalog)->comparisons++;
+    client_catalog_of(context).fetch(context, node, stale, reader);
+}
+
 static void start_agent(struct fixture *fixture)
 {
     static char address[] = "10.0.0.1";
-    const struct agent_options options = {.loop = &fixture->http.loop,
-                                          .config = &fixture->http.config,
-                                          .node_id = "99999999-2222-3333-4444-555555555555",
-                                          .catalog = client_catalog_of(&fixture->catalog)};
+    struct agent_options options = {.loop = &fixture->http.loop,
+                                    .config = &fixture->http.config,
+                                    .node_id = "99999999-2222-3333-4444-555555555555",
+                                    .catalog = client_catalog_of(&fixture->catalog)};
     struct errmsg err = {""};
 
+    options.catalog.fetch = fetch_counted;
     fixture->http.config.advertise_addr = address;
     assert_int_equal(agent_new(&options, &fixture->agent, &err), AGENT_OK);
     /* A huge cluster size makes the agent's periodic full sync so rare that only its blocking query
@@ -365,6 +377,65 @@ static void the_watch_starts_again_on_a_new_connection(void **state)
     step_until(&fixture->http, is_repaired(fixture));
 }
 
+/* --- denied writes --- */
+
+/* Changes the server during a pause of the watch. Returns how many comparisons follow. */
+static unsigned switch_between_polls(struct fixture *fixture)
+{
+    blocking_query_restart(&fixture->catalog.watch, CLIENT_WAIT_MS_MAX);
+    loop_steps(&fixture->http, 20);
+    step_until(&fixture->http, LIST_EMPTY(&fixture->catalog.reads));
+    fixture->comparisons = 0;
+    fixture->switches++;
+    set_servers(fixture, 1);
+    step_until(&fixture->http, upstream_server_name(fixture->upstream) != NULL);
+    step_until(&fixture->http, watch_waits(fixture));
+    loop_steps(&fixture->http, 20);
+    return fixture->comparisons;
+}
+
+/* The new server reports the repair of a service's token only after it has denied a write. */
+static void only_a_denied_agent_compares_after_a_switch_between_polls(void **state)
+{
+    struct fixture *fixture = *state;
+
+    http_fixture_deny(&fixture->http, "secret");
+    strcpy(fixture->http.config.acl.tokens[ACL_USE_AGENT], "secret");
+    start_agent(fixture);
+    assert_int_equal(switch_between_polls(fixture), 0);
+    assert_non_null(strstr(write_service(fixture, "10.0.0.1"), "Permission denied"));
+    assert_int_equal(switch_between_polls(fixture), 1);
+    /* That comparison had nothing to write, so no denial remains. */
+    assert_int_equal(switch_between_polls(fixture), 0);
+}
+
+/* Another service may still be denied. The longest interval of a full sync is 13.75 minutes. */
+static void a_denial_outlasts_a_successful_write_and_then_lapses(void **state)
+{
+    struct fixture *fixture = *state;
+    const struct http_server *http = fixture->http.server.http;
+
+    http_fixture_deny(&fixture->http, "secret");
+    assert_non_null(strstr(write_service(fixture, "10.0.0.1"), "Permission denied"));
+    fixture->token = SLICE_LITERAL("secret");
+    assert_string_equal(write_service(fixture, "10.0.0.1"), "written\n");
+
+    /* A held write gives access to the server's end of the connection. */
+    fixture->http.consensus.hold = true;
+    send_service(fixture, "10.0.0.1", "web");
+    step_until(&fixture->http, !TAILQ_EMPTY(&fixture->http.consensus.reads));
+    fixture->http.loop.time += 14 * 60 * 1000;
+    const bool lasts = http_agent_is_denied(http->conns);
+
+    fixture->http.loop.time += 60 * 1000;
+    const bool lapses = !http_agent_is_denied(http->conns);
+
+    uv_update_time(&fixture->http.loop);
+    assert_true(lasts);
+    assert_true(lapses);
+    assert_true(fixture->catalog.denied);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -374,6 +445,10 @@ int main(int argc, char **argv)
                                         fixture_setup, fixture_teardown),
         cmocka_unit_test_setup_teardown(the_watch_starts_again_on_a_new_connection, fixture_setup,
                                         fixture_teardown),
+        cmocka_unit_test_setup_teardown(only_a_denied_agent_compares_after_a_switch_between_polls,
+                                        fixture_setup, fixture_teardown),
+        cmocka_unit_test_setup_teardown(a_denial_outlasts_a_successful_write_and_then_lapses,
+                                        fixture_setup, fixture_teardown),
         cmocka_unit_test_setup_teardown(a_refusal_is_distinct_from_a_failure, fixture_setup,
                                         fixture_teardown),
         cmocka_unit_test_setup_teardown(all_pending_calls_complete_at_shutdown, fixture_setup,

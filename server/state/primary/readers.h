@@ -5,8 +5,7 @@
  * Only the Raft leader has the clock that this needs, so it sends each cluster's list of lagging
  * replicas in a command. The state machine combines that list with the instances' checks.
  *
- * Nothing here writes to the store below FEATURE_LEVEL_0_9, or while primary_follows_lock is off.
- */
+ * Nothing here writes below FEATURE_LEVEL_0_9, or while primary_follows_lock is off. */
 
 #include "server/state/primary/primary_write.h"
 #include "server/state/primary/readers_rule.h"

@@ -53,6 +53,7 @@ proconsul_test(includes default COST 150 COMMAND ${PYTHON} tests/lint/check_incl
 proconsul_test(docs default COMMAND ${PYTHON} tests/lint/check_docs.py)
 proconsul_test(destructive default COMMAND ${PYTHON} tests/lint/destructive.py)
 proconsul_test(lint_python system COST 90 COMMAND ${NICE} sh tests/lint/python.sh)
+set_tests_properties(format lint_python PROPERTIES TIMEOUT 3600) # They yield to all other tests.
 proconsul_test(lint_javascript system COMMAND sh tests/lint/javascript.sh)
 proconsul_test(tidy analysis COST 500
                COMMAND ${NICE} sh tests/lint/c.sh tidy ${PROJECT_BINARY_DIR} 60000)
@@ -70,13 +71,13 @@ string(CONCAT NOT_UNDER_TSAN "^test_(dns_(cache|classes|primary|resolver)|wal_da
                              "server_(http_(gzip|listing|stream)|repair|mirror_feed|consensus_unknown))$")
 # These tests compute for so long under ASan that CI has no time to repeat them.
 string(CONCAT SLOW_UNDER_ASAN "^test_(dns_(cache|classes|mirror|primary|resolver)|patroni_index|"
-                              "wal_damage|state_(authorize|journal|limit|random)|"
+                              "wal_damage|state_(authorize|interrupts|journal|limit|random)|"
                               "server_(agent_store|doubt_rule|mirror|repair)|"
                               "server_(http_(gzip|listing|stream)|mirror_feed|snapshot))$")
 foreach(path IN LISTS UNIT_TESTS)
   get_filename_component(name ${path} NAME_WE)
   set(options "")
-  if(name MATCHES "^test_server_(agent|http_gzip)$")
+  if(name MATCHES "^test_(server_(agent|http_gzip)|state_interrupts)$")
     set(options COST 90)
   elseif(name MATCHES "^test_server_(membership|recovery|consensus|http_chunks|resolve)$")
     set(options COST 60)

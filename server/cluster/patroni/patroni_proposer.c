@@ -47,6 +47,8 @@ void patroni_proposer_tick(struct patroni_proposer *proposer, uint64_t elapsed_m
 
     consensus_freshness(proposer->consensus, &freshness);
     patroni_index_set_age(proposer->index, consensus_age_ms(proposer->consensus));
+    /* In each of these situations, this store may have missed Patroni's reports. The lag is unknown
+     * until the store has been current, and while it cannot be written. */
     if (!freshness.known_leader || leadership != proposer->leadership || elapsed_ms > STALL_MS ||
         consensus_lag_ms(proposer->consensus) == UINT64_MAX || proposer->index->outdated) {
         patroni_index_disturb(proposer->index, elapsed_ms);

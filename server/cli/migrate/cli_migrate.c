@@ -24,10 +24,10 @@ enum {
     MIGRATE_LEAVE_MS = 60 * 1000,  /* time to wait for the Consul server to stop accepting writes */
     MIGRATE_GOSSIP_MS = 40 * 1000, /* time to wait for a change of tags; includes one push/pull */
     MIGRATE_START_MS = 15 * 1000,  /* time to wait for servers that have just started */
-    /* Time to wait for new Consul servers to accept the token. In a secondary datacenter, they
-     * check only every 30 s whether they can leave the legacy ACL mode. */
-    MIGRATE_TOKEN_MS = 3 * 1000,
-    MIGRATE_SECONDARY_TOKEN_MS = 45 * 1000,
+    MIGRATE_TOKEN_MS = 3 * 1000,   /* time to wait for new Consul servers to accept the token */
+    /* Before Consul 1.11, a new server begins in the legacy ACL mode. It checks at intervals of up
+     * to 30 s whether it can leave that mode. */
+    MIGRATE_LEGACY_ACL_MS = 45 * 1000,
     /* After a failure, the time to wait for the servers to begin their own final copy, and then for
      * them to record the switch. */
     MIGRATE_CLAIM_MS = 2500,
@@ -547,14 +547,11 @@ static bool is_secondary(const struct migration *migration)
                          primary_datacenter(migration));
 }
 
-/* Checks that the -from server belongs to an unused Consul cluster that can take the site over. */
+/* Checks that `target_servers` form an unused Consul cluster that can take the site over. */
 static bool back_preflight(struct migration *migration)
 {
     const json_t *self = migration->consul_self;
 
-    if (!refetch(migration, &migration->consul, "/v1/agent/members", &migration->target_servers)) {
-        return false;
-    }
     if (!migration_is(self, "Member.Tags.role", "consul") ||
         migration_is_new_server(migration_at(self, "Member")) ||
         migration_is(self, "Stats.consul.leader_addr", "") ||
@@ -723,10 +720,37 @@ static bool is_starting_or_denies(const struct migration *migration)
     return is_starting(migration) || migration->status == 403;
 }
 
+/* Fetches `target_servers`, and checks that all of them have left the legacy ACL mode. A server in
+ * that mode cannot look up a token, and the agent that has asked it rejects the token for 30 s. */
+static bool look_at_target_servers(struct migration *migration)
+{
+    if (!refetch(migration, &migration->consul, "/v1/agent/members", &migration->target_servers)) {
+        return false;
+    }
+    for (size_t i = 0; i < json_array_size(migration->target_servers); i++) {
+        const json_t *member = json_array_get(migration->target_servers, i);
+
+        if (migration_status(member) == SERF_ALIVE && migration_is(member, "Tags.role", "consul") &&
+            migration_is(member, "Tags.acls", "2")) {
+            return errmsg_fail(&migration->err,
+                               "the Consul server %.128s is in the legacy ACL mode, so agents "
+                               "would reject valid tokens. It leaves that mode within 30 seconds "
+                               "if it can reach Consul's leader",
+                               migration_text(member, "Name"));
+        }
+    }
+    return true;
+}
+
+static bool has_responded(const struct migration *migration)
+{
+    return migration->status == 200;
+}
+
 static int go_back(struct migration *migration)
 {
     if (!await_look(migration, look_at_target, is_starting_or_denies,
-                    is_secondary(migration) ? MIGRATE_SECONDARY_TOKEN_MS : MIGRATE_TOKEN_MS)) {
+                    is_secondary(migration) ? MIGRATE_LEGACY_ACL_MS : MIGRATE_TOKEN_MS)) {
         return fail(migration);
     }
     const bool served = proconsul_serves(migration);
@@ -740,7 +764,8 @@ static int go_back(struct migration *migration)
         (void)errmsg_set(&migration->err, 0, "Proconsul has only a copy of Consul's data");
         return fail(migration);
     }
-    if (!back_preflight(migration)) {
+    if (!await_look(migration, look_at_target_servers, has_responded, MIGRATE_LEGACY_ACL_MS) ||
+        !back_preflight(migration)) {
         return fail(migration);
     }
     block_signals();

@@ -92,6 +92,10 @@ class FakeConsulApi(http.server.BaseHTTPRequestHandler):
         elif path == "/v1/agent/members" and fake.lag > 0:
             fake.lag -= 1
             self.reply(200, [])
+        elif path == "/v1/agent/members" and fake.legacy > 0:
+            fake.legacy -= 1
+            tags = {"role": "consul", "acls": "2"}
+            self.reply(200, [{"Name": "follower", "Status": ALIVE, "Tags": tags}])
         elif path == "/v1/agent/members":
             self.reply(
                 200,
@@ -159,6 +163,7 @@ class FakeConsul(http.server.ThreadingHTTPServer):
             {},
         )
         self.lag = 0  # The number of requests that get an empty member list.
+        self.legacy = 0  # The number of member lists that have a server in the legacy ACL mode.
         self.snapshot_seconds = 0  # The time that a download takes.
         self.lists = None  # If set, maps paths to responses. Any other list is empty.
         self.default_token = (403, b"ACL not found")
@@ -468,6 +473,14 @@ def test_unreachable_agents_do_not_keep_consuls_servers_apart_after_going_back(p
         assert status == 0, output
         assert fake.joined[::2] == [peer] * 3 and sorted(fake.joined[1::2]) == agents
         assert ("run `consul join`" in output) != peer_responds
+
+
+def test_going_back_waits_for_a_consul_server_in_the_legacy_acl_mode():
+    with Site(1, prepare=plain_server) as cluster, FakeConsul(cluster.servers[0]) as fake:
+        fake.apart, fake.lists, fake.breaks, fake.legacy = True, {}, True, 5
+        output = run("back", cluster.servers[0])[1]
+        assert "the Consul server follower is in the legacy ACL mode" in output
+        assert fake.legacy == 0 and fake.restored
 
 
 def test_going_back_reports_what_the_release_of_consul_would_lose():

@@ -25,7 +25,8 @@ ages)
 tidy)
     # The compile commands are gcc's, so the options that only clang needs are added here.
     # _FORTIFY_SOURCE is off, because it hides the C library's functions from the checks.
-    find $program -name '*.c' | xargs -P "$(nproc)" -n 4 clang-tidy --quiet -p "$2" \
+    # Each file gets its own process, because version 14 has crashed in a run with several.
+    find $program -name '*.c' | xargs -P "$(nproc)" -n 1 clang-tidy --quiet -p "$2" \
         --extra-arg=-Wno-ignored-optimization-argument --extra-arg=-Wno-enum-float-conversion \
         --extra-arg=-U_FORTIFY_SOURCE --extra-arg=-Xclang --extra-arg=-analyzer-config \
         --extra-arg=-Xclang --extra-arg=max-nodes="$3"

@@ -724,6 +724,8 @@ static bool is_starting_or_denies(const struct migration *migration)
  * that mode cannot look up a token, and the agent that has asked it rejects the token for 30 s. */
 static bool look_at_target_servers(struct migration *migration)
 {
+    static const char legacy_mode[] = "2";
+
     if (!refetch(migration, &migration->consul, "/v1/agent/members", &migration->target_servers)) {
         return false;
     }
@@ -731,7 +733,7 @@ static bool look_at_target_servers(struct migration *migration)
         const json_t *member = json_array_get(migration->target_servers, i);
 
         if (migration_status(member) == SERF_ALIVE && migration_is(member, "Tags.role", "consul") &&
-            migration_is(member, "Tags.acls", "2")) {
+            migration_is(member, "Tags.acls", legacy_mode)) {
             return errmsg_fail(&migration->err,
                                "the Consul server %.128s is in the legacy ACL mode, so agents "
                                "would reject valid tokens. It leaves that mode within 30 seconds "

@@ -45,12 +45,19 @@ static uint64_t own_name(const struct membership *membership)
     return hash_slice(HASH_INITIAL, slice_from_text(membership->identity.name));
 }
 
+/* A server in bootstrap mode yields to one with a lower node ID only if it knows that server. Until
+ * it does, it may bootstrap at any moment, on the strength of an earlier scan. */
+static bool response_objects(const struct scan_response *response)
+{
+    return response->lists_preceding || (response->lists_bootstrap && !response->lists_self);
+}
+
 /* Records whether the response from `address` forbids a bootstrap. */
 static void note_objection(struct membership *membership, const char *address)
 {
     struct membership_bootstrap *bootstrap = &membership->bootstrap;
 
-    bootstrap->scan.objects |= membership->server.response.objects;
+    bootstrap->scan.objects |= response_objects(&membership->server.response);
     if (membership->server.response.has_data) {
         (void)snprintf(bootstrap->data_address, sizeof(bootstrap->data_address), "%s", address);
     }
@@ -79,7 +86,7 @@ static void on_entry_result(struct pool_scan *scan, const char *address)
         entry->leads_elsewhere = true;
     }
     /* A client agent lists only live servers, but its cluster shows that it knows others. */
-    if (response->objects || response->has_cluster) {
+    if (response_objects(response) || response->has_cluster) {
         return;
     }
     add_responder(&membership->bootstrap.scan, response->name);

@@ -59,12 +59,14 @@ struct membership_keys {
 
 /* What one response to a server's scan says. */
 struct scan_response {
-    uint64_t name;     /* a hash of the responder's name */
-    bool has_cluster;  /* The responder advertises a cluster ID. */
-    bool has_data;     /* It is a server with Raft state. */
-    bool foreign;      /* It is a server of this datacenter with another cluster ID. */
-    bool objects;      /* It lists a server that keeps this one from bootstrapping. */
-    bool lists_server; /* It lists any server other than this one, the responder included. */
+    uint64_t name;        /* a hash of the responder's name */
+    bool has_cluster;     /* The responder advertises a cluster ID. */
+    bool has_data;        /* It is a server with Raft state. */
+    bool foreign;         /* It is a server of this datacenter with another cluster ID. */
+    bool lists_preceding; /* It lists a server for which membership_server_precedes() holds. */
+    bool lists_bootstrap; /* It lists a server in bootstrap mode. */
+    bool lists_server;    /* It lists any server other than this one, the responder included. */
+    bool lists_self;      /* It lists this server. */
 };
 
 /* A starting server's attempt to show that its join addresses lead to no other server. */

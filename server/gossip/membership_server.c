@@ -55,8 +55,10 @@ void membership_server_observe(struct membership *membership, const struct gossi
     struct uuid id;
 
     member_describe(&member, event->member);
-    response->objects |= membership_server_precedes(membership, &member);
+    response->lists_preceding |= membership_server_precedes(membership, &member);
+    response->lists_bootstrap |= member.bootstrap;
     response->lists_server |= is_other_server(membership, &member);
+    response->lists_self |= uuid_equal(&member.id, &membership->identity.id);
     /* A responder may have been reached at another address than it advertises. It is then taken to
      * be the first member, because Proconsul lists itself first. */
     if (response->name != 0 && !gossip_address_equal(&event->member->address, &event->address)) {

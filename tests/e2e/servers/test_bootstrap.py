@@ -1,12 +1,18 @@
 """Tests cluster bootstrap with servers that start late, restart or are misconfigured."""
 import contextlib
 import shutil
+import socket
+import socketserver
+import threading
 import time
 
-from harness import PATIENT, Site, wait_for
+from harness import PATIENT, SERF_PORT, Site, wait_for
 from harness.topics.doctor import findings, finds
 from harness.topics.raft import voters
 from harness.topics.shims import preload_disk, set_disk
+
+LOW_ID = "11111111-1111-1111-1111-111111111111"
+HIGH_ID = "eeeeeeee-eeee-eeee-eeee-eeeeeeeeeeee"
 
 
 def test_servers_that_start_late_or_restart_form_one_cluster():
@@ -88,6 +94,44 @@ def test_servers_in_bootstrap_mode_form_one_cluster_and_never_a_second():
             server.start()
         wait_for("the old data", lambda: first.request("GET", "/v1/kv/k?raw")[2] == b"v", 60)
         assert sum(one.log().count("bootstrapping the cluster") for one in cluster.servers) == 1
+
+
+class Gate(socketserver.BaseRequestHandler):
+    """Passes requests on to `server.target`. Until `server.open` is set, it drops those that
+    contain `server.caller`. A join names its sender, and a request for the members does not."""
+
+    def handle(self):
+        request = self.request.recv(65536)
+        if self.server.caller in request and not self.server.open:
+            return
+        with contextlib.suppress(OSError), socket.create_connection(self.server.target) as backend:
+            backend.sendall(request)
+            while data := backend.recv(65536):
+                self.request.sendall(data)
+
+
+def test_a_server_in_bootstrap_mode_waits_until_another_one_knows_it():
+    """The other server yields to the lower node ID only if it knows this one. The gate prolongs the
+    moment between a server's first request for the members and its join."""
+    with contextlib.closing(Site(0)) as cluster:
+        silent = [cluster.address_of(3), cluster.address_of(4)]
+        entry = cluster.address_of(5)
+        high = cluster.add_server({"bootstrap_expect": 1, "node_id": HIGH_ID, "retry_join": silent})
+        low = cluster.add_server({"bootstrap_expect": 1, "node_id": LOW_ID, "retry_join": [entry]})
+        gate = socketserver.ThreadingTCPServer((entry, SERF_PORT), Gate)
+        gate.target, gate.caller, gate.open = (high.address, SERF_PORT), low.name.encode(), False
+        gate.daemon_threads = True
+        cluster.cleanup.enter_context(gate)
+        threading.Thread(target=gate.serve_forever, args=(0.05,), daemon=True).start()
+        cluster.cleanup.callback(gate.shutdown)
+
+        high.start()
+        wait_for("a response", lambda: high.leader() == "")
+        low.start()
+        wait_for("the wait", lambda: low.leader() or "about to bootstrap" in low.log())
+        assert low.leader() == ""
+        gate.open = True
+        assert cluster.wait_leader() is low
 
 
 def test_a_bootstrap_needs_more_than_half_of_the_join_addresses():

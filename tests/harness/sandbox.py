@@ -16,6 +16,9 @@ CLONE_NEWNS, CLONE_NEWIPC = 0x20000, 0x8000000
 INTERFACES = (
     "link set lo up",
     "link add eth0 type veth peer name eth1",
+    # A link-local address would appear up to 2 s later, and Chromium then aborts its requests.
+    "link set eth0 addrgenmode none",
+    "link set eth1 addrgenmode none",
     "address add 10.213.76.1/24 dev eth0",
     "address add fd00:213:76::1/64 dev eth0 nodad",
     "link set eth0 up",

@@ -130,7 +130,8 @@ def test_no_route_reveals_or_changes_data_without_a_token(site, https, attacker)
     for path in routes():
         target = path + "hidden?raw" if path.endswith("/") else path
         text = send("GET", target, None)[1]
-        assert not re.search(b"classified|db1|site:|" + site.token.encode(), text), path
+        # A random UUID can contain "db1", but not as a word.
+        assert not re.search(rb"classified|\bdb1\b|site:|" + site.token.encode(), text), path
         for method in "PUT", "POST", "DELETE":
             status, text = send(method, target, body)
             assert status >= 400 or path == "/v1/internal/acl/authorize", (method, path, text)

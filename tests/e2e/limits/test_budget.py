@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from budgets import PEER_MIB, REFUSAL, TOTAL_MIB, peak_mib
+from budgets import HEAP_FACTOR, PEER_MIB, REFUSAL, TOTAL_MIB, peak_mib
 from harness import SERVER_PORT, Site, wait_for
 from harness.topics import wire
 from harness.topics.server_port import as_server, crc32c
@@ -99,7 +99,9 @@ def test_a_flood_holds_bounded_memory_and_locks_nobody_out(kind, hosts):
         small = stack.enter_context(contextlib.closing(Peer(server, HELLO)))
         small.send(1, request(b"PUT /v1/kv/small"))
         wait_for("the small write", lambda: small.responded, 60)
-        assert peak_mib(server) - before < 1.3 * (PEER_MIB if len(set(hosts)) == 1 else TOTAL_MIB)
+        assert peak_mib(server) - before < HEAP_FACTOR * (
+            PEER_MIB if len(set(hosts)) == 1 else TOTAL_MIB
+        )
 
 
 def test_the_copies_for_stream_repair_count_against_the_limit():
@@ -132,7 +134,7 @@ def test_links_hold_bounded_memory():
             )
             with contextlib.suppress(OSError):
                 peer.socket.sendall(head + struct.pack("<I", crc32c(head)) + bytes(50 << 20))
-        assert REFUSAL in server.log() and peak_mib(server) - before < 1.3 * PEER_MIB
+        assert REFUSAL in server.log() and peak_mib(server) - before < HEAP_FACTOR * PEER_MIB
 
 
 def test_a_call_is_no_larger_than_its_method_needs():

@@ -8,7 +8,7 @@ import uuid
 
 import pytest
 
-from budgets import PEER_MIB, REFUSAL, peak_mib
+from budgets import HEAP_FACTOR, PEER_MIB, REFUSAL, peak_mib
 from harness import Site, wait_for
 from harness.acl import MASTER, READ_CATALOG, grant
 from harness.tls import HTTPS, CertificateAuthority
@@ -114,7 +114,7 @@ def test_http_2_holds_bounded_memory(ca, kind):
         with ca.context().wrap_socket(floods.connect(server, floods.HTTPS_PORT)) as link:
             link.sendall(b"GET /v1/kv/large HTTP/1.1\r\nHost: x\r\n\r\n")
             assert link.recv(12) == b"HTTP/1.1 200"
-        assert peak_mib(server) - before < 1.3 * PEER_MIB
+        assert peak_mib(server) - before < HEAP_FACTOR * PEER_MIB
 
 
 @pytest.fixture(name="guarded", scope="module")

@@ -99,9 +99,10 @@ def test_a_flood_holds_bounded_memory_and_locks_nobody_out(kind, hosts):
         small = stack.enter_context(contextlib.closing(Peer(server, HELLO)))
         small.send(1, request(b"PUT /v1/kv/small"))
         wait_for("the small write", lambda: small.responded, 60)
-        assert peak_mib(server) - before < HEAP_FACTOR * (
-            PEER_MIB if len(set(hosts)) == 1 else TOTAL_MIB
-        )
+        budget_mib = TOTAL_MIB
+        if len(set(hosts)) == 1:
+            budget_mib = PEER_MIB
+        assert peak_mib(server) - before < HEAP_FACTOR * budget_mib
 
 
 def test_the_copies_for_stream_repair_count_against_the_limit():

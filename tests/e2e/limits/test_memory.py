@@ -120,16 +120,17 @@ def test_an_outsider_holds_bounded_memory_and_locks_nobody_out(site, data, addre
 def test_a_flood_of_a_client_agent_leaves_memory_for_a_token(data):
     """Timing decides how many bodies the agent passes on. The flood therefore exceeds what the
     agent and the server may hold together."""
+    connections = 380
     with Site(1, acl=True) as cluster, contextlib.ExitStack() as stack:
         server, agent = cluster.servers[0], cluster.start_agent()
         before = [peak_mib(server), peak_mib(agent)]
-        flood(stack, plain(agent), data, ["127.0.0.1", "127.0.0.2"], 380)
+        flood(stack, plain(agent), data, ["127.0.0.1", "127.0.0.2"], connections)
         wait_idle(server, agent)
         assert REFUSAL in server.log() + agent.log()
         assert put(plain(agent), "127.0.0.1", "a", VALUE, cluster.token) == (200, b"true")
         assert put(plain(agent), "127.0.0.1", "a", SMALL)[0] == 403
         assert peak_mib(server) - before[0] < HEAP_FACTOR * ANONYMOUS_MIB
-        assert peak_mib(agent) - before[1] < ANONYMOUS_MIB + 380 * CONNECTION_MIB
+        assert peak_mib(agent) - before[1] < ANONYMOUS_MIB + connections * CONNECTION_MIB
 
 
 def test_all_ports_share_one_total():

@@ -343,7 +343,8 @@ static bool stream_overtakes(struct http_fixture *fixture, const char *target, c
     const struct http_conn *first = query_from(fixture, &clients[0], "127.0.0.1", target, TOKEN);
     const struct http_conn *second = query_from(fixture, &clients[1], "127.0.0.1", target, headers);
 
-    /* The scheduler stops while no snapshot is free, and closing a real one starts it again. */
+    /* The scheduler stops while no snapshot is free. The server starts it when it closes a
+     * snapshot. These snapshots are only pretended, so the test must start it. */
     step_until(fixture, !uv_is_active((uv_handle_t *)&http->idle));
     http->stream_snapshots -= HTTP_CHUNKS_SNAPSHOTS_MAX;
     http_scheduler_start(http);

@@ -15,11 +15,12 @@ enum feature_level {
     FEATURE_LEVEL_0_8 = 7,
     FEATURE_LEVEL_0_9 = 8,
     FEATURE_LEVEL_1_0 = 9,
+    FEATURE_LEVEL_1_3 = 10,
     /* The lowest level whose entries this version can apply. The last release can send a server
      * such entries, although the cluster has long had a higher level. */
     FEATURE_LEVEL_REPLAY_MIN = FEATURE_LEVEL_0_6,
     FEATURE_LEVEL_MIN = FEATURE_LEVEL_0_9, /* The lowest level at which a cluster can run. */
-    FEATURE_LEVEL_MAX = FEATURE_LEVEL_1_0, /* The highest level that this version supports. */
+    FEATURE_LEVEL_MAX = FEATURE_LEVEL_1_3, /* The highest level that this version supports. */
 };
 
 /* Returns the higher of two levels. */

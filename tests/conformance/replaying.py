@@ -2,6 +2,7 @@
 import argparse
 import collections
 import contextlib
+import copy
 import http.client
 import json
 import pathlib
@@ -14,10 +15,13 @@ import recording
 from harness import Site, sandbox, setting_up, wait_for
 from harness.logs import LOGS
 from harness.process import FAILURES, ProcessFailure
+from harness.sources import is_proconsul
 from harness.waiting import SetupError
 
 # A single server uses none of the harness's settings for clusters.
 ALONE = {"bootstrap": True, **dict.fromkeys(("bootstrap_expect", "retry_join", "autopilot"))}
+# With these, Proconsul's DNS responds as Consul's does. Consul has none of the keys.
+CONSULS_DNS = {"negative_ns": False, "resolve_host_names": False, "soa": {"use_query_name": False}}
 # These are below the ephemeral range, so that no client socket can take a port first.
 PORTS = random.SystemRandom().sample(range(20000, 31900), 11900)
 
@@ -42,6 +46,14 @@ def merge(config, changes):
             merge(config[key], value)
         else:
             config[key] = value
+
+
+def with_consuls_dns(binary, config):
+    """Returns `config`, with CONSULS_DNS added if the program is Proconsul."""
+    config = copy.deepcopy(config)
+    if is_proconsul(binary):
+        merge(config, {"dns_config": copy.deepcopy(CONSULS_DNS)})
+    return config
 
 
 def wait_ready(server):

@@ -159,6 +159,7 @@ def lookup(agent, name, kind="A", send=dns.query.udp):
 
 def test_dns_gives_the_address_of_a_primary_that_has_a_host_name():
     cluster, name = Site(1, prepare=use_resolv_conf), "primary.pg.service.consul"
+    cluster.extra["dns_config"] = {"resolve_host_names": False}
     zone = {"db1.site.example": "192.0.2.1", "www.example": "192.0.2.9"}
     with name_server(cluster, zone) as queries, cluster:
         server = cluster.servers[0]
@@ -177,7 +178,7 @@ def test_dns_gives_the_address_of_a_primary_that_has_a_host_name():
         assert lookup(server, name) == "NOERROR db1." and not queries
         assert "bare-cname" in problems()
 
-        cluster.extra["dns_config"] = {"resolve_host_names": True}
+        del cluster.extra["dns_config"]
         assert server.reload()[0] == 200 and "bare-cname" not in problems()
         client = cluster.start_agent()
         for agent in (server, client):
@@ -206,7 +207,7 @@ def test_one_services_slow_host_names_leave_another_its_address(resolver, kinds)
     """The queries for billing could use up the lookups, the sockets for recursors, or the slots for
     waiting queries. One socket sends all queries, so that one DNS thread gets them in order."""
     cluster = Site(1, prepare=use_resolv_conf)
-    cluster.extra["dns_config"] = {"resolve_host_names": True, "recursor_timeout": "5s"}
+    cluster.extra["dns_config"] = {"recursor_timeout": "5s"}
     if resolver == "recursor":
         cluster.extra["recursors"] = [cluster.network + "53"]
     zone = {"db1.example": "192.0.2.1"}
@@ -240,7 +241,7 @@ def test_one_services_slow_host_names_leave_another_its_address(resolver, kinds)
 @pytest.mark.deep
 def test_a_host_name_does_not_loop_through_a_name_server_that_forwards_to_the_agent():
     """With the search domain, the lookup of "db" is a query for the service itself."""
-    cluster = Site(1, {"dns_config": {"resolve_host_names": True}}, prepare=use_resolv_conf)
+    cluster = Site(1, prepare=use_resolv_conf)
     server, forwarder = cluster.servers[0], cluster.network + "53"
     pathlib.Path(cluster.dir, "resolv.conf").write_text(
         "nameserver %s\nsearch service.consul\n" % forwarder, encoding="utf-8"
@@ -266,8 +267,7 @@ def test_a_host_name_with_a_loopback_address_stands_for_the_agents_own(tmp_path)
         agent.wrapper = ["unshare", "--mount", "sh", "-ec", script, str(tmp_path / "hosts")]
 
     (tmp_path / "hosts").write_text("127.0.1.1 db1\n")
-    extra = {"dns_config": {"resolve_host_names": True}}
-    with Site(1, extra, prepare=use_hosts_file, namespaces=True) as cluster:
+    with Site(1, prepare=use_hosts_file, namespaces=True) as cluster:
         server = cluster.servers[0]
         for host, address in ("db1", server.address), ("localhost", "127.0.0.1"):
             MemberRecords(server, host, 1, register=False).register("primary", Address=host)

@@ -236,10 +236,9 @@ def test_the_status_and_the_settings_of_patroni_clusters(site):
         finds(server, "patroni-not-in-dns check-critical")["patroni-not-in-dns"]["LeaderKey"]
         == "service/pg/leader"
     )
-    old.register("primary", TaggedAddresses={"lan_ipv4": {"Address": "db.example", "Port": 5432}})
-    assert (
-        "resolve_host_names" in finds(server, "patroni-bare-cname")["patroni-bare-cname"]["Advice"]
-    )
+    gone = {"Address": "gone.node.consul", "Port": 5432}
+    old.register("primary", TaggedAddresses={"lan_ipv4": gone})
+    assert "only a CNAME" in finds(server, "patroni-bare-cname")["patroni-bare-cname"]["Advice"]
     old.register("primary")
     new.register("replica", '{"patroni": {"scope": "staging"}}')
     finds(server, "patroni-other-cluster check-critical")

@@ -276,7 +276,7 @@ def test_names_that_lead_to_no_address(server):
     entry = {"Node": "aliases", "Address": "127.0.0.1", "Service": alias}
     server.call("PUT", "/v1/catalog/register", entry)
     primary, _, _ = create_cluster(server, "named")
-    primary.register("primary", Address="db.example.com")
+    primary.register("primary", Address="gone.node.consul")
     reader = Reader(server, "named", "master")
     reader.misses(primary.address)
     reader.sees("ask-doctor", "patroni-bare-cname")

@@ -190,11 +190,13 @@ void session_timers_renewed(struct session_timers *timers, const struct uuid *id
     struct session_timer *timer = session_timers_find(timers, id);
 
     assert(timer != NULL);
+    const uint64_t previous_ms = timer->renewal == NULL ? 0 : timer->renewal->at_ms;
+
     free(timer->renewal);
     timer->renewal = malloc(sizeof(*timer->renewal) + sender.size);
     if (timer->renewal != NULL) {
-        *timer->renewal =
-            (struct session_renewal){.at_ms = now_ms, .index = index, .size = sender.size};
+        *timer->renewal = (struct session_renewal){
+            .at_ms = now_ms, .previous_ms = previous_ms, .index = index, .size = sender.size};
         memcpy(timer->renewal->sender, sender.data, sender.size);
     }
 }

@@ -60,7 +60,8 @@ const struct session_timer *session_timers_at(const struct session_timers *timer
  * explain why. */
 struct session_renewal {
     uint64_t at_ms;
-    uint64_t index; /* The last applied Raft index at the time of the renewal. */
+    uint64_t previous_ms; /* the time of the renewal before it, or 0 */
+    uint64_t index;       /* The last applied Raft index at the time of the renewal. */
     size_t size;
     char sender[]; /* `size` opaque bytes that identify who sent the renewal. */
 };

@@ -36,6 +36,7 @@ struct instance {
     uint64_t waiting_ms;   /* since when it has been asked without a response, or 0 */
     uint64_t changed_ms;   /* A response counts only if it was requested at this time or later. */
     uint64_t key_timeline; /* tie_facts.timeline */
+    struct patroni_timing timing;
     struct doubt_memory memory;
     struct slice node, id, address, leader_key, member;
     char text[];
@@ -226,6 +227,7 @@ static struct instance *instance_new(struct doubt *doubt, const struct service *
     instance->member = doubt_copy_to(&to, facts->member);
     instance->facts = facts->flags;
     instance->key_timeline = facts->timeline;
+    instance->timing = facts->timing;
     instance->primary_tag = strings_contain_nocase(record->tags, SLICE_LITERAL("primary")) ||
                             strings_contain_nocase(record->tags, SLICE_LITERAL("master"));
     instance->standby_tag = strings_contain_nocase(record->tags, SLICE_LITERAL("standby-leader"));
@@ -374,6 +376,9 @@ static struct doubt_instance instance_describe(const struct doubt *doubt,
 
     if (input.responded) {
         input.report = instance->endpoint->report;
+        input.demotion_is_due = patroni_demotion_is_due(
+            &instance->timing, instance->endpoint->isolation_ms,
+            duration_since_ms(instance->endpoint->received_ms, uv_now(doubt->options.loop)));
     }
     return input;
 }
@@ -517,7 +522,8 @@ static size_t corrections_log(struct slice list, struct slice other, bool begun)
                    "Patroni reports it as the leader; run `proconsul status`";
         } else if (begun) {
             text = "omitting an instance from the primary's name, because the lock cannot tell and "
-                   "Patroni reports that it does not lead; run `proconsul status`";
+                   "Patroni reports that it does not lead, or is about to demote itself; run "
+                   "`proconsul status`";
         }
         log_write(begun ? LOG_WARN : LOG_INFO, "agent.dns",
                   "%s: service=%.*s node=%.*s service_id=\"%.*s\"", text,

@@ -41,6 +41,7 @@ struct doubt_endpoint {
     /* The last response of any Patroni, and when it was requested and received (uv_now). */
     struct patroni_report report;
     uint64_t requested_ms, received_ms;
+    uint64_t isolation_ms; /* patroni_isolation_ms of that response */
     struct errmsg failure; /* why the last attempt had no valid response, or empty */
     uint64_t failed_ms;
     char text[];

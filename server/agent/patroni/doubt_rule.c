@@ -209,6 +209,19 @@ static bool instance_is_displaced(const struct doubt_instance *instance)
     return instance->report.other_member;
 }
 
+/* Returns true if the member may have demoted itself since its last response. A lock that has
+ * expired or is out of sight no longer shows that, because the member may have recovered. */
+static bool instance_is_overdue(const struct doubt_cluster *cluster,
+                                const struct doubt_instance *instance)
+{
+    const unsigned withdrawn = TIE_HOLDER | TIE_OVERDUE;
+
+    if (cluster->in_contact && (instance->facts & withdrawn) == withdrawn) {
+        return true;
+    }
+    return instance->demotion_is_due && instance->report.role == PATRONI_ROLE_PRIMARY;
+}
+
 void doubt_decide(const struct doubt_cluster *cluster, enum patroni_role role,
                   enum doubt_decision *out)
 {
@@ -224,7 +237,7 @@ void doubt_decide(const struct doubt_cluster *cluster, enum patroni_role role,
             continue;
         }
         if (instance->report.role == PATRONI_ROLE_REPLICA || instance->memory.superseded ||
-            instance_is_displaced(instance) ||
+            instance_is_displaced(instance) || instance_is_overdue(cluster, instance) ||
             (leader != NULL && instance->member != leader->member)) {
             out[i] = DOUBT_OMITTED;
         } else if (leader != NULL && (instance->facts & TIE_BLOCKED) == 0) {

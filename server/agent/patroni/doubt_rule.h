@@ -46,6 +46,7 @@ struct doubt_instance {
     bool responded;               /* A response counts. */
     bool silent;                  /* It has been asked in vain for DOUBT_SILENCE_MS. */
     struct patroni_report report; /* that response, or zero */
+    bool demotion_is_due;         /* patroni_demotion_is_due for that response */
     struct doubt_memory memory;
 };
 

@@ -8,6 +8,7 @@
 
 #include "kv/catalog/catalog_health.h"
 #include "kv/catalog/primary.h"
+#include "server/state/patroni/patroni_timing.h"
 
 /* The values are part of the change feed, so they must not change. */
 enum tie_fact {
@@ -31,6 +32,7 @@ enum tie_fact {
     /* Another member holds the lock, although TIE_LOCKED is absent. That happens to a declared
      * instance while the holder has none, for example because its agent has left. */
     TIE_OTHER_HOLDER = 8192,
+    TIE_OVERDUE = 16384, /* See PRIMARY_OVERDUE. */
 };
 
 struct tie_facts {
@@ -43,6 +45,7 @@ struct tie_facts {
      * none. The feed sends it with the next change of the tie or the service, which Patroni causes
      * whenever it promotes or restarts PostgreSQL. */
     uint64_t timeline;
+    struct patroni_timing timing; /* Only the holder has it, and only if `demotes` is set. */
 };
 
 /* Implements consensus_agent_is_silent. If the callback is NULL, no agent is silent. */

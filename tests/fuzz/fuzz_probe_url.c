@@ -31,6 +31,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 
     lines_split(slice_from((const char *)data, size), lines, 2);
     probe_url_put_masked(&out, lines[0]);
+    const size_t before_query = slice_before(buffer_slice(&out), '?').size;
+    assert(before_query == out.size ||
+           slice_equal(slice_from(out.data + before_query, out.size - before_query),
+                       SLICE_LITERAL("?***")));
     if (probe_url_parse(lines[0], &url, &out)) {
         assert(url.host.size > 0);
         assert(probe_port_is_valid(probe_url_port(&url)));

@@ -10,6 +10,8 @@
 #include "kv/util/percent.h"
 #include "server/net/address.h"
 
+#define PROBE_MASK "***" /* as in Go's errors */
+
 bool probe_port_is_valid(struct slice port)
 {
     uint64_t value;
@@ -64,7 +66,7 @@ bool probe_url_parse(struct slice text, struct probe_url *out, struct buffer *pr
     if (mark == NULL ||
         (!slice_equal_nocase(out->scheme, SLICE_LITERAL("http")) && !probe_url_is_secure(out))) {
         buffer_append_text(problem, "unsupported protocol scheme \"");
-        buffer_append_slice(problem, out->scheme);
+        probe_url_put_masked(problem, out->scheme);
         buffer_append_char(problem, '"');
         return false;
     }
@@ -121,20 +123,26 @@ struct slice probe_url_port(const struct probe_url *url)
 
 void probe_url_put_masked(struct buffer *out, struct slice url)
 {
-    const char *const end = url.data + url.size;
-    const char *mark = memmem(url.data, url.size, "://", 3);
+    const struct slice shown = slice_before(url, '?');
+    const char *const end = shown.data + shown.size;
+    const char *mark = memmem(shown.data, shown.size, "://", 3);
     const char *at = mark == NULL ? end : mark + 3;
     const size_t size = probe_authority_size(slice_from(at, (size_t)(end - at)));
     const char *user_end = memrchr(at, '@', size);
-    const char *colon = user_end == NULL ? NULL : memchr(at, ':', (size_t)(user_end - at));
 
-    if (colon == NULL) {
-        buffer_append_slice(out, url);
-        return;
+    if (user_end == NULL) {
+        buffer_append_slice(out, shown);
+    } else {
+        /* A name without a password is itself the credential. */
+        const char *colon = memchr(at, ':', (size_t)(user_end - at));
+
+        buffer_append(out, shown.data, (size_t)((colon == NULL ? at : colon + 1) - shown.data));
+        buffer_append_text(out, PROBE_MASK);
+        buffer_append(out, user_end, (size_t)(end - user_end));
     }
-    buffer_append(out, url.data, (size_t)(colon + 1 - url.data));
-    buffer_append_text(out, "***");
-    buffer_append(out, user_end, (size_t)(end - user_end));
+    if (shown.size < url.size) {
+        buffer_append_text(out, "?" PROBE_MASK);
+    }
 }
 
 void probe_url_put_user(struct buffer *out, const struct probe_url *url)

@@ -34,8 +34,8 @@ bool probe_url_is_secure(const struct probe_url *url);
 /* Returns the URL's port, or the scheme's default ("80" or "443"). The result is borrowed. */
 struct slice probe_url_port(const struct probe_url *url);
 
-/* Appends `url` with its password replaced by "***", as Go does. Use it for check output, which is
- * widely readable in the catalog. */
+/* Appends `url` with its credentials and its query replaced by "***". Use it for check output,
+ * which is widely readable in the catalog. */
 void probe_url_put_masked(struct buffer *out, struct slice url);
 /* Appends the decoded "name:password" of a parsed URL. The colon is added if there is no
  * password. */

@@ -254,6 +254,9 @@ static void probe_sends_consuls_request(void **state)
                    "Content-Length: 3\r\nConnection: close\r\n\r\nabc",
                    (unsigned)peer.port);
     assert_string_equal(peer.request, expected);
+    (void)snprintf(expected, sizeof(expected),
+                   "HTTP POST http://127.0.0.1:%u?***: 200 OK Output: ", (unsigned)peer.port);
+    assert_string_equal(outcome.output, expected);
     json_decref(header);
     peer_shut(&peer);
 }
@@ -426,7 +429,7 @@ static void probe_sends_the_credentials_of_its_url(void **state)
         {"u:p", NULL, "u:***", "\r\nAuthorization: Basic dTpw\r\n"},
         {"us%40er:pa%3Ass", NULL, "us%40er:***", "\r\nAuthorization: Basic dXNAZXI6cGE6c3M=\r\n"},
         {"u:p@q", NULL, "u:***", "\r\nAuthorization: Basic dTpwQHE=\r\n"},
-        {"user", NULL, "user", "\r\nAuthorization: Basic dXNlcjo=\r\n"},
+        {"user", NULL, "***", "\r\nAuthorization: Basic dXNlcjo=\r\n"},
         {"u:p", "Bearer x", "u:***", "\r\nAuthorization: Bearer x\r\n"},
     };
 
@@ -516,6 +519,12 @@ static void probe_reports_an_unusable_target(void **state)
          "Get \"http://u:***@a/\": net/url: invalid userinfo"},
         {"bad escape in credentials", "http://u:%zz@a/", "",
          "Get \"http://u:***@a/\": net/url: invalid userinfo"},
+        {"a name as the credential", "https://secret@a/", "",
+         "Get \"https://***@a/\": TLS is not available"},
+        {"a query", "https://u:p@a/x?key=secret&to=b@c#d", "",
+         "Get \"https://u:***@a/x?***\": TLS is not available"},
+        {"a query without a scheme", "a/?to=http://b/&secret", "",
+         "Get \"a/?***\": unsupported protocol scheme \"a/?***\""},
         {"no port", "", "127.0.0.1", "dial tcp: address 127.0.0.1: missing port in address"},
         {"TCP port is no number", "", "127.0.0.1:x",
          "dial tcp: address 127.0.0.1:x: invalid address"},

@@ -2,7 +2,7 @@
  *
  * The memory of requests and of unread responses is charged to the peer's budget (budget.h).
  * Small ones on a direct connection are free, so that they are never refused. Such a connection
- * carries one request at a time, so the limits on connections bound them. */
+ * carries one request at a time, so the limits on connections and http_anonymous.c bound them. */
 
 #include <stdlib.h>
 
@@ -52,7 +52,12 @@ static bool request_is_anonymous(const struct http_request *request)
 
 void http_conn_classify(struct http_conn *conn)
 {
-    budget_set_anonymous(&conn->charge, request_is_anonymous(&conn->request));
+    const bool anonymous = request_is_anonymous(&conn->request);
+
+    budget_set_anonymous(&conn->charge, anonymous);
+    if (!anonymous) {
+        http_anonymous_trust(conn);
+    }
 }
 
 bool http_charge(const struct http_conn *conn, struct budget_charge *charge, size_t bytes)

@@ -127,6 +127,7 @@ void http_conn_close(struct http_conn *conn)
     http_defer_cancel(conn);
     conn_cancel_request(conn);
     http_quota_leave(conn);
+    http_anonymous_leave(conn->http, &conn->anonymous);
     http_client_put(conn->http, conn->client);
     conn->client = NULL;
     http_archive_release(conn);
@@ -651,6 +652,7 @@ static void conn_account_buffers(struct http_conn *conn)
     }
     /* The request may have taken effect by now, so it can no longer be refused. */
     budget_force(&conn->charge, http_conn_cost(conn));
+    http_anonymous_update(conn);
 }
 
 static void conn_take_deferred_input(struct http_conn *conn)
@@ -710,14 +712,19 @@ static void conn_on_read(struct stream *stream, ssize_t count)
 
 static void conn_on_secure(struct stream *stream, int status)
 {
+    struct http_conn *conn = stream->context;
+
+    if (status == 0 && conn->verifies) {
+        http_anonymous_trust(conn);
+    }
     if (status == 0 && tls_is_h2(stream->tls)) {
-        http_h2_take(stream->context);
+        http_h2_take(conn);
     } else if (status == 0 && stream_read_start(stream) == 0) {
-        http_conn_set_deadline(stream->context, http_idle_ms(stream->context));
+        http_conn_set_deadline(conn, http_idle_ms(conn));
     } else {
         log_write(LOG_DEBUG, "agent.http", "TLS handshake failed: error=\"%s\"",
                   stream_strerror(stream, status == 0 ? UV_EOF : status));
-        http_conn_close(stream->context);
+        http_conn_close(conn);
     }
 }
 

@@ -254,6 +254,15 @@ struct http_client {
     struct budget *budget; /* A reference, or NULL for an agent on the server port. */
     /* The client's IP address. An IPv4 address occupies the first four bytes. */
     unsigned char address[16];
+    bool local; /* The client uses a loopback address or a Unix socket. */
+};
+
+/* A connection's part in the total for clients without a credential (http_anonymous.c). */
+struct http_anonymous {
+    TAILQ_ENTRY(http_anonymous) entry;
+    size_t bytes;           /* 0 if the connection does not count. */
+    struct http_conn *conn; /* NULL for an HTTP/2 connection, which has `session` instead. */
+    struct h2_session *session;
 };
 
 /* Token buckets that enforce the request rates in struct http_limits. */
@@ -279,6 +288,8 @@ struct http_conn {
     struct http_translation *translation; /* A response that is being translated, or NULL. */
     /* The memory of the current request (http_budget.c). */
     struct budget_charge charge;
+    struct http_anonymous anonymous;
+    struct http_anonymous *h2_anonymous; /* For an HTTP/2 stream, that of its connection. */
     /* The work that http_defer has put into the peer's queue, or NULL. */
     void (*resume)(struct http_conn *conn);
     TAILQ_ENTRY(http_conn) deferred; /* In that queue, or in http_shared_response.waiting. */
@@ -407,6 +418,9 @@ struct http_server {
     size_t watch_count;        /* Number of connections in HTTP_SHARE_WATCH, from all clients. */
     LIST_HEAD(, http_h2) h2s;  /* The HTTP/2 connections. */
     struct h2_scheduler h2_scheduler;
+    TAILQ_HEAD(, http_anonymous) anonymous; /* The oldest connection comes first. */
+    size_t anonymous_bytes;
+    struct rate_bucket anonymous_warnings;
     struct buffer spares[HTTP_SPARE_BUFFERS_MAX];
     size_t spare_count;
     struct buffer out;     /* Scratch buffer for a response head and a short body. */
@@ -597,6 +611,22 @@ bool http_request_charge(struct http_request *request);
 /* Charges a response body to the connection's peer until the body is freed. A shared body is
  * charged only once. Returns false if it exceeds the budget. */
 bool http_body_charge(struct http_body *body, const struct http_conn *conn);
+
+/* --- http_anonymous.c --- */
+/* The first three functions close the oldest connections that count, possibly `conn` itself, if the
+ * total is exceeded. This one counts a new connection to the HTTP or HTTPS port, unless it is
+ * exempt. */
+void http_anonymous_admit(struct http_conn *conn);
+/* Notes how much memory the connection holds now. */
+void http_anonymous_update(struct http_conn *conn);
+/* Moves the connection's part to the zeroed `to`, which belongs to the HTTP/2 `session` that has
+ * taken over its socket. */
+void http_anonymous_pass_on(struct http_conn *conn, struct http_anonymous *to,
+                            struct h2_session *session);
+/* Stops counting the connection, or that of an HTTP/2 stream, because it has shown a credential. */
+void http_anonymous_trust(struct http_conn *conn);
+/* Stops counting `member`. Must be called before it is freed, and may be called again. */
+void http_anonymous_leave(struct http_server *http, struct http_anonymous *member);
 
 /* --- http_parse.c --- */
 /* Parses and handles requests until one has to wait or more input is needed. */

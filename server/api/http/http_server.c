@@ -14,6 +14,7 @@
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/net/activation.h"
+#include "server/net/address.h"
 #include "server/net/tls.h"
 
 enum {
@@ -278,6 +279,8 @@ static struct http_client *client_get(struct http_server *http, const struct soc
         return NULL;
     }
     memcpy(client->address, key, sizeof(key));
+    client->local = address->sa_family == AF_UNIX ||
+                    address_is_loopback(key, address->sa_family == AF_INET ? 4 : sizeof(key));
     client->count = 1;
     TAILQ_INIT(&client->waiting);
     client->next = *bucket;
@@ -403,6 +406,7 @@ static void server_on_connection(struct stream_listener *listener, int status)
     }
     conn->https = listener >= &http->listeners[http->plain_count];
     conn_identify(conn);
+    http_anonymous_admit(conn);
     http_quota_admit(conn);
 }
 
@@ -546,6 +550,7 @@ int http_server_new(const struct http_options *options, struct http_server **out
     http->timer.data = http;
     http->drain_timer.data = http;
     http->handles = 2;
+    TAILQ_INIT(&http->anonymous);
     http_scheduler_init(http);
     http_read_open(http);
     int rc = server_listen_all(http, "http", options->addresses, options->port, err);

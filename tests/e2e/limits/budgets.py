@@ -3,6 +3,7 @@
 # BUDGET_PEER_BYTES_MAX and BUDGET_TOTAL_BYTES_MAX, each with BUDGET_TINY_EXTRA_BYTES
 PEER_MIB, TOTAL_MIB = 128, 224
 ANONYMOUS_MIB = 128  # BUDGET_ANONYMOUS_BYTES_MAX with BUDGET_RESERVES_BYTES_MAX
+NO_CREDENTIAL_MIB = 192  # HTTP_ANONYMOUS_BYTES_MAX
 # Buffers that grow side by side leave free blocks in the heap, which no budget counts.
 HEAP_FACTOR = 1.3
 REFUSAL = "they hold too much memory"

@@ -2,14 +2,17 @@
 Patroni."""
 import contextlib
 import gzip
+import http.client
 import json
+import resource
+import socket
 import ssl
 import uuid
 
 import pytest
 
-from budgets import HEAP_FACTOR, PEER_MIB, REFUSAL, peak_mib
-from harness import Site, wait_for
+from budgets import HEAP_FACTOR, NO_CREDENTIAL_MIB, PEER_MIB, REFUSAL, peak_mib
+from harness import Site, network, wait_for
 from harness.acl import MASTER, READ_CATALOG, grant
 from harness.tls import HTTPS, CertificateAuthority
 from harness.topics import floods, wire
@@ -172,3 +175,67 @@ def test_expired_tokens_do_not_pile_up(guarded):
     assert [one["AccessorID"] for one in listed if one["Description"] == "is-valid"] == ids
     batch = wire.Caller(guarded)("ACL.TokenBatchRead", Token=MASTER, AccessorIDs=ids)
     assert [one["AccessorID"] for one in batch["Tokens"]] == ids
+
+
+def send_unfinished_body(link, _):
+    link.sendall(b"PUT /v1/txn HTTP/1.1\r\nHost: x\r\nContent-Length: 65000\r\n\r\n" + bytes(64000))
+    return link
+
+
+def begin_http_2(link, context):
+    link = context.wrap_socket(link)
+    link.sendall(preface(0))
+    return link
+
+
+def is_closed(link):
+    link.setblocking(False)
+    try:
+        while link.recv(65536):
+            pass
+    except (BlockingIOError, ssl.SSLWantReadError):
+        return False
+    except OSError:
+        pass
+    return True
+
+
+@pytest.mark.parametrize(
+    "port, begin, count",
+    [(8500, send_unfinished_body, 4500), (floods.HTTPS_PORT, begin_http_2, 700)],
+    ids=["bodies", "http-2"],
+)
+def test_many_addresses_without_a_token_hold_bounded_memory(ca, port, begin, count):
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    settings = {**ca.files("server"), **HTTPS, "http_config": {"read_timeout": "10m"}}
+    with Site(1, settings, acl=True, namespaces=True) as site, contextlib.ExitStack() as stack:
+        server, host = site.servers[0], site.add_host("flood", 64)
+        sources = [site.address_of(number) for number in range(100, 140)]
+        context = ca.context()
+        context.set_alpn_protocols(["h2"])
+
+        def connect(to_port, source):
+            with host.inside():
+                return socket.create_connection((server.address, to_port), 60, (source, 0))
+
+        def read_with_token(link):
+            connection = http.client.HTTPConnection(server.address)
+            connection.sock = link
+            connection.request("GET", "/v1/acl/token/self", headers={"X-Consul-Token": MASTER})
+            assert MASTER.encode() in connection.getresponse().read()
+
+        with host.inside():
+            network.ip(*("addr add %s/24 dev eth0" % source for source in sources))
+        trusted = stack.enter_context(connect(8500, host.address))
+        read_with_token(trusted)
+        before = peak_mib(server)
+        links = [
+            stack.enter_context(begin(connect(port, sources[number % len(sources)]), context))
+            for number in range(count)
+        ]
+        wait_for("the oldest connection to be closed", lambda: is_closed(links[0]))
+        assert "closing the oldest connections without a token" in server.log()
+        read_with_token(trusted)
+        read_with_token(stack.enter_context(connect(8500, host.address)))
+        assert not is_closed(links[-1])
+        assert peak_mib(server) - before < HEAP_FACTOR * NO_CREDENTIAL_MIB

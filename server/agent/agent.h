@@ -251,6 +251,10 @@ const struct agent_service *agent_service_next(const struct agent *agent, size_t
 struct agent_service *agent_service_find(const struct agent *agent, struct slice id);
 /* Returns the service as a catalog record, which is valid as long as `service` is. */
 const struct catalog_service *agent_service_record(const struct agent_service *service);
+/* Removes from `*tags` those that the service's tie hides, as instance_view_show_tags does. The tie
+ * is the last one that the servers have reported. */
+void agent_show_tags(const struct agent *agent, struct slice service_id, struct strings *tags,
+                     struct buffer *scratch);
 /* Returns an opaque hash of the service's record, which clients use to detect changes. */
 uint64_t agent_service_hash(const struct agent_service *service);
 /* Iterates over the checks in order of id and stores each in `out` as a catalog record. Set

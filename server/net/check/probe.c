@@ -223,6 +223,11 @@ struct slice probe_output_body(struct slice output)
     return output;
 }
 
+struct slice probe_response_header(const struct probe *probe, const char *name)
+{
+    return http_head_value(http_response_head(&probe->response), name);
+}
+
 static struct probe *probe_of(void *context)
 {
     struct probe *probe = context;

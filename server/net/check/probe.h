@@ -77,6 +77,9 @@ struct probe *probe_start(uv_loop_t *loop, const struct probe_spec *spec, probe_
 /* Returns the response body in the output of an HTTP check, or an empty slice if there was no
  * response. The result borrows from `output`. */
 struct slice probe_output_body(struct slice output);
+/* Returns a header of an HTTP check's response, or an empty slice. It may also be called from
+ * `done`, and the result is then valid until that returns. */
+struct slice probe_response_header(const struct probe *probe, const char *name);
 /* Stops a probe without calling `done`. The probe is freed when libuv has closed its handles, so
  * the event loop must keep running. */
 void probe_cancel(struct probe *probe);

@@ -384,6 +384,9 @@ struct slice http_param_value(const struct http_request *request, const char *na
  * and body when it starts to wait. They are therefore not available when http_read_spec.run is
  * called again after the wait. */
 struct slice http_header(const struct http_request *request, const char *name);
+/* Returns true if the request's User-Agent is Patroni's. Any client can claim that, so it must
+ * never grant more than a limited allowance. */
+bool http_is_from_patroni(const struct http_request *request);
 
 /* Appends all query parameters to `out`, sorted by name and escaped as by Go's
  * url.Values.Encode. */

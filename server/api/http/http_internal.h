@@ -711,9 +711,6 @@ void http_acl_close(struct http_server *http);
 bool http_is_local(struct slice path);
 /* Empties the token cache. */
 void http_acl_forget_tokens(struct http_server *http);
-/* Returns true if the request's User-Agent is Patroni's. Any client can claim that, so it must
- * never grant more than a limited allowance. */
-bool http_is_from_patroni(const struct http_request *request);
 /* Like http_is_from_patroni, for the NUL-terminated beginning of a request that is not parsed. */
 bool http_head_is_from_patroni(const char *head);
 /* Returns the status with which to refuse a request because of overload. That is `usual`, 429 or

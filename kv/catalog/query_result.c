@@ -7,13 +7,14 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { RESULT_FAILED = 1, RESULT_TEMPLATED = 2, RESULT_HAS_TTL = 4 };
+enum { RESULT_FAILED = 1, RESULT_TEMPLATED = 2, RESULT_HAS_TTL = 4, RESULT_PRIMARY = 8 };
 
 void query_result_put_head(struct buffer *out, const struct query_result *result)
 {
     buffer_put_u8(out, (uint8_t)((result->failed ? RESULT_FAILED : 0) |
                                  (result->templated ? RESULT_TEMPLATED : 0) |
-                                 (result->has_ttl ? RESULT_HAS_TTL : 0)));
+                                 (result->has_ttl ? RESULT_HAS_TTL : 0) |
+                                 (result->primary ? RESULT_PRIMARY : 0)));
     buffer_put_u32(out, result->ttl_s);
     buffer_put_u64(out, result->version);
     buffer_put_string(out, result->service);
@@ -31,6 +32,7 @@ bool query_result_decode(struct slice bytes, struct query_result *out)
     out->failed = (flags & RESULT_FAILED) != 0;
     out->templated = (flags & RESULT_TEMPLATED) != 0;
     out->has_ttl = (flags & RESULT_HAS_TTL) != 0;
+    out->primary = (flags & RESULT_PRIMARY) != 0;
     out->ttl_s = reader_u32(&it);
     out->version = reader_u64(&it);
     out->service = reader_string(&it);

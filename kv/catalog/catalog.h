@@ -249,7 +249,9 @@ void catalog_checks_begin(struct catalog_scan *scan, struct store_txn *txn, stru
 bool catalog_checks_next(struct catalog_scan *scan, struct catalog_check *out);
 /* Begins a scan of the distinct pairs of a service name and a list of tags. */
 void catalog_tags_begin(struct catalog_scan *scan, struct store_txn *txn);
-/* Reads the next pair into the name and tags of `out`. They are valid until the scan advances. */
+/* Reads the next pair into the name and tags of `out`. They are valid until the scan advances.
+ * A pair is repeated for each instance whose tie could hide one of the tags, with that instance's
+ * node and ID. Those are empty otherwise. */
 bool catalog_tags_next(struct catalog_scan *scan, struct catalog_service *out);
 /* Tells a scan of all checks or all services that the caller has no use for the records from the
  * current one up to the next member of `wanted`. The scan may then skip them. Borrows the group's

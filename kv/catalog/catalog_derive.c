@@ -3,6 +3,7 @@
 #include <arpa/inet.h>
 
 #include "kv/catalog/catalog_key.h"
+#include "kv/catalog/instance_view.h"
 #include "kv/util/hash.h"
 
 enum { MEMBER_BYTES_MAX = 2 * CATALOG_NAME_BYTES_MAX + 1 };
@@ -58,6 +59,10 @@ void catalog_derive(struct buffer *keys, enum store_table table, struct slice ke
         buffer_append_char(keys, '\0');
         buffer_put_string(keys, service.name);
         buffer_put_strings(keys, service.tags);
+        if (instance_may_hide_tags(service.tags) && primary_concerns(&service)) {
+            buffer_put_string(keys, service.node);
+            buffer_put_string(keys, service.id);
+        }
         buffer_string_end(keys, start);
         address = service.address;
     } else if (table == STORE_CHECK && catalog_check_decode(value, &check)) {

@@ -55,7 +55,8 @@ enum { CATALOG_GROUP_BYTES = 1 + sizeof(uint32_t) };
 struct slice catalog_group_key(struct catalog_key *key, struct catalog_group group,
                                struct slice member);
 /* Each service has a derived key with this first part, followed by its name (string) and its tags
- * (strings). A key for each tag would repeat the name, and could be 200 times the record's size. */
+ * (strings). A key for each tag would repeat the name, and could be 200 times the record's size.
+ * If a tie could hide one of the tags, the instance's node and ID (strings) follow. */
 #define CATALOG_TAGS SLICE_LITERAL("t")
 
 /* Keys of the records in STORE_INDEX that hold the Raft index of the last change to each catalog

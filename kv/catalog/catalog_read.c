@@ -407,6 +407,11 @@ bool catalog_tags_next(struct catalog_scan *scan, struct catalog_service *out)
     reader_bytes(&reader, scan->prefix_size);
     out->name = reader_string(&reader);
     out->tags = reader_strings(&reader);
+    out->node = out->id = SLICE_EMPTY;
+    if (!reader_done(&reader)) {
+        out->node = reader_string(&reader);
+        out->id = reader_string(&reader);
+    }
     return store_require(scan->scan.txn, reader_done(&reader));
 }
 

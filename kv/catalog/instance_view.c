@@ -94,35 +94,70 @@ bool instance_view_ignores_check(const struct instance_view *view,
            slice_equal_nocase(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID));
 }
 
-/* --- for Consul's clients --- */
+/* --- for clients --- */
 
-void instance_view_show_tags(const struct instance_view *view, struct catalog_service *service,
-                             struct buffer *tags)
+static bool view_hides_any(const struct instance_view *view, struct strings tags)
 {
-    struct reader it = strings_begin(service->tags);
+    struct slice tag;
+
+    for (struct reader it = strings_begin(tags); strings_next(&it, &tag);) {
+        if (instance_view_hides_tag(view, tag)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+bool instance_may_hide_tags(struct strings tags)
+{
+    static const struct instance_view all = {.hides_leader_tags = true, .hides_replica_tag = true};
+
+    return view_hides_any(&all, tags);
+}
+
+void instance_view_show_tags(const struct instance_view *view, struct strings *tags,
+                             struct buffer *scratch)
+{
     struct slice tag;
     uint32_t count = 0;
 
-    if (view->critical || !(view->hides_leader_tags || view->hides_replica_tag)) {
+    if (!view_hides_any(view, *tags)) {
         return;
     }
-    buffer_clear(tags);
-    while (strings_next(&it, &tag)) {
+    buffer_clear(scratch);
+    for (struct reader it = strings_begin(*tags); strings_next(&it, &tag);) {
         if (!instance_view_hides_tag(view, tag)) {
-            strings_pack_add(tags, tag);
+            strings_pack_add(scratch, tag);
             count++;
         }
     }
-    service->tags = strings_from_packed(buffer_slice(tags), tags->failed ? 0 : count);
+    *tags = strings_from_packed(buffer_slice(scratch), scratch->failed ? 0 : count);
+}
+
+void instance_show_tags(struct store_txn *txn, struct slice node, struct slice service_id,
+                        struct strings *tags, struct buffer *scratch)
+{
+    struct primary_tie tie;
+
+    if (instance_may_hide_tags(*tags) && primary_tie_find(txn, node, service_id, &tie)) {
+        const struct instance_view view = instance_view_of(tie.flags);
+
+        instance_view_show_tags(&view, tags, scratch);
+        store_require_memory(txn, !scratch->failed);
+    }
 }
 
 struct catalog_check instance_view_show_check(const struct instance_view *view,
+                                              const struct catalog_service *service,
                                               const struct catalog_check *check)
 {
     const bool ignored = instance_view_ignores_check(view, check);
     const bool own = check->service_id.size > 0;
     struct catalog_check shown = *check;
 
+    if (own && view_hides_any(view, check->service_tags)) {
+        shown.service_tags = service->tags;
+    }
     if (ignored && own) {
         shown.status = SLICE_LITERAL("passing");
         shown.output = SLICE_LITERAL("No response from Patroni, but this instance still holds the "

@@ -35,6 +35,9 @@ bool instance_is_declared(const struct catalog_service *service);
 /* Returns true for the tags primary, master and standby-leader, ignoring case. */
 bool instance_is_leader_tag(struct slice tag);
 
+/* Returns true if some view hides one of these tags. */
+bool instance_may_hide_tags(struct strings tags);
+
 /* Returns true if a lookup by `tag` leaves the instance out. */
 static inline bool instance_view_hides_tag(const struct instance_view *view, struct slice tag)
 {
@@ -46,15 +49,22 @@ static inline bool instance_view_hides_tag(const struct instance_view *view, str
 bool instance_view_ignores_check(const struct instance_view *view,
                                  const struct catalog_check *check);
 
-/* --- For Consul's clients, which filter by tags and compute health from checks themselves --- */
+/* --- For clients, which filter by tags and compute health from checks themselves --- */
 
-/* Removes the hidden tags, unless the instance is critical anyway. `tags` is scratch space from
- * which `service` then borrows. Sets tags->failed if memory runs out. */
-void instance_view_show_tags(const struct instance_view *view, struct catalog_service *service,
-                             struct buffer *tags);
-/* Returns `check` as it is shown, and borrows from it. An ignored check appears as passing. The own
- * checks of a critical instance appear as critical, because some clients read only those. */
+/* Removes the hidden tags from `*tags`, which are those of the instance or one of its checks. They
+ * may then borrow from `scratch`, which they must not do before. Sets scratch->failed if memory
+ * runs out. */
+void instance_view_show_tags(const struct instance_view *view, struct strings *tags,
+                             struct buffer *scratch);
+/* Like instance_view_show_tags, for an instance in a server's store. It reads the store only if
+ * instance_may_hide_tags is true. The transaction fails if memory runs out. */
+void instance_show_tags(struct store_txn *txn, struct slice node, struct slice service_id,
+                        struct strings *tags, struct buffer *scratch);
+/* Returns `check` as it is shown with `service`, whose hidden tags have been removed. It borrows
+ * from both. An ignored check appears as passing. The own checks of a critical instance appear as
+ * critical, because some clients read only those. */
 struct catalog_check instance_view_show_check(const struct instance_view *view,
+                                              const struct catalog_service *service,
                                               const struct catalog_check *check);
 
 /* The check that is added to a critical instance, which may have none of its own. It is never

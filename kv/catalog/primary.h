@@ -62,8 +62,8 @@ enum primary_flag {
     /* The instance holds the leader lock, and its member key reports that it is running in a
      * leader's role. */
     PRIMARY_LEADING = 32,
-    /* The instance is declared or has a leader tag, but another member holds the leader lock.
-     * Lookups of the primary leave it out. */
+    /* The instance is declared or has a leader tag, but another member holds the leader lock, or
+     * has held it last. Lookups of the primary leave it out. */
     PRIMARY_OMITTED = 8,
 
     /* The Raft leader sets this flag. The instance's node has failed in gossip, but its member

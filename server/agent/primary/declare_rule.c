@@ -10,18 +10,39 @@
 
 /* --- addresses --- */
 
-bool declare_asks_for_primary(struct slice url)
+/* Returns the path of an HTTP or HTTPS URL without its query, or an empty slice. */
+static struct slice url_path(struct slice url)
 {
     if (!slice_take_prefix(&url, SLICE_LITERAL("http://")) &&
         !slice_take_prefix(&url, SLICE_LITERAL("https://"))) {
-        return false;
+        return SLICE_EMPTY;
     }
     url = slice_before(url, '?');
-    if (!slice_take_suffix(&url, SLICE_LITERAL("/primary")) &&
-        !slice_take_suffix(&url, SLICE_LITERAL("/master"))) {
-        return false;
-    }
-    return url.size > 0 && memchr(url.data, '/', url.size) == NULL;
+    const struct slice host = slice_before(url, '/');
+
+    return host.size > 0 ? slice_from(url.data + host.size, url.size - host.size) : SLICE_EMPTY;
+}
+
+bool declare_asks_for_primary(struct slice url)
+{
+    const struct slice path = url_path(url);
+
+    return slice_equal(path, SLICE_LITERAL("/primary")) ||
+           slice_equal(path, SLICE_LITERAL("/master"));
+}
+
+bool declare_asks_for_replica(struct slice url)
+{
+    return slice_equal(url_path(url), SLICE_LITERAL("/replica"));
+}
+
+static struct primary_endpoint member_api(const struct declare_facts *facts,
+                                          const struct node_member *member)
+{
+    struct primary_endpoint api = primary_endpoint_of(member->api_url);
+
+    primary_endpoint_alias(&api, facts->node_address, facts->instance_address);
+    return api;
 }
 
 /* --- the decision --- */
@@ -41,7 +62,7 @@ static bool member_has_responded(const struct declare_facts *facts,
                                  const struct patroni_identity *identity,
                                  const struct node_member *member)
 {
-    const struct slice api_host = primary_endpoint_of(member->api_url).host;
+    const struct primary_endpoint api = member_api(facts, member);
 
     /* A part of the scope is not enough, because the permission of the member's token was checked
      * for exactly this scope. */
@@ -53,8 +74,8 @@ static bool member_has_responded(const struct declare_facts *facts,
         return true;
     }
     /* A member on another host can use this agent, and have the same port as the local one. */
-    return slice_equal_nocase(api_host, primary_endpoint_of(facts->url).host) ||
-           slice_equal_nocase(api_host, facts->node_address);
+    return primary_endpoint_has_host(&api, primary_endpoint_of(facts->url).host) ||
+           slice_equal_nocase(api.host, facts->node_address);
 }
 
 /* Counts the members that the check may reach, and sets `*last` if there is one. */
@@ -65,7 +86,7 @@ static size_t members_reached(const struct declare_facts *facts, struct node_mem
     size_t count = 0;
 
     while (node_members_next(&it, &member)) {
-        const struct primary_endpoint api = primary_endpoint_of(member.api_url);
+        const struct primary_endpoint api = member_api(facts, &member);
 
         if (primary_url_asks_api(facts->url, &api, FEATURE_LEVEL_MAX)) {
             *last = member;

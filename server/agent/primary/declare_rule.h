@@ -22,11 +22,14 @@ struct declare_facts {
     struct slice body;    /* the body of the response, or empty */
     struct slice members; /* the node's members, as node_members_list encodes them */
     struct slice node_address;
+    struct slice instance_address; /* the service's own address, or empty */
     struct declaration current;
 };
 
 /* Returns true if the path of `url` is /primary or /master. It may have a query. */
 bool declare_asks_for_primary(struct slice url);
+/* Likewise for /replica. */
+bool declare_asks_for_replica(struct slice url);
 /* Returns the declaration that the service should have. It borrows from `facts`. */
 struct declaration declare_decide(const struct declare_facts *facts);
 

@@ -121,7 +121,8 @@ function lookups(name) {
     );
     return { instances, answers: new Map(answers) };
   }
-  return { path, extend };
+  // The page shows which of its registered tags DNS hides for an instance.
+  return { path: `${path}?stored-tags`, extend };
 }
 
 /** Says whether the answers have the instance. `missing` lists its tags whose answers lack it. */

@@ -51,7 +51,9 @@ export function severity(name = "unknown", text = name) {
  * false if neither applies. */
 export const ruling = (cluster, instance) =>
   instance.StaleClaim
-    ? `Omitted from the primary's name, because ${cluster.Holder} holds ${cluster.LeaderKey}.`
+    ? cluster.Holder
+      ? `Omitted from the primary's name, because ${cluster.Holder} holds ${cluster.LeaderKey}.`
+      : `Omitted from the primary's name until it holds ${cluster.LeaderKey}.`
     : instance.Kept &&
       "Kept in DNS although its node is marked as failed, " +
         "because it still renews its session.";

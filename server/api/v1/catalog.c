@@ -83,6 +83,7 @@ static bool catalog_put_service(struct listing *listing)
     if (!catalog_services_next(&listing->scan, &service)) {
         return false;
     }
+    listing_show_tags(listing, service.node, service.id, &service.tags);
     if (listing_admit(listing, service.node, service.name,
                       &(struct filter_record){.service = &service})) {
         if (listing->request->listing->by_name) {
@@ -289,6 +290,7 @@ static bool catalog_collect_all(struct listing *listing, struct catalog_names *n
     listing_resume(listing->chunk, &listing->scan);
     while (catalog_tags_next(&listing->scan, &service)) {
         if (catalog_shows_name(listing->request, service.name)) {
+            listing_show_tags(listing, service.node, service.id, &service.tags);
             store_require_memory(listing->txn, catalog_collect_service(names, &service));
         }
         if (listing_full(listing)) {
@@ -318,6 +320,7 @@ static bool catalog_collect_node(struct listing *listing, struct catalog_names *
         buffer_clear(&names->next);
     }
     while (!full && catalog_services_next(&scan, &service)) {
+        listing_show_tags(listing, service.node, service.id, &service.tags);
         if (catalog_shows_name(request, service.name) && !hidden &&
             listing_filter_matches(request, &record)) {
             store_require_memory(listing->txn, catalog_collect_service(names, &service));
@@ -395,6 +398,7 @@ static void catalog_chunk_services(struct http_request *request, struct store_tx
             names->complete = catalog_collect_all(&listing, names);
         }
         catalog_scan_end(&listing.scan);
+        listing_deinit(&listing);
     }
     if (names->complete) {
         catalog_list_names(&listing, names);

@@ -86,9 +86,12 @@ static bool health_put_check(struct listing *listing)
     }
     if (!health_check_is_named(listing->request, &check)) {
         health_checks_miss(listing->request, &listing->scan);
-    } else if (health_check_meta_matches(listing->request, listing->txn, &check) &&
-               listing_admit(listing, check.node, check.service_name,
-                             &(struct filter_record){.checks = &check, .check_count = 1})) {
+        return true;
+    }
+    listing_show_tags(listing, check.node, check.service_id, &check.service_tags);
+    if (health_check_meta_matches(listing->request, listing->txn, &check) &&
+        listing_admit(listing, check.node, check.service_name,
+                      &(struct filter_record){.checks = &check, .check_count = 1})) {
         /* Only the web UI sends this parameter. An older server ignores it. */
         if (catalog_check_is_critical(&check) &&
             http_has_param(listing->request, "mark-expected") &&
@@ -191,7 +194,7 @@ static void health_read_checks(struct listing *listing, struct filter_record *re
     catalog_health_begin(&listing->health, listing->txn, record->node->name, record->service->id);
     buffer_clear(checks);
     while ((check = catalog_health_next(&listing->health)) != NULL) {
-        const struct catalog_check shown = instance_view_show_check(&view, check);
+        const struct catalog_check shown = instance_view_show_check(&view, record->service, check);
 
         buffer_append(checks, &shown, sizeof(shown));
     }

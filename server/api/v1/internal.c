@@ -270,6 +270,7 @@ static bool dump_put_service(struct listing *listing)
     if (!store_require(listing->txn, catalog_node_find(listing->txn, service.node, &node))) {
         return false;
     }
+    listing_show_tags(listing, service.node, service.id, &service.tags);
     if (address.size == 0) {
         v1_put_health(listing, &node, &service);
     } else if (listing_admit(listing, node.name, service.name, NULL)) {
@@ -291,6 +292,7 @@ static void dump_put_parts(struct listing *listing, struct slice node)
     catalog_services_begin(&scan, listing->txn, node);
     while (catalog_services_next(&scan, &service)) {
         if (caller_sees(&listing->request->caller, node, service.name)) {
+            listing_show_tags(listing, node, service.id, &service.tags);
             listing_put_service(listing, &service);
         }
     }
@@ -301,6 +303,7 @@ static void dump_put_parts(struct listing *listing, struct slice node)
     catalog_checks_begin(&scan, listing->txn, node);
     while (catalog_checks_next(&scan, &check)) {
         if (caller_sees(&listing->request->caller, node, check.service_name)) {
+            listing_show_tags(listing, node, check.service_id, &check.service_tags);
             listing_put_check(listing, &check);
         }
     }

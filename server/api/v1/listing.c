@@ -203,6 +203,21 @@ bool listing_admit(struct listing *listing, struct slice node, struct slice serv
     return listing->order == NULL;
 }
 
+/* An agent's sync and a migration compare the records with those that were registered, and the web
+ * UI explains the difference. */
+static bool listing_wants_stored_tags(const struct http_request *request)
+{
+    return http_has_param(request, "stored-tags") || http_has_param(request, "takeover");
+}
+
+void listing_show_tags(struct listing *listing, struct slice node, struct slice service_id,
+                       struct strings *tags)
+{
+    if (service_id.size > 0 && !listing_wants_stored_tags(listing->request)) {
+        instance_show_tags(listing->txn, node, service_id, tags, &listing->tags);
+    }
+}
+
 struct catalog_node listing_node_shown(const struct http_request *request,
                                        const struct catalog_node *node)
 {
@@ -389,8 +404,14 @@ void listing_chunk(struct http_request *request, struct store_txn *txn, struct h
         listing_put_ordered(&listing, source);
     }
     catalog_scan_end(&listing.scan);
-    buffer_deinit(&listing.scratch);
-    catalog_health_deinit(&listing.health);
+    listing_deinit(&listing);
+}
+
+void listing_deinit(struct listing *listing)
+{
+    buffer_deinit(&listing->scratch);
+    buffer_deinit(&listing->tags);
+    catalog_health_deinit(&listing->health);
 }
 
 void listing_start(struct http_request *request, struct http_read_spec *spec,
@@ -437,6 +458,9 @@ bool listing_instance_next(struct listing *listing, bool with_checks,
     }
     *wanted = listing_tags_match(listing->request, service->tags, &view) &&
               listing_meta_matches(listing->request, node->meta);
+    if (*wanted) {
+        listing_show_tags(listing, service->node, service->id, &service->tags);
+    }
     return true;
 }
 

@@ -42,6 +42,7 @@ struct listing {
     uint64_t until_ns;
     /* Scratch space for the listing_source callbacks. It is freed at the end of each chunk. */
     struct buffer scratch;
+    struct buffer tags; /* see listing_show_tags */
     struct catalog_health health;
 };
 
@@ -73,6 +74,9 @@ static inline struct listing listing_of(struct http_request *request, struct sto
                             .began_bytes = chunk->out->size};
 }
 
+/* Frees the scratch space at the end of a chunk. listing_chunk does this itself. */
+void listing_deinit(struct listing *listing);
+
 /* Calls http_read_start for a listing of the static `source`. `spec` needs no callback. */
 void listing_start(struct http_request *request, struct http_read_spec *spec,
                    const struct listing_source *source);
@@ -98,6 +102,11 @@ void listing_close(struct listing *listing);
 /* Like listing_open, but starts the object member `name`. */
 void listing_open_member(struct listing *listing, struct slice name);
 
+/* Removes the tags that the instance's view hides (instance_view.h) from `*tags`, which belong to
+ * the instance or one of its checks. Call it once for each record, before the filter. The result is
+ * valid until the next call. */
+void listing_show_tags(struct listing *listing, struct slice node, struct slice service_id,
+                       struct strings *tags);
 /* Return the record with the address that the client is to see (http_shows_wan_addresses). Filters
  * apply to the stored record, as in Consul. The results borrow from the arguments. */
 struct catalog_node listing_node_shown(const struct http_request *request,
@@ -125,9 +134,9 @@ void listing_resume(struct http_chunk *chunk, struct catalog_scan *scan);
  * `*wanted` if they match every `tag` and `node-meta` parameter. Returns false at the end.
  *
  * If the request asks for a Patroni leader tag such as "primary", an instance is not wanted while
- * another instance holds its leader lock. There is one exception: if the response includes checks
+ * its view hides that tag. There is one exception: if the response includes checks
  * (`with_checks`) and the instance gets an extra critical check for not holding the lock, the
- * instance stays wanted. */
+ * instance stays wanted. In either case, `service` lacks the hidden tags (listing_show_tags). */
 bool listing_instance_next(struct listing *listing, bool with_checks,
                            struct catalog_service *service, struct catalog_node *node,
                            bool *wanted);

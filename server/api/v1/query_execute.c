@@ -102,17 +102,20 @@ static void put_instance(struct listing *listing, const struct query_run *run,
     struct catalog_health *checks = &listing->health;
     const struct catalog_node node = listing_node_shown(listing->request, &instance->node);
     const struct instance_view view = instance_view_get(run->txn, &instance->service);
+    struct catalog_service service = instance->service;
     const struct catalog_check *check;
 
+    instance_view_show_tags(&view, &service.tags, &listing->tags);
+    store_require_memory(run->txn, !listing->tags.failed);
     catalog_health_begin(checks, run->txn, instance->node.name, instance->service.id);
     json_open(out, '{');
     json_member(out, "Node");
     catalog_json_node(out, &node, run->site->datacenter);
     json_member(out, "Service");
-    listing_put_service(listing, &instance->service);
+    listing_put_service(listing, &service);
     json_member_open(out, "Checks", '[');
     while ((check = catalog_health_next(checks)) != NULL) {
-        const struct catalog_check shown = instance_view_show_check(&view, check);
+        const struct catalog_check shown = instance_view_show_check(&view, &service, check);
 
         listing_put_check(listing, &shown);
     }
@@ -535,8 +538,7 @@ static void execution_chunk(struct http_request *request, struct store_txn *txn,
     }
     while (store_ok(txn) && !chunk->done && execution_step(&listing, execution)) {
     }
-    buffer_deinit(&listing.scratch);
-    catalog_health_deinit(&listing.health);
+    listing_deinit(&listing);
 }
 
 /* --- handlers --- */

@@ -54,7 +54,7 @@ static void checks_show(const struct feed_record *record, struct catalog_registr
     sent->check_count = 0;
     while (catalog_registration_next_check(&it, &check)) {
         if (check.service_id.size > 0) {
-            check = instance_view_show_check(&record->view, &check);
+            check = instance_view_show_check(&record->view, &sent->service, &check);
         }
         catalog_registration_add_check(sent, checks, &check);
     }
@@ -81,7 +81,10 @@ void feed_legacy_encode(struct buffer *out, const struct feed_record *record)
     struct buffer checks = {0}, tags = {0};
 
     checks_show(record, &sent, &checks);
-    instance_view_show_tags(view, &sent.service, &tags);
+    /* An agent in doubt may name a critical instance, which then needs its tags. */
+    if (!view->critical) {
+        instance_view_show_tags(view, &sent.service.tags, &tags);
+    }
     for (size_t i = 0; i < ARRAY_COUNT(markers); i++) {
         if (markers[i].kept == kept && markers[i].lagging == view->hides_replica_tag) {
             sent.service.extra = slice_from_text(markers[i].text);

@@ -90,7 +90,7 @@ bool tie_facts_find(struct store_txn *txn, struct catalog_health *health,
         return false;
     }
     const struct slice member = primary_member_value(txn, &tie);
-    const struct primary_endpoint api = primary_api_endpoint(member);
+    const struct primary_endpoint api = primary_api_endpoint(txn, &tie, member);
 
     *out = (struct tie_facts){
         .flags = flag_facts(&tie), .leader_key = tie.leader_key, .member = tie.member};

@@ -30,7 +30,7 @@ static struct obstacles obstacles_find(const struct patroni_cluster *cluster,
 {
     const bool only_passing = dns_peek_config(cluster->view->dns)->only_passing;
     const struct catalog_service service = {.node = tie->node, .id = tie->service_id};
-    const struct primary_endpoint api = primary_api_endpoint(member->value);
+    const struct primary_endpoint api = primary_api_endpoint(cluster->txn, tie, member->value);
     bool follows_patroni = (tie->flags & PRIMARY_DECLARED) == 0;
     struct obstacles found = {SLICE_EMPTY, SLICE_EMPTY};
     struct slice other = SLICE_EMPTY;

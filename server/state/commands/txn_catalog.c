@@ -1,8 +1,10 @@
 /* Transaction operations on nodes, services and checks, with the error messages of Consul 1.8. */
 
+#include "kv/catalog/instance_view.h"
 #include "kv/util/macros.h"
 #include "server/state/commands/catalog_register.h"
 #include "server/state/commands/txn_internal.h"
+#include "server/state/tables/feature_level.h"
 
 /* Strips the prefix that the catalog endpoint puts on an error message, because transactions report
  * the message without it. */
@@ -173,6 +175,24 @@ void txn_service_verify(struct txn_run_state *run, const struct txn_op *op)
     }
 }
 
+/* A read shows the tags as a listing does. They may then borrow from `scratch`. */
+static void txn_show_tags(struct txn_run_state *run, struct slice node, struct slice service_id,
+                          struct strings *tags, struct buffer *scratch)
+{
+    if (feature_level_get(run->txn) >= FEATURE_LEVEL_1_3) {
+        instance_show_tags(run->txn, node, service_id, tags, scratch);
+    }
+}
+
+static void txn_service_get(struct txn_run_state *run, struct catalog_service service)
+{
+    struct buffer tags = {0};
+
+    txn_show_tags(run, service.node, service.id, &service.tags, &tags);
+    txn_result_put_service(run, &service);
+    buffer_deinit(&tags);
+}
+
 static void txn_service_set(struct txn_run_state *run, const struct txn_op *op, struct slice id)
 {
     struct catalog_registration registration = {.node = {.name = op->service.node},
@@ -213,7 +233,7 @@ void txn_service_run(struct txn_run_state *run, const struct txn_op *op)
 
     switch (txn_decide(run, op, &target)) {
     case TXN_STEP_GET:
-        txn_result_put_service(run, &service);
+        txn_service_get(run, service);
         break;
     case TXN_STEP_SET:
         txn_service_set(run, op, id);
@@ -248,6 +268,15 @@ static const char *txn_check_fault(struct store_txn *txn, const struct catalog_c
         return "failed inserting check: object missing primary index";
     }
     return NULL;
+}
+
+static void txn_check_get(struct txn_run_state *run, struct catalog_check check)
+{
+    struct buffer tags = {0};
+
+    txn_show_tags(run, check.node, check.service_id, &check.service_tags, &tags);
+    txn_result_put_check(run, &check);
+    buffer_deinit(&tags);
 }
 
 static void txn_check_set(struct txn_run_state *run, const struct txn_op *op, struct slice id)
@@ -293,7 +322,7 @@ void txn_check_run(struct txn_run_state *run, const struct txn_op *op)
 
     switch (txn_decide(run, op, &target)) {
     case TXN_STEP_GET:
-        txn_result_put_check(run, &check);
+        txn_check_get(run, check);
         break;
     case TXN_STEP_SET:
         txn_check_set(run, op, id);

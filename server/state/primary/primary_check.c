@@ -2,6 +2,7 @@
 
 #include "server/state/primary/primary_check.h"
 
+#include <arpa/inet.h>
 #include <assert.h>
 
 #include "server/state/patroni/patroni_api.h"
@@ -81,9 +82,36 @@ struct slice primary_member_value(struct store_txn *txn, const struct primary_ti
     return SLICE_EMPTY;
 }
 
-struct primary_endpoint primary_api_endpoint(struct slice value)
+static bool host_is_address(struct slice host)
 {
-    return primary_endpoint_of(patroni_json_text(patroni_json_get(value, "api_url")));
+    char text[INET6_ADDRSTRLEN];
+    struct in6_addr parsed;
+
+    return slice_copy_text(host, text, sizeof(text)) &&
+           (inet_pton(AF_INET, text, &parsed) == 1 || inet_pton(AF_INET6, text, &parsed) == 1);
+}
+
+void primary_endpoint_alias(struct primary_endpoint *api, struct slice node_address,
+                            struct slice instance_address)
+{
+    if (!host_is_address(api->host)) {
+        api->node_address = node_address;
+        api->instance_address = instance_address;
+    }
+}
+
+struct primary_endpoint primary_api_endpoint(struct store_txn *txn, const struct primary_tie *tie,
+                                             struct slice value)
+{
+    struct primary_endpoint api =
+        primary_endpoint_of(patroni_json_text(patroni_json_get(value, "api_url")));
+    struct catalog_node node;
+
+    if (api.port != 0 && feature_level_get(txn) >= FEATURE_LEVEL_1_3 &&
+        catalog_node_find(txn, tie->node, &node)) {
+        primary_endpoint_alias(&api, node.address, tie->address);
+    }
+    return api;
 }
 
 /* Returns the URL in the output of an HTTP check, which begins with `HTTP GET URL: ` or with
@@ -107,13 +135,20 @@ static bool host_is_this_machine(struct slice host, enum feature_level level)
            slice_equal_nocase(host, SLICE_LITERAL("localhost"));
 }
 
+bool primary_endpoint_has_host(const struct primary_endpoint *api, struct slice host)
+{
+    return slice_equal_nocase(host, api->host) ||
+           (host.size > 0 && (slice_equal_nocase(host, api->node_address) ||
+                              slice_equal_nocase(host, api->instance_address)));
+}
+
 bool primary_url_asks_api(struct slice url, const struct primary_endpoint *api,
                           enum feature_level level)
 {
     const struct primary_endpoint asked = primary_endpoint_of(url);
 
     return api->port != 0 && asked.port == api->port &&
-           (slice_equal_nocase(asked.host, api->host) || host_is_this_machine(asked.host, level));
+           (primary_endpoint_has_host(api, asked.host) || host_is_this_machine(asked.host, level));
 }
 
 bool primary_check_is_of_api(const struct catalog_check *check, const struct primary_tie *tie,
@@ -165,6 +200,7 @@ static void failures_add(struct primary_failures *failures, const struct catalog
         return;
     }
     failures->other = true;
+    failures->replica |= patroni_api_is_replica(patroni_check_body(check->output));
     /* A check has no output until it has run. */
     if (!unanswered && check->output.size > 0 &&
         !slice_starts_with(check->id, PRIMARY_MAINTENANCE_PREFIX)) {
@@ -174,7 +210,8 @@ static void failures_add(struct primary_failures *failures, const struct catalog
 
 struct primary_failures primary_failures_get(struct store_txn *txn, const struct primary_tie *tie)
 {
-    const struct primary_endpoint api = primary_api_endpoint(primary_member_value(txn, tie));
+    const struct primary_endpoint api =
+        primary_api_endpoint(txn, tie, primary_member_value(txn, tie));
     const enum feature_level level = feature_level_get(txn);
     struct primary_failures failures = {.index = 0};
     struct catalog_scan scan;

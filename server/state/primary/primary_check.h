@@ -33,18 +33,29 @@ struct primary_endpoint {
     struct slice host;
     uint16_t port; /* 0 if the endpoint is unknown */
     bool tls;
+    /* The addresses that stand for `host`, if that is a name (primary_endpoint_alias), or empty. */
+    struct slice node_address;
+    struct slice instance_address;
 };
 
 /* Returns the JSON in the tie's member key. It is empty unless the tie has PRIMARY_LIVE. */
 struct slice primary_member_value(struct store_txn *txn, const struct primary_tie *tie);
 /* Returns the endpoint of an HTTP or HTTPS URL. */
 struct primary_endpoint primary_endpoint_of(struct slice url);
-/* Returns the endpoint of the api_url in `value`, the JSON in a member key. */
-struct primary_endpoint primary_api_endpoint(struct slice value);
+/* Lets two addresses stand for the API's host, unless that is an IP address itself. Nothing here
+ * can resolve a name, and a member's name normally leads to its node or its instance. */
+void primary_endpoint_alias(struct primary_endpoint *api, struct slice node_address,
+                            struct slice instance_address);
+/* Returns true if `host` is the API's host or one of its aliases. */
+bool primary_endpoint_has_host(const struct primary_endpoint *api, struct slice host);
+/* Returns the endpoint of the api_url in `value`, the JSON in the member key of the tie's instance.
+ * From FEATURE_LEVEL_1_3 on, it has the aliases of that instance. */
+struct primary_endpoint primary_api_endpoint(struct store_txn *txn, const struct primary_tie *tie,
+                                             struct slice value);
 /* Returns true if a request for `url` from a member's agent goes to that member's REST API at
- * `api`. The port must agree. The host must be the API's or stand for the agent's own machine,
- * because Patroni often listens on all addresses. The state machine passes the cluster's `level`,
- * and any other caller passes FEATURE_LEVEL_MAX. */
+ * `api`. The port must agree. The host must be the API's, be one of its aliases, or stand for the
+ * agent's own machine, because Patroni often listens on all addresses. The state machine passes the
+ * cluster's `level`, and any other caller passes FEATURE_LEVEL_MAX. */
 bool primary_url_asks_api(struct slice url, const struct primary_endpoint *api,
                           enum feature_level level);
 /* Like primary_url_asks_api, for a check of the tie's instance as the catalog has it. */
@@ -59,6 +70,7 @@ struct primary_failures {
     bool unanswered; /* A check of the member's REST API has got no response. */
     bool other;      /* Any other check is critical, */
     bool refused;    /* and has a result that is neither a lack of response nor maintenance mode. */
+    bool replica;    /* Patroni's response to one of these checks reports a replica. */
     uint64_t index;  /* The highest ModifyIndex of these checks, or 0 if there are none. */
 };
 /* Returns what the critical checks of the tie's instance show. */

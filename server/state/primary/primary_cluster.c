@@ -160,6 +160,16 @@ static void instance_read_member(const struct cluster *cluster, struct instance 
         !slice_equal_nocase(member.node, tie->node) || primary_node_is_server(txn, tie->node);
 }
 
+static bool instance_was_superseded(const struct cluster *cluster, const struct primary_tie *tie)
+{
+    if (cluster->level < FEATURE_LEVEL_1_3 || !tie_is(tie, PRIMARY_OMITTED)) {
+        return false;
+    }
+    /* Every declared replica is omitted too. If that lasted, a cluster that has moved to another
+     * lock manager would have no name after its next failover. */
+    return !tie_is(tie, PRIMARY_DECLARED) || !primary_failures_get(cluster->txn, tie).replica;
+}
+
 /* Reads the facts that do not depend on other instances. */
 static void instance_read_facts(const struct cluster *cluster, struct instance *instance)
 {
@@ -179,6 +189,7 @@ static void instance_read_facts(const struct cluster *cluster, struct instance *
         .was_outdated = tie_is(tie, PRIMARY_OUTDATED),
     };
     instance_read_member(cluster, instance);
+    facts->was_superseded = !facts->locked && instance_was_superseded(cluster, tie);
     /* A tie that was stored at a lower level has only PRIMARY_LIVE. */
     if (facts->declared && cluster->level >= FEATURE_LEVEL_1_0) {
         facts->confirmed =

@@ -102,16 +102,19 @@ static bool is_holder(const struct primary_facts *facts)
 
 static bool is_omitted(const struct primary_facts *facts)
 {
+    /* A lookup of the primary would not find any other instance. */
+    const bool claims = facts->declared || facts->tagged;
+
+    /* A free lock does not take back that another member has held it. */
+    if (!facts->locked) {
+        return claims && facts->was_superseded;
+    }
     /* A confirmed name has no typing error, so the holder need not have an instance. On the lock's
      * node, the name may merely have stayed in the file of a holder that was renamed. */
-    if (facts->locked && facts->confirmed && !facts->has_holder_name && !facts->on_lock_node) {
+    if (facts->confirmed && !facts->has_holder_name && !facts->on_lock_node) {
         return true;
     }
-    if (!follows_lock(facts) || is_holder(facts)) {
-        return false;
-    }
-    /* A lookup of the primary would not find any other instance. */
-    return facts->declared || facts->tagged;
+    return claims && follows_lock(facts) && !is_holder(facts);
 }
 
 /* --- a failed node --- */
@@ -180,7 +183,7 @@ static void decision_check(const struct primary_facts *facts,
         assert(facts->has_holder_name);
     }
     if (omitted) {
-        assert(facts->locked);
+        assert(facts->locked || facts->was_superseded);
     }
     if ((decision->flags & PRIMARY_LEADING) != 0) {
         assert(holder);

@@ -37,6 +37,9 @@ struct primary_facts {
     bool has_working_copy;  /* The member has a current instance whose checks reach it. */
 
     /* The previous decision. */
+    /* It was omitted. This is false below FEATURE_LEVEL_1_3, and for a declared instance whose
+     * check shows a replica, because such an instance cannot report its demotion with its tags. */
+    bool was_superseded;
     bool was_remote;
     bool was_outdated;
     bool was_kept_by_lock;   /* It was kept for the session that now holds the leader key. */

@@ -7,9 +7,12 @@
 #include "server/state/patroni/patroni.h"
 #include "server/state/primary/claim.h"
 #include "server/state/tables/catalog_write.h"
+#include "server/state/tables/feature_level.h"
 
 /* The flags of a tie that change how its instance appears in catalog and DNS responses. */
 enum { VISIBLE_FLAGS = PRIMARY_OMITTED | PRIMARY_KEPT | PRIMARY_EXCUSED | PRIMARY_LAGGING };
+/* Those that hide tags, of which the instance's checks have a copy. */
+enum { TAG_FLAGS = PRIMARY_OMITTED | PRIMARY_LAGGING };
 
 /* --- copies --- */
 
@@ -69,17 +72,19 @@ static bool member_is_former_primary(struct store_txn *txn, const struct primary
 }
 
 /* Reports that an instance is no longer omitted. An operator takes that for a demotion, so the
- * report says if the instance has merely been deregistered, or if the lock has become free. */
+ * report says if the instance has merely been deregistered, or if no holder counts for it. */
 static void tie_report_admitted(const struct primary_update *update, const struct primary_tie *tie)
 {
     enum journal_kind kind = JOURNAL_PRIMARY_ADMITTED;
     enum journal_cause cause = JOURNAL_NO_CAUSE;
     struct catalog_service service;
+    const bool demoted =
+        tie_is(tie, PRIMARY_REPLICA) && feature_level_get(update->txn) >= FEATURE_LEVEL_1_3;
 
     if (!catalog_service_find(update->txn, tie->node, tie->service_id, &service)) {
         kind = JOURNAL_PRIMARY_REMOVED;
     }
-    if ((kind == JOURNAL_PRIMARY_REMOVED || tie->holder.size == 0) &&
+    if ((kind == JOURNAL_PRIMARY_REMOVED || tie->holder.size == 0) && !demoted &&
         member_is_former_primary(update->txn, tie)) {
         cause = JOURNAL_NOT_DEMOTED;
     }
@@ -125,6 +130,10 @@ static void tie_announce(const struct primary_update *update, const struct prima
     store_index_set(update->txn, PRIMARY_INDEX, update->write->index);
     if ((tie->flags & VISIBLE_FLAGS) != (before & VISIBLE_FLAGS)) {
         catalog_touch_instance(update->txn, update->write->index, tie->node, tie->service);
+    }
+    if ((tie->flags & TAG_FLAGS) != (before & TAG_FLAGS) &&
+        feature_level_get(update->txn) >= FEATURE_LEVEL_1_3) {
+        catalog_touch_checks(update->txn, update->write->index, tie->node, tie->service_id);
     }
 }
 

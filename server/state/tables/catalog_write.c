@@ -475,6 +475,27 @@ void catalog_touch_instance(struct store_txn *txn, uint64_t index, struct slice 
     assert(ended.size == 0); /* No session can have ended, because no check has changed. */
 }
 
+void catalog_touch_checks(struct store_txn *txn, uint64_t index, struct slice node,
+                          struct slice service_id)
+{
+    struct catalog_change change;
+    struct catalog_scan scan;
+    struct catalog_check check;
+    struct buffer ended = {0}; /* It stays empty, as in catalog_touch_instance. */
+
+    catalog_change_init(&change, txn, index, (struct session_stamp){0}, &ended);
+    catalog_checks_begin(&scan, txn, node);
+    while (catalog_checks_next(&scan, &check)) {
+        if (slice_equal_nocase(check.service_id, service_id)) {
+            catalog_change_note_check(&change, &check);
+            change.checks = true;
+        }
+    }
+    catalog_scan_end(&scan);
+    catalog_change_finish(&change, node);
+    catalog_change_deinit(&change);
+}
+
 void catalog_deregister(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                         struct slice node, struct slice service_id, struct slice check_id,
                         struct buffer *ended)

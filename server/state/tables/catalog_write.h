@@ -34,6 +34,9 @@ void catalog_deregister(struct store_txn *txn, uint64_t index, struct session_st
  * must not borrow from the store. */
 void catalog_touch_instance(struct store_txn *txn, uint64_t index, struct slice node,
                             struct slice service);
+/* Like catalog_touch_instance, for the listings of the instance's checks. */
+void catalog_touch_checks(struct store_txn *txn, uint64_t index, struct slice node,
+                          struct slice service_id);
 
 /* Returns true if the node's gossip member has left, and the node remains in the catalog only
  * because it still has sessions. */

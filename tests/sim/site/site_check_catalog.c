@@ -146,8 +146,8 @@ static const char *tie_violation(struct store_txn *txn, const struct primary_tie
     if (holds && (omitted || !named)) {
         return "is marked as the holder, but is omitted or does not hold the lock";
     }
-    if (omitted && member == NULL) {
-        return "is omitted, although the lock is free";
+    if (omitted && (tie->flags & (PRIMARY_TAGGED | PRIMARY_DECLARED)) == 0) {
+        return "is omitted, although it does not claim to be the primary";
     }
     if (member != NULL && !named && (tie->flags & PRIMARY_TAGGED) != 0 && !omitted) {
         return "keeps its leader tag, although another member holds the lock";

@@ -16,6 +16,7 @@
  *   check NODE ID STATUS            set an instance's check; with the ID serfHealth, the node's
  *   silent NODE ID [PORT [HOST]]    an HTTP check gets no response, by default at 127.0.0.1:8008
  *   denies NODE ID                  it gets the status 503
+ *   replica NODE ID                 likewise, and the response reports a replica
  *   renewed NODE ID SESSION 0|1     like `keep`, for an instance whose check gets no response
  *   session NAME NODE, end NAME     create or destroy a session; "#2" is not part of the name
  *   member KEY SESSION HOST [ROLE]  lock a member key; `rogue` does so without permission, and
@@ -29,9 +30,11 @@
  *   pruned NODE 0|1                 expect whether the leader has nothing to remove from the node
  *   day N                           the leader ages the remembered ties
  *   noport                          from now on, connect_address has no port
+ *   api HOST                        from now on, api_url has this host instead of 127.0.0.1
  *   upgrade                         raise the feature level; every script starts with this step
  *   old                             as the first step instead, raise the level to that of 0.8.0
  *   previous                        like `old`, for the level of 0.9.0
+ *   stable                          like `old`, for the level of 1.0.0 to 1.2.0
  *   save, restore                   take a backup, and restore it
  *   times N STEP                    repeat a step, with each "%" replaced by a counter
  *   ask TAG HOSTS                   expect these hosts; "-" is no tag or no host
@@ -57,6 +60,7 @@ struct run {
     uint64_t record_count;
     uint64_t index;
     bool no_port;
+    const char *api_host; /* or NULL */
     char *words[8];
 };
 
@@ -197,6 +201,9 @@ static void encode_failure(struct run *run)
         (void)snprintf(output, sizeof(output), "Get \"http://%s:%s/primary\": EOF",
                        run->words[4] == NULL ? "127.0.0.1" : run->words[4],
                        run->words[3] == NULL ? "8008" : run->words[3]);
+    } else if (is(run, "replica")) {
+        (void)snprintf(output + strlen(output), sizeof(output) - strlen(output),
+                       "{\"state\":\"running\",\"role\":\"replica\"}");
     }
     encode_one_check(run, &(struct catalog_check){.id = slice_from_text(id),
                                                   .status = SLICE_LITERAL("critical"),
@@ -283,8 +290,9 @@ static void encode_member(struct run *run, enum lock_trust trust)
 
     (void)snprintf(value, sizeof(value),
                    "{\"conn_url\":\"postgres://10.0.0.%s%s/postgres\",\"state\":\"running\","
-                   "\"api_url\":\"http://127.0.0.1:8008/patroni\",\"role\":\"%s\"}",
+                   "\"api_url\":\"http://%s:8008/patroni\",\"role\":\"%s\"}",
                    run->words[3], run->no_port ? "" : ":5432",
+                   run->api_host == NULL ? "127.0.0.1" : run->api_host,
                    run->words[4] == NULL ? "replica" : run->words[4]);
     command_encode_lock(&run->command, word(run, 1), slice_from_text(value), 0, &id, trust);
 }
@@ -498,12 +506,14 @@ static void run_encode(struct run *run)
         command_encode_feature_level(&run->command, FEATURE_LEVEL_0_8);
     } else if (is(run, "previous")) {
         command_encode_feature_level(&run->command, FEATURE_LEVEL_0_9);
+    } else if (is(run, "stable")) {
+        command_encode_feature_level(&run->command, FEATURE_LEVEL_1_0);
     } else if (is(run, "lock")) {
         command_encode_kv(&run->command, COMMAND_KV_LOCK, word(run, 1), word(run, 3), 0, 0, &id);
     } else if (is(run, "put") || is(run, "del")) {
         command_encode_kv(&run->command, is(run, "put") ? COMMAND_KV_SET : COMMAND_KV_DELETE,
                           word(run, 1), word(run, 2), 0, 0, NULL);
-    } else if (is(run, "silent") || is(run, "denies")) {
+    } else if (is(run, "silent") || is(run, "denies") || is(run, "replica")) {
         encode_failure(run);
     } else if (is(run, "keep") || is(run, "renewed")) {
         encode_keep(run);
@@ -555,6 +565,8 @@ static void run_step(struct run *run, char *step)
     run_split(run, step);
     if (is(run, "noport")) {
         run->no_port = true;
+    } else if (is(run, "api")) {
+        run->api_host = run->words[1];
     } else if (is(run, "pruned")) {
         assert_int_equal(encode_departure(run, CATALOG_MEMBER_GONE), run->words[2][0] == '1');
         buffer_clear(&run->command);
@@ -612,6 +624,7 @@ static void primary_script_run(const char *script)
     run.cached_zone = dns_zone_new(&run.config);
     run.plain_zone = dns_zone_new(&run.config);
     if (strncmp(text, "old;", strlen("old;")) != 0 &&
+        strncmp(text, "stable;", strlen("stable;")) != 0 &&
         strncmp(text, "previous;", strlen("previous;")) != 0) {
         run_step(&run, (char[]){"upgrade"});
     }

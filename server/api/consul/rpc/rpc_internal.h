@@ -66,7 +66,8 @@ enum rpc_flags {
 struct rpc_method {
     const char *name; /* "Service.Method", or "Service." to match all of a service's methods */
     /* An optional condition on the RPC call, without which this row does not match. "A" requires
-     * the call's member A to be nonzero or nonempty, and "A=text" requires it to equal the text. */
+     * the call's member A to be nonzero or nonempty, and "A=text" requires it to equal the text.
+     * "#A=5" compares a number. */
     const char *when;
     /* The HTTP method and target. The call's query options, such as its token and consistency mode,
      * are appended as parameters. */

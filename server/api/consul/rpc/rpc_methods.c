@@ -1,6 +1,7 @@
 /* Defines the table of Consul RPC methods and builds the HTTP request for a call. */
 
 #include <inttypes.h>
+#include <stdlib.h>
 
 #include "kv/util/macros.h"
 #include "server/api/consul/rpc/rpc.h"
@@ -21,6 +22,10 @@
 #define EXECUTE(more) READ("query/{QueryIDOrName}/execute?limit={#Limit}&agent={Agent.Node}&source-ip={Source.Ip}" more, NULL)
 #define EXECUTE_REMOTE(more) .request = "POST /v1/internal/query/remote?limit={#Limit}" more, .body = "Query"
 #define KEYRING(verb) .request = verb " /v1/operator/keyring?relay-factor={#RelayFactor}&local-only={!LocalOnly}&forwarded={!Forwarded}", .flags = RPC_LOCAL
+/* Only this option tells an agent's sync with the catalog from its clients' reads. The sync must get
+ * the tags that the agent has registered. It would repeat the registration otherwise, or with
+ * EnableTagOverride adopt the reduced tags. */
+#define SYNC(target, name) "#MaxStaleDuration=2000000000", READ(target "?stored-tags", name)
 #define NO_CONNECT .error = "Connect must be enabled in order to use this endpoint"
 #define MISSING(what) .error = what ": not supported by Proconsul, see docs/reference/compatibility.md"
 
@@ -53,12 +58,15 @@ static const struct rpc_method methods[] = {
     {"Health.ServiceNodes", "Connect", READ("health/connect/{ServiceName}", "Nodes")},
     {"Health.ServiceNodes", "Ingress", READ("health/ingress/{ServiceName}", "Nodes")},
     {"Health.ServiceNodes", READ("health/service/{ServiceName}?health-filter={#HealthFilterType}", "Nodes")},
+    {"Health.NodeChecks", SYNC("health/node/{Node}", "HealthChecks")},
     {"Health.NodeChecks", READ("health/node/{Node}", "HealthChecks")},
     {"Health.ServiceChecks", READ("health/checks/{ServiceName}", "HealthChecks")},
     {"Health.ChecksInState", READ("health/state/{State}", "HealthChecks")},
     {"Catalog.Register", PUT("catalog/register", ""), DONE},
     {"Catalog.Deregister", PUT("catalog/deregister", ""), DONE},
+    {"Catalog.NodeServiceList", SYNC("catalog/node-services/{Node}", "NodeServices")},
     {"Catalog.NodeServiceList", READ("catalog/node-services/{Node}", "NodeServices")},
+    {"Catalog.NodeServices", SYNC("catalog/node/{Node}", "NodeServices")},
     {"Catalog.NodeServices", READ("catalog/node/{Node}", "NodeServices")},
     {"Catalog.ListNodes", READ("catalog/nodes", "Nodes"), .flags = RPC_LIST},
     {"Catalog.ListServices", READ("catalog/services", "Services")},
@@ -183,6 +191,10 @@ static bool holds(const char *when, const struct rpc_body *call)
 {
     char path[RPC_PATH_BYTES];
     const char *rest = path_take(when, '=', path);
+
+    if (path[0] == '#') {
+        return rpc_number(call, path + 1) == strtoull(rest + 1, NULL, 10);
+    }
     const struct slice text = rpc_text(call, path);
 
     return *rest == '=' ? slice_equal(text, slice_from_text(rest + 1))

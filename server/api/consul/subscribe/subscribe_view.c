@@ -14,11 +14,11 @@ static void record_encode(struct feed_reading *reading, const struct feed_record
     struct catalog_check check;
     struct view_check added;
 
-    instance_view_show_tags(&record->view, &service, tags);
+    instance_view_show_tags(&record->view, &service.tags, tags);
     message_put_node(out, &record->registration.node, reading->datacenter);
     message_put_service(out, &service);
     while (catalog_registration_next_check(&checks, &check)) {
-        check = instance_view_show_check(&record->view, &check);
+        check = instance_view_show_check(&record->view, &service, &check);
         message_put_check(out, &check);
     }
     if (instance_view_added_check(&record->view, &service, &added) != NULL) {

@@ -80,8 +80,8 @@ static struct script {
     {"pause, second node promoted by hand",
      "on;" PAIR PROMOTE_B "ask master 1; flags n2 pg/b lo; flags n1 pg/a lh"},
     {"key without a session", "on;" PAIR PROMOTE_B "del " P "/leader; put " P "/leader b;"
-                              "ask master 12"},
-    {"value and session disagree", "on;" PAIR PROMOTE_B "put " P "/leader b; ask master 12"},
+                              "ask master 1"},
+    {"value and session disagree", "on;" PAIR PROMOTE_B "put " P "/leader b; ask master 1"},
     {"older snapshot restored",
      "on;" PAIR PROMOTE_B "save; end pg-a;" LEAD(P, "b") "ask master 2; restore; ask master 1"},
     {"one scope in two namespaces",
@@ -108,7 +108,21 @@ static struct script {
                                        "member " P "/members/a pg-a 1;" LEAD(
                                            P, "b") "ask master 2; flags n1 pg/a loRx"},
     {"no holder between two holders", "on;" FAILOVER "ask master 2; del " P "/leader;"
-                                      "ask master 12"},
+                                      "ask master 2"},
+    {"a former primary returns with the lock",
+     "on;" FAILOVER "del " P "/leader; session pg-a#2 n1; member " P "/members/a pg-a#2 1 primary;"
+     "reg n1 pg/a 1 master,x; ask master 2; lock " P "/leader pg-a#2 a; ask master 1;"
+     "del " P "/leader; ask master 1"},
+    {"a demotion ends the omission",
+     "on;" FAILOVER "del " P "/leader; reg n1 pg/a 1 replica; flags n1 pg/a -"},
+    {"a replica that is promoted while the lock is free is not superseded",
+     "on;" PAIR "del " P "/leader;" PROMOTE_B "ask master 12"},
+    {"an omission survives a backup and the removal of its node",
+     "on;" FAILOVER "del " P "/leader; save; restore; ask master 2; gone n1;"
+     "reg n1 pg/a 1 master; ask master 2"},
+    {"a free lock ends an omission at the level of 1.2.0",
+     "stable; on;" FAILOVER "del " P
+     "/leader; ask master 12; upgrade;" LEAD(P, "b") "del " P "/leader; ask master 2"},
 
     /* How the link (the "tie") between a service instance and a Patroni member is made and
      * ended. */
@@ -142,7 +156,7 @@ static struct script {
     {"an untrusted key neither ties nor cancels",
      "on;" PAIR PROMOTE_B "rogue evil/pg/members/b pg-b 2; ask master 1; end pg-a;"
      "session pg-a#2 n1; rogue evil/pg/members/a pg-a#2 1; lock evil/pg/leader pg-b b;"
-     "reg n1 pg/a 1 master,x; ask master 12; save; restore; ask master 12"},
+     "reg n1 pg/a 1 master,x; ask master 1; save; restore; ask master 1"},
 
     /* When the lock holder stays in DNS ("is kept") although its node's serfHealth is critical. */
     {"maintenance still counts",
@@ -196,6 +210,14 @@ static struct script {
     {"silent: a check of another host does not",
      "on;" CONFIRMED PAUSE
      "silent n1 lead 8008 10.0.0.2; ask - -; silent n1 lead 8008 127.0.0.2; ask - -"},
+    {"silent: the node's and the instance's address stand for a host name",
+     "on; api db1;" CONFIRMED PAUSE "silent n1 lead 8008 10.0.0.1; ask - 1;"
+     "silent n1 lead 8008 10.9.9.9; ask - 1;"
+     "silent n1 lead 8009 10.0.0.1; ask - -; silent n1 lead 8008 10.0.0.2; ask - -"},
+    {"silent: they do not stand for another address",
+     "on; api 10.0.0.7;" CONFIRMED PAUSE "silent n1 lead 8008 10.0.0.1; ask - -"},
+    {"silent: nor for a host name at the level of 1.2.0",
+     "stable; on; api db1;" CONFIRMED PAUSE "silent n1 lead 8008 10.0.0.1; ask - -"},
     {"silent: the unspecified address is another host at the level of 0.9.0",
      "previous; on;" CONFIRMED PAUSE "silent n1 lead; ask - 1; silent n1 lead 8008 [::]; ask - -;"
      "silent n1 lead 8008 0.0.0.0; ask - -; upgrade;"
@@ -207,7 +229,10 @@ static struct script {
      * metadata. */
     {"declared: the holder alone",
      "on;" FILES
-     "ask - 12;" LEAD(P, "a") "ask master 1; ask - 1; end pg-a; ask - 12;" LEAD(P, "b") "ask - 2"},
+     "ask - 12;" LEAD(P, "a") "ask master 1; ask - 1; end pg-a; ask - 1;" LEAD(P, "b") "ask - 2"},
+    {"declared: only a replica's response ends the omission while the lock is free",
+     "on;" CONFIRMED "del " P "/leader; silent n2 lead; flags n2 lead dlo; denies n2 lead;"
+     "flags n2 lead dlo; replica n2 lead; flags n2 lead dl;" LEAD(P, "a") "flags n2 lead dlo"},
     {"declared: a mistyped member hides nobody",
      "on;" FILES "reg n1 lead 1 master " P "/leader A;" LEAD(P, "a") "ask - 12"},
     {"declared: a mistyped key hides nobody",
@@ -223,7 +248,7 @@ static struct script {
                               "member " P "/members/a pg-a 1 primary; flags n1 lead dlhL"},
     {"confirmed: a former primary stays omitted after the holder's agent has left",
      "on;" CONFIRMED B_LEADS_AND_LEAVES "ask - -; reg n1 lead 1 master,x " P "/leader a; ask - -;"
-     "save; restore; ask - -; end pg-b; ask - 1"},
+     "save; restore; ask - -; end pg-b; ask - -"},
     {"confirmed: it returns at the level of 0.9.0",
      "previous; on;" CONFIRMED B_LEADS_AND_LEAVES "ask - 1; flags n1 lead d"},
     {"confirmed: a member key from before the rise counts",

@@ -15,6 +15,7 @@
 
 #define URL "http://10.0.0.1:8008/primary"
 #define LOCAL_URL "http://localhost:8008/master"
+#define INSTANCE_URL "http://10.1.0.1:8008/primary"
 #define API "http://10.0.0.1:8008/patroni"
 /* The responses of Patroni since version 3.2, and before. */
 #define FROM(scope, name) "{\"patroni\": {\"scope\": \"" scope "\", \"name\": \"" name "\"}}"
@@ -38,6 +39,7 @@ static const struct member shop = {"service/shop/leader", "shop", "db1",
                                    "http://10.0.0.1:8009/patroni", true};
 static const struct member remote = {PG, "pg", "db2", "http://10.0.0.2:8008/patroni", true};
 static const struct member by_name = {PG, "pg", "db1", "https://DB1.example/patroni", true};
+static const struct member named = {PG, "pg", "db1", "http://db1:8008/patroni", true};
 static const struct member ipv6 = {PG, "pg", "db1", "http://[fd00::1]:8008/patroni", true};
 
 /* `before` and `after` are the member of the tie, or "". The tie before is always to PG. */
@@ -60,6 +62,8 @@ static const struct row {
      "",
      "db1",
      PG},
+    {"a host name and the node", URL, PASSES, FROM_OLD("pg"), {&named}, "", "db1", PG},
+    {"a host name and the instance", INSTANCE_URL, PASSES, FROM_OLD("pg"), {&named}, "", "db1", PG},
     {"IPv6", "http://[fd00::1]:8008/primary", PASSES, FROM_OLD("pg"), {&ipv6}, "", "db1", PG},
     {"a Citus group", URL, PASSES, FROM("pg", "db1"), {&group}, "", "db1", "service/pg/1/leader"},
     {"a second cluster", URL, PASSES, FROM("pg", "db1"), {&db1, &shop}, "", "db1", PG},
@@ -72,6 +76,16 @@ static const struct row {
     {"no response", URL, FAILS, "", {&db1}, "", "", ""},
     {"another port", "http://10.0.0.1:8010/primary", PASSES, FROM("pg", "db1"), {&db1}, "", "", ""},
     {"another host", "http://10.0.0.2:8008/primary", PASSES, FROM_OLD("pg"), {&db1}, "", "", ""},
+    {"a host name and another host",
+     "http://10.0.0.2:8008/primary",
+     PASSES,
+     FROM_OLD("pg"),
+     {&named},
+     "",
+     "",
+     ""},
+    {"a host name and another port", URL, PASSES, FROM_OLD("pg"), {&by_name}, "", "", ""},
+    {"an address and the instance", INSTANCE_URL, PASSES, FROM_OLD("pg"), {&db1}, "", "", ""},
     {"a remote member", LOCAL_URL, PASSES, FROM_OLD("pg"), {&remote}, "", "", ""},
     {"a remote, named member", LOCAL_URL, PASSES, FROM("pg", "db1"), {&remote}, "", "", ""},
     {"two members at localhost", LOCAL_URL, PASSES, FROM_OLD("pg"), {&remote, &db1}, "", "", ""},
@@ -121,6 +135,7 @@ static void a_tie_needs_one_member_key_and_its_response(void **state)
             .body = slice_from_text(row->body),
             .members = buffer_slice(&members),
             .node_address = SLICE_LITERAL("10.0.0.1"),
+            .instance_address = SLICE_LITERAL("10.1.0.1"),
             .current = {.leader_key = SLICE_EMPTY, .member = slice_from_text(row->before)}};
 
         if (facts.current.member.size > 0) {

@@ -245,6 +245,12 @@ static bool by_health(const char *tag)
     return contains(get("GET /v1/health/service/pg?passing&tag=%s", tag), "db1");
 }
 
+static bool by_filter(const char *tag)
+{
+    return contains(get("GET /v1/health/service/pg?passing&filter=%%22%s%%22+in+Service.Tags", tag),
+                    "db1");
+}
+
 static bool by_query(const char *tag)
 {
     const struct slice body = get("GET /v1/query/%s/execute", tag);
@@ -320,6 +326,7 @@ static const struct {
     {"a mirror", by_mirror, false},
     {"a mirror of a 0.9.0 server", by_legacy_mirror, true},
     {"health", by_health, false},
+    {"a filter", by_filter, false},
     {"a prepared query", by_query, false},
     {"a stream", by_stream, false},
     {"another datacenter's stream", by_remote_stream, false},
@@ -346,6 +353,28 @@ static void expect_of_all_readers(unsigned flags, const struct situation *situat
     }
 }
 
+/* No listing shows a hidden tag, neither with the service nor with one of its checks. */
+static void expect_of_all_listings(unsigned flags)
+{
+    static const char *const paths[] = {
+        "health/service/pg",    "health/checks/pg",          "health/node/db1",
+        "health/state/any",     "catalog/service/pg",        "catalog/services",
+        "catalog/node/db1",     "catalog/node-services/db1", "catalog/services?filter=Node==db1",
+        "internal/dump/nodes/", "internal/dump/services"};
+    char quoted[32];
+
+    for (size_t k = 0; k < ARRAY_COUNT(lookups); k++) {
+        (void)snprintf(quoted, sizeof(quoted), "\"%s\"", lookups[k].tag);
+        for (size_t i = 0; i < ARRAY_COUNT(paths); i++) {
+            if (contains(get("GET /v1/%s", paths[i]), quoted) !=
+                ((flags & lookups[k].hidden_by) == 0)) {
+                fail_msg("%s, tag %s, flags %#x", paths[i], quoted, flags);
+            }
+        }
+        assert_true(contains(get("GET /v1/catalog/node/%s?stored-tags", "db1"), quoted));
+    }
+}
+
 static void all_readers_agree_on_every_combination_of_flags(void **state)
 {
     (void)state;
@@ -361,6 +390,7 @@ static void all_readers_agree_on_every_combination_of_flags(void **state)
                 mirror_expect_facts(legacy);
             }
             expect_of_all_readers(flags, &situations[i]);
+            expect_of_all_listings(flags);
         }
     }
 }

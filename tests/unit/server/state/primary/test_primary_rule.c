@@ -53,7 +53,8 @@ static void every_decision_matches_the_formulas(void **state)
         const bool holder =
             proven || (named && !f.declared && (!f.service_has_proof || f.address_has_proof));
         const bool omitted = (follows && !holder && (f.declared || f.tagged)) ||
-                             (f.confirmed && f.locked && !named && !f.on_lock_node);
+                             (f.confirmed && f.locked && !named && !f.on_lock_node) ||
+                             (!f.locked && f.was_superseded && (f.declared || f.tagged));
         const bool by_lock = !outdated && holder && (f.on_lock_node || (f.live && remote));
         const bool by_member = !outdated && !holder && f.live && remote && !leader_tag;
         const bool kept = f.node_failed &&
@@ -86,19 +87,24 @@ static void every_decision_keeps_the_promises(void **state)
         const bool kept = has(decision, PRIMARY_KEPT);
 
         /* The holder keeps its name, and without a holder nobody loses it. */
-        if (has(decision, PRIMARY_HOLDER) || primary_proves_holder(&f) || !f.locked) {
+        if (has(decision, PRIMARY_HOLDER) || primary_proves_holder(&f) ||
+            (!f.locked && !f.was_superseded)) {
             REQUIRE(!omitted);
         }
         /* No other member has the name while the lock is held. */
         if (f.locked && !f.has_holder_name && (f.declared ? f.service_has_proof : f.tagged)) {
             REQUIRE(omitted);
         }
+        /* A superseded primary does not get it back when the lock becomes free. */
+        if (!f.locked && f.was_superseded && (f.declared || f.tagged)) {
+            REQUIRE(omitted);
+        }
         /* Wrong metadata hides no instance, and an instance without a leader tag is left alone. */
-        if (!f.confirmed && (f.declared ? !f.service_has_proof : !f.tagged)) {
+        if (f.locked && !f.confirmed && (f.declared ? !f.service_has_proof : !f.tagged)) {
             REQUIRE(!omitted);
         }
         /* A renamed holder keeps its name, although its file has the former one. */
-        if (f.declared && f.on_lock_node && !f.service_has_proof) {
+        if (f.locked && f.declared && f.on_lock_node && !f.service_has_proof) {
             REQUIRE(!omitted);
         }
         /* The rule never starts to ignore a failed node, and stops when the node recovers. */
@@ -120,6 +126,7 @@ static void a_repeated_decision_changes_nothing(void **state)
         struct primary_facts f = facts_of(number);
         const struct primary_decision first = primary_decide(&f);
 
+        f.was_superseded = has(first, PRIMARY_OMITTED);
         f.was_remote = has(first, PRIMARY_REMOTE);
         f.was_outdated = has(first, PRIMARY_OUTDATED);
         f.was_kept_by_lock = has(first, PRIMARY_KEPT) && first.keeper == PRIMARY_KEEPER_LOCK;

@@ -32,22 +32,28 @@ static bool has_leader_tag(const struct catalog_service *service)
     return false;
 }
 
-enum readers_mode readers_mode_of(const struct catalog_service *service)
+bool readers_meta_find(const struct catalog_service *service, struct slice *value)
 {
     struct reader it = strings_begin(service->meta);
-    struct slice name, value;
+    struct slice name;
 
-    while (strings_next(&it, &name) && strings_next(&it, &value)) {
-        if (!slice_equal(name, SLICE_LITERAL(READERS_META))) {
-            continue;
+    while (strings_next(&it, &name) && strings_next(&it, value)) {
+        if (slice_equal(name, SLICE_LITERAL(READERS_META))) {
+            return true;
         }
-        if (service->id.size > PRIMARY_ID_BYTES_MAX || primary_concerns(service) ||
-            has_leader_tag(service)) {
-            return READERS_MODE_UNSET;
-        }
-        return mode_parse(value);
     }
-    return READERS_MODE_UNSET;
+    return false;
+}
+
+enum readers_mode readers_mode_of(const struct catalog_service *service)
+{
+    struct slice value;
+
+    if (!readers_meta_find(service, &value) || service->id.size > PRIMARY_ID_BYTES_MAX ||
+        primary_concerns(service) || has_leader_tag(service)) {
+        return READERS_MODE_UNSET;
+    }
+    return mode_parse(value);
 }
 
 void readers_tie_encode(struct buffer *out, const struct primary_tie *tie)

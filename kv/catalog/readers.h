@@ -12,6 +12,10 @@
 #include "kv/catalog/primary.h"
 
 #define READERS_META "patroni-readers"
+/* The value that an agent gives to a service that checks Patroni's /replica, and has none. */
+#define READERS_META_DEFAULT SLICE_LITERAL("stale")
+/* The value with which such a service declines the rule. Any unknown value has the same effect. */
+#define READERS_META_OFF SLICE_LITERAL("off")
 
 /* What a name gives when no replica is current. */
 enum readers_mode {
@@ -21,6 +25,8 @@ enum readers_mode {
     READERS_MODE_PRIMARY,
 };
 
+/* Gets the value of READERS_META, which borrows from `service`. Returns false if it has none. */
+bool readers_meta_find(const struct catalog_service *service, struct slice *value);
 /* Returns the mode in the service's metadata. The result is READERS_MODE_UNSET for an unknown
  * value, and for an instance that could be under a primary's name. */
 enum readers_mode readers_mode_of(const struct catalog_service *service);

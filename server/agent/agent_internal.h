@@ -590,7 +590,8 @@ void agent_declare_carry_over(const struct catalog_service *previous, struct buf
 /* Restores the automatic tie from before the agent's restart, using the catalog's record. */
 void agent_declare_recall(struct agent *agent, struct agent_service *service,
                           const struct catalog_service *theirs);
-/* Removes the automatic ties whose checks have been removed or replaced. */
+/* Removes the automatic metadata whose checks have been removed or replaced, and gives the default
+ * for readers to each service that checks /replica. Call it before any service is sent. */
 void agent_declare_review(struct agent *agent);
 
 /* --- agent_promotion.c --- */

@@ -1,8 +1,10 @@
 /* Ties a service from the configuration to the Patroni member that its check asks for /primary. The
  * agent adds the metadata that an operator would otherwise write, so the servers see an ordinary
- * declared tie. A third entry marks the metadata as automatic. declare_rule.c has the rule. */
+ * declared tie. A third entry marks the metadata as automatic. declare_rule.c has the rule.
+ *
+ * A service that asks for /replica gets the metadata for readers in the same way. */
 
-#include "kv/catalog/primary.h"
+#include "kv/catalog/readers.h"
 #include "server/agent/agent_internal.h"
 #include "server/agent/primary/declare_rule.h"
 #include "server/base/log.h"
@@ -23,20 +25,37 @@ static bool meta_is_about_tie(struct slice name)
            slice_equal(name, SLICE_LITERAL(PRIMARY_META_MEMBER)) || slice_equal(name, META_MARK);
 }
 
-/* Returns the record's automatic declaration, which borrows from it, or NO_DECLARATION. */
-static struct declaration record_declaration(const struct catalog_service *record)
+static bool record_is_marked(const struct catalog_service *record)
 {
     struct reader it = strings_begin(record->meta);
-    struct declaration found;
     struct slice name, value;
 
     while (strings_next(&it, &name) && strings_next(&it, &value)) {
-        if (slice_equal(name, META_MARK) && slice_equal(value, META_MARK_VALUE) &&
-            primary_declared(record, &found.leader_key, &found.member)) {
-            return found;
+        if (slice_equal(name, META_MARK) && slice_equal(value, META_MARK_VALUE)) {
+            return true;
         }
     }
+    return false;
+}
+
+/* Returns the record's automatic declaration, which borrows from it, or NO_DECLARATION. */
+static struct declaration record_declaration(const struct catalog_service *record)
+{
+    struct declaration found;
+
+    if (record_is_marked(record) && primary_declared(record, &found.leader_key, &found.member)) {
+        return found;
+    }
     return NO_DECLARATION;
+}
+
+/* Returns true if the agent has added the record's metadata for readers. */
+static bool record_has_default_readers(const struct catalog_service *record)
+{
+    struct slice value;
+
+    return record_is_marked(record) && !primary_concerns(record) &&
+           readers_meta_find(record, &value) && slice_equal(value, READERS_META_DEFAULT);
 }
 
 static bool record_is_automatic(const struct catalog_service *record)
@@ -44,14 +63,13 @@ static bool record_is_automatic(const struct catalog_service *record)
     return record_declaration(record).member.size > 0;
 }
 
-/* Returns true if the agent may add a declaration to this record from the configuration. */
-static bool record_is_open(const struct catalog_service *record)
+/* Returns true if the record has room for automatic metadata, and nothing else ties it. */
+static bool record_is_untied(const struct catalog_service *record)
 {
     struct reader it = strings_begin(record->meta);
     struct slice name, value;
 
-    /* With EnableTagOverride, a write could replace tags that the agent has not adopted yet. */
-    if (record->enable_tag_override || primary_concerns(record) ||
+    if (primary_concerns(record) ||
         record->meta.count / 2 + META_ADDED_PAIRS > CATALOG_META_PAIRS_MAX) {
         return false;
     }
@@ -63,6 +81,13 @@ static bool record_is_open(const struct catalog_service *record)
     return true;
 }
 
+/* Returns true if the agent may add a declaration to this record from the configuration. */
+static bool record_is_open(const struct catalog_service *record)
+{
+    /* With EnableTagOverride, a write could replace tags that the agent has not adopted yet. */
+    return !record->enable_tag_override && record_is_untied(record);
+}
+
 static void meta_add(struct buffer *meta, uint32_t *count, struct slice name, struct slice value)
 {
     strings_pack_add(meta, name);
@@ -70,11 +95,12 @@ static void meta_add(struct buffer *meta, uint32_t *count, struct slice name, st
     *count += 2;
 }
 
-/* Appends `record` to `out`, with `declaration` in place of its own. Returns false if memory runs
- * out, or if the catalog would reject the result. */
+/* Appends `record` to `out`, with other automatic metadata: `declaration`, or the default for
+ * `readers`. Returns false if memory runs out, or if the catalog would reject the result. */
 static bool record_encode(struct buffer *out, struct catalog_service record,
-                          struct declaration declaration)
+                          struct declaration declaration, bool readers)
 {
+    const bool had_readers = record_has_default_readers(&record);
     struct reader it = strings_begin(record.meta);
     struct buffer meta = {0};
     struct slice name, value;
@@ -82,13 +108,17 @@ static bool record_encode(struct buffer *out, struct catalog_service record,
     uint32_t count = 0;
 
     while (strings_next(&it, &name) && strings_next(&it, &value)) {
-        if (!meta_is_about_tie(name)) {
+        if (!meta_is_about_tie(name) &&
+            !(had_readers && slice_equal(name, SLICE_LITERAL(READERS_META)))) {
             meta_add(&meta, &count, name, value);
         }
     }
     if (declaration.member.size > 0) {
         meta_add(&meta, &count, SLICE_LITERAL(PRIMARY_META_KEY), declaration.leader_key);
         meta_add(&meta, &count, SLICE_LITERAL(PRIMARY_META_MEMBER), declaration.member);
+        meta_add(&meta, &count, META_MARK, META_MARK_VALUE);
+    } else if (readers) {
+        meta_add(&meta, &count, SLICE_LITERAL(READERS_META), READERS_META_DEFAULT);
         meta_add(&meta, &count, META_MARK, META_MARK_VALUE);
     }
     record.meta = strings_from_packed(buffer_slice(&meta), count);
@@ -150,6 +180,15 @@ static void service_log(const struct agent_service *service)
     }
 }
 
+/* Replaces the service's record, and has it sent. Takes the memory of `encoded`. */
+static void service_publish(struct agent *agent, struct agent_service *service,
+                            struct buffer *encoded)
+{
+    agent_service_set_record(agent, service, encoded);
+    agent_sync_note(agent, &service->sync, AGENT_SYNC_DIRTY);
+    agent_sync_kick(agent);
+}
+
 /* Gives the service this declaration, or none if that does not fit. Returns true if its record has
  * changed. If memory runs out, the next run of the check tries again. */
 static bool service_declare(struct agent *agent, struct agent_service *service,
@@ -162,15 +201,13 @@ static bool service_declare(struct agent *agent, struct agent_service *service,
         slice_equal(current.member, wanted.member)) {
         return false;
     }
-    bool changes = record_encode(&encoded, service->record, wanted);
+    bool changes = record_encode(&encoded, service->record, wanted, false);
 
     if (!changes && current.member.size > 0) {
-        changes = record_encode(&encoded, service->record, NO_DECLARATION);
+        changes = record_encode(&encoded, service->record, NO_DECLARATION, false);
     }
     if (changes) {
-        agent_service_set_record(agent, service, &encoded);
-        agent_sync_note(agent, &service->sync, AGENT_SYNC_DIRTY);
-        agent_sync_kick(agent);
+        service_publish(agent, service, &encoded);
     }
     buffer_deinit(&encoded);
     return changes;
@@ -192,6 +229,7 @@ void agent_declare_follow(const struct agent_check *check, enum probe_status sta
                                         .members = buffer_slice(&agent->members),
                                         .node_address =
                                             slice_from_text(agent->config->advertise_addr),
+                                        .instance_address = service->record.address,
                                         .current = record_declaration(&service->record)};
 
     if (service_declare(agent, service, declare_decide(&facts))) {
@@ -205,7 +243,8 @@ void agent_declare_carry_over(const struct catalog_service *previous, struct buf
     struct buffer declared = {0};
 
     if (record_is_automatic(previous) && catalog_service_decode(buffer_slice(encoded), &record) &&
-        record_is_open(&record) && record_encode(&declared, record, record_declaration(previous))) {
+        record_is_open(&record) &&
+        record_encode(&declared, record, record_declaration(previous), false)) {
         buffer_deinit(encoded);
         *encoded = declared;
     } else {
@@ -221,6 +260,53 @@ void agent_declare_recall(struct agent *agent, struct agent_service *service,
     }
 }
 
+/* --- readers --- */
+
+static bool check_asks_for_replica(const struct agent_check *check)
+{
+    return !check->deleted && check->type == AGENT_CHECK_HTTP &&
+           declare_asks_for_replica(check->spec.http);
+}
+
+static bool service_asks_for_replica(const struct agent *agent, const struct agent_service *service)
+{
+    for (size_t i = 0; i < agent->check_count; i++) {
+        if (slice_equal(agent->checks[i]->spec.service_id, service->record.id) &&
+            check_asks_for_replica(agent->checks[i])) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Adds or removes the default for readers. If memory runs out, the next review tries again. */
+static void service_set_readers(struct agent *agent, struct agent_service *service, bool readers)
+{
+    struct buffer encoded = {0};
+
+    if (record_encode(&encoded, service->record, NO_DECLARATION, readers)) {
+        service_publish(agent, service, &encoded);
+    }
+    buffer_deinit(&encoded);
+}
+
+/* The URL is evidence enough, because the servers omit an instance only once a Patroni member has
+ * responded to its check. */
+static void check_review_readers(struct agent *agent, const struct agent_check *check)
+{
+    struct slice value;
+
+    if (!agent->config->primary_follows_lock || !check_asks_for_replica(check)) {
+        return;
+    }
+    struct agent_service *service = agent_service_find(agent, check->spec.service_id);
+
+    if (service != NULL && !readers_meta_find(&service->record, &value) &&
+        record_is_untied(&service->record)) {
+        service_set_readers(agent, service, true);
+    }
+}
+
 /* --- all services --- */
 
 void agent_declare_review(struct agent *agent)
@@ -233,6 +319,13 @@ void agent_declare_review(struct agent *agent)
             service_declare(agent, service, NO_DECLARATION)) {
             service_log(service);
         }
+        if (!service->deleted && record_has_default_readers(&service->record) &&
+            !service_asks_for_replica(agent, service)) {
+            service_set_readers(agent, service, false);
+        }
+    }
+    for (size_t i = 0; i < agent->check_count; i++) {
+        check_review_readers(agent, agent->checks[i]);
     }
 }
 

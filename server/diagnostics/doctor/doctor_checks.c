@@ -31,8 +31,18 @@ static void check_evaluate(struct doctor_round *round, struct store_txn *txn,
                (int)check->id.size, check->id.data);
 }
 
-/* Mentions a service that checks Patroni's /replica, and has not opted in to the rule for readers.
+/* Returns true if the rule for readers applies to the service, or its operator has declined that.
  */
+static bool readers_are_decided(const struct catalog_service *service)
+{
+    struct slice value;
+
+    return primary_concerns(service) || readers_mode_of(service) != READERS_MODE_UNSET ||
+           (readers_meta_find(service, &value) && slice_equal(value, READERS_META_OFF));
+}
+
+/* Mentions a service that checks Patroni's /replica without the rule for readers. Its metadata has
+ * a typing error, or its agent does not add the default. */
 static void check_evaluate_readers(struct doctor_round *round, struct store_txn *txn,
                                    const struct catalog_check *check)
 {
@@ -42,8 +52,7 @@ static void check_evaluate_readers(struct doctor_round *round, struct store_txn 
     if (!slice_equal(doctor_path_in(check->output), SLICE_LITERAL("replica")) ||
         patroni_check_body(check->output).size == 0 ||
         !catalog_service_find(txn, check->node, check->service_id, &service) ||
-        primary_concerns(&service) || readers_mode_of(&service) != READERS_MODE_UNSET ||
-        !slice_copy_text(check->node, node, sizeof(node)) ||
+        readers_are_decided(&service) || !slice_copy_text(check->node, node, sizeof(node)) ||
         json_object_size(round->findings.map) >= DOCTOR_FINDINGS_MAX / 2) {
         return;
     }

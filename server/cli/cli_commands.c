@@ -373,8 +373,11 @@ static const struct cli_command operator_commands[] = {
 
 static const struct cli_option snapshot_restore_options[] = {
     {"dry-run", CLI_SWITCH, NULL,
-     "Shows the effect on each Patroni cluster and the locks that would change hands, and restores "
+     "Shows the effect on each Patroni cluster, on the ACLs and on the locks, and restores "
      "nothing."},
+    {"replace-acls", CLI_SWITCH, NULL,
+     "Replaces the site's tokens, policies and roles with the snapshot's. Without it, only a new "
+     "site gets those."},
     {"without-acls", CLI_SWITCH, NULL,
      "Restores the snapshot even if this site has weaker ACL settings than the one that saved "
      "it, or if the snapshot has no tokens to replace this site's."},
@@ -418,7 +421,7 @@ static const struct cli_command snapshot_commands[] = {
     {.name = "restore",
      .synopsis = "Replaces the servers' state with the contents of a snapshot file",
      .arguments = "[options] FILE",
-     .about = "Save the current state first, because the keys and tokens that are newer than the "
+     .about = "Save the current state first, because the keys that are newer than the "
               "snapshot are lost. See docs/how-to/backup.md#restore-a-snapshot.",
      .arguments_max = 1,
      .examples = "snapshot restore -dry-run backup.snap\nsnapshot restore backup.snap",

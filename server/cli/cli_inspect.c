@@ -14,7 +14,6 @@
 #include "server/cli/core/cli_client.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/snapshot/archive.h"
-#include "server/state/tables/feature_level.h"
 #include "session/session.h"
 
 enum {
@@ -451,15 +450,16 @@ bool cli_contents_read(struct archive *archive, struct cli_contents *out, struct
     struct slice key, value;
     int rc;
 
-    *out = (struct cli_contents){.locks = locks, .keys = json_object(), .clusters = json_object()};
+    *out = (struct cli_contents){.locks = locks,
+                                 .keys = json_object(),
+                                 .clusters = json_object(),
+                                 .site = *archive_site(archive),
+                                 .has_tokens = archive_acls(archive)->records.has_tokens};
     while ((rc = archive_record(archive, &table, &key, &value, err)) == SNAPSHOT_OK) {
         if (!locks_add(locks, sessions, table, key, value) ||
             (table == STORE_KV && !contents_add_key(out, key, value))) {
             rc = errmsg_set(err, SNAPSHOT_ENOMEM, "out of memory");
             break;
-        }
-        if (table == STORE_SETTING && slice_equal(key, FEATURE_LEVEL_KEY) && value.size == 1) {
-            out->spares_patroni = value.data[0] >= FEATURE_LEVEL_0_6;
         }
     }
     for (void *at = json_object_iter(locks); at != NULL; at = json_object_iter_next(locks, at)) {

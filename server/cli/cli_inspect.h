@@ -9,6 +9,7 @@
 #include <stddef.h>
 
 #include "kv/util/errmsg.h"
+#include "server/state/commands/restore_site.h"
 
 struct archive;
 
@@ -34,7 +35,8 @@ struct cli_contents {
     json_t *locks;    /* maps each locked key to a description of the session that holds it */
     json_t *keys;     /* maps a prefix to the names and values of the keys that may be Patroni's */
     json_t *clusters; /* has a member for the prefix of each Patroni cluster */
-    bool spares_patroni; /* The archive is from servers on which a restore spares Patroni. */
+    struct restore_site site;
+    bool has_tokens;
 };
 
 /* Reads the remaining records of the archive into `out`, which the caller frees with

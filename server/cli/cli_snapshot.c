@@ -280,6 +280,7 @@ static bool contents_of_cluster(const struct cli_call *call, struct cli_contents
  * Removes the locks that the restore spares from both contents. */
 static void print_cluster(const char *prefix, struct cli_contents *now, struct cli_contents *saved)
 {
+    const bool spares = now->site.level >= FEATURE_LEVEL_0_6;
     json_t *current = json_object_get(now->keys, prefix);
     json_t *old = json_object_get(saved->keys, prefix);
     json_t *all = json_object(), *value;
@@ -295,7 +296,7 @@ static void print_cluster(const char *prefix, struct cli_contents *now, struct c
         if (!json_equal(json_object_get(current, name), json_object_get(old, name))) {
             cli_printf("%s %s", count++ > 0 ? "," : "", name);
         }
-        if (now->spares_patroni) {
+        if (spares) {
             (void)snprintf(key, sizeof(key), "%s/%s", prefix, name);
             (void)json_object_del(now->locks, key);
             (void)json_object_del(saved->locks, key);
@@ -303,7 +304,7 @@ static void print_cluster(const char *prefix, struct cli_contents *now, struct c
     }
     json_decref(all);
     (void)puts(count == 0 ? " none" : "");
-    if (!now->spares_patroni) {
+    if (!spares) {
         (void)puts("  These keys GO BACK IN TIME, which can lose database rows. Only Proconsul's "
                    "servers at\n"
                    "  feature level 6 or higher keep them.");
@@ -355,20 +356,51 @@ static int print_lock_changes(const struct cli_call *call, json_t *now, json_t *
     const int status = table.failed ? cli_fail("out of memory") : 0;
 
     if (status == 0 && table.size == heading) {
-        cli_printf("No lock would change hands.\nThis was a dry run. Nothing was restored.\n");
+        cli_printf("No lock would change hands.\n");
     } else if (status == 0) {
         cli_print_table(call, &table, 3);
-        cli_printf("\nIf Patroni uses any of these locks, pause and stop it before you restore. "
-                   "Otherwise, two\nnodes can accept writes at the same time.\n"
-                   "This was a dry run. Nothing was restored.\n");
     }
     buffer_deinit(&table);
     return status;
 }
 
-/* Reports how restoring the snapshot file `fd` affects Patroni, and in a dry run also the other
- * locks. Returns the exit status of a dry run. */
-static int restore_preview(const struct cli_call *call, int fd, bool dry_run)
+static void print_acls(const struct restore_site *site, struct restore_options options)
+{
+    if (restore_keeps(site, options).acls) {
+        (void)puts(RESTORE_ACLS_KEPT ". To get the snapshot's, add -replace-acls.");
+    } else if (options.replaces_acls || site->migrating) {
+        (void)puts(RESTORE_ACLS_REPLACED ".");
+    } else if (site->level < FEATURE_LEVEL_1_3) {
+        (void)puts(RESTORE_ACLS_REPLACED ", because the site's feature level is below 10.");
+    } else {
+        (void)puts(RESTORE_ACLS_REPLACED ", because the site is new.");
+    }
+}
+
+/* Prints what a restore would do to the ACLs and the locks. Returns the exit status. */
+static int print_dry_run(const struct cli_call *call, const struct cli_contents *now,
+                         const struct cli_contents *saved)
+{
+    const struct restore_options options = {.replaces_acls = cli_option_on(call, "replace-acls"),
+                                            .own_backup =
+                                                restore_site_is_same(&now->site, &saved->site)};
+    const bool keeps_locks = restore_keeps(&now->site, options).sessions;
+
+    if (now->has_tokens || saved->has_tokens) {
+        print_acls(&now->site, options);
+    }
+    const int status =
+        print_lock_changes(call, now->locks, keeps_locks ? now->locks : saved->locks);
+
+    if (status == 0) {
+        (void)puts("This was a dry run. Nothing was restored.");
+    }
+    return status;
+}
+
+/* Reports how restoring the snapshot file `fd` affects Patroni, and in a dry run also the ACLs and
+ * the other locks. Sets `*has_tokens` if the file has any. Returns the exit status of a dry run. */
+static int restore_preview(const struct cli_call *call, int fd, bool dry_run, bool *has_tokens)
 {
     struct cli_contents now = {0}, saved = {0};
     struct errmsg err = {""};
@@ -385,11 +417,12 @@ static int restore_preview(const struct cli_call *call, int fd, bool dry_run)
         {
             print_cluster(prefix, &now, &saved);
         }
-        status = dry_run ? print_lock_changes(call, now.locks, saved.locks) : 0;
+        status = dry_run ? print_dry_run(call, &now, &saved) : 0;
     } else if (wanted || dry_run) {
         cli_fprintf(stderr, "Error %s: %s\n",
                     valid ? "reading the current locks" : "verifying snapshot", err.text);
     }
+    *has_tokens = saved.has_tokens;
     cli_contents_deinit(&now);
     cli_contents_deinit(&saved);
     return status;
@@ -411,9 +444,34 @@ static void restore_check_token(const struct cli_call *call)
     }
 }
 
+/* Prints the servers' report on a restore. Servers before 1.3.0 always replace the ACLs, and do not
+ * say so. */
+static void restore_print_report(struct slice report, bool has_tokens)
+{
+    static const char either[] = "tokens, policies and roles";
+
+    (void)cli_print_lines(report);
+    if (has_tokens &&
+        (report.size == 0 || memmem(report.data, report.size, either, strlen(either)) == NULL)) {
+        (void)puts(RESTORE_ACLS_REPLACED ".");
+    }
+    (void)puts("Restored snapshot");
+}
+
+static const char *restore_target(const struct cli_call *call)
+{
+    const bool opens = cli_option_on(call, "without-acls");
+
+    if (cli_option_on(call, "replace-acls")) {
+        return opens ? "/v1/snapshot?replace-acls&without-acls" : "/v1/snapshot?replace-acls";
+    }
+    return opens ? "/v1/snapshot?without-acls" : "/v1/snapshot";
+}
+
 int cli_snapshot_restore(const struct cli_call *call)
 {
     const char *path = snapshot_path(call);
+    bool has_tokens;
 
     if (path == NULL) {
         return 1;
@@ -421,7 +479,7 @@ int cli_snapshot_restore(const struct cli_call *call)
     const struct cli_request request = {
         .method = "PUT",
         .progress = "KiB sent",
-        .path = cli_option_on(call, "without-acls") ? "/v1/snapshot?without-acls" : "/v1/snapshot",
+        .path = restore_target(call),
         .body_fd = open(path, O_RDONLY | O_CLOEXEC),
         .response_fd = -1,
         .silence_s = SNAPSHOT_SILENCE_S,
@@ -434,7 +492,7 @@ int cli_snapshot_restore(const struct cli_call *call)
     }
     /* The servers decide whether to accept the file, so a failed preview stops no restore. */
     const bool dry_run = cli_option_on(call, "dry-run");
-    const int status = restore_preview(call, request.body_fd, dry_run);
+    const int status = restore_preview(call, request.body_fd, dry_run, &has_tokens);
 
     if (dry_run) {
         (void)close(request.body_fd); /* The file was only read, so no data can be lost. */
@@ -445,8 +503,7 @@ int cli_snapshot_restore(const struct cli_call *call)
     if (rc != 0) {
         cli_fprintf(stderr, "Error restoring snapshot: %s\n", err.text);
     } else {
-        (void)cli_print_lines(buffer_slice(&response.body));
-        (void)puts("Restored snapshot");
+        restore_print_report(buffer_slice(&response.body), has_tokens);
         if (cli_has_token(call)) {
             restore_check_token(call);
         }

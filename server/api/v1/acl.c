@@ -150,8 +150,8 @@ bool acl_has_token(const struct http_request *request)
            !slice_equal(http_token_secret(request), SLICE_LITERAL(ACL_ANONYMOUS_SECRET));
 }
 
-/* Adds the cluster ID (struct acl_source) and the index of the last restore to the anonymous token,
- * for a secondary datacenter. */
+/* Adds the cluster ID (struct acl_source) and the index of the last restore of the ACLs to the
+ * anonymous token, for a secondary datacenter. */
 static void put_source(struct restore_history *restores, struct store_txn *txn,
                        struct http_read_result *result)
 {
@@ -165,11 +165,10 @@ static void put_source(struct restore_history *restores, struct store_txn *txn,
         result->error = true;
         return;
     }
-    restore_history_update(restores, txn);
     if (!token->failed) {
         token->size--; /* Reopen the token's object. */
         json_member_text(token, "ClusterID", uuid_text(&id).text);
-        json_member_u64(token, "RestoreIndex", restores->indexes[0]);
+        json_member_u64(token, "RestoreIndex", restore_history_acl_index(restores, txn));
         buffer_append_char(token, '}');
     }
 }

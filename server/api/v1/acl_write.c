@@ -223,10 +223,22 @@ struct deletion {
     struct buffer dependents; /* The clusters whose primaries would be demoted. */
 };
 
+/* Returns true if a leader may create the token again from acl.tokens.initial_management. The
+ * description covers a setting that only another server has. */
+static bool token_is_configured(const struct acl_settings *settings, const struct acl_record *token)
+{
+    const struct slice management = slice_from_text(settings->tokens[ACL_USE_MANAGEMENT]);
+
+    return (management.size > 0 && acl_secret_equal(management, token->name)) ||
+           slice_equal(token->description, SLICE_LITERAL(ACL_INITIAL_DESCRIPTION)) ||
+           slice_equal(token->description, SLICE_LITERAL(ACL_INITIAL_CONSUL_DESCRIPTION));
+}
+
 static void deletion_inspect(const struct http_request *request, struct store_txn *txn,
                              struct deletion *out)
 {
-    const struct slice key = slice_from_text(v1_of(request)->config->acl.tokens[ACL_USE_SITE_KEY]);
+    const struct acl_settings *settings = &v1_of(request)->config->acl;
+    const struct slice key = slice_from_text(settings->tokens[ACL_USE_SITE_KEY]);
     const struct slice id = request->rest;
     struct acl_record record = {0};
 
@@ -240,11 +252,11 @@ static void deletion_inspect(const struct http_request *request, struct store_tx
     }
     out->site_token = site_token_id_is_issued(txn, id) || site_token_id_is_removal(id);
     out->configured_key = out->stored && slice_equal(record.name, key);
-    out->final =
-        site_token_id_is_reserved(id) ||
-        (key.size > 0 && slice_equal(record.description, SLICE_LITERAL(ACL_INITIAL_DESCRIPTION)));
+    out->final = site_token_id_is_reserved(id) || token_is_configured(settings, &record);
+    const bool of_site = site_token_id_is_reserved(id) || (out->final && key.size > 0);
+
     /* Consul's clients, such as Vault, expect the deletion of an ordinary token to succeed. */
-    if (!out->final && !http_has_param(request, "careful")) {
+    if (!of_site && !http_has_param(request, "careful")) {
         return;
     }
     const bool members =
@@ -334,8 +346,7 @@ static void bootstrap_start(struct http_request *request, struct slice secret)
     const struct v1 *v1 = v1_of(request);
     const struct acl_record token = {.kind = ACL_TOKEN,
                                      .name = secret,
-                                     .description =
-                                         SLICE_LITERAL("Bootstrap Token (Global Management)"),
+                                     .description = SLICE_LITERAL(ACL_BOOTSTRAP_DESCRIPTION),
                                      .created_ms = wall_now_ms(),
                                      .modify_index = bootstrap_reset_index(request, false)};
     struct store_txn txn;

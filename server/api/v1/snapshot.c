@@ -82,8 +82,10 @@ struct snapshot_request {
     struct http_spool *spool; /* the uploaded archive */
     uint64_t state_bytes_max; /* size limit for the unpacked state */
     struct consul_import import;
-    bool may_open;  /* set by ?without-acls: the restore may weaken the protection of the data */
-    bool unchecked; /* ACLs were disabled when the request was admitted */
+    bool may_open; /* set by ?without-acls: the restore may weaken the protection of the data */
+    struct restore_options options;
+    bool keeps_acls; /* as far as the state at the start of the restore tells */
+    bool unchecked;  /* ACLs were disabled when the request was admitted */
     /* The cluster's ACL_BOOTSTRAP_KEY entry, if it is restored in addition to the archive. */
     bool keeps_bootstrap;
     char bootstrap[sizeof(uint64_t)];
@@ -248,7 +250,20 @@ static void restore_fail(struct snapshot_request *snapshot, const char *text)
               snapshot->failure);
 }
 
-static void restore_done(struct snapshot_request *snapshot)
+/* Says which ACLs apply, unless neither state has any or the restore is a migration's copy. */
+static void restore_report_acls(const struct snapshot_request *snapshot, bool kept,
+                                struct buffer *out)
+{
+    const char *text = kept ? RESTORE_ACLS_KEPT : RESTORE_ACLS_REPLACED;
+
+    if (snapshot->migration_serial == 0 && (snapshot->v1->config->acl.enabled ||
+                                            archive_acls(snapshot->archive)->records.has_tokens)) {
+        log_write(LOG_INFO, SNAPSHOT_HTTP_LOG, "%s", text);
+        buffer_printf(out, "%s.\n", text);
+    }
+}
+
+static void restore_done(struct snapshot_request *snapshot, bool kept_acls)
 {
     struct buffer *report = &snapshot->records;
     struct metrics *metrics = snapshot->v1->metrics;
@@ -269,6 +284,7 @@ static void restore_done(struct snapshot_request *snapshot)
         log_write(has_summary && line == report->data ? LOG_INFO : LOG_WARN, SNAPSHOT_HTTP_LOG,
                   "%.*s", (int)(end - line), line);
     }
+    restore_report_acls(snapshot, kept_acls, report);
     http_conn_enter(conn);
     if (snapshot_release(snapshot)) {
         http_reply(request, 200, report->size > 0 ? "text/plain; charset=utf-8" : NULL,
@@ -351,7 +367,7 @@ static void restore_on_proposed(void *context, enum consensus_error error,
     } else if (result->status == COMMAND_REFUSED) {
         restore_refused(snapshot, result->error);
     } else if (snapshot->proposed == COMMAND_RESTORE_FINISH) {
-        restore_done(snapshot);
+        restore_done(snapshot, result->kept_acls);
         return;
     } else if (restore_check_serial(snapshot)) {
         snapshot->retries = 0;
@@ -407,8 +423,8 @@ static void restore_propose(struct snapshot_request *snapshot, enum command_rest
     snapshot->proposed = step;
     proposal->snapshot = snapshot;
     buffer_clear(&proposal->command);
-    command_encode_restore(&proposal->command, step, &snapshot->id,
-                           buffer_slice(&snapshot->records), record_count);
+    command_encode_restore_with(&proposal->command, step, &snapshot->id,
+                                buffer_slice(&snapshot->records), record_count, snapshot->options);
     proposal->command.failed |= snapshot->records.failed;
     restore_send(proposal);
 }
@@ -433,6 +449,20 @@ static void restore_retry(struct snapshot_request *snapshot, struct restore_prop
 
     snapshot->timer->data = proposal;
     (void)uv_timer_start(snapshot->timer, restore_on_timer, delay_ms, 0);
+}
+
+/* Returns the snapshot's MinQuorum, but at most the number of voters. With a higher one, autopilot
+ * would keep the dead servers of a site that is meant to be smaller. */
+static uint16_t restore_min_quorum(const struct snapshot_request *snapshot)
+{
+    struct consensus_peer peers[RAFT_SERVERS_MAX];
+    const size_t count = consensus_peers(snapshot->v1->consensus, peers, RAFT_SERVERS_MAX);
+    uint64_t voters = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        voters += peers[i].voter;
+    }
+    return (uint16_t)min_u64(archive_site(snapshot->archive)->min_quorum, voters);
 }
 
 /* Takes the next step after a chunk has been read or a command has ended. Any step but another read
@@ -467,6 +497,7 @@ static void restore_advance(struct snapshot_request *snapshot)
     } else if (failed != NULL) {
         restore_retry(snapshot, failed);
     } else {
+        snapshot->options.min_quorum = restore_min_quorum(snapshot);
         restore_origin_encode(&snapshot->records, &snapshot->import.archive.origin);
         restore_propose(snapshot, COMMAND_RESTORE_FINISH);
     }
@@ -512,6 +543,10 @@ static bool restore_read_state(struct snapshot_request *snapshot)
         snapshot->keeps_bootstrap = !archive_acls(snapshot->archive)->records.bootstrapped;
     }
     snapshot->first_serial = migration_get(&txn).serial;
+    const struct restore_site site = restore_site_read(&txn);
+
+    snapshot->options.own_backup = restore_site_is_same(&site, archive_site(snapshot->archive));
+    snapshot->keeps_acls = restore_keeps(&site, snapshot->options).acls;
     return store_read_end(&txn) == STORE_OK;
 }
 
@@ -536,7 +571,7 @@ static bool restore_check_acls(struct snapshot_request *snapshot)
                "less protected here: set acl.default_policy and acl.enable_key_list_policy as in "
                "that site, or";
     } else if (here->enabled && snapshot->keeps_bootstrap && !acls->records.has_tokens &&
-               !refetches) {
+               !refetches && !snapshot->keeps_acls) {
         loss =
             "the snapshot has no ACL tokens, so the restore would delete all tokens and policies "
             "of this site: choose a later snapshot, or";
@@ -629,6 +664,12 @@ static void snapshot_on_fresh(void *context, enum consensus_error error,
     snapshot->v1->last_save = snapshot;
 }
 
+static bool param_is_on(const struct http_request *request, const char *name)
+{
+    return http_has_param(request, name) &&
+           !slice_equal(http_param_value(request, name), SLICE_LITERAL("false"));
+}
+
 static void snapshot_handle(struct http_request *request)
 {
     const struct slice format = http_param_value(request, "format");
@@ -670,9 +711,8 @@ static void snapshot_handle(struct http_request *request)
     snapshot->spool = http_spool_take(request);
     snapshot->state_bytes_max = restore_bytes_max(snapshot);
     snapshot->import = consul_import_begin(snapshot->v1->config->datacenter);
-    snapshot->may_open =
-        http_has_param(request, "without-acls") &&
-        !slice_equal(http_param_value(request, "without-acls"), SLICE_LITERAL("false"));
+    snapshot->may_open = param_is_on(request, "without-acls");
+    snapshot->options.replaces_acls = param_is_on(request, "replace-acls");
     snapshot->unchecked = request->caller.unrestricted;
     snapshot->migration_serial = serial;
     snapshot->id = random_uuid();

@@ -225,7 +225,8 @@ static bool apply_restore(struct apply *apply, const struct command *command)
         break;
     case COMMAND_RESTORE_FINISH:
         rc = restore_finish(txn, apply->index, apply->stamp, id, command->restore.record_count,
-                            &command->restore.origin, err);
+                            &command->restore.origin, command->restore.options,
+                            &apply->result->kept_acls, err);
         break;
     case COMMAND_RESTORE_ABORT:
         restore_abort(txn, id);

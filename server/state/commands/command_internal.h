@@ -52,6 +52,7 @@ struct command {
             struct uuid id;
             uint64_t record_count;
             struct restore_origin origin;
+            struct restore_options options;
             struct slice records;
         } restore;
         struct slice coordinates;

@@ -243,8 +243,11 @@ void command_encode_early_end(struct buffer *out, const struct early_end *end)
     buffer_put_string(out, end->standby);
 }
 
-void command_encode_restore(struct buffer *out, enum command_restore_step step,
-                            const struct uuid *id, struct slice records, uint64_t record_count)
+/* The options need no higher version, because they fill bytes that every server skips below
+ * FEATURE_LEVEL_1_3. They therefore also hold if the level rises while the command is under way. */
+void command_encode_restore_with(struct buffer *out, enum command_restore_step step,
+                                 const struct uuid *id, struct slice records, uint64_t record_count,
+                                 struct restore_options options)
 {
     encode_header_at(out, COMMAND_RESTORE,
                      step == COMMAND_RESTORE_ADD ? restore_records_level(records)
@@ -252,8 +255,17 @@ void command_encode_restore(struct buffer *out, enum command_restore_step step,
     buffer_put_u8(out, (uint8_t)step);
     put_uuid(out, id);
     buffer_put_u64(out, record_count);
-    buffer_put_u64(out, 0); /* Reserved. */
+    buffer_put_u8(out, options.replaces_acls);
+    buffer_put_u8(out, options.own_backup);
+    buffer_put_u16(out, options.min_quorum);
+    buffer_put_u32(out, 0); /* Reserved. */
     buffer_append_slice(out, records);
+}
+
+void command_encode_restore(struct buffer *out, enum command_restore_step step,
+                            const struct uuid *id, struct slice records, uint64_t record_count)
+{
+    command_encode_restore_with(out, step, id, records, record_count, (struct restore_options){0});
 }
 
 void command_encode_coordinates(struct buffer *out, struct slice batch)
@@ -491,7 +503,10 @@ static bool decode_restore(struct reader *reader, struct command *out)
 
     out->restore.id = reader_uuid(reader);
     out->restore.record_count = reader_u64(reader);
-    (void)reader_u64(reader); /* Reserved. */
+    out->restore.options.replaces_acls = reader_u8(reader) != 0;
+    out->restore.options.own_backup = reader_u8(reader) != 0;
+    out->restore.options.min_quorum = reader_u16(reader);
+    (void)reader_u32(reader); /* Reserved. */
     if (reader->failed || step < COMMAND_RESTORE_BEGIN || step > COMMAND_RESTORE_ABORT ||
         uuid_is_zero(&out->restore.id)) {
         return false;

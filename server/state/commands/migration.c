@@ -5,8 +5,6 @@
 #include "server/state/commands/restore.h"
 #include "server/state/tables/feature_level.h"
 
-#define MIGRATION_KEY SLICE_LITERAL("takeover")
-
 const char *migration_phase_name(enum migration_phase phase)
 {
     static const char *const names[MIGRATION_PHASES] = {
@@ -26,23 +24,29 @@ enum migration_phase migration_phase_parse(struct slice name)
     return phase;
 }
 
-struct migration_record migration_get(struct store_txn *txn)
+bool migration_decode(struct slice value, struct migration_record *out)
 {
-    const struct migration_record none = {.phase = MIGRATION_NONE};
-    struct slice value;
-
-    if (!store_find(txn, STORE_SETTING, MIGRATION_KEY, &value)) {
-        return none;
-    }
     struct reader reader = reader_from(value);
     const uint8_t phase = reader_u8(&reader);
     const bool hidden = reader_u8(&reader) != 0;
     const uint64_t serial = reader_u64(&reader);
 
-    if (!store_require(txn, reader_done(&reader) && phase < MIGRATION_PHASES)) {
-        return none;
+    if (!reader_done(&reader) || phase >= MIGRATION_PHASES) {
+        return false;
     }
-    return (struct migration_record){.phase = phase, .hidden = hidden, .serial = serial};
+    *out = (struct migration_record){.phase = phase, .hidden = hidden, .serial = serial};
+    return true;
+}
+
+struct migration_record migration_get(struct store_txn *txn)
+{
+    struct migration_record record = {.phase = MIGRATION_NONE};
+    struct slice value;
+
+    if (store_find(txn, STORE_SETTING, MIGRATION_KEY, &value)) {
+        store_require(txn, migration_decode(value, &record));
+    }
+    return record;
 }
 
 bool migration_set(struct store_txn *txn, const struct migration_record *change)

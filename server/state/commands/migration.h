@@ -37,6 +37,10 @@ const char *migration_phase_name(enum migration_phase phase);
 /* Returns the phase with this name, or MIGRATION_PHASES if there is none. */
 enum migration_phase migration_phase_parse(struct slice name);
 
+/* The key of the record in STORE_SETTING. */
+#define MIGRATION_KEY SLICE_LITERAL("takeover")
+/* Decodes that record. Returns false, and leaves `*out` alone, if it is malformed. */
+bool migration_decode(struct slice value, struct migration_record *out);
 /* Returns the record. A missing record reads as MIGRATION_NONE with serial number 0. */
 struct migration_record migration_get(struct store_txn *txn);
 /* Sets the phase to change->phase and returns true, if the serial number is still change->serial. A

@@ -6,6 +6,7 @@
 
 #include "kv/catalog/catalog_key.h"
 #include "kv/kv.h"
+#include "server/state/commands/restore_history.h"
 #include "server/state/commands/restore_internal.h"
 #include "server/state/commands/state_limit.h"
 #include "server/state/primary/claim.h"
@@ -120,7 +121,10 @@ struct restore_head {
     struct uuid id;
     struct session_stamp stamp; /* The time of the restore's last command. */
     bool done;
+    bool kept_acls; /* The outcome, for a repetition of the last command. */
 };
+
+enum { HEAD_DONE = 1, HEAD_KEPT_ACLS = 2 };
 
 static bool head_find(struct store_txn *txn, struct restore_head *out)
 {
@@ -134,7 +138,10 @@ static bool head_find(struct store_txn *txn, struct restore_head *out)
     out->id = reader_uuid(&reader);
     out->stamp.term = reader_u64(&reader);
     out->stamp.now_ms = reader_u64(&reader);
-    out->done = reader_u8(&reader) != 0;
+    const uint8_t flags = reader_u8(&reader);
+
+    out->done = (flags & HEAD_DONE) != 0;
+    out->kept_acls = (flags & HEAD_KEPT_ACLS) != 0;
     return store_require(txn, reader_done(&reader));
 }
 
@@ -145,7 +152,7 @@ static void head_put(struct store_txn *txn, const struct restore_head *head)
     buffer_append(&record, head->id.bytes, UUID_BYTES);
     buffer_put_u64(&record, head->stamp.term);
     buffer_put_u64(&record, head->stamp.now_ms);
-    buffer_put_u8(&record, head->done ? 1 : 0);
+    buffer_put_u8(&record, (head->done ? HEAD_DONE : 0) | (head->kept_acls ? HEAD_KEPT_ACLS : 0));
     store_put_buffer(txn, STORE_STAGED, SLICE_EMPTY, &record);
 }
 
@@ -523,9 +530,31 @@ static void table_replace(struct store_txn *txn, const struct restore_table *rul
     txn->ascending = false;
     buffer_deinit(&scratch[0]);
     buffer_deinit(&scratch[1]);
-    for (size_t i = 0; i < RESTORE_INDEXES_MAX && rules->indexes[i] != NULL; i++) {
-        store_index_set(txn, slice_from_text(rules->indexes[i]), index);
+}
+
+static bool table_is_kept(enum store_table table, struct restore_keeps keeps)
+{
+    if (table == STORE_SESSION || table == STORE_LOCK_DELAY) {
+        return keeps.sessions;
     }
+    return table == STORE_ACL && keeps.acls;
+}
+
+/* Appends the backup's revocations to `out`, in the format of acl_lasting_save. */
+static void revocations_save(struct store_txn *txn, struct buffer *out)
+{
+    const char prefix[2] = {(char)STORE_ACL, (char)ACL_TOKEN};
+    struct store_scan scan;
+    struct slice key, value;
+    struct acl_record token;
+
+    store_scan_begin(&scan, txn, STORE_STAGED, slice_from(prefix, sizeof(prefix)));
+    while (store_scan_next(&scan, &key, &value)) {
+        if (acl_decode(value, &token) && token.expires_ms == ACL_REVOKED_MS) {
+            buffer_put_string(out, value);
+        }
+    }
+    store_scan_end(&scan);
 }
 
 /* Removes the indexes of the service names that no longer have instances. */
@@ -547,39 +576,95 @@ static void service_indexes_prune(struct store_txn *txn)
 }
 
 static void state_replace(struct store_txn *txn, const struct restore_plan *plan, uint64_t index,
-                          struct session_stamp stamp, bool adopts)
+                          struct session_stamp stamp, bool adopts, struct restore_keeps keeps)
 {
     struct buffer lasting = {0};
 
-    acl_lasting_save(txn, &lasting);
-    for (size_t i = 0; i < restore_table_count; i++) {
-        table_replace(txn, &restore_tables[i], plan, index, adopts);
+    /* The revocations of both states last, whichever ACLs apply. */
+    if (keeps.acls) {
+        revocations_save(txn, &lasting);
+    } else {
+        acl_lasting_save(txn, &lasting);
+    }
+    for (const struct restore_table *rules = restore_tables;
+         rules < restore_tables + restore_table_count; rules++) {
+        if (!table_is_kept(rules->table, keeps)) {
+            table_replace(txn, rules, plan, index, adopts);
+        }
+        for (size_t i = 0; i < RESTORE_INDEXES_MAX && rules->indexes[i] != NULL; i++) {
+            store_index_set(txn, slice_from_text(rules->indexes[i]), index);
+        }
     }
     acl_lasting_put(txn, index, store_bytes(txn, &lasting));
     buffer_deinit(&lasting);
     service_indexes_prune(txn);
-    session_lock_delay_restart(txn, stamp);
+    if (!keeps.sessions) {
+        session_lock_delay_restart(txn, stamp);
+    }
+}
+
+/* Stores MinQuorum, and leaves the other settings of autopilot alone. */
+static void min_quorum_set(struct store_txn *txn, uint64_t index, uint64_t min_quorum)
+{
+    struct autopilot_config config;
+
+    if (autopilot_config_find(txn, &config) && config.min_quorum != min_quorum) {
+        config.min_quorum = min_quorum;
+        autopilot_set(txn, index, AUTOPILOT_SET, 0, &config);
+    }
+}
+
+/* Makes the verified records the new state. Returns true if the site has kept its ACLs. */
+static bool plan_apply(struct store_txn *txn, struct restore_plan *plan, uint64_t index,
+                       struct session_stamp stamp, const struct restore_origin *origin,
+                       struct restore_options options)
+{
+    const struct restore_site site = restore_site_read(txn);
+    const struct restore_keeps keeps = restore_keeps(&site, options);
+    const bool imports = origin->index > 0;
+    struct agent_cas cas;
+
+    if (imports) {
+        index = origin_apply(txn, origin, index);
+    }
+    if (site.level >= FEATURE_LEVEL_1_3) {
+        min_quorum_set(txn, index, site.min_quorum > 0 ? site.min_quorum : options.min_quorum);
+        restore_history_note_acls(txn, index, keeps.acls);
+    }
+    if (keeps.patroni) {
+        restore_spare_patroni(txn, index, keeps.sessions, plan->keys);
+    }
+    if (keeps.sessions) {
+        restore_keep_locks(txn, plan->keys);
+    }
+    state_replace(txn, plan, index, stamp, imports, keeps);
+    primary_rebuild(&(struct primary_write){.txn = txn, .index = index});
+    claim_rebuild(&(struct primary_write){.txn = txn, .index = index});
+    if (agent_cas_decode(origin->agent_cas, &cas)) {
+        agent_cas_add(txn, index, &cas);
+    }
+    return keeps.acls;
 }
 
 int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                    const struct uuid *id, uint64_t record_count,
-                   const struct restore_origin *origin, struct errmsg *err)
+                   const struct restore_origin *origin, struct restore_options options,
+                   bool *kept_acls, struct errmsg *err)
 {
-    const bool imports = origin->index > 0;
     struct restore_head head;
     struct restore_plan plan = {0};
-    struct agent_cas cas;
     const char *fault = head_fault(txn, id, &head);
 
     if (fault != NULL) {
         return restore_refuse(txn, fault, err);
     }
     if (head.done) {
+        *kept_acls = head.kept_acls;
         return 0;
     }
     const uint64_t staged_bytes = store_staged_size_get(txn);
 
-    if (imports && !origin_fits(txn, staged_bytes)) {
+    if (origin->index > 0 && !origin_fits(txn, staged_bytes)) {
         return restore_refuse(txn, STATE_LIMIT_MESSAGE, err);
     }
     fault = plan_make(&plan, txn, record_count);
@@ -587,23 +672,14 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
         plan_deinit(&plan);
         return restore_refuse(txn, fault, err);
     }
-
-    if (imports) {
-        index = origin_apply(txn, origin, index);
-    }
-    restore_spare_patroni(txn, index, plan.keys);
-    state_replace(txn, &plan, index, stamp, imports);
+    *kept_acls = plan_apply(txn, &plan, index, stamp, origin, options);
     plan_deinit(&plan);
-    primary_rebuild(&(struct primary_write){.txn = txn, .index = index});
-    claim_rebuild(&(struct primary_write){.txn = txn, .index = index});
-    if (agent_cas_decode(origin->agent_cas, &cas)) {
-        agent_cas_add(txn, index, &cas);
-    }
     store_table_clear(txn, STORE_STAGED);
     /* Tombstones and derived records may have taken the new state beyond its limit. */
     if (staged_bytes > 0) {
         state_reserve_renew(txn);
     }
-    head_put(txn, &(struct restore_head){.id = *id, .stamp = stamp, .done = true});
+    head_put(txn, &(struct restore_head){
+                      .id = *id, .stamp = stamp, .done = true, .kept_acls = *kept_acls});
     return 0;
 }

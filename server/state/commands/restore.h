@@ -1,7 +1,8 @@
 #ifndef SERVER_STATE_COMMANDS_RESTORE_H
 #define SERVER_STATE_COMMANDS_RESTORE_H
 
-/* Replaces the whole state with the contents of a backup, at the same log entry on all servers.
+/* Replaces the state with the contents of a backup, at the same log entry on all servers.
+ * restore_site.h decides what a running site keeps.
  *
  * The records arrive in chunks, as commands, and are staged in STORE_STAGED. A final command
  * verifies that the records are complete and consistent, and then replaces the state in one
@@ -24,6 +25,7 @@
 #include "kv/util/feature_level.h"
 #include "kv/util/slice.h"
 #include "kv/util/uuid.h"
+#include "server/state/commands/restore_site.h"
 #include "server/state/tables/agent_ca.h"
 #include "server/state/tables/autopilot.h"
 #include "server/state/tables/restore_record.h"
@@ -94,10 +96,11 @@ int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct 
  * size of the old and the new state. Returns 0, or RESTORE_EINVAL if the records are inconsistent
  * or there are not `record_count` of them. Repeating a successful call succeeds and has no effect.
  * The function does not record individual changes, so the caller must wake all blocking queries
- * after the commit. */
+ * after the commit. On success, `*kept_acls` says whether the site has kept its ACLs. */
 int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                    const struct uuid *id, uint64_t record_count,
-                   const struct restore_origin *origin, struct errmsg *err);
+                   const struct restore_origin *origin, struct restore_options options,
+                   bool *kept_acls, struct errmsg *err);
 /* Discards the staged records if they belong to the restore `id`, or to any restore if `id` is
  * NULL. */
 void restore_abort(struct store_txn *txn, const struct uuid *id);

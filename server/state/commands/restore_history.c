@@ -7,6 +7,8 @@
 #include "server/state/tables/acl.h"
 #include "server/state/tables/journal.h"
 
+#define ACL_RESTORE_NAME SLICE_LITERAL("acl-restore")
+
 void restore_history_update(struct restore_history *history, struct store_txn *txn)
 {
     struct journal_scan scan;
@@ -42,4 +44,24 @@ void restore_history_mark(struct restore_history *history, struct store_txn *txn
             service->modify_index = 0;
         }
     }
+}
+
+uint64_t restore_history_acl_index(struct restore_history *history, struct store_txn *txn)
+{
+    const uint64_t noted = store_index_get(txn, ACL_RESTORE_NAME);
+
+    if (noted > 0) {
+        return noted;
+    }
+    /* All restores so far had a lower level, and so have replaced the ACLs. */
+    restore_history_update(history, txn);
+    return history->indexes[0];
+}
+
+void restore_history_note_acls(struct store_txn *txn, uint64_t index, bool kept)
+{
+    if (kept) {
+        index = restore_history_acl_index(&(struct restore_history){0}, txn);
+    }
+    store_index_set(txn, ACL_RESTORE_NAME, index > 0 ? index : 1);
 }

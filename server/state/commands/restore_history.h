@@ -29,4 +29,10 @@ void restore_history_update(struct restore_history *history, struct store_txn *t
 void restore_history_mark(struct restore_history *history, struct store_txn *txn,
                           struct catalog_service *service);
 
+/* Records whether the restore at `index` keeps the ACLs. The state machine calls it from
+ * FEATURE_LEVEL_1_3 on, before it changes the journal. */
+void restore_history_note_acls(struct store_txn *txn, uint64_t index, bool kept);
+/* Returns the index of the last restore that replaced the ACLs, or at most 1 if none is known. */
+uint64_t restore_history_acl_index(struct restore_history *history, struct store_txn *txn);
+
 #endif

@@ -69,14 +69,27 @@ bool restore_staged_find(struct store_txn *txn, enum store_table table, struct s
 /* Returns true if the record is staged. */
 bool restore_is_staged(struct store_txn *txn, enum store_table table, struct slice key);
 
+/* Changes to the staged records, in the format of restore_record_put. They are collected first,
+ * because a write would invalidate the record that is being read. Initialize it to zero. */
+struct restore_edits {
+    struct buffer puts, drops;
+};
+/* Applies the drops and then the puts, and frees and empties `edits`. */
+void restore_edits_apply(struct store_txn *txn, struct restore_edits *edits);
+
 /* Edits the verified records in STORE_STAGED, so that each Patroni cluster keeps its current state.
  * A cluster that only the backup has is paused, and gets no leader.
  * `keys` lists, as strings, the keys of each table that the restore will visit. The function
- * examines only these, and appends those that it creates. */
-void restore_spare_patroni(struct store_txn *txn, uint64_t index,
+ * examines only these, and appends those that it creates. With `keeps_sessions`, it also spares
+ * what depends on the other sessions, except for the records of restore_keep_locks. */
+void restore_spare_patroni(struct store_txn *txn, uint64_t index, bool keeps_sessions,
                            struct buffer keys[STORE_TABLE_COUNT]);
 /* Returns true if restore_spare_patroni must see this KV key even if the backup has the same
  * record. */
 bool restore_is_patroni_key(struct slice key);
+
+/* Edits the staged keys and prepared queries to fit the current sessions. `keys` is as for
+ * restore_spare_patroni. */
+void restore_keep_locks(struct store_txn *txn, const struct buffer keys[STORE_TABLE_COUNT]);
 
 #endif

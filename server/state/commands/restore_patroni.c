@@ -7,7 +7,6 @@
 
 #include "kv/catalog/catalog_key.h"
 #include "kv/util/macros.h"
-#include "server/state/commands/migration.h"
 #include "server/state/commands/restore_internal.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/claim.h"
@@ -23,14 +22,14 @@
  * overwrites the key. */
 #define STATUS_UNKNOWN SLICE_LITERAL("{\"optime\":9223372036854775807}")
 
-/* The visit of one table. A write would invalidate the visited record, so the records to stage and
- * to drop are collected first, in the format of restore_record_put. */
+/* The visit of one table. */
 struct pass {
     struct store_txn *txn;
     uint64_t index;
     enum store_table table;
+    bool keeps_sessions;
     bool staged; /* The visited record is the backup's. */
-    struct buffer puts, drops;
+    struct restore_edits edits;
     struct buffer created; /* The keys that the plan may lack, as strings. */
 };
 
@@ -42,15 +41,22 @@ static bool is_cluster(struct pass *pass, struct slice prefix)
            restore_is_staged(pass->txn, LOST_CLUSTERS, prefix);
 }
 
+/* Returns true if the locks below `prefix` stay as they are. What follows from them must too. */
+static bool keeps_locks(struct pass *pass, struct slice prefix)
+{
+    return pass->keeps_sessions || is_cluster(pass, prefix);
+}
+
 static void spare(struct pass *pass, struct slice key, struct slice value)
 {
-    restore_record_put(pass->staged ? &pass->drops : &pass->puts, pass->table, key, value);
+    restore_record_put(pass->staged ? &pass->edits.drops : &pass->edits.puts, pass->table, key,
+                       value);
 }
 
 static void spare_node(struct pass *pass, struct slice name)
 {
     /* A stored name is valid. */
-    (void)restore_record_put_named(&pass->puts, SPARED_NODES, name, SLICE_EMPTY, SLICE_EMPTY);
+    (void)restore_record_put_named(&pass->edits.puts, SPARED_NODES, name, SLICE_EMPTY, SLICE_EMPTY);
 }
 
 /* --- keys and sessions --- */
@@ -67,7 +73,8 @@ static void find_cluster(struct pass *pass, struct slice key, struct slice value
     const bool known = patroni_find(pass->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry) ||
                        patroni_find(pass->txn, prefix, PATRONI_LEADER, SLICE_EMPTY, &entry);
 
-    restore_record_put(&pass->puts, known ? KNOWN_CLUSTERS : LOST_CLUSTERS, prefix, SLICE_EMPTY);
+    restore_record_put(&pass->edits.puts, known ? KNOWN_CLUSTERS : LOST_CLUSTERS, prefix,
+                       SLICE_EMPTY);
 }
 
 static void put_entry(struct pass *pass, struct slice key, struct slice value)
@@ -77,7 +84,7 @@ static void put_entry(struct pass *pass, struct slice key, struct slice value)
     struct buffer record = {0};
 
     kv_entry_encode(&record, &entry);
-    restore_record_put(&pass->puts, STORE_KV, key, store_bytes(pass->txn, &record));
+    restore_record_put(&pass->edits.puts, STORE_KV, key, store_bytes(pass->txn, &record));
     buffer_put_string(&pass->created, key);
     buffer_deinit(&record);
 }
@@ -104,19 +111,22 @@ static void visit_entry(struct pass *pass, struct slice key, struct slice value)
         put_entry(pass, patroni_key(&status, prefix, PATRONI_STATUS, SLICE_EMPTY), STATUS_UNKNOWN);
     } else if (!lost || !slice_equal(suffix, PATRONI_HISTORY)) {
         spare(pass, key, value);
-        restore_record_put(&pass->puts, SPARED_SESSIONS,
+        restore_record_put(&pass->edits.puts, SPARED_SESSIONS,
                            slice_from((const char *)entry.session.bytes, UUID_BYTES), SLICE_EMPTY);
     }
 }
 
-/* The backup's sessions are not dropped, because other records may refer to them. They expire. */
+/* A session needs its node and its checks, and ends if one of those turns critical. The backup's
+ * sessions are not dropped here, because other records may refer to them. */
 static void visit_session(struct pass *pass, struct slice key, struct slice value)
 {
     struct session session;
+    const bool spared = (pass->keeps_sessions && !pass->staged) ||
+                        restore_is_staged(pass->txn, SPARED_SESSIONS, key);
 
-    if (restore_is_staged(pass->txn, SPARED_SESSIONS, key) && session_decode(value, &session)) {
+    if (spared && session_decode(value, &session)) {
         spare_node(pass, session.node);
-        restore_record_put(&pass->puts, STORE_SESSION, key, value);
+        restore_record_put(&pass->edits.puts, STORE_SESSION, key, value);
     }
 }
 
@@ -133,12 +143,12 @@ static void visit_primary(struct pass *pass, struct slice key, struct slice valu
         spare(pass, key, value);
     }
     if (kind == PRIMARY_RECORD_TIE && primary_tie_decode(value, &tie) &&
-        patroni_leader_key(tie.leader_key, &prefix) && is_cluster(pass, prefix)) {
+        patroni_leader_key(tie.leader_key, &prefix) && keeps_locks(pass, prefix)) {
         spare_node(pass, tie.node);
         spare(pass, key, value);
     } else if ((kind == PRIMARY_RECORD_UNTRUSTED || kind == PRIMARY_RECORD_LOCAL) &&
                patroni_key_split(slice_from(key.data + 1, key.size - 1), &prefix, &suffix) &&
-               is_cluster(pass, prefix)) {
+               keeps_locks(pass, prefix)) {
         spare(pass, key, value);
     }
 }
@@ -173,7 +183,21 @@ static void visit_node(struct pass *pass, struct slice key, struct slice value)
 
         node.id = SLICE_EMPTY;
         catalog_node_encode(&record, &node);
-        restore_record_put(&pass->puts, STORE_NODE, key, store_bytes(pass->txn, &record));
+        restore_record_put(&pass->edits.puts, STORE_NODE, key, store_bytes(pass->txn, &record));
+        buffer_deinit(&record);
+    }
+}
+
+/* Makes a check critical if it follows a session. Only the spared nodes have any. */
+static void fail_session_check(struct pass *pass, struct slice key, struct slice value)
+{
+    struct catalog_check check;
+    struct buffer record = {0};
+
+    if (catalog_check_decode(value, &check) && session_check_is(&check)) {
+        check.status = SLICE_LITERAL("critical");
+        catalog_check_encode(&record, &check);
+        restore_record_put(&pass->edits.puts, STORE_CHECK, key, store_bytes(pass->txn, &record));
         buffer_deinit(&record);
     }
 }
@@ -191,6 +215,8 @@ static void visit_registration(struct pass *pass, struct slice key, struct slice
     }
     if (restore_is_staged(pass->txn, SPARED_NODES, node)) {
         spare(pass, key, value);
+    } else if (pass->keeps_sessions && pass->staged && pass->table == STORE_CHECK) {
+        fail_session_check(pass, key, value);
     }
 }
 
@@ -224,28 +250,16 @@ static void pass_collect(struct pass *pass, pass_visit visit, struct slice keys,
 static void pass_run(struct pass *pass, pass_visit visit, struct buffer *keys)
 {
     struct store_txn *txn = pass->txn;
-    struct slice key, value;
 
     pass_collect(pass, visit, buffer_slice(keys), true);
     pass_collect(pass, visit, buffer_slice(keys), false);
     buffer_append_slice(keys, store_bytes(txn, &pass->created));
     store_require_memory(txn, !keys->failed);
-
-    struct reader drops = reader_from(store_bytes(txn, &pass->drops));
-    struct reader puts = reader_from(store_bytes(txn, &pass->puts));
-
-    while (strings_next(&drops, &key) && strings_next(&drops, &value)) {
-        store_require(txn, store_delete(txn, STORE_STAGED, key));
-    }
-    while (strings_next(&puts, &key) && strings_next(&puts, &value)) {
-        store_put(txn, STORE_STAGED, key, value);
-    }
-    buffer_deinit(&pass->puts);
-    buffer_deinit(&pass->drops);
+    restore_edits_apply(txn, &pass->edits);
     buffer_deinit(&pass->created);
 }
 
-void restore_spare_patroni(struct store_txn *txn, uint64_t index,
+void restore_spare_patroni(struct store_txn *txn, uint64_t index, bool keeps_sessions,
                            struct buffer keys[STORE_TABLE_COUNT])
 {
     /* Each pass fills the sets that the later ones read. */
@@ -262,14 +276,10 @@ void restore_spare_patroni(struct store_txn *txn, uint64_t index,
         {STORE_SERVICE, visit_registration},
         {STORE_CHECK, visit_registration},
     };
-    const enum migration_phase phase = migration_get(txn).phase;
 
-    /* During a migration, the copy from Consul is newer than the state that it replaces. */
-    if (phase == MIGRATION_STANDBY || phase == MIGRATION_SWITCHING || phase == MIGRATION_RETURNED) {
-        return;
-    }
     for (size_t i = 0; i < ARRAY_COUNT(passes); i++) {
-        struct pass pass = {.txn = txn, .index = index, .table = passes[i].table};
+        struct pass pass = {
+            .txn = txn, .index = index, .table = passes[i].table, .keeps_sessions = keeps_sessions};
 
         pass_run(&pass, passes[i].visit, &keys[pass.table]);
     }

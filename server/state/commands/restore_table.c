@@ -72,6 +72,22 @@ bool restore_is_staged(struct store_txn *txn, enum store_table table, struct sli
     return restore_staged_find(txn, table, key, &value);
 }
 
+void restore_edits_apply(struct store_txn *txn, struct restore_edits *edits)
+{
+    struct reader drops = reader_from(store_bytes(txn, &edits->drops));
+    struct reader puts = reader_from(store_bytes(txn, &edits->puts));
+    struct slice key, value;
+
+    while (strings_next(&drops, &key) && strings_next(&drops, &value)) {
+        store_require(txn, store_delete(txn, STORE_STAGED, key));
+    }
+    while (strings_next(&puts, &key) && strings_next(&puts, &value)) {
+        store_put(txn, STORE_STAGED, key, value);
+    }
+    buffer_deinit(&edits->puts);
+    buffer_deinit(&edits->drops);
+}
+
 /* Returns a fault unless the node is staged. */
 static const char *needs_node(struct store_txn *txn, struct slice name)
 {

@@ -31,6 +31,7 @@ struct archive {
     struct buffer report;   /* one line for each of the first invalid records */
     uint64_t invalid_count;
     struct archive_acls acls;
+    struct restore_site site;
     struct buffer agent_cas; /* the last valid record with the key AGENT_CA_KEY */
     /* If state.bin is in Consul's format, the following fields are used instead of `reader`. */
     struct archive_import *import;
@@ -416,6 +417,7 @@ static int archive_check_state(struct archive *archive)
 
     while (rc == SNAPSHOT_OK &&
            (rc = archive_record(archive, &table, &key, &value, archive->err)) == SNAPSHOT_OK) {
+        restore_site_add(&archive->site, table, key, value);
         if (table == STORE_SETTING && slice_equal(key, AGENT_CA_KEY) &&
             agent_cas_decode(value, &(struct agent_cas){0})) {
             buffer_clear(&archive->agent_cas);
@@ -449,6 +451,9 @@ static int archive_check_state(struct archive *archive)
     }
     if (rc == SNAPSHOT_ENOTFOUND && archive->reader_open) {
         snapshot_reader_rewind(&archive->reader);
+    }
+    if (archive->mapped != NULL && archive->import->origin.has_autopilot) {
+        archive->site.min_quorum = archive->import->origin.autopilot.min_quorum;
     }
     archive->rest.at = archive->mapped;
     return rc == SNAPSHOT_ENOTFOUND ? SNAPSHOT_OK : rc;
@@ -504,6 +509,11 @@ int archive_open(int from, const char *directory, uint64_t state_bytes_max,
 const struct archive_acls *archive_acls(const struct archive *archive)
 {
     return &archive->acls;
+}
+
+const struct restore_site *archive_site(const struct archive *archive)
+{
+    return &archive->site;
 }
 
 uint64_t archive_record_count(const struct archive *archive)

@@ -103,6 +103,8 @@ struct archive_acls {
 };
 /* The result is valid until archive_free. */
 const struct archive_acls *archive_acls(const struct archive *archive);
+/* Returns the facts about the site that saved the archive. They are valid until archive_free. */
+const struct restore_site *archive_site(const struct archive *archive);
 /* Returns the archive's CAs for agents in the form of agent_cas_encode, or an empty slice. The
  * result is valid until archive_free. */
 struct slice archive_agent_cas(const struct archive *archive);

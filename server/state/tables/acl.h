@@ -20,6 +20,9 @@
 #define ACL_ANONYMOUS_SECRET "anonymous"
 /* The description of the token from acl.tokens.initial_management. */
 #define ACL_INITIAL_DESCRIPTION "Master Token"
+/* The description that Consul 1.11 and later give that token. */
+#define ACL_INITIAL_CONSUL_DESCRIPTION "Initial Management Token"
+#define ACL_BOOTSTRAP_DESCRIPTION "Bootstrap Token (Global Management)"
 
 enum {
     ACL_NAME_BYTES_MAX = 128, /* Maximum length of a policy or role name. */

@@ -5,7 +5,6 @@
 
 #include <string.h>
 
-#define SOURCE_KEY SLICE_LITERAL("acl-source")
 #define TOMBSTONE_PREFIX "acl-removed/"
 #define STATUS_KEY SLICE_LITERAL("acl-replication")
 
@@ -32,7 +31,7 @@ static const char *source_name(const struct acl_source *source, char text[UUID_T
 
 bool acl_source_is_stored(struct store_txn *txn)
 {
-    return store_has(txn, STORE_SETTING, SOURCE_KEY);
+    return store_has(txn, STORE_SETTING, ACL_SOURCE_KEY);
 }
 
 bool acl_source_is_accepted(struct store_txn *txn, const struct acl_source *source,
@@ -42,7 +41,7 @@ bool acl_source_is_accepted(struct store_txn *txn, const struct acl_source *sour
     struct acl_record anonymous;
     struct slice value;
 
-    if (!store_find(txn, STORE_SETTING, SOURCE_KEY, &value)) {
+    if (!store_find(txn, STORE_SETTING, ACL_SOURCE_KEY, &value)) {
         if (acl_find_by_id(txn, ACL_TOKEN, SLICE_LITERAL(ACL_ANONYMOUS_ID), &anonymous) &&
             anonymous.created_ms != source->created_ms) {
             return errmsg_fail(err,
@@ -70,7 +69,7 @@ static void source_set(struct store_txn *txn, const struct acl_source *source)
     struct buffer bytes = {0};
 
     source_encode(&bytes, source);
-    store_put_buffer(txn, STORE_SETTING, SOURCE_KEY, &bytes);
+    store_put_buffer(txn, STORE_SETTING, ACL_SOURCE_KEY, &bytes);
 }
 
 /* --- copies --- */

@@ -16,6 +16,9 @@ struct acl_source {
     uint64_t created_ms; /* The CreateTime of the anonymous token, in Unix time. */
 };
 
+/* The key of the source's record in STORE_SETTING. */
+#define ACL_SOURCE_KEY SLICE_LITERAL("acl-source")
+
 /* Returns true if a source has been stored, which the first copy does. */
 bool acl_source_is_stored(struct store_txn *txn);
 /* Returns true if records of `source` may be stored, and otherwise puts the reason in `err`. They

@@ -5,8 +5,6 @@
 #include <assert.h>
 #include <string.h>
 
-static const struct slice autopilot_key = {"autopilot", sizeof("autopilot") - 1};
-
 void autopilot_config_encode(struct buffer *out, const struct autopilot_config *config)
 {
     buffer_put_u8(out, config->cleanup_dead_servers ? 1 : 0);
@@ -36,25 +34,28 @@ bool autopilot_config_read(struct reader *reader, struct autopilot_config *out)
 }
 
 /* The stored record consists of the create index, the modify index and the configuration. */
-bool autopilot_config_find(struct store_txn *txn, struct autopilot_config *out)
+bool autopilot_record_decode(struct slice value, struct autopilot_config *out)
 {
     struct autopilot_config config;
-    struct slice value;
-
-    if (!store_find(txn, STORE_SETTING, autopilot_key, &value)) {
-        return false;
-    }
     struct reader reader = reader_from(value);
     const uint64_t create_index = reader_u64(&reader);
     const uint64_t modify_index = reader_u64(&reader);
 
-    if (!store_require(txn, autopilot_config_read(&reader, &config) && reader_done(&reader))) {
+    if (!autopilot_config_read(&reader, &config) || !reader_done(&reader)) {
         return false;
     }
     *out = config;
     out->create_index = create_index;
     out->modify_index = modify_index;
     return true;
+}
+
+bool autopilot_config_find(struct store_txn *txn, struct autopilot_config *out)
+{
+    struct slice value;
+
+    return store_find(txn, STORE_SETTING, AUTOPILOT_KEY, &value) &&
+           store_require(txn, autopilot_record_decode(value, out));
 }
 
 bool autopilot_set(struct store_txn *txn, uint64_t index, enum autopilot_set_mode mode,
@@ -73,6 +74,6 @@ bool autopilot_set(struct store_txn *txn, uint64_t index, enum autopilot_set_mod
     buffer_put_u64(&record, found ? before.create_index : index);
     buffer_put_u64(&record, index);
     autopilot_config_encode(&record, config);
-    store_put_buffer(txn, STORE_SETTING, autopilot_key, &record);
+    store_put_buffer(txn, STORE_SETTING, AUTOPILOT_KEY, &record);
     return true;
 }

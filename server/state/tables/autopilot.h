@@ -43,6 +43,10 @@ void autopilot_config_encode(struct buffer *out, const struct autopilot_config *
  * malformed. */
 bool autopilot_config_read(struct reader *reader, struct autopilot_config *out);
 
+/* The key of the record in STORE_SETTING. */
+#define AUTOPILOT_KEY SLICE_LITERAL("autopilot")
+/* Decodes that record. Returns false, and leaves `*out` alone, if it is malformed. */
+bool autopilot_record_decode(struct slice value, struct autopilot_config *out);
 /* Copies the stored configuration to `out`. Returns false, and leaves `*out` alone, if no leader
  * has set one yet. */
 bool autopilot_config_find(struct store_txn *txn, struct autopilot_config *out);

@@ -5,13 +5,11 @@
 #include <assert.h>
 #include <string.h>
 
-static const struct slice cluster_id_key = {"cluster-id", sizeof("cluster-id") - 1};
-
 bool cluster_id_find(struct store_txn *txn, struct uuid *out)
 {
     struct slice value;
 
-    if (!store_find(txn, STORE_SETTING, cluster_id_key, &value) ||
+    if (!store_find(txn, STORE_SETTING, CLUSTER_ID_KEY, &value) ||
         !store_require(txn, value.size == UUID_BYTES)) {
         return false;
     }
@@ -27,6 +25,6 @@ bool cluster_id_set(struct store_txn *txn, const struct uuid *id)
     if (cluster_id_find(txn, &before)) {
         return false;
     }
-    store_put(txn, STORE_SETTING, cluster_id_key, slice_from((const char *)id->bytes, UUID_BYTES));
+    store_put(txn, STORE_SETTING, CLUSTER_ID_KEY, slice_from((const char *)id->bytes, UUID_BYTES));
     return true;
 }

@@ -10,6 +10,9 @@
 #include "kv/store.h"
 #include "kv/util/uuid.h"
 
+/* The key of the record in STORE_SETTING. */
+#define CLUSTER_ID_KEY SLICE_LITERAL("cluster-id")
+
 /* Gets the cluster ID. Returns false, and leaves `*out` alone, if none has been set yet. */
 bool cluster_id_find(struct store_txn *txn, struct uuid *out);
 /* Sets the cluster ID, which must not be zero. Returns false if there already is one. */

@@ -23,6 +23,7 @@ from migration import new_server, step
 pytestmark = pytest.mark.default
 
 ARCHIVES = sorted(path.stem for path in WIRE.glob("snapshot-vectors/*.snap"))
+ACLS_REPLACED = "The snapshot's tokens, policies and roles replace the site's.\n"
 LEFT_OUT = {"mesh": "intentions", "acl": "auth methods"}
 
 
@@ -98,9 +99,10 @@ def assert_responses(server, name, paths):
                 # Later releases add empty fields to a query, and rewrite the built-in policy.
                 without |= {"Peer", "SamenessGroup", "Targets"}
                 without |= {"ModifyIndex"} if path == "/v1/acl/policies" else set()
-            assert essence(server.get_json(path), without) == essence(
-                response["body"] if response["status"] == 200 else None, without
-            ), path
+            expected = response["body"] if response["status"] == 200 else None
+            if "autopilot" in path:  # A restore sets no minimum above the site's voters.
+                expected = {**expected, "MinQuorum": min(expected["MinQuorum"], 1)}
+            assert essence(server.get_json(path), without) == essence(expected, without), path
 
 
 @pytest.mark.parametrize("name", ARCHIVES)
@@ -131,8 +133,9 @@ def test_recorded_consul_archives_are_imported_and_exported(name, reader):
                 )
             if iteration == 0:
                 assert LEFT_OUT[name] in report if name in LEFT_OUT else "Left out" not in report
+                assert report.endswith(ACLS_REPLACED) == bool(settings)
                 assert (
-                    report
+                    report.removesuffix(ACLS_REPLACED)
                     in server.cli(
                         "snapshot", "inspect", WIRE / "snapshot-vectors" / (name + ".snap")
                     ).stdout

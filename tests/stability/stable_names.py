@@ -133,7 +133,7 @@ def routes(exempt=EXEMPT_ROUTES):
 # The functions that read the query parameter whose name follows the request.
 PARAMETER_READERS = (
     "http_param http_param_value http_has_param doctor_read_duration kv_check_number "
-    "kv_lock_session range_time"
+    "kv_lock_session param_is_on range_time"
 ).split()
 # These files and parameters serve only other agents, the web UI and `proconsul migrate`.
 INTERNAL_FILES = ("internal.c", "internal_node.c", "feed.c", "migration.c", "query_dns.c")

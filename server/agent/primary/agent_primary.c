@@ -198,6 +198,14 @@ const struct catalog_service *agent_first_inherited(const struct agent *agent)
     return NULL;
 }
 
+void agent_show_tags(const struct agent *agent, struct slice service_id, struct strings *tags,
+                     struct buffer *scratch)
+{
+    const struct instance_view view = instance_view_of(tie_flags(agent, service_id));
+
+    instance_view_show_tags(&view, tags, scratch);
+}
+
 bool agent_has_ties(const struct agent *agent)
 {
     return agent != NULL && agent->ties.size > 0;
@@ -247,6 +255,7 @@ bool agent_set_ties(struct agent *agent, struct slice ties)
     }
     agent->ties = after;
     agent->awaits_ties = false;
+    agent_wake_soon(agent); /* A tie can hide tags from a request that waits for a service. */
     if (agent->withholds) {
         agent_sync_kick(agent); /* A new holder of the lock is released. */
     }

@@ -172,6 +172,8 @@ static void endpoint_take_response(struct doubt_endpoint *endpoint, enum probe_s
     if (match != PATRONI_MATCH_UNKNOWN) {
         endpoint->requested_ms = request->started_ms;
         endpoint->received_ms = uv_now(endpoint->poller->options->loop);
+        endpoint->isolation_ms =
+            patroni_isolation_ms(body, probe_response_header(request->probe, "Date"));
     }
     if (match == PATRONI_MATCH_SAME) {
         endpoint->failure.text[0] = '\0';

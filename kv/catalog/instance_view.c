@@ -26,11 +26,14 @@ static const struct {
                            "Another member holds the Patroni leader lock"},
     [VIEW_NOT_CURRENT] = {"_patroni_readers:", "Patroni Readers",
                           "This member is not a current replica"},
+    [VIEW_OVERDUE] = {"_patroni_leader_lock:", "Patroni Leader Lock",
+                      "This member has stopped renewing the Patroni leader lock"},
 };
 
 struct instance_view instance_view_of(unsigned flags)
 {
-    struct instance_view view = {.hides_leader_tags = (flags & PRIMARY_OMITTED) != 0,
+    struct instance_view view = {.hides_leader_tags =
+                                     (flags & (PRIMARY_OMITTED | PRIMARY_OVERDUE)) != 0,
                                  .hides_replica_tag = (flags & PRIMARY_LAGGING) != 0,
                                  .ignores_node_failure = (flags & PRIMARY_KEPT) != 0,
                                  .ignores_own_checks = (flags & PRIMARY_EXCUSED) != 0};
@@ -39,7 +42,7 @@ struct instance_view instance_view_of(unsigned flags)
     if ((flags & PRIMARY_NO_READERS) != 0) {
         view.reason = VIEW_NOT_CURRENT;
     } else if (view.hides_leader_tags && (flags & PRIMARY_DECLARED) != 0) {
-        view.reason = VIEW_OTHER_HOLDER;
+        view.reason = (flags & PRIMARY_OVERDUE) != 0 ? VIEW_OVERDUE : VIEW_OTHER_HOLDER;
     }
     view.critical = view.reason != VIEW_UNKNOWN;
     return view;

@@ -8,7 +8,7 @@
 #include "kv/catalog/primary.h"
 
 /* Why an instance counts as critical. It only selects a text. The change feed sends the values. */
-enum view_reason { VIEW_UNKNOWN, VIEW_OTHER_HOLDER, VIEW_NOT_CURRENT, VIEW_REASONS };
+enum view_reason { VIEW_UNKNOWN, VIEW_OTHER_HOLDER, VIEW_NOT_CURRENT, VIEW_OVERDUE, VIEW_REASONS };
 
 /* A zeroed view shows the instance as it is registered. */
 struct instance_view {

@@ -69,6 +69,10 @@ enum primary_flag {
     /* The Raft leader sets this flag. The instance's node has failed in gossip, but its member
      * still renews the tie's session. Lookups therefore ignore the critical serfHealth check. */
     PRIMARY_KEPT = 16,
+    /* The Raft leader sets this flag. The holder has not renewed its session for so long that it
+     * demotes itself. Lookups of the primary leave it out, also once its lock has expired. This
+     * flag needs FEATURE_LEVEL_1_3. */
+    PRIMARY_OVERDUE = 1 << 26,
 
     /* These flags follow from the checks of a leading instance. They need FEATURE_LEVEL_0_9. */
     /* A check has failed with a response, and the checks have not all recovered since. */

@@ -62,7 +62,10 @@ static void checks_show(const struct feed_record *record, struct catalog_registr
         catalog_registration_add_check(sent, checks, &added.check);
     }
     if (record->has_facts) {
-        tie_facts_encode(&facts, &record->facts);
+        struct tie_facts known = record->facts;
+
+        known.timing.demotes = false; /* Version 0.9.0 rejects optional fields. */
+        tie_facts_encode(&facts, &known);
         check = (struct catalog_check){.id = facts_id(&id, &sent->service),
                                        .name = buffer_slice(&facts),
                                        .status = SLICE_LITERAL("passing"),

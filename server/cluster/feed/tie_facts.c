@@ -36,9 +36,13 @@ static unsigned flag_facts(const struct primary_tie *tie)
 {
     static const struct {
         unsigned flag, fact;
-    } pairs[] = {{PRIMARY_DECLARED, TIE_DECLARED}, {PRIMARY_LIVE, TIE_LIVE},
-                 {PRIMARY_HOLDER, TIE_HOLDER},     {PRIMARY_REPLICA, TIE_REPLICA},
-                 {PRIMARY_OMITTED, TIE_HIDDEN},    {PRIMARY_OUTDATED, TIE_BLOCKED}};
+    } pairs[] = {{PRIMARY_DECLARED, TIE_DECLARED},
+                 {PRIMARY_LIVE, TIE_LIVE},
+                 {PRIMARY_HOLDER, TIE_HOLDER},
+                 {PRIMARY_REPLICA, TIE_REPLICA},
+                 {PRIMARY_OMITTED, TIE_HIDDEN},
+                 {PRIMARY_OUTDATED, TIE_BLOCKED},
+                 {PRIMARY_OVERDUE, TIE_HIDDEN | TIE_OVERDUE}};
     unsigned facts = tie->holder.size > 0 ? TIE_LOCKED : 0;
 
     for (size_t i = 0; i < ARRAY_COUNT(pairs); i++) {
@@ -96,6 +100,7 @@ bool tie_facts_find(struct store_txn *txn, struct catalog_health *health,
         .flags = flag_facts(&tie), .leader_key = tie.leader_key, .member = tie.member};
     if ((tie.flags & PRIMARY_HOLDER) != 0) {
         out->timeline = patroni_json_number(patroni_json_get(member, "timeline"));
+        out->timing = patroni_timing_find(txn, tie.leader_key);
     }
     catalog_health_begin(health, txn, node->name, service->id);
     while ((check = catalog_health_next(health)) != NULL) {
@@ -124,6 +129,10 @@ void tie_facts_encode(struct buffer *out, const struct tie_facts *facts)
     buffer_put_string(out, facts->leader_key);
     buffer_put_string(out, facts->member);
     buffer_put_u64(out, facts->timeline);
+    if (facts->timing.demotes) {
+        buffer_put_u32(out, facts->timing.loop_wait_ms);
+        buffer_put_u32(out, facts->timing.withdrawal_ms);
+    }
 }
 
 bool tie_facts_decode(struct slice bytes, struct tie_facts *out)
@@ -135,7 +144,13 @@ bool tie_facts_decode(struct slice bytes, struct tie_facts *out)
     out->leader_key = reader_string(&it);
     out->member = reader_string(&it);
     out->timeline = reader_u64(&it);
-    return !it.failed; /* A later release may append optional fields. */
+    const bool valid = !it.failed;
+
+    /* The rest is optional, and a later release may append more. */
+    out->timing.loop_wait_ms = reader_u32(&it);
+    out->timing.withdrawal_ms = reader_u32(&it);
+    out->timing.demotes = !it.failed;
+    return valid;
 }
 
 bool tie_facts_find_mirrored(struct store_txn *txn, const struct catalog_service *service,

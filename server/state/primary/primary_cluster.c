@@ -295,6 +295,18 @@ static unsigned instance_decide_checks(const struct cluster *cluster, const stru
     return primary_decide_checks(&facts);
 }
 
+/* Returns true if `tie`, the successor of the instance's, inherits PRIMARY_OVERDUE. The expiry of
+ * the lock does not undo a demotion, so only a new lock ends the flag here. */
+static bool instance_stays_overdue(const struct cluster *cluster, const struct instance *instance,
+                                   const struct primary_tie *tie)
+{
+    if (cluster->level < FEATURE_LEVEL_1_3 || !tie_is(&instance->tie, PRIMARY_OVERDUE)) {
+        return false;
+    }
+    return !instance->facts.locked || (tie_is(tie, PRIMARY_HOLDER) &&
+                                       uuid_equal(&instance->tie.session, &cluster->lock_session));
+}
+
 /* Stores the instance's tie as the rule decides it. */
 static void instance_decide(const struct cluster *cluster, const struct instance *instance)
 {
@@ -317,6 +329,9 @@ static void instance_decide(const struct cluster *cluster, const struct instance
     case PRIMARY_KEEPER_MEMBER:
         tie.session = instance->member_session;
         break;
+    }
+    if (instance_stays_overdue(cluster, instance, &tie)) {
+        tie.flags |= PRIMARY_OVERDUE;
     }
     if (instance_may_be_excused(cluster, instance, &decision)) {
         tie.flags |= instance_decide_checks(cluster, &instance->tie, &tie);
@@ -434,6 +449,19 @@ static void keep_apply_to_checks(const struct primary_write *write, const struct
     primary_update_finish(&update);
 }
 
+/* Applies a finding about the renewals of the holder whose instance has `tie`. */
+static void keep_apply_to_renewals(const struct primary_write *write,
+                                   const struct primary_keep *keep, struct primary_tie tie)
+{
+    const struct primary_update update = {.write = write, .txn = write->txn};
+
+    tie.flags &= ~(unsigned)PRIMARY_OVERDUE;
+    if (!keep->kept && tie_is(&tie, PRIMARY_HOLDER)) {
+        tie.flags |= PRIMARY_OVERDUE;
+    }
+    primary_tie_put(&update, tie);
+}
+
 void primary_keep_apply(const struct primary_write *write, const struct primary_keep *keep)
 {
     struct primary_tie tie;
@@ -445,7 +473,9 @@ void primary_keep_apply(const struct primary_write *write, const struct primary_
     if (uuid_is_zero(&tie.session) || !uuid_equal(&tie.session, &keep->session)) {
         return;
     }
-    if (keep->of_checks) {
+    if (keep->of_renewals) {
+        keep_apply_to_renewals(write, keep, tie);
+    } else if (keep->of_checks) {
         keep_apply_to_checks(write, keep, tie);
     } else {
         keep_apply_to_node(write, keep, tie);

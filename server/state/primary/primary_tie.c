@@ -9,10 +9,12 @@
 #include "server/state/tables/catalog_write.h"
 #include "server/state/tables/feature_level.h"
 
-/* The flags of a tie that change how its instance appears in catalog and DNS responses. */
-enum { VISIBLE_FLAGS = PRIMARY_OMITTED | PRIMARY_KEPT | PRIMARY_EXCUSED | PRIMARY_LAGGING };
-/* Those that hide tags, of which the instance's checks have a copy. */
-enum { TAG_FLAGS = PRIMARY_OMITTED | PRIMARY_LAGGING };
+enum {
+    /* The flags of a tie that hide tags, of which the instance's checks have a copy. */
+    TAG_FLAGS = PRIMARY_OMITTED | PRIMARY_OVERDUE | PRIMARY_LAGGING,
+    /* All flags that change how the instance appears in catalog and DNS responses. */
+    VISIBLE_FLAGS = TAG_FLAGS | PRIMARY_KEPT | PRIMARY_EXCUSED,
+};
 
 /* --- copies --- */
 

@@ -58,6 +58,25 @@ static void follow_member_key(struct primary_update *update, struct slice key)
     buffer_deinit(&nodes);
 }
 
+/* Wakes the change feed for a cluster's services, because their facts include Patroni's timing. */
+static void follow_timing(struct store_txn *txn, struct slice prefix)
+{
+    struct patroni_key leader;
+    struct catalog_key service;
+    struct primary_scan scan;
+    struct primary_tie tie;
+    const struct slice leader_key = patroni_key(&leader, prefix, PATRONI_LEADER, SLICE_EMPTY);
+
+    if (leader_key.size == 0) {
+        return;
+    }
+    primary_scan_cluster(&scan, txn, leader_key);
+    while (primary_scan_next(&scan, &tie) && catalog_key_begin(&service, tie.service)) {
+        store_note(txn, STORE_TOPIC_SERVICE_TIE, catalog_key_slice(&service));
+    }
+    primary_scan_end(&scan);
+}
+
 static void follow_key(struct primary_update *update, struct slice key)
 {
     struct slice prefix;
@@ -73,6 +92,7 @@ static void follow_key(struct primary_update *update, struct slice key)
     if (slice_take_suffix(&prefix, PATRONI_CONFIG) &&
         feature_level_get(update->txn) >= FEATURE_LEVEL_0_9) {
         primary_update_cluster_later(update, prefix, PATRONI_LEADER);
+        follow_timing(update->txn, prefix);
     }
 }
 

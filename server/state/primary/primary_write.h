@@ -80,6 +80,9 @@ struct primary_keep {
      * PRIMARY_RENEWED. `check_index` is then that of struct primary_failures. This needs
      * FEATURE_LEVEL_0_9. */
     bool of_checks;
+    /* The finding is about a holder's renewals instead. It sets PRIMARY_OVERDUE, or clears it if
+     * `kept` is true. This needs FEATURE_LEVEL_1_3. */
+    bool of_renewals;
 };
 /* Sets or clears the instance's flag PRIMARY_KEPT, which makes the instance
  * count as healthy despite a critical serfHealth check. Changes nothing if `keep` is out of date,

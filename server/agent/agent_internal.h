@@ -565,6 +565,9 @@ bool agent_primary_keeps_check(const struct agent *agent, const struct catalog_c
 /* Returns whether a run of `check` that has passed with this output must leave its status as it is,
  * because it would name a PostgreSQL server as the primary that may still be read-only. */
 bool agent_primary_is_early(const struct agent_check *check, struct slice output);
+/* Returns whether such a run must fail the check instead. Patroni's endpoints for the leader pass
+ * because of the lock alone, and the response shows that PostgreSQL is not ready for that role. */
+bool agent_primary_is_unready(const struct agent_check *check, struct slice output);
 
 /* --- agent_sender.c --- */
 

@@ -1,8 +1,9 @@
 /* Autopilot tracks the health of the servers on the leader. It decides which non-voter has been
  * healthy for long enough to be promoted, and which dead server can be removed.
  *
- * The rules are those of Consul 1.8. A server is removed as dead only after both gossip and Raft
- * have had no contact with it for server_stabilization_time.
+ * The rules for health are those of Consul 1.8. A server is removed as dead only after both gossip
+ * and Raft have had no contact with it for server_stabilization_time. consensus_size.c says how
+ * many voters must remain.
  *
  * Consul never demotes a server for its files. Such a server has been a stable voter before, and
  * the cluster tolerates one failure less without it, so it is promoted sooner than a new one. */
@@ -260,48 +261,74 @@ raft_id consensus_autopilot_promotion(const struct consensus *consensus, uint64_
     return 0;
 }
 
-/* Returns whether the dead voters may be removed. They are removed one by one, but counted
- * together. */
-static bool autopilot_may_give_up(const struct consensus *consensus)
+/* Returns since when a dead server has been missing, or 0 if another has taken its name. */
+static uint64_t autopilot_missing_since_ms(const struct consensus *consensus,
+                                           const struct consensus_watched *watched)
 {
-    struct consensus_removal removal = {.dead = true,
-                                        .minimum = consensus->autopilot.config.min_quorum};
+    struct consensus_server_info info;
+
+    (void)consensus_server_info(consensus_server(consensus, watched->id), &info);
+    const struct member *namesake =
+        membership_find_name(consensus->membership, slice_from_text(info.name));
+
+    return namesake != NULL && peers_id(&namesake->id) != watched->id ? 0 : watched->dead_ms;
+}
+
+/* Returns the dead voter that is least likely to return, or 0 if none may be removed. */
+static raft_id autopilot_dead_voter(const struct consensus *consensus, uint64_t now_ms)
+{
+    uint64_t earliest_ms = UINT64_MAX;
+    size_t voters = 0, living = 0;
+    raft_id chosen = 0;
 
     for (size_t i = 0; i < consensus->autopilot.count; i++) {
         const struct consensus_watched *watched = &consensus->autopilot.servers[i];
         const struct raft_server *server = consensus_server(consensus, watched->id);
 
-        if (server != NULL && server->voter) {
-            removal.voters++;
-            removal.remaining += watched->dead_ms == 0;
+        if (server == NULL || !server->voter) {
+            continue;
+        }
+        voters++;
+        if (watched->dead_ms == 0) {
+            living++;
+            continue;
+        }
+        /* The short absence of one voter must not cost another one its vote. */
+        if (!autopilot_stable(consensus, watched->dead_ms, now_ms)) {
+            return 0;
+        }
+        const uint64_t since_ms = autopilot_missing_since_ms(consensus, watched);
+
+        if (since_ms < earliest_ms) {
+            earliest_ms = since_ms;
+            chosen = watched->id;
         }
     }
-    removal.running = removal.remaining;
-    removal.staying = removal.remaining;
-    return consensus_size_refusal(&removal) == NULL;
+    if (!consensus_size_may_shrink(voters, living, consensus->autopilot.config.min_quorum)) {
+        return 0;
+    }
+    return chosen;
 }
 
 raft_id consensus_autopilot_removal(const struct consensus *consensus, uint64_t now_ms)
 {
     assert(consensus->role == RAFT_LEADER);
-    if (consensus->autopilot.leadership != consensus->leadership) {
+    if (consensus->autopilot.leadership != consensus->leadership ||
+        !consensus->autopilot.config.cleanup_dead_servers) {
         return 0;
     }
     for (size_t i = 0; i < consensus->autopilot.count; i++) {
         const struct consensus_watched *watched = &consensus->autopilot.servers[i];
+        /* This is NULL if the server was removed since the last health check. */
         const struct raft_server *server = consensus_server(consensus, watched->id);
 
         assert(watched->id != consensus->id || watched->dead_ms == 0);
-        if (server == NULL) {
-            continue; /* The server was removed since the last health check. */
-        }
-        if (watched->dead_ms != 0 && consensus->autopilot.config.cleanup_dead_servers &&
-            autopilot_stable(consensus, watched->dead_ms, now_ms) &&
-            (!server->voter || autopilot_may_give_up(consensus))) {
+        if (server != NULL && !server->voter && watched->dead_ms != 0 &&
+            autopilot_stable(consensus, watched->dead_ms, now_ms)) {
             return watched->id;
         }
     }
-    return 0;
+    return autopilot_dead_voter(consensus, now_ms);
 }
 
 const struct member *consensus_autopilot_terminated(const struct consensus *consensus)

@@ -2,23 +2,24 @@
 
 #include "server/consensus/membership/consensus_size.h"
 
-enum { SIZE_TOLERANT_VOTERS = 3 }; /* the smallest site that survives the failure of a server */
+/* The site shrinks only towards an odd number. The even number below it needs the same majority, so
+ * that step would gain nothing, and a removed server returns without its vote. */
+bool consensus_size_may_shrink(size_t voters, size_t living, uint64_t minimum)
+{
+    return living > voters / 2 && voters > (living | 1) && voters > minimum;
+}
 
 const char *consensus_size_refusal(const struct consensus_removal *removal)
 {
-    if (!removal->dead && removal->minimum == 0) {
+    if (removal->minimum == 0) {
         return "the intended number of servers is unknown; set bootstrap_expect, or run `proconsul "
                "operator autopilot set-config -min-quorum=N`";
     }
     if (removal->remaining < removal->minimum) {
         return "the site has no surplus voter";
     }
-    /* Two voters need the same majority as three, and a removed server returns without its vote. */
-    if (removal->voters >= SIZE_TOLERANT_VOTERS && removal->remaining < SIZE_TOLERANT_VOTERS) {
+    if (removal->remaining == 2) {
         return "the site has no surplus voter, because it needs three to survive a failure";
-    }
-    if (removal->dead && removal->remaining <= removal->voters / 2) {
-        return "the dead voters are not a minority";
     }
     if (removal->running <= removal->remaining / 2 || removal->staying == 0) {
         return "too few of the other voters keep running";

@@ -62,7 +62,6 @@ const char *consensus_surplus_refusal(struct consensus *consensus, raft_id id)
             removal.staying += !consensus_last_status(consensus, other->id).terminating;
         }
     }
-    removal.voters = removal.remaining + 1;
     return consensus_size_refusal(&removal);
 }
 

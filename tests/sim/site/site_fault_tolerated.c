@@ -336,17 +336,15 @@ bool await_voter(const struct node *server, bool votes, uint64_t limit)
     return false;
 }
 
-/* Kills a server, and waits for its removal. Only an operator removes one of three voters. */
+/* Kills a server, and removes it as an operator does. Autopilot would keep it. */
 static void kill_and_remove(struct node *server)
 {
     char target[TEXT_BYTES];
 
     node_kill(server, one_in(2));
-    if (site.server_count == 3) {
-        thread_sleep(2 * CONTACT_TIME_MAX);
-        (void)snprintf(target, sizeof(target), "/v1/agent/force-leave/%s", server->host->name);
-        operate("PUT", target, SLICE_EMPTY, NULL);
-    }
+    thread_sleep(2 * CONTACT_TIME_MAX);
+    (void)snprintf(target, sizeof(target), "/v1/agent/force-leave/%s", server->host->name);
+    operate("PUT", target, SLICE_EMPTY, NULL);
     if (await_voter(server, false, AUTOPILOT_TIME_MAX)) {
         trace("%s has been removed", server->host->name);
     }

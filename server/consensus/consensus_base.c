@@ -83,6 +83,8 @@ static void consensus_note_gap(struct consensus *consensus, uint64_t since_ms, u
 
     if (gap_ms <= CONSENSUS_RUNNING_GAP_MS_MAX) {
         consensus->loop.running_ms += gap_ms;
+    } else {
+        consensus_pauses_note(&consensus->loop.pauses, gap_ms, now_ms);
     }
     if (consensus->raft != NULL && raft_is_writing(consensus->raft)) {
         consensus_sync_note_gap(&consensus->disk.window, gap_ms * 1000);

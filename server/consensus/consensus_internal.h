@@ -46,6 +46,7 @@
 #include "server/consensus/membership/consensus_handover.h"
 #include "server/consensus/membership/consensus_membership.h"
 #include "server/consensus/membership/consensus_operator.h"
+#include "server/consensus/membership/consensus_pauses.h"
 #include "server/consensus/membership/consensus_peer_status.h"
 #include "server/consensus/peers.h"
 #include "server/consensus/primary/consensus_early.h"
@@ -120,6 +121,7 @@ struct consensus_loop {
     uint64_t resumed_ms;       /* when the last pause ended; 0 if there was none */
     int64_t boottime_ahead_ns; /* CLOCK_BOOTTIME minus CLOCK_MONOTONIC at startup */
     uint64_t suspended_ms;     /* how long the machine has been suspended since startup */
+    struct consensus_pauses pauses; /* the gaps that running_ms leaves out */
 };
 
 /* State that the thread writing the Raft log reports to the event loop. Only consensus_loop.c and

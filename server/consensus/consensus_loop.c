@@ -72,11 +72,11 @@ static void consensus_act_on_leader_changed(struct consensus *consensus)
 static void consensus_submit(struct consensus *consensus, uint64_t now_ms)
 {
     consensus_act_on_leader_changed(consensus);
+    consensus_hand_over_tick(consensus, now_ms);
     consensus_write_tick(consensus);
     consensus_read_tick(consensus);
     consensus_session_tick(consensus);
     consensus_succession_tick(consensus);
-    consensus_hand_over_probe_check(consensus, now_ms);
 }
 
 static bool consensus_sweep_is_due(const struct consensus *consensus, uint64_t now_ms)

@@ -73,7 +73,8 @@ struct consensus_sessions {
 };
 
 /* Postpones all expirations by `pause_ms`, the time for which the process was paused. The credit
- * has no limit, because a client that was paused too looks the same as a dead one. */
+ * has no limit, because a client that was paused too looks the same as a dead one. A leader that is
+ * paused again and again hands over instead (consensus_handover.c). */
 void consensus_session_paused(struct consensus *consensus, uint64_t pause_ms);
 /* Returns the time with which the timers must be compared. It lags behind `now_ms` while renewals
  * may be waiting for this server. */

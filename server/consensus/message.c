@@ -212,6 +212,8 @@ void message_put_peer_status(struct buffer *out, const struct message_peer_statu
     if (peer_status->knows_surplus) {
         buffer_put_u8(out, peer_status->intended_voters);
         buffer_put_u8(out, peer_status->terminating);
+        buffer_put_u16(out, peer_status->paused_ms);
+        buffer_put_u8(out, peer_status->relieves);
     }
 }
 
@@ -228,6 +230,8 @@ bool message_get_peer_status(struct slice payload, struct message_peer_status *p
     peer_status->intended_voters = reader_u8(&optional);
     peer_status->terminating = reader_u8(&optional) != 0;
     peer_status->knows_surplus = !optional.failed;
+    peer_status->paused_ms = reader_u16(&optional);
+    peer_status->relieves = reader_u8(&optional) != 0;
     return !reader.failed && (flags & ~(PEER_STATUS_CATCHING_UP | PEER_STATUS_LED)) == 0;
 }
 

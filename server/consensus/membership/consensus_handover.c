@@ -1,50 +1,64 @@
 /* Chooses the server that takes over in a leadership transfer. Transfers leadership before a
- * graceful stop, and away from a faulty disk. */
+ * graceful stop, and away from a faulty disk or a starved process. */
 
 #include "server/consensus/membership/consensus_handover.h"
 
 #include <assert.h>
 
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_succession.h"
 #include "server/consensus/membership/consensus_peer_status.h"
 #include "server/consensus/storage/consensus_space.h"
 
-static int handover_step(struct consensus *consensus, const raft_id *avoid, size_t avoid_count)
+struct handover_avoid {
+    raft_id ids[RAFT_SERVERS_MAX];
+    size_t count;
+};
+
+static int handover_step(struct consensus *consensus, const struct handover_avoid *avoid)
 {
     const struct raft_event event = {.type = RAFT_EVENT_TRANSFER,
                                      .now_ms = consensus_clock_ms(consensus),
-                                     .avoid = avoid,
-                                     .avoid_count = avoid_count};
+                                     .avoid = avoid->ids,
+                                     .avoid_count = avoid->count};
 
     return consensus_step(consensus, &event);
+}
+
+/* How well a server would lead, from best to worst. */
+enum handover_rank { HANDOVER_FIT, HANDOVER_STARVED, HANDOVER_SHORT_OF_SPACE, HANDOVER_UNABLE };
+
+static enum handover_rank handover_rank(const struct consensus *consensus, raft_id id)
+{
+    const struct message_peer_status status = consensus_last_status(consensus, id);
+
+    if (status.catching_up || status.terminating) {
+        return HANDOVER_UNABLE;
+    }
+    if (consensus_space_is_short(consensus, id)) {
+        return HANDOVER_SHORT_OF_SPACE;
+    }
+    return status.paused_ms >= CONSENSUS_STARVED_MS ? HANDOVER_STARVED : HANDOVER_FIT;
 }
 
 int consensus_transfer(struct consensus *consensus)
 {
     const struct raft_configuration *configuration = raft_configuration(consensus->raft);
-    raft_id avoid[2 * RAFT_SERVERS_MAX];
-    size_t unable_count = 0;
+    int rc = RAFT_EINVAL;
 
     assert(consensus->role == RAFT_LEADER);
-    for (size_t i = 0; i < configuration->count; i++) {
-        const struct message_peer_status status =
-            consensus_last_status(consensus, configuration->servers[i].id);
+    for (enum handover_rank worst = HANDOVER_FIT; worst < HANDOVER_UNABLE && rc == RAFT_EINVAL;
+         worst++) {
+        struct handover_avoid avoid = {0};
 
-        if (status.catching_up || status.terminating) {
-            avoid[unable_count++] = configuration->servers[i].id;
+        for (size_t i = 0; i < configuration->count; i++) {
+            if (handover_rank(consensus, configuration->servers[i].id) > worst) {
+                avoid.ids[avoid.count++] = configuration->servers[i].id;
+            }
         }
-    }
-    size_t count = unable_count;
-    for (size_t i = 0; i < configuration->count; i++) {
-        if (consensus_space_is_short(consensus, configuration->servers[i].id)) {
-            avoid[count++] = configuration->servers[i].id;
-        }
-    }
-    int rc = handover_step(consensus, avoid, count);
-    if (rc == RAFT_EINVAL && count > unable_count) {
-        rc = handover_step(consensus, avoid, unable_count);
+        rc = handover_step(consensus, &avoid);
     }
     assert(rc != RAFT_ENOTLEADER);
     return rc;
@@ -97,12 +111,7 @@ void consensus_hand_over_check(struct consensus *consensus, uint64_t now_ms)
     done(consensus->hand_over.context);
 }
 
-/* --- transfers away from a faulty disk --- */
-
-struct handover_avoid {
-    raft_id ids[RAFT_SERVERS_MAX];
-    size_t count;
-};
+/* --- transfers away from a faulty disk or a starved process --- */
 
 bool consensus_server_can_vote(const struct consensus *consensus, const struct raft_server *server,
                                raft_index index, uint64_t now_ms)
@@ -124,37 +133,59 @@ bool consensus_server_can_vote(const struct consensus *consensus, const struct r
            (peer_status == NULL || !peer_status->status.catching_up);
 }
 
-/* Returns whether `candidate` has enough space to lead, and reaches a majority that can vote. */
+/* Returns whether an election would be quick with server `id`, unlike with this starved leader. The
+ * leader's pauses can hide a slow disk from the probe, so the server's own report counts too. */
+static bool handover_runs_steadily(const struct consensus *consensus, raft_id id)
+{
+    const struct consensus_peer_status *peer_status = consensus_peer_status_of(consensus, id);
+
+    return consensus_peer_status_is_recent(consensus, peer_status) &&
+           peer_status->status.paused_ms * CONSENSUS_STARVED_RATIO <=
+               consensus_last_status(consensus, consensus->id).paused_ms &&
+           peer_status->condition.sync_us / 1000 <= CONSENSUS_PROBE_MS_MAX;
+}
+
+static bool handover_passes(const struct consensus *consensus, const struct raft_server *server,
+                            const struct consensus_probe *probe, uint64_t now_ms)
+{
+    return consensus_server_can_vote(consensus, server, probe->index, now_ms) &&
+           (!probe->starved || handover_runs_steadily(consensus, server->id));
+}
+
+/* Returns whether `candidate` has enough space to lead, and reaches a majority that can vote. A
+ * server that does not report its pauses may be one of that majority, but relieves nobody. */
 static bool handover_can_succeed(const struct consensus *consensus,
-                                 const struct raft_server *candidate, raft_index index,
-                                 uint64_t now_ms)
+                                 const struct raft_server *candidate,
+                                 const struct consensus_probe *probe, uint64_t now_ms)
 {
     const struct raft_configuration *configuration = raft_configuration(consensus->raft);
     size_t voters = 0, votes = 0;
 
     if (candidate->id == consensus->id || consensus_space_is_short(consensus, candidate->id) ||
-        !consensus_server_can_vote(consensus, candidate, index, now_ms)) {
+        !handover_passes(consensus, candidate, probe, now_ms) ||
+        (probe->starved && !consensus_last_status(consensus, candidate->id).relieves)) {
         return false;
     }
     for (size_t i = 0; i < configuration->count; i++) {
         const struct raft_server *server = &configuration->servers[i];
 
         voters += server->voter;
-        votes += consensus_server_can_vote(consensus, server, index, now_ms) &&
+        votes += handover_passes(consensus, server, probe, now_ms) &&
                  consensus_peer_reaches(consensus, candidate->id, server->id);
     }
     return votes > voters / 2;
 }
 
 /* Lists the servers that cannot succeed this leader, and returns whether any other remains. */
-static bool handover_has_successor(const struct consensus *consensus, raft_index index,
-                                   uint64_t now_ms, struct handover_avoid *avoid)
+static bool handover_has_successor(const struct consensus *consensus,
+                                   const struct consensus_probe *probe, uint64_t now_ms,
+                                   struct handover_avoid *avoid)
 {
     const struct raft_configuration *configuration = raft_configuration(consensus->raft);
 
     avoid->count = 0;
     for (size_t i = 0; i < configuration->count; i++) {
-        if (!handover_can_succeed(consensus, &configuration->servers[i], index, now_ms)) {
+        if (!handover_can_succeed(consensus, &configuration->servers[i], probe, now_ms)) {
             avoid->ids[avoid->count++] = configuration->servers[i].id;
         }
     }
@@ -173,48 +204,86 @@ static uint64_t handover_probe_ms(const struct consensus *consensus)
     return quarter_ms < CONSENSUS_PROBE_MS_MAX ? quarter_ms : CONSENSUS_PROBE_MS_MAX;
 }
 
-bool consensus_hand_over_if_helpful(struct consensus *consensus, const char *reason)
+static uint64_t handover_probe_now_ms(const struct consensus *consensus,
+                                      const struct consensus_probe *probe, uint64_t now_ms)
 {
-    struct consensus_probe *probe = &consensus->hand_over.probe;
+    return probe->starved ? consensus->loop.running_ms : now_ms;
+}
+
+/* Works as consensus_hand_over_if_helpful does. `probe` needs only `starved` and `reason`. */
+static bool handover_probe_start(struct consensus *consensus, struct consensus_probe probe)
+{
+    const struct consensus_probe *previous = &consensus->hand_over.probe;
     const struct raft_entry entry = {.type = RAFT_ENTRY_NOOP};
     const struct raft_event event = {.type = RAFT_EVENT_PROPOSE,
                                      .now_ms = consensus_clock_ms(consensus),
                                      .entries = &entry,
                                      .entry_count = 1};
-    /* A probe delays other writes. It is pointless unless the majority has stored the previous
-     * probe, and the entry for which a stalled disk keeps this server waiting. */
-    raft_index index = consensus->disk.sync_stalled ? raft_durable_index(consensus->raft) + 1 : 0;
     struct handover_avoid avoid;
 
     assert(consensus->role == RAFT_LEADER);
-    if (probe->term == consensus->term && probe->index > index) {
-        index = probe->index;
+    /* A probe delays other writes. It is pointless unless the majority has stored the previous
+     * probe, and the entry for which a stalled disk keeps this server waiting. */
+    probe.index = consensus->disk.sync_stalled ? raft_durable_index(consensus->raft) + 1 : 0;
+    if (previous->term == consensus->term && previous->index > probe.index) {
+        probe.index = previous->index;
     }
-    if (!handover_has_successor(consensus, index, event.now_ms, &avoid)) {
+    if (!handover_has_successor(consensus, &probe, event.now_ms, &avoid)) {
         return false;
     }
     if (consensus_step(consensus, &event) == RAFT_OK) {
-        *probe =
-            (struct consensus_probe){.term = consensus->term,
-                                     .index = raft_last_index(consensus->raft),
-                                     .deadline_ms = event.now_ms + handover_probe_ms(consensus),
-                                     .reason = reason};
+        probe.term = consensus->term;
+        probe.index = raft_last_index(consensus->raft);
+        probe.deadline_ms =
+            handover_probe_now_ms(consensus, &probe, event.now_ms) + handover_probe_ms(consensus);
+        consensus->hand_over.probe = probe;
     }
     return true;
 }
 
-void consensus_hand_over_probe_check(struct consensus *consensus, uint64_t now_ms)
+bool consensus_hand_over_if_helpful(struct consensus *consensus, const char *reason)
+{
+    return handover_probe_start(consensus, (struct consensus_probe){.reason = reason});
+}
+
+static void handover_probe_check(struct consensus *consensus, uint64_t now_ms)
 {
     struct consensus_probe *probe = &consensus->hand_over.probe;
     struct handover_avoid avoid;
 
-    if (now_ms > probe->deadline_ms || consensus->role != RAFT_LEADER ||
-        probe->term != consensus->term ||
-        !handover_has_successor(consensus, probe->index, now_ms, &avoid)) {
+    if (handover_probe_now_ms(consensus, probe, now_ms) > probe->deadline_ms ||
+        consensus->role != RAFT_LEADER || probe->term != consensus->term ||
+        !handover_has_successor(consensus, probe, now_ms, &avoid)) {
         return;
     }
     probe->deadline_ms = 0;
-    if (handover_step(consensus, avoid.ids, avoid.count) == RAFT_OK) {
-        log_write(LOG_WARN, CONSENSUS_LOG, "%s", probe->reason);
+    if (handover_step(consensus, &avoid) != RAFT_OK) {
+        return;
     }
+    log_write(LOG_WARN, CONSENSUS_LOG, "%s", probe->reason);
+    if (probe->starved) {
+        consensus->hand_over.rest_until_ms = now_ms + CONSENSUS_REST_MS;
+    }
+}
+
+/* Starts one probe after each pause of a starved leader. A server that has recovered stays. */
+static void handover_watch_pauses(struct consensus *consensus, uint64_t now_ms)
+{
+    const uint64_t resumed_ms = consensus->loop.resumed_ms;
+    const struct consensus_probe probe = {
+        .starved = true,
+        .reason = "transferring leadership because this server is paused again and again"};
+
+    if (consensus->role == RAFT_LEADER && resumed_ms != consensus->hand_over.probed_pause_ms &&
+        duration_since_ms(resumed_ms, now_ms) < CONSENSUS_PAUSE_MS &&
+        consensus_pauses_starve(&consensus->loop.pauses, now_ms) &&
+        handover_probe_start(consensus, probe)) {
+        consensus->hand_over.probed_pause_ms = resumed_ms;
+    }
+}
+
+void consensus_hand_over_tick(struct consensus *consensus, uint64_t now_ms)
+{
+    handover_probe_check(consensus, now_ms);
+    handover_watch_pauses(consensus, now_ms);
 }

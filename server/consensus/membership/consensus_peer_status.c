@@ -126,12 +126,18 @@ static void peer_status_send(struct consensus *consensus, raft_id to,
 
 static struct message_peer_status peer_status_now(const struct consensus *consensus)
 {
-    return (struct message_peer_status){.catching_up = consensus->catch_up.active,
-                                        .led = consensus->leader != 0,
-                                        .choice = consensus->peer_statuses.choice,
-                                        .knows_surplus = true,
-                                        .intended_voters = consensus->options.intended_voters,
-                                        .terminating = consensus->operators.terminating};
+    const uint64_t now_ms = consensus_now_ms(consensus);
+
+    return (struct message_peer_status){
+        .catching_up = consensus->catch_up.active,
+        .led = consensus->leader != 0,
+        .choice = consensus->peer_statuses.choice,
+        .knows_surplus = true,
+        .intended_voters = consensus->options.intended_voters,
+        .terminating = consensus->operators.terminating,
+        .paused_ms = consensus_pauses_total_ms(&consensus->loop.pauses, now_ms),
+        .relieves =
+            !consensus->operators.terminating && now_ms >= consensus->hand_over.rest_until_ms};
 }
 
 void consensus_peer_status_announce_to(struct consensus *consensus, raft_id id)
@@ -149,7 +155,7 @@ void consensus_peer_status_announce(struct consensus *consensus, uint64_t now_ms
         CONSENSUS_PEER_STATUS_ANNOUNCE_MS * (now.led && !now.catching_up ? 2 : 1);
     const bool due =
         now.catching_up != last->catching_up || now.led != last->led ||
-        now.choice != last->choice ||
+        now.choice != last->choice || now.paused_ms > last->paused_ms ||
         duration_since_ms(consensus->peer_statuses.announced_ms, now_ms) >= interval_ms;
 
     peer_status_send_unreached(consensus, due);

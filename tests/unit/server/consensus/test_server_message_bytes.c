@@ -384,17 +384,25 @@ static void the_codes_inside_messages_keep_their_numbers(void **state)
     assert_int_equal(ACL_RESTRICTS_OUTAGE, 8);
 }
 
-static void the_peer_status_has_two_bytes_that_1_0_0_omits(void **state)
+static void the_peer_status_has_bytes_that_earlier_versions_omit(void **state)
 {
-    struct message_peer_status status = {
-        .choice = 3, .knows_surplus = true, .intended_voters = 5, .terminating = true};
+    struct message_peer_status status = {.choice = 3,
+                                         .knows_surplus = true,
+                                         .intended_voters = 5,
+                                         .terminating = true,
+                                         .paused_ms = 0x0607,
+                                         .relieves = true};
     struct buffer out = {0};
 
     (void)state;
     assert_int_equal(CONSENSUS_REMOVE_SURPLUS, 5);
     message_put_peer_status(&out, &status);
-    assert_true(slice_equal(buffer_slice(&out), SLICE_LITERAL("\0\3\0\0\0\0\0\0\0\5\1")));
-    assert_true(message_get_peer_status(slice_from(out.data, out.size - 2), &status));
+    assert_true(slice_equal(buffer_slice(&out), SLICE_LITERAL("\0\3\0\0\0\0\0\0\0\5\1\7\6\1")));
+    assert_true(message_get_peer_status(slice_from(out.data, out.size - 3), &status)); /* 1.2.0 */
+    assert_true(status.knows_surplus && status.terminating);
+    assert_false(status.relieves);
+    assert_int_equal(status.paused_ms, 0);
+    assert_true(message_get_peer_status(slice_from(out.data, out.size - 5), &status)); /* 1.0.0 */
     assert_false(status.knows_surplus || status.terminating);
     assert_int_equal(status.intended_voters, 0);
     buffer_deinit(&out);
@@ -464,7 +472,7 @@ static void the_health_report_is_read_from_the_same_bytes(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_peer_status_has_two_bytes_that_1_0_0_omits),
+        cmocka_unit_test(the_peer_status_has_bytes_that_earlier_versions_omit),
         cmocka_unit_test(each_type_of_message_keeps_its_number_and_its_bytes),
         cmocka_unit_test(the_hello_keeps_its_bytes),
         cmocka_unit_test(the_codes_inside_messages_keep_their_numbers),

@@ -107,6 +107,7 @@ struct site {
     bool changes;            /* The run has the changes of site_change.c. */
     bool fleet;              /* The run has the changes and the checks of site_fleet.c. */
     size_t size;             /* If not 0, the intended number of servers (site_size.c). */
+    size_t min_quorum;       /* the servers' setting of that name */
     enum setup setup;
     bool verbose, summary;
     /* Parameters that the seed determines. */
@@ -396,6 +397,8 @@ void promise_update(void);
 uint64_t promise_commit_time(void);
 /* Returns the latest term in which a leader has committed an entry. */
 uint64_t promise_term(void);
+/* Returns how many transfers of leadership have begun. */
+unsigned promise_handovers(void);
 /* Returns the total time for which the faults have given requests through `node` a reason to fail.
  */
 uint64_t promise_trouble(const struct node *node);

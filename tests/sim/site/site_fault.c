@@ -652,7 +652,7 @@ static struct fault server_faults[] = {
     {"size", fault_size, KIND_ALONE},
 };
 
-/* These faults run with the probes. The last six run only if they are selected. */
+/* These faults run with the probes. The last seven run only if they are selected. */
 static struct fault probed_faults[] = {
     {"slow", fault_slow, KIND_DISK},
     {"election", fault_election, KIND_DISK},
@@ -668,6 +668,7 @@ static struct fault probed_faults[] = {
     {"star", fault_star, KIND_ALONE},
     {"small", fault_small, KIND_ALONE},
     {"fill", fault_fill, KIND_ALONE},
+    {"stutter", fault_stutter, KIND_ALONE},
 };
 
 enum {
@@ -696,7 +697,7 @@ static struct fault *fault_named(const char *name)
 
 static struct fault *pick_fault(void)
 {
-    return site.probes && one_in(2) ? &probed_faults[pick(0, PROBED_FAULTS - 7)]
+    return site.probes && one_in(2) ? &probed_faults[pick(0, PROBED_FAULTS - 8)]
                                     : &faults[pick(0, FAULTS - 1)];
 }
 
@@ -725,8 +726,10 @@ void fault_prepare(void)
     }
     site.acl |= fault != NULL && fault->inject == fault_forge;
     site.starved = fault != NULL && fault->inject == fault_starve;
+    site.starved |= fault != NULL && fault->inject == fault_stutter && site.seed % 4 != 0;
     if (fault != NULL && fault->inject == fault_size) {
         site.size = site.seed % 3 == 0 ? 5 : 3;
+        site.min_quorum = site.seed % 12 >= 6 ? site.size : 0;
         site.starved = site.seed % 2 == 0;
     }
     site.snapshots =

@@ -85,8 +85,15 @@ void fault_fleet(void);
 
 /* --- site_size.c --- */
 
+/* Returns the running leader, or NULL. Unlike check_leader, it needs no healthy majority. */
+const struct node *running_leader(void);
 /* Stops and replaces servers, never more than a minority at once, and requires a leader. */
 void fault_size(void);
+
+/* --- site_stutter.c --- */
+
+/* Pauses the leader again and again. The next episode pauses most servers, or whichever leads. */
+void fault_stutter(void);
 
 /* --- site_damage.c --- */
 

@@ -166,8 +166,8 @@ static void node_put_config(struct buffer *out, struct node *node)
     if (node->server && site.size != 0) {
         buffer_append_text(out, "leave_on_terminate = true\n");
     }
-    if (node->server && site.size == 5) {
-        buffer_append_text(out, "autopilot { min_quorum = 5 }\n");
+    if (node->server && site.min_quorum != 0) {
+        buffer_printf(out, "autopilot { min_quorum = %zu }\n", site.min_quorum);
     }
     if (node->server && site.unlimited) {
         buffer_append_text(out, "limits { state_max_size = 1073741824 }\n");

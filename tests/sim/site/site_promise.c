@@ -55,6 +55,7 @@ static struct raft_view rafts[HOSTS_MAX];
 static struct prospect prospects[HOSTS_MAX];
 static uint64_t updated_at;
 static uint64_t commit_time = NEVER;
+static unsigned handovers;
 
 static struct prospect *prospect_of(const struct node *node)
 {
@@ -293,6 +294,7 @@ WRAP(int, raft_step,
         view->hands_over = raft_transfer_target(raft) != 0;
         view->led_at = now;
     }
+    handovers += view->hands_over && !before.hands_over;
     if (!site.probes) {
         return rc;
     }
@@ -315,6 +317,11 @@ uint64_t promise_commit_time(void)
 uint64_t promise_term(void)
 {
     return incumbent.term;
+}
+
+unsigned promise_handovers(void)
+{
+    return handovers;
 }
 
 uint64_t promise_trouble(const struct node *node)

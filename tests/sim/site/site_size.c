@@ -13,9 +13,14 @@ enum { ROUNDS = 5 };
 
 #define PROGRESS_TIME_MAX (120 * SECOND)
 #define SLOW_SYNC_TIME (2 * SECOND)
+#define SHORT_ABSENCE (10 * SECOND) /* Autopilot does not act on an absence that ends by then. */
 
 /* Sets of servers. The hosts outside `members` are spare, and `down` is a minority of `members`. */
 static unsigned members, down;
+/* The servers that are down and may have lost their votes, because two were away together. */
+static unsigned removable;
+static uint64_t stopped_at; /* when a server was last stopped */
+static bool slow_disks;
 
 static size_t count_of(unsigned set)
 {
@@ -39,8 +44,7 @@ static struct node *pick_among(unsigned set)
     }
 }
 
-/* Returns the running leader, or NULL. check_leader would count the spare hosts as down. */
-static const struct node *running_leader(void)
+const struct node *running_leader(void)
 {
     for (const struct node *server = site.nodes; server < site.clients; server++) {
         if (node_runs(server) && server->consensus != NULL &&
@@ -156,12 +160,14 @@ static void replace_group(void)
     retire_surplus();
 }
 
-static void stop_a_minority(void)
+/* Stops servers until `count` are down. */
+static void stop_servers(size_t count)
 {
-    while (count_of(down) < site.size / 2) {
+    while (count_of(down) < count) {
         struct node *server = pick_among(members & ~down);
 
         down |= node_bit(server);
+        stopped_at = now;
         if (one_in(3)) {
             terminate(node_bit(server));
         } else {
@@ -175,11 +181,11 @@ static bool has_intended_size(void)
     const struct node *leader = running_leader();
     struct consensus_peer peers[HOSTS_MAX];
 
-    return leader != NULL && consensus_peers(leader->consensus, peers, HOSTS_MAX) == site.size;
+    return leader != NULL && consensus_peers(leader->consensus, peers, HOSTS_MAX) <= site.size;
 }
 
 /* An empty server takes a dead one's name at a new address. The dead one remains a voter until
- * autopilot removes it, which min_quorum may prevent while another server is down. */
+ * autopilot removes it. */
 static void replace_elsewhere(struct node *server)
 {
     static unsigned moves;
@@ -204,19 +210,30 @@ static void replace_elsewhere(struct node *server)
 static void bring_back(void)
 {
     struct node *server = pick_among(down);
+    const bool replaces = one_in(3);
 
+    if (count_of(down) > 1 && site.min_quorum == 0 &&
+        (replaces || slow_disks || now - stopped_at > SHORT_ABSENCE)) {
+        removable = down;
+    }
     down &= ~node_bit(server);
-    if (!one_in(4)) {
-        node_start(server);
-    } else if (down == 0 && one_in(2)) {
+    if (replaces && one_in(3)) {
+        start_empty(server);
+    } else if (replaces) {
         replace_elsewhere(server);
     } else {
-        start_empty(server);
+        node_start(server);
+    }
+    if ((removable & node_bit(server)) != 0) {
+        thread_sleep(2 * CONTACT_TIME_MAX); /* The leader may not have noticed the return yet. */
+        await_vote(server);
+        removable &= ~node_bit(server);
     }
 }
 
 static void set_disks(bool slow)
 {
+    slow_disks = slow;
     for (size_t i = 0; i < site.server_count; i++) {
         hosts[i].sync_time = slow && !one_in(4) ? pick(200 * MS, SLOW_SYNC_TIME) : 0;
         trace("the syncs of %s take %" PRIu64 " ms", hosts[i].name, hosts[i].sync_time / MS);
@@ -243,7 +260,8 @@ void fault_size(void)
         if (members != all_servers() && one_in(2)) {
             replace_group();
         }
-        stop_a_minority();
+        /* In every other round, a single server may reboot. */
+        stop_servers(round % 2 == 0 ? pick(1, site.size / 2) : site.size / 2);
         require("PUT", "/v1/kv/size", SLICE_EMPTY, NULL);
         if (one_in(4)) {
             trace("a snapshot is being restored");
@@ -253,7 +271,7 @@ void fault_size(void)
         do {
             bring_back();
         } while (down != 0 && (one_in(2) || round == ROUNDS - 1));
-        thread_sleep(pick(0, 15 * SECOND));
+        thread_sleep(pick(0, one_in(2) ? 5 * SECOND : 15 * SECOND));
     }
     set_disks(false);
     for (struct node *node = site.nodes; node < site.nodes + site.node_count; node++) {

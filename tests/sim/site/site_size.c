@@ -19,6 +19,7 @@ enum { ROUNDS = 5 };
 static unsigned members, down;
 /* The servers that are down and may have lost their votes, because two were away together. */
 static unsigned removable;
+static unsigned returned;   /* the server that has returned last, or its replacement */
 static uint64_t stopped_at; /* when a server was last stopped */
 static bool slow_disks;
 
@@ -160,11 +161,11 @@ static void replace_group(void)
     retire_surplus();
 }
 
-/* Stops servers until `count` are down. */
+/* Stops servers until `count` are down. The one that has just returned is mostly needed. */
 static void stop_servers(size_t count)
 {
     while (count_of(down) < count) {
-        struct node *server = pick_among(members & ~down);
+        struct node *server = pick_among(members & ~down & ~(one_in(4) ? 0 : returned));
 
         down |= node_bit(server);
         stopped_at = now;
@@ -216,7 +217,8 @@ static void bring_back(void)
         (replaces || slow_disks || now - stopped_at > SHORT_ABSENCE)) {
         removable = down;
     }
-    down &= ~node_bit(server);
+    returned = node_bit(server);
+    down &= ~returned;
     if (replaces && one_in(3)) {
         start_empty(server);
     } else if (replaces) {
@@ -229,6 +231,15 @@ static void bring_back(void)
         await_vote(server);
         removable &= ~node_bit(server);
     }
+}
+
+/* Keeps one server away for long enough that autopilot finds it dead. */
+static void reboot_one(void)
+{
+    stop_servers(1);
+    thread_sleep(pick(25 * SECOND, 45 * SECOND));
+    bring_back();
+    thread_sleep(pick(0, 5 * SECOND));
 }
 
 static void set_disks(bool slow)
@@ -260,8 +271,10 @@ void fault_size(void)
         if (members != all_servers() && one_in(2)) {
             replace_group();
         }
-        /* In every other round, a single server may reboot. */
-        stop_servers(round % 2 == 0 ? pick(1, site.size / 2) : site.size / 2);
+        if (down == 0 && one_in(2)) {
+            reboot_one();
+        }
+        stop_servers(site.size / 2);
         require("PUT", "/v1/kv/size", SLICE_EMPTY, NULL);
         if (one_in(4)) {
             trace("a snapshot is being restored");

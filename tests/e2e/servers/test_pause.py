@@ -14,6 +14,10 @@ import pytest
 from harness import BINARY, HTTP_PORT, PATIENT, Agent, Site, run_program, wait_for
 from harness.topics import shims
 from harness.topics.pauses import StandIn, paused, retrying
+from harness.topics.releases import program_of
+from harness.topics.replacement import make_leader
+
+HANDS_OVER = "transferring leadership because this server is paused again and again"
 
 
 def query_while_stopped(server, request):
@@ -127,6 +131,47 @@ def test_a_client_that_stutters_with_the_leader_keeps_its_session():
 
 
 @pytest.mark.deep
+def stutter(*servers):
+    with paused(*servers):
+        time.sleep(1.1)
+    time.sleep(0.1)
+
+
+def test_a_stuttering_leader_hands_over_and_an_abandoned_lock_expires():
+    """Each pause is too short for an election, and extends all sessions. Regression test: the lock
+    of a dead primary lasted for as long as the pauses, although the other servers were idle."""
+    with Site(3, PATIENT) as site:
+        leader = site.wait_leader()
+        other = site.others(leader)[0]
+        session = other.create_session(TTL="10s", Checks=[], Behavior="delete")
+        assert other.put("service/shop/leader", "db-1", "?acquire=" + session)
+
+        def has_expired():
+            stutter(leader)
+            return other.request("GET", "/v1/kv/service/shop/leader?stale")[0] == 404
+
+        wait_for("the end of the lock", has_expired, 90)
+        assert HANDS_OVER in leader.log()
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("old_followers", [0, 2])
+def test_a_stuttering_leader_stays_unless_it_knows_a_better_server(old_followers):
+    """The followers are either starved alike, or run 1.2.0 and do not report their pauses."""
+    with Site(3, PATIENT, program_of("1.2.0") if old_followers else BINARY) as site:
+        leader = site.servers[0]
+        leader.stop()
+        leader.binary = BINARY
+        leader.start()
+        make_leader(leader)
+        session = leader.create_session(TTL="10s", Checks=[])
+        for _ in range(20):
+            stutter(*site.servers[: 3 - old_followers])
+        assert site.wait_leader() is leader and HANDS_OVER not in leader.log()
+        assert leader.request("PUT", "/v1/session/renew/" + session)[0] == 200
+        assert not any("malformed" in server.log() for server in site.servers)
+
+
 def test_results_that_arrive_during_a_pause_fail_no_check(tmp_path):
     with Site(1, {"enable_script_checks": True}) as site:
         agent = site.start_agent()

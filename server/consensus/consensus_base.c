@@ -16,6 +16,7 @@
 #include "server/consensus/consensus_session.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_membership.h"
+#include "server/consensus/membership/consensus_pauses.h"
 #include "server/consensus/storage/consensus_disk.h"
 
 void consensus_fatal(const char *format, ...)

@@ -18,6 +18,7 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_feature_level.h"
+#include "server/consensus/membership/consensus_pauses.h"
 #include "server/consensus/primary/consensus_primary.h"
 #include "server/consensus/storage/consensus_conflict.h"
 #include "server/consensus/storage/consensus_space.h"

@@ -131,8 +131,10 @@ struct site {
     struct node *clients;         /* the first node that is not a server */
     struct node *databases, *applications;
     /* State that changes during the run. */
-    bool failsafe;         /* A primary that cannot use the servers keeps running. */
-    uint64_t paused_until; /* The Patroni cluster is in maintenance mode until then. */
+    bool failsafe;           /* A primary that cannot use the servers keeps running. */
+    bool timed;              /* Patroni's responses say when it has last reached the servers. */
+    uint64_t recovers_until; /* The lock's holder runs a standby until then, as after a crash. */
+    uint64_t paused_until;   /* The Patroni cluster is in maintenance mode until then. */
     /* When the last snapshot restore ended, or NEVER while one is in progress. */
     uint64_t restored_at;
     /* Since when nothing but its TTL can have ended a session. NEVER from a restore, a rebuild or

@@ -176,6 +176,23 @@ static bool agent_check_takes(const struct agent_check *check, enum probe_status
     return !check->has_result || check->status == status;
 }
 
+/* Fails the check of a lock holder whose PostgreSQL is not ready. No threshold applies, because the
+ * response is certain. The wait is often short, so the first repetitions are quick. */
+static void agent_check_fail_unready(struct agent_check *check, struct slice output)
+{
+    struct buffer text = {0};
+
+    if (check->status != PROBE_CRITICAL) {
+        check->hurry_until_ms = uv_now(check->agent->loop) + AGENT_HURRY_MS_MAX;
+    }
+    check->successes = 0;
+    check->failures++;
+    buffer_append_text(&text, "The holder of the lock is not running as the leader yet. ");
+    buffer_append_slice(&text, output);
+    agent_check_update(check, PROBE_CRITICAL, text.failed ? output : buffer_slice(&text));
+    buffer_deinit(&text);
+}
+
 /* Applies the result of one run. The status changes only after enough consecutive results of the
  * same kind (success_before_passing, failures_before_critical). */
 static void agent_check_apply_result(struct agent_check *check, enum probe_status status,
@@ -185,6 +202,10 @@ static void agent_check_apply_result(struct agent_check *check, enum probe_statu
     /* No threshold applies, because such a response is no passing fault. */
     if (agent_sender_is_other(check, output)) {
         agent_sender_fail(check, output);
+        return;
+    }
+    if (status == PROBE_PASSING && agent_primary_is_unready(check, output)) {
+        agent_check_fail_unready(check, output);
         return;
     }
     if (agent_promotion_replaces(check) ||

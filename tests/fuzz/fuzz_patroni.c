@@ -12,6 +12,7 @@
 #include "server/state/commands/command.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
+#include "server/state/patroni/patroni_timing.h"
 #include "server/state/primary/node_members.h"
 #include "server/state/primary/primary_check.h"
 
@@ -28,6 +29,20 @@ static void fuzz_strings(struct slice input)
     (void)patroni_json_equals(value, input);
     (void)patroni_json_equals(input, input);
     json_decref(root);
+}
+
+/* Uses the input as a configuration, a response, its date and its URL. */
+static void fuzz_timing(struct slice input)
+{
+    const struct patroni_timing timing = patroni_timing_of(input);
+    const struct slice date = SLICE_LITERAL("Tue, 05 Jan 2027 10:00:00 GMT");
+
+    assert(timing.withdrawal_ms > timing.loop_wait_ms);
+    assert(!patroni_demotion_is_due(&timing, timing.loop_wait_ms, UINT32_MAX));
+    (void)patroni_demotion_is_due(&timing, patroni_isolation_ms(input, date), 0);
+    (void)patroni_isolation_ms(SLICE_LITERAL("{\"dcs_last_seen\":1}"), input);
+    (void)patroni_api_readiness(input);
+    (void)patroni_api_url_asks_leader(input);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
@@ -184,6 +199,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     (void)claim_record_valid(slice_from(input.data, size / 2),
                              slice_from(input.data + size / 2, size - size / 2));
     fuzz_strings(input);
+    fuzz_timing(input);
     fuzz_predict(input);
     fuzz_write(&txn, input);
     patroni_evaluate(&view, &txn, SLICE_LITERAL("pg/leader"), &out, &shown);

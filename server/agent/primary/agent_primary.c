@@ -235,6 +235,38 @@ bool agent_primary_is_early(const struct agent_check *check, struct slice output
     return patroni_api_is_replica(body);
 }
 
+bool agent_primary_is_unready(const struct agent_check *check, struct slice output)
+{
+    const struct agent_service *service = agent_service_find(check->agent, check->spec.service_id);
+
+    /* The tie is not required, because an agent that has just started does not know it yet. */
+    if (service == NULL || !check->agent->config->primary_follows_lock ||
+        !agent_primary_resembles(&service->record) ||
+        !patroni_api_url_asks_leader(check->spec.http)) {
+        return false;
+    }
+    const enum patroni_readiness readiness = patroni_api_readiness(probe_output_body(output));
+
+    /* An orderly restart keeps the role, and the name too. A status that this agent has merely
+     * taken from the catalog may be from before a power cut. */
+    return readiness == PATRONI_UNPROMOTED ||
+           (readiness == PATRONI_STARTING && check->successes == 0);
+}
+
+/* Runs the service's checks of Patroni's leader now, even if they pass. */
+static void service_recheck(struct agent *agent, const struct agent_service *service)
+{
+    for (size_t i = 0; i < agent->check_count; i++) {
+        struct agent_check *check = agent->checks[i];
+
+        if (!check->deleted && check->probe == NULL &&
+            patroni_api_url_asks_leader(check->spec.http) &&
+            slice_equal(check->spec.service_id, slice_from_text(service->id))) {
+            agent_check_run_now(check);
+        }
+    }
+}
+
 /* Returns true if `ties` gives the service all of the `wanted` flags. */
 static bool ties_have(struct slice ties, const struct agent_service *service, unsigned wanted)
 {
@@ -270,6 +302,13 @@ bool agent_set_ties(struct agent *agent, struct slice ties)
         if (ties_have(ties, service, PRIMARY_HOLDER) &&
             !ties_have(buffer_slice(&before), service, PRIMARY_HOLDER)) {
             service->promoting_until_ms = uv_now(agent->loop) + AGENT_HURRY_MS_MAX;
+        }
+        /* The member key is the first to show a crash of PostgreSQL alone, after which Patroni
+         * keeps the lock and starts a standby. */
+        if (ties_have(buffer_slice(&before), service, PRIMARY_LEADING) &&
+            ties_have(ties, service, PRIMARY_HOLDER | PRIMARY_LIVE) &&
+            !ties_have(ties, service, PRIMARY_LEADING)) {
+            service_recheck(agent, service);
         }
         /* The member key is the only evidence of a promotion for a check that does not get the body
          * of Patroni's response, such as a script. */

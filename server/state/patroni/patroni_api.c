@@ -41,6 +41,35 @@ static enum patroni_role role_of(struct slice value)
     return PATRONI_ROLE_UNKNOWN;
 }
 
+bool patroni_api_url_asks_leader(struct slice url)
+{
+    url = slice_before(url, '?');
+    if (!slice_take_prefix(&url, SLICE_LITERAL("http://")) &&
+        !slice_take_prefix(&url, SLICE_LITERAL("https://"))) {
+        return false;
+    }
+    (void)slice_take_prefix(&url, slice_before(url, '/')); /* The path remains. */
+    (void)slice_take_prefix(&url, SLICE_LITERAL("/"));
+    (void)slice_take_suffix(&url, SLICE_LITERAL("/"));
+    return url.size == 0 ||
+           patroni_json_is(url, "primary master read-write leader standby-leader standby_leader");
+}
+
+enum patroni_readiness patroni_api_readiness(struct slice body)
+{
+    const struct slice state = patroni_json_get(body, "state");
+
+    if (patroni_api_is_promoted(body)) {
+        return PATRONI_READY;
+    }
+    if (role_of(patroni_json_get(body, "role")) == PATRONI_ROLE_REPLICA ||
+        patroni_json_is(state, "crashed")) {
+        return PATRONI_UNPROMOTED;
+    }
+    return patroni_json_is(state, "starting restarting stopping stopped") ? PATRONI_STARTING
+                                                                          : PATRONI_READY;
+}
+
 struct patroni_identity patroni_api_identity(struct slice text)
 {
     const struct slice mark = SLICE_LITERAL("\"patroni\":");

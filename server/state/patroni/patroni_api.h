@@ -14,6 +14,19 @@
 bool patroni_api_is_promoted(struct slice body);
 /* Returns true if the body reports the role "replica". A standby leader has another role. */
 bool patroni_api_is_replica(struct slice body);
+/* Returns true if `url` asks for an endpoint whose status follows the leader lock: /, /primary,
+ * /master, /read-write, /leader or /standby-leader. */
+bool patroni_api_url_asks_leader(struct slice url);
+
+/* How far the holder of the lock is from serving as a primary or a standby leader. */
+enum patroni_readiness {
+    PATRONI_READY, /* Nothing shows the contrary. Patroni may be unable to query a busy server. */
+    PATRONI_STARTING,   /* PostgreSQL is not up, and may start in either role. */
+    PATRONI_UNPROMOTED, /* It is a replica, or will start as one after a crash. */
+};
+/* Returns what the body of the holder's response shows. */
+enum patroni_readiness patroni_api_readiness(struct slice body);
+
 /* Returns true if every commit waits for all of `standbys`, the list in a cluster's "sync" key.
  * PostgreSQL must report each of them as "sync", and no replica that could take its place. Patroni
  * must not be paused, because it does not maintain synchronous_standby_names then. */

@@ -15,7 +15,7 @@ import uuid
 import pytest
 
 from harness import HTTP_PORT, PATIENT, blocks, wait_for
-from harness.acl import MASTER, grant, settings, status
+from harness.acl import MASTER, grant, revoke, settings, status
 from harness.topics.federation import Federation
 from harness.topics.monitoring import prometheus
 from harness.topics.wire import Caller, Refused, archive
@@ -406,11 +406,28 @@ def test_an_outage_does_not_affect_known_tokens_even_across_restarts(sites):
     )
 
 
+def test_replication_continues_after_a_restore_that_keeps_the_acls(sites):
+    """The secondaries learn of the restore and of a revocation in the same round."""
+    token = grant(sites.primary, PATRONI)
+    everywhere(sites, token, 200)
+    sites.primary.cli("snapshot", "save", "earlier.snap", check=True)
+    secondaries = [server for name in SECONDARIES for server in sites[name].live()]
+    for server in secondaries:
+        server.pause()
+    revoke(sites.primary, token)
+    restored = sites.primary.cli("snapshot", "restore", "earlier.snap")
+    for server in secondaries:
+        server.resume()
+    assert restored.returncode == 0, restored.stderr
+    wait_for("the revocation", lambda: all(writes(one, token) == 403 for one in sites.agents), 60)
+    assert all(report(agent)["Running"] for agent in sites.agents)
+
+
 def test_a_restored_primary_stops_replication_if_records_would_change(sites):
     def save_and_restore(between):
         assert sites.primary.cli("snapshot", "save", "earlier.snap").returncode == 0
         result = between()
-        assert sites.primary.cli("snapshot", "restore", "earlier.snap").returncode == 0
+        sites.primary.cli("snapshot", "restore", "-replace-acls", "earlier.snap", check=True)
         return result
 
     def new_token():
@@ -487,7 +504,7 @@ def test_a_rebuilt_primary_stops_replication_until_it_is_resumed(sites, tmp_path
     )
     assert writes(sites.agents[0], token) == 200 and not report(sites.agents[0])["Running"]
     # A migration from Consul also gives the same records a new cluster ID.
-    assert sites.primary.cli("snapshot", "restore", "primary.snap").returncode == 0
+    assert sites.primary.cli("snapshot", "restore", "-replace-acls", "primary.snap").returncode == 0
     for agent, secret in zip(sites.agents, (MASTER, MASTER, RESCUE)):
         done = agent.cli("acl", "replication", "resume", token=secret)
         assert "0 removed" in done.stdout, done.stderr

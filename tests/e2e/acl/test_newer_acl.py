@@ -255,7 +255,7 @@ def test_templated_policies_survive_snapshots_in_both_formats(server, tmp_path):
     for query in ("", "?format=consul"):
         snapshot = server.request("GET", "/v1/snapshot" + query)[2]
         assert status(server, "/v1/acl/token/" + token["AccessorID"], MASTER, "DELETE") == 200
-        assert status(server, "/v1/snapshot", MASTER, "PUT", snapshot) == 200
+        assert status(server, "/v1/snapshot?replace-acls", MASTER, "PUT", snapshot) == 200
         assert may(server, token["SecretID"], "service", "web", "write")
         (tmp_path / "snap").write_bytes(snapshot)
         records = [

@@ -10,6 +10,7 @@ import shutil
 import pytest
 
 from harness import BINARY, PATIENT, Site, blocks, run_program, wait_for
+from harness.acl import READ_CATALOG, grant
 from harness.database import pg_bin
 from harness.patroni import SCOPE, PatroniCluster
 
@@ -164,3 +165,22 @@ def test_a_lost_majority_that_includes_the_primary_and_its_standby(group):
     wait_log(survivor, "not the healthiest node")
     follow(survivor, "recovery", "accept-loss")
     check_primary(group, survivor)
+
+
+def test_a_primary_whose_token_is_newer_than_the_backup_keeps_running():
+    rules = """key_prefix "service/patroni/" { policy = "write" }
+        session_prefix "" { policy = "write" }  service "patroni" { policy = "write" }"""
+    with Site(1, acl=True) as site:
+        server = site.servers[0]
+        grant(server, READ_CATALOG)
+        (member,) = PatroniCluster(site, [site.start_agent()], pgbouncer=False).members
+        member.dcs_settings["synchronous_mode"] = False
+        server.cli("snapshot", "save", "backup.snap", check=True)
+        member.consul_settings["token"] = grant(server, rules)
+        member.start()
+        wait_for("a primary", member.is_primary, 180)
+        started = sql(member, "SELECT pg_postmaster_start_time()")
+
+        server.cli("snapshot", "restore", "backup.snap", check=True)
+        wait_log(member, "the leader with the lock", 3)
+        assert member.is_primary() and sql(member, "SELECT pg_postmaster_start_time()") == started

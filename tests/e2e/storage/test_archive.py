@@ -375,15 +375,15 @@ def test_readers_see_the_old_or_the_new_data_during_a_restore():
 
 @pytest.mark.deep
 def test_a_restored_session_starts_with_its_full_ttl():
-    """The session has ended before the restore, so no timer of its own is left."""
+    """The session comes from another site, so it has no timer yet."""
+    with Site(1, {"session_ttl_min": "1s"}) as cluster:
+        session = cluster.servers[0].create_session(TTL="4s")
+        archive = cluster.servers[0].request("GET", "/v1/snapshot")[2]
     with Site(1, {"session_ttl_min": "1s"}) as cluster:
         server = cluster.servers[0]
-        session = server.create_session(TTL="4s")
-        archive = server.request("GET", "/v1/snapshot")[2]
-        wait_for("the expiry", lambda: not server.get_json("/v1/session/info/" + session))
         began = time.monotonic()
         assert server.request("PUT", "/v1/snapshot", archive)[0] == 200
-        wait_for("the second expiry", lambda: not server.get_json("/v1/session/info/" + session))
+        wait_for("the expiry", lambda: not server.get_json("/v1/session/info/" + session))
         assert time.monotonic() - began >= 8
 
 

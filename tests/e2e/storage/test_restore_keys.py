@@ -1,11 +1,11 @@
-"""Tests what a restore does to the records of Patroni clusters. test_restore_patroni.py follows the
-guides with the real program."""
+"""Tests what a restore does to the records of Patroni clusters, to other programs' locks and to
+MinQuorum. test_restore_patroni.py follows the guides with the real program."""
 import json
 import uuid
 
 import pytest
 
-from harness import Site, setting_up
+from harness import PATIENT, Site, setting_up
 from harness.topics.doctor import pair
 from harness.topics.patroni_records import MemberRecords, wait_ties
 
@@ -89,3 +89,90 @@ def test_a_cluster_that_only_the_backup_has_is_paused_and_has_no_primary(server)
                 prefix + name for name in ("config", "history", "initialize", "status")
             ]
             assert new.addresses("primary.pg%d.service.consul" % number) == []
+
+
+def session_on(server, node, **fields):
+    """Creates a session that depends on a check of an external node."""
+    check = {"Name": "up", "Status": "passing"}
+    server.call(
+        "PUT", "/v1/catalog/register", {"Node": node, "Address": "10.0.0.9", "Check": check}
+    )
+    return server.create_session(Node=node, **{"NodeChecks": ["up"], "LockDelay": "0s", **fields})
+
+
+def holders(server):
+    return {one["Key"]: one.get("Session") for one in server.get_json("/v1/kv/?recurse")}
+
+
+@pytest.mark.parametrize("options", [[], ["-format=consul"]])
+def test_no_lock_changes_hands(server, options):
+    ended, living = session_on(server, "old"), session_on(server, "old", LockDelay="60s")
+    ephemeral = session_on(server, "old", Behavior="delete")
+    for key, session in {
+        "taken": ended,
+        "free": ended,
+        "released": living,
+        "tmp": ephemeral,
+    }.items():
+        assert server.put(key, "1", "?acquire=" + session)
+    server.put("slots/.lock", json.dumps([ended]))
+    server.call("POST", "/v1/query", {"Session": ended, "Service": {"Service": "db"}})
+    snapshot(server, "save", *options)
+
+    new = session_on(server, "new")
+    assert server.put("released", "2", "?release=" + living)
+    assert server.put("delayed", "2", "?acquire=" + living)
+    for session in (ended, ephemeral, living):
+        server.call("PUT", "/v1/session/destroy/" + session)
+    assert server.put("taken", "2", "?acquire=" + new)
+    server.put("slots/.lock", json.dumps([new]))
+    assert "No lock would change hands" in snapshot(server, "restore", "-dry-run")
+    snapshot(server, "restore")
+
+    assert holders(server) == {"taken": new, "free": None, "released": None, "slots/.lock": None}
+    assert [raw(server, key) for key in ("taken", "released")] == ["2", "1"]
+    assert json.loads(raw(server, "slots/.lock")) == [new]
+    assert [one["ID"] for one in server.get_json("/v1/session/list")] == [new]
+    assert server.get_json("/v1/query") == []
+    assert server.put("delayed", "3", "?acquire=" + new) is False
+    # The result is consistent, and the session still follows a check that the backup lacked.
+    snapshot(server, "save")
+    snapshot(server, "restore")
+    server.call("PUT", "/v1/catalog/deregister", {"Node": "new", "CheckID": "up"})
+    assert holders(server)["taken"] is None
+
+
+def test_only_another_site_gets_back_a_session_that_has_ended(server):
+    follower = {"Name": "runs", "Type": "session", "Definition": {"SessionName": "job"}}
+    node = {"Node": "old", "Address": "10.0.0.9", "Check": follower}
+    server.call("PUT", "/v1/catalog/register", node)
+    session = session_on(server, "old", Name="job")
+    assert server.put("lock", "1", "?acquire=" + session)
+    archive = server.request("GET", "/v1/snapshot")[2]
+    server.call("PUT", "/v1/session/destroy/" + session)
+    with Site(1) as rebuilt:
+        for one, holder, health in (
+            (server, None, "critical"),
+            (rebuilt.servers[0], session, "passing"),
+        ):
+            assert one.request("PUT", "/v1/snapshot", archive)[0] == 200
+            assert holders(one) == {"lock": holder}
+            checks = {
+                check["Name"]: check["Status"] for check in one.get_json("/v1/health/node/old")
+            }
+            assert checks["runs"] == health
+
+
+@pytest.mark.parametrize("query", ["", "?format=consul"])
+def test_only_a_site_without_a_minimum_of_voters_gets_the_backups(server, query):
+    path = "/v1/operator/autopilot/configuration"
+    archives = {}
+    for saved in (0, 2, 5):
+        server.call("PUT", path, {"MinQuorum": saved})
+        archives[saved] = server.request("GET", "/v1/snapshot" + query)[2]
+    with Site(3, PATIENT) as site:
+        leader = site.wait_leader()
+        for present, saved, expected in ((0, 0, 0), (0, 2, 2), (0, 5, 3), (3, 0, 3), (1, 2, 1)):
+            leader.call("PUT", path, {"MinQuorum": present})
+            assert leader.request("PUT", "/v1/snapshot", archives[saved])[0] == 200
+            assert leader.get_json(path)["MinQuorum"] == expected

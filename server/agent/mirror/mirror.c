@@ -105,6 +105,13 @@ static bool entry_is_current(const struct mirror_entry *entry)
     return entry->state == ENTRY_QUERIED ? query_is_current(entry) : entry->state == ENTRY_FOLLOWED;
 }
 
+/* Returns true if the entry is a Patroni cluster's. An application can keep its connections for
+ * hours, and still needs the name when it reconnects during an outage of the servers. */
+static bool entry_is_kept(const struct mirror_entry *entry)
+{
+    return entry->has_patroni || entry->patroni_ms != 0;
+}
+
 static bool kind_needs_query(const struct mirror *mirror, enum dns_mirror_kind kind)
 {
     return mirror->subscription.unsupported || mirror_holds_result(kind);
@@ -172,12 +179,15 @@ bool entry_drop_unwanted(struct mirror *mirror, struct mirror_entry *entry, uint
 
 /* --- evicting: never `spared`, nor an entry that is waiting for its first response --- */
 
-/* Returns `entry` if it can be evicted and was queried before `oldest`, and otherwise `oldest`. */
+/* Returns `entry` if it can be evicted and should go before `oldest`, and otherwise `oldest`. */
 static struct mirror_entry *entry_older(const struct mirror *mirror, struct mirror_entry *entry,
                                         struct mirror_entry *oldest)
 {
     if (entry == NULL || entry->index == 0) {
         return oldest;
+    }
+    if (oldest != NULL && entry_is_kept(entry) != entry_is_kept(oldest)) {
+        return entry_is_kept(entry) ? oldest : entry;
     }
     return oldest == NULL || entry_queried_ms(mirror, entry) < entry_queried_ms(mirror, oldest)
                ? entry
@@ -214,17 +224,19 @@ static bool evict_query(struct mirror *mirror)
 }
 
 /* Evicts an entry that has not been queried for long. The DNS threads cannot reorder the list, so
- * an entry that was queried since it was linked gets a second chance at the end. */
+ * an entry that was queried since it was linked gets a second chance at the end. A Patroni
+ * cluster's entry is passed over until all others have had both chances. */
 static bool evict_any(struct mirror *mirror, const struct mirror_entry *spared)
 {
-    for (;;) {
+    for (size_t passed = 0;; passed++) {
         struct mirror_entry *entry = TAILQ_FIRST(&mirror->present);
 
         entry = entry != NULL && entry == spared ? TAILQ_NEXT(entry, by_use) : entry;
         if (entry == NULL) {
             return evict_absent(mirror, spared);
         }
-        if (entry_queried_ms(mirror, entry) == entry->linked_ms) {
+        if (entry_queried_ms(mirror, entry) == entry->linked_ms &&
+            (!entry_is_kept(entry) || passed >= 2 * mirror->entries.count)) {
             return entry_drop(mirror, entry);
         }
         entry_unlink(mirror, entry);
@@ -338,6 +350,8 @@ bool entry_store(struct mirror *mirror, struct mirror_entry *entry, struct mirro
     entry->index = update.index;
     entry->saved = false;
     entry->provisional = false;
+    entry->has_patroni = entry->kind == DNS_MIRROR_SERVICE &&
+                         mirror_store_has_patroni(mirror->options.store, entry_name(entry));
     entry_set_exists(mirror, entry, exists);
     return true;
 }
@@ -454,7 +468,12 @@ static void entries_drop_idle(struct mirror *mirror, uint64_t now_ms)
          entry = next) {
         /* NOLINTNEXTLINE(clang-analyzer-unix.Malloc): an entry is in only one list. */
         next = entry_next(mirror, entry);
-        if (entry_is_current(entry) &&
+        if (entry->has_patroni) {
+            entry->patroni_ms = now_ms;
+        } else if (duration_since_ms(entry->patroni_ms, now_ms) > MIRROR_PATRONI_GONE_MS) {
+            entry->patroni_ms = 0;
+        }
+        if (entry_is_current(entry) && !entry_is_kept(entry) &&
             duration_since_ms(entry_queried_ms(mirror, entry), now_ms) > MIRROR_IDLE_MS) {
             (void)entry_drop(mirror, entry); /* The entry then stays up to date. */
         }
@@ -562,6 +581,25 @@ static void load_entry(void *context, enum dns_mirror_kind kind, struct slice na
     }
 }
 
+/* Finds the saved entries of Patroni clusters. Returns 0 or a store error. */
+static int load_patroni(struct mirror *mirror)
+{
+    struct buffer names = {0};
+    struct slice name;
+    const int rc = mirror_list_patroni(mirror->options.store, &names);
+
+    for (struct reader it = reader_from(buffer_slice(&names));
+         rc == 0 && strings_next(&it, &name);) {
+        struct mirror_entry *entry = entry_find(mirror, DNS_MIRROR_SERVICE, name);
+
+        if (entry != NULL) {
+            entry->has_patroni = true;
+        }
+    }
+    buffer_deinit(&names);
+    return rc;
+}
+
 /* Hides the entries that were loaded from disk from DNS, until a server updates them or withhold_ms
  * has passed. If the store cannot record this, DNS uses the entries at once. */
 static void load_withhold(struct mirror *mirror, uint64_t now_ms)
@@ -595,6 +633,9 @@ int mirror_new(const struct mirror_options *options, uint64_t now_ms, struct mir
 
     if (rc == 0) {
         rc = mirror_store_each(options->store, load_entry, &load);
+    }
+    if (rc == 0) {
+        rc = load_patroni(mirror);
     }
     if (rc != 0) {
         mirror_free(mirror);

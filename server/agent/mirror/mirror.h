@@ -2,10 +2,10 @@
 #define SERVER_AGENT_MIRROR_MIRROR_H
 
 /* The mirror is the part of the catalog from which a client agent answers DNS queries. It holds the
- * services, nodes and addresses that were queried in the last few minutes, and keeps them up to
- * date through one subscription to the servers' change feed. An entry stays valid until a server
- * reports something else, so DNS keeps working while no server is reachable and after the agent
- * restarts.
+ * services, nodes and addresses that were queried in the last few minutes, and the services of all
+ * Patroni clusters that have been queried. It keeps them up to date through one subscription to the
+ * servers' change feed. An entry stays valid until a server reports something else, so DNS keeps
+ * working while no server is reachable and after the agent restarts.
  *
  * Entries come from the leader (default consistency), so a server that has just started or is
  * partitioned cannot empty the mirror. There is one exception: while there is no leader, any server
@@ -45,8 +45,12 @@ enum {
     MIRROR_ABSENT_MAX = 64,
     /* Maximum length of a mirror entry's name. */
     MIRROR_NAME_BYTES_MAX = 255,
-    /* An entry that has not been queried for this long is dropped. */
+    /* An entry that has not been queried for this long is dropped, unless it is a Patroni
+       cluster's. */
     MIRROR_IDLE_MS = 10 * 60 * 1000,
+    /* A service counts as a Patroni cluster's for this long after its last member has gone, because
+     * Patroni deregisters a member that is stopped for maintenance. */
+    MIRROR_PATRONI_GONE_MS = 24 * 60 * 60 * 1000,
     /* Timeout for the first fetch of an entry from the leader. After that, any server may
      * respond. */
     MIRROR_FIRST_MS = 1000,
@@ -166,6 +170,10 @@ uint64_t mirror_version(const struct mirror *mirror);
  * `now_ms` while the servers are responding. It is 0 if the mirror has not been up to date since
  * startup. */
 uint64_t mirror_fresh_ms(const struct mirror *mirror, uint64_t now_ms);
+
+/* Appends the names of the Patroni clusters' services in a mirror's store to `names`, as packed
+ * strings. Returns 0, or a store error if it has missed some. */
+int mirror_list_patroni(struct store *store, struct buffer *names);
 
 /* Records a Unix time in milliseconds in a mirror's store, to be saved with it. Returns 0 or a
  * store error. */

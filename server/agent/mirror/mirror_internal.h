@@ -45,12 +45,14 @@ struct mirror_entry {
     TAILQ_ENTRY(mirror_entry) behind; /* In subscription.behind, unless queried or followed. */
     enum dns_mirror_kind kind;
     enum entry_state state;
-    bool saved;       /* The entry was loaded from disk and has not been fetched since. */
-    bool provisional; /* The store has an empty response that no leader has confirmed. */
-    bool exists;      /* False if the name does not exist or has not been fetched yet. */
-    uint64_t index;   /* Raft index of the last response, or 0 if there has never been one. */
-    uint64_t due_ms;  /* When to fetch it, or to add it to the subscription. */
-    uint64_t good_ms; /* When it was last known to be up to date, unless it is now. */
+    bool saved;          /* The entry was loaded from disk and has not been fetched since. */
+    bool provisional;    /* The store has an empty response that no leader has confirmed. */
+    bool exists;         /* False if the name does not exist or has not been fetched yet. */
+    bool has_patroni;    /* The last response had a member of a Patroni cluster. */
+    uint64_t patroni_ms; /* When housekeeping last found that so, or 0 if that was long ago. */
+    uint64_t index;      /* Raft index of the last response, or 0 if there has never been one. */
+    uint64_t due_ms;     /* When to fetch it, or to add it to the subscription. */
+    uint64_t good_ms;    /* When it was last known to be up to date, unless it is now. */
     /* When a DNS query last used the entry. Read it through entry_queried_ms, which refreshes it.
      */
     uint64_t queried_ms;

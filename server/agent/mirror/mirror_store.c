@@ -6,7 +6,9 @@
 #include <string.h>
 
 #include "kv/catalog/catalog_key.h"
+#include "kv/catalog/instance_view.h"
 #include "kv/catalog/query_result.h"
+#include "kv/catalog/readers.h"
 #include "server/agent/mirror/mirror_parse.h"
 #include "server/agent/mirror/mirror_store.h"
 #include "server/net/address.h"
@@ -831,5 +833,77 @@ int mirror_store_each(struct store *store,
         visit(context, kind, name, mark.index, mark.exists);
     }
     store_scan_end(&scan);
+    return store_read_end(&txn);
+}
+
+/* --- Patroni's clusters --- */
+
+/* Only this many instances of a service are examined, because that happens at each of its changes.
+ */
+enum { PATRONI_INSTANCES_TRIED = 64 };
+
+static bool instance_is_of_patroni(struct store_txn *txn, const struct catalog_service *service)
+{
+    struct reader tags = strings_begin(service->tags);
+    struct slice tag, view;
+
+    if (instance_is_declared(service) || readers_mode_of(service) != READERS_MODE_UNSET) {
+        return true;
+    }
+    if (!primary_concerns(service)) {
+        return false;
+    }
+    /* Consul's servers tie no instance, so the tag must do. */
+    while (strings_next(&tags, &tag)) {
+        if (instance_is_leader_tag(tag)) {
+            return true;
+        }
+    }
+    return instance_view_find_stored(txn, service->node, service->id, &view);
+}
+
+static bool service_has_patroni(struct store_txn *txn, struct slice name)
+{
+    struct catalog_scan scan;
+    struct catalog_service service;
+    bool found = false;
+
+    catalog_instances_begin(&scan, txn, name);
+    for (size_t i = 0;
+         !found && i < PATRONI_INSTANCES_TRIED && catalog_instances_next(&scan, &service, NULL);
+         i++) {
+        found = instance_is_of_patroni(txn, &service);
+    }
+    catalog_scan_end(&scan);
+    return found;
+}
+
+bool mirror_store_has_patroni(struct store *store, struct slice service)
+{
+    struct store_txn txn;
+
+    store_read_begin(store, &txn);
+    const bool found = service_has_patroni(&txn, service);
+
+    return store_read_end(&txn) == STORE_OK && found;
+}
+
+int mirror_list_patroni(struct store *store, struct buffer *names)
+{
+    struct store_txn txn;
+    struct store_scan scan;
+    enum dns_mirror_kind kind;
+    struct slice name;
+    struct mark mark;
+
+    store_read_begin(store, &txn);
+    store_scan_begin(&scan, &txn, STORE_SETTING, SLICE_LITERAL(MARK_PREFIX "s"));
+    while (mark_next(&scan, &kind, &name, &mark)) {
+        if (service_has_patroni(&txn, name)) {
+            buffer_put_string(names, name);
+        }
+    }
+    store_scan_end(&scan);
+    store_require_memory(&txn, !names->failed);
     return store_read_end(&txn);
 }

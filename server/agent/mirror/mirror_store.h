@@ -49,6 +49,8 @@ int mirror_store_forget_indexes(struct store *store);
  * hides the services and nodes that have not been fetched again since mirror_store_forget_indexes.
  * Returns 0 or a store error. */
 int mirror_store_withhold(struct store *store, bool withhold);
+/* Returns true if the stored service belongs to a Patroni cluster, and false after an error. */
+bool mirror_store_has_patroni(struct store *store, struct slice service);
 /* Calls `visit` for each entry in the store. Returns 0, or a store error if it has missed some. */
 int mirror_store_each(struct store *store,
                       void (*visit)(void *context, enum dns_mirror_kind kind, struct slice name,

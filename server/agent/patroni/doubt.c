@@ -46,6 +46,7 @@ struct instance {
 struct service {
     LIST_ENTRY(service) entry;
     uint64_t asked_ms, read_ms;
+    uint64_t tied_ms; /* when it last had a tied instance, or 0 */
     bool in_doubt;
     /* The last read has succeeded. Otherwise the instances only keep their memory. */
     bool readable;
@@ -62,9 +63,10 @@ struct doubt {
     LIST_HEAD(, service) services;
     size_t service_count;
     struct doubt_poller poller;
-    bool on_loopback; /* The site runs on loopback addresses. */
-    uint64_t lost_ms; /* since when the agent has been out of contact, or 0 */
-    bool in_contact;  /* It is in contact, or has only just lost it. */
+    bool follows_saved; /* The services in the saved mirror have been added. */
+    bool on_loopback;   /* The site runs on loopback addresses. */
+    uint64_t lost_ms;   /* since when the agent has been out of contact, or 0 */
+    bool in_contact;    /* It is in contact, or has only just lost it. */
     bool in_doubt;
     bool asks_all; /* The next requests go to all members. */
     uint64_t doctor_until_ms;
@@ -316,6 +318,9 @@ static void service_read(struct doubt *doubt, struct service *service,
     instances_free(service->instances, service->count);
     service->instances = instances;
     service->count = count;
+    if (count > 0) {
+        service->tied_ms = service->read_ms;
+    }
 }
 
 /* --- correcting the answers --- */
@@ -565,6 +570,14 @@ static void service_free(struct doubt *doubt, struct service *service)
     free(service);
 }
 
+/* Returns true if the mirror, too, would drop the service. */
+static bool service_is_obsolete(const struct service *service, uint64_t now_ms)
+{
+    return duration_since_ms(service->asked_ms, now_ms) > MIRROR_IDLE_MS &&
+           (service->tied_ms == 0 ||
+            duration_since_ms(service->tied_ms, now_ms) > MIRROR_PATRONI_GONE_MS);
+}
+
 /* Reads what may have changed, decides, polls, and sets the timer while that is needed. */
 static void doubt_on_timer(uv_timer_t *timer)
 {
@@ -585,7 +598,7 @@ static void doubt_on_timer(uv_timer_t *timer)
          service = next) {
         next = LIST_NEXT(service, entry);
         /* Like the mirror, this module forgets no name that it could not learn again. */
-        if (source.in_contact && duration_since_ms(service->asked_ms, now_ms) > MIRROR_IDLE_MS) {
+        if (source.in_contact && service_is_obsolete(service, now_ms)) {
             service_free(doubt, service);
             continue;
         }
@@ -610,13 +623,6 @@ static void doubt_on_timer(uv_timer_t *timer)
     }
     if (polls || doubt->in_contact != source.in_contact) {
         (void)uv_timer_start(&doubt->timer, doubt_on_timer, wait_ms, 0); /* Cannot fail. */
-    }
-}
-
-void doubt_tick(struct doubt *doubt)
-{
-    if (doubt != NULL && doubt->service_count > 0 && !uv_is_active((uv_handle_t *)&doubt->timer)) {
-        doubt_on_timer(&doubt->timer);
     }
 }
 
@@ -702,16 +708,25 @@ bool doubt_first_unreachable(const struct doubt *doubt, struct slice *node, stru
 
 /* --- lookups and life cycle --- */
 
-/* Returns the service, which is added if necessary, or NULL if that is not possible. */
+/* Returns the service, which is added if necessary, or NULL if that is not possible. At the limit,
+ * it replaces the one that has been idle longest. */
 static struct service *service_obtain(struct doubt *doubt, struct slice name)
 {
-    struct service *service;
+    struct service *service, *oldest = NULL;
 
     LIST_FOREACH(service, &doubt->services, entry)
     {
         if (slice_equal(service->name, name)) {
             return service;
         }
+        if (oldest == NULL || service->asked_ms < oldest->asked_ms) {
+            oldest = service;
+        }
+    }
+    if (oldest != NULL && doubt->service_count == DOUBT_SERVICES_MAX &&
+        (oldest->asked_ms == 0 ||
+         duration_since_ms(oldest->asked_ms, uv_now(doubt->options.loop)) > MIRROR_IDLE_MS)) {
+        service_free(doubt, oldest);
     }
     if (doubt->service_count == DOUBT_SERVICES_MAX ||
         (service = calloc(1, sizeof(*service) + name.size)) == NULL) {
@@ -738,6 +753,40 @@ static void doubt_on_lookups(void *context, struct slice list)
         if (service != NULL) {
             service->asked_ms = uv_now(doubt->options.loop);
         }
+    }
+}
+
+/* Follows the clusters that the agent has served before its restart. Otherwise the first answer of
+ * a quiet host could be a former primary, hours into an outage. After an error, the next tick tries
+ * again. */
+static void doubt_follow_saved(struct doubt *doubt)
+{
+    const struct doubt_source source = doubt->options.source(doubt->options.context);
+    struct buffer names = {0};
+    struct slice name;
+
+    if (source.store == NULL) {
+        return;
+    }
+    doubt->follows_saved = !source.mirrored || mirror_list_patroni(source.store, &names) == 0;
+    for (struct reader it = reader_from(buffer_slice(&names));
+         doubt->follows_saved && doubt->service_count < DOUBT_SERVICES_MAX &&
+         strings_next(&it, &name);) {
+        (void)service_obtain(doubt, name); /* If memory runs out, the next lookup adds it. */
+    }
+    buffer_deinit(&names);
+}
+
+void doubt_tick(struct doubt *doubt)
+{
+    if (doubt == NULL) {
+        return;
+    }
+    if (!doubt->follows_saved) {
+        doubt_follow_saved(doubt);
+    }
+    if (doubt->service_count > 0 && !uv_is_active((uv_handle_t *)&doubt->timer)) {
+        doubt_on_timer(&doubt->timer);
     }
 }
 

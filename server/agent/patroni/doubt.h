@@ -15,8 +15,8 @@
 #include "server/cluster/feed/tie_facts.h"
 
 enum {
-    /* Maximum number of services whose primary an agent follows in order to ask Patroni. Further
-     * ones are not corrected. */
+    /* Maximum number of services whose primary an agent follows in order to ask Patroni. A further
+     * one replaces an idle one, or else is not corrected. */
     DOUBT_SERVICES_MAX = 1024,
     /* Maximum number of tied instances in one such service. A larger one is not corrected. */
     DOUBT_INSTANCES_MAX = 256,

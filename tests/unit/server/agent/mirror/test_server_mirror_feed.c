@@ -35,6 +35,7 @@ static struct world {
     struct mirror *mirror;
     struct call calls[2];
     uint64_t now_ms, index;
+    bool quiet;      /* DNS gets no queries. */
     bool leaderless; /* Only stale requests are served. */
     size_t bytes;    /* The size of the responses that the mirror has received. */
     unsigned queries, confirmed, unconfirmed;
@@ -154,7 +155,7 @@ static uint32_t on_queried_s(void *context, enum dns_mirror_kind kind, struct sl
     (void)context;
     (void)kind;
     (void)name;
-    return (uint32_t)(world.now_ms / 1000);
+    return world.quiet ? 0 : (uint32_t)(world.now_ms / 1000);
 }
 
 static void on_update(void *context)
@@ -230,12 +231,13 @@ static const char *numbered(const char *prefix, unsigned number)
     return text;
 }
 
-/* Registers an instance with one check, or removes the node if `service` is NULL. */
+/* Registers an instance with one check, or removes the node if `service` is NULL. A service whose
+ * name starts with "patroni" is registered as Patroni does it. */
 static void write_catalog(const char *node, const char *address, const char *service,
                           const char *status, struct slice service_address)
 {
     const struct session_stamp stamp = {.term = 1, .now_ms = 1};
-    struct buffer checks = {0}, ended = {0};
+    struct buffer checks = {0}, ended = {0}, tags = {0};
     struct store_txn txn;
     struct errmsg err;
 
@@ -251,6 +253,11 @@ static void write_catalog(const char *node, const char *address, const char *ser
                         .name = slice_from_text(service),
                         .address = service_address}};
 
+        if (slice_starts_with(registration.service.name, SLICE_LITERAL("patroni"))) {
+            strings_pack_add(&tags, SLICE_LITERAL("primary"));
+            registration.service.id = SLICE_LITERAL("patroni/member");
+            registration.service.tags = strings_from_packed(buffer_slice(&tags), 1);
+        }
         add_check(&checks, &registration, status, false);
         registration.checks = buffer_slice(&checks);
         assert_int_equal(catalog_register(&txn, ++world.index, stamp, &registration, &ended, &err),
@@ -261,6 +268,7 @@ static void write_catalog(const char *node, const char *address, const char *ser
     store_changes_free(&txn);
     buffer_deinit(&checks);
     buffer_deinit(&ended);
+    buffer_deinit(&tags);
 }
 
 static void put(const char *node, const char *service, const char *status)
@@ -746,6 +754,80 @@ static void the_mirror_converges_to_the_catalog(void **state)
     buffer_deinit(&found);
 }
 
+/* Lets the time pass in steps of a minute, in which the mirror does its housekeeping. */
+static void wait_minutes(unsigned minutes)
+{
+    for (unsigned i = 0; i < minutes; i++) {
+        world.now_ms += 59 * 1000;
+        (void)settle();
+    }
+}
+
+/* Looks up more services than the mirror has space for, which do or do not exist. */
+static void crowd_mirror(bool exist)
+{
+    for (unsigned i = 0; i < (exist ? 200 : 2 * MIRROR_ABSENT_MAX); i++) {
+        want(DNS_MIRROR_SERVICE, numbered(exist ? "large" : "absent", i));
+        (void)settle();
+    }
+    assert_int_equal(healthy(exist ? "large0" : "absent0"), -1);
+}
+
+/* A host looks a cluster up once, and is then quiet. The agent restarts, other names fill its
+ * mirror, and the cluster's only member changes its health or is stopped for a while. */
+static void a_patroni_cluster_stays_until_it_is_removed(void **state)
+{
+    static char address[4000];
+
+    memset(address, 'a', sizeof(address));
+    for (uint64_t story = 1; story <= unit_rounds(3); story++) {
+        uint64_t seed = story;
+
+        (void)teardown(state);
+        (void)setup(state);
+        mirror_free(world.mirror);
+        store_close(world.store);
+        world.mirror = NULL;
+        world.quiet = true;
+        assert_int_equal(
+            store_open(&(struct store_options){.bytes_max = 1 << 20}, &world.store, NULL), 0);
+        start_mirror();
+        for (unsigned i = 0; i < 200; i++) {
+            write_catalog(numbered("host", i), "10.0.0.1", numbered("large", i), "passing",
+                          slice_from(address, sizeof(address)));
+        }
+        put("db", "patroni", "passing");
+        put("app", "web", "passing");
+        want(DNS_MIRROR_SERVICE, "patroni");
+        want(DNS_MIRROR_SERVICE, "web");
+        (void)settle();
+        assert_int_equal(healthy("web"), 1);
+        wait_minutes(12);
+        assert_int_equal(healthy("patroni"), 1);
+        assert_int_equal(healthy("web"), -1);
+        for (unsigned step = 0; step < 8; step++) {
+            const unsigned choice = random_below(&seed, 4);
+            const bool passes = random_below(&seed, 2) == 0;
+
+            if (choice == 0) {
+                start_mirror();
+            } else if (choice == 1) {
+                crowd_mirror(true);
+            } else if (choice == 2) {
+                put("db", NULL, NULL);
+                wait_minutes(random_below(&seed, 120));
+                crowd_mirror(false);
+            }
+            put("db", "patroni", passes ? "passing" : "critical");
+            wait_minutes(1 + random_below(&seed, 30));
+            assert_int_equal(healthy("patroni"), passes);
+        }
+        put("db", NULL, NULL);
+        wait_minutes(MIRROR_PATRONI_GONE_MS / 60000 + 2);
+        assert_int_equal(healthy("patroni"), -1);
+    }
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 /* --- later releases --- */
@@ -836,6 +918,7 @@ int main(int argc, char **argv)
         TEST(a_confirmation_needs_a_new_poll),
         TEST(a_full_budget_refuses_only_new_names),
         TEST(a_malformed_response_changes_nothing),
+        TEST(a_patroni_cluster_stays_until_it_is_removed),
         TEST(the_mirror_converges_to_the_catalog),
     };
 

@@ -11,7 +11,7 @@ struct chain {
     /* True once the chain has passed through a service. Later records then get that service's TTL,
      * and node metadata is omitted. */
     bool in_service;
-    uint32_t ttl_s; /* The TTL of the first service in the chain. */
+    struct dns_ttl ttl; /* The TTL of the first service in the chain. */
     size_t service_begins[DNS_CHAIN_STEPS_MAX];
     size_t service_count;
     /* The nodes that the chain passed through. Their metadata is appended as TXT records once the
@@ -25,7 +25,7 @@ static void chain_add(struct chain *chain, struct dns_record record)
 {
     if (chain->count < DNS_CHAIN_RECORDS_MAX) {
         if (chain->in_service) {
-            record.ttl_s = chain->ttl_s;
+            record.ttl_s = chain->ttl.seconds;
         }
         chain->records[chain->count++] = record;
     }
@@ -98,8 +98,9 @@ static struct slice chain_step_service(struct dns_resolver *r, struct chain *cha
 
     if (!chain->in_service) {
         chain->in_service = true;
-        chain->ttl_s = dns_zone_service_ttl_s(r->zone, target->service);
+        chain->ttl = dns_zone_service_ttl(r->zone, target->service);
     }
+    chain->ttl = dns_lookup_ttl(r, chain->ttl, target->tag, first, count);
     chain->service_begins[chain->service_count++] = begin;
     for (size_t i = 0; i < count && chain->count - begin < dns_zone_udp_answers_max(r->zone) &&
                        (limit == 0 || chain->count - begin < limit);
@@ -112,7 +113,7 @@ static struct slice chain_step_service(struct dns_resolver *r, struct chain *cha
             host = address->host;
         } else if (address->kind == DNS_ADDRESS_IP &&
                    dns_seen_address_first(r, list, &address->ip)) {
-            chain_add(chain, dns_record_address(owner, chain->ttl_s, &address->ip));
+            chain_add(chain, dns_record_address(owner, chain->ttl.seconds, &address->ip));
         }
     }
     r->instance_count = first;
@@ -178,10 +179,10 @@ static struct slice chain_step(struct dns_resolver *r, struct chain *chain, stru
     return SLICE_EMPTY;
 }
 
-size_t dns_chain_follow(struct dns_resolver *r, struct slice text, bool in_service, uint32_t ttl_s,
-                        struct dns_record *records)
+size_t dns_chain_follow(struct dns_resolver *r, struct slice text, bool in_service,
+                        struct dns_ttl ttl, struct dns_record *records)
 {
-    struct chain chain = {.records = records, .in_service = in_service, .ttl_s = ttl_s};
+    struct chain chain = {.records = records, .in_service = in_service, .ttl = ttl};
     struct dns_site *site = r->sites.current;
 
     /* As in Consul, a host name without a datacenter means this agent's, wherever it was found. */

@@ -10,7 +10,7 @@
 /* The parameters of a service query. */
 struct service_query {
     uint16_t type;
-    uint32_t ttl_s;
+    struct dns_ttl ttl;
     struct dns_name *owner;
     const uint8_t *wire; /* The queried name, in its original case. */
     size_t wire_size;
@@ -49,10 +49,10 @@ static bool type_takes(uint16_t type, const struct dns_ip *ip)
 /* Resolves the host name that a service instance has as its address, writes the resulting records
  * to `records` and returns their number. A query without EDNS gets at most
  * DNS_CHAIN_SERVICE_RECORDS. */
-static size_t service_chain(struct dns_resolver *r, struct slice host, uint32_t ttl_s,
+static size_t service_chain(struct dns_resolver *r, struct slice host, struct dns_ttl ttl,
                             struct dns_record *records)
 {
-    const size_t count = dns_chain_follow(r, host, true, ttl_s, records);
+    const size_t count = dns_chain_follow(r, host, true, ttl, records);
 
     return !r->query.edns && count > DNS_CHAIN_SERVICE_RECORDS ? DNS_CHAIN_SERVICE_RECORDS : count;
 }
@@ -101,7 +101,7 @@ static void service_add_addresses(struct dns_resolver *r, const struct service_q
         }
         if ((instance->cached != NULL && instance->cached->alone[accept]) ||
             dns_seen_address_first(r, 0, &address->ip)) {
-            dns_record_set_address(&r->answers[r->answer_count++], query->owner, query->ttl_s,
+            dns_record_set_address(&r->answers[r->answer_count++], query->owner, query->ttl.seconds,
                                    &address->ip);
         }
     }
@@ -109,13 +109,13 @@ static void service_add_addresses(struct dns_resolver *r, const struct service_q
         return;
     }
     const struct dns_record cname = {.owner = query->owner,
-                                     .ttl_s = query->ttl_s,
+                                     .ttl_s = query->ttl.seconds,
                                      .type = DNS_CNAME,
                                      .target = dns_name_from_text(r, host, NULL)};
 
     if (cname.target != NULL) {
         dns_add_answer(r, &cname);
-        r->answer_count += service_chain(r, host, query->ttl_s, r->answers + r->answer_count);
+        r->answer_count += service_chain(r, host, query->ttl, r->answers + r->answer_count);
     }
 }
 
@@ -129,10 +129,10 @@ static bool srv_add_glue(struct dns_resolver *r, const struct service_query *que
     }
     srv->srv.glue_index = (uint32_t)r->glue_count;
     if (address->kind == DNS_ADDRESS_IP) {
-        dns_record_set_address(&r->glue[r->glue_count++], srv->srv.target, query->ttl_s,
+        dns_record_set_address(&r->glue[r->glue_count++], srv->srv.target, query->ttl.seconds,
                                &address->ip);
     } else {
-        r->glue_count += service_chain(r, address->host, query->ttl_s, r->glue + r->glue_count);
+        r->glue_count += service_chain(r, address->host, query->ttl, r->glue + r->glue_count);
     }
     srv->srv.glue_count = (uint32_t)(r->glue_count - srv->srv.glue_index);
     return true;
@@ -186,7 +186,7 @@ static void service_add_srv(struct dns_resolver *r, const struct service_query *
         const bool meta = r->zone->config.node_meta_txt && instance->node_meta.count > 0;
 
         srv->owner = query->owner;
-        srv->ttl_s = query->ttl_s;
+        srv->ttl_s = query->ttl.seconds;
         srv->type = DNS_SRV;
         srv->foreign = false;
         srv->srv.target = target;
@@ -200,6 +200,20 @@ static void service_add_srv(struct dns_resolver *r, const struct service_query *
         }
         r->answer_count++;
     }
+}
+
+struct dns_ttl dns_lookup_ttl(const struct dns_resolver *r, struct dns_ttl ttl, struct slice tag,
+                              size_t first, size_t count)
+{
+    if (!ttl.catch_all) {
+        return ttl; /* This spares most queries a look at each instance. */
+    }
+    bool primary = instance_is_leader_tag(tag);
+
+    for (size_t i = 0; i < count && !primary; i++) {
+        primary = r->list[first + i]->declared;
+    }
+    return primary ? dns_ttl_for_primary(ttl) : ttl;
 }
 
 void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target)
@@ -220,10 +234,12 @@ void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target)
 
         dns_targets_set(r, target->datacenter.size > 0 ? target->datacenter : own);
     }
-    dns_respond_instances(r, count, dns_zone_service_ttl_s(r->zone, target->service));
+    const struct dns_ttl ttl = dns_zone_service_ttl(r->zone, target->service);
+
+    dns_respond_instances(r, count, dns_lookup_ttl(r, ttl, target->tag, 0, count));
 }
 
-void dns_respond_instances(struct dns_resolver *r, size_t count, uint32_t ttl_s)
+void dns_respond_instances(struct dns_resolver *r, size_t count, struct dns_ttl ttl)
 {
     if (count == 0) {
         respond_unknown(r);
@@ -234,7 +250,7 @@ void dns_respond_instances(struct dns_resolver *r, size_t count, uint32_t ttl_s)
     r->look_count = 0;
     const struct service_query query = {
         .type = r->query.type,
-        .ttl_s = ttl_s,
+        .ttl = ttl,
         .owner = &r->question_name,
         .wire = r->query.name.wire,
         .wire_size = r->query.name.size,
@@ -313,7 +329,7 @@ static size_t node_records(struct dns_resolver *r, const struct catalog_node *no
                                          .type = DNS_CNAME,
                                          .target = dns_name_from_text(r, address.host, NULL)};
         if (records[0].target != NULL) {
-            return 1 + dns_chain_follow(r, address.host, false, 0, records + 1);
+            return 1 + dns_chain_follow(r, address.host, false, (struct dns_ttl){0}, records + 1);
         }
         break;
     case DNS_ADDRESS_NONE:

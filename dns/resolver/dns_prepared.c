@@ -105,14 +105,18 @@ static void instances_list(struct dns_resolver *r, const struct query_result *re
     r->instance_count = r->ordered_count = count;
 }
 
-static uint32_t result_ttl_s(const struct dns_resolver *r, const struct query_result *result)
+static struct dns_ttl result_ttl(const struct dns_resolver *r, const struct query_result *result)
 {
     char lower[CATALOG_NAME_BYTES_MAX];
     const size_t size = result->service.size <= sizeof(lower) ? result->service.size : 0;
 
     slice_copy_lower(slice_from(result->service.data, size), lower);
-    return result->has_ttl ? result->ttl_s
-                           : dns_zone_service_ttl_s(r->zone, slice_from(lower, size));
+    if (result->has_ttl) {
+        return (struct dns_ttl){.seconds = result->ttl_s};
+    }
+    const struct dns_ttl ttl = dns_zone_service_ttl(r->zone, slice_from(lower, size));
+
+    return result->primary ? dns_ttl_for_primary(ttl) : ttl;
 }
 
 /* --- failover --- */
@@ -202,14 +206,14 @@ void dns_lookup_prepared(struct dns_resolver *r, const struct dns_target *target
     if (target->matchless ||
         !dns_site_enter(r, target->datacenter, DNS_MIRROR_QUERY, target->service) ||
         !result_get(r, target->service, &bytes) || bytes.size == 0) {
-        dns_respond_instances(r, 0, 0);
+        dns_respond_instances(r, 0, (struct dns_ttl){0});
         return;
     }
     if (!query_result_decode(bytes, &result) || result.failed) {
         r->failed = true;
         return;
     }
-    const uint32_t ttl_s = result_ttl_s(r, &result);
+    const struct dns_ttl ttl = result_ttl(r, &result);
 
     if (result.instances.size == 0) {
         fail_over(r, target, &result);
@@ -223,5 +227,5 @@ void dns_lookup_prepared(struct dns_resolver *r, const struct dns_target *target
     /* The order may depend on the client's subnet, so caches must not share the response. */
     r->query.subnet_scoped = true;
     instances_list(r, &result, abroad && r->sites.remotes != NULL && r->sites.remotes->translates);
-    dns_respond_instances(r, r->instance_count, ttl_s);
+    dns_respond_instances(r, r->instance_count, ttl);
 }

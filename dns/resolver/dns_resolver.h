@@ -86,11 +86,22 @@ struct dns_zone *dns_zone_new(const struct dns_config *config);
 struct dns_name dns_zone_name(const char *labels, struct dns_name *parent);
 /* Frees a zone. Accepts NULL, so that it can be used on error paths. */
 void dns_zone_free(struct dns_zone *zone);
+/* The TTL of a service's records. */
+struct dns_ttl {
+    uint32_t seconds;
+    bool catch_all; /* It comes from the entry "*" of dns_config.service_ttl. */
+};
+/* Returns the TTL for a primary's name, to which "*" does not apply. A resolver would otherwise
+ * name a former primary because of a setting that was chosen for other services. */
+static inline struct dns_ttl dns_ttl_for_primary(struct dns_ttl ttl)
+{
+    return ttl.catch_all ? (struct dns_ttl){0} : ttl;
+}
 /* Returns the TTL for a service's records, according to dns_config.service_ttl. An entry with the
  * exact name takes precedence over the entry with the longest matching prefix. The TTL is 0 if no
  * entry matches. `service` must be in lower case. As in Consul, an entry with upper-case letters
  * never matches. */
-uint32_t dns_zone_service_ttl_s(const struct dns_zone *zone, struct slice service);
+struct dns_ttl dns_zone_service_ttl(const struct dns_zone *zone, struct slice service);
 /* Returns the maximum number of answers to a service query over UDP without EDNS. */
 size_t dns_zone_udp_answers_max(const struct dns_zone *zone);
 
@@ -662,6 +673,10 @@ struct dns_name *dns_instance_ip_name(struct dns_resolver *r, const struct dns_i
  * selects only instances with that tag. An unknown token or a missing mirror entry sets
  * r->failed. */
 size_t dns_instances_collect(struct dns_resolver *r, struct slice service, struct slice tag);
+/* Returns `ttl` as it applies to a lookup by `tag` that has found `count` instances at
+ * r->list[first]. The tag or a declared instance can make it a lookup of a primary. */
+struct dns_ttl dns_lookup_ttl(const struct dns_resolver *r, struct dns_ttl ttl, struct slice tag,
+                              size_t first, size_t count);
 /* Returns the next instance in a random order, drawn from the `count` instances that start at
  * r->list[first]. Call it with `index` 0, 1, 2 and so on. Each call performs one step of a
  * Fisher-Yates shuffle, so no time is spent on instances that do not fit in the response. */
@@ -673,9 +688,9 @@ const struct dns_instance *dns_instances_draw(struct dns_resolver *r, size_t fir
 /* Resolves the host name `text`, first within the domain and then through the recursors' responses.
  * Writes the resulting records to `records`, which must hold DNS_CHAIN_RECORDS_MAX, and returns
  * their number. If `in_service` is true, the name is a service's address and all records get the
- * service's `ttl_s`. */
-size_t dns_chain_follow(struct dns_resolver *r, struct slice text, bool in_service, uint32_t ttl_s,
-                        struct dns_record *records);
+ * service's `ttl`. */
+size_t dns_chain_follow(struct dns_resolver *r, struct slice text, bool in_service,
+                        struct dns_ttl ttl, struct dns_record *records);
 
 /* --- dns_lookup.c --- */
 
@@ -684,7 +699,7 @@ size_t dns_chain_follow(struct dns_resolver *r, struct slice text, bool in_servi
 void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target);
 /* Fills in the response from the first `count` instances of r->list. Sets NXDOMAIN if there are
  * none. */
-void dns_respond_instances(struct dns_resolver *r, size_t count, uint32_t ttl_s);
+void dns_respond_instances(struct dns_resolver *r, size_t count, struct dns_ttl ttl);
 /* Fills in the response to a node query. Sets NXDOMAIN if the node does not exist. */
 void dns_lookup_node(struct dns_resolver *r, const struct dns_target *target);
 /* Fills in the response to a query for a hex .addr name. */

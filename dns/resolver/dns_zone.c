@@ -227,7 +227,7 @@ void dns_zone_free(struct dns_zone *zone)
     }
 }
 
-uint32_t dns_zone_service_ttl_s(const struct dns_zone *zone, struct slice service)
+struct dns_ttl dns_zone_service_ttl(const struct dns_zone *zone, struct slice service)
 {
     uint32_t ttl_s = 0;
     size_t longest = 0; /* Length of the best matching pattern, including its '*'. */
@@ -237,7 +237,7 @@ uint32_t dns_zone_service_ttl_s(const struct dns_zone *zone, struct slice servic
         struct slice pattern = slice_from_text(entry->name);
 
         if (slice_equal(pattern, service)) {
-            return entry->ttl_s;
+            return (struct dns_ttl){.seconds = entry->ttl_s};
         }
         if (pattern.size > longest && slice_take_suffix(&pattern, SLICE_LITERAL("*")) &&
             slice_starts_with(service, pattern)) {
@@ -245,7 +245,7 @@ uint32_t dns_zone_service_ttl_s(const struct dns_zone *zone, struct slice servic
             ttl_s = entry->ttl_s;
         }
     }
-    return ttl_s;
+    return (struct dns_ttl){.seconds = ttl_s, .catch_all = longest == 1};
 }
 
 size_t dns_zone_udp_answers_max(const struct dns_zone *zone)

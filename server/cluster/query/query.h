@@ -76,6 +76,7 @@ struct query_run {
     struct permissions *permissions;
     struct catalog_health checks;
     struct buffer filled, found;
+    bool declared; /* The service has an instance that names a leader key. */
 };
 /* Sets run->query to the query for an ID or name. Returns 0, QUERY_EUNKNOWN or QUERY_EFAILED. */
 int query_run_resolve(struct query_run *run, struct slice name);

@@ -208,6 +208,19 @@ static struct slice run_near(const struct query_run *run, struct slice agent)
     return slice_equal(run->query.near, SLICE_LITERAL("_agent")) ? agent : run->query.near;
 }
 
+static bool run_asks_for_primary(const struct query_run *run)
+{
+    struct reader it = strings_begin(run->query.tags);
+    struct slice tag;
+
+    while (strings_next(&it, &tag)) {
+        if (instance_is_leader_tag(tag)) {
+            return true;
+        }
+    }
+    return run->declared;
+}
+
 static struct query_result run_head(const struct query_run *run, struct slice agent)
 {
     const struct query *query = &run->query;
@@ -216,6 +229,7 @@ static struct query_result run_head(const struct query_run *run, struct slice ag
     const int64_t ttl_s = ns / NS_PER_S;
 
     return (struct query_result){.templated = query_is_template(query),
+                                 .primary = run_asks_for_primary(run),
                                  .has_ttl = has_ttl,
                                  .ttl_s = ttl_s < INT32_MAX ? (uint32_t)ttl_s : INT32_MAX,
                                  .version = query->modify_index,
@@ -233,6 +247,7 @@ bool query_run_collect_next(struct query_run *run, const struct query_client *cl
     if (!query_run_next(run, scan, run_near(run, client->agent).size > 0, &instance, &selected)) {
         return false;
     }
+    run->declared |= instance_is_declared(&instance.service);
     if (selected) {
         query_result_put_instance(&run->found, &instance);
     }

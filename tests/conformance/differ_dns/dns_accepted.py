@@ -246,7 +246,21 @@ def unknown_addresses(question, steps, found, settings):
     return reverse and not settings.get("recursors") and found[:3] == (".rcode", 3, 2)
 
 
+def ttl_of_the_primary(question, steps, found, settings):
+    """In Proconsul, the entry "*" of service_ttl does not apply to the tag master."""
+    configs = [step["json"] for step in steps if step["do"] == "config"]
+    texts = [re.sub(r" \d+ (?=[A-Z]+ )", " ", json.dumps(side)) for side in found[1:3]]
+    return (
+        "*" in (configs or [{}])[-1].get("service_ttl", {})
+        and "master" in json.dumps(steps).lower()
+        and found[0].startswith(".records")
+        and all(re.search(r" 0 [A-Z]+ ", text) for text in set(found[1]) - set(found[2]))
+        and texts[0] == texts[1]
+    )
+
+
 RULES = [
+    ttl_of_the_primary,
     unknown_addresses,
     name_servers_beside_the_soa,
     names_that_lead_to_themselves,

@@ -151,7 +151,7 @@ def test_each_agents_responses_are_compared(site):
     server, agent = site.servers[0], site.agents[0]
     primary = site.main[0]
     assert agent.addresses("master.main.service.consul") == [primary.address]
-    with reloaded(agent, dns_config={"service_ttl": {"*": "60s"}}):
+    with reloaded(agent, dns_config={"service_ttl": {"main": "60s"}}):
         assert "for 60 seconds" in finds(server, "dns-ttl")["dns-ttl"]["Summary"]
     primary.write(
         "catalog/register",

@@ -98,7 +98,7 @@ options {
     directory "%(directory)s";
     pid-file none;
     session-keyfile none;
-    listen-on { %(address)s; };
+    listen-on port 53 { %(address)s; };
     listen-on-v6 { none; };
     dnssec-validation yes;
     forward only;
@@ -112,8 +112,7 @@ options {
         "pdns_recursor --config-dir=%(directory)s --daemon=no",
         {
             "recursor.lua": "%(two)s",
-            "recursor.conf": """%(one)s
-local-address=%(address)s
+            "recursor.conf": """local-address=%(address)s
 socket-dir=%(directory)s
 lua-config-file=%(directory)s/recursor.lua
 dnssec=validate
@@ -121,7 +120,7 @@ forward-zones=.=%(nobody)s
 hint-file=no
 security-poll-suffix=
 threads=1
-""",
+%(one)s""",
         },
     ),
     "Knot Resolver": (
@@ -216,10 +215,10 @@ ATTEMPT_SECONDS = 3  # A lookup or a connection fails if it takes longer.
 NUMBERS = itertools.count(50)  # of the resolvers' addresses and of the logs
 
 
-def sees_the_serial(behind, use_query_name):
+def sees_the_serial(behind):
     """Returns what the page's table says about the installed PgBouncer behind a resolver."""
     section = PAGE.split("\n### PgBouncer\n")[1]
-    cell = re.search(r"(?m)^\| %s \| (.*) \|$" % behind, section)[1].split(" | ")[use_query_name]
+    cell = re.search(r"(?m)^\| %s \| (.*) \|$" % behind, section)[1]
     return cell == "Yes" or (cell == "Only 1.18" and PGBOUNCER_IS_1_18)
 
 

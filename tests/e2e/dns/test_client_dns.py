@@ -14,7 +14,7 @@ import dns.rcode
 import pytest
 
 from harness import DNS_PORT, PATIENT, Site, wait_for
-from harness.topics.catalog import register, wait_serving
+from harness.topics.catalog import create, register, wait_serving
 from harness.topics.shims import preload_clock, set_clock
 from harness.waiting import timed
 
@@ -71,6 +71,47 @@ def test_an_agent_responds_like_a_server(cluster, agent):
             name,
             kind,
         )
+
+
+def test_the_ttl_for_all_services_does_not_apply_to_a_primarys_name():
+    ttls = {"*": "30s", "exact": "5s", "pre*": "7s"}
+    with Site(1, {"dns_config": {"service_ttl": ttls}}) as site:
+        server, agent = site.servers[0], site.start_agent()
+        for service in ("pg", "exact", "prefixed"):
+            register(server, "db1", "10.1.0.1", service, ["master", "primary", "standby-leader"])
+        register(server, "db2", "10.1.0.2", "pg", ["replica"])
+        register(server, "db3", "2001:db8::3", "six")
+        register(server, "aliases", "master.pg.service.consul", "alias", [])
+        meta = {"patroni-leader-key": "service/pg/leader", "patroni-member": "db1"}
+        declared = {"Node": "db1", "Address": "10.1.0.1"}
+        declared["Service"] = {"Service": "declared", "Meta": meta}
+        server.call("PUT", "/v1/catalog/register", declared)
+        create(server, "writer", "pg", Tags=["master"])
+        create(server, "reader", "pg", Tags=["!master"])
+        create(server, "tied", "declared")
+        create(server, "chosen", "pg", {"DNS": {"TTL": "9s"}}, Tags=["master"])
+        for name, kind, expected in (
+            ("master.pg.service", "A", [0]),
+            ("PRIMARY.pg.service.dc1", "ANY", [0]),
+            ("standby-leader.pg.service", "A", [0]),
+            ("master.six.service", "AAAA", [0]),
+            ("_pg._master.service", "SRV", [0, 0]),
+            ("declared.service", "A", [0]),
+            ("alias.service", "A", [30, 0]),
+            ("aliases.node", "A", [0, 0]),
+            ("writer.query", "A", [0]),
+            ("tied.query", "A", [0]),
+            ("pg.service", "A", [30]),
+            ("replica.pg.service", "A", [30]),
+            ("reader.query", "A", [30]),
+            ("master.exact.service", "A", [5]),
+            ("master.prefixed.service", "A", [7]),
+            ("chosen.query", "A", [9]),
+        ):
+            for one in (server, agent):
+                response = one.query(name + ".consul", kind)
+                found = [records.ttl for records in response.answer + response.additional]
+                assert found == expected, (one.name, name, response)
 
 
 def test_a_failover_is_seen_within_milliseconds(cluster, agent):

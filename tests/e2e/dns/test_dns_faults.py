@@ -90,7 +90,7 @@ class Trial:
         for name in RESOLVERS:
             self.followers[name] = Follower(look_up, programs.resolver(name))
             settings = {}
-            if not sees_the_serial(name, use_query_name=True):
+            if not sees_the_serial(name):
                 settings["server_lifetime"] = 10
             process, port = programs.start_pgbouncer(name, **settings)
             self.ports["PgBouncer behind " + name] = port

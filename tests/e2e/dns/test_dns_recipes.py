@@ -190,7 +190,7 @@ def list_followers():
             # Where the serial gets through, it must suffice. Elsewhere the lifetime is shortened to
             # save time.
             arguments = {"behind": name}
-            if not sees_the_serial(name, site == "guide"):
+            if not sees_the_serial(name):
                 arguments["lifetime"] = 2
             found["%s: PgBouncer behind %s" % (site, name)] = (follow_pgbouncer, arguments)
     return found
@@ -234,7 +234,7 @@ def shared_failover(request):
         for item in request.session.items
         if "follower" in item.fixturenames
     ]
-    caching = {**GUIDE, "advertise_ra": True, "node_ttl": "1h", "service_ttl": {"*": "1s"}}
+    caching = {**GUIDE, "advertise_ra": True, "node_ttl": "1h", "service_ttl": {"pg": "1s"}}
     control = (follow_pgbouncer, {"behind": "dnsmasq", "dns_zone_check_period": 0})
     followers, failures = {}, {}
     with contextlib.ExitStack() as stack:
@@ -287,7 +287,7 @@ def test_aiodns_behind_dnsmasq_follows_a_failover_from_ipv6_to_ipv4(shared):
 
 def test_aiodns_follows_a_failover_while_dnsmasq_caches_the_srv_record():
     """While dnsmasq caches another type of the name, it turns NXDOMAIN into an empty response."""
-    with one_server({**GUIDE, "advertise_ra": True, "service_ttl": {"*": "1h"}}) as programs:
+    with one_server({**GUIDE, "advertise_ra": True, "service_ttl": {"pg": "1h"}}) as programs:
         set_primary(programs, "10.8.1.1")
         dnsmasq, probe = programs.resolver("dnsmasq"), follow_aiodns(programs).probe
         query(dnsmasq, 53, MASTER, "SRV")
@@ -358,6 +358,48 @@ def test_bind_accepts_the_responses_in_the_alternative_domain(shared):
     assert outcome(target, "A") == ("NOERROR", ["10.7.1.5"])
     assert outcome("alt.service.db.example", "AAAA") == ("NOERROR", [])
     assert outcome("none.service.db.example", "A") == ("NXDOMAIN", [])
+
+
+def as_stub(programs, name):
+    """Starts a resolver that treats the agent as an authoritative server, and not as a resolver."""
+    bind = 'zone "consul" { type static-stub; server-addresses { %s; }; forwarders { }; };\n'
+
+    def edit(text):
+        if text.startswith("validate-except"):
+            return text + "port 8600;\n"  # A static stub has no port of its own.
+        if text.startswith('zone "consul"'):
+            return bind % programs.agent
+        text = text.replace("forward-zone:", "stub-zone:").replace("forward-addr", "stub-addr")
+        text = text.replace("forward-zones-recurse=", "forward-zones+=")
+        return text.replace("forward_zones_recurse", "forward_zones")
+
+    return programs.start_resolver(name, edit)
+
+
+@pytest.mark.parametrize(
+    "name, stub",
+    [(name, False) for name in RESOLVERS]
+    + [(name, True) for name in ("unbound", "BIND", "PowerDNS Recursor")],
+)
+def test_the_soa_and_ns_records_do_not_mislead_a_resolver(programs, name, stub):
+    """An SOA record at each queried name could pass for a zone cut, and the NS record of a negative
+    response for a delegation to ns.consul, which has no address."""
+    wait_for("the NS records", lambda: server_of(programs).query("consul", "NS").answer, 60)
+    resolver = as_stub(programs, name) if stub else programs.resolver(name)
+
+    def ask(owner, kind):
+        return dns.query.udp(dns.message.make_query(owner, kind), resolver, 30)
+
+    for primary in ("10.8.1.1", None, "10.8.1.2", None, "10.8.1.3"):
+        set_primary(programs, primary)
+        wait_for("the answer %s" % primary, lambda: look_up(resolver) == primary, 30)
+        for zone in ("consul", "service.consul", MASTER):
+            ask(zone, "SOA")
+        polled = ask("pg.service.consul", "SOA")  # as PgBouncer does
+        if primary:  # Otherwise a resolver may have cached that the name does not exist.
+            assert [str(one.name) for one in polled.answer] == ["pg.service.consul."], polled
+        assert ask("none.service.consul", "A").rcode() == dns.rcode.NXDOMAIN
+        assert not ask(MASTER, "AAAA").answer and look_up(resolver) == primary
 
 
 def test_haproxy_closes_the_sessions_of_a_former_primary(programs):

@@ -27,6 +27,10 @@ enum {
     WATCH_RETRY_S = 5,
     /* maximum seconds between retries of a failed watch query, as in Consul */
     WATCH_RETRY_S_MAX = 180,
+    /* An agent repeats a handler that has failed after this pause, which doubles up to the maximum.
+     */
+    WATCH_REPEAT_S = 2,
+    WATCH_REPEAT_S_MAX = 60,
     WATCH_POST_S = 10, /* default timeout of an HTTP handler */
     /* inactivity timeout of a watch's query; exceeds the ten-minute maximum wait of a blocking
      * query */
@@ -74,7 +78,7 @@ struct watch_run {
     /* the plan's http_handler_config if results are sent to a URL, otherwise NULL */
     const json_t *http;
     bool shell;
-    /* Set for a watch that an agent runs. Such a watch continues after its handler fails, and
+    /* Set for a watch that an agent runs. Such a watch repeats a handler that has failed, and
      * retries failed queries without backoff. */
     bool steadfast;
 };
@@ -363,9 +367,47 @@ static enum watch_outcome watch_deliver(const struct watch_run *run, const struc
 
 /* --- the watch loop --- */
 
-/* Runs one blocking query on `*index` and updates `*index`. `last_bytes` is the size of the last
- * result. The caller owns the result. On failure, returns NULL and fills `err`. */
-static json_t *watch_query(const struct watch_run *run, size_t last_bytes, uint64_t *index,
+/* When the handler is to run even if the result has not changed. */
+struct watch_retry {
+    uint64_t due_ms;  /* on the clock of watch_now_ms; UINT64_MAX for never */
+    unsigned pause_s; /* after the last failure with the present result; 0 if there was none */
+};
+
+static uint64_t watch_now_ms(void)
+{
+    return uv_hrtime() / NS_PER_MS;
+}
+
+/* Plans the next attempt after a run. An event is not repeated once its handler has started,
+ * because it is an action and not a value. */
+static void watch_plan_retry(struct watch_retry *retry, enum watch_outcome outcome, bool events)
+{
+    if (outcome == WATCH_NOT_STARTED) {
+        retry->due_ms = watch_now_ms() + WATCH_RETRY_S * MS_PER_S;
+    } else if (outcome == WATCH_FAILED && !events) {
+        retry->pause_s = retry->pause_s == 0
+                             ? WATCH_REPEAT_S
+                             : (unsigned)min_u64(2 * retry->pause_s, WATCH_REPEAT_S_MAX);
+        retry->due_ms = watch_now_ms() + retry->pause_s * MS_PER_S;
+    } else {
+        *retry = (struct watch_retry){.due_ms = UINT64_MAX};
+    }
+}
+
+/* Returns how long the next query may block. The pause before a retry is spent there, so that it
+ * delays no newer result. `last_bytes` is the size of the last result. */
+static uint64_t watch_wait_ms(const struct watch_retry *retry, size_t last_bytes)
+{
+    const uint64_t usual_ms = (WATCH_WAIT_S + last_bytes / WATCH_BYTES_PER_S) * MS_PER_S;
+    const uint64_t now_ms = watch_now_ms();
+
+    /* A wait of 0 would select the servers' default. */
+    return retry->due_ms > now_ms ? min_u64(usual_ms, retry->due_ms - now_ms) : 1;
+}
+
+/* Runs one query that blocks on `*index` for up to `wait_ms`, and updates `*index`. The caller owns
+ * the result. On failure, returns NULL and fills `err`. */
+static json_t *watch_query(const struct watch_run *run, uint64_t wait_ms, uint64_t *index,
                            struct errmsg *err)
 {
     struct cli_response head = {0};
@@ -374,7 +416,7 @@ static json_t *watch_query(const struct watch_run *run, size_t last_bytes, uint6
     watch_put_path(&target, run->plan, run->type);
     buffer_printf(&target, "index=%" PRIu64, *index);
     if (*index != 0) {
-        buffer_printf(&target, "&wait=%zus", WATCH_WAIT_S + last_bytes / WATCH_BYTES_PER_S);
+        buffer_printf(&target, "&wait=%" PRIu64 "ms", wait_ms);
     }
     json_t *response = cli_read(run->call, &target, WATCH_SILENCE_S, &head, err);
 
@@ -383,13 +425,13 @@ static json_t *watch_query(const struct watch_run *run, size_t last_bytes, uint6
 }
 
 /* Repeats watch_query until it succeeds. */
-static json_t *watch_fetch(const struct watch_run *run, size_t last_bytes, uint64_t *index)
+static json_t *watch_fetch(const struct watch_run *run, uint64_t wait_ms, uint64_t *index)
 {
     unsigned wait_s = WATCH_RETRY_S;
     struct errmsg err;
     json_t *response;
 
-    while ((response = watch_query(run, last_bytes, index, &err)) == NULL) {
+    while ((response = watch_query(run, wait_ms, index, &err)) == NULL) {
         (void)cli_fail("consul.watch: Watch errored: type=%s error=\"%s\" retry=%us",
                        run->type->name, err.text, wait_s);
         (void)sleep(wait_s);
@@ -433,6 +475,7 @@ static int watch_follow(const struct watch_run *run)
     const bool events = strcmp(run->type->name, "event") == 0;
     enum watch_outcome outcome = WATCH_NOT_STARTED;
     char seen[UUID_TEXT_BYTES + 1] = "", newest[UUID_TEXT_BYTES + 1] = "";
+    struct watch_retry retry = {0};
     struct buffer last = {0};
     uint64_t index = 0;
 
@@ -443,7 +486,7 @@ static int watch_follow(const struct watch_run *run)
     }
     do {
         const uint64_t before = index;
-        json_t *response = watch_fetch(run, last.size, &index);
+        json_t *response = watch_fetch(run, watch_wait_ms(&retry, last.size), &index);
         struct buffer result = {0};
 
         if (events) {
@@ -452,17 +495,17 @@ static int watch_follow(const struct watch_run *run)
         watch_put_result(&result, run->type, response);
         buffer_append_char(&result, '\n');
         json_decref(response);
-        if (outcome == WATCH_NOT_STARTED || (events && index != before) ||
-            (!events && !slice_equal(buffer_slice(&result), buffer_slice(&last)))) {
+        if (events ? index != before : !slice_equal(buffer_slice(&result), buffer_slice(&last))) {
+            retry = (struct watch_retry){0}; /* A new result is due at once. */
+        }
+        if (watch_now_ms() >= retry.due_ms) {
             outcome = watch_deliver(run, &result, index);
+            watch_plan_retry(&retry, outcome, events);
         }
         buffer_deinit(&last);
         last = result;
         if (outcome != WATCH_NOT_STARTED) {
             memcpy(seen, newest, sizeof(seen));
-        } else if (run->steadfast) {
-            (void)sleep(WATCH_RETRY_S);
-            index = 0; /* The next attempt gets the value that is current by then. */
         }
     } while (run->steadfast || outcome == WATCH_SUCCEEDED);
     buffer_deinit(&last);

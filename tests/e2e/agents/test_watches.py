@@ -2,7 +2,9 @@
 replay does not keep the handlers busy."""
 import base64
 import http.server
+import itertools
 import json
+import operator
 import os
 import pathlib
 import random
@@ -147,7 +149,7 @@ def test_a_run_does_not_outlive_the_process_of_its_watch(site):
     assert not is_running(child)
 
 
-def test_only_a_handler_that_has_not_started_is_tried_again(site):
+def test_a_handler_that_has_not_started_is_tried_again(site):
     server, posts = site.servers[0], []
 
     class Receiver(http.server.BaseHTTPRequestHandler):
@@ -176,12 +178,54 @@ def test_only_a_handler_that_has_not_started_is_tried_again(site):
         threading.Thread(target=receiver.serve_forever, daemon=True).start()
         wait_for("the retries", lambda: reported() == [0])
         assert missing.applied() == ["pg1"] and event in (events.dir / "inputs").read_text()
-        assert len(posts) == 1 and len(lines(failing.dir / "runs")) == 1
+        assert len(posts) == 1
 
         (failing.dir / "repaired").touch()
-        server.store("leader", "pg2")
-        wait_for("the end of the finding", lambda: "watch-failed" not in findings(server))
+        wait_for("the end of the finding", lambda: "watch-failed" not in findings(server), 90)
+        assert failing.applied() == ["pg1"]
         receiver.shutdown()
+
+
+def test_a_failed_handler_runs_again_unless_it_handles_events(site):
+    """At a failover, a handler fails because its proxy is restarting. The key may then stay the
+    same for months."""
+    server, posts = site.servers[0], []
+
+    class Receiver(http.server.BaseHTTPRequestHandler):
+        def do_POST(self):
+            posts.append(self.rfile.read(int(self.headers["Content-Length"])))
+            self.wfile.write(
+                [b"HTTP/1.0 503 Busy\r\n\r\n", b"", b"HTTP/1.0 200 OK\r\n\r\n"][len(posts) - 1]
+            )
+
+    script = Watch(site, "script", "date +%s.%N >>runs; test $(wc -l <runs) -gt 3 || exit 1")
+    events = Watch(site, "events", "echo >>runs; exit 1")
+    events.plan = {"type": "event", "args": events.plan["args"]}
+    server.call("PUT", "/v1/event/fire/deploy")
+    with http.server.HTTPServer(("127.0.0.1", 0), Receiver) as receiver:
+        threading.Thread(target=receiver.serve_forever, daemon=True).start()
+        posting = {"type": "key", "key": "leader", "handler_type": "http"}
+        posting["http_handler_config"] = {"path": "http://%s:%d/" % receiver.server_address}
+        configure(server, script.plan, events.plan, posting)
+        script.wait("pg1")
+        wait_for("the third request", lambda: len(posts) >= 3)
+        receiver.shutdown()
+    times = [float(line) for line in lines(script.dir / "runs")]
+    pauses = [after - before for before, after in itertools.pairwise(times)]
+    assert len(pauses) == 3 and all(map(operator.gt, pauses, (1.9, 3.9, 7.9))), pauses
+    assert posts == 3 * posts[:1] and len(lines(events.dir / "runs")) == 1
+
+
+@pytest.mark.deep
+def test_a_new_value_does_not_wait_for_the_repetition_of_a_failed_run(site):
+    watch = Watch(site, "watch", "echo >>runs; test -e repaired || exit 1")
+    configure(site.servers[0], watch.plan)
+    wait_for("a pause of a minute", lambda: len(lines(watch.dir / "runs")) == 6, 120)
+    wait_for("the end of that run", lambda: site.servers[0].log().count("exit status 1") == 6)
+    (watch.dir / "repaired").touch()
+    site.servers[0].store("leader", "pg2")
+    watch.wait("pg2", 40)
+    assert watch.applied() == ["pg2"]
 
 
 def test_an_http_handler_is_tried_again_if_its_handshake_times_out(site):

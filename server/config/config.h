@@ -37,6 +37,7 @@ enum { CONFIG_BACKUP_PATH_BYTES = 1024 };
 /* The settings of the scheduled backups. */
 struct config_backup {
     char directory[CONFIG_BACKUP_PATH_BYTES]; /* empty if backups are disabled */
+    bool by_default; /* The directory is that of the systemd unit, and no key names it. */
     uint32_t interval_ms;
     uint32_t retain;
 };
@@ -255,6 +256,7 @@ struct config {
     /* If set, the agent does not leave the cluster on SIGINT. The default is true on servers. */
     bool skip_leave_on_interrupt;
     struct acl_settings acl; /* ACL settings. The tokens in them can change at run time. */
+    bool persistence_chosen; /* acl.enable_token_persistence is set, and not just a default */
     char **revoked_tokens;   /* accessor IDs that the leader revokes */
     size_t revoked_token_count;
     /* the TLS settings of the HTTPS port and the server port, as they were at startup */

@@ -111,6 +111,8 @@ static void build_acl(struct config_builder *builder)
                   "%s has no effect, because ACLs are disabled; set acl.enabled to true",
                   acl->allow ? "acl.enable_key_list_policy" : "acl.default_policy");
     }
+    builder->config->persistence_chosen =
+        builder_get(builder, "acl.enable_token_persistence") != NULL;
     build_tokens(builder);
     check_site_key(builder);
     build_revoked_tokens(builder);

@@ -343,7 +343,7 @@ const struct config_key config_keys[] = {
     {"acl.enable_token_replication", CONFIG_BOOL, CONFIG_HONOURED},
     {"acl.enable_key_list_policy", CONFIG_BOOL, CONFIG_HONOURED},
     {"acl.enable_token_persistence", CONFIG_BOOL, CONFIG_HONOURED, FIELD(acl.persist),
-     .reloads = true},
+     .initial = true, .reloads = true},
     {"acl.msp_disable_bootstrap", CONFIG_BOOL, CONFIG_IGNORED, note_enterprise},
     {"acl.policy_ttl", CONFIG_DURATION, CONFIG_HONOURED},
     {"acl.role_ttl", CONFIG_DURATION, CONFIG_IGNORED,

@@ -157,6 +157,8 @@ struct daemon {
     struct daemon_auto_encrypt auto_encrypt;
     /* ACL tokens set through the API, as saved in acl-tokens.json; NULL if not loaded */
     json_t *tokens;
+    /* the tokens of the configuration, before the API or acl-tokens.json has replaced any */
+    char configured_tokens[ACL_USES][ACL_SECRET_BYTES_MAX + 1];
     struct certificate_report certificates;
     uint64_t certificates_due_ms; /* when to log certificate problems again */
     struct v1 v1; /* the state and the borrowed components that the /v1/ HTTP endpoints use */

@@ -105,9 +105,20 @@ void daemon_security_reload(struct daemon *daemon, struct config *config,
                             const struct daemon_certificates *certificates);
 
 /* Sets the ACL token that this agent uses for the purpose `use`, and saves it to disk if token
- * persistence is enabled. This is the callback v1.set_token, and `context` is the struct daemon. */
+ * persistence is enabled. It is in effect even if that fails. This is the callback v1.set_token,
+ * and `context` is the struct daemon. */
 int daemon_set_token(void *context, enum acl_use use, struct slice secret, struct errmsg *err);
 void daemon_security_stop(struct daemon *daemon);
+
+/* --- daemon_tokens.c --- */
+
+/* Replaces the tokens in daemon->config, which must be those of the files, with the saved ones that
+ * still apply. Logs any problem, because local applications need the agent to start. */
+void daemon_tokens_restore(struct daemon *daemon);
+/* Saves a token for daemon_tokens_restore, unless persistence is off. An empty `secret` removes the
+ * saved one. Waits for the disk. Returns 0, or -1 with `err` set. */
+int daemon_tokens_save(struct daemon *daemon, enum acl_use use, struct slice secret,
+                       struct errmsg *err);
 
 /* --- daemon_auto_encrypt.c --- */
 

@@ -1,16 +1,12 @@
 /* Manages this agent's credentials: TLS certificates, ACL tokens, and the use of the gossip key to
  * authenticate on the server port. */
 
-#include <limits.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "server/daemon/daemon_internal.h"
 #include "server/daemon/process.h"
 #include "server/gossip/wan.h"
 #include "server/state/tables/site_token.h"
-
-#define TOKENS_FILE "acl-tokens.json"
 
 /* --- certificates --- */
 
@@ -128,75 +124,6 @@ int daemon_security_use_keys(struct daemon *daemon, struct errmsg *err)
 
 /* --- tokens --- */
 
-/* Applies the ACL tokens that were set through the API and saved in acl-tokens.json. They override
- * the tokens in the configuration. */
-static void tokens_apply_persisted(struct daemon *daemon)
-{
-    const char *name;
-    json_t *value;
-
-    json_object_foreach(daemon->tokens, name, value)
-    {
-        const enum acl_use use = acl_use_from(slice_from_text(name));
-
-        if (use != ACL_USES && json_string_length(value) > 0 &&
-            acl_secret_valid(json_slice(value))) {
-            char *token = daemon->config->acl.tokens[use];
-
-            if (token[0] != '\0' && !slice_equal(json_slice(value), slice_from_text(token))) {
-                log_write(LOG_WARN, "agent",
-                          "the token in " TOKENS_FILE " overrides the one in the configuration; "
-                          "change it with `proconsul acl set-agent-token`: token=%s",
-                          name);
-            }
-            (void)slice_copy_text(json_slice(value), token, ACL_SECRET_BYTES_MAX + 1);
-        } else if (!json_is_string(value) || json_string_length(value) > 0) {
-            log_write(LOG_ERROR, "agent",
-                      "ignoring a token in " TOKENS_FILE
-                      ", because its type is unknown or its secret is invalid: token=%s",
-                      name);
-        }
-    }
-}
-
-/* Loads the persisted tokens. A damaged file does not prevent startup, because local applications
- * depend on the agent. */
-static void tokens_load(struct daemon *daemon)
-{
-    char path[PATH_MAX];
-
-    (void)snprintf(path, sizeof(path), "%s/" TOKENS_FILE, daemon->config->data_dir);
-    daemon->tokens = json_load_file(path, 0, NULL);
-    if (!json_is_object(daemon->tokens) && access(path, F_OK) == 0) {
-        log_write(LOG_ERROR, "agent",
-                  "cannot read the persisted ACL tokens; set them again: file=%s", path);
-    }
-    tokens_apply_persisted(daemon);
-}
-
-static int tokens_keep(struct daemon *daemon, enum acl_use use, struct slice secret,
-                       struct errmsg *err)
-{
-    json_t *next = json_is_object(daemon->tokens) ? json_copy(daemon->tokens) : json_object();
-
-    if (use == ACL_USE_RECOVERY) {
-        /* Consul 1.11 and later write this name. Its old value must not outlive the change. */
-        (void)json_object_del(next, "agent_recovery");
-    }
-    char *text =
-        json_object_set_new(next, acl_use_name(use), json_stringn(secret.data, secret.size)) == 0
-            ? json_dumps(next, JSON_COMPACT)
-            : NULL;
-    const int rc = text == NULL
-                       ? errmsg_set(err, -1, "out of memory")
-                       : process_write_file(daemon->config->data_dir, TOKENS_FILE, text, err);
-
-    free(text);
-    json_decref(rc == 0 ? daemon->tokens : next);
-    daemon->tokens = rc == 0 ? next : daemon->tokens;
-    return rc;
-}
-
 static void credentials_changed(struct daemon *daemon, bool redial)
 {
     const struct slice token = acl_secret_for(&daemon->config->acl, ACL_USE_AGENT);
@@ -217,15 +144,14 @@ int daemon_set_token(void *context, enum acl_use use, struct slice secret, struc
     struct daemon *daemon = context;
     struct acl_settings *acl = &daemon->config->acl;
 
-    if (acl->persist && daemon->config->data_dir != NULL &&
-        tokens_keep(daemon, use, secret, err) != 0) {
-        return -1;
-    }
+    /* A full disk must not keep the agent from getting a working token. */
+    const int rc = daemon_tokens_save(daemon, use, secret, err);
+
     /* The buffer is large enough for every valid secret. */
     (void)slice_copy_text(secret, acl->tokens[use], sizeof(acl->tokens[use]));
     log_write(LOG_INFO, "agent", "Updated agent's ACL token: token=%s", acl_use_name(use));
     credentials_changed(daemon, false);
-    return 0;
+    return rc;
 }
 
 /* --- life cycle --- */
@@ -265,9 +191,7 @@ int daemon_security_start(struct daemon *daemon, struct errmsg *err)
                   "responds; set ca_file");
     }
     certificates_take(daemon, config, &certificates);
-    if (config->acl.persist && config->data_dir != NULL) {
-        tokens_load(daemon);
-    }
+    daemon_tokens_restore(daemon);
     return 0;
 }
 
@@ -286,14 +210,8 @@ void daemon_security_reload(struct daemon *daemon, struct config *config,
     certificates_take(daemon, config, certificates);
     memcpy(daemon->config->acl.tokens, config->acl.tokens, sizeof(config->acl.tokens));
     daemon->config->acl.persist = config->acl.persist;
-    if (!config->acl.persist) {
-        json_decref(daemon->tokens);
-        daemon->tokens = NULL;
-    } else if (!before.persist && daemon->config->data_dir != NULL) {
-        tokens_load(daemon);
-    } else {
-        tokens_apply_persisted(daemon);
-    }
+    daemon->config->persistence_chosen = config->persistence_chosen;
+    daemon_tokens_restore(daemon);
     if (redial || daemon->config->revoked_token_count > 0 ||
         memcmp(before.tokens, daemon->config->acl.tokens, sizeof(before.tokens)) != 0) {
         credentials_changed(daemon, redial);

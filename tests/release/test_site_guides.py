@@ -22,6 +22,7 @@ def test_the_guard_notices_a_lost_name_and_a_restarted_primary(site):
     with pytest.raises(AssertionError, match="lost its name"), site.undisturbed():
         server.run("proconsul acl set-agent-token dns anonymous", site.management)
         wait_for("NXDOMAIN", lambda: site.wrong_responses, 60)
+        server.run("proconsul acl set-agent-token dns ''", site.management)
         server.run("systemctl restart proconsul")
     with pytest.raises(AssertionError, match="was disturbed"), site.undisturbed() as primary:
         primary.run("patronictl -c /etc/patroni/config.yml restart --force patroni " + primary.name)

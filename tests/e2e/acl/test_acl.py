@@ -271,6 +271,8 @@ def test_tokens_survive_a_crash_and_a_restore(one):
     ):
         done = one.cli(*step.split(), token=backup)
         assert (done.returncode, done.stderr) == (0, ""), step
+    assert [status(one, "/v1/kv/a", token) for token in (old, new)] == [403, 404]
+    one.cli("snapshot", "restore", "-replace-acls", "backup.snap", token=backup, check=True)
     assert [status(one, "/v1/kv/a", token) for token in (old, new)] == [404, 403]
 
 
@@ -327,7 +329,7 @@ def test_a_bootstrap_reset_needs_access_to_the_data_directory():
 
 
 def test_each_agent_has_its_own_default_token_and_persists_it(one):
-    agent = start_agent(one.site, enable_token_persistence=True)
+    agent = start_agent(one.site)
     one.call("PUT", "/v1/agent/token/default", {"Token": MASTER})
     assert [status(member, "/v1/kv/a", "") for member in (one, agent)] == [404, 403]
     assert agent.cli("acl", "set-agent-token", "default", "-", input=MASTER + "\n").returncode == 0

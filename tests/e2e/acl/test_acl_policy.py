@@ -5,12 +5,15 @@ import http.client
 import json
 import os
 import pathlib
+import random
 import re
 
 import pytest
 
 from harness import HTTP_PORT, PATIENT, Site, wait_for
 from harness.acl import MASTER, grant, revoke, settings, status
+from harness.topics import releases
+from harness.topics.storage import SmallDisk
 from secured import POLICIES, closed, start_agent
 
 STRICT = settings(
@@ -287,6 +290,104 @@ def test_the_tokens_of_later_consul_versions_are_loaded_and_replaced(one, agent)
         lambda: [status(agent, "/v1/agent/self", token) for token in ("old", "new")] == [403, 200],
         60,
     )
+
+
+def test_a_dns_token_from_the_api_outlasts_a_restart(one):
+    """Without it, the agent would say that the primary's name does not exist."""
+    one.call("PUT", "/v1/catalog/register", {"Node": "db", "Address": "10.9.0.3"})
+    agent = start_agent(one.site)
+    agent.cli("acl", "set-agent-token", "dns", grant(one, POLICIES["dns.hcl"]), check=True)
+    agent.stop()
+    agent.start()
+    agent.store("back", "yes")
+    wait_for("the name", lambda: agent.resolve("db.node.consul") == ["10.9.0.3"], 60)
+
+
+class Recovery:
+    """Changes an agent's recovery token, which shows its effect without any server."""
+
+    SECRETS = ["one", "two", "three"]
+
+    def __init__(self, agent):
+        self.agent, self.binary = agent, agent.binary
+
+    def write(self, secret, **more):
+        self.agent.extra |= settings({"agent_recovery": secret}, **more)
+
+    def in_effect(self):
+        path = "/v1/agent/self"
+        return "".join(one for one in self.SECRETS if status(self.agent, path, one) == 200)
+
+    def set(self, secret):
+        return status(
+            self.agent, "/v1/agent/token/agent_recovery", MASTER, "PUT", {"Token": secret}
+        )
+
+    def restart(self, binary=None):
+        self.agent.kill()
+        self.agent.binary = binary or self.binary
+        self.agent.start()
+        wait_for("the servers", lambda: status(self.agent, "/v1/agent/self", MASTER) == 200, 60)
+        return self.in_effect()
+
+
+def test_the_later_of_a_saved_and_a_configured_token_is_in_effect(one):
+    chance, token = random.Random(1), Recovery(start_agent(one.site))
+    configured, saved = "", ""
+    for step in range(60):
+        secret = chance.choice([*token.SECRETS, ""])
+        if chance.random() < 0.4:
+            assert token.set(secret) == 200 and token.in_effect() == secret
+            saved = secret
+        elif chance.random() < 0.7:
+            token.write(secret)
+            saved = saved if secret in ("", configured) else ""
+            configured = secret
+        if chance.random() < 0.2:
+            token.restart()
+        else:
+            assert token.agent.reload()[0] == 200
+        assert token.in_effect() == (saved or configured), step
+
+
+def test_a_token_that_cannot_be_saved_takes_effect(one):
+    token = Recovery(one.site.add_agent(settings()))
+    disk = SmallDisk(token.agent, "", 1)
+    token.agent.start()
+    token.restart()
+    disk.fill()
+    assert token.set("one") == 500 and token.in_effect() == "one"
+    assert token.agent.reload()[0] == 200 and token.in_effect() == "one"
+    disk.resize(2)
+    assert token.set("one") == 200 and token.restart() == "one"
+
+
+@pytest.mark.deep
+def test_saved_tokens_keep_their_effect_across_an_upgrade_and_back(one):
+    earlier, token = releases.program_of("1.2.0"), Recovery(start_agent(one.site))
+    token.write("one", enable_token_persistence=True)
+    assert token.restart(earlier) == "one" and token.set("two") == 200
+
+    # The file lies unused without the setting, and an upgrade does not change that.
+    token.write("one")
+    assert [token.restart(earlier), token.restart()] == ["one", "one"]
+    assert "ignoring a token that an earlier program has left" in releases.recent_log(token.agent)
+
+    # After one start with the setting, the agent no longer needs it.
+    token.write("one", enable_token_persistence=True)
+    assert token.restart() == "two"
+    token.write("one")
+    assert token.restart() == "two"
+
+    # The earlier program reads the file, and saves a token that is newer than the configured one.
+    token.write("two", enable_token_persistence=True)
+    assert token.restart(earlier) == "two" and token.set("three") == 200
+    assert "ignoring a token" not in releases.recent_log(token.agent)
+    assert token.restart() == "three"
+
+    # A token that has lapsed does not return with the earlier program.
+    token.write("one", enable_token_persistence=True)
+    assert [token.restart(), token.restart(earlier)] == ["one", "one"]
 
 
 def test_the_log_quotes_no_query_parameter(one):

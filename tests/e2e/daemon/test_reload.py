@@ -232,7 +232,7 @@ def probe(server, path):
             lambda: server.gauge("consul.raft.term") is None,
         ),
         "server_name": ({}, {path: "a.example"}, host_is_accepted),
-        "acl.enable_token_persistence": ({}, {path: True}, keeps_token),
+        "acl.enable_token_persistence": ({path: False}, {path: True}, keeps_token),
         "enable_agent_tls_for_checks": (
             {"server_name": "localhost"},
             {path: True},

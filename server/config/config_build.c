@@ -354,20 +354,29 @@ void config_build_log(struct config_settings *settings, bool opens)
     }
 }
 
+/* The systemd unit names a default directory, because only it knows one that is writable and lasts.
+ * The package's configuration cannot, because client agents read that file too. */
 static void build_backup(struct config_builder *builder)
 {
-    const struct slice directory = slice_from_text(builder_text(builder, "backup.directory", ""));
+    struct config_backup *backup = &builder->config->reloadable.backup;
+    const bool chosen = builder_get(builder, "backup.directory") != NULL;
+    const char *offered = getenv("PROCONSUL_BACKUP_DIRECTORY");
 
-    if (!slice_copy_text(directory, builder->config->reloadable.backup.directory,
-                         CONFIG_BACKUP_PATH_BYTES)) {
+    backup->by_default = !chosen && offered != NULL && builder->config->server && !builder->dev;
+    const struct slice directory = slice_from_text(
+        builder_text(builder, "backup.directory", backup->by_default ? offered : ""));
+
+    if (!slice_copy_text(directory, backup->directory, CONFIG_BACKUP_PATH_BYTES)) {
         builder_fail(builder, "backup.directory must be shorter than %d bytes",
                      CONFIG_BACKUP_PATH_BYTES);
     } else if (directory.size > 0 && !builder->config->server) {
         builder_fail(builder, "backup.directory can only be used on a server");
-    } else if (builder_get(builder, "backup.directory") == NULL &&
+    } else if (!chosen && directory.size == 0 &&
                (builder_get(builder, "backup.interval") != NULL ||
                 builder_get(builder, "backup.retain") != NULL)) {
-        log_write(LOG_WARN, "agent", "no backups are taken, because backup.directory is not set");
+        log_write(
+            LOG_WARN, "agent",
+            "without backup.directory, only a server that proconsul.service runs takes backups");
     }
 }
 

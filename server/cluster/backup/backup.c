@@ -37,7 +37,7 @@ enum {
     /* Backups leave this many copies of the data and units of the volume free in data_dir. Two of
      * the copies are for a backup's temporary files, and the rest is for the log and snapshots. */
     BACKUP_RESERVE_COPIES = 5,
-    BACKUP_RESERVE_UNITS = 8,
+    BACKUP_RESERVE_UNITS = BACKUP_HELPER_MARGIN_UNITS,
 };
 
 /* The archive of one backup. It belongs to the worker thread while that runs. */
@@ -201,8 +201,9 @@ static void helper_start(struct backup *backup)
     /* /proc names the running program even after an upgrade, but a bare root has no /proc. */
     const char *program =
         access("/proc/self/exe", F_OK) == 0 ? "/proc/self/exe" : (const char *)getauxval(AT_EXECFN);
-    json_t *args = json_pack("[s, s, s, o]", program, BACKUP_HELPER_OPTION, settings->directory,
-                             helper_owner(backup));
+    json_t *args = json_pack("[s, s, s*, s, o]", program, BACKUP_HELPER_OPTION,
+                             settings->by_default ? BACKUP_HELPER_MARGIN : NULL,
+                             settings->directory, helper_owner(backup));
     const struct script_spec spec = {.args = args,
                                      .input_fd = archive->fd < 0 ? 0 : archive->fd,
                                      .timeout_ms =

@@ -40,6 +40,7 @@ enum {
 struct helper {
     const char *directory, *owner;
     uint64_t retain, reserve_bytes;
+    bool leaves_margin;     /* BACKUP_HELPER_MARGIN was given. */
     uint64_t awaited_bytes; /* No backup is removed for space until this much is free. */
     size_t fitting;         /* If it is not 0, there is space for only this many backups. */
     uint64_t index; /* the Raft index of the backup to store, or UINT64_MAX if there is none */
@@ -212,9 +213,13 @@ static int helper_free_space(struct helper *helper, uint64_t backup_bytes, bool 
     int rc = helper_list(helper, "", &list);
     const struct backup_file *files = (struct backup_file *)(void *)list.data;
     const size_t count = rc == 0 ? list.size / sizeof(*files) : 0;
-    const uint64_t reserve_bytes = shared ? helper->reserve_bytes : 0;
+    const struct volume volume = volume_measure(".");
+    const uint64_t margin_bytes =
+        helper->leaves_margin ? BACKUP_HELPER_MARGIN_UNITS * volume_unit_bytes(volume.size_bytes)
+                              : 0;
+    const uint64_t reserve_bytes = shared ? helper->reserve_bytes : margin_bytes;
     const uint64_t needed_bytes = reserve_bytes + backup_bytes + HELPER_OVERHEAD_BYTES;
-    const uint64_t free_bytes = volume_measure(".").free_bytes;
+    const uint64_t free_bytes = volume.free_bytes;
     /* The archive is temporary, so its space counts as free when attempts are compared. */
     const uint64_t archive_bytes = stores && shared ? backup_bytes : 0;
     uint64_t freed_bytes = 0;
@@ -384,6 +389,11 @@ int backup_helper_main(int argc, char **argv)
     struct helper helper = {0};
     struct backup_file added = {.index = UINT64_MAX};
 
+    if (argc > 0 && strcmp(argv[0], BACKUP_HELPER_MARGIN) == 0) {
+        helper.leaves_margin = true;
+        argc--;
+        argv++;
+    }
     if ((argc == 5 || argc == 7) && number_parse(argv[argc - 1], &helper.awaited_bytes)) {
         argc--;
     }

@@ -16,6 +16,9 @@
  * RESERVE_BYTES there. Both remove as few of the oldest backups as necessary, and none unless the
  * new backup then fits. The third form expects that backup to be as large as the newest one.
  *
+ * BACKUP_HELPER_MARGIN may precede DIRECTORY. The helper then also leaves a margin free on another
+ * file system. A directory that the operator has not chosen may share one with a database.
+ *
  * A removal frees nothing while a file system snapshot or an open descriptor holds the file. If the
  * space has not appeared and no backup was stored, the helper prints BACKUP_HELPER_AWAITED and a
  * number after its message. The server passes that to the next helper as AWAITED_BYTES, which
@@ -26,10 +29,13 @@
  * prints BACKUP_HELPER_NEWEST and the Unix time of the newest backup in milliseconds, or 0. */
 
 #define BACKUP_HELPER_OPTION "--backup-helper"
+#define BACKUP_HELPER_MARGIN "--margin"
 #define BACKUP_HELPER_NEWEST "newest="
 #define BACKUP_HELPER_AWAITED "awaited="
 #define BACKUP_HELPER_DATA_DIR_FULL                                                                \
     "the server needs the remaining space in data_dir; free some space there"
+
+enum { BACKUP_HELPER_MARGIN_UNITS = 8 }; /* the margin, in units of the volume (volume.h) */
 
 /* Runs the helper with the arguments after BACKUP_HELPER_OPTION, and returns the exit status. */
 int backup_helper_main(int argc, char **argv);

@@ -10,7 +10,7 @@
 #include "kv/util/errmsg.h"
 
 struct backup_status {
-    bool enabled; /* backup.directory is set. The other members are zero if it is not. */
+    bool enabled; /* There is a directory. The other members are zero without one. */
     uint64_t interval_ms;
     uint64_t last_ms; /* the Unix time of the newest verified backup; 0 if there is none */
     uint64_t age_ms;  /* the time since that backup, or else since backups were enabled */

@@ -51,6 +51,28 @@ def test_the_commands_in_the_guide_work(machine):
     assert show(machine, "Result") == "success"
 
 
+def test_a_server_takes_backups_unless_they_are_turned_off(machine):
+    def enabled():
+        vitals = machine.shell("curl -sf 127.0.0.1:8500/v1/operator/vitals").stdout
+        return json.loads(vitals)[0]["Backup"]["Enabled"]
+
+    directory = machine.path("/var/lib/proconsul-backups")
+    machine.shell("systemctl start proconsul")
+    (backup,) = wait_for("a backup", lambda: list(directory.glob("*.snap")), 60)
+    assert [path.stat().st_mode & 0o777 for path in (directory, backup)] == [0o700, 0o600]
+    assert enabled()
+    configure(machine, 'backup { directory = "" }\n')
+    machine.shell("systemctl reload proconsul")
+    wait_for("the end of the backups", lambda: not enabled(), 60)
+
+    # The same unit runs client agents, which refuse backup.directory.
+    client = CONFIG.replace("server = true\nbootstrap_expect = 1\n", "")
+    machine.path("/etc/proconsul.d/proconsul.hcl").write_text(client)
+    machine.shell("systemctl stop proconsul; rm -r /var/lib/proconsul/*")
+    machine.shell("systemctl start proconsul; systemctl reload proconsul")
+    assert list(directory.iterdir()) == [backup]
+
+
 @pytest.mark.parametrize("patroni", ["patroni", "patroni@main"])
 def test_patroni_stops_before_the_agent_at_shutdown(machine, patroni):
     for name in ("patroni.service", "patroni@.service"):

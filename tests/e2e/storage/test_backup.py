@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from harness import BINARY, Site, run_program, wait_for
+from harness import BINARY, PATIENT, Site, run_program, wait_for
 from harness.topics import reverts
 from harness.topics.backups import backups, change, scheduled, status, wait_backups
 from harness.topics.doctor import findings
@@ -273,6 +273,21 @@ def test_the_oldest_backups_make_space_on_a_volume_of_their_own(tmp_path):
             result = run_program(command, stdin=archive, check=True)
         assert sorted(name[-6] for name in os.listdir(directory)) == list("34567")
         assert "only 5 of 48 fit" in result.stdout
+
+
+def test_the_default_directory_leaves_a_margin_on_another_volume():
+    """That volume may be the system's or a database's. A directory that is set may fill its own."""
+    cluster = Site(1, {**PATIENT, "backup": {"interval": "1s"}})
+    server = cluster.servers[0]
+    disk = SmallDisk(server, "other", 64)
+    disk.fill(left_kib=8 << 10)
+    server.options["env"] = os.environ | {"PROCONSUL_BACKUP_DIRECTORY": disk.path}
+    with cluster:
+        wait_for("the failure", lambda: disk.path in status(server)["Error"], 60)
+        assert not backups(disk.path, server)
+        assert {"backup-failed", "backup-overdue"} & set(findings(server))
+        change(server, directory=disk.path)
+        wait_backups(server)
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """What must hold after the storm. Each oracle returns what is still wrong, or a false value."""
 import collections
 import contextlib
+import glob
 import json
 import os
 import re
@@ -8,10 +9,13 @@ import time
 
 import dns.message
 import dns.query
+import dns.rdatatype
 import psutil
 
 from harness.topics import descriptors
 
+from . import settings
+from .dice import Dice
 from .names import SERVICES
 
 STATE_PATHS = ("kv/?recurse&", "session/list?", "health/state/any?", "catalog/nodes?", "query?")
@@ -102,6 +106,53 @@ def dns_differs(swarm):
                     return agent.name, "does not list the servers"
             if len(set(responses.values())) > 1:
                 return str(query.question[0]), responses
+
+
+def dns_lets_a_client_miss_a_failover(swarm):
+    """Expects settings.final(), which has a TTL for all services and otherwise the defaults."""
+    names = [tag + name for name in SERVICES for tag in ("master.", "primary.")]
+    for agent, name in ((agent, name) for agent in swarm.agents for name in names):
+        for kind in ("A", "SRV", "SOA"):
+            query = dns.message.make_query(name + ".service.consul", kind)
+            response = dns.query.tcp(query, agent.address, 15, agent.ports["dns"])
+            owners = [records.name for records in response.answer[:1]]
+            kinds = [records.rdtype for records in response.authority]
+            cached = any(records.ttl for records in response.answer + response.additional)
+            if cached or (
+                owners != [query.question[0].name] and (owners or dns.rdatatype.NS not in kinds)
+            ):
+                return agent.name, response.to_text()
+
+
+def failed_handler_is_not_repeated(swarm):
+    return [agent.name for agent in swarm.agents if not os.path.exists(agent.data_dir + ".handled")]
+
+
+def default_backup_is_missing(swarm):
+    """A generated site names its own directory."""
+    for agent in swarm.agents:
+        expected = agent.is_server and "generated" not in swarm.variants
+        if bool(glob.glob(agent.data_dir + "-default/*.snap")) != expected:
+            return agent.name
+
+
+def saved_token_is_lost_or_outlives_a_change(swarm, agent, seed):
+    """Returns the steps that have led to a wrong recovery token."""
+    if "acl" not in swarm.variants:
+        return None
+    steps, dice = [], Dice(seed)
+    for _ in range(8):
+        source = dice.one("file", "api", "reload") if steps else "file"
+        if source != "reload":
+            expected = os.urandom(8).hex()
+        if source == "api":
+            agent.call("PUT", "/v1/agent/token/agent_recovery", {"Token": expected})
+        if source == "file":
+            settings.write(swarm, agent, {"acl.tokens.agent_recovery": expected})
+        steps.append(source)
+        agent.call("PUT", "/v1/agent/reload")
+        if agent.request("GET", "/v1/agent/self", token=expected)[0] != 200:
+            return agent.name, steps
 
 
 def blocking_query_missed_a_change(swarm):

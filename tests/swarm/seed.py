@@ -137,14 +137,14 @@ async def expect_no(swarm, oracle, *arguments, seconds=CONVERGE_S):
     return False
 
 
-def reload_all(swarm, changes):
+def reload_all(swarm, changes_of):
     for agent in swarm.agents:
-        settings.write(swarm, agent, changes)
+        settings.write(swarm, agent, changes_of(agent))
         agent.process.send_signal(signal.SIGHUP)
 
 
 async def converge(swarm, lasting, baseline):
-    reload_all(swarm, {})
+    reload_all(swarm, lambda agent: settings.final(swarm.dice, agent))
     for step in (settings_remain, oracles.servers_are_missing):
         if not await expect_no(swarm, step):
             return
@@ -153,12 +153,18 @@ async def converge(swarm, lasting, baseline):
         expect_no(swarm, oracles.catalog_differs_from_agent),
         expect_no(swarm, oracles.listings_differ),
         expect_no(swarm, oracles.dns_differs),
+        expect_no(swarm, oracles.dns_lets_a_client_miss_a_failover),
         expect_no(swarm, oracles.blocking_query_missed_a_change),
+        expect_no(swarm, oracles.failed_handler_is_not_repeated),
+        expect_no(swarm, oracles.default_backup_is_missing),
     )
+    # Each attempt has the same steps, so that a lucky one cannot hide a failure.
+    agent, seed = swarm.dice.choice(swarm.agents), swarm.dice.getrandbits(32)
+    await expect_no(swarm, oracles.saved_token_is_lost_or_outlives_a_change, agent, seed)
     for task in lasting:
         task.cancel()
     # With the site's short interval, the servers verify all their data every 5 s, and are not idle.
-    reload_all(swarm, {"raft_snapshot_interval": "1h"})
+    reload_all(swarm, lambda _: {"raft_snapshot_interval": "1h"})
     await asyncio.gather(
         expect_no(swarm, oracles.descriptors_leak, baseline),
         expect_no(swarm, oracles.idle_agent_spins, seconds=IDLE_S),

@@ -165,6 +165,15 @@ def any_settings(swarm, dice, agent):
     return chosen
 
 
+def final(dice, agent):
+    """Returns the settings with which the oracles run. The handler fails up to twice, and its key
+    never changes."""
+    script = 'echo >>"$0.runs"; test $(wc -l <"$0.runs") -gt $1 && touch "$0.handled"'
+    args = ["sh", "-c", script, agent.data_dir, str(dice.one(0, 1, 2))]
+    watch = dice.one({"type": "key", "key": "still"}, {"type": "keyprefix", "prefix": "still/"})
+    return {"dns_config.service_ttl": {"*": "5s"}, "watches": [watch | {"args": args}]}
+
+
 def write(swarm, agent, chosen):
     """Writes the agent's initial configuration with these changes, and returns the file's path."""
     agent.extra = copy.deepcopy(swarm.initial_config[agent])

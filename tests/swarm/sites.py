@@ -121,6 +121,7 @@ def configure(swarm, stack, agent):
         agent.extra["telemetry"] = COMMON["telemetry"] | {"statsd_address": "a.example:8125"}
     agent.extra["auto_reload_config"] = "auto-reload" in swarm.variants
     agent.options["env"] = ENVIRONMENT | {"PROCONSUL_RELOAD_SOCKET": agent.data_dir + ".reload"}
+    agent.options["env"]["PROCONSUL_BACKUP_DIRECTORY"] = agent.data_dir + "-default"
     if "activation" in swarm.variants and not agent.is_server:
         agent.sockets = Sockets(agent.address)
         stack.callback(agent.sockets.close)

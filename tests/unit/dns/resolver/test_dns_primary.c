@@ -83,7 +83,7 @@ static struct script {
                               "ask master 1"},
     {"value and session disagree", "on;" PAIR PROMOTE_B "put " P "/leader b; ask master 1"},
     {"older snapshot restored",
-     "on;" PAIR PROMOTE_B "save; end pg-a;" LEAD(P, "b") "ask master 2; restore; ask master 1"},
+     "on;" PAIR PROMOTE_B "save; end pg-a;" LEAD(P, "b") "ask master 2; restore; ask master 2"},
     {"one scope in two namespaces",
      "on;" FAILOVER JOIN("other/pg", "c", "3", "master") JOIN("other/pg", "d", "4", "master")
          LEAD("other/pg", "d") "ask master 24"},
@@ -320,7 +320,10 @@ static struct script {
     {"balancer: a real node is not used as a substitute",
      "on; agent s2-removed 9;" BALANCED S2_FAILS "gone s2; ask - -; flags s2-removed pg/a untied"},
     {"balancer: a backup keeps a moved instance",
-     S2_GONE "save; dereg s2-removed; restore; keep s2-removed pg/a pg-a 1; ask master 1"},
+     S2_GONE "save; restore; keep s2-removed pg/a pg-a 1; ask master 1"},
+    {"balancer: a backup brings a moved instance back at the level of 0.9.0",
+     "previous;" S2_GONE
+     "save; dereg s2-removed; restore; keep s2-removed pg/a pg-a 1; ask master 1"},
 
     /* The member's own agent leaves. */
     {"leave: members keep their names once they have renewed",

@@ -81,6 +81,13 @@ bool primary_node_recall(struct store_txn *txn, struct slice node, struct slice 
         return false;
     }
     *out = record.tie;
+    /* A holder decides again who is omitted, and the journal must not name an earlier one. */
+    if (tie_is(out, PRIMARY_OMITTED) && feature_level_get(txn) >= FEATURE_LEVEL_1_3) {
+        out->holder = SLICE_EMPTY;
+        if (patroni_lock_find(txn, out->leader_key, &(struct patroni_lock){0})) {
+            out->flags &= ~(unsigned)PRIMARY_OMITTED;
+        }
+    }
     primary_tie_detach(txn, out, bytes);
     store_delete(txn, STORE_PRIMARY, at);
     return store_ok(txn);
@@ -329,6 +336,9 @@ static void instance_departs(const struct departure *departure, const struct pri
     struct remembered record = {.index = departure->index, .tie = *tie};
 
     record.tie.flags = 0;
+    if (feature_level_get(txn) >= FEATURE_LEVEL_1_3) {
+        record.tie.flags = tie->flags & PRIMARY_OMITTED;
+    }
     remembered_put(txn, &record);
     if (!instance_moves(departure, tie)) {
         return;
@@ -336,7 +346,7 @@ static void instance_departs(const struct departure *departure, const struct pri
     buffer_put_string(departure->moving, tie->service_id);
     store_require_memory(txn, !departure->moving->failed);
     /* The moved instance recalls this record, so that it does not wait for another renewal. */
-    record.tie.flags = tie->flags & PRIMARY_KEPT;
+    record.tie.flags |= tie->flags & PRIMARY_KEPT;
     record.tie.node = departure->substitute;
     remembered_put(txn, &record);
 }

@@ -14,6 +14,7 @@ import pytest
 from harness import BINARY, HTTP_PORT, PATIENT, Agent, Site, run_program, wait_for
 from harness.topics import shims
 from harness.topics.pauses import StandIn, paused, retrying
+from harness.topics.raft import leads
 from harness.topics.releases import program_of
 from harness.topics.replacement import make_leader
 
@@ -170,6 +171,22 @@ def test_a_stuttering_leader_stays_unless_it_knows_a_better_server(old_followers
         assert site.wait_leader() is leader and HANDS_OVER not in leader.log()
         assert leader.request("PUT", "/v1/session/renew/" + session)[0] == 200
         assert not any("malformed" in server.log() for server in site.servers)
+
+
+@pytest.mark.deep
+def test_a_stuttering_leader_hands_over_beside_a_follower_of_1_2_0():
+    with Site(3, PATIENT, program_of("1.2.0")) as site:
+        leader, successor, _ = site.servers
+        for server in (leader, successor):
+            server.stop()
+            server.binary = BINARY
+            server.start()
+            make_leader(server)
+        make_leader(leader)
+        session = successor.create_session(TTL="60s", Checks=[])
+        wait_for("the handover", lambda: stutter(leader) or leads(successor), 90)
+        assert HANDS_OVER in leader.log()
+        assert successor.request("PUT", "/v1/session/renew/" + session)[0] == 200
 
 
 def test_results_that_arrive_during_a_pause_fail_no_check(tmp_path):

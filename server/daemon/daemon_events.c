@@ -14,25 +14,26 @@ static bool event_service_matches(const struct agent *agent, struct regex *servi
                                   struct regex *tag)
 {
     const struct agent_service *local;
+    struct buffer scratch = {0};
     size_t position = 0;
+    bool tagged = false;
 
-    while ((local = agent_service_next(agent, &position)) != NULL) {
+    while (!tagged && (local = agent_service_next(agent, &position)) != NULL) {
         const struct catalog_service *record = agent_service_record(local);
-        struct reader it = strings_begin(record->tags);
+        struct strings tags = record->tags;
         struct slice text;
 
         if (!regex_matches(service, record->name)) {
             continue;
         }
-        bool tagged = tag == NULL;
-        while (!tagged && strings_next(&it, &text)) {
+        agent_show_tags(agent, record->id, &tags, &scratch);
+        tagged = tag == NULL;
+        for (struct reader it = strings_begin(tags); !tagged && strings_next(&it, &text);) {
             tagged = regex_matches(tag, text);
         }
-        if (tagged) {
-            return true;
-        }
     }
-    return false;
+    buffer_deinit(&scratch);
+    return tagged;
 }
 
 /* Compiles one of a received event's filters (node, service or tag) into a regular expression.

@@ -85,7 +85,7 @@ void v1_agent_metrics_stream(struct http_request *request);
 
 /* Appends a service in the agent endpoints' format, which has no indexes and uses empty lists
  * instead of null. If `hash` is set, ContentHash is included. */
-void v1_agent_put_service(struct buffer *out, const struct agent_service *service,
-                          const char *datacenter, bool hash);
+void v1_agent_put_service(struct buffer *out, const struct v1 *v1,
+                          const struct agent_service *service, bool hash);
 
 #endif

@@ -80,16 +80,20 @@ static void agent_put_health(struct buffer *out, const struct v1 *v1,
 {
     const struct agent *agent = v1->agent;
     struct catalog_check check;
+    struct buffer tags = {0};
     size_t position = 0;
 
     json_open(out, '{');
     json_member_text(out, "AggregatedStatus", health_words[agent_health_of(agent, service)].text);
     json_member(out, "Service");
-    v1_agent_put_service(out, service, v1->config->datacenter, false);
+    v1_agent_put_service(out, v1, service, false);
     json_member_open(out, "Checks", '[');
     while (agent_health_next(agent, service, &position, &check)) {
+        agent_show_tags(agent, check.service_id, &check.service_tags, &tags);
         agent_put_health_check(out, &check);
     }
+    out->failed |= tags.failed;
+    buffer_deinit(&tags);
     buffer_append_text(out, "]}");
 }
 

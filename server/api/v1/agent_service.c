@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/hash.h"
 #include "kv/util/macros.h"
 #include "server/agent/agent.h"
 #include "server/api/v1/v1.h"
@@ -108,10 +109,33 @@ static void agent_reply_done(struct http_request *request, int rc, const struct 
 
 /* --- Services --- */
 
-void v1_agent_put_service(struct buffer *out, const struct agent_service *service,
-                          const char *datacenter, bool hash)
+/* Returns the service's record without the hidden tags. It may borrow from `tags`. */
+static struct catalog_service agent_service_shown(const struct agent *agent,
+                                                  const struct agent_service *service,
+                                                  struct buffer *tags)
+{
+    struct catalog_service shown = *agent_service_record(service);
+
+    agent_show_tags(agent, shown.id, &shown.tags, tags);
+    return shown;
+}
+
+/* Returns the service's ContentHash, which also changes when a tag is hidden. */
+static uint64_t agent_content_hash(const struct agent *agent, const struct agent_service *service)
+{
+    struct buffer tags = {0};
+    const struct catalog_service shown = agent_service_shown(agent, service, &tags);
+    const uint64_t hash = hash_slice(agent_service_hash(service), shown.tags.packed);
+
+    buffer_deinit(&tags);
+    return hash;
+}
+
+void v1_agent_put_service(struct buffer *out, const struct v1 *v1,
+                          const struct agent_service *service, bool hash)
 {
     const struct catalog_service *record = agent_service_record(service);
+    struct buffer tags = {0};
 
     buffer_append_char(out, '{');
     if (record->kind.size > 0) {
@@ -120,7 +144,9 @@ void v1_agent_put_service(struct buffer *out, const struct agent_service *servic
     json_member_string(out, "ID", record->id);
     json_member_string(out, "Service", record->name);
     json_member(out, "Tags");
-    catalog_json_tags(out, record->tags);
+    catalog_json_tags(out, agent_service_shown(v1->agent, service, &tags).tags);
+    out->failed |= tags.failed;
+    buffer_deinit(&tags);
     json_member(out, "Meta");
     catalog_json_map(out, record->meta);
     json_member_u64(out, "Port", record->port);
@@ -139,34 +165,38 @@ void v1_agent_put_service(struct buffer *out, const struct agent_service *servic
         buffer_append(out, record->extra.data + 1, record->extra.size - 2);
     }
     catalog_json_optional(out, &catalog_service_schema, record);
-    json_member_text(out, "Datacenter", datacenter);
+    json_member_text(out, "Datacenter", v1->config->datacenter);
     if (hash) {
         json_member(out, "ContentHash");
-        buffer_printf(out, "\"%016" PRIx64 "\"", agent_service_hash(service));
+        buffer_printf(out, "\"%016" PRIx64 "\"", agent_content_hash(v1->agent, service));
     }
     buffer_append_char(out, '}');
 }
 
 void v1_agent_services(struct http_request *request)
 {
+    const struct agent *agent = v1_of(request)->agent;
     const struct agent_service *service;
-    struct buffer body = {0};
+    struct buffer body = {0}, tags = {0};
     size_t position = 0;
 
     if (!listing_filter_begin(request, FILTER_NODE_SERVICE, false)) {
         return;
     }
     buffer_append_char(&body, '{');
-    while ((service = agent_service_next(v1_of(request)->agent, &position)) != NULL) {
-        if (!http_shows(request, caller_may(&request->caller, RESOURCE_SERVICE,
-                                            agent_service_record(service)->name, ACCESS_READ)) ||
-            !listing_filter_matches(
-                request, &(struct filter_record){.service = agent_service_record(service)})) {
+    while ((service = agent_service_next(agent, &position)) != NULL) {
+        const struct catalog_service shown = agent_service_shown(agent, service, &tags);
+
+        if (!http_shows(request,
+                        caller_may(&request->caller, RESOURCE_SERVICE, shown.name, ACCESS_READ)) ||
+            !listing_filter_matches(request, &(struct filter_record){.service = &shown})) {
             continue;
         }
-        json_member_named(&body, agent_service_record(service)->id);
-        v1_agent_put_service(&body, service, v1_of(request)->config->datacenter, false);
+        json_member_named(&body, shown.id);
+        v1_agent_put_service(&body, v1_of(request), service, false);
     }
+    body.failed |= tags.failed;
+    buffer_deinit(&tags);
     buffer_append_char(&body, '}');
     http_reply_json_take(request, &body);
 }
@@ -191,14 +221,14 @@ static void agent_service_reply(struct agent_request *wait)
         !http_may(request, RESOURCE_SERVICE, agent_service_record(service)->name, ACCESS_READ)) {
         return;
     }
-    if (wait->blocks && agent_service_hash(service) == wait->seen && !http_is_draining(request) &&
-        uv_now(v1_of(request)->loop) < wait->waiter.deadline_ms &&
+    if (wait->blocks && agent_content_hash(agent, service) == wait->seen &&
+        !http_is_draining(request) && uv_now(v1_of(request)->loop) < wait->waiter.deadline_ms &&
         agent_wait(agent, &wait->waiter)) {
         return;
     }
-    (void)snprintf(hash, sizeof(hash), "%016" PRIx64, agent_service_hash(service));
+    (void)snprintf(hash, sizeof(hash), "%016" PRIx64, agent_content_hash(agent, service));
     http_add_header(request, "X-Consul-Contenthash", hash);
-    v1_agent_put_service(&body, service, v1_of(request)->config->datacenter, true);
+    v1_agent_put_service(&body, v1_of(request), service, true);
     http_reply_json_take(request, &body);
 }
 
@@ -343,7 +373,7 @@ static bool agent_checks_filter(struct http_request *request)
 void v1_agent_checks(struct http_request *request)
 {
     struct catalog_check record;
-    struct buffer body = {0};
+    struct buffer body = {0}, tags = {0};
     size_t position = 0;
 
     if (!agent_checks_filter(request)) {
@@ -351,6 +381,7 @@ void v1_agent_checks(struct http_request *request)
     }
     buffer_append_char(&body, '{');
     while (agent_check_next(v1_of(request)->agent, &position, &record)) {
+        agent_show_tags(v1_of(request)->agent, record.service_id, &record.service_tags, &tags);
         if (!http_shows(request, caller_sees_check(&request->caller, &record)) ||
             !listing_filter_matches(request,
                                     &(struct filter_record){.checks = &record, .check_count = 1})) {
@@ -359,6 +390,8 @@ void v1_agent_checks(struct http_request *request)
         json_member_named(&body, record.id);
         catalog_json_check(&body, &record);
     }
+    body.failed |= tags.failed;
+    buffer_deinit(&tags);
     buffer_append_char(&body, '}');
     http_reply_json_take(request, &body);
 }

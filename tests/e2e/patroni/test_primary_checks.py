@@ -2,6 +2,7 @@
 a Patroni member takes a new role.
 
 The checks have an interval of years, so a check that passes was run because of the tie."""
+import contextlib
 import socket
 import time
 
@@ -177,3 +178,72 @@ def test_no_check_runs_early_with_the_rule_off(check):
         register_primary(off.servers[0], "pg", check)
         time.sleep(1)  # Nothing may happen.
         assert not passes(off.servers[0], "pg/db1")
+
+
+PRIMARY = {"state": "running", "role": "primary", "xlog": {"location": 1}}
+STANDBY_LEADER = {"state": "running", "role": "standby_leader", "xlog": {"replayed_location": 1}}
+
+
+@contextlib.contextmanager
+def checked_holder(agent, scope, path, body):
+    """Registers a holder whose REST API passes every request with `body`, which the caller may
+    change. Yields a function that returns the check's status after further runs."""
+    with contextlib.closing(Port("127.0.0.1", lambda path: (200, body))) as api:
+        url = "http://127.0.0.1:%d%s" % (api.number, path)
+        register_primary(agent, scope, {"HTTP": url, "Interval": "1s"})
+
+        def passes_next():
+            wanted = len(api.paths) + 3
+            wait_for("the check", lambda: len(api.paths) >= wanted)
+            return passes(agent, scope + "/db1")
+
+        yield passes_next
+
+
+def test_a_holder_passes_only_in_its_role(cluster):
+    """Each of these endpoints responds with status 200 because of the lock alone."""
+    paths = ["", "/", "/primary", "/master?x=1", "/read-write", "/leader", "/standby-leader"]
+    body = {"state": "starting", "role": "standby_leader"}
+    steps = [
+        (STANDBY_LEADER, True),
+        ({"state": "running", "role": "replica"}, False),
+        (PRIMARY, True),
+        ({"state": "restarting", "role": "primary"}, True),
+        ({"state": "crashed", "role": "primary"}, False),
+        ({"state": "unknown", "role": "primary"}, True),  # PostgreSQL has no free connection.
+    ]
+    with contextlib.ExitStack() as stack:
+        holders = [
+            stack.enter_context(checked_holder(cluster.agents[0], "role%d" % number, path, body))
+            for number, path in enumerate(paths)
+        ]
+        holders[0]()
+        assert not any(passes(cluster.agents[0], "role%d/db1" % n) for n in range(len(paths)))
+        for response, expected in steps:
+            body.update({"xlog": {}} | response)
+            holders[0]()
+            for number in range(len(paths)):
+                wait_for(
+                    "%s with %s" % (paths[number], response),
+                    lambda: passes(cluster.agents[0], "role%d/db1" % number) == expected,
+                )
+
+
+def test_a_status_from_before_a_power_cut_does_not_name_a_starting_holder():
+    body = dict(PRIMARY)
+    with Site(size=1, extra=PATIENT) as site:
+        agent = site.start_agent()
+        with checked_holder(agent, "cut", "/primary", body) as passes_next:
+
+            def named():
+                return site.servers[0].addresses("master.cut.service.consul")
+
+            assert passes_next()
+            wait_for("the name", named)
+            agent.kill()
+            body.update(state="starting", xlog={})
+            agent.start()
+            assert not passes_next()
+            wait_for("the name to go away", lambda: not named())
+            body.update(PRIMARY)
+            wait_for("the name", named)

@@ -458,28 +458,22 @@ static void restore_print_report(struct slice report, bool has_tokens)
     (void)puts("Restored snapshot");
 }
 
-static const char *restore_target(const struct cli_call *call)
-{
-    const bool opens = cli_option_on(call, "without-acls");
-
-    if (cli_option_on(call, "replace-acls")) {
-        return opens ? "/v1/snapshot?replace-acls&without-acls" : "/v1/snapshot?replace-acls";
-    }
-    return opens ? "/v1/snapshot?without-acls" : "/v1/snapshot";
-}
-
 int cli_snapshot_restore(const struct cli_call *call)
 {
     const char *path = snapshot_path(call);
+    char target[sizeof("/v1/snapshot?report-acls&replace-acls&without-acls")];
     bool has_tokens;
 
     if (path == NULL) {
         return 1;
     }
+    (void)snprintf(target, sizeof(target), "/v1/snapshot?report-acls%s%s",
+                   cli_option_on(call, "replace-acls") ? "&replace-acls" : "",
+                   cli_option_on(call, "without-acls") ? "&without-acls" : "");
     const struct cli_request request = {
         .method = "PUT",
         .progress = "KiB sent",
-        .path = restore_target(call),
+        .path = target,
         .body_fd = open(path, O_RDONLY | O_CLOEXEC),
         .response_fd = -1,
         .silence_s = SNAPSHOT_SILENCE_S,

@@ -274,7 +274,7 @@ def test_resume_replication_after_a_restore(site, second, third, kind):
         second.give_patroni(secret_in(output))
 
     with keeps_its_lock(second) as leader:
-        site.restore_after_a_switchover(site.management, give_a_newer_token)
+        site.restore_after_a_switchover(site.management, give_a_newer_token, "-replace-acls ")
         for secondary in (second, third):
             wait_replication(secondary, "stopped")
         secret = secret_in(

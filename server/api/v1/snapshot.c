@@ -84,8 +84,9 @@ struct snapshot_request {
     struct consul_import import;
     bool may_open; /* set by ?without-acls: the restore may weaken the protection of the data */
     struct restore_options options;
-    bool keeps_acls; /* as far as the state at the start of the restore tells */
-    bool unchecked;  /* ACLs were disabled when the request was admitted */
+    bool reports_acls; /* set by ?report-acls */
+    bool keeps_acls;   /* as far as the state at the start of the restore tells */
+    bool unchecked;    /* ACLs were disabled when the request was admitted */
     /* The cluster's ACL_BOOTSTRAP_KEY entry, if it is restored in addition to the archive. */
     bool keeps_bootstrap;
     char bootstrap[sizeof(uint64_t)];
@@ -250,15 +251,19 @@ static void restore_fail(struct snapshot_request *snapshot, const char *text)
               snapshot->failure);
 }
 
-/* Says which ACLs apply, unless neither state has any or the restore is a migration's copy. */
+/* Says which ACLs apply, unless neither state has any. Clients of Consul expect an empty response,
+ * so it goes there only on request. */
 static void restore_report_acls(const struct snapshot_request *snapshot, bool kept,
                                 struct buffer *out)
 {
     const char *text = kept ? RESTORE_ACLS_KEPT : RESTORE_ACLS_REPLACED;
 
-    if (snapshot->migration_serial == 0 && (snapshot->v1->config->acl.enabled ||
-                                            archive_acls(snapshot->archive)->records.has_tokens)) {
-        log_write(LOG_INFO, SNAPSHOT_HTTP_LOG, "%s", text);
+    if (!snapshot->v1->config->acl.enabled &&
+        !archive_acls(snapshot->archive)->records.has_tokens) {
+        return;
+    }
+    log_write(LOG_INFO, SNAPSHOT_HTTP_LOG, "%s", text);
+    if (snapshot->reports_acls) {
         buffer_printf(out, "%s.\n", text);
     }
 }
@@ -712,6 +717,7 @@ static void snapshot_handle(struct http_request *request)
     snapshot->state_bytes_max = restore_bytes_max(snapshot);
     snapshot->import = consul_import_begin(snapshot->v1->config->datacenter);
     snapshot->may_open = param_is_on(request, "without-acls");
+    snapshot->reports_acls = param_is_on(request, "report-acls");
     snapshot->options.replaces_acls = param_is_on(request, "replace-acls");
     snapshot->unchecked = request->caller.unrestricted;
     snapshot->migration_serial = serial;

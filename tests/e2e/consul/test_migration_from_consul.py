@@ -23,7 +23,6 @@ from migration import new_server, step
 pytestmark = pytest.mark.default
 
 ARCHIVES = sorted(path.stem for path in WIRE.glob("snapshot-vectors/*.snap"))
-ACLS_REPLACED = "The snapshot's tokens, policies and roles replace the site's.\n"
 LEFT_OUT = {"mesh": "intentions", "acl": "auth methods"}
 
 
@@ -133,9 +132,8 @@ def test_recorded_consul_archives_are_imported_and_exported(name, reader):
                 )
             if iteration == 0:
                 assert LEFT_OUT[name] in report if name in LEFT_OUT else "Left out" not in report
-                assert report.endswith(ACLS_REPLACED) == bool(settings)
                 assert (
-                    report.removesuffix(ACLS_REPLACED)
+                    report
                     in server.cli(
                         "snapshot", "inspect", WIRE / "snapshot-vectors" / (name + ".snap")
                     ).stdout

@@ -227,6 +227,10 @@ def replay(server, call, staged, ids):
             .replace("1.8.7", server.get_json("/v1/agent/self")["Config"]["Version"])
         )
     elif staged:
+        # Only a site without sessions gets those of a snapshot. Deleted keys get no lock-delay.
+        server.call("DELETE", "/v1/kv/?recurse")
+        for session in server.get_json("/v1/session/list"):
+            server.call("PUT", "/v1/session/destroy/" + session["ID"])
         status, _, text = server.request(
             "PUT", "/v1/snapshot", archive(state_for(request, None if error else expected))
         )

@@ -15,8 +15,10 @@ from harness.topics.catalog import hold
 
 
 @pytest.fixture(name="one")
-def start_one():
-    with Site(1, {"ui_config": {"enabled": True}}, acl=True) as cluster:
+def start_one(request):
+    with Site(
+        1, {"ui_config": {"enabled": True}, **getattr(request, "param", {})}, acl=True
+    ) as cluster:
         yield cluster.servers[0]
 
 
@@ -254,6 +256,7 @@ def test_elections_and_changes_of_the_servers_are_recorded():
 
 
 @pytest.mark.parametrize("form", [[], ["-format=consul"]])
+@pytest.mark.parametrize("one", [{"feature_level_max": 9}], indirect=True, ids=["level-9"])
 def test_a_dry_run_of_a_restore_lists_the_locks_that_would_change_hands(one, tmp_path, form):
     path = str(tmp_path / "backup.snap")
     # This token cannot read keys or sessions.
@@ -263,20 +266,18 @@ def test_a_dry_run_of_a_restore_lists_the_locks_that_would_change_hands(one, tmp
         for key, name in [("moved", "pg1"), ("freed", "pg\x1b"), ("same", "pg3")]
     )
     assert one.cli("snapshot", "save", backup, *form, path).returncode == 0
-    assert one.cli("snapshot", "restore", backup, "-dry-run", path).stdout.startswith(
-        "No lock would change hands."
-    )
+    assert "No lock would change" in one.cli("snapshot", "restore", backup, "-dry-run", path).stdout
     for session in old, gone:
         one.call("PUT", "/v1/session/destroy/" + session)
     new, added = hold(one, "moved", Name="pg2"), hold(one, "added")
     done = one.cli("snapshot", "restore", backup, "-dry-run", path)
-    table, advice = done.stdout.split("\n\n")
-    assert [" ".join(row.split()) for row in table.splitlines()[1:]] == [
+    acls, _, *rows, _ = done.stdout.splitlines()
+    assert [" ".join(row.split()) for row in rows] == [
         "added session on server-1 (%.8s) nobody" % added,
         "moved pg2 on server-1 (%.8s) pg1 on server-1 (%.8s)" % (new, old),
         "freed nobody pg\\x1b on server-1 (%.8s)" % gone,
     ]
-    assert done.returncode == 0 and "pause and stop" in advice
+    assert done.returncode == 0 and "replace the site's" in acls
     assert one.get_json("/v1/kv/moved")[0]["Session"] == new and not recorded(one, "kind=state")
     for arguments, error in [
         ([backup, __file__], "Error verifying snapshot"),

@@ -1,8 +1,7 @@
 """Tests that doctor, status and the log report a wrong number of voters before it causes an outage.
 
 A site that follows docs/how-to/cloud.md has no bootstrap_expect, so MinQuorum is the only record of
-its size. A snapshot of Consul overwrites that value, and a site that is rebuilt from its own backup
-does not get it back. No old server would leave at the next replacement."""
+its size. Without it, no old server would leave at the next replacement."""
 import os
 import pathlib
 import re
@@ -48,6 +47,12 @@ def replace_founders(site):
     return group
 
 
+def check_size_is_known(group):
+    assert group[0].get_json("/v1/operator/autopilot/configuration")["MinQuorum"] == len(group)
+    wait_for("the end of the note", lambda: not size_findings(group[0]))
+    assert not any(LOGGED in server.log() for server in group)
+
+
 def check_warning_until_size_is_stored(group):
     for server in group:
         wait_for("the warning", lambda one=server: LOGGED in one.log())
@@ -59,24 +64,24 @@ def check_warning_until_size_is_stored(group):
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_a_snapshot_of_consul_leads_to_a_warning(size):
+def test_a_snapshot_of_consul_leaves_the_size(size):
     with Site(size, REPLACEABLE) as site:
         store_size(site.servers[0], size)
         group = replace_founders(site)
         wait_for("the end of the note", lambda: not size_findings(group[0]))
         group[0].cli("snapshot", "restore", CONSULS_SNAPSHOT, check=True)
-        check_warning_until_size_is_stored(group)
+        check_size_is_known(group)
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_a_rebuild_from_a_backup_leads_to_a_warning(size, tmp_path):
+def test_a_rebuild_from_a_backup_brings_the_size_back(size, tmp_path):
     backup = tmp_path / "backup.snap"
     with Site(size, REPLACEABLE) as lost:
         store_size(lost.servers[0], size)
         lost.servers[0].cli("snapshot", "save", backup, check=True)
     with Site(size, REPLACEABLE) as site:
         site.servers[0].cli("snapshot", "restore", backup, check=True)
-        check_warning_until_size_is_stored(replace_founders(site))
+        check_size_is_known(replace_founders(site))
 
 
 def test_a_server_warns_at_startup_only_with_the_setting_and_without_a_size():

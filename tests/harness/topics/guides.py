@@ -499,7 +499,7 @@ class GuideSite:
         self.wait_primary(primary)
 
     def restore_after_a_switchover(
-        self, token: str, after_save: Callable[[], object] = lambda: None
+        self, token: str, after_save: Callable[[], object] = lambda: None, options: str = ""
     ) -> None:
         """Restores a snapshot that names the former primary. PostgreSQL must keep running as the
         primary."""
@@ -510,7 +510,9 @@ class GuideSite:
         started = primary.sql("SELECT pg_postmaster_start_time()")
         assert "keeps its current keys" in self.app.run(guide("backup", "dry-run"), token)
         primary.run(guide("backup", "pause"))
-        self.app.run(guide("backup", "restore"), token)
+        self.app.run(
+            guide("backup", "restore").replace("backup.snap", options + "backup.snap"), token
+        )
         primary.run(guide("backup", "resume"))
         self.wait_primary(primary)
         assert primary.sql("SELECT pg_postmaster_start_time()") == started

@@ -563,11 +563,94 @@ static void distances_are_those_of_serf(void **state)
     assert_true(coordinate_distance(&a, &c) == 7);
 }
 
+static void a_site_keeps_what_it_has_in_use(void **state)
+{
+    enum { NOW = FEATURE_LEVEL_1_3 };
+    static const struct {
+        const char *name;
+        struct restore_site site;
+        struct restore_options options;
+        bool sessions, acls;
+    } rows[] = {
+        {"a new site", {.level = NOW}, {0}, false, false},
+        {"its own backup", {.level = NOW}, {.own_backup = true}, true, true},
+        {"the option", {.level = NOW}, {.own_backup = true, .replaces_acls = true}, true, false},
+        {"a token", {.level = NOW, .has_global_acls = true}, {0}, false, true},
+        {"a session", {.level = NOW, .has_sessions = true}, {0}, true, false},
+        {"a rebuilt secondary",
+         {.level = NOW, .secondary = true, .has_global_acls = true},
+         {0},
+         false,
+         false},
+        {"a secondary in use",
+         {.level = NOW, .secondary = true, .has_global_acls = true, .has_sessions = true},
+         {0},
+         true,
+         true},
+        {"a local token",
+         {.level = NOW, .secondary = true, .has_local_tokens = true},
+         {0},
+         false,
+         true},
+        {"a migration",
+         {.level = NOW, .migrating = true, .has_global_acls = true, .has_sessions = true},
+         {0},
+         false,
+         false},
+        {"level 9", {.level = FEATURE_LEVEL_1_0}, {.own_backup = true}, false, false},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(rows); i++) {
+        const struct restore_keeps keeps = restore_keeps(&rows[i].site, rows[i].options);
+
+        if (keeps.sessions != rows[i].sessions || keeps.acls != rows[i].acls) {
+            fail_msg("%s: sessions %d, ACLs %d", rows[i].name, keeps.sessions, keeps.acls);
+        }
+    }
+}
+
+/* The level rises during the restore. The last command is repeated, as after a change of leader. */
+static void the_level_at_the_last_command_decides(void **state)
+{
+    const struct acl_record token = {.kind = ACL_TOKEN,
+                                     .id = text("00000000-0000-0000-0000-0000000000a1"),
+                                     .name = text("00000000-0000-0000-0000-0000000000a2")};
+
+    (void)state;
+    for (unsigned variant = 0; variant < 4; variant++) {
+        const bool rises = (variant & 1) != 0, replaces = (variant & 2) != 0;
+        struct fixture fixture;
+        struct buffer command = {0};
+        struct store_txn txn;
+
+        fixture_open_at(&fixture, FEATURE_LEVEL_1_0);
+        command_encode_acl(&command, ACL_CREATE, &token);
+        assert_true(apply(&fixture, 1, &command).ok);
+        (void)step(&fixture, 2, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, 0);
+        command_encode_feature_level(&command, rises ? FEATURE_LEVEL_1_3 : FEATURE_LEVEL_1_0);
+        assert_true(apply(&fixture, 3, &command).ok);
+        for (uint64_t index = 4; index <= 5; index++) {
+            command_encode_restore_with(&command, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY,
+                                        0, (struct restore_options){.replaces_acls = replaces});
+            assert_int_equal(command_feature_level(buffer_slice(&command)), FEATURE_LEVEL_0_4);
+            assert_int_equal(apply(&fixture, index, &command).kept_acls, rises && !replaces);
+        }
+        store_read_begin(fixture.store, &txn);
+        assert_int_equal(acl_token_id_is_taken(&txn, token.id), rises && !replaces);
+        assert_int_equal(store_read_end(&txn), 0);
+        buffer_deinit(&command);
+        fixture_close(&fixture);
+    }
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(restored_state_is_the_saved_one_and_indexes_rise),
         cmocka_unit_test(indexes_from_another_log_are_lowered),
+        cmocka_unit_test(a_site_keeps_what_it_has_in_use),
+        cmocka_unit_test(the_level_at_the_last_command_decides),
         cmocka_unit_test(incomplete_or_contradicting_restores_change_nothing),
         cmocka_unit_test(every_arrangement_of_differences_is_restored),
         cmocka_unit_test(two_nodes_of_one_id_are_refused),

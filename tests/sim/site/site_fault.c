@@ -649,7 +649,7 @@ static struct fault server_faults[] = {
     {"readers", fault_readers, KIND_ALONE}, {"doubt", fault_doubt, KIND_ALONE},
     {"change", fault_change, KIND_ALONE},   {"fleet", fault_fleet, KIND_ALONE},
     {"crowd", fault_crowd, KIND_ALONE},     {"resume", fault_resume, KIND_ALONE},
-    {"size", fault_size, KIND_ALONE},
+    {"size", fault_size, KIND_ALONE},       {"backup", fault_backup, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last seven run only if they are selected. */

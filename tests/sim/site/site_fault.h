@@ -95,6 +95,11 @@ void fault_size(void);
 /* Pauses the leader again and again. The next episode pauses most servers, or whichever leads. */
 void fault_stutter(void);
 
+/* --- site_backup.c --- */
+
+/* Changes locks, tokens and MinQuorum around a backup, and checks what its restore keeps. */
+void fault_backup(void);
+
 /* --- site_damage.c --- */
 
 /* Restarts any set of servers with damaged logs, and returns when all of them vote again. */

@@ -51,7 +51,7 @@ def test_the_commands_in_the_guide_work(machine):
     assert show(machine, "Result") == "success"
 
 
-def test_a_server_takes_backups_unless_they_are_turned_off(machine):
+def test_a_server_takes_backups_unless_they_are_disabled(machine):
     def enabled():
         vitals = machine.shell("curl -sf 127.0.0.1:8500/v1/operator/vitals").stdout
         return json.loads(vitals)[0]["Backup"]["Enabled"]

@@ -8,6 +8,7 @@
 
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
+#include "server/base/duration.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 
@@ -16,6 +17,7 @@ enum {
     SETTING_S_MAX = 24 * 60 * 60,
     RETRY_PAUSE_MS_MAX = 1800, /* a delay of 1 s, and a jitter of up to 0.8 s */
     SPREAD_MS = 700,           /* The withdrawal must reach all agents before the demotion. */
+    CYCLE_SLACK_MS = 2500,     /* A healthy primary's renewal can be this late. */
     DATE_BYTES_MAX = 40,
     CONFIG_BYTES_MAX = 64 * 1024, /* A larger key is not read, because that happens often. */
 };
@@ -54,6 +56,18 @@ struct patroni_timing patroni_timing_find(struct store_txn *txn, struct slice le
                        config.value.size <= CONFIG_BYTES_MAX;
 
     return patroni_timing_of(found ? config.value : SLICE_EMPTY);
+}
+
+uint64_t patroni_withdrawal_ms(const struct patroni_timing *timing, uint64_t gap_ms)
+{
+    /* A late renewal does not postpone the next cycle. The gap may have another cause, though, so a
+     * healthy primary must still have time for its next renewal. */
+    const uint64_t late_ms =
+        min_u64(duration_since_ms(timing->loop_wait_ms, gap_ms), timing->loop_wait_ms);
+    const uint64_t spare_ms =
+        duration_since_ms((uint64_t)timing->loop_wait_ms + CYCLE_SLACK_MS, timing->withdrawal_ms);
+
+    return timing->withdrawal_ms - min_u64(late_ms, spare_ms);
 }
 
 uint64_t patroni_isolation_ms(struct slice body, struct slice date)

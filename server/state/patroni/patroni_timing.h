@@ -20,6 +20,10 @@ struct patroni_timing patroni_timing_of(struct slice config);
  * key is missing or too large. */
 struct patroni_timing patroni_timing_find(struct store_txn *txn, struct slice leader_key);
 
+/* Returns how long after a renewal the primary's name must be withdrawn. `gap_ms` is the time since
+ * the renewal before it, or 0 if that is unknown. */
+uint64_t patroni_withdrawal_ms(const struct patroni_timing *timing, uint64_t gap_ms);
+
 /* Returns how long ago the sender of a response has last read its cluster's keys, to within a
  * second. `date` is the response's header Date, so both times come from the sender's clock. Returns
  * 0 if that is unknown, or if a pause or failsafe_mode keeps the sender from demoting itself. */

@@ -479,9 +479,70 @@ static void a_silent_leader_is_named_until_another_member_claims_the_lock(void *
     assert_int_equal(decisions[B], DOUBT_NAMED);
 }
 
+/* --- the time of a demotion --- */
+
+static void a_withdrawal_precedes_the_earliest_demotion(void **state)
+{
+    static const struct {
+        const char *config;
+        uint64_t gap_ms, withdrawal_ms; /* The latter is 0 if the primary keeps running. */
+    } rows[] = {
+        {"{}", 0, 17500},
+        {"{}", 10000, 17500},
+        {"{}", 13000, 14500},
+        {"{}", 60000, 12500},
+        {"{\"loop_wait\":3}", 60000, 7500},
+        {"{\"loop_wait\":\"1\",\"retry_timeout\":3}", 60000, 2500},
+        {"{\"failsafe_mode\":false,\"pause\":false,\"standby_cluster\":null}", 0, 17500},
+        {"{\"failsafe_mode\":\"on\"}", 0, 0},
+        {"{\"pause\":true}", 0, 0},
+        {"{\"standby_cluster\":{\"host\":\"a\"}}", 0, 0},
+        {"{", 0, 0},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
+        const struct patroni_timing timing = patroni_timing_of(slice_from_text(rows[i].config));
+
+        assert_int_equal(timing.demotes ? patroni_withdrawal_ms(&timing, rows[i].gap_ms) : 0,
+                         rows[i].withdrawal_ms);
+    }
+}
+
+static void only_a_missed_cycle_announces_a_demotion(void **state)
+{
+    static const struct {
+        const char *body;
+        uint64_t elapsed_ms;
+        bool due;
+    } rows[] = {
+        {"{\"dcs_last_seen\":89}", 60000, false},
+        {"{\"dcs_last_seen\":88}", 4999, false},
+        {"{\"dcs_last_seen\":88}", 5000, true},
+        {"{\"dcs_last_seen\":200}", 60000, false},
+        {"{\"dcs_last_seen\":1,\"pause\":true}", 0, false},
+        {"{\"dcs_last_seen\":1,\"failsafe_mode_is_active\":true}", 0, false},
+        {"{}", 60000, false},
+    };
+    const struct patroni_timing timing = patroni_timing_of(SLICE_LITERAL("{}"));
+    const struct slice date = SLICE_LITERAL("Thu, 01 Jan 1970 00:01:40 GMT");
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
+        const struct slice body = slice_from_text(rows[i].body);
+
+        assert_int_equal(
+            patroni_demotion_is_due(&timing, patroni_isolation_ms(body, date), rows[i].elapsed_ms),
+            rows[i].due);
+        assert_int_equal(patroni_isolation_ms(body, SLICE_EMPTY), 0);
+    }
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_withdrawal_precedes_the_earliest_demotion),
+        cmocka_unit_test(only_a_missed_cycle_announces_a_demotion),
         cmocka_unit_test(every_combination_follows_the_rule),
         cmocka_unit_test(an_agent_in_doubt_does_not_forget_what_it_knew),
         cmocka_unit_test(replicas_are_asked_only_if_nobody_else_can_tell),

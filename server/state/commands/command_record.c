@@ -192,7 +192,9 @@ void command_encode_primary_switch(struct buffer *out, bool on)
 
 void command_encode_primary_keep(struct buffer *out, const struct primary_keep *keep)
 {
-    if (keep->of_checks) {
+    if (keep->of_renewals) {
+        encode_header_at(out, COMMAND_PRIMARY_KEEP, FEATURE_LEVEL_1_3);
+    } else if (keep->of_checks) {
         encode_header_at(out, COMMAND_PRIMARY_KEEP, FEATURE_LEVEL_0_9);
     } else {
         encode_header(out, COMMAND_PRIMARY_KEEP);
@@ -532,7 +534,8 @@ static bool decode_last_flag(struct reader *reader, bool *flag)
 
 static bool decode_keep(struct reader *reader, uint8_t version, struct primary_keep *out)
 {
-    out->of_checks = version >= FEATURE_LEVEL_0_9;
+    out->of_renewals = version >= FEATURE_LEVEL_1_3;
+    out->of_checks = version >= FEATURE_LEVEL_0_9 && !out->of_renewals;
     out->node = reader_string(reader);
     out->service_id = reader_string(reader);
     out->session = reader_uuid(reader);

@@ -254,8 +254,8 @@ def ttl_of_the_primary(question, steps, found, settings):
         "*" in (configs or [{}])[-1].get("service_ttl", {})
         and "master" in json.dumps(steps).lower()
         and found[0].startswith(".records")
-        and all(re.search(r" 0 [A-Z]+ ", text) for text in set(found[1]) - set(found[2]))
         and texts[0] == texts[1]
+        and all(re.search(r" 0 [A-Z]+ ", text) for text in set(found[1]) - set(found[2]))
     )
 
 

@@ -292,7 +292,9 @@ def test_snapshots_replace_the_queries_in_both_formats():
             server.request("GET", "/v1/snapshot" + query)[2] for query in ("", "?format=consul")
         ]:
             create(server, "later", "pg")
-            server.call("PUT", "/v1/session/destroy/" + session)
+            server.call(
+                "DELETE", "/v1/query/" + next(one["ID"] for one in before if one["Session"])
+            )
             index = int(server.request("GET", "/v1/query")[1]["X-Consul-Index"])
             status, _, report = server.request("PUT", "/v1/snapshot", data)
             assert status == 200 and b"Left out" not in report

@@ -53,7 +53,7 @@ static const struct words problems[PATRONI_PROBLEMS] = {
     [PATRONI_STALE_CLAIM] =
         {"stale-claim", "has a former {Role} in the catalog",
          "Patroni cluster {Cluster}: the catalog still lists {Subject} as {Role}.",
-         "DNS omits that member[, because {Holder} holds the lock]. Check that it is read-only and "
+         "DNS omits that member until it holds the lock. Check that it is read-only and "
          "that its agent can reach the servers."},
     [PATRONI_OTHER_CLUSTER] =
         {"other-cluster", "has an instance that another cluster answers for",

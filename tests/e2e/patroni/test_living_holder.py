@@ -140,12 +140,11 @@ def test_silence_does_not_make_a_declared_standby_leader_the_primary(site, role)
     assert excused == (role == "primary")
 
 
-@pytest.mark.parametrize("host", ["pg1.test", "127.0.0.1", "10.0.0.1"])
-def test_a_host_name_in_the_api_url_does_not_match_the_nodes_address(site, host):
-    """docs/how-to/maintenance.md states this limit, and the two URLs that avoid it."""
+@pytest.mark.parametrize("host", ["pg1.test", "127.0.0.1", "10.0.0.1", "10.0.0.2"])
+def test_a_host_name_in_the_api_url_matches_the_nodes_address(site, host):
     scope = "host-" + host.replace(".", "-")
     excused = silence_is_excused(site.servers[0], scope, "primary", host, "pg1.test")
-    assert excused == (host != "10.0.0.1")
+    assert excused == (host != "10.0.0.2")
 
 
 def test_an_agent_without_its_data_keeps_the_failure_that_another_cluster_has_caused(site):

@@ -46,7 +46,7 @@ def primary_nodes(server):
     """Returns the catalog's nodes that have an instance with the primary's tag."""
     return {
         entry["Node"]
-        for entry in server.get_json("/v1/catalog/service/" + SCOPE)
+        for entry in server.get_json("/v1/catalog/service/%s?stored-tags" % SCOPE)
         if "master" in entry["ServiceTags"]
     }
 

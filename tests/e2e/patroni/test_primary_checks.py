@@ -2,6 +2,7 @@
 a Patroni member takes a new role.
 
 The checks have an interval of years, so a check that passes was run because of the tie."""
+import concurrent.futures
 import contextlib
 import socket
 import time
@@ -247,3 +248,34 @@ def test_a_status_from_before_a_power_cut_does_not_name_a_starting_holder():
             wait_for("the name to go away", lambda: not named())
             body.update(PRIMARY)
             wait_for("the name", named)
+
+
+def test_an_agent_hides_the_tags_of_its_superseded_member_and_keeps_them_in_the_catalog(
+    agent, check
+):
+    """With EnableTagOverride, an agent that synced with the hidden tags would adopt them."""
+    scope = "hidden-" + agent.name
+    start_member(agent, scope)("members/db1", member("primary"))
+    service = {"Name": scope, "ID": scope + "/db1", "Address": "10.0.0.1", "Port": 5432}
+    service |= {"Tags": ["eu", "master"], "EnableTagOverride": True, "Check": check}
+    agent.call("PUT", REGISTER, service)
+    path = "/v1/agent/service/%s/db1" % scope
+    content = agent.get_json(path)["ContentHash"]
+    session = agent.create_session(Name=scope + "-db2", Checks=[], Behavior="delete")
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        watch = pool.submit(agent.get_json, path + "?wait=5m&hash=" + content, 60)
+        assert not concurrent.futures.wait([watch], 0.3).done
+        assert agent.put("service/%s/leader" % scope, "db2", "?acquire=" + session)
+        assert watch.result()["Tags"] == ["eu"]
+    assert agent.get_json("/v1/agent/services")[service["ID"]]["Tags"] == ["eu"]
+    assert agent.get_json("/v1/agent/checks")["service:" + service["ID"]]["ServiceTags"] == ["eu"]
+    assert b"master" not in agent.request("GET", "/v1/agent/health/service/name/" + scope)[2]
+
+    # The agent removes this foreign instance in a comparison with the catalog.
+    foreign = {"Node": agent.name, "SkipNodeUpdate": True, "Service": {"Service": "foreign"}}
+    agent.call("PUT", "/v1/catalog/register", foreign)
+    wait_for("the comparison", lambda: not agent.get_json("/v1/catalog/service/foreign"))
+    agent.call("DELETE", "/v1/kv/service/%s/leader" % scope)
+    assert start_member(agent, scope)("leader", "db1")
+    wait_for("the tags", lambda: agent.get_json(path)["Tags"] == ["eu", "master"])
+    assert agent.get_json("/v1/catalog/service/" + scope)[0]["ServiceTags"] == ["eu", "master"]

@@ -11,6 +11,7 @@ import pytest
 
 from harness import PATIENT, Site, setting_up, wait_for
 from harness.acl import MASTER, grant
+from harness.topics.patroni_records import clusters
 from harness.topics.primary_name import (
     ACL,
     SESSIONS,
@@ -40,13 +41,22 @@ def start_cluster():
         yield cluster
 
 
+def wait_without_tag(agent, path, index):
+    """Follows a listing as a watch does. A missed wake-up ends in the request's timeout."""
+    while True:
+        _, headers, body = agent.request("GET", "%s&wait=5m&index=%s" % (path, index), timeout=60)
+        if b'"master"' not in body:
+            return
+        index = headers["X-Consul-Index"]
+
+
 def test_a_former_primary_is_omitted_and_the_reason_is_recorded(cluster):
     pg, agent = Patroni(cluster, "failover"), cluster.agents[0]
     pg.expect([1, 2])
     pg.lead(1)
     pg.expect([1])
     pg.expire(1)
-    pg.expect([1, 2])
+    pg.expect([1])
     paths = ["/v1/%s/service/failover?tag=primary" % kind for kind in ("health", "catalog")]
     with concurrent.futures.ThreadPoolExecutor() as pool:
         waiting = [
@@ -67,7 +77,7 @@ def test_a_former_primary_is_omitted_and_the_reason_is_recorded(cluster):
     )
     pg.expect([2])
     pg.expect([1, 2], tag="")
-    assert pg.listed(agent, '/v1/health/service/%s?filter="master"+in+Service.Tags') == [1, 2]
+    assert pg.listed(agent, '/v1/health/service/%s?filter="master"+in+Service.Tags') == [2]
     # as a Consul agent asks
     found = Caller(pg.server)(
         "Health.ServiceNodes", ServiceName="failover", TagFilter=True, ServiceTags=["master"]
@@ -93,6 +103,73 @@ def test_a_former_primary_is_omitted_and_the_reason_is_recorded(cluster):
     assert omissions("") == [("failover/m2", None, None), ("failover/m1", None, None)]
 
 
+@pytest.mark.parametrize("declared", [False, True])
+def test_a_superseded_member_stays_omitted_until_it_holds_the_lock(cluster, declared):
+    """m1 cannot report its demotion, and nobody can ask its REST API."""
+    pg = Patroni(cluster, "free%d" % declared, declared)
+    pg.lead(1)
+    pg.expire(1)
+    pg.lead(2)
+    pg.server.call("DELETE", "/v1/kv/" + pg.key)  # m2 begins a switchover.
+    pg.expect([2])
+    report = clusters(pg.server, MASTER)[pg.key]
+    assert [one["Omitted"] for one in report["Instances"]] == [True, False]
+    assert "  holds" not in json.dumps(report) and "because  " not in json.dumps(report)
+    entries = pg.server.get_json("/v1/operator/journal?kind=primary-admitted&service=" + pg.scope)
+    assert [entry["Node"] for entry in entries] == [pg.scope + "-n2"]
+
+    pg.sessions[1] = pg.join(1, "service", pg.token)
+    pg.expect([2])
+    pg.lead(1)
+    pg.expect([1])
+
+
+@pytest.mark.parametrize("declared", [False, True])
+def test_no_listing_shows_the_tags_of_a_superseded_member(cluster, declared):
+    pg, agent = Patroni(cluster, "tags%d" % declared, declared), cluster.agents[0]
+    node, service = pg.scope + "-n1", "leader" if declared else pg.scope + "/m1"
+    pg.register(1, Check={"Name": "own", "ServiceID": service, "Status": "warning"})
+    query = {"Name": pg.scope, "Service": {"Service": pg.scope}}
+    pg.server.call("POST", "/v1/query", query)
+    pg.lead(1)
+    paths = [
+        "health/service/%s?filter=Node.Node==%%22{}%%22" % pg.scope,
+        "health/checks/%s?" % pg.scope,
+        "health/node/{}?",
+        "health/state/warning?filter=Node==%22{}%22",
+        "health/state/any?filter=Node==%22{}%22",
+        "catalog/service/%s?filter=Node==%%22{}%%22" % pg.scope,
+        "catalog/services?filter=Node==%22{}%22",
+        "catalog/node/{}?",
+        "catalog/node-services/{}?",
+    ]
+    pg.expire(1)
+    with concurrent.futures.ThreadPoolExecutor(len(paths)) as pool:
+        watches = {}
+        for path in paths:
+            path = "/v1/" + path.format(node)
+            _, headers, body = agent.request("GET", path + "&consistent")
+            assert b'"master"' in body, path
+            watches[path] = pool.submit(wait_without_tag, agent, path, headers["X-Consul-Index"])
+        assert not concurrent.futures.wait(watches.values(), 0.3).done
+        pg.lead(2)
+        for watch in watches.values():
+            watch.result()
+
+    found = agent.get_json("/v1/query/%s/execute" % pg.scope)["Nodes"]
+    assert [one["Node"]["Node"] for one in found if "master" in json.dumps(one)] == [
+        pg.scope + "-n2"
+    ]
+    call = Caller(pg.server)
+    for method in ("Catalog.NodeServices", "Catalog.NodeServiceList", "Health.NodeChecks"):
+        assert "master" not in str(call(method, Node=node, AllowStale=True))
+        # as a Consul agent compares its registrations
+        assert "master" in str(
+            call(method, Node=node, AllowStale=True, MaxStaleDuration=2 * 10**9)
+        )
+    assert "master" not in str(call("Internal.NodeInfo", Node=node))
+
+
 def test_a_declared_instance_without_the_lock_shows_a_critical_check(cluster):
     pg = Patroni(cluster, "files", declared=True)
     pg.lead(2)
@@ -105,7 +182,7 @@ def test_a_declared_instance_without_the_lock_shows_a_critical_check(cluster):
     ]
     assert checks == [[("_patroni_leader_lock:leader", "critical")], []]
     pg.expire(2)
-    pg.expect([1, 2], tag="")
+    pg.expect([2], tag="")
 
 
 def test_a_reader_of_the_services_own_check_sees_one_primary(cluster):
@@ -127,7 +204,7 @@ def test_a_reader_of_the_services_own_check_sees_one_primary(cluster):
     assert statuses([pg.server.get_json("/v1/health/checks/watched")]) == ["passing", "passing"]
     pg.expect([2], tag="")
     pg.expire(2)
-    assert listed() == ["passing", "passing"]
+    assert listed() == ["critical", "passing"]
 
 
 def test_a_failed_holder_is_named_only_while_it_renews(cluster):
@@ -246,10 +323,8 @@ def test_ties_survive_a_restore_and_a_restart(cluster):
     pg.expire(1)
     pg.lead(2)
     backup = pg.server.request("GET", "/v1/snapshot")[2]
-    pg.server.call("PUT", "/v1/catalog/deregister", {"Node": "durable-n1"})
-    pg.server.call("PUT", "/v1/catalog/deregister", {"Node": "durable-n2"})
-    pg.expect([])
-    pg.server.call("PUT", "/v1/snapshot", backup)
+    pg.server.call("DELETE", "/v1/kv/" + pg.key)  # Only the tie knows that m1 is superseded.
+    assert pg.server.request("PUT", "/v1/snapshot", backup)[0] == 200
     pg.expect([2])
     follower = cluster.others(cluster.wait_leader())[0]
     for agent in (follower, cluster.agents[0]):
@@ -282,9 +357,9 @@ def test_the_rule_applies_to_a_cluster_that_comes_from_consul(cluster):
     pg.lead(2)
     status, _, backup = pg.server.request("GET", "/v1/snapshot?format=consul")
     assert status == 200
-    for member in (1, 2):
-        pg.server.call("PUT", "/v1/catalog/deregister", {"Node": "migrated-n%d" % member})
-    pg.expect([])
-    assert pg.server.request("PUT", "/v1/snapshot", backup)[0] == 200
-    pg.expect([1, 2], tag="")
-    pg.expect([2])
+    with Site(1, {"telemetry": cluster.extra["telemetry"]}, acl=True) as new:
+        wait_rule(new, 1)
+        assert new.servers[0].request("PUT", "/v1/snapshot", backup)[0] == 200
+        pg.site = new
+        pg.expect([1, 2], tag="")
+        pg.expect([2])

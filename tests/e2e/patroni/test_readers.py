@@ -164,6 +164,7 @@ def assert_all_ways_agree(agent, cluster, members):
     for path in (
         "health/service/%s?tag=replica",
         "catalog/service/%s?tag=replica",
+        "catalog/service/%s?filter=replica+in+ServiceTags",
         "health/service/%s-file?passing",
     ):
         assert listed(agent, "/v1/" + path % scope) == wanted
@@ -207,21 +208,22 @@ def test_the_mode_chooses_the_last_resort(made):
     server, primary, replicas = cluster.server, cluster.primary, cluster.replicas
 
     def responses():
-        modes = ("stale", "none", "primary", "typo")
+        modes = ("stale", "none", "primary", "typo", "off")
         return [named(server, "mode-%s.service.consul" % mode) for mode in modes]
 
-    for mode in ("stale", "none", "primary", "typo"):
+    for mode in ("stale", "none", "primary", "typo", "off"):
         for member in (primary, *replicas):
             cluster.define(member, "mode-" + mode, mode)
     everyone = addresses([primary, *replicas])
-    assert responses() == [addresses(replicas)] * 3 + [everyone]
+    assert responses() == [addresses(replicas)] * 3 + [everyone] * 2
     found = finds(server, "readers-unfiltered", exactly=False)
     assert found["readers-unfiltered"]["Summary"].startswith("The service mode-typo on")
+    assert "mode-off" not in server.cli("doctor", "-format=json").stdout
 
     for member in replicas:
         cluster.diverge(member)
     cluster.wait_reasons(pg2="old-timeline", pg3="old-timeline")
-    assert responses() == [addresses(replicas), [], [primary.address], everyone]
+    assert responses() == [addresses(replicas), [], [primary.address], everyone, everyone]
 
     cluster.define(primary, "mode-primary", "primary", "critical")
     assert responses()[2] == addresses(replicas)

@@ -18,7 +18,7 @@ NAMES = REPLICAS, DB_REPLICA
 
 
 def services(address):
-    return [file_service("db-replica", address, "/replica", port, "2s", "stale") for port in PORTS]
+    return [file_service("db-replica", address, "/replica", port, "2s") for port in PORTS]
 
 
 @pytest.fixture(autouse=True, params=["installed", "recent"])
@@ -161,7 +161,7 @@ def test_a_diverged_former_primary_is_omitted():
         scene.revive(old)
 
         def passes_as_replica():
-            found = scene.server.get_json("/v1/health/service/patroni?passing")
+            found = scene.server.get_json("/v1/health/service/patroni?passing&stored-tags")
             tags = {one["Service"]["ID"]: one["Service"]["Tags"] for one in found}
             return tags.get("patroni/" + old.name) == ["replica"]
 

@@ -4,8 +4,8 @@ import time
 import pytest
 
 from harness import setting_up, wait_for
-from harness.patroni import require
-from harness.topics.names import cluster_with_service_files, lose_servers, wait_named
+from harness.patroni import MASTER_NAME, require
+from harness.topics.names import cluster_with_service_files, lose_servers, real_cluster, wait_named
 
 pytestmark = pytest.mark.deep
 
@@ -45,3 +45,35 @@ def test_a_former_primary_stays_omitted_when_the_holders_agent_leaves():
         assert listed("?tag=master&passing") == []
         assert cluster.holder() is new and not old.is_primary()
         server.host.filter()
+
+
+def test_a_member_with_a_host_name_keeps_its_name_while_patroni_is_upgraded():
+    """connect_address has a name that nobody resolves, and the check has the node's address."""
+
+    def prepare(member):
+        member.consul_settings["register_service"] = False
+        member.extra["restapi"] = {"listen": "0.0.0.0:8008", "connect_address": "db.test:8008"}
+        check = {"http": "http://%s:8008/master" % member.address, "interval": "1s"}
+        service = {"name": "patroni", "tags": ["master"], "port": 5432, "check": check}
+        member.agent.extra["services"] = [service]
+
+    with real_cluster(1, prepare=prepare, synchronous_mode=False, ttl=120) as cluster:
+        (member,), server = cluster.members, cluster.site.servers[0]
+
+        def status():
+            return server.get_json("/v1/health/checks/patroni")[0]["Status"]
+
+        with setting_up():
+            wait_named(server, member)
+            member.request("PATCH", "/config", {"pause": True})
+            require("the pause", lambda: member.request("GET", "/patroni").get("pause"))
+        wait_for(
+            "the tie", lambda: server.get_json("/v1/catalog/service/patroni")[0]["ServiceMeta"]
+        )
+        member.stop()
+        require("the failure", lambda: status() == "critical")
+        assert server.addresses(MASTER_NAME) == [member.address]
+        member.sql("CREATE TABLE written_without_patroni ()")
+        member.start()
+        require("the check", lambda: status() == "passing")
+        wait_named(server, member)

@@ -15,7 +15,7 @@ from harness.topics import site_files
 from harness.topics.doctor import IGNORE_LOAD
 from harness.topics.patroni_records import LEADER, healthy, wait_ties
 from harness.topics.primary_name import let_anyone_read_the_catalog
-from harness.topics.releases import each_stable_release, restart
+from harness.topics.releases import NEW_LEVEL, each_stable_release, restart
 
 pytestmark = pytest.mark.deep
 
@@ -148,6 +148,8 @@ def test_the_release_accepts_a_new_site_without_authenticate_first(release, tmp_
 @each_stable_release
 def test_the_commands_of_the_release_pass_its_recorded_cases_with_this_server(release):
     command = [pathlib.Path(ROOT, "tests", "conformance", "run-cli"), "--server-binary", BINARY]
+    # The release cannot read the records in a snapshot of a higher level.
+    command += ["--settings", json.dumps({"feature_level_max": release.level})]
     cases = release.sources() / "tests" / "conformance" / "cli"
     run_program([*command, "--binary", release.program(), "--dir", cases], check=True, timeout=900)
 
@@ -174,8 +176,8 @@ OWN_COMMANDS = {
     "doctor -settle=0s" + IGNORE_LOAD: "pg1",
     "doctor -settle=0s -format=json" + IGNORE_LOAD: '"Severity"',
     "session list": "pg-pg2",
-    "snapshot save backup.snap": "Saved and verified",
-    "snapshot restore -dry-run backup.snap": "No lock would change hands",
+    "snapshot save backup.snap": "verified",
+    "snapshot restore backup.snap": "Restored snapshot",
 }
 
 
@@ -200,6 +202,13 @@ def test_the_commands_on_a_host_of_the_release_agree_with_those_of_this_version(
 
             # A warning can begin between the two commands.
             wait_for(command, agrees, 90)
+
+        command = [release.program(), "snapshot", "restore", "-dry-run", "backup.snap"]
+        dry_run = run_program(command, env=env, cwd=site.dir)
+        if release.level < NEW_LEVEL:
+            assert dry_run.returncode == 1 and "written by a later version" in dry_run.stderr
+        else:
+            assert "No lock would change hands" in dry_run.stdout
 
 
 # --- Responses ---

@@ -141,6 +141,13 @@ int cli_fail_diagnosis(const struct cli_call *call, const char *action, int stat
         reason = "the site's servers run Consul; see docs/how-to/migration.md";
         advice = "Proconsul's client agent cannot use them. Run Consul's agent on this host until "
                  "they are migrated.";
+    } else if (strstr(reason, UPSTREAM_AWAITS_SITE) != NULL) {
+        reason = "this agent has no servers, because the new site in their place lacks a Patroni "
+                 "cluster that this host uses";
+        advice = "That site could grant a leader lock that is held. Start the former servers, or\n"
+                 "restore a backup on the new ones. If there is no backup, stop Patroni on all\n"
+                 "hosts, and run `proconsul join ADDRESS` here. The agent's log names the address\n"
+                 "and the clusters. See docs/how-to/recovery.md#agents-that-wait.";
     } else if (status == 404) {
         reason = "the agent or server that responded runs Consul or an older version";
         advice = "Use -http-addr to ask a server that has been upgraded.";

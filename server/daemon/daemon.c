@@ -17,6 +17,7 @@
 #include "server/base/file.h"
 #include "server/base/version.h"
 #include "server/daemon/daemon_internal.h"
+#include "server/daemon/daemon_scopes.h"
 #include "server/daemon/process.h"
 #include "server/net/activation.h"
 #include "server/net/address.h"
@@ -213,6 +214,7 @@ int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id
                      .on_back = daemon_on_back,
                      .on_tick = daemon_on_gossip_tick,
                      .on_alone = daemon_end_loop,
+                     .scope_state = daemon_scope_state,
                      .context = daemon},
         .metrics = daemon->metrics,
     };

@@ -25,54 +25,102 @@ void binding_init(struct binding *binding, const char *const *join, size_t join_
 void binding_load(struct binding *binding, const struct serf_record *record)
 {
     if (record->kind == SERF_RECORD_CLUSTER) {
+        binding->id = record->id;
         /* An agent whose join addresses were removed has not been sent anywhere else. */
-        const bool same = binding->join_hash == record->hash || binding->join_hash == 0;
-
-        binding->id = same ? record->id : (struct uuid){{0}};
-        binding->former = same ? (struct uuid){{0}} : record->id;
-        binding->former_hash = record->hash;
+        binding->proven_hash = binding->join_hash == 0 ? 0 : record->hash;
+        binding->members_unknown = true; /* A later line may say otherwise. */
     } else if (record->kind == SERF_RECORD_NEIGHBOR) {
         binding->neighbor = record->id;
+    } else if (record->kind == SERF_RECORD_SCOPE) {
+        (void)scopes_add(&binding->members, record->name);
+    } else if (record->kind == SERF_RECORD_SCOPES_KNOWN) {
+        binding->members_unknown = false;
     }
 }
 
 void binding_save(const struct binding *binding, struct buffer *out)
 {
-    const bool reconfigured = !uuid_is_zero(&binding->former);
-    char id[UUID_TEXT_BYTES + 1];
+    struct slice scope;
 
-    if (reconfigured || !uuid_is_zero(&binding->id)) {
-        uuid_format(reconfigured ? &binding->former : &binding->id, id);
-        buffer_printf(out, SERF_CLUSTER_PREFIX "%s %" PRIu64 "\n", id,
-                      reconfigured ? binding->former_hash : binding->join_hash);
+    if (uuid_is_zero(&binding->id)) {
+        return;
     }
+    buffer_printf(out, SERF_CLUSTER_PREFIX "%s %" PRIu64 "\n", uuid_text(&binding->id).text,
+                  binding->proven_hash);
     if (!uuid_is_zero(&binding->neighbor)) {
-        uuid_format(&binding->neighbor, id);
-        buffer_printf(out, SERF_NEIGHBOR_PREFIX "%s\n", id);
+        buffer_printf(out, SERF_NEIGHBOR_PREFIX "%s\n", uuid_text(&binding->neighbor).text);
+    }
+    for (struct slice rest = scopes_text(&binding->members); scopes_next(&rest, &scope);) {
+        buffer_printf(out, SERF_SCOPE_PREFIX "%.*s\n", (int)scope.size, scope.data);
+    }
+    if (!binding->members_unknown) {
+        buffer_append_text(out, SERF_SCOPES_KNOWN "\n");
     }
 }
 
-void binding_set(struct binding *binding, const struct uuid *id)
+void binding_set(struct binding *binding, const struct uuid *id, const char *reason)
 {
-    const bool reconfigured = !uuid_is_zero(&binding->former);
-    const struct uuid before = reconfigured ? binding->former : binding->id;
-    char text[UUID_TEXT_BYTES + 1];
-
-    uuid_format(id, text);
-    if (uuid_is_zero(&before) || uuid_equal(&before, id)) {
-        log_write(LOG_INFO, LOG_MODULE, "this agent belongs to cluster %s", text);
+    if (uuid_is_zero(&binding->id)) {
+        log_write(LOG_INFO, LOG_MODULE, "this agent belongs to cluster %s", uuid_text(id).text);
     } else {
         log_write(LOG_WARN, LOG_MODULE,
                   "this agent has moved to another cluster, and has forgotten all former members: "
                   "cluster=%s former=%s reason=\"%s\"",
-                  text, uuid_text(&before).text,
-                  reconfigured ? "retry_join has changed"
-                               : "no server of the former cluster responds");
+                  uuid_text(id).text, uuid_text(&binding->id).text, reason);
         binding->neighbor = (struct uuid){{0}};
     }
     binding->id = *id;
-    binding->former = (struct uuid){{0}};
+    binding->proven_hash = binding->join_hash;
     binding_reset(binding);
+}
+
+bool binding_is_reconfigured(const struct binding *binding)
+{
+    return !uuid_is_zero(&binding->id) && binding->proven_hash != binding->join_hash;
+}
+
+/* --- Patroni clusters --- */
+
+bool binding_forget_absent(struct binding *binding, struct slice report)
+{
+    const struct scopes before = binding->members;
+    struct slice scope;
+
+    binding->members.count = binding->members.size = 0;
+    for (struct slice rest = scopes_text(&before); scopes_next(&rest, &scope);) {
+        if (scopes_find(report, scope) != SCOPE_ABSENT) {
+            (void)scopes_add(&binding->members, scope);
+        }
+    }
+    return binding->members.count < before.count;
+}
+
+/* Returns true if `report` gives each scope of `scopes` one of the two states. */
+static bool reports_all(struct slice report, const struct scopes *scopes, enum scope_state one,
+                        enum scope_state other)
+{
+    struct slice scope;
+
+    for (struct slice rest = scopes_text(scopes); scopes_next(&rest, &scope);) {
+        const enum scope_state state = scopes_find(report, scope);
+
+        if (state != one && state != other) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* A member may follow only a restore, which pauses its cluster. A leader proves nothing to it,
+ * because any replica can take the lock on an empty site. DNS needs no more than a primary. */
+static bool report_succeeds(const struct binding *binding, struct slice report)
+{
+    if (binding->members_unknown) {
+        return binding->needed.count > 0 &&
+               reports_all(report, &binding->needed, SCOPE_RESTORED, SCOPE_RESTORED);
+    }
+    return reports_all(report, &binding->members, SCOPE_RESTORED, SCOPE_RESTORED) &&
+           reports_all(report, &binding->needed, SCOPE_RESTORED, SCOPE_LED);
 }
 
 /* --- responses --- */
@@ -89,6 +137,7 @@ void binding_observe(const struct binding *binding, struct binding_view *view,
     if (gossip_address_equal(&event->member->address, &event->address)) {
         view->responder = id;
         view->from_server = server;
+        view->succeeds = server && report_succeeds(binding, event->payload);
     }
     if (server) {
         const bool first = uuid_is_zero(&view->servers);
@@ -120,41 +169,29 @@ struct uuid binding_live_cluster(const struct binding *binding)
     return view_cluster(binding);
 }
 
-/* Returns true if an agent whose join addresses have changed must not move to the cluster `id` yet.
- * A reused address may merely have responded sooner than those of the agent's own cluster. */
-static bool must_await_former(struct binding *binding, const struct uuid *id, uint64_t now_ms)
-{
-    if (uuid_is_zero(&binding->former) || uuid_equal(&binding->former, id)) {
-        return false;
-    }
-    if (binding->move_ms == 0) {
-        binding->move_ms = now_ms + BINDING_ROUND_MS;
-    }
-    return now_ms < binding->move_ms;
-}
-
 const char *binding_check_join(struct binding *binding, bool requested,
-                               enum binding_contact contact, uint64_t now_ms, struct uuid *id)
+                               enum binding_contact contact, struct uuid *id)
 {
+    const bool reconfigured = binding_is_reconfigured(binding);
+
     *id = view_cluster(binding);
     if (uuid_is_zero(id) && binding->view.mixed) {
         return "that member knows servers of several clusters; join a server instead";
     }
     if (uuid_is_zero(id)) {
-        /* The former cluster may still contact an agent that has been moved. The agent would take
-         * that cluster's ID again if it admitted members before it has a new one. */
+        /* The agent would make the new servers members of the cluster that it is about to leave. */
         *id = binding->id;
-        return uuid_is_zero(&binding->former)
-                   ? NULL
-                   : "retry_join has changed, and the servers there have not formed a cluster yet";
-    }
-    if (!requested && must_await_former(binding, id, now_ms)) {
-        return "that member belongs to another cluster; this agent will move there unless another "
-               "address in retry_join leads to its present cluster";
+        return reconfigured && !requested
+                   ? "retry_join has changed, and the servers there have not formed a cluster yet"
+                   : NULL;
     }
     if (uuid_is_zero(&binding->id) || uuid_equal(&binding->id, id) ||
-        (requested && contact == BINDING_LOST)) {
+        (requested && (contact == BINDING_LOST || reconfigured))) {
         return NULL;
+    }
+    if (reconfigured) {
+        return "that member belongs to another cluster; this agent will move there unless another "
+               "address in retry_join leads to its present cluster";
     }
     if (contact == BINDING_CONNECTED) {
         binding->neighbor = *id;
@@ -178,32 +215,43 @@ void binding_count(struct binding *binding, const char *address, bool is_join_ad
         /* Only a server's own response counts. Other agents may still list the servers that a
          * rebuild has replaced. */
         tally->refuted |= binding->view.from_server;
+        if (is_join_address && !uuid_is_zero(&binding->view.servers)) {
+            binding->proven_hash = binding->join_hash;
+        }
     } else if (is_join_address && !uuid_is_zero(&binding->view.servers)) {
         tally->refuted |= tally->leads > 0 && !uuid_equal(&tally->cluster, &id);
+        tally->succeeds |= binding->view.succeeds;
         tally->leads++;
         tally->cluster = id;
         (void)snprintf(tally->address, sizeof(tally->address), "%s", address);
     }
 }
 
-bool binding_conclude(struct binding *binding, uint64_t now_ms, struct binding_tally *out)
+enum binding_verdict binding_conclude(struct binding *binding, uint64_t now_ms,
+                                      struct binding_tally *out)
 {
     *out = binding->tally;
     binding->tally = (struct binding_tally){.addresses = 0};
     if (out->refuted || out->leads == 0) {
         binding_reset(binding);
-        return false;
+        return BINDING_STAY;
     }
     /* One scan is not enough, because a network outage may have ended in the middle of it. */
     if (!uuid_equal(&binding->candidate, &out->cluster)) {
         binding->candidate = out->cluster;
         binding->candidate_ms = now_ms;
-        return false;
+        return BINDING_STAY;
     }
     /* A single reused address must not take the agents away during an outage of their servers. */
-    return 2 * out->leads >= out->addresses ||
-           (!uuid_equal(&binding->neighbor, &out->cluster) &&
-            duration_since_ms(binding->candidate_ms, now_ms) >= BINDING_PATIENCE_MS);
+    if (2 * out->leads < out->addresses &&
+        (uuid_equal(&binding->neighbor, &out->cluster) ||
+         duration_since_ms(binding->candidate_ms, now_ms) < BINDING_PATIENCE_MS)) {
+        return BINDING_STAY;
+    }
+    const bool depends = binding->needed.count > 0 || binding->members_unknown;
+
+    return !depends || out->succeeds || binding_is_reconfigured(binding) ? BINDING_MOVE
+                                                                         : BINDING_WAIT;
 }
 
 void binding_reset(struct binding *binding)

@@ -285,7 +285,7 @@ static void on_gossip(void *context, const struct gossip_event *event)
         membership->peeked.consul |=
             member_is_consul_server(&(struct member){.tags = event->member->meta});
         membership->peeked.proconsul |= gossip_tag(event->member, MEMBER_TAG_CLUSTER).size > 0;
-        binding_observe(&membership->client.binding, &membership->client.peeked, event);
+        membership_client_observe(membership, event);
         membership_server_observe(membership, event);
         return;
     }
@@ -358,6 +358,13 @@ static bool on_peeked(void *context, bool requested)
     membership->server.response = membership->server.peeked;
     membership->server.peeked = (struct scan_response){0};
     return avoided;
+}
+
+static void reply_to_peek(void *context, struct slice question, struct buffer *out)
+{
+    const struct membership *membership = context;
+
+    scopes_report(question, membership->handlers.scope_state, membership->handlers.context, out);
 }
 
 static void apply_admission(struct membership *membership)
@@ -619,6 +626,7 @@ static int start_pool(struct membership *membership, const struct membership_opt
         .handlers = {.on_event = on_gossip,
                      .refuse = on_newcomer,
                      .is_outcast = is_outcast,
+                     .reply = options->handlers.scope_state == NULL ? NULL : reply_to_peek,
                      .on_peeked = on_peeked,
                      .on_alone = on_alone,
                      .on_back = on_back,
@@ -634,10 +642,7 @@ static int start_pool(struct membership *membership, const struct membership_opt
     }
     if (identity->server_port == 0) {
         pool.handlers.check_join = membership_client_check_join;
-    }
-    if (identity->server_port == 0 && uuid_is_zero(&identity->cluster_id)) {
-        pool.access =
-            membership_is_reconfigured(membership) ? POOL_CLOSED : POOL_CLOSED_UNLESS_LISTED;
+        pool.closed = uuid_is_zero(&identity->cluster_id);
     }
     own_tags(membership, &self, &tags);
     pool.gossip.tags = tags.list;
@@ -723,6 +728,10 @@ int membership_new(const struct membership_options *options, struct membership *
         return rc;
     }
     membership_set_key(membership, &options->encrypt);
+    /* A change that leads to the agent's own cluster must stop counting as soon as possible. */
+    if (binding_is_reconfigured(&membership->client.binding)) {
+        (void)membership_client_tick(membership, false, false);
+    }
     *out = membership;
     return 0;
 }

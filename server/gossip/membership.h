@@ -16,6 +16,7 @@
 #include "server/base/cidr.h"
 #include "server/base/metrics.h"
 #include "server/gossip/core/gossip.h"
+#include "server/gossip/scopes.h"
 #include "server/net/link.h"
 
 struct membership;
@@ -134,6 +135,9 @@ struct membership_handlers {
     void (*on_tick)(void *context);
     /* Called when join_attempts_max attempts to join have failed. May be NULL. */
     void (*on_alone)(void *context);
+    /* Says what this site knows of a Patroni cluster that an agent has asked about. `scope` is
+     * untrusted. It must not call membership or pool functions. May be NULL. */
+    enum scope_state (*scope_state)(void *context, struct slice scope);
     void *context;
 };
 
@@ -259,13 +263,33 @@ void membership_cluster_id(struct membership *membership, const struct uuid *id)
  * change (binding.h), and on_change reports that as a change of the agent itself. The membership
  * owns the result. */
 const struct uuid *membership_cluster(const struct membership *membership);
-/* Returns true if this client agent's join addresses have changed since its last run, and have not
- * led to a cluster yet. What that run saved may then describe another cluster. */
-bool membership_is_reconfigured(const struct membership *membership);
-/* Lets a client agent that has lost its servers look for a rebuilt cluster. Call it once a second.
- * `connected` says that the agent has a connection to a server. `displaced` says that it has found
- * a server of another cluster at the address of one of its own. */
-void membership_client_tick(struct membership *membership, bool connected, bool displaced);
+/* Lets a client agent look for another cluster, if it has lost its servers or its join addresses
+ * have changed. Call it once a second. `connected` says that the agent has a connection to a
+ * server. `displaced` says that it has found a server of another cluster at the address of one of
+ * its own. Returns true if changed join addresses have just moved the agent to another cluster. */
+bool membership_client_tick(struct membership *membership, bool connected, bool displaced);
+/* Returns true while a client agent that has just started should not connect to its servers,
+ * because changed join addresses are likely to move it. Its clients' writes are meant for the new
+ * cluster. */
+bool membership_client_departs(const struct membership *membership);
+/* Returns true while a client agent without servers refuses to move to the cluster that has
+ * replaced them, because that lacks a Patroni cluster on which the agent depends. */
+bool membership_client_waits(const struct membership *membership);
+/* Records that this client agent serves a member of the Patroni cluster `scope`, which is copied.
+ * The agent saves that, and keeps it until its own servers have no key of that cluster. */
+void membership_add_scope(struct membership *membership, struct slice scope);
+/* Returns false if the agent may serve further members, because it was upgraded from a version that
+ * did not save them. */
+bool membership_knows_scopes(const struct membership *membership);
+/* Records that membership_add_scope has been called for all present members. */
+void membership_confirm_scopes(struct membership *membership);
+struct membership_scope_source {
+    void (*list)(void *context, struct scopes *out); /* It adds to `out`, and may be NULL. */
+    void *context;
+};
+/* Sets the source of the Patroni clusters that a client agent's DNS knows. Only
+ * membership_client_tick calls it. */
+void membership_set_dns_scopes(struct membership *membership, struct membership_scope_source dns);
 /* Sets whether this server advertises TLS on its server port, with Consul's tag use_tls. Without
  * the tag, Consul's agents subscribe in plain text even with verify_outgoing. Cannot fail. */
 void membership_set_tls(struct membership *membership, bool tls);

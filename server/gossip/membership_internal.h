@@ -40,10 +40,16 @@ struct membership_client {
     size_t join_count;          /* the number of join addresses */
     struct split_scan split;
     struct pool_scan at_joins, at_servers;
-    bool scanning;    /* A scan has started and has not been concluded. */
-    bool connected;   /* The agent has a connection to a server. */
-    uint64_t lost_ms; /* since when the agent has been looking for its servers, or 0 */
-    uint64_t scan_ms; /* the earliest time for the next scan */
+    struct membership_scope_source dns;
+    /* Asks a server of the agent's own cluster which Patroni clusters still exist. */
+    struct pool_scan review;
+    uint64_t review_ms;  /* the earliest time for that */
+    bool led_away;       /* At least half of the join addresses have just led to another cluster. */
+    bool waits;          /* See membership_client_waits. */
+    bool scanning;       /* A scan has started and has not been concluded. */
+    bool connected;      /* The agent has a connection to a server. */
+    uint64_t seeking_ms; /* since when the agent has been scanning for servers, or 0 */
+    uint64_t scan_ms;    /* the earliest time for the next scan */
 };
 
 struct membership_keys {
@@ -223,6 +229,8 @@ void membership_load_members(struct membership *membership,
 /* Takes the join addresses and the saved binding. Call it before the pool starts. */
 void membership_client_init(struct membership *membership, const struct membership_options *options,
                             struct slice snapshot);
+/* Adds a GOSSIP_EVENT_PEEKED to membership_client.peeked. */
+void membership_client_observe(struct membership *membership, const struct gossip_event *event);
 /* Implements pool_handlers.check_join. `context` is the membership. */
 const char *membership_client_check_join(void *context, bool requested);
 /* Binds an agent that has no cluster yet to that of a live server, if gossip knows one. */

@@ -157,10 +157,6 @@ void membership_load_members(struct membership *membership,
     } else {
         membership_server_init(membership, options);
     }
-    if (membership_is_reconfigured(membership)) {
-        *known_count = 0;
-    } else {
-        load_servers(membership, buffer_slice(&text), options);
-    }
+    load_servers(membership, buffer_slice(&text), options);
     buffer_deinit(&text);
 }

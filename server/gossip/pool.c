@@ -464,6 +464,13 @@ static bool pool_is_outcast(void *context, const struct gossip_member *node, boo
     return pool->handlers.is_outcast(pool->handlers.context, node, joining);
 }
 
+static void pool_reply(void *context, struct slice question, struct buffer *out)
+{
+    struct pool *pool = context;
+
+    pool->handlers.reply(pool->handlers.context, question, out);
+}
+
 /* --- creation and destruction --- */
 
 static void pool_on_closed(uv_handle_t *handle)
@@ -523,6 +530,7 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
         .notify = pool_on_notify,
         .refuse = options->handlers.refuse == NULL ? NULL : pool_on_newcomer,
         .is_outcast = options->handlers.is_outcast == NULL ? NULL : pool_is_outcast,
+        .reply = options->handlers.reply == NULL ? NULL : pool_reply,
     };
     random_bytes(&core.seed, sizeof(core.seed));
     random_bytes(core.nonce, sizeof(core.nonce));
@@ -542,9 +550,8 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
         return errmsg_set(err, UV_EINVAL,
                           "failed to start gossip: the node name or the member tags are too long");
     }
-    if (options->access != POOL_OPEN && options->join_count > 0) {
+    if (options->closed && options->join_count > 0) {
         gossip_set_closed(pool->gossip, true);
-        pool->opens_if_listed = options->access == POOL_CLOSED_UNLESS_LISTED;
         pool->defers_known = true; /* The join addresses decide first which pool this is. */
     }
     (void)uv_timer_init(pool->loop, &pool->timer);

@@ -53,6 +53,8 @@ struct pool_handlers {
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
     /* See gossip_callbacks.is_outcast. May be NULL. */
     bool (*is_outcast)(void *context, const struct gossip_member *node, bool joining);
+    /* See gossip_callbacks.reply. May be NULL. */
+    void (*reply)(void *context, struct slice question, struct buffer *out);
     /* Called after the GOSSIP_EVENT_PEEKED events of each response. `requested` is true for
      * pool_peek(). Returns whether pool_screen_joins() applies to that pool. May be NULL. */
     bool (*on_peeked)(void *context, bool requested);
@@ -81,13 +83,9 @@ struct pool_options {
     /* retry_max: how many join intervals this member waits to find another member, or 0 for no
      * limit. */
     uint32_t join_attempts_max;
-    /* Whether other members may contact this one before check_join has accepted a join. Without
-     * join addresses, they always may. */
-    enum {
-        POOL_OPEN,
-        POOL_CLOSED,
-        POOL_CLOSED_UNLESS_LISTED, /* They may if this member's own address is a join address. */
-    } access;
+    /* Other members cannot contact this one until check_join has accepted a join, unless it has no
+     * join addresses, or its own address is one of them. */
+    bool closed;
     /* Run no timer while there are no other members, join addresses or connections. */
     bool sleeps_alone;
     struct pool_handlers handlers;
@@ -137,7 +135,8 @@ struct pool_scan {
      * `address` is "ip:port" and follows the GOSSIP_EVENT_PEEKED events of the response. It is NULL
      * if there was no valid response. */
     void (*on_result)(struct pool_scan *scan, const char *address);
-    size_t pending;     /* the number of calls of pool_scan() that have not finished */
+    struct slice question; /* for gossip_peek; it is borrowed while anything is pending */
+    size_t pending;        /* the number of calls of pool_scan() that have not finished */
     bool skips_members; /* The addresses of live members are not contacted, and have no result. */
 };
 /* Like pool_peek(), but can also contact the addresses of live members, and waits for at most

@@ -87,7 +87,6 @@ struct pool {
      * member */
     uint32_t join_alone_ms;
     uint64_t join_us;             /* time of the next attempt to join */
-    bool opens_if_listed;         /* pool_options.access is POOL_CLOSED_UNLESS_LISTED. */
     bool defers_known;            /* The next attempt to join omits the saved addresses. */
     struct gossip_address peeked; /* the sender of the latest response to a peek */
     bool peeks;                   /* set by pool_peek_before_join */

@@ -47,7 +47,8 @@ static void join_send(struct join *join, const struct gossip_address *to, bool p
         /* A client agent looks only at the servers. Recognizing the pool of an outcast takes all
          * members. */
         gossip_peek(join->pool->gossip,
-                    join->pool->handlers.check_join != NULL && !join->pool->peeks, &request);
+                    join->pool->handlers.check_join != NULL && !join->pool->peeks,
+                    join->scan != NULL ? join->scan->question : SLICE_EMPTY, &request);
     } else {
         gossip_join(join->pool->gossip, &request);
     }
@@ -163,6 +164,16 @@ static void join_abandon(struct join *join, const char *failure)
     pool_join_finish(join);
 }
 
+/* Returns true if the attempt need not contact the address of a live member. An operator may send a
+ * client agent to the server that has replaced such a member a moment ago. */
+static bool join_skips_members(const struct join *join)
+{
+    if (join->scan != NULL) {
+        return join->scan->skips_members;
+    }
+    return join->done == NULL || join->pool->handlers.check_join == NULL;
+}
+
 /* Contacts each address of the host. `failure` says why there is none. */
 static void join_contact(struct join *join, const struct resolve_result *result,
                          const char *failure)
@@ -187,11 +198,10 @@ static void join_contact(struct join *join, const struct resolve_result *result,
         if (join->scan != NULL && join->scan->on_address != NULL) {
             join->scan->on_address(join->scan, &address, own);
         }
-        if (own && pool->opens_if_listed) {
+        if (own) {
             gossip_set_closed(pool->gossip, false);
         }
-        if (own || ((join->scan == NULL || join->scan->skips_members) &&
-                    pool_has_address(pool, &address))) {
+        if (own || (join_skips_members(join) && pool_has_address(pool, &address))) {
             join->joined = true;
             continue;
         }

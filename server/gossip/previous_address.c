@@ -82,7 +82,7 @@ static bool ask_server(struct gossip *gossip, const struct sockaddr_storage *ser
     if (fd < 0) {
         return false;
     }
-    gossip_peek(gossip, false, &request);
+    gossip_peek(gossip, false, SLICE_EMPTY, &request);
     /* If the connection fails, so does the exchange. */
     (void)connect(fd, (const struct sockaddr *)server, sizeof(*server));
     const bool listed = !request.failed && socket_exchange(fd, buffer_slice(&request), &response) &&

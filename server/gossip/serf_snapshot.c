@@ -71,6 +71,12 @@ static struct serf_record parse_line(struct slice line)
         return uuid_parse(line, &id) ? (struct serf_record){.kind = SERF_RECORD_NEIGHBOR, .id = id}
                                      : (struct serf_record){.kind = SERF_RECORD_OTHER};
     }
+    if (slice_take_prefix(&line, SLICE_LITERAL(SERF_SCOPE_PREFIX))) {
+        return (struct serf_record){.kind = SERF_RECORD_SCOPE, .name = line};
+    }
+    if (slice_equal(line, SLICE_LITERAL(SERF_SCOPES_KNOWN))) {
+        return (struct serf_record){.kind = SERF_RECORD_SCOPES_KNOWN};
+    }
     if (slice_take_prefix(&line, SLICE_LITERAL(SERF_SELF_PREFIX))) {
         return (struct serf_record){.kind = SERF_RECORD_SELF, .address = line};
     }

@@ -15,6 +15,8 @@
 #define SERF_PEER_PREFIX "# peer: "
 #define SERF_CLUSTER_PREFIX "# cluster: "
 #define SERF_NEIGHBOR_PREFIX "# neighbor: "
+#define SERF_SCOPE_PREFIX "# patroni: "
+#define SERF_SCOPES_KNOWN "# patroni-known"
 #define SERF_SELF_PREFIX "# self: "
 
 enum serf_record_kind {
@@ -28,7 +30,10 @@ enum serf_record_kind {
     /* "# cluster: ID HASH": a client agent's cluster, and a hash of its join addresses. */
     SERF_RECORD_CLUSTER,
     SERF_RECORD_NEIGHBOR, /* "# neighbor: ID": another cluster that a client agent has met. */
-    SERF_RECORD_SELF,     /* "# self: IP": the address under which this node has met the others. */
+    /* "# patroni: NAME": the scope of a Patroni member that a client agent serves. */
+    SERF_RECORD_SCOPE,
+    SERF_RECORD_SCOPES_KNOWN, /* "# patroni-known": those lines are complete. */
+    SERF_RECORD_SELF, /* "# self: IP": the address under which this node has met the others. */
 };
 
 /* One line. The slices borrow from the text, and are not validated. */

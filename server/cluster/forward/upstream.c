@@ -235,6 +235,10 @@ static struct line *upstream_better_line(const struct upstream *upstream, uint64
         if (!line->up || line->retired || line->silent || line == upstream->line) {
             continue;
         }
+        /* An empty server may found another cluster, and would then serve the waiting requests. */
+        if (upstream->cluster != 0 && line->cluster == 0 && !upstream->options.for_server) {
+            continue;
+        }
         if (line->unfit) {
             fallback = line;
             unfit_count++;
@@ -417,7 +421,11 @@ static void line_on_status(struct mux_conn *mux_conn, uint32_t status)
     const bool unfit = (status & HELLO_SERVER_UNFIT) != 0;
 
     line->cluster = status & HELLO_SERVER_CLUSTER_MASK;
-    if (line_end_if_foreign(upstream, line) || unfit == line->unfit) {
+    if (line_end_if_foreign(upstream, line)) {
+        return;
+    }
+    if (unfit == line->unfit) {
+        upstream_look(upstream, 0); /* The server may have learned its cluster. */
         return;
     }
     line->unfit = unfit;
@@ -769,6 +777,11 @@ void upstream_set_only_consul(struct upstream *upstream, bool only_consul)
                   "the site's servers run Consul, which this agent cannot use; run Consul's agent "
                   "on this host until they are migrated: see=docs/how-to/migration.md");
     }
+}
+
+void upstream_set_awaits_site(struct upstream *upstream, bool awaits)
+{
+    upstream->awaits_site = awaits;
 }
 
 void upstream_reconnect(struct upstream *upstream)

@@ -61,6 +61,12 @@ enum {
     "No known Consul servers that this agent can use: the site's servers run Consul, and must be " \
     "migrated to Proconsul first; see docs/how-to/migration.md"
 
+/* Why a request fails after upstream_set_awaits_site. */
+#define UPSTREAM_AWAITS_SITE                                                                       \
+    "No known Consul servers that this agent can use: its servers are gone, and the new site in "  \
+    "their place lacks a Patroni cluster that this host uses; see "                                \
+    "docs/how-to/recovery.md#agents-that-wait"
+
 /* The request header that asks another datacenter for WAN addresses (translate_wan_addrs). */
 #define UPSTREAM_TRANSLATE_HEADER "X-Proconsul-Translate"
 
@@ -114,11 +120,15 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
  * it is so and no server is listed, requests wait at most UPSTREAM_HOLD_MS_MIN, and fail with
  * UPSTREAM_ONLY_CONSUL. */
 void upstream_set_only_consul(struct upstream *upstream, bool only_consul);
+/* Sets whether the agent refuses to move to the site that has replaced its servers. While it does,
+ * requests wait at most UPSTREAM_HOLD_MS_MIN, and fail with UPSTREAM_AWAITS_SITE. */
+void upstream_set_awaits_site(struct upstream *upstream, bool awaits);
 /* Sets the number of agents in the datacenter. The more there are, the longer an agent without a
  * waiting client may pause before it tries a failed server again. */
 void upstream_set_agent_count(struct upstream *upstream, size_t count);
 /* Sets the agent's cluster. From then on, the agent closes each connection whose server reports
- * another cluster, before it sends a request on it. A zero `id` accepts any server. */
+ * another cluster, before it sends a request on it. It does not use a server without a cluster
+ * either. A zero `id` accepts any server. */
 void upstream_set_cluster(struct upstream *upstream, const struct uuid *id);
 /* Returns true if the agent has found a server of another cluster at a listed address since it last
  * chose a server. */

@@ -42,6 +42,9 @@ static const char *exchange_problem(const struct upstream_exchange *exchange, ch
     if (upstream->only_consul) {
         return UPSTREAM_ONLY_CONSUL;
     }
+    if (upstream->awaits_site) {
+        return UPSTREAM_AWAITS_SITE;
+    }
     if (upstream->server_count == 0) {
         return "No known Consul servers";
     }
@@ -434,9 +437,10 @@ void upstream_give_up(struct upstream *upstream, uint64_t now_ms)
 
     /* NOLINTBEGIN(clang-analyzer-unix.Malloc): it does not see that TAILQ_REMOVE unlinks. */
     while (exchange != NULL) {
-        /* No server will appear at a site that runs Consul. A client whose timeout is shorter than
+        /* No server will appear until an operator acts. A client whose timeout is shorter than
          * rpc_hold_timeout, such as `status`, must still learn the reason. */
-        if (upstream->only_consul && exchange->give_up_ms > now_ms + UPSTREAM_HOLD_MS_MIN) {
+        if ((upstream->only_consul || upstream->awaits_site) &&
+            exchange->give_up_ms > now_ms + UPSTREAM_HOLD_MS_MIN) {
             exchange->give_up_ms = now_ms + UPSTREAM_HOLD_MS_MIN;
         }
         if (exchange->give_up_ms > now_ms) {

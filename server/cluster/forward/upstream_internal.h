@@ -122,6 +122,7 @@ struct upstream {
     bool displaced;   /* See upstream_is_displaced. */
     bool refused;     /* See upstream_take_refusal. */
     bool only_consul; /* See upstream_set_only_consul. */
+    bool awaits_site; /* See upstream_set_awaits_site. */
     struct upstream_peer servers[UPSTREAM_SERVERS_MAX];
     size_t server_count;
     LIST_HEAD(, line) lines;

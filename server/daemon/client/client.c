@@ -11,6 +11,7 @@
 #include "server/daemon/client/client_catalog.h"
 #include "server/daemon/client/client_dns.h"
 #include "server/daemon/client/client_report.h"
+#include "server/daemon/client/client_scopes.h"
 #include "server/daemon/client/contact.h"
 #include "server/daemon/client_certificate.h"
 #include "server/daemon/daemon.h"
@@ -27,11 +28,13 @@ struct client {
     struct upstream *upstream;
     struct client_catalog catalog;
     struct client_ties ties;
+    struct client_scopes scopes;
     struct client_certificate certificate;
     struct client_dns *dns; /* NULL if DNS is off */
     struct client_report report;
     size_t server_count; /* membership_server_count at the last update of `upstream` */
     enum contact_sources sources;
+    bool departs; /* membership_client_departs has kept the servers from `upstream`. */
     struct upstream_call *heartbeat; /* the one in progress, or NULL */
     uint64_t heartbeat_due_ms;
     uint64_t confirmed_until_ms;
@@ -55,6 +58,10 @@ static void client_on_member(void *context, const struct member *changed)
         return;
     }
     client->server_count = server_count;
+    client->departs = membership_client_departs(client->daemon.membership);
+    if (client->departs) {
+        return;
+    }
     if (client->daemon.config->auto_encrypt.tls && !client->certificate.issued) {
         /* The servers would refuse a connection without a certificate. */
         client_certificate_tick(&client->certificate, false);
@@ -122,6 +129,7 @@ static void client_refresh(void *context)
 
     client_dns_refresh(client->dns);
     client_ties_refresh(&client->ties);
+    client_scopes_refresh(&client->scopes);
     client_send_heartbeat(client);
 }
 
@@ -168,6 +176,7 @@ static int client_start(void *context, struct errmsg *err)
         daemon_start_events(daemon, err) != 0 || daemon_start_membership(daemon, NULL, err) != 0) {
         return -1;
     }
+    client->scopes = (struct client_scopes){.daemon = daemon, .upstream = client->upstream};
     client->report = (struct client_report){
         .upstream = client->upstream, .acl = &config->acl, .restarted = daemon->restarted};
     client_certificate_start(&client->certificate, &(struct client_certificate_options){
@@ -183,7 +192,9 @@ static int client_start(void *context, struct errmsg *err)
     daemon->v1.server_name = client_server_name;
     client_catalog_init(&client->catalog, daemon->loop, client->upstream, &config->acl);
     const struct agent_catalog catalog = client_catalog_of(&client->catalog);
-    struct http_options http = {.upstream = client->upstream};
+    struct http_options http = {.upstream = client->upstream,
+                                .gate = client_scopes_observe,
+                                .gate_context = &client->scopes};
 
     if (daemon_start_agent(daemon, &catalog, err) != 0) {
         return -1;
@@ -207,6 +218,7 @@ static void client_stop(void *context)
     client_cancel_heartbeat(client);
     client_certificate_stop(&client->certificate);
     client_ties_stop(&client->ties);
+    client_scopes_stop(&client->scopes);
     daemon_stop_agent(daemon);
     client_catalog_deinit(&client->catalog);
     client_dns_stop(client->dns);
@@ -265,7 +277,7 @@ static void client_tick(void *context, uint64_t elapsed_ms)
     const uint64_t now_ms = uv_now(client->daemon.loop);
     const bool confirmed = now_ms < client->confirmed_until_ms;
 
-    if (confirmed || client->sources != CONTACT_SAVED) {
+    if (confirmed || client->departs || client->sources != CONTACT_SAVED) {
         client->sources = confirmed ? CONTACT_CONFIRMED : CONTACT_SAVED;
         client_on_member(client, NULL);
     }
@@ -276,9 +288,13 @@ static void client_tick(void *context, uint64_t elapsed_ms)
     upstream_set_only_consul(client->upstream,
                              contact_finds_only_consul(client->daemon.membership));
     upstream_tick(client->upstream);
-    membership_client_tick(client->daemon.membership,
-                           upstream_server_name(client->upstream) != NULL,
-                           upstream_is_displaced(client->upstream));
+    if (membership_client_tick(client->daemon.membership,
+                               upstream_server_name(client->upstream) != NULL,
+                               upstream_is_displaced(client->upstream))) {
+        client_dns_clear(client->dns);
+    }
+    upstream_set_awaits_site(client->upstream, membership_client_waits(client->daemon.membership));
+    client_scopes_tick(&client->scopes);
     client_catalog_tick(&client->catalog);
     client_ties_tick(&client->ties);
     client_dns_tick(client->dns);

@@ -8,6 +8,8 @@
 #include "server/agent/mirror/mirror.h"
 #include "server/agent/mirror/mirror_queue.h"
 #include "server/agent/mirror/remote_dns.h"
+#include "server/cluster/feed/tie_facts.h"
+#include "server/state/patroni/patroni.h"
 
 /* The DNS responder is told the age of the mirrored data at least this often. client_dns_tick
  * normally comes first. */
@@ -187,14 +189,35 @@ static struct doubt_source dns_describe(void *context)
     return doubt_source_of_mirror(dns->feed);
 }
 
+/* Implements membership_scope_source.list. */
+static void dns_list_scopes(void *context, struct scopes *out)
+{
+    const struct client_dns *dns = context;
+    struct store_txn txn;
+    struct catalog_scan scan;
+    struct catalog_service service;
+    struct tie_facts facts;
+    struct slice scope;
+
+    store_read_begin(dns_feed_store(dns->feed), &txn);
+    catalog_services_begin(&scan, &txn, SLICE_EMPTY);
+    while (catalog_services_next(&scan, &service)) {
+        if (tie_facts_find_mirrored(&txn, &service, &facts) &&
+            patroni_leader_key(facts.leader_key, &scope)) {
+            (void)scopes_add(out, scope);
+        }
+    }
+    catalog_scan_end(&scan);
+    if (store_read_end(&txn) != STORE_OK) {
+        return; /* DNS cannot use such a mirror either, so it has no further name to lose. */
+    }
+}
+
 /* --- life cycle --- */
 
 int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct client_dns **out,
                      struct errmsg *err)
 {
-    if (membership_is_reconfigured(daemon->membership)) {
-        dns_feed_discard_saved(daemon->config); /* The data may be another cluster's. */
-    }
     if (daemon->config->dns_port < 0) {
         return 0;
     }
@@ -239,6 +262,8 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
     if (daemon_dns_start(daemon, &source, &dns->dns, err) != 0) {
         return -1;
     }
+    membership_set_dns_scopes(daemon->membership,
+                              (struct membership_scope_source){dns_list_scopes, dns});
     dns_feed_tick(dns->feed);
     return 0;
 }
@@ -263,6 +288,32 @@ void client_dns_refresh(struct client_dns *dns)
         dns_feed_refresh(dns->feed);
         remote_dns_refresh(dns->remotes);
         daemon_dns_tick(dns->dns); /* An outage may have ended. */
+    }
+}
+
+static void discard_run(uv_work_t *work)
+{
+    dns_feed_discard_saved(work->data);
+}
+
+static void discard_on_done(uv_work_t *work, int status)
+{
+    (void)status;
+    free(work);
+}
+
+void client_dns_clear(struct client_dns *dns)
+{
+    if (dns == NULL) {
+        return;
+    }
+    uv_work_t *work = calloc(1, sizeof(*work));
+
+    dns_feed_clear(dns->feed);
+    /* The mirrors of other datacenters are loaded only when a query needs them. */
+    if (work != NULL) {
+        work->data = dns->daemon->config;
+        (void)uv_queue_work(dns->daemon->loop, work, discard_run, discard_on_done);
     }
 }
 

@@ -26,6 +26,8 @@ void client_dns_reload(struct client_dns *dns, const struct config *config);
 /* Fetches all the catalog entries that are cached for DNS (the mirror) from the servers again. Call
  * it after a reconnection or a change of the ACL token. Accepts NULL. */
 void client_dns_refresh(struct client_dns *dns);
+/* Drops the mirrored names, because the agent has been sent to another site. Accepts NULL. */
+void client_dns_clear(struct client_dns *dns);
 /* Stops DNS, saves the cached catalog entries (the mirror) to disk and frees `dns`. Call it before
  * upstream_free. The event loop must run once more to close the handles. Accepts NULL. */
 void client_dns_stop(struct client_dns *dns);

@@ -144,6 +144,8 @@ struct gossip_callbacks {
      * The core also makes other members, which would accept the node, drop it. With `joining`, the
      * node's pool is asking to join this one, and only that request is at stake. May be NULL. */
     bool (*is_outcast)(void *context, const struct gossip_member *node, bool joining);
+    /* Appends the reply to the `question` of another member's gossip_peek(). May be NULL. */
+    void (*reply)(void *context, struct slice question, struct buffer *out);
 };
 
 /* Consul's gossip_lan settings. They must be the same on all members. */
@@ -241,8 +243,10 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
 void gossip_join(struct gossip *gossip, struct buffer *request);
 /* Appends a request for another pool's members that reveals none of this pool's. A join cannot be
  * refused afterwards, because the other side merges the request without waiting for a reply. With
- * `brief`, a Proconsul member of a large pool lists only the servers and itself. */
-void gossip_peek(struct gossip *gossip, bool brief, struct buffer *request);
+ * `brief`, a Proconsul member of a large pool lists only the servers and itself. Unless `question`
+ * is empty, that member's gossip_callbacks.reply gets it, and the reply is the payload of each
+ * GOSSIP_EVENT_PEEKED. */
+void gossip_peek(struct gossip *gossip, bool brief, struct slice question, struct buffer *request);
 /* Checks the response to gossip_peek() without merging it, and reports its live members with
  * GOSSIP_EVENT_PEEKED. Returns false with a message in `err` if the pool must not be joined because
  * it belongs to an outcast, or if the response is an error. On success, sets `*brief` if the

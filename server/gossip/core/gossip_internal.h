@@ -400,7 +400,7 @@ const char *gossip_refusal(struct gossip *gossip, const struct message *alive);
 /* Returns whether the node in an `alive` message is an outcast (gossip_callbacks.is_outcast). */
 bool gossip_is_outcast(const struct gossip *gossip, const struct message *alive, bool joining);
 /* Reports the node in an `alive` message with GOSSIP_EVENT_PEEKED. */
-void gossip_notify_peeked(struct gossip *gossip, const struct message *alive);
+void gossip_notify_peeked(struct gossip *gossip, const struct message *alive, struct slice reply);
 void gossip_hear_alive(struct gossip *gossip, const struct message *alive);
 /* Marks a member as alive again after this node wrongly considered it suspected or dead. Nothing is
  * broadcast. */

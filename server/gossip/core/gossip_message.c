@@ -174,11 +174,12 @@ void message_write_as(struct buffer *out, const struct message_layout *layout,
     const enum message_type type = layout->type;
     const bool labeled = message->label != 0 && message_has_label(type);
     const bool brief = message->brief && type == MESSAGE_PUSH_PULL;
+    const bool asks = message->payload.size > 0 && type == MESSAGE_PUSH_PULL;
 
     if (type < MESSAGE_NODE) {
         buffer_append_char(out, (char)(type >= MESSAGE_SERF ? type - MESSAGE_SERF : type));
     }
-    msgpack_pack_map(&packer, layout->count + labeled + brief);
+    msgpack_pack_map(&packer, layout->count + labeled + brief + asks);
     for (size_t i = 0; i < layout->count; i++) {
         const struct field *field = &fields[layout->fields[i]];
 
@@ -189,6 +190,9 @@ void message_write_as(struct buffer *out, const struct message_layout *layout,
     }
     if (brief) {
         field_write(&packer, out, field_find(SLICE_LITERAL("Brief")), &message->brief);
+    }
+    if (asks) {
+        field_write(&packer, out, field_find(SLICE_LITERAL("Payload")), &message->payload);
     }
 }
 

@@ -54,6 +54,7 @@ enum message_type {
 struct message {
     struct slice addr, source_addr, target; /* IP addresses of 4 or 16 bytes */
     struct slice name, node, from, source_node, dest_name;
+    /* A push/pull has a payload only in Proconsul; see gossip_peek. */
     struct slice meta, vsn, payload, buf, key, error, text, primary_key;
     struct slice dest_addr, events, filters, keys, left_members, status_ltimes,
         tags; /* These fields hold nested MessagePack values, which are left encoded. */

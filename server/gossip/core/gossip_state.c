@@ -269,14 +269,15 @@ bool gossip_is_outcast(const struct gossip *gossip, const struct message *alive,
     return alive_read(alive, &claimed) && is_outcast(gossip, &claimed, joining);
 }
 
-void gossip_notify_peeked(struct gossip *gossip, const struct message *alive)
+void gossip_notify_peeked(struct gossip *gossip, const struct message *alive, struct slice reply)
 {
     struct gossip_member claimed;
 
     if (alive_read(alive, &claimed)) {
-        gossip->callbacks.notify(
-            gossip->callbacks.context,
-            &(struct gossip_event){.type = GOSSIP_EVENT_PEEKED, .member = &claimed});
+        gossip->callbacks.notify(gossip->callbacks.context,
+                                 &(struct gossip_event){.type = GOSSIP_EVENT_PEEKED,
+                                                        .member = &claimed,
+                                                        .payload = reply});
     }
 }
 

@@ -185,14 +185,20 @@ static bool sync_lists(const struct gossip *gossip, const struct gossip_peer *me
 
 /* Appends a push/pull message. The message includes dead members. A member that returns can thus
  * see that it was declared dead, and can refute that. A `brief` message has only the servers and
- * this member. */
-static void sync_write(struct gossip *gossip, bool join, bool brief, struct buffer *out)
+ * this member. `question` is that of a peek, or empty. */
+static void sync_write(struct gossip *gossip, bool join, bool brief, struct slice question,
+                       struct buffer *out)
 {
     const struct message_layout layout = message_layout_of(MESSAGE_NODE);
     struct buffer plain = {0};
     struct buffer state = {0};
+    struct buffer reply = {0};
     struct message head = {.join = join, .brief = brief, .label = gossip->label};
 
+    if (question.size > 0 && gossip->callbacks.reply != NULL) {
+        gossip->callbacks.reply(gossip->callbacks.context, question, &reply);
+        head.payload = buffer_slice(&reply);
+    }
     for (size_t i = 0; i < gossip->member_count; i++) {
         head.nodes += sync_lists(gossip, gossip->members[i], brief);
     }
@@ -212,12 +218,13 @@ static void sync_write(struct gossip *gossip, bool join, bool brief, struct buff
         }
     }
     buffer_append_slice(&plain, buffer_slice(&state));
-    if (state.failed || plain.failed) {
+    if (state.failed || reply.failed || plain.failed) {
         out->failed = true;
     } else {
         stream_write(gossip, buffer_slice(&plain), out);
     }
     buffer_deinit(&plain);
+    buffer_deinit(&reply);
     buffer_deinit(&state);
 }
 
@@ -347,7 +354,7 @@ static const char *sync_read(struct gossip *gossip, struct slice sync,
             const char *reason = NULL;
 
             if (use == SYNC_PEEK) {
-                gossip_notify_peeked(gossip, &node);
+                gossip_notify_peeked(gossip, &node, head.payload);
             } else if (!sync_is_hearsay(gossip, &node, from) &&
                        gossip_kinship(gossip, node.meta) < KINSHIP_FOREIGN_SERVER &&
                        (reason = gossip_refusal(gossip, &node)) != NULL) {
@@ -407,7 +414,7 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
              * whether the pool considered the requester dead or left until now, so that the
              * requester can refute that. */
             sync_write(gossip, head.join, head.brief && gossip->member_count > LARGE_POOL_NODES,
-                       response);
+                       head.payload, response);
             (void)sync_read(gossip, stream.message, from, SYNC_MERGE);
         }
     } else if (stream.message.data[0] == MESSAGE_PING) {
@@ -433,7 +440,7 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
 
 void gossip_join(struct gossip *gossip, struct buffer *request)
 {
-    sync_write(gossip, true, false, request);
+    sync_write(gossip, true, false, SLICE_EMPTY, request);
 }
 
 /* Processes a response that is not a push/pull. Returns NULL for an ack, or an error text
@@ -496,9 +503,10 @@ bool gossip_receive_response(struct gossip *gossip, uint64_t now_us, struct slic
     return take_response(gossip, now_us, response, NULL, err);
 }
 
-void gossip_peek(struct gossip *gossip, bool brief, struct buffer *request)
+void gossip_peek(struct gossip *gossip, bool brief, struct slice question, struct buffer *request)
 {
-    stream_write_message(gossip, MESSAGE_PUSH_PULL, &(struct message){.brief = brief}, request);
+    stream_write_message(gossip, MESSAGE_PUSH_PULL,
+                         &(struct message){.brief = brief, .payload = question}, request);
 }
 
 bool gossip_peeked(struct gossip *gossip, uint64_t now_us, struct slice response, bool *brief,
@@ -569,7 +577,7 @@ void gossip_sync_tick(struct gossip *gossip)
     if (gossip_member_pick(gossip, 1, NULL, &member) == 1) {
         struct buffer request = {0};
 
-        sync_write(gossip, false, false, &request);
+        sync_write(gossip, false, false, SLICE_EMPTY, &request);
         if (!request.failed) {
             gossip->callbacks.call(gossip->callbacks.context, &member->shown.address,
                                    buffer_slice(&request));

@@ -9,6 +9,7 @@
 #include <cmocka.h>
 
 #include <ctype.h>
+#include <string.h>
 
 #include "kv/util/macros.h"
 #include "server/base/log.h"
@@ -29,6 +30,7 @@ static struct binding bound(void)
     log_level_set(LOG_ERROR);
     binding_init(&binding, JOIN, 3);
     binding.id = cluster('p');
+    binding.proven_hash = binding.join_hash;
     return binding;
 }
 
@@ -53,7 +55,7 @@ static bool scan(struct binding *binding, const char *responders, uint64_t now_m
         binding->view = view_of(*responders);
         binding_count(binding, *responders == '-' ? NULL : "10.0.0.9:8301", joins);
     }
-    return binding_conclude(binding, now_ms, &tally);
+    return binding_conclude(binding, now_ms, &tally) == BINDING_MOVE;
 }
 
 static void an_agent_moves_only_if_its_servers_are_gone(void **state)
@@ -111,16 +113,16 @@ static void only_an_operator_can_join_an_agent_to_another_cluster(void **state)
 
     (void)state;
     binding.view = view_of('S');
-    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, 0, &id));
-    assert_non_null(binding_check_join(&binding, true, BINDING_DOUBTFUL, 0, &id));
+    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, &id));
+    assert_non_null(binding_check_join(&binding, true, BINDING_DOUBTFUL, &id));
     assert_true(uuid_is_zero(&binding.neighbor));
-    assert_non_null(binding_check_join(&binding, true, BINDING_CONNECTED, 0, &id));
+    assert_non_null(binding_check_join(&binding, true, BINDING_CONNECTED, &id));
     assert_int_equal(binding.neighbor.bytes[0], 's');
-    assert_null(binding_check_join(&binding, true, BINDING_LOST, 0, &id));
+    assert_null(binding_check_join(&binding, true, BINDING_LOST, &id));
     assert_int_equal(id.bytes[0], 's');
 
     binding.view = view_of('?');
-    assert_null(binding_check_join(&binding, false, BINDING_LOST, 0, &id));
+    assert_null(binding_check_join(&binding, false, BINDING_LOST, &id));
     assert_int_equal(id.bytes[0], 'p');
 }
 
@@ -131,10 +133,10 @@ static void a_member_that_knows_two_clusters_decides_nothing(void **state)
 
     (void)state;
     binding.view = (struct binding_view){.servers = cluster('p'), .mixed = true};
-    assert_null(binding_check_join(&binding, false, BINDING_LOST, 0, &id));
+    assert_null(binding_check_join(&binding, false, BINDING_LOST, &id));
     assert_int_equal(id.bytes[0], 'p');
     binding.id = cluster(0);
-    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, 0, &id));
+    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, &id));
 }
 
 static struct binding reloaded(struct binding binding, const char *const *join, size_t count)
@@ -158,48 +160,114 @@ static struct binding restarted(const char *const *join, size_t count)
     return reloaded(bound(), join, count);
 }
 
-static void the_id_is_kept_unless_the_join_addresses_change(void **state)
+static void a_change_of_the_join_addresses_counts_until_they_respond(void **state)
 {
     static const char *const reordered[] = {"10.0.0.3", "10.0.0.1", "10.0.0.2"};
     static const char *const similar[] = {"10.0.0.0", "10.0.0.2", "10.0.0.4"};
-    struct binding binding = restarted(similar, 3);
+    struct binding binding = restarted(reordered, 3);
     struct uuid id;
 
     (void)state;
-    assert_int_equal(restarted(reordered, 3).id.bytes[0], 'p');
-    assert_int_equal(restarted(NULL, 0).id.bytes[0], 'p');
-    assert_true(uuid_is_zero(&binding.id));
-    binding.view = view_of('?');
-    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, 0, &id));
-    binding.view = view_of('S');
-    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, 0, &id));
-    assert_null(binding_check_join(&binding, false, BINDING_LOST, BINDING_ROUND_MS, &id));
-    assert_int_equal(id.bytes[0], 's');
-}
+    assert_false(binding_is_reconfigured(&binding));
+    binding = restarted(NULL, 0);
+    assert_false(binding_is_reconfigured(&binding));
+    binding = restarted(similar, 3);
+    assert_false(scan(&binding, "--?", 0));
+    binding = reloaded(binding, similar, 3);
+    assert_true(binding_is_reconfigured(&binding));
+    assert_int_equal(binding.id.bytes[0], 'p');
 
-static void a_reused_address_does_not_win_after_the_join_addresses_change(void **state)
-{
-    static const char *const extended[] = {"10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"};
-    struct binding binding = restarted(extended, 4);
-    struct uuid id;
-
-    (void)state;
-    binding.view = view_of('S');
-    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, 0, &id));
-    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, 1, &id));
+    /* The saved members may be joined, but not servers that may yet found another cluster. */
     binding.view = view_of('P');
-    assert_null(binding_check_join(&binding, false, BINDING_LOST, 2, &id));
-    assert_int_equal(id.bytes[0], 'p');
+    assert_null(binding_check_join(&binding, false, BINDING_LOST, &id));
+    binding.view = view_of('?');
+    assert_non_null(binding_check_join(&binding, false, BINDING_LOST, &id));
+    assert_true(binding_is_reconfigured(&binding));
+
+    assert_false(scan(&binding, "SSP", 1000));
+    binding = reloaded(binding, similar, 3);
+    assert_false(binding_is_reconfigured(&binding));
 }
 
-static void a_change_of_the_join_addresses_is_remembered_until_they_respond(void **state)
+/* Makes binding.view the response of a server of cluster 's' with this report. */
+static void observe_report(struct binding *binding, const char *report)
 {
-    struct binding binding = restarted(JOIN, 2);
+    struct buffer meta = {0};
+    const struct uuid id = cluster('s');
+
+    buffer_printf(&meta, "\xff\x81%c%s\xda%c%c%s", 0xa0 + (int)strlen(GOSSIP_TAG_CLUSTER),
+                  GOSSIP_TAG_CLUSTER, 0, UUID_TEXT_BYTES, uuid_text(&id).text);
+    const struct gossip_member server = {.meta = buffer_slice(&meta)};
+    struct binding_view view = {.mixed = false};
+
+    binding_observe(binding, &view,
+                    &(struct gossip_event){.member = &server, .payload = slice_from_text(report)});
+    assert_true(view.from_server);
+    binding->view = view;
+    buffer_deinit(&meta);
+}
+
+static void add_letters(struct scopes *scopes, const char *letters)
+{
+    for (; *letters != '\0'; letters++) {
+        (void)scopes_add(scopes, slice_from(letters, 1));
+    }
+}
+
+static void an_agent_follows_only_a_site_that_has_its_patroni_clusters(void **state)
+{
+    static const struct {
+        const char *name, *members, *dns, *report;
+        bool unknown, reconfigured;
+        enum binding_verdict verdict;
+    } cases[] = {
+        {"no Patroni", "", "", "", false, false, BINDING_MOVE},
+        {"an empty site", "a", "", "-a\n", false, false, BINDING_WAIT},
+        {"a server of an earlier version", "a", "", "", false, false, BINDING_WAIT},
+        {"initialized by another Patroni", "a", "", "la\n", false, false, BINDING_WAIT},
+        {"restored", "a", "", "ra\n", false, false, BINDING_MOVE},
+        {"a longer name is restored", "a", "", "rba\nrab\n", false, false, BINDING_WAIT},
+        {"one of two is restored", "ab", "", "ra\nlb\n", false, false, BINDING_WAIT},
+        {"sent to an empty site", "a", "", "-a\n", false, true, BINDING_MOVE},
+        {"a name without a primary", "", "a", "ka\n", false, false, BINDING_WAIT},
+        {"names with a primary or a restore", "", "ab", "la\nrb\n", false, false, BINDING_MOVE},
+        {"a member that resolves another name", "a", "b", "ra\n-b\n", false, false, BINDING_WAIT},
+        {"upgraded without any evidence", "", "", "", true, false, BINDING_WAIT},
+        {"upgraded, and a name has a primary", "", "a", "la\n", true, false, BINDING_WAIT},
+        {"upgraded, and restored", "", "a", "ra\n", true, false, BINDING_MOVE},
+    };
 
     (void)state;
-    binding = reloaded(binding, JOIN, 2);
-    assert_int_equal(binding.former.bytes[0], 'p');
-    assert_int_equal(reloaded(binding, JOIN, 3).id.bytes[0], 'p');
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        struct binding binding = bound();
+        struct binding_tally tally;
+        enum binding_verdict verdict = BINDING_STAY;
+
+        add_letters(&binding.members, cases[i].members);
+        binding.members_unknown = cases[i].unknown;
+        binding = reloaded(binding, JOIN, cases[i].reconfigured ? 1 : 3);
+        binding.needed = binding.members;
+        add_letters(&binding.needed, cases[i].dns);
+        for (int scans = 0; scans < 2; scans++) {
+            observe_report(&binding, cases[i].report);
+            binding_count(&binding, "10.0.0.9:8301", true);
+            verdict = binding_conclude(&binding, 0, &tally);
+        }
+        if (verdict != cases[i].verdict) {
+            fail_msg("%s: the verdict is %d", cases[i].name, (int)verdict);
+        }
+    }
+}
+
+static void only_a_cluster_that_is_reported_absent_is_forgotten(void **state)
+{
+    struct binding binding = bound();
+
+    (void)state;
+    add_letters(&binding.members, "abc\n");
+    assert_false(binding_forget_absent(&binding, SLICE_EMPTY));
+    assert_true(binding_forget_absent(&binding, SLICE_LITERAL("ka\n-b\n")));
+    assert_true(slice_equal(scopes_text(&binding.members), SLICE_LITERAL("a\nc\n")));
 }
 
 int main(int argc, char **argv)
@@ -209,9 +277,9 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_response_of_an_own_server_restarts_the_wait),
         cmocka_unit_test(only_an_operator_can_join_an_agent_to_another_cluster),
         cmocka_unit_test(a_member_that_knows_two_clusters_decides_nothing),
-        cmocka_unit_test(the_id_is_kept_unless_the_join_addresses_change),
-        cmocka_unit_test(a_reused_address_does_not_win_after_the_join_addresses_change),
-        cmocka_unit_test(a_change_of_the_join_addresses_is_remembered_until_they_respond),
+        cmocka_unit_test(a_change_of_the_join_addresses_counts_until_they_respond),
+        cmocka_unit_test(an_agent_follows_only_a_site_that_has_its_patroni_clusters),
+        cmocka_unit_test(only_a_cluster_that_is_reported_absent_is_forgotten),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

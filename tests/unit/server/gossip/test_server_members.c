@@ -410,6 +410,13 @@ static bool joins(struct pond *pond, const struct one *one, const struct one *ta
     return result > 0;
 }
 
+/* Runs the agent's periodic work, and returns its cluster. */
+static int cluster_after_tick(const struct one *one)
+{
+    (void)membership_client_tick(one->membership, false, false);
+    return cluster_of(one);
+}
+
 static void an_agent_keeps_its_cluster_until_its_join_address_changes(void **state)
 {
     struct pond *pond = *state;
@@ -425,24 +432,17 @@ static void an_agent_keeps_its_cluster_until_its_join_address_changes(void **sta
     assert_int_equal(cluster_of(agent), 1);
     stop_one(agent);
 
-    /* The former cluster reaches the agent before the new one is up. */
+    /* The agent stays with its saved members until the new cluster is up. */
     stop_one(&pond->ones[1]);
     (void)strcpy(agent->join, pond->ones[1].options.self.address);
     start(agent);
-    assert_false(joins(pond, &pond->ones[0], agent));
-    assert_true(membership_is_reconfigured(agent->membership));
+    WAIT(pond, cluster_after_tick(agent) == 1 && status(agent, 0) == MEMBER_ALIVE);
     start(&pond->ones[1]);
+    WAIT(pond, cluster_after_tick(agent) == 2);
     WAIT(pond, status(agent, 1) == MEMBER_ALIVE && remembers(agent, "# cluster: 02"));
     WAIT(pond, status(&pond->ones[0], 2) == MEMBER_FAILED);
     assert_false(remembers(agent, "m0"));
     assert_int_equal(status(agent, 0) + status(&pond->ones[0], 1) + status(&pond->ones[1], 0), 0);
-}
-
-/* Runs the agent's periodic work, and returns its cluster. */
-static int cluster_after_tick(const struct one *one)
-{
-    membership_client_tick(one->membership, false, false);
-    return cluster_of(one);
 }
 
 static void an_agent_without_join_addresses_follows_a_rebuild(void **state)

@@ -564,7 +564,7 @@ static uint32_t peek_at(struct story *story, bool brief)
     struct buffer request = {0}, response = {0};
     struct message head;
 
-    gossip_peek(story->core, brief, &request);
+    gossip_peek(story->core, brief, SLICE_EMPTY, &request);
     gossip_serve(story->core, story->now_us, &from, buffer_slice(&request), &response);
     struct reader reader = reader_from(slice_from(response.data + 1, response.size - 1));
 

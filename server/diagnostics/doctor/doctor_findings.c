@@ -216,10 +216,11 @@ static const struct kind {
          "The configuration of {Nodes} has changes that need a restart.",
          "Restart one agent on a host without a primary first, because the changes may keep it "
          "from starting. Then restart the others one at a time, or undo the changes of{Detail}."},
-    [DOCTOR_WATCH_FAILED] =
-        {"watch-failed", WARNING, REPORTED, "The handler of a watch on {Nodes} has failed.",
-         "It may not have applied the current value. Search the agent's log for{Detail}, correct "
-         "the cause, and run proconsul reload on that host."},
+    [DOCTOR_WATCH_FAILED] = {"watch-failed", WARNING, REPORTED,
+                             "The handler of a watch on {Nodes} has failed.",
+                             "It may not have applied the current value. Search the agent's log "
+                             "for{Detail}, and correct "
+                             "the cause. The agent keeps trying, but does not repeat an event."},
     [DOCTOR_CERTIFICATE_INVALID] = {"certificate-invalid", CRITICAL, REPORTED,
                                     "A certificate on {Nodes} cannot be used.", "{Detail}"},
     [DOCTOR_CERTIFICATE_EXPIRING] = {"certificate-expiring", WARNING, REPORTED,

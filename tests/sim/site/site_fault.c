@@ -650,6 +650,7 @@ static struct fault server_faults[] = {
     {"change", fault_change, KIND_ALONE},   {"fleet", fault_fleet, KIND_ALONE},
     {"crowd", fault_crowd, KIND_ALONE},     {"resume", fault_resume, KIND_ALONE},
     {"size", fault_size, KIND_ALONE},       {"backup", fault_backup, KIND_ALONE},
+    {"names", fault_names, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last seven run only if they are selected. */
@@ -719,7 +720,7 @@ void fault_prepare(void)
         site.setup = SETUP_AGENTS;
     }
     site.changes = fault != NULL && fault->inject == fault_change;
-    site.rule |= site.changes;
+    site.rule |= site.changes || (fault != NULL && fault->inject == fault_names);
     site.fleet = fault != NULL && fault->inject == fault_fleet;
     if (site.fleet && site.seed % 3 != 0) {
         site.session_check_grace = 15 * SECOND;

@@ -78,6 +78,11 @@ void fault_crowd(void);
 /* Changes a host and then a program, and puts the agents into doubt meanwhile. */
 void fault_change(void);
 
+/* --- site_names.c --- */
+
+/* Moves the lock of an imitated cluster at random, and compares all listings with a model. */
+void fault_names(void);
+
 /* --- site_fleet.c --- */
 
 /* Lets hosts die or leave, and return unchanged, reinstalled or under other names. */

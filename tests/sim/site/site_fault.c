@@ -6,6 +6,7 @@
 
 #include "server/consensus/consensus.h"
 #include "tests/sim/site/site_fault.h"
+#include "tests/sim/site/site_neighbor.h"
 
 enum {
     BURSTS_MAX = 4,
@@ -300,6 +301,8 @@ static void fault_rebuild(void)
         check_data_lost();
         create_tokens();
     }
+    /* The model of Patroni has no "initialize" key, so not even a restore brings its cluster. */
+    send_agents_to_rebuilt_site();
     /* Registrations behind a load balancer are lost with the servers, as in Consul. The operator
      * has to make Patroni register again. */
     for (struct node *node = site.databases;
@@ -650,7 +653,7 @@ static struct fault server_faults[] = {
     {"change", fault_change, KIND_ALONE},   {"fleet", fault_fleet, KIND_ALONE},
     {"crowd", fault_crowd, KIND_ALONE},     {"resume", fault_resume, KIND_ALONE},
     {"size", fault_size, KIND_ALONE},       {"backup", fault_backup, KIND_ALONE},
-    {"names", fault_names, KIND_ALONE},
+    {"names", fault_names, KIND_ALONE},     {"empty", fault_empty, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last seven run only if they are selected. */

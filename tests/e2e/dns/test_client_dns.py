@@ -178,8 +178,7 @@ def test_the_mirror_follows_a_rebuilt_cluster():
         wait_for("the new address", lambda: agent.resolve(MASTER) == ["10.7.0.2"], 30)
 
 
-def test_a_moved_agent_does_not_use_the_former_clusters_mirrors():
-    """The new cluster does not respond, so any address could only come from a saved mirror."""
+def test_an_agent_keeps_its_mirrors_until_a_changed_retry_join_leads_to_another_site():
     with Site(size=1, extra=PATIENT) as small:
         server = small.servers[0]
         agent = small.start_agent({"performance": {"rpc_hold_timeout": "1s"}})
@@ -201,11 +200,15 @@ def test_a_moved_agent_does_not_use_the_former_clusters_mirrors():
         wait_for("the saved address", lambda: agent.resolve(MASTER) == ["10.8.0.1"], 30)
         agent.kill()
 
-        agent.extra["retry_join"] = [small.network + "9"]
+        other = small.add_server({"retry_join": [], "bootstrap_expect": 1})
+        agent.extra["retry_join"] = [other.address]
         agent.start()
         wait_serving(agent)
-        assert agent.resolve(MASTER) == "SERVFAIL"
-        assert not glob.glob(mirror + "*/*.snapshot")
+        wait_for("the saved address", lambda: agent.resolve(MASTER) == ["10.8.0.1"], 30)
+
+        other.start()
+        wait_for("the move", lambda: agent.resolve(MASTER) == "NXDOMAIN", 60)
+        wait_for("the removal", lambda: not glob.glob(mirror + ".dc2/*.snapshot"))
 
 
 def test_dns_keeps_working_without_servers(cluster, agent):

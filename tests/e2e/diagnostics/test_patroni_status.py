@@ -270,7 +270,11 @@ def test_a_former_primary_survives_a_new_leader_a_restart_and_a_restore(tmp_path
         old.start("replica")
         assert problems_of(old) == "wrong-name rule-off"
         assert heir.cli("snapshot", "restore", str(tmp_path / "backup")).returncode == 0
-        assert clusters(heir)["service/pg/leader"]["FormerPrimaries"] == formers
+        assert clusters(heir)["service/pg/leader"]["FormerPrimaries"] == []  # It has rejoined.
+    with Site(1, {"primary_follows_lock": False}) as rebuilt:
+        server = rebuilt.servers[0]
+        assert server.cli("snapshot", "restore", str(tmp_path / "backup")).returncode == 0
+        assert clusters(server)["service/pg/leader"]["FormerPrimaries"] == formers
 
 
 def test_clusters_that_share_a_name_are_not_ok_unless_they_are_citus_groups(one):

@@ -2,20 +2,24 @@
  * its leader lock (docs/reference/primary-name.md). This file has the parts of that feature that
  * cannot be computed from the replicated state alone. The leader turns the feature on once every
  * server has the option set. It also decides whether a lock holder whose node or check has failed
- * stays in DNS, which it does while it still renews its session. Every server logs the outcomes and
- * exports them as metrics. */
+ * stays in DNS, which it does while it still renews its session, and it withdraws a holder that is
+ * about to demote itself. Every server logs the outcomes and exports them as metrics. */
 
 #include "server/consensus/primary/consensus_primary.h"
 
 #include <assert.h>
 
 #include "kv/util/macros.h"
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_session.h"
 #include "server/consensus/membership/consensus_peer_status.h"
+#include "server/state/patroni/patroni_read.h"
+#include "server/state/patroni/patroni_timing.h"
 #include "server/state/primary/primary_check.h"
+#include "server/state/tables/feature_level.h"
 
 #define PRIMARY_LOG "agent.server.primary"
 
@@ -24,6 +28,11 @@
 enum { PRIMARY_TICK_MS = 200 };
 /* How often the leader checks whether the remembered ties of removed nodes have expired. */
 enum { PRIMARY_EXPIRY_MS = 10 * 60 * 1000 };
+/* How soon after its last search the leader looks for overdue holders, if their state may change.
+ */
+enum { PRIMARY_OVERDUE_MS = 1000 };
+/* Patroni writes its role to its member key within this time after a renewal. */
+enum { PRIMARY_REPORT_MS = 500 };
 
 /* --- agreeing on the rule --- */
 
@@ -61,14 +70,19 @@ static bool primary_is_wanted(const struct consensus *consensus, bool on)
 
 static void primary_on_replaced(struct watch_observer *observer)
 {
-    CONTAINER_OF(observer, struct consensus_primary, observer)->none_failed = false;
+    struct consensus_primary *primary = CONTAINER_OF(observer, struct consensus_primary, observer);
+
+    primary->none_failed = false;
+    primary->overdue_next_ms =
+        min_u64(primary->overdue_next_ms, primary->overdue_searched_ms + PRIMARY_OVERDUE_MS);
 }
 
 static void primary_on_change(struct watch_observer *observer, enum store_topic topic,
                               struct slice key)
 {
     (void)key;
-    if (topic == STORE_TOPIC_TIE_HEALTH || topic == STORE_TOPIC_PATRONI) {
+    if (topic == STORE_TOPIC_TIE_HEALTH || topic == STORE_TOPIC_PATRONI ||
+        topic == STORE_TOPIC_SERVICE_TIE) {
         primary_on_replaced(observer);
     }
 }
@@ -188,6 +202,110 @@ static void primary_find_keeps(struct consensus *consensus, struct store_txn *tx
     consensus->primary.none_failed = !troubled;
 }
 
+/* --- withdrawing a holder that is about to demote itself --- */
+
+/* Returns true if an overdue holder, which has renewed its session again, is still or again the
+ * primary. One that has demoted itself also renews, but then reports that in its member key. */
+static bool primary_has_returned(const struct primary_tie *tie,
+                                 const struct session_renewal *renewal,
+                                 const struct patroni_timing *timing, uint64_t now_ms)
+{
+    if (renewal == NULL || duration_since_ms(renewal->at_ms, now_ms) >= timing->withdrawal_ms ||
+        (tie->flags & (PRIMARY_LIVE | PRIMARY_LEADING)) == PRIMARY_LIVE) {
+        return false;
+    }
+    return duration_since_ms(renewal->at_ms, now_ms) >= PRIMARY_REPORT_MS ||
+           (renewal->previous_ms != 0 &&
+            duration_since_ms(renewal->previous_ms, now_ms) < timing->withdrawal_ms);
+}
+
+/* Returns whether the holder's tie should have PRIMARY_OVERDUE. Lowers overdue_next_ms to the time
+ * at which that can change without a change of the store. */
+static bool primary_is_overdue(struct consensus *consensus, struct store_txn *txn,
+                               const struct primary_tie *tie, uint64_t now_ms)
+{
+    const struct session_timer *timer =
+        session_timers_find(consensus->sessions.timers, &tie->session);
+    const struct patroni_timing timing = patroni_timing_find(txn, tie->leader_key);
+    const bool was_overdue = (tie->flags & PRIMARY_OVERDUE) != 0;
+    uint64_t *next_ms = &consensus->primary.overdue_next_ms;
+    struct session session;
+
+    if (timer == NULL || !session_find(txn, &tie->session, &session)) {
+        return was_overdue;
+    }
+    /* A pause that begins now does not undo a demotion, so only a renewal ends the flag. */
+    if (was_overdue) {
+        *next_ms = now_ms;
+        return !primary_has_returned(tie, timer->renewal, &timing, now_ms);
+    }
+    if (!timing.demotes) {
+        return false;
+    }
+    if (timer->ending_index != 0) {
+        *next_ms = now_ms; /* The session has expired, but may yet be renewed. */
+        return false;
+    }
+    const struct session_renewal *renewal = timer->renewal;
+    const uint64_t gap_ms = renewal != NULL && renewal->previous_ms != 0
+                                ? duration_since_ms(renewal->previous_ms, renewal->at_ms)
+                                : 0;
+    /* As in primary_holder_lives, the timer leaves out the pauses of this server. */
+    const uint64_t left_ms =
+        duration_since_ms(consensus_session_time_ms(consensus, now_ms) + 2 * session.ttl_ms,
+                          timer->due_ms + patroni_withdrawal_ms(&timing, gap_ms));
+
+    /* A late renewal can set an earlier time than this one, but not as early as loop_wait. */
+    *next_ms = min_u64(*next_ms, now_ms + (left_ms > 0 ? min_u64(left_ms, timing.loop_wait_ms)
+                                                       : PRIMARY_OVERDUE_MS));
+    /* A session that this leader has never seen renewed needs a second sign. The holder may also
+     * have missed the end of a pause. */
+    return left_ms == 0 &&
+           (renewal != NULL || consensus_agent_is_silent(consensus, session.node)) &&
+           !patroni_is_paused(primary_member_value(txn, tie));
+}
+
+/* Appends a command to `commands` for each holder whose flag PRIMARY_OVERDUE must change. */
+static void primary_find_overdue(struct consensus *consensus, struct store_txn *txn,
+                                 uint64_t now_ms, struct buffer *commands)
+{
+    struct primary_scan scan;
+    struct primary_tie tie;
+
+    if (now_ms < consensus->primary.overdue_next_ms || feature_level_get(txn) < FEATURE_LEVEL_1_3) {
+        return;
+    }
+    consensus->primary.overdue_searched_ms = now_ms;
+    consensus->primary.overdue_next_ms = UINT64_MAX;
+    primary_scan_cluster(&scan, txn, SLICE_EMPTY);
+    while (primary_scan_next(&scan, &tie)) {
+        if ((tie.flags & PRIMARY_HOLDER) == 0) {
+            continue;
+        }
+        const bool overdue = primary_is_overdue(consensus, txn, &tie, now_ms);
+
+        if (overdue == ((tie.flags & PRIMARY_OVERDUE) != 0) || !store_ok(txn)) {
+            continue;
+        }
+        log_write(overdue ? LOG_WARN : LOG_INFO, PRIMARY_LOG, "%s: node=%.*s key=\"%.*s\"",
+                  overdue ? "omitting the lock's holder from the primary's name, because it has "
+                            "stopped renewing its session and will demote itself; check its agent"
+                          : "no longer omitting the lock's holder, which renews its session again",
+                  (int)tie.node.size, tie.node.data, (int)tie.leader_key.size, tie.leader_key.data);
+        buffer_clear(&consensus->command);
+        command_encode_primary_keep(&consensus->command,
+                                    &(struct primary_keep){.node = tie.node,
+                                                           .service_id = tie.service_id,
+                                                           .session = tie.session,
+                                                           .kept = !overdue,
+                                                           .of_renewals = true});
+        primary_add_command(consensus, txn, commands);
+    }
+    primary_scan_end(&scan);
+}
+
+/* --- the leader's periodic work --- */
+
 /* Appends a command to `commands` if the remembered ties of removed nodes need the time. */
 static void primary_find_expiry(struct consensus *consensus, struct store_txn *txn, uint64_t now_ms,
                                 struct buffer *commands)
@@ -241,10 +359,12 @@ void consensus_primary_sweep(struct consensus *consensus, uint64_t now_ms)
         primary_add_command(consensus, &txn, &commands);
     } else {
         primary_find_keeps(consensus, &txn, now_ms, &commands);
+        primary_find_overdue(consensus, &txn, now_ms, &commands);
         primary_find_expiry(consensus, &txn, now_ms, &commands);
     }
     if (store_read_end(&txn) != STORE_OK) {
-        /* The next sweep repeats both searches. */
+        /* The next sweep repeats all searches. */
+        consensus->primary.overdue_next_ms = 0;
         consensus->primary.none_failed = false;
         consensus->primary.next_expiry_ms = 0;
         buffer_deinit(&commands);

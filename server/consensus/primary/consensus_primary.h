@@ -13,6 +13,8 @@ struct consensus_primary {
     /* No tie with a session had a failed node or an unanswered check at the last search, and
      * neither a tie nor a node's health has changed since. `observer` clears it. */
     bool none_failed;
+    /* When the leader last looked for overdue holders, and when it must do so again. */
+    uint64_t overdue_searched_ms, overdue_next_ms;
     struct watch_observer observer;
 };
 
@@ -23,7 +25,8 @@ void consensus_primary_start(struct consensus *consensus);
 void consensus_primary_announce(struct consensus *consensus);
 /* Does the leader's periodic work for primary_follows_lock. Turns the feature on or off according
  * to the servers' settings. Also decides whether a lock holder whose node has failed stays in DNS,
- * which it does while it still renews its session. */
+ * which it does while it still renews its session, and withdraws a holder that is about to demote
+ * itself. */
 void consensus_primary_sweep(struct consensus *consensus, uint64_t now_ms);
 /* Undoes consensus_primary_start. It may be called again. */
 void consensus_primary_stop(struct consensus *consensus);

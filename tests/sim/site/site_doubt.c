@@ -1,6 +1,8 @@
-/* The checks and the fault for the rule that an agent in doubt asks Patroni. */
+/* The checks and the fault for the rule that an agent in doubt asks Patroni, and for the rules that
+ * keep a read-only holder of the lock out of the primary's name. */
 
 #include <stdio.h>
+#include <string.h>
 
 #include "dns/dns.h"
 #include "tests/sim/site/site_fault.h"
@@ -10,6 +12,9 @@
 /* An agent notices within this time that it or the holder has lost the servers. */
 #define NOTICE_TIME (6 * SECOND)
 #define CORRECTION_TIME (4 * SECOND)
+/* A primary may lose its name this long before loop_wait and retry_timeout have passed. */
+#define WITHDRAWAL_TIME (4100 * MS)
+#define CONFIG_KEY "/v1/kv/service/" SCOPE "/config"
 
 /* The members that a node's agent adds to the primary's name and omits from it, as sets. */
 static struct corrections {
@@ -94,6 +99,14 @@ static unsigned members_behind(void)
     return behind;
 }
 
+/* Returns true if the member has lost the servers for so long that it is about to demote itself. */
+static bool may_be_withdrawn(const struct node *member)
+{
+    return site.timed && !site.failsafe &&
+           now + WITHDRAWAL_TIME >=
+               member->patroni->cycle_at + site.patroni.loop_wait + site.patroni.retry_timeout;
+}
+
 /* Returns the set of the members that have had the role lately, as far as `node` can know. Out of
  * contact, it keeps the role of a member that does not respond. */
 static unsigned members_lately(const struct node *node, bool primary)
@@ -109,7 +122,8 @@ static unsigned members_lately(const struct node *node, bool primary)
                               node->host->blocked[member->host->index] == 0;
         const bool kept = !responds && !check_in_contact(node) && now - *at < RESPONSE_TIME;
 
-        if (kept || (runs && (member->patroni->role == ROLE_PRIMARY) == primary)) {
+        if (kept || (runs && (member->patroni->role == ROLE_PRIMARY) == primary) ||
+            (runs && !primary && may_be_withdrawn(member))) {
             *at = now;
         }
         if (now - *at < RESPONSE_TIME) {
@@ -183,10 +197,156 @@ static void expect_true_name(uint64_t duration)
     }
 }
 
+/* Returns true if a DNS query to `node`, or with `by_http` a request, gives `member` as the
+ * primary. */
+static bool names(const struct node *node, const struct node *member, bool by_http)
+{
+    struct buffer response = {0};
+    char address[sizeof(member->host->address) + 2];
+
+    if (!by_http) {
+        return (check_primaries_named(node) & node_bit(member)) != 0;
+    }
+    (void)snprintf(address, sizeof(address), "\"%s\"", member->host->address);
+    const bool named =
+        http_call(node->host, "GET", "/v1/health/service/" SCOPE "?passing&tag=master", SLICE_EMPTY,
+                  SECOND, &response) == 200 &&
+        memmem(response.data, response.size, address, strlen(address)) != NULL;
+
+    buffer_deinit(&response);
+    return named;
+}
+
+/* Requires that no way to ask gives `member` while it is a standby. HTTP needs the servers. */
+static void expect_no_standby(const struct node *member, bool has_servers)
+{
+    const bool standby = member->patroni->role == ROLE_REPLICA;
+
+    if (standby &&
+        (names(site.applications, member, false) || names(site.nodes, member, false) ||
+         (has_servers && names(site.applications, member, true))) &&
+        member->patroni->role == ROLE_REPLICA && check_exceeds(CHECK_ASKED, 1)) {
+        fail("asked: %s is named, although it is read-only", member->host->name);
+    }
+}
+
+/* Waits until the first application names a primary that reaches the servers, and returns it. */
+static struct node *await_primary(void)
+{
+    for (const uint64_t end = now + 4 * site.patroni.ttl; check_unsettled() != NULL;
+         thread_sleep(100 * MS)) {
+        if (now > end) {
+            fail("settle: %s", check_unsettled());
+            break;
+        }
+    }
+    thread_sleep(2 * NOTICE_TIME + pick(0, site.patroni.loop_wait));
+    return primary_or_first();
+}
+
+/* Takes the servers from the primary at a random phase of its cycle. It must keep its name until
+ * shortly before it demotes itself, and throughout a pause or failsafe_mode, but no longer. */
+static void lose_servers(const char *setting)
+{
+    char config[128];
+
+    site.patroni.loop_wait = pick(2, 6) * SECOND;
+    site.patroni.retry_timeout = pick(9, 12) * SECOND;
+    (void)snprintf(config, sizeof(config), "{\"loop_wait\":%d,\"retry_timeout\":%d,\"%s\":true}",
+                   (int)(site.patroni.loop_wait / SECOND),
+                   (int)(site.patroni.retry_timeout / SECOND), setting != NULL ? setting : "other");
+    operate("PUT", CONFIG_KEY, slice_from_text(config), NULL);
+    struct node *primary = await_primary();
+    const uint64_t began = now, how = setting != NULL ? 0 : pick(0, 2);
+
+    site.timed = true;
+    site.failsafe = setting != NULL;
+    primary->patroni->requests = 0;
+    if (how == 1) {
+        node_kill(primary, false);
+    }
+    for (const struct node *node = site.clients; node < site.nodes + site.node_count; node++) {
+        if (how == 2 || (how == 0 && node == primary)) {
+            cut_from_servers(node, TRAFFIC_SERVER);
+        }
+    }
+    /* The lock must not expire in a pause or failsafe_mode, because the model would fail over. */
+    const uint64_t end = primary->patroni->cycle_at + site.patroni.ttl +
+                         (setting != NULL ? 0 : NOTICE_TIME) - SECOND;
+
+    for (uint64_t unnamed_since = 0; now < end; thread_sleep(50 * MS)) {
+        const bool needed = primary->patroni->role == ROLE_PRIMARY && !may_be_withdrawn(primary);
+        const bool unnamed = needed && !names(site.applications, primary, false);
+
+        /* When the node of a killed agent fails, Patroni's next response restores the name. */
+        if (check_lasting(unnamed, &unnamed_since) > (how == 1 ? 2 * SECOND : 0) &&
+            check_exceeds(CHECK_ASKED, 1)) {
+            fail("asked: %s has lost its name too early", primary->host->name);
+        }
+        /* Unlike Patroni, the model reads after its renewal, and can give up in the same cycle. */
+        if (primary->patroni->session_at <= primary->patroni->cycle_at) {
+            expect_no_standby(primary, how != 2);
+        }
+    }
+    if (primary->patroni->requests > site.node_count * ((now - began) / SECOND + 1) &&
+        check_exceeds(CHECK_ASKED, 1)) {
+        fail("asked: %s has got %u requests", primary->host->name, primary->patroni->requests);
+    }
+    trace("the primary reaches the servers again");
+    block(0, 0);
+    node_start(primary);
+    if (setting != NULL) {
+        thread_sleep(NOTICE_TIME);
+    }
+    site.failsafe = false;
+}
+
+/* Restarts the holder of the lock, with or without its host. Once it has lost its name, it must not
+ * get that back before its promotion. */
+static void restart_holder(void)
+{
+    struct node *primary = await_primary();
+
+    if (one_in(2)) {
+        node_kill(primary, true);
+    }
+    process_kill(primary->patroni->process);
+    thread_sleep(pick(0, 3 * SECOND));
+    site.recovers_until = now + pick(12 * SECOND, 20 * SECOND);
+    node_start(primary);
+    /* Its check has an interval of 5 s. */
+    for (thread_sleep(NOTICE_TIME); now < site.recovers_until; thread_sleep(100 * MS)) {
+        expect_no_standby(primary, true);
+    }
+    (void)await_primary();
+    site.recovers_until = 0;
+}
+
+/* Causes the situations in which the holder of the lock is read-only. */
+static void read_only_holder(unsigned episode)
+{
+    const uint64_t loop_wait = site.patroni.loop_wait, retry_timeout = site.patroni.retry_timeout;
+
+    lose_servers(NULL);
+    if (episode == 0) {
+        lose_servers(one_in(2) ? "pause" : "failsafe_mode");
+    } else {
+        restart_holder();
+    }
+    operate("DELETE", CONFIG_KEY, SLICE_EMPTY, NULL);
+    (void)await_primary();
+    site.timed = false;
+    site.patroni.loop_wait = loop_wait;
+    site.patroni.retry_timeout = retry_timeout;
+}
+
 void fault_doubt(void)
 {
     static unsigned episode;
 
+    if (site.setup != SETUP_BALANCER) {
+        read_only_holder(episode);
+    }
     thread_sleep(NOTICE_TIME);
     request_count = 0;
     thread_sleep(2 * NOTICE_TIME);

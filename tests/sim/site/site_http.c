@@ -5,6 +5,7 @@
 #include <llhttp.h>
 #include <stdio.h>
 #include <string.h>
+#include <time.h>
 
 #include "tests/sim/site/site.h"
 
@@ -120,10 +121,15 @@ void http_serve(uint16_t port,
         if (size > 0 && !await_input(fd, now)) {
             struct buffer body = {0};
             const int status = status_for(context, slice_from(text, (size_t)size), &body);
+            const time_t seconds = time(NULL);
+            char date[64];
+            struct tm parts;
 
-            (void)snprintf(text, sizeof(text),
-                           "HTTP/1.1 %d -\r\nConnection: close\r\nContent-Length: %zu\r\n\r\n%.*s",
-                           status, body.size, (int)body.size, body.size > 0 ? body.data : "");
+            (void)strftime(date, sizeof(date), "%a, %d %b %Y %T GMT", gmtime_r(&seconds, &parts));
+            (void)snprintf(
+                text, sizeof(text),
+                "HTTP/1.1 %d -\r\nDate: %s\r\nConnection: close\r\nContent-Length: %zu\r\n\r\n%.*s",
+                status, date, body.size, (int)body.size, body.size > 0 ? body.data : "");
             buffer_deinit(&body);
             (void)net_write(fd, slice_from_text(text));
         }

@@ -5,6 +5,7 @@
 #include <jansson.h>
 #include <stdio.h>
 #include <string.h>
+#include <time.h>
 
 #include "tests/sim/site/site.h"
 
@@ -26,6 +27,11 @@ void patroni_describe(const struct node *node, struct buffer *body)
     buffer_printf(body, "{\"state\":\"running\",\"role\":\"%s\",\"timeline\":%u,\"pause\":%s,",
                   patroni->role == ROLE_PRIMARY ? "primary" : "replica", patroni->timeline,
                   paused ? "true" : "false");
+    if (site.timed) {
+        buffer_printf(body, "\"dcs_last_seen\":%lld,",
+                      (long long)time(NULL) -
+                          (long long)(now / SECOND - patroni->cycle_at / SECOND));
+    }
     buffer_printf(body, "\"patroni\":{\"scope\":\"%s\",\"name\":\"%s\"}}",
                   node->identity == IDENTITY_STAGING ? "staging" : SCOPE, node->host->name);
 }
@@ -43,6 +49,12 @@ static int patroni_on_check(void *context, struct slice request, struct buffer *
     const enum role requested =
         slice_starts_with(request, SLICE_LITERAL("GET /primary")) ? ROLE_PRIMARY : ROLE_REPLICA;
 
+    /* The status follows the lock alone, but the agent must go by the body. */
+    if (requested == ROLE_PRIMARY && patroni->role == ROLE_REPLICA && site.recovers_until != 0) {
+        patroni_describe(&site.nodes[process_current()->host->index], body);
+        patroni->reported = HEALTH_UNKNOWN;
+        return 200;
+    }
     /* The other runs cover checks whose response has no body, and keep their pinned seeds. */
     if (site.changes) {
         patroni_describe(&site.nodes[process_current()->host->index], body);
@@ -269,7 +281,8 @@ static void patroni_register(const struct node *node)
     const bool primary = patroni->role == ROLE_PRIMARY;
     char body[TEXT_BYTES];
 
-    if (patroni->registered == patroni->role || site.setup == SETUP_FILES) {
+    if (patroni->registered == patroni->role || site.setup == SETUP_FILES ||
+        now < site.recovers_until) {
         return;
     }
     (void)snprintf(
@@ -338,7 +351,7 @@ static bool patroni_cycle(const struct node *node, struct buffer *response)
         promise_demoted(node, "it has lost the lock");
     }
     patroni->switchover_requested = false;
-    patroni_become(node, holds ? ROLE_PRIMARY : ROLE_REPLICA);
+    patroni_become(node, holds && now >= site.recovers_until ? ROLE_PRIMARY : ROLE_REPLICA);
     patroni_touch_member(node, response);
     if (holds && site.replicating) {
         char status[TEXT_BYTES];

@@ -196,8 +196,8 @@ const char *binding_check_join(struct binding *binding, bool requested,
     if (contact == BINDING_CONNECTED) {
         binding->neighbor = *id;
     }
-    return "that member belongs to another cluster; to move this agent there, stop it, change its "
-           "retry_join or delete serf/local.snapshot in its data_dir, and start it";
+    return "that member belongs to another cluster; to move this agent there, follow "
+           "docs/how-to/deploy.md#move-a-host-to-another-cluster";
 }
 
 /* --- scans --- */

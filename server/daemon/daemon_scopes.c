@@ -39,10 +39,11 @@ static bool is_led(struct store_txn *txn, struct slice scope)
     return led;
 }
 
-static bool has_keys(struct store_txn *txn, struct slice scope)
+/* Any member may ask, without a token, so the result must reveal nothing about other keys. */
+static bool is_present(struct store_txn *txn, struct slice scope)
 {
     struct patroni_key key;
-    const struct slice prefix = patroni_key(&key, scope, SLICE_LITERAL("/"), SLICE_EMPTY);
+    const struct slice prefix = patroni_key(&key, scope, PATRONI_MEMBERS, SLICE_EMPTY);
     struct kv_scan scan;
     struct kv_entry entry;
 
@@ -50,7 +51,7 @@ static bool has_keys(struct store_txn *txn, struct slice scope)
     const bool found = prefix.size > 0 && kv_scan_next(&scan, &entry);
 
     kv_scan_end(&scan);
-    return found;
+    return found || patroni_find(txn, scope, PATRONI_INITIALIZE, SLICE_EMPTY, &entry);
 }
 
 enum scope_state daemon_scope_state(void *context, struct slice scope)
@@ -69,7 +70,7 @@ enum scope_state daemon_scope_state(void *context, struct slice scope)
         state = SCOPE_RESTORED;
     } else if (is_led(&txn, scope)) {
         state = SCOPE_LED;
-    } else if (has_keys(&txn, scope)) {
+    } else if (is_present(&txn, scope)) {
         state = SCOPE_PRESENT;
     }
     return store_read_end(&txn) == STORE_OK ? state : SCOPE_UNREPORTED;

@@ -276,7 +276,7 @@ bool membership_client_departs(const struct membership *membership);
  * replaced them, because that lacks a Patroni cluster on which the agent depends. */
 bool membership_client_waits(const struct membership *membership);
 /* Records that this client agent serves a member of the Patroni cluster `scope`, which is copied.
- * The agent saves that, and keeps it until its own servers have no key of that cluster. */
+ * The agent saves that, and keeps it until its own servers no longer have that cluster. */
 void membership_add_scope(struct membership *membership, struct slice scope);
 /* Returns false if the agent may serve further members, because it was upgraded from a version that
  * did not save them. */

@@ -21,8 +21,8 @@ enum {
 /* The values are sent, so they must not change. */
 enum scope_state {
     SCOPE_UNREPORTED = 0, /* The responder is no fit server, or is of an earlier version. */
-    SCOPE_ABSENT = '-',   /* The site has no key of the cluster. */
-    SCOPE_PRESENT = 'k',  /* It has keys, but neither of the next two states applies. */
+    SCOPE_ABSENT = '-',   /* The site has neither its "initialize" key nor a member. */
+    SCOPE_PRESENT = 'k',  /* It has one, but neither of the next two states applies. */
     SCOPE_LED = 'l',      /* The holder of the leader lock has an instance in the catalog. */
     SCOPE_RESTORED = 'r', /* A restore has brought the cluster to the site. */
 };

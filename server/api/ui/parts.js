@@ -84,11 +84,12 @@ export function manualLink(target, text) {
     return h("a", { href: href("runbooks", name, at && { at }) }, text ?? at ?? name);
   return text ? [text, h("small.elsewhere", ` (${target})`)] : target;
 }
-/** Turns the paths of the manual in a server's text into links. */
+/** Turns the paths of the manual in a server's text into links, and its commands into code. */
 export const withLinks = (text = "") =>
-  text
-    .split(/(docs\/[\w/-]+\.md(?:#[\w-]+)?)/)
-    .map((part, at) => (at % 2 ? manualLink(part) : part));
+  text.split(/(`[^`]*`|docs\/[\w/-]+\.md(?:#[\w-]+)?)/).map((part, at) => {
+    if (at % 2 === 0) return part;
+    return part.startsWith("`") ? h("code", part.slice(1, -1)) : manualLink(part);
+  });
 
 /** Returns the causes in a server's list of problems, each with the effects that follow it. */
 export function causesOf(problems) {

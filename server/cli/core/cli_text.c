@@ -134,16 +134,23 @@ bool cli_print_lines(struct slice text)
 }
 
 /* Returns the blank at which a line of `width` bytes should end, or NULL if there is none or the
- * text fits. A longer word stays whole, because it may be a path that the reader will copy. */
-static char *line_break(struct slice text, size_t width)
+ * text fits. A longer word stays whole, because it may be a path that the reader will copy. So does
+ * a command, which a backtick at the start of a word opens. */
+static const char *line_break(struct slice text, size_t width)
 {
+    const char *blank = NULL;
+
     if (text.size <= width) {
         return NULL;
     }
-    char *blank = memrchr(text.data, ' ', width);
+    for (size_t at = 0; at < text.size && (at < width || blank == NULL); at++) {
+        if (text.data[at] == ' ') {
+            blank = text.data + at;
+        } else if (text.data[at] == '`' && (at == 0 || strchr(" (", text.data[at - 1]) != NULL)) {
+            const char *end = memchr(text.data + at + 1, '`', text.size - at - 1);
 
-    if (blank == NULL) {
-        blank = memchr(text.data, ' ', text.size);
+            at = end == NULL ? at : (size_t)(end - text.data);
+        }
     }
     return blank;
 }
@@ -164,10 +171,10 @@ void cli_print_wrapped(FILE *stream, const char *format, va_list arguments)
         return;
     }
     for (char *line = text.data; *line != '\0'; line += strspn(line, "\n")) {
-        char *blank = line_break(slice_from(line, strcspn(line, "\n")), width);
+        const char *blank = line_break(slice_from(line, strcspn(line, "\n")), width);
 
         if (blank != NULL) {
-            *blank = '\n';
+            line[blank - line] = '\n';
         }
         line += strcspn(line, "\n");
     }
@@ -245,6 +252,8 @@ size_t cli_put_paragraph(struct buffer *out, const char *label, int indent, stru
         put_coloured(out, slice_from_text(label));
         put_harmless(out, slice_from(text.data, size));
         buffer_append_char(out, '\n');
+        /* The terminal continues a long command on further lines. */
+        lines += size > width ? ((size_t)indent + size - 1) / columns : 0;
         text = slice_from(text.data + taken, text.size - taken);
     }
     return lines;

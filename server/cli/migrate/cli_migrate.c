@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 #include "server/base/json.h"
+#include "server/base/shell.h"
 #include "server/base/version.h"
 #include "server/base/wall.h"
 #include "server/cli/migrate/cli_migrate.h"
@@ -469,10 +470,14 @@ static int finish(struct migration *migration)
         buffer_append_text(&path, "?prune");
         /* A member that has left does no harm if it stays in the lists. */
         if (cli_write(migration->proconsul, "PUT", &path, SLICE_EMPTY, &migration->err) < 0) {
+            struct buffer word = {0};
+
+            shell_put_word(&word, slice_from_text(name));
             migration_say(migration,
-                          "Next: when %s has stopped, run `proconsul force-leave -prune %s`, which "
-                          "deletes it from the member list",
-                          name, name);
+                          "Next: when %s has stopped, run `proconsul force-leave -prune %.*s`, "
+                          "which deletes it from the member list",
+                          name, (int)word.size, buffer_slice(&word).data);
+            buffer_deinit(&word);
         }
     }
     migration_say(migration, "Switched: the agents use Proconsul. Disable the Consul servers, and "

@@ -11,6 +11,7 @@
 #include "server/api/consul/migrate/server_migration.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
+#include "server/base/shell.h"
 #include "server/cli/migrate/cli_migrate_internal.h"
 
 enum {
@@ -147,12 +148,17 @@ static unsigned advise_removals(const struct migration *migration)
 
             if (strcmp(name, leader) != 0 && status != SERF_LEFT &&
                 (status == SERF_ALIVE) == alive) {
+                struct buffer word = {0};
+
+                shell_put_word(&word, slice_from_text(name));
                 migration_say(migration,
-                              alive ? "%s: run `consul leave` on %s if the other servers are "
+                              alive ? "%s: run `consul leave` on %.*s if the other servers are "
                                       "healthy. It loses its vote"
-                                    : "%s: run `consul force-leave %s` if that server stays down. "
-                                      "It loses its vote",
-                              steps++ == 0 ? "Next" : "Then", name);
+                                    : "%s: run `consul force-leave %.*s` if that server stays "
+                                      "down. It loses its vote",
+                              steps++ == 0 ? "Next" : "Then", (int)word.size,
+                              buffer_slice(&word).data);
+                buffer_deinit(&word);
             }
         }
     }

@@ -4,6 +4,7 @@
 
 #include "kv/util/macros.h"
 #include "server/base/hcl.h"
+#include "server/base/shell.h"
 #include "server/cli/site/site_internal.h"
 
 #define RELOAD "reload the agent"
@@ -165,13 +166,18 @@ static void print_changes(struct site *site)
 static void print_command(struct site *site, const char *owner)
 {
     const char *verb = "revoke";
+    struct buffer words = {0};
 
     if (owner[0] == '\0') {
         owner = "-unused";
     } else if (json_object_get(site->hosts, owner) == NULL) {
         verb = "remove";
     }
-    (void)printf("    proconsul site %s -dir %s %s\n", verb, site->dir, owner);
+    shell_put_word(&words, slice_from_text(site->dir));
+    buffer_append_char(&words, ' ');
+    shell_put_word(&words, slice_from_text(owner));
+    (void)printf("    proconsul site %s -dir %s\n", verb,
+                 json_slice(site_keep_buffer(site, &words)).data);
 }
 
 static void print_leftovers(struct site *site)

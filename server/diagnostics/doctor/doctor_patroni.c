@@ -302,9 +302,9 @@ static bool cluster_check_status(const struct cluster *cluster)
             /* The usual advice names the other cluster, whose keys the caller may not see. */
             (void)json_object_set_new(
                 subject.problem, "Advice",
-                json_string("Writes may reach the wrong database. Give one of the clusters another "
-                            "scope or service name. Run proconsul status to find "
-                            "the other cluster."));
+                json_string(
+                    "Writes may reach the wrong database. Give one of the clusters another scope "
+                    "or service name. Run `proconsul status` to find the other cluster."));
         }
         /* A failing cluster passes through several critical statuses. They count as one finding, so
          * that a change from one to the next is not mistaken for a recovery. Waiting commits need

@@ -1,6 +1,7 @@
 /* Checks the quorum, the disks and the versions of the servers, from the status that each server
  * sends to the others once a second. These checks are cheap, and work without a leader. */
 
+#include <assert.h>
 #include <string.h>
 
 #include "kv/util/units.h"
@@ -225,6 +226,8 @@ static void check_autopilot(const struct doctor_options *options, struct store_t
     const int64_t contact_ms =
         config.last_contact_threshold_ns / NS_PER_MS * options->config->raft_multiplier;
 
+    static_assert(AUTOPILOT_LAST_CONTACT_NS / NS_PER_MS == 200 && AUTOPILOT_TRAILING_LOGS == 250,
+                  "the advice has these defaults");
     if (contact_ms < CONTACT_MS_MIN || config.max_trailing_logs == 0) {
         doctor_add(findings, DOCTOR_AUTOPILOT_STRICT, site,
                    "-last-contact-threshold=%dms -max-trailing-logs=%d",
@@ -275,15 +278,15 @@ void doctor_check_certificates(const struct doctor_options *options,
         if (alarm == CERTIFICATE_ALARM_INVALID) {
             doctor_add(findings, DOCTOR_CERTIFICATE_INVALID, subject, "%s",
                        "It has expired or is otherwise invalid, so a restarted server could not "
-                       "connect again. Restart no server or agent. proconsul doctor gives the "
+                       "connect again. Restart no server or agent. `proconsul doctor` gives the "
                        "reason and the remedy.");
         } else if (alarm == CERTIFICATE_ALARM_HTTPS_EXPIRED) {
             doctor_add(findings, DOCTOR_CERTIFICATE_INVALID, subject, "%s",
-                       "The certificate or the CA of the HTTPS port has expired. proconsul doctor "
-                       "gives the remedy.");
+                       "The certificate or the CA of the HTTPS port has expired. `proconsul "
+                       "doctor` gives the remedy.");
         } else {
             doctor_add(findings, DOCTOR_CERTIFICATE_EXPIRING, subject, "%s",
-                       "proconsul doctor names it, and gives the time left and the remedy.");
+                       "`proconsul doctor` names it, and gives the time left and the remedy.");
         }
     }
 }

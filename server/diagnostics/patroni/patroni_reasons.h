@@ -12,7 +12,7 @@ REASON(HIDDEN, "hidden", ALL, UNKNOWN, HIDDEN,
        "This token may not read all of the keys and instances.", "Use a token that may read them.")
 REASON(MALFORMED, "malformed", ALL, UNKNOWN, UNCLEAR,
        "One of Patroni's keys is malformed or too large.",
-       "Inspect the keys with proconsul kv get -recurse.")
+       "Inspect the keys with `proconsul kv get -recurse`.")
 REASON(DUPLICATE_MEMBER, "duplicate-member", ALL, UNKNOWN, DUPLICATE_MEMBER,
        "Two addresses keep taking the key of {Subject} in turn.",
        "Both can become the primary at once. Stop one Patroni, and give it another name.")
@@ -27,7 +27,7 @@ REASON(PRIMARY_DOWN, "primary-down", COMMITS, NO, NO_COMMITS,
        "PostgreSQL is not running or not responding on {Holder}.", "Check its PostgreSQL log.")
 REASON(READ_ONLY, "read-only", COMMITS, NO, NO_COMMITS,
        "default_transaction_read_only is on, so writes fail unless a session overrides it.",
-       "Turn it off with patronictl edit-config.")
+       "Turn it off with `patronictl edit-config`.")
 REASON(REPLICATION_LOST, "replication-lost", COMMITS, NO, NO_COMMITS,
        "{Holder} does not respond to its checks, and too few synchronous standbys are known to "
        "stream from it.",
@@ -37,7 +37,7 @@ REASON(STRICT_MODE, "strict-mode", COMMITS, NO, NO_COMMITS,
        "Start or repair a replica, or turn that setting off.")
 REASON(STANDBY_NAMES, "standby-names", COMMITS, NO, NO_COMMITS,
        "Commits wait for a standby in synchronous_standby_names that is not streaming.",
-       "Start that standby, or change the setting with patronictl edit-config.")
+       "Start that standby, or change the setting with `patronictl edit-config`.")
 REASON(STANDBY_LOST, "standby-lost", COMMITS, NO, NO_COMMITS,
        "Commits wait until Patroni drops a synchronous standby that has stopped streaming.",
        "Check the standby and its link to {Holder}.")
@@ -61,7 +61,7 @@ REASON(UNCONFIRMED, "unconfirmed", ALL, UNKNOWN, UNCLEAR,
        "If this lasts, check that its host, its agent and its Patroni have started.")
 REASON(NO_OBSTACLE, "no-obstacle", COMMITS, YES, NONE, "No obstacle to commits is known.", "")
 
-REASON(PAUSED, "paused", FAILS_OVER, NO, NONE, "The cluster is paused.", "Run patronictl resume.")
+REASON(PAUSED, "paused", FAILS_OVER, NO, NONE, "The cluster is paused.", "Run `patronictl resume`.")
 REASON(SINGLE_MEMBER, "single-member", FAILS_OVER, NO, NONE, "The cluster has one member.", "")
 REASON(REPLICA_SILENT, "api-silent", FAILS_OVER, MAYBE, DEGRADED,
        "{Subject} still has its session and may take over, but no check confirms that it runs.",
@@ -71,11 +71,11 @@ REASON(NEGATIVE_LAG_LIMIT, "negative-lag-limit", FAILS_OVER, MAYBE, DEGRADED,
        "Set it to a number of bytes.")
 REASON(SWITCHOVER_BLOCKS, "switchover-blocks", FAILS_OVER, NO, NO_REPLICA,
        "{Subject} would defer to a switchover's candidate, which may not lead.",
-       "Cancel the switchover with patronictl flush.")
+       "Cancel the switchover with `patronictl flush`.")
 REASON(OUTRANKED, "outranked", FAILS_OVER, NO, NO_REPLICA,
        "{Subject} would defer to a member that is ahead of it, but may not lead.",
        "Stop that member. To rebuild it instead, first save the rows that only it has, because "
-       "patronictl reinit deletes its data. Follow docs/runbooks/replica-down.md.")
+       "`patronictl reinit` deletes its data. Follow docs/runbooks/replica-down.md.")
 REASON(NO_QUORUM, "no-quorum", FAILS_OVER, NO, NO_REPLICA,
        "{Subject} would lack the votes of other synchronous standbys.",
        "Start those standbys, and check their tags and watchdogs.")
@@ -98,8 +98,8 @@ REASON(NOFAILOVER, "nofailover", FAILS_OVER, NO, NO_REPLICA,
        "{Subject}.",
        "Start or add a replica that may be promoted. Even the string \"false\" turns the tag on.")
 REASON(NO_REPLICA, "no-replica", FAILS_OVER, NO, NO_REPLICA, "No replica has a member key.",
-       "Start or rebuild a replica. If one member is intended, run proconsul operator patroni "
-       "dismiss -no-replica {Key}")
+       "Start or rebuild a replica. If one member is intended, run `proconsul operator patroni "
+       "dismiss -no-replica {Key}`.")
 REASON(CONNECTING, "connecting", FAILOVER, UNKNOWN, UNCLEAR,
        "{Subject} has not yet reported that it follows {Holder}.", "Wait a few seconds.")
 REASON(UNREPORTED, "unreported", FAILOVER, UNKNOWN, NONE, "Patroni has not reported enough.", "")
@@ -111,14 +111,14 @@ REASON(CANDIDATE, "candidate", FAILS_OVER, YES, NONE, "{Subject} could take over
 REASON(NO_FAILOVER, "no-failover", LOSES_COMMITS, NO, NONE, "Patroni would promote no member.", "")
 REASON(DIVERGED, "diverged", LOSES_COMMITS, YES, LOSSY_FAILOVER,
        "Patroni could promote {Subject}, which is still on an old timeline.",
-       "First save the rows that only it has, because patronictl reinit deletes its data. Then "
+       "First save the rows that only it has, because `patronictl reinit` deletes its data. Then "
        "rebuild it as in docs/runbooks/replica-down.md, and consider use_pg_rewind.")
 REASON(SWITCHOVER_IGNORES_LAG, "switchover-ignores-lag", LOSES_COMMITS, YES, LOSSY_FAILOVER,
        "A requested switchover lets {Subject} take over despite maximum_lag_on_failover.",
-       "Cancel the switchover with patronictl flush.")
+       "Cancel the switchover with `patronictl flush`.")
 REASON(SWITCHOVER_IGNORES_SYNC, "switchover-ignores-sync", LOSES_COMMITS, MAYBE, LOSSY_FAILOVER,
        "A scheduled switchover lets {Subject} take over even if another standby has later commits.",
-       "Cancel the switchover with patronictl flush.")
+       "Cancel the switchover with `patronictl flush`.")
 REASON(CANDIDATE_BEHIND, "candidate-behind", LOSES_COMMITS, YES, NONE,
        "Patroni could promote {Subject}, which does not follow {Holder}.", CHECK_REPLICATION)
 REASON(LOCAL_COMMIT, "local-commit", LOSES_COMMITS, MAYBE, LOSSY_FAILOVER,
@@ -155,8 +155,8 @@ REASON(MEMBER_DOWN, "member-down", NONE, UNKNOWN, DEGRADED,
        "{Subject} stays down, and a replication slot may retain WAL for it.",
        "Check its host, and its PostgreSQL and Patroni logs.")
 REASON(MEMBER_LOST, "member-lost", NONE, UNKNOWN, DEGRADED, "{Subject} no longer has a member key.",
-       "Check its host and its Patroni log. If it was removed on purpose, run proconsul operator "
-       "patroni dismiss -lost-member {Key} {Subject}")
+       "Check its host and its Patroni log. If it was removed on purpose, run `proconsul operator "
+       "patroni dismiss -lost-member {Key} {Subject}`.")
 REASON(REPLAY_BLOCKED, "replay-blocked", NONE, UNKNOWN, DEGRADED,
        "{Subject} has stopped replaying WAL, and its promotion could wait without end.",
        "End the queries that block its replay, or limit max_standby_streaming_delay.")
@@ -167,7 +167,7 @@ REASON(REPLICA_OMITTED, "replica-omitted", NONE, UNKNOWN, DEGRADED, "{Subject}",
        "Check its PostgreSQL log. If it is late on purpose, give it the tag noloadbalance.")
 REASON(INVALID_REPLICA_LAG, "invalid-replica-lag", NONE, UNKNOWN, DEGRADED,
        "proconsul.max_replica_lag is invalid, so the default of 30 s applies.",
-       "Set it to off, or to a time between 1s and 24h, with patronictl edit-config.")
+       "Set it to off, or to a time between 1s and 24h, with `patronictl edit-config`.")
 REASON(TOKEN_EXPIRING, "token-expiring", NONE, UNKNOWN, DEGRADED,
        "The token of {Subject} expires soon, and its session will end then.",
        "Give its Patroni a new token, or one that does not expire.")
@@ -176,7 +176,7 @@ REASON(SOURCE_LOST, "source-lost", NONE, UNKNOWN, DEGRADED,
 REASON(CANDIDATE_GONE, "candidate-gone", NONE, UNKNOWN, DEGRADED,
        "A scheduled switchover's candidate is down, unreachable or may not lead, so {Holder} could "
        "keep the lock if its PostgreSQL did not start.",
-       "Cancel the switchover with patronictl flush.")
+       "Cancel the switchover with `patronictl flush`.")
 REASON(SLOTS_DROPPED, "slots-dropped", NONE, UNKNOWN, DEGRADED,
        "{Holder} has the tag nofailover, so Patroni drops its permanent slots.",
        "Remove the tag, and check the slots' consumers.")

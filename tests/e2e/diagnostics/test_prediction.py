@@ -228,7 +228,7 @@ def test_the_printed_command_dismisses_a_missing_service(server):
     assert server.request("PUT", path, token=reader)[0] == 403
     assert [server.request("PUT", path + more)[0] for more in ("x", "&no-replica")] == [400, 400]
     (problem,) = status_of(member)["Problems"]
-    assert server.cli(*problem["Advice"].split("run proconsul ")[1].split()).returncode == 0
+    assert server.cli(*problem["Advice"].split("`")[1].split()[1:]).returncode == 0
     assert problems(member) == ""
     member.register("primary", Address="10.9.9.9")
     assert problems(member) == "address-mismatch"

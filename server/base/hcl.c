@@ -11,6 +11,7 @@
 #include "kv/util/buffer.h"
 #include "server/base/json.h"
 #include "server/base/rune.h"
+#include "server/base/text.h"
 
 enum {
     /* maximum names before an HCL block's brace: its type and its labels, as in `key "a" {` */
@@ -23,15 +24,15 @@ enum {
 /* A list or object that is being parsed. `value` is owned by its parent. */
 struct hcl_frame {
     json_t *value;
-    char end; /* the closing character, or 0 for the top level */
+    const char *name; /* owned by the parent; NULL unless that is an object */
+    char end;         /* the closing character, or 0 for the top level */
 };
 
 struct hcl {
     const char *start, *at, *end;
     struct errmsg *err;
-    /* receives the position of each key, for error messages; NULL if positions are not needed */
-    json_t *positions;
-    enum hcl_repeats repeats;
+    struct hcl_options options;
+    const char *name_at;   /* where the most recent member's name begins */
     struct hcl_item *item; /* If not NULL, only one item is read, and its place is stored here. */
     bool failed;
     size_t depth;
@@ -40,15 +41,6 @@ struct hcl {
 };
 
 /* --- Source positions --- */
-
-static void position_count(const char *start, const char *at, size_t *line, size_t *column)
-{
-    *line = *column = 1;
-    for (const char *c = start; c < at; c++) {
-        *line += *c == '\n' ? 1 : 0;
-        *column = *c == '\n' ? 1 : *column + 1;
-    }
-}
 
 /* Builds the key under which the source position of an object's member is stored in `positions`.
  * The key consists of the address of the enclosing object and the member's name. The address of the
@@ -62,13 +54,13 @@ static const char *position_key(char out[HCL_POSITION_BYTES], const json_t *obje
 }
 
 /* Records a member's position. If memory runs out, error messages simply omit the position. */
-static void position_record(const struct hcl *hcl, const json_t *object, const char *name,
-                            const char *at)
+static void position_record(struct hcl *hcl, const json_t *object, const char *name, const char *at)
 {
     char key[HCL_POSITION_BYTES];
 
-    if (hcl->positions != NULL) {
-        (void)json_object_set_new_nocheck(hcl->positions, position_key(key, object, name),
+    hcl->name_at = at;
+    if (hcl->options.positions != NULL) {
+        (void)json_object_set_new_nocheck(hcl->options.positions, position_key(key, object, name),
                                           json_integer(at - hcl->start));
     }
 }
@@ -81,54 +73,8 @@ void hcl_position(struct buffer *out, struct slice text, const json_t *positions
     size_t line, column;
 
     if (offset != NULL) {
-        position_count(text.data, text.data + json_integer_value(offset), &line, &column);
+        text_position(text, (size_t)json_integer_value(offset), &line, &column);
         buffer_printf(out, ":%zu:%zu", line, column);
-    }
-}
-
-/* Scans the source text of the JSON object or array `value`, which jansson has already parsed, and
- * records the position of each member name. The scan starts just after the opening bracket and ends
- * at the closing bracket. The recursion is bounded, because jansson has limited the nesting
- * depth. */
-static void locate_members(struct hcl *hcl, const json_t *value)
-{
-    const json_t *next = json_array_get(value, 0);
-    const char *text = NULL; /* start of the most recent string literal */
-    size_t position = 0;
-
-    while (hcl->at < hcl->end) {
-        const char c = *hcl->at++;
-
-        if (c == '"') {
-            for (text = hcl->at - 1; *hcl->at++ != '"';) {
-                hcl->at += hcl->at[-1] == '\\';
-            }
-        } else if (c == ':') {
-            json_t *name = json_loadb(text, (size_t)(hcl->at - 1 - text), JSON_DECODE_ANY, NULL);
-
-            position_record(hcl, value, json_slice(name).data, text);
-            next = json_object_get(value, json_slice(name).data);
-            json_decref(name);
-        } else if (c == ',') {
-            next = json_array_get(value, ++position);
-        } else if (c == '{' || c == '[') {
-            locate_members(hcl, next);
-        } else if (c == '}' || c == ']') {
-            return;
-        }
-    }
-}
-
-void hcl_locate_json(struct slice text, const json_t *root, json_t *positions)
-{
-    const char *brace = json_is_object(root) ? memchr(text.data, '{', text.size) : NULL;
-
-    if (brace != NULL) {
-        locate_members(&(struct hcl){.start = text.data,
-                                     .at = brace + 1,
-                                     .end = text.data + text.size,
-                                     .positions = positions},
-                       root);
     }
 }
 
@@ -137,12 +83,10 @@ void hcl_locate_json(struct slice text, const json_t *root, json_t *positions)
 /* Records an error with its line and column. Only the first error is kept. */
 static void hcl_fail(struct hcl *hcl, const char *at, const char *what)
 {
-    size_t line, column;
-
     if (!hcl->failed) {
         hcl->failed = true;
-        position_count(hcl->start, at, &line, &column);
-        (void)errmsg_set(hcl->err, -1, "%zu:%zu: %s", line, column, what);
+        (void)text_fail(slice_from(hcl->start, (size_t)(hcl->end - hcl->start)),
+                        (size_t)(at - hcl->start), what, hcl->err);
     }
 }
 
@@ -265,24 +209,28 @@ static void hcl_read_string(struct hcl *hcl)
     }
 }
 
+/* Removes the first line from `*lines`, and returns it without its LF or CRLF. */
+static struct slice hcl_take_line(struct slice *lines)
+{
+    struct slice line = slice_take_field(lines, '\n');
+
+    (void)slice_take_suffix(&line, SLICE_LITERAL("\r"));
+    return line;
+}
+
 /* Returns the smallest indentation among the non-blank lines. */
-static size_t hcl_indent(const char *at, const char *end)
+static size_t hcl_indent(struct slice lines)
 {
     size_t least = SIZE_MAX;
 
-    while (at < end) {
-        const char *line = at;
+    while (lines.size > 0) {
+        const struct slice line = hcl_take_line(&lines);
+        size_t indent = 0;
 
-        while (at < end && (*at == ' ' || *at == '\t')) {
-            at++;
+        while (indent < line.size && (line.data[indent] == ' ' || line.data[indent] == '\t')) {
+            indent++;
         }
-        if (at < end && *at != '\n') {
-            least = (size_t)(at - line) < least ? (size_t)(at - line) : least;
-        }
-        while (at < end && *at != '\n') {
-            at++;
-        }
-        at += at < end ? 1 : 0;
+        least = indent < line.size && indent < least ? indent : least;
     }
     return least == SIZE_MAX ? 0 : least;
 }
@@ -314,15 +262,16 @@ static void hcl_read_heredoc(struct hcl *hcl)
             first++;
         }
         if ((size_t)(last - first) == size && memcmp(first, word, size) == 0) {
-            const size_t cut = indented ? hcl_indent(body, line) : 0;
+            struct slice lines = slice_from(body, (size_t)(line - body));
+            const size_t cut = indented ? hcl_indent(lines) : 0;
 
-            for (const char *at = body; at < line;) {
-                const char *next = memchr(at, '\n', (size_t)(line - at));
-                const size_t whole = (size_t)((next == NULL ? line : next + 1) - at);
-                const size_t skipped = whole > cut ? cut : whole - 1;
+            while (lines.size > 0) {
+                const struct slice text = hcl_take_line(&lines);
 
-                buffer_append(&hcl->text, at + skipped, whole - skipped);
-                at += whole;
+                if (text.size > cut) {
+                    buffer_append(&hcl->text, text.data + cut, text.size - cut);
+                }
+                buffer_append_char(&hcl->text, '\n');
             }
             return;
         }
@@ -398,6 +347,28 @@ static bool hcl_is_container(const json_t *value)
     return json_is_object(value) || json_is_array(value);
 }
 
+/* Records that `later` replaces the member `name` of the innermost object. Returns 0, or -1 if
+ * memory runs out. */
+static int hcl_note_replaced(const struct hcl *hcl, const char *name, json_t *later)
+{
+    json_t *object = hcl->frames[hcl->depth - 1].value;
+    struct buffer path = {0};
+
+    for (size_t i = 0; i < hcl->depth; i++) {
+        if (hcl->frames[i].name != NULL) {
+            buffer_printf(&path, "%.64s.", hcl->frames[i].name);
+        }
+    }
+    buffer_append_text(&path, name);
+    json_t *note = json_pack("{s:O, s:s, s:o, s:O, s:O, s:I}", "object", object, "name", name,
+                             "path", json_stringn_nocheck(path.data, path.size), "earlier",
+                             json_object_get(object, name), "later", later, "offset",
+                             (json_int_t)(hcl->name_at - hcl->start));
+
+    buffer_deinit(&path);
+    return json_array_append_new(hcl->options.replaced, note);
+}
+
 /* Takes ownership of `value` and adds it to the innermost open container. If the container is an
  * object, `key` is the member's name. If `block` is set, values with the same key are collected
  * into a list. */
@@ -407,10 +378,10 @@ static void hcl_put(struct hcl *hcl, const char *key, json_t *value, bool block)
     json_t *before = json_is_object(parent) ? json_object_get(parent, key) : NULL;
     int rc;
 
-    if (before != NULL && hcl->repeats != HCL_REPEATS_REPLACE) {
+    if (before != NULL && hcl->options.repeats != HCL_REPEATS_REPLACE) {
         if (hcl_is_container(before) && hcl_is_container(value)) {
             block = true;
-        } else if (hcl->repeats == HCL_REPEATS_AGREE && !json_equal(before, value)) {
+        } else if (hcl->options.repeats == HCL_REPEATS_AGREE && !json_equal(before, value)) {
             char what[128];
 
             (void)snprintf(what, sizeof(what), "\"%.64s\" is given two different values", key);
@@ -428,21 +399,27 @@ static void hcl_put(struct hcl *hcl, const char *key, json_t *value, bool block)
         rc = json_array_append_new(list, value) != 0 || rc != 0 ? -1 : 0;
         rc = json_object_set_new(parent, key, list) != 0 ? -1 : rc;
     } else {
-        rc = json_object_set_new(parent, key, value);
+        rc = before != NULL && hcl->options.replaced != NULL ? hcl_note_replaced(hcl, key, value)
+                                                             : 0;
+        rc = json_object_set_new(parent, key, value) != 0 ? -1 : rc;
     }
     if (rc != 0) {
         hcl_fail(hcl, hcl->at, "out of memory");
     }
 }
 
-/* Makes `value` the innermost container until the character `end` closes it. */
-static void hcl_enter(struct hcl *hcl, json_t *value, char end)
+/* Makes `value`, which was put under `key`, the innermost container until the character `end`
+ * closes it. */
+static void hcl_enter(struct hcl *hcl, const char *key, json_t *value, char end)
 {
     if (hcl->depth == HCL_DEPTH_MAX) {
         hcl_fail(hcl, hcl->at, "blocks are nested too deeply");
         return;
     }
-    hcl->frames[hcl->depth++] = (struct hcl_frame){value, end};
+    json_t *parent = hcl->depth > 0 ? hcl->frames[hcl->depth - 1].value : NULL;
+    const char *name = json_object_iter_key(json_object_iter_at(parent, key));
+
+    hcl->frames[hcl->depth++] = (struct hcl_frame){value, name, end};
 }
 
 /* Reads a scalar value, or enters a list or object. */
@@ -485,7 +462,7 @@ static void hcl_read_value(struct hcl *hcl, const char *key)
     if (value != NULL && !hcl->failed) {
         hcl_put(hcl, key, value, false);
         if (end != 0 && !hcl->failed) {
-            hcl_enter(hcl, value, end);
+            hcl_enter(hcl, key, value, end);
         }
     } else {
         json_decref(value);
@@ -528,7 +505,7 @@ static void hcl_read_item(struct hcl *hcl)
              * hcl_leave to close them together with the innermost one. */
             hcl_put(hcl, keys[i], object, true);
             if (!hcl->failed) {
-                hcl_enter(hcl, object, i + 1 < count ? ' ' : '}');
+                hcl_enter(hcl, keys[i], object, i + 1 < count ? ' ' : '}');
             }
         }
     } else {
@@ -598,7 +575,7 @@ static void hcl_read_first_item(struct hcl *hcl)
     }
 }
 
-/* --- JSON with repeated names --- */
+/* --- JSON --- */
 
 /* Lets jansson read the next string, number or literal. Returns an owned value, or NULL. */
 static json_t *hcl_json_scalar(struct hcl *hcl)
@@ -608,60 +585,93 @@ static json_t *hcl_json_scalar(struct hcl *hcl)
                                JSON_DECODE_ANY | JSON_DISABLE_EOF_CHECK, &reason);
 
     if (value == NULL) {
-        hcl_fail(hcl, hcl->at, reason.text);
+        hcl_fail(hcl, hcl->at, text_json_reason(&reason));
     } else {
         hcl->at += reason.position;
     }
     return value;
 }
 
-/* Reads the members of a JSON object, starting at its opening brace. jansson cannot do this,
- * because it keeps only the last member of each name. It has already checked the syntax. */
-static void hcl_read_json(struct hcl *hcl)
+/* Reads a member's name and its colon. Returns an owned string, or NULL. */
+static json_t *hcl_json_name(struct hcl *hcl)
+{
+    const char *begin = hcl->at;
+    json_t *name = hcl_peek(hcl) == '"' ? hcl_json_scalar(hcl) : NULL;
+
+    hcl_skip(hcl, false);
+    if (name == NULL || !hcl_take(hcl, ":")) {
+        hcl_fail(hcl, hcl->at, name == NULL ? "string or '}' expected" : "':' expected");
+    }
+    hcl_skip(hcl, false);
+    position_record(hcl, hcl->frames[hcl->depth - 1].value, json_slice(name).data, begin);
+    return name;
+}
+
+/* Reads a scalar, or enters a list or object. Returns the value, which is owned by the enclosing
+ * container, or by the caller if there is none. */
+static json_t *hcl_json_value(struct hcl *hcl, const char *key)
+{
+    json_t *value = hcl_take(hcl, "{")   ? json_object()
+                    : hcl_take(hcl, "[") ? json_array()
+                                         : hcl_json_scalar(hcl);
+
+    if (value == NULL) {
+        hcl_fail(hcl, hcl->at, "out of memory");
+    } else if (hcl->depth > 0) {
+        hcl_put(hcl, key, value, false);
+    }
+    if (!hcl->failed && hcl_is_container(value)) {
+        hcl_enter(hcl, key, value, json_is_object(value) ? '}' : ']');
+    }
+    return value;
+}
+
+/* Reads a JSON document, and returns an owned value. jansson cannot do this, because it keeps only
+ * the last member of each name, and no positions. */
+static json_t *hcl_read_json(struct hcl *hcl)
 {
     hcl_skip(hcl, false);
-    (void)hcl_take(hcl, "{");
+    json_t *root = hcl_json_value(hcl, "");
+
     while (!hcl->failed && hcl->depth > 0) {
-        json_t *name = NULL;
+        const struct hcl_frame *frame = &hcl->frames[hcl->depth - 1];
 
         hcl_skip(hcl, true);
-        if (hcl_take(hcl, "}") || hcl_take(hcl, "]")) {
+        if (hcl_peek(hcl) == frame->end) {
+            hcl->at++;
             hcl->depth--;
             continue;
         }
-        if (json_is_object(hcl->frames[hcl->depth - 1].value)) {
-            name = hcl_json_scalar(hcl);
-            hcl_skip(hcl, false);
-            (void)hcl_take(hcl, ":");
-            hcl_skip(hcl, false);
-        }
-        json_t *value = hcl_take(hcl, "{")   ? json_object()
-                        : hcl_take(hcl, "[") ? json_array()
-                                             : hcl_json_scalar(hcl);
-        const bool enters = hcl_is_container(value);
+        json_t *name = json_is_object(frame->value) ? hcl_json_name(hcl) : NULL;
 
-        hcl_put(hcl, json_slice(name).data, value, false);
-        if (enters && !hcl->failed) {
-            hcl_enter(hcl, value, '}');
+        if (!hcl->failed) {
+            (void)hcl_json_value(hcl, json_slice(name).data);
         }
         json_decref(name);
     }
+    hcl_skip(hcl, false);
+    if (hcl->at < hcl->end) {
+        hcl_fail(hcl, hcl->at, "end of file expected");
+    }
+    return root;
 }
 
 /* --- Documents --- */
 
-static json_t *hcl_read(struct hcl hcl, struct slice text, void (*read)(struct hcl *hcl))
+static json_t *hcl_read(struct hcl hcl, struct slice text)
 {
-    json_t *root = json_object();
+    const bool json = hcl.options.syntax != HCL_SYNTAX_HCL;
 
-    if (root == NULL) {
-        (void)errmsg_set(hcl.err, -1, "out of memory");
-        return NULL;
-    }
     hcl.start = hcl.at = text.data;
     hcl.end = text.data + text.size;
-    hcl_enter(&hcl, root, 0);
-    read(&hcl);
+    json_t *root = json ? hcl_read_json(&hcl) : json_object();
+
+    if (root == NULL) {
+        hcl_fail(&hcl, hcl.at, "out of memory");
+    } else if (!json) {
+        hcl_enter(&hcl, "", root, 0);
+        hcl.item != NULL ? hcl_read_first_item(&hcl) : hcl_read_items(&hcl);
+    }
     buffer_deinit(&hcl.text);
     if (hcl.failed) {
         json_decref(root);
@@ -672,17 +682,25 @@ static json_t *hcl_read(struct hcl hcl, struct slice text, void (*read)(struct h
 
 json_t *hcl_parse(struct slice text, struct errmsg *err)
 {
-    return hcl_parse_with_positions(text, NULL, err);
+    return hcl_parse_with(text, (struct hcl_options){0}, err);
 }
 
-json_t *hcl_parse_with_positions(struct slice text, json_t *positions, struct errmsg *err)
+json_t *hcl_parse_with(struct slice text, struct hcl_options options, struct errmsg *err)
 {
-    return hcl_read((struct hcl){.err = err, .positions = positions}, text, hcl_read_items);
+    if (options.syntax == HCL_SYNTAX_JSON) {
+        json_t *checked = text_parse_json(text, JSON_DECODE_ANY, err);
+
+        if (checked == NULL) {
+            return NULL;
+        }
+        json_decref(checked);
+    }
+    return hcl_read((struct hcl){.err = err, .options = options}, text);
 }
 
 json_t *hcl_next_item(struct slice *rest, struct hcl_item *item)
 {
-    json_t *root = hcl_read((struct hcl){.item = item}, *rest, hcl_read_first_item);
+    json_t *root = hcl_read((struct hcl){.item = item}, *rest);
 
     if (root == NULL) {
         return NULL;
@@ -701,20 +719,9 @@ json_t *hcl_next_item(struct slice *rest, struct hcl_item *item)
 
 json_t *hcl_parse_either(struct slice text, enum hcl_repeats repeats, struct errmsg *err)
 {
-    const bool json = hcl_is_json(text);
+    const enum hcl_syntax syntax = hcl_is_json(text) ? HCL_SYNTAX_JSON : HCL_SYNTAX_HCL;
 
-    if (json) {
-        json_error_t reason;
-        json_t *checked = json_loadb(text.data, text.size, 0, &reason);
-
-        if (checked == NULL) {
-            (void)errmsg_set(err, -1, "%s", reason.text);
-            return NULL;
-        }
-        json_decref(checked);
-    }
-    return hcl_read((struct hcl){.err = err, .repeats = repeats}, text,
-                    json ? hcl_read_json : hcl_read_items);
+    return hcl_parse_with(text, (struct hcl_options){.syntax = syntax, .repeats = repeats}, err);
 }
 
 bool hcl_is_json(struct slice text)

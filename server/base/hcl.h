@@ -17,10 +17,6 @@ enum { HCL_DEPTH_MAX = 32 }; /* maximum nesting depth of blocks, lists and objec
  * list even if they appear only once. The caller releases the result with json_decref. On a syntax
  * error, returns NULL with a message in `err` that starts with "line:column: ". */
 json_t *hcl_parse(struct slice text, struct errmsg *err);
-/* Like hcl_parse, but also records where each member name occurs in `text`. The positions are added
- * to the JSON object `positions`, from which hcl_position later gets the line and column for an
- * error message. */
-json_t *hcl_parse_with_positions(struct slice text, json_t *positions, struct errmsg *err);
 
 /* An assignment or a block, with its place in the text. */
 struct hcl_item {
@@ -44,13 +40,33 @@ enum hcl_repeats {
     HCL_REPEATS_COLLECT,
     HCL_REPEATS_AGREE, /* Like HCL_REPEATS_COLLECT, but it is an error to replace a value. */
 };
-/* Parses HCL, or JSON if hcl_is_json says so. Ownership is as in hcl_parse. Returns NULL with a
- * message in `err` if the text is malformed or violates `repeats`. */
+
+enum hcl_syntax {
+    HCL_SYNTAX_HCL,
+    /* Any JSON value. As in Consul's HCL parser, a comma may precede a closing bracket. */
+    HCL_SYNTAX_LOOSE_JSON,
+    HCL_SYNTAX_JSON, /* any JSON value */
+};
+
+struct hcl_options {
+    enum hcl_syntax syntax;
+    enum hcl_repeats repeats;
+    /* If not NULL, an object that receives the position of each member name, for hcl_position. */
+    json_t *positions;
+    /* If not NULL, an array that receives an object for each value that a later one has replaced,
+     * in the order of the text. Its members are:
+     *   "object", "name"    the object and its member
+     *   "path"              the name and those of the enclosing objects, as in "acl.tokens.agent"
+     *   "earlier", "later"  the two values, which may be equal
+     *   "offset"            where the later name is in the text, for text_position */
+    json_t *replaced;
+};
+/* Like hcl_parse, with options. The caller passes the text through text_read first. No message
+ * quotes the text, because it may contain secrets. */
+json_t *hcl_parse_with(struct slice text, struct hcl_options options, struct errmsg *err);
+/* Parses HCL, or strict JSON if hcl_is_json says so. Ownership is as in hcl_parse. Returns NULL
+ * with a message in `err` if the text is malformed or violates `repeats`. */
 json_t *hcl_parse_either(struct slice text, enum hcl_repeats repeats, struct errmsg *err);
-/* Records in `positions` where each member name of a JSON document occurs in `text`, as
- * hcl_parse_with_positions does for HCL. `root` must be the result of parsing `text` with jansson.
- */
-void hcl_locate_json(struct slice text, const json_t *root, json_t *positions);
 /* Appends ":line:column" for the member `name` of `object`. Appends nothing if its position is not
  * in `positions`. */
 void hcl_position(struct buffer *out, struct slice text, const json_t *positions,

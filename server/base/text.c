@@ -3,6 +3,7 @@
 #include "server/base/text.h"
 
 #include <stdio.h>
+#include <string.h>
 
 #include "server/base/rune.h"
 
@@ -15,7 +16,7 @@ void text_position(struct slice text, size_t at, size_t *line, size_t *column)
     }
 }
 
-/* Returns what a character outside ASCII is, and what to do about it. */
+/* Returns what a deceptive character is and what to do about it, or NULL for any other. */
 static const char *text_explain(uint32_t rune)
 {
     if (rune == 0xa0 || rune == 0x2007 || rune == 0x202f) {
@@ -27,7 +28,20 @@ static const char *text_explain(uint32_t rune)
     if (rune == 0xfeff) {
         return "a byte order mark that is not at the start of the file. Remove it";
     }
-    return "which may be invisible. Remove it, or type the line again";
+    if ((rune >= 0x200b && rune <= 0x200f) || rune == 0x2060 || rune == 0xad) {
+        return "an invisible character. Type the line again";
+    }
+    return NULL;
+}
+
+const char *text_find_lookalike(struct slice text)
+{
+    const char *found = NULL;
+
+    for (size_t at = 0; at < text.size && found == NULL;) {
+        found = text_explain(rune_next(text, &at));
+    }
+    return found;
 }
 
 bool text_fail(struct slice text, size_t at, const char *what, struct errmsg *err)
@@ -39,9 +53,10 @@ bool text_fail(struct slice text, size_t at, const char *what, struct errmsg *er
         return errmsg_fail(err, "%zu:%zu: %s", line, column, what);
     }
     const uint32_t rune = rune_next(text, &at);
+    const char *known = text_explain(rune);
 
     return errmsg_fail(err, "%zu:%zu: %s: found U+%04X, %s", line, column, what, rune,
-                       text_explain(rune));
+                       known != NULL ? known : "which is not ASCII. Type the line again");
 }
 
 enum text_result text_read(struct slice *text, struct errmsg *err)
@@ -92,6 +107,16 @@ struct slice text_trim(struct slice text)
     return text;
 }
 
+const char *text_json_reason(json_error_t *error)
+{
+    char *quote = strstr(error->text, " near '");
+
+    if (quote != NULL) {
+        *quote = '\0';
+    }
+    return error->text;
+}
+
 json_t *text_parse_json(struct slice bytes, size_t flags, struct errmsg *err)
 {
     json_error_t error;
@@ -108,7 +133,7 @@ json_t *text_parse_json(struct slice bytes, size_t flags, struct errmsg *err)
         while (at > 0 && at < bytes.size && rune_size(bytes, at) == 0) {
             at--;
         }
-        (void)text_fail(bytes, at, error.text, err);
+        (void)text_fail(bytes, at, text_json_reason(&error), err);
     }
     return value;
 }

@@ -31,6 +31,14 @@ void text_position(struct slice text, size_t at, size_t *line, size_t *column);
  * no-break space or a typographic quote, the message also names it. Always returns false. */
 bool text_fail(struct slice text, size_t at, const char *what, struct errmsg *err);
 
+/* Returns a description of the first character in `text` that looks like an ASCII character or like
+ * nothing, and of what to do about it. The result is static, or NULL if there is none. */
+const char *text_find_lookalike(struct slice text);
+
+/* Returns jansson's message without the text that it quotes, which may be a secret. Changes
+ * `error`, and borrows from it. */
+const char *text_json_reason(json_error_t *error);
+
 /* Reads `bytes` with text_read, and parses them with jansson's `flags`. The caller releases the
  * result with json_decref. On an error, returns NULL with a message in `err`. */
 json_t *text_parse_json(struct slice bytes, size_t flags, struct errmsg *err);

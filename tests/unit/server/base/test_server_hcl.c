@@ -41,7 +41,9 @@ static const struct {
     {"one with its indentation cut", "a = <<-EOF\n    x\n      y\n\n    EOF\n",
      "{\"a\": \"x\\n  y\\n\\n\"}"},
     {"lines of DOS", "a = 1\r\nb {\r\n c = <<E\r\nx\r\nE\r\n}\r\n",
-     "{\"a\": 1, \"b\": {\"c\": \"x\\r\\n\"}}"},
+     "{\"a\": 1, \"b\": {\"c\": \"x\\n\"}}"},
+    {"an indented heredoc of DOS", "a = <<-E\r\n  x\r\n\r\n   y\r\n  E\r\n",
+     "{\"a\": \"x\\n\\n y\\n\"}"},
 
     {"no value in a block", "a {\n b =\n}", "3:1: expected a value"},
     {"no value", "a = \nb = 1", "2:1: unknown value"},
@@ -54,6 +56,10 @@ static const struct {
     {"an open comment", "a = 1 /* b", "1:7: comment not terminated"},
     {"a bad escape", "a = \"\\q\"", "1:6: illegal char escape"},
     {"a closing brace too many", "a = 1 }", "1:7: a name is expected here"},
+    {"a no-break space", "a\xc2\xa0= 1",
+     "1:2: expected '=' or '{': found U+00A0, a no-break space"},
+    {"a typographic quote", "a = \xe2\x80\x9cx",
+     "1:5: expected a value: found U+201C, a typographic"},
     {"no UTF-8", "a = \"\xff\"", "1:5: the string is not valid UTF-8"},
 };
 

@@ -12,6 +12,21 @@
 #include "server/config/config.h"
 #include "server/net/address.h"
 
+static void services_on_log(void *context, const struct log_event *event)
+{
+    (void)context;
+    cli_fprintf(stderr, "Warning: %s\n", event->text);
+}
+
+/* Prints the warnings that an agent would log, but not in the format of a log. */
+static void services_show_warnings(bool shown)
+{
+    log_level_set(LOG_ERROR);
+    if (shown) {
+        log_tap_set(services_on_log, NULL, LOG_WARN);
+    }
+}
+
 /* Reads the definitions in all files that the arguments name, so that a bad file changes nothing.
  * Returns an owned array, or NULL after printing an error. */
 static json_t *services_read_files(const struct cli_call *call)
@@ -19,6 +34,7 @@ static json_t *services_read_files(const struct cli_call *call)
     struct errmsg err = {"out of memory"};
     json_t *all = json_array();
 
+    services_show_warnings(true);
     for (int i = 0; all != NULL && i < call->argc; i++) {
         json_t *services = config_read_services(call->argv[i], &err);
 
@@ -190,12 +206,6 @@ int cli_services_deregister(const struct cli_call *call)
 
 /* --- validate --- */
 
-static void validate_on_log(void *context, const struct log_event *event)
-{
-    (void)context;
-    cli_fprintf(stderr, "Warning: %s\n", event->text);
-}
-
 /* Prints a line for each IP address in the space-separated list `addresses`, unless the port is
  * disabled. The Ansible role reads these lines. */
 static void validate_print_addresses(const char *protocol, const char *addresses, int port)
@@ -247,11 +257,7 @@ int cli_validate(const struct cli_call *call)
         argv[argc++] = file_flag;
         argv[argc++] = call->argv[i];
     }
-    /* Print the warnings that an agent would log, but not in the format of a log. */
-    log_level_set(LOG_ERROR);
-    if (!cli_option_on(call, "quiet")) {
-        log_tap_set(validate_on_log, NULL, LOG_WARN);
-    }
+    services_show_warnings(!cli_option_on(call, "quiet"));
     struct config *config = cli_load_config(argc, argv, false, "Config validation failed: ");
 
     free(argv);

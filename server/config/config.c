@@ -205,6 +205,11 @@ static void config_merge_sources(struct config_settings *settings, const struct 
                     &err);
     }
     config_merge_flags(settings, flags->values);
+    /* A later flag is the usual way to override the flags of a unit, so this is never an error. */
+    for (size_t i = 0; i < json_array_size(flags->replaced); i++) {
+        config_settings_warn(settings, "flags", "%s is set twice, and only the last value counts",
+                             json_string_value(json_array_get(flags->replaced, i)));
+    }
 }
 
 static void config_warn(const char *what, const struct buffer *names)
@@ -212,6 +217,19 @@ static void config_warn(const char *what, const struct buffer *names)
     if (names->size > 0) {
         log_write(LOG_WARN, "agent", "%s:%.*s", what, (int)names->size, names->data);
     }
+}
+
+/* Logs the flaws that were found while the sources were read. */
+static void config_log_warnings(const struct config_settings *settings)
+{
+    for (struct slice rest = buffer_slice(&settings->warnings); rest.size > 0;) {
+        const struct slice line = slice_take_field(&rest, '\n');
+
+        log_write(LOG_WARN, "agent", "%.*s", (int)line.size, line.data);
+    }
+    config_warn_repeated_ids(settings);
+    config_warn("skipping files, extension must be .hcl or .json, or config format must be set",
+                &settings->skipped);
 }
 
 static void config_sources_free(struct config_sources *sources)
@@ -242,8 +260,7 @@ struct config *config_examine(int argc, char **argv, bool opens_log, struct buff
     config->sources->argv = argv;
     config_merge_sources(settings, &config->sources->flags);
     config_build_log(settings, opens_log);
-    config_warn("skipping files, extension must be .hcl or .json, or config format must be set",
-                &settings->skipped);
+    config_log_warnings(settings);
     config_warn("config keys without effect, docs/reference/configuration.md says why",
                 &settings->ignored);
     /* Do not build and validate the configuration if a file could not be read, because the keys in
@@ -294,6 +311,7 @@ json_t *config_read_services(const char *path, struct errmsg *err)
     }
     if (config_check_extension(path, err) == 0 && config_read_source(&settings, path, err) == 0 &&
         config_first_problem(&settings.problems, err) == 0) {
+        config_log_warnings(&settings);
         services = json_incref(settings.services);
     }
     config_settings_deinit(&settings);

@@ -322,6 +322,9 @@ int config_reload(const struct config *old, struct config **out, struct errmsg *
 /* Stores a copy of `ip` as bind_addr, and as the addresses that default to it. Call it only if
  * `chooses_address` is set. Returns 0, or -1 with a message in `err` if memory runs out. */
 int config_set_bind_addr(struct config *config, const char *ip, struct errmsg *err);
+/* Records node_name in data_dir, which must exist. A later start then knows whether blanks around
+ * the name belong to it. Blocks, and returns 0 or an errno value. */
+int config_save_node_name(const struct config *config);
 /* Appends the path of each key that differs between `running` and `reloaded` and that a reload
  * does not apply. Each path is preceded by a space. Sets out->failed if memory runs out. */
 void config_list_unapplied(const struct config *running, const struct config *reloaded,

@@ -109,6 +109,27 @@ static const struct config_flag *config_flag_find(struct slice name)
     return NULL;
 }
 
+/* Takes ownership of `value`, and stores it as the member `name` of `object`. Notes the different
+ * value of an earlier flag that it replaces. */
+static int config_flag_put(struct config_flags *flags, const struct config_flag *flag,
+                           json_t *object, struct slice name, json_t *value)
+{
+    json_t *earlier = json_object_getn(object, name.data, name.size);
+
+    if (earlier != NULL && !json_equal(earlier, value) &&
+        json_array_append_new(flags->replaced, json_string(flag->path)) != 0) {
+        json_decref(value);
+        return -1;
+    }
+    return json_object_setn_new(object, name.data, name.size, value);
+}
+
+static int config_flag_store(struct config_flags *flags, const struct config_flag *flag,
+                             json_t *value)
+{
+    return config_flag_put(flags, flag, flags->values, slice_from_text(flag->path), value);
+}
+
 static int config_flag_set_bool(struct config_flags *flags, const struct config_flag *flag,
                                 const char *text, struct errmsg *err)
 {
@@ -124,7 +145,7 @@ static int config_flag_set_bool(struct config_flags *flags, const struct config_
         flags->dev = value;
         return 0;
     }
-    return json_object_set_new(flags->values, flag->path, json_boolean(value));
+    return config_flag_store(flags, flag, json_boolean(value));
 }
 
 static int config_flag_set_int(struct config_flags *flags, const struct config_flag *flag,
@@ -142,7 +163,7 @@ static int config_flag_set_int(struct config_flags *flags, const struct config_f
                           text, flag->name, text,
                           errno == ERANGE ? "value out of range" : "invalid syntax");
     }
-    return json_object_set_new(flags->values, flag->path, json_integer(value));
+    return config_flag_store(flags, flag, json_integer(value));
 }
 
 /* Adds a "key:value" argument to a map. As in Consul, the value is empty if there is no colon. */
@@ -159,7 +180,8 @@ static int config_flag_add_pair(struct config_flags *flags, const struct config_
             return -1;
         }
     }
-    return json_object_setn_new(map, text, key_size, json_string(colon != NULL ? colon + 1 : ""));
+    return config_flag_put(flags, flag, map, slice_from(text, key_size),
+                           json_string(colon != NULL ? colon + 1 : ""));
 }
 
 static int config_flag_add_string(struct config_flags *flags, const struct config_flag *flag,
@@ -220,7 +242,7 @@ static int config_flag_set(struct config_flags *flags, const struct config_flag 
     case CONFIG_ANY:
         break;
     }
-    return json_object_set_new(flags->values, flag->path, json_string(text));
+    return config_flag_store(flags, flag, json_string(text));
 }
 
 static bool config_flag_is_bool(const struct config_flag *flag)
@@ -271,8 +293,9 @@ int config_flags_parse(int argc, char **argv, struct config_flags *flags, struct
     flags->values = json_object();
     flags->files = json_array();
     flags->hcl = json_array();
+    flags->replaced = json_array();
     if (flags->lists == NULL || flags->values == NULL || flags->files == NULL ||
-        flags->hcl == NULL) {
+        flags->hcl == NULL || flags->replaced == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }
     while (position < argc && argv[position][0] == '-' && argv[position][1] != '\0') {
@@ -307,5 +330,6 @@ void config_flags_deinit(struct config_flags *flags)
     json_decref(flags->values);
     json_decref(flags->files);
     json_decref(flags->hcl);
+    json_decref(flags->replaced);
     memset(flags, 0, sizeof(*flags));
 }

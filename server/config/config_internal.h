@@ -120,10 +120,16 @@ struct config_settings {
     struct buffer ignored;  /* keys that were set but have no effect, each preceded by a space */
     /* files skipped because their names end in neither .json nor .hcl, each preceded by a space */
     struct buffer skipped;
-    struct slice text; /* the text of the file being read */
+    struct buffer warnings; /* one line per harmless flaw, to be logged once the log is open */
+    struct slice text;      /* the text of the file being read */
+    bool hcl; /* whether that file is in the place of an HCL file, even if it is JSON */
+    /* the member that is being read, whose position a message gives; both NULL for a flag */
+    const json_t *object;
+    const char *member;
     /* positions of the keys in `text`, from which hcl_position computes lines and columns for
      * messages */
     json_t *positions;
+    json_t *assigned;          /* maps the paths that `text` has set so far to their values */
     bool incomplete;           /* set if a file could not be read */
     enum config_format format; /* -config-format, which overrides file extensions */
 };
@@ -140,15 +146,56 @@ int config_settings_read(struct config_settings *settings, const char *name, str
 int config_settings_set(struct config_settings *settings, const char *name,
                         const struct config_key *key, json_t *value, struct errmsg *err);
 
+/* Makes the member `name` of `object` the one that is being read, and borrows both. */
+void config_settings_enter(struct config_settings *settings, const json_t *object,
+                           const char *name);
+/* Records an error in the member of `source` that is being read. The caller then continues with the
+ * next member. */
+void config_settings_refuse(struct config_settings *settings, const char *source,
+                            const struct errmsg *err);
+/* Records a harmless flaw in the member of `source` that is being read. The message must not
+ * contain a value that may be a secret. */
+void config_settings_warn(struct config_settings *settings, const char *source, const char *format,
+                          ...) __attribute__((format(printf, 3, 4)));
+/* Returns whether `path` matches one of the shell patterns, whose list ends with NULL. */
+bool config_path_matches(const char *path, const char *const *patterns);
+
+/* Returns an owned copy of the value of `key` as its author meant it, or NULL if memory runs out.
+ * Names and addresses lose the blanks around them, and so on (config_values.c). Flaws that remain
+ * become warnings. The type is not checked. */
+json_t *config_value_clean(struct config_settings *settings, const char *source,
+                           const struct config_key *key, json_t *value);
+/* Unwraps single-element lists, and returns a value borrowed from `value`. Consul does this
+ * wherever it does not expect a list, because HCL blocks that are converted to JSON become
+ * lists. */
+json_t *config_unwrap(json_t *value);
+/* Returns whether a value disables its feature: false, null, zero, a negative number (for ports),
+ * an empty value or a zero duration. */
+bool config_is_off(const struct config_key *key, const json_t *value);
+
+/* Reports that `later` replaces `earlier` at `path` within one source. That is a problem if it
+ * loses a setting of ACLs, TLS or encryption, and otherwise a warning. */
+void config_repeat_report(struct config_settings *settings, const char *source, const char *path,
+                          json_t *earlier, json_t *later);
+/* Goes through the values that later ones have replaced in a file (hcl_options.replaced). Puts the
+ * lists back that Consul would join, and reports each. */
+void config_repeats_settle(struct config_settings *settings, const char *source, json_t *replaced);
+/* Returns an owned list of the items of `first` and `second`, or NULL if memory runs out. Each is a
+ * list, an object that counts as one item unless it is empty, or NULL. */
+json_t *config_join(json_t *first, json_t *second);
+/* Logs a warning for each service or check whose ID an earlier one has. */
+void config_warn_repeated_ids(const struct config_settings *settings);
+
 /* The parsed command-line flags. Values are grouped by whether they are merged before or after the
  * configuration files. */
 struct config_flags {
     bool dev;
     enum config_format format;
-    json_t *lists;  /* values of flags that hold lists, by key path; merged before the files */
-    json_t *values; /* values of all other flags, by key path; merged after the files */
-    json_t *files;  /* array of the -config-file and -config-dir paths, in order */
-    json_t *hcl;    /* array of the -hcl fragments */
+    json_t *lists;    /* values of flags that hold lists, by key path; merged before the files */
+    json_t *values;   /* values of all other flags, by key path; merged after the files */
+    json_t *files;    /* array of the -config-file and -config-dir paths, in order */
+    json_t *hcl;      /* array of the -hcl fragments */
+    json_t *replaced; /* array of the key paths for which one flag overrides another */
 };
 /* Returns 0, or -1 with `err` set. The caller calls config_flags_deinit in both cases. */
 int config_flags_parse(int argc, char **argv, struct config_flags *flags, struct errmsg *err);

@@ -1,11 +1,13 @@
 /* Parses configuration files, checks each key against the key tables and merges the values into one
  * set of settings. */
 
+#include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 #include <strings.h>
 
 #include "server/base/hcl.h"
+#include "server/base/text.h"
 #include "server/config/config_internal.h"
 
 /* The configuration file and the section that are being read. `keys` is the table of keys that are
@@ -50,6 +52,7 @@ void config_settings_deinit(struct config_settings *settings)
     buffer_deinit(&settings->problems);
     buffer_deinit(&settings->ignored);
     buffer_deinit(&settings->skipped);
+    buffer_deinit(&settings->warnings);
     memset(settings, 0, sizeof(*settings));
 }
 
@@ -81,49 +84,55 @@ static void config_note_item(struct config_settings *settings,
     config_note_origin(settings, location, path, item, first != NULL ? first : "");
 }
 
-/* Records an error about the member `name` of `object`. The caller then continues with the next
- * member. */
-static void config_note_problem(struct config_settings *settings,
-                                const struct config_location *location, const json_t *object,
-                                const char *name, const struct errmsg *err)
+void config_settings_enter(struct config_settings *settings, const json_t *object, const char *name)
 {
+    settings->object = object;
+    settings->member = name;
+}
+
+/* Starts a line of `out` with `source` and the position of the member that is being read. */
+static void config_put_place(const struct config_settings *settings, const char *source,
+                             struct buffer *out)
+{
+    buffer_append_text(out, source);
+    if (settings->object != NULL) {
+        hcl_position(out, settings->text, settings->positions, settings->object, settings->member);
+    }
+}
+
+void config_settings_refuse(struct config_settings *settings, const char *source,
+                            const struct errmsg *err)
+{
+    const char *hidden = text_find_lookalike(slice_from_text(err->text));
+
     if (settings->problems.size < CONFIG_PROBLEMS_BYTES_MAX) {
-        buffer_printf(&settings->problems, "failed to parse %s", location->source);
-        hcl_position(&settings->problems, settings->text, settings->positions, object, name);
-        buffer_printf(&settings->problems, ": %s\n", err->text);
+        buffer_append_text(&settings->problems, "failed to parse ");
+        config_put_place(settings, source, &settings->problems);
+        buffer_printf(&settings->problems, ": %s%s%s\n", err->text,
+                      hidden != NULL ? ": found " : "", hidden != NULL ? hidden : "");
     }
 }
 
-/* Unwraps single-element lists, and returns a value borrowed from `value`. Consul does this
- * wherever it does not expect a list, because HCL blocks that are converted to JSON become
- * lists. */
-static json_t *config_unwrap(json_t *value)
+void config_settings_warn(struct config_settings *settings, const char *source, const char *format,
+                          ...)
 {
-    while (json_array_size(value) == 1) {
-        value = json_array_get(value, 0);
+    char text[ERRMSG_BYTES_MAX];
+    va_list arguments;
+
+    if (settings->warnings.size >= CONFIG_PROBLEMS_BYTES_MAX) {
+        return;
     }
-    return value;
+    va_start(arguments, format);
+    (void)vsnprintf(text, sizeof(text), format, arguments);
+    va_end(arguments);
+    config_put_place(settings, source, &settings->warnings);
+    buffer_printf(&settings->warnings, ": %s\n", text);
 }
 
-static json_t *config_unwrap_for(enum config_kind kind, json_t *value)
+/* Returns whether `value` counts as a missing member, as null does in Go. `key` may be NULL. */
+static bool config_is_null(const struct config_key *key, json_t *value)
 {
-    switch (kind) {
-    case CONFIG_BOOL:
-    case CONFIG_INT:
-    case CONFIG_NUMBER:
-    case CONFIG_STRING:
-    case CONFIG_DURATION:
-    case CONFIG_MAP:
-        return config_unwrap(value);
-    case CONFIG_STRINGS:
-    case CONFIG_SERVICE:
-    case CONFIG_SERVICES:
-    case CONFIG_CHECK:
-    case CONFIG_CHECKS:
-    case CONFIG_ANY:
-        break;
-    }
-    return value;
+    return json_is_null(key == NULL || key->kind == CONFIG_STRINGS ? value : config_unwrap(value));
 }
 
 /* Returns the name that Consul's error messages use for the value's type. */
@@ -174,11 +183,9 @@ static int config_check_strings(const struct config_location *location, const ch
     int rc = config_check_list(location, path, value, err);
 
     for (size_t i = 0; rc == 0 && i < json_array_size(value); i++) {
-        json_t *item = config_unwrap(json_array_get(value, i));
+        const json_t *item = json_array_get(value, i);
 
-        if (json_is_string(item)) {
-            (void)json_array_set(value, i, item); /* Replacing an item cannot fail. */
-        } else {
+        if (!json_is_string(item)) {
             (void)snprintf(element, sizeof(element), "%s[%zu]", path, i);
             rc = config_wrong_type(location, element, "string", item, err);
         }
@@ -199,14 +206,9 @@ static int config_check_map(const struct config_location *location, const char *
     }
     json_object_foreach(value, name, item)
     {
-        json_t *text = config_unwrap(item);
-
-        if (!json_is_string(text)) {
+        if (!json_is_string(item)) {
             (void)snprintf(element, sizeof(element), "%s[%.128s]", path, name);
-            return config_wrong_type(location, element, "string", text, err);
-        }
-        if (text != item && json_object_set(value, name, text) != 0) {
-            return errmsg_set(err, -1, "out of memory");
+            return config_wrong_type(location, element, "string", item, err);
         }
     }
     return 0;
@@ -264,9 +266,7 @@ static int config_check_kind(const struct config_location *location, const struc
     return expected == NULL ? 0 : config_wrong_type(location, key->path, expected, value, err);
 }
 
-/* Returns whether a value disables its feature: false, null, zero, a negative number (for ports),
- * an empty value or a zero duration. */
-static bool config_is_off(const struct config_key *key, const json_t *value)
+bool config_is_off(const struct config_key *key, const json_t *value)
 {
     int64_t ns = 1;
 
@@ -368,6 +368,10 @@ static int config_read_inner_checks(struct config_settings *settings,
 
     (void)snprintf(prefix, sizeof(prefix), "%s%s.", location->prefix, key->path);
     if (json_is_object(value)) {
+        if (key->kind == CONFIG_CHECKS && !settings->hcl) {
+            config_settings_warn(settings, location->source, "%schecks should be a list",
+                                 location->prefix);
+        }
         return config_read_definition(settings, &inner, value, out, err);
     }
     int rc = config_check_list(location, key->path, value, err);
@@ -392,7 +396,8 @@ static int config_read_inner_checks(struct config_settings *settings,
 }
 
 /* Reads "weights", the only nested section in a definition. */
-static int config_read_weights(const struct config_location *location, const char *name,
+static int config_read_weights(struct config_settings *settings,
+                               const struct config_location *location, const char *name,
                                json_t *value, json_t **out, struct errmsg *err)
 {
     char path[CONFIG_PATH_BYTES_MAX];
@@ -410,16 +415,20 @@ static int config_read_weights(const struct config_location *location, const cha
     {
         (void)snprintf(path, sizeof(path), "weights.%.128s", member);
         const struct config_key *key = config_definition_key(location, path);
-        number = config_unwrap(number);
+        json_t *clean =
+            key == NULL ? NULL : config_value_clean(settings, location->source, key, number);
         int rc = 0;
 
         if (key == NULL) {
             rc = config_unknown(location, path, err);
-        } else if (!json_is_number(number)) {
-            rc = config_wrong_type(location, path, "int", number, err);
-        } else if (json_object_set(weights, strchr(key->path, '.') + 1, number) != 0) {
+        } else if (clean == NULL ||
+                   (json_is_number(clean) &&
+                    json_object_set(weights, strchr(key->path, '.') + 1, clean) != 0)) {
             rc = errmsg_set(err, -1, "out of memory");
+        } else if (!json_is_number(clean) && !json_is_null(clean)) {
+            rc = config_wrong_type(location, path, "int", clean, err);
         }
+        json_decref(clean);
         if (rc != 0) {
             json_decref(weights);
             return rc;
@@ -440,31 +449,65 @@ static int config_read_member(struct config_settings *settings,
     json_t *taken = NULL;
     int rc;
 
-    value = key != NULL ? config_unwrap_for(key->kind, value) : value;
-    if (json_is_null(value)) {
-        return 0; /* Go treats null like a missing member. */
+    if (config_is_null(key, value)) {
+        return 0;
     }
     if (key == NULL && strcasecmp(name, "weights") == 0 && location->keys == config_service_keys) {
-        rc = config_read_weights(location, "weights", value, &taken, err);
+        rc = config_read_weights(settings, location, "weights", value, &taken, err);
         name = "weights";
     } else if (key == NULL) {
         return config_unknown(location, name, err);
     } else if (key->kind == CONFIG_CHECK || key->kind == CONFIG_CHECKS) {
         rc = config_read_inner_checks(settings, location, key, value, &taken, err);
-        name = json_is_array(value) ? "checks" : "check";
+        name = key->path;
+    } else if ((taken = config_value_clean(settings, location->source, key, value)) == NULL) {
+        return errmsg_set(err, -1, "out of memory");
     } else {
-        rc = config_check_kind(location, key, value, err);
+        rc = config_check_kind(location, key, taken, err);
         if (rc == 0) {
-            rc = config_check_use(settings, location, key, value, err);
+            rc = config_check_use(settings, location, key, taken, err);
         }
         name = key->path;
-        taken = json_incref(value);
+    }
+    if (rc == 0 && json_object_get(copy, name) != NULL) {
+        config_settings_warn(settings, location->source,
+                             "%s%s is set twice, in two spellings, and only the last value counts. "
+                             "Remove one",
+                             location->prefix, name);
     }
     if (rc == 0 && json_object_set(copy, name, taken) != 0) {
         rc = errmsg_set(err, -1, "out of memory");
     }
     json_decref(taken);
     return rc;
+}
+
+/* Moves a service's `check` to the end of its `checks`. The order decides the checks' default IDs,
+ * and this is Consul's for files. Returns 0, or -1 if memory runs out. */
+static int config_gather_checks(json_t *service)
+{
+    json_t *check = json_object_get(service, "check");
+    json_t *checks = json_object_get(service, "checks");
+
+    if (checks == NULL && !json_is_array(check)) {
+        return 0;
+    }
+    const int rc = json_object_set_new(service, "checks", config_join(checks, check));
+
+    (void)json_object_del(service, "check");
+    return rc;
+}
+
+/* Warns if a check has both `name` and `other`, which are two names of one key. */
+static void config_check_synonyms(struct config_settings *settings,
+                                  const struct config_location *location, const json_t *check,
+                                  const char *name, const char *other)
+{
+    if (json_object_get(check, name) != NULL && json_object_get(check, other) != NULL) {
+        config_settings_warn(settings, location->source,
+                             "%s%s and %s are the same key, and only one counts. Remove one",
+                             location->prefix, name, other);
+    }
 }
 
 /* Validates a service or check definition, and stores in `*out` a copy whose keys are spelled as in
@@ -488,9 +531,17 @@ static int config_read_definition(struct config_settings *settings,
     }
     json_object_foreach(definition, name, value)
     {
+        config_settings_enter(settings, definition, name);
         if (config_read_member(settings, location, name, value, copy, err) != 0) {
-            config_note_problem(settings, location, definition, name, err);
+            config_settings_enter(settings, definition, name);
+            config_settings_refuse(settings, location->source, err);
         }
+    }
+    config_check_synonyms(settings, location, copy, "id", "check_id");
+    config_check_synonyms(settings, location, copy, "args", "script_args");
+    if (config_gather_checks(copy) != 0) {
+        json_decref(copy);
+        return errmsg_set(err, -1, "out of memory");
     }
     *out = copy;
     return 0;
@@ -515,7 +566,8 @@ static int config_read_definitions(struct config_settings *settings,
     int rc = 0;
 
     (void)snprintf(prefix, sizeof(prefix), "%s.", key->path);
-    const bool one = single && !json_is_array(value);
+    /* In HCL, an object is a list of one item, whether it is a block or is assigned. */
+    const bool one = (single && !json_is_array(value)) || (settings->hcl && json_is_object(value));
     if (!one) {
         rc = config_check_list(location, key->path, value, err);
     }
@@ -550,9 +602,49 @@ static int config_merge(json_t *values, const struct config_key *key, json_t *va
     if (present != NULL && key->kind == CONFIG_MAP) {
         return json_object_update(present, value);
     }
-    /* Store a copy, because a list or map is modified in place when later files or flags add to
-     * it. */
-    return json_object_set_new(values, key->path, json_deep_copy(value));
+    return json_object_set(values, key->path, value);
+}
+
+static int config_read_watches(struct config_settings *settings,
+                               const struct config_location *location, json_t *value,
+                               struct errmsg *err)
+{
+    const bool one = settings->hcl && json_is_object(value);
+    int rc = one ? 0 : config_check_list(location, "watches", value, err);
+
+    for (size_t i = 0; rc == 0 && i < (one ? 1 : json_array_size(value)); i++) {
+        json_t *plan = one ? value : json_array_get(value, i);
+
+        config_note_item(settings, location, "watches", settings->watches, plan);
+        if (json_array_append(settings->watches, plan) != 0) {
+            rc = errmsg_set(err, -1, "out of memory");
+        }
+    }
+    return rc;
+}
+
+/* Reads any key but those of services, checks and watches. */
+static int config_read_value(struct config_settings *settings,
+                             const struct config_location *location, const struct config_key *key,
+                             json_t *given, struct errmsg *err)
+{
+    json_t *value = config_value_clean(settings, location->source, key, given);
+    json_t *earlier = json_object_get(settings->assigned, key->path);
+    int rc = value == NULL ? errmsg_set(err, -1, "out of memory")
+                           : config_check_kind(location, key, value, err);
+
+    if (rc == 0) {
+        rc = config_check_use(settings, location, key, value, err);
+    }
+    /* The parser does not see that "Server" repeats "server". */
+    if (rc == 0 && earlier != NULL && key->kind != CONFIG_STRINGS && key->kind != CONFIG_MAP) {
+        config_repeat_report(settings, location->source, key->path, earlier, value);
+    }
+    if (rc == 0 && config_merge(settings->values, key, value) != 0) {
+        rc = errmsg_set(err, -1, "out of memory");
+    }
+    (void)json_object_set_new(settings->assigned, key->path, value);
+    return rc;
 }
 
 int config_settings_set(struct config_settings *settings, const char *name,
@@ -561,32 +653,18 @@ int config_settings_set(struct config_settings *settings, const char *name,
     const struct config_location location = config_top_level(name);
     int rc;
 
-    json_t *given = config_unwrap_for(key->kind, value);
-    if (given == NULL) {
+    if (value == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }
-    if (json_is_null(given)) {
+    if (config_is_null(key, value)) {
         rc = 0;
     } else if (key->kind == CONFIG_SERVICE || key->kind == CONFIG_SERVICES ||
                key->kind == CONFIG_CHECK || key->kind == CONFIG_CHECKS) {
-        rc = config_read_definitions(settings, &location, key, given, err);
+        rc = config_read_definitions(settings, &location, key, value, err);
     } else if (strcmp(key->path, "watches") == 0) {
-        rc = config_check_list(&location, key->path, given, err);
-        for (size_t i = 0; rc == 0 && i < json_array_size(given); i++) {
-            config_note_item(settings, &location, key->path, settings->watches,
-                             json_array_get(given, i));
-            rc = json_array_append(settings->watches, json_array_get(given, i)) == 0
-                     ? 0
-                     : errmsg_set(err, -1, "out of memory");
-        }
+        rc = config_read_watches(settings, &location, value, err);
     } else {
-        rc = config_check_kind(&location, key, given, err);
-        if (rc == 0) {
-            rc = config_check_use(settings, &location, key, given, err);
-        }
-        if (rc == 0 && config_merge(settings->values, key, given) != 0) {
-            rc = errmsg_set(err, -1, "out of memory");
-        }
+        rc = config_read_value(settings, &location, key, value, err);
     }
     json_decref(value);
     return rc;
@@ -611,6 +689,7 @@ static void config_read_section(struct config_settings *settings,
                        name);
         const struct config_key *key = config_key_find(config_keys, config_key_count, path);
 
+        config_settings_enter(settings, section, name);
         if (key != NULL) {
             rc = config_settings_set(settings, location->source, key, json_incref(value), err);
             config_note_origin(settings, location, key->path, section, name);
@@ -627,52 +706,52 @@ static void config_read_section(struct config_settings *settings,
             rc = 0;
         }
         if (rc != 0) {
-            config_note_problem(settings, location, section, name, err);
+            config_settings_enter(settings, section, name);
+            config_settings_refuse(settings, location->source, err);
         }
     }
 }
 
-/* Returns whether to parse the text as HCL. As in Consul's HCL parser, text that starts with a
- * brace counts as JSON. */
-static bool config_is_hcl(const struct config_settings *settings, const char *name,
-                          struct slice text)
+/* Returns whether the file's name or -config-format selects HCL. */
+static bool config_is_hcl(const struct config_settings *settings, const char *name)
 {
     const size_t size = strlen(name);
 
-    return (settings->format == CONFIG_HCL || (settings->format == CONFIG_BY_NAME && size > 4 &&
-                                               strcmp(name + size - 4, ".hcl") == 0)) &&
-           !hcl_is_json(text);
+    return settings->format == CONFIG_HCL ||
+           (settings->format == CONFIG_BY_NAME && size > 4 && strcmp(name + size - 4, ".hcl") == 0);
 }
 
-/* Parses JSON or HCL and returns an owned value. On failure, returns NULL with the position and
- * cause in `err`. */
-static json_t *config_parse(const struct config_settings *settings, const char *name,
-                            struct slice text, struct errmsg *err)
+/* Parses `settings->text`, and returns an owned value. On failure, returns NULL with the position
+ * and cause in `err`. */
+static json_t *config_parse(struct config_settings *settings, const char *name, struct errmsg *err)
 {
-    struct errmsg problem = {""};
-    json_error_t reason;
-    json_t *root;
+    struct errmsg encoding, syntax = {"1:1: out of memory"};
+    const enum text_result found = text_read(&settings->text, &encoding);
+    const struct hcl_options options = {
+        .syntax = !settings->hcl                ? HCL_SYNTAX_JSON
+                  : hcl_is_json(settings->text) ? HCL_SYNTAX_LOOSE_JSON
+                                                : HCL_SYNTAX_HCL,
+        .positions = settings->positions,
+        .replaced = json_array(),
+    };
+    json_t *root = NULL;
 
-    if (config_is_hcl(settings, name, text)) {
-        root = hcl_parse_with_positions(text, settings->positions, &problem);
-        if (root == NULL) {
-            (void)errmsg_set(err, -1, "failed to parse %s:%s", name, problem.text);
-        }
-        return root;
+    if (settings->text.size == 0) {
+        root = json_null(); /* Consul also accepts an empty file. */
+    } else if (found != TEXT_DAMAGED && options.replaced != NULL && settings->assigned != NULL) {
+        root = hcl_parse_with(settings->text, options, &syntax);
     }
-    root = json_loadb(text.data, text.size, 0, &reason);
     if (root == NULL) {
-        char *quote = strstr(reason.text, " near '");
-
-        if (quote != NULL) {
-            /* jansson's message quotes the text near the error. Cut that part off, because it may
-             * be a secret. */
-            *quote = '\0';
+        (void)errmsg_set(err, -1, "failed to parse %s:%s", name,
+                         found != TEXT_OK ? encoding.text : syntax.text);
+    } else {
+        /* The parser passes over such a byte only in a comment. */
+        if (found == TEXT_NOT_UTF8) {
+            buffer_printf(&settings->warnings, "%s:%s\n", name, encoding.text);
         }
-        (void)errmsg_set(err, -1, "failed to parse %s:%d:%d: %s", name, reason.line, reason.column,
-                         reason.text);
+        config_repeats_settle(settings, name, options.replaced);
     }
-    hcl_locate_json(text, root, settings->positions);
+    json_decref(options.replaced);
     return root;
 }
 
@@ -681,22 +760,24 @@ int config_settings_read(struct config_settings *settings, const char *name, str
 {
     const struct config_location location = config_top_level(name);
 
-    if (text.size == 0) {
-        return 0; /* Consul also accepts an empty file. */
-    }
     settings->text = text;
+    settings->hcl = config_is_hcl(settings, name);
     settings->positions = json_object();
-    json_t *root = config_parse(settings, name, text, err);
+    settings->assigned = json_object();
+    json_t *root = config_parse(settings, name, err);
     int rc = root == NULL ? -1 : 0;
 
     if (json_is_object(root)) {
         config_read_section(settings, &location, "", root, 0, err);
-    } else if (root != NULL) {
-        rc = errmsg_set(err, -1, "failed to parse %s: expected an object, got '%s'", name,
-                        config_type_name(root));
+    } else if (root != NULL && !json_is_null(root)) {
+        rc = errmsg_set(err, -1, "failed to parse %s: expected an object, got '%s'%s", name,
+                        config_type_name(root),
+                        json_is_string(root) ? ". A template may have encoded it twice" : "");
     }
     json_decref(settings->positions);
-    settings->positions = NULL;
+    json_decref(settings->assigned);
+    settings->positions = settings->assigned = NULL;
+    config_settings_enter(settings, NULL, NULL);
     json_decref(root);
     return rc;
 }

@@ -57,8 +57,9 @@ def test_a_holder_that_has_demoted_itself_is_omitted(cluster, app, primary):
     primary = require("a healthy cluster", cluster.healthy)
     expect(app, primary)
     server.host.filter("ip saddr %s th dport 8300 drop" % primary.address)
+    wait_for("the demotion", lambda: not primary.is_primary())
     expect(app)
-    assert cluster.holder() is primary and not primary.is_primary()
+    assert cluster.holder() is primary
     expect(server)
     server.host.filter()
     require("a healthy cluster", cluster.healthy).request("PATCH", "/config", {"ttl": 20})
@@ -87,6 +88,7 @@ def test_a_server_that_starts_later_omits_a_holder_that_has_demoted_itself():
         )
         primary = require("a healthy cluster", cluster.healthy)
         primary.agent.host.filter("th sport 8300 drop", "th dport 8300 drop")
+        wait_for("the demotion", lambda: not primary.is_primary())
         for server in site.servers:
             expect(server)
         restarted, replaced = site.others(site.wait_leader())

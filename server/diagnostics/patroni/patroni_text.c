@@ -65,7 +65,7 @@ static const struct words problems[PATRONI_PROBLEMS] = {
         {"bare-cname", "has a {Role} without an address in DNS",
          "Patroni cluster {Cluster}: DNS gives no address for its {Role}.",
          "The response is only a CNAME for {Subject}, which most clients do not follow. Check that "
-         "name, and set dns_config.resolve_host_names or recursors on all agents and servers."},
+         "name, and that no agent or server turns dns_config.resolve_host_names off."},
     [PATRONI_UNPROTECTED] = {"unprotected", "is unprotected", NULL, NULL},
     [PATRONI_LONG_PAUSE] = {"paused", "has been paused for more than a day",
                             "Patroni cluster {Cluster} has been paused for more than a day.",

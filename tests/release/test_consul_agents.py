@@ -8,6 +8,7 @@ import pytest
 
 from harness import BINARY, CONSUL, PATIENT, Site, acl, run_program, wait_for
 from harness.tls import GOSSIP_KEY
+from harness.topics.patroni_records import wait_ties
 from harness.topics.peers import needs_consul
 from harness.topics.primary_name import Patroni, wait_rule
 
@@ -270,6 +271,31 @@ def test_an_agent_omits_a_former_primary():
         pg.expect([2])
         assert pg.listed(agent, "/v1/catalog/service/%s?tag=master") == [2]
         wait_for("the query", lambda: agent.addresses("pg.query.consul") == ["10.0.0.2"])
+        assert pg.listed(agent, "/v1/health/service/%s?filter=master+in+Service.Tags") == [2]
+
+
+def test_an_agent_does_not_adopt_the_hidden_tags_of_its_former_primary():
+    """Patroni registers with EnableTagOverride, so the agent takes the tags that its sync reads."""
+    with Site(1) as site:
+        server, agent = site.servers[0], start_consul_agent(site)
+        wait_ties(server)
+        service = {"Name": "pg", "ID": "pg/m1", "Address": "10.0.0.1", "Port": 5432}
+        service |= {"Tags": ["master"], "EnableTagOverride": True}
+        agent.call("PUT", "/v1/agent/service/register", service)
+        member = json.dumps({"conn_url": "postgres://10.0.0.1:5432/postgres"})
+        for name, key, value in (("m1", "members/m1", member), ("m2", "leader", "m2")):
+            session = agent.create_session(Name="pg-" + name, Checks=[])
+            assert agent.put("service/pg/" + key, value, "?acquire=" + session)
+
+        def services():
+            return agent.get_json("/v1/catalog/node/" + agent.name)["Services"]
+
+        wait_for("the omission", lambda: services()["pg/m1"]["Tags"] == [])
+        foreign = {"Node": agent.name, "SkipNodeUpdate": True, "Service": {"Service": "foreign"}}
+        server.call("PUT", "/v1/catalog/register", foreign)
+        consul(agent, "reload")
+        wait_for("a full sync", lambda: "foreign" not in services(), 150)
+        assert agent.get_json("/v1/agent/services")["pg/m1"]["Tags"] == ["master"]
 
 
 def test_stale_reads_leave_a_server_that_is_cut_off_from_the_others():

@@ -140,10 +140,11 @@ void instance_view_show_tags(const struct instance_view *view, struct strings *t
 void instance_show_tags(struct store_txn *txn, struct slice node, struct slice service_id,
                         struct strings *tags, struct buffer *scratch)
 {
-    struct primary_tie tie;
+    const unsigned flags =
+        instance_may_hide_tags(*tags) ? primary_tie_flags(txn, node, service_id) : 0;
 
-    if (instance_may_hide_tags(*tags) && primary_tie_find(txn, node, service_id, &tie)) {
-        const struct instance_view view = instance_view_of(tie.flags);
+    if (flags != 0) {
+        const struct instance_view view = instance_view_of(flags);
 
         instance_view_show_tags(&view, tags, scratch);
         store_require_memory(txn, !scratch->failed);

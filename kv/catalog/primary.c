@@ -160,6 +160,20 @@ bool primary_tie_find(struct store_txn *txn, struct slice node, struct slice ser
            store_require(txn, primary_tie_decode(value, out));
 }
 
+unsigned primary_tie_flags(struct store_txn *txn, struct slice node, struct slice service_id)
+{
+    struct primary_key key;
+    struct slice value;
+
+    if (!store_find(txn, STORE_PRIMARY, primary_key_of_tie(&key, node, service_id), &value)) {
+        return 0;
+    }
+    struct reader it = reader_from(value);
+    const unsigned flags = reader_u32(&it);
+
+    return store_require(txn, !it.failed) ? flags : 0;
+}
+
 void primary_scan_node(struct primary_scan *scan, struct store_txn *txn, struct slice node)
 {
     store_scan_begin(&scan->scan, txn, STORE_PRIMARY,

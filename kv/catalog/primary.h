@@ -145,6 +145,9 @@ uint64_t primary_index(struct store_txn *txn);
 bool primary_tie_find(struct store_txn *txn, struct slice node, struct slice service_id,
                       struct primary_tie *out);
 
+/* Returns only the flags of that tie, or 0 if there is none. Large listings use this. */
+unsigned primary_tie_flags(struct store_txn *txn, struct slice node, struct slice service_id);
+
 /* The kinds of record in the STORE_PRIMARY table. The value is the first byte of the record's key,
  * and the comments describe the rest as key -> value. */
 enum primary_record {

@@ -203,17 +203,10 @@ bool listing_admit(struct listing *listing, struct slice node, struct slice serv
     return listing->order == NULL;
 }
 
-/* An agent's sync and a migration compare the records with those that were registered, and the web
- * UI explains the difference. */
-static bool listing_wants_stored_tags(const struct http_request *request)
-{
-    return http_has_param(request, "stored-tags") || http_has_param(request, "takeover");
-}
-
 void listing_show_tags(struct listing *listing, struct slice node, struct slice service_id,
                        struct strings *tags)
 {
-    if (service_id.size > 0 && !listing_wants_stored_tags(listing->request)) {
+    if (service_id.size > 0 && !listing->stored_tags) {
         instance_show_tags(listing->txn, node, service_id, tags, &listing->tags);
     }
 }

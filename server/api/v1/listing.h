@@ -44,6 +44,9 @@ struct listing {
     struct buffer scratch;
     struct buffer tags; /* see listing_show_tags */
     struct catalog_health health;
+    /* No tags are hidden. An agent's sync and a migration compare the records with those that were
+     * registered, and the web UI explains the difference. */
+    bool stored_tags;
 };
 
 /* Describes the records of a listing and its output format. */
@@ -71,6 +74,8 @@ static inline struct listing listing_of(struct http_request *request, struct sto
                             .txn = txn,
                             .chunk = chunk,
                             .out = chunk->out,
+                            .stored_tags = http_has_param(request, "stored-tags") ||
+                                           http_has_param(request, "takeover"),
                             .began_bytes = chunk->out->size};
 }
 

@@ -179,6 +179,7 @@ proconsul_simulation(sim_site_acl deep site_sim --acl --rule on --first 25 --see
 # In this seed, the agents still list a former server as alive after all servers were rebuilt.
 proconsul_simulation(sim_site_rebuilt deep site_sim --seed 1097)
 proconsul_simulation(sim_site_readers deep site_sim --fault readers --layout dedicated --seeds 6)
+proconsul_site_fault(sim_site_names 3 --fault names)
 proconsul_simulation(sim_site_balancer deep site_sim --setup balancer --seeds 6)
 proconsul_simulation(sim_site_replace deep site_sim --setup balancer --fault replace --seeds 2)
 proconsul_simulation(sim_site_files deep site_sim --setup files --acl --seeds 3)

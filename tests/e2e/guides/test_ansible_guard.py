@@ -55,7 +55,7 @@ def programs(site):
 
 
 def levels(site):
-    return {int(host.run("cat /var/lib/proconsul/format")) for host in site.of("server")}
+    return {int(host.run("cut -d' ' -f1 /var/lib/proconsul/format")) for host in site.of("server")}
 
 
 def test_upgrade_a_site_of_version_0_9_and_go_back():

@@ -203,8 +203,9 @@ def test_the_check_of_a_version_neither_quotes_nor_parses_files_as_root(root):
     version = runpy.run_path(ROLE + "/library/proconsul_version.py")
     (root / "theirs/server.hcl").touch()
     (root / "theirs/site.hcl").write_text('data_dir = "%s"\n' % (root / "bin"))
-    (root / "bin/format").write_text("9\n")
-    assert version["feature_level"]() == 9
+    for text, level in (("9\n", 9), ("10 1.3.0\n", 10)):
+        (root / "bin/format").write_text(text)
+        assert version["feature_level"]() == level
     (root / "bin/format").write_text(SECRET)
     with pytest.raises(OSError, match="format does not contain a feature level$"):
         version["feature_level"]()

@@ -22,9 +22,11 @@ def feature_level():
     path = os.path.join(data_dir, "format")
     text = proconsul_path.read(path) or "0"
     # The agent's user chooses the path, so the message must not quote the content.
-    if not re.fullmatch(r"[0-9]{1,9}\s*", text):
+    # From level 10 on, the version that wrote the file follows the level.
+    found = re.fullmatch(r"([0-9]{1,9})( .*)?\s*", text)
+    if not found:
         raise OSError("%s does not contain a feature level" % path)
-    return int(text)
+    return int(found[1])
 
 
 def check_level(module, version, older):

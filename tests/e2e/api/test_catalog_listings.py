@@ -184,7 +184,8 @@ def test_listings_match_full_scans_and_their_watches_miss_nothing():
 @pytest.mark.deep
 def test_states_and_listings_equal_those_of_version_1_1():
     dice, program = dice_of_run(), program_of("1.1.0")
-    with Site(3, {**PATIENT, "leave_on_terminate": False}, acl=True) as site:
+    settings = {**PATIENT, "leave_on_terminate": False, "feature_level_max": 9}
+    with Site(3, settings, acl=True) as site:
         new, _, old = site.servers
         restart(old, program)
         site.settle()

@@ -76,13 +76,19 @@ static bool lists_member(const struct host *host, const char *member)
     return listed;
 }
 
-/* Reports a violation if the agent on `host` finds `key`, or lists a member named `member`. */
-static void check_apart(const struct host *host, const char *key, const char *member)
+/* Reports a violation if the agent on `host` finds `key`. */
+static void check_hidden(const struct host *host, const char *key)
 {
     if (http_call(host, "GET", key, SLICE_EMPTY, 100 * MS, NULL) == 200 &&
         check_exceeds(CHECK_CLUSTER, 1)) {
         fail("cluster: the agent at %s uses a server of the other cluster", host->address);
     }
+}
+
+/* Also reports a violation if that agent lists a member named `member`. */
+static void check_apart(const struct host *host, const char *key, const char *member)
+{
+    check_hidden(host, key);
     if (lists_member(host, member) && check_exceeds(CHECK_CLUSTER, 1)) {
         fail("cluster: the agent at %s has a member of the other cluster", host->address);
     }
@@ -273,7 +279,8 @@ void fault_empty(void)
     for (int round = 0; round < 2; round++) {
         for (const uint64_t until = now + 45 * SECOND; now < until; thread_sleep(SECOND)) {
             for (const struct node *node = site.clients; node < end; node++) {
-                check_apart(node->host, STAGING_KEY "?stale", "\"staging-");
+                /* An agent may list the server, if it has joined before that had a cluster. */
+                check_hidden(node->host, STAGING_KEY "?stale");
             }
         }
         for (struct node *node = site.clients; round == 0 && node < end; node++) {

@@ -31,11 +31,11 @@ static const struct words problems[PATRONI_PROBLEMS] = {
          "demotion.",
          "Its PostgreSQL may still accept writes. Check that it is stopped or read-only. The "
          "warning ends when that member reports its demotion. If the member is gone, run "
-         "proconsul operator patroni dismiss {Key} {Subject}"},
+         "`proconsul operator patroni dismiss {Key} {Subject}`."},
     [PATRONI_NO_PRIMARY] = {"no-primary", "has no {Role} that holds the lock",
                             "Patroni cluster {Cluster} has no {Role} that holds the lock.",
-                            "The last {Role} may still be running. Run patronictl list, and check "
-                            "the Patroni log of each member."},
+                            "The last {Role} may still be running. Run `patronictl list`, and "
+                            "check the Patroni log of each member."},
     [PATRONI_WRONG_NAME] =
         {"wrong-name", "has the wrong {Role} in DNS",
          "Patroni cluster {Cluster}: DNS and the lock disagree.",
@@ -59,7 +59,7 @@ static const struct words problems[PATRONI_PROBLEMS] = {
         {"other-cluster", "has an instance that another cluster answers for",
          "Patroni cluster {Cluster}: the cluster {Scope} answers for instance {Subject}.",
          "That host or address has passed to another cluster. If this cluster no longer runs on "
-         "{Node}, run proconsul services deregister -id {Subject} there, which removes the "
+         "{Node}, run `proconsul services deregister -id {Subject}` there, which removes the "
          "instance from DNS. If a file defines the service, correct that instead."},
     [PATRONI_BARE_CNAME] =
         {"bare-cname", "has a {Role} without an address in DNS",
@@ -69,7 +69,7 @@ static const struct words problems[PATRONI_PROBLEMS] = {
     [PATRONI_UNPROTECTED] = {"unprotected", "is unprotected", NULL, NULL},
     [PATRONI_LONG_PAUSE] = {"paused", "has been paused for more than a day",
                             "Patroni cluster {Cluster} has been paused for more than a day.",
-                            "Patroni does not fail over until you run patronictl resume."},
+                            "Patroni does not fail over until you run `patronictl resume`."},
     /* The prediction gives the advice for the remaining problems. */
     [PATRONI_DUPLICATE_MEMBER] =
         {"duplicate-member", "has two members with one name",
@@ -125,10 +125,11 @@ static const struct words reasons[PATRONI_REASONS] = {
     [REASON_RULE_OFF] = {"rule-off", NULL, UNPROTECTED "primary_follows_lock is off.",
                          EFFECT "Set primary_follows_lock to true on all servers. The rule starts "
                                 "when all of them are running."},
-    [REASON_NO_SERVICE] = {"no-service", NULL, UNPROTECTED "no service is tied to its lock.",
-                           "If applications find the primary through DNS, they can reach a former "
-                           "primary. Set consul.register_service to true in Patroni, or " DECLARE
-                           ". Otherwise, run proconsul operator patroni dismiss -no-service {Key}"},
+    [REASON_NO_SERVICE] =
+        {"no-service", NULL, UNPROTECTED "no service is tied to its lock.",
+         "If applications find the primary through DNS, they can reach a former "
+         "primary. Set consul.register_service to true in Patroni, or " DECLARE
+         ". Otherwise, run `proconsul operator patroni dismiss -no-service {Key}`."},
     [REASON_NOT_DECLARED] = {"not-declared", NULL,
                              UNPROTECTED "instance {Subject} does not declare its lock.",
                              EFFECT "On every database host, " DECLARE "."},
@@ -158,8 +159,8 @@ static const char *no_primary_advice(const struct patroni_cluster *cluster)
     if (cluster->initialized && cluster->empty_members == cluster->members) {
         return "No member reports that it has data, and the key initialize keeps Patroni from "
                "creating a new database. Start the member that has the data, or restore a backup. "
-               "Only if no member has data that you need, run patronictl remove, which deletes the "
-               "cluster's keys and its dynamic configuration.";
+               "Only if no member has data that you need, run `patronictl remove`, which deletes "
+               "the cluster's keys and its dynamic configuration.";
     }
     if (cluster->health->paused) {
         return "The cluster is paused, so no replica will take over, and PostgreSQL may still be "
@@ -176,9 +177,8 @@ static const char *no_primary_advice(const struct patroni_cluster *cluster)
     }
     return cluster->members > 0
                ? problems[PATRONI_NO_PRIMARY].advice
-               : "No member reports. Start Patroni and its agent. If the cluster no longer "
-                 "exists, run patronictl remove, which deletes its keys and its dynamic "
-                 "configuration.";
+               : "No member reports. Start Patroni and its agent. If the cluster no longer exists, "
+                 "run `patronictl remove`, which deletes its keys and its dynamic configuration.";
 }
 
 struct slice patroni_name_of(struct slice leader_key)
@@ -317,7 +317,7 @@ static void put_problem(const struct patroni_cluster *cluster, const struct patr
                        "check: {Subject}]";
     } else if (problem == PATRONI_NOT_IN_DNS && primary_check_is_maintenance(subject)) {
         words.advice = "{Holder} holds the lock, but is in maintenance mode ({Subject}). Run "
-                       "proconsul maint on its host to see why.";
+                       "`proconsul maint` on its host to see why.";
     } else if (problem == PATRONI_NOT_IN_DNS && subject.size > 0) {
         words.advice = "{Holder} holds the lock, but its instance fails a check, as it does if "
                        "its host, Patroni or PostgreSQL is down or hung: {Subject}";

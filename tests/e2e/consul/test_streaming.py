@@ -230,10 +230,10 @@ def test_only_the_holder_of_the_lock_is_the_primary(cluster, agent, declared):
     assert view.primaries() == [1] and len(view.instances) == 2
     statuses = {check.Status for one in view.instances.values() for check in one.Checks}
     assert statuses == {"critical" if declared else "passing"}
-    for change, expected in ((lambda: pg.expire(1), [1, 2]), (lambda: pg.lead(2), [2])):
-        before = view.index
-        change()
-        assert view.next().Index > before and view.primaries() == expected
+    before = view.index
+    pg.expire(1)  # m2 stays omitted, so this sends no event.
+    pg.lead(2)
+    assert view.next().Index > before and view.primaries() == [2]
 
 
 def test_subscriptions_follow_acl_changes(cluster, agent):

@@ -223,7 +223,7 @@ def test_the_addresses_are_those_of_dns_in_random_states(only_passing):
         visit(page, "services/shop")
 
         def agrees():
-            tags = server.get_json("/v1/catalog/services")["shop"]
+            tags = server.get_json("/v1/catalog/services?stored-tags")["shop"]
             names = ["shop.service.consul"] + [tag + ".shop.service.consul" for tag in tags]
             return shown_addresses(page) == {name: sorted(server.addresses(name)) for name in names}
 

@@ -179,6 +179,7 @@ proconsul_simulation(sim_site_acl deep site_sim --acl --rule on --first 25 --see
 # In this seed, the agents still list a former server as alive after all servers were rebuilt.
 proconsul_simulation(sim_site_rebuilt deep site_sim --seed 1097)
 proconsul_simulation(sim_site_readers deep site_sim --fault readers --layout dedicated --seeds 6)
+proconsul_site_fault(sim_site_names 3 --fault names)
 proconsul_simulation(sim_site_balancer deep site_sim --setup balancer --seeds 6)
 proconsul_simulation(sim_site_replace deep site_sim --setup balancer --fault replace --seeds 2)
 proconsul_simulation(sim_site_files deep site_sim --setup files --acl --seeds 3)
@@ -224,7 +225,8 @@ proconsul_site_fault(sim_site_change 2 --fault change)
 proconsul_simulation(sim_site_change_acl deep site_sim --fault change --acl --first 4 --seeds 9)
 proconsul_simulation(sim_site_change_files deep site_sim --fault change --setup files --acl --seeds 6)
 proconsul_simulation(sim_site_change_balancer deep site_sim --fault change --setup balancer --seeds 3)
-proconsul_simulation(sim_site_move deep site_sim --fault move --seeds 2)
+proconsul_simulation(sim_site_move system site_sim --fault move --seeds 2)
+proconsul_simulation(sim_site_empty system site_sim --fault empty --seeds 3)
 proconsul_simulation(sim_site_reuse deep site_sim --fault reuse --seeds 3)
 proconsul_test(sim_site_replay system
                COMMAND sh tests/sim/site/test_replay.sh $<TARGET_FILE:site_sim>)

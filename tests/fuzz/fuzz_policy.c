@@ -34,8 +34,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct errmsg err = {""};
 
     permissions_put_head(&bytes, SLICE_EMPTY, 0, size % 2);
-    const int rc = policy_compile(text, size % 3 == 0 ? POLICY_IMPORTED : POLICY_NEW, &bytes, &err);
+    json_t *warnings = json_array();
+    const int rc =
+        policy_compile(text, size % 3 == 0 ? POLICY_IMPORTED : POLICY_NEW, &bytes, warnings, &err);
 
+    assert(json_array_size(warnings) <= POLICY_WARNINGS_MAX);
+    json_decref(warnings);
     assert((rc == 0) == (err.text[0] == '\0'));
     assert(fuzz_authorize(buffer_slice(&bytes), SLICE_LITERAL("a/b")));
     (void)fuzz_authorize(text, SLICE_LITERAL("a/b"));

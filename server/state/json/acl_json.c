@@ -11,6 +11,8 @@
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/json_decode.h"
+#include "server/base/log.h"
+#include "server/base/text.h"
 #include "server/base/wall.h"
 #include "server/state/json/policy.h"
 
@@ -410,6 +412,31 @@ static struct strings pack_templates(struct buffer *out, const json_t *list)
     return strings_from_packed(buffer_slice(out), count);
 }
 
+/* Compiles the rules of a policy. A new one loses its byte order mark, because the servers of other
+ * datacenters may be unable to read that. */
+static int compile_rules(struct acl_form *form, struct errmsg *err)
+{
+    struct acl_record *record = &form->record;
+    struct errmsg cause;
+
+    if (form->imported) {
+        return policy_compile(record->rules, POLICY_IMPORTED, &form->packed[0], NULL, err);
+    }
+    if (text_read(&record->rules, &cause) != TEXT_OK) {
+        return errmsg_set(err, -1, "Failed to parse ACL rules: %.300s", cause.text);
+    }
+    json_t *warnings = json_array();
+    const int rc = policy_compile(record->rules, POLICY_NEW, &form->packed[0], warnings, err);
+
+    for (size_t i = 0; rc == 0 && i < json_array_size(warnings); i++) {
+        log_write(LOG_WARN, "agent.server.acl", "%s: policy=%.*s",
+                  json_string_value(json_array_get(warnings, i)), (int)record->name.size,
+                  record->name.data);
+    }
+    json_decref(warnings);
+    return rc;
+}
+
 int acl_form_check(struct acl_form *form, enum acl_verb verb, struct errmsg *err)
 {
     const struct acl_record *record = &form->record;
@@ -435,9 +462,7 @@ int acl_form_pack(struct acl_form *form, struct errmsg *err)
     struct acl_record *record = &form->record;
     struct buffer *packed = form->packed;
 
-    if (record->rules.size > 0 &&
-        policy_compile(record->rules, form->imported ? POLICY_IMPORTED : POLICY_NEW, &packed[0],
-                       err) != 0) {
+    if (record->rules.size > 0 && compile_rules(form, err) != 0) {
         return -1;
     }
     record->compiled = buffer_slice(&packed[0]);

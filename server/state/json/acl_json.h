@@ -26,7 +26,7 @@ const char *acl_title(enum acl_kind kind);
  * false with Go's message in `err`. */
 bool acl_form_read(struct acl_form *form, enum acl_kind kind, struct errmsg *err);
 /* Validates everything that does not need the store, and fills the record's lists and timestamps.
- * Returns 0, or -1 with Consul's message in `err`. */
+ * Logs a policy's warnings. Returns 0, or -1 with Consul's message in `err`. */
 int acl_form_check(struct acl_form *form, enum acl_verb verb, struct errmsg *err);
 /* Compiles the policy rules in `form` and fills the lists of form->record, as acl_form_check does,
  * but skips that function's validation. Returns 0, or -1 with a message in `err`. */

@@ -538,10 +538,36 @@ def test_a_token_expires(cluster):
     )
 
 
-def test_a_misspelled_resource_grants_nothing(cluster):
-    server = cluster.servers[0]
-    token = grant(server, 'key_prefx "" { policy = "write" }')
-    assert status(server, "/v1/kv/a", token, "PUT") == 403
+RULE = 'key_prefix "service/" {\n  policy = "write"\n}\n'
+
+
+@pytest.mark.parametrize(
+    "content, code, message",
+    [
+        (RULE.replace("\n", "\r\n").encode("utf-8-sig"), 0, ""),
+        (b'mesh = "read"', 0, ""),
+        (RULE.replace("service", "/service").encode(), 0, "remove the slash"),
+        (RULE.replace("prefix", "prefx").encode(), 1, "most similar one is key_prefix"),
+        (RULE.encode("utf-16"), 1, "rules.hcl:1:1: the text is UTF-16"),
+    ],
+    ids=["windows", "mesh", "slash", "misspelled", "utf-16"],
+)
+def test_a_rule_without_effect_is_rejected_or_named(cluster, tmp_path, content, code, message):
+    """A lost `deny` would let a token do what it was meant not to do. Consul is silent."""
+    server, name = cluster.servers[0], tmp_path.name
+    (tmp_path / "rules.hcl").write_bytes(content)
+    options = ["-token", MASTER, "-name", name, "-rules", f"@{tmp_path}/rules.hcl"]
+    done = server.cli("acl", "policy", "create", *options)
+    assert done.returncode == code and message in done.stderr and bool(done.stderr) == bool(message)
+    if code == 0 and message:
+        wait_for("the server's warning", lambda: "policy=" + name in server.log())
+
+
+def test_a_policy_is_stored_without_its_byte_order_mark(cluster):
+    """The servers of another datacenter could not compile it."""
+    body = {"Name": "marked", "Rules": "\ufeff" + RULE}
+    code, _, stored = cluster.servers[0].request("PUT", "/v1/acl/policy", body, token=MASTER)
+    assert code == 200 and json.loads(stored)["Rules"] == RULE
 
 
 def test_the_web_uis_policy_can_read_but_not_write(cluster):

@@ -15,20 +15,20 @@
 #include "server/consensus/storage/consensus_recover.h"
 
 #include <assert.h>
-#include <errno.h>
-#include <fcntl.h>
 #include <jansson.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
 #include "server/base/file.h"
+#include "server/base/json.h"
 #include "server/base/log.h"
+#include "server/base/text.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_catch_up.h"
 #include "server/consensus/storage/consensus_conflict.h"
+#include "server/net/address.h"
 
 enum {
     RECOVER_PATH_BYTES_MAX = 4096,     /* longest path of peers.json */
@@ -55,24 +55,77 @@ static int recover_fail(struct errmsg *err, const char *path, const char *what)
     return errmsg_set(err, STORE_ECORRUPT, "recovery failed to parse %.300s: %s", path, what);
 }
 
+static int recover_fail_peer(struct errmsg *err, const char *path, size_t position,
+                             const char *what)
+{
+    return errmsg_set(err, STORE_ECORRUPT, "recovery failed to parse %.300s: peer %zu: %s", path,
+                      position + 1, what);
+}
+
+/* Returns the flaw of a peer of which a field would be lost, or NULL. As in Consul, names ignore
+ * case and other fields are allowed. An unknown boolean, however, can only be meant as "non_voter".
+ */
+static const char *recover_review_fields(const json_t *peer)
+{
+    static const char *const known[] = {"id", "address", "non_voter", NULL};
+    const char *name;
+    json_t *value;
+
+    json_object_foreach(json_unconst(peer), name, value)
+    {
+        if (slice_is_one_of_nocase(slice_from_text(name), known)) {
+            if (!json_equal(value, json_find(peer, name))) {
+                return "a field is given in two spellings; keep one";
+            }
+        } else if (json_is_boolean(value)) {
+            return "only the field \"non_voter\" can be true or false; check its spelling";
+        } else {
+            log_write(LOG_WARN, CONSENSUS_LOG,
+                      "ignored an unknown field in peers.json: field=%.100s", name);
+        }
+    }
+    return NULL;
+}
+
+/* Copies a peer's address without the blanks around it. Returns false unless it is "host:port". */
+static bool recover_read_address(const json_t *peer, char out[CONSENSUS_ADDRESS_BYTES])
+{
+    const struct slice text = text_trim(json_slice(json_find(peer, "address")));
+    char host[CONSENSUS_ADDRESS_BYTES];
+    uint16_t port = 0;
+
+    for (size_t i = 0; i < text.size; i++) {
+        if ((unsigned char)text.data[i] <= ' ' || (unsigned char)text.data[i] > '~') {
+            return false;
+        }
+    }
+    return slice_copy_text(text, out, CONSENSUS_ADDRESS_BYTES) && strchr(out, ':') != NULL &&
+           address_parse(out, 1, host, sizeof(host), &port);
+}
+
 static int recover_add(const json_t *peer, const struct raft_configuration *before,
                        struct raft_configuration *out, const char *path, struct errmsg *err)
 {
-    const char *id = json_string_value(json_object_get(peer, "id"));
-    const char *address = json_string_value(json_object_get(peer, "address"));
-    const json_t *non_voter = json_object_get(peer, "non_voter");
+    const char *flaw = recover_review_fields(peer);
+    const json_t *non_voter = json_find(peer, "non_voter");
+    char address[CONSENSUS_ADDRESS_BYTES];
     struct consensus_server_info former;
     struct uuid uuid;
 
-    if (id == NULL || !uuid_parse(slice_from_text(id), &uuid) || uuid_is_zero(&uuid)) {
-        return recover_fail(err, path, "each peer needs the \"id\" of a server (its node-id file)");
+    if (flaw != NULL) {
+        return recover_fail_peer(err, path, out->count, flaw);
     }
-    if (address == NULL || strrchr(address, ':') == NULL ||
-        strlen(address) >= sizeof(((struct consensus_server_info *)NULL)->address)) {
-        return recover_fail(err, path, "each peer needs an \"address\", IP:port");
+    if (!uuid_parse(text_trim(json_slice(json_find(peer, "id"))), &uuid) || uuid_is_zero(&uuid)) {
+        return recover_fail_peer(err, path, out->count,
+                                 "each peer needs the \"id\" of a server (its node-id file)");
     }
-    if (non_voter != NULL && !json_is_boolean(non_voter)) {
-        return recover_fail(err, path, "\"non_voter\" must be true or false");
+    if (!recover_read_address(peer, address)) {
+        return recover_fail_peer(
+            err, path, out->count,
+            "each peer needs an \"address\", IP:port, without a blank or a no-break space in it");
+    }
+    if (non_voter != NULL && !json_is_null(non_voter) && !json_is_boolean(non_voter)) {
+        return recover_fail_peer(err, path, out->count, "\"non_voter\" must be true or false");
     }
     for (size_t i = 0; i < out->count; i++) {
         struct consensus_server_info info;
@@ -80,7 +133,8 @@ static int recover_add(const json_t *peer, const struct raft_configuration *befo
         if (out->servers[i].id == peers_id(&uuid) ||
             (consensus_server_info(&out->servers[i], &info) &&
              strcmp(info.address, address) == 0)) {
-            return recover_fail(err, path, "two peers have the same id or address");
+            return recover_fail_peer(err, path, out->count,
+                                     "two peers have the same id or address");
         }
     }
     /* Take the name from the previous configuration, or "" if the server is not listed there.
@@ -124,25 +178,19 @@ static int recover_read_peers(const json_t *root, const struct consensus *consen
 static int recover_read(const struct consensus *consensus, const struct raft_configuration *before,
                         struct raft_configuration *out, const char *path, struct errmsg *err)
 {
-    char *text = malloc(RECOVER_FILE_BYTES_MAX);
-    const int fd = open(path, O_RDONLY | O_CLOEXEC);
-    ssize_t size = -1;
-    json_error_t error;
+    struct buffer text = {0};
+    struct errmsg cause;
+    const int error = file_read(path, RECOVER_FILE_BYTES_MAX, &text);
+    json_t *root =
+        error == 0 ? text_parse_json(buffer_slice(&text), JSON_REJECT_DUPLICATES, &cause) : NULL;
 
-    if (fd >= 0 && text != NULL) {
-        size = read(fd, text, RECOVER_FILE_BYTES_MAX);
+    buffer_deinit(&text);
+    if (error != 0) {
+        return errmsg_set(err, STORE_EIO, "cannot read %.300s: %s", path, strerror(error));
     }
-    if (fd >= 0) {
-        (void)close(fd); /* The file was only read. */
-    }
-    if (size < 0) {
-        free(text);
-        return errmsg_set_errno(err, STORE_EIO, "cannot read %.300s", path);
-    }
-    json_t *root = json_loadb(text, (size_t)size, 0, &error);
-    free(text);
     if (root == NULL) {
-        return recover_fail(err, path, error.text);
+        return errmsg_set(err, STORE_ECORRUPT, "recovery failed to parse %.300s:%.200s", path,
+                          cause.text);
     }
     const int rc = recover_read_peers(root, consensus, before, out, path, err);
     json_decref(root);

@@ -475,6 +475,56 @@ static void expect_refusal(struct cluster *cluster, int which, const char *expec
     }
 }
 
+/* Writes a peers.json that lists only the first server, as an editor or a script might. */
+static void write_respelled_peers(struct cluster *cluster, unsigned seed)
+{
+    static const char *const marks[] = {"", "\xef\xbb\xbf"}, *const ends[] = {"", "\n", "\r\n"};
+    static const char *const blanks[] = {"", " ", "\\t", "\\r\\n"};
+    static const char *const ids[] = {"id", "ID", "Id"}, *const addresses[] = {"address",
+                                                                               "Address"};
+    static const char *const others[] = {"", ", \"non_voter\": false", ", \"non_voter\": null",
+                                         ", \"name\": \"a\""};
+    char path[128];
+
+    (void)snprintf(path, sizeof(path), "%s/raft/peers.json", cluster->dirs[0]);
+    FILE *file = fopen(path, "w");
+
+    assert_non_null(file);
+#define ANY(choices) (choices)[(size_t)rand_r(&seed) % ARRAY_COUNT(choices)]
+    (void)fputs(ANY(marks), file);
+    (void)fprintf(file, "[{\"%s\": \"%s", ANY(ids), node_id_of(cluster, 0));
+    (void)fprintf(file, "%s\",", ANY(blanks));
+    (void)fputs(ANY(ends), file);
+    (void)fprintf(file, "\"%s\": \"", ANY(addresses));
+    (void)fprintf(file, "%s%s:%d", ANY(blanks), cluster->servers[0].self.address,
+                  cluster->servers[0].self.server_port);
+    (void)fprintf(file, "%s\"", ANY(blanks));
+    (void)fprintf(file, "%s}]", ANY(others));
+    (void)fputs(ANY(ends), file);
+    assert_int_equal(fclose(file), 0);
+}
+
+/* A file with the meaning of the one that was just applied adds no entry to the log. */
+static void a_respelled_peers_json_means_the_same(void **state)
+{
+    struct cluster *cluster = cluster_new(1);
+
+    (void)state;
+    cluster_fill(cluster);
+    cluster_stop(cluster, 0);
+    write_peers(cluster, 0, 1);
+    cluster_start(cluster, 0);
+    const raft_index index = consensus_peers_index(cluster->servers[0].consensus);
+
+    for (unsigned seed = 0; seed < 20; seed++) {
+        cluster_stop(cluster, 0);
+        write_respelled_peers(cluster, seed);
+        cluster_start(cluster, 0);
+        assert_int_equal(consensus_peers_index(cluster->servers[0].consensus), index);
+    }
+    cluster_free(cluster);
+}
+
 static void a_mistake_in_peers_json_changes_nothing(void **state)
 {
 #define PEER(id, more) "{\"id\": \"" id "\", \"address\": \"127.0.0.1:1\"" more "}"
@@ -488,6 +538,14 @@ static void a_mistake_in_peers_json_changes_nothing(void **state)
         {"[" PEER(OTHER_ID, "") "," PEER(OTHER_ID, "") "]", "same id or address"},
         {"[" PEER(OTHER_ID, ", \"non_voter\": true") "]", "no voter"},
         {"[" PEER(OTHER_ID, "") "]", "own id"},
+        {"[" PEER(OTHER_ID, ", \"non_voter\": \"true\"") "]", "true or false"},
+        {"[" PEER(OTHER_ID, ", \"non-voter\": true") "]", "peer 1: only the field"},
+        {"[" PEER(OTHER_ID, ", \"address\": \"a:1\"") "]", "duplicate object key"},
+        {"[" PEER(OTHER_ID, ", \"Address\": \"a:1\"") "]", "two spellings"},
+        {"[{\"id\": \"" OTHER_ID "\", \"address\": \"a:port\"}]", "needs an \"address\""},
+        {"[{\"id\": \"" OTHER_ID "\", \"address\": \"\u00a0a:1\"}]", "no-break space"},
+        {"[{\u201cid\u201d: 1}]", "typographic quote"},
+        {"\xff\xfe[", "peers.json:1:1: the text is UTF-16"},
     };
     struct cluster *cluster = cluster_new(1);
     const raft_index index = consensus_peers_index(cluster->servers[0].consensus);
@@ -694,6 +752,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_recovered_server_gives_up_a_configuration_that_only_it_has),
         cmocka_unit_test(a_recovered_server_gives_it_up_after_a_restart_too),
         cmocka_unit_test(a_server_in_peers_json_votes_before_it_has_caught_up),
+        cmocka_unit_test(a_respelled_peers_json_means_the_same),
         cmocka_unit_test(a_mistake_in_peers_json_changes_nothing),
         cmocka_unit_test(a_server_with_unusable_files_rejoins_as_a_non_voter),
         cmocka_unit_test(a_server_with_unusable_files_waits_for_a_leader_of_the_others),

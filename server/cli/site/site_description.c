@@ -121,6 +121,31 @@ bool site_error_at(struct site *site, const json_t *block, const char *key, cons
 
 /* --- reading --- */
 
+static void trim_string(struct site *site, json_t *value)
+{
+    if (json_is_string(value)) {
+        (void)json_string_set(value, site_trim(site, json_slice(value)));
+    }
+}
+
+/* Like hcl_next_item, but removes the blanks around names and addresses. A path can end in one. */
+static bool next_item(struct site *site, struct slice *rest, struct hcl_item *item)
+{
+    if (site_keep(site, hcl_next_item(rest, item)) == NULL) {
+        return false;
+    }
+    if (item->label != NULL) {
+        item->label = site_trim(site, slice_from_text(item->label));
+    }
+    if (strcmp(item->key, "config_dir") != 0 && strcmp(item->key, "data_dir") != 0) {
+        trim_string(site, item->value);
+    }
+    for (size_t i = 0; i < json_array_size(item->value); i++) {
+        trim_string(site, json_array_get(item->value, i));
+    }
+    return true;
+}
+
 static bool read_attribute(struct site *site, const char *type, json_t *block,
                            const struct hcl_item *item)
 {
@@ -167,7 +192,7 @@ static bool read_block(struct site *site, const struct hcl_item *outer)
         return site_error_at(site, block, "", "The %s %s is described twice", outer->key,
                              outer->label);
     }
-    while (site_keep(site, hcl_next_item(&rest, &item)) != NULL) {
+    while (next_item(site, &rest, &item)) {
         if (!read_attribute(site, outer->key, block, &item)) {
             return false;
         }
@@ -186,7 +211,7 @@ bool site_description_read(struct site *site)
         return site_error(site, "%s:%s", site_path(site, SITE_DESCRIPTION), err.text);
     }
     position_set(site, site->settings, "", rest.data);
-    while (good && site_keep(site, hcl_next_item(&rest, &item)) != NULL) {
+    while (good && next_item(site, &rest, &item)) {
         if (item.label != NULL && blocks_of(site, item.key) != NULL) {
             good = read_block(site, &item);
         } else {
@@ -217,7 +242,7 @@ static void put_contents(struct site *site, struct buffer *out, struct slice tex
     struct hcl_item item;
     json_t *value;
 
-    for (; site_keep(site, hcl_next_item(&text, &item)) != NULL; copied = text.data) {
+    for (; next_item(site, &text, &item); copied = text.data) {
         buffer_append(out, copied, (size_t)(item.text.data - copied));
         if (item.label == NULL && json_equal(item.value, json_object_get(block, item.key))) {
             buffer_append_slice(out, item.text);
@@ -229,7 +254,8 @@ static void put_contents(struct site *site, struct buffer *out, struct slice tex
             buffer_append_char(out, '}');
         } else {
             /* The block has been removed, and the empty lines after it go with it. */
-            while (slice_take_prefix(&text, SLICE_LITERAL("\n"))) {
+            while (slice_take_prefix(&text, SLICE_LITERAL("\n")) ||
+                   slice_take_prefix(&text, SLICE_LITERAL("\r\n"))) {
             }
         }
     }

@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "server/base/file.h"
+#include "server/base/text.h"
 #include "server/cli/site/site_internal.h"
 
 enum { SITE_FILE_BYTES_MAX = 16 * 1024 * 1024 }; /* maximum size of a file in a site directory */
@@ -53,13 +54,33 @@ bool site_read(struct site *site, const char *name, bool required, json_t **cont
            site_error(site, "Cannot read %s: %s", site_path(site, name), strerror(error));
 }
 
+bool site_read_text(struct site *site, const char *name, json_t **content)
+{
+    struct errmsg err;
+
+    if (!site_read(site, name, false, content)) {
+        return false;
+    }
+    if (*content == NULL) {
+        return true;
+    }
+    struct slice text = json_slice(*content);
+
+    /* A byte that is not UTF-8 is harmless in a comment, and the parsers reject it elsewhere. */
+    if (text_read(&text, &err) == TEXT_DAMAGED) {
+        return site_error(site, "%s:%s", site_path(site, name), err.text);
+    }
+    *content = site_keep(site, json_stringn_nocheck(text.data, text.size));
+    return true;
+}
+
 /* Leaves `*object` unchanged if the file is missing. */
 static bool read_json(struct site *site, const char *name, json_t **object)
 {
     json_error_t error = {0};
     json_t *text;
 
-    if (!site_read(site, name, false, &text)) {
+    if (!site_read_text(site, name, &text)) {
         return false;
     }
     if (text != NULL) {
@@ -84,7 +105,7 @@ bool site_open(struct site *site)
 {
     json_t *text;
 
-    if (!directory_lock(site) || !site_read(site, SITE_DESCRIPTION, false, &text)) {
+    if (!directory_lock(site) || !site_read_text(site, SITE_DESCRIPTION, &text)) {
         return false;
     }
     site->description = json_slice(text);

@@ -42,6 +42,7 @@ struct site {
     json_t *revoked; /* accessor ID -> owner */
     json_t *servers; /* address -> name, for the servers and for former ones that may still run */
 
+    json_t *local;     /* file name -> content, for the files in `local` that exist */
     json_t *checksums; /* file name -> checksum of what was generated last time */
     json_t *files;     /* file name -> generated content */
     json_t *extras;    /* file name -> content, for files that are written but not tracked */
@@ -65,6 +66,8 @@ json_t *site_keep_buffer(struct site *site, struct buffer *text);
 /* Returns the formatted text. */
 const char *site_format(struct site *site, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
+/* Returns `text` without the blanks around it. */
+const char *site_trim(struct site *site, struct slice text);
 /* Sets the member `key` to a copy of `text`. */
 void site_set(json_t *object, const char *key, const char *text);
 /* Returns the object that is the member `key`, and adds an empty one if there is no such member. */
@@ -80,7 +83,7 @@ bool site_list_has(const json_t *object, const char *key, const char *item);
 void site_list_add(json_t *object, const char *key, const char *item);
 /* Removes `item` if the list contains it. */
 void site_list_remove(json_t *object, const char *key, const char *item);
-/* Calls site_list_add for each part of the comma-separated `text`. */
+/* Calls site_list_add for each part of the comma-separated `text`, without its blanks. */
 void site_list_split(struct site *site, json_t *object, const char *key, const char *text);
 /* Returns an object with a list of the comma-separated values of each option of the command. */
 json_t *site_options(struct site *site);
@@ -169,6 +172,12 @@ extern const char site_pgbouncer_settings[];
 /* Validates the description, updates the secrets, and fills site->files. */
 bool site_generate(struct site *site);
 
+/* --- site_local.c --- */
+
+/* Reads and checks the files in the directory `local` into site->local. Warns of those that apply
+ * to no host. */
+bool site_local_read(struct site *site);
+
 /* --- site_directory.c --- */
 
 /* Returns the path of a file. */
@@ -177,6 +186,9 @@ const char *site_path(struct site *site, const char *name);
 bool site_has_file(struct site *site, const char *name);
 /* Sets `*content` to a JSON string, or to NULL if the file is missing and not `required`. */
 bool site_read(struct site *site, const char *name, bool required, json_t **content);
+/* Like site_read, for an optional file that people edit. Removes its byte order mark, and fails if
+ * it is damaged or UTF-16. */
+bool site_read_text(struct site *site, const char *name, json_t **content);
 /* Returns the checksum of a file's content. */
 const char *site_checksum(struct site *site, const json_t *content);
 /* Locks the directory against other commands, and reads the description if there is one. */

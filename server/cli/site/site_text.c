@@ -3,7 +3,6 @@
 #include <arpa/inet.h>
 #include <string.h>
 
-#include "server/base/hcl.h"
 #include "server/cli/site/site_internal.h"
 #include "server/config/config.h"
 #include "server/state/patroni/patroni.h"
@@ -37,8 +36,9 @@ static void put_servers(struct buffer *out, struct site *site, bool former, cons
 
 /* --- the agents --- */
 
-/* The dns_config section repeats the defaults, because a host may still run 1.2.0, which has others.
- * Without it, an upgrade of the program that generates the files would also change every host's. */
+/* The dns_config section repeats the defaults, because a host may still run 1.2.0, which has
+ * others. Without it, an upgrade of the program that generates the files would also change every
+ * host's. */
 static void put_common(struct buffer *out, struct site *site)
 {
     buffer_printf(out,
@@ -423,17 +423,9 @@ static void add_file(struct site *site, const char *host, const char *name, json
 
 /* Copies local settings to a host. An agent reads its files in alphabetical order, so `name` must
  * come after the names of the other files. */
-static bool add_local(struct site *site, const char *host, const char *name, const char *source)
+static void add_local(struct site *site, const char *host, const char *name, const char *source)
 {
-    struct errmsg err;
-    json_t *content;
-
-    if (!site_read(site, source, false, &content)) {
-        return false;
-    }
-    add_file(site, host, name, content);
-    return site_keep(site, hcl_parse(json_slice(content), &err)) != NULL ||
-           site_error(site, "%s:%s", site_path(site, source), err.text);
+    add_file(site, host, name, json_object_get(site->local, source));
 }
 
 /* Copies a file of the CA to a host. The operator may keep the original elsewhere until a new host
@@ -473,8 +465,7 @@ static void add_token_files(struct site *site, const char *name)
     add_file(site, name, "token-ids", site_keep_buffer(site, &ids));
 }
 
-static bool add_host(struct site *site, const char *name, const json_t *host,
-                     struct slice local_pgbouncer)
+static bool add_host(struct site *site, const char *name, const json_t *host)
 {
     add_token_files(site, name);
     add_file(site, name, "site.hcl", json_object_get(site->files, "site.hcl"));
@@ -494,7 +485,7 @@ static bool add_host(struct site *site, const char *name, const json_t *host,
         struct buffer text = {0};
 
         put_pgbouncer(&text, site, host);
-        buffer_append_slice(&text, local_pgbouncer);
+        buffer_append_slice(&text, json_get_slice(site->local, "local/pgbouncer.ini"));
         add_file(site, name, "pgbouncer.ini", site_keep_buffer(site, &text));
         add_file(site, name, "dnsmasq.conf", json_object_get(site->files, "dnsmasq.conf"));
         put_primary_names(&text, site, host);
@@ -502,45 +493,21 @@ static bool add_host(struct site *site, const char *name, const json_t *host,
     }
     if (site_is_server(host)) {
         add_file(site, name, "server.hcl", json_object_get(site->files, "server.hcl"));
-        if (!add_ca_file(site, name, "ca-key.pem") ||
-            !add_local(site, name, "user-2-servers.hcl", "local/servers.hcl")) {
-            return false;
-        }
+        add_local(site, name, "user-2-servers.hcl", "local/servers.hcl");
     }
-    return add_ca_file(site, name, "ca.pem") &&
-           add_local(site, name, "user-1-all.hcl", "local/all.hcl") &&
-           add_local(site, name, "user-3-host.hcl", site_format(site, "local/hosts/%s.hcl", name));
-}
-
-/* Sets `*content` as site_read does. At a second heading of its section, PgBouncer silently resets
- * all earlier settings, including those that keep it away from a former primary. */
-static bool read_local_pgbouncer(struct site *site, json_t **content)
-{
-    static const char name[] = "local/pgbouncer.ini";
-
-    if (!site_read(site, name, false, content)) {
-        return false;
-    }
-    for (const char *line = json_string_value(*content); line != NULL; line = strchr(line, '\n')) {
-        line += strspn(line, " \t\r\n");
-        if (slice_starts_with(slice_from_text(line), SLICE_LITERAL("[pgbouncer]"))) {
-            return site_error(site,
-                              "%s: delete the line [pgbouncer], after which PgBouncer would "
-                              "forget the generated settings",
-                              site_path(site, name));
-        }
-    }
-    return true;
+    add_local(site, name, "user-1-all.hcl", "local/all.hcl");
+    add_local(site, name, "user-3-host.hcl", site_format(site, "local/hosts/%s.hcl", name));
+    return (!site_is_server(host) || add_ca_file(site, name, "ca-key.pem")) &&
+           add_ca_file(site, name, "ca.pem");
 }
 
 bool site_generate(struct site *site)
 {
-    json_t *host, *local_pgbouncer;
+    json_t *host;
     const char *name;
 
     site_complete_new_members(site);
-    if (!site_validate(site) || !site_secrets_update(site) ||
-        !read_local_pgbouncer(site, &local_pgbouncer)) {
+    if (!site_validate(site) || !site_secrets_update(site) || !site_local_read(site)) {
         return false;
     }
     site->files = site_keep(site, json_object());
@@ -558,7 +525,7 @@ bool site_generate(struct site *site)
     add_line(site, "monitoring.token", json_get_text(site->tokens, "/monitoring"));
     json_object_foreach(site->hosts, name, host)
     {
-        if (!add_host(site, name, host, json_slice(local_pgbouncer))) {
+        if (!add_host(site, name, host)) {
             return false;
         }
     }

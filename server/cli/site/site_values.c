@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "server/base/text.h"
 #include "server/cli/site/site_internal.h"
 
 static void require_memory(bool available)
@@ -81,6 +82,13 @@ const char *site_format(struct site *site, const char *format, ...)
     return json_string_value(value);
 }
 
+const char *site_trim(struct site *site, struct slice text)
+{
+    const struct slice trimmed = text_trim(text);
+
+    return site_format(site, "%.*s", (int)trimmed.size, trimmed.data);
+}
+
 void site_set(json_t *object, const char *key, const char *text)
 {
     (void)json_object_set_new_nocheck(object, key, json_string_nocheck(text));
@@ -139,7 +147,7 @@ void site_list_split(struct site *site, json_t *object, const char *key, const c
     do {
         const size_t size = strcspn(text, ",");
 
-        site_list_add(object, key, site_format(site, "%.*s", (int)size, text));
+        site_list_add(object, key, site_trim(site, slice_from(text, size)));
         text += size;
     } while (*text++ == ',');
 }

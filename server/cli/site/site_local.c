@@ -1,0 +1,93 @@
+/* Reads the operator's own settings from the directory `local`. */
+
+#include <dirent.h>
+#include <stdlib.h>
+
+#include "server/base/hcl.h"
+#include "server/cli/site/site_internal.h"
+
+static bool read_settings(struct site *site, const char *name)
+{
+    struct errmsg err;
+    json_t *content;
+
+    if (!site_read_text(site, name, &content)) {
+        return false;
+    }
+    (void)json_object_set(site->local, name, content); /* A missing file is left out. */
+    return site_keep(site, hcl_parse(json_slice(content), &err)) != NULL ||
+           site_error(site, "%s:%s", site_path(site, name), err.text);
+}
+
+/* At a second heading of its section, PgBouncer silently resets all earlier settings, including
+ * those that keep it away from a former primary. */
+static bool read_pgbouncer(struct site *site)
+{
+    static const char name[] = "local/pgbouncer.ini";
+    json_t *content;
+
+    if (!site_read_text(site, name, &content)) {
+        return false;
+    }
+    (void)json_object_set(site->local, name, content); /* A missing file is left out. */
+    for (const char *line = json_string_value(content); line != NULL; line = strchr(line, '\n')) {
+        line += strspn(line, " \t\r\n");
+        if (slice_starts_with(slice_from_text(line), SLICE_LITERAL("[pgbouncer]"))) {
+            return site_error(site,
+                              "%s: delete the line [pgbouncer], after which PgBouncer would "
+                              "forget the generated settings",
+                              site_path(site, name));
+        }
+    }
+    return true;
+}
+
+/* Leaves out hidden files and the backups of editors. */
+static int is_visible(const struct dirent *entry)
+{
+    return entry->d_name[0] != '.' && entry->d_name[strlen(entry->d_name) - 1] != '~';
+}
+
+/* A file under a name that is nearly right, such as all.hcl.txt, would lose its settings. */
+static void warn_of_unread(struct site *site, const char *directory)
+{
+    struct dirent **entries = NULL;
+    const int count = scandir(site_path(site, directory), &entries, is_visible, alphasort);
+
+    for (int i = 0; i < count; i++) {
+        const char *name = site_format(site, "%s/%s", directory, entries[i]->d_name);
+
+        if (json_object_get(site->local, name) == NULL && strcmp(name, "local/hosts") != 0) {
+            cli_fprintf(stderr,
+                        "Warning: %s applies to no host. Only all.hcl, servers.hcl, pgbouncer.ini "
+                        "and hosts/NAME.hcl for a host of the site are read there.\n",
+                        site_path(site, name));
+        }
+        free(entries[i]);
+    }
+    free(entries);
+}
+
+bool site_local_read(struct site *site)
+{
+    const bool first = site->local == NULL; /* A command may generate the files several times. */
+    const char *name;
+    json_t *host;
+
+    site->local = site_keep(site, json_object());
+    if (!read_pgbouncer(site) || !read_settings(site, "local/all.hcl") ||
+        !read_settings(site, "local/servers.hcl")) {
+        return false;
+    }
+    json_object_foreach(site->hosts, name, host)
+    {
+        if (!read_settings(site, site_format(site, "local/hosts/%s.hcl", name))) {
+            return false;
+        }
+    }
+    if (first) {
+        warn_of_unread(site, "local");
+        warn_of_unread(site, "local/hosts");
+    }
+    return true;
+}

@@ -11,6 +11,7 @@
 #include "server/base/json.h"
 #include "server/base/json_decode.h"
 #include "server/config/metadata.h"
+#include "server/net/check/probe.h"
 #include "server/net/check/script.h"
 #include "server/state/commands/validate.h"
 #include "server/state/json/catalog_json.h"
@@ -277,6 +278,17 @@ int agent_definition_refuse_kinds(const struct agent_check_definition *check,
                                   "enable, configure 'enable_script_checks' to true");
     }
     return AGENT_OK;
+}
+
+int agent_definition_check_request(const struct agent_check_definition *check, struct errmsg *err)
+{
+    struct errmsg cause;
+
+    if (check->http.size == 0 ||
+        probe_can_send(check->method, check->header, check->body, &cause)) {
+        return AGENT_OK;
+    }
+    return errmsg_set(err, AGENT_EINVAL, "Invalid check: %.400s", cause.text);
 }
 
 static const char *agent_definition_weights_problem(const struct service_json *service)

@@ -112,6 +112,9 @@ int agent_definition_check_type(const struct agent_check_definition *check,
 int agent_definition_refuse_kinds(const struct agent_check_definition *check,
                                   const struct agent_scripts *scripts, bool local,
                                   struct errmsg *err);
+/* Returns AGENT_OK, or AGENT_EINVAL with a message in `err` if the request of an HTTP check cannot
+ * be sent as it is written. Such a check can still run, without that part. */
+int agent_definition_check_request(const struct agent_check_definition *check, struct errmsg *err);
 /* Returns the static name of a check type as the catalog's Type field shows it, such as "ttl". The
  * name of AGENT_CHECK_NONE is "". */
 const char *agent_check_type_text(enum agent_check_type type);

@@ -13,6 +13,42 @@
 #include "server/base/log.h"
 #include "server/base/wall.h"
 
+/* Warns of a check whose request cannot be sent as it is written. A client could not register it,
+ * but it must not prevent a start. `source` says where it is defined. */
+static void agent_warn_of_check(const json_t *json, const char *source)
+{
+    struct agent_check_definition check;
+    struct errmsg err;
+
+    if (agent_definition_read_check(json, AGENT_ORIGIN_FILE, &check, &err) == AGENT_OK &&
+        agent_definition_check_request(&check, &err) != AGENT_OK) {
+        log_write(LOG_WARN, "agent", "%s: %s. The check runs without it; correct the definition",
+                  source, err.text);
+    }
+}
+
+static void agent_warn_of_config(const struct config *config)
+{
+    struct agent_service_definition service;
+    const json_t *json, *check;
+    struct errmsg err;
+    size_t position;
+
+    json_array_foreach(config->services, position, json)
+    {
+        const int rc = agent_definition_read_service(json, AGENT_ORIGIN_FILE, &service, &err);
+
+        for (size_t i = 0;
+             rc == AGENT_OK && (check = agent_definition_check_at(&service, i)) != NULL; i++) {
+            agent_warn_of_check(check, config_origin(config, "services", position));
+        }
+    }
+    json_array_foreach(config->checks, position, json)
+    {
+        agent_warn_of_check(json, config_origin(config, "checks", position));
+    }
+}
+
 /* --- the files in data_dir --- */
 
 static void agent_load_service(void *context, const json_t *document)
@@ -269,6 +305,7 @@ void agent_examine_config(const struct config *config, struct buffer *problems)
     struct errmsg err;
 
     (void)agent_validate_config(config, problems, &err);
+    agent_warn_of_config(config);
 }
 
 /* --- building the registrations --- */
@@ -303,6 +340,7 @@ static void agent_add_saved_checks(struct agent *agent)
         if (agent_check_id_is_taken(agent, id)) {
             agent_store_remove(agent->store, AGENT_STORE_CHECKS, id);
         } else if (agent_has_owner(agent, json_slice(json_object_get(json, "ServiceID")))) {
+            agent_warn_of_check(json, key);
             agent_restore_check(agent, id, document);
         } else if (agent->skipped_files) {
             continue; /* Its service may be in a file that could not be read. */
@@ -469,6 +507,7 @@ int agent_reload(struct agent *agent, const struct config *config, struct errmsg
     if (rc != AGENT_OK) {
         return rc;
     }
+    agent_warn_of_config(config);
     rc = agent_build(agent, config, err);
     if (rc != AGENT_OK && agent_build(agent, agent->config, &cause) != AGENT_OK) {
         log_write(LOG_ERROR, "agent",

@@ -298,6 +298,9 @@ static int agent_service_validate_check(struct agent_service_input *input,
         return errmsg_set(input->err, AGENT_EINVAL,
                           "Status for checks must 'passing', 'warning', 'critical'");
     }
+    if (input->keep && agent_definition_check_request(&check->spec, input->err) != AGENT_OK) {
+        return AGENT_EINVAL;
+    }
     return agent_definition_refuse_kinds(&check->spec, &input->scripts, input->from_config,
                                          input->err);
 }
@@ -623,6 +626,9 @@ int agent_check_validate(struct agent_check_input *input, const struct agent_scr
     input->service_id = check.service_id;
     input->token = agent_token_given(NULL, input->json);
     rc = agent_definition_check_type(&check, &input->type, err);
+    if (rc == AGENT_OK && input->keep) {
+        rc = agent_definition_check_request(&check, err);
+    }
     if (rc == AGENT_OK) {
         rc = agent_definition_refuse_kinds(&check, scripts, input->from_config, err);
     }

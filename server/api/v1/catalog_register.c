@@ -7,6 +7,26 @@
 #include "server/config/config.h"
 #include "server/state/commands/command.h"
 #include "server/state/json/registration_json.h"
+#include "server/state/json/registration_review.h"
+
+json_t *v1_registration_body(struct http_request *request)
+{
+    struct errmsg err;
+
+    /* An RPC call carries what an agent of Consul has already accepted. */
+    if (http_is_call(request) || request->body.size == 0) {
+        return http_body_json(request, "Request decode failed");
+    }
+    if (!http_body_json_admit(request)) {
+        return NULL;
+    }
+    json_t *json = registration_parse(request->body, &err);
+
+    if (json == NULL) {
+        http_reply_error(request, 400, "Request decode failed: %s", err.text);
+    }
+    return json;
+}
 
 /* Validates the datacenter, node, ID and address in Consul's order. Returns true if it has
  * forwarded the request to another datacenter, or has sent an error response. */
@@ -67,7 +87,7 @@ void v1_catalog_register(struct http_request *request)
     struct registration_form form = {0};
     const struct catalog_registration *registration = &form.registration;
     struct errmsg err;
-    json_t *json = http_body_json(request, "Request decode failed");
+    json_t *json = v1_registration_body(request);
 
     if (json == NULL) {
         return;

@@ -165,6 +165,8 @@ bool v1_acl_enabled(struct http_request *request);
 /* An http_request.on_free callback that frees request->state. */
 void v1_free_state(struct http_request *request);
 
+/* Like http_body_json, but applies the stricter rules of registration_parse. */
+json_t *v1_registration_body(struct http_request *request);
 /* PUT /v1/catalog/register: validates the request and submits it to Raft. Sends the response, with
  * Consul's status and message for invalid input. */
 void v1_catalog_register(struct http_request *request);

@@ -10,6 +10,7 @@
 #include <uv.h>
 
 #include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
 #include "server/net/tls.h"
 
@@ -63,6 +64,11 @@ struct probe_spec {
     /* name that the server's certificate must have; if empty, the host */
     struct slice tls_server_name;
 };
+
+/* Returns false with the cause in `err` if an HTTP probe would omit or replace the method or a
+ * header. The arguments are as in struct probe_spec. */
+bool probe_can_send(struct slice method, const json_t *header, struct slice body,
+                    struct errmsg *err);
 
 struct probe;
 

@@ -2,7 +2,10 @@
 
 #include "server/net/check/probe_request.h"
 
+#include <stdio.h>
+
 #include "server/base/json.h"
+#include "server/net/check/probe.h"
 #include "server/net/http/http_head.h"
 #include "server/net/http/http_writer.h"
 
@@ -27,18 +30,50 @@ static bool probe_header_is_secret(struct slice name)
     return slice_is_one_of_nocase(name, secrets);
 }
 
+/* Notes that a header cannot be sent as it is written. Its value may be a secret. */
+static void probe_request_omit(struct probe_request *request, struct slice name, const char *reason)
+{
+    if (request->flaw.size == 0) {
+        buffer_append_text(&request->flaw, "the header ");
+        buffer_append_quoted(&request->flaw,
+                             slice_from(name.data, name.size < 64 ? name.size : 64));
+        buffer_printf(&request->flaw, " cannot be sent as it is written, because %s", reason);
+    }
+}
+
 static void probe_request_add(struct probe_request *request, const char *name, struct slice value)
 {
-    static const char *const ours[] = {"Connection", "Content-Length", "Transfer-Encoding", NULL};
     const struct slice key = slice_from_text(name);
+    char size[24];
 
-    if (!http_is_token(key) || !probe_value_is_valid(value)) {
+    if (!http_is_token(key)) {
+        /* A whole header line in place of the name would reveal its value. */
+        probe_request_omit(request, slice_before(key, ':'),
+                           "its name has a blank, a colon or another invalid character");
         return;
     }
-    if (slice_is_one_of_nocase(key, ours)) {
+    if (!probe_value_is_valid(value)) {
+        probe_request_omit(request, key, "its value has a line end or another control character");
+        return;
+    }
+    if (slice_equal_nocase(key, SLICE_LITERAL("content-length")) ||
+        slice_equal_nocase(key, SLICE_LITERAL("transfer-encoding"))) {
+        (void)snprintf(size, sizeof(size), "%zu", request->body.size);
+        if (!slice_equal(value, slice_from_text(size))) {
+            probe_request_omit(request, key, "the agent gives the length of the body itself");
+        }
+        return;
+    }
+    if (slice_equal_nocase(key, SLICE_LITERAL("connection"))) {
+        if (!slice_equal_nocase(value, SLICE_LITERAL("close"))) {
+            http_put_header(&request->connection, key, value);
+        }
         return;
     }
     if (slice_equal_nocase(key, SLICE_LITERAL("host"))) {
+        if (request->host.size > 0 && !slice_equal(buffer_slice(&request->host), value)) {
+            probe_request_omit(request, key, "it has several values");
+        }
         buffer_clear(&request->host);
         buffer_append_slice(&request->host, value);
         return;
@@ -81,6 +116,10 @@ void probe_request_init(struct probe_request *request, struct slice method, cons
 {
     *request = (struct probe_request){0};
     buffer_append_slice(&request->method, http_is_token(method) ? method : SLICE_LITERAL("GET"));
+    if (method.size > 0 && !http_is_token(method)) {
+        buffer_append_text(&request->flaw, "the method cannot be sent as it is written, because it "
+                                           "has a blank or another invalid character");
+    }
     buffer_append_slice(&request->body, body);
     probe_request_add_all(request, header);
 }
@@ -92,6 +131,21 @@ void probe_request_deinit(struct probe_request *request)
     buffer_deinit(&request->secret);
     buffer_deinit(&request->host);
     buffer_deinit(&request->body);
+    buffer_deinit(&request->connection);
+    buffer_deinit(&request->flaw);
+}
+
+bool probe_can_send(struct slice method, const json_t *header, struct slice body,
+                    struct errmsg *err)
+{
+    struct probe_request request;
+
+    probe_request_init(&request, method, header, body);
+    const bool good = request.flaw.size == 0 ||
+                      errmsg_fail(err, "%.*s", (int)request.flaw.size, request.flaw.data);
+
+    probe_request_deinit(&request);
+    return good;
 }
 
 void probe_request_redirect(struct probe_request *request, const struct probe_url *first,
@@ -152,8 +206,10 @@ void probe_request_write(const struct probe_request *request, const struct probe
         http_put_header_number(out, "Content-Length", body.size);
     }
     http_put_header_text(out, "Connection", "close");
+    buffer_append_slice(out, buffer_slice(&request->connection));
     http_put_head_end(out);
     buffer_append_slice(out, body);
     out->failed = out->failed || request->method.failed || request->header.failed ||
-                  request->secret.failed || request->host.failed || request->body.failed;
+                  request->secret.failed || request->host.failed || request->body.failed ||
+                  request->connection.failed;
 }

@@ -2,7 +2,8 @@
 #define SERVER_NET_CHECK_PROBE_REQUEST_H
 
 /* Builds the request of an HTTP check. The method, headers and body come from the check definition
- * and are untrusted. A method or header that could end a line or the request early is ignored. */
+ * and are untrusted. A method or header that could end a line or the request early is omitted,
+ * which probe_can_send reports. */
 
 #include <jansson.h>
 
@@ -17,6 +18,9 @@ struct probe_request {
     struct buffer secret;
     bool authorized;    /* The definition has its own Authorization header. */
     struct buffer host; /* Host header from the definition; if empty, the URL's host is used */
+    /* The definition's Connection lines. As in Go, they follow our "Connection: close". */
+    struct buffer connection;
+    struct buffer flaw; /* describes the first part of the definition that is not sent */
     struct buffer body;
     bool without_body; /* A redirect has dropped the body. */
 };

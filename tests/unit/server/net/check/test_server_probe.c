@@ -251,7 +251,7 @@ static void probe_sends_consuls_request(void **state)
     (void)snprintf(expected, sizeof(expected),
                    "POST /?lag=1 HTTP/1.1\r\nHost: 127.0.0.1:%u\r\nX-A: 1\r\nX-A: 2\r\n"
                    "User-Agent: Consul Health Check\r\nAccept: text/plain, text/*, */*\r\n"
-                   "Content-Length: 3\r\nConnection: close\r\n\r\nabc",
+                   "Content-Length: 3\r\nConnection: close\r\nConnection: keep-alive\r\n\r\nabc",
                    (unsigned)peer.port);
     assert_string_equal(peer.request, expected);
     (void)snprintf(expected, sizeof(expected),

@@ -131,6 +131,23 @@ def exposed(server):
     return dict(types)
 
 
+def test_the_header_accept_selects_the_format():
+    """Prometheus names its formats there, so a scrape job needs no parameter."""
+    text = ["application/openmetrics-text", "text/plain;version=0.0.4", "text/plain;version=0.4.0"]
+    other = ["*/*", "application/json", "text/plain", "text/html;q=0.9", "application/openmetrics"]
+    dice = random.Random(1)
+    with Site(1, TELEMETRY) as site:
+        for _ in range(100):
+            wanted = dice.sample(text, dice.randrange(2))
+            ranges = wanted + dice.sample(other, dice.randrange(3))
+            dice.shuffle(ranges)
+            accept = ",".join(one + dice.choice(["", ";q=0.5"]) for one in ranges)
+            accept = re.sub("[,;]", lambda mark: mark[0] + dice.choice(["", " "]), accept)
+            headers = {"Accept": dice.choice([accept, accept.upper()])}
+            status, _, body = site.servers[0].request("GET", "/v1/agent/metrics", headers=headers)
+            assert status == 200 and body.startswith(b"#" if wanted else b"{"), headers
+
+
 def gauges(server):
     return {
         gauge["Name"]: gauge["Value"] for gauge in server.get_json("/v1/agent/metrics")["Gauges"]

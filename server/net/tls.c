@@ -34,6 +34,7 @@ struct tls {
     /* The client sent plain HTTP, and the error response has not been sent yet. */
     bool spoken_to_in_http;
     bool offers_h2;
+    bool for_check; /* The session is from tls_check_new. */
     /* If this side must prove after the handshake that it has the pre-shared key (tls_prove), the
      * byte that it sends before that proof. Otherwise 0. */
     uint8_t mark;
@@ -103,6 +104,55 @@ static int tls_on_verify_step(int verified, X509_STORE_CTX *store)
     return verified;
 }
 
+/* Returns true if the certificate has a wildcard name that stands for the first label of `host`.
+ * Unlike Go, OpenSSL refuses underscores there, and wants two labels after the wildcard. */
+static bool wildcard_matches(const X509 *certificate, const char *host)
+{
+    const char *domain = host == NULL ? NULL : strchr(host, '.');
+
+    if (domain == NULL || domain == host) {
+        return false;
+    }
+    GENERAL_NAMES *names = X509_get_ext_d2i(certificate, NID_subject_alt_name, NULL, NULL);
+    bool found = false;
+
+    for (int i = 0; i < sk_GENERAL_NAME_num(names) && !found; i++) {
+        const GENERAL_NAME *name = sk_GENERAL_NAME_value(names, i);
+
+        if (name->type == GEN_DNS) {
+            struct slice pattern = slice_from((const char *)ASN1_STRING_get0_data(name->d.dNSName),
+                                              (size_t)ASN1_STRING_length(name->d.dNSName));
+
+            found = slice_take_prefix(&pattern, SLICE_LITERAL("*")) &&
+                    slice_equal_nocase(pattern, slice_from_text(domain));
+        }
+    }
+    GENERAL_NAMES_free(names);
+    return found;
+}
+
+/* Accepts a server's certificate where only OpenSSL's rules reject it (crypto/x509/verify.go). */
+static int tls_on_check_step(int verified, X509_STORE_CTX *store)
+{
+    X509 *certificate = X509_STORE_CTX_get_current_cert(store);
+    const int error = X509_STORE_CTX_get_error(store);
+
+    if (verified != 0) {
+        return verified;
+    }
+    if (error == X509_V_ERR_INVALID_PURPOSE) {
+        /* Go tests only the extended key usage. An issuer that is no CA gets another error. */
+        verified = (X509_get_extended_key_usage(certificate) & (XKU_SSL_SERVER | XKU_ANYEKU)) != 0;
+    } else if (error == X509_V_ERR_HOSTNAME_MISMATCH) {
+        verified = wildcard_matches(
+            certificate, X509_VERIFY_PARAM_get0_host(X509_STORE_CTX_get0_param(store), 0));
+    }
+    if (verified != 0) {
+        X509_STORE_CTX_set_error(store, X509_V_OK);
+    }
+    return verified;
+}
+
 /* Returns true if one of tls->agents has signed the client certificate that `failed` has rejected.
  */
 static bool tls_verify_agent(struct tls *tls, X509_STORE_CTX *failed)
@@ -127,10 +177,11 @@ static bool tls_verify_agent(struct tls *tls, X509_STORE_CTX *failed)
 static int tls_verify_chain(X509_STORE_CTX *store, void *context)
 {
     const SSL *ssl = X509_STORE_CTX_get_ex_data(store, SSL_get_ex_data_X509_STORE_CTX_idx());
+    struct tls *tls = SSL_get_app_data(ssl);
 
     (void)context;
-    X509_STORE_CTX_set_verify_cb(store, tls_on_verify_step);
-    return X509_verify_cert(store) == 1 || tls_verify_agent(SSL_get_app_data(ssl), store) ||
+    X509_STORE_CTX_set_verify_cb(store, tls->for_check ? tls_on_check_step : tls_on_verify_step);
+    return X509_verify_cert(store) == 1 || tls_verify_agent(tls, store) ||
            (SSL_is_server(ssl) == 1 &&
             (SSL_get_verify_mode(ssl) & SSL_VERIFY_FAIL_IF_NO_PEER_CERT) == 0);
 }
@@ -586,6 +637,26 @@ struct tls *tls_client_new(struct tls_context *context, const char *server_name,
     }
     SSL_set_verify(tls->ssl, skip_verify ? SSL_VERIFY_NONE : SSL_VERIFY_PEER, NULL);
     SSL_set_connect_state(tls->ssl);
+    return tls;
+}
+
+struct tls *tls_check_new(struct tls_context *context, const char *server_name, bool skip_verify)
+{
+    size_t size = strlen(server_name);
+
+    /* Neither a certificate nor SNI has the final dot (RFC 6066, section 3). */
+    if (size > 1 && server_name[size - 1] == '.') {
+        size--;
+    }
+    char *name = strndup(server_name, size);
+    struct tls *tls = name == NULL ? NULL : tls_client_new(context, name, skip_verify);
+
+    free(name);
+    if (tls != NULL) {
+        tls->for_check = true;
+        /* Like Go, this level accepts RSA keys from 1024 bits, and no signature with SHA-1. */
+        X509_VERIFY_PARAM_set_auth_level(SSL_get0_param(tls->ssl), 1);
+    }
     return tls;
 }
 

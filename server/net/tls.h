@@ -78,6 +78,10 @@ bool tls_context_is_for(const struct tls_context *context, const char *name);
  * also sent as SNI. `skip_verify` disables all certificate checks. The context may be freed before
  * the session. */
 struct tls *tls_client_new(struct tls_context *context, const char *server_name, bool skip_verify);
+/* Like tls_client_new, for a health check or a request to Patroni. It also accepts the certificates
+ * that Go accepts and OpenSSL does not, so agents must not use it for each other. `server_name` is
+ * not NULL, and may end with a dot. */
+struct tls *tls_check_new(struct tls_context *context, const char *server_name, bool skip_verify);
 /* Whether a server ignores, requests or requires a client certificate. TLS_CALLERS_UNCHECKED
  * requests one, but completes the handshake even if it is invalid, which tls_peer_is then shows. */
 enum tls_callers {

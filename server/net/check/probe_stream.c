@@ -189,7 +189,7 @@ static void probe_stream_connected(struct probe_stream *stream)
         probe_stream_send(stream);
         return;
     }
-    struct tls *tls = tls_client_new(
+    struct tls *tls = tls_check_new(
         target->tls, target->tls_server_name[0] != '\0' ? target->tls_server_name : target->host,
         target->tls_skip_verify);
 

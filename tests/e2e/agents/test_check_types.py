@@ -17,7 +17,7 @@ import h2.connection
 import h2.events
 import pytest
 
-from harness import Site, wait_for
+from harness import Site, run_program, wait_for
 from harness.tls import CertificateAuthority
 
 pytestmark = pytest.mark.default
@@ -257,6 +257,60 @@ class Redirector(http.server.BaseHTTPRequestHandler):
         self.send_response(302 if self.server.location else 200)
         self.send_header("Location", self.server.location)
         self.end_headers()
+
+
+EC_KEY = "ec -pkeyopt ec_paramgen_curve:P-256"
+SERVER_AUTH = "extendedKeyUsage=serverAuth"
+# The name that the check expects, the certificate's name, its extension, its key, and the error.
+CERTIFICATES = {
+    "ordinary": ("db.site.example", "db.site.example", SERVER_AUTH, EC_KEY, None),
+    "final-dot": ("db.site.example.", "db.site.example", SERVER_AUTH, EC_KEY, None),
+    "short-domain": ("DB.internal", "*.internal", SERVER_AUTH, EC_KEY, None),
+    "underscore": ("pg_1.site.example", "*.site.example", SERVER_AUTH, EC_KEY, None),
+    "any-purpose": ("db", "db", "extendedKeyUsage=anyExtendedKeyUsage", EC_KEY, None),
+    "key-usage": ("db", "db", "keyUsage=nonRepudiation", EC_KEY, None),
+    "netscape": ("db", "db", "nsCertType=client", EC_KEY, None),
+    "small-key": ("db", "db", SERVER_AUTH, "rsa:1024", None),
+    "two-labels": ("a.db.internal", "*.internal", SERVER_AUTH, EC_KEY, "hostname mismatch"),
+    "no-label": ("internal", "*.internal", SERVER_AUTH, EC_KEY, "hostname mismatch"),
+    "client": ("db", "db", "extendedKeyUsage=clientAuth", EC_KEY, "certificate purpose"),
+    "sha1": ("db", "db", SERVER_AUTH, EC_KEY + " -sha1", "too weak"),
+    "issued-by-a-leaf": ("db", "db", SERVER_AUTH, EC_KEY, "invalid CA"),
+}
+
+
+def create_certificate(directory, name, issuer, options):
+    """Writes NAME.pem and NAME.key. The certificate is self-signed if `issuer` is None."""
+    command = "openssl req -x509 -nodes -days 2 -subj /CN={0} -keyout {0}.key -out {0}.pem "
+    if issuer:
+        command += "-CA {1}.pem -CAkey {1}.key -addext basicConstraints=CA:FALSE "
+    run_program((command.format(name, issuer) + options).split(), cwd=directory, check=True)
+
+
+def test_a_check_accepts_the_certificates_that_go_accepts(tmp_path):
+    """OpenSSL's own rules are stricter for each row without an error, except the first."""
+    create_certificate(tmp_path, "ca", None, "-newkey " + EC_KEY)
+    checks = []
+    with contextlib.ExitStack() as stack:
+        for case, (expected, name, extension, key, _) in CERTIFICATES.items():
+            issuer = "ordinary" if case == "issued-by-a-leaf" else "ca"
+            options = "-newkey %s -addext subjectAltName=DNS:%s -addext %s" % (key, name, extension)
+            create_certificate(tmp_path, case, issuer, options)
+            chain = [(tmp_path / (one + ".pem")).read_text() for one in (case, issuer)]
+            (tmp_path / "chain.pem").write_text("".join(chain))
+            tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            tls.set_ciphers("DEFAULT:@SECLEVEL=0")
+            tls.load_cert_chain(tmp_path / "chain.pem", tmp_path / (case + ".key"))
+            api = stack.enter_context(http.server.HTTPServer(("127.0.0.1", 0), Redirector))
+            api.socket, api.location = tls.wrap_socket(api.socket, server_side=True), ""
+            threading.Thread(target=api.serve_forever, args=(0.05,), daemon=True).start()
+            stack.callback(api.shutdown)
+            url = "https://127.0.0.1:%d/" % api.server_port
+            checks.append({"name": case, "http": url, "interval": "1s", "tls_server_name": expected})
+        settings = {"ca_file": str(tmp_path / "ca.pem"), "enable_agent_tls_for_checks": True}
+        server = stack.enter_context(Site(1, {**settings, "checks": checks})).wait_leader()
+        for case, (*_, error) in CERTIFICATES.items():
+            wait_check(server, case, "critical" if error else "passing", error or "200 OK")
 
 
 def test_the_system_cas_are_loaded_only_when_a_check_needs_them(ca, tmp_path, monkeypatch):

@@ -101,24 +101,30 @@ struct dns_ip {
  * anything else, such as a host name. */
 bool dns_ip_parse(struct slice text, struct dns_ip *out);
 
-/* Maximum number of addresses that the host's resolver adds to a response for one host name. */
+/* Maximum number of addresses of each family that the host's resolver gives for one host name. */
 enum { DNS_HOST_ADDRESSES_MAX = 8 };
 
 struct dns_host_addresses {
     size_t count;
-    struct dns_ip list[DNS_HOST_ADDRESSES_MAX];
+    struct dns_ip list[2 * DNS_HOST_ADDRESSES_MAX];
+};
+
+enum dns_host_state {
+    DNS_HOST_DONE,    /* The name has been looked up recently. A failure gives no addresses. */
+    DNS_HOST_PENDING, /* The lookup is running. It may have the addresses of one family. */
+    DNS_HOST_REFUSED, /* There are too many lookups to start another. */
 };
 
 /* The host's own resolver. It gets only names from the catalog that are outside the domain, and
  * never the name in a client's query. */
 struct dns_host_names {
     void *context;
-    /* Returns true and fills in `out` if `host`, which is borrowed, has been looked up recently.
-     * A failed lookup gives no addresses. Otherwise it requests a lookup, after which the agent
-     * must call dns_server_wake. `owner` stands for the service or node that the client has
-     * queried, and no owner may use up the lookups. It runs on the DNS threads, and must not block.
-     */
-    bool (*find)(void *context, uint64_t owner, struct slice host, struct dns_host_addresses *out);
+    /* Fills in `out` with the known addresses of `host`, which is borrowed, and requests a lookup
+     * if necessary. The agent must call dns_server_wake when a lookup has a result. `owner` stands
+     * for the service or node that the client has queried, and no owner may use up the lookups. It
+     * runs on the DNS threads, and must not block. */
+    enum dns_host_state (*find)(void *context, uint64_t owner, struct slice host,
+                                struct dns_host_addresses *out);
 };
 
 /* --- corrections: what Patroni has said about a primary, where the catalog says otherwise --- */

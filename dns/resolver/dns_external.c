@@ -16,14 +16,16 @@ static bool names_equal(const uint8_t *a, size_t a_size, const uint8_t *b, size_
                               slice_from((const char *)b, b_size));
 }
 
-static void want(struct dns_resolver *r, const struct dns_name_text *name)
+static void want(struct dns_resolver *r, const struct dns_name_text *name, bool v6)
 {
     for (size_t i = 0; i < r->wanted_count; i++) {
-        if (names_equal(r->wanted[i].wire, r->wanted[i].size, name->wire, name->size)) {
+        if (r->wanted[i].v6 == v6 &&
+            names_equal(r->wanted[i].wire, r->wanted[i].size, name->wire, name->size)) {
             return;
         }
     }
     if (r->wanted_count < DNS_EXTERNAL_MAX) {
+        r->wanted[r->wanted_count].v6 = v6;
         r->wanted[r->wanted_count].size = name->size;
         memcpy(r->wanted[r->wanted_count].wire, name->wire, name->size);
         r->wanted_count++;
@@ -165,24 +167,74 @@ static size_t host_records(struct dns_resolver *r, const struct dns_name_text *n
     return count;
 }
 
-size_t dns_external_add(struct dns_resolver *r, struct slice text, const struct dns_name_text *name,
-                        bool addresses_only, struct dns_record *records, size_t records_max)
+static size_t add_from_host(struct dns_resolver *r, struct slice text,
+                            const struct dns_name_text *name, struct dns_record *records,
+                            size_t records_max)
 {
     struct dns_host_addresses addresses;
+    const enum dns_host_state state =
+        r->host_names.find(r->host_names.context, dns_external_owner(r), text, &addresses);
+    const size_t count = host_records(r, name, &addresses, records, records_max);
+    const bool has_its_family = count > 0 && dns_accept_of(r->query.type) != DNS_ACCEPT_ANY;
 
-    if (dns_external_uses_host(r) &&
-        r->host_names.find(r->host_names.context, dns_external_owner(r), text, &addresses)) {
-        return host_records(r, name, &addresses, records, records_max);
+    if (state != DNS_HOST_DONE && !has_its_family) {
+        want(r, name, false);
     }
+    r->host_refused |= state == DNS_HOST_REFUSED;
+    return count;
+}
+
+/* Returns the recursor's response for one family of a name, or NULL if there is none. Adds the name
+ * to r->wanted unless the recursors have been asked for it. */
+static const struct dns_external *external_obtain(struct dns_resolver *r,
+                                                  const struct dns_name_text *name, bool v6)
+{
     for (size_t i = 0; i < r->external_count; i++) {
         const struct dns_external *external = &r->external[i];
 
-        if (names_equal(external->name, external->name_size, name->wire, name->size)) {
-            return external->response == NULL
-                       ? 0
-                       : external_records(r, external, addresses_only, records, records_max);
+        if (external->v6 == v6 &&
+            names_equal(external->name, external->name_size, name->wire, name->size)) {
+            return external->response == NULL ? NULL : external;
         }
     }
-    want(r, name);
-    return 0;
+    want(r, name, v6);
+    return NULL;
+}
+
+/* Returns true if the response, from which `records` are, says that its name exists without an IPv4
+ * address. */
+static bool external_lacks_ipv4(const struct dns_external *external,
+                                const struct dns_record *records, size_t count)
+{
+    for (size_t i = 0; i < count; i++) {
+        if (records[i].type == DNS_A) {
+            return false;
+        }
+    }
+    return external->response_size >= DNS_HEADER_BYTES &&
+           (external->response[3] & (DNS_RCODE_COUNT - 1u)) == DNS_NOERROR;
+}
+
+size_t dns_external_add(struct dns_resolver *r, struct slice text, const struct dns_name_text *name,
+                        bool addresses_only, struct dns_record *records, size_t records_max)
+{
+    if (dns_external_uses_host(r)) {
+        return add_from_host(r, text, name, records, records_max);
+    }
+    const enum dns_accept accept = dns_accept_of(r->query.type);
+    const struct dns_external *external = external_obtain(r, name, accept == DNS_ACCEPT_V6);
+
+    if (external == NULL) {
+        return 0;
+    }
+    const size_t count = external_records(r, external, addresses_only, records, records_max);
+
+    /* A query that takes either family prefers IPv4, as in Consul, and so never waits for an AAAA
+     * query that it does not need. */
+    if (accept != DNS_ACCEPT_ANY || !external_lacks_ipv4(external, records, count)) {
+        return count;
+    }
+    external = external_obtain(r, name, true);
+    return external == NULL ? count
+                            : external_records(r, external, addresses_only, records, records_max);
 }

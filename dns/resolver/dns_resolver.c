@@ -273,6 +273,7 @@ size_t dns_resolver_respond(struct dns_resolver *r, struct dns_zone *zone, struc
     r->forward = false;
     r->view.missing = false;
     r->wanted_count = 0;
+    r->host_refused = false;
     r->from_store = false;
     r->from_remote = false;
     r->sites.remembered = false;
@@ -298,6 +299,17 @@ size_t dns_resolver_respond(struct dns_resolver *r, struct dns_zone *zone, struc
     dns_target_parse(zone, &r->query.name, r->query.type, &r->target);
     resolver_begin(r);
     respond_to_question(r);
+    discard_if_failed(r);
+    return dns_message_write(r, out, out_bytes);
+}
+
+size_t dns_resolver_refuse(struct dns_resolver *r, size_t size, void *out, size_t out_bytes)
+{
+    /* An SRV or NS answer is complete without the addresses of its targets. */
+    if (r->wanted_count == 0 || r->answer_count == 0 || r->answers[0].type != DNS_CNAME) {
+        return size;
+    }
+    r->failed = true;
     discard_if_failed(r);
     return dns_message_write(r, out, out_bytes);
 }

@@ -319,12 +319,14 @@ struct dns_bad_check {
 struct dns_external {
     const uint8_t *name; /* In wire format, including the root. */
     size_t name_size;
+    bool v6;                 /* The query was for AAAA records, instead of A records. */
     const uint8_t *response; /* The complete response, or NULL if none arrived. */
     size_t response_size;
 };
 
 /* A name outside the domain that must be resolved to complete a response. */
 struct dns_wanted {
+    bool v6; /* A recursor must be asked for AAAA records, instead of A records. */
     uint8_t size;
     uint8_t wire[DNS_NAME_BYTES_MAX];
 };
@@ -429,6 +431,7 @@ struct dns_resolver {
     bool forward; /* True if the client's query itself should be forwarded. */
     size_t wanted_count;
     struct dns_wanted wanted[DNS_EXTERNAL_MAX];
+    bool host_refused; /* The host's resolver had too many lookups for one of these names. */
     /* The recursors' responses for the external names in `wanted`. The caller sets these two fields
      * and then resolves the same query again. */
     const struct dns_external *external;
@@ -504,6 +507,10 @@ void dns_resolver_free(struct dns_resolver *resolver);
 size_t dns_resolver_respond(struct dns_resolver *resolver, struct dns_zone *zone,
                             struct store_txn *txn, const void *query, size_t query_size, bool tcp,
                             uint64_t now_s, uint64_t *random, void *out, size_t out_bytes);
+/* Replaces the last response, of `size` bytes at `out`, with SERVFAIL if it is a CNAME whose
+ * address is still wanted. Call it if a limit prevents that lookup, because a client takes a CNAME
+ * alone as final (RFC 2308, section 2.2). Returns the size of the response. */
+size_t dns_resolver_refuse(struct dns_resolver *resolver, size_t size, void *out, size_t out_bytes);
 
 /* --- dns_cache.c --- */
 
@@ -783,7 +790,7 @@ size_t dns_random_below(struct dns_resolver *r, size_t bound);
 
 /* Copies the records for a name outside the domain to `records`, from a recursor's response or from
  * the host's resolver. `text` is the name as the catalog has it. Returns the number of records, at
- * most `records_max`. If the name has not been resolved, adds it to r->wanted and returns 0. With
+ * most `records_max`. If the name has not been resolved, also adds it to r->wanted. With
  * `addresses_only`, only CNAME, A and AAAA records are used. */
 size_t dns_external_add(struct dns_resolver *r, struct slice text, const struct dns_name_text *name,
                         bool addresses_only, struct dns_record *records, size_t records_max);

@@ -1,7 +1,7 @@
 /* Manages the queries that wait for recursors. There are two kinds. A client's query may be
  * forwarded, without its cookie. A "lookup" is this server's own query for an external host name
- * that appears in a response. This file enforces the limits and chooses the next recursor.
- * dns_upstream.c communicates with the chosen recursor.
+ * that appears in a response, and all jobs that need it share it. This file enforces the limits and
+ * chooses the next recursor. dns_upstream.c communicates with the chosen recursor.
  *
  * Without recursors, a query can wait for the host's resolver instead, under the same limits. */
 
@@ -26,10 +26,13 @@ struct forward {
      * is in the list of deadlines. */
     struct dns_upstream upstream;
     enum dns_upstream_kind kind;
-    struct job *job;
+    struct job *job;   /* The job whose query is forwarded, or NULL for a lookup. */
+    size_t user_count; /* Number of jobs that refer to it. It is free if there is none. */
+    uint64_t owner;    /* The job_key.owner of the job that has started it. */
     struct forward *next_free;
     TAILQ_ENTRY(forward) link; /* List of outstanding attempts, ordered by deadline. */
     uint64_t deadline_ms;
+    size_t recursor_first; /* Index of the first recursor to try; the others follow cyclically. */
     size_t recursor_tries; /* Number of recursors that have failed or were skipped. */
     uint8_t *response;     /* The response to our query for an external name; owned. */
     size_t response_size;
@@ -50,9 +53,8 @@ struct job {
      * this state picks the same instances. */
     uint64_t seed;
     size_t response_limit; /* The largest UDP response that the client accepts. */
-    size_t recursor_first; /* Index of the first recursor to try; the others follow cyclically. */
+    bool refused;          /* A limit has prevented or delayed one of its lookups. */
     size_t forward_count;
-    size_t waiting_count;
     struct forward *forwards[DNS_EXTERNAL_MAX];
     size_t size;
     uint8_t query[DNS_UDP_QUERY_BYTES_MAX];
@@ -65,7 +67,7 @@ struct job_key {
     uint64_t owner; /* See dns_external_owner. */
     uint32_t question_hash;
     uint32_t client_hash;
-    uint16_t id; /* The DNS message ID that was last sent to a recursor for this job. */
+    uint16_t id; /* The DNS message ID with which the client's query was last forwarded. */
     bool busy;
 };
 
@@ -234,7 +236,7 @@ static bool forward_start(struct dns_worker *worker, struct forward *forward)
     struct dns_forwarder *forwarder = worker->forwarder;
 
     for (; forward->recursor_tries < zone->recursor_count; forward->recursor_tries++) {
-        const size_t index = forward->job->recursor_first + forward->recursor_tries;
+        const size_t index = forward->recursor_first + forward->recursor_tries;
         const struct dns_recursor *recursor = &zone->recursors[index % zone->recursor_count];
 
         if (recursor->own) {
@@ -243,7 +245,9 @@ static bool forward_start(struct dns_worker *worker, struct forward *forward)
         dns_worker_count(worker, DNS_COUNT(forwarded));
         if (forward_attempt(worker, forward, recursor)) {
             forward_link(forwarder, forward);
-            forwarder->keys[forward->job - forwarder->jobs].id = forward->upstream.id;
+            if (forward->job != NULL) {
+                forwarder->keys[forward->job - forwarder->jobs].id = forward->upstream.id;
+            }
             return true;
         }
         dns_worker_count(worker, DNS_COUNT(forward_failures));
@@ -265,10 +269,10 @@ static struct job_key job_key(const struct dns_resolver *resolver, const struct 
                             .busy = true};
 }
 
-/* Returns true if a new query may be sent to the recursors. It is refused if too many queries from
- * the same client, or with the same question, are already waiting. It is also refused if its
- * question and ID match a query that this server sent, which means that a recursor has looped that
- * query back. */
+/* Returns true if a new query may be forwarded. It is refused if too many queries from the same
+ * client, or with the same question, are already waiting. It is also refused if its question and ID
+ * match a query that this server sent, which means that a recursor has looped that query back.
+ * Lookups need no such test, because a query that loops back shares the running lookup. */
 static bool job_is_welcome(const struct dns_forwarder *forwarder, const struct job_key *key,
                            uint16_t query_id)
 {
@@ -284,7 +288,7 @@ static bool job_is_welcome(const struct dns_forwarder *forwarder, const struct j
         of_client += other->client_hash == key->client_hash;
         if (other->question_hash == key->question_hash) {
             same++;
-            if (forwarder->jobs[i].host_deadline_ms == 0 && other->id == query_id) {
+            if (other->id == query_id) {
                 return false;
             }
         }
@@ -310,11 +314,17 @@ static bool job_is_within_share(const struct dns_forwarder *forwarder, const str
 
         jobs_free--;
         client_free -= same_client;
-        forwards_free -= forwarder->jobs[i].forward_count;
         if (other->owner == key->owner) {
             jobs_held++;
             client_held += same_client;
-            forwards_held += forwarder->jobs[i].forward_count;
+        }
+    }
+    for (size_t i = 0; i < forwarder->forward_count; i++) {
+        const struct forward *forward = &forwarder->forwards[i];
+
+        if (forward->user_count > 0) {
+            forwards_free--;
+            forwards_held += forward->owner == key->owner;
         }
     }
     return jobs_held < jobs_free && client_held < client_free && forwards_held < forwards_free;
@@ -345,8 +355,11 @@ static struct forward *forward_take(struct dns_forwarder *forwarder)
     return forward;
 }
 
-static void forward_give_back(struct dns_forwarder *forwarder, struct forward *forward)
+static void forward_release(struct dns_forwarder *forwarder, struct forward *forward)
 {
+    if (--forward->user_count > 0) {
+        return;
+    }
     forward_stop(forwarder, forward);
     free(forward->response);
     forward->response = NULL;
@@ -355,47 +368,104 @@ static void forward_give_back(struct dns_forwarder *forwarder, struct forward *f
     forwarder->free_forwards = forward;
 }
 
-/* Adds a query for the external name `wanted` to the job. If `wanted` is NULL, adds the client's
- * own query instead. Returns false if no struct forward is free. */
-static bool job_add_forward(struct dns_forwarder *forwarder, struct job *job,
-                            const struct dns_wanted *wanted)
+/* Writes our query for an external name, and returns its size. */
+static size_t lookup_write(const struct dns_wanted *wanted, uint8_t out[LOOKUP_QUERY_BYTES_MAX])
 {
+    struct dns_writer writer = {.data = out, .limit = LOOKUP_QUERY_BYTES_MAX};
+
+    dns_writer_u16(&writer, 0);
+    dns_writer_u16(&writer, DNS_FLAG_RD);
+    dns_writer_u16(&writer, 1);
+    for (size_t i = 0; i < 3; i++) {
+        dns_writer_u16(&writer, 0);
+    }
+    dns_writer_bytes(&writer, wanted->wire, wanted->size);
+    dns_writer_u16(&writer, wanted->v6 ? DNS_AAAA : DNS_A);
+    dns_writer_u16(&writer, DNS_CLASS_IN);
+    assert(!writer.failed);
+    return writer.size;
+}
+
+/* Returns the running lookup that has the query `lookup`, or NULL. */
+static struct forward *lookup_find(const struct dns_forwarder *forwarder, struct slice lookup)
+{
+    struct forward *forward;
+
+    TAILQ_FOREACH(forward, &forwarder->attempts, link)
+    {
+        if (slice_equal_nocase(slice_from((const char *)forward->lookup, forward->lookup_size),
+                               lookup)) {
+            return forward;
+        }
+    }
+    return NULL;
+}
+
+/* Starts the query `lookup` for the job, or the client's own query if that is empty. Returns false
+ * if no struct forward is free, or if the query cannot be sent to any recursor. */
+static bool job_add_forward(struct dns_worker *worker, struct job *job, struct slice lookup)
+{
+    struct dns_forwarder *forwarder = worker->forwarder;
+    const struct dns_zone *zone = worker->zone;
     struct forward *forward = forward_take(forwarder);
 
     if (forward == NULL) {
         return false;
     }
-    forward->job = job;
-    forward->kind = job->client.conn != NULL ? DNS_UPSTREAM_TCP : DNS_UPSTREAM_UDP;
+    forward->user_count = 1;
+    forward->owner = forwarder->keys[job - forwarder->jobs].owner;
+    forward->recursor_first = zone->config.recursor_random && zone->recursor_count > 0
+                                  ? dns_random_below(worker->resolver, zone->recursor_count)
+                                  : 0;
     forward->recursor_tries = 0;
-    forward->response = NULL;
     forward->response_size = 0;
-    forward->lookup_size = 0;
-    if (wanted != NULL) {
-        struct dns_writer writer = {.data = forward->lookup, .limit = sizeof(forward->lookup)};
-
-        dns_writer_u16(&writer, 0);
-        dns_writer_u16(&writer, DNS_FLAG_RD);
-        dns_writer_u16(&writer, 1);
-        for (size_t i = 0; i < 3; i++) {
-            dns_writer_u16(&writer, 0);
-        }
-        dns_writer_bytes(&writer, wanted->wire, wanted->size);
-        dns_writer_u16(&writer, DNS_A);
-        dns_writer_u16(&writer, DNS_CLASS_IN);
-        assert(!writer.failed);
-        forward->lookup_size = writer.size;
+    forward->lookup_size = lookup.size;
+    if (lookup.size > 0) {
+        slice_copy(lookup, forward->lookup);
         forward->kind = DNS_UPSTREAM_LOOKUP;
+    } else {
+        forward->job = job;
+        forward->kind = job->client.conn != NULL ? DNS_UPSTREAM_TCP : DNS_UPSTREAM_UDP;
     }
     job->forwards[job->forward_count++] = forward;
-    return true;
+    return forward_start(worker, forward);
+}
+
+/* Joins or starts the lookups that the resolver's last response wants. */
+static void job_add_lookups(struct dns_worker *worker, struct job *job)
+{
+    const struct dns_resolver *resolver = worker->resolver;
+    uint8_t bytes[LOOKUP_QUERY_BYTES_MAX];
+
+    for (size_t i = 0; i < resolver->wanted_count && job->forward_count < DNS_EXTERNAL_MAX; i++) {
+        const struct slice lookup =
+            slice_from((const char *)bytes, lookup_write(&resolver->wanted[i], bytes));
+        struct forward *running = lookup_find(worker->forwarder, lookup);
+
+        if (running != NULL) {
+            running->user_count++;
+            job->forwards[job->forward_count++] = running;
+        } else if (!job_add_forward(worker, job, lookup)) {
+            job->refused = true;
+        }
+    }
+}
+
+static bool job_is_waiting(const struct job *job)
+{
+    for (size_t i = 0; i < job->forward_count; i++) {
+        if (job->forwards[i]->upstream.state != DNS_UPSTREAM_IDLE) {
+            return true;
+        }
+    }
+    return job->host_deadline_ms != 0;
 }
 
 static void job_free(struct dns_forwarder *forwarder, struct job *job)
 {
     assert(job->busy);
     for (size_t i = 0; i < job->forward_count; i++) {
-        forward_give_back(forwarder, job->forwards[i]);
+        forward_release(forwarder, job->forwards[i]);
     }
     if (job->host_deadline_ms != 0) {
         job->host_deadline_ms = 0;
@@ -408,6 +478,14 @@ static void job_free(struct dns_forwarder *forwarder, struct job *job)
     forwarder->free_jobs = job;
 }
 
+bool dns_forward_is_needed(const struct dns_worker *worker)
+{
+    const struct dns_resolver *resolver = worker->resolver;
+
+    return (resolver->forward || resolver->wanted_count > 0) &&
+           (worker->zone->recursor_count > 0 || dns_external_uses_host(resolver));
+}
+
 bool dns_forward_begin(struct dns_worker *worker, const struct dns_sender *sender,
                        const void *query, size_t size, uint64_t seed)
 {
@@ -416,12 +494,9 @@ bool dns_forward_begin(struct dns_worker *worker, const struct dns_sender *sende
     const struct job_key key = job_key(resolver, sender);
     const uint16_t edns_size = resolver->query.edns ? resolver->query.edns_size : 0;
 
-    if (worker->zone->recursor_count == 0 && !dns_external_uses_host(resolver)) {
-        return false;
-    }
     const bool welcome = size <= DNS_UDP_QUERY_BYTES_MAX &&
-                         job_is_welcome(forwarder, &key, resolver->query.id) &&
-                         (resolver->forward || job_is_within_share(forwarder, &key));
+                         (resolver->forward ? job_is_welcome(forwarder, &key, resolver->query.id)
+                                            : job_is_within_share(forwarder, &key));
     struct job *job = welcome ? job_take(forwarder) : NULL;
 
     if (job == NULL) {
@@ -436,27 +511,18 @@ bool dns_forward_begin(struct dns_worker *worker, const struct dns_sender *sende
     memcpy(job->query, query, size);
     job->size = dns_remove_cookies(job->query, size);
     job->forward_count = 0;
-    job->waiting_count = 0;
+    job->refused = resolver->host_refused;
     if (dns_external_uses_host(resolver)) {
         job->host_deadline_ms = worker->now_ms + worker->zone->config.recursor_timeout_ms;
         forwarder->host_job_count++;
         return true;
     }
-    job->recursor_first = worker->zone->config.recursor_random
-                              ? dns_random_below(resolver, worker->zone->recursor_count)
-                              : 0;
-    bool has_space = true;
-
     if (resolver->forward) {
-        has_space = job_add_forward(forwarder, job, NULL);
+        (void)job_add_forward(worker, job, SLICE_EMPTY); /* The next test finds a failure. */
+    } else {
+        job_add_lookups(worker, job);
     }
-    for (size_t i = 0; i < resolver->wanted_count && has_space; i++) {
-        has_space = job_add_forward(forwarder, job, &resolver->wanted[i]);
-    }
-    for (size_t i = 0; i < job->forward_count; i++) {
-        job->waiting_count += forward_start(worker, job->forwards[i]);
-    }
-    if (job->waiting_count == 0) {
+    if (!job_is_waiting(job)) {
         job_free(forwarder, job);
         return false;
     }
@@ -477,6 +543,11 @@ static void job_deliver(struct dns_worker *worker, struct job *job, size_t size)
     dns_client_send(worker, &client, size);
 }
 
+static size_t job_response_bytes_max(const struct job *job)
+{
+    return job->client.conn != NULL ? DNS_MESSAGE_BYTES_MAX : DNS_UDP_BYTES_MAX;
+}
+
 /* Resolves the query again, now with the recursors' responses. Returns the size of the response,
  * which is at worker->tcp_out + DNS_FRAME_BYTES. */
 static size_t job_resolve(struct dns_worker *worker, struct job *job)
@@ -492,6 +563,7 @@ static size_t job_resolve(struct dns_worker *worker, struct job *job)
             .name = forward->lookup + DNS_HEADER_BYTES,
             .name_size =
                 forward->lookup_size == 0 ? 0 : forward->lookup_size - DNS_HEADER_BYTES - 4,
+            .v6 = forward->lookup_size > 0 && forward->lookup[forward->lookup_size - 3] == DNS_AAAA,
             .response = forward->response,
             .response_size = forward->response_size};
     }
@@ -502,21 +574,45 @@ static size_t job_resolve(struct dns_worker *worker, struct job *job)
     const size_t size = dns_resolver_respond(
         resolver, worker->zone, worker->txn_live ? &worker->txn : NULL, job->query, job->size,
         job->client.conn != NULL, (uint64_t)time(NULL), &random, worker->tcp_out + DNS_FRAME_BYTES,
-        job->client.conn != NULL ? DNS_MESSAGE_BYTES_MAX : DNS_UDP_BYTES_MAX);
+        job_response_bytes_max(job));
 
+    resolver->random = &worker->random; /* The choice of a recursor uses it later. */
     resolver->external = NULL;
     resolver->external_count = 0;
     /* The query produced a response when it first arrived, so it cannot be ignored now. */
     assert(size > 0);
+    job->refused |= resolver->host_refused;
     return size;
 }
 
-static void job_end_wait(struct dns_worker *worker, struct job *job)
+/* Sends the response of job_resolve, for which the job waits no longer. */
+static void job_finish(struct dns_worker *worker, struct job *job, size_t size)
 {
-    assert(job->waiting_count > 0);
-    job->waiting_count--;
-    if (job->waiting_count == 0) {
-        job_deliver(worker, job, job_resolve(worker, job));
+    if (job->refused) {
+        size = dns_resolver_refuse(worker->resolver, size, worker->tcp_out + DNS_FRAME_BYTES,
+                                   job_response_bytes_max(job));
+    }
+    job_deliver(worker, job, size);
+}
+
+/* Resolves the jobs whose queries to recursors have all ended. A job can then need further lookups:
+ * for the other family, or because the catalog has another host name by now. */
+static void jobs_continue(struct dns_worker *worker)
+{
+    struct dns_forwarder *forwarder = worker->forwarder;
+
+    for (size_t i = 0; i < forwarder->job_count; i++) {
+        struct job *job = &forwarder->jobs[i];
+
+        if (!forwarder->keys[i].busy || job_is_waiting(job)) {
+            continue;
+        }
+        const size_t size = job_resolve(worker, job);
+
+        job_add_lookups(worker, job);
+        if (!job_is_waiting(job)) {
+            job_finish(worker, job, size);
+        }
     }
 }
 
@@ -544,7 +640,6 @@ static void forward_follow(struct dns_worker *worker, struct forward *forward,
                            enum dns_upstream_state state)
 {
     struct dns_forwarder *forwarder = worker->forwarder;
-    struct job *job = forward->job;
     const size_t size = forward->upstream.received;
 
     /* A retry over TCP may have extended the deadline, so move the attempt to its new position in
@@ -559,12 +654,12 @@ static void forward_follow(struct dns_worker *worker, struct forward *forward,
         dns_worker_count(worker, DNS_COUNT(forward_failures));
         forward->recursor_tries++;
         if (!forward_start(worker, forward)) {
-            job_end_wait(worker, job);
+            jobs_continue(worker);
         }
         return;
     }
     if (forward->lookup_size == 0) {
-        job_pass_on(worker, job, size, forward->upstream.question_end);
+        job_pass_on(worker, forward->job, size, forward->upstream.question_end);
         return;
     }
     forward->response = malloc(size);
@@ -573,7 +668,7 @@ static void forward_follow(struct dns_worker *worker, struct forward *forward,
         memcpy(forward->response, worker->tcp_out + DNS_FRAME_BYTES, size);
         forward->response_size = size;
     }
-    job_end_wait(worker, job);
+    jobs_continue(worker);
 }
 
 void dns_forward_serve(struct dns_worker *worker, struct dns_source *source)
@@ -617,7 +712,7 @@ int dns_forward_expire_hosts(struct dns_worker *worker)
             continue;
         }
         if (job->host_deadline_ms <= worker->now_ms) {
-            job_deliver(worker, job, job_resolve(worker, job));
+            job_finish(worker, job, job_resolve(worker, job));
         } else if (wait_ms < 0 || job->host_deadline_ms < worker->now_ms + (uint64_t)wait_ms) {
             wait_ms = (int)(job->host_deadline_ms - worker->now_ms);
         }

@@ -118,11 +118,13 @@ size_t dns_worker_respond(struct dns_worker *worker, const struct dns_sender *se
             dns_worker_count(worker, DNS_COUNT(stale));
         }
     }
-    if ((resolver->forward || resolver->wanted_count > 0) &&
-        dns_forward_begin(worker, sender, query, size, seed)) {
+    if (!dns_forward_is_needed(worker)) {
+        return response_size;
+    }
+    if (dns_forward_begin(worker, sender, query, size, seed)) {
         return 0;
     }
-    return response_size;
+    return dns_resolver_refuse(worker->resolver, response_size, out, out_bytes);
 }
 
 static void worker_reset_txn(struct dns_worker *worker)

@@ -38,7 +38,7 @@ enum {
     DNS_JOBS_MAX = 512, /* Maximum number of queries per thread that wait for recursors. */
     /* Maximum number of queries per thread from one client address that wait for recursors. */
     DNS_JOBS_PER_CLIENT_MAX = 256,
-    /* Maximum number of identical queries per thread that wait for recursors. If a recursor
+    /* Maximum number of identical queries per thread that are forwarded to recursors. If a recursor
      * forwards queries back to this server, the limit ends the loop. */
     DNS_JOBS_SAME_MAX = 64,
     /* Maximum number of outstanding queries to recursors per thread. Each uses a socket. */
@@ -394,9 +394,12 @@ struct dns_forwarder *dns_forwarder_new(void); /* Freed with free(); may be NULL
 /* Marks the recursors that are this server itself. Call it after each change of the worker's
  * zone. */
 void dns_forward_prepare(struct dns_worker *worker);
+/* Returns true if the resolver's last response lacks something that a recursor or the host's
+ * resolver could give. */
+bool dns_forward_is_needed(const struct dns_worker *worker);
 /* Asks the recursors for what the response to `query` still lacks, and answers the client once they
  * have responded. The resolver must have just processed `query`, and `seed` is the state that the
- * random generator had before that. Returns false if no recursor can be asked; the caller must then
+ * random generator had before that. Returns false if the query cannot wait; the caller must then
  * respond itself. */
 bool dns_forward_begin(struct dns_worker *worker, const struct dns_sender *sender,
                        const void *query, size_t size, uint64_t seed);
@@ -407,7 +410,8 @@ int dns_forward_expire(struct dns_worker *worker);
 /* Answers the queries whose host names the host's resolver has now looked up. */
 void dns_forward_serve_hosts(struct dns_worker *worker);
 /* Answers the queries that have waited too long for the host's resolver, without the missing
- * addresses. Returns the milliseconds until the next deadline, or -1 if there is none. */
+ * addresses, or with SERVFAIL if a limit has delayed their lookup. Returns the milliseconds until
+ * the next deadline, or -1 if there is none. */
 int dns_forward_expire_hosts(struct dns_worker *worker);
 /* Discards a connection's forwarded queries, or those of UDP clients if `conn` is NULL. */
 void dns_forward_drop(struct dns_worker *worker, const struct dns_conn *conn);

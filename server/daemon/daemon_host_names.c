@@ -68,7 +68,7 @@ static struct host_name *names_request(struct daemon_host_names *names, uint64_t
             unused = name;
             continue;
         }
-        if (strcmp(name->text, text) == 0) {
+        if (strcasecmp(name->text, text) == 0) {
             return name;
         }
         names_free--;
@@ -91,25 +91,26 @@ static struct host_name *names_request(struct daemon_host_names *names, uint64_t
     return unused;
 }
 
-static bool names_find(void *context, uint64_t owner, struct slice host,
-                       struct dns_host_addresses *out)
+static enum dns_host_state names_find(void *context, uint64_t owner, struct slice host,
+                                      struct dns_host_addresses *out)
 {
     struct daemon_host_names *names = context;
     char text[HOST_NAME_BYTES];
 
     out->count = 0;
     if (!slice_copy_text(host, text, sizeof(text))) {
-        return true;
+        return DNS_HOST_DONE;
     }
     pthread_mutex_lock(&names->lock);
     const struct host_name *name = names_request(names, owner, text);
-    const bool resolved = name != NULL && name->state == HOST_RESOLVED;
+    enum dns_host_state state = DNS_HOST_REFUSED;
 
-    if (resolved) {
+    if (name != NULL) {
+        state = name->state == HOST_RESOLVED ? DNS_HOST_DONE : DNS_HOST_PENDING;
         *out = name->addresses;
     }
     pthread_mutex_unlock(&names->lock);
-    return resolved;
+    return state;
 }
 
 /* --- on the event loop --- */
@@ -141,18 +142,34 @@ static struct dns_host_addresses host_addresses(const struct host_name *name,
 {
     const struct dns_ip *own = &name->names->own;
     struct dns_host_addresses addresses = {0};
+    size_t family_counts[2] = {0};
 
-    for (size_t i = 0; i < result->count && i < DNS_HOST_ADDRESSES_MAX; i++) {
+    for (size_t i = 0; i < result->count; i++) {
         const struct dns_ip ip = ip_of(&result->addresses[i]);
 
+        if (family_counts[ip.size == 4]++ >= DNS_HOST_ADDRESSES_MAX) {
+            continue;
+        }
         /* Debian's /etc/hosts gives the host's own name the address 127.0.1.1. With that address, a
          * client on another host would connect to its own machine. */
-        if (ip_is_loopback(&ip) && own->size > 0 && strcmp(name->text, "localhost") != 0) {
+        if (ip_is_loopback(&ip) && own->size > 0 && strcasecmp(name->text, "localhost") != 0) {
             return (struct dns_host_addresses){.count = 1, .list = {*own}};
         }
         addresses.list[addresses.count++] = ip;
     }
     return addresses;
+}
+
+/* A query for the family that has arrived must not wait for the other. */
+static void host_on_progress(void *context, int status, const struct resolve_result *result)
+{
+    struct host_name *name = context;
+
+    (void)status;
+    pthread_mutex_lock(&name->names->lock);
+    name->addresses = host_addresses(name, result);
+    pthread_mutex_unlock(&name->names->lock);
+    dns_server_wake(*name->names->server);
 }
 
 static void host_on_resolved(void *context, int status, const struct resolve_result *result)
@@ -193,6 +210,7 @@ static void names_on_wanted(uv_async_t *async)
             name->state = HOST_RESOLVED; /* It has expired, so the next query tries again. */
         } else {
             name->state = HOST_RESOLVING;
+            resolve_observe(name->lookup, host_on_progress);
         }
     }
     pthread_mutex_unlock(&names->lock);

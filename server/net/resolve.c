@@ -9,7 +9,9 @@
  * /etc/hosts here: version 1.34 merges lines that share an alias, and so gives one host the address
  * of another (findings/c-ares-merges-hosts-that-share-an-alias.sh).
  *
- * This file also applies the search list, because c-ares abandons it after SERVFAIL. */
+ * This file also applies the search list, because c-ares abandons it after SERVFAIL. It requests
+ * the two families separately, because c-ares reports a combined request only when both have ended.
+ */
 
 #include "server/net/resolve.h"
 
@@ -23,6 +25,7 @@
 #include <string.h>
 #include <sys/queue.h>
 
+#include "kv/util/macros.h"
 #include "server/base/handle.h"
 #include "server/net/hosts_file.h"
 #include "server/net/search_list.h"
@@ -34,6 +37,10 @@ enum {
      * repeated the query. Only the later rounds therefore give a slow server enough time. */
     QUERY_TIMEOUT_MS = 1000,
     QUERY_ROUNDS = 5,
+    /* Some firewalls and name servers ignore AAAA queries (RFC 4074, section 4.1). Once the IPv4
+     * addresses are known, the lookup therefore waits only long enough to repeat that query once.
+     */
+    AAAA_WAIT_MS = QUERY_TIMEOUT_MS * 3 / 2,
 };
 
 /* A socket that c-ares owns and the event loop polls. */
@@ -47,17 +54,19 @@ struct watcher {
 
 struct resolve {
     uint32_t magic;
-    uv_timer_t timer;       /* Starts the lookup, and then serves the timeouts. */
-    resolve_callback *done; /* NULL once the lookup has ended. */
+    uv_timer_t timer;           /* Starts the lookup, and then serves the timeouts. */
+    resolve_callback *done;     /* NULL once the lookup has ended. */
+    resolve_callback *progress; /* NULL if it is not wanted, or has been called. */
     void *context;
     ares_channel channel; /* NULL unless DNS is being used. */
     LIST_HEAD(, watcher) watchers;
     uint64_t deadline_ms;
-    bool querying;       /* c-ares has not called resolve_on_addresses yet. */
-    int query_status;    /* The c-ares status, once `querying` is false. */
-    bool failed;         /* The name servers have failed for one of the names. */
-    struct buffer names; /* The result of search_list_expand. */
-    size_t next_name;    /* The offset in `names` of the first name that has not been queried. */
+    unsigned query_count; /* The queries for which c-ares has not called resolve_on_addresses. */
+    bool stopped;         /* A query has failed in a way that ends the search. */
+    int query_status;     /* The c-ares status of the query that has ended last. */
+    bool failed;          /* The name servers have failed for one of the names. */
+    struct buffer names;  /* The result of search_list_expand. */
+    size_t next_name;     /* The offset in `names` of the first name that has not been queried. */
     uint16_t port;
     struct resolve_result result;
     char host[];
@@ -186,8 +195,6 @@ static void resolve_finish(struct resolve *lookup, int failure)
 {
     resolve_callback *const done = lookup->done;
 
-    /* This comes first because it can add addresses. If a name server responded to only one of the
-     * A and AAAA queries, c-ares 1.18 delivers that response when the lookup is cancelled. */
     resolve_cancel(lookup);
     done(lookup->context, lookup->result.count > 0 ? 0 : failure, &lookup->result);
 }
@@ -269,6 +276,14 @@ static void resolve_on_socket(void *context, ares_socket_t fd, int readable, int
 
 /* --- DNS --- */
 
+/* Returns true if the search may continue with the next name. As in glibc, it does after SERVFAIL,
+ * but not after a timeout. c-ares 1.18 reports SERVFAIL, REFUSED and a closed port alike. */
+static bool status_continues(int status)
+{
+    return status_from_ares(status) == UV_EAI_NONAME || status == ARES_ESERVFAIL ||
+           status == ARES_EREFUSED || status == ARES_ECONNREFUSED;
+}
+
 /* Only records the result, because a callback of c-ares must not destroy the channel. */
 static void resolve_on_addresses(void *context, int status, int timeouts,
                                  struct ares_addrinfo *found)
@@ -276,7 +291,8 @@ static void resolve_on_addresses(void *context, int status, int timeouts,
     struct resolve *lookup = resolve_of(context);
 
     (void)timeouts;
-    lookup->querying = false;
+    lookup->query_count--;
+    lookup->stopped |= !status_continues(status);
     lookup->query_status = status;
     lookup->failed |= status_from_ares(status) == UV_EAI_AGAIN;
     if (found != NULL) {
@@ -287,27 +303,37 @@ static void resolve_on_addresses(void *context, int status, int timeouts,
     }
 }
 
-/* Returns true if the search continues with the next name. As in glibc, it does after SERVFAIL, but
- * not after a timeout. c-ares 1.18 reports SERVFAIL, REFUSED and a closed port alike. */
+/* Returns true if the next name is due. Both families of a result thus belong to the same name. */
 static bool resolve_continues(const struct resolve *lookup)
 {
-    const int status = lookup->query_status;
-
-    if (lookup->querying || lookup->result.count > 0 || lookup->next_name == lookup->names.size) {
-        return false;
-    }
-    return status_from_ares(status) == UV_EAI_NONAME || status == ARES_ESERVFAIL ||
-           status == ARES_EREFUSED || status == ARES_ECONNREFUSED;
+    return lookup->query_count == 0 && !lookup->stopped && lookup->result.count == 0 &&
+           lookup->next_name < lookup->names.size;
 }
 
 static void resolve_query(struct resolve *lookup)
 {
-    const struct ares_addrinfo_hints hints = {.ai_family = AF_UNSPEC, .ai_flags = ARES_AI_NOSORT};
+    const struct ares_addrinfo_hints v4 = {.ai_family = AF_INET, .ai_flags = ARES_AI_NOSORT};
+    const struct ares_addrinfo_hints v6 = {.ai_family = AF_INET6, .ai_flags = ARES_AI_NOSORT};
     const char *name = lookup->names.data + lookup->next_name;
 
     lookup->next_name += strlen(name) + 1;
-    lookup->querying = true;
-    ares_getaddrinfo(lookup->channel, name, NULL, &hints, resolve_on_addresses, lookup);
+    lookup->query_count = 2;
+    ares_getaddrinfo(lookup->channel, name, NULL, &v4, resolve_on_addresses, lookup);
+    ares_getaddrinfo(lookup->channel, name, NULL, &v6, resolve_on_addresses, lookup);
+}
+
+/* Acts on the addresses of one family, while the other is outstanding. */
+static void resolve_use_first_family(struct resolve *lookup, uint64_t now_ms)
+{
+    resolve_callback *const progress = lookup->progress;
+
+    if (lookup->result.addresses[0].any.sa_family == AF_INET) {
+        lookup->deadline_ms = min_u64(lookup->deadline_ms, now_ms + AAAA_WAIT_MS);
+    }
+    if (progress != NULL) {
+        lookup->progress = NULL;
+        progress(lookup->context, 0, &lookup->result);
+    }
 }
 
 static void resolve_on_timeout(uv_timer_t *timer)
@@ -328,12 +354,16 @@ static void resolve_advance(struct resolve *lookup)
     while (resolve_continues(lookup)) {
         resolve_query(lookup);
     }
-    if (!lookup->querying) {
+    if (lookup->query_count == 0) {
         resolve_finish(lookup,
                        lookup->failed ? UV_EAI_AGAIN : status_from_ares(lookup->query_status));
         return;
     }
     const uint64_t now_ms = uv_now(lookup->timer.loop);
+
+    if (lookup->result.count > 0) {
+        resolve_use_first_family(lookup, now_ms);
+    }
     uint64_t wait_ms = lookup->deadline_ms > now_ms ? lookup->deadline_ms - now_ms : 0;
     struct timeval next;
 
@@ -430,6 +460,11 @@ struct resolve *resolve_start(uv_loop_t *loop, const char *host, uint16_t port,
     (void)uv_timer_start(&lookup->timer, resolve_on_start, 0, 0);
     lookup->timer.data = lookup;
     return lookup;
+}
+
+void resolve_observe(struct resolve *lookup, resolve_callback *progress)
+{
+    resolve_of(lookup)->progress = progress;
 }
 
 struct blocking {

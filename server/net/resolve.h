@@ -51,6 +51,10 @@ struct resolve;
 struct resolve *resolve_start(uv_loop_t *loop, const char *host, uint16_t port,
                               resolve_callback *done, void *context);
 
+/* Makes the lookup also call `progress`, at most once, if it has the addresses of one family and
+ * still waits for the other. That callback must not cancel the lookup. */
+void resolve_observe(struct resolve *lookup, resolve_callback *progress);
+
 /* Abandons a lookup without calling its callback, and closes its sockets. The event loop frees the
  * memory in its next iteration. Accepts NULL. */
 void resolve_cancel(struct resolve *lookup);

@@ -94,13 +94,13 @@ static void respond_with_recursor(const uint8_t *received, size_t size, bool tcp
     static const char *const questions[] = {"ext.node.consul A", "outside.service.consul A",
                                             "outside.service.consul SRV"};
     static uint8_t out[DNS_MESSAGE_BYTES_MAX];
-    const struct dns_external external = {
-        .name = name, .name_size = sizeof(name), .response = received, .response_size = size};
+    const struct dns_external external[] = {{name, sizeof(name), false, received, size},
+                                            {name, sizeof(name), true, received, size}};
     uint8_t query[DNS_UDP_BYTES_DEFAULT];
     uint64_t random = 1;
 
-    resolver->external = &external;
-    resolver->external_count = 1;
+    resolver->external = external;
+    resolver->external_count = 2;
     for (size_t i = 0; i < sizeof(questions) / sizeof(questions[0]); i++) {
         const size_t query_size = dns_fixture_query(questions[i], 0, query, sizeof(query));
         const size_t response_size =

@@ -201,6 +201,85 @@ def test_dns_gives_the_address_of_a_primary_that_has_a_host_name():
         assert not [query for query in queries if "www" in query or "consul" in query]
 
 
+@pytest.fixture(name="resolving", params=["host", "recursor"])
+def start_resolving_server(request):
+    """Yields a server that resolves host names in one of the two ways, and its name server's zone.
+    No query that waits for a lookup gives up during a test."""
+    cluster = Site(1, prepare=use_resolv_conf)
+    cluster.extra["dns_config"] = {"recursor_timeout": "10m"}
+    if request.param == "recursor":
+        cluster.extra["recursors"] = [cluster.network + "53"]
+    zone = {}
+    with name_server(cluster, zone), cluster:
+        yield cluster.servers[0], zone
+
+
+def register_host(server, service, host):
+    """Registers a service whose address is `host`, and returns its DNS name."""
+    MemberRecords(server, service, 1, register=False).register("primary", Address=host)
+    return service + ".service.consul"
+
+
+def test_each_family_is_served_without_the_other(resolving):
+    server, zone = resolving
+    zone["six.example"] = "2001:db8::6"
+    zone["many.example"] = " ".join("192.0.2.%d" % n for n in range(1, 10)) + " 2001:db8::1"
+    zone["db.no-aaaa.example"] = "192.0.2.4"
+    six = register_host(server, "six", "six.example")
+    assert lookup(server, six) == "NOERROR six.example."
+    for kind in ("AAAA", "ANY"):
+        assert lookup(server, six, kind) == "NOERROR six.example. 2001:db8::6"
+    many = register_host(server, "many", "many.example")
+    assert lookup(server, many, "AAAA") == "NOERROR many.example. 2001:db8::1"
+
+    # One socket reaches one DNS thread, which would answer in order if both had to wait.
+    four = register_host(server, "four", "db.no-aaaa.example")
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.settimeout(30)
+        for kind in ("AAAA", "A"):
+            client.sendto(dns.message.make_query(four, kind).to_wire(), server.endpoint("dns"))
+        assert "192.0.2.4" in dns.message.from_wire(client.recv(4096)).to_text()
+
+
+def test_overload_is_never_reported_as_a_name_without_an_address(resolving):
+    """A resolver takes a CNAME alone as final. No lookup ends here, so each response is a refusal,
+    and the 100 queries of an ordinary burst get none."""
+    server, _ = resolving
+    name = register_host(server, "pg", "db.silent.example")
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.settimeout(30)
+        client.connect(server.endpoint("dns"))
+
+        def refusal():
+            """Sends a query for the name, and returns its response unless it has to wait."""
+            marker = dns.message.make_query("consul.service.consul", "A")
+            client.send(dns.message.make_query(name, "A").to_wire())
+            client.send(marker.to_wire())
+            response = dns.message.from_wire(client.recv(4096))
+            return None if marker.is_response(response) else response
+
+        assert not any(refusal() for _ in range(100))
+        response = next(filter(None, (refusal() for _ in range(100))))
+        assert response.rcode() == dns.rcode.SERVFAIL and not response.answer
+
+
+def test_a_query_whose_lookup_could_not_start_gets_servfail():
+    """The SRV query takes the service's whole share of the host's lookups."""
+    cluster = Site(1, prepare=use_resolv_conf)
+    with name_server(cluster, {}), cluster:
+        server = cluster.servers[0]
+        members = MemberRecords(server, "pg", 1, register=False)
+        for number in range(20):
+            members.register("replica", ID="m%d" % number, Address="m%d.silent.example" % number)
+        members.register("primary", Address="db.silent.example")
+
+        def refused():
+            assert lookup(server, "replica.pg.service.consul", "SRV", dns.query.tcp) != "SERVFAIL"
+            return lookup(server, "primary.pg.service.consul") == "SERVFAIL"
+
+        wait_for("a refusal", refused, 60)
+
+
 @pytest.mark.parametrize("resolver", ["host", "recursor"])
 @pytest.mark.parametrize("kinds", ["SRV", "A AAAA ANY"])
 def test_one_services_slow_host_names_leave_another_its_address(resolver, kinds):

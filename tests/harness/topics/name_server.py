@@ -17,8 +17,9 @@ from harness.site import Site
 
 @contextlib.contextmanager
 def name_server(cluster: Site, zone: dict[str, str] | None) -> Iterator[set[str]]:
-    """Serves the A records in the dictionary `zone` to the cluster, or nothing if it is None.
-    Names with the label "silent" get no response. Yields the set of names queried so far."""
+    """Serves the dictionary `zone` to the cluster, or nothing if it is None. Each value lists a
+    name's addresses. Names with the label "silent" get no response, and those with the label
+    "no-aaaa" get none for AAAA. Yields the set of names queried so far."""
     address, done = cluster.network + "53", threading.Event()
     queries: set[str] = set()
     pathlib.Path(cluster.dir, "resolv.conf").write_text(
@@ -37,11 +38,17 @@ def name_server(cluster: Site, zone: dict[str, str] | None) -> Iterator[set[str]
             queries.add(name)
             if zone is None or "silent" in name.split("."):
                 continue
+            kind = dns.rdatatype.to_text(question.rdtype)
+            if kind == "AAAA" and "no-aaaa" in name.split("."):
+                continue
+            found = [
+                one for one in zone.get(name, "").split() if kind == ("AAAA" if ":" in one else "A")
+            ]
             if name not in zone:
                 response.set_rcode(dns.rcode.NXDOMAIN)
-            elif question.rdtype == dns.rdatatype.A:
+            elif found:
                 response.answer.append(
-                    dns.rrset.from_text(question.name, 3600, "IN", "A", zone[name])
+                    dns.rrset.from_text(question.name, 3600, "IN", kind, *found)
                 )
             server.sendto(response.to_wire(), client)
 

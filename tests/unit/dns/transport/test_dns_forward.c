@@ -512,6 +512,84 @@ static void recursion_may_be_advertised_without_recursors(void **state)
     "\xc0\x2f\0\1\0\1\0\0\1\x2c\0\4\xc0\0\2\x0a"                                                   \
     "\xc0\x2f\xff\x01\0\1\0\0\0\1\0\2\1x"
 
+#define AAAA_RECORD "\xc0\x0c\0\x1c\0\1\0\0\0\0\0\x10\x20\1\x0d\xb8\0\0\0\0\0\0\0\0\0\0\0\1"
+#define EXT_CNAME "|an ext.service.consul 0 CNAME alias.example.org"
+#define EXT_RESPONSE "NOERROR aa rd ra|an alias.example.org 0 A 192.0.2.10" EXT_CNAME
+
+/* Responds to the next query at the first recursor, which must have this type. */
+static void respond_to_lookup(uint8_t type, unsigned answer_count, struct slice answer)
+{
+    uint8_t out[DNS_UDP_BYTES_DEFAULT];
+    struct upstream_query query;
+
+    upstream_receive(0, &query);
+    assert_int_equal(query.bytes[query.size - 3], type);
+    upstream_send(recursors[0], &query, out,
+                  upstream_compose(&query, 0, answer_count, answer, out));
+}
+
+/* Returns when the server has read all earlier queries. */
+static void wait_for_the_server(void)
+{
+    expect(send_query("n1.node.consul A", 0), "NOERROR aa rd ra|an n1.node.consul 0 A 10.0.0.1");
+}
+
+static void recursors_give_the_addresses_of_both_families(void **state)
+{
+    (void)state;
+    start_with(1, TIMEOUT_LONG_MS);
+    int fd = send_query("ext.service.consul AAAA", 0);
+
+    respond_to_lookup(DNS_AAAA, 1, SLICE_LITERAL(AAAA_RECORD));
+    expect(fd, "NOERROR aa rd ra|an alias.example.org 0 AAAA 2001:db8::1" EXT_CNAME);
+    fd = send_query("ext.service.consul SRV", 0);
+    respond_to_lookup(DNS_A, 0, SLICE_EMPTY);
+    respond_to_lookup(DNS_AAAA, 1, SLICE_LITERAL(AAAA_RECORD));
+    expect(fd, "NOERROR aa rd ra|an ext.service.consul 0 SRV 1 1 443 alias.example.org"
+               "|ar alias.example.org 0 AAAA 2001:db8::1");
+}
+
+static void a_burst_shares_one_lookup_and_its_excess_gets_servfail(void **state)
+{
+    enum { SHARE = DNS_JOBS_PER_CLIENT_MAX / 2 };
+    int fds[SHARE];
+
+    (void)state;
+    static_assert((int)SHARE > (int)DNS_JOBS_SAME_MAX, "the limit for loops does not apply");
+    start_with(1, TIMEOUT_LONG_MS);
+    for (size_t i = 0; i < SHARE; i++) {
+        fds[i] = send_query("ext.service.consul A", 0);
+        wait_for_the_server();
+    }
+    expect(send_query("ext.service.consul A", 0), "SERVFAIL aa rd ra");
+    expect(send_query("ext.service.consul SRV", 0),
+           "NOERROR aa rd ra|an ext.service.consul 0 SRV 1 1 443 alias.example.org");
+    respond_to_lookup(DNS_A, 1, SLICE_LITERAL(A_RECORD));
+    for (size_t i = 0; i < SHARE; i++) {
+        expect(fds[i], EXT_RESPONSE);
+    }
+    assert_true(is_silent(recursors[0]));
+}
+
+static void a_host_name_that_changes_during_its_lookup_is_looked_up_too(void **state)
+{
+    struct dns_fixture_entry entry = {
+        .node = "moving", .address = "old.example.org", .service = "moving", .id = "a", .port = 1};
+
+    (void)state;
+    dns_fixture_register(&fixture, &entry);
+    start_with(1, TIMEOUT_LONG_MS);
+    const int fd = send_query("moving.service.consul A", 0);
+
+    wait_for_the_server();
+    entry.address = "new.example.org";
+    dns_fixture_register(&fixture, &entry);
+    respond_to_lookup(DNS_A, 0, SLICE_EMPTY);
+    respond_to_lookup(DNS_A, 1, SLICE_LITERAL(A_RECORD));
+    expect(fd, "NOERROR aa rd ra|an moving.service.consul 0 CNAME new.example.org"
+               "|an new.example.org 0 A 192.0.2.10");
+}
+
 static void host_names_are_followed_through_recursors(void **state)
 {
     (void)state;
@@ -528,7 +606,7 @@ static void host_names_are_followed_through_recursors(void **state)
     expect(fd, "NOERROR aa rd ra|an ext.service.consul 0 SRV 1 1 443 alias.example.org"
                "|ar alias.example.org 0 CNAME www.example.org|ar www.example.org 0 A 192.0.2.10");
     fd = send_query("ext.node.consul AAAA", 0);
-    upstream_response(0, 0, 2, chain);
+    respond_to_lookup(DNS_AAAA, 2, chain);
     expect(fd, "NOERROR aa rd ra|an alias.example.org 60 CNAME www.example.org"
                "|an ext.node.consul 0 CNAME alias.example.org");
     fd = send_query("ext.node.consul A", 0);
@@ -643,6 +721,9 @@ int main(int argc, char **argv)
         TEST(recursion_may_be_advertised_without_recursors),
         TEST(host_names_are_followed_through_recursors),
         TEST(a_failed_host_name_lookup_returns_only_the_cname),
+        TEST(recursors_give_the_addresses_of_both_families),
+        TEST(a_burst_shares_one_lookup_and_its_excess_gets_servfail),
+        TEST(a_host_name_that_changes_during_its_lookup_is_looked_up_too),
         TEST(host_name_lookups_are_bounded),
         TEST(the_server_stops_while_queries_wait),
     };

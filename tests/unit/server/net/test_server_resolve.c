@@ -441,13 +441,37 @@ static void a_slow_server_is_given_enough_time(void **state)
     assert_string_equal(look_up("db")->text, "192.0.2.1");
 }
 
-/* c-ares 1.18 is still repeating the AAAA query at the time limit. */
 static void ipv4_addresses_survive_a_server_that_ignores_aaaa(void **state)
 {
     (void)state;
     first.zone = "db.example 192.0.2.1";
     first.drops_aaaa = true;
+    const uint64_t start_ms = uv_now(&loop);
+
     expect("db.example", "192.0.2.1", "db.example ");
+    assert_true(uv_now(&loop) - start_ms < RESOLVE_TIMEOUT_MS);
+}
+
+static void the_first_family_is_reported_before_the_lookup_ends(void **state)
+{
+    struct outcome outcome;
+
+    (void)state;
+    first.zone = "db.example 192.0.2.1";
+    first.drops_aaaa = true;
+    resolve_observe(start("db.example", &outcome), on_resolved);
+    run_until(&outcome.calls, 2);
+    assert_string_equal(outcome.text, "192.0.2.1");
+}
+
+static void both_families_come_from_the_same_name_of_the_search_list(void **state)
+{
+    (void)state;
+    first.zone = "db.a.example 192.0.2.1  db.b.example 2001:db8::2 "
+                 "six.a.example 2001:db8::1  six.b.example 192.0.2.2";
+    write_file("/etc/resolv.conf", FIRST "search a.example b.example\n");
+    expect("db", "192.0.2.1", "db.a.example ");
+    expect("six", "2001:db8::1", "six.a.example ");
 }
 
 static void a_lookup_times_out_and_delays_no_other(void **state)
@@ -547,6 +571,8 @@ int main(int argc, char **argv)
         TEST(a_lost_query_is_repeated_whatever_resolv_conf_says),
         TEST(a_slow_server_is_given_enough_time),
         TEST(ipv4_addresses_survive_a_server_that_ignores_aaaa),
+        TEST(the_first_family_is_reported_before_the_lookup_ends),
+        TEST(both_families_come_from_the_same_name_of_the_search_list),
         TEST(a_lookup_times_out_and_delays_no_other),
         TEST(a_cancelled_lookup_closes_its_socket_and_calls_nothing),
         TEST(a_lack_of_descriptors_is_a_temporary_failure),

@@ -6,6 +6,7 @@
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/base/shell.h"
 #include "server/gossip/membership_internal.h"
 
 enum {
@@ -260,19 +261,22 @@ static void scan_start(struct membership *membership)
 
 static void log_wait(const struct binding *binding, const char *address)
 {
-    struct buffer scopes = {0};
+    struct buffer scopes = {0}, word = {0};
     struct slice scope;
 
     for (struct slice rest = scopes_text(&binding->needed); scopes_next(&rest, &scope);) {
         buffer_printf(&scopes, "%s%.*s", scopes.size > 0 ? " " : "", (int)scope.size, scope.data);
     }
+    shell_put_word(&word, slice_from_text(address));
     log_write(
         LOG_ERROR, "agent.gossip",
         "this agent has no servers, and does not move to the new site at %s, which lacks a "
         "Patroni cluster that this host uses. Start the former servers, or restore a backup on "
         "the new ones. If there is no backup, stop Patroni on all hosts, and run `proconsul "
-        "join %s` here: see=docs/how-to/recovery.md#agents-that-wait clusters=\"%.*s\"",
-        address, address, (int)scopes.size, buffer_slice(&scopes).data);
+        "join %.*s` here: see=docs/how-to/recovery.md#agents-that-wait clusters=\"%.*s\"",
+        address, (int)word.size, buffer_slice(&word).data, (int)scopes.size,
+        buffer_slice(&scopes).data);
+    buffer_deinit(&word);
     buffer_deinit(&scopes);
 }
 

@@ -57,15 +57,15 @@ static const struct kind {
     [DOCTOR_PORT_SHARED] =
         {"port-shared", CRITICAL, REPORTED, "Another program shares the DNS port on {Nodes}.",
          "{Detail}. It can decide which address that host's clients get for a primary. Find it "
-         "with ss -uanp and stop it. See docs/how-to/systemd.md#other-users-and-the-ports."},
+         "with `ss -uanp` and stop it. See docs/how-to/systemd.md#other-users-and-the-ports."},
     [DOCTOR_ADDRESS_CHANGED] =
         {"address-changed", CRITICAL, REPORTED | BRIEF, "The address of {Detail}.",
          "The other members may not reach that host. Correct its bind_addr and advertise_addr "
          "unless they are templates, and restart its agent."},
     [DOCTOR_SERVER_DOWN] =
         {"server-down", WARNING, QUICK | PUBLIC | BRIEF, "{Detail} is not responding.",
-         "Start the server or fix its network. If it is permanently lost, remove "
-         "it with proconsul force-leave, which deletes its vote and its services."},
+         "Start the server or fix its network. If it is permanently lost, remove it with "
+         "`proconsul force-leave`, which deletes its vote and its services."},
     [DOCTOR_SERVER_LINK] = {"server-link", WARNING, QUICK | PUBLIC | BRIEF,
                             "{Detail} is running, but has no link to the leader.",
                             "It relays its requests through another server. Check the network and "
@@ -121,7 +121,8 @@ static const struct kind {
     [DOCTOR_AUTOPILOT_STRICT] =
         {"autopilot-too-strict", WARNING, QUICK | PUBLIC,
          "Autopilot may never promote a new server, because its configuration is too strict.",
-         "Run `proconsul operator autopilot set-config {Detail}`."},
+         "Run `proconsul operator autopilot set-config -last-contact-threshold=200ms "
+         "-max-trailing-logs=250`."},
     [DOCTOR_DISK_STALLED] = {"disk-stalled", WARNING, QUICK | PUBLIC | BRIEF,
                              "Disk writes on {Nodes} are stalled.",
                              "Check the kernel log and the storage of data_dir."},
@@ -159,11 +160,11 @@ static const struct kind {
                                 "The servers disagree on {Detail}.",
                                 "The behavior depends on which server leads or responds. Correct "
                                 "the configuration of {Nodes}."},
-    [DOCTOR_DATACENTER_UNREACHABLE] = {"datacenter-unreachable", WARNING, QUICK | PUBLIC | BRIEF,
-                                       "Datacenter {Detail} is unreachable.",
-                                       "Check its servers and the WAN link. If it is permanently "
-                                       "lost, remove its servers with proconsul force-leave -wan. "
-                                       "Its names then stop resolving."},
+    [DOCTOR_DATACENTER_UNREACHABLE] =
+        {"datacenter-unreachable", WARNING, QUICK | PUBLIC | BRIEF,
+         "Datacenter {Detail} is unreachable.",
+         "Check its servers and the WAN link. If it is permanently lost, remove its servers with "
+         "`proconsul force-leave -wan`. Its names then stop resolving."},
     [DOCTOR_HOST_CLONED] =
         {"host-cloned", WARNING, QUICK | REPORTED | VARYING,
          "Two hosts run with the name or node ID of {Nodes}, at {Detail}.",
@@ -171,13 +172,13 @@ static const struct kind {
          "its address which one is the clone, and stop its agent before its Patroni."},
     [DOCTOR_MEMBER_FAILED] =
         {"member-failed", WARNING, QUICK | BRIEF, "The agent on {Nodes} is unreachable.",
-         "Start the agent or fix its network. If the host is permanently lost, "
-         "remove it with proconsul force-leave, which deletes its services."},
+         "Start the agent or fix its network. If the host is permanently lost, remove it with "
+         "`proconsul force-leave`, which deletes its services."},
     [DOCTOR_HOST_REMOVED] =
         {"host-removed", WARNING, 0,
          "The agent on {Nodes} still runs, although its host was removed from the site.",
-         "Stop it with systemctl disable --now proconsul.socket proconsul.service. If you cannot, "
-         "change the gossip key to shut it out."},
+         "Stop it with `systemctl disable --now proconsul.socket proconsul.service`. If you "
+         "cannot, change the gossip key to shut it out."},
     [DOCTOR_HOST_SILENT] = {"host-silent", WARNING, 0, "The agent on {Nodes} did not report.",
                             "Check that the agent is running and is not overloaded, and that UDP "
                             "on the gossip port is open between it and {Detail}."},
@@ -209,8 +210,8 @@ static const struct kind {
          "Check NTP on these hosts."},
     [DOCTOR_RELOAD_FAILED] =
         {"reload-failed", WARNING, REPORTED, "The last reload on {Nodes} failed.",
-         "The agent uses its previous configuration, and may not start again. "
-         "Run proconsul reload on that host to see the error, and correct it."},
+         "The agent uses its previous configuration, and may not start again. Run `proconsul "
+         "reload` on that host to see the error, and correct it."},
     [DOCTOR_RESTART_PENDING] =
         {"restart-pending", WARNING, REPORTED,
          "The configuration of {Nodes} has changes that need a restart.",
@@ -246,8 +247,8 @@ static const struct kind {
          "Check backup.directory and its free space. {Detail}"},
     [DOCTOR_TOKEN_UNKNOWN] = {"token-unknown", CRITICAL, ASKED | BRIEF,
                               "The {Detail} token of {Nodes} does not exist or has expired.",
-                              "Set a valid one in acl.tokens.{Detail} and reload, or use proconsul "
-                              "acl set-agent-token."},
+                              "Set a valid one in acl.tokens.{Detail} and reload, or use "
+                              "`proconsul acl set-agent-token`."},
     [DOCTOR_TOKEN_DENIED] = {"token-denied", WARNING, ASKED | BRIEF,
                              "The agent token of {Nodes} may not write its own node.",
                              "Set acl.tokens.agent to a token with node:write on the node's name, "
@@ -302,19 +303,19 @@ static const struct kind {
         {"patroni-timing", WARNING, 0,
          "Patroni cluster {Cluster} has a ttl below loop_wait + 2 * retry_timeout.",
          "The lock can expire while the primary is still running. Raise ttl to at least {Detail} "
-         "with patronictl edit-config."},
+         "with `patronictl edit-config`."},
     [DOCTOR_PATRONI_DENIED] = {"patroni-denied", WARNING, REPORTED,
                                "Requests that Patroni sends to the agent on {Detail} are denied.",
                                "That member may be unable to hold the lock or to register its "
                                "service. Correct consul.token in Patroni, or the token's policy. "
                                "The log of {Nodes} has the details."},
     [DOCTOR_PATRONI_PAUSED] = {"patroni-paused", INFO, 0, "Patroni cluster {Cluster} is paused.",
-                               "Patroni does not fail over until you run patronictl resume."},
+                               "Patroni does not fail over until you run `patronictl resume`."},
     [DOCTOR_PATRONI_NO_FAILSAFE] =
         {"patroni-no-failsafe", INFO, 0, "Patroni cluster {Cluster} does not use failsafe_mode.",
          "Patroni demotes a healthy primary that cannot use its agent or the servers. Run "
-         "patronictl edit-config -s failsafe_mode=true. The price is that a primary which reaches "
-         "only its replicas is not replaced. See docs/how-to/patroni-settings.md."},
+         "`patronictl edit-config -s failsafe_mode=true`. The price is that a primary which "
+         "reaches only its replicas is not replaced. See docs/how-to/patroni-settings.md."},
     [DOCTOR_PATRONI_SLOW_DETECTION] =
         {"patroni-slow-standby-detection", INFO, 0,
          "The dynamic configuration of Patroni cluster {Cluster} lacks the recommended {Detail}.",
@@ -343,8 +344,8 @@ static const struct kind {
                             "The lock ends early if the primary is out of service."},
     [DOCTOR_CHECK_CRITICAL] = {"check-critical", WARNING, SWITCHOVER,
                                "The check {Detail} is critical on {Nodes}.",
-                               "DNS normally omits instances with a critical check. Run "
-                               "proconsul explain node NAME, or see the output in the web UI."},
+                               "DNS normally omits instances with a critical check. Run `proconsul "
+                               "explain node NAME`, or see the output in the web UI."},
     [DOCTOR_INCOMPLETE] = {"incomplete", WARNING, PUBLIC | BRIEF,
                            "The audit is incomplete: {Detail}.",
                            "Correct the other problems, and run it again."},

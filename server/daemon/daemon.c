@@ -81,6 +81,11 @@ static int daemon_prepare(struct daemon_life *life, struct errmsg *err)
     if (dir != NULL && daemon->config->server && data_format_check(dir, err) != 0) {
         return -1;
     }
+    /* The name comes first, because an ID without a name marks the directory of an earlier version.
+     * A disk that fails here also fails below, where that is reported. */
+    if (dir != NULL) {
+        (void)config_save_node_name(daemon->config);
+    }
     const int rc = process_choose_node_id(dir, daemon->config->node_id, daemon->config->server,
                                           &daemon->node_id, &daemon->restarted, err);
 

@@ -533,6 +533,8 @@ bool http_body_json_admit(struct http_request *request);
  * it. The caller releases the result with json_decref. On failure, responds and returns NULL.
  * Invalid JSON gets 400 and "<error_prefix>: <reason>", and a lack of memory gets 500. */
 json_t *http_body_json(struct http_request *request, const char *error_prefix);
+/* Like http_body_json, for a body that was admitted and then rewritten as `body`. */
+json_t *http_json_parse(struct http_request *request, struct slice body, const char *error_prefix);
 
 /* --- reads --- */
 

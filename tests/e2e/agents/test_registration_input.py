@@ -139,7 +139,7 @@ def test_such_a_header_in_a_file_or_a_saved_check_only_gets_a_warning(tmp_path):
 
 
 def respell(rng, value):
-    """Changes the case and the order of the fields, and repeats some as null or with their value."""
+    """Changes the case and order of the fields, and repeats some as null or with their value."""
     if isinstance(value, list):
         return [respell(rng, item) for item in value]
     if not isinstance(value, dict):
@@ -173,18 +173,18 @@ def test_a_respelled_registration_means_the_same(server):
         assert registered(server) == clean, text
 
 
-def places(value):
+def slots(value):
     """Yields each container in a document with each of its keys."""
     for key in value if isinstance(value, dict) else range(len(value)):
         yield value, key
         if isinstance(value[key], (dict, list)):
-            yield from places(value[key])
+            yield from slots(value[key])
 
 
 @pytest.mark.parametrize("path", VALID)
 def test_no_value_of_another_type_is_accepted(server, path):
     body = copy.deepcopy(VALID[path])
-    for container, key in list(places(body)):
+    for container, key in list(slots(body)):
         right = container[key]
         for wrong in (True, "x", ["x"], {"x": "y"}):
             container[key] = wrong

@@ -272,7 +272,7 @@ void v1_agent_service_register(struct http_request *request)
 {
     struct agent *agent = v1_of(request)->agent;
     struct errmsg err;
-    json_t *json = http_body_json(request, "Request decode failed");
+    json_t *json = v1_registration_body(request);
 
     if (json == NULL) {
         return;
@@ -399,7 +399,7 @@ void v1_agent_checks(struct http_request *request)
 void v1_agent_check_register(struct http_request *request)
 {
     struct errmsg err;
-    json_t *json = http_body_json(request, "Request decode failed");
+    json_t *json = v1_registration_body(request);
 
     if (json == NULL) {
         return;

@@ -3,9 +3,17 @@
 #include <dirent.h>
 #include <stdlib.h>
 
-#include "server/base/hcl.h"
+#include "server/base/log.h"
 #include "server/cli/site/site_internal.h"
+#include "server/config/config.h"
 
+static void on_log(void *context, const struct log_event *event)
+{
+    (void)context;
+    cli_fprintf(stderr, "Warning: %s\n", event->text);
+}
+
+/* Reads the file as an agent will, so that its flaws show before it is installed on the hosts. */
 static bool read_settings(struct site *site, const char *name)
 {
     struct errmsg err;
@@ -14,9 +22,12 @@ static bool read_settings(struct site *site, const char *name)
     if (!site_read_text(site, name, &content)) {
         return false;
     }
-    (void)json_object_set(site->local, name, content); /* A missing file is left out. */
-    return site_keep(site, hcl_parse(json_slice(content), &err)) != NULL ||
-           site_error(site, "%s:%s", site_path(site, name), err.text);
+    if (content == NULL) {
+        return true;
+    }
+    (void)json_object_set(site->local, name, content);
+    return site_keep(site, config_read_services(site_path(site, name), &err)) != NULL ||
+           site_error(site, "%s", err.text);
 }
 
 /* At a second heading of its section, PgBouncer silently resets all earlier settings, including
@@ -70,11 +81,15 @@ static void warn_of_unread(struct site *site, const char *directory)
 
 bool site_local_read(struct site *site)
 {
-    const bool first = site->local == NULL; /* A command may generate the files several times. */
     const char *name;
     json_t *host;
 
+    if (site->local != NULL) {
+        return true; /* A command may generate the files several times. */
+    }
     site->local = site_keep(site, json_object());
+    log_level_set(LOG_ERROR);
+    log_tap_set(on_log, NULL, LOG_WARN);
     if (!read_pgbouncer(site) || !read_settings(site, "local/all.hcl") ||
         !read_settings(site, "local/servers.hcl")) {
         return false;
@@ -85,9 +100,7 @@ bool site_local_read(struct site *site)
             return false;
         }
     }
-    if (first) {
-        warn_of_unread(site, "local");
-        warn_of_unread(site, "local/hosts");
-    }
+    warn_of_unread(site, "local");
+    warn_of_unread(site, "local/hosts");
     return true;
 }

@@ -117,7 +117,7 @@ static void search_member(struct search *search, struct slice key, struct slice 
     }
     /* The state machine records the demotion of a whole cluster. */
     if (patroni_find(search->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) &&
-        patroni_is_standby_cluster(config.value)) {
+        patroni_is_standby_cluster_at(config.value, feature_level_get(search->txn))) {
         return;
     }
     struct journal_entry entry = *search->origin;

@@ -4,6 +4,7 @@
 
 #include "kv/util/ascii.h"
 #include "kv/util/decimal.h"
+#include "kv/util/macros.h"
 #include "server/state/patroni/patroni_json.h"
 
 enum { SERVICE_NAME_BYTES_MAX = 230 }; /* Patroni cuts a service name to this length. */
@@ -224,13 +225,39 @@ bool patroni_is_paused(struct slice value)
     return patroni_json_is(patroni_json_get(value, "pause"), PATRONI_JSON_YES);
 }
 
+/* Returns true for the valid JSON values that are false in Python, but that patroni_json_truthy can
+ * miss: null, and any spelling of zero, of an empty array and of an empty object. */
+static bool is_also_false(struct slice value)
+{
+    const bool nested = value.data[0] == '[' || value.data[0] == '{';
+    const char *skipped = nested ? " \t\r\n" : "-0.";
+    size_t at = nested ? 1 : 0;
+
+    while (at < value.size && strchr(skipped, value.data[at]) != NULL) {
+        at++;
+    }
+    return at == value.size || strchr("eE]}", value.data[at]) != NULL ||
+           slice_equal(value, SLICE_LITERAL("null"));
+}
+
+bool patroni_is_standby_cluster_at(struct slice config, enum feature_level level)
+{
+    static const char *const sources[] = {"host", "port", "restore_command"};
+    const struct slice section = patroni_json_get_last(config, "standby_cluster");
+
+    for (size_t i = 0; i < ARRAY_COUNT(sources); i++) {
+        const struct slice value = patroni_json_get_last(section, sources[i]);
+
+        if (patroni_json_truthy(value) && (level < FEATURE_LEVEL_1_3 || !is_also_false(value))) {
+            return true;
+        }
+    }
+    return false;
+}
+
 bool patroni_is_standby_cluster(struct slice config)
 {
-    const struct slice source = patroni_json_get_last(config, "standby_cluster");
-
-    return patroni_json_truthy(patroni_json_get_last(source, "host")) ||
-           patroni_json_truthy(patroni_json_get_last(source, "port")) ||
-           patroni_json_truthy(patroni_json_get_last(source, "restore_command"));
+    return patroni_is_standby_cluster_at(config, FEATURE_LEVEL_MAX);
 }
 
 void patroni_config_pause(struct buffer *out, struct slice config)

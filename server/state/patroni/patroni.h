@@ -9,6 +9,7 @@
 #include <stdint.h>
 
 #include "kv/util/buffer.h"
+#include "kv/util/feature_level.h"
 #include "kv/util/slice.h"
 
 /* A Patroni cluster's KV keys share a prefix. The leader key is that prefix followed by
@@ -70,8 +71,11 @@ struct slice patroni_member_address(struct slice value);
 /* Returns true if `value`, the JSON in a member key or in the "config" key, turns on "pause". */
 bool patroni_is_paused(struct slice value);
 /* Returns true if `config`, the JSON in a "config" key, makes the cluster a standby cluster. The
- * rule is is_standby_cluster in Patroni's global_config.py. */
+ * rule is is_standby_cluster in Patroni's global_config.py: the section standby_cluster has a host,
+ * a port or a restore_command that is true in Python. */
 bool patroni_is_standby_cluster(struct slice config);
+/* The same for the state machine. Below FEATURE_LEVEL_1_3, null counts as a value. */
+bool patroni_is_standby_cluster_at(struct slice config, enum feature_level level);
 /* Appends `config`, the JSON in a "config" key, with "pause" turned on. Sets out->failed if memory
  * runs out. */
 void patroni_config_pause(struct buffer *out, struct slice config);

@@ -81,7 +81,7 @@ static bool cluster_is_standby(const struct cluster *cluster)
     struct kv_entry config;
 
     return patroni_find(cluster->txn, cluster->prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) &&
-           patroni_is_standby_cluster(config.value);
+           patroni_is_standby_cluster_at(config.value, cluster->level);
 }
 
 /* Returns true if the cluster has one of the keys that outlast its members. Operators delete

@@ -10,6 +10,7 @@
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/primary_internal.h"
+#include "server/state/tables/feature_level.h"
 
 #define SETTING "early_failover"
 
@@ -126,6 +127,14 @@ static bool commits_wait(const struct keys *keys)
     return true;
 }
 
+static bool is_standby_cluster(const struct keys *keys)
+{
+    if (feature_level_get(keys->txn) < FEATURE_LEVEL_1_3) {
+        return !is_unset_or(patroni_json_get(keys->config.value, "standby_cluster"), "{}");
+    }
+    return patroni_is_standby_cluster(keys->config.value);
+}
+
 static enum early_reason inspect_settings(const struct keys *keys)
 {
     const struct slice config = keys->config.value;
@@ -143,7 +152,7 @@ static enum early_reason inspect_settings(const struct keys *keys)
     if (may_be_paused(config)) {
         return EARLY_PAUSED;
     }
-    if (!is_unset_or(patroni_json_get(config, "standby_cluster"), "{}")) {
+    if (is_standby_cluster(keys)) {
         return EARLY_STANDBY_CLUSTER;
     }
     if (!is_unset_or(patroni_json_get(config, "primary_race_backoff"), "0")) {

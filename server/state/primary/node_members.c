@@ -5,6 +5,7 @@
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/primary_internal.h"
+#include "server/state/tables/feature_level.h"
 
 /* A larger "config" key is not parsed, so its cluster could be a standby cluster. */
 enum { CONFIG_BYTES_MAX = 64 * 1024 };
@@ -47,8 +48,15 @@ static bool cluster_may_be_standby(struct store_txn *txn, struct slice prefix)
     if (!patroni_find(txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config)) {
         return false;
     }
-    return config.value.size > CONFIG_BYTES_MAX ||
-           patroni_json_truthy(patroni_json_get(config.value, "standby_cluster"));
+    if (config.value.size > CONFIG_BYTES_MAX) {
+        return true;
+    }
+    if (feature_level_get(txn) < FEATURE_LEVEL_1_3) {
+        return patroni_json_truthy(patroni_json_get(config.value, "standby_cluster"));
+    }
+    /* Patroni replaces an invalid configuration with its own copy, which is unknown here. */
+    return (config.value.size > 0 && !patroni_json_is_object(config.value)) ||
+           patroni_is_standby_cluster(config.value);
 }
 
 static bool search_exceeds_limits(const struct search *search)

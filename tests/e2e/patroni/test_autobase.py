@@ -190,7 +190,8 @@ def test_there_is_no_tie_in_doubt_and_doctor_prints_the_lines_to_add(pair):
     assert server.put(config, json.dumps({"standby_cluster": {"host": "10.0.0.9"}}))
     for member in pair:
         wait_tie(member.agent, None)
-    assert server.put(config, json.dumps({"standby_cluster": None}))
+    # A template leaves this of the section, and Patroni then runs an ordinary cluster.
+    assert server.put(config, json.dumps({"standby_cluster": {"host": "", "port": None}}))
     for member in pair:
         wait_tie(member.agent, member.name)
 

@@ -286,13 +286,17 @@ static void a_cluster_lasts_as_long_as_its_keys_and_a_successor_ends_a_claim(voi
 static void only_a_primary_that_steps_down_demotes_its_cluster(void **state)
 {
 #define STANDBY "put config {\"standby_cluster\":{\"port\":1}}; "
+#define NULLS "put config {\"standby_cluster\":{\"port\":null}}; "
     static const struct claim_case table[] = {
         {"demotion", PAIR STANDBY "say a demoted stopped", "2", "demoted "},
         {"demotion at level 8", "level 8; " PAIR STANDBY "say a demoted stopped", "2", ""},
         {"ordinary stop", PAIR "say a demoted stopped", "2", ""},
         {"new standby leader", STANDBY "join a; join b; lead a; say a standby_leader", "2", ""},
         {"its lock at level 8", "level 8; " STANDBY "join a; join b; lead a", "2a", ""},
+        {"null is unset", PAIR NULLS "say a demoted stopped", "2", ""},
+        {"null at level 9", "level 9; " PAIR NULLS "say a demoted stopped", "2", "demoted "},
     };
+#undef NULLS
 #undef STANDBY
 
     (void)state;
@@ -313,6 +317,43 @@ static void abandoned_clusters_do_not_displace_a_former_primary(void **state)
     assert_true(claim_exists(&run.fixture.txn, CLAIM_FORMER, text("service/pg"), text("a")));
     assert_true(claim_exists(&run.fixture.txn, CLAIM_ACTIVE, text("service/pg"), text("b")));
     run_end(&run);
+}
+
+/* Patroni applies Python's bool() to three members of the section, and ignores the others. */
+static void a_standby_cluster_is_what_patroni_takes_for_one(void **state)
+{
+    static const char *const names[] = {"host", "port", "restore_command", "primary_slot_name"};
+    static const struct {
+        const char *json;
+        bool set;
+    } values[] = {{"null", false},  {"false", false},   {"\"\"", false}, {"0", false},
+                  {"-0.00", false}, {"0e5", false},     {"[ ]", false},  {"{\n}", false},
+                  {"true", true},   {"\"null\"", true}, {"\"0\"", true}, {"0.01", true},
+                  {"-1", true},     {"[0]", true},      {"[[]]", true},  {"{\"a\":0}", true}};
+    unsigned seed = 1;
+    struct buffer config = {0};
+
+    (void)state;
+    for (int round = 0; round < 2000; round++) {
+        bool set[ARRAY_COUNT(names)] = {false};
+
+        buffer_clear(&config);
+        buffer_append_text(&config, "{\"standby_cluster\": {\"x\":1");
+        for (int members = rand_r(&seed) % 4; members > 0; members--) {
+            const size_t name = (size_t)rand_r(&seed) % ARRAY_COUNT(names);
+            const size_t value = (size_t)rand_r(&seed) % ARRAY_COUNT(values);
+
+            buffer_printf(&config, ",\"%s\":%*s%s", names[name], rand_r(&seed) % 2, "",
+                          values[value].json);
+            set[name] = values[value].set; /* The last value of a name counts. */
+        }
+        buffer_append_text(&config, "}}");
+        if (patroni_is_standby_cluster(buffer_slice(&config)) != (set[0] || set[1] || set[2])) {
+            fail_msg("%.*s", (int)config.size, config.data);
+        }
+    }
+    assert_false(patroni_is_standby_cluster(text("{\"standby_cluster\":\"host\"}")));
+    buffer_deinit(&config);
 }
 
 static void settings_are_read_as_patroni_reads_them(void **state)
@@ -345,6 +386,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_cluster_lasts_as_long_as_its_keys_and_a_successor_ends_a_claim),
         cmocka_unit_test(only_a_primary_that_steps_down_demotes_its_cluster),
         cmocka_unit_test(abandoned_clusters_do_not_displace_a_former_primary),
+        cmocka_unit_test(a_standby_cluster_is_what_patroni_takes_for_one),
         cmocka_unit_test(settings_are_read_as_patroni_reads_them),
     };
 

@@ -56,6 +56,7 @@ static const struct {
      EARLY_READY},
     {"config", CONFIG(",'pause':true"), EARLY_PAUSED},
     {"config", CONFIG(",'standby_cluster':{'host':'x'}"), EARLY_STANDBY_CLUSTER},
+    {"config", CONFIG(",'standby_cluster':{'host':null,'primary_slot_name':'x'}"), EARLY_READY},
     {"config", CONFIG(",'primary_race_backoff':10"), EARLY_RACE_BACKOFF},
     {"failover", "{}", EARLY_READY},
     {"failover", "{'leader':'a'}", EARLY_FAILOVER_KEY},

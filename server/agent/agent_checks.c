@@ -324,6 +324,19 @@ static struct slice agent_check_server_name(const struct agent_check *check)
                                                                : slice_from_text(own);
 }
 
+/* Sets check->schedule from the check's definition and the agent's settings. */
+static void agent_check_describe(struct agent_check *check)
+{
+    const struct agent_check_definition *spec = &check->spec;
+    /* Without verification, the certificate need not have the name. */
+    const bool verifies =
+        slice_starts_with(spec->http, SLICE_LITERAL("https:")) && !spec->tls_skip_verify;
+
+    (void)check_schedule_format_named(spec->interval_ns, spec->timeout_ns,
+                                      verifies ? agent_check_server_name(check) : SLICE_EMPTY,
+                                      check->schedule);
+}
+
 struct probe_spec agent_check_probe_spec(const struct agent_check *check)
 {
     const uint64_t timeout_ms = agent_ms_from_ns(check->spec.timeout_ns);
@@ -348,6 +361,7 @@ static void agent_check_probe(struct agent_check *check)
     struct probe_spec spec = agent_check_probe_spec(check);
 
     assert(check->probe == NULL);
+    agent_check_describe(check); /* A reload can change the agent's server_name. */
     spec.on_tls_needed = check->needs_tls ? NULL : agent_check_on_tls_needed;
     if ((spec.use_tls || check->needs_tls) && !agent_tls_prepare(check->agent)) {
         agent_check_schedule(check, AGENT_TLS_MS);
@@ -484,6 +498,7 @@ static void agent_check_on_due(uv_timer_t *timer)
 void agent_check_start(struct agent_check *check)
 {
     check->ran = true;
+    agent_check_describe(check);
     if (check->type == AGENT_CHECK_TTL) {
         agent_check_schedule(check, agent_ms_from_ns(check->spec.ttl_ns));
     } else if (check->type == AGENT_CHECK_ALIAS) {

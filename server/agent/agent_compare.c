@@ -33,7 +33,11 @@ static bool agent_check_equal(const struct catalog_check *local, const struct ca
     struct catalog_check other = *theirs;
 
     other.node = local->node;
-    other.definition = local->definition;
+    /* Of the schedule, only the server name matters, because other agents use it. */
+    if (slice_equal(check_schedule_server_name(theirs->definition),
+                    check_schedule_server_name(local->definition))) {
+        other.definition = local->definition;
+    }
     /* The catalog fills in the service's name and tags. */
     other.service_name = local->service_name;
     other.service_tags = local->service_tags;

@@ -184,7 +184,7 @@ struct agent_check {
     char *id;
     json_t *definition; /* definition with "CheckID", "Name" and "ServiceID" filled in */
     struct agent_check_definition spec;  /* points into `definition` */
-    char schedule[CHECK_SCHEDULE_BYTES]; /* the interval and timeout as the catalog stores them */
+    char schedule[CHECK_SCHEDULE_BYTES]; /* what the catalog stores as the check's definition */
     enum agent_check_type type;
     enum probe_status status;
     struct buffer output;

@@ -162,6 +162,7 @@ static struct doubt_endpoint *instance_endpoint(struct doubt *doubt,
     struct doubt_target target = {.host = record->address,
                                   .port = facts->api_port,
                                   .tls = (facts->flags & TIE_API_TLS) != 0,
+                                  .tls_server_name = facts->tls_server_name,
                                   .allows_loopback = own_node || doubt->on_loopback,
                                   .leader_key = facts->leader_key,
                                   .member = facts->member};

@@ -115,10 +115,12 @@ void doubt_endpoint_resolve(struct doubt_endpoint *endpoint, size_t position)
 /* Returns the name that the member's certificate must have, or an empty slice without TLS. */
 static struct slice endpoint_tls_name(const struct doubt_endpoint *endpoint)
 {
-    if (endpoint->target.tls) {
-        return endpoint->target.host;
+    const struct doubt_target *target = &endpoint->target;
+
+    if (!target->tls) {
+        return SLICE_EMPTY;
     }
-    return SLICE_EMPTY;
+    return target->tls_server_name.size > 0 ? target->tls_server_name : target->host;
 }
 
 bool doubt_endpoint_is_overdue(const struct doubt_endpoint *endpoint)
@@ -310,14 +312,16 @@ static bool target_equal(const struct doubt_target *a, const struct doubt_target
 {
     return a->port == b->port && a->tls == b->tls && a->allows_loopback == b->allows_loopback &&
            slice_equal(a->host, b->host) && slice_equal(a->member, b->member) &&
-           slice_equal(a->leader_key, b->leader_key);
+           slice_equal(a->leader_key, b->leader_key) &&
+           slice_equal(a->tls_server_name, b->tls_server_name);
 }
 
 static struct doubt_endpoint *endpoint_new(struct doubt_poller *poller,
                                            const struct doubt_target *target)
 {
-    struct doubt_endpoint *endpoint = calloc(1, sizeof(*endpoint) + target->host.size +
-                                                    target->leader_key.size + target->member.size);
+    struct doubt_endpoint *endpoint =
+        calloc(1, sizeof(*endpoint) + target->host.size + target->leader_key.size +
+                      target->member.size + target->tls_server_name.size);
 
     if (endpoint == NULL) {
         return NULL;
@@ -330,6 +334,7 @@ static struct doubt_endpoint *endpoint_new(struct doubt_poller *poller,
     endpoint->target.host = doubt_copy_to(&to, target->host);
     endpoint->target.leader_key = doubt_copy_to(&to, target->leader_key);
     endpoint->target.member = doubt_copy_to(&to, target->member);
+    endpoint->target.tls_server_name = doubt_copy_to(&to, target->tls_server_name);
     uint8_t ip[sizeof(struct in6_addr)];
     const size_t ip_size = address_parse_ip(target->host, ip);
 

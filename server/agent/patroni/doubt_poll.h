@@ -18,7 +18,8 @@ struct doubt_target {
     struct slice host; /* an IP address without brackets, or a host name */
     uint16_t port;
     bool tls;
-    bool allows_loopback; /* The host may be a loopback address. */
+    struct slice tls_server_name; /* If it is empty, the certificate must be for `host`. */
+    bool allows_loopback;         /* The host may be a loopback address. */
     struct slice leader_key, member;
 };
 

@@ -64,7 +64,9 @@ static void checks_show(const struct feed_record *record, struct catalog_registr
     if (record->has_facts) {
         struct tie_facts known = record->facts;
 
-        known.timing.demotes = false; /* Version 0.9.0 rejects optional fields. */
+        /* Version 0.9.0 rejects optional fields. */
+        known.tls_server_name = SLICE_EMPTY;
+        known.timing.demotes = false;
         tie_facts_encode(&facts, &known);
         check = (struct catalog_check){.id = facts_id(&id, &sent->service),
                                        .name = buffer_slice(&facts),

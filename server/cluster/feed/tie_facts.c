@@ -7,6 +7,7 @@
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/primary_check.h"
+#include "server/state/tables/check_schedule.h"
 
 /* --- checks --- */
 
@@ -105,6 +106,10 @@ bool tie_facts_find(struct store_txn *txn, struct catalog_health *health,
     catalog_health_begin(health, txn, node->name, service->id);
     while ((check = catalog_health_next(health)) != NULL) {
         out->flags |= check_facts(check, &tie, &api);
+        if (api.tls && out->tls_server_name.size == 0 &&
+            primary_check_is_of_api(check, &tie, &api, FEATURE_LEVEL_MAX)) {
+            out->tls_server_name = check_schedule_server_name(check->definition);
+        }
     }
     if (silence->is_silent != NULL && silence->is_silent(silence->context, node->name)) {
         out->flags |= TIE_UNHEARD;
@@ -129,6 +134,9 @@ void tie_facts_encode(struct buffer *out, const struct tie_facts *facts)
     buffer_put_string(out, facts->leader_key);
     buffer_put_string(out, facts->member);
     buffer_put_u64(out, facts->timeline);
+    if (facts->tls_server_name.size > 0 || facts->timing.demotes) {
+        buffer_put_string(out, facts->tls_server_name);
+    }
     if (facts->timing.demotes) {
         buffer_put_u32(out, facts->timing.loop_wait_ms);
         buffer_put_u32(out, facts->timing.withdrawal_ms);
@@ -147,6 +155,7 @@ bool tie_facts_decode(struct slice bytes, struct tie_facts *out)
     const bool valid = !it.failed;
 
     /* The rest is optional, and a later release may append more. */
+    out->tls_server_name = reader_string(&it);
     out->timing.loop_wait_ms = reader_u32(&it);
     out->timing.withdrawal_ms = reader_u32(&it);
     out->timing.demotes = !it.failed;

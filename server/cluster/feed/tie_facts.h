@@ -45,6 +45,9 @@ struct tie_facts {
      * none. The feed sends it with the next change of the tie or the service, which Patroni causes
      * whenever it promotes or restarts PostgreSQL. */
     uint64_t timeline;
+    /* The name that a check of the REST API expects in its certificate. If it is empty, that is the
+     * API's host. */
+    struct slice tls_server_name;
     struct patroni_timing timing; /* Only the holder has it, and only if `demotes` is set. */
 };
 

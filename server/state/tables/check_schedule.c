@@ -5,11 +5,16 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "kv/util/ascii.h"
 #include "server/base/duration.h"
 
 #define SCHEDULE_HEAD "{\"RunInterval\":\""
 #define SCHEDULE_MIDDLE "\",\"RunTimeout\":\""
 #define SCHEDULE_TAIL "\"}"
+/* A Definition that a client has registered is never stored with its members in this order. */
+#define NAMED_HEAD "{\"TLSServerName\":\""
+#define NAMED_INTERVAL "\",\"Interval\":\""
+#define NAMED_TIMEOUT "\",\"Timeout\":\""
 
 enum { SCHEDULE_DURATION_BYTES = 28 }; /* The longest duration is "2562047h47m16.854775807s". */
 
@@ -30,6 +35,35 @@ struct slice check_schedule_format(int64_t interval_ns, int64_t timeout_ns,
     return slice_from_text(out);
 }
 
+static bool name_is_plain(struct slice name)
+{
+    for (size_t i = 0; i < name.size; i++) {
+        const char c = slice_lower(name.data[i]);
+
+        if (!ascii_is_digit(c) && (c < 'a' || c > 'z') && memchr("-._:", c, 4) == NULL) {
+            return false;
+        }
+    }
+    return name.size > 0 && name.size <= CHECK_SCHEDULE_NAME_BYTES_MAX;
+}
+
+struct slice check_schedule_format_named(int64_t interval_ns, int64_t timeout_ns,
+                                         struct slice tls_server_name,
+                                         char out[CHECK_SCHEDULE_BYTES])
+{
+    char interval[SCHEDULE_DURATION_BYTES], timeout[SCHEDULE_DURATION_BYTES];
+
+    if (interval_ns <= 0 || !name_is_plain(tls_server_name)) {
+        return check_schedule_format(interval_ns, timeout_ns, out);
+    }
+    duration_format(interval_ns, interval, sizeof(interval));
+    duration_format(timeout_ns > 0 ? timeout_ns : 0, timeout, sizeof(timeout));
+    (void)snprintf(out, CHECK_SCHEDULE_BYTES,
+                   NAMED_HEAD "%.*s" NAMED_INTERVAL "%s" NAMED_TIMEOUT "%s" SCHEDULE_TAIL,
+                   (int)tls_server_name.size, tls_server_name.data, interval, timeout);
+    return slice_from_text(out);
+}
+
 /* Removes the characters of a duration from the start of `*rest`, and returns them. */
 static struct slice schedule_take_duration(struct slice *rest)
 {
@@ -47,24 +81,48 @@ static struct slice schedule_take_duration(struct slice *rest)
     return slice_from(start, (size_t)(rest->data - start));
 }
 
+/* Removes all that precedes the interval from `*rest`. Returns false if it has neither form. */
+static bool schedule_take_head(struct slice *rest, struct slice *name)
+{
+    *name = SLICE_EMPTY;
+    if (!slice_take_prefix(rest, SLICE_LITERAL(NAMED_HEAD))) {
+        return slice_take_prefix(rest, SLICE_LITERAL(SCHEDULE_HEAD));
+    }
+    *name = slice_before(*rest, '"');
+    return name_is_plain(*name) && slice_take_prefix(rest, *name) &&
+           slice_take_prefix(rest, SLICE_LITERAL(NAMED_INTERVAL));
+}
+
 bool check_schedule_parse(struct slice definition, struct check_schedule *out)
 {
     struct check_schedule schedule;
 
-    if (definition.size >= CHECK_SCHEDULE_BYTES ||
-        !slice_take_prefix(&definition, SLICE_LITERAL(SCHEDULE_HEAD))) {
+    if (!schedule_take_head(&definition, &schedule.tls_server_name) ||
+        definition.size > 2 * SCHEDULE_DURATION_BYTES + sizeof(SCHEDULE_MIDDLE SCHEDULE_TAIL)) {
         return false;
     }
+    const bool named = schedule.tls_server_name.size > 0;
+
     schedule.interval = schedule_take_duration(&definition);
-    if (!slice_take_prefix(&definition, SLICE_LITERAL(SCHEDULE_MIDDLE))) {
+    if (!slice_take_prefix(&definition, slice_from_text(named ? NAMED_TIMEOUT : SCHEDULE_MIDDLE))) {
         return false;
     }
     schedule.timeout = schedule_take_duration(&definition);
+    if (named && slice_equal(schedule.timeout, SLICE_LITERAL("0s"))) {
+        schedule.timeout = SLICE_EMPTY;
+    }
     if (!slice_equal(definition, SLICE_LITERAL(SCHEDULE_TAIL))) {
         return false;
     }
     *out = schedule;
     return true;
+}
+
+struct slice check_schedule_server_name(struct slice definition)
+{
+    struct check_schedule schedule;
+
+    return check_schedule_parse(definition, &schedule) ? schedule.tls_server_name : SLICE_EMPTY;
 }
 
 bool check_schedule_is_all(struct slice definition)

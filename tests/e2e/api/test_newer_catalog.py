@@ -138,6 +138,14 @@ def test_a_node_keeps_its_locality(server):
     assert locality() == LOCALITY
 
 
+def test_the_tls_server_name_of_an_agents_check_stays_out_of_listings(server):
+    """The catalog stores it beside the interval, for the agents that ask Patroni."""
+    check = {"HTTP": "https://127.0.0.1:1/", "Interval": "90s", "TLSServerName": "db.example"}
+    server.call("PUT", "/v1/agent/check/register", {"Name": "named", **check})
+    listed = wait_for("the check", lambda: checks(server, server.name).get("named"))
+    assert (listed["Interval"], listed["Timeout"], listed["Definition"]) == ("1m30s", "", {})
+
+
 def test_checks_show_their_interval_and_timeout(server):
     def shown(check):
         return check.get("Interval"), check.get("Timeout"), check["Definition"]

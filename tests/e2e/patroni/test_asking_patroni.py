@@ -1,9 +1,13 @@
 """Tests that an agent in doubt asks Patroni, with Patroni 3.0.2 and with Patroni 4."""
 import contextlib
+import http.client
+import json
+import os
+import ssl
 
 import pytest
-from harness import Site, wait_for
-from harness.patroni import MASTER_NAME, require
+from harness import Site, run_program, wait_for
+from harness.patroni import MASTER_NAME, PatroniCluster, require
 from harness.topics.recent_patroni import recent_patroni
 
 pytestmark = pytest.mark.deep
@@ -99,3 +103,40 @@ def test_a_server_that_starts_later_omits_a_holder_that_has_demoted_itself():
         for server in (restarted, replaced):
             expect(server)
         assert cluster.holder() is primary and not primary.is_primary()
+
+
+def test_an_agent_uses_the_tls_server_name_of_the_members_check():
+    """The certificate has only a host name, while `connect_address` is an IP address. Patroni's
+    `service_check_tls_server_name` makes the checks pass, and must also serve an agent in doubt."""
+    name = "patroni.site.example"
+    with Site(1, namespaces=True) as site:
+        command = "openssl req -x509 -newkey rsa:2048 -nodes -keyout api.key -out api.pem"
+        command += " -subj /CN=api -addext subjectAltName=DNS:" + name
+        run_program(command.split(), cwd=site.dir, check=True)
+        files = {"certfile": site.dir + "/api.pem", "keyfile": site.dir + "/api.key"}
+        os.chmod(files["keyfile"], 0o644)
+        site.prepare = lambda agent: agent.host.environment.update(SSL_CERT_FILE=files["certfile"])
+        pair = PatroniCluster(site, [site.start_agent() for _ in range(2)], pgbouncer=False)
+        agent = site.start_agent()
+        for member in pair.members:
+            api = dict.fromkeys(("listen", "connect_address"), member.address + ":8008")
+            member.extra = {"restapi": api | files | {"cafile": files["certfile"]}}
+            member.dcs_settings["synchronous_mode"] = False
+            member.consul_settings["service_check_tls_server_name"] = name
+            member.start()
+        leader = require("a healthy cluster", pair.healthy, 90)
+        successor = next(member for member in pair.members if member is not leader)
+        server = site.servers[0]
+        wait_for("ok", lambda: server.get_json("/v1/operator/patroni")[0]["Status"] == "ok")
+        expect(agent, leader)
+
+        agent.host.filter("ip saddr %s drop" % server.address)
+        context = ssl.create_default_context(cafile=files["certfile"])
+        context.check_hostname = False
+        connection = http.client.HTTPSConnection(leader.address, 8008, timeout=60, context=context)
+        with contextlib.closing(connection):
+            switchover = {"leader": leader.name, "candidate": successor.name}
+            connection.request("POST", "/switchover", json.dumps(switchover))
+            assert connection.getresponse().status == 200
+        expect(agent, successor)
+        agent.host.filter()

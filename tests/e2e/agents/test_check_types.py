@@ -306,7 +306,9 @@ def test_a_check_accepts_the_certificates_that_go_accepts(tmp_path):
             threading.Thread(target=api.serve_forever, args=(0.05,), daemon=True).start()
             stack.callback(api.shutdown)
             url = "https://127.0.0.1:%d/" % api.server_port
-            checks.append({"name": case, "http": url, "interval": "1s", "tls_server_name": expected})
+            checks.append(
+                {"name": case, "http": url, "interval": "1s", "tls_server_name": expected}
+            )
         settings = {"ca_file": str(tmp_path / "ca.pem"), "enable_agent_tls_for_checks": True}
         server = stack.enter_context(Site(1, {**settings, "checks": checks})).wait_leader()
         for case, (*_, error) in CERTIFICATES.items():

@@ -47,9 +47,7 @@ def name_server(cluster: Site, zone: dict[str, str] | None) -> Iterator[set[str]
             if name not in zone:
                 response.set_rcode(dns.rcode.NXDOMAIN)
             elif found:
-                response.answer.append(
-                    dns.rrset.from_text(question.name, 3600, "IN", kind, *found)
-                )
+                response.answer.append(dns.rrset.from_text(question.name, 3600, "IN", kind, *found))
             server.sendto(response.to_wire(), client)
 
     with socket.socket(

@@ -4,6 +4,8 @@
 
 #include <string.h>
 
+#include "server/base/shell.h"
+
 /* Returns the placeholder whose name in braces begins at `at`, or NULL. */
 static const struct placeholder *
 placeholder_at(const char *at, const struct placeholder *placeholders, size_t count)
@@ -31,13 +33,18 @@ void placeholder_expand(struct buffer *out, const char *message,
 {
     bool optional = false; /* An optional part is open. */
     bool complete = true;  /* No placeholder in that part was empty. */
+    bool command = false;  /* A backtick is open. */
     size_t part_start = 0;
 
     for (const char *at = message; *at != '\0'; at++) {
         const struct placeholder *placeholder = placeholder_at(at, placeholders, count);
 
         if (placeholder != NULL) {
-            buffer_append_slice(out, placeholder->value);
+            if (command) {
+                shell_put_word(out, placeholder->value);
+            } else {
+                buffer_append_slice(out, placeholder->value);
+            }
             complete &= placeholder->value.size > 0;
             at += strlen(placeholder->name) + 1;
         } else if (begins_optional_part(at)) {
@@ -50,6 +57,7 @@ void placeholder_expand(struct buffer *out, const char *message,
                 out->size = part_start;
             }
         } else {
+            command ^= *at == '`';
             buffer_append_char(out, *at);
         }
     }

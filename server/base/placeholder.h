@@ -5,6 +5,7 @@
  * syntax:
  *
  * - {Name} stands for the value of the placeholder with that name.
+ * - A command stands between `backticks`. There, a value is one argument (shell_put_word).
  * - Text in [brackets] is omitted if a placeholder in it is empty. Brackets do not nest, and are
  *   ordinary text if they enclose no placeholder. */
 
@@ -17,7 +18,7 @@ struct placeholder {
 };
 
 /* Appends `message` to `out`, with the values of the `count` placeholders. Borrows all arguments.
- * Values are copied as they are, so they may be untrusted. An unknown name stays in its braces. If
+ * Values are not expanded again, so they may be untrusted. An unknown name stays in its braces. If
  * memory runs out, out->failed is set. */
 void placeholder_expand(struct buffer *out, const char *message,
                         const struct placeholder *placeholders, size_t count);

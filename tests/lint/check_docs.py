@@ -275,7 +275,6 @@ FINDING_DETAILS = {
     "NAME for COUNT seconds": "dns-ttl",
     "NAME with ADDRESS instead of OTHER_ADDRESS": "dns-wrong",
     "only COUNT of its TOTAL servers": "servers-missing",
-    "OPTIONS": "autopilot-too-strict",
     "OTHER_MEMBER": "patroni-stale-claim patroni-wrong-name",
     "OTHER_SCOPE": "patroni-shared-name",
     "PATRONI_HOST with a token that lacks PERMISSION on NAME": "patroni-denied",

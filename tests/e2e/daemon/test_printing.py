@@ -242,7 +242,10 @@ def test_data_is_harmless_on_a_terminal_and_exact_in_a_pipe(hostile):
         where = ("%s:%d" % server.endpoint(), site.dir, site.token)
         cases = fill(server, hostile)
         for command, arguments, form, name in cases:
-            check(form, name, command.split() + arguments, *where)
+            # A restore changes the locks only of a new site.
+            with Site(1) if command == "snapshot restore" else contextlib.nullcontext(site) as at:
+                address = "%s:%d" % at.servers[0].endpoint()
+                check(form, name, command.split() + arguments, address, *where[1:])
         value = hostile("value")
         server.put("value", value.encode())
         assert on_terminal(["kv", "get", "value"], *where) == value + "\n"
@@ -327,3 +330,59 @@ def test_no_name_stops_a_listing_or_another_hosts_watch():
         listed = server.cli("catalog", "services", check=True).stdout
         assert set(FIELDS) <= set(listed.splitlines())
         assert "Flags" in server.cli("catalog", "services", "-node=other", check=True).stdout
+
+
+def pasted(command):
+    """Returns the arguments that a shell makes of a command."""
+    done = run_program(["bash", "-c", r"printf '%s\0' " + command], text=False, check=True)
+    return done.stdout.decode().split("\0")[:-1]
+
+
+def test_a_printed_command_can_be_pasted(hostile):
+    """It stays on one line, also in a pipe, and gives a shell the names as they are."""
+    members = ["pg1", "node 1", "it's $HOME; (a) * \\ ! ~", "a `b` c", hostile("memb")]
+    with Site(1, {"disable_http_unprintable_char_filter": True}) as site:
+        server, expected = site.servers[0], []
+        for number, name in enumerate(members):
+            scope = "shop%d" % number
+            old, new = (MemberRecords(server, scope, n, register=False) for n in (1, 2))
+            old.expire()
+            old.session = server.create_session(
+                Name=scope + "-" + name, Node=old.node, Checks=[], Behavior="delete", LockDelay="0s"
+            )
+            old.name = urllib.parse.quote(name, safe="")
+            old.report("primary")
+            assert server.put(old.prefix + "/leader", name.encode(), "?acquire=" + old.session)
+            old.expire()
+            new.lead()
+            new.report("primary")
+            expected.append([old.prefix + "/leader", name])
+
+        def advised(text):
+            found = re.findall(r"`proconsul operator patroni dismiss (service/[^`\n]*)`", text)
+            return sorted(map(pasted, found))
+
+        wait_for("the warnings", lambda: len(advised(server.cli("status").stdout)) == len(members))
+        where = ("%s:%d" % server.endpoint(), site.dir)
+        for command in ("status", "doctor"):
+            assert advised(run([command], *where).decode()) == expected
+            assert advised(on_terminal([command], *where)) == expected
+
+
+def test_the_sites_directory_is_quoted(tmp_path):
+    def site(*words):
+        command = [BINARY, "site", *words, "-dir", "Ann's Files"]
+        return run_program(command, cwd=tmp_path, check=True).stdout
+
+    site("create", "-server", "db-1=10.0.0.1", "-database", "db-1,db-2", "-scope", "shop")
+    line = re.search("proconsul site revoke .*", site("add", "-replace", "db-2"))[0]
+    assert pasted(line)[3:] == ["-dir", "Ann's Files", "db-2"]
+
+
+def test_every_command_in_advice_stands_between_backticks():
+    """Only there are its names quoted, and is it never wrapped."""
+    files = list(pathlib.Path(ROOT, "server/diagnostics").rglob("*.[ch]"))
+    assert files
+    for file in files:
+        code = re.sub(r'(?s)/\*.*?\*/|"\s+"', "", file.read_text())
+        assert not re.findall(r"(?<!`)(?<!-u )\b(?:proconsul|patronictl|systemctl) .*", code), file

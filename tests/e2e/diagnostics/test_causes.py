@@ -220,4 +220,4 @@ def test_a_dead_host_comes_first_until_its_member_is_a_former_primary():
         new.register("primary")
         expected = [["former-primary", "no-replica", "degraded"], ["member-failed"]]
         wait_for("the former primary", lambda: codes() == expected, 90)
-        assert status()["Problems"][0]["Advice"].endswith("service/shop/leader pg1")
+        assert status()["Problems"][0]["Advice"].endswith("service/shop/leader pg1`.")

@@ -60,7 +60,8 @@ def screen(server, status, *words, **more):
 
 
 def on_terminal(server, words, columns=80):
-    """Returns the output of a command on a terminal of 24 lines, after checking its width."""
+    """Returns the output of a command on a terminal of 24 lines, after checking its width. Only a
+    command may be wider, because it must stay on one line."""
     ours, theirs = pty.openpty()
     termios.tcsetwinsize(theirs, (24, columns))
     output = bytearray()
@@ -75,7 +76,8 @@ def on_terminal(server, words, columns=80):
         env = os.environ | {"CONSUL_HTTP_ADDR": "%s:%d" % server.endpoint(), "NO_COLOR": "1"}
         run_program([BINARY, *words.split()], stdout=theirs, stderr=theirs, env=env)
     text = output.decode().replace("\r", "")
-    assert max(map(len, text.splitlines())) <= columns, text
+    wide = [line for line in text.splitlines() if len(line) > columns]
+    assert all(re.fullmatch(r" *`[^`]*`[.,]?", line) for line in wide), text
     return text
 
 
@@ -123,7 +125,7 @@ def test_a_large_site_fits_the_screen_with_the_worst_first(one):
 
     def one_screen():
         text = on_terminal(one, "status")
-        assert len(text.splitlines()) <= 24, text
+        assert sum(max(len(line) + 79, 80) // 80 for line in text.splitlines()) <= 24, text
         return " ".join(text.split())
 
     assert re.search(

@@ -25,6 +25,8 @@ static void messages_are_expanded(void **state)
         {"{Empty}[{Node}][ {Empty}][ {Node}]", "db1 db1"},
         {"Set it to [] on {Node}, or to [a].", "Set it to [] on db1, or to [a]."},
         {"[<{Hostile}>]", "<[{Empty}] %s>"},
+        {"`a {Node} {Nodes} {Empty}` {Nodes}", "`a db1 'db1 and db2' ''` db1 and db2"},
+        {"[`a {Empty}`]{Nodes}", "db1 and db2"},
         {"{Unknown} {Node", "{Unknown} {Node"},
     };
 

@@ -5,6 +5,7 @@
 #include <assert.h>
 #include <string.h>
 
+#include "kv/util/decimal.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
 
@@ -177,6 +178,9 @@ static bool json_decode_field(const json_t *value, const char *type_name,
         }
         *(uint32_t *)target = (uint32_t)json_integer_value(value);
         return true;
+    case JSON_FIELD_FLAGS:
+        return decimal_parse(json_slice(value), UINT64_MAX, target) ||
+               json_decode_mismatch(value, type_name, field->name, "uint64", err);
     case JSON_FIELD_DURATION_ONLY:
         if (!json_is_string(value) && !json_is_number(value)) {
             return json_decode_mismatch(value, type_name, field->name, "duration", err);

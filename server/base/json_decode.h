@@ -19,6 +19,7 @@ enum json_field_type {
     JSON_FIELD_BOOL,   /* bool */
     JSON_FIELD_INT,    /* int64_t */
     JSON_FIELD_U32,    /* uint32_t */
+    JSON_FIELD_FLAGS,  /* uint64_t, in a document from json_quote_flags */
     /* int64_t nanoseconds, from a number or a duration string; other JSON types give 0 */
     JSON_FIELD_DURATION,
     JSON_FIELD_DURATION_ONLY,     /* like JSON_FIELD_DURATION, but other JSON types are errors */

@@ -6,6 +6,7 @@
 #include "server/agent/agent_definition.h"
 #include "server/agent/agent_internal.h"
 #include "server/api/v1/agent.h"
+#include "server/base/json_flags.h"
 #include "tests/unit/support/http_fixture.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
@@ -146,6 +147,24 @@ static void fuzz_abbreviate(struct slice body, const json_t *plain)
     buffer_deinit(&shorter);
 }
 
+/* The quotes leave valid JSON valid, and make nothing else valid but a large number. */
+static void fuzz_quote_flags(struct slice body, const json_t *plain, size_t depth)
+{
+    struct buffer quoted = {0};
+    json_error_t error;
+
+    json_quote_flags(&quoted, body, depth);
+    json_t *tree = json_loadb(buffer_slice(&quoted).data, quoted.size, JSON_ALLOW_NUL, NULL);
+
+    assert(plain == NULL || tree != NULL);
+    if (plain == NULL && tree != NULL) {
+        json_decref(json_loadb(body.data, body.size, JSON_ALLOW_NUL, &error));
+        assert(json_error_code(&error) == json_error_numeric_overflow);
+    }
+    json_decref(tree);
+    buffer_deinit(&quoted);
+}
+
 /* Any input is cut within its bounds, and a valid list of objects is cut into its elements. */
 static void fuzz_take_objects(struct slice body, const json_t *plain)
 {
@@ -193,6 +212,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     json_t *plain = json_loadb(body.data, body.size, JSON_ALLOW_NUL, NULL);
 
     fuzz_abbreviate(body, plain);
+    fuzz_quote_flags(body, plain, 1 + data[0] % 3U);
     fuzz_take_objects(body, plain);
     json_decref(plain);
     const int head_size =

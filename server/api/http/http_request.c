@@ -263,17 +263,19 @@ bool http_body_json_admit(struct http_request *request)
 
 json_t *http_body_json(struct http_request *request, const char *error_prefix)
 {
+    return http_body_json_admit(request) ? http_json_parse(request, request->body, error_prefix)
+                                         : NULL;
+}
+
+json_t *http_json_parse(struct http_request *request, struct slice body, const char *error_prefix)
+{
     const size_t flags = JSON_DISABLE_EOF_CHECK | JSON_DECODE_ANY | JSON_ALLOW_NUL;
-    const struct slice body = request->body;
     struct buffer repaired = {0};
     json_error_t error;
     json_t *root;
 
     if (body.size == 0) {
         http_reply_error(request, 400, "%s: EOF", error_prefix);
-        return NULL;
-    }
-    if (!http_body_json_admit(request)) {
         return NULL;
     }
     root = json_loadb(body.data, body.size, flags, &error);

@@ -9,6 +9,7 @@
 #include "kv/util/units.h"
 #include "server/api/v1/v1.h"
 #include "server/base/json_decode.h"
+#include "server/base/json_flags.h"
 #include "server/config/config.h"
 #include "server/state/commands/authorize.h"
 #include "server/state/commands/txn.h"
@@ -24,14 +25,14 @@ struct txn_kv_json {
     struct slice key;
     struct slice value;
     struct slice session;
-    int64_t flags;
+    uint64_t flags;
     int64_t index;
 };
 static const struct json_field txn_kv_fields[] = {
     {"Verb", JSON_FIELD_STRING, offsetof(struct txn_kv_json, verb)},
     {"Key", JSON_FIELD_STRING, offsetof(struct txn_kv_json, key)},
     {"Value", JSON_FIELD_STRING, offsetof(struct txn_kv_json, value)},
-    {"Flags", JSON_FIELD_INT, offsetof(struct txn_kv_json, flags)},
+    {"Flags", JSON_FIELD_FLAGS, offsetof(struct txn_kv_json, flags)},
     {"Index", JSON_FIELD_INT, offsetof(struct txn_kv_json, index)},
     {"Session", JSON_FIELD_STRING, offsetof(struct txn_kv_json, session)},
     {"Namespace", JSON_FIELD_ANY, 0},
@@ -94,6 +95,7 @@ static const struct json_field txn_op_fields[] = {
 struct txn_read {
     const struct http_request *request;
     const struct config *config;
+    struct buffer body; /* the request's body, from json_quote_flags */
     struct buffer ops;
     struct store_txn txn; /* for v1_lock_trust */
     bool writes;
@@ -154,7 +156,6 @@ static bool txn_read_kv(struct txn_read *read, const json_t *json)
 
     if (!json_decode(json, "api.KVTxnOp", txn_kv_fields, ARRAY_COUNT(txn_kv_fields), &input,
                      &read->err) ||
-        !txn_number_fits(read, "Flags", input.flags) ||
         !txn_number_fits(read, "Index", input.index) || !txn_text_fits(read, "Verb", input.verb) ||
         !txn_text_fits(read, "Session", input.session)) {
         return false;
@@ -163,7 +164,7 @@ static bool txn_read_kv(struct txn_read *read, const json_t *json)
         return errmsg_fail(&read->err, "Key is longer than %d bytes", COMMAND_KEY_BYTES_MAX);
     }
     if (read->abbreviated) {
-        input.value = json_expand(read->request->body, input.value);
+        input.value = json_expand(buffer_slice(&read->body), input.value);
     }
     if (!json_base64_decode(&value, input.value, &read->err)) {
         buffer_deinit(&value);
@@ -182,7 +183,7 @@ static bool txn_read_kv(struct txn_read *read, const json_t *json)
                         .index = (uint64_t)input.index,
                         .key = input.key,
                         .value = buffer_slice(&value),
-                        .flags = (uint64_t)input.flags,
+                        .flags = input.flags,
                         .session = input.session,
                         .session_fault = slice_from_text(fault.text)};
     txn_put_op(read, &op, input.verb);
@@ -608,13 +609,20 @@ static json_t *txn_parse(struct http_request *request, struct txn_read *read)
     if (!http_body_json_admit(request)) {
         return NULL;
     }
-    if (json_abbreviate(&shorter, request->body, SLICE_LITERAL("\"Value\":"), VALUE_DEPTH)) {
+    json_quote_flags(&read->body, request->body, VALUE_DEPTH);
+    const struct slice body = buffer_slice(&read->body);
+
+    if (read->body.failed) {
+        http_reply_error(request, 500, "out of memory");
+        return NULL;
+    }
+    if (json_abbreviate(&shorter, body, SLICE_LITERAL("\"Value\":"), VALUE_DEPTH)) {
         list = json_loadb(shorter.data, shorter.size, JSON_ALLOW_NUL, NULL);
     }
     buffer_deinit(&shorter);
     read->abbreviated = list != NULL;
-    /* The original body gives the error message, and may still be acceptable. */
-    return list != NULL ? list : http_body_json(request, "Failed to parse body");
+    /* The full body gives the error message, and may still be acceptable. */
+    return list != NULL ? list : http_json_parse(request, body, "Failed to parse body");
 }
 
 static void txn_handle(struct http_request *request)
@@ -623,6 +631,7 @@ static void txn_handle(struct http_request *request)
     json_t *list = txn_parse(request, &read);
 
     if (list == NULL) {
+        buffer_deinit(&read.body);
         return;
     }
     if (txn_read_all(request, list, &read)) {
@@ -634,6 +643,7 @@ static void txn_handle(struct http_request *request)
         }
     }
     store_read_abort(&read.txn); /* It is still open if the operations were invalid. */
+    buffer_deinit(&read.body);
     buffer_deinit(&read.ops);
     buffer_deinit(&read.too_large);
     json_decref(list);

@@ -5,6 +5,7 @@
 
 #include "kv/catalog/catalog_fields.h"
 #include "kv/util/macros.h"
+#include "server/base/json_flags.h"
 #include "server/base/random.h"
 #include "server/cluster/consul/bridge_internal.h"
 #include "server/gossip/events.h"
@@ -105,13 +106,22 @@ static json_t *respell(json_t *value, bool free_keys, unsigned depth)
 
 bool bridge_body_parse(struct bridge_call *call, json_t **out)
 {
+    enum { FLAGS_DEPTH = 3 }; /* the list, an operation, and its member "KV" */
     const bool list = call->route->prepare == bridge_prepare_txn;
     json_error_t error = {.text = "the body has the wrong type or is nested too deeply"};
     json_error_t syntax;
-    json_t *root = call->body.size == 0 ? json_object()
-                                        : json_loadb(call->body.data, call->body.size,
-                                                     JSON_DISABLE_EOF_CHECK, &syntax);
+    struct buffer quoted = {0};
+    struct slice body = buffer_slice(&call->body);
 
+    if (list) {
+        json_quote_flags(&quoted, body, FLAGS_DEPTH);
+        body = quoted.failed ? body : buffer_slice(&quoted);
+    }
+    json_t *root = body.size == 0
+                       ? json_object()
+                       : json_loadb(body.data, body.size, JSON_DISABLE_EOF_CHECK, &syntax);
+
+    buffer_deinit(&quoted);
     if (root == NULL && call->body.size > 0) {
         error = syntax;
     }

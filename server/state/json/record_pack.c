@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "kv/catalog/catalog_fields.h"
+#include "kv/util/decimal.h"
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
 #include "server/base/duration.h"
@@ -27,6 +28,7 @@ enum form {
     FORM_BYTES,
     FORM_TIME,
     FORM_DURATION,
+    FORM_FLAGS,  /* the flags of a key, which json_quote_flags may have made a string */
     FORM_STATUS, /* a Serf status, which is a number in MessagePack */
     FORM_UNSAID, /* a field that is omitted from JSON */
 };
@@ -40,7 +42,7 @@ static enum form form_of(struct slice name, enum form parent)
     static const struct { struct slice name; enum form form; } members[] = {
         IS("Meta", DATA), IS("NodeMeta", DATA), IS("ServiceMeta", DATA), IS("Header", DATA),
         IS("TaggedAddresses", DATA), IS("ServiceTaggedAddresses", DATA), IS("Config", DATA),
-        IS("Value", BYTES), IS("Hash", BYTES), IS("SerfStatus", STATUS),
+        IS("Value", BYTES), IS("Hash", BYTES), IS("SerfStatus", STATUS), IS("Flags", FLAGS),
         IS("CreateTime", TIME), IS("ExpirationTime", TIME), IS("StableSince", TIME),
         IS("LastSuccess", TIME), IS("LastError", TIME),
         IS("Definition", DEFINITION), IS("TemplateVariables", VARIABLES), IS("LastContact", DURATION),
@@ -277,7 +279,7 @@ static bool api_value(struct buffer *out, struct reader *it, struct slice name, 
         json_put_string(out, slice_from_text(text));
     } else if (value.kind == PACK_NUMBER && form == FORM_STATUS && value.number <= 4) {
         json_put_string(out, slice_from_text(statuses[value.number]));
-    } else if (value.kind == PACK_NUMBER && slice_equal(name, SLICE_LITERAL("Flags"))) {
+    } else if (value.kind == PACK_NUMBER && form == FORM_FLAGS) {
         json_put_u64(out, value.number);
     } else if (value.kind == PACK_RAW && form == FORM_TIME &&
                slice_starts_with(value.bytes, SLICE_LITERAL("\1\0\0\0\0\0\0\0\0"))) {
@@ -315,7 +317,7 @@ static bool text_from_json(struct buffer *out, struct slice text, enum form form
     msgpack_packer packer = pack_into(out);
     struct buffer bytes = {0};
     struct errmsg err;
-    uint64_t ms = 0;
+    uint64_t ms = 0, flags;
     int64_t number = 0;
     bool ok = true;
 
@@ -333,6 +335,8 @@ static bool text_from_json(struct buffer *out, struct slice text, enum form form
     }
     if (form == FORM_STATUS || (form == FORM_DURATION && duration_parse(text, &number, &err))) {
         msgpack_pack_int64(&packer, number);
+    } else if (form == FORM_FLAGS && decimal_parse(text, UINT64_MAX, &flags)) {
+        msgpack_pack_uint64(&packer, flags);
     } else {
         pack_raw(&packer, ok && bytes.size > 0 ? buffer_slice(&bytes) : text);
     }
@@ -428,6 +432,8 @@ static bool packer_value(struct record_packer *packer, struct buffer *out, struc
     struct slice text;
 
     if (map || take(it, '[')) {
+        /* A service can be named Flags, and its tags are no numbers. */
+        packer->form = packer->form == FORM_FLAGS ? FORM_RECORD : packer->form;
         it->failed = packer->depth > RECORD_DEPTH_MAX;
         if (!it->failed) {
             packer->open[packer->depth++] = (struct record_container){

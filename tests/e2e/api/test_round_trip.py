@@ -199,7 +199,7 @@ def test_a_transaction_takes_an_agents_service(server):
 def test_keys(server):
     for name, dice in rounds("key"):
         value = base64.b64encode(dice.randbytes(5)).decode()
-        fields = draw(dice, {"Value": ("", value), "Flags": (0, 2**63 - 1), "Session": ("",)})
+        fields = draw(dice, {"Value": ("", value), "Flags": (0, 2**64 - 1), "Session": ("",)})
         server.call("PUT", "/v1/txn", [{"KV": fields | {"Verb": "set", "Key": name}}])
         listed = server.get_json("/v1/kv/" + name)
         again = without(listed[0], "CreateIndex", "ModifyIndex", "LockIndex")

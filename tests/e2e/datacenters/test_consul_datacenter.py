@@ -72,12 +72,13 @@ def test_keys_sessions_and_transactions_are_forwarded(pair):
             "/v1/txn?dc=dc2",
             [
                 {"KV": {"Verb": "check-session", "Key": "lock", "Session": session}},
-                {"KV": {"Verb": "set", "Key": "a", "Value": "b25l"}},
+                {"KV": {"Verb": "set", "Key": "a", "Value": "b25l", "Flags": 2**64 - 1}},
             ],
         )["Errors"]
         is None
     )
     assert there.request("GET", "/v1/kv/a?raw")[2] == b"one"
+    assert there.get_json("/v1/kv/a")[0]["Flags"] == 2**64 - 1
     assert here.request("PUT", "/v1/kv/large?dc=dc2", value * 2)[0] == 413
 
 

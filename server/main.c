@@ -14,13 +14,16 @@
 
 /* Opens /dev/null in place of any standard stream that the parent process closed. Otherwise the
  * next file opened would get that descriptor, and program output could end up in a Raft log
- * segment, a snapshot or a socket. */
+ * segment, a snapshot or a socket. A command's output still fails, instead of vanishing. */
 static void main_open_standard_streams(void)
 {
     int fd;
 
     do {
-        fd = open("/dev/null", O_RDWR); /* If this fails, the streams stay as they are. */
+        const bool output = fcntl(STDIN_FILENO, F_GETFD) >= 0 && fcntl(STDOUT_FILENO, F_GETFD) < 0;
+
+        /* If this fails, the streams stay as they are. */
+        fd = open("/dev/null", output ? O_RDONLY : O_RDWR);
     } while (fd >= 0 && fd <= STDERR_FILENO);
     if (fd > STDERR_FILENO) {
         (void)close(fd);

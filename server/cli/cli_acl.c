@@ -361,10 +361,11 @@ static bool record_take(const struct cli_call *call, json_t *record, const char 
         }
     }
     if (strcmp(option, "rules") == 0) {
-        good = cli_read_data(value, &rules) &&
-               (json_object_set_new(record, "Rules",
-                                    json_stringn(buffer_slice(&rules).data, rules.size)) == 0 ||
-                cli_fail("The rules are not valid UTF-8") == 0);
+        struct slice text;
+
+        good = cli_read_text(value, &rules, &text) &&
+               (json_object_set_new(record, "Rules", json_stringn(text.data, text.size)) == 0 ||
+                cli_fail("Error! Out of memory") == 0);
         buffer_deinit(&rules);
     } else if (strcmp(option, "valid-datacenter") == 0) {
         record_add(record, "Datacenters", json_string(value));
@@ -406,24 +407,33 @@ static int record_put(const struct cli_call *call, const char *path, json_t *rec
 
 /* --- commands --- */
 
+/* Like cli_read_text, for a token. */
+static bool acl_read_secret(const char *argument, struct buffer *bytes, struct slice *secret)
+{
+    struct errmsg err;
+
+    if (!cli_read_data(argument, bytes)) {
+        return false;
+    }
+    *secret = buffer_slice(bytes);
+    return cli_take_word(secret, &err) ||
+           cli_fail("Error! %s:%s", cli_data_name(argument), err.text) == 0;
+}
+
 static int acl_bootstrap(const struct cli_call *call)
 {
-    struct buffer source = {0}, secret = {0};
+    struct buffer source = {0}, bytes = {0};
+    struct slice secret;
     json_t *body = NULL;
 
     if (call->argc > 0) {
         buffer_printf(&source, "%s%s", strcmp(call->argv[0], "-") == 0 ? "" : "@", call->argv[0]);
         buffer_append_char(&source, 0);
-        const bool read = !source.failed && cli_read_data(source.data, &secret);
-
-        while (secret.size > 0 && strchr(" \r\n", secret.data[secret.size - 1]) != NULL) {
-            secret.size--;
+        if (!source.failed && acl_read_secret(source.data, &bytes, &secret) && secret.size > 0) {
+            body = json_pack("{s:s%}", "BootstrapSecret", secret.data, secret.size);
         }
-        body = read && secret.size > 0
-                   ? json_pack("{s:s%}", "BootstrapSecret", secret.data, secret.size)
-                   : NULL;
         buffer_deinit(&source);
-        buffer_deinit(&secret);
+        buffer_deinit(&bytes);
         if (body == NULL) {
             return cli_fail("Failed to read a secret ID from %s", call->argv[0]);
         }
@@ -543,7 +553,8 @@ static int acl_delete(const struct cli_call *call)
 
 static int acl_set_agent_token(const struct cli_call *call)
 {
-    struct buffer secret = {0}, body = {0};
+    struct buffer bytes = {0}, body = {0};
+    struct slice secret = SLICE_EMPTY;
     struct errmsg err;
     char path[64];
 
@@ -560,14 +571,13 @@ static int acl_set_agent_token(const struct cli_call *call)
         strcmp(type, "config_file_service_registration") != 0) {
         return cli_fail("Unknown token type");
     }
-    int status = cli_read_data(call->argv[1], &secret) ? 0 : 1;
+    int status = acl_read_secret(call->argv[1], &bytes, &secret) ? 0 : 1;
 
     /* Overwrite the secret in argv, because other users can read this process's arguments, for
      * example with ps. */
     memset(call->argv[1], 'x', strlen(call->argv[1]));
-    secret.size -= secret.size > 0 && secret.data[secret.size - 1] == '\n';
     json_open(&body, '{');
-    json_member_string(&body, "Token", buffer_slice(&secret));
+    json_member_string(&body, "Token", secret);
     buffer_append_char(&body, '}');
     (void)snprintf(path, sizeof(path), "/v1/agent/token/%s", recovery ? "agent_master" : type);
     if (status == 0 && cli_send_buffered(call, "PUT", path, buffer_slice(&body), NULL, &err) != 0) {
@@ -575,7 +585,7 @@ static int acl_set_agent_token(const struct cli_call *call)
     } else if (status == 0) {
         cli_printf("ACL token \"%s\" set successfully\n", type);
     }
-    buffer_deinit(&secret);
+    buffer_deinit(&bytes);
     buffer_deinit(&body);
     return status;
 }

@@ -73,5 +73,8 @@ int cli_agent(const struct cli_call *call)
     if (config == NULL) {
         return 1;
     }
-    return config->server ? server_run(config) : client_run(config);
+    const int status = config->server ? server_run(config) : client_run(config);
+
+    clearerr(stdout); /* The banner is no result, so its loss is no failure of the agent. */
+    return status;
 }

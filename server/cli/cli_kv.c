@@ -9,6 +9,7 @@
 #include "kv/util/macros.h"
 #include "server/base/file.h"
 #include "server/base/json.h"
+#include "server/base/text.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
 
@@ -39,6 +40,26 @@ bool cli_read_data(const char *argument, struct buffer *out)
                     error == ENOENT ? "no such file or directory" : strerror(error));
     }
     return error == 0;
+}
+
+const char *cli_data_name(const char *argument)
+{
+    if (argument[0] == '@') {
+        return argument + 1;
+    }
+    return strcmp(argument, "-") == 0 ? "stdin" : "argument";
+}
+
+bool cli_read_text(const char *argument, struct buffer *bytes, struct slice *text)
+{
+    struct errmsg err;
+
+    if (!cli_read_data(argument, bytes)) {
+        return false;
+    }
+    *text = buffer_slice(bytes);
+    return text_read(text, &err) == TEXT_OK ||
+           cli_fail("Error! %s:%s", cli_data_name(argument), err.text) == 0;
 }
 
 /* --- reading --- */
@@ -77,13 +98,11 @@ static void kv_print_details(const json_t *entry)
     cli_printf("%-17s", "Value");
 }
 
-/* Returns the exit status of a command that has printed its result. */
+/* Returns the exit status of a command that has printed its result. cli_run reports a failed
+ * write. */
 static int kv_finish(bool written)
 {
-    if (!written || ferror(stdout)) {
-        return cli_fail("Error! %s", "cannot write the output");
-    }
-    return 0;
+    return written || ferror(stdout) ? 0 : cli_fail("Error! Out of memory");
 }
 
 int cli_kv_get(const struct cli_call *call)
@@ -155,7 +174,7 @@ int cli_kv_export(const struct cli_call *call)
         const json_t *entry = json_array_get(list, i);
 
         buffer_append_text(&out, i > 0 ? ",\n\t{\n\t\t\"key\": " : "\n\t{\n\t\t\"key\": ");
-        json_put_string(&out, slice_from_text(json_get_text(entry, "Key")));
+        json_put_string(&out, json_get_slice(entry, "Key"));
         buffer_append_text(&out, ",\n\t\t\"flags\": ");
         buffer_append_text(&out, json_get_text(entry, "Flags"));
         buffer_append_text(&out, ",\n\t\t\"value\": ");
@@ -192,17 +211,18 @@ static const struct kv_write kv_writes[] = {
  * false on failure. */
 static bool kv_put_data(const char *argument, bool base64, struct buffer *out)
 {
-    struct buffer text = {0};
+    struct buffer bytes = {0};
     struct errmsg err = {""};
-    bool good = cli_read_data(argument, base64 ? &text : out);
+    struct slice text;
+    bool good = base64 ? cli_read_text(argument, &bytes, &text) : cli_read_data(argument, out);
 
-    if (good && base64 && !json_base64_decode(out, buffer_slice(&text), &err)) {
+    if (good && base64 && !json_base64_decode(out, text, &err)) {
         /* If the data is not valid base64, Consul's CLI continues and writes an empty value. Fail
          * instead, to preserve the key's existing value. */
         cli_fprintf(stderr, "Error! Cannot base 64 decode data: %s\n", err.text);
         good = false;
     }
-    buffer_deinit(&text);
+    buffer_deinit(&bytes);
     return good;
 }
 
@@ -305,77 +325,4 @@ int cli_kv_delete(const struct cli_call *call)
                    key);
     }
     return rc == 1 ? 0 : 1;
-}
-
-/* Writes one entry from the output of `kv export`. Prints an error and returns false on failure. */
-static bool kv_import_entry(const struct cli_call *call, const json_t *entry)
-{
-    const char *key = json_slice(json_find(entry, "key")).data;
-    const json_t *number = json_find(entry, "flags");
-    struct buffer data = {0};
-    struct buffer path = {0};
-    struct errmsg err = {""};
-    int rc = -1;
-    const char *prefix = cli_option_text(call, "prefix");
-    struct buffer joined = {0};
-
-    if (prefix != NULL) {
-        /* Exactly one slash separates the prefix from the key. */
-        buffer_printf(&joined, "%s%s%s", prefix, prefix[strlen(prefix) - 1] == '/' ? "" : "/",
-                      key + strspn(key, "/"));
-        buffer_append_char(&joined, 0);
-        key = joined.data;
-    }
-    if (joined.failed) {
-        (void)cli_fail("Error! Out of memory");
-    } else if (!json_base64_decode(&data, json_slice(json_find(entry, "value")), &err)) {
-        cli_fprintf(stderr, "Error base 64 decoding value for key %s: %s\n", key, err.text);
-    } else {
-        cli_put_key(&path, key + (key[0] == '/' ? 1 : 0));
-        buffer_append_text(&path, "?flags=");
-        if (json_is_string(number)) {
-            cli_put_escaped(&path, json_string_value(number));
-        } else {
-            buffer_printf(&path, "%" JSON_INTEGER_FORMAT, json_integer_value(number));
-        }
-        rc = cli_write(call, "PUT", &path, buffer_slice(&data), &err);
-        if (rc != 1) {
-            cli_fprintf(stderr, "Error! Failed writing data for key %s: %s\n", key, err.text);
-        } else {
-            cli_printf("Imported: %s\n", key);
-        }
-    }
-    buffer_deinit(&joined);
-    buffer_deinit(&data);
-    return rc == 1;
-}
-
-int cli_kv_import(const struct cli_call *call)
-{
-    struct buffer data = {0};
-    json_error_t problem = {.text = ""};
-    bool good;
-
-    if (call->argc == 0) {
-        return cli_fail("Error! Missing DATA argument");
-    }
-    good = cli_read_data(call->argv[0], &data);
-    if (good) {
-        json_t *list = json_loadb(data.data == NULL ? "" : data.data, data.size, 0, &problem);
-
-        if (!json_is_array(list)) {
-            cli_fprintf(stderr, "Cannot unmarshal data: %s\n",
-                        list == NULL ? problem.text : "expected a JSON array of entries");
-            good = false;
-        }
-        for (size_t i = 0; good && i < json_array_size(list); i++) {
-            good = kv_import_entry(call, json_array_get(list, i));
-            /* If stdout is a terminal, the "Imported" lines already show the progress. */
-            cli_progress(i + 1, isatty(STDOUT_FILENO) ? NULL : "keys imported");
-        }
-        cli_progress(0, NULL);
-        json_decref(list);
-    }
-    buffer_deinit(&data);
-    return good ? 0 : 1;
 }

@@ -493,7 +493,7 @@ static int command_run(struct cli_call *call, const struct cli_command *command,
     return status;
 }
 
-int cli_run(const struct cli_command *commands, int argc, char **argv)
+static int command_dispatch(const struct cli_command *commands, int argc, char **argv)
 {
     static const char *const version[] = {"-v", "-version", "--version", NULL};
     static const char *const help[] = {"-h", "-help", "--help", NULL};
@@ -555,4 +555,18 @@ int cli_run(const struct cli_command *commands, int argc, char **argv)
         return 1;
     }
     return command_run(&call, command, argc - at, argv + at);
+}
+
+int cli_run(const struct cli_command *commands, int argc, char **argv)
+{
+    const int status = command_dispatch(commands, argc, argv);
+
+    /* A short output is written only now. The reason of an earlier failure is no longer known. */
+    errno = 0;
+    if (fflush(stdout) == 0 && !ferror(stdout)) {
+        return status;
+    }
+    (void)cli_fail("Error! cannot write the output%s%s", errno != 0 ? ": " : "",
+                   errno != 0 ? strerror(errno) : "");
+    return status != 0 ? status : 1;
 }

@@ -95,7 +95,8 @@ struct cli_call {
 };
 
 /* Runs the one of the top-level `commands` that `argv` specifies and returns the exit status.
- * `argv[0]` is the program name. Errors are printed to stderr. */
+ * `argv[0]` is the program name. Errors are printed to stderr. The status is not 0 if the output
+ * could not be written. */
 int cli_run(const struct cli_command *commands, int argc, char **argv);
 /* Returns the name by which the program was called, such as "proconsul" or "consul". The string is
  * valid until the process exits. */

@@ -4,22 +4,23 @@
 
 #include <arpa/inet.h>
 #include <assert.h>
+#include <errno.h>
 #include <fcntl.h>
-#include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
-#include "kv/util/decimal.h"
 #include "kv/util/macros.h"
 #include "kv/util/percent.h"
 #include "kv/util/slice.h"
 #include "server/base/file.h"
 #include "server/base/hcl.h"
 #include "server/base/json.h"
+#include "server/base/json_flags.h"
 #include "server/base/rune.h"
+#include "server/base/text.h"
 #include "server/cli/core/cli_exchange.h"
 #include "server/net/address.h"
 #include "server/net/http/http_writer.h"
@@ -28,7 +29,7 @@
 const struct cli_option cli_client_options[] = {
     {"http-addr", CLI_TEXT, "address",
      "Address of the agent (CONSUL_HTTP_ADDR). Use https:// or CONSUL_HTTP_SSL=true for TLS, or "
-     "unix://PATH for a Unix socket. Default: 127.0.0.1:8500."},
+     "unix://PATH for a Unix socket. A URL may have a path. Default: 127.0.0.1:8500."},
     {"token", CLI_TEXT, "value", "ACL token to send (CONSUL_HTTP_TOKEN)."},
     {"token-file", CLI_TEXT, "path", "File that contains the ACL token (CONSUL_HTTP_TOKEN_FILE)."},
     {"datacenter", CLI_TEXT, "name", "Datacenter to query. Default: the agent's datacenter."},
@@ -61,57 +62,100 @@ static int client_status; /* the result of cli_last_status */
 /* --- connection settings --- */
 
 /* Returns the value of the command-line flag or, if the flag is not given, of the environment
- * variable. Returns NULL if both are unset or empty. */
-static const char *client_setting(const struct cli_call *call, const char *flag,
-                                  const char *variable)
+ * variable, without the blanks around it. Either name may be NULL. */
+static struct slice client_setting(const struct cli_call *call, const char *flag,
+                                   const char *variable)
 {
-    const char *value = cli_option_text(call, flag);
+    const char *value = flag == NULL ? NULL : cli_option_text(call, flag);
 
-    value = value == NULL ? getenv(variable) : value;
-    return value == NULL || value[0] == 0 ? NULL : value;
+    value = value == NULL && variable != NULL ? getenv(variable) : value;
+    return value == NULL ? SLICE_EMPTY : text_trim(slice_from_text(value));
 }
 
-/* Returns true if Go's strconv.ParseBool would parse `text` as true. `text` may be NULL. */
-static bool client_is_true(const char *text)
+/* Copies a result of client_setting to `out`. Returns `out`, or NULL if the setting is empty. */
+static const char *client_path(struct slice setting, char out[PATH_MAX + 1])
 {
-    bool value;
-
-    return text != NULL && slice_parse_bool(slice_from_text(text), &value) && value;
+    /* A path that is cut here is still too long to be opened. */
+    (void)snprintf(out, PATH_MAX + 1, "%.*s", (int)setting.size, setting.data);
+    return setting.size > 0 ? out : NULL;
 }
 
-static int client_certificate(const struct cli_call *call, struct tls_options *options,
-                              struct errmsg *err)
+bool cli_take_word(struct slice *text, struct errmsg *err)
 {
-    options->certificate_file = client_setting(call, "client-cert", "CONSUL_CLIENT_CERT");
-    options->key_file = client_setting(call, "client-key", "CONSUL_CLIENT_KEY");
-    if ((options->certificate_file == NULL) != (options->key_file == NULL)) {
+    if (text_read(text, err) != TEXT_OK) {
+        return false;
+    }
+    const struct slice word = text_trim(*text);
+
+    for (size_t at = 0; at < word.size;) {
+        const size_t offset = (size_t)(word.data - text->data) + at;
+        const uint32_t rune = rune_next(word, &at);
+
+        if (rune == '\r' || rune == '\n') {
+            return text_fail(*text, offset, "found a second line, which cannot be sent", err);
+        }
+        /* U+2000 to U+206F are Unicode's blanks, dashes and quotes. */
+        if (rune < ' ' || (rune >= 0x7f && rune <= 0xa0) || (rune >= 0x2000 && rune <= 0x206f) ||
+            rune == 0xfeff) {
+            return text_fail(*text, offset, "a control or special character cannot be sent", err);
+        }
+    }
+    *text = word;
+    return true;
+}
+
+/* Sets `*value` if the environment variable is set. Consul takes an unclear value for false, which
+ * turns TLS or its verification off, so it is refused here. An agent's watches ignore it. */
+static bool client_switch(const struct cli_call *call, const char *variable, bool *value,
+                          struct errmsg *err)
+{
+    const struct slice text = client_setting(call, NULL, variable);
+
+    return call->own_agent || text.size == 0 || slice_parse_bool(text, value) ||
+           errmsg_fail(err, "%s is %.*s, but must be true or false, without quotes", variable,
+                       (int)text.size, text.data);
+}
+
+/* Adds the client certificate to `options`, and creates the context if `secure` is set. */
+static int client_context(const struct cli_call *call, struct tls_options options, bool secure,
+                          struct cli_endpoint *out, struct errmsg *err)
+{
+    char certificate[PATH_MAX + 1], key[PATH_MAX + 1];
+
+    options.certificate_file =
+        client_path(client_setting(call, "client-cert", "CONSUL_CLIENT_CERT"), certificate);
+    options.key_file = client_path(client_setting(call, "client-key", "CONSUL_CLIENT_KEY"), key);
+    if ((options.certificate_file == NULL) != (options.key_file == NULL)) {
         return errmsg_set(err, -1, "both client cert and client key must be provided");
     }
-    return 0;
+    return secure ? tls_context_new(&options, &out->tls, err) : 0;
 }
 
 static int client_secure(const struct cli_call *call, bool secure, struct cli_endpoint *out,
                          struct errmsg *err)
 {
-    struct tls_options options = {
-        .ca_file = client_setting(call, "ca-file", "CONSUL_CACERT"),
-        .ca_directory = client_setting(call, "ca-path", "CONSUL_CAPATH"),
-    };
-    const char *name = client_setting(call, "tls-server-name", "CONSUL_TLS_SERVER_NAME");
-    const char *verify = getenv("CONSUL_HTTP_SSL_VERIFY");
-
     /* The environment must not add CAs to those that an option names. */
-    if (cli_option_text(call, "ca-file") != NULL || cli_option_text(call, "ca-path") != NULL) {
-        options.ca_file = cli_option_text(call, "ca-file");
-        options.ca_directory = cli_option_text(call, "ca-path");
-    }
-    if (client_certificate(call, &options, err) != 0) {
+    const bool named =
+        cli_option_text(call, "ca-file") != NULL || cli_option_text(call, "ca-path") != NULL;
+    char file[PATH_MAX + 1], directory[PATH_MAX + 1];
+    const struct tls_options options = {
+        .ca_file =
+            client_path(client_setting(call, "ca-file", named ? NULL : "CONSUL_CACERT"), file),
+        .ca_directory =
+            client_path(client_setting(call, "ca-path", named ? NULL : "CONSUL_CAPATH"), directory),
+    };
+    const struct slice name = client_setting(call, "tls-server-name", "CONSUL_TLS_SERVER_NAME");
+    bool verify = !call->own_agent;
+
+    if (!client_switch(call, "CONSUL_HTTP_SSL_VERIFY", &verify, err)) {
         return -1;
     }
-    out->server_name = name == NULL ? out->host : name;
-    out->skip_verify =
-        call->own_agent || (verify != NULL && verify[0] != 0 && !client_is_true(verify));
-    return secure ? tls_context_new(&options, &out->tls, err) : 0;
+    if (!slice_copy_text(name.size > 0 ? name : slice_from_text(out->host), out->server_name,
+                         sizeof(out->server_name))) {
+        return errmsg_set(err, -1, "the TLS server name is too long");
+    }
+    out->skip_verify = !verify;
+    return client_context(call, options, secure, out, err);
 }
 
 /* Parses "host", "host:port", "[v6]" or "[v6]:port" into `out->host` and `out->port`. */
@@ -149,36 +193,56 @@ static int client_check_default(const struct cli_call *call, const char *flag, s
                             value, flag);
 }
 
+/* Stores an address from which its scheme was removed. If it had one, it is a URL, and can have the
+ * path below which a reverse proxy serves the API. */
+static int client_locate(struct slice address, bool url, bool secure, struct cli_endpoint *out,
+                         struct errmsg *err)
+{
+    const struct slice place = url && !out->local ? slice_before(address, '/') : address;
+    struct slice prefix = slice_from(address.data + place.size, address.size - place.size);
+
+    while (slice_take_suffix(&prefix, SLICE_LITERAL("/"))) {
+    }
+    if (!slice_copy_text(place, out->text, sizeof(out->text)) ||
+        !slice_copy_text(prefix, out->prefix, sizeof(out->prefix))) {
+        return errmsg_set(err, -1, "the address is too long: %.100s", address.data);
+    }
+    return out->local ? 0 : client_split(out->text, secure ? "443" : "80", out, err);
+}
+
 static int client_find(const struct cli_call *call, struct cli_endpoint *out, struct errmsg *err)
 {
-    const char *address = client_setting(call, "http-addr", "CONSUL_HTTP_ADDR");
-    bool secure = !call->own_agent &&
-                  /* An "http://" prefix does not override CONSUL_HTTP_SSL=true. */
-                  client_is_true(getenv("CONSUL_HTTP_SSL"));
+    struct slice address = client_setting(call, "http-addr", "CONSUL_HTTP_ADDR");
+    struct errmsg reason;
+    bool secure = false;
 
     if (client_check_default(call, "namespace", err) != 0 ||
-        client_check_default(call, "partition", err) != 0) {
+        client_check_default(call, "partition", err) != 0 ||
+        !client_switch(call, "CONSUL_HTTP_SSL", &secure, err)) {
         return -1;
     }
-    address = address == NULL ? "127.0.0.1:8500" : address;
-    const char *scheme_end = strstr(address, "://");
+    address = address.size == 0 ? SLICE_LITERAL("127.0.0.1:8500") : address;
+    const char *scheme_end = memmem(address.data, address.size, "://", strlen("://"));
 
     if (scheme_end != NULL) {
-        const struct slice scheme = slice_from(address, (size_t)(scheme_end - address));
+        const struct slice scheme = slice_from(address.data, (size_t)(scheme_end - address.data));
 
         /* An agent passes "https+unix" to its watches if its socket requires TLS. */
         out->local = slice_equal(scheme, SLICE_LITERAL("unix")) ||
                      (call->own_agent && slice_equal(scheme, SLICE_LITERAL("https+unix")));
+        /* An "http://" prefix does not override CONSUL_HTTP_SSL=true. */
         secure = secure || slice_starts_with(scheme, SLICE_LITERAL("https"));
         if (!out->local && !slice_equal(scheme, SLICE_LITERAL("https")) &&
             !slice_equal(scheme, SLICE_LITERAL("http"))) {
             return errmsg_set(err, -1, "Unknown protocol scheme: %.*s", (int)scheme.size,
                               scheme.data);
         }
-        address = scheme_end + strlen("://");
+        (void)slice_take_prefix(&address, slice_from(scheme.data, scheme.size + strlen("://")));
     }
-    (void)snprintf(out->text, sizeof(out->text), "%s", address);
-    if (!out->local && client_split(address, secure ? "443" : "80", out, err) != 0) {
+    if (!out->local && !cli_take_word(&address, &reason)) {
+        return errmsg_set(err, -1, "the agent's address:%s", reason.text);
+    }
+    if (client_locate(address, scheme_end != NULL, secure, out, err) != 0) {
         return -1;
     }
     return client_secure(call, secure, out, err);
@@ -187,55 +251,77 @@ static int client_find(const struct cli_call *call, struct cli_endpoint *out, st
 static int client_find_server(const struct cli_call *call, const struct cli_server *server,
                               struct cli_endpoint *out, struct errmsg *err)
 {
-    struct tls_options options = {.ca_file = server->ca_file, .own_authorities = true};
+    const struct tls_options options = {.ca_file = server->ca_file, .own_authorities = true};
 
     assert(server->ca_file != NULL && server->name != NULL);
     if (client_check_default(call, "namespace", err) != 0 ||
         client_check_default(call, "partition", err) != 0 ||
-        client_split(server->address, "443", out, err) != 0 ||
-        client_certificate(call, &options, err) != 0) {
+        client_split(server->address, "443", out, err) != 0) {
         return -1;
     }
     (void)snprintf(out->text, sizeof(out->text), "%s", server->address);
-    out->server_name = server->name;
-    return tls_context_new(&options, &out->tls, err);
+    if (!slice_copy_text(slice_from_text(server->name), out->server_name,
+                         sizeof(out->server_name))) {
+        return errmsg_set(err, -1, "the TLS server name is too long");
+    }
+    return client_context(call, options, true, out, err);
+}
+
+/* Copies the token in `text` to `out`. `source` names the text in a message. */
+static int client_copy_token(struct slice text, const char *source, char *out, struct errmsg *err)
+{
+    struct errmsg reason;
+
+    if (!cli_take_word(&text, &reason)) {
+        return errmsg_set(err, -1, "Error loading token: %.200s:%s", source, reason.text);
+    }
+    if (!slice_copy_text(text, out, CLI_TOKEN_BYTES_MAX)) {
+        return errmsg_set(err, -1, "Error loading token: %.200s is too long for a token", source);
+    }
+    return 0;
+}
+
+static int client_read_token(const char *path, char *out, struct errmsg *err)
+{
+    /* A command can send several requests, but a pipe gives its token only once. A file is read
+     * each time, because its token may be replaced while a watch runs. */
+    static struct buffer text;
+    static bool piped;
+    static int error;
+
+    if (!piped) {
+        const int fd = open(path, O_RDONLY | O_CLOEXEC);
+
+        buffer_clear(&text);
+        error = fd < 0 ? errno : file_read_fd(fd, HOST_FILE_BYTES_MAX, &text);
+        if (fd >= 0) {
+            piped = lseek(fd, 0, SEEK_CUR) < 0;
+            (void)close(fd); /* The file was only read, so no data can be lost. */
+        }
+    }
+    if (error != 0) {
+        errno = error;
+        return errmsg_set_errno(err, -1, "Error loading token file: open %.200s", path);
+    }
+    return client_copy_token(buffer_slice(&text), path, out, err);
 }
 
 /* Copies the ACL token to `out`, or an empty string if there is none. As in Consul 1.15, the order
  * is -token-file, -token, CONSUL_HTTP_TOKEN_FILE and CONSUL_HTTP_TOKEN. */
 static int client_token(const struct cli_call *call, char *out, struct errmsg *err)
 {
-    const char *token = client_setting(call, "token", "CONSUL_HTTP_TOKEN");
-    const char *path = client_setting(call, "token-file", "CONSUL_HTTP_TOKEN_FILE");
-    /* A command can send several requests, but a pipe gives its token only once. */
-    static char piped[CLI_TOKEN_BYTES_MAX];
-    ssize_t size = 0;
+    const bool given = cli_option_text(call, "token") != NULL;
+    const struct slice file =
+        client_setting(call, "token-file", given ? NULL : "CONSUL_HTTP_TOKEN_FILE");
+    char path[PATH_MAX + 1];
 
-    if (cli_option_text(call, "token") != NULL) {
-        path = cli_option_text(call, "token-file");
+    out[0] = 0;
+    if (client_path(file, path) != NULL && client_read_token(path, out, err) != 0) {
+        return -1;
     }
-    if (path != NULL && piped[0] != 0) {
-        size = snprintf(out, CLI_TOKEN_BYTES_MAX, "%s", piped);
-    } else if (path != NULL) {
-        const int fd = open(path, O_RDONLY | O_CLOEXEC);
-
-        size = fd < 0 ? -1 : read(fd, out, CLI_TOKEN_BYTES_MAX - 1);
-        if (size > 0 && lseek(fd, 0, SEEK_CUR) < 0) {
-            memcpy(piped, out, (size_t)size);
-        }
-        if (fd >= 0) {
-            (void)close(fd); /* The file was only read, so no data can be lost. */
-        }
-        if (size < 0) {
-            return errmsg_set_errno(err, -1, "Error loading token file: open %.200s", path);
-        }
-    }
-    out[size] = 0;
-    out[strcspn(out, "\r\n")] = 0;
-    if (out[0] == 0 && token != NULL) {
-        (void)snprintf(out, CLI_TOKEN_BYTES_MAX, "%s", token);
-    }
-    return 0;
+    return out[0] != 0 ? 0
+                       : client_copy_token(client_setting(call, "token", "CONSUL_HTTP_TOKEN"),
+                                           given ? "-token" : "CONSUL_HTTP_TOKEN", out, err);
 }
 
 /* Returns true if the request goes to the local agent and stays in its datacenter. Another port on
@@ -245,6 +331,7 @@ static bool client_stays_local(const struct cli_call *call, const struct cli_end
     uint8_t ip[4];
 
     return cli_option_text(call, "datacenter") == NULL && strcmp(endpoint->port, "8500") == 0 &&
+           endpoint->prefix[0] == 0 &&
            (strcmp(endpoint->host, "localhost") == 0 ||
             (inet_pton(AF_INET, endpoint->host, ip) == 1 && ip[0] == IN_LOOPBACKNET));
 }
@@ -395,13 +482,13 @@ void cli_put_key(struct buffer *out, const char *key)
 static void client_put_target(struct buffer *out, const struct cli_call *call, const char *method,
                               const char *path)
 {
-    const char *datacenter = cli_option_text(call, "datacenter");
+    const struct slice datacenter = client_setting(call, "datacenter", NULL);
     char mark = strchr(path, '?') != NULL ? '&' : '?';
 
     buffer_append_text(out, path);
-    if (datacenter != NULL) {
+    if (datacenter.size > 0) {
         buffer_printf(out, "%cdc=", mark);
-        cli_put_escaped(out, datacenter);
+        percent_encode(out, datacenter, PERCENT_UNRESERVED);
         mark = '&';
     }
     if (strcmp(method, "GET") == 0 && cli_option_on(call, "stale")) {
@@ -443,7 +530,9 @@ static void client_put_auth(struct buffer *out)
     struct buffer pair = {0};
 
     if (auth != NULL && auth[0] != 0) {
-        buffer_printf(&pair, "%s%s", auth, strchr(auth, ':') == NULL ? ":" : "");
+        /* A password can end with a blank, but not with the line end of a file from Windows. */
+        buffer_printf(&pair, "%.*s%s", (int)strcspn(auth, "\r\n"), auth,
+                      strchr(auth, ':') == NULL ? ":" : "");
         out->failed |= pair.failed;
         http_put_basic_authorization(out, buffer_slice(&pair));
     }
@@ -487,6 +576,7 @@ static int client_send(const struct cli_call *call, const struct cli_endpoint *e
     int rc = 0;
 
     client_tls_advice = NULL;
+    http_path_escape(&target, slice_from_text(endpoint->prefix));
     client_put_target(&target, call, request->method, request->path);
     client_put_head(&head, endpoint, request, &target, token);
     if (target.failed || head.failed) {
@@ -625,10 +715,8 @@ static void client_put_name(struct buffer *out, struct slice name)
     }
 }
 
-/* Copies a response in a form that Jansson accepts. If it is about keys, the number in each "Flags"
- * gets quotes, because it can exceed a signed 64-bit integer. No client chooses the name of a
- * member in such a response. */
-static void client_adapt_json(struct buffer *out, struct slice json, bool about_keys)
+/* Copies a response, with the names of its members in a form that Jansson accepts. */
+static void client_adapt_names(struct buffer *out, struct slice json)
 {
     for (size_t at = 0; at < json.size;) {
         if (json.data[at] != '"') {
@@ -638,29 +726,25 @@ static void client_adapt_json(struct buffer *out, struct slice json, bool about_
         const struct slice string = slice_from(json.data + at, json_string_end(json, at) - at);
 
         at += string.size;
-        if (at == json.size || json.data[at] != ':') {
+        if (at < json.size && json.data[at] == ':') {
+            client_put_name(out, string);
+        } else {
             buffer_append_slice(out, string);
-            continue;
-        }
-        struct slice rest = slice_from(json.data + at + 1, json.size - at - 1);
-        uint64_t flags;
-
-        client_put_name(out, string);
-        (void)slice_take_prefix(&rest, SLICE_LITERAL(" ")); /* The JSON may be indented. */
-        if (about_keys && slice_equal(string, SLICE_LITERAL("\"Flags\"")) &&
-            decimal_take(&rest, UINT64_MAX, &flags)) {
-            buffer_printf(out, ":\"%" PRIu64 "\"", flags);
-            at = json.size - rest.size;
         }
     }
 }
 
 json_t *cli_parse_response(const char *path, struct slice response, struct errmsg *err)
 {
+    enum { FLAGS_DEPTH = 2 }; /* the list and an entry */
     struct buffer json = {0};
 
-    client_adapt_json(&json, response,
-                      slice_starts_with(slice_from_text(path), SLICE_LITERAL("/v1/kv/")));
+    /* No client chooses the name of a member in a response about keys. */
+    if (slice_starts_with(slice_from_text(path), SLICE_LITERAL("/v1/kv/"))) {
+        json_quote_flags(&json, response, FLAGS_DEPTH);
+    } else {
+        client_adapt_names(&json, response);
+    }
     json_t *root = json_loadb(json.data, json.size, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
 
     if (root == NULL) {

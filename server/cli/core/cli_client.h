@@ -123,6 +123,15 @@ json_t *cli_fetch_bootstrap_obstacle(const struct cli_call *call);
  * file, and "-" reads standard input. Any other argument is the data itself. Prints an error and
  * returns false if reading fails. */
 bool cli_read_data(const char *argument, struct buffer *out);
+/* Like cli_read_data(), for text instead of a key's value. Sets `*text` to the result of
+ * text_read(), which borrows from `bytes`. */
+bool cli_read_text(const char *argument, struct buffer *bytes, struct slice *text);
+/* Returns the name of such data for a message. It may borrow from `argument`. */
+const char *cli_data_name(const char *argument);
+/* Narrows `*text` to the token or address in it, without a byte order mark and the blanks around
+ * it. If the rest has a control character, or one that only looks like a blank or a quote, returns
+ * false with a message from text_fail(). */
+bool cli_take_word(struct slice *text, struct errmsg *err);
 
 /* Appends `text`, percent-encoded for use as a query value or a path segment. Sets `out->failed` if
  * out of memory. */

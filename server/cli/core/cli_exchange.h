@@ -10,12 +10,13 @@
 #include "server/net/tls.h"
 
 struct cli_endpoint {
-    char text[300]; /* the address as given: "host:port" or a socket path */
+    char text[300];    /* the address as given: "host:port" or a socket path */
+    char prefix[1024]; /* the path that precedes /v1, or "" */
     char host[256];
     char port[32];
     bool local;              /* true for a Unix socket */
     struct tls_context *tls; /* NULL for plain HTTP */
-    const char *server_name; /* name that the server's certificate must match */
+    char server_name[256];   /* name that the server's certificate must match */
     bool skip_verify;
 };
 

@@ -1,11 +1,13 @@
 """Tests the commands and flags that Consul 1.8 lacks, such as snapshot file names, snapshot
 inspection and JSON output (docs/reference/compatibility.md). Also tests interrupted commands."""
+import base64
 import contextlib
 import gzip
 import http.client
 import http.server
 import json
 import os
+import random
 import re
 import signal
 import socket
@@ -476,3 +478,255 @@ def test_an_import_can_be_repeated_after_a_part_of_it(server, tmp_path):
     for part in (entries[:1], entries):
         assert run(server, tmp_path, "kv", "import", json.dumps(part)).returncode == 0
     assert server.get_json("/v1/kv/imported/?keys") == ["imported/a", "imported/b"]
+
+
+# --- What people and their scripts give to a command. Set SEED to repeat a run. ---
+
+SEMAPHORE = 16210313421097356768
+FLAGS = [0, 42, 2**63 - 1, 2**63, SEMAPHORE, 2**64 - 1]
+# Go's decoder refuses these for an unsigned 64-bit number.
+NOT_FLAGS = [
+    "-1",
+    "42.0",
+    "1e3",
+    "007",
+    str(2**64),
+    '"42"',
+    '"%d"' % SEMAPHORE,
+    "true",
+    "[1]",
+    "{}",
+]
+NOT_STRINGS = ['{"ttl": 40}', "40", "1.5", "true", '["eA=="]']
+
+
+@pytest.fixture(name="dice")
+def dice_fixture():
+    seed = int(os.environ.get("SEED", random.getrandbits(32)))
+    print("SEED=%d" % seed)
+    return random.Random(seed)
+
+
+def blanks(dice):
+    return "".join(dice.choices([" ", "\t", "\n", "\r\n"], k=dice.randrange(3)))
+
+
+def respell(dice, members):
+    """Returns a JSON object with these members, whose values are JSON, in a harmless spelling."""
+    parts = []
+    for name, value in dice.sample(list(members.items()), len(members)):
+        name = dice.choice([name, name.title(), name.upper()])
+        parts.append("".join(blanks(dice) + part for part in ('"%s"' % name, ":", value, "")))
+    return "{%s}" % ",".join(parts)
+
+
+def import_file(server, directory, content, *options):
+    (directory / "kv.json").write_bytes(content.encode() if isinstance(content, str) else content)
+    return run(server, directory, "kv", "import", *options, "@kv.json")
+
+
+def test_any_spelling_of_an_export_gives_the_same_keys(server, tmp_path, dice):
+    """Keys and values keep their blanks, and flags their 64 bits, which a semaphore needs."""
+    names = [" a ", "flags", '"flags": 1', "ä\u201c", "a%20b?c#d", "dir/"]
+    for _ in range(10):
+        entries = []
+        for name in sorted(names):
+            value = dice.choice([b"", b"\xef\xbb\xbf x\r\n", dice.randbytes(300)])
+            entry = {"key": "same/" + name, "flags": dice.choice(FLAGS)}
+            entries.append(entry | {"value": base64.b64encode(value).decode()})
+        texts = []
+        for entry in dice.sample(entries + entries[:1], len(entries) + 1):
+            members = {n: json.dumps(v, ensure_ascii=dice.random() < 0.5) for n, v in entry.items()}
+            members |= {n: "null" for n, v in entry.items() if not v and dice.random() < 0.5}
+            members |= dice.choice([{}, {"namespace": '"default"'}, {"ModifyIndex": "7"}])
+            texts.append(respell(dice, members))
+        text = dice.choice(["", "\ufeff"]) + "[%s]" % ",".join(texts) + blanks(dice)
+        server.call("DELETE", "/v1/kv/same/?recurse")
+        done = import_file(server, tmp_path, text)
+        assert (done.returncode, done.stderr) == (0, ""), text
+        assert json.loads(run(server, tmp_path, "kv", "export", "same/").stdout) == entries, text
+
+
+def test_an_import_with_a_value_of_another_type_writes_nothing(server, tmp_path, dice):
+    """Such a value must not empty a key, which could be Patroni's configuration."""
+    wrong = [(name, value) for name in ("key", "value") for value in NOT_STRINGS]
+    for name, value in wrong + [("flags", value) for value in NOT_FLAGS]:
+        members = {"key": '"typed/b"', "flags": "1", "value": '"eA=="', name: value}
+        text = '[{"key": "typed/a"}, %s]' % respell(dice, members)
+        done = import_file(server, tmp_path, text)
+        assert done.returncode == 1 and re.search(
+            r"kv.json:( entry 2|\d+:\d+): ", done.stderr
+        ), text
+    assert server.get_json("/v1/kv/typed/?keys") is None
+
+
+@pytest.mark.parametrize(
+    "entry, cause",
+    [
+        ('{"key": "b", "value": "eA==", "value": ""}', "kv.json:1:.*duplicate"),
+        ('{"key": "b", "value": "eA==", "Value": ""}', 'entry 2: "value" is set twice'),
+        ('{"key": "b", "val": "eA=="}', 'entry 2: .*unknown member "val"'),
+        ('{"key": "refused", "value": "eA=="}', "entry 2: an earlier entry gives the key refused"),
+        ('{"value": "eA=="}', 'entry 2: it has no "key"'),
+        ("null", 'entry 2: it has no "key"'),
+        ('"b"', "entry 2: .*cannot unmarshal string"),
+        ('{"key": "/b"}', "entry 2: Key must not begin with a '/'"),
+        ('{"key": "b", "namespace": "team"}', "entry 2: namespaces"),
+        ('{"key": "b", "value": "{}"}', "base 64 decoding value for key b"),
+        ('{"key":\u00a0"b"}', "kv.json:1:.*no-break space"),
+        ('{"key": \u201cb\u201d}', "kv.json:1:.*typographic quote"),
+    ],
+)
+def test_an_import_is_checked_before_its_first_write(server, tmp_path, entry, cause):
+    done = import_file(server, tmp_path, '[{"key": "refused"}, %s]' % entry)
+    assert done.returncode == 1 and re.search(cause, done.stderr), done.stderr
+    assert server.get_json("/v1/kv/refused") is None
+
+
+@pytest.mark.parametrize(
+    "content, status, message",
+    [
+        ('[{"key": "a"}]'.encode("utf-16"), 1, "kv.json:1:1: the text is UTF-16"),
+        ('[{"key": "ä"}]'.encode("latin-1"), 1, "kv.json:1:11: the byte 0xE4 is not UTF-8"),
+        (json.dumps('[{"key": "a"}]'), 1, "found a JSON string"),
+        ('[{"key": "noted", "value": "", "flag": 1}]', 0, 'unknown member "flag" is ignored'),
+    ],
+)
+def test_an_import_names_an_invisible_cause(server, tmp_path, content, status, message):
+    done = import_file(server, tmp_path, content)
+    assert done.returncode == status and message in done.stderr, done.stderr
+
+
+def test_an_import_that_a_server_stops_says_what_was_written(server, tmp_path):
+    values = {"a": "", "b": base64.b64encode(bytes(600_000)).decode(), "c": ""}
+    text = json.dumps([{"key": key, "value": value} for key, value in values.items()])
+    done = import_file(server, tmp_path, text, "-prefix=part/")
+    assert (done.returncode, done.stdout) == (1, "Imported: part/a\n")
+    assert "for key part/b: " in done.stderr and "1 of 3 keys" in done.stderr
+    assert server.get_json("/v1/kv/part/?keys") == ["part/a"]
+
+
+def test_a_transaction_takes_exactly_the_unsigned_numbers_as_flags(server, tmp_path, dice):
+    def put(flags):
+        value = base64.b64encode(dice.randbytes(dice.choice([1, 3000]))).decode()
+        members = {"verb": '"set"', "key": '"flagged"', "flags": flags, "Value": '"%s"' % value}
+        status, _, _ = server.request("PUT", "/v1/txn", '[{"KV":%s}]' % respell(dice, members))
+        return status, value
+
+    for flags in FLAGS:
+        status, value = put(str(flags))
+        entry = server.get_json("/v1/kv/flagged")[0]
+        assert (status, entry["Flags"], entry["Value"]) == (200, flags, value)
+    assert {put(flags)[0] for flags in NOT_FLAGS} == {400}
+    watched = run(server, tmp_path, "watch", "-type=key", "-key=flagged")
+    assert json.loads(watched.stdout)["Flags"] == FLAGS[-1]
+    node = {"Node": "flagged", "Address": "10.0.0.1", "Meta": {"Flags": "1"}}
+    done = server.call("PUT", "/v1/txn", [{"Node": {"Verb": "set", "Node": node}}])
+    assert done["Results"][0]["Node"]["Meta"] == node["Meta"]
+
+
+@pytest.fixture(name="gateway")
+def gateway_fixture(tmp_path):
+    """Gives a function that runs a command against a proxy without TLS. It returns the result, and
+    the proxy's requests as (target, token, authorization, body). HOST stands for the proxy."""
+    requests = []
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def reply(self):
+            body = self.rfile.read(int(self.headers["Content-Length"] or 0))
+            secrets = self.headers["X-Consul-Token"], self.headers["Authorization"]
+            requests.append((self.path, *secrets, body))
+            self.send_response(200)
+            self.send_header("Content-Length", "2")
+            self.end_headers()
+            self.wfile.write(b"[]")
+
+        do_GET = do_PUT = reply
+
+        def log_message(self, *_):
+            pass
+
+    def call(settings, *words):
+        host = "127.0.0.1:%d" % proxy.server_port
+        settings = {"CONSUL_HTTP_ADDR": "HOST"} | settings
+        env = os.environ | {name: value.replace("HOST", host) for name, value in settings.items()}
+        words = [word.replace("HOST", host) for word in words]
+        requests.clear()
+        return run_program([BINARY, *words], env=env, cwd=tmp_path), requests[:]
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as proxy:
+        threading.Thread(target=proxy.serve_forever, args=[0.05], daemon=True).start()
+        yield call
+        proxy.shutdown()
+
+
+def test_any_spelling_of_the_settings_gives_the_same_request(gateway, tmp_path, dice):
+    """The address has a path, as it does for a reverse proxy."""
+    variables = {"http-addr": "ADDR", "token": "TOKEN", "token-file": "TOKEN_FILE"}
+    for _ in range(30):
+        token = dice.choice(["", "\ufeff"]) + blanks(dice) + "secret" + blanks(dice)
+        (tmp_path / "token").write_bytes(token.encode())
+        given = {"http-addr": "http://HOST/tools/consul" + dice.choice(["", "/"])}
+        given |= dice.choice([{"token": "secret"}, {"token-file": "token"}])
+        settings = {"CONSUL_HTTP_AUTH": "a:b" + dice.choice(["", "\r"])}
+        settings["CONSUL_HTTP_SSL"] = dice.choice(["", "false", "0", "False"]) + blanks(dice)
+        options = ["-datacenter=" + blanks(dice) + "east" + blanks(dice)]
+        for name, value in given.items():
+            value = blanks(dice) + value + blanks(dice)
+            if dice.random() < 0.5:
+                settings["CONSUL_HTTP_" + variables[name]] = value
+            else:
+                options.append("-%s=%s" % (name, value))
+        done, requests = gateway(settings, "catalog", "datacenters", *options)
+        expected = ("/tools/consul/v1/catalog/datacenters?dc=east", "secret", "Basic YTpi", b"")
+        assert (done.returncode, requests) == (0, [expected]), (settings, options, done.stderr)
+        _, requests = gateway({}, "acl", "set-agent-token", "agent", "@token")
+        assert json.loads(requests[0][3]) == {"Token": "secret"}
+
+
+@pytest.mark.parametrize("variable", ["CONSUL_HTTP_SSL", "CONSUL_HTTP_SSL_VERIFY"])
+def test_an_unclear_boolean_does_not_turn_tls_off(gateway, variable):
+    for value in ('"true"', "'true'", "yes", "on", "no", "2", "tRUE", "true\u00a0", "true # TLS"):
+        done, requests = gateway({variable: value}, "members")
+        assert (done.returncode, requests) == (1, []) and variable + " is" in done.stderr, value
+
+
+@pytest.mark.parametrize(
+    "content, cause",
+    [
+        ("secret\r\n".encode("utf-16"), "token:1:1: the text is UTF-16"),
+        (b"secret\0\0", "token:1:7: found a NUL"),
+        (b"secret\nother\n", "token:1:7: found a second line"),
+        (b"\x1b[0msecret", "token:1:1: a control"),
+        ("secret\u00a0".encode(), "no-break space"),
+        ("\u201csecret\u201d".encode(), "typographic quote"),
+        (b"secret" * 1000, "too long"),
+    ],
+    ids=range(7),
+)
+def test_a_token_that_cannot_be_sent_is_refused(gateway, tmp_path, content, cause):
+    (tmp_path / "token").write_bytes(content)
+    done, requests = gateway({}, "members", "-token-file=token")
+    assert (done.returncode, requests) == (1, []) and cause in done.stderr, done.stderr
+    assert "secret" not in done.stderr
+
+
+@pytest.mark.parametrize(
+    "variable, value, cause",
+    [
+        ("CONSUL_HTTP_TOKEN", "a\r\nX-Other: b", "CONSUL_HTTP_TOKEN:1:2: found a second line"),
+        ("CONSUL_HTTP_ADDR", "HOST\u00a0", "no-break space"),
+    ],
+)
+def test_a_variable_that_cannot_be_sent_is_refused(gateway, variable, value, cause):
+    done, requests = gateway({variable: value}, "members")
+    assert (done.returncode, requests) == (1, []) and cause in done.stderr, done.stderr
+
+
+@pytest.mark.parametrize("redirection", [">/dev/full", ">&-"])
+def test_a_command_fails_if_its_output_cannot_be_written(server, redirection):
+    env = os.environ | {"CONSUL_HTTP_ADDR": "%s:%d" % server.endpoint()}
+    short = "keygen, version, -h, kv -h, members, kv get top, kv export top, kv put a b, status"
+    for words in (short + ", kv export, manual, watch -type=nodes").split(", "):
+        done = run_program(["sh", "-c", '"$0" %s %s' % (words, redirection), BINARY], env=env)
+        assert done.returncode != 0 and done.stderr.count("cannot write the output") == 1, words

@@ -283,6 +283,8 @@ static void https_uses_the_certificates_named_in_the_environment(void **state)
         {"from a folder", false, true, true, NULL, "1", NULL},
         {"nobody asks", false, false, true, NULL, "false", NULL},
         {"unknown authority", false, false, true, NULL, NULL, "x509: "},
+        {"a line end from Windows", false, false, true, NULL, "true\r", "x509: "},
+        {"blanks around a name", true, false, true, " localhost\r", NULL, NULL},
         {"another name", true, false, true, "elsewhere", NULL, "x509: "},
         {"nothing to show", true, false, false, NULL, NULL, "tls: "},
     };

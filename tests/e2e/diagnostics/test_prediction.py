@@ -145,6 +145,7 @@ def test_the_prediction_agrees_with_the_recorded_outcomes_of_real_patroni():
         ),
         ("source", {"standby_cluster": {"host": "a"}}, {}, "no yes maybe", "source-lost"),
         ("archive", {"standby_cluster": {"restore_command": "a"}}, {}, "no yes maybe", ""),
+        ("nulls", {"standby_cluster": {"host": None, "port": None}}, {}, "yes yes maybe", ""),
         ("old-sync", STRICT | {"standby_cluster": {"host": "a"}}, REPLICA, "no yes maybe", ""),
     ],
 )

@@ -7,6 +7,7 @@
 #include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
+#include "server/state/json/policy.h"
 #include "server/state/tables/site_token.h"
 
 static const struct acl_noun {
@@ -333,6 +334,30 @@ static json_t *templated_policy(const struct cli_call *call, const char *name)
     return item;
 }
 
+/* Sets a policy's rules from the option's `value`, and prints their warnings. Errors in the rules
+ * are left to the server, whose version may differ. Returns false after printing an error. */
+static bool record_take_rules(json_t *record, const char *value)
+{
+    struct buffer bytes = {0}, compiled = {0};
+    json_t *warnings = json_array();
+    struct errmsg err;
+    struct slice text;
+    bool good = cli_read_text(value, &bytes, &text);
+
+    if (good && json_object_set_new(record, "Rules", json_stringn(text.data, text.size)) != 0) {
+        good = cli_fail("Error! Out of memory") == 0;
+    }
+    if (good && policy_compile(text, POLICY_NEW, &compiled, warnings, &err) == 0) {
+        for (size_t i = 0; i < json_array_size(warnings); i++) {
+            cli_fprintf(stderr, "Warning: %s\n", json_string_value(json_array_get(warnings, i)));
+        }
+    }
+    json_decref(warnings);
+    buffer_deinit(&compiled);
+    buffer_deinit(&bytes);
+    return good;
+}
+
 /* Applies one command-line option to `record`, the JSON of a token, policy or role. Prints an error
  * and returns false if the value is invalid. */
 static bool record_take(const struct cli_call *call, json_t *record, const char *option,
@@ -351,7 +376,6 @@ static bool record_take(const struct cli_call *call, json_t *record, const char 
     }
     const char *links = option[0] == 'p' ? "Policies" : "Roles";
     const char *colon = strchr(value, ':');
-    struct buffer rules = {0};
     char id[ACL_ID_BYTES] = "";
     bool good = true;
 
@@ -361,12 +385,7 @@ static bool record_take(const struct cli_call *call, json_t *record, const char 
         }
     }
     if (strcmp(option, "rules") == 0) {
-        struct slice text;
-
-        good = cli_read_text(value, &rules, &text) &&
-               (json_object_set_new(record, "Rules", json_stringn(text.data, text.size)) == 0 ||
-                cli_fail("Error! Out of memory") == 0);
-        buffer_deinit(&rules);
+        good = record_take_rules(record, value);
     } else if (strcmp(option, "valid-datacenter") == 0) {
         record_add(record, "Datacenters", json_string(value));
     } else if (strcmp(option, "policy-name") == 0 || strcmp(option, "role-name") == 0) {

@@ -155,7 +155,6 @@ static void agent_check_define(struct agent_check *check, const struct agent_che
     json_decref(check->definition);
     check->definition = definition;
     check->spec = *spec;
-    (void)check_schedule_format(spec->interval_ns, spec->timeout_ns, check->schedule);
     check->type = input->type;
     check->from_config = input->from_config;
     check->deleted = false;

@@ -100,6 +100,19 @@ def the_last_of_several_members_counts(step, found, ours, theirs):
     return step.get("body") is not None and repeats_a_member(step["body"])
 
 
+def registrations_lose_nothing(step, found, ours, theirs):
+    causes = "end of file expected|NUL byte|UTF-|two checks have|another spelling|but has the type"
+    return (
+        step["path"].endswith("/register")
+        and ours["status"] == 400
+        and re.search(causes + "|as it is written|invalid Unicode", str(ours["body"])) is not None
+    )
+
+
+def registrations_may_have_a_byte_order_mark(step, found, ours, theirs):
+    return step["path"].endswith("/register") and sent(step).startswith('"\\ufeff')
+
+
 def numbers_beyond_64_bits(step, found, ours, theirs):
     return ours["status"] == 400 and re.search(r"\d{19}", sent(step)) is not None
 
@@ -269,6 +282,8 @@ RULES = [
     members_of_later_releases,
     behavior_of_later_releases,
     the_last_of_several_members_counts,
+    registrations_lose_nothing,
+    registrations_may_have_a_byte_order_mark,
     numbers_beyond_64_bits,
     durations_beyond_64_bits,
     names_without_nul,

@@ -28,19 +28,34 @@ static bool reads_cluster(const struct http_request *request, struct slice key, 
            http_is_from_patroni(request) && slice_take_suffix(scope, SLICE_LITERAL("/"));
 }
 
+/* Returns true if reads must stand in for better evidence. A member without servers only reads. An
+ * idle one also renews its session, and the servers list no member if the agent's token may not
+ * write its node, or if the rule for the primary's name is off. */
+static bool counts_reads(const struct client_scopes *scopes)
+{
+    return !membership_knows_scopes(scopes->daemon->membership) ||
+           (scopes->renews && (scopes->listed || scopes->refused) && !scopes->found);
+}
+
 bool client_scopes_observe(void *context, struct http_request *request)
 {
-    const struct client_scopes *scopes = context;
+    struct client_scopes *scopes = context;
     struct membership *membership = scopes->daemon->membership;
     struct slice key = request->path, scope;
 
-    if (membership == NULL || !slice_take_prefix(&key, SLICE_LITERAL("/v1/kv/"))) {
+    if (membership == NULL) {
         return true;
     }
-    /* Without servers, a member only reads. That is the best evidence that an agent has then. */
-    if ((locks_member_key(request, key, &scope) ||
-         (!membership_knows_scopes(membership) && reads_cluster(request, key, &scope))) &&
+    scopes->renews |= slice_starts_with(request->path, SLICE_LITERAL("/v1/session/renew/")) &&
+                      http_is_from_patroni(request);
+    if (!slice_take_prefix(&key, SLICE_LITERAL("/v1/kv/"))) {
+        return true;
+    }
+    const bool locks = locks_member_key(request, key, &scope);
+
+    if ((locks || (counts_reads(scopes) && reads_cluster(request, key, &scope))) &&
         http_other_datacenter(request).size == 0) {
+        scopes->found |= locks;
         membership_add_scope(membership, scope);
     }
     return true;
@@ -60,6 +75,7 @@ static void on_members(void *context, const struct upstream_response *response)
     }
     while (node_members_next(&list, &member)) {
         if (patroni_leader_key(member.leader_key, &scope)) {
+            scopes->found = true;
             membership_add_scope(scopes->daemon->membership, scope);
         }
     }

@@ -14,6 +14,8 @@ struct client_scopes {
     struct upstream_call *call; /* the request for the node's members, or NULL */
     bool listed;                /* It has succeeded. */
     bool refused;               /* The servers have rejected it since the last refresh. */
+    bool found;                 /* It, or a lock on a member key, has shown a member. */
+    bool renews;                /* A Patroni has renewed its session through this agent. */
 };
 
 /* Implements http_options.gate, with the struct as its context. It only observes, and always

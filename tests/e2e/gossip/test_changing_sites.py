@@ -109,6 +109,29 @@ def test_an_application_keeps_the_primary_until_the_new_site_has_one():
         wait_for("the new primary", lambda: agent.resolve(MASTER) == ["10.0.0.2"], 60)
 
 
+def test_an_idle_member_is_known_although_the_servers_do_not_list_it():
+    """They list nothing without the rule for the primary's name, or for a weak agent token."""
+    with Site(1, {"primary_follows_lock": False}) as site:
+        agent = site.start_agent({"leave_on_terminate": False})
+        initialize(agent, "shop")
+        session = start_member(agent)
+        agent.stop()
+        pathlib.Path(agent.data_dir, "serf", "local.snapshot").unlink()
+        agent.start()
+        agent.store("connected", "1")
+
+        headers = {"User-Agent": "Patroni/4.0.6"}
+        for method, path in (
+            ("GET", "kv/service/crm/?recurse=1"),  # This is patronictl, which has no session.
+            ("PUT", "session/renew/" + session),
+            ("GET", "kv/service/shop/?recurse=1"),
+        ):
+            agent.request(method, "/v1/" + path, headers=headers)
+        empty(site)
+        wait_for("a verdict", lambda: WAITS in agent.log() or MOVED in agent.log(), 60)
+        assert 'clusters="service/shop"' in agent.log()
+
+
 @pytest.mark.parametrize("way", ["join", "retry_join", "file"])
 def test_an_operator_moves_a_member_without_a_backup(way):
     with Site(1) as site:

@@ -398,14 +398,20 @@ static int print_dry_run(const struct cli_call *call, const struct cli_contents 
     return status;
 }
 
+/* What a restore without options does to the ACLs. */
+enum acl_forecast { ACLS_UNKNOWN, ACLS_KEPT, ACLS_REPLACED };
+
 /* Reports how restoring the snapshot file `fd` affects Patroni, and in a dry run also the ACLs and
- * the other locks. Sets `*has_tokens` if the file has any. Returns the exit status of a dry run. */
-static int restore_preview(const struct cli_call *call, int fd, bool dry_run, bool *has_tokens)
+ * the other locks. Sets `*acls` if the file has tokens and the site could be read. Returns the exit
+ * status of a dry run. */
+static int restore_preview(const struct cli_call *call, int fd, bool dry_run,
+                           enum acl_forecast *acls)
 {
     struct cli_contents now = {0}, saved = {0};
     struct errmsg err = {""};
     const bool valid = contents_of_file(fd, &saved, &err);
-    const bool wanted = valid && (dry_run || json_object_size(saved.clusters) > 0);
+    const bool wanted =
+        valid && (dry_run || saved.has_tokens || json_object_size(saved.clusters) > 0);
     int status = 1;
 
     if (wanted && contents_of_cluster(call, &now, &err)) {
@@ -418,11 +424,16 @@ static int restore_preview(const struct cli_call *call, int fd, bool dry_run, bo
             print_cluster(prefix, &now, &saved);
         }
         status = dry_run ? print_dry_run(call, &now, &saved) : 0;
+        if (saved.has_tokens) {
+            const struct restore_options plain = {.own_backup =
+                                                      restore_site_is_same(&now.site, &saved.site)};
+
+            *acls = restore_keeps(&now.site, plain).acls ? ACLS_KEPT : ACLS_REPLACED;
+        }
     } else if (wanted || dry_run) {
         cli_fprintf(stderr, "Error %s: %s\n",
                     valid ? "reading the current locks" : "verifying snapshot", err.text);
     }
-    *has_tokens = saved.has_tokens;
     cli_contents_deinit(&now);
     cli_contents_deinit(&saved);
     return status;
@@ -444,25 +455,34 @@ static void restore_check_token(const struct cli_call *call)
     }
 }
 
-/* Prints the servers' report on a restore. Servers before 1.3.0 always replace the ACLs, and do not
- * say so. */
-static void restore_print_report(struct slice report, bool has_tokens)
+/* Prints the servers' report on a restore, and returns the exit status. Servers before 1.3.0 do not
+ * say which ACLs apply. Consul's agents drop the report, and also the restore's options. */
+static int restore_print_report(const struct cli_call *call, struct slice report,
+                                enum acl_forecast acls)
 {
     static const char either[] = "tokens, policies and roles";
 
     (void)cli_print_lines(report);
-    if (has_tokens &&
-        (report.size == 0 || memmem(report.data, report.size, either, strlen(either)) == NULL)) {
-        (void)puts(RESTORE_ACLS_REPLACED ".");
+    if (report.size > 0 && memmem(report.data, report.size, either, strlen(either)) != NULL) {
+        acls = ACLS_UNKNOWN; /* The report has said it. */
+    }
+    if (acls != ACLS_UNKNOWN) {
+        (void)puts(acls == ACLS_KEPT ? RESTORE_ACLS_KEPT "." : RESTORE_ACLS_REPLACED ".");
     }
     (void)puts("Restored snapshot");
+    if (acls == ACLS_KEPT && cli_option_on(call, "replace-acls")) {
+        (void)fflush(stdout); /* The error must follow the result. */
+        return cli_fail("Consul's agent does not pass on -replace-acls; repeat the restore on a "
+                        "host that runs Proconsul");
+    }
+    return 0;
 }
 
 int cli_snapshot_restore(const struct cli_call *call)
 {
     const char *path = snapshot_path(call);
     char target[sizeof("/v1/snapshot?report-acls&replace-acls&without-acls")];
-    bool has_tokens;
+    enum acl_forecast acls = ACLS_UNKNOWN;
 
     if (path == NULL) {
         return 1;
@@ -486,7 +506,7 @@ int cli_snapshot_restore(const struct cli_call *call)
     }
     /* The servers decide whether to accept the file, so a failed preview stops no restore. */
     const bool dry_run = cli_option_on(call, "dry-run");
-    const int status = restore_preview(call, request.body_fd, dry_run, &has_tokens);
+    int status = restore_preview(call, request.body_fd, dry_run, &acls);
 
     if (dry_run) {
         (void)close(request.body_fd); /* The file was only read, so no data can be lost. */
@@ -497,7 +517,7 @@ int cli_snapshot_restore(const struct cli_call *call)
     if (rc != 0) {
         cli_fprintf(stderr, "Error restoring snapshot: %s\n", err.text);
     } else {
-        restore_print_report(buffer_slice(&response.body), has_tokens);
+        status = restore_print_report(call, buffer_slice(&response.body), acls);
         if (cli_has_token(call)) {
             restore_check_token(call);
         }
@@ -509,7 +529,7 @@ int cli_snapshot_restore(const struct cli_call *call)
     }
     (void)close(request.body_fd); /* The file was only read, so no data can be lost. */
     buffer_deinit(&response.body);
-    return rc == 0 ? 0 : 1;
+    return rc == 0 ? status : 1;
 }
 
 /* Prints the snapshot's metadata in the format of Consul 1.8. */

@@ -137,6 +137,17 @@ def test_an_agent_saves_and_restores_a_snapshot(agent):
     assert consul(agent, "kv get saved") == "before\n"
 
 
+def test_a_restore_through_an_agent_says_that_the_site_keeps_its_tokens(agent):
+    """The agent passes on neither the options of a restore nor the servers' report."""
+    consul(agent, "snapshot save tokens.snap")
+    newer = acl.grant(agent.site.servers[0], 'key "a" { policy = "write" }')
+    done = run(agent, BINARY, "snapshot", "restore", "tokens.snap")
+    assert done.returncode == 0 and "keeps its present tokens" in done.stdout
+    done = run(agent, BINARY, "snapshot", "restore", "-replace-acls", "tokens.snap")
+    assert done.returncode == 1 and "does not pass on -replace-acls" in done.stderr
+    assert acl.known(agent.site.servers[0], newer)
+
+
 def test_an_agent_gets_errors_or_empty_lists_for_unsupported_features(agent):
     for line in (
         "intention create a b",

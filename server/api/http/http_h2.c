@@ -64,6 +64,10 @@ static void exchange_wake(struct exchange *exchange)
  * sees a broken connection. */
 static void exchange_release(struct exchange *exchange)
 {
+    struct http_conn *conn = exchange->stream->context;
+
+    /* The HTTP/2 connection may be freed before the http_conn has seen that. */
+    conn->h2_anonymous = &conn->anonymous;
     if (exchange->h2 != NULL) {
         h2_release(exchange->h2);
         exchange->h2 = NULL;

@@ -237,12 +237,14 @@ def fill(server, hostile):
 
 def test_data_is_harmless_on_a_terminal_and_exact_in_a_pipe(hostile):
     extra = {"disable_http_unprintable_char_filter": True}
-    with Site(1, extra, acl=True) as site:
+    with Site(1, extra, acl=True) as site, Site(1) as empty:
         server = site.servers[0]
         where = ("%s:%d" % server.endpoint(), site.dir, site.token)
+        # Only a new site gets the locks of a snapshot, so only its dry run lists them.
+        elsewhere = {"snapshot restore": ("%s:%d" % empty.servers[0].endpoint(), site.dir)}
         cases = fill(server, hostile)
         for command, arguments, form, name in cases:
-            check(form, name, command.split() + arguments, *where)
+            check(form, name, command.split() + arguments, *elsewhere.get(command, where))
         value = hostile("value")
         server.put("value", value.encode())
         assert on_terminal(["kv", "get", "value"], *where) == value + "\n"

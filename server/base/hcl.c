@@ -691,6 +691,15 @@ json_t *hcl_parse_with(struct slice text, struct hcl_options options, struct err
         json_t *checked = text_parse_json(text, JSON_DECODE_ANY, err);
 
         if (checked == NULL) {
+            json_t *loose = hcl_read((struct hcl){.options.syntax = HCL_SYNTAX_LOOSE_JSON}, text);
+
+            if (loose != NULL && err != NULL) {
+                const struct errmsg cause = *err;
+
+                (void)errmsg_set(err, -1, "%s. JSON has no comments, and commas only between items",
+                                 cause.text);
+            }
+            json_decref(loose);
             return NULL;
         }
         json_decref(checked);

@@ -165,6 +165,9 @@ bool config_path_matches(const char *path, const char *const *patterns);
  * become warnings. The type is not checked. */
 json_t *config_value_clean(struct config_settings *settings, const char *source,
                            const struct config_key *key, json_t *value);
+/* Warns about each member of the map `headers`, which may be NULL, that is no header of HTTP. The
+ * agent examines the headers of checks itself. */
+void config_warn_headers(struct config_settings *settings, const char *source, json_t *headers);
 /* Unwraps single-element lists, and returns a value borrowed from `value`. Consul does this
  * wherever it does not expect a list, because HCL blocks that are converted to JSON become
  * lists. */

@@ -101,9 +101,8 @@ json_t *config_join(json_t *first, json_t *second)
 /* Returns whether two values of `path` in HCL are parts of one list. */
 static bool are_joined(const char *path, const json_t *earlier, const json_t *later)
 {
-    static const char *const definitions[] = {
-        "service",       "services",       "check",          "checks",          "watches",
-        "service.check", "service.checks", "services.check", "services.checks", NULL};
+    static const char *const definitions[] = {"services",       "checks",          "watches",
+                                              "service.checks", "services.checks", NULL};
     const struct config_key *key = config_key_find(config_keys, config_key_count, path);
 
     if (slice_is_one_of_nocase(slice_from_text(path), definitions)) {

@@ -615,6 +615,9 @@ static int config_read_watches(struct config_settings *settings,
     for (size_t i = 0; rc == 0 && i < (one ? 1 : json_array_size(value)); i++) {
         json_t *plan = one ? value : json_array_get(value, i);
 
+        config_warn_headers(
+            settings, location->source,
+            json_object_get(json_object_get(plan, "http_handler_config"), "header"));
         config_note_item(settings, location, "watches", settings->watches, plan);
         if (json_array_append(settings->watches, plan) != 0) {
             rc = errmsg_set(err, -1, "out of memory");
@@ -635,6 +638,9 @@ static int config_read_value(struct config_settings *settings,
 
     if (rc == 0) {
         rc = config_check_use(settings, location, key, value, err);
+    }
+    if (strcmp(key->path, "http_config.response_headers") == 0) {
+        config_warn_headers(settings, location->source, value);
     }
     /* The parser does not see that "Server" repeats "server". */
     if (rc == 0 && earlier != NULL && key->kind != CONFIG_STRINGS && key->kind != CONFIG_MAP) {
@@ -699,8 +705,9 @@ static void config_read_section(struct config_settings *settings,
         } else if (json_is_null(below)) {
             rc = 0;
         } else if (!json_is_object(below)) {
-            rc =
-                errmsg_set(err, -1, "'%s' expected a map, got '%s'", path, config_type_name(below));
+            rc = errmsg_set(
+                err, -1, "'%s' expected a map, got '%s'%s", path, config_type_name(below),
+                json_array_size(below) > 1 ? ". A file may have this section only once" : "");
         } else {
             config_read_section(settings, location, path, below, depth + 1, err);
             rc = 0;

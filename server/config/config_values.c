@@ -126,36 +126,15 @@ static json_t *clean_members(const struct cleaning *cleaning, json_t *value,
     return map;
 }
 
-/* Warns unless `name` and `value` form a header of HTTP. The senders leave such a header out. */
-static void check_header(const struct cleaning *cleaning, const char *name, struct slice value)
-{
-    bool valid = name[0] != '\0' && ascii_is_name(slice_from_text(name), "!#$%&'*+-.^_`|~");
-
-    while (value.size > 0) {
-        valid = !ascii_has_control(slice_take_field(&value, '\t')) && valid;
-    }
-    if (!valid) {
-        config_settings_warn(
-            cleaning->settings, cleaning->source,
-            "%s: \"%.*s\" cannot be sent as it is written. Remove blanks and colons "
-            "from its name, and line breaks from its value",
-            cleaning->path, (int)strcspn(name, ":\r\n"), name);
-    }
-}
-
 static json_t *clean_map_entry(const struct cleaning *cleaning, const char *name, json_t *value)
 {
-    if (strcmp(cleaning->path, "http_config.response_headers") == 0) {
-        check_header(cleaning, name, json_slice(config_unwrap(value)));
-    }
+    (void)name;
     return clean_string(cleaning, value);
 }
 
 static json_t *clean_header(const struct cleaning *cleaning, const char *name, json_t *values)
 {
-    for (size_t i = 0; i < json_array_size(values); i++) {
-        check_header(cleaning, name, json_slice(config_unwrap(json_array_get(values, i))));
-    }
+    (void)name;
     return clean_strings(cleaning, values);
 }
 
@@ -205,4 +184,37 @@ json_t *config_value_clean(struct config_settings *settings, const char *source,
         return clean_members(&cleaning, value, clean_address);
     }
     return json_incref(config_unwrap(value));
+}
+
+/* Returns whether a header's value, or each in a list, has no control character but the tab. */
+static bool is_header_value(const json_t *value)
+{
+    bool valid = true;
+
+    for (size_t i = 0; i == 0 || i < json_array_size(value); i++) {
+        struct slice rest = json_slice(json_is_array(value) ? json_array_get(value, i) : value);
+
+        while (valid && rest.size > 0) {
+            valid = !ascii_has_control(slice_take_field(&rest, '\t'));
+        }
+    }
+    return valid;
+}
+
+void config_warn_headers(struct config_settings *settings, const char *source, json_t *headers)
+{
+    const char *name;
+    json_t *value;
+
+    json_object_foreach(headers, name, value)
+    {
+        if (name[0] == '\0' || !ascii_is_name(slice_from_text(name), "!#$%&'*+-.^_`|~") ||
+            !is_header_value(value)) {
+            config_settings_warn(
+                settings, source,
+                "the header \"%.*s\" cannot be sent as it is written. Remove blanks "
+                "and colons from its name, and line breaks from its value",
+                (int)strcspn(name, ":\r\n"), name);
+        }
+    }
 }

@@ -29,6 +29,7 @@
 #include "server/base/file.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
+#include "server/base/text.h"
 
 enum {
     /* Longest time that shutdown waits for the components to stop. After that the process exits
@@ -231,11 +232,10 @@ static int process_read_node_id(const char *dir, struct uuid *id, struct errmsg 
     }
     const ssize_t count = read(fd, text, sizeof(text));
     (void)close(fd); /* The file was only read. */
-    size_t size = count > 0 ? (size_t)count : 0;
-    while (size > 0 && (text[size - 1] == '\n' || text[size - 1] == ' ')) {
-        size--; /* A file written by Consul or edited by hand may end in whitespace. */
-    }
-    if (!uuid_parse(slice_from(text, size), id)) {
+    struct slice content = slice_from(text, count > 0 ? (size_t)count : 0);
+
+    /* The file may have been written by hand. */
+    if (text_read(&content, NULL) != TEXT_OK || !uuid_parse(text_trim(content), id)) {
         return errmsg_set(err, -1,
                           "%.300s does not contain a node ID; restore the file, or for a server "
                           "see docs/how-to/recovery.md#recover-a-server-that-lost-its-data",

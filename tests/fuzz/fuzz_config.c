@@ -25,7 +25,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         abort();
     }
     log_level_set(LOG_ERROR); /* The warnings would slow the fuzzer down. */
-    if (config_settings_read(&settings, "fuzz.json", text, &err) == 0) {
+    if (config_settings_read(&settings, size % 2 == 0 ? "fuzz.json" : "fuzz.hcl", text, &err) ==
+        0) {
         struct config *config = calloc(1, sizeof(*config));
 
         if (config == NULL) {

@@ -1,5 +1,5 @@
-/* Fuzzes the HCL parser, which must return either an object or an error without crashing or
- * leaking. */
+/* Fuzzes the parser of HCL and JSON, which must return either a value or an error without crashing
+ * or leaking. */
 
 #include <stdint.h>
 #include <stdlib.h>
@@ -10,12 +10,18 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    struct errmsg err = {""};
-    json_t *root = hcl_parse(slice_from((const char *)data, size), &err);
+    for (enum hcl_syntax syntax = HCL_SYNTAX_HCL; syntax <= HCL_SYNTAX_JSON; syntax++) {
+        const struct hcl_options options = {
+            .syntax = syntax, .positions = json_object(), .replaced = json_array()};
+        struct errmsg err = {""};
+        json_t *root = hcl_parse_with(slice_from((const char *)data, size), options, &err);
 
-    if ((root == NULL) != (err.text[0] != 0)) {
-        abort();
+        if ((root == NULL) != (err.text[0] != 0)) {
+            abort();
+        }
+        json_decref(root);
+        json_decref(options.positions);
+        json_decref(options.replaced);
     }
-    json_decref(root);
     return 0;
 }

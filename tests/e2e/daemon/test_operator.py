@@ -16,6 +16,7 @@ import threading
 import pytest
 
 from harness import BINARY, Site, run_program, wait_for
+from harness.topics import releases
 from harness.topics.doctor import findings, finds
 from harness.topics.wire import Caller
 
@@ -96,6 +97,90 @@ def test_validate_prints_the_warnings_of_an_agent(directory):
     assert re.search(r"^Warning: skipping files.*acl\.conf$", done.stdout, re.M)
     assert re.search(r"^Warning: .*without effect.*discovery_max_stale$", done.stdout, re.M)
     assert run("validate", "-quiet", directory).stdout == ""
+
+
+def test_validate_warns_about_harmless_repeats_and_refuses_a_loss_of_acls(directory):
+    (directory / "a.hcl").write_text('service { name = "a" }\nui = true\nui = false\n')
+    (directory / "b.json").write_text('{"services": [{"name": "a"}]}')
+    done = run("validate", directory)
+    assert done.returncode == 0
+    assert re.search(r"^Warning: .*a\.hcl:3:1: ui is set twice", done.stdout, re.M)
+    assert re.search(r'^Warning: .*b\.json.*"a" is also defined at .*a\.hcl', done.stdout, re.M)
+    (directory / "acl.hcl").write_text('acl = { enabled = true }\nacl = { token_ttl = "1s" }\n')
+    done = run("validate", directory)
+    assert done.returncode == 1 and "acl.hcl:2:1: acl is set twice" in done.stdout
+
+
+def test_services_register_reports_what_it_skips_or_joins(server, tmp_path):
+    (tmp_path / "a.hcl.txt").write_text('service { name = "skipped" }')
+    (tmp_path / "b.hcl").write_text(
+        '\ufeffservices = { name = "joined ", tags = ["a"], tags = ["b"] }\r\n'
+    )
+    done = server.cli("services", "register", tmp_path)
+    assert done.returncode == 0
+    assert re.search(r"^Warning: skipping files.*a\.hcl\.txt$", done.stderr, re.M)
+    assert "tags is set twice" in done.stderr
+    assert server.get_json("/v1/agent/services")["joined"]["Tags"] == ["a", "b"]
+    assert server.cli("services", "deregister", tmp_path).returncode == 0
+
+
+def test_an_agent_runs_a_file_with_windows_line_ends_and_repeated_lists(tmp_path):
+    """The shell would not recognize `then` before a carriage return."""
+    text = """
+    enable_local_script_checks = true
+    service {
+      name   = "pooler"
+      check  = { ttl = "1m" }
+      checks = { interval = "1s", args = ["/bin/sh", "-c", <<END
+    if test -d /; then
+      echo mounted
+    fi
+    END
+      ] }
+      checks = { ttl = "1m", notes = "second" }
+    }
+    """
+    (tmp_path / "a.hcl").write_bytes(text.replace("\n", "\r\n").encode())
+
+    def prepare(agent):
+        agent.arguments += ["-config-file", str(tmp_path / "a.hcl"), "-node", "a", "-node", "b"]
+
+    with Site(1, prepare=prepare, settled=False) as site:
+        server = site.servers[0]
+
+        def check(number):
+            return server.get_json("/v1/agent/checks")["service:pooler:%d" % number]
+
+        wait_for("the script's result", lambda: check(1)["Status"] == "passing")
+        assert [check(2)["Notes"], check(3)["Notes"]] == ["second", ""]
+        assert "service.checks is set twice" in server.log()
+        assert "flags: node_name is set twice" in server.log()
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_site_is_founded_through_a_list_that_was_split_at_its_commas(count):
+    with Site(0) as site:
+        servers = [site.add_server({"bootstrap_expect": count}) for _ in range(count)]
+        listed = ", ".join(server.address for server in servers) if count > 1 else ""
+        for server in servers:
+            server.extra["retry_join"] = listed.split(",")
+            server.start()
+        wait_for("a leader", servers[0].leader)
+
+
+@pytest.mark.parametrize("upgraded", [False, pytest.param(True, marks=pytest.mark.deep)])
+def test_a_node_name_loses_its_blank_only_on_a_new_node(upgraded):
+    first = releases.program_of("1.2.0") if upgraded else BINARY
+    with Site(1, {"node_name": "db-1 "}, binary=first, settled=False) as site:
+        server = site.servers[0]
+        for _ in range(3):
+            wait_for("a leader", server.leader)
+            name = server.get_json("/v1/agent/self")["Config"]["NodeName"]
+            assert name == ("db-1 " if upgraded else "db-1")
+            server.stop()
+            server.binary = BINARY
+            server.start()
+        assert ("keeps its blanks" in server.log()) == upgraded
 
 
 @pytest.mark.parametrize(

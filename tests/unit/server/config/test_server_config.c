@@ -264,6 +264,9 @@ static const struct {
     {"encrypt of no key's size", "{" BASE ", \"encrypt\": \"YWJj\"}",
      "encrypt has invalid key: it must have 16, 24 or 32 bytes"},
     {"networks", "{" BASE ", \"serf_lan_allowed_cidrs\": [\"10.0.0.0/8\", \"fd00::/8\"]}", NULL},
+    {"an empty allow list entry", "{" BASE ", \"rpc_allowed_cidrs\": [\" \"]}", "invalid cidr"},
+    {"a null allow list entry", "{" BASE ", \"rpc_allowed_cidrs\": [null]}", "invalid cidr"},
+    {"bind with a blank", "{" BASE ", \"bind_addr\": \"127.0.0.1 \"}", NULL},
     {"no network", "{" BASE ", \"serf_lan_allowed_cidrs\": [\"10.0.0.0/8\", \"x\"]}",
      "serf_lan_allowed_cidrs: invalid cidr: x"},
     {"two addresses for gossip", "{" BASE ", \"serf_lan\": \"1.2.3.4 5.6.7.8\"}",
@@ -646,6 +649,40 @@ static void test_later_sources_win_and_lists_are_joined(void **state)
     config_free(config);
 }
 
+static void assert_node_name(const char *expected)
+{
+    struct config *config = NULL;
+    struct errmsg err;
+
+    assert_int_equal(load("-config-file @/n.json -data-dir @/node", &config, &err), 0);
+    assert_string_equal(config->node_name, expected);
+    config_free(config);
+}
+
+static void test_a_node_name_is_trimmed_unless_that_renames_the_node(void **state)
+{
+    (void)state;
+    (void)write_file("n.json", "{" BASE ", \"node_name\": \"db-1 \"}");
+    assert_node_name("db-1");
+    assert_int_equal(mkdir(file_path("node"), 0700), 0);
+    assert_int_equal(mkdir(file_path("node/serf"), 0700), 0);
+    assert_node_name("db-1");
+    /* The directory of an earlier version, and that of Consul. */
+    (void)write_file("node/node-id", "5f1d3c7e-0000-4000-8000-00000000000f");
+    assert_node_name("db-1 ");
+    (void)write_file("node/serf/local.snapshot", "alive: db-1 10.0.0.1:8301\nevent-clock: 1\n");
+    assert_node_name("db-1 ");
+    (void)write_file("node/serf/local.snapshot", "alive: db-1 10.0.0.1:8301\nclock: 1\n");
+    assert_node_name("db-1");
+    /* The saved name decides. */
+    (void)write_file("node/node-name", "db-1 ");
+    assert_node_name("db-1 ");
+    assert_int_equal(unlink(file_path("node/serf/local.snapshot")), 0);
+    (void)write_file("node/node-name", "db-1");
+    assert_node_name("db-1");
+    assert_int_equal(unlink(file_path("n.json")), 0);
+}
+
 /* This typical Patroni service definition spells its keys in different styles, as real deployments
  * do. Loading must convert all keys to snake case. */
 static void test_service_definition_keys_are_normalised(void **state)
@@ -897,6 +934,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_plain_durations_are_stored_and_reported_in_their_unit),
         cmocka_unit_test(test_dev_is_one_server_on_the_loopback),
         cmocka_unit_test(test_later_sources_win_and_lists_are_joined),
+        cmocka_unit_test(test_a_node_name_is_trimmed_unless_that_renames_the_node),
         cmocka_unit_test(test_service_definition_keys_are_normalised),
         cmocka_unit_test(test_real_files_of_three_generations_start_an_agent),
         cmocka_unit_test(test_tables_have_no_duplicate_keys_and_explain_unsupported_ones),

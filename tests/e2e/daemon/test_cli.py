@@ -685,7 +685,7 @@ def test_any_spelling_of_the_settings_gives_the_same_request(gateway, tmp_path, 
 
 
 @pytest.mark.parametrize("variable", ["CONSUL_HTTP_SSL", "CONSUL_HTTP_SSL_VERIFY"])
-def test_an_unclear_boolean_does_not_turn_tls_off(gateway, variable):
+def test_an_unclear_boolean_does_not_disable_tls(gateway, variable):
     for value in ('"true"', "'true'", "yes", "on", "no", "2", "tRUE", "true\u00a0", "true # TLS"):
         done, requests = gateway({variable: value}, "members")
         assert (done.returncode, requests) == (1, []) and variable + " is" in done.stderr, value

@@ -37,8 +37,9 @@ static void put_servers(struct buffer *out, struct site *site, bool former, cons
 
 /* --- the agents --- */
 
-/* The dns_config section repeats the defaults, because a host may still run 1.2.0, which has others.
- * Without it, an upgrade of the program that generates the files would also change every host's. */
+/* The dns_config section repeats the defaults, because a host may still run 1.2.0, which has
+ * others. Without it, an upgrade of the program that generates the files would also change every
+ * host's. */
 static void put_common(struct buffer *out, struct site *site)
 {
     buffer_printf(out,

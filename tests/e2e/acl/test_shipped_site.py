@@ -211,7 +211,7 @@ def test_connections_without_a_token_do_not_lock_patroni_out(site):
             assert db.call("GET", PATRONI_KEY + "?index=1&wait=1s", token=token)
 
 
-def test_a_secret_in_a_checks_url_appears_in_its_output(site):
+def test_a_secret_in_a_checks_url_is_not_in_its_output(site):
     server, db = site.servers[0], site.agents[0]
     url = "http://127.0.0.1:%d/v1/status/leader?password=in-query" % HTTP_PORT
     check = {"HTTP": url, "Header": {"X-Password": ["in-header"]}, "Interval": "1s"}
@@ -223,7 +223,8 @@ def test_a_secret_in_a_checks_url_appears_in_its_output(site):
         return checks and checks[0]["Status"] == "passing" and checks[0]
 
     seen = wait_for("the check", passing)
-    assert url in seen["Output"] and "in-header" not in json.dumps(seen)
+    assert "/v1/status/leader?***: 200" in seen["Output"]
+    assert "in-query" not in json.dumps(seen) and "in-header" not in json.dumps(seen)
     db.call("PUT", "/v1/agent/service/deregister/web")
 
 

@@ -81,7 +81,7 @@ def test_servers_come_and_go_under_load():
 
 
 def test_a_dead_server_is_removed_and_causes_no_disruption_when_it_returns():
-    with Site(5, GROWING | PATIENT) as cluster:
+    with Site(4, GROWING | PATIENT) as cluster:
         leader = cluster.wait_leader()
         dead = cluster.others(leader)[0]
         others = cluster.others(dead)

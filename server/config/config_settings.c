@@ -91,8 +91,8 @@ void config_settings_enter(struct config_settings *settings, const json_t *objec
 }
 
 /* Starts a line of `out` with `source` and the position of the member that is being read. */
-static void config_put_place(const struct config_settings *settings, const char *source,
-                             struct buffer *out)
+static void config_put_position(const struct config_settings *settings, const char *source,
+                                struct buffer *out)
 {
     buffer_append_text(out, source);
     if (settings->object != NULL) {
@@ -107,7 +107,7 @@ void config_settings_refuse(struct config_settings *settings, const char *source
 
     if (settings->problems.size < CONFIG_PROBLEMS_BYTES_MAX) {
         buffer_append_text(&settings->problems, "failed to parse ");
-        config_put_place(settings, source, &settings->problems);
+        config_put_position(settings, source, &settings->problems);
         buffer_printf(&settings->problems, ": %s%s%s\n", err->text,
                       hidden != NULL ? ": found " : "", hidden != NULL ? hidden : "");
     }
@@ -125,7 +125,7 @@ void config_settings_warn(struct config_settings *settings, const char *source, 
     va_start(arguments, format);
     (void)vsnprintf(text, sizeof(text), format, arguments);
     va_end(arguments);
-    config_put_place(settings, source, &settings->warnings);
+    config_put_position(settings, source, &settings->warnings);
     buffer_printf(&settings->warnings, ": %s\n", text);
 }
 

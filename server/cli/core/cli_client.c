@@ -198,12 +198,12 @@ static int client_check_default(const struct cli_call *call, const char *flag, s
 static int client_locate(struct slice address, bool url, bool secure, struct cli_endpoint *out,
                          struct errmsg *err)
 {
-    const struct slice place = url && !out->local ? slice_before(address, '/') : address;
-    struct slice prefix = slice_from(address.data + place.size, address.size - place.size);
+    const struct slice authority = url && !out->local ? slice_before(address, '/') : address;
+    struct slice prefix = slice_from(address.data + authority.size, address.size - authority.size);
 
     while (slice_take_suffix(&prefix, SLICE_LITERAL("/"))) {
     }
-    if (!slice_copy_text(place, out->text, sizeof(out->text)) ||
+    if (!slice_copy_text(authority, out->text, sizeof(out->text)) ||
         !slice_copy_text(prefix, out->prefix, sizeof(out->prefix))) {
         return errmsg_set(err, -1, "the address is too long: %.100s", address.data);
     }

@@ -251,17 +251,21 @@ static bool primary_is_overdue(struct consensus *consensus, struct store_txn *tx
                                 ? duration_since_ms(renewal->previous_ms, renewal->at_ms)
                                 : 0;
     /* As in primary_holder_lives, the timer leaves out the pauses of this server. */
-    const uint64_t left_ms =
-        duration_since_ms(consensus_session_time_ms(consensus, now_ms) + 2 * session.ttl_ms,
-                          timer->due_ms + patroni_withdrawal_ms(&timing, gap_ms));
+    const uint64_t quiet_ms = duration_since_ms(
+        timer->due_ms, consensus_session_time_ms(consensus, now_ms) + 2 * session.ttl_ms);
+    const uint64_t left_ms = duration_since_ms(quiet_ms, patroni_withdrawal_ms(&timing, gap_ms));
 
     /* A late renewal can set an earlier time than this one, but not as early as loop_wait. */
     *next_ms = min_u64(*next_ms, now_ms + (left_ms > 0 ? min_u64(left_ms, timing.loop_wait_ms)
                                                        : PRIMARY_OVERDUE_MS));
-    /* A session that this leader has never seen renewed needs a second sign. The holder may also
-     * have missed the end of a pause. */
-    return left_ms == 0 &&
-           (renewal != NULL || consensus_agent_is_silent(consensus, session.node)) &&
+    /* A healthy holder sleeps for its former loop_wait after a change of the settings, and a busy
+     * one is late in every cycle. Those need a second sign, like a session that this leader has
+     * never seen renewed. */
+    const bool evident = renewal != NULL && quiet_ms >= timing.withdrawal_ms &&
+                         renewal->index + restore_index_offset(txn) >= timing.config_index;
+
+    /* The holder may have missed the end of a pause. */
+    return left_ms == 0 && (evident || consensus_agent_is_silent(consensus, session.node)) &&
            !patroni_is_paused(primary_member_value(txn, tie));
 }
 

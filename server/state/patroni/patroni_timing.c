@@ -54,8 +54,10 @@ struct patroni_timing patroni_timing_find(struct store_txn *txn, struct slice le
     const bool found = patroni_leader_key(leader_key, &prefix) &&
                        patroni_find(txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) &&
                        config.value.size <= CONFIG_BYTES_MAX;
+    struct patroni_timing timing = patroni_timing_of(found ? config.value : SLICE_EMPTY);
 
-    return patroni_timing_of(found ? config.value : SLICE_EMPTY);
+    timing.config_index = found ? config.modify_index : 0;
+    return timing;
 }
 
 uint64_t patroni_withdrawal_ms(const struct patroni_timing *timing, uint64_t gap_ms)

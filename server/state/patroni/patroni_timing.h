@@ -12,6 +12,8 @@ struct patroni_timing {
     uint32_t loop_wait_ms;
     /* The primary's name must be withdrawn this long after its last contact with the servers. */
     uint32_t withdrawal_ms;
+    uint64_t
+        config_index; /* The ModifyIndex of the "config" key. Only patroni_timing_find sets it. */
 };
 
 /* Returns the timing that follows from `config`, the JSON in a cluster's "config" key. */

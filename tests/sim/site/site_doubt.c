@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "dns/dns.h"
+#include "server/consensus/consensus.h"
 #include "tests/sim/site/site_fault.h"
 
 /* A response counts for 2.5 s, and may have taken 2 s to arrive. */
@@ -244,6 +245,20 @@ static struct node *await_primary(void)
     return primary_or_first();
 }
 
+/* Returns true if the leader has received a renewal from a cycle that `member` has not completed.
+ * The response may have been lost, and the member then gives up a loop_wait earlier. */
+static bool renewed_in_vain(const struct node *member)
+{
+    const struct node *leader = check_leader();
+    uint64_t remaining_ms;
+    struct uuid session;
+
+    return leader != NULL && uuid_parse(slice_from_text(member->patroni->session), &session) &&
+           consensus_session_remaining(leader->consensus, &session, &remaining_ms) &&
+           now + remaining_ms * MS >=
+               member->patroni->cycle_at + site.patroni.loop_wait + site.patroni.ttl - SECOND / 2;
+}
+
 /* Takes the servers from the primary at a random phase of its cycle. It must keep its name until
  * shortly before it demotes itself, and throughout a pause or failsafe_mode, but no longer. */
 static void lose_servers(const char *setting)
@@ -284,7 +299,8 @@ static void lose_servers(const char *setting)
             fail("asked: %s has lost its name too early", primary->host->name);
         }
         /* Unlike Patroni, the model reads after its renewal, and can give up in the same cycle. */
-        if (primary->patroni->session_at <= primary->patroni->cycle_at) {
+        if (primary->patroni->session_at <= primary->patroni->cycle_at &&
+            !renewed_in_vain(primary)) {
             expect_no_standby(primary, how != 2);
         }
     }
@@ -311,6 +327,7 @@ static void restart_holder(void)
         node_kill(primary, true);
     }
     process_kill(primary->patroni->process);
+    primary->patroni->reported = HEALTH_UNKNOWN;
     thread_sleep(pick(0, 3 * SECOND));
     site.recovers_until = now + pick(12 * SECOND, 20 * SECOND);
     node_start(primary);

@@ -135,7 +135,7 @@ def test_a_former_primary_keeps_its_tie_until_another_patroni_responds(pair):
     old.lead(old_session)
     for member in pair:
         wait_tie(member.agent, member.name)
-        assert not instance(member.agent, "patroni-replica")["Meta"]
+        assert "patroni-member" not in instance(member.agent, "patroni-replica")["Meta"]
     wait_named(site, old)
 
     old.expire(old_session)

@@ -45,8 +45,8 @@ static bool has_host_name(void)
 __attribute__((format(printf, 1, 2))) static const char *text(const char *format, ...)
 {
     static char texts[2][REQUEST_BYTES];
-    static unsigned turn;
-    char *out = texts[turn++ % 2];
+    static unsigned count;
+    char *out = texts[count++ % 2];
     va_list arguments;
 
     va_start(arguments, format);

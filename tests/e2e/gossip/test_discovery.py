@@ -173,10 +173,16 @@ def test_bad_entries_do_not_hold_up_a_majority(tmp_path):
         assert malformed in log and "the program has timed out" not in log
 
 
-@pytest.mark.parametrize("entry", ["", "a,b", "a b", "a:0", "exec=", "provder=aws key={{" + SECRET])
+@pytest.mark.parametrize("entry", ["a,b", "a b", "a:0", "exec=", "provder=aws key={{" + SECRET])
 def test_validate_warns_of_a_malformed_entry(tmp_path, entry):
     status, output = validate(tmp_path, entry)
     assert status == 0 and "malformed entry" in output
+
+
+@pytest.mark.parametrize("entry", ["", " ", " a "])
+def test_an_empty_entry_and_blanks_around_one_are_not_malformed(tmp_path, entry):
+    status, output = validate(tmp_path, entry)
+    assert status == 0 and "malformed entry" not in output
 
 
 def test_validate_accepts_a_missing_program_of_an_exec_entry(tmp_path):

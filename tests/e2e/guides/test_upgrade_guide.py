@@ -17,11 +17,27 @@ def step(block):
     return guide("upgrade", block)
 
 
-def install(site, host, binary):
-    """Runs the guide's apt-get and restart with this program as the package."""
+def offer(site, host, binary):
+    """Makes this program the package that the guide installs."""
     package = host.directory / "proconsul_0.deb"
     package.unlink(missing_ok=True)
     package.symlink_to(site.program(binary))
+
+
+def assert_a_refused_file_prevents_the_restart(site, host):
+    main_pid = "systemctl show --value -p MainPID proconsul"
+    before = host.run(main_pid)
+    host.configure("twice.hcl", 'acl = { enabled = true }\nacl = { token_ttl = "30s" }\n')
+    offer(site, host, BINARY)
+    done = host.attempt(step("install"))
+    assert done.returncode != 0 and "twice.hcl:2:1: acl is set twice" in done.stderr
+    assert host.run(main_pid) == before
+    (host.config_dir / "twice.hcl").unlink()
+
+
+def install(site, host, binary):
+    """Runs the guide's apt-get, validation and restart with this program as the package."""
+    offer(site, host, binary)
     host.run(step("install"))
     running = host.run("/proc/$(systemctl show --value -p MainPID proconsul)/exe version")
     assert running == run_program([binary, "version"], check=True).stdout
@@ -102,6 +118,7 @@ def test_upgrade_roll_back_and_upgrade_again_under_a_writer(release, dedicated):
             for host in site.of("server"):
                 host.configure("trial.hcl", re.sub(r"\d+", str(release.level), step("trial.hcl")))
 
+            assert_a_refused_file_prevents_the_restart(site, leader_last(site)[0])
             switch_to(site, BINARY)
             update_generated_files(site)
             assert_level(site, release.level)

@@ -165,7 +165,8 @@ def test_expired_tokens_do_not_pile_up(guarded):
     past = {"$time": "2020-01-01T00:00:00.000000000Z"}
     valid = [token(Description="is-valid") for _ in range(COUNT)]
     expired = [token(Description="has-expired", ExpirationTime=past) for _ in range(COUNT)]
-    status, _, text = guarded.request("PUT", "/v1/snapshot", wire.archive(valid + expired))
+    archive = wire.archive(valid + expired)
+    status, _, text = guarded.request("PUT", "/v1/snapshot?replace-acls", archive)
     assert status == 200, text
     guarded.kill()
     guarded.start()  # A new leader searches at once.

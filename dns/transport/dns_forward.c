@@ -478,12 +478,22 @@ static void job_free(struct dns_forwarder *forwarder, struct job *job)
     forwarder->free_jobs = job;
 }
 
+static bool zone_has_usable_recursor(const struct dns_zone *zone)
+{
+    for (size_t i = 0; i < zone->recursor_count; i++) {
+        if (!zone->recursors[i].own) {
+            return true;
+        }
+    }
+    return false;
+}
+
 bool dns_forward_is_needed(const struct dns_worker *worker)
 {
     const struct dns_resolver *resolver = worker->resolver;
 
     return (resolver->forward || resolver->wanted_count > 0) &&
-           (worker->zone->recursor_count > 0 || dns_external_uses_host(resolver));
+           (zone_has_usable_recursor(worker->zone) || dns_external_uses_host(resolver));
 }
 
 bool dns_forward_begin(struct dns_worker *worker, const struct dns_sender *sender,

@@ -393,6 +393,9 @@ static void the_servers_own_address_is_not_used_as_a_recursor(void **state)
     /* The only recursor is the DNS server itself, so the query must fail immediately. If the server
      * forwarded it and waited, this test would give up long before the recursor timeout. */
     expect(send_query(WWW, 0), SERVFAIL_RESPONSE);
+    /* That is no overload, so the client can follow the CNAME itself. */
+    expect(send_query("ext.node.consul A", 0),
+           "NOERROR aa rd ra|an ext.node.consul 0 CNAME alias.example.org");
     config.recursors[1] = recursor_texts[0];
     config.recursor_count = 2;
     assert_int_equal(dns_server_reload(server, &config), 0);

@@ -35,7 +35,10 @@ static const struct config_key *find_loss(const char *path, json_t *earlier, jso
     json_t *value;
 
     if (key != NULL) {
-        const bool lost = key->use == CONFIG_HONOURED &&
+        /* The default of acl.down_policy applies also without the key. */
+        const bool stays = later == NULL && slice_equal(json_slice(config_unwrap(earlier)),
+                                                        SLICE_LITERAL("extend-cache"));
+        const bool lost = key->use == CONFIG_HONOURED && !stays &&
                           config_path_matches(key->path, protecting_keys) &&
                           protects(key, earlier) && !protects(key, later);
 

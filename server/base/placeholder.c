@@ -34,6 +34,7 @@ void placeholder_expand(struct buffer *out, const char *message,
     bool optional = false; /* An optional part is open. */
     bool complete = true;  /* No placeholder in that part was empty. */
     bool command = false;  /* A backtick is open. */
+    bool operands = false; /* That command has its "--". */
     size_t part_start = 0;
 
     for (const char *at = message; *at != '\0'; at++) {
@@ -41,6 +42,12 @@ void placeholder_expand(struct buffer *out, const char *message,
 
         if (placeholder != NULL) {
             if (command) {
+                /* Quotes do not keep a program from taking "-name" for an option. */
+                if (!operands && at[-1] == ' ' &&
+                    slice_starts_with(placeholder->value, SLICE_LITERAL("-"))) {
+                    buffer_append_text(out, "-- ");
+                    operands = true;
+                }
                 shell_put_word(out, placeholder->value);
             } else {
                 buffer_append_slice(out, placeholder->value);
@@ -58,6 +65,7 @@ void placeholder_expand(struct buffer *out, const char *message,
             }
         } else {
             command ^= *at == '`';
+            operands &= command;
             buffer_append_char(out, *at);
         }
     }

@@ -6,6 +6,7 @@
  *
  * - {Name} stands for the value of the placeholder with that name.
  * - A command stands between `backticks`. There, a value is one argument (shell_put_word).
+ *   The options come first, and one with a value is written as -option={Name}.
  * - Text in [brackets] is omitted if a placeholder in it is empty. Brackets do not nest, and are
  *   ordinary text if they enclose no placeholder. */
 

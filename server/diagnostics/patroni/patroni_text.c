@@ -59,7 +59,7 @@ static const struct words problems[PATRONI_PROBLEMS] = {
         {"other-cluster", "has an instance that another cluster answers for",
          "Patroni cluster {Cluster}: the cluster {Scope} answers for instance {Subject}.",
          "That host or address has passed to another cluster. If this cluster no longer runs on "
-         "{Node}, run `proconsul services deregister -id {Subject}` there, which removes the "
+         "{Node}, run `proconsul services deregister -id={Subject}` there, which removes the "
          "instance from DNS. If a file defines the service, correct that instead."},
     [PATRONI_BARE_CNAME] =
         {"bare-cname", "has a {Role} without an address in DNS",

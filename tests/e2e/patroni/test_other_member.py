@@ -95,7 +95,7 @@ def test_another_cluster_fails_the_check_at_once_and_status_gives_the_remedy(sit
 
     problem = wait_for("the problem", database.problem, 30)
     assert "staging answers for instance " + database.id in problem["Summary"]
-    remedy = "services deregister -id " + database.id
+    remedy = "services deregister -id=" + database.id
     assert "on %s, run `proconsul %s` there" % (database.agent.name, remedy) in problem["Advice"]
     assert database.agent.cli(*remedy.split()).returncode == 0
     path = "/v1/catalog/service/" + database.scope

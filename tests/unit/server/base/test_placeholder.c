@@ -16,6 +16,7 @@ static void messages_are_expanded(void **state)
     const struct placeholder values[] = {{"Node", SLICE_LITERAL("db1")},
                                          {"Nodes", SLICE_LITERAL("db1 and db2")},
                                          {"Empty", SLICE_EMPTY},
+                                         {"Dash", SLICE_LITERAL("-x")},
                                          {"Hostile", SLICE_LITERAL("[{Empty}] %s")}};
     static const char *const cases[][2] = {
         {"{Node}, {Nodes}", "db1, db1 and db2"},
@@ -27,6 +28,8 @@ static void messages_are_expanded(void **state)
         {"[<{Hostile}>]", "<[{Empty}] %s>"},
         {"`a {Node} {Nodes} {Empty}` {Nodes}", "`a db1 'db1 and db2' ''` db1 and db2"},
         {"[`a {Empty}`]{Nodes}", "db1 and db2"},
+        {"`a -b={Dash} {Node} {Dash} {Dash}` {Dash} `c {Dash}`",
+         "`a -b=-x db1 -- -x -x` -x `c -- -x`"},
         {"{Unknown} {Node", "{Unknown} {Node"},
     };
 

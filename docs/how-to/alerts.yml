@@ -1,6 +1,7 @@
 # Prometheus alert rules. They require the job name "proconsul" and the setting
 # telemetry.disable_hostname; see monitoring.md. The annotation "page" leads to the remedy. The
-# packages install those pages below /usr/share/doc/proconsul.
+# packages install those pages below /usr/share/doc/proconsul. In a summary's command, reReplaceAll
+# escapes the scope for the shell.
 groups:
   - name: proconsul
     interval: 15s # With the default of 1m, the rules would miss short outages.
@@ -37,28 +38,28 @@ groups:
         expr: time() - max by (job, scope) (max_over_time(consul_patroni_change_time_seconds{kind="failover"}[15m])) < 900
         labels: {severity: warning}
         annotations:
-          summary: "Cluster {{ $labels.scope }} had an unplanned failover. Run proconsul explain {{ $labels.scope }}."
+          summary: 'Cluster {{ $labels.scope }} had an unplanned failover. Run `proconsul explain {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
           page: docs/runbooks/failover.md
       # A planned restart of Patroni has another cause, and one of PostgreSQL is no change at all.
       - alert: ProconsulPatroniRestart
         expr: time() - max by (job, scope) (max_over_time(consul_patroni_change_time_seconds{kind="restart", cause="primary-demoted"}[15m])) < 900
         labels: {severity: warning}
         annotations:
-          summary: "Cluster {{ $labels.scope }} had its primary demoted and promoted again. Run proconsul explain {{ $labels.scope }}."
+          summary: 'Cluster {{ $labels.scope }} had its primary demoted and promoted again. Run `proconsul explain {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
           page: docs/runbooks/primary-restarted.md
       - alert: ProconsulPatroniFormerPrimary
         expr: max by (job, scope) (consul_patroni_status{status="former-primary"})
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Cluster {{ $labels.scope }} has a former primary that may still accept writes. Run proconsul status {{ $labels.scope }}."
+          summary: 'Cluster {{ $labels.scope }} has a former primary that may still accept writes. Run `proconsul status {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
           page: docs/runbooks/former-primary.md
       - alert: ProconsulPatroniNoPrimary
         expr: max by (job, scope) (consul_patroni_status{status="no-primary"})
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Cluster {{ $labels.scope }} has no primary that holds the lock. Run proconsul status {{ $labels.scope }}."
+          summary: 'Cluster {{ $labels.scope }} has no primary that holds the lock. Run `proconsul status {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
           page: docs/runbooks/no-primary.md
       # This rule covers every fault of the primary's name. The next two add its cause.
       - alert: ProconsulPatroniNameMismatch
@@ -66,62 +67,62 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Cluster {{ $labels.scope }} has a missing or wrong primary in DNS. Run proconsul status {{ $labels.scope }} for the cause."
+          summary: 'Cluster {{ $labels.scope }} has a missing or wrong primary in DNS. Run `proconsul status {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}` for the cause.'
           page: docs/runbooks/name-missing.md
       - alert: ProconsulPatroniWrongName
         expr: max by (job, scope) (consul_patroni_status{status=~"wrong-name|shared-name"})
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Cluster {{ $labels.scope }} has a DNS name that disagrees with its leader lock. Run proconsul status {{ $labels.scope }}."
+          summary: 'Cluster {{ $labels.scope }} has a DNS name that disagrees with its leader lock. Run `proconsul status {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
           page: docs/runbooks/wrong-name.md
       - alert: ProconsulPatroniPrimaryDown
         expr: max by (job, scope) (consul_patroni_status{status="not-in-dns"}) and on (job, scope) consul_patroni_prediction{commits!="yes"}
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Cluster {{ $labels.scope }} has no primary in DNS, and the lock's holder may be down. Run proconsul status {{ $labels.scope }}."
+          summary: 'Cluster {{ $labels.scope }} has no primary in DNS, and the lock''s holder may be down. Run `proconsul status {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
           page: docs/runbooks/no-commits.md
       - alert: ProconsulPatroniUnprotected
         expr: max by (job, scope) (consul_patroni_status{status="unprotected"})
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Cluster {{ $labels.scope }} has a DNS name that can lead to a former primary. Run proconsul status {{ $labels.scope }}."
+          summary: 'Cluster {{ $labels.scope }} has a DNS name that can lead to a former primary. Run `proconsul status {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
           page: docs/reference/patroni-status.md#unprotected-clusters
       - alert: ProconsulPatroniDuplicateMember
         expr: max by (job, scope) (consul_patroni_status{status="duplicate-member"})
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Cluster {{ $labels.scope }} has two members with the same name. Run proconsul status {{ $labels.scope }}."
+          summary: 'Cluster {{ $labels.scope }} has two members with the same name. Run `proconsul status {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
           page: docs/reference/doctor.md#patroni-duplicate-member
       - alert: ProconsulPatroniNoCommits
         expr: max by (job, scope) (consul_patroni_status{status="no-commits", severity="critical"})
         labels: {severity: critical}
         annotations:
-          summary: "Cluster {{ $labels.scope }} does not commit. Run proconsul status {{ $labels.scope }}."
+          summary: 'Cluster {{ $labels.scope }} does not commit. Run `proconsul status {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
           page: docs/runbooks/no-commits.md
       - alert: ProconsulPatroniNoReplica
         expr: max by (job, scope) (consul_patroni_status{status="no-replica"})
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Cluster {{ $labels.scope }} would not fail over. Run proconsul status {{ $labels.scope }}."
+          summary: 'Cluster {{ $labels.scope }} would not fail over. Run `proconsul status {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
           page: docs/runbooks/no-replica.md
       - alert: ProconsulPatroniLossyFailover
         expr: max by (job, scope) (consul_patroni_status{status="lossy-failover"})
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Cluster {{ $labels.scope }} would lose commits in a failover. Run proconsul status {{ $labels.scope }}."
+          summary: 'Cluster {{ $labels.scope }} would lose commits in a failover. Run `proconsul status {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
           page: docs/runbooks/no-replica.md
       - alert: ProconsulPatroniDegraded
         expr: max by (job, scope) (consul_patroni_status{status=~"degraded|bare-cname|other-cluster"})
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Cluster {{ $labels.scope }} is degraded. Run proconsul status {{ $labels.scope }}."
+          summary: 'Cluster {{ $labels.scope }} is degraded. Run `proconsul status {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
           page: docs/runbooks/replica-down.md
       - alert: ProconsulPatroniPaused
         expr: max by (job, scope) (consul_patroni_status{status="paused"})
@@ -142,7 +143,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "A server is unreachable or has fallen behind. Run proconsul doctor."
+          summary: "A server is unreachable or has fallen behind. Run `proconsul doctor`."
           page: docs/runbooks/server-down.md
       - alert: ProconsulElections
         expr: sum by (job) (increase(consul_raft_unplanned_elections[15m])) > 3.5
@@ -209,7 +210,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has a certificate that is invalid, or is about to expire. Run proconsul doctor."
+          summary: "{{ $labels.instance }} has a certificate that is invalid, or is about to expire. Run `proconsul doctor`."
           page: docs/runbooks/certificate.md
       - alert: ProconsulBackupOverdue
         expr: consul_backup_age > 2 * consul_backup_interval

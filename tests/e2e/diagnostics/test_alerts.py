@@ -234,6 +234,23 @@ def test_a_long_pause_raises_an_alert_and_a_brief_wait_for_commits_none(tmp_path
     subprocess.run(["promtool", "test", "rules", path], check=True)
 
 
+@pytest.mark.parametrize("scope, word", [("pg-1.a", "pg-1.a"), ("it's $a", r"it\'s\ \$a")])
+def test_the_command_in_a_summary_can_be_pasted(tmp_path, scope, word):
+    (group,) = yaml.safe_load((DOCS / "alerts.yml").read_text())["groups"]
+    summaries = " ".join(rule["annotations"]["summary"] for rule in group["rules"])
+    (argument,) = set(re.findall(r"proconsul [a-z ]+(\{\{.*?\}\})", summaries))
+    rule = {"alert": "A", "expr": "up", "annotations": {"word": argument}}
+    (tmp_path / "rules.yml").write_text(json.dumps({"groups": [{"name": "a", "rules": [rule]}]}))
+    expected = {"exp_labels": {"scope": scope}, "exp_annotations": {"word": word}}
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": 'up{scope="%s"}' % scope, "values": "1"}],
+        "alert_rule_test": [{"eval_time": "0m", "alertname": "A", "exp_alerts": [expected]}],
+    }
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": [test]}))
+    subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], check=True)
+
+
 @pytest.mark.parametrize("quarter", range(4))
 def test_a_short_loss_of_the_leader_raises_an_alert_in_each_quarter_of_a_minute(tmp_path, quarter):
     """The samples of one minute span only 45 s, so one evaluation a minute would miss the rest."""

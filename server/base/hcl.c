@@ -114,6 +114,26 @@ static void hcl_skip_line(struct hcl *hcl)
     }
 }
 
+/* Skips the comment at `begin`. Only LF ends it, so in a text whose lines end with CR alone, it
+ * would hide all later settings. An imported policy must keep that meaning. */
+static void hcl_skip_comment(struct hcl *hcl, const char *begin)
+{
+    hcl_skip_line(hcl);
+    if (hcl->at < hcl->end || hcl->item != NULL || hcl->options.repeats == HCL_REPEATS_COLLECT ||
+        memchr(hcl->start, '\n', (size_t)(hcl->end - hcl->start)) != NULL) {
+        return;
+    }
+    for (struct slice rest = slice_from(begin, (size_t)(hcl->end - begin)); rest.size > 0;) {
+        const struct slice line = text_trim(slice_take_field(&rest, '\r'));
+
+        if (line.size > 0 && line.data[0] != '#' && !slice_starts_with(line, SLICE_LITERAL("//"))) {
+            hcl_fail(hcl, begin,
+                     "the lines end with CR alone, so this comment hides the rest. Save the text "
+                     "with LF or CRLF");
+        }
+    }
+}
+
 /* Skips whitespace and comments, and also commas if `commas` is set. */
 static void hcl_skip(struct hcl *hcl, bool commas)
 {
@@ -123,7 +143,7 @@ static void hcl_skip(struct hcl *hcl, bool commas)
         if (strchr(" \t\r\n", *hcl->at) != NULL || (commas && *hcl->at == ',')) {
             hcl->at++;
         } else if (*hcl->at == '#' || hcl_take(hcl, "//")) {
-            hcl_skip_line(hcl);
+            hcl_skip_comment(hcl, begin);
         } else if (hcl_take(hcl, "/*")) {
             while (hcl->at < hcl->end && !hcl_take(hcl, "*/")) {
                 hcl->at++;

@@ -153,6 +153,8 @@ static const struct {
     {HCL("ui = true\n\0\0\0"), .error = "a.hcl:2:1: found a NUL byte"},
     {HCL("\xff\xfeu\0i\0"), .error = "UTF-16. Save it as UTF-8"},
     {JSON("{\0}\0"), .error = "UTF-16"},
+    {HCL("# ACLs\racl {enabled = true}\r"), .error = "a.hcl:1:1: the lines end with CR alone"},
+    {HCL("server = true\r# a\r\r// b\r"), .clean = "server = true"},
     {HCL("ports {\n\xc2\xa0 dns = 1}"),
      .error = "2:1: a name is expected here: found U+00A0, a no-break"},
     {JSON("{\"ui\":\xc2\xa0true}"), .error = "1:7: invalid token: found U+00A0"},

@@ -31,6 +31,8 @@ static const struct {
      "rw"},
     {"JSON repeats a type with lists", "{'key': [{'a': [" READ "]}], 'key': [{'b': [" WRITE "]}]}",
      "rw", "rw"},
+    {"a comment hides the lines that end with CR",
+     "key 'a' {policy = 'read'}\r# b\rkey 'b' {policy = 'write'}\r", NULL, "r-"},
     {"JSON keeps an earlier deny",
      "{'key_prefix': {'a': " DENY "}, 'node': {}, 'key_prefix': {'': " WRITE "}, 'key_prefix': {}}",
      "-w", "-w"},

@@ -8,6 +8,7 @@
  * ACLs, where no client could show a credential. */
 
 #include <assert.h>
+#include <stdlib.h>
 
 #include "server/api/http/http_internal.h"
 #include "server/base/log.h"
@@ -20,6 +21,27 @@ enum {
     TLS_BYTES = 64 * 1024,
 };
 
+struct http_anonymous {
+    TAILQ_ENTRY(http_anonymous) entry;
+    size_t bytes;           /* 0 once the connection no longer counts. */
+    struct http_conn *conn; /* NULL for an HTTP/2 connection, which has `session` instead. */
+    struct h2_session *session;
+};
+
+static bool anonymous_counts(const struct http_anonymous *member)
+{
+    return member != NULL && member->bytes > 0;
+}
+
+static void anonymous_leave(struct http_server *http, struct http_anonymous *member)
+{
+    if (anonymous_counts(member)) {
+        TAILQ_REMOVE(&http->anonymous, member, entry);
+        http->anonymous_bytes -= member->bytes;
+        member->bytes = 0;
+    }
+}
+
 static void anonymous_close_oldest(struct http_server *http)
 {
     static const struct rate lines = {.limited = true, .per_second = 0.1, .burst = 1};
@@ -30,7 +52,7 @@ static void anonymous_close_oldest(struct http_server *http)
                   "closing the oldest connections without a token because they hold too much "
                   "memory; check the clients of the HTTP and HTTPS ports");
     }
-    http_anonymous_leave(http, oldest);
+    anonymous_leave(http, oldest);
     if (oldest->conn != NULL) {
         http_conn_close(oldest->conn);
     } else {
@@ -61,45 +83,48 @@ static size_t conn_uncharged_bytes(const struct http_conn *conn)
            conn->ahead.size + min_u64(response, BUDGET_SMALL_BYTES);
 }
 
-void http_anonymous_admit(struct http_conn *conn)
+bool http_anonymous_admit(struct http_conn *conn)
 {
-    if (conn->http->options.acl->enabled && conn->client != NULL && !conn->client->local) {
-        conn->anonymous.conn = conn;
-        anonymous_set(conn->http, &conn->anonymous, conn_uncharged_bytes(conn));
+    if (!conn->http->options.acl->enabled || conn->client == NULL || conn->client->local) {
+        return true;
     }
+    conn->anonymous = calloc(1, sizeof(*conn->anonymous));
+    if (conn->anonymous == NULL) {
+        return false;
+    }
+    conn->anonymous->conn = conn;
+    anonymous_set(conn->http, conn->anonymous, conn_uncharged_bytes(conn));
+    return true;
 }
 
 void http_anonymous_update(struct http_conn *conn)
 {
-    if (conn->anonymous.bytes > 0) {
-        anonymous_set(conn->http, &conn->anonymous, conn_uncharged_bytes(conn));
+    if (!conn->is_h2 && anonymous_counts(conn->anonymous)) {
+        anonymous_set(conn->http, conn->anonymous, conn_uncharged_bytes(conn));
     }
 }
 
-void http_anonymous_pass_on(struct http_conn *conn, struct http_anonymous *to,
-                            struct h2_session *session)
+struct http_anonymous *http_anonymous_pass_on(struct http_conn *conn, struct h2_session *session)
 {
-    if (conn->anonymous.bytes > 0) {
-        http_anonymous_leave(conn->http, &conn->anonymous);
-        to->session = session;
+    struct http_anonymous *member = conn->anonymous;
+
+    conn->anonymous = NULL;
+    if (anonymous_counts(member)) {
+        member->conn = NULL;
+        member->session = session;
         /* Each connection may come from another address, and use that one's guaranteed memory. */
-        anonymous_set(conn->http, to, TLS_BYTES + BUDGET_GUARANTEED_BYTES);
+        anonymous_set(conn->http, member, TLS_BYTES + BUDGET_GUARANTEED_BYTES);
     }
+    return member;
 }
 
 void http_anonymous_trust(struct http_conn *conn)
 {
-    /* The HTTP/2 connection of a closed stream may be gone. */
-    if (conn->state != HTTP_CONN_CLOSED) {
-        http_anonymous_leave(conn->http, conn->is_h2 ? conn->h2_anonymous : &conn->anonymous);
-    }
+    anonymous_leave(conn->http, conn->anonymous);
 }
 
-void http_anonymous_leave(struct http_server *http, struct http_anonymous *member)
+void http_anonymous_free(struct http_server *http, struct http_anonymous *member)
 {
-    if (member->bytes > 0) {
-        TAILQ_REMOVE(&http->anonymous, member, entry);
-        http->anonymous_bytes -= member->bytes;
-        member->bytes = 0;
-    }
+    anonymous_leave(http, member);
+    free(member);
 }

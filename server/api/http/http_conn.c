@@ -127,7 +127,10 @@ void http_conn_close(struct http_conn *conn)
     http_defer_cancel(conn);
     conn_cancel_request(conn);
     http_quota_leave(conn);
-    http_anonymous_leave(conn->http, &conn->anonymous);
+    if (!conn->is_h2) {
+        http_anonymous_free(conn->http, conn->anonymous);
+    }
+    conn->anonymous = NULL;
     http_client_put(conn->http, conn->client);
     conn->client = NULL;
     http_archive_release(conn);

@@ -29,8 +29,8 @@ struct http_h2 {
     struct http_server *http;
     struct http_client *client;
     struct h2_session *session;
-    struct http_anonymous anonymous;
-    bool verifies; /* The TLS handshake required a client certificate. */
+    struct http_anonymous *anonymous; /* Owned, and may be NULL. */
+    bool verifies;                    /* The TLS handshake required a client certificate. */
 };
 
 struct exchange {
@@ -67,7 +67,7 @@ static void exchange_release(struct exchange *exchange)
     struct http_conn *conn = exchange->stream->context;
 
     /* The HTTP/2 connection may be freed before the http_conn has seen that. */
-    conn->h2_anonymous = &conn->anonymous;
+    conn->anonymous = NULL;
     if (exchange->h2 != NULL) {
         h2_release(exchange->h2);
         exchange->h2 = NULL;
@@ -399,7 +399,7 @@ static void exchange_on_headers(struct h2_stream *h2, struct strings headers, bo
     if (h2_stream_context(h2) != NULL) {
         return; /* No endpoint uses trailers. */
     }
-    struct http_h2 *owner = h2_context(h2_stream_session(h2));
+    const struct http_h2 *owner = h2_context(h2_stream_session(h2));
     struct exchange *exchange = calloc(1, sizeof(*exchange));
     struct http_conn *conn = exchange == NULL ? NULL : http_conn_new_channel(owner->http);
 
@@ -409,7 +409,7 @@ static void exchange_on_headers(struct h2_stream *h2, struct strings headers, bo
         return;
     }
     conn->is_h2 = true;
-    conn->h2_anonymous = &owner->anonymous;
+    conn->anonymous = owner->anonymous;
     exchange->h2 = h2;
     exchange->stream = &conn->stream;
     (void)uv_idle_init(owner->http->loop, &exchange->idle); /* Cannot fail. */
@@ -478,7 +478,7 @@ static void connection_on_down(struct h2_session *session, const char *reason)
     struct http_server *http = owner->http;
 
     log_write(LOG_DEBUG, "agent.http", "an HTTP/2 connection has ended: reason=\"%s\"", reason);
-    http_anonymous_leave(http, &owner->anonymous);
+    http_anonymous_free(http, owner->anonymous);
     http_quota_give_back(http, owner->client);
     http_client_put(http, owner->client);
     LIST_REMOVE(owner, entry);
@@ -516,7 +516,7 @@ void http_h2_take(struct http_conn *conn)
         conn->share = HTTP_SHARE_NONE;
         LIST_INSERT_HEAD(&http->h2s, owner, entry);
         http->handles++;
-        http_anonymous_pass_on(conn, &owner->anonymous, owner->session);
+        owner->anonymous = http_anonymous_pass_on(conn, owner->session);
     } else {
         free(owner);
     }

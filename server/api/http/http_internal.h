@@ -257,14 +257,6 @@ struct http_client {
     bool local; /* The client uses a loopback address or a Unix socket. */
 };
 
-/* A connection's part in the total for clients without a credential (http_anonymous.c). */
-struct http_anonymous {
-    TAILQ_ENTRY(http_anonymous) entry;
-    size_t bytes;           /* 0 if the connection does not count. */
-    struct http_conn *conn; /* NULL for an HTTP/2 connection, which has `session` instead. */
-    struct h2_session *session;
-};
-
 /* Token buckets that enforce the request rates in struct http_limits. */
 struct http_buckets {
     struct rate_bucket requests, reads, writes;
@@ -288,8 +280,9 @@ struct http_conn {
     struct http_translation *translation; /* A response that is being translated, or NULL. */
     /* The memory of the current request (http_budget.c). */
     struct budget_charge charge;
-    struct http_anonymous anonymous;
-    struct http_anonymous *h2_anonymous; /* For an HTTP/2 stream, that of its connection. */
+    /* The connection's part in the total for clients without a credential, or NULL. An HTTP/2
+     * stream borrows that of its connection. */
+    struct http_anonymous *anonymous;
     /* The work that http_defer has put into the peer's queue, or NULL. */
     void (*resume)(struct http_conn *conn);
     TAILQ_ENTRY(http_conn) deferred; /* In that queue, or in http_shared_response.waiting. */
@@ -615,18 +608,17 @@ bool http_body_charge(struct http_body *body, const struct http_conn *conn);
 /* --- http_anonymous.c --- */
 /* The first three functions close the oldest connections that count, possibly `conn` itself, if the
  * total is exceeded. This one counts a new connection to the HTTP or HTTPS port, unless it is
- * exempt. */
-void http_anonymous_admit(struct http_conn *conn);
+ * exempt. Returns false if memory runs out. */
+bool http_anonymous_admit(struct http_conn *conn);
 /* Notes how much memory the connection holds now. */
 void http_anonymous_update(struct http_conn *conn);
-/* Moves the connection's part to the zeroed `to`, which belongs to the HTTP/2 `session` that has
- * taken over its socket. */
-void http_anonymous_pass_on(struct http_conn *conn, struct http_anonymous *to,
-                            struct h2_session *session);
+/* Returns the connection's part, or NULL. The HTTP/2 `session` that has taken over the socket then
+ * owns it. */
+struct http_anonymous *http_anonymous_pass_on(struct http_conn *conn, struct h2_session *session);
 /* Stops counting the connection, or that of an HTTP/2 stream, because it has shown a credential. */
 void http_anonymous_trust(struct http_conn *conn);
-/* Stops counting `member`. Must be called before it is freed, and may be called again. */
-void http_anonymous_leave(struct http_server *http, struct http_anonymous *member);
+/* Frees a connection's part. Accepts NULL. */
+void http_anonymous_free(struct http_server *http, struct http_anonymous *member);
 
 /* --- http_parse.c --- */
 /* Parses and handles requests until one has to wait or more input is needed. */

@@ -406,7 +406,10 @@ static void server_on_connection(struct stream_listener *listener, int status)
     }
     conn->https = listener >= &http->listeners[http->plain_count];
     conn_identify(conn);
-    http_anonymous_admit(conn);
+    if (!http_anonymous_admit(conn)) {
+        http_conn_close(conn);
+        return;
+    }
     http_quota_admit(conn);
 }
 

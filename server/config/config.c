@@ -296,6 +296,9 @@ const char *config_origin(const struct config *config, const char *list, size_t 
 {
     char path[32];
 
+    if (config->sources == NULL) {
+        return "";
+    }
     (void)snprintf(path, sizeof(path), "%s.%zu", list, position);
     return json_slice(json_object_get(config->sources->settings.origins, path)).data;
 }

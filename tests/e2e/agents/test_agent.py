@@ -374,9 +374,10 @@ def test_empty_args_do_not_override_script_args_or_vice_versa(cluster):
     """Regression test: the order of Args and ScriptArgs in the request decided which was used, and
     running an empty list failed with "out of memory"."""
     server = cluster.servers[0]
+    both = {"Name": "both", "Interval": "1s", "Args": ["echo", "a"], "ScriptArgs": ["echo", "b"]}
+    status, _, text = server.request("PUT", "/v1/agent/check/register", both)
+    assert status == 400 and b"another spelling" in text
     for name, words in (
-        ("both", {"Args": ["echo", "args"], "ScriptArgs": ["echo", "script"]}),
-        ("turned", {"ScriptArgs": ["echo", "script"], "Args": ["echo", "args"]}),
         ("first", {"ScriptArgs": ["echo", "script"], "Args": []}),
         ("second", {"ScriptArgs": [], "Args": ["echo", "script"]}),
     ):

@@ -87,7 +87,7 @@ class Holder:
 
 
 def keep_name(holder, seconds, withdrawal):
-    """Renews, and checks that the name stays for `seconds`. A slow test may see the `withdrawal`."""
+    """Renews, and checks that the name stays for `seconds`. A slow test may see `withdrawal`."""
     began = time.monotonic()
     holder.renew()
 

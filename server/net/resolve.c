@@ -7,7 +7,7 @@
  * The defaults of c-ares 1.18 and 1.34 differ, so this file sets the options explicitly. It also
  * decides by itself which names are numeric, local or invalid. In particular, c-ares does not read
  * /etc/hosts here: version 1.34 merges lines that share an alias, and so gives one host the address
- * of another (findings/c-ares-merges-hosts-that-share-an-alias.sh).
+ * of another.
  *
  * This file also applies the search list, because c-ares abandons it after SERVFAIL. It requests
  * the two families separately, because c-ares reports a combined request only when both have ended.

@@ -5,8 +5,7 @@ hosts see a step."""
 import glob
 import os
 
-# With libfaketime 0.9.10, time.sleep() fails unless the monotonic clock is faked too. See
-# findings/libfaketime-breaks-pythons-sleep.sh.
+# With libfaketime 0.9.10, time.sleep() fails unless the monotonic clock is faked too.
 SITECUSTOMIZE = """
 import select, time
 

@@ -76,7 +76,6 @@ TOP_LEVEL = {
     "dns",
     "tests",
     "docs",
-    "findings",
     "CMakeLists.txt",
     "README.md",
 }

@@ -2,7 +2,7 @@
  *
  * libuv closes them with syscall(), which the sanitizer does not intercept. When another thread
  * then opens a file with the same number, the sanitizer takes it for the old socket, and reports a
- * race. See findings/tsan-takes-a-new-file-for-a-closed-socket.sh. */
+ * race. That happens with GCC 12 and libuv 1.44. */
 
 #include <dlfcn.h>
 #include <stdarg.h>

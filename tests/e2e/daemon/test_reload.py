@@ -363,7 +363,7 @@ def test_verify_incoming_closes_open_https_connections(server):
     assert reload(server, {})[0] == 200 and leader(without)
     assert reload(server, {"verify_incoming_https": True})[0] == 200 and leader(certified)
     # Python 3.13 leaves this failure in OpenSSL's error queue, and raises it again for the thread's
-    # next read on any connection. See findings/python-ssl-fails-a-healthy-connection.sh.
+    # next read on any connection.
     with concurrent.futures.ThreadPoolExecutor() as other_thread, pytest.raises(OSError):
         other_thread.submit(leader, without).result()
     assert reload(server, {"verify_incoming_https": True})[0] == 200 and leader(certified)

@@ -1,7 +1,8 @@
 /* Sends one query to one recursor, and receives the response. dns_forward.c chooses the recursor.
  *
  * Messages are passed on unchanged, apart from the query's ID. Each query has a random ID and a
- * connected socket of its own, and therefore its own source port (RFC 5452). */
+ * connected socket of its own, and therefore its own source port (RFC 5452).
+ * c-ares cannot do this job, because version 1.34 replaces the ID and the cookie of a raw query. */
 
 #include <assert.h>
 #include <errno.h>

@@ -440,31 +440,41 @@ static bool json_is_long_and_plain(struct slice literal)
     return plain;
 }
 
+bool json_literals_next(struct json_literals *it, struct slice *literal)
+{
+    for (size_t at = it->end; at < it->json.size; at++) {
+        const char c = it->json.data[at];
+
+        if (c == '{' || c == '[') {
+            it->level++;
+        } else if (c == '}' || c == ']') {
+            it->level--;
+        } else if (c == '"') {
+            it->at = at;
+            it->end = json_string_end(it->json, at);
+            *literal = slice_from(it->json.data + at, it->end - at);
+            return true;
+        }
+    }
+    return false;
+}
+
 /* A reference is a NUL and the offset of the string. No other value may therefore contain a NUL. */
 bool json_abbreviate(struct buffer *out, struct slice json, struct slice prefix, size_t depth)
 {
-    size_t level = 0, copied = 0;
+    struct json_literals it = {.json = json};
+    struct slice literal;
+    size_t copied = 0;
 
-    for (size_t at = 0; at < json.size; at++) {
-        const char c = json.data[at];
-
-        if (c == '{' || c == '[') {
-            level++;
-        } else if (c == '}' || c == ']') {
-            level--;
-        } else if (c == '"') {
-            const struct slice literal = slice_from(json.data + at, json_string_end(json, at) - at);
-
-            if (level == depth && at >= prefix.size &&
-                slice_equal(slice_from(literal.data - prefix.size, prefix.size), prefix) &&
-                json_is_long_and_plain(literal)) {
-                buffer_append(out, json.data + copied, at - copied);
-                buffer_printf(out, "\"\\u0000%zu\"", at);
-                copied = at + literal.size;
-            } else if (memmem(literal.data, literal.size, "\\u0000", 6) != NULL) {
-                return false;
-            }
-            at += literal.size - 1;
+    while (json_literals_next(&it, &literal)) {
+        if (it.level == depth && it.at >= prefix.size &&
+            slice_equal(slice_from(literal.data - prefix.size, prefix.size), prefix) &&
+            json_is_long_and_plain(literal)) {
+            buffer_append(out, json.data + copied, it.at - copied);
+            buffer_printf(out, "\"\\u0000%zu\"", it.at);
+            copied = it.end;
+        } else if (memmem(literal.data, literal.size, "\\u0000", 6) != NULL) {
+            return false;
         }
     }
     if (copied > 0) {

@@ -183,4 +183,14 @@ struct slice json_take_object(struct slice *list);
  * the literal has no end. */
 size_t json_string_end(struct slice json, size_t at);
 
+/* Visits the string literals in JSON text. Set `json`, and zero the rest. */
+struct json_literals {
+    struct slice json;
+    size_t at, end; /* The current literal's offsets, including its quotes. */
+    size_t level;   /* The number of objects and arrays around it. */
+};
+
+/* Advances to the next literal, and borrows it. Returns false if there is none. */
+bool json_literals_next(struct json_literals *it, struct slice *literal);
+
 #endif

@@ -43,24 +43,14 @@ static void flags_put(struct buffer *out, struct slice json, size_t at, size_t *
 
 void json_quote_flags(struct buffer *out, struct slice json, size_t depth)
 {
-    size_t level = 0, copied = 0;
+    struct json_literals it = {.json = json};
+    struct slice literal;
+    size_t copied = 0;
 
-    for (size_t at = 0; at < json.size; at++) {
-        const char c = json.data[at];
-
-        if (c == '{' || c == '[') {
-            level++;
-        } else if (c == '}' || c == ']') {
-            level--;
-        } else if (c == '"') {
-            const size_t end = json_string_end(json, at);
-            const struct slice literal = slice_from(json.data + at, end - at);
-
-            if (level == depth && at >= copied &&
-                slice_equal_nocase(literal, SLICE_LITERAL("\"flags\""))) {
-                flags_put(out, json, end, &copied);
-            }
-            at = end - 1;
+    while (json_literals_next(&it, &literal)) {
+        if (it.level == depth && it.at >= copied &&
+            slice_equal_nocase(literal, SLICE_LITERAL("\"flags\""))) {
+            flags_put(out, json, it.end, &copied);
         }
     }
     if (copied < json.size) {

@@ -73,7 +73,7 @@ struct consensus {
     bool hold;
     TAILQ_HEAD(, consensus_read) reads;
     unsigned withdrawn;
-    const uint64_t *read_hold_ms; /* if set, early failover delays reads under service/ so long */
+    const uint64_t *read_hold_ms; /* if set, reads under service/ are delayed for this long */
     struct store_txn txn;
     bool open; /* true between fake_begin and fake_commit */
 };
@@ -323,9 +323,8 @@ bool consensus_may_hold_reads(const struct consensus *consensus)
 
 bool consensus_read_is_of_cluster(const struct consensus *consensus, struct slice key, bool listing)
 {
-    (void)consensus;
     (void)listing;
-    return slice_starts_with(key, SLICE_LITERAL("service/"));
+    return consensus->read_hold_ms != NULL && slice_starts_with(key, SLICE_LITERAL("service/"));
 }
 
 uint64_t consensus_read_hold_ms(struct consensus *consensus, struct slice node, struct slice key,

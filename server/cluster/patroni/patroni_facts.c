@@ -28,7 +28,10 @@ void patroni_members_visit(struct store_txn *txn, struct slice prefix,
         return;
     }
     kv_scan_begin(&scan, txn, members);
-    for (int i = 0; i < PATRONI_RECORDS_MAX && kv_scan_next(&scan, &key.entry); i++) {
+    for (size_t i = 0, names_size = 0;
+         i < PATRONI_RECORDS_MAX && names_size < PATRONI_NAMES_BYTES_MAX &&
+         kv_scan_next(&scan, &key.entry);
+         i++) {
         (*records)++;
         key.name = key.entry.key;
         if (uuid_is_zero(&key.entry.session) || !slice_take_prefix(&key.name, members)) {
@@ -37,6 +40,7 @@ void patroni_members_visit(struct store_txn *txn, struct slice prefix,
         if (!session_find(txn, &key.entry.session, &key.session)) {
             break;
         }
+        names_size += key.name.size;
         visit(context, &key);
     }
     kv_scan_end(&scan);
@@ -44,10 +48,12 @@ void patroni_members_visit(struct store_txn *txn, struct slice prefix,
 
 struct slice patroni_facts_admit(struct patroni_facts *facts, struct slice value, size_t *records)
 {
-    if (value.size > PATRONI_VALUE_BYTES_MAX) {
+    if (value.size > PATRONI_VALUE_BYTES_MAX ||
+        facts->parsed_bytes + value.size > PATRONI_PARSED_BYTES_MAX) {
         facts->too_large = true;
         return SLICE_EMPTY;
     }
+    facts->parsed_bytes += value.size;
     *records += value.size / PARSED_BYTES_PER_RECORD;
     return value;
 }

@@ -13,6 +13,9 @@ enum {
     /* At most this many member keys of a cluster, and instances of a service, are examined. */
     PATRONI_RECORDS_MAX = 2048,
     PATRONI_VALUE_BYTES_MAX = 64 * 1024, /* A larger value of a key is not parsed. */
+    /* One evaluation of a cluster parses no more than this, so that it delays no other. */
+    PATRONI_PARSED_BYTES_MAX = 512 * 1024,
+    PATRONI_NAMES_BYTES_MAX = 64 * 1024, /* No member is examined after this much of names. */
 };
 
 enum patroni_outcome { PATRONI_UNKNOWN, PATRONI_YES, PATRONI_NO, PATRONI_MAYBE, PATRONI_OUTCOMES };
@@ -50,6 +53,7 @@ struct patroni_facts {
     bool hidden;       /* The caller may not read some of the facts. */
     bool outdated;     /* The server has had no current data for PATRONI_OUTDATED_MS. */
     bool too_large;    /* Some of the facts were omitted. */
+    size_t parsed_bytes;
     struct patroni_history *history; /* or NULL */
     uint64_t now_ms;                 /* on the history's clock */
     size_t count;
@@ -71,7 +75,8 @@ struct patroni_member_key {
 void patroni_members_visit(struct store_txn *txn, struct slice prefix,
                            void (*visit)(void *context, const struct patroni_member_key *key),
                            void *context, size_t *records);
-/* Returns the value of a key. If it is too large, sets facts->too_large and returns nothing. */
+/* Returns the value of a key. If it is too large, alone or together with the earlier ones, sets
+ * facts->too_large and returns nothing. */
 struct slice patroni_facts_admit(struct patroni_facts *facts, struct slice value, size_t *records);
 /* Adds what the checks of a tied instance show about its member. */
 void patroni_facts_add_checks(struct patroni_facts *facts, struct store_txn *txn,

@@ -5,6 +5,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
@@ -165,11 +166,13 @@ static void put_tags(struct buffer *out, struct slice value)
     json_decref(tags);
 }
 
-/* Appends a size as a number, and as the text that `status` and the web UI show. */
+/* Appends the sum of two sizes as a number, and as the text that `status` and the web UI show. A
+ * key can have any position, but jansson rejects a document with an integer above INT64_MAX. */
 static void put_lag(struct buffer *out, const char *number_name, const char *text_name,
-                    uint64_t bytes)
+                    uint64_t first, uint64_t second)
 {
     static const char *const units[] = {"B", "kB", "MB", "GB", "TB", "PB", "EB"};
+    uint64_t bytes = min_u64(min_u64(first, INT64_MAX) + min_u64(second, INT64_MAX), INT64_MAX);
     size_t unit = 0;
 
     json_member_u64(out, number_name, bytes);
@@ -384,9 +387,9 @@ static void cluster_put_member(void *context, const struct patroni_member_key *k
         if (member_lag(cluster, member, &lag)) {
             const struct patroni_replay replay = patroni_replay_of(member).replay;
 
-            put_lag(out, "LagBytes", "Lag", lag);
+            put_lag(out, "LagBytes", "Lag", lag, 0);
             if (replay.replayed > 0) {
-                put_lag(out, "ReplayLagBytes", "ReplayLag", lag + patroni_replay_backlog(replay));
+                put_lag(out, "ReplayLagBytes", "ReplayLag", lag, patroni_replay_backlog(replay));
             }
         }
     }

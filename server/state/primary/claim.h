@@ -12,6 +12,8 @@
 
 /* Maximum number of records in STORE_CLAIM. A healthy Patroni cluster has two. */
 enum { CLAIMS_MAX = 8192 };
+/* Maximum number of claims of one cluster's members, from FEATURE_LEVEL_1_3 on. */
+enum { CLAIMS_CLUSTER_MAX = 128 };
 
 /* The first byte of a record's key. A full table drops its first record, so the values are in
  * ascending order of importance. */

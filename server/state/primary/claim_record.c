@@ -4,7 +4,9 @@
 
 #include "server/state/primary/claim_record.h"
 
+#include "kv/util/macros.h"
 #include "server/state/patroni/patroni_read.h"
+#include "server/state/tables/feature_level.h"
 
 enum { CLAIM_KEY_HEAD_BYTES = 3 };
 
@@ -134,6 +136,31 @@ static void claims_trim(struct store_txn *txn)
     }
 }
 
+/* Drops the least important claim of a cluster that has CLAIMS_CLUSTER_MAX. Otherwise one cluster
+ * could fill the table, and the others would lose the records that show that they exist. */
+static void claims_trim_cluster(struct store_txn *txn, struct slice prefix)
+{
+    static const enum claim_state states[] = {CLAIM_SILENT, CLAIM_ACTIVE, CLAIM_FORMER};
+    struct primary_key first;
+    size_t count = 0;
+
+    for (size_t i = 0; i < ARRAY_COUNT(states); i++) {
+        struct primary_scan scan;
+        struct claim claim;
+
+        claim_scan_begin(&scan, txn, states[i], prefix);
+        while (count < CLAIMS_CLUSTER_MAX && claim_scan_next(&scan, &claim)) {
+            if (count++ == 0) {
+                (void)claim_key(&first, claim.state, prefix, claim.member);
+            }
+        }
+        primary_scan_end(&scan);
+    }
+    if (count == CLAIMS_CLUSTER_MAX) {
+        store_require(txn, store_delete(txn, STORE_CLAIM, slice_from(first.data, first.size)));
+    }
+}
+
 void claim_replace(struct store_txn *txn, enum claim_state before, const struct claim *claim)
 {
     struct primary_key bytes;
@@ -142,6 +169,9 @@ void claim_replace(struct store_txn *txn, enum claim_state before, const struct 
     claim_encode(&value, claim); /* The writes invalidate the claim's node and address. */
     claims_note(txn, claim->prefix);
     if (before == CLAIM_NONE) {
+        if (claim->state != CLAIM_CLUSTER && feature_level_get(txn) >= FEATURE_LEVEL_1_3) {
+            claims_trim_cluster(txn, claim->prefix);
+        }
         claims_trim(txn);
     } else {
         const struct slice key = claim_key(&bytes, before, claim->prefix, claim->member);

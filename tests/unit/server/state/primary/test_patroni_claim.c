@@ -319,6 +319,33 @@ static void abandoned_clusters_do_not_displace_a_former_primary(void **state)
     run_end(&run);
 }
 
+/* Returns the number of records after `count` members of a second cluster have claimed to write. */
+static uint64_t records_after_primaries(const char *script, int count)
+{
+    struct run run;
+    char step[128];
+
+    run_begin(&run, script);
+    (void)snprintf(run.prefix, sizeof(run.prefix), "other/pg");
+    for (int i = 0; i < count; i++) {
+        (void)snprintf(step, sizeof(step), "session z%d; say z%d primary; put config {}; expire z",
+                       i, i);
+        run_script(&run, step);
+    }
+    const uint64_t records = store_table_count(&run.fixture.txn, STORE_CLAIM);
+
+    assert_true(claim_exists(&run.fixture.txn, CLAIM_CLUSTER, text("service/pg"), text("")));
+    run_end(&run);
+    return records;
+}
+
+static void the_members_of_one_cluster_do_not_displace_another_cluster(void **state)
+{
+    (void)state;
+    assert_int_equal(records_after_primaries(PAIR, CLAIMS_MAX), 3 + CLAIMS_CLUSTER_MAX);
+    assert_int_equal(records_after_primaries("level 9; " PAIR, 200), 3 + 200);
+}
+
 /* Patroni applies Python's bool() to three members of the section, and ignores the others. */
 static void a_standby_cluster_is_what_patroni_takes_for_one(void **state)
 {
@@ -386,6 +413,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_cluster_lasts_as_long_as_its_keys_and_a_successor_ends_a_claim),
         cmocka_unit_test(only_a_primary_that_steps_down_demotes_its_cluster),
         cmocka_unit_test(abandoned_clusters_do_not_displace_a_former_primary),
+        cmocka_unit_test(the_members_of_one_cluster_do_not_displace_another_cluster),
         cmocka_unit_test(a_standby_cluster_is_what_patroni_takes_for_one),
         cmocka_unit_test(settings_are_read_as_patroni_reads_them),
     };

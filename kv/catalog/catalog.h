@@ -187,8 +187,8 @@ bool catalog_check_find(struct store_txn *txn, struct slice node, struct slice c
                         struct catalog_check *out);
 
 /* The store_options.derive of a server's store. A mirror needs no derived keys, because DNS reads
- * none. Commands must not read them either. The keys of a record are at most three times its size.
- * Sets keys->failed if memory runs out. */
+ * none. No command's result may depend on them. The keys of a record are at most four times its
+ * size. Sets keys->failed if memory runs out. */
 void catalog_derive(struct buffer *keys, enum store_table table, struct slice key,
                     struct slice value);
 /* Returns true if `address` has a dot and is not an IPv4 address. */
@@ -198,7 +198,7 @@ bool catalog_is_host_name(struct slice address);
  * other records, and a reader must test each one. */
 struct catalog_group {
     enum catalog_group_kind {
-        CATALOG_GROUP_SERVICE = 's', /* The checks whose service ID or service name is `name`. */
+        CATALOG_GROUP_SERVICE = 's', /* The checks whose service name is `name`. */
         CATALOG_GROUP_STATUS = 'f', /* The checks whose status is `name`, unless it is "passing". */
         CATALOG_GROUP_HOST = 'h',   /* The nodes and services with a host name as their address. */
     } kind;

@@ -2,7 +2,7 @@
 
 #include <arpa/inet.h>
 
-#include "kv/catalog/catalog_key.h"
+#include "kv/catalog/catalog_subset.h"
 #include "kv/catalog/instance_view.h"
 #include "kv/util/hash.h"
 
@@ -64,12 +64,13 @@ void catalog_derive(struct buffer *keys, enum store_table table, struct slice ke
             buffer_put_string(keys, service.id);
         }
         buffer_string_end(keys, start);
+        catalog_subset_derive(keys, key, NULL);
         address = service.address;
     } else if (table == STORE_CHECK && catalog_check_decode(value, &check)) {
-        derive_member(keys, CATALOG_GROUP_SERVICE, check.service_id, key);
-        if (!slice_equal_nocase(check.service_name, check.service_id)) {
+        if (check.service_name.size > 0) {
             derive_member(keys, CATALOG_GROUP_SERVICE, check.service_name, key);
         }
+        catalog_subset_derive(keys, key, &check);
         if (!catalog_check_is_passing(&check)) {
             derive_member(keys, CATALOG_GROUP_STATUS, check.status, key);
         }

@@ -2,7 +2,7 @@
 
 #include "kv/catalog/catalog_health.h"
 
-#include "kv/catalog/catalog_key.h"
+#include "kv/catalog/catalog_subset.h"
 
 /* Scanning fewer checks than this is faster than looking up those of one instance. */
 enum { HEALTH_SCAN_MAX = 12 };
@@ -35,27 +35,14 @@ static bool health_scan(struct catalog_health *health, struct store_txn *txn, st
 static void health_look_up(struct catalog_health *health, struct store_txn *txn, struct slice node,
                            struct slice service_id)
 {
-    const struct catalog_group group = {CATALOG_GROUP_SERVICE, service_id};
-    struct catalog_key of_node, prefix;
+    struct catalog_subset subset;
     struct catalog_check check;
-    struct store_scan scan;
-    struct slice key, value;
 
-    if (!catalog_key_begin(&of_node, node)) {
-        return;
+    catalog_subset_of_service(&subset, txn, node, service_id);
+    while (catalog_subset_next(&subset, &check)) {
+        buffer_append(&health->checks, &check, sizeof(check));
     }
-    of_node.data[of_node.size++] = '\0';
-    store_scan_begin(&scan, txn, STORE_DERIVED,
-                     catalog_group_key(&prefix, group, catalog_key_slice(&of_node)));
-    while (store_scan_next(&scan, &key, &value)) {
-        const struct slice id = slice_from(key.data + prefix.size, key.size - prefix.size);
-
-        if (store_require(txn, catalog_check_find(txn, node, id, &check)) &&
-            slice_equal_nocase(check.service_id, service_id)) {
-            buffer_append(&health->checks, &check, sizeof(check));
-        }
-    }
-    store_scan_end(&scan);
+    catalog_subset_end(&subset);
 }
 
 static void health_look_up_own(struct catalog_health *health, struct store_txn *txn,

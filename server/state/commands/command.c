@@ -5,6 +5,7 @@
 #include <assert.h>
 
 #include "server/state/commands/catalog_register.h"
+#include "server/state/commands/command_cost.h"
 #include "server/state/commands/session_check.h"
 #include "server/state/commands/state_limit.h"
 #include "server/state/tables/cluster_id.h"
@@ -512,6 +513,7 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
     if (!command_decode(bytes, &command)) {
         return apply_unknown(bytes, &result->error);
     }
+    const uint64_t cost_before = command_cost_of_work(txn->work);
     struct buffer end_records = {0};
     apply.stamp =
         (struct session_stamp){.term = term, .now_ms = command.now_ms, .end_records = &end_records};
@@ -523,6 +525,7 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
     } else {
         apply_command(&apply, &command);
     }
+    result->cost = command_cost_of_work(txn->work) - cost_before;
     store_require_memory(txn, !apply.ended.failed);
     if (store_ok(txn)) {
         observe_sessions(&apply, &command);

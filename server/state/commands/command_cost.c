@@ -1,0 +1,194 @@
+/* Estimates the work of a command from the number of records that it will visit. */
+
+#include "server/state/commands/command_cost.h"
+
+#include "kv/catalog/catalog_fields.h"
+#include "kv/catalog/catalog_subset.h"
+#include "server/state/commands/command_internal.h"
+
+enum {
+    /* An estimate counts this many records. Beyond that, it assumes the whole table. */
+    ESTIMATE_RECORDS_MAX = 1024,
+    /* The cost of a record that is only read, of a key that is written or deleted, and of a
+     * catalog record or session that is. */
+    COST_READ = 3,
+    COST_KEY = 8,
+    COST_RECORD = 24,
+};
+
+struct estimate {
+    struct store_txn *txn;
+    uint64_t cost;
+    size_t counted;
+    /* A command reads the services and the sessions of a node at most twice. These are the nodes
+     * for which they were added last. */
+    struct slice services_of, sessions_of;
+};
+
+/* Adds `each` for every record whose key starts with `prefix`. */
+static void add_records(struct estimate *estimate, enum store_table table, struct slice prefix,
+                        uint64_t each)
+{
+    struct store_scan scan;
+    struct slice key, value;
+
+    store_scan_begin(&scan, estimate->txn, table, prefix);
+    while (store_scan_next(&scan, &key, &value)) {
+        if (++estimate->counted > ESTIMATE_RECORDS_MAX) {
+            estimate->cost += each * store_table_count(estimate->txn, table);
+            break;
+        }
+        estimate->cost += each + (key.size + value.size) / COMMAND_COST_BYTES;
+    }
+    store_scan_end(&scan);
+}
+
+static void add_sessions(struct estimate *estimate, struct slice node, uint64_t each)
+{
+    struct catalog_key prefix;
+
+    if (!slice_equal(estimate->sessions_of, node) && catalog_key_begin(&prefix, node)) {
+        estimate->sessions_of = node;
+        prefix.data[prefix.size++] = '\0';
+        add_records(estimate, STORE_SESSION_NODE, catalog_key_slice(&prefix), each);
+    }
+}
+
+static void add_services(struct estimate *estimate, struct slice node)
+{
+    if (!slice_equal(estimate->services_of, node)) {
+        estimate->services_of = node;
+        estimate->cost += COST_READ * catalog_tally(estimate->txn, node, CATALOG_TALLY_SERVICES);
+    }
+}
+
+static void add_node_removal(struct estimate *estimate, struct slice node)
+{
+    estimate->cost += COST_RECORD * (catalog_tally(estimate->txn, node, CATALOG_TALLY_SERVICES) +
+                                     catalog_tally(estimate->txn, node, CATALOG_TALLY_CHECKS));
+    estimate->sessions_of = SLICE_EMPTY;
+    add_sessions(estimate, node, COST_RECORD);
+}
+
+static void add_node(struct estimate *estimate, const struct catalog_node *node)
+{
+    struct catalog_node stored;
+
+    if (catalog_node_find_by_id(estimate->txn, node->id, &stored) &&
+        !slice_equal_nocase(stored.name, node->name)) {
+        add_node_removal(estimate, stored.name);
+    } else if (catalog_node_find(estimate->txn, node->name, &stored) &&
+               !catalog_record_equal(&catalog_node_schema, node, &stored)) {
+        add_services(estimate, node->name);
+    }
+}
+
+static void add_check(struct estimate *estimate, struct slice node,
+                      const struct catalog_check *check)
+{
+    estimate->cost += COST_RECORD;
+    if (check->service_id.size == 0) {
+        add_services(estimate, node);
+    }
+    if (check->status.size == 0 || catalog_check_is_critical(check)) {
+        add_sessions(estimate, node, COST_READ);
+    }
+}
+
+static void add_registration(struct estimate *estimate,
+                             const struct catalog_registration *registration)
+{
+    struct reader checks = reader_from(registration->checks);
+    struct catalog_check check;
+
+    estimate->cost += COST_RECORD;
+    if (!registration->skip_node_update) {
+        add_node(estimate, &registration->node);
+    }
+    while (catalog_check_decode(reader_string(&checks), &check)) {
+        add_check(estimate, registration->node.name, &check);
+    }
+}
+
+static void add_removal(struct estimate *estimate, struct slice node, struct slice service_id,
+                        struct slice check_id)
+{
+    struct catalog_subset checks;
+    struct catalog_check check = {.service_id = service_id};
+
+    if (service_id.size == 0 && check_id.size == 0) {
+        add_node_removal(estimate, node);
+        return;
+    }
+    if (service_id.size == 0) {
+        catalog_check_find(estimate->txn, node, check_id, &check);
+    }
+    check.status = SLICE_EMPTY; /* A removal ends sessions as a critical check does. */
+    add_check(estimate, node, &check);
+    if (service_id.size == 0) {
+        return;
+    }
+    catalog_subset_of_service(&checks, estimate->txn, node, service_id);
+    while (catalog_subset_next(&checks, &check)) {
+        /* A check can have 100,000 tags, so its bytes count too. */
+        estimate->counted += 1 + check.service_tags.packed.size / COMMAND_COST_BYTES;
+        if (estimate->counted > ESTIMATE_RECORDS_MAX) {
+            estimate->cost +=
+                COST_RECORD * catalog_tally(estimate->txn, node, CATALOG_TALLY_CHECKS);
+            break;
+        }
+        estimate->cost += COST_RECORD;
+    }
+    catalog_subset_end(&checks);
+}
+
+static void add_operation(struct estimate *estimate, const struct txn_op *op)
+{
+    const bool deletes = op->verb == TXN_DELETE || op->verb == TXN_DELETE_CAS;
+
+    estimate->cost += op->kind == TXN_KV ? COST_KEY : COST_RECORD;
+    if (op->verb == TXN_GET_TREE || op->verb == TXN_DELETE_TREE) {
+        add_records(estimate, STORE_KV, op->key, op->verb == TXN_GET_TREE ? 1 : COST_KEY);
+    } else if (op->kind == TXN_KV || op->verb == TXN_GET) {
+        return;
+    } else if (op->kind == TXN_NODE && deletes) {
+        add_node_removal(estimate, op->node.name);
+    } else if (op->kind == TXN_NODE) {
+        add_node(estimate, &op->node);
+    } else if (op->kind == TXN_SERVICE && deletes) {
+        add_removal(estimate, op->service.node,
+                    op->service.id.size > 0 ? op->service.id : op->service.name, SLICE_EMPTY);
+    } else if (op->kind == TXN_CHECK && deletes) {
+        add_removal(estimate, op->check.node, SLICE_EMPTY,
+                    op->check.id.size > 0 ? op->check.id : op->check.name);
+    } else if (op->kind == TXN_CHECK) {
+        add_check(estimate, op->check.node, &op->check);
+    }
+}
+
+uint64_t command_cost(struct store_txn *txn, struct slice command)
+{
+    struct estimate estimate = {.txn = txn, .cost = COST_KEY + command.size / COMMAND_COST_BYTES};
+    struct command decoded;
+    struct txn_op op;
+
+    if (!command_decode(command, &decoded)) {
+        return estimate.cost;
+    }
+    if (decoded.type == COMMAND_KV && decoded.kv.verb == COMMAND_KV_DELETE_PREFIX) {
+        add_records(&estimate, STORE_KV, decoded.kv.key, COST_KEY);
+    } else if (decoded.type == COMMAND_SESSION_DESTROY) {
+        add_records(&estimate, STORE_SESSION_KEY,
+                    slice_from((const char *)decoded.destroy.id.bytes, UUID_BYTES), 2 * COST_KEY);
+    } else if (decoded.type == COMMAND_REGISTER) {
+        add_registration(&estimate, &decoded.registration);
+    } else if (decoded.type == COMMAND_DEREGISTER) {
+        add_removal(&estimate, decoded.deregister.node, decoded.deregister.service_id,
+                    decoded.deregister.check_id);
+    } else if (decoded.type == COMMAND_TXN) {
+        for (struct reader it = reader_from(decoded.txn_ops); txn_op_next(&it, &op);) {
+            add_operation(&estimate, &op);
+        }
+    }
+    return estimate.cost < COMMAND_COST_MAX ? estimate.cost : COMMAND_COST_MAX;
+}

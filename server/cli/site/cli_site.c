@@ -2,9 +2,12 @@
 
 #include "server/cli/site/cli_site.h"
 
+#include "kv/util/macros.h"
 #include "server/cli/site/site_internal.h"
 
 enum { SITE_SERVERS_MAX = 7 }; /* maximum number of servers of a new site */
+/* The delay of -early-failover. A primary that is cut off has normally demoted itself by then. */
+enum { EARLY_FAILOVER_S = 15 };
 
 /* --- applying options to the description --- */
 
@@ -19,6 +22,28 @@ static bool option_is_repeated(const struct cli_call *call, const char *name)
 
     (void)cli_option_next(call, name, &position);
     return cli_option_next(call, name, &position) != NULL;
+}
+
+static bool cluster_options_check(struct site *site, const json_t *options)
+{
+    static const struct {
+        const char *name;
+        bool one_scope;
+    } rows[] = {{"rest-port", true},
+                {"pg-data-dir", true},
+                {"pg-version", false},
+                {"existing", false},
+                {"early-failover", false}};
+    const size_t scopes = option_size(options, "scope");
+
+    for (size_t i = 0; i < ARRAY_COUNT(rows); i++) {
+        if (option_size(options, rows[i].name) > 0 &&
+            (scopes == 0 || (rows[i].one_scope && scopes > 1))) {
+            return site_error(site, "-%s describes a cluster. Give %s -scope", rows[i].name,
+                              rows[i].one_scope ? "exactly one" : "its");
+        }
+    }
+    return true;
 }
 
 static bool options_check(struct site *site, const json_t *options)
@@ -125,25 +150,84 @@ static bool hosts_add(struct site *site, json_t *options, const char *option, js
     return true;
 }
 
+/* Sets an attribute of a cluster to `value` if the option was given. It never changes one. */
+static bool attribute_apply(struct site *site, const char *scope, const char *option,
+                            const char *key, json_t *value)
+{
+    json_t *cluster = json_object_get(site->clusters, scope);
+    const json_t *known = json_object_get(cluster, key);
+
+    (void)site_keep(site, value);
+    if (cli_option(site->call, option) == NULL) {
+        return true;
+    }
+    if (known != NULL && !json_equal(known, value)) {
+        return site_error_at(site, cluster, key, "The cluster %s has another %s", scope, key);
+    }
+    return json_object_set(cluster, key, value) == 0;
+}
+
+static bool number_apply(struct site *site, const char *scope, const char *option, const char *key)
+{
+    return attribute_apply(site, scope, option, key,
+                           json_integer((json_int_t)cli_option_uint(site->call, option, 0)));
+}
+
+/* Applies the options that concern the complete configuration of Patroni. */
+static bool patroni_apply(struct site *site, const char *scope, bool added)
+{
+    const struct cli_call *call = site->call;
+    const bool early = cli_option_on(call, "early-failover");
+    json_t *cluster = json_object_get(site->clusters, scope);
+
+    if (added && !cli_option_on(call, "existing")) {
+        (void)json_object_set(cluster, "configure_patroni", json_true());
+    }
+    const bool configured = site_configures_patroni(cluster);
+
+    if (early && !(added && configured) && json_object_get(cluster, "early_failover") == NULL) {
+        return site_error(site,
+                          "-early-failover applies only to a new cluster. For %s, follow "
+                          "docs/how-to/early-failover.md",
+                          scope);
+    }
+    if (early && added) {
+        (void)json_object_set_new(cluster, "early_failover", json_integer(EARLY_FAILOVER_S));
+    }
+    const char *directory = cli_option(call, "pg-data-dir");
+
+    if (cli_option(call, "pg-version") == NULL && directory == NULL) {
+        return true;
+    }
+    if (!configured) {
+        return site_error(site,
+                          "-pg-version and -pg-data-dir have no effect on %s, because Proconsul "
+                          "does not write the configuration of an existing cluster",
+                          scope);
+    }
+    /* Without the attribute, an earlier cluster has the default directory. */
+    if (!added && directory != NULL) {
+        site_set(cluster, "pg_data_dir", site_pg_data_dir(site, scope));
+    }
+    return number_apply(site, scope, "pg-version", "pg_version") &&
+           attribute_apply(site, scope, "pg-data-dir", "pg_data_dir",
+                           json_string_nocheck(directory));
+}
+
 static bool clusters_add(struct site *site, const json_t *options)
 {
-    json_t *port =
-        site_keep(site, json_integer((json_int_t)cli_option_uint(site->call, "port", 0)));
     const json_t *before = site_keep(site, json_copy(site->clusters));
     const char *scope;
 
     for (size_t i = 0; (scope = site_item(options, "scope", i)) != NULL; i++) {
         json_t *cluster = site_child(site->clusters, scope);
-        const json_t *known = json_object_get(cluster, "port");
 
         option_apply(options, "database", cluster, "hosts");
         option_apply(options, "dbname", cluster, "databases");
-        if (option_size(options, "port") > 0) {
-            if (known != NULL && !json_equal(known, port)) {
-                return site_error_at(site, cluster, "port", "The cluster %s has another port",
-                                     scope);
-            }
-            (void)json_object_set(cluster, "port", port);
+        if (!number_apply(site, scope, "port", "port") ||
+            !number_apply(site, scope, "rest-port", "rest_port") ||
+            !patroni_apply(site, scope, json_object_get(before, scope) == NULL)) {
+            return false;
         }
     }
     for (size_t i = 0; (scope = site_item(options, "scope", i)) != NULL; i++) {
@@ -177,8 +261,8 @@ static bool options_apply(struct site *site)
     json_t *options = site_options(site), *named = site_keep(site, json_object());
     const char *name;
 
-    if (!options_check(site, options) || !hosts_add(site, options, "replace", named) ||
-        !hosts_add(site, options, "server", named) ||
+    if (!options_check(site, options) || !cluster_options_check(site, options) ||
+        !hosts_add(site, options, "replace", named) || !hosts_add(site, options, "server", named) ||
         !hosts_add(site, options, "database", named) || !hosts_add(site, options, "app", named) ||
         !clusters_add(site, options) || !coordinators_add(site, options)) {
         return false;
@@ -336,9 +420,14 @@ static int run(const struct cli_call *call)
 #define HOST_OPTIONS \
     COMMON_OPTIONS, \
     {"server", CLI_TEXT, "name=ip,...", "Servers."}, \
-    {"database", CLI_TEXT, "name[=ip],...", "Hosts that run Patroni. A server can also be one."}, \
+    {"database", CLI_TEXT, "name[=ip],...", "Hosts that run Patroni. Those of a new cluster need an address. A server can also be one."}, \
     {"scope", CLI_TEXT, "name,...", "Patroni clusters that each database host of this command belongs to."}, \
     {"port", CLI_UINT, NULL, "PostgreSQL's port in that cluster. Default: 5432, unless another cluster on its hosts may have it."}, \
+    {"existing", CLI_SWITCH, NULL, "That cluster already runs, so write no complete configuration of Patroni for it."}, \
+    {"pg-version", CLI_UINT, NULL, "PostgreSQL's major version in a new cluster. Default: 15, as in Debian 12."}, \
+    {"pg-data-dir", CLI_TEXT, "path", "PostgreSQL's data directory in a new cluster. Default: /var/lib/postgresql/SCOPE."}, \
+    {"rest-port", CLI_UINT, NULL, "Port of Patroni's REST API. Default: 8008, or the next free one for a new cluster."}, \
+    {"early-failover", CLI_SWITCH, NULL, "Let a new cluster replace a primary whose host is silent for 15 s. That adds failovers."}, \
     {"dbname", CLI_TEXT, "name,...", "Databases of that cluster, for PgBouncer. Default: the scope."}, \
     {"replica-port", CLI_TEXT, "port,...", "Ports under which the database hosts of this command define the service db-replica. Default: those of the cluster's other hosts."}, \
     {"coordinator", CLI_TEXT, "name,...", "With Citus, the database hosts of this command that belong to group 0."}, \

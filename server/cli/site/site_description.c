@@ -27,6 +27,11 @@ static const struct attribute {
     {"cluster", "alias", JSON_STRING, "shop"},
     {"cluster", "port", JSON_INTEGER, "5432"},
     {"cluster", "databases", JSON_ARRAY, "[\"shop\"]"},
+    {"cluster", "configure_patroni", JSON_TRUE, "true"},
+    {"cluster", "pg_version", JSON_INTEGER, "17"},
+    {"cluster", "pg_data_dir", JSON_STRING, "/var/lib/postgresql/shop"},
+    {"cluster", "rest_port", JSON_INTEGER, "8008"},
+    {"cluster", "early_failover", JSON_INTEGER, "15"},
 };
 
 static const struct attribute *attribute_find(const char *block, const char *key)
@@ -137,7 +142,7 @@ static bool next_item(struct site *site, struct slice *rest, struct hcl_item *it
     if (item->label != NULL) {
         item->label = site_trim(site, slice_from_text(item->label));
     }
-    if (strcmp(item->key, "config_dir") != 0 && strcmp(item->key, "data_dir") != 0) {
+    if (strstr(item->key, "_dir") == NULL) {
         trim_string(site, item->value);
     }
     for (size_t i = 0; i < json_array_size(item->value); i++) {
@@ -223,16 +228,10 @@ bool site_description_read(struct site *site)
 
 /* --- writing --- */
 
-static int put_bytes(const char *bytes, size_t size, void *out)
-{
-    buffer_append(out, bytes, size);
-    return 0;
-}
-
 static void put_attribute(struct buffer *out, const char *key, const json_t *value)
 {
     buffer_printf(out, "%s = ", key);
-    out->failed |= json_dump_callback(value, put_bytes, out, JSON_ENCODE_ANY) != 0;
+    site_put_json(out, value);
 }
 
 /* Appends `text`, the former contents of `block`, with the changes that were made to the block. */
@@ -319,6 +318,19 @@ const char *site_coordinator_service(struct site *site, const char *scope)
     return site_format(site, "%s-coordinator", site_service_of(site, scope));
 }
 
+bool site_has_coordinator(const struct site *site, const char *scope)
+{
+    const json_t *cluster = json_object_get(site->clusters, scope);
+    const char *name;
+
+    for (size_t i = 0; (name = site_item(cluster, "hosts", i)) != NULL; i++) {
+        if (json_is_true(json_object_get(json_object_get(site->hosts, name), "coordinator"))) {
+            return true;
+        }
+    }
+    return false;
+}
+
 const char *site_only_cluster(const struct site *site, const char *host)
 {
     const char *scope, *found = NULL;
@@ -345,23 +357,57 @@ const char *site_database_name(struct site *site, const char *item)
 
 /* --- completing --- */
 
+bool site_clusters_meet(const json_t *cluster, const json_t *other)
+{
+    const char *host;
+
+    for (size_t i = 0; other != cluster && (host = site_item(cluster, "hosts", i)) != NULL; i++) {
+        if (site_list_has(other, "hosts", host)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 const char *site_port_rival(const struct site *site, const json_t *cluster, json_int_t port)
 {
-    const char *scope, *host;
+    const char *scope;
     json_t *other;
 
     json_object_foreach(site->clusters, scope, other)
     {
-        if (other == cluster || json_integer_value(json_object_get(other, "port")) != port) {
-            continue;
-        }
-        for (size_t i = 0; (host = site_item(cluster, "hosts", i)) != NULL; i++) {
-            if (site_list_has(other, "hosts", host)) {
-                return scope;
-            }
+        if (site_number(other, "port", 0) == port && site_clusters_meet(cluster, other)) {
+            return scope;
         }
     }
     return NULL;
+}
+
+/* Returns true if another cluster on a host of `cluster` has this REST port, or may have it. */
+static bool rest_port_is_taken(const struct site *site, const json_t *cluster, int port)
+{
+    const char *scope;
+    json_t *other;
+
+    json_object_foreach(site->clusters, scope, other)
+    {
+        if (site_rest_port(other) == port && site_clusters_meet(cluster, other)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* The description shows the defaults that the operator is most likely to have to change. */
+static void complete_patroni(const struct site *site, json_t *cluster)
+{
+    int port = SITE_DEFAULT_REST_PORT;
+
+    while (rest_port_is_taken(site, cluster, port)) {
+        port++;
+    }
+    (void)json_object_update_missing_new(
+        cluster, json_pack("{si si}", "pg_version", SITE_DEFAULT_PG_VERSION, "rest_port", port));
 }
 
 void site_use_all_clusters(struct site *site, json_t *host)
@@ -386,64 +432,7 @@ void site_complete_cluster(struct site *site, const char *scope)
         site_port_rival(site, cluster, SITE_DEFAULT_PORT) == NULL) {
         (void)json_object_set_new(cluster, "port", json_integer(SITE_DEFAULT_PORT));
     }
-}
-
-/* Returns true if two hosts have exactly the same clusters, and the same role in Citus. */
-static bool hosts_are_alike(const struct site *site, const char *first, const char *second)
-{
-    const char *scope;
-    json_t *cluster;
-
-    json_object_foreach(site->clusters, scope, cluster)
-    {
-        if (site_list_has(cluster, "hosts", first) != site_list_has(cluster, "hosts", second)) {
-            return false;
-        }
-    }
-    return json_is_true(json_object_get(json_object_get(site->hosts, first), "coordinator")) ==
-           json_is_true(json_object_get(json_object_get(site->hosts, second), "coordinator"));
-}
-
-/* Returns true if the host belonged to the cluster when the files were last generated. */
-static bool host_was_member(struct site *site, const char *name, const char *scope)
-{
-    return json_object_get(site->checksums,
-                           site_format(site, "hosts/%s/patroni-%s.yml", name, scope)) != NULL;
-}
-
-/* On a host with several clusters, the description does not say which of them the service belongs
- * to. Only a host with the same clusters can therefore be the model. */
-static void host_inherit_readers(struct site *site, const char *name, const char *scope)
-{
-    const json_t *cluster = json_object_get(site->clusters, scope);
-    json_t *host = json_object_get(site->hosts, name);
-    const char *peer, *port;
-
-    for (size_t i = 0; (peer = site_item(cluster, "hosts", i)) != NULL; i++) {
-        const json_t *model = json_object_get(site->hosts, peer);
-
-        if (json_object_get(host, "replica_ports") == NULL &&
-            site_list_has(model, "services", SITE_REPLICA_SERVICE) &&
-            host_was_member(site, peer, scope) && hosts_are_alike(site, name, peer)) {
-            site_list_add(host, "services", SITE_REPLICA_SERVICE);
-            for (size_t k = 0; (port = site_item(model, "replica_ports", k)) != NULL; k++) {
-                site_list_add(host, "replica_ports", port);
-            }
-        }
-    }
-}
-
-void site_complete_new_members(struct site *site)
-{
-    const char *scope, *name;
-    json_t *cluster;
-
-    json_object_foreach(site->clusters, scope, cluster)
-    {
-        for (size_t i = 0; (name = site_item(cluster, "hosts", i)) != NULL; i++) {
-            if (json_object_get(site->hosts, name) != NULL && !host_was_member(site, name, scope)) {
-                host_inherit_readers(site, name, scope);
-            }
-        }
+    if (site_configures_patroni(cluster)) {
+        complete_patroni(site, cluster);
     }
 }

@@ -3,6 +3,7 @@
 #include <dirent.h>
 #include <stdlib.h>
 
+#include "server/base/hcl.h"
 #include "server/base/log.h"
 #include "server/cli/site/site_internal.h"
 #include "server/config/config.h"
@@ -53,14 +54,49 @@ static bool read_pgbouncer(struct site *site)
     return true;
 }
 
+const char *site_local_patroni(struct site *site, const char *scope, const char *host)
+{
+    return host == NULL ? site_format(site, "local/patroni/%s.hcl", scope)
+                        : site_format(site, "local/patroni/%s/%s.hcl", scope, host);
+}
+
+static bool read_patroni_file(struct site *site, const char *name)
+{
+    struct errmsg err;
+    json_t *content;
+
+    if (!site_read_text(site, name, &content)) {
+        return false;
+    }
+    if (content == NULL) {
+        return true;
+    }
+    json_t *settings = hcl_parse_either(json_slice(content), HCL_REPEATS_AGREE, &err);
+
+    return json_object_set_new(site->local, name, settings) == 0 ||
+           site_error(site, "%s:%s", site_path(site, name), err.text);
+}
+
+static bool read_patroni(struct site *site, const char *scope, const json_t *cluster)
+{
+    bool good = read_patroni_file(site, site_local_patroni(site, scope, NULL));
+    const char *host;
+
+    for (size_t i = 0; good && (host = site_item(cluster, "hosts", i)) != NULL; i++) {
+        good = read_patroni_file(site, site_local_patroni(site, scope, host));
+    }
+    return good;
+}
+
 /* Leaves out hidden files and the backups of editors. */
 static int is_visible(const struct dirent *entry)
 {
     return entry->d_name[0] != '.' && entry->d_name[strlen(entry->d_name) - 1] != '~';
 }
 
-/* A file under a name that is nearly right, such as all.hcl.txt, would lose its settings. */
-static void warn_of_unread(struct site *site, const char *directory)
+/* A file under a name that is nearly right, such as all.hcl.txt, would lose its settings. The
+ * recursion looks into `depth` levels of subdirectories. */
+static void warn_of_unread(struct site *site, const char *directory, int depth)
 {
     struct dirent **entries = NULL;
     const int count = scandir(site_path(site, directory), &entries, is_visible, alphasort);
@@ -68,10 +104,13 @@ static void warn_of_unread(struct site *site, const char *directory)
     for (int i = 0; i < count; i++) {
         const char *name = site_format(site, "%s/%s", directory, entries[i]->d_name);
 
-        if (json_object_get(site->local, name) == NULL && strcmp(name, "local/hosts") != 0) {
+        if (depth > 0 && site_has_file(site, site_format(site, "%s/.", name))) {
+            warn_of_unread(site, name, depth - 1);
+        } else if (json_object_get(site->local, name) == NULL) {
             cli_fprintf(stderr,
                         "Warning: %s applies to no host. Only all.hcl, servers.hcl, pgbouncer.ini "
-                        "and hosts/NAME.hcl for a host of the site are read there.\n",
+                        "and hosts/NAME.hcl for a host of the site are read there. A cluster with "
+                        "configure_patroni adds patroni/SCOPE.hcl and patroni/SCOPE/NAME.hcl.\n",
                         site_path(site, name));
         }
         free(entries[i]);
@@ -82,7 +121,7 @@ static void warn_of_unread(struct site *site, const char *directory)
 bool site_local_read(struct site *site)
 {
     const char *name;
-    json_t *host;
+    json_t *host, *cluster;
 
     if (site->local != NULL) {
         return true; /* A command may generate the files several times. */
@@ -100,7 +139,12 @@ bool site_local_read(struct site *site)
             return false;
         }
     }
-    warn_of_unread(site, "local");
-    warn_of_unread(site, "local/hosts");
+    json_object_foreach(site->clusters, name, cluster)
+    {
+        if (site_configures_patroni(cluster) && !read_patroni(site, name, cluster)) {
+            return false;
+        }
+    }
+    warn_of_unread(site, "local", 2);
     return true;
 }

@@ -19,7 +19,9 @@ static const struct effect file_effects[] = {
     {"coordinator.hcl", RELOAD},
     {"replica-ports.hcl", RELOAD},
     {"patroni-*", "update Patroni's settings and reload it"},
+    {"config-*.yml", "update Patroni's settings and reload it"},
     {"pgbouncer.ini", "reload PgBouncer"},
+    {"pgbouncer-dns.conf", "run `systemctl daemon-reload` and restart PgBouncer"},
     {"dnsmasq.conf", "restart dnsmasq"},
 };
 
@@ -226,6 +228,10 @@ void site_report(struct site *site, const char *saved)
             cli_say("==> PgBouncer omits the cluster %s until %s has its port and databases.\n",
                     name, site_path(site, SITE_DESCRIPTION));
         }
+    }
+    json_object_foreach(site->notes, name, value)
+    {
+        cli_say("==> %s\n", name);
     }
     print_leftovers(site);
 }

@@ -181,6 +181,61 @@ static const char *host_services(struct site *site, const char *name, const json
     return site_list_join(site, same ? old : host, "services", ",");
 }
 
+/* --- passwords --- */
+
+const char *site_password(struct site *site, const char *scope, const char *purpose)
+{
+    return json_get_text(json_object_get(site->secrets, "passwords"),
+                         site_format(site, "%s/%s", scope, purpose));
+}
+
+const char *site_password_file(struct site *site, const char *scope)
+{
+    return site_format(site, "postgres-%s.password", scope);
+}
+
+/* Patroni writes a password of PostgreSQL into a line of its pgpass file, and into SQL between
+ * two "$$". It sends that of the REST API as Latin-1, but expects UTF-8. */
+static bool password_is_usable(const char *password, bool ascii_only)
+{
+    bool good = password[0] != '\0' && strstr(password, "$$") == NULL;
+
+    for (const unsigned char *c = (const unsigned char *)password; good && *c != '\0'; c++) {
+        good = *c >= ' ' && (*c <= '~' || !ascii_only);
+    }
+    return good;
+}
+
+/* A password is never replaced or deleted, because PostgreSQL and the running members have it. */
+static bool password_ensure(struct site *site, const char *scope, const char *purpose)
+{
+    const char *key = site_format(site, "%s/%s", scope, purpose);
+    json_t *passwords = site_child(site->secrets, "passwords");
+
+    if (json_object_get(passwords, key) == NULL) {
+        if (json_object_get(site->checksums, site_password_file(site, scope)) != NULL) {
+            return site_error(site,
+                              "%s has lost the password \"%s\". Copy it back from a host's "
+                              "config-%s.yml",
+                              site_path(site, SITE_SECRETS), key, scope);
+        }
+        site_set(passwords, key, new_uuid(site));
+    }
+    return password_is_usable(json_get_text(passwords, key), strcmp(purpose, "restapi") == 0) ||
+           site_error(site,
+                      "Patroni cannot use the password \"%s\" in %s. Give a quoted text without "
+                      "control characters and \"$$\", and only ASCII for the REST API",
+                      key, site_path(site, SITE_SECRETS));
+}
+
+static bool passwords_ensure(struct site *site, const char *scope)
+{
+    return password_ensure(site, scope, "superuser") &&
+           password_ensure(site, scope, "replication") && password_ensure(site, scope, "restapi");
+}
+
+/* --- updating --- */
+
 /* With another value of such a setting, a host would find no leader lock, and could become a second
  * primary. */
 static bool setting_pin(struct site *site, const char *key)
@@ -220,6 +275,9 @@ bool site_secrets_update(struct site *site)
     }
     json_object_foreach(site->clusters, name, value)
     {
+        if (site_configures_patroni(value) && !passwords_ensure(site, name)) {
+            return false;
+        }
         for (size_t i = 0; (host = site_item(value, "hosts", i)) != NULL; i++) {
             if (!token_ensure(site, surplus, host, site_format(site, "patroni-%s", name),
                               SITE_PATRONI, name)) {

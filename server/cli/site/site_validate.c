@@ -7,8 +7,10 @@
 #include "kv/util/decimal.h"
 #include "raft/raft.h"
 #include "server/cli/site/site_internal.h"
+#include "server/state/primary/early.h"
 
 enum { NAME_BYTES_MAX = 63 };
+enum { PG_VERSION_MIN = 10, PG_VERSION_MAX = 99 }; /* Earlier versions lack SCRAM. */
 
 /* A name begins with a letter or digit, and otherwise has only these and `punctuation`. */
 struct name_rule {
@@ -55,16 +57,19 @@ static const char *claim(json_t *owners, const char *name, const char *owner)
 
 /* --- settings --- */
 
-static bool check_path(struct site *site, const char *key, const char *option)
+static bool check_path(struct site *site, const json_t *block, const char *key, const char *option)
 {
-    const char *path = site_setting(site, key);
+    if (json_object_get(block, key) == NULL) {
+        return true;
+    }
+    const char *path = json_get_text(block, key);
     bool good = path[0] == '/' && path[strlen(path) - 1] != '/' &&
                 site_keep(site, json_string(path)) != NULL; /* It must be valid UTF-8. */
 
     for (; good && *path != '\0'; path++) {
         good = (unsigned char)*path >= ' ' && strchr("\"\\$", *path) == NULL;
     }
-    return good || site_error_at(site, site->settings, key,
+    return good || site_error_at(site, block, key,
                                  "%s or %s must be an absolute path without a final slash, and "
                                  "without the characters \", \\ and $",
                                  key, option);
@@ -85,24 +90,81 @@ static bool check_settings(struct site *site)
     return check_name(site, settings, "namespace", &namespace_rule, namespace) &&
            check_name(site, settings, "datacenter", &datacenter_rule,
                       site_setting(site, "datacenter")) &&
-           check_path(site, "config_dir", "-config-dir") &&
-           check_path(site, "data_dir", "-data-dir");
+           check_path(site, settings, "config_dir", "-config-dir") &&
+           check_path(site, settings, "data_dir", "-data-dir");
 }
 
 /* --- clusters --- */
+
+static bool check_range(struct site *site, const json_t *cluster, const char *key, int min, int max)
+{
+    const json_int_t value = site_number(cluster, key, min);
+
+    return (value >= min && value <= max) ||
+           site_error_at(site, cluster, key, "The %s must be between %d and %d", key, min, max);
+}
 
 static bool check_port(struct site *site, const char *scope, const json_t *cluster)
 {
     const json_int_t port = json_integer_value(json_object_get(cluster, "port"));
     const char *rival = site_port_rival(site, cluster, port);
 
-    if (port < 1 || port > UINT16_MAX) {
-        return site_error_at(site, cluster, "port", "The port must be between 1 and 65535");
-    }
     return rival == NULL ||
            site_error_at(site, cluster, "port",
                          "The clusters %s and %s share a host, so they need different ports", scope,
                          rival);
+}
+
+/* Returns the cluster's REST port, or 0 if the description does not determine it. */
+static int known_rest_port(const json_t *cluster)
+{
+    const bool known =
+        site_configures_patroni(cluster) || json_object_get(cluster, "rest_port") != NULL;
+
+    return known ? site_rest_port(cluster) : 0;
+}
+
+/* Returns what `other` has that the configuration of the cluster `scope` needs, or NULL. */
+static const char *patroni_conflict(struct site *site, const char *scope, const char *other)
+{
+    const json_t *cluster = json_object_get(site->clusters, scope);
+    const json_t *neighbor = json_object_get(site->clusters, other);
+
+    if (!site_clusters_meet(cluster, neighbor)) {
+        return NULL;
+    }
+    if (site_rest_port(cluster) == known_rest_port(neighbor) ||
+        site_rest_port(cluster) == site_number(neighbor, "port", 0)) {
+        return "rest_port";
+    }
+    const bool same = strcmp(site_pg_data_dir(site, scope), site_pg_data_dir(site, other)) == 0;
+
+    return same && site_configures_patroni(neighbor) ? "pg_data_dir" : NULL;
+}
+
+static bool check_patroni(struct site *site, const char *scope, const json_t *cluster)
+{
+    const char *name, *key;
+    json_t *other;
+
+    if (!site_configures_patroni(cluster)) {
+        return true;
+    }
+    if (site_rest_port(cluster) == site_number(cluster, "port", 0)) {
+        return site_error_at(site, cluster, "port", "The port and the rest_port must differ");
+    }
+    json_object_foreach(site->clusters, name, other)
+    {
+        if ((key = patroni_conflict(site, scope, name)) != NULL) {
+            return site_error_at(site, cluster, key,
+                                 "The clusters %s and %s share a host, so %s needs another %s",
+                                 scope, name, scope, key);
+        }
+    }
+    return check_path(site, cluster, "pg_data_dir", "-pg-data-dir") &&
+           check_range(site, cluster, "pg_version", PG_VERSION_MIN, PG_VERSION_MAX) &&
+           check_range(site, cluster, "early_failover", EARLY_DELAY_MS_MIN / 1000,
+                       EARLY_DELAY_MS_MAX / 1000);
 }
 
 /* `reserved` maps the services of the servers and of the clusters to their owners. */
@@ -139,7 +201,10 @@ static bool check_cluster(struct site *site, const char *scope, const json_t *cl
             return false;
         }
     }
-    return json_object_get(cluster, "port") == NULL || check_port(site, scope, cluster);
+    return check_range(site, cluster, "port", 1, UINT16_MAX) &&
+           check_range(site, cluster, "rest_port", 1, UINT16_MAX) &&
+           (json_object_get(cluster, "port") == NULL || check_port(site, scope, cluster)) &&
+           check_patroni(site, scope, cluster);
 }
 
 /* Reserves the cluster's alias, so that no host's token can redirect it. Clusters may share an

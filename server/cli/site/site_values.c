@@ -33,6 +33,7 @@ void site_init(struct site *site, const char *dir)
     site->secrets = site_keep(site, json_object());
     site->checksums = site_keep(site, json_object());
     site->extras = site_keep(site, json_object());
+    site->notes = site_keep(site, json_object());
 }
 
 void site_deinit(struct site *site)
@@ -92,6 +93,29 @@ const char *site_trim(struct site *site, struct slice text)
 void site_set(json_t *object, const char *key, const char *text)
 {
     (void)json_object_set_new_nocheck(object, key, json_string_nocheck(text));
+}
+
+json_int_t site_number(const json_t *object, const char *key, json_int_t otherwise)
+{
+    const json_t *value = json_object_get(object, key);
+
+    return value != NULL ? json_integer_value(value) : otherwise;
+}
+
+static int put_bytes(const char *bytes, size_t size, void *out)
+{
+    buffer_append(out, bytes, size);
+    return 0;
+}
+
+void site_put_json(struct buffer *out, const json_t *value)
+{
+    out->failed |= json_dump_callback(value, put_bytes, out, JSON_ENCODE_ANY) != 0;
+}
+
+void site_note(struct site *site, const char *sentence)
+{
+    site_set(site->notes, sentence, "");
 }
 
 json_t *site_child(json_t *object, const char *key)

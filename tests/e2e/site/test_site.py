@@ -22,14 +22,16 @@ def test_each_host_gets_only_its_own_secrets(tmp_path):
         assert stat.S_IMODE(path.stat().st_mode) == (0o700 if path.is_dir() else 0o600), path
     hosts = tmp_path / "site" / "hosts"
     common = {"site.hcl", "host.hcl", "ca.pem", "token-ids"}
-    assert set(tree(hosts / "app1")) == common | {"pgbouncer.ini", "dnsmasq.conf", "primary-names"}
+    pooling = {"pgbouncer.ini", "pgbouncer-dns.conf", "dnsmasq.conf", "primary-names"}
+    assert set(tree(hosts / "app1")) == common | pooling
     assert (hosts / "app1" / "primary-names").read_text() == "master.main.service.consul\n"
     assert set(tree(hosts / "db1")) == common | {"patroni-main.yml"}
     # The generated section must not replace the one of a file to which it is appended.
     generated = (hosts / "db1" / "patroni-main.yml").read_text()
     assert yaml.safe_load(generated)["restapi"] == {"thread_pool_size": 64}
     assert yaml.safe_load("restapi: {listen: own}\n" + generated)["restapi"] == {"listen": "own"}
-    assert set(tree(hosts / "s1")) == common | {"patroni-main.yml", "server.hcl", "ca-key.pem"}
+    patroni = {"patroni-main.yml", "config-main.yml"}
+    assert set(tree(hosts / "s1")) == common | patroni | {"server.hcl", "ca-key.pem"}
     secrets = re.findall(
         r'(?:initial_management|site_key) = "(.*)"', (hosts / "s2" / "server.hcl").read_text()
     )

@@ -64,6 +64,7 @@ def possible_findings(history):
         "packet-loss": recent & {*contact.LINK_KINDS, *contact.MACHINE_KINDS, "pause"},
         "disk-slow": recent & {"freeze", "snapshot", "slow"},
         "patroni-no-failsafe": True,
+        "patroni-asynchronous": True,
         "patroni-slow-standby-detection": timers(history).wal_sender_timeout > 5,
         "clock-differs": "clock" in kinds,
         "backup-failed": "fill" in kinds,

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 SCOPE = "patroni"
 MASTER_NAME = "master.%s.service.consul" % SCOPE
+API_LOGIN = {"username": "patroni", "password": PASSWORD}
 
 
 def require(what: str, condition: Callable[[], Value | None], seconds: float = 180) -> Value:
@@ -61,6 +62,7 @@ class Member:
         self.extra: Config = {}  # overrides sections of the configuration; None removes one
         self.tags: Config = {}
         self.api_listens_everywhere = False  # This needs a host with its own network namespace.
+        self.api_settings: Config = {"authentication": API_LOGIN}
         self.connect_options: Config = {}  # overrides arguments of database.connect()
         self.consul_settings: Config = {
             "host": "%s:%d" % agent.endpoint(),
@@ -105,7 +107,7 @@ class Member:
             "name": self.name,
             "tags": self.tags,
             "consul": self.consul_settings,
-            "restapi": {"listen": api_listen, "connect_address": rest_api},
+            "restapi": {"listen": api_listen, "connect_address": rest_api, **self.api_settings},
             "bootstrap": {
                 "dcs": self.dcs_settings,
                 "initdb": [{"encoding": "UTF8"}, "data-checksums", "no-sync"],
@@ -185,8 +187,10 @@ class Member:
         """Calls the REST API, and returns the decoded response. Raises OSError unless the status is
         200."""
         connection = http.client.HTTPConnection(self.address, 8008, timeout=timeout)
+        login = base64.b64encode("{username}:{password}".format(**API_LOGIN).encode())
+        headers = {"Authorization": "Basic " + login.decode()}
         with self.host.inside(), contextlib.closing(connection):
-            connection.request(method, path, None if body is None else json.dumps(body))
+            connection.request(method, path, None if body is None else json.dumps(body), headers)
             response = connection.getresponse()
             text = response.read().decode()
         if response.status != 200:

@@ -8,6 +8,7 @@
 #include "server/base/duration.h"
 #include "server/net/address.h"
 #include "server/net/check/probe.h"
+#include "server/net/check/probe_url.h"
 
 /* A request in progress. Each endpoint that waits for it checks the response for its own member. */
 struct doubt_request {
@@ -217,17 +218,14 @@ static struct probe *request_send(struct doubt_request *request)
                               .disable_redirects = true,
                               .tls_server_name =
                                   slice_from(request->tls_name, request->tls_name_size)};
-    const bool ipv6 = strchr(request->ip, ':') != NULL;
-    const char *scheme = "http";
-    char url[sizeof(request->ip) + 32];
+    const bool tls = request->tls_name_size > 0;
+    char url[PROBE_IP_URL_BYTES];
 
-    if (request->tls_name_size > 0) {
-        scheme = "https";
+    if (tls) {
         spec.tls = options->tls(options->context);
     }
     /* /leader is /primary in an ordinary cluster, and /standby-leader in a standby cluster. */
-    (void)snprintf(url, sizeof(url), ipv6 ? "%s://[%s]:%u/leader" : "%s://%s:%u/leader", scheme,
-                   request->ip, request->port);
+    probe_url_of_ip(url, tls, request->ip, request->port, "/leader");
     spec.http = slice_from_text(url);
     return probe_start(options->loop, &spec, request_on_response, request);
 }

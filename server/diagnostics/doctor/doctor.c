@@ -97,6 +97,7 @@ bool doctor_read_end(struct doctor_round *round, struct store_txn *txn)
 static void round_deinit(struct doctor_round *round)
 {
     doctor_hosts_deinit(round);
+    doctor_rest_api_deinit(round);
     doctor_findings_deinit(&round->findings);
     patroni_scan_deinit(&round->scan);
     buffer_deinit(&round->clusters);
@@ -118,6 +119,7 @@ static void round_begin(struct doctor *doctor)
                                    .current = consensus_fitness(consensus) == CONSENSUS_FIT,
                                    .tokens = json_object(),
                                    .names = json_object()};
+    TAILQ_INIT(&round->apis);
     doctor->round_ms = uv_now(doctor->options.loop);
     doctor->full = doctor->phase == PHASE_IDLE || (round->current && !doctor->was_current);
     doctor->was_current = doctor->was_current || round->current;
@@ -157,6 +159,15 @@ static void round_ask_hosts(struct doctor *doctor)
     }
     doctor_hosts_begin(&doctor->round, only);
     json_decref(only);
+}
+
+/* Does one step, and returns true when nobody remains to be asked or waited for. An open REST API
+ * need not last to be reported, so only a full round looks for one. */
+static bool round_await_responses(struct doctor *doctor)
+{
+    const bool apis_done = !doctor->full || doctor_rest_api_step(&doctor->round);
+
+    return doctor_hosts_step(&doctor->round) && apis_done;
 }
 
 /* Returns for how long a finding must last in this run. */
@@ -302,7 +313,7 @@ static uint64_t doctor_step(struct doctor *doctor)
         }
         break;
     case PHASE_HOSTS:
-        if (!doctor_hosts_step(round)) {
+        if (!round_await_responses(doctor)) {
             return HOSTS_STEP_MS;
         }
         round_conclude(doctor);

@@ -309,6 +309,17 @@ static const struct kind {
                                "That member may be unable to hold the lock or to register its "
                                "service. Correct consul.token in Patroni, or the token's policy. "
                                "The log of {Nodes} has the details."},
+    [DOCTOR_PATRONI_OPEN_API] =
+        {"patroni-open-api", WARNING, 0,
+         "The REST API of Patroni cluster {Cluster} on {Nodes} accepts changes without a password.",
+         "Whoever reaches it, as {Detail} does, can reconfigure the cluster and run commands on "
+         "its hosts. Add a password in the order of "
+         "docs/how-to/patroni-settings.md#protect-the-rest-api."},
+    [DOCTOR_PATRONI_ASYNCHRONOUS] =
+        {"patroni-asynchronous", INFO, 0,
+         "Patroni cluster {Cluster} does not use synchronous_mode.",
+         "A failover can lose the last confirmed commits. To prevent that, run `patronictl "
+         "edit-config -s synchronous_mode=true`. Each commit then waits for a replica."},
     [DOCTOR_PATRONI_PAUSED] = {"patroni-paused", INFO, 0, "Patroni cluster {Cluster} is paused.",
                                "Patroni does not fail over until you run `patronictl resume`."},
     [DOCTOR_PATRONI_NO_FAILSAFE] =

@@ -38,11 +38,16 @@ struct doctor_round {
     struct buffer clusters; /* a queue of strings, each the JSON of a cluster from the scan */
     size_t clusters_at;     /* the offset of the next one */
     size_t cluster_count;
-    size_t failsafe_notes; /* the number of findings DOCTOR_PATRONI_NO_FAILSAFE */
-    json_t *switching;     /* has the leader keys and the nodes of the clusters in a switchover */
+    size_t notes[DOCTOR_KINDS]; /* how many findings cluster_note has added of each kind */
+    json_t *switching; /* has the leader keys and the nodes of the clusters in a switchover */
     /* Maps the DNS name of each healthy primary to its Node, Service and Answer. */
     json_t *names;
     void *next_name; /* the iterator of `names` at the first one without an answer */
+
+    /* doctor_rest_api.c */
+    TAILQ_HEAD(, doctor_rest_api) apis; /* those that have not responded yet */
+    size_t api_count;                   /* how many have been added */
+    struct tls_context *api_tls;        /* NULL until one needs it */
 
     struct doctor_aliases aliases;
 
@@ -73,6 +78,14 @@ bool doctor_patroni_step(struct doctor_round *round);
 bool doctor_names_step(struct doctor_round *round);
 /* Reports the critical health checks that do not merely reflect a Patroni member's role. */
 bool doctor_checks_step(struct doctor_round *round);
+
+/* Plans a request to the REST API of a member of `cluster`, unless its `node` is not alive. Only
+ * the scheme and the port of `api_url` count. Borrows the arguments. */
+void doctor_rest_api_add(struct doctor_round *round, struct doctor_subject cluster,
+                         struct slice node, struct slice api_url);
+/* Sends the next of those requests, and reports the APIs that demand no password. */
+bool doctor_rest_api_step(struct doctor_round *round);
+void doctor_rest_api_deinit(struct doctor_round *round);
 
 /* Chooses the hosts to ask. If `only` is not NULL, they are the names of that object's members. */
 void doctor_hosts_begin(struct doctor_round *round, const json_t *only);

@@ -21,9 +21,9 @@ enum {
     STEP_CLUSTERS = 16,
     STEP_NAMES = 128,
     JOURNAL_ENTRIES_MAX = 4096,
-    MEMBERS_MAX = 64,        /* The settings of further members are not checked. */
-    INSTANCES_MAX = 2048,    /* of one service, in the search for Citus workers */
-    FAILSAFE_NOTES_MAX = 10, /* Further clusters without failsafe_mode get no note. */
+    MEMBERS_MAX = 64,     /* The settings of further members are not checked. */
+    INSTANCES_MAX = 2048, /* of one service, in the search for Citus workers */
+    NOTES_MAX = 10,       /* Further clusters get no note of the same kind. */
     /* Patroni's defaults (patroni/config.py), in seconds. */
     DEFAULT_TTL = 30,
     DEFAULT_LOOP_WAIT = 10,
@@ -108,14 +108,26 @@ static void cluster_check_standby_detection(const struct cluster *cluster, struc
     }
 }
 
-/* Patroni's default is off, so the notes of a large site could displace its real problems. */
-static void cluster_check_failsafe(const struct cluster *cluster, struct slice config)
+/* Adds a note about one of Patroni's defaults. In a large site, so many clusters could have it that
+ * the notes would displace the real problems. */
+static void cluster_note(const struct cluster *cluster, enum doctor_kind kind)
 {
-    if (config.size > 0 && cluster->round->failsafe_notes < FAILSAFE_NOTES_MAX &&
-        !patroni_json_is(patroni_json_find(config, "failsafe_mode"), PATRONI_JSON_YES)) {
-        cluster->round->failsafe_notes++;
-        doctor_add(&cluster->round->findings, DOCTOR_PATRONI_NO_FAILSAFE, cluster->subject, "%s",
-                   "");
+    if (cluster->round->notes[kind]++ < NOTES_MAX) {
+        doctor_add(&cluster->round->findings, kind, cluster->subject, "%s", "");
+    }
+}
+
+static void cluster_check_defaults(const struct cluster *cluster, struct slice config)
+{
+    if (config.size == 0) {
+        return;
+    }
+    if (!patroni_json_is(patroni_json_find(config, "failsafe_mode"), PATRONI_JSON_YES)) {
+        cluster_note(cluster, DOCTOR_PATRONI_NO_FAILSAFE);
+    }
+    /* A standby cluster confirms no commits. */
+    if (patroni_sync_mode(config) == PATRONI_SYNC_OFF && !patroni_is_standby_cluster(config)) {
+        cluster_note(cluster, DOCTOR_PATRONI_ASYNCHRONOUS);
     }
 }
 
@@ -135,7 +147,7 @@ static void cluster_check_settings(const struct cluster *cluster, struct slice c
         !cluster_has(cluster, "paused")) {
         doctor_add(findings, DOCTOR_PATRONI_PAUSED, cluster->subject, "%s", "");
     }
-    cluster_check_failsafe(cluster, config);
+    cluster_check_defaults(cluster, config);
     cluster_check_standby_detection(cluster, config);
 }
 
@@ -197,6 +209,14 @@ static void cluster_check_registration(const struct cluster *cluster, const json
     }
 }
 
+static void cluster_check_api(const struct cluster *cluster, struct slice node, struct slice value)
+{
+    if (value.size <= PATRONI_VALUE_BYTES_MAX) {
+        doctor_rest_api_add(cluster->round, cluster->subject, node,
+                            patroni_json_text(patroni_json_get(value, "api_url")));
+    }
+}
+
 static void cluster_check_members(const struct cluster *cluster)
 {
     struct doctor_findings *findings = &cluster->round->findings;
@@ -216,9 +236,12 @@ static void cluster_check_members(const struct cluster *cluster)
         }
         cluster_need_key(cluster, PATRONI_MEMBERS, name);
         cluster_check_registration(cluster, member);
-        if (patroni_find(cluster->txn, cluster->prefix, PATRONI_MEMBERS, name, &entry) &&
-            session_find(cluster->txn, &entry.session, &session) &&
-            session_names_check(&session, SLICE_LITERAL("serfHealth"))) {
+        if (!patroni_find(cluster->txn, cluster->prefix, PATRONI_MEMBERS, name, &entry) ||
+            !session_find(cluster->txn, &entry.session, &session)) {
+            continue;
+        }
+        cluster_check_api(cluster, session.node, entry.value);
+        if (session_names_check(&session, SLICE_LITERAL("serfHealth"))) {
             buffer_append_text(&fragile, fragile.size > 0 ? ", " : "");
             buffer_append_slice(&fragile, name);
         }

@@ -3,6 +3,7 @@
 #include "server/net/check/probe_url.h"
 
 #include <stdint.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "kv/util/ascii.h"
@@ -119,6 +120,14 @@ struct slice probe_url_port(const struct probe_url *url)
         return url->port;
     }
     return probe_url_is_secure(url) ? SLICE_LITERAL("443") : SLICE_LITERAL("80");
+}
+
+void probe_url_of_ip(char out[PROBE_IP_URL_BYTES], bool tls, const char *ip, uint16_t port,
+                     const char *path)
+{
+    (void)snprintf(out, PROBE_IP_URL_BYTES,
+                   strchr(ip, ':') != NULL ? "%s://[%s]:%u%s" : "%s://%s:%u%s",
+                   tls ? "https" : "http", ip, port, path);
 }
 
 void probe_url_put_masked(struct buffer *out, struct slice url)

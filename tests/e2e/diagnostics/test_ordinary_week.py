@@ -204,10 +204,8 @@ class Week:
         (agent.config_dir / "db-replica.hcl").write_text(service)
         member = Member(agent.name, agent, agent.host)
         member.extra = yaml.safe_load((agent.config_dir / "patroni-patroni.yml").read_text())
-        member.extra["restapi"] = member.extra.get("restapi", {}) | {
-            "listen": "0.0.0.0:8008",
-            "connect_address": agent.address + ":8008",
-        }
+        member.api_settings |= member.extra.pop("restapi")
+        member.api_listens_everywhere = True
         recommended = yaml.safe_load((self.files / "recommended-dcs.yml").read_text())
         parameters = member.dcs_settings["postgresql"]["parameters"]
         parameters |= recommended.pop("postgresql")["parameters"]

@@ -215,13 +215,21 @@ def test_the_commands_fit_the_width_of_the_terminal(one):
 
 
 @pytest.mark.default
-def test_doctor_recommends_failsafe_mode_for_an_asynchronous_cluster(one):
+@pytest.mark.parametrize(
+    "code, price, remedy",
+    [
+        ("patroni-no-failsafe", "is not replaced", '{"failsafe_mode": true}'),
+        ("patroni-asynchronous", "waits for a replica", '{"synchronous_mode": "quorum"}'),
+        ("patroni-asynchronous", "waits for a replica", '{"standby_cluster": {"host": "dc1"}}'),
+    ],
+)
+def test_doctor_notes_the_unsafe_defaults_of_patroni(one, code, price, remedy):
     pair(one, "shop")
-    note = finds(one, "patroni-no-failsafe", exactly=False)["patroni-no-failsafe"]
-    assert note["Severity"] == "info" and "is not replaced" in note["Advice"]
-    assert note["Runbook"] == "docs/reference/doctor.md#patroni-no-failsafe"
-    one.store("service/shop/config", '{"failsafe_mode": true}')
-    wait_for("its end", lambda: "patroni-no-failsafe" not in findings(one, omitted=()), 60)
+    note = finds(one, code, exactly=False)[code]
+    assert note["Severity"] == "info" and price in note["Advice"]
+    assert note["Runbook"] == "docs/reference/doctor.md#" + code
+    one.store("service/shop/config", remedy)
+    wait_for("its end", lambda: code not in findings(one, omitted=()), 60)
 
 
 @pytest.mark.default

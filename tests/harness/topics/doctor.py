@@ -9,8 +9,8 @@ from harness.waiting import wait_for
 
 # A busy test machine causes these findings in a healthy site.
 OF_LOAD = ("host-starved", "packet-loss")
-# Most tests also keep Patroni's default for failsafe_mode.
-EXPECTED = (*OF_LOAD, "patroni-no-failsafe")
+# Most tests also keep Patroni's defaults for failsafe_mode and synchronous_mode.
+EXPECTED = (*OF_LOAD, "patroni-no-failsafe", "patroni-asynchronous")
 IGNORE_LOAD = "".join(" -ignore=" + code for code in EXPECTED)  # to append to a command
 
 

@@ -53,8 +53,7 @@ def cluster_with_service_files(count: int, check_host: str, **dcs: Any) -> Itera
 
     def prepare(member: Member) -> None:
         member.consul_settings["register_service"] = False
-        api = {"listen": "0.0.0.0:8008", "connect_address": member.address + ":8008"}
-        member.extra["restapi"] = api
+        member.api_listens_everywhere = True
         check = {"http": "http://%s:8008/master" % check_host, "interval": "2s"}
         service = {"name": "patroni", "id": "patroni-master", "tags": ["master"], "port": 5432}
         member.agent.extra["services"] = [{**service, "check": check}]

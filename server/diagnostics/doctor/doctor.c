@@ -213,6 +213,7 @@ static void round_conclude(struct doctor *doctor)
         }
     }
     doctor->running.findings.overflowed |= round->findings.overflowed || pending.overflowed;
+    doctor->running.findings.no_quorum = round->findings.no_quorum;
     doctor_findings_deinit(&doctor->pending);
     doctor->pending = pending;
     const uint64_t pause_ms =

@@ -696,13 +696,13 @@ static const char *source_of(const struct kind *kind)
     return kind->flags & QUICK ? "quick" : "audit";
 }
 
-/* force-leave needs a quorum, so the advice omits it while there is no leader. */
-static const char *advice_of(const struct kind *kind, bool leaderless)
+/* force-leave needs a quorum, so the advice omits it unless one is known. */
+static const char *advice_of(const struct kind *kind, bool no_quorum)
 {
-    if (leaderless && kind == &kinds[DOCTOR_SERVER_DOWN]) {
+    if (no_quorum && kind == &kinds[DOCTOR_SERVER_DOWN]) {
         return "Start the server or fix its network.";
     }
-    if (leaderless && kind == &kinds[DOCTOR_MEMBER_FAILED]) {
+    if (no_quorum && kind == &kinds[DOCTOR_MEMBER_FAILED]) {
         return "Start the agent or fix its network.";
     }
     return kind->advice;
@@ -725,7 +725,7 @@ static void put_lines(struct buffer *out, const json_t *finding)
 }
 
 /* Appends one finding for `count` rows that differ only in their node. */
-static void put_finding(struct buffer *out, const struct row *rows, size_t count, bool leaderless)
+static void put_finding(struct buffer *out, const struct row *rows, size_t count, bool no_quorum)
 {
     char code[64];
 
@@ -736,7 +736,7 @@ static void put_finding(struct buffer *out, const struct row *rows, size_t count
     json_member_text(out, "Severity", severity_names[rows->severity]);
     json_member_text(out, "Source", source_of(rows->kind));
     put_text(out, "Summary", rows->kind->summary, rows, count);
-    put_text(out, "Advice", advice_of(rows->kind, leaderless), rows, count);
+    put_text(out, "Advice", advice_of(rows->kind, no_quorum), rows, count);
     runbook_put(out, code, "", problem_text(rows->finding, "Reason").data);
     put_lines(out, rows->finding);
     json_member_open(out, "Nodes", '[');
@@ -757,13 +757,8 @@ static struct row row_of_note(enum doctor_kind kind, enum severity severity, con
                         SLICE_EMPTY};
 }
 
-static void put_rows(struct buffer *out, struct row *rows, size_t count)
+static void put_rows(struct buffer *out, struct row *rows, size_t count, bool no_quorum)
 {
-    bool leaderless = false;
-
-    for (size_t i = 0; i < count; i++) {
-        leaderless |= rows[i].kind == &kinds[DOCTOR_NO_LEADER];
-    }
     qsort(rows, count, sizeof(*rows), row_compare);
     json_member_text(out, "Status",
                      count > 0 && rows->severity != INFO ? severity_names[rows->severity] : "ok");
@@ -772,7 +767,7 @@ static void put_rows(struct buffer *out, struct row *rows, size_t count)
         while (end < count && row_compare_problem(&rows[first], &rows[end]) == 0) {
             end++;
         }
-        put_finding(out, &rows[first], end - first, leaderless);
+        put_finding(out, &rows[first], end - first, no_quorum);
     }
     buffer_append_char(out, ']');
 }
@@ -815,6 +810,6 @@ void doctor_put_findings(const struct doctor_findings *findings, const struct ca
     if (findings->overflowed) {
         rows[count++] = row_of_note(DOCTOR_INCOMPLETE, WARNING, "there are too many findings");
     }
-    put_rows(out, rows, count);
+    put_rows(out, rows, count, findings->no_quorum);
     free(rows);
 }

@@ -126,6 +126,7 @@ struct doctor_findings {
      * identity in each round of a run. */
     json_t *map;
     bool overflowed; /* Findings were dropped, because the set was full or memory ran out. */
+    bool no_quorum;  /* doctor_has_quorum was false, so no advice may need a quorum. */
 };
 
 /* Adds a finding, unless the set already has it. The formatted text is its detail, which replaces

@@ -33,6 +33,7 @@
 #include "server/consensus/consensus_journal.h"
 #include "server/consensus/consensus_metrics.h"
 #include "server/consensus/consensus_pace.h"
+#include "server/consensus/consensus_pass.h"
 #include "server/consensus/consensus_read.h"
 #include "server/consensus/consensus_session.h"
 #include "server/consensus/consensus_succession.h"
@@ -164,6 +165,7 @@ struct consensus {
     struct consensus_writes writes;          /* consensus_write.c */
     struct consensus_reads reads;            /* consensus_read.c */
     struct consensus_apply apply;            /* consensus_apply.c */
+    struct consensus_pass pass;              /* consensus_pass.c */
     struct consensus_rebuild rebuild;        /* consensus_rebuild.c */
     struct consensus_compare compare;        /* consensus_compare.c */
     struct consensus_worker_job *worker_job; /* consensus_worker.c */

@@ -13,6 +13,7 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_journal.h"
 #include "server/consensus/consensus_pace.h"
+#include "server/consensus/consensus_pass.h"
 #include "server/consensus/consensus_read.h"
 #include "server/consensus/consensus_session.h"
 #include "server/consensus/consensus_succession.h"
@@ -73,6 +74,7 @@ static void consensus_submit(struct consensus *consensus, uint64_t now_ms)
 {
     consensus_act_on_leader_changed(consensus);
     consensus_hand_over_tick(consensus, now_ms);
+    consensus_pass_tick(consensus, now_ms);
     consensus_write_tick(consensus);
     consensus_read_tick(consensus);
     consensus_session_tick(consensus);

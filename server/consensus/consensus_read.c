@@ -13,6 +13,10 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_journal.h"
 #include "server/consensus/consensus_pace.h"
+#include "server/consensus/consensus_pass.h"
+
+/* Most reads for which one event loop iteration tests whether they may pass a slow entry. */
+enum { READ_PASSES_MAX = 8 };
 
 bool consensus_read_pending(const struct consensus *consensus)
 {
@@ -133,6 +137,13 @@ static bool read_submit_core(struct consensus *consensus, raft_id from, uint64_t
 void consensus_read(struct consensus *consensus, struct consensus_read *read,
                     enum consensus_consistency consistency, consensus_read_done done, void *context)
 {
+    consensus_read_within(consensus, read, consistency, (struct command_scope){0}, done, context);
+}
+
+void consensus_read_within(struct consensus *consensus, struct consensus_read *read,
+                           enum consensus_consistency consistency, struct command_scope scope,
+                           consensus_read_done done, void *context)
+{
     /* Consul also waits for a leader if it has had none since its start. */
     if (consistency == CONSENSUS_STALE && !consensus_has_state(consensus)) {
         consistency = CONSENSUS_DEFAULT;
@@ -156,7 +167,10 @@ void consensus_read(struct consensus *consensus, struct consensus_read *read,
         read_finish(consensus, read, CONSENSUS_OK);
         return;
     }
-    read->deadline_ms = consensus_now_ms(consensus) + consensus->options.rpc_hold_timeout_ms;
+    read->scope = scope;
+    read->stopped_by = 0;
+    read->dropped = false;
+    read->start_ms = consensus_now_ms(consensus);
     read->start_ns = uv_hrtime();
     read->index = 0;
     read->state = READ_QUEUED;
@@ -246,6 +260,32 @@ static void read_submit(struct consensus *consensus, bool quorum)
     }
 }
 
+/* Lowers the index of the reads that may pass the entry which the worker applies. Each read is
+ * tested once for that entry. */
+static void read_pass(struct consensus *consensus)
+{
+    const raft_index slow_index = consensus->apply.index + 1;
+    size_t tested = 0;
+
+    for (struct consensus_read *read = TAILQ_FIRST(&consensus->reads.waiting); read != NULL;
+         read = TAILQ_NEXT(read, entry)) {
+        if (read->state != READ_WAITING || read->index < slow_index ||
+            read->index > raft_commit_index(consensus->raft) || read->stopped_by == slow_index ||
+            (read->scope.session == NULL && read->scope.prefix.size == 0)) {
+            continue;
+        }
+        if (tested++ == READ_PASSES_MAX) {
+            consensus_wake(consensus);
+            return;
+        }
+        if (consensus_pass_allows(consensus, read->scope, read->index)) {
+            read->index = consensus->apply.index;
+        } else {
+            read->stopped_by = slow_index;
+        }
+    }
+}
+
 /* Completes the reads whose index has been applied, and returns whether there were any. A callback
  * may add or cancel reads, so the search restarts after each one. */
 static bool read_serve(struct consensus *consensus)
@@ -253,6 +293,9 @@ static bool read_serve(struct consensus *consensus)
     bool any = false;
     bool served = true;
 
+    if (consensus->worker_job != NULL) {
+        read_pass(consensus);
+    }
     while (served && !consensus->compare.differs) {
         served = false;
         for (struct consensus_read *read = TAILQ_FIRST(&consensus->reads.waiting); read != NULL;
@@ -272,6 +315,9 @@ void consensus_read_tick(struct consensus *consensus)
 {
     assert(consensus->loop.in_iteration);
     if (!consensus->reads.dirty) {
+        if (consensus->worker_job != NULL) {
+            (void)read_serve(consensus); /* This server may have learned of further commits. */
+        }
         return;
     }
     consensus->reads.dirty = false;
@@ -390,6 +436,13 @@ void consensus_read_leader_changed(struct consensus *consensus)
     consensus->reads.dirty = true;
 }
 
+static bool read_is_overdue(const struct consensus *consensus, const struct consensus_read *read,
+                            uint64_t now_ms)
+{
+    return read->dropped || consensus_pass_waited_ms(consensus, read->start_ms, now_ms) >=
+                                consensus->options.rpc_hold_timeout_ms;
+}
+
 void consensus_read_sweep(struct consensus *consensus, uint64_t now_ms)
 {
     uint64_t resent = 0;
@@ -399,7 +452,7 @@ void consensus_read_sweep(struct consensus *consensus, uint64_t now_ms)
         failed = false;
         for (struct consensus_read *read = TAILQ_FIRST(&consensus->reads.waiting); read != NULL;
              read = TAILQ_NEXT(read, entry)) {
-            if (now_ms >= read->deadline_ms) {
+            if (read_is_overdue(consensus, read, now_ms)) {
                 read_remove(consensus, read);
                 read_finish(consensus, read,
                             consensus->apply.failed ? CONSENSUS_EFULLHERE : CONSENSUS_ENOLEADER);
@@ -430,7 +483,7 @@ void consensus_read_drop_waiting(struct consensus *consensus)
 
     TAILQ_FOREACH(read, &consensus->reads.waiting, entry)
     {
-        read->deadline_ms = 0;
+        read->dropped = true;
     }
     consensus_read_sweep(consensus, consensus_now_ms(consensus));
 }

@@ -11,6 +11,7 @@
 #include "server/base/log.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_journal.h"
+#include "server/consensus/consensus_pass.h"
 #include "server/consensus/consensus_read.h"
 #include "server/consensus/consensus_succession.h"
 #include "server/consensus/primary/consensus_early.h"
@@ -484,8 +485,10 @@ void consensus_on_renew(struct consensus *consensus, raft_id from, struct slice 
     TAILQ_INSERT_TAIL(&consensus->sessions.remote_renewals, remote, entry);
     session_touch_early(consensus, &id, sender);
     /* A renewal needs the same guarantees as a read: this server must still be the leader and must
-     * have applied everything that is committed. */
-    consensus_read(consensus, &remote->read, CONSENSUS_DEFAULT, session_on_remote_read, remote);
+     * have applied every committed entry that could end the session. */
+    consensus_read_within(consensus, &remote->read, CONSENSUS_DEFAULT,
+                          (struct command_scope){.session = &remote->id}, session_on_remote_read,
+                          remote);
 }
 
 /* --- renewals from local clients --- */
@@ -638,12 +641,15 @@ static void session_renew_locally(struct consensus *consensus, struct consensus_
         consensus_fatal("out of memory");
     }
     local->consensus = consensus;
+    local->id = renewal->id;
     local->request = consensus_next_request(consensus);
     renewal->request = local->request;
     renewal->state = READ_SENT;
     TAILQ_INSERT_TAIL(&consensus->sessions.remote_renewals, local, entry);
     session_touch_early(consensus, &renewal->id, buffer_slice(&renewal->sender));
-    consensus_read(consensus, &local->read, CONSENSUS_DEFAULT, session_on_local_read, local);
+    consensus_read_within(consensus, &local->read, CONSENSUS_DEFAULT,
+                          (struct command_scope){.session = &local->id}, session_on_local_read,
+                          local);
 }
 
 static void session_renew_on_leader(struct consensus *consensus, struct consensus_renewal *renewal)
@@ -729,7 +735,7 @@ void consensus_session_sweep(struct consensus *consensus, uint64_t now_ms)
     for (struct consensus_renewal *renewal = TAILQ_FIRST(&consensus->sessions.renewals);
          renewal != NULL; renewal = next) {
         next = TAILQ_NEXT(renewal, entry);
-        if (duration_since_ms(renewal->start_ms, now_ms) >= hold_ms) {
+        if (consensus_pass_waited_ms(consensus, renewal->start_ms, now_ms) >= hold_ms) {
             consensus_journal_refused(consensus);
             session_finish(consensus, renewal, CONSENSUS_ENOLEADER);
         } else if (renewal->state == READ_SENT && consensus->role != RAFT_LEADER &&

@@ -96,8 +96,11 @@ static struct consensus_fitness_state fitness_advanced(const struct consensus *c
     struct consensus_fitness_state state = consensus->fitness;
     const uint64_t now_ms = consensus_now_ms(consensus);
     const uint64_t silent_ms = fitness_silent_ms(consensus, now_ms);
+    /* All servers apply a slow entry at the same time, and Patroni's reads pass it. One that takes
+     * longer than the others falls behind with the next entry. */
+    const raft_index reached = consensus->apply.index + (consensus->worker_job != NULL);
 
-    if (consensus->apply.index < state.goal_index) {
+    if (reached < state.goal_index) {
         return state;
     }
     state.current_ms = state.goal_ms;
@@ -108,7 +111,7 @@ static struct consensus_fitness_state fitness_advanced(const struct consensus *c
     state.goal_ms = now_ms - silent_ms;
     state.goal_index =
         consensus->role == RAFT_LEADER ? raft_commit_index(consensus->raft) : state.leader_index;
-    if (consensus->apply.index >= state.goal_index) {
+    if (reached >= state.goal_index) {
         state.current_ms = state.goal_ms;
     }
     return state;

@@ -1,7 +1,7 @@
 /* Applies slow commands on a worker thread, each in its own transaction. The last command of a
  * restore is slow. So is any command that changes many records, such as deleting a large tree or
- * ending a session with many locks. While the worker runs, no other entry is applied, reads see the
- * previous state, and heartbeats continue. */
+ * ending a session with many locks. While the worker runs, no other entry is applied, and
+ * heartbeats continue. consensus_pass.c says which reads may use the previous state meanwhile. */
 
 #include "server/consensus/storage/consensus_worker.h"
 
@@ -12,9 +12,11 @@
 #include "server/base/log.h"
 #include "server/consensus/consensus_apply.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_pass.h"
 #include "server/consensus/consensus_read.h"
 #include "server/consensus/consensus_session.h"
 #include "server/consensus/consensus_write.h"
+#include "server/consensus/membership/consensus_peer_status.h"
 #include "server/consensus/primary/consensus_primary.h"
 #include "server/consensus/storage/consensus_space.h"
 #include "server/state/tables/catalog_write.h"
@@ -151,6 +153,9 @@ static void worker_applied(struct consensus *consensus, struct consensus_worker_
         watch_table_wake(consensus->options.watches, &job->txn);
     }
     consensus_read_recheck(consensus);
+    if (consensus->role != RAFT_LEADER && consensus->leader != 0) {
+        consensus_peer_status_announce_to(consensus, consensus->leader); /* It holds the writes. */
+    }
 }
 
 static void worker_free(struct consensus_worker_job *job)
@@ -212,8 +217,10 @@ void consensus_worker_start(struct consensus *consensus)
     job->term = entry.term;
     job->replaces = command_replaces_state(slice_from(entry.data, entry.size));
     buffer_append(&job->command, entry.data, entry.size);
+    consensus_pass_worker_starts(consensus, buffer_slice(&job->command));
     consensus->worker_job = job;
     consensus_apply_hold(consensus, true);
+    consensus_wake(consensus); /* Some of the waiting reads may pass this entry. */
     if (job->command.failed || uv_queue_work(consensus->options.loop, &job->request, worker_on_work,
                                              worker_on_done) != 0) {
         consensus_fatal("cannot start a worker thread");

@@ -244,7 +244,7 @@ void restore_reap(struct store_txn *txn, struct session_stamp stamp)
 
 /* --- comparing --- */
 
-/* The work of a restore's last step. Reads wait for that step, so it passes over both states only
+/* The work of a restore's last step. Writes wait for that step, so it passes over both states only
  * once, and afterwards visits only the records that need attention. */
 struct restore_plan {
     struct buffer keys[STORE_TABLE_COUNT]; /* The keys of those records, as strings. */
@@ -555,6 +555,22 @@ static void revocations_save(struct store_txn *txn, struct buffer *out)
         }
     }
     store_scan_end(&scan);
+}
+
+bool restore_adds_revocations(struct store_txn *txn)
+{
+    struct buffer saved = {0};
+    struct acl_record token;
+    bool adds = false;
+
+    revocations_save(txn, &saved);
+    struct reader it = reader_from(store_bytes(txn, &saved));
+
+    while (!adds && acl_decode(reader_string(&it), &token)) {
+        adds = !acl_is_revoked(txn, token.id);
+    }
+    buffer_deinit(&saved);
+    return adds;
 }
 
 /* Removes the indexes of the service names that no longer have instances. */

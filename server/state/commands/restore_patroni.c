@@ -61,6 +61,15 @@ static void spare_node(struct pass *pass, struct slice name)
 
 /* --- keys and sessions --- */
 
+/* A leader writes a missing configuration from its own copy. */
+static bool cluster_is_known(struct store_txn *txn, struct slice prefix)
+{
+    struct kv_entry entry;
+
+    return patroni_find(txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry) ||
+           patroni_find(txn, prefix, PATRONI_LEADER, SLICE_EMPTY, &entry);
+}
+
 static void find_cluster(struct pass *pass, struct slice key, struct slice value)
 {
     struct kv_entry entry;
@@ -69,9 +78,7 @@ static void find_cluster(struct pass *pass, struct slice key, struct slice value
     if (!kv_entry_decode(key, value, &entry) || !patroni_initializes(&entry, &prefix)) {
         return;
     }
-    /* A leader writes a missing configuration from its own copy. */
-    const bool known = patroni_find(pass->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry) ||
-                       patroni_find(pass->txn, prefix, PATRONI_LEADER, SLICE_EMPTY, &entry);
+    const bool known = cluster_is_known(pass->txn, prefix);
 
     restore_record_put(&pass->edits.puts, known ? KNOWN_CLUSTERS : LOST_CLUSTERS, prefix,
                        SLICE_EMPTY);
@@ -225,6 +232,17 @@ static void visit_registration(struct pass *pass, struct slice key, struct slice
 bool restore_is_patroni_key(struct slice key)
 {
     return patroni_key_split(key, &(struct slice){0}, &(struct slice){0});
+}
+
+bool restore_keeps_patroni_key(struct store_txn *txn, struct slice key)
+{
+    struct patroni_key name;
+    struct kv_entry entry;
+    struct slice prefix, suffix;
+
+    return patroni_key_split(key, &prefix, &suffix) &&
+           kv_find(txn, patroni_key(&name, prefix, PATRONI_INITIALIZE, SLICE_EMPTY), &entry) &&
+           patroni_initializes(&entry, &(struct slice){0}) && cluster_is_known(txn, prefix);
 }
 
 static void pass_collect(struct pass *pass, pass_visit visit, struct slice keys, bool staged)

@@ -1,0 +1,47 @@
+#ifndef SERVER_STATE_COMMANDS_COMMAND_SCOPE_H
+#define SERVER_STATE_COMMANDS_COMMAND_SCOPE_H
+
+/* Proves, without applying them, that commands leave some keys or a session as they are. A read of
+ * those need not wait for the commands. No command's result depends on this module, and it answers
+ * "no" whenever it is in doubt or the proof would take too long. */
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "kv/store.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
+#include "kv/util/uuid.h"
+
+/* What a read depends on: one session, or else the keys that start with `prefix`. A zeroed scope
+ * stands for the whole state. Both members are borrowed. */
+struct command_scope {
+    const struct uuid *session;
+    struct slice prefix;
+};
+
+/* A proof for consecutive commands. All fields are private. */
+struct scope_proof {
+    struct store_txn *txn;
+    struct command_scope scope;
+    struct buffer nodes; /* The name and the ID of each node whose sessions the scope involves. */
+    size_t work_bytes;
+    bool first; /* No command has been added. */
+};
+
+/* Begins a proof for the commands that follow the state in `txn`. Returns false if none is
+ * possible. In any case, the caller must call scope_proof_end. */
+bool scope_proof_begin(struct scope_proof *proof, struct store_txn *txn,
+                       struct command_scope scope);
+/* Adds the next encoded command. Returns true if it cannot change the scope, provided that the
+ * proof has not failed before and `txn` ends well. Removing old tombstones does not count as a
+ * change, although it can lower a listing's index. Only the first command can change ACL records,
+ * if command_may_change_acls says so. */
+bool scope_proof_add(struct scope_proof *proof, struct slice command);
+void scope_proof_end(struct scope_proof *proof);
+
+/* Returns true if the command is the last of a restore that may change a token, policy or role of
+ * the state in `txn`. This reads all tokens of the backup. */
+bool command_may_change_acls(struct store_txn *txn, struct slice command);
+
+#endif

@@ -36,6 +36,7 @@
 #include "server/consensus/consensus_pass.h"
 #include "server/consensus/consensus_read.h"
 #include "server/consensus/consensus_session.h"
+#include "server/consensus/consensus_share.h"
 #include "server/consensus/consensus_succession.h"
 #include "server/consensus/consensus_write.h"
 #include "server/consensus/membership/consensus_autopilot.h"
@@ -163,6 +164,7 @@ struct consensus {
     /* Any file may read the following fields. Only the file named beside a field may change it.
      * tests/lint/check_includes.py verifies this. */
     struct consensus_writes writes;          /* consensus_write.c */
+    struct consensus_shares shares;          /* consensus_share.c */
     struct consensus_reads reads;            /* consensus_read.c */
     struct consensus_apply apply;            /* consensus_apply.c */
     struct consensus_pass pass;              /* consensus_pass.c */

@@ -52,6 +52,7 @@
 #include "server/consensus/membership/consensus_peer_status.h"
 #include "server/consensus/peers.h"
 #include "server/consensus/primary/consensus_early.h"
+#include "server/consensus/primary/consensus_hold.h"
 #include "server/consensus/primary/consensus_primary.h"
 #include "server/consensus/primary/consensus_probe.h"
 #include "server/consensus/storage/consensus_compare.h"
@@ -200,6 +201,7 @@ struct consensus {
     struct consensus_primary primary;                 /* consensus_primary.c */
     struct consensus_probes probes;                   /* consensus_probe.c */
     struct consensus_early early;                     /* consensus_early.c */
+    struct consensus_hold hold;                       /* consensus_hold.c */
     struct consensus_metrics metrics;                 /* consensus_metrics.c */
     bool expect_logged;                               /* consensus_bootstrap.c */
 

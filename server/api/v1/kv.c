@@ -193,14 +193,13 @@ static void kv_chunk(struct http_request *request, struct store_txn *txn, struct
 
 static uint64_t kv_hold_ms(struct http_request *request)
 {
-    /* The node of a Consul agent is unknown, and that of another datacenter means nothing here. */
-    if (http_is_call(request) || http_is_remote(request) || !kv_may_read(request, request->rest)) {
-        return 0;
-    }
     struct consensus *consensus = v1_of(request)->consensus;
     const bool listing = http_has_param(request, "recurse");
 
-    if (!consensus_read_is_of_cluster(consensus, request->rest, listing)) {
+    /* The node of a Consul agent is unknown, and that of another datacenter means nothing here. */
+    if (http_is_call(request) || http_is_remote(request) ||
+        !consensus_read_is_of_cluster(consensus, request->rest, listing) ||
+        !kv_may_read(request, request->rest)) {
         return 0;
     }
     /* A response from a moment ago may show the free lock that this node was not to see. */
@@ -214,6 +213,7 @@ static void kv_read(struct http_request *request)
         .flags = HTTP_READ_INDEX_HEADERS | HTTP_READ_SHARED,
         .watch_count = 1,
         .run = kv_run_get,
+        .hold_ms = kv_hold_ms,
     };
 
     spec.watches[0].topic = STORE_TOPIC_KV;
@@ -221,9 +221,6 @@ static void kv_read(struct http_request *request)
     if (http_has_param(request, "keys") || http_has_param(request, "recurse")) {
         spec.watches[0].prefix = true;
         spec.chunk = kv_chunk;
-    }
-    if (consensus_may_hold_reads(v1_of(request)->consensus)) {
-        spec.hold_ms = kv_hold_ms;
     }
     http_read_start(request, &spec);
 }

@@ -247,12 +247,22 @@ static size_t put_problems(struct buffer *out, const json_t *problems, size_t li
     return lines;
 }
 
+/* Adds the cluster's replicas that are down to `problems`, which shows them as notes. */
+static void add_down_replicas(json_t *problems, const json_t *cluster)
+{
+    (void)json_array_extend(problems, json_object_get(cluster, "DownReplicas")); /* if it has any */
+}
+
 /* `reserved` lines of the screen are left for the caller. */
 static void print_site(const struct cli_call *call, const json_t *site, int status, size_t reserved)
 {
     const size_t clusters = json_get_u64(site, "ClusterCount");
+    const json_t *listed = json_object_get(site, "Clusters");
     struct buffer text = {0}, head = {0}, problems = {0};
 
+    for (size_t i = 0; i < json_array_size(listed); i++) {
+        add_down_replicas(json_object_get(site, "Problems"), json_array_get(listed, i));
+    }
     buffer_printf(&text, "Site %s: %s. %s", json_get_text(site, "Datacenter"), statuses[status],
                   json_get_text(site, "Summary"));
     const size_t height = cli_screen_of(stdout).lines;
@@ -306,6 +316,7 @@ static void print_cluster(const json_t *cluster)
     }
     cli_print_paragraph("Early failover: ", LABEL_COLUMNS,
                         json_get_slice(json_object_get(cluster, "EarlyFailover"), "State"));
+    add_down_replicas(json_object_get(cluster, "Problems"), cluster);
     (void)put_problems(&text, json_object_get(cluster, "Problems"), SIZE_MAX);
     cli_flush(&text);
 }

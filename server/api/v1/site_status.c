@@ -291,7 +291,11 @@ static json_t *servers_summary(const struct consensus *consensus)
     if (leader == NULL) {
         return json_sprintf("%zu of %zu up%s, no leader.", up, voters, more);
     }
-    if (spare <= 0 || !can_return) {
+    if (!doctor_has_quorum(consensus)) {
+        return json_sprintf("%zu of %zu up%s, no leader is known to have a majority.", up, voters,
+                            more);
+    }
+    if (spare == 0 || !can_return) {
         return json_sprintf("%zu of %zu up%s, leader %s. No further server may fail.", up, voters,
                             more, leader);
     }
@@ -308,8 +312,10 @@ static bool report_is_outdated(const struct report *report)
 /* Returns true if this server's data is known to be up to date. */
 static bool report_is_current(const struct report *report)
 {
-    return !report_is_outdated(report) &&
-           consensus_fitness(v1_of(report->request)->consensus) == CONSENSUS_FIT;
+    const struct consensus *consensus = v1_of(report->request)->consensus;
+
+    return !report_is_outdated(report) && consensus_fitness(consensus) == CONSENSUS_FIT &&
+           doctor_has_quorum(consensus);
 }
 
 /* Appends the worst fact about the databases. */
@@ -334,6 +340,10 @@ static void report_put_verdict(const struct report *report, struct buffer *text)
     if (counts->clusters - counts->healthy > 1) {
         buffer_printf(text, " %u of %u clusters are not ok.", counts->clusters - counts->healthy,
                       counts->clusters);
+    }
+    if (counts->down_replicas > 0) {
+        buffer_printf(text, " %u %s down.", counts->down_replicas,
+                      counts->down_replicas == 1 ? "replica is" : "replicas are");
     }
 }
 

@@ -100,16 +100,47 @@ static const json_t *last_incident(const json_t *cluster)
 
 /* --- the row --- */
 
-/* Returns the replica's name with its lag, or with its state if it does not run or stream. */
-static json_t *replica_cell(const json_t *member)
+static bool is_late(const json_t *cluster, const json_t *member)
 {
+    const json_t *late = json_object_get(cluster, "LaggingReplicas");
+
+    for (size_t i = 0; i < json_array_size(late); i++) {
+        if (has_text(json_array_get(late, i), "Name", json_get_text(member, "Name"))) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Returns the state of a member that does not run or respond, or else NULL. Its key then has old
+ * figures, which are not shown. */
+static const char *absence_of(const json_t *member)
+{
+    if (!has_text(member, "State", "running")) {
+        return json_get_text(member, "State");
+    }
+    return json_is_true(json_object_get(member, "Down")) ? "not responding" : NULL;
+}
+
+/* Returns the replica's name with its lag, or with its state if it does not run or stream. A
+ * replica that does not replay still receives all WAL, so that lag would contradict its warning. A
+ * healthy replica's replay position can be minutes old, so it is shown only beside a problem. */
+static json_t *replica_cell(const json_t *cluster, const json_t *member)
+{
+    const uint64_t lag_bytes = json_get_u64(member, "LagBytes");
+    const bool late = is_late(cluster, member);
     struct buffer text = {0};
 
     buffer_append_slice(&text, json_get_slice(member, "Name"));
-    if (!has_text(member, "State", "running")) {
-        buffer_printf(&text, " %s", json_get_text(member, "State"));
+    if (absence_of(member) != NULL) {
+        buffer_printf(&text, " %s", absence_of(member));
     } else if (json_is_false(json_object_get(member, "Streaming"))) {
         buffer_append_text(&text, " not streaming");
+    } else if ((late || !has_text(cluster, "Severity", "ok")) &&
+               json_get_u64(member, "ReplayLagBytes") > lag_bytes) {
+        buffer_printf(&text, " %s to replay", json_get_text(member, "ReplayLag"));
+    } else if (late && lag_bytes == 0) {
+        buffer_append_text(&text, " late");
     } else if (json_object_get(member, "Lag") != NULL) {
         buffer_printf(&text, " %s", json_get_text(member, "Lag"));
     }
@@ -135,7 +166,8 @@ void site_status_add_row(json_t *cluster, uint64_t now_ms)
     }
     for (size_t i = 0; i < json_array_size(members); i++) {
         if (!is_holder(cluster, json_array_get(members, i))) {
-            (void)json_array_append_new(replicas, replica_cell(json_array_get(members, i)));
+            (void)json_array_append_new(replicas,
+                                        replica_cell(cluster, json_array_get(members, i)));
         }
     }
     for (size_t i = 0; i < json_array_size(lost); i++) {
@@ -180,12 +212,13 @@ static void put_member(struct buffer *out, const json_t *member)
 {
     const char *state = json_get_text(member, "State");
 
-    if (has_text(member, "State", "running") && !has_text(member, "ReplicationState", "")) {
-        state = json_get_text(member, "ReplicationState");
-    }
-    if (json_is_false(json_object_get(member, "Streaming")) &&
-        !has_text(member, "ReplicationState", "in archive recovery")) {
+    if (absence_of(member) != NULL) {
+        state = absence_of(member);
+    } else if (json_is_false(json_object_get(member, "Streaming")) &&
+               !has_text(member, "ReplicationState", "in archive recovery")) {
         state = "not streaming";
+    } else if (!has_text(member, "ReplicationState", "")) {
+        state = json_get_text(member, "ReplicationState");
     }
     buffer_append_slice(out, json_get_slice(member, "Name"));
     if (json_object_get(member, "Node") != NULL) {
@@ -195,7 +228,7 @@ static void put_member(struct buffer *out, const json_t *member)
     if (json_object_get(member, "Timeline") != NULL) {
         buffer_printf(out, ", timeline %" PRIu64, json_get_u64(member, "Timeline"));
     }
-    if (has_text(member, "State", "running") && json_object_get(member, "Lag") != NULL) {
+    if (absence_of(member) == NULL && json_object_get(member, "Lag") != NULL) {
         buffer_printf(out, ", lag %s", json_get_text(member, "Lag"));
         if (json_object_get(member, "ReplayLag") != NULL) {
             buffer_printf(out, ", replay lag %s", json_get_text(member, "ReplayLag"));

@@ -56,6 +56,7 @@ struct patroni_facts {
     size_t parsed_bytes;
     struct patroni_history *history; /* or NULL */
     uint64_t now_ms;                 /* on the history's clock */
+    uint64_t wall_ms;                /* the same moment as a Unix time; only the status sets it */
     size_t count;
     struct patroni_member_facts reports[PATRONI_MEMBERS_MAX];
     char names[PATRONI_MEMBERS_MAX * 64]; /* the storage of the members' names */

@@ -84,10 +84,6 @@ void patroni_history_add_member(struct patroni_history *history, struct slice na
         }
     }
     member->seen_ms = now_ms;
-    member->stopped = patroni_json_is(state, "stopped");
-    if (entry->create_index == entry->modify_index || !patroni_json_is(state, "stopping stopped")) {
-        member->failed = !patroni_json_is(state, "running");
-    }
     if (entry->create_index == entry->modify_index) {
         member->down_ms = 0; /* Its Patroni has just started. */
     }
@@ -119,11 +115,11 @@ void patroni_history_observe(struct patroni_history *history, struct slice name,
         }
         *member = (struct patroni_member_history){.name = hash_of(name), .seen_ms = now_ms};
     }
-    member->failed |= seen->failed;
     if (!seen->down) {
         member->down_ms = 0;
     } else if (member->down_ms == 0) {
         member->down_ms = now_ms;
+        member->down_wall_ms = seen->wall_ms;
     }
     struct patroni_position *waiting = &member->waiting;
 

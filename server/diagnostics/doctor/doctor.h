@@ -88,6 +88,9 @@ void doctor_put_quick(const struct doctor *doctor, struct store_txn *txn,
 bool doctor_server_votes(const struct consensus_vitals *server);
 /* Returns how many more of these servers can fail without a loss of quorum. It can be negative. */
 int doctor_spare_servers(const struct consensus_vitals *servers, size_t count);
+/* Returns true if this server knows that a leader has a majority now. A server remembers its leader
+ * for seconds after the majority has failed, so knowing a leader is not enough. */
+bool doctor_has_quorum(const struct consensus *consensus);
 /* Returns true if Patroni fails this critical check by design: the check asks for a role that the
  * member does not have, or a replica has the tag noloadbalance. The result reveals no lock that
  * `caller` may not read, unless that is NULL. Borrows the arguments. */

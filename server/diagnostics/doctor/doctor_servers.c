@@ -109,6 +109,19 @@ int doctor_spare_servers(const struct consensus_vitals *servers, size_t count)
     return working - (voters / 2 + 1);
 }
 
+bool doctor_has_quorum(const struct consensus *consensus)
+{
+    struct consensus_vitals servers[CONSENSUS_HEALTH_MAX];
+    const size_t count = consensus_vitals(consensus, servers, CONSENSUS_HEALTH_MAX);
+    bool led = false;
+
+    for (const struct consensus_vitals *server = servers; server < servers + count; server++) {
+        led = led || (server->peer.leader && server->heard);
+    }
+    return led && doctor_spare_servers(servers, count) >= 0 &&
+           consensus_fitness(consensus) != CONSENSUS_UNFIT_LEADERLESS;
+}
+
 static void add_no_cluster(const struct membership *membership, struct doctor_findings *findings)
 {
     const char *advice = membership_bootstrap_obstacle(membership);
@@ -144,7 +157,7 @@ static void check_quorum(const struct doctor_options *options, struct doctor_fin
 
         doctor_add(findings, DOCTOR_NO_LEADER, (struct doctor_subject){.critical = critical}, "%s",
                    "");
-    } else if (voters > 1 && doctor_spare_servers(servers, count) <= 0) {
+    } else if (voters > 1 && !findings->no_quorum && doctor_spare_servers(servers, count) == 0) {
         /* A cluster with a single server has no tolerance by design. */
         doctor_add(findings, DOCTOR_NO_TOLERANCE, site, "%s", "");
     }
@@ -243,6 +256,7 @@ void doctor_check_servers(const struct doctor_options *options, struct store_txn
     const bool has_spare = doctor_spare_servers(servers, count) > 0;
     uint64_t newest_index = 0;
 
+    findings->no_quorum = !doctor_has_quorum(options->consensus);
     for (size_t i = 0; i < count; i++) {
         if (servers[i].heard && servers[i].condition.applied_index > newest_index) {
             newest_index = servers[i].condition.applied_index;

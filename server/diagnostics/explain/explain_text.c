@@ -73,6 +73,7 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_HOLDER_DEMOTED] = "{Member} reported that it had been demoted, but still held {Key}",
     [JOURNAL_CONFIG_CHANGED] = "{Key} was changed[, and the cluster was {Status}]",
     [JOURNAL_CONFIG_DELETED] = "{Key} was deleted",
+    [JOURNAL_POSTGRES_STOPPED] = "Patroni on {Node} reported in {Key} that PostgreSQL had stopped",
 };
 
 static const char fence_advice[] =

@@ -138,11 +138,10 @@ struct patroni_cache *patroni_cache_new(struct patroni_index *index, const struc
     if (cache == NULL) {
         return NULL;
     }
-    *cache =
-        (struct patroni_cache){.index = index,
-                               .dns_config = dns,
-                               .journal = {.losses = json_object(), .removals = json_object()}};
-    if (cache->journal.losses == NULL || cache->journal.removals == NULL ||
+    *cache = (struct patroni_cache){.index = index,
+                                    .dns_config = dns,
+                                    .journal = {.losses = json_object(), .stops = json_object()}};
+    if (cache->journal.losses == NULL || cache->journal.stops == NULL ||
         patroni_cache_follow_dns(cache) != STORE_OK) {
         patroni_cache_free(cache);
         return NULL;
@@ -157,7 +156,7 @@ void patroni_cache_free(struct patroni_cache *cache)
         patroni_index_observe(cache->index, NULL, NULL);
         dns_peek_free(cache->dns);
         json_decref(cache->journal.losses);
-        json_decref(cache->journal.removals);
+        json_decref(cache->journal.stops);
         free(cache);
     }
 }

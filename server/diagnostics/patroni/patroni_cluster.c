@@ -381,6 +381,9 @@ static void cluster_put_member(void *context, const struct patroni_member_key *k
             json_member_bool(out, "Synchronous", true);
         }
         json_decref(standbys);
+        if (patroni_is_down(member)) {
+            json_member_bool(out, "Down", true);
+        }
         if (streams != PATRONI_UNKNOWN) {
             json_member_bool(out, "Streaming", streams == PATRONI_YES);
         }
@@ -514,20 +517,22 @@ static void cluster_conclude(struct patroni_cluster *cluster)
     patroni_lookups_evaluate(cluster);
     patroni_flag_prediction(cluster);
     patroni_rate(cluster);
+    patroni_report_down(cluster);
 }
 
 void patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
                       struct slice leader_key, struct buffer *out, struct patroni_health *health)
 {
-    struct patroni_cluster cluster = {.view = view,
-                                      .txn = txn,
-                                      .out = out,
-                                      .health = health,
-                                      .leader_key = leader_key,
-                                      .holder = SLICE_EMPTY,
-                                      .holder_node = SLICE_EMPTY,
-                                      .holder_value = SLICE_EMPTY,
-                                      .facts = {.history = view->history, .now_ms = view->now_ms}};
+    struct patroni_cluster cluster = {
+        .view = view,
+        .txn = txn,
+        .out = out,
+        .health = health,
+        .leader_key = leader_key,
+        .holder = SLICE_EMPTY,
+        .holder_node = SLICE_EMPTY,
+        .holder_value = SLICE_EMPTY,
+        .facts = {.history = view->history, .now_ms = view->now_ms, .wall_ms = wall_now_ms()}};
     struct patroni_history before = {0};
 
     if (view->history != NULL) {

@@ -32,6 +32,14 @@ struct patroni_registration {
     bool lost;      /* The member runs, and its instance has long been missing or unchecked. */
 };
 
+enum { PATRONI_STOPPED_MS = 15 * 60 * 1000 }; /* A planned reboot ends sooner. */
+
+/* A member without a key whose loss does not count yet. */
+struct patroni_absence {
+    struct slice name;
+    uint64_t due_ms; /* the Unix time from which it counts */
+};
+
 /* The slices borrow from the transaction or from the leader key. */
 struct patroni_cluster {
     const struct patroni_view *view;
@@ -66,6 +74,8 @@ struct patroni_cluster {
     char late[2][1024]; /* the storage of the subjects of the two warnings about late replicas */
     struct slice late_member[2]; /* a replica that each is about, if possible one that streams */
     struct slice vanished_node;  /* the last node of facts.vanished, if it is known */
+    struct patroni_absence absences[PATRONI_HISTORY_MEMBERS];
+    size_t absence_count;
 };
 
 /* One element of a cluster's Problems. */
@@ -78,9 +88,9 @@ struct patroni_item {
 
 /* What the journal has shown so far. */
 struct patroni_journal {
-    json_t *losses;   /* maps a cluster's prefix and a member's name to the end of its key */
-    json_t *removals; /* maps NODE/SERVICE to the Unix time in milliseconds of its removal */
-    uint64_t after;   /* the ID of the last entry that was read */
+    json_t *losses; /* maps a cluster's prefix and a member's name to the end of its key */
+    json_t *stops;  /* maps a member key to the Unix time in milliseconds of its last shutdown */
+    uint64_t after; /* the ID of the last entry that was read */
     uint64_t start_term, start_index; /* where the Raft log ended when this server started */
     bool elected;                     /* There has been an election since. */
     uint64_t restart_index; /* the last of those that followed a restart of all servers, or 0 */
@@ -173,8 +183,16 @@ void patroni_registration_add(struct patroni_cluster *cluster, const struct prim
                               bool checked);
 /* Finds the members whose registration is lost, after all instances have been noted. */
 void patroni_registration_check(struct patroni_cluster *cluster);
-/* Sets facts.vanished, and appends the lost members to the open JSON array. */
+/* Sets facts.vanished and `absences`, and appends the lost members to the open JSON array. */
 void patroni_find_lost_members(struct patroni_cluster *cluster);
+/* Returns the Unix time in milliseconds at which the member has last reported a shutdown under its
+ * latest key, or 0. */
+uint64_t patroni_stopped_ms(const struct patroni_cluster *cluster, struct slice member);
+/* Returns true if the member has a key, but does not run or does not respond to its checks. */
+bool patroni_is_down(const struct patroni_member_facts *member);
+/* Counts the replicas that are down and cause no warning yet, and appends the JSON member
+ * DownReplicas to the cluster's open object. Call it after the prediction. */
+void patroni_report_down(struct patroni_cluster *cluster);
 /* Sets `cause` and `node` in the zero-filled rest of each item, where they apply. */
 void patroni_find_causes(const struct patroni_cluster *cluster, struct patroni_item *items,
                          size_t count);

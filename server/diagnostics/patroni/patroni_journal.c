@@ -8,11 +8,10 @@
 #include "server/diagnostics/patroni/patroni_internal.h"
 
 enum {
-    STOPPED_MS = 15 * 60 * MS_PER_S, /* A planned reboot ends sooner. */
-    LOST_MS = 24 * 3600 * MS_PER_S,  /* A member that is missing for longer is forgotten. */
-    CLOCK_POLL_MS = 10000,           /* A step of the wall clock does not notify the index. */
+    LOST_MS = 24 * 3600 * MS_PER_S, /* A member that is missing for longer is forgotten. */
+    CLOCK_POLL_MS = 10000,          /* A step of the wall clock does not notify the index. */
     RESTART_MS = 60000, /* This long after a power cut, the dead hosts are marked as failed. */
-    REMOVALS_MAX = 4 * PATRONI_CLUSTERS_MAX,
+    STOPS_MAX = 4 * PATRONI_CLUSTERS_MAX,
 };
 
 /* --- following the journal --- */
@@ -44,7 +43,10 @@ static void journal_see_member(struct patroni_journal *journal, struct store_txn
     json_t *members = json_object_getn(journal->losses, prefix.data, prefix.size);
 
     if (entry->kind == JOURNAL_LOCK_ACQUIRED) {
+        const struct slice key = entry->text[JOURNAL_KEY];
+
         (void)json_object_deln(members, name.data, name.size);
+        (void)json_object_deln(journal->stops, key.data, key.size);
         return;
     }
     members = members != NULL ? json_incref(members) : json_object();
@@ -60,13 +62,10 @@ static void journal_see_member(struct patroni_journal *journal, struct store_txn
 static void journal_see_entry(struct patroni_journal *journal, struct store_txn *txn,
                               const struct journal_entry *entry)
 {
-    struct patroni_key bytes;
-    const struct slice instance = patroni_key(&bytes, entry->text[JOURNAL_NODE], SLICE_LITERAL("/"),
-                                              entry->text[JOURNAL_SERVICE]);
+    const struct slice key = entry->text[JOURNAL_KEY];
 
     if (entry->kind == JOURNAL_LOCK_ACQUIRED || entry->kind == JOURNAL_LOCK_LOST ||
         entry->kind == JOURNAL_LOCK_RELEASED) {
-        const struct slice key = entry->text[JOURNAL_KEY];
         struct slice prefix = SLICE_EMPTY, name;
 
         /* A truncated key names no member. */
@@ -74,17 +73,14 @@ static void journal_see_entry(struct patroni_journal *journal, struct store_txn 
             journal_see_member(journal, txn, entry, prefix, name);
         }
     } else if (entry->kind == JOURNAL_CONFIG_DELETED) {
-        struct slice prefix = entry->text[JOURNAL_KEY];
+        struct slice prefix = key;
 
         if (slice_take_suffix(&prefix, PATRONI_CONFIG) && !journal_cluster_exists(txn, prefix) &&
             store_ok(txn)) {
             (void)json_object_deln(journal->losses, prefix.data, prefix.size);
         }
-    } else if (entry->kind == JOURNAL_SERVICE_REMOVED) {
-        map_put(txn, journal->removals, REMOVALS_MAX, instance,
-                json_integer((json_int_t)entry->time_ms));
-    } else if (entry->kind == JOURNAL_SERVICE_REGISTERED) {
-        (void)json_object_deln(journal->removals, instance.data, instance.size);
+    } else if (entry->kind == JOURNAL_POSTGRES_STOPPED) {
+        map_put(txn, journal->stops, STOPS_MAX, key, json_integer((json_int_t)entry->time_ms));
     } else if (entry->kind == JOURNAL_LEADER_ELECTED) {
         journal->elected |= entry->index > journal->start_index;
         /* The Status says that the winner has restarted, and has found no leader. */
@@ -130,37 +126,38 @@ uint64_t patroni_journal_follow(struct patroni_journal *journal, struct store_tx
 
 /* --- lost members --- */
 
-/* Returns the Unix time from which the loss of a member's key counts. */
+uint64_t patroni_stopped_ms(const struct patroni_cluster *cluster, struct slice member)
+{
+    struct patroni_key bytes;
+    const struct slice key = patroni_key(&bytes, cluster->prefix, PATRONI_MEMBERS, member);
+
+    if (cluster->view->journal == NULL) {
+        return 0;
+    }
+    return (uint64_t)json_integer_value(
+        json_object_getn(cluster->view->journal->stops, key.data, key.size));
+}
+
+/* Returns the Unix time from which the loss of a member's key counts. It uses only the journal, so
+ * that a server that has restarted since agrees with the others. */
 static uint64_t loss_due_ms(const struct patroni_cluster *cluster, struct slice name,
                             const json_t *loss)
 {
     const uint64_t lost_ms = json_get_u64(loss, "time");
-    const struct patroni_member_history past = patroni_history_of(cluster->facts.history, name);
-    struct buffer instance = {0};
+    const uint64_t stopped_ms = patroni_stopped_ms(cluster, name);
 
-    if (loss == NULL || past.failed) {
+    if (loss == NULL) {
         return 0;
     }
-    buffer_printf(&instance, "%s/", json_get_text(loss, "node"));
-    patroni_service_name(&instance, cluster->scope);
-    const struct slice key = store_bytes(cluster->txn, &instance);
-    const uint64_t removed_ms = (uint64_t)json_integer_value(
-        json_object_getn(cluster->view->journal->removals, key.data, key.size));
-
-    buffer_deinit(&instance);
-    /* Patroni has kept running, or has started again, and its PostgreSQL has not come up. Unlike
-     * past.failed, this evidence outlasts a restart of this server. */
-    if (removed_ms != 0 &&
-        removed_ms + patroni_cycle_ms(&cluster->facts) < json_get_u64(loss, "renewed")) {
-        return 0;
+    /* A Patroni that is stopped reports that state, and leaves its key to expire (shutdown in
+     * ha.py). After a later renewal, it was only PostgreSQL that had stopped. */
+    if (stopped_ms != 0 &&
+        json_get_u64(loss, "renewed") <= stopped_ms + patroni_cycle_ms(&cluster->facts)) {
+        return stopped_ms + PATRONI_STOPPED_MS;
     }
-    /* A Patroni that is stopped deregisters its service and reports that state, except in a pause.
-     * It leaves its key to expire (shutdown in ha.py). */
-    if (removed_ms != 0 && removed_ms < lost_ms) {
-        return removed_ms + STOPPED_MS;
-    }
-    if (past.stopped || json_is_true(json_object_get(loss, "paused"))) {
-        return lost_ms + STOPPED_MS;
+    /* In a pause, it reports nothing. */
+    if (json_is_true(json_object_get(loss, "paused"))) {
+        return lost_ms + PATRONI_STOPPED_MS;
     }
     if (json_is_true(json_object_get(loss, "expired"))) {
         return 0;
@@ -194,7 +191,7 @@ static bool loss_has_ended(const struct patroni_cluster *cluster, struct slice n
 static void cluster_report_loss(struct patroni_cluster *cluster, struct slice name,
                                 const json_t *loss)
 {
-    const uint64_t wall_ms = wall_now_ms();
+    const uint64_t wall_ms = cluster->facts.wall_ms;
     char since[WALL_TEXT_BYTES];
     struct patroni_key key;
 
@@ -209,13 +206,16 @@ static void cluster_report_loss(struct patroni_cluster *cluster, struct slice na
         return;
     }
     const uint64_t now_ms = cluster->view->now_ms;
-    const uint64_t left_ms = duration_until_ms(loss_due_ms(cluster, name, loss), wall_ms);
+    const uint64_t due_ms = loss_due_ms(cluster, name, loss);
+    const uint64_t left_ms = duration_until_ms(due_ms, wall_ms);
 
     patroni_expire_at(now_ms + CLOCK_POLL_MS, &cluster->health->expires_ms);
-    /* The warning names one member. A former primary has a problem of its own. */
-    if (patroni_is_over(now_ms + left_ms, now_ms, &cluster->health->expires_ms) &&
-        (cluster->facts.vanished.size == 0 ||
-         !slice_equal(name, cluster->subject[PATRONI_FORMER_PRIMARY]))) {
+    if (!patroni_is_over(now_ms + left_ms, now_ms, &cluster->health->expires_ms)) {
+        /* Only a loss from the journal can wait, and the array has space for all of those. */
+        cluster->absences[cluster->absence_count++] = (struct patroni_absence){name, due_ms};
+    } else if (cluster->facts.vanished.size == 0 ||
+               !slice_equal(name, cluster->subject[PATRONI_FORMER_PRIMARY])) {
+        /* The warning names one member. A former primary has a problem of its own. */
         cluster->facts.vanished = name;
         cluster->vanished_node = json_get_slice(loss, "node");
     }

@@ -16,9 +16,6 @@ enum {
     DEFAULT_LAG_BYTES_MAX = 1024 * 1024, /* Patroni's default for maximum_lag_on_failover */
     /* The leader's check, which runs every 5 s, lists a new replica within this time. */
     CONNECT_MS = 8000,
-    /* A restart ends sooner, and so does a conflict with the default max_standby_streaming_delay.
-     */
-    LASTING_MS = 45000,
     /* Patroni reads its position before it renews its session, so only a renewal that comes this
      * much after an event shows that the position was read after it. */
     RENEWAL_SLACK_MS = 2000,
@@ -79,7 +76,7 @@ static bool is_recent(const struct model *model, uint64_t since_ms, uint64_t spa
 /* Returns true if a state that began at `since_ms`, which is 0 for none, is no longer brief. */
 static bool is_lasting(const struct model *model, uint64_t since_ms)
 {
-    return since_ms != 0 && !is_recent(model, since_ms, LASTING_MS);
+    return since_ms != 0 && !is_recent(model, since_ms, PATRONI_LASTING_MS);
 }
 
 /* Makes the prediction expire soon, because the renewal of a session would change it. */
@@ -171,10 +168,8 @@ static void member_observe(const struct model *model, struct member *member)
 
         seen.down = !slice_equal(patroni_json_text(state), SLICE_LITERAL("creating replica")) &&
                     !patroni_json_is(state, "restarting");
-        seen.failed = !patroni_member_runs(member->report->value) &&
-                      member->report->silent_ms <= patroni_cycle_ms(facts) &&
-                      is_lasting(model, patroni_history_of(facts->history, member->name).down_ms);
     }
+    seen.wall_ms = facts->wall_ms;
     patroni_history_observe(facts->history, member->name, &seen, facts->now_ms);
     member->blocked = patroni_history_of(facts->history, member->name).blocked;
 }

@@ -6,6 +6,9 @@
 
 #include "server/cluster/patroni/patroni_facts.h"
 
+/* A restart ends sooner, and so does a conflict with the default max_standby_streaming_delay. */
+enum { PATRONI_LASTING_MS = 45000 };
+
 enum predict_reason {
 #define REASON(id, ...) PREDICT_##id,
 #include "server/diagnostics/patroni/patroni_reasons.h"

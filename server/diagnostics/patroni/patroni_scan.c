@@ -71,6 +71,7 @@ static void scan_count(struct patroni_counts *counts, const struct patroni_healt
     counts->healthy += health->severity == PATRONI_OK;
     counts->failsafe += health->failsafe;
     counts->standby += health->standby;
+    counts->down_replicas += health->down_replicas;
     counts->hidden += has[PATRONI_HIDDEN];
     counts->paused += health->paused;
 }
@@ -80,7 +81,7 @@ static size_t rank_of(const struct patroni_health *health)
     if (health->severity != PATRONI_OK) {
         return (size_t)(PATRONI_CRITICAL - health->severity) * PATRONI_PROBLEMS + health->worst;
     }
-    return health->paused ? PATRONI_RANK_PAUSED : PATRONI_RANK_OK;
+    return health->paused || health->down_replicas > 0 ? PATRONI_RANK_NOTABLE : PATRONI_RANK_OK;
 }
 
 /* Returns true if the clusters found so far leave no room for another one of this rank. */

@@ -110,6 +110,7 @@ struct patroni_health {
     bool lag_known;     /* The primary and at least one other member have reported a position. */
     uint64_t lag_bytes; /* the largest LagBytes of the members */
     unsigned omitted_replicas; /* the number of replicas that a name for readers omits */
+    unsigned down_replicas;    /* the number of those that are down, and cause no warning yet */
     uint64_t expires_ms;       /* when the result may change by itself, or 0 for never */
     size_t records;            /* the number of records read, as a measure of the work done */
 };
@@ -170,13 +171,13 @@ int patroni_cache_version(struct patroni_cache *cache, uint64_t *version);
 struct patroni_counts {
     unsigned clusters, former_primary, no_primary, name_mismatch, unprotected, no_replica, paused;
     /* These are for `proconsul status`. */
-    unsigned healthy, failsafe, standby;
+    unsigned healthy, failsafe, standby, down_replicas;
     unsigned hidden; /* The caller may not read the cluster, or some of its instances. */
 };
 
 /* With patroni_scan.by_status, clusters are ordered by their severity and then by their worst
- * problem. Paused clusters follow, and then the healthy ones. */
-enum { PATRONI_RANK_PAUSED = PATRONI_CRITICAL * PATRONI_PROBLEMS, PATRONI_RANK_OK, PATRONI_RANKS };
+ * problem. Clusters that are paused or have a replica down follow, and then the healthy ones. */
+enum { PATRONI_RANK_NOTABLE = PATRONI_CRITICAL * PATRONI_PROBLEMS, PATRONI_RANK_OK, PATRONI_RANKS };
 
 /* A scan in progress. Set the options, and zero the rest. */
 struct patroni_scan {

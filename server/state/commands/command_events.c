@@ -96,29 +96,22 @@ static bool shows_demotion(struct slice before, struct slice after)
     return timeline > 0 && patroni_json_number(patroni_json_find(after, "timeline")) > timeline;
 }
 
-static void search_member(struct search *search, struct slice key, struct slice value)
+/* Returns true if it has found that the member holds the lock, and reports a demotion. */
+static bool search_demotion(struct search *search, struct slice prefix, struct slice name)
 {
-    struct slice prefix = SLICE_EMPTY, name;
-    struct patroni_member member;
     struct patroni_lock lock;
     struct patroni_key bytes;
     struct kv_entry config;
-
-    if (!patroni_member_key_next(key, &prefix, &name)) {
-        return;
-    }
     const struct slice leader_key = patroni_key(&bytes, prefix, PATRONI_LEADER, SLICE_EMPTY);
 
     if (leader_key.size == 0 || !patroni_lock_find(search->txn, leader_key, &lock) ||
-        !lock.own_session || !slice_equal(lock.holder, name) ||
-        !patroni_member_find(search->txn, prefix, name, &member) ||
-        !shows_demotion(member.value, value)) {
-        return;
+        !lock.own_session || !slice_equal(lock.holder, name)) {
+        return false;
     }
     /* The state machine records the demotion of a whole cluster. */
     if (patroni_find(search->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) &&
         patroni_is_standby_cluster_at(config.value, feature_level_get(search->txn))) {
-        return;
+        return false;
     }
     struct journal_entry entry = *search->origin;
 
@@ -127,6 +120,36 @@ static void search_member(struct search *search, struct slice key, struct slice 
     entry.text[JOURNAL_NODE] = lock.session.node;
     entry.text[JOURNAL_SESSION_NAME] = lock.session.name;
     search_add(search, &entry);
+    return true;
+}
+
+/* Compares two values of a member key. A member that had failed before is not shutting down. */
+static bool shows_shutdown(struct slice before, struct slice after)
+{
+    return patroni_json_is(patroni_json_find(after, "state"), "stopped") &&
+           patroni_json_is(patroni_json_find(before, "state"), "running stopping");
+}
+
+static void search_member(struct search *search, struct slice key, struct slice value)
+{
+    struct slice prefix = SLICE_EMPTY, name;
+    struct patroni_member member;
+
+    if (!patroni_member_key_next(key, &prefix, &name) ||
+        !patroni_member_find(search->txn, prefix, name, &member)) {
+        return;
+    }
+    if (shows_demotion(member.value, value) && search_demotion(search, prefix, name)) {
+        return;
+    }
+    if (shows_shutdown(member.value, value)) {
+        struct journal_entry entry = *search->origin;
+
+        entry.kind = JOURNAL_POSTGRES_STOPPED;
+        entry.text[JOURNAL_KEY] = key;
+        entry.text[JOURNAL_NODE] = member.node;
+        search_add(search, &entry);
+    }
 }
 
 static void search_transaction(struct search *search, struct slice ops)

@@ -11,10 +11,11 @@
 enum { COMMAND_EVENTS_KEYS_MAX = 16384 };
 
 /* Compares the encoded `command` with the state in `txn`, and appends an encoded entry, as a
- * string, to `out` for each changed "config" key and each demotion of a lock's holder. The entries
- * name the sender in `origin`, and are true only if the command succeeds. Borrows the arguments.
- * Finds nothing below FEATURE_LEVEL_1_0. Sets out->failed if memory runs
- * out. Returns true if the command writes a single key, so that there is at most one entry. */
+ * string, to `out` for each changed "config" key, each demotion of a lock's holder, and each
+ * shutdown of a member. The entries name the sender in `origin`, and are true only if the command
+ * succeeds. Borrows the arguments. Finds nothing below FEATURE_LEVEL_1_0. Sets out->failed if
+ * memory runs out. Returns true if the command writes a single key, so that there is at most one
+ * entry. */
 bool command_events_find(struct store_txn *txn, struct slice command,
                          const struct journal_entry *origin, struct buffer *out);
 

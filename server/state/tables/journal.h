@@ -89,6 +89,7 @@ enum journal_kind {
     JOURNAL_HOLDER_DEMOTED,
     JOURNAL_CONFIG_CHANGED,
     JOURNAL_CONFIG_DELETED,
+    JOURNAL_POSTGRES_STOPPED, /* A member's key has changed from running to stopped. */
     JOURNAL_KINDS
 };
 

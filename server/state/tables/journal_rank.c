@@ -92,6 +92,7 @@ enum journal_rank journal_rank_of(struct store_txn *txn, const struct journal_en
     case JOURNAL_HOLDER_DEMOTED:
     case JOURNAL_CONFIG_CHANGED:
     case JOURNAL_CONFIG_DELETED:
+    case JOURNAL_POSTGRES_STOPPED:
     case JOURNAL_KINDS: /* The kinds of later releases have this rank too. */
         break;
     }

@@ -1,4 +1,5 @@
 """Tests that a replica which has vanished keeps its cluster degraded."""
+import datetime
 import random
 import time
 
@@ -15,12 +16,13 @@ DISMISS = "/v1/operator/patroni/dismiss?key=%s/leader&lost-member=%s"
 
 def losses(server):
     """Maps the prefix of each cluster with a missing member to whether that is a problem."""
-    return {
-        key.removesuffix("/leader"): "member-lost"
-        in [one.get("Reason") for one in cluster["Problems"]]
-        for key, cluster in clusters(server).items()
-        if cluster["LostMembers"]
-    }
+    found = {}
+    for key, cluster in clusters(server).items():
+        if cluster["LostMembers"]:
+            warns = "member-lost" in [one.get("Reason") for one in cluster["Problems"]]
+            assert ("DownReplicas" in cluster) != warns, cluster
+            found[key.removesuffix("/leader")] = warns
+    return found
 
 
 def expect(server, expected):
@@ -54,9 +56,9 @@ def take_step(dice, member, state):
         member.register("replica")
         return "running"
     if action == "stopped":
-        deregister(member)
+        if dice.random() < 0.5:  # Some clients cannot, and a service in a file stays anyway.
+            deregister(member)
         member.report("replica", "stopped")
-        time.sleep(0.002)  # The journal has times in milliseconds.
     member.expire()
     deregister(member)  # The agent removes an instance whose check stays critical.
     return action
@@ -107,6 +109,50 @@ def test_a_member_that_had_failed_before_it_stopped_counts_at_once():
             member.report("replica", "stopped")
             member.expire()
         expect(server, {failed.prefix: True, restarted.prefix: True})
+        server.kill()
+        server.start()
+        expect(server, {failed.prefix: True, restarted.prefix: True})
+
+
+def test_a_replica_that_is_down_shows_at_once_with_the_time_of_its_warning():
+    with Site(1) as site:
+        server = site.servers[0]
+        wait_ties(server)
+        stopped, silent = third_member(server, "shop"), third_member(server, "stock")
+
+        def down(member):
+            cluster = clusters(server)[member.prefix + "/leader"]
+            return cluster["Status"] == "ok" and cluster.get("DownReplicas")
+
+        def seconds_until(notice):
+            return datetime.datetime.fromisoformat(notice["WarningAt"]).timestamp() - time.time()
+
+        stopped.report("replica", "stopped")
+        (notice,) = wait_for("the stopped replica", lambda: down(stopped))
+        assert notice["Runbook"] == "docs/runbooks/replica-down.md"
+        assert 13 * 60 < seconds_until(notice) <= 15 * 60
+        stopped.expire()
+        server.kill()
+        server.start()
+        (after,) = wait_for("the notice after a restart", lambda: down(stopped), 60)
+        assert after["WarningAt"] == notice["WarningAt"]
+        for words in (), ("shop",):
+            text = " ".join(server.cli("status", *words).stdout.split())
+            assert "the replica pg3 is down" in text and "proconsul runbook replica-down" in text
+            assert "a warning by %s UTC" % notice["WarningAt"][:19].replace("T", " ") in text
+
+        silent.report("replica", **REPLICA)
+        silent.register("replica", "connect: connection refused")
+        (notice,) = wait_for("the silent replica", lambda: down(silent), 30)
+        assert seconds_until(notice) <= 45
+        status = server.get_json("/v1/operator/status?cluster=stock")
+        assert status["Summary"].endswith("1 replica is down.")
+        assert status["Clusters"][0]["Row"]["Replicas"] == ["pg2 0 B", "pg3 not responding"]
+        assert "pg3 on stock-3: replica, not responding, timeline 2\n" in (
+            server.cli("status", "stock").stdout
+        )
+        silent.register("replica")
+        wait_for("its return", lambda: down(silent) is None)
 
 
 def test_a_restarted_server_knows_that_patroni_has_outlived_its_postgresql():
@@ -165,4 +211,7 @@ def test_a_killed_patroni_counts_at_once_and_a_stopped_one_does_not():
         lost.start()
         wait_for("its return", cluster.healthy, 120)  # Patroni ignores the key of the dismissal.
         lost.stop()
+        expect(server, {"service/patroni": False})
+        server.kill()
+        server.start()
         expect(server, {"service/patroni": False})

@@ -427,6 +427,39 @@ def test_an_outage_of_all_servers_is_reported(one):
 
 
 @pytest.mark.default
+@pytest.mark.parametrize("leader_survives", [True, False])
+def test_no_server_claims_a_quorum_that_it_has_just_lost(leader_survives):
+    """A server remembers its leader for a moment after the connections to a majority have closed."""
+    with Site(5) as site:
+        leader = site.wait_leader()
+        followers = [server for server in site.servers if server is not leader]
+        asked = leader if leader_survives else followers[3]
+        wait_for("all servers", lambda: "2 may fail" in asked.cli("status").stdout, 60)
+        for server in followers[:3]:
+            server.pause()
+        for server in followers[:3]:
+            server.kill()
+
+        def knows_no_leader():
+            status = asked.get_json("/v1/operator/status?stale")
+            if int(status["Servers"].split()[0]) < 3:
+                assert not re.search("lose quorum|force-leave|may fail", json.dumps(status))
+                assert not status["Current"] and status["Status"] == "critical"
+            return status["Servers"].endswith("no leader.")
+
+        wait_for("the loss of the leader", knows_no_leader, interval=0.02)
+
+
+def test_a_row_shows_the_lag_that_its_warning_is_about(one):
+    primary, replica = healthy(one, "shop")
+    replica.report("replica", **REPLICA, receive_lsn=100 * MIB, replay_lsn=60 * MIB)
+    wait_for("a healthy cluster", lambda: "pg2 0 B" in one.cli("status").stdout)
+    primary.write("kv/service/shop/config", proconsul={"max_replica_lag": "soon"})
+    wait_for("a warning", lambda: one.cli("status").returncode == 1)
+    assert "pg2 40 MB to replay" in screen(one, 1)
+    assert "lag 0 B, replay lag 40 MB" in screen(one, 1, "shop")
+
+
 def test_a_dead_host_hides_no_remedy_and_a_new_leader_keeps_the_metrics():
     with Site(3, {**TELEMETRY, "autopilot": {"min_quorum": 3}}) as cluster:
         leader = cluster.wait_leader()

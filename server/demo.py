@@ -12,6 +12,7 @@ import os
 import pathlib
 import pwd
 import queue
+import secrets
 import shlex
 import signal
 import subprocess
@@ -41,7 +42,22 @@ RECOMMENDED = {
     "loop_wait": 3,
     "postgresql": {"parameters": {"wal_sender_timeout": "5s"}},
 }
+# What every local user may do. The README's examples need no more.
+ANONYMOUS_RULES = """
+key_prefix "" { policy = "write" }
+key_prefix "service/" { policy = "read" }
+session_prefix "" { policy = "read" }
+session_prefix "server-" { policy = "write" }
+agent_prefix "" { policy = "read" }
+node_prefix "" { policy = "read" }
+service_prefix "" { policy = "read" }
+operator = "read"
+"""
+ANONYMOUS_ACCESSOR = "00000000-0000-0000-0000-000000000002"
+PASSWORD = secrets.token_hex(16)  # of PostgreSQL's users
+API_LOGIN = {"username": "patroni", "password": secrets.token_hex(16)}
 TIMEOUT_S = 120
+STOPPED_STATUSES = (0, -signal.SIGINT, -signal.SIGTERM, -signal.SIGKILL)
 PR_SET_CHILD_SUBREAPER = 36  # from <linux/prctl.h>
 NOT_READY = (OSError, psycopg2.Error, dns.exception.DNSException)
 
@@ -57,6 +73,7 @@ def connect(address, kind="read-write"):
         host=address,
         port=POSTGRES_PORT,
         user="postgres",
+        password=PASSWORD,
         target_session_attrs=kind,
         connect_timeout=5,
     )
@@ -69,6 +86,12 @@ def get_json(address, port, path):
         return json.load(response)
 
 
+def write_private(path, text):
+    """Writes a file that only its owner can read."""
+    path.touch(0o600)
+    path.write_text(text)
+
+
 class Host:
     """A host that runs a client agent."""
 
@@ -77,13 +100,18 @@ class Host:
         self.name = name
         self.address = f"{options.network}.{number}"
         self.directory = directory / name
-        self.directory.mkdir()
+        self.directory.mkdir(0o700)
         self.processes = {}  # by the path of their log
+        self.restarts = {}  # the functions that start them again, by the same paths
+
+    def log_of(self, program):
+        return self.options.run / f"{self.name}-{program}.log"
 
     def spawn(self, program, command, **arguments):
-        path = self.options.run / f"{self.name}-{program}.log"
+        path = self.log_of(program)
         with path.open("a") as log:
             self.processes[path] = subprocess.Popen(command, stdout=log, stderr=log, **arguments)
+        self.restarts[path] = lambda: self.spawn(program, command, **arguments)
 
     def start_agent(self, services=()):
         config = {
@@ -93,14 +121,22 @@ class Host:
             "data_dir": str(self.options.run / self.name),
             "retry_join": [f"{self.options.network}.{number}" for number in range(1, 6)],
             "services": services,
+            "acl": {"tokens": {"config_file_service_registration": self.options.token}},
         }
         path = self.options.run / f"{self.name}.json"
         path.write_text(json.dumps(config, indent=2))
-        self.spawn("agent", [self.options.binary, "agent", "-config-file", path])
+        files = ["-config-dir", self.options.run / "common", "-config-file", path]
+        self.spawn("agent", [self.options.binary, "agent", *files])
 
-    def check(self):
+    def check(self, restart):
+        """Fails if a program has exited. With `restart`, one that the user has stopped is started
+        again instead, as by a service manager."""
         for path, process in self.processes.items():
-            if process.poll() is not None:
+            status = process.poll()
+            if restart and status in STOPPED_STATUSES:
+                print(f"   {path.stem} has stopped; starting it again.")
+                self.restarts[path]()
+            elif status is not None:
                 end = "\n".join(path.read_text(errors="replace").splitlines()[-15:])
                 raise DemoError(f"a program on {self.name} has exited. {path} ends with:\n{end}")
 
@@ -123,11 +159,16 @@ class DatabaseHost(Host):
             "name": self.name,
             "consul": {
                 "host": f"{self.address}:8500",
+                "token": self.options.token,
                 "register_service": True,
                 "checks": [],
                 "service_check_interval": "2s",
             },
-            "restapi": {"listen": rest_api, "connect_address": rest_api},
+            "restapi": {
+                "listen": rest_api,
+                "connect_address": rest_api,
+                "authentication": API_LOGIN,
+            },
             # Killing a Patroni that has opened the watchdog would reboot this machine.
             "watchdog": {"mode": "off"},
             "bootstrap": {
@@ -144,10 +185,10 @@ class DatabaseHost(Host):
                 "use_pg_rewind": True,
                 "basebackup": ["no-sync", {"checkpoint": "fast"}],
                 "authentication": {
-                    "superuser": {"username": "postgres"},
-                    "replication": {"username": "replicator"},
+                    "superuser": {"username": "postgres", "password": PASSWORD},
+                    "replication": {"username": "replicator", "password": PASSWORD},
                 },
-                "pg_hba": ["host all,replication all 127.0.0.0/8 trust"],
+                "pg_hba": ["host all,replication all 127.0.0.0/8 scram-sha-256"],
                 "parameters": {
                     "shared_buffers": "16MB",
                     # These two keep PostgreSQL's files out of /run and /dev/shm.
@@ -228,17 +269,21 @@ class Demo:
         self.app = Host(options, directory, "app", 21)
         self.members = [DatabaseHost(options, directory, f"db-{n}", 10 + n) for n in (1, 2, 3)]
         self.primary = self.members[0]
+        self.unattended = True  # The user has not been invited to stop programs yet.
         self.writer = Writer(self.app)
         self.server = f"{options.network}.1"
         self.dig = f"dig +short @{self.app.address} -p 8600"
         self.patronictl = f"patronictl -c {options.run}/patronictl.yml"
 
+    def check_hosts(self):
+        for host in (self.app, *self.members):
+            host.check(restart=not self.unattended)
+
     def wait_for(self, what, condition):
         """Returns the first true result of `condition`."""
         deadline = time.monotonic() + TIMEOUT_S
         while time.monotonic() < deadline:
-            for host in (self.app, *self.members):
-                host.check()
+            self.check_hosts()
             with contextlib.suppress(*NOT_READY):
                 if result := condition():
                     return result
@@ -269,18 +314,40 @@ class Demo:
         """Waits until the writer has moved to another primary, and looks for its rows there."""
         self.wait_for("a commit on a new primary", self.writer.moves.qsize)
         address, pause_s = self.writer.moves.get()
-        self.primary = next(member for member in self.members if member.address == address)
+        members = {member.address: member for member in self.members}
+        self.primary = members[address]
         committed = set(self.writer.committed)
-        present = self.wait_for("the rows", lambda: self.primary.query("SELECT number FROM demo"))
+        # The user may have caused another move meanwhile.
+        present = self.wait_for(
+            "the rows", lambda: members[self.writer.last_address].query("SELECT number FROM demo")
+        )
         print(
             f"   The writer moved to {self.primary.name} after a pause of {pause_s:.1f} s. "
             f"Rows lost: {len(committed - set(present))} of {len(committed)}."
         )
 
+    def grant_access(self):
+        """Writes the credentials for the user's commands, and says what others may do."""
+        config = {
+            "scope": "patroni",
+            "consul": {"host": f"{self.app.address}:8500", "token": self.options.token},
+            "restapi": {"authentication": API_LOGIN},
+        }
+        write_private(self.options.run / "patronictl.yml", yaml.safe_dump(config))
+        write_private(self.options.run / "pgpass", f"*:{POSTGRES_PORT}:*:postgres:{PASSWORD}\n")
+        write_private(self.options.run / "token", self.options.token)
+        rules = self.options.run / "anonymous.hcl"
+        rules.write_text(ANONYMOUS_RULES)
+        token = f"-token-file {self.options.run}/token"
+        for command in (
+            f"acl policy create {token} -name anybody -rules @{rules}",
+            f"acl token update {token} -id {ANONYMOUS_ACCESSOR} -policy-name anybody",
+        ):
+            run(self.proconsul(command))
+
     def start(self):
         print("\n1. Starting three Patroni members, and a writer that finds the primary in DNS.")
-        config = {"scope": "patroni", "consul": {"host": f"{self.app.address}:8500"}}
-        (self.options.run / "patronictl.yml").write_text(yaml.safe_dump(config))
+        self.grant_access()
         self.app.start_agent()
         self.primary.start()
         self.writer.start()
@@ -350,9 +417,10 @@ class Demo:
         leader = self.wait_for(
             "a leading server", lambda: get_json(self.app.address, 8500, "/v1/status/leader")
         )
-        address = leader.removesuffix(":8300")
-        # Only that server's command line ends with these arguments from run.sh.
-        pattern = f"{address} -data-dir {self.options.run}/server-{address.rpartition('.')[2]}$"
+        files = self.options.run
+        number = leader.removesuffix(":8300").rpartition(".")[2]
+        server_pid = int((files / f"server-{number}.pid").read_text())
+        patroni_pid = self.primary.processes[self.primary.log_of("patroni")].pid
         print(
             f"""
 The site keeps running, and its web UI is at http://{self.server}:8500/ui/
@@ -360,13 +428,16 @@ Try these commands in another terminal, in {os.getcwd()}:
 
    {self.patronictl} list
    {self.proconsul("status")}
-   psql -h $({self.dig} {PRIMARY_NAME}) -p {POSTGRES_PORT} -U postgres
-   pkill -9 -f '{pattern}'   # the leading server; the primary stays
+   PGPASSFILE={files}/pgpass psql -h $({self.dig} {PRIMARY_NAME}) -p {POSTGRES_PORT} -U postgres
+   kill -9 {server_pid}   # the leading server; the primary stays
+   kill {patroni_pid}   # the primary's Patroni; a replica takes over
    {self.patronictl} switchover   # choose the Sync Standby
 
 The writer reports each new primary here. Ctrl-C stops everything."""
         )
+        self.unattended = False
         while True:
+            self.check_hosts()
             if self.writer.moves.qsize():
                 self.report_move()
             time.sleep(0.25)
@@ -437,6 +508,8 @@ def main():
     parser.add_argument("network", help="the first three numbers of all addresses")
     parser.add_argument("run", type=pathlib.Path, help="the directory for logs and agents' files")
     options = parser.parse_args()
+    access = json.loads((options.run / "common/access.json").read_text())
+    options.token = access["acl"]["tokens"]["initial_management"]
     os.umask(0o022)
     # The databases are not in the source tree, because the user nobody may have no access to it.
     with tempfile.TemporaryDirectory(prefix="proconsul-demo-") as directory, supervised_processes():

@@ -96,6 +96,24 @@ stop_all() {
     say "Everything has stopped. The logs are in $run." 2>/dev/null
 }
 
+# The demo's databases run under the user's account, and Patroni's keys can make them run commands.
+# Other local users may therefore read, and use other keys with the servers' sessions, but no more.
+# The gossip key closes the servers' own ports, on which ACLs do not apply.
+write_access_settings() {
+    key=$("$binary" keygen) || fail "cannot generate a gossip key"
+    token=$(cat /proc/sys/kernel/random/uuid)
+    cat >"$run/common/access.json" <<TEXT
+{
+  "encrypt": "$key",
+  "acl": {
+    "enabled": true,
+    "default_policy": "deny",
+    "tokens": {"initial_management": "$token", "agent": "$token"}
+  }
+}
+TEXT
+}
+
 # start_server NUMBER: stores the process id in pid_NUMBER and the start time in started_NUMBER.
 start_server() {
     join=
@@ -104,7 +122,7 @@ start_server() {
     done
     $detached "$binary" agent -server -ui -bootstrap-expect 5 -node "server-$1" $join \
         -bind "$network.$1" -client "$network.$1" -data-dir "$run/server-$1" \
-        >>"$run/server-$1.log" 2>&1 &
+        -config-dir "$run/common" -pid-file "$run/server-$1.pid" >>"$run/server-$1.log" 2>&1 &
     eval "pid_$1=$! started_$1=$(date +%s)"
 }
 
@@ -194,7 +212,9 @@ fi
 exec 9<"$run"
 flock -n 9 || fail "another run.sh is using $root/$run; stop it first"
 rm -rf "${run:?}"/*
+{ chmod 700 "$run" && mkdir "$run/common"; } || fail "cannot make $root/$run private"
 [ -n "${PROCONSUL_BINARY:-}" ] || build
+[ "$mode" != demo ] || write_access_settings
 
 trap stop_all EXIT
 trap 'exit 130' INT TERM HUP PIPE

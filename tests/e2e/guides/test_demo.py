@@ -1,4 +1,5 @@
 """Runs `sh server/run.sh --demo` as a newcomer does, from a copy of its files."""
+import json
 import os
 import pathlib
 import re
@@ -6,6 +7,7 @@ import shutil
 import signal
 import socket
 import tempfile
+import urllib.error
 import urllib.request
 
 import psutil
@@ -20,6 +22,7 @@ from harness.network import free_network
 from harness.process import check_output
 
 README = blocks("../README.md")
+OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 MOVE = r"The writer moved to db-(\d) after a pause of ([\d.]+) s\. Rows lost: (\d+) of (\d+)\."
 
 
@@ -134,6 +137,40 @@ def check_readme(demo, primary):
     assert README["dnsmasq"] in DNSMASQ
 
 
+def check_strangers(demo):
+    """Tries what a local user without access to the demo's files could do to the cluster."""
+
+    def status_of(method, url, body=b"{}"):
+        try:
+            return OPENER.open(urllib.request.Request(url, body, method=method), timeout=30).status
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.status
+
+    api = "http://%s1:8500/v1/" % demo.network
+    (lock,) = json.load(OPENER.open(api + "kv/service/patroni/leader", timeout=30))
+    for method, path, body in [
+        ("PUT", "kv/service/patroni/config", b"{}"),
+        ("DELETE", "kv/?recurse", None),
+        ("PUT", "session/destroy/" + lock["Session"], None),
+        ("PUT", "session/renew/" + lock["Session"], None),
+        ("PUT", "catalog/deregister", b'{"Node": "db-1"}'),
+        ("PUT", "agent/leave", None),
+        ("GET", "snapshot", None),
+    ]:
+        assert status_of(method, api + path, body) == 403, path
+    assert json.load(OPENER.open(api + "agent/self"))["Stats"]["serf_lan"]["encrypted"] == "true"
+    for address in (demo.network + host for host in ("11", "12", "13")):
+        assert status_of("PATCH", "http://%s:18008/config" % address) == 401
+        for login in "user=postgres", "user=replicator replication=true":
+            done = demo.shell("psql -w 'host=%s port=15432 %s' -c ''" % (address, login))
+            assert "no password supplied" in done.stderr, done
+    private = [demo.directory / "build/run", *pathlib.Path(demo.databases()).glob("db-*")]
+    assert [path.stat().st_mode & 0o77 for path in private] == [0] * 4
+    token = (demo.directory / "build/run/token").read_text()
+    assert token not in demo.output() + demo.shell("ps -eww -o args=").stdout
+
+
 @pytest.mark.parametrize("user", ["root", pytest.param("ordinary", marks=pytest.mark.deep)])
 def test_the_demo_fails_over_and_leaves_nothing_running(demo, user):
     demo.start(**(run_as_owner(demo.directory) if user == "ordinary" else {}))
@@ -163,18 +200,30 @@ def test_the_demo_fails_over_and_leaves_nothing_running(demo, user):
     second = demo.shell("PROCONSUL_NETWORK=127.255.255 sh server/run.sh")
     assert second.returncode == 1 and "another run.sh" in second.stderr
 
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    assert b"Proconsul" in opener.open(re.search(r"http://\S+/ui/", output)[0], timeout=30).read()
+    assert b"Proconsul" in OPENER.open(re.search(r"http://\S+/ui/", output)[0], timeout=30).read()
     # A busy disk gives a warning, which the demo accepts too.
     status = demo.try_suggestion(" status", "|| echo exit=$?")
     assert "Every cluster has a primary" in status
     assert "exit=" not in status or ("exit=1\n" in status and "Disk writes on" in status), status
-    demo.try_suggestion("pkill -9")
+    check_strangers(demo)
+    demo.try_suggestion("kill -9")
     demo.wait_output("restarting it")
     assert demo.try_suggestion("psql", "-Atc 'SELECT inet_server_addr()'").strip() == named[-1]
     standby = re.search(r"(db-\d).*Sync Standby", demo.try_suggestion(" list"))[1]
-    demo.try_suggestion("switchover", "--force --candidate " + standby)
+    demo.try_suggestion("the primary's Patroni")
     demo.wait_output("Rows lost: 0 of", count=3)
+    demo.wait_output("starting it again")
+    assert "moved to " + standby in demo.output().rpartition("Ctrl-C stops everything")[2]
+
+    def find_standby():
+        members = demo.try_suggestion(" list")
+        return members.count("running") + members.count("streaming") == 3 and re.search(
+            r"(db-\d).*Sync Standby", members
+        )
+
+    standby = wait_for("the cluster's recovery", find_standby, 120, interval=1)[1]
+    demo.try_suggestion("switchover", "--force --candidate " + standby)
+    demo.wait_output("Rows lost: 0 of", count=4)
 
     demo.check_cleanup(demo.press_ctrl_c, 130)
     assert "Traceback" not in demo.output()

@@ -139,6 +139,16 @@ struct tls_context *agent_check_tls(struct agent *agent);
 /* Ignores all further results of script checks. Call it when the process begins to stop, because a
  * service manager may have sent its signal to the scripts too. */
 void agent_ignore_scripts(struct agent *agent);
+
+struct agent_release;
+/* Waits before a shutdown until no local Patroni is about to release a leader lock. That takes a
+ * second if Patroni keeps running, and at most 25 s. `done` is then called once, on the event loop.
+ * Returns NULL if `agent` is NULL, if it checks no holder of a lock, or if memory runs out. */
+struct agent_release *agent_release_start(struct agent *agent, void (*done)(void *context),
+                                          void *context);
+/* Ends and frees a wait. Call it before agent_free, for example from `done`. Accepts NULL. */
+void agent_release_stop(struct agent_release *release);
+
 /* Permanently stops all writes to the catalog. Call it when the node leaves the cluster, because
  * the leader then removes the node from the catalog. */
 void agent_retire(struct agent *agent);

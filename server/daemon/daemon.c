@@ -59,7 +59,8 @@ struct daemon_life {
     uint64_t stall_ms_max;    /* longest stall of the event loop so far */
     /* when to drop the program pages that only startup needed; 0 for never again */
     uint64_t drop_pages_ms;
-    int lock_fd; /* holds the lock on data_dir/.lock; -1 with -dev */
+    struct agent_release *release; /* set between a signal and the shutdown that it has asked for */
+    int lock_fd;                   /* holds the lock on data_dir/.lock; -1 with -dev */
     int exit_status;
     bool handles_open;
     bool pid_file_written; /* this process wrote the pid file, and so removes it at exit */
@@ -431,6 +432,25 @@ static void daemon_stop_signalled(void *context)
     _exit(1);
 }
 
+static void daemon_begin_shutdown(void *context)
+{
+    struct daemon_life *life = context;
+    struct daemon *daemon = life->daemon;
+    const bool leave = daemon->leaving || (daemon->asked_to_leave && !daemon->config->server);
+
+    agent_release_stop(life->release);
+    life->release = NULL;
+    /* As in Consul, the exit status is 0 only if the node leaves the cluster. */
+    life->exit_status = leave ? 0 : 1;
+    log_write(LOG_INFO, "agent",
+              leave ? "Gracefully shutting down agent..." : "Graceful shutdown disabled. Exiting");
+    daemon->stopping = true;
+    daemon_watches_set(daemon, NULL);
+    life->leave_requested = daemon->leaving;
+    daemon->leaving = leave;
+    daemon->role->end(daemon);
+}
+
 static void daemon_on_signal(uv_signal_t *handle, int signal_number)
 {
     struct daemon_life *life = handle->data;
@@ -445,7 +465,8 @@ static void daemon_on_signal(uv_signal_t *handle, int signal_number)
         return;
     }
     log_write(LOG_INFO, "agent", "Caught: signal=%s", interrupt ? "interrupt" : "terminated");
-    if (daemon->stopping) {
+    /* During the wait for Patroni, a request to leave sends a signal too. */
+    if (daemon->stopping || (life->release != NULL && !daemon->leaving)) {
         daemon_stop_signalled(life);
         return;
     }
@@ -453,20 +474,16 @@ static void daemon_on_signal(uv_signal_t *handle, int signal_number)
     if (interrupt) {
         daemon->asked_to_leave = !config->skip_leave_on_interrupt;
     }
-    const bool leave = daemon->leaving || (daemon->asked_to_leave && !config->server);
-    /* As in Consul, the exit status is 0 only if the node leaves the cluster. */
-    life->exit_status = leave ? 0 : 1;
-    log_write(LOG_INFO, "agent",
-              leave ? "Gracefully shutting down agent..." : "Graceful shutdown disabled. Exiting");
-    daemon->stopping = true;
-    daemon_watches_set(daemon, NULL);
     if (daemon->agent != NULL) {
         agent_ignore_scripts(daemon->agent);
     }
     process_notify("STOPPING=1");
-    life->leave_requested = daemon->leaving;
-    daemon->leaving = leave;
-    daemon->role->end(daemon);
+    if (!daemon->leaving) {
+        life->release = agent_release_start(daemon->agent, daemon_begin_shutdown, life);
+    }
+    if (daemon->leaving || life->release == NULL) {
+        daemon_begin_shutdown(life);
+    }
 }
 
 /* --- the event loop --- */
@@ -749,6 +766,8 @@ int daemon_run(const struct daemon_role *role, struct config *config)
         daemon_notify_failure(&err);
     }
 
+    agent_release_stop(life.release); /* The loop may have ended for another reason. */
+    life.release = NULL;
     const bool guarded = process_guard_start(daemon_stop_signalled, &life);
     daemon_stop(daemon);
     if (guarded) {

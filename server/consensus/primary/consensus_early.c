@@ -10,6 +10,7 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_session.h"
 #include "server/consensus/primary/consensus_probe.h"
+#include "server/state/patroni/patroni_timing.h"
 
 #define EARLY_LOG "agent.server.early_failover"
 
@@ -100,8 +101,9 @@ static enum early_phase early_permitted_phase(const struct consensus *consensus,
     return EARLY_PHASE_ASKING;
 }
 
-static void early_gather(struct consensus *consensus, const struct consensus_probed *cluster,
-                         const struct early_record *record, struct named_evidence *out)
+static void early_gather(struct consensus *consensus, struct store_txn *txn,
+                         const struct consensus_probed *cluster, const struct early_record *record,
+                         struct named_evidence *out)
 {
     const struct raft_configuration *configuration = raft_configuration(consensus->raft);
     const struct early_plan *plan = &cluster->plan;
@@ -117,6 +119,12 @@ static void early_gather(struct consensus *consensus, const struct consensus_pro
         .alive_ago_ms = consensus_probe_view(consensus, cluster, consensus->id).alive_ago_ms};
     if (last != NULL && duration_since_ms(last->at_ms, now_ms) < evidence->alive_ago_ms) {
         evidence->alive_ago_ms = (uint32_t)duration_since_ms(last->at_ms, now_ms);
+    }
+    if (consensus_probe_awaits_primary(consensus, txn, plan, record)) {
+        evidence->awaited = true;
+        evidence->absent = consensus_agent_is_silent(consensus, slice_from_text(plan->holder_node));
+        evidence->standbys_restarted = plan->restart_index > consensus->rebuild.last_index;
+        evidence->demotion_ms = patroni_timing_find(txn, cluster->leader_key).demotion_ms;
     }
     for (size_t i = 0; i < configuration->count; i++, evidence->count++) {
         const struct raft_server *server = &configuration->servers[i];
@@ -180,6 +188,15 @@ static void early_put_reporters(struct buffer *out, const struct named_evidence 
     }
 }
 
+/* Returns the end of the journal's sentence about the probes. */
+static const char *early_occasion(const struct early_evidence *evidence)
+{
+    if (early_follows_power_cut(evidence)) {
+        return " after all servers and the standby had restarted";
+    }
+    return evidence->awaited ? " after all servers had restarted" : "";
+}
+
 static void early_propose_end(struct consensus *consensus, const struct consensus_probed *cluster,
                               const struct named_evidence *gathered, const char *standby)
 {
@@ -187,12 +204,13 @@ static void early_propose_end(struct consensus *consensus, const struct consensu
     struct journal_entry origin = consensus_session_journal_origin(
         consensus, session_timers_last_renewal(consensus->sessions.timers, &plan->session));
     struct buffer reporters = {0};
-    char detail[PRIMARY_ADDRESS_BYTES_MAX + 96];
+    char detail[PRIMARY_ADDRESS_BYTES_MAX + 128];
 
     early_put_reporters(&reporters, gathered);
-    (void)snprintf(detail, sizeof(detail), "ports %u and %u of %s accepted no connection for %g s",
-                   plan->target.ports[0], plan->target.ports[1], plan->target.host,
-                   plan->delay_ms / 1000.0);
+    (void)snprintf(
+        detail, sizeof(detail), "ports %u and %u of %s accepted no connection for %g s%s",
+        plan->target.ports[0], plan->target.ports[1], plan->target.host,
+        early_delay_ms(&gathered->evidence) / 1000.0, early_occasion(&gathered->evidence));
     origin.cause = JOURNAL_EARLY_FAILOVER;
     origin.text[JOURNAL_DETAIL] = slice_from_text(detail);
     origin.text[JOURNAL_REPORTERS] = buffer_slice(&reporters);
@@ -244,7 +262,7 @@ static void early_evaluate(struct consensus *consensus, struct store_txn *txn,
     if (after.phase == EARLY_PHASE_IDLE && cluster->retaken_until_ms != 0) {
         after.phase = EARLY_PHASE_RETAKEN;
     } else if (after.phase == EARLY_PHASE_IDLE && cluster->probe != NULL) {
-        early_gather(consensus, cluster, &before, &gathered);
+        early_gather(consensus, txn, cluster, &before, &gathered);
         const struct early_decision decision = early_decide(&gathered.evidence);
         const char *prober = gathered.names[decision.prober];
 

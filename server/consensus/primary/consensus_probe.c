@@ -17,14 +17,12 @@
 #include "server/base/duration.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/state/patroni/patroni_read.h"
+#include "server/state/tables/feature_level.h"
 
 enum {
     PROBE_REFRESH_MS = 500, /* how often the clusters are read from a store that has changed */
     PROBE_ALARM_MS = 200,   /* A primary is not calm once the leader has waited this long for it. */
     PROBE_CALM_MS = 1000,   /* for how long a poll lets the probers rest */
-    /* For how long after the loss of the leader key the reads of other replicas are delayed.
-     * Patroni gives each request 3.3 s by default. */
-    PROBE_HOLD_MS = 3000,
 };
 
 /* --- the clusters --- */
@@ -69,21 +67,6 @@ static void cluster_remove(struct consensus *consensus, struct consensus_probed 
     free(cluster);
 }
 
-static void cluster_see_leader(struct consensus *consensus, struct store_txn *txn,
-                               struct consensus_probed *cluster)
-{
-    struct kv_entry entry;
-    const bool has_leader = kv_find(txn, cluster->leader_key, &entry);
-
-    if (!store_ok(txn)) {
-        return;
-    }
-    if (cluster->had_leader && !has_leader) {
-        cluster->lost_leader_ms = consensus_now_ms(consensus);
-    }
-    cluster->had_leader = has_leader;
-}
-
 /* A primary that has lost the lock may take it again while a standby is still acting on the free
  * lock. That standby does not read the "sync" key again, and neither does the primary test the lock
  * again in that cycle. The new lock therefore lasts as long as a session does without a renewal
@@ -105,6 +88,15 @@ static void cluster_see_lock(struct consensus_probed *cluster, uint64_t now_ms)
     cluster->lock_index = plan->lock_index;
 }
 
+bool consensus_probe_awaits_primary(const struct consensus *consensus, struct store_txn *txn,
+                                    const struct early_plan *plan,
+                                    const struct early_record *record)
+{
+    return record->phase == EARLY_PHASE_ARMED && record->target_id == plan->target.id &&
+           feature_level_get(txn) >= FEATURE_LEVEL_1_3 && plan->holder_node[0] != '\0' &&
+           consensus_agent_is_unheard(consensus, slice_from_text(plan->holder_node));
+}
+
 /* Reads a cluster's keys and record, and starts or ends its probe. */
 static void cluster_refresh(struct consensus *consensus, struct store_txn *txn,
                             struct consensus_probed *cluster)
@@ -112,7 +104,7 @@ static void cluster_refresh(struct consensus *consensus, struct store_txn *txn,
     const uint64_t before = cluster->plan.target.id;
     const uint64_t written_index = cluster->plan.written_index;
     const struct early_target *target = &cluster->plan.target;
-    const enum early_phase phase = early_record_get(txn, cluster->leader_key).phase;
+    const struct early_record record = early_record_get(txn, cluster->leader_key);
     struct early_plan plan;
 
     early_inspect(txn, cluster->leader_key, &plan);
@@ -120,19 +112,23 @@ static void cluster_refresh(struct consensus *consensus, struct store_txn *txn,
         return;
     }
     cluster->unread = false;
-    cluster->phase = phase;
+    cluster->phase = record.phase;
     cluster->plan = plan;
     cluster_see_lock(cluster, consensus_now_ms(consensus));
-    const bool probes = cluster->plan.reason == EARLY_READY && early_is_allowed(cluster->phase) &&
+    const bool awaited = consensus_probe_awaits_primary(consensus, txn, &plan, &record);
+    const bool probes = (plan.reason == EARLY_READY || awaited) &&
+                        early_is_allowed(cluster->phase) &&
                         consensus->options.allow_early_failover && cluster->retaken_until_ms == 0;
 
+    consensus->probes.awaits_primary |= awaited;
     if (!probes || target->id != before) {
         early_probe_stop(cluster->probe);
         cluster->probe = NULL;
         memset(cluster->reports, 0, sizeof(cluster->reports));
-    } else if (cluster->plan.written_index != written_index && consensus->role == RAFT_LEADER) {
-        cluster->alive_ms =
-            consensus_now_ms(consensus); /* A follower may apply a write much later. */
+    } else if (plan.written_index != written_index && consensus->role == RAFT_LEADER &&
+               plan.written_index > consensus->rebuild.last_index) {
+        /* A follower may apply a write much later, and so may a server that has restarted. */
+        cluster->alive_ms = consensus_now_ms(consensus);
     }
     if (probes && cluster->probe == NULL) {
         const struct early_probe_options options = {.loop = consensus->options.loop,
@@ -141,7 +137,6 @@ static void cluster_refresh(struct consensus *consensus, struct store_txn *txn,
 
         cluster->probe = early_probe_start(&options, target);
     }
-    cluster_see_leader(consensus, txn, cluster);
 }
 
 static void list_recorded(struct consensus *consensus, struct store_txn *txn)
@@ -213,6 +208,7 @@ static void probe_refresh(struct consensus *consensus)
     struct consensus_probed *next;
     struct store_txn txn;
 
+    probes->awaits_primary = false;
     store_read_begin(consensus->store, &txn);
     list_recorded(consensus, &txn);
     if (leads) {
@@ -484,60 +480,6 @@ void consensus_exchange_probes(struct consensus *consensus, struct slice node, s
             buffer_put_u8(out, (uint8_t)cluster_duties(consensus, cluster, prober));
         }
     }
-}
-
-/* --- delaying the reads of the other replicas --- */
-
-/* Returns true if `key` is the cluster's leader key or, for a listing, its prefix and a slash. */
-static bool cluster_is_read(const struct consensus_probed *cluster, struct slice key, bool listing)
-{
-    const size_t size = cluster->leader_key.size - (listing ? PATRONI_LEADER.size - 1 : 0);
-
-    return key.size == size && slice_starts_with(cluster->leader_key, key);
-}
-
-bool consensus_may_hold_reads(const struct consensus *consensus)
-{
-    return consensus->probes.count > 0;
-}
-
-static struct consensus_probed *cluster_of_read(const struct consensus *consensus, struct slice key,
-                                                bool listing)
-{
-    struct consensus_probed *cluster = TAILQ_FIRST(&consensus->probes.clusters);
-
-    while (cluster != NULL && !cluster_is_read(cluster, key, listing)) {
-        cluster = TAILQ_NEXT(cluster, entry);
-    }
-    return cluster;
-}
-
-bool consensus_read_is_of_cluster(const struct consensus *consensus, struct slice key, bool listing)
-{
-    return cluster_of_read(consensus, key, listing) != NULL;
-}
-
-uint64_t consensus_read_hold_ms(struct consensus *consensus, struct slice node, struct slice key,
-                                bool listing)
-{
-    struct consensus_probed *cluster = cluster_of_read(consensus, key, listing);
-    struct store_txn txn;
-
-    if (cluster == NULL || !early_is_allowed(cluster->phase) ||
-        !consensus->options.allow_early_failover) {
-        return 0;
-    }
-    store_read_begin(consensus->store, &txn);
-    cluster_see_leader(consensus, &txn, cluster);
-    const uint64_t lost_ms =
-        duration_since_ms(cluster->lost_leader_ms, consensus_now_ms(consensus));
-    const bool holds = cluster->lost_leader_ms != 0 && lost_ms < PROBE_HOLD_MS &&
-                       early_node_waits(&txn, cluster->leader_key, node);
-
-    if (store_read_end(&txn) != STORE_OK || !holds) {
-        return 0;
-    }
-    return PROBE_HOLD_MS - lost_ms;
 }
 
 /* --- life cycle --- */

@@ -32,9 +32,6 @@ struct consensus_probed {
      * not probed before `retaken_until_ms`, which is 0 otherwise. */
     uint64_t holder, lock_index;
     uint64_t retaken_until_ms;
-    /* Whether the leader key existed when it was last read, and when it was first missed. */
-    bool had_leader;
-    uint64_t lost_leader_ms;
     struct slice leader_key; /* points to `key_bytes` */
     char key_bytes[];
 };
@@ -52,6 +49,7 @@ struct consensus_probes {
     /* When `clusters` was last compared with the store, and the applied index at that time. */
     uint64_t refreshed_ms;
     raft_index refreshed_index;
+    bool awaits_primary; /* consensus_probe_awaits_primary was true for a cluster at that time. */
     /* The leader searches for clusters that want the rule once per leadership, and again when
      * `changed` is set. The observer is in use if it has callbacks. */
     struct watch_observer observer;
@@ -77,6 +75,11 @@ void consensus_on_probe_report(struct consensus *consensus, raft_id from, struct
  * leader may have seen. cluster->probe must be set. */
 struct early_report consensus_probe_view(const struct consensus *consensus,
                                          const struct consensus_probed *cluster, uint64_t prober);
+/* Returns true if the rule was armed for this primary and its keys before all servers restarted,
+ * and no server has heard its agent since. */
+bool consensus_probe_awaits_primary(const struct consensus *consensus, struct store_txn *txn,
+                                    const struct early_plan *plan,
+                                    const struct early_record *record);
 /* Returns what server `id` has said about its setting within EARLY_ABSENT_MS, or NULL. */
 const struct consensus_probe_setting *consensus_probe_setting_of(const struct consensus *consensus,
                                                                  raft_id id);

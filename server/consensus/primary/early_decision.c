@@ -4,6 +4,43 @@
 
 #include <assert.h>
 
+#include "kv/util/macros.h"
+
+/* Returns true if the record from before the restart of all servers is all that is known of the
+ * primary. Only then does it stand for an observation of the fence. */
+static bool record_is_latest(const struct early_evidence *evidence)
+{
+    bool latest = evidence->awaited && evidence->alive_ago_ms == EARLY_NEVER;
+
+    for (size_t i = 0; i < evidence->count && latest; i++) {
+        const struct early_report *report = &evidence->probers[i].report;
+
+        latest = report->age_ms == EARLY_NEVER || report->alive_ago_ms == EARLY_NEVER;
+    }
+    return latest;
+}
+
+bool early_follows_power_cut(const struct early_evidence *evidence)
+{
+    return evidence->standbys_restarted && record_is_latest(evidence);
+}
+
+/* A primary that is merely cut off has normally demoted itself while all servers and its standbys
+ * have rebooted. If only the servers have restarted, it must be given that time. */
+uint32_t early_delay_ms(const struct early_evidence *evidence)
+{
+    if (early_follows_power_cut(evidence)) {
+        return EARLY_DELAY_MS_MIN;
+    }
+    return (uint32_t)max_u64(evidence->delay_ms, evidence->awaited ? evidence->demotion_ms : 0);
+}
+
+/* After a restart of all servers, the record shows that the probers had reached the primary. */
+static bool has_reached(const struct early_evidence *evidence, const struct early_report *report)
+{
+    return report->reached || evidence->awaited;
+}
+
 /* Returns EARLY_PHASE_ARMED if the prober could confirm a failure, and otherwise the reason. It
  * must have reached the primary, so that a firewall never looks like a failure. */
 static enum early_phase prober_phase(const struct early_evidence *evidence,
@@ -15,10 +52,10 @@ static enum early_phase prober_phase(const struct early_evidence *evidence,
     if (report->age_ms > EARLY_ABSENT_MS) {
         return EARLY_PHASE_SILENT;
     }
-    if (!report->reached) {
+    if (!has_reached(evidence, report)) {
         return EARLY_PHASE_UNREACHED;
     }
-    if (prober->role == EARLY_ROLE_STANDBY &&
+    if (prober->role == EARLY_ROLE_STANDBY && !record_is_latest(evidence) &&
         (report->fenced_ago_ms == EARLY_NEVER ||
          fenced_ago_ms > (uint64_t)evidence->alive_ago_ms + EARLY_FENCE_AGE_MS)) {
         return EARLY_PHASE_UNFENCED;
@@ -31,15 +68,17 @@ static enum early_phase prober_phase(const struct early_evidence *evidence,
  * failing before the last sign of life has noticed only a fault of its own path. */
 static uint32_t silence_needed_ms(const struct early_evidence *evidence)
 {
+    const uint32_t delay_ms = early_delay_ms(evidence);
+
     for (size_t i = 0; i < evidence->count; i++) {
         const struct early_report *report = &evidence->probers[i].report;
 
-        if (report->reached && report->silent_ms >= evidence->delay_ms &&
+        if (has_reached(evidence, report) && report->silent_ms >= delay_ms &&
             (uint64_t)report->silent_ms + report->age_ms <= evidence->alive_ago_ms) {
-            return evidence->delay_ms - EARLY_WAKE_MS;
+            return delay_ms - EARLY_WAKE_MS;
         }
     }
-    return evidence->delay_ms;
+    return delay_ms;
 }
 
 bool early_prober_confirms(const struct early_evidence *evidence, const struct early_prober *prober)
@@ -92,11 +131,17 @@ struct early_decision early_decide(const struct early_evidence *evidence)
     if (evidence->armed && evidence->leading_ms < EARLY_ABSENT_MS) {
         return (struct early_decision){.phase = EARLY_PHASE_ARMED};
     }
+    /* The record must also outlast the hosts that boot late, because nobody could renew it. */
+    if (record_is_latest(evidence) && !(voters.ends && decision.ends)) {
+        return (struct early_decision){.phase = EARLY_PHASE_ARMED};
+    }
     if (voters.phase != EARLY_PHASE_ARMED) {
         return voters;
     }
+    const uint32_t delay_ms = early_delay_ms(evidence);
+
     decision.ends = decision.ends && voters.ends && evidence->armed &&
-                    evidence->leading_ms >= evidence->delay_ms &&
-                    evidence->alive_ago_ms >= evidence->delay_ms;
+                    (!evidence->awaited || evidence->absent) && evidence->leading_ms >= delay_ms &&
+                    evidence->alive_ago_ms >= delay_ms;
     return decision;
 }

@@ -34,6 +34,12 @@ struct early_evidence {
     /* For how long this server has been the leader, and has collected reports without a pause. */
     uint64_t leading_ms;
     uint32_t alive_ago_ms; /* the age of the primary's last sign of life, from any source */
+    /* The rule was armed before all servers restarted, and none has heard the primary's agent
+     * since. The remaining fields count only then. */
+    bool awaited;
+    bool absent;             /* That agent has had enough time to report. */
+    bool standbys_restarted; /* The Patroni of each standby has restarted since. */
+    uint32_t demotion_ms;    /* A primary that is cut off demotes itself within this time. */
 };
 
 struct early_decision {
@@ -47,6 +53,11 @@ struct early_decision {
 
 /* Applies the rules of docs/reference/early-failover.md to `evidence`. Cannot fail. */
 struct early_decision early_decide(const struct early_evidence *evidence);
+
+/* Returns true if the evidence is that of a power cut from which the primary has not returned. */
+bool early_follows_power_cut(const struct early_evidence *evidence);
+/* Returns for how many milliseconds the primary must be out of service. */
+uint32_t early_delay_ms(const struct early_evidence *evidence);
 
 /* Returns true if the prober has reached the primary before, and its attempts have failed
  * throughout the delay. Any other prober abstains. */

@@ -44,6 +44,7 @@ struct patroni_timing patroni_timing_of(struct slice config)
                                               !patroni_is_paused(config) &&
                                               !patroni_is_standby_cluster(config),
                                    .loop_wait_ms = loop_wait_ms,
+                                   .demotion_ms = loop_wait_ms + retry_ms,
                                    .withdrawal_ms = loop_wait_ms + retry_ms - early_ms};
 }
 

@@ -22,6 +22,8 @@ enum {
     EARLY_LIST_BYTES_MAX = 1023, /* So does one whose "sync" key has a longer list of them. */
     EARLY_NAME_BYTES_MAX = 255,  /* A standby on a node with a longer name is no successor. */
     EARLY_PORTS = 2,             /* PostgreSQL and Patroni's REST API, in that order. */
+    /* The longest result of early_node_wait_ms. Patroni gives each request 3.3 s by default. */
+    EARLY_WAIT_MS_MAX = 3000,
 };
 
 /* Why a cluster's lock cannot end early. If several reasons apply, the first one is reported. */
@@ -57,9 +59,9 @@ enum early_reason {
 
 /* What a prober needs to know about a primary. */
 struct early_target {
-    /* Identifies the session, the host and the ports, the member's newest session, and the versions
-     * of the keys "sync" and "config". All evidence refers to this number, so a change of any of
-     * these voids it. It is never 0. */
+    /* Identifies the session, the host and the ports, the member's newest session, the versions
+     * of the keys "sync" and "config", and from FEATURE_LEVEL_1_3 on the lock. All evidence refers
+     * to this number, so a change of any of these voids it. It is never 0. */
     uint64_t id;
     char host[PRIMARY_ADDRESS_BYTES_MAX + 1];
     uint16_t ports[EARLY_PORTS];
@@ -68,7 +70,7 @@ struct early_target {
 };
 
 /* What a cluster's keys say about early failover. The fields after `delay_ms` are valid only with
- * EARLY_READY. */
+ * EARLY_READY, and with EARLY_NO_SUCCESSOR if the cluster's record has the target's ID. */
 struct early_plan {
     enum early_reason reason;
     uint32_t delay_ms; /* 0 unless the configuration has a valid delay */
@@ -78,7 +80,11 @@ struct early_plan {
     uint64_t lock_index;    /* the CreateIndex of the leader key */
     uint64_t written_index; /* the highest ModifyIndex of the keys that the primary writes */
     uint64_t holder;        /* early_prober_of the node of the primary's instance */
-    /* The nodes of the synchronous standbys that may be promoted. There is at least one. */
+    /* That node's name, or empty unless its agent runs on the primary's host. */
+    char holder_node[EARLY_NAME_BYTES_MAX + 1];
+    /* The Patroni of each standby below has restarted at this index or later. 0 if one has not. */
+    uint64_t restart_index;
+    /* The nodes of the synchronous standbys that may be promoted. EARLY_READY needs one. */
     size_t standby_count;
     char standbys[EARLY_STANDBYS_MAX][EARLY_NAME_BYTES_MAX + 1];
 };
@@ -89,9 +95,10 @@ bool early_is_wanted(struct store_txn *txn, struct slice leader_key);
 /* Tests the conditions in the keys of the cluster with this leader key, and fills `*out`. A store
  * error can hide an obstacle, so even EARLY_READY counts only with store_ok. */
 void early_inspect(struct store_txn *txn, struct slice leader_key, struct early_plan *out);
-/* Returns true if the cluster has no leader key, and the members on `node` can only wait for a
- * synchronous standby to take it. That requires strict synchronous mode. */
-bool early_node_waits(struct store_txn *txn, struct slice leader_key, struct slice node);
+/* Returns for how long after the loss of the cluster's leader key the members on `node` can only
+ * wait for its next holder, in milliseconds. Returns 0 if the key exists, or if they need to see
+ * that it is missing. This does not depend on the setting for early failover. */
+uint32_t early_node_wait_ms(struct store_txn *txn, struct slice leader_key, struct slice node);
 
 /* --- the record of a cluster --- */
 

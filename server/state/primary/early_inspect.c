@@ -15,6 +15,7 @@
 #define SETTING "early_failover"
 
 enum { POSTGRESQL_PORT = 5432, HTTP_PORT = 80, HTTPS_PORT = 443 };
+enum { RETAKE_MS = 1000 }; /* the time for one write of a member that holds the lock */
 
 /* The keys of one cluster. A missing key has an empty value. */
 struct keys {
@@ -165,6 +166,64 @@ static enum early_reason inspect_settings(const struct keys *keys)
     return EARLY_READY;
 }
 
+/* --- any member --- */
+
+/* Returns true if the agent of the tie's node runs on the member's host. A server need not, because
+ * Patroni may reach it through a load balancer. It counts only if the instance has its address or
+ * its name. */
+static bool agent_is_beside(struct store_txn *txn, const struct primary_tie *tie)
+{
+    struct catalog_node node;
+
+    if (!primary_node_is_server(txn, tie->node)) {
+        return true;
+    }
+    const char *dot = memchr(tie->address.data, '.', tie->address.size);
+    struct slice label = tie->address;
+
+    if (dot != NULL) {
+        label.size = (size_t)(dot - label.data);
+    }
+    return slice_equal_nocase(tie->node, tie->address) || slice_equal_nocase(tie->node, label) ||
+           (catalog_node_find(txn, tie->node, &node) &&
+            slice_equal_nocase(node.address, tie->address));
+}
+
+/* Returns the highest CreateIndex of the other sessions that have the name of `session`,
+ * or 0. Patroni creates one when it restarts. A session on another node may belong to anyone, and
+ * does not count. */
+static uint64_t namesake_index(struct store_txn *txn, const struct session *session)
+{
+    struct session_scan scan;
+    struct session other;
+    uint64_t index = 0;
+
+    session_scan_begin_node(&scan, txn, session->node);
+    while (session_scan_next(&scan, &other)) {
+        if (slice_equal(other.name, session->name) && !uuid_equal(&other.id, &session->id)) {
+            index = max_u64(index, other.create_index);
+        }
+    }
+    session_scan_end(&scan);
+    return index;
+}
+
+/* Returns the CreateIndex of the session that holds the member's key, if its Patroni has restarted
+ * so recently that it has two sessions. Otherwise returns 0. */
+static uint64_t restart_index(const struct keys *keys, struct slice member)
+{
+    struct patroni_key key;
+    struct session session;
+    struct slice value;
+
+    if (!patroni_locked_find(keys->txn, patroni_key(&key, keys->prefix, PATRONI_MEMBERS, member),
+                             &value, &session) ||
+        namesake_index(keys->txn, &session) == 0) {
+        return 0;
+    }
+    return session.create_index;
+}
+
 /* --- the primary --- */
 
 static uint32_t url_default_port(struct slice url)
@@ -229,6 +288,9 @@ static enum early_reason inspect_target(const struct keys *keys, struct slice me
         }
         plan->holder = early_prober_of(tie.node);
         if (target_read(&plan->target, member, tie.address)) {
+            if (agent_is_beside(keys->txn, &tie)) {
+                (void)slice_copy_text(tie.node, plan->holder_node, sizeof(plan->holder_node));
+            }
             reason = EARLY_READY;
             break;
         }
@@ -339,27 +401,6 @@ static bool keys_find_successor(const struct keys *keys, struct slice standbys,
            member_may_be_promoted(member->value);
 }
 
-/* Returns true if the agent of the tie's node runs on the member's host. A server need not, because
- * Patroni may reach it through a load balancer. It counts only if the instance has its address or
- * its name. */
-static bool agent_is_beside(struct store_txn *txn, const struct primary_tie *tie)
-{
-    struct catalog_node node;
-
-    if (!primary_node_is_server(txn, tie->node)) {
-        return true;
-    }
-    const char *dot = memchr(tie->address.data, '.', tie->address.size);
-    struct slice label = tie->address;
-
-    if (dot != NULL) {
-        label.size = (size_t)(dot - label.data);
-    }
-    return slice_equal_nocase(tie->node, tie->address) || slice_equal_nocase(tie->node, label) ||
-           (catalog_node_find(txn, tie->node, &node) &&
-            slice_equal_nocase(node.address, tie->address));
-}
-
 static bool plan_has_standby(const struct early_plan *plan, struct slice node)
 {
     for (size_t i = 0; i < plan->standby_count; i++) {
@@ -397,7 +438,11 @@ static enum early_reason inspect_standbys(const struct keys *keys, struct early_
         }
         if (slice_copy_text(tie.node, plan->standbys[plan->standby_count],
                             sizeof(plan->standbys[0]))) {
-            plan->standby_count++;
+            const uint64_t index = restart_index(keys, tie.member);
+
+            if (plan->standby_count++ == 0 || index < plan->restart_index) {
+                plan->restart_index = index;
+            }
         }
     }
     primary_scan_end(&scan);
@@ -431,26 +476,6 @@ static bool patroni_keeps_fence(struct slice member)
     return true;
 }
 
-/* Returns the highest CreateIndex of the other sessions that have the name of the lock's session,
- * or 0. Patroni creates one when it restarts. A session on another node may belong to anyone, and
- * does not count. */
-static uint64_t namesake_index(const struct keys *keys)
-{
-    struct session_scan scan;
-    struct session other;
-    uint64_t index = 0;
-
-    session_scan_begin_node(&scan, keys->txn, keys->session.node);
-    while (session_scan_next(&scan, &other)) {
-        if (slice_equal(other.name, keys->session.name) &&
-            !uuid_equal(&other.id, &keys->session.id)) {
-            index = max_u64(index, other.create_index);
-        }
-    }
-    session_scan_end(&scan);
-    return index;
-}
-
 /* Completes the plan with what the observation of the fence and the signs of life depend on. */
 static enum early_reason inspect_evidence(const struct keys *keys, struct early_plan *plan)
 {
@@ -470,7 +495,12 @@ static enum early_reason inspect_evidence(const struct keys *keys, struct early_
     target->id = hash_step(target->id, target->https);
     target->id = hash_step(target->id, keys->config.modify_index);
     target->id = hash_step(target->id, keys->sync.modify_index);
-    target->id = hash_step(target->id, max_u64(keys->session.create_index, namesake_index(keys)));
+    target->id = hash_step(
+        target->id, max_u64(keys->session.create_index, namesake_index(keys->txn, &keys->session)));
+    /* A restart makes the servers forget that the same session has taken the lock again. */
+    if (feature_level_get(keys->txn) >= FEATURE_LEVEL_1_3) {
+        target->id = hash_step(target->id, plan->lock_index);
+    }
     target->id |= UINT64_C(1) << 63;
 
     plan->written_index = max_u64(plan->written_index, member.modify_index);
@@ -508,54 +538,57 @@ void early_inspect(struct store_txn *txn, struct slice leader_key, struct early_
     }
     if (out->reason == EARLY_READY) {
         out->reason = inspect_evidence(&keys, out);
+    } else if (out->reason == EARLY_NO_SUCCESSOR) {
+        (void)inspect_evidence(&keys, out); /* After a power cut, the standby may be starting. */
     }
 }
 
-/* --- strict mode --- */
+/* --- waiting for the next holder --- */
 
-/* Returns true if the leader key has vanished in strict mode, and a standby may take it. */
-static bool cluster_awaits_standby(const struct keys *keys)
+/* Returns for how long `member` can only wait for another member to take the free lock. */
+static uint32_t member_wait_ms(const struct keys *keys, struct slice member)
 {
     const struct slice strict = patroni_json_get(keys->config.value, "synchronous_mode_strict");
+    const struct slice candidate =
+        patroni_json_text(patroni_json_get(keys->failover.value, "member"));
+    const struct slice former = sync_text(keys, "leader");
 
-    return keys->leader.modify_index == 0 && sync_text(keys, "sync_standby").size > 0 &&
-           inspect_settings(keys) == EARLY_READY && patroni_json_is(strict, PATRONI_JSON_YES);
+    if (slice_equal_nocase(member, former) || slice_equal_nocase(member, candidate)) {
+        return 0;
+    }
+    if (patroni_json_is(strict, PATRONI_JSON_YES) &&
+        !sync_lists(sync_text(keys, "sync_standby"), member)) {
+        return EARLY_WAIT_MS_MAX;
+    }
+    /* A restarted holder deletes the key, and then takes it with its new session. */
+    return restart_index(keys, former) != 0 ? RETAKE_MS : 0;
 }
 
-static bool member_is_outside_sync(const struct keys *keys, struct slice member)
-{
-    return !sync_lists(sync_text(keys, "sync_standby"), member) &&
-           !slice_equal_nocase(sync_text(keys, "leader"), member);
-}
-
-bool early_node_waits(struct store_txn *txn, struct slice leader_key, struct slice node)
+uint32_t early_node_wait_ms(struct store_txn *txn, struct slice leader_key, struct slice node)
 {
     struct primary_scan scan;
     struct primary_tie tie;
     struct keys keys;
-    uint32_t delay_ms;
-    bool waits = false;
+    uint32_t wait_ms = UINT32_MAX;
 
-    if (!keys_begin(&keys, txn, leader_key) ||
-        inspect_delay(keys.config.value, &delay_ms) != EARLY_READY) {
-        return false;
-    }
+    (void)keys_begin(&keys, txn, leader_key); /* A late response needs no consent. */
     keys_read_rest(&keys);
-    if (!cluster_awaits_standby(&keys)) {
-        return false;
+    const enum early_reason reason = inspect_settings(&keys);
+
+    if (keys.leader.modify_index != 0 || sync_text(&keys, "sync_standby").size == 0 ||
+        (reason != EARLY_READY && reason != EARLY_FAILOVER_KEY)) {
+        return 0;
     }
     /* The node must have a member, and all its members must wait. */
     primary_scan_cluster(&scan, txn, leader_key);
     while (primary_scan_next(&scan, &tie)) {
         if (slice_equal_nocase(tie.node, node)) {
-            waits = agent_is_beside(txn, &tie) && member_is_outside_sync(&keys, tie.member);
-            if (!waits) {
-                break;
-            }
+            wait_ms = (uint32_t)min_u64(
+                wait_ms, agent_is_beside(txn, &tie) ? member_wait_ms(&keys, tie.member) : 0);
         }
     }
     primary_scan_end(&scan);
-    return waits;
+    return wait_ms == UINT32_MAX ? 0 : wait_ms;
 }
 
 /* --- ending the session --- */

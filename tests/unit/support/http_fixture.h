@@ -316,11 +316,6 @@ void consensus_put_servers(const struct consensus *consensus, struct buffer *out
     (void)out;
 }
 
-bool consensus_may_hold_reads(const struct consensus *consensus)
-{
-    return consensus->read_hold_ms != NULL;
-}
-
 bool consensus_read_is_of_cluster(const struct consensus *consensus, struct slice key, bool listing)
 {
     (void)listing;

@@ -103,9 +103,68 @@ static void any_doubt_means_waiting(void **state)
     }
 }
 
+enum { DEMOTION_MS = 13 * 1000, SHORT_MS = EARLY_DELAY_MS_MIN };
+
+/* All servers have restarted while the rule was armed. The voters and the standby have never
+ * reached the primary, and have tried for `silent_ms`. */
+static const struct {
+    const char *name;
+    bool awaited, absent, standbys_restarted;
+    uint32_t silent_ms, alive_ago_ms;
+    enum early_phase phase;
+    bool ends;
+} restarts[] = {
+    {"a power cut", true, true, true, SHORT_MS, EARLY_NEVER, EARLY_PHASE_ARMED, true},
+    {"the probes have just begun", true, true, true, 1000, EARLY_NEVER, EARLY_PHASE_ARMED, false},
+    {"the agent may yet report", true, false, true, LONG_MS, EARLY_NEVER, EARLY_PHASE_ARMED, false},
+    {"the agent was heard", false, true, true, LONG_MS, EARLY_NEVER, EARLY_PHASE_UNREACHED, false},
+    {"a sign of life", true, true, true, LONG_MS, LONG_MS, EARLY_PHASE_UNFENCED, false},
+    {"only the servers", true, true, false, DEMOTION_MS, EARLY_NEVER, EARLY_PHASE_ARMED, true},
+    {"it may not have demoted itself", true, true, false, DEMOTION_MS - 1, EARLY_NEVER,
+     EARLY_PHASE_ARMED, false},
+};
+
+static void the_record_stands_for_what_a_restart_has_erased(void **state)
+{
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(restarts); i++) {
+        struct early_evidence evidence = {.count = 4,
+                                          .armed = true,
+                                          .delay_ms = DELAY_MS,
+                                          .leading_ms = LONG_MS,
+                                          .alive_ago_ms = restarts[i].alive_ago_ms,
+                                          .awaited = restarts[i].awaited,
+                                          .absent = restarts[i].absent,
+                                          .standbys_restarted = restarts[i].standbys_restarted,
+                                          .demotion_ms = DEMOTION_MS};
+
+        for (size_t at = 0; at < evidence.count; at++) {
+            evidence.probers[at] =
+                (struct early_prober){.role = at == 0 ? EARLY_ROLE_STANDBY : EARLY_ROLE_VOTER,
+                                      .report = {.silent_ms = restarts[i].silent_ms,
+                                                 .alive_ago_ms = EARLY_NEVER,
+                                                 .fenced_ago_ms = EARLY_NEVER}};
+        }
+        const struct early_decision decision = early_decide(&evidence);
+
+        if (decision.phase != restarts[i].phase || decision.ends != restarts[i].ends) {
+            fail_msg("%s: phase %d, ends %d", restarts[i].name, decision.phase, decision.ends);
+        }
+        /* Neither a standby that has yet to boot nor one that reaches the primary confirms. */
+        evidence.probers[0].report.alive_ago_ms = 0;
+        assert_false(early_decide(&evidence).ends);
+        evidence.probers[0].report.age_ms = EARLY_NEVER;
+        assert_false(early_decide(&evidence).ends);
+        assert_true(!decision.ends || early_decide(&evidence).phase == EARLY_PHASE_ARMED);
+    }
+}
+
 int main(int argc, char **argv)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(any_doubt_means_waiting)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(any_doubt_means_waiting),
+        cmocka_unit_test(the_record_stands_for_what_a_restart_has_erased),
+    };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

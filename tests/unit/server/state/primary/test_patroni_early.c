@@ -384,9 +384,15 @@ static void a_citus_group_waits_for_the_ttl(void **state)
     run_end(&run);
 }
 
-static bool run_waits(struct run *run, const char *node)
+static uint32_t run_wait_ms(struct run *run, const char *node)
 {
-    return early_node_waits(&run->fixture.txn, LEADER_KEY, text(node));
+    return early_node_wait_ms(&run->fixture.txn, LEADER_KEY, text(node));
+}
+
+static void run_delete_leader(struct run *run)
+{
+    command_encode_kv(&run->command, COMMAND_KV_DELETE, LEADER_KEY, SLICE_EMPTY, 0, 0, NULL);
+    assert_true(run_apply(run));
 }
 
 static void only_a_replica_that_cannot_lead_waits_for_the_next_holder(void **state)
@@ -395,18 +401,84 @@ static void only_a_replica_that_cannot_lead_waits_for_the_next_holder(void **sta
 
     (void)state;
     run_begin(&run, "service/pg");
-    run_put(&run, "config", CONFIG(",'synchronous_mode_strict':true"), 0);
-    assert_false(run_waits(&run, "c"));
-    const struct early_end end = run_arm(&run);
-
-    assert_true(run_ends(&run, &end));
-    assert_true(run_waits(&run, "c"));
-    assert_false(run_waits(&run, "a") || run_waits(&run, "b") || run_waits(&run, "app"));
+    run_put(&run, "config", "{'synchronous_mode':true,'synchronous_mode_strict':true}", 0);
+    assert_int_equal(run_wait_ms(&run, "c"), 0);
+    run_delete_leader(&run);
+    assert_int_equal(run_wait_ms(&run, "c"), EARLY_WAIT_MS_MAX);
+    assert_false(run_wait_ms(&run, "a") || run_wait_ms(&run, "b") || run_wait_ms(&run, "app"));
     run_put(&run, "failover", "{'member':'c'}", 0);
-    assert_false(run_waits(&run, "c"));
-    run_put(&run, "failover", "{}", 0);
+    assert_int_equal(run_wait_ms(&run, "c"), 0);
+    run_put(&run, "failover", "{'leader':'a','member':'b'}", 0);
+    assert_int_equal(run_wait_ms(&run, "c"), EARLY_WAIT_MS_MAX);
     run_put(&run, "config", CONFIG(""), 0);
-    assert_false(run_waits(&run, "c"));
+    assert_int_equal(run_wait_ms(&run, "c"), 0);
+    run_end(&run);
+}
+
+static void all_replicas_wait_while_a_restarted_holder_retakes_the_lock(void **state)
+{
+    struct run run;
+
+    (void)state;
+    run_begin(&run, "service/pg");
+    run_put(&run, "config", "{'synchronous_mode':true}", 0);
+    run_session(&run, 'A', "a", "a");
+    assert_int_equal(run_wait_ms(&run, "b"), 0);
+    run_delete_leader(&run);
+    assert_int_equal(run_wait_ms(&run, "b"), 1000);
+    assert_int_equal(run_wait_ms(&run, "c"), 1000);
+    assert_false(run_wait_ms(&run, "a") || run_wait_ms(&run, "app"));
+    run_end(&run);
+}
+
+/* The servers may have restarted before they could record that the lock was taken again. */
+static void a_record_does_not_cover_a_lock_that_was_taken_again(void **state)
+{
+    struct run run;
+
+    (void)state;
+    run_begin(&run, "service/pg");
+    struct early_end end = run_arm(&run);
+
+    run_delete_leader(&run);
+    run_put(&run, "leader", "a", 'a');
+    end.written_index = run_inspect(&run, LEADER_KEY).written_index;
+    assert_false(run_ends(&run, &end));
+    run_end(&run);
+}
+
+/* Lets a member lock its key with a second session, as Patroni does after a restart. */
+static void run_restart(struct run *run, const char *member, const char *value)
+{
+    const char id = (char)(member[0] - 'a' + 'A');
+    char key[32];
+
+    run_session(run, id, member, member);
+    (void)snprintf(key, sizeof(key), "service/pg/members/%s", member);
+    command_encode_kv(&run->command, COMMAND_KV_DELETE, text(key), SLICE_EMPTY, 0, 0, NULL);
+    assert_true(run_apply(run));
+    run_put(run, key + strlen("service/pg/"), value, id);
+}
+
+static void a_restart_counts_only_if_every_standby_has_restarted(void **state)
+{
+    struct run run;
+
+    (void)state;
+    run_begin(&run, "service/pg");
+    run_put(&run, "sync", "{'leader':'a','sync_standby':'b,c'}", 0);
+    const uint64_t target_id = run_inspect(&run, LEADER_KEY).target.id, before = run.index;
+
+    run_restart(&run, "b", REPLICA("b", ""));
+    assert_int_equal(run_inspect(&run, LEADER_KEY).restart_index, 0);
+    run_restart(&run, "c", REPLICA("c", ""));
+    assert_int_equal(run_inspect(&run, LEADER_KEY).restart_index, before + 1);
+
+    /* The primary keeps its ID while no standby is running, so that the record stays valid. */
+    run_put(&run, "members/b", "{}", 'B');
+    run_put(&run, "members/c", "{}", 'C');
+    assert_int_equal(run_inspect(&run, LEADER_KEY).reason, EARLY_NO_SUCCESSOR);
+    assert_int_equal(run_inspect(&run, LEADER_KEY).target.id, target_id);
     run_end(&run);
 }
 
@@ -503,6 +575,9 @@ int main(int argc, char **argv)
         cmocka_unit_test(the_fence_is_read_from_the_rest_api),
         cmocka_unit_test(a_citus_group_waits_for_the_ttl),
         cmocka_unit_test(only_a_replica_that_cannot_lead_waits_for_the_next_holder),
+        cmocka_unit_test(all_replicas_wait_while_a_restarted_holder_retakes_the_lock),
+        cmocka_unit_test(a_record_does_not_cover_a_lock_that_was_taken_again),
+        cmocka_unit_test(a_restart_counts_only_if_every_standby_has_restarted),
         cmocka_unit_test(json_is_nested_to_a_limit),
         cmocka_unit_test(the_status_ignores_a_record_about_another_primary),
         cmocka_unit_test(a_server_probes_for_a_standby_only_on_the_same_host),

@@ -1,4 +1,4 @@
-"""Runs the sites of early-failover, and records what follows one fault."""
+"""Runs the sites of early-failover and incidents, and records what follows one fault."""
 import collections
 import concurrent.futures
 import contextlib
@@ -62,8 +62,9 @@ class ObservedSite(Deployment):
     """`old` is the first primary, `standby` its synchronous standby, and `other` the third
     member."""
 
-    def __init__(self, job, settings):
-        super().__init__(job, DEFAULTS | settings)
+    def __init__(self, job, settings, servers=3):
+        super().__init__(job, DEFAULTS | settings, servers)
+        self.primary_times = {member: [] for member in self.databases}
         self.events, self.commits = [], []
         self.fault_time = self.last_old_read = 0
         self.old, self.standby, self.other = self.databases
@@ -71,17 +72,21 @@ class ObservedSite(Deployment):
     def start(self, replica_tags=None):
         self.start_agents()
         self.start_databases(self.old, replica_tags)
+        replicas = [member for member in self.databases if member is not self.old]
         self.standby, self.other = sorted(
-            self.databases[1:], key=lambda one: one.name not in self.cluster.standbys()
+            replicas, key=lambda one: one.name not in self.cluster.standbys()
         )
 
     def start_application(self):
         """Starts a writer that uses the primary's name, and records the keys and that name."""
         self.write("app", self.connect_by_name, interval=0.05, backoff=0.05)
+        self.watch_cluster()
+        require("the application's inserts", self.writing)
+
+    def watch_cluster(self):
         self.watch("lock", lambda: self.cluster.key("leader") or "free")
         self.watch("sync", lambda: "+".join(self.cluster.standbys()) or "nobody")
         self.watch("dns", lambda: "+".join(host.name for host in self.resolve()) or "nobody")
-        require("the application's inserts", self.writing)
 
     def observe_old_primary(self):
         """Starts three writers on the first primary's host, and records the state of its session
@@ -132,6 +137,7 @@ class ObservedSite(Deployment):
                 return "down"
             if member is self.old:
                 self.last_old_read = time.monotonic()
+            self.primary_times[member].append(time.monotonic())
             return "primary"
 
         self.watch(member.name, role)
@@ -143,6 +149,18 @@ class ObservedSite(Deployment):
             for when, subject, value in self.events
             if when >= self.fault_time
         ]
+
+    def seconds_with_two_primaries(self):
+        """A member counts only while it answers queries, so a frozen one does not."""
+        spans = [
+            [(start, end) for start, end in itertools.pairwise(times) if end - start < 1]
+            for times in self.primary_times.values()
+        ]
+        return sum(
+            max(0, min(one[1], other[1]) - max(one[0], other[0]))
+            for pair in itertools.combinations(spans, 2)
+            for one, other in itertools.product(*pair)
+        )
 
     def session_ended(self):
         return next(
@@ -172,14 +190,14 @@ class ObservedSite(Deployment):
             None,
         )
 
-    def pause(self):
+    def pause(self, gap=0.7):
         """Returns the total of the application's stalls since the fault, in seconds."""
         times = (
             [self.fault_time]
             + [commit.time for commit in self.app_commits(self.fault_time)]
             + [time.monotonic()]
         )
-        return sum(end - start for start, end in zip(times, times[1:]) if end - start > 0.7)
+        return sum(end - start for start, end in zip(times, times[1:]) if end - start > gap)
 
     def lost_rows(self, primary):
         """Returns the number of acknowledged rows that `primary` lacks, for each writer."""

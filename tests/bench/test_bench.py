@@ -2,6 +2,7 @@
 that the scripts run."""
 import os
 import pathlib
+import runpy
 import sys
 import threading
 import types
@@ -297,6 +298,18 @@ def test_the_streaming_outage_benchmark_loads():
 
 def test_the_early_failover_benchmark_loads():
     assert "--deaths" in help_of("early-failover")
+
+
+def test_the_total_of_the_incidents_omits_one_that_a_program_lacks():
+    table = runpy.run_path(os.path.join(HERE, "incidents"))["table"]
+    quiet = dict.fromkeys(("failed", "moved", "two", "lost", "lost_synchronous", "stall"), 0)
+    jobs = [{"row": row, "column": column} for row in ("dies", "cut") for column in "aab"]
+    runs = [{"pause": 2}, {"pause": 4, "two": 1.5}, {"pause": 9}, {"pause": 1}, None, None]
+    assert table(jobs, [run and quiet | run for run in runs])[2:] == [
+        "| dies | 3.0, two for 1.5 s | 9.0 |",
+        "| cut | 1.0 | not measured |",
+        "| total of 1 | 3.0 | 9.0 |",
+    ]
 
 
 def test_the_primary_name_benchmark_loads():

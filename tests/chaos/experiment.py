@@ -42,7 +42,7 @@ def patroni_settings(job):
     if schedules.has_changes(job["schedule"]):
         result.update(schedules.CHANGE_TIMING)
     if job["product"] == "early":
-        result["proconsul"] = {"early_failover": 5}
+        result["proconsul"] = {"early_failover": job["early_delay"]}
     return result
 
 

@@ -111,6 +111,7 @@ int consensus_start(struct consensus *consensus, struct membership *membership, 
     }
     consensus->membership = membership;
     consensus_primary_start(consensus);
+    consensus_hold_start(consensus);
     consensus_loop_start(consensus);
     consensus_bootstrap_dial(consensus);
     consensus_bootstrap_consider(consensus);
@@ -134,6 +135,7 @@ static void consensus_fail_requests(struct consensus *consensus)
         consensus_read_stop(consensus);
         consensus_session_stop(consensus);
         consensus_probe_stop(consensus);
+        consensus_hold_stop(consensus);
         consensus_primary_stop(consensus);
         consensus_operator_stop(consensus);
     } while (consensus_write_pending(consensus) || consensus_read_pending(consensus) ||

@@ -18,6 +18,7 @@ enum {
     RETRY_PAUSE_MS_MAX = 1800, /* a delay of 1 s, and a jitter of up to 0.8 s */
     SPREAD_MS = 700,           /* The withdrawal must reach all agents before the demotion. */
     CYCLE_SLACK_MS = 2500,     /* A healthy primary's renewal can be this late. */
+    FAILSAFE_MS = 2000,        /* the timeout of the requests to the other members */
     DATE_BYTES_MAX = 40,
     CONFIG_BYTES_MAX = 64 * 1024, /* A larger key is not read, because that happens often. */
 };
@@ -40,12 +41,12 @@ struct patroni_timing patroni_timing_of(struct slice config)
         patroni_json_is(patroni_json_get(config, "failsafe_mode"), PATRONI_JSON_YES);
 
     /* A standby leader is in recovery already, so Patroni leaves it running. */
-    return (struct patroni_timing){.demotes = patroni_json_is_object(config) && !failsafe &&
-                                              !patroni_is_paused(config) &&
-                                              !patroni_is_standby_cluster(config),
-                                   .loop_wait_ms = loop_wait_ms,
-                                   .demotion_ms = loop_wait_ms + retry_ms,
-                                   .withdrawal_ms = loop_wait_ms + retry_ms - early_ms};
+    return (struct patroni_timing){
+        .demotes = patroni_json_is_object(config) && !failsafe && !patroni_is_paused(config) &&
+                   !patroni_is_standby_cluster(config),
+        .loop_wait_ms = loop_wait_ms,
+        .demotion_ms = loop_wait_ms + retry_ms + (failsafe ? FAILSAFE_MS : 0),
+        .withdrawal_ms = loop_wait_ms + retry_ms - early_ms};
 }
 
 struct patroni_timing patroni_timing_find(struct store_txn *txn, struct slice leader_key)

@@ -10,8 +10,8 @@
 struct patroni_timing {
     bool demotes; /* The cluster's primary demotes itself whenever it loses the servers. */
     uint32_t loop_wait_ms;
-    /* Unless a pause or failsafe_mode prevents it, the primary begins to demote itself at most this
-     * long after its last contact with the servers. */
+    /* A primary that is cut off from all other hosts begins to demote itself within this time,
+     * unless the cluster is paused. */
     uint32_t demotion_ms;
     /* The primary's name must be withdrawn this long after its last contact with the servers. */
     uint32_t withdrawal_ms;

@@ -408,6 +408,14 @@ void consensus_read(struct consensus *consensus, struct consensus_read *read,
     done(context, consistency == CONSENSUS_STALE ? CONSENSUS_OK : consensus->failure, &freshness);
 }
 
+void consensus_read_within(struct consensus *consensus, struct consensus_read *read,
+                           enum consensus_consistency consistency, struct command_scope scope,
+                           consensus_read_done done, void *context)
+{
+    (void)scope;
+    consensus_read(consensus, read, consistency, done, context);
+}
+
 void consensus_read_cancel(struct consensus *consensus, struct consensus_read *read)
 {
     struct consensus_read *at;

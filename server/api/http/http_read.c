@@ -683,14 +683,22 @@ static void read_on_fresh(void *context, enum consensus_error error,
     http_conn_leave(conn);
 }
 
+/* A read that only a change of some keys can wake depends on nothing else. */
+static struct command_scope read_scope(const struct http_read_spec *spec)
+{
+    const bool of_keys = spec->watch_count == 1 && spec->watches[0].topic == STORE_TOPIC_KV;
+
+    return (struct command_scope){.prefix = of_keys ? spec->watches[0].key : SLICE_EMPTY};
+}
+
 /* Runs the read again when the store is usable and as current as the request demands. */
 static void read_confirm(struct http_request *request)
 {
     struct http_request_private *private = request->private;
 
     http_request_set_phase(request, HTTP_PHASE_READ);
-    consensus_read(request->conn->http->options.consensus, &private->wait.read,
-                   private->consistency, read_on_fresh, request);
+    consensus_read_within(request->conn->http->options.consensus, &private->wait.read,
+                          private->consistency, read_scope(&private->spec), read_on_fresh, request);
 }
 
 static void read_on_dequeued(struct http_conn *conn)

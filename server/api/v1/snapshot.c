@@ -33,8 +33,9 @@
 enum {
     /* A restore sends the snapshot's records in Raft commands of about this size. */
     SNAPSHOT_CHUNK_BYTES = 256 * 1024,
-    /* The servers apply some chunks while they sync the next ones. */
-    SNAPSHOT_CHUNKS_IN_FLIGHT = 12,
+    /* The servers apply some chunks while they sync the next ones. The event loop applies all that
+     * are committed in one step, for which reads wait. */
+    SNAPSHOT_CHUNKS_IN_FLIGHT = 3,
     SNAPSHOT_RETRY_MS = 500,
     /* maximum number of times that a restore retries without any progress */
     SNAPSHOT_RETRIES_MAX = 60,
@@ -107,20 +108,32 @@ struct snapshot_request {
 static void snapshot_work_done(uv_work_t *work, int status);
 
 /* Frees everything except the HTTP request. */
+static void snapshot_on_free(uv_work_t *work)
+{
+    archive_free(CONTAINER_OF(work, struct snapshot_request, work)->archive);
+}
+
+static void snapshot_on_freed(uv_work_t *work, int status)
+{
+    (void)status;
+    free(CONTAINER_OF(work, struct snapshot_request, work));
+}
+
 static void snapshot_free(struct snapshot_request *snapshot)
 {
     if (snapshot->timer != NULL) {
         snapshot->timer->data = snapshot->timer;
         uv_close((uv_handle_t *)snapshot->timer, handle_free_data);
     }
-    archive_free(snapshot->archive);
     file_close_later(snapshot->v1->loop, snapshot->fd);
     buffer_deinit(&snapshot->servers);
     buffer_deinit(&snapshot->records);
     for (size_t i = 0; i < SNAPSHOT_CHUNKS_IN_FLIGHT; i++) {
         buffer_deinit(&snapshot->proposals[i].command);
     }
-    free(snapshot);
+    /* Closing the unpacked state frees its pages, which is slow. This fails only for a missing
+     * callback. */
+    (void)uv_queue_work(snapshot->v1->loop, &snapshot->work, snapshot_on_free, snapshot_on_freed);
 }
 
 /* --- Responses. Each of them ends the operation. --- */

@@ -128,7 +128,9 @@ void store_close(struct store *store)
         return;
     }
     assert(!atomic_load(&store->write_active));
-    store_env_release(store, store->env, NULL);
+    if (store->env != NULL) {
+        store_env_release(store, store->env, NULL);
+    }
     (void)pthread_mutex_destroy(&store->lock);
     free(store);
 }

@@ -476,9 +476,13 @@ void store_load_put(struct store_load *load, enum store_table table, struct slic
 MUST_CHECK int store_load_commit(struct store_load *load, uint64_t term, uint64_t index);
 /* Ends a load and keeps the old state. */
 void store_load_abort(struct store_load *load);
-/* Returns the memory of the free pages, by loading a copy of the state. The rules of a load apply.
- * On failure, returns a store error and changes nothing. */
-int store_compact(struct store *store);
+/* Copies the committed state into a new store, which has no free pages, and sets `*index` to its
+ * last applied entry. Any thread may call this, while another writes to `store`. Returns a store
+ * error. In any case, the caller closes `*copy`, which may be NULL. */
+MUST_CHECK int store_copy(struct store *store, struct store **copy, uint64_t *index);
+/* Gives `store` the state of its `copy`, as a load does. Takes `copy`, which may have no open
+ * transaction. Only the writer of `store` may call this, between its transactions. */
+void store_replace(struct store *store, struct store *copy);
 
 /* Returns a checksum of all tables except STORE_META. Equal states have equal checksums on every
  * server. */

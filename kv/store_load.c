@@ -42,6 +42,19 @@ void store_load_put(struct store_load *load, enum store_table table, struct slic
     }
 }
 
+/* Makes `env` the store's environment. The caller must release the former one, which is returned.
+ */
+static struct store_env *load_switch(struct store *store, struct store_env *env)
+{
+    struct store_env *old = store->env;
+
+    env->number = (uint16_t)(old->number + 1);
+    (void)pthread_mutex_lock(&store->lock);
+    store->env = env;
+    (void)pthread_mutex_unlock(&store->lock);
+    return old;
+}
+
 int store_load_commit(struct store_load *load, uint64_t term, uint64_t index)
 {
     struct store *store = load->txn.store;
@@ -50,13 +63,7 @@ int store_load_commit(struct store_load *load, uint64_t term, uint64_t index)
     const int rc = store_write_commit(&load->txn);
 
     if (rc == STORE_OK) {
-        struct store_env *old = store->env;
-
-        load->env->number = (uint16_t)(old->number + 1);
-        (void)pthread_mutex_lock(&store->lock);
-        store->env = load->env;
-        (void)pthread_mutex_unlock(&store->lock);
-        load->env = old;
+        load->env = load_switch(store, load->env);
     }
     store_load_abort(load); /* This releases whichever environment is not in use. */
     return rc;
@@ -71,15 +78,30 @@ void store_load_abort(struct store_load *load)
     }
 }
 
-int store_compact(struct store *store)
+void store_replace(struct store *store, struct store *copy)
+{
+    assert(!atomic_load(&store->write_active));
+    store_env_release(store, load_switch(store, copy->env), NULL);
+    copy->env = NULL;
+    store_close(copy);
+}
+
+int store_copy(struct store *store, struct store **copy, uint64_t *index)
 {
     struct store_txn source;
     struct store_load load;
-    uint64_t term, index;
+    struct errmsg err;
+    uint64_t term;
 
+    *copy = NULL;
+    const int open_rc = store_open(&store->options, copy, &err);
+
+    if (open_rc != STORE_OK) {
+        return open_rc;
+    }
     store_read_begin(store, &source);
-    store_load_begin(store, &load);
-    store_applied_get(&source, &term, &index);
+    store_load_begin(*copy, &load);
+    store_applied_get(&source, &term, index);
     for (enum store_table table = STORE_META + 1; table < STORE_TABLE_COUNT; table++) {
         struct store_scan scan;
         struct slice key, value;
@@ -96,5 +118,5 @@ int store_compact(struct store *store)
         store_load_abort(&load);
         return rc;
     }
-    return store_load_commit(&load, term, index);
+    return store_load_commit(&load, term, *index);
 }

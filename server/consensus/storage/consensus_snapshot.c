@@ -17,6 +17,7 @@
 #include "server/consensus/consensus_write.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/storage/consensus_compact.h"
 #include "server/consensus/storage/consensus_compare.h"
 #include "server/consensus/storage/consensus_open.h"
 #include "server/consensus/storage/consensus_snapshot_fetch.h"
@@ -90,7 +91,7 @@ static void snapshot_on_work(uv_work_t *request)
         work->rc = snapshot_receive_finish(work->receive, &work->meta, &work->err);
         break;
     case SNAPSHOT_COMPACT:
-        work->rc = store_compact(work->consensus->store);
+        consensus_compact_work(work->consensus);
         break;
     case SNAPSHOT_LOAD:
         work->rc =
@@ -110,8 +111,6 @@ static void snapshot_on_work(uv_work_t *request)
 static void snapshot_taken(struct consensus *consensus, struct consensus_snapshot_work *work);
 static void snapshot_finished(struct consensus *consensus, struct consensus_snapshot_work *work);
 static void snapshot_loaded(struct consensus *consensus, struct consensus_snapshot_work *work);
-static void snapshot_compacted(struct consensus *consensus,
-                               const struct consensus_snapshot_work *work);
 static void snapshot_verified(struct consensus *consensus,
                               const struct consensus_snapshot_work *work);
 
@@ -135,7 +134,7 @@ static void snapshot_on_worked(uv_work_t *request, int status)
             snapshot_finished(consensus, work);
             break;
         case SNAPSHOT_COMPACT:
-            snapshot_compacted(consensus, work);
+            consensus_compact_worked(consensus);
             break;
         case SNAPSHOT_VERIFY:
             snapshot_verified(consensus, work);
@@ -568,39 +567,6 @@ static void snapshot_verified(struct consensus *consensus,
     }
 }
 
-/* --- compacting --- */
-
-/* LMDB never returns the memory of free pages, which a large delete or a restore leaves behind. */
-static void snapshot_consider_compacting(struct consensus *consensus, uint64_t now_ms)
-{
-    const struct store_usage *usage = &consensus->space.usage;
-
-    /* During a stall, the workers may all be waiting for the disk. */
-    if (usage->memory_bytes <
-            usage->used_bytes + usage->used_bytes / 2 + CONSENSUS_COMPACT_FREE_BYTES ||
-        usage->used_bytes > CONSENSUS_COMPACT_BYTES_MAX || consensus->disk.sync_stalled) {
-        consensus->snapshots.compact_ms = now_ms;
-    }
-    if (consensus->snapshots.work != NULL || consensus->apply.held ||
-        duration_since_ms(consensus->snapshots.compact_ms, now_ms) < CONSENSUS_COMPACT_DELAY_MS) {
-        return;
-    }
-    (void)consensus_apply_flush(consensus); /* A failure is logged and retried. */
-    consensus_apply_hold(consensus, true);
-    consensus_snapshot_start(consensus, SNAPSHOT_COMPACT, NULL, NULL, NULL, NULL);
-}
-
-static void snapshot_compacted(struct consensus *consensus,
-                               const struct consensus_snapshot_work *work)
-{
-    consensus_apply_hold(consensus, false);
-    consensus->snapshots.compact_ms = consensus_now_ms(consensus);
-    if (work->rc != STORE_OK) {
-        log_write(LOG_WARN, SNAPSHOT_LOG, "cannot return the state's unused memory, will retry: %s",
-                  store_strerror(work->rc));
-    }
-}
-
 /* --- installing --- */
 
 /* Installs a received snapshot, which has been verified and is durable. The Raft core first
@@ -708,7 +674,7 @@ static void snapshot_loaded(struct consensus *consensus, struct consensus_snapsh
 
 void consensus_snapshot_tick(struct consensus *consensus, uint64_t now_ms)
 {
-    snapshot_consider_compacting(consensus, now_ms);
+    consensus_compact_tick(consensus, now_ms);
     if (consensus->snapshots.dir == NULL) {
         return;
     }
@@ -746,6 +712,7 @@ void consensus_snapshot_stop(struct consensus *consensus)
            consensus->snapshots.store_holds > 0) {
         (void)uv_run(consensus->options.loop, UV_RUN_ONCE);
     }
+    consensus_compact_release(consensus);
     if (consensus->snapshots.dir != NULL) {
         consensus_snapshot_fetch_end(consensus);
     }

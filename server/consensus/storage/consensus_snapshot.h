@@ -5,6 +5,7 @@
 
 #include "raft/raft.h"
 #include "server/consensus/consensus.h"
+#include "server/consensus/storage/consensus_compact.h"
 #include "server/state/snapshot/snapshot.h"
 
 #define SNAPSHOT_LOG "agent.server.snapshot"
@@ -28,12 +29,6 @@ enum {
     /* A snapshot is taken, however few entries are new, once the Raft log takes this much more disk
      * space than those entries may. It covers the segments that trimming cannot remove. */
     CONSENSUS_LOG_GROWTH_BYTES_MAX = 256 * 1024 * 1024,
-    /* The store is compacted once its free pages take this much more than half of the used ones. */
-    CONSENSUS_COMPACT_FREE_BYTES = 16 * 1024 * 1024,
-    /* A larger store is not compacted, because writes would wait for more than about a second. */
-    CONSENSUS_COMPACT_BYTES_MAX = 512 * 1024 * 1024,
-    /* The pages must stay free for this long, so that a burst of writes can reuse them. */
-    CONSENSUS_COMPACT_DELAY_MS = 5000,
     /* The interval between verifications grows by check_interval_ms for each such amount of
      * files. */
     CONSENSUS_VERIFY_BYTES_PER_INTERVAL = 32 * 1024 * 1024,
@@ -55,9 +50,9 @@ struct consensus_snapshots {
     uint64_t verified_ms;    /* when the files were last verified, or the server started */
     bool damaged;            /* the file of `newest` is damaged or missing */
     uint64_t alarm_until_ms; /* until when a damaged snapshot or log is reported */
-    uint64_t compact_ms;     /* when the store last had few free pages, or was compacted */
     uint64_t rise_due_ms;    /* when to drop the entries of lower feature levels, or 0 if unknown */
     uint64_t failed_ms;      /* when an attempt to take a snapshot last failed */
+    struct consensus_compact compact;
 };
 
 struct consensus_files;

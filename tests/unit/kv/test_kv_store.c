@@ -11,6 +11,7 @@
 
 #include <cmocka.h>
 
+#include "tests/unit/support/compacting.h"
 #include "tests/unit/support/kv_fixture.h"
 #include "tests/unit/support/unit.h"
 
@@ -838,7 +839,7 @@ static void compacting_keeps_the_state_and_returns_free_pages(void **state)
     before = store_checksum(&idle);
     check_ok(store_read_reset(&idle));
 
-    check_ok(store_compact(fixture.store));
+    compact_store(fixture.store);
     store_usage(fixture.store, &usage);
     assert_in_range(usage.memory_bytes, 1, sizeof(large) / 2);
     after = store_checksum(&busy);

@@ -6,6 +6,7 @@
 #include "kv/catalog/catalog_health.h"
 #include "kv/catalog/catalog_key.h"
 #include "server/state/commands/validate.h"
+#include "tests/unit/support/compacting.h"
 #include "tests/unit/support/unit.h"
 
 enum { STEPS = 600, NODES = 4, NAMES = 7, STATUSES = 5 };
@@ -277,7 +278,7 @@ static void compact(struct machine *machine)
 {
     machine_commit(machine);
     store_write_abort(&machine->txn);
-    assert_int_equal(store_compact(machine->store), 0);
+    compact_store(machine->store);
     store_write_begin(machine->store, &machine->txn);
 }
 

@@ -9,6 +9,7 @@
 #include "kv/kv.h"
 #include "server/state/commands/session_check.h"
 #include "server/state/commands/session_request.h"
+#include "tests/unit/support/compacting.h"
 #include "tests/unit/support/unit.h"
 
 enum { SMALL_LIMIT = 1024 * 1024, LARGE_LIMIT = 1024 * 1024 * 1024 };
@@ -300,7 +301,7 @@ static void an_import_counts_the_copies_of_tags(void **state)
 
     assert_int_equal(store_write_commit(&machine.txn), 0);
     store_changes_free(&machine.txn);
-    assert_int_equal(store_compact(store), 0);
+    compact_store(store);
     store_write_begin(store, &machine.txn);
     assert_int_equal(machine_size(&machine), size);
     machine_close(&machine);

@@ -5,6 +5,7 @@
 
 #include "server/state/commands/command.h"
 #include "server/state/tables/coordinate.h"
+#include "tests/unit/support/compacting.h"
 #include "tests/unit/support/unit.h"
 
 static const struct uuid session_id = {{1, 2, 3, 4}};
@@ -460,7 +461,7 @@ static uint64_t checksum_when_staged(struct slice records)
     (void)step(&fixture, 2, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, 0);
     assert_true(step(&fixture, 3, COMMAND_RESTORE_ADD, &restore_id, records, 0).ok);
     assert_true(step(&fixture, 4, COMMAND_RESTORE_ADD, &restore_id, records, 0).ok);
-    assert_int_equal(store_compact(fixture.store), 0);
+    compact_store(fixture.store);
     store_read_begin(fixture.store, &txn);
     checksum = store_checksum(&txn);
     bytes = store_size_get(&txn);

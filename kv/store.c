@@ -60,6 +60,12 @@ const char *store_strerror(int code)
         return "a record in the state store is corrupt";
     case STORE_EWORK:
         return "the transaction has exceeded its work limit";
+    case STORE_ESORT:
+        return "the result is too large to sort (limit: 64 MiB): select fewer records";
+    case STORE_ERULES:
+        return "the token has too many ACL rules (limit: 8 MiB): remove policies from it";
+    case STORE_ERESPONSE:
+        return "the response is too large (limit: 256 MiB)";
     }
     return "unknown state store error";
 }

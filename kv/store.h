@@ -44,6 +44,11 @@ enum store_error {
     STORE_EFULL = -3,    /* The store is full. */
     STORE_ECORRUPT = -4, /* A record cannot be decoded, or contradicts another. */
     STORE_EWORK = -5,    /* store_txn.work_max is exceeded. */
+    /* Stored data exceeds a limit of the reader, so another attempt would fail too. No command has
+     * these errors. */
+    STORE_ESORT = -6,     /* LISTING_ORDER_BYTES_MAX */
+    STORE_ERULES = -7,    /* ACL_PERMISSIONS_BYTES_MAX */
+    STORE_ERESPONSE = -8, /* HTTP_RESPONSE_BYTES_MAX */
 };
 /* Returns a static message for an enum store_error. Unknown codes get a generic message. */
 const char *store_strerror(int code);
@@ -241,7 +246,8 @@ static inline bool store_require(struct store_txn *txn, bool valid)
     }
     return valid && store_ok(txn);
 }
-/* Makes the transaction fail with STORE_ENOMEM unless `allocated` is true. Returns store_ok. */
+/* Makes the transaction fail with STORE_ENOMEM unless `allocated` is true. Returns store_ok. A
+ * limit is no lack of memory, and needs an error of its own. */
 static inline bool store_require_memory(struct store_txn *txn, bool allocated)
 {
     if (!allocated) {

@@ -260,10 +260,13 @@ def totals(seeds, products):
     changes = [seed for seed in seeds if seed.number in schedules.CHANGES]
     blackouts = [seed for seed in seeds if seed.number in schedules.BLACKOUTS]
     balanced = [seed for seed in seeds if seed.number in schedules.BALANCER]
-    seeds = [seed for seed in seeds if seed not in cut_off + changes + blackouts + balanced]
+    in_a_row = [seed for seed in seeds if seed.number in schedules.IN_A_ROW]
+    special = cut_off + changes + blackouts + balanced + in_a_row
+    seeds = [seed for seed in seeds if seed not in special]
     groups = {"Random schedules": seeds, "Agents are cut off": cut_off, "Changes": changes}
     groups["Behind a load balancer"] = balanced
     groups["The site loses power"] = blackouts
+    groups["Two changes in a row"] = in_a_row
     if "early" in products:
         groups["Early failover applies"] = [seed for seed in seeds if "early" in seed.products]
     if "etcd" in products:

@@ -40,6 +40,15 @@ def primary_has_changed(history, start, end):
     )
 
 
+def seconds_in_service(start, end, gaps):
+    """Returns for how long all writers were committing between these times."""
+    seconds = 0
+    for first, last in sorted(gaps):
+        seconds += max(0, min(first, end) - start)
+        start = max(start, last)
+    return seconds + max(0, end - start)
+
+
 def check_stated_outages(history):
     timer = timers(history)
     gaps = [gap for writer in (*WRITERS, RECONNECTING_WRITER) for gap in pauses(history, writer)]
@@ -52,7 +61,9 @@ def check_stated_outages(history):
             wrong = incident["Kind"] == "restart" and not changed and not during
         elif during:
             # A primary that has lost the servers commits until Patroni demotes it.
-            wrong = min(during)[0] - start > timer.loop_wait + timer.retry_timeout + OBSERVATION
+            # The pause of an earlier change must not excuse the time in service after it.
+            served = seconds_in_service(start, min(end, max(gap[1] for gap in during)), during)
+            wrong = served > timer.loop_wait + timer.retry_timeout + OBSERVATION
         else:
             # A quick switchover fits between two commits.
             wrong = not changed or end - start > SHORTEST_PAUSE + 2 * OBSERVATION

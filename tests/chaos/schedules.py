@@ -50,6 +50,8 @@ CHANGES_END = 36  # seconds
 # These seeds begin with a power cut of the whole site. From BLACKOUTS_AT_RANDOM on, that is an
 # event like any other.
 BLACKOUTS = range(5000, 6000)
+# These seeds change the primary twice, and have no other fault.
+IN_A_ROW = range(7000, 8000)
 BLACKOUTS_AT_RANDOM, BLACKOUT_WEIGHT = 10000, 3
 
 # A schedule that is written by hand changes some of these settings.
@@ -298,6 +300,17 @@ def generate_changes(seed):
     return {"seed": seed, "settings": settings, "events": events}
 
 
+def generate_in_a_row(seed):
+    """The primary of the first change serves for longer than any estimate may be wrong by. Two of
+    three seeds define the service in files, once for the primary and once for the replicas."""
+    rng = random.Random(seed)
+    settings = PLAIN_SETTINGS | {"services": "per-role" if seed % 3 else "registered"}
+    second = {"kind": "power", "seconds": 40} if seed % 2 else {"kind": "switchover", "seconds": 0}
+    events = [{"kind": "switchover", "seconds": 0, "at": 2}, second | {"at": rng.randint(42, 50)}]
+    events = [event | {"role": "primary", "pick": 0} for event in events]
+    return {"seed": seed, "settings": settings, "events": events}
+
+
 def seeds_of_commit(digest, count):
     """Returns seeds for random schedules, which nobody can know before the commit exists."""
     first = BLACKOUTS_AT_RANDOM + int(digest[:10], 16)
@@ -309,6 +322,8 @@ def generate(seed):
         return generate_changes(seed)
     if seed in BALANCER:
         return generate_balancer(seed)
+    if seed in IN_A_ROW:
+        return generate_in_a_row(seed)
     rng = random.Random(seed)
     settings, weights, events = draw_settings(rng), dict(WEIGHTS), []
     durations, long_fault = DURATIONS, False

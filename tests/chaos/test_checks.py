@@ -11,6 +11,7 @@ import checks
 import downtime
 import history
 import identities
+import incidents
 import names
 import schedules
 import statuses
@@ -469,6 +470,11 @@ def test_explain_must_state_no_outage_while_all_writers_commit():
         with_incident(failover(pause=5), "restart", 80, 5),
     ):
         assert_fails(record, "while all writers committed: Down.")
+
+
+def test_the_time_between_two_pauses_counts_as_service():
+    assert incidents.seconds_in_service(10, 60, [(50, 70), (8, 12), (9, 11)]) == 38
+    assert incidents.seconds_in_service(10, 60, [(20, 30)]) == 40
 
 
 def test_explain_may_state_a_real_outage_or_a_doubt():

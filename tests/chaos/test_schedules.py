@@ -8,6 +8,7 @@ import pytest
 
 import campaign
 import history
+import incidents
 from harness import ROOT
 
 pytestmark = pytest.mark.deep
@@ -42,6 +43,22 @@ def test_no_name_leads_to_another_database_after_changes():
 
 def test_the_status_and_explain_are_true_after_a_power_cut():
     run_campaign("power", "--seeds 5102,5106 --products proconsul --patroni recommended")
+
+
+@pytest.mark.parametrize("number", [7000, 7001, 7002])
+def test_explain_gives_the_writers_gap_for_two_changes_in_a_row(number):
+    """Seed 7002 has Patroni's own services, and the others have two in a file. Only 7001 loses a
+    host. The estimate may miss one interval of a check at each end, and a writer must reconnect."""
+    arguments = "--seeds %d --products proconsul --patroni recommended" % number
+    directory = run_campaign("row-%d" % number, arguments)
+    (run,) = campaign.Seed(directory / "recommended", number, ["proconsul"]).conclusive("proconsul")
+    gaps = history.pauses(run.history, history.RECONNECTING_WRITER)
+    changes = [one for one in incidents.stated_outages(run.history) if "From" in one[2]]
+    assert len(changes) == 2
+    for start, end, incident in changes:
+        real = sum(last - first for first, last in gaps if first < end + 1 and start - 1 < last)
+        print("%s, and the writer's gap was %.1f s" % (incident["Summary"], real))
+        assert abs(end - start - real) < 12
 
 
 def test_a_load_balancer_causes_only_the_documented_failures():

@@ -42,7 +42,7 @@ enum patroni_state {
     PATRONI_STATE_NO_COMMITS, /* The answer for commits is "no", and it is no standby cluster. */
     PATRONI_STATE_NO_NAME,    /* The lock is free, or DNS does not name exactly its holder. */
     PATRONI_STATE_PAUSED,
-    PATRONI_STATE_HIDDEN_SUCCESSOR, /* A check would keep the next primary out of DNS. */
+    PATRONI_STATE_HIDDEN_SUCCESSOR, /* DNS would not name the next primary. */
     PATRONI_STATE_NO_READERS,       /* Checks leave a name for readers empty. */
     PATRONI_STATES
 };

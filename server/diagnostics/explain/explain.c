@@ -389,6 +389,7 @@ static void explain_match(struct explain *explain, const struct event *event,
     for (size_t i = 0; i < found->findings.evidence_count; i++) {
         found->evidence[i] = explain_get(explain, found->findings.evidence[i]);
     }
+    found->txn = explain->txn;
     found->clues = clues;
     found->clue_count = count;
     found->election = explain_get(explain, election);

@@ -180,15 +180,23 @@ static struct timeline timeline_of(const struct explain_case *found)
         }
         if (clue->index <= end->index && clue->time_ms + EXPLAIN_BEFORE_MS > end->time_ms &&
             clue_is_of_member(clue, end)) {
-            timeline_see_old(&line, clue, of_service, end->time_ms);
+            timeline_see_old(&line, clue,
+                             of_service && !explain_is_of_sibling(found->txn, clue, scope),
+                             end->time_ms);
         } else if (of_service && clue->shows != SHOWS_NOTHING && clue->id > next->id &&
                    line.published_ms == 0 && clue->time_ms < next->time_ms + EXPLAIN_AFTER_MS &&
-                   clue_is_of_member(clue, next)) {
+                   clue_is_of_member(clue, next) &&
+                   !explain_is_of_sibling(found->txn, clue, scope)) {
             line.published_ms = clue->time_ms;
             line.shown = clue->shows;
         }
     }
     buffer_deinit(&service);
+    /* A member fails the primary's check as a replica, and may not have passed it since. That time
+     * belongs to no outage of this primary. */
+    if (line.critical_ms != 0 && line.critical_ms < found->promoted_ms) {
+        line.critical_ms = 0;
+    }
     if (outlived_failure(found, line.failed_ms)) {
         line.failed_ms = 0;
     }
@@ -523,7 +531,8 @@ static struct timeline restart_timeline(const struct explain_case *found, struct
     patroni_service_name(&service, scope);
     for (const struct clue *clue = found->clues; clue < found->clues + found->clue_count; clue++) {
         if (!slice_equal_nocase(clue->service, buffer_slice(&service)) ||
-            !clue_is_of_member(clue, entry) || clue->time_ms < found->promoted_ms) {
+            !clue_is_of_member(clue, entry) || clue->time_ms < found->promoted_ms ||
+            explain_is_of_sibling(found->txn, clue, scope)) {
             continue;
         }
         if (clue->time_ms <= entry->since_ms && clue->time_ms + LOCK_TTL_MS > entry->since_ms) {

@@ -95,6 +95,7 @@ struct explain_case {
     bool regained;        /* the result of explain_only_regained */
     const struct clue *clues;
     size_t clue_count;
+    struct store_txn *txn; /* for the catalog, which says to which instance a check belongs */
 };
 
 /* Appends the JSON members Cause, Summary, Evidence and Advice to an open object. */
@@ -111,6 +112,9 @@ void explain_put_demotion(struct buffer *out, const struct explain_case *found);
 /* Returns the Patroni member whose session has the entry's leader key, and sets `*scope`. Returns
  * an empty slice if the session is not Patroni's. The results borrow from the entry. */
 struct slice explain_member(const struct journal_entry *entry, struct slice *scope);
+/* Returns true if the clue is about a check of an instance that does not stand for the primary,
+ * although it has the name of the cluster's service. `scope` is the cluster's. */
+bool explain_is_of_sibling(struct store_txn *txn, const struct clue *clue, struct slice scope);
 /* Returns true if the member whose lock `end` ends was last registered as the standby leader. */
 bool explain_was_standby_leader(const struct journal_entry *end, const struct clue *clues,
                                 size_t count);

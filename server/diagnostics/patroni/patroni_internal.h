@@ -70,6 +70,7 @@ struct patroni_cluster {
     char lost_names[256]; /* the storage of facts.lost */
     struct prediction prediction;
     struct slice successor_check, reader_check; /* the checks that patroni_lookups.c reports */
+    struct slice successor_service;             /* the service that it reports as missing */
     bool has_readers;   /* It has an instance that the rule for readers concerns. */
     char late[2][1024]; /* the storage of the subjects of the two warnings about late replicas */
     struct slice late_member[2]; /* a replica that each is about, if possible one that streams */

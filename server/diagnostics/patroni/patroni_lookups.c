@@ -1,6 +1,7 @@
-/* Finds the checks that keep a working replica out of DNS, for readers now or as the next primary.
- * Patroni knows nothing of these checks, so they do not affect the answers of the prediction. */
+/* Finds what keeps a working replica out of DNS, for readers now or as the next primary. Patroni
+ * knows nothing of that, so it does not affect the answers of the prediction. */
 
+#include "kv/catalog/instance_view.h"
 #include "kv/util/macros.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
 #include "server/state/patroni/patroni_json.h"
@@ -22,6 +23,9 @@ struct lookups {
      * another instance that DNS would name. */
     struct slice checks[PATRONI_MEMBERS_MAX];
     bool named[PATRONI_MEMBERS_MAX];
+    /* A possible successor without an instance of a service that a file defines for the holder. */
+    struct slice unlisted, unlisted_service;
+    size_t examined; /* the holder's instances for which that was examined */
 };
 
 static struct obstacles obstacles_find(const struct patroni_cluster *cluster,
@@ -97,16 +101,22 @@ static const struct patroni_member_facts *reader_of(const struct patroni_cluster
     return found;
 }
 
-static bool is_for_readers(const struct catalog_service *service)
+static bool has_tag(const struct catalog_service *service, struct slice wanted)
 {
     struct slice tag;
 
     for (struct reader it = strings_begin(service->tags); strings_next(&it, &tag);) {
-        if (slice_equal_nocase(tag, SLICE_LITERAL("replica"))) {
+        if (slice_equal_nocase(tag, wanted)) {
             return true;
         }
     }
-    return readers_mode_of(service) != READERS_MODE_UNSET;
+    return false;
+}
+
+static bool is_for_readers(const struct catalog_service *service)
+{
+    return has_tag(service, SLICE_LITERAL("replica")) ||
+           readers_mode_of(service) != READERS_MODE_UNSET;
 }
 
 /* Examines an instance under a name for readers. Returns true if DNS answers with it. */
@@ -168,6 +178,69 @@ static void lookups_add_service(struct lookups *lookups, struct slice name)
 
 /* --- the primary's name --- */
 
+/* Returns true if each lookup of the primary that finds the instance `holder` would find `other`
+ * after the promotion of `member`. It need not be tied, because DNS then follows its checks. */
+static bool instance_succeeds(const struct patroni_cluster *cluster,
+                              const struct catalog_service *holder,
+                              const struct catalog_service *other,
+                              const struct patroni_member_facts *member)
+{
+    struct primary_tie tie;
+    struct slice tag;
+    const bool tied = primary_tie_find(cluster->txn, other->node, other->id, &tie) &&
+                      slice_equal(tie.leader_key, cluster->leader_key) &&
+                      slice_equal(tie.member, member->name);
+
+    if (tied && (tie.flags & PRIMARY_DECLARED) == 0) {
+        return true; /* Patroni gives its own instance the tags of the new role. */
+    }
+    for (struct reader it = strings_begin(holder->tags); strings_next(&it, &tag);) {
+        if (instance_is_leader_tag(tag) && !has_tag(other, tag)) {
+            return false;
+        }
+    }
+    return tied || (slice_equal_nocase(other->node, member->node) && !is_for_readers(other));
+}
+
+static bool member_has_instance(const struct patroni_cluster *cluster,
+                                const struct catalog_service *holder,
+                                const struct patroni_member_facts *member)
+{
+    struct catalog_service other;
+    struct catalog_scan scan;
+    bool has = false;
+
+    catalog_instances_begin(&scan, cluster->txn, holder->name);
+    for (int i = 0; !has && catalog_instances_next(&scan, &other, NULL); i++) {
+        cluster->health->records++;
+        /* An instance that was not examined may be the member's. */
+        has = i == PRIMARY_CLUSTER_TIES_MAX || instance_succeeds(cluster, holder, &other, member);
+    }
+    catalog_scan_end(&scan);
+    return has;
+}
+
+/* Looks for a successor that lacks the service of the holder's declared `tie`. A missing
+ * registration of Patroni has a warning of its own. */
+static void lookups_find_unlisted(struct lookups *lookups, const struct primary_tie *tie)
+{
+    const struct patroni_cluster *cluster = lookups->cluster;
+    struct catalog_service holder;
+
+    patroni_depend(cluster->view, tie->service);
+    if (!catalog_service_find(cluster->txn, tie->node, tie->service_id, &holder)) {
+        return;
+    }
+    for (size_t i = 0; i < cluster->facts.count && lookups->unlisted.size == 0; i++) {
+        const struct patroni_member_facts *member = &cluster->facts.reports[i];
+
+        if (cluster->prediction.could_win[i] && !member_has_instance(cluster, &holder, member)) {
+            lookups->unlisted = member->name;
+            lookups->unlisted_service = holder.name;
+        }
+    }
+}
+
 static void lookups_add_tie(struct lookups *lookups, const struct primary_tie *tie)
 {
     const struct patroni_cluster *cluster = lookups->cluster;
@@ -176,6 +249,10 @@ static void lookups_add_tie(struct lookups *lookups, const struct primary_tie *t
         return;
     }
     lookups_add_service(lookups, tie->service);
+    if ((tie->flags & PRIMARY_DECLARED) != 0 && slice_equal(tie->member, cluster->holder) &&
+        lookups->examined++ < PATRONI_SERVICES_MAX) {
+        lookups_find_unlisted(lookups, tie);
+    }
     for (size_t i = 0; i < cluster->facts.count; i++) {
         const struct patroni_member_facts *member = &cluster->facts.reports[i];
 
@@ -230,6 +307,13 @@ void patroni_lookups_evaluate(struct patroni_cluster *cluster)
         }
     }
     cluster->reader_check = journal_cut(lookups.reader_check);
-    cluster_warn(cluster, PREDICT_SUCCESSOR_NOT_IN_DNS, PATRONI_STATE_HIDDEN_SUCCESSOR, successor);
+    cluster->successor_service = lookups.unlisted_service;
+    if (lookups.unlisted.size > 0) {
+        cluster_warn(cluster, PREDICT_SUCCESSOR_UNLISTED, PATRONI_STATE_HIDDEN_SUCCESSOR,
+                     lookups.unlisted);
+    } else {
+        cluster_warn(cluster, PREDICT_SUCCESSOR_NOT_IN_DNS, PATRONI_STATE_HIDDEN_SUCCESSOR,
+                     successor);
+    }
     cluster_warn(cluster, PREDICT_READERS_NOT_IN_DNS, PATRONI_STATE_NO_READERS, lookups.reader);
 }

@@ -142,6 +142,11 @@ REASON(SUCCESSOR_NOT_IN_DNS, "successor-not-in-dns", NONE, UNKNOWN, DEGRADED,
        "{SuccessorCheck}.",
        "Repair what that check tests, or end the maintenance mode. Until then, the tag nofailover "
        "prevents its promotion.")
+REASON(SUCCESSOR_UNLISTED, "successor-not-in-dns", NONE, UNKNOWN, DEGRADED,
+       "Patroni could promote {Subject}, but DNS would not name it, because it has no instance of "
+       "{SuccessorService} with the primary's tags.",
+       "Define that service on its host as on that of {Holder}, and check that its agent may "
+       "register it. Until then, the tag nofailover prevents its promotion.")
 REASON(READERS_NOT_IN_DNS, "readers-not-in-dns", NONE, UNKNOWN, DEGRADED,
        "A name for readers is empty, because {Subject} fails a check[ ({ReaderCheck})].",
        "Repair what that check tests, or end the maintenance mode. If the member should get no "

@@ -2,8 +2,8 @@
  * texts have the placeholders (placeholder.h) {Cluster}, {Key} for its leader key, {Holder} for the
  * holder of its lock, and {Subject} for what the problem is about. {Upstream} is the member whose
  * fault keeps WAL from the subject, and {Culprit} is that member or else the subject. {Node} and
- * {Scope} belong to PATRONI_OTHER_CLUSTER, and the two checks to patroni_lookups.c. {Role} is
- * "primary" or "standby leader", and is the only placeholder that a `fact` may have. */
+ * {Scope} belong to PATRONI_OTHER_CLUSTER, and the two checks and the service to patroni_lookups.c.
+ * {Role} is "primary" or "standby leader", and is the only placeholder that a `fact` may have. */
 
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
@@ -226,6 +226,7 @@ void patroni_put_text(const struct patroni_cluster *cluster, const char *name, c
                                          {"Upstream", upstream},
                                          {"Culprit", upstream.size > 0 ? upstream : subject},
                                          {"SuccessorCheck", cluster->successor_check},
+                                         {"SuccessorService", cluster->successor_service},
                                          {"ReaderCheck", cluster->reader_check},
                                          {"Node", cluster->other_node},
                                          {"Scope", cluster->other_scope}};

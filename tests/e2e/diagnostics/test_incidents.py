@@ -226,6 +226,69 @@ def test_the_status_warns_about_the_checks_that_keep_a_replica_out_of_dns(server
         wait_for("the end of the warning", lambda: not reasons(server, scope))
 
 
+def test_the_status_warns_about_a_successor_without_the_primarys_service(server):
+    """The holder has the service in a file. Each scope says what the replica has."""
+    instances = {"same": ["master"], "untied": ["MASTER"], "registered": None, "nofailover": None}
+    lacking = {"nothing": None, "readers": ["replica"], "untagged": [], "patronis": None}
+    for scope, tags in (instances | lacking).items():
+        primary, replica = healthy(server, scope)
+        name = scope if scope == "registered" else scope + "-db"
+        tie = {"patroni-leader-key": primary.prefix + "/leader"}
+        for member in () if scope in ("registered", "patronis") else (primary, replica):
+            member.write(
+                "catalog/deregister", Node=member.node, ServiceID=scope + "/" + member.name
+            )
+        if scope == "nofailover":
+            replica.report("replica", tags={"nofailover": True}, **REPLICA)
+        if tags is not None:
+            declares = scope in ("same", "untagged")
+            define(replica, name, tags, **(tie | {"patroni-member": "pg2"} if declares else {}))
+        define(primary, name, ["master"], **tie | {"patroni-member": "pg1"})
+    for scope in lacking:
+        wait_for(scope, lambda: reasons(server, scope) == {SUCCESSOR})
+    assert not [scope for scope in instances if reasons(server, scope)]
+    done = server.cli("status", "patronis")
+    assert done.returncode == 1 and "no instance of patronis-db" in " ".join(done.stdout.split())
+    define(replica, "patronis-db", ["master"], **tie | {"patroni-member": "pg2"})
+    wait_for("the end of the warning", lambda: not reasons(server, "patronis"))
+
+
+def test_only_a_check_of_the_primarys_own_instance_begins_an_outage(server):
+    """Each host has the service twice in a file. The other instance's check changes at random."""
+    seed = random.randrange(1 << 32)
+    print("seed", seed)
+    dice = random.Random(seed)
+    refusal = (
+        'HTTP GET http://10.0.0.1:8008/replica: 503 Output: {"state": "running", "role": "master"'
+    )
+    for scope, tags in {"role": ["replica"], "pooler": ["pooler"], "gone": ["replica"]}.items():
+        members, failed = list(healthy(server, scope)), []
+        for member in members:
+            member.write(
+                "catalog/deregister", Node=member.node, ServiceID=scope + "/" + member.name
+            )
+            define(member, scope, ["master"])
+            service = {"Service": scope, "ID": "other", "Tags": tags}
+            member.write("catalog/register", Node=member.node, SkipNodeUpdate=True, Service=service)
+        for number in range(4):
+            old, new = members
+            failed.append(number > 0 and dice.random() < 0.5)
+            set_check(old, "own", scope + "-file", "passing")
+            if failed[-1]:
+                set_check(old, "own", scope + "-file")
+            for status in ["passing", "critical"] * 2 + ["passing"] * (scope != "gone") * number:
+                if scope != "gone" or status == "critical":
+                    set_check(old, "other", "other", status, refusal * (scope == "gone"))
+            old.expire()
+            old.start("replica")
+            new.lead()
+            members.reverse()
+        for member in members if scope == "gone" else ():
+            member.write("catalog/deregister", Node=member.node, ServiceID="other")
+        steps = [str(one["Steps"]) for one in incidents(server, scope) if "From" in one]
+        assert ["failed its health check" in one for one in steps] == failed, scope
+
+
 @pytest.mark.deep
 def test_the_outage_of_a_failover_lasts_until_the_name_returns(server):
     old, new = healthy(server, "db")

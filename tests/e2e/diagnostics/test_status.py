@@ -429,7 +429,7 @@ def test_an_outage_of_all_servers_is_reported(one):
 @pytest.mark.default
 @pytest.mark.parametrize("leader_survives", [True, False])
 def test_no_server_claims_a_quorum_that_it_has_just_lost(leader_survives):
-    """A server remembers its leader for a moment after the connections to a majority have closed."""
+    """A server remembers its leader for a moment after a majority has stopped."""
     with Site(5) as site:
         leader = site.wait_leader()
         followers = [server for server in site.servers if server is not leader]

@@ -12,9 +12,12 @@
 
 #include "kv/util/decimal.h"
 #include "server/api/consul/snapshot/consul_state.h"
+#include "server/base/duration.h"
 #include "server/base/json.h"
+#include "server/base/wall.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_inspect.h"
+#include "server/cli/cli_rehearse.h"
 #include "server/cli/core/cli_client.h"
 #include "server/cli/core/cli_download.h"
 #include "server/state/snapshot/archive.h"
@@ -255,25 +258,18 @@ static bool contents_of_file(int fd, struct cli_contents *out, struct errmsg *er
     return done;
 }
 
-/* Like contents_of_file, for a new snapshot of the cluster. A token that may restore snapshots may
- * lack permission to read keys, and a listing would silently omit those keys. */
-static bool contents_of_cluster(const struct cli_call *call, struct cli_contents *out,
-                                struct errmsg *err)
+/* Saves a new snapshot of the cluster in a temporary file. Returns its descriptor, or -1 with a
+ * message in `err`. A token that may restore snapshots may lack permission to read keys, and a
+ * listing would silently omit those keys. */
+static int download_cluster(const struct cli_call *call, struct errmsg *err)
 {
     const struct cli_request request = {.method = "GET",
                                         .path = "/v1/snapshot",
                                         .body_fd = -1,
                                         .silence_s = SNAPSHOT_SILENCE_S,
                                         .progress = "KiB received"};
-    const int fd = cli_download(call, request, NULL, err);
 
-    if (fd < 0) {
-        return false;
-    }
-    const bool done = contents_of_file(fd, out, err);
-
-    (void)close(fd); /* The file is temporary, so an error loses nothing. */
-    return done;
+    return cli_download(call, request, NULL, err);
 }
 
 /* Prints what a restore does to one Patroni cluster (server/state/commands/restore_patroni.c).
@@ -377,13 +373,51 @@ static void print_acls(const struct restore_site *site, struct restore_options o
     }
 }
 
+/* Prints when the snapshot was saved. As in Consul, its ID ends with that Unix time. */
+static void print_date(const struct archive *archive)
+{
+    const struct slice text = archive_description(archive);
+    json_t *root = json_loadb(text.data, text.size, 0, NULL);
+    const char *dash = strrchr(json_get_text(root, "ID"), '-');
+    char date[WALL_TEXT_BYTES];
+    uint64_t ms;
+
+    if (dash != NULL && decimal_parse(slice_from_text(dash + 1), INT64_MAX, &ms)) {
+        cli_printf("The snapshot was saved at %s, %s ago.\n", wall_format(ms, date),
+                   duration_round(duration_since_ms(ms, wall_now_ms())).text);
+    } else {
+        (void)puts("The snapshot does not say when it was saved.");
+    }
+    json_decref(root);
+}
+
+/* Prints the date of the snapshot file `fd`, and what its restore would do to the records of the
+ * snapshot file `site_fd`. Returns the exit status. */
+static int print_losses(int site_fd, int fd, struct restore_options options)
+{
+    struct consul_import site_import = consul_import_begin(""), import = consul_import_begin("");
+    struct archive *site = NULL, *backup = NULL;
+    struct errmsg err = {""};
+    bool done = file_unpack(site_fd, &site_import, &site, &err) == SNAPSHOT_OK &&
+                file_unpack(fd, &import, &backup, &err) == SNAPSHOT_OK;
+
+    if (done) {
+        print_date(backup);
+    }
+    if (done && site_import.archive.origin.index > 0) {
+        (void)puts("The servers run Consul, so the snapshot would replace all keys and tokens.");
+    } else if (done) {
+        done = cli_rehearse(site, backup, &import.archive.origin, options, &err);
+    }
+    archive_free(site);
+    archive_free(backup);
+    return done ? 0 : cli_fail("Error trying the restore on a copy of the site: %s", err.text);
+}
+
 /* Prints what a restore would do to the ACLs and the locks. Returns the exit status. */
 static int print_dry_run(const struct cli_call *call, const struct cli_contents *now,
-                         const struct cli_contents *saved)
+                         const struct cli_contents *saved, struct restore_options options)
 {
-    const struct restore_options options = {.replaces_acls = cli_option_on(call, "replace-acls"),
-                                            .own_backup =
-                                                restore_site_is_same(&now->site, &saved->site)};
     const bool keeps_locks = restore_keeps(&now->site, options).sessions;
 
     if (now->has_tokens || saved->has_tokens) {
@@ -401,9 +435,9 @@ static int print_dry_run(const struct cli_call *call, const struct cli_contents 
 /* What a restore without options does to the ACLs. */
 enum acl_forecast { ACLS_UNKNOWN, ACLS_KEPT, ACLS_REPLACED };
 
-/* Reports how restoring the snapshot file `fd` affects Patroni, and in a dry run also the ACLs and
- * the other locks. Sets `*acls` if the file has tokens and the site could be read. Returns the exit
- * status of a dry run. */
+/* Reports how restoring the snapshot file `fd` affects Patroni, and in a dry run also the other
+ * keys, the ACLs and the locks. Sets `*acls` if the file has tokens and the site could be read.
+ * Returns the exit status of a dry run. */
 static int restore_preview(const struct cli_call *call, int fd, bool dry_run,
                            enum acl_forecast *acls)
 {
@@ -412,27 +446,35 @@ static int restore_preview(const struct cli_call *call, int fd, bool dry_run,
     const bool valid = contents_of_file(fd, &saved, &err);
     const bool wanted =
         valid && (dry_run || saved.has_tokens || json_object_size(saved.clusters) > 0);
+    const int site_fd = wanted ? download_cluster(call, &err) : -1;
     int status = 1;
 
-    if (wanted && contents_of_cluster(call, &now, &err)) {
+    if (site_fd >= 0 && contents_of_file(site_fd, &now, &err)) {
+        const struct restore_options plain = {.own_backup =
+                                                  restore_site_is_same(&now.site, &saved.site)};
+        const struct restore_options options = {
+            .own_backup = plain.own_backup, .replaces_acls = cli_option_on(call, "replace-acls")};
         const char *prefix;
         json_t *value;
 
+        status = dry_run ? print_losses(site_fd, fd, options) : 0;
         (void)json_object_update(now.clusters, saved.clusters);
         json_object_foreach(now.clusters, prefix, value)
         {
             print_cluster(prefix, &now, &saved);
         }
-        status = dry_run ? print_dry_run(call, &now, &saved) : 0;
+        if (dry_run && status == 0) {
+            status = print_dry_run(call, &now, &saved, options);
+        }
         if (saved.has_tokens) {
-            const struct restore_options plain = {.own_backup =
-                                                      restore_site_is_same(&now.site, &saved.site)};
-
             *acls = restore_keeps(&now.site, plain).acls ? ACLS_KEPT : ACLS_REPLACED;
         }
     } else if (wanted || dry_run) {
         cli_fprintf(stderr, "Error %s: %s\n",
                     valid ? "reading the current locks" : "verifying snapshot", err.text);
+    }
+    if (site_fd >= 0) {
+        (void)close(site_fd); /* The file is temporary, so an error loses nothing. */
     }
     cli_contents_deinit(&now);
     cli_contents_deinit(&saved);

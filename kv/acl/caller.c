@@ -382,6 +382,29 @@ const char *caller_refusal(const struct caller *caller)
                                                                 : "Permission denied";
 }
 
+const struct caller_denial *caller_last_denial(const struct caller *caller)
+{
+    if (caller->denial == NULL || caller->denial->caller != caller || caller->permissions == NULL) {
+        return NULL;
+    }
+    return caller->denial;
+}
+
+void caller_forget_denial(const struct caller *caller)
+{
+    if (caller->denial != NULL && caller->denial->caller == caller) {
+        caller->denial->caller = NULL;
+    }
+}
+
+void caller_put_permission(struct buffer *out, const struct caller_denial *denial)
+{
+    buffer_printf(out, "%s:%s", caller_resource_names[denial->resource],
+                  denial->access == ACCESS_READ   ? "read"
+                  : denial->access == ACCESS_LIST ? "list"
+                                                  : "write");
+}
+
 static bool caller_has_level(const struct caller *caller, enum caller_access lowest)
 {
     const struct permissions *permissions = caller->permissions;

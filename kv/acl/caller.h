@@ -85,7 +85,7 @@ struct permissions *permissions_new(struct slice bytes);
 
 enum { CALLER_DENIAL_NAME_BYTES = 128 }; /* A longer name is truncated in the log. */
 
-/* The last permission that caller_may denied, for the log. */
+/* The last permission that caller_may denied, for the response and the log. */
 struct caller_denial {
     const struct caller *caller; /* Whom it was denied to; NULL if nothing has been denied. */
     enum caller_resource resource;
@@ -139,6 +139,13 @@ void caller_put_readable(struct buffer *out, const struct caller *caller,
 /* Returns the static error message for a request that caller_may denied: "ACL not found" if the
  * token is unknown, and otherwise "Permission denied". */
 const char *caller_refusal(const struct caller *caller);
+/* Returns the last permission that caller_may has denied to this caller's token, or NULL if none is
+ * known. The next denial of any caller may overwrite it. */
+const struct caller_denial *caller_last_denial(const struct caller *caller);
+/* Forgets the caller's last denial, so that it is not given as the reason for a later refusal. */
+void caller_forget_denial(const struct caller *caller);
+/* Appends the permission of a denial, such as "key:write". */
+void caller_put_permission(struct buffer *out, const struct caller_denial *denial);
 
 /* Returns true if a rule or the default policy grants the caller write access to anything. */
 bool caller_may_write_something(const struct caller *caller);

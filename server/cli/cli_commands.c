@@ -337,6 +337,7 @@ static const struct cli_command patroni_commands[] = {
      .examples = "operator patroni status",
      .everyday = true,
      .report = true,
+     .monitors = true,
      .run = cli_status},
     CLI_END,
 };
@@ -645,6 +646,7 @@ const struct cli_command cli_commands[] = {
      .options = doctor_options,
      .native = true,
      .everyday = true,
+     .monitors = true,
      .run = cli_doctor},
     {.name = "event",
      .synopsis = "Sends an event to all agents",
@@ -836,6 +838,7 @@ const struct cli_command cli_commands[] = {
      .native = true,
      .everyday = true,
      .report = true,
+     .monitors = true,
      .run = cli_status},
     {.name = "tls",
      .synopsis = "Creates a certificate authority (CA) and TLS certificates",

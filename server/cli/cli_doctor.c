@@ -10,7 +10,6 @@
 #include "server/cluster/forward/upstream.h"
 
 enum {
-    DOCTOR_UNKNOWN = 3, /* The exit statuses are those of Nagios plugins. */
     /* A run on a large site can take a minute, and the request may wait for another one. */
     DOCTOR_TIMEOUT_S = 300,
     AGENT_TIMEOUT_S = 10,
@@ -152,7 +151,7 @@ int cli_fail_diagnosis(const struct cli_call *call, const char *action, int stat
         reason = "the agent or server that responded runs Consul or an older version";
         advice = "Use -http-addr to ask a server that has been upgraded.";
     } else if (status == 403) {
-        advice = "This command needs a token with operator:read.";
+        advice = "This command needs a token with operator:read, and read access to the clusters.";
     } else if (status == 200) {
         advice = "Run `proconsul status` to list the clusters.";
     }
@@ -171,7 +170,7 @@ int cli_fail_diagnosis(const struct cli_call *call, const char *action, int stat
         (void)cli_fail_lines(advice);
     }
     json_decref(obstacle);
-    return DOCTOR_UNKNOWN;
+    return CLI_STATUS_UNKNOWN;
 }
 
 int cli_doctor(const struct cli_call *call)

@@ -9,7 +9,6 @@
 #include "server/cli/core/cli_client.h"
 
 enum {
-    STATUS_UNKNOWN = 3,
     STATUS_TIMEOUT_S = 5,
     CORRECTIONS_TIMEOUT_S = 2,
     CORRECTIONS_MAX = 2, /* Further ones are only counted. */
@@ -41,7 +40,7 @@ static int status_number(const char *status)
 {
     int number = 0;
 
-    while (number < STATUS_UNKNOWN && strcasecmp(status, statuses[number]) != 0) {
+    while (number < CLI_STATUS_UNKNOWN && strcasecmp(status, statuses[number]) != 0) {
         number++;
     }
     return number;

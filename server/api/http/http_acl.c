@@ -225,11 +225,7 @@ static void request_use(struct http_request *request, struct http_token *token)
 
 void http_acl_release(struct http_request *request)
 {
-    struct caller_denial *denial = request->caller.denial;
-
-    if (denial != NULL && denial->caller == &request->caller) {
-        denial->caller = NULL;
-    }
+    caller_forget_denial(&request->caller);
     request_use(request, NULL);
 }
 
@@ -391,7 +387,7 @@ void http_reply_denied(struct http_request *request)
 
     http_limit_refund(request);
     http_agent_note_denial(request);
-    buffer_append_text(&text, caller_refusal(&request->caller));
+    authorize_put_refusal(&text, &request->caller, route->resource, request->rest);
     http_reply_buffer(request, 403, "text/plain; charset=utf-8", &meta, &text);
     buffer_deinit(&text);
 }
@@ -409,8 +405,13 @@ bool http_may(struct http_request *request, enum caller_resource resource, struc
 
 bool http_may_send_large(struct http_request *request)
 {
-    return caller_may_write_something(&request->caller) ||
-           http_may(request, RESOURCE_ACL, SLICE_EMPTY, ACCESS_READ);
+    if (caller_may_write_something(&request->caller) ||
+        caller_may(&request->caller, RESOURCE_ACL, SLICE_EMPTY, ACCESS_READ)) {
+        return true;
+    }
+    caller_forget_denial(&request->caller); /* Any write permission would do. */
+    http_reply_denied(request);
+    return false;
 }
 
 void http_note_hidden(const struct http_request *request)
@@ -425,10 +426,7 @@ void http_note_hidden(const struct http_request *request)
 
 bool http_has_own_token(const struct http_request *request)
 {
-    const struct permissions *permissions = request->caller.permissions;
-
-    return permissions != NULL && permissions->accessor.size > 0 &&
-           !slice_equal(permissions->accessor, SLICE_LITERAL(ACL_ANONYMOUS_ID));
+    return authorize_has_own_token(&request->caller);
 }
 
 bool http_reports_hidden(const struct http_request *request)

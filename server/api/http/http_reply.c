@@ -258,15 +258,13 @@ static bool reply_send_packed_text(struct http_request *request, int status,
 static void put_denial(struct buffer *out, const struct caller *caller, const char *label,
                        const char *name_label)
 {
-    const struct caller_denial *denial = caller->denial;
+    const struct caller_denial *denial = caller_last_denial(caller);
 
-    if (denial == NULL || denial->caller != caller || caller->permissions == NULL) {
+    if (denial == NULL) {
         return;
     }
-    buffer_printf(out, "%s%s:%s", label, caller_resource_names[denial->resource],
-                  denial->access == ACCESS_READ   ? "read"
-                  : denial->access == ACCESS_LIST ? "list"
-                                                  : "write");
+    buffer_append_text(out, label);
+    caller_put_permission(out, denial);
     /* The name of an unnamed resource is the rest of the path, which may be a secret. */
     if (caller_resource_is_named(denial->resource)) {
         buffer_printf(out, "%s\"", name_label);
@@ -329,7 +327,9 @@ static void reply_log_failure(const struct http_request *request, int status, st
     static const struct rate lines = {.limited = true, .per_second = 1, .burst = 100};
     const struct caller *caller = &request->caller;
     const bool acl = slice_starts_with(request->path, SLICE_LITERAL("/v1/acl/"));
-    const bool secret = reply_cut_values(request, &error) || acl ||
+    /* The permission follows in fields of its own. */
+    const bool lacks = status == 403 && caller_last_denial(caller) != NULL;
+    const bool secret = reply_cut_values(request, &error) || acl || lacks ||
                         slice_starts_with(request->path, SLICE_LITERAL("/v1/agent/token/")) ||
                         slice_equal(request->path, SLICE_LITERAL("/v1/operator/keyring")) ||
                         memmem(error.data, error.size, " decode ", 8) != NULL;

@@ -464,25 +464,41 @@ static void command_suggest(const struct cli_command *commands, const char *type
     (void)fputc('\n', stderr);
 }
 
-static int command_run(struct cli_call *call, const struct cli_command *command, int argc,
-                       char **argv)
+/* `command` may be NULL. */
+static int failure_status(const struct cli_command *command)
+{
+    return command != NULL && command->monitors ? CLI_STATUS_UNKNOWN : 1;
+}
+
+/* Parses and checks the command line. Prints an error and returns false if it is invalid. */
+static bool command_prepare(struct cli_call *call, const struct cli_command *command, int argc,
+                            char **argv)
 {
     struct errmsg err = {""};
 
+    if (!cli_parse(call, command, argc, argv, &err)) {
+        (void)cli_misuse(call, "%s", err.text);
+    } else if (command->arguments_max != CLI_ARGUMENTS_ANY && call->argc > command->arguments_max) {
+        (void)cli_fail("Too many arguments (expected %d, got %d)", command->arguments_max,
+                       call->argc);
+    } else if (!command->local && !cli_client_check(call, &err)) {
+        (void)cli_fail("Error connecting to Consul agent: %s", err.text);
+    } else {
+        return true;
+    }
+    return false;
+}
+
+static int command_run(struct cli_call *call, const struct cli_command *command, int argc,
+                       char **argv)
+{
     if (command->raw) {
         call->argc = argc;
         call->argv = argv;
         return command->run(call);
     }
-    if (!cli_parse(call, command, argc, argv, &err)) {
-        return cli_misuse(call, "%s", err.text);
-    }
-    if (command->arguments_max != CLI_ARGUMENTS_ANY && call->argc > command->arguments_max) {
-        return cli_fail("Too many arguments (expected %d, got %d)", command->arguments_max,
-                        call->argc);
-    }
-    if (!command->local && !cli_client_check(call, &err)) {
-        return cli_fail("Error connecting to Consul agent: %s", err.text);
+    if (!command_prepare(call, command, argc, argv)) {
+        return failure_status(command);
     }
     const int status = command->run(call);
 
@@ -493,11 +509,11 @@ static int command_run(struct cli_call *call, const struct cli_command *command,
     return status;
 }
 
-static int command_dispatch(const struct cli_command *commands, int argc, char **argv)
+static int command_dispatch(struct cli_call *call, const struct cli_command *commands, int argc,
+                            char **argv)
 {
     static const char *const version[] = {"-v", "-version", "--version", NULL};
     static const char *const help[] = {"-h", "-help", "--help", NULL};
-    static struct cli_call call;
     int at = 2;
 
     if (argc >= 1 && *basename(argv[0]) != 0) {
@@ -525,41 +541,42 @@ static int command_dispatch(const struct cli_command *commands, int argc, char *
         }
         return CLI_STATUS_HELP;
     }
-    (void)snprintf(call.name, sizeof(call.name), "%s", command->name);
-    call.native = command->native;
+    (void)snprintf(call->name, sizeof(call->name), "%s", command->name);
+    call->native = command->native;
     while (command->commands != NULL && at < argc) {
         const struct cli_command *next = command_find(command->commands, argv[at]);
 
         if (next == NULL) {
             break;
         }
-        const size_t size = strlen(call.name);
+        const size_t size = strlen(call->name);
 
-        (void)snprintf(call.name + size, sizeof(call.name) - size, " %s", next->name);
+        (void)snprintf(call->name + size, sizeof(call->name) - size, " %s", next->name);
         command = next;
-        call.native |= next->native;
+        call->native |= next->native;
         at++;
     }
-    call.command = command;
-    cli_is_native = call.native;
+    call->command = command;
+    cli_is_native = call->native;
     if (help_option || (helps && (at == argc || command->run != NULL)) ||
         wants_help(command, argc - at, argv + at)) {
-        cli_help(&call, stdout);
+        cli_help(call, stdout);
         return 0;
     }
     if (command->run == NULL) {
-        cli_help(&call, stderr);
+        cli_help(call, stderr);
         if (at < argc && command->commands != NULL) {
             command_suggest(command->commands, argv[at]);
         }
         return 1;
     }
-    return command_run(&call, command, argc - at, argv + at);
+    return command_run(call, command, argc - at, argv + at);
 }
 
 int cli_run(const struct cli_command *commands, int argc, char **argv)
 {
-    const int status = command_dispatch(commands, argc, argv);
+    static struct cli_call call;
+    const int status = command_dispatch(&call, commands, argc, argv);
 
     /* A short output is written only now. The reason of an earlier failure is no longer known. */
     errno = 0;
@@ -568,5 +585,5 @@ int cli_run(const struct cli_command *commands, int argc, char **argv)
     }
     (void)cli_fail("Error! cannot write the output%s%s", errno != 0 ? ": " : "",
                    errno != 0 ? strerror(errno) : "");
-    return status != 0 ? status : 1;
+    return status != 0 ? status : failure_status(call.command);
 }

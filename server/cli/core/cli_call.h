@@ -12,6 +12,7 @@
 
 enum {
     CLI_GIVEN_MAX = 128,    /* maximum number of options in one invocation of a command */
+    CLI_STATUS_UNKNOWN = 3, /* exit status of a monitor that has checked nothing, as in Nagios */
     CLI_STATUS_HELP = 127,  /* exit status for a missing or unknown command, as in Consul */
     CLI_ARGUMENTS_ANY = -1, /* value of `arguments_max` that accepts any number of arguments */
 };
@@ -67,8 +68,10 @@ struct cli_command {
     bool native;
     /* The usage lists the command first. Without another token, it uses that of the host. */
     bool everyday;
-    bool report; /* The command's table has no control characters even in a pipe. */
-    bool raw;    /* The command parses its own options and receives all arguments in call->argv. */
+    bool report;   /* The command's table has no control characters even in a pipe. */
+    bool monitors; /* Its exit statuses 1 and 2 are findings, so any failure gives
+                      CLI_STATUS_UNKNOWN. */
+    bool raw; /* The command parses its own options and receives all arguments in call->argv. */
 };
 
 /* Returns `arguments`, which defaults to "<subcommand>" for a group and otherwise "[options]". */

@@ -387,15 +387,35 @@ static void client_host_token(char *out)
     buffer_deinit(&text);
 }
 
-/* Returns the weakest token of a generated site that permits the request (site_token.c). */
-static const char *client_token_for(const struct cli_request *request)
+/* Returns the weakest token of a generated site (site_token.c) that permits the whole command. The
+ * request that was denied decides, unless the command sends others that need more. */
+static const char *client_token_for(const struct cli_call *call, const struct cli_request *request)
 {
+    static const struct {
+        const char *command, *token;
+    } commands[] = {
+        {"event", "management.token"},
+        {"keyring", "operator.token"},
+        {"lock", "management.token, or a token with agent:read, session:write and key:write"},
+        {"migrate", "management.token"},
+        {"operator autopilot set-config", "operator.token"},
+        {"operator patroni dismiss", "operator.token"},
+        {"site", "management.token"},
+        {"snapshot", "management.token"},
+    };
     const struct slice path = slice_from_text(request->path);
-    const bool reads = strcmp(request->method, "GET") == 0;
+    /* `maint` reads before it writes. */
+    const bool reads = strcmp(request->method, "GET") == 0 &&
+                       !(strcmp(call->name, "maint") == 0 &&
+                         (cli_option_on(call, "enable") || cli_option_on(call, "disable")));
 
+    for (size_t i = 0; i < ARRAY_COUNT(commands); i++) {
+        if (slice_starts_with(slice_from_text(call->name), slice_from_text(commands[i].command))) {
+            return commands[i].token;
+        }
+    }
     if (request->needs_management || slice_starts_with(path, SLICE_LITERAL("/v1/acl/")) ||
-        slice_starts_with(path, SLICE_LITERAL("/v1/event/")) ||
-        slice_starts_with(path, SLICE_LITERAL("/v1/snapshot"))) {
+        slice_starts_with(path, SLICE_LITERAL("/v1/event/"))) {
         return "management.token";
     }
     if (slice_starts_with(path, SLICE_LITERAL("/v1/kv/")) ||
@@ -403,9 +423,7 @@ static const char *client_token_for(const struct cli_request *request)
         return reads ? "monitoring.token for Patroni's keys, or else management.token"
                      : "operator.token for Patroni's keys, or else management.token";
     }
-    return reads && !slice_starts_with(path, SLICE_LITERAL("/v1/operator/keyring"))
-               ? "monitoring.token"
-               : "operator.token";
+    return reads ? "monitoring.token" : "operator.token";
 }
 
 json_t *cli_fetch_bootstrap_obstacle(const struct cli_call *call)
@@ -667,7 +685,7 @@ int cli_send(const struct cli_call *call, const struct cli_request *request,
     client_may_be_hidden = token[0] == 0 && out->denies && !call->own_agent &&
                            client_lists_nothing(request->path, out);
     client_needed_token =
-        out->status == 403 || client_may_be_hidden ? client_token_for(request) : NULL;
+        out->status == 403 || client_may_be_hidden ? client_token_for(call, request) : NULL;
     tls_context_free(endpoint.tls);
     buffer_deinit(&unused.body);
     return rc;

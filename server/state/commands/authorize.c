@@ -8,7 +8,44 @@
 #include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/state/commands/validate.h"
+#include "server/state/tables/acl.h"
 #include "server/state/tables/check_schedule.h"
+
+bool authorize_has_own_token(const struct caller *caller)
+{
+    const struct permissions *permissions = caller->permissions;
+
+    return permissions != NULL && permissions->accessor.size > 0 &&
+           !slice_equal(permissions->accessor, SLICE_LITERAL(ACL_ANONYMOUS_ID));
+}
+
+void authorize_put_refusal(struct buffer *out, const struct caller *caller,
+                           enum caller_resource resource, struct slice name)
+{
+    const struct caller_denial *denial = caller_last_denial(caller);
+
+    buffer_append_text(out, caller_refusal(caller));
+    if (!authorize_has_own_token(caller)) {
+        return;
+    }
+    if (denial != NULL) {
+        const struct slice kept = slice_from(name.data, min_u64(name.size, sizeof(denial->name)));
+
+        buffer_append_text(out, ": the token lacks ");
+        caller_put_permission(out, denial);
+        if (denial->resource == resource && caller_resource_is_named(resource) &&
+            slice_equal(kept, slice_from(denial->name, denial->name_size))) {
+            buffer_append_text(out, " on ");
+            buffer_append_quoted(out, name);
+        }
+    } else if (!caller_may_read_something(caller)) {
+        buffer_append_text(out, ": the token has no permissions");
+    } else if (!caller_may_write_something(caller)) {
+        buffer_append_text(out, ": the token has no write permission");
+    } else if (caller->permissions->node.size > 0) {
+        buffer_append_text(out, ": the token is limited to another host or cluster");
+    }
+}
 
 static bool may_write_service(const struct caller *caller, struct slice name)
 {
@@ -326,10 +363,12 @@ bool authorize_txn(const struct caller *caller, struct guard *guard, struct slic
                    struct buffer *response)
 {
     struct reader it = reader_from(ops);
+    struct buffer text = {0};
     struct txn_op op;
     bool may = true;
 
     for (uint32_t i = 0; !caller->unrestricted && txn_op_next(&it, &op); i++) {
+        caller_forget_denial(caller);
         if (may_run_op(caller, guard, &op)) {
             continue;
         }
@@ -337,8 +376,13 @@ bool authorize_txn(const struct caller *caller, struct guard *guard, struct slic
             buffer_put_u8(response, false);
         }
         may = false;
-        txn_error_put(response, i, slice_from_text(caller_refusal(caller)));
+        buffer_clear(&text);
+        authorize_put_refusal(&text, caller, op.kind == TXN_KV ? RESOURCE_KEY : RESOURCE_PUBLIC,
+                              op.kind == TXN_KV ? op.key : SLICE_EMPTY);
+        txn_error_put(response, i, buffer_slice(&text));
     }
+    response->failed |= text.failed;
+    buffer_deinit(&text);
     return may;
 }
 

@@ -18,6 +18,14 @@ enum authorize_error {
     AUTHORIZE_EMISSING =
         -702, /* The record that determines the required permission does not exist. */
 };
+
+/* Returns true if the caller has a known token other than the anonymous one. */
+bool authorize_has_own_token(const struct caller *caller);
+/* Appends caller_refusal, and for a caller with its own token also what that lacks. The resource is
+ * named only if it is `resource` with `name`, which the request itself must have given. Any other
+ * name comes from a record that the caller may not be allowed to see. */
+void authorize_put_refusal(struct buffer *out, const struct caller *caller,
+                           enum caller_resource resource, struct slice name);
 /* Checks that the caller may write the records in a registration, and also the stored records that
  * the registration would replace. Sets registration->skip_node_update if the caller may not write
  * the node. Returns 0, AUTHORIZE_EDENIED, or AUTHORIZE_EMISSING with Consul's message in `err`. */

@@ -188,7 +188,7 @@ def test_the_log_names_the_permission_that_was_denied(server):
     token = server.call("PUT", "/v1/acl/token", {})
     assert server.request("PUT", "/v1/kv/denied/key", "x", token=token["SecretID"])[::2] == (
         403,
-        b"Permission denied",
+        b'Permission denied: the token lacks key:write on "denied/key"',
     )
     line = 'accessorID=%s permission=key:write resource="denied/key"' % token["AccessorID"]
     wait_for("the log line", lambda: line in server.log(), 60)

@@ -1,12 +1,15 @@
-"""Tests the hint about a missing token, and the completion of the names of clusters."""
+"""Tests the hints about a missing or weak token, the exit status of a monitor, and the
+completion of the names of clusters."""
+import json
 import os
+import re
 import socket
 import urllib.parse
 
 import pytest
 
 from harness import BINARY, Site, run_program, wait_for
-from harness.acl import MASTER, settings
+from harness.acl import MASTER, grant, settings
 from harness.topics.doctor import pair
 
 LISTINGS = [
@@ -53,6 +56,81 @@ def test_there_is_no_hint_with_a_token_or_under_consuls_name_or_if_all_is_allowe
         with Site(1, config) as site:
             for command, _ in LISTINGS:
                 assert run(site.servers[0].endpoint(), "proconsul " + command).stderr == ""
+
+
+def rules_for(access):
+    """Returns the rules of a generated site's monitoring.token or operator.token."""
+    named = {"agent": "", "node": "", "service": "", "session": "", "key": "service/"}
+    rules = ['%s_prefix "%s" { policy = "%s" }' % (*one, access) for one in named.items()]
+    return "\n".join(
+        rules + ['operator = "%s"' % access] + ['keyring = "write"'] * (access != "read")
+    )
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "lock jobs/nightly true",
+        "event -name=deploy",
+        "info",
+        "kv put service/shop/note x",
+        "maint -disable",
+        "operator autopilot set-config -max-trailing-logs=250",
+        "operator raft list-peers",
+        "snapshot save -append-filename=dc DIRECTORY/backup.snap",
+    ],
+)
+def test_a_denial_names_the_permission_and_a_token_that_can_do_the_whole_command(
+    agent, command, tmp_path
+):
+    line = "proconsul " + command.replace("DIRECTORY", str(tmp_path))
+    tokens = {"monitoring": rules_for("read"), "operator": rules_for("write")}
+    done = run(agent.endpoint(), line, grant(agent, 'key "unrelated" { policy = "read" }'))
+    assert re.search(r"Permission denied: (the token lacks|Missing) \w+:\w+", done.stderr)
+    name = re.search(r"-token-file with (\w+)\.token", done.stderr)[1]
+    done = run(agent.endpoint(), line, grant(agent, tokens[name]) if name in tokens else MASTER)
+    assert done.returncode == 0, done.stderr
+
+
+def test_a_denial_reveals_no_name_that_the_request_lacks(agent):
+    service = {"ID": "id", "Name": "hidden", "Check": {"CheckID": "check", "TTL": "1h"}}
+    agent.call("PUT", "/v1/agent/service/register", service)
+    wait_for("the service", lambda: agent.get_json("/v1/catalog/service/hidden"))
+    session = agent.create_session()
+    query = agent.call("POST", "/v1/query", {"Name": "hidden", "Service": {"Service": "a"}})["ID"]
+    weak = grant(agent, 'key "a" { policy = "write" }')
+    for method, path, body, lacks in [
+        ("PUT", "kv/b", "", 'the token lacks key:write on "b"'),
+        ("GET", "agent/self", None, "the token lacks agent:read"),
+        ("GET", "acl/tokens", None, "the token lacks acl:read"),
+        ("PUT", "session/destroy/" + session, "hidden", "the token lacks session:write"),
+        ("DELETE", "query/" + query, None, "the token lacks query:write"),
+        ("GET", "agent/service/id?guess=hidden", None, "the token lacks service:read"),
+        ("PUT", "agent/service/deregister/id", None, "Missing service:write"),
+        ("PUT", "agent/check/pass/check", None, "Missing service:write"),
+        (
+            "PUT",
+            "catalog/deregister",
+            {"Node": agent.name, "ServiceID": "id"},
+            "the token lacks service:write",
+        ),
+    ]:
+        code, _, text = agent.request(method, "/v1/" + path, body, token=weak)
+        assert (code, text.decode()) == (403, "Permission denied: " + lacks)
+        assert b"lacks" not in agent.request(method, "/v1/" + path, body, token="")[2]
+        assert agent.request(method, "/v1/" + path, body, token="unknown")[2] != text
+    operations = [{"KV": {"Verb": "set", "Key": key}} for key in "ab"]
+    errors = json.loads(agent.request("PUT", "/v1/txn", operations, token=weak)[2])["Errors"]
+    assert errors == [{"OpIndex": 1, "What": 'Permission denied: the token lacks key:write on "b"'}]
+
+
+@pytest.mark.parametrize("command", ["status", "doctor", "operator patroni status"])
+def test_a_monitor_that_has_checked_nothing_exits_with_3(agent, command):
+    for words in "-unknown", "-format=xml", "one two", "-token-file=/missing", "-http-addr=x://":
+        assert run(agent.endpoint(), "proconsul %s %s" % (command, words)).returncode == 3, words
+    assert run(agent.endpoint(), "proconsul " + command, "unknown").returncode == 3
+    assert run(agent.endpoint(), "proconsul " + command, CONSUL_HTTP_SSL="yes").returncode == 3
+    assert run(agent.endpoint(), "proconsul explain -unknown").returncode == 1
 
 
 def test_completion_offers_only_the_plain_names_of_clusters(agent):

@@ -35,8 +35,7 @@ def test_the_permission_is_named_and_its_resource_only_to_those_who_may_read_it(
         ("agent/service/register", '{"Name": "shop"}', "service:write", ' on "shop"'),
     ]:
         code, _, text = agent.request("PUT", "/v1/" + path, body, token=weak, headers=PATRONI)
-        as_in_consul = b": Missing service:write on shop" if lack == "service:write" else b""
-        assert (code, text) == (403, b"Permission denied" + as_in_consul)
+        assert code == 403 and lack.split()[0] in text.decode().removeprefix("Permission denied: ")
         summary = "%s with a token that lacks %s%%s are denied." % (start, lack)
         assert summary % name in denials(agent)
         assert summary % "" in denials(agent, weak)

@@ -132,7 +132,7 @@ def test_a_large_body_is_authorized_before_it_is_parsed(guarded):
     call, nested = wire.Caller(guarded), json.loads("[" * 40 + "]" * 40)
     for token, refusal in (
         ("", "Permission denied"),
-        (reader, "Permission denied"),
+        (reader, "Permission denied: the token has no write permission"),
         (str(uuid.uuid4()), "ACL not found"),
     ):
         assert guarded.request("PUT", "/v1/txn", "[" + "{}," * 5000, token=token)[::2] == (

@@ -3,8 +3,9 @@
 #include "session/session.h"
 
 #include <assert.h>
+#include <stdlib.h>
 
-#include "kv/catalog/catalog.h"
+#include "kv/catalog/catalog_subset.h"
 #include "kv/catalog/query.h"
 #include "kv/journal_hook.h"
 #include "kv/util/units.h"
@@ -189,10 +190,7 @@ void session_scan_end(struct session_scan *scan)
 
 bool session_check_is(const struct catalog_check *check)
 {
-    static const struct slice member = SLICE_LITERAL("\"SessionName\":");
-
-    return slice_equal(check->type, SLICE_LITERAL("session")) && check->definition.size > 0 &&
-           memmem(check->definition.data, check->definition.size, member.data, member.size) != NULL;
+    return catalog_check_follows_session(check);
 }
 
 /* Returns true if each listed check exists and is not critical. If `stride` is 2, the list contains
@@ -478,6 +476,9 @@ void session_invalidate(struct store_txn *txn, uint64_t index, struct session_st
     session_end(txn, index, stamp, id, SLICE_EMPTY);
 }
 
+/* Each service check takes two strings: its id and its namespace. */
+enum { SERVICE_CHECK_WIDTH = 2 };
+
 /* The ids of a node's checks that have turned critical or were removed, in sorted order. The
  * sessions that depend on them must end. */
 struct session_losses {
@@ -523,9 +524,6 @@ static bool session_losses_hit(const struct session_losses *lost, struct strings
 static bool session_depends_on(const struct session *session, const struct session_losses *lost,
                                uint32_t *position)
 {
-    /* Each service check takes two strings: its id and its namespace. */
-    enum { SERVICE_CHECK_WIDTH = 2 };
-
     return session_losses_hit(lost, session->node_checks, 1, position) ||
            session_losses_hit(lost, session->checks, 1, position) ||
            session_losses_hit(lost, session->service_checks, SERVICE_CHECK_WIDTH, position);
@@ -562,6 +560,94 @@ static void session_end_listed(struct store_txn *txn, uint64_t index, struct ses
     }
 }
 
+/* Appends the session to `ended` if it depends on a lost check. */
+static void session_list_if_lost(const struct session *session, const struct session_losses *lost,
+                                 struct buffer *ended)
+{
+    uint32_t position;
+
+    if (session_depends_on(session, lost, &position)) {
+        buffer_append(ended, session->id.bytes, UUID_BYTES);
+        buffer_put_u32(ended, position);
+    }
+}
+
+/* Adds the session to the dependents of `checks`. `width` is as for session_losses_hit. */
+static void session_index_checks(struct store_txn *txn, struct memo *memo,
+                                 const struct session *session, struct strings checks,
+                                 uint32_t width)
+{
+    struct reader it = strings_begin(checks);
+    struct catalog_key key;
+    struct slice id;
+
+    for (uint32_t i = 0; strings_next(&it, &id); i++) {
+        if (i % width != 0 || !catalog_key_begin(&key, session->node) ||
+            !catalog_key_add(&key, id)) {
+            continue;
+        }
+        struct buffer *ids = memo_get(memo, txn, MEMO_DEPENDENTS, catalog_key_slice(&key));
+
+        if (ids != NULL) {
+            buffer_append(ids, session->id.bytes, UUID_BYTES);
+        }
+    }
+}
+
+static void session_index_node(struct store_txn *txn, struct memo *memo, struct slice node)
+{
+    struct session_scan scan;
+    struct session session;
+
+    session_scan_begin_node(&scan, txn, node);
+    while (session_scan_next(&scan, &session)) {
+        session_index_checks(txn, memo, &session, session.node_checks, 1);
+        session_index_checks(txn, memo, &session, session.checks, 1);
+        session_index_checks(txn, memo, &session, session.service_checks, SERVICE_CHECK_WIDTH);
+    }
+    session_scan_end(&scan);
+}
+
+static int session_id_compare(const void *left, const void *right)
+{
+    return memcmp(left, right, UUID_BYTES);
+}
+
+/* Lists the sessions that a scan of the node would find, in the same order. */
+static void session_list_indexed(struct store_txn *txn, struct memo *memo, struct slice node,
+                                 const struct session_losses *lost, struct buffer *ended)
+{
+    struct buffer found = {0};
+    struct catalog_key key;
+    struct session session;
+
+    for (size_t i = 0; i < lost->count; i++) {
+        const bool valid =
+            catalog_key_begin(&key, node) && catalog_key_add(&key, lost->check_ids[i]);
+        struct buffer *ids =
+            valid ? memo_find(memo, MEMO_DEPENDENTS, catalog_key_slice(&key)) : NULL;
+
+        if (ids != NULL) {
+            buffer_append_slice(&found, store_bytes(txn, ids));
+            buffer_clear(ids); /* All of them end now. */
+        }
+    }
+    struct uuid *ids = (void *)found.data;
+    const size_t count = store_bytes(txn, &found).size / sizeof(*ids);
+
+    if (count > 1) {
+        qsort(ids, count, sizeof(*ids), session_id_compare);
+    }
+    for (size_t i = 0; i < count; i++) {
+        if ((i == 0 || !uuid_equal(&ids[i], &ids[i - 1])) && session_find(txn, &ids[i], &session)) {
+            session_list_if_lost(&session, lost, ended);
+        }
+    }
+    buffer_deinit(&found);
+}
+
+/* A stored index of the dependents could take ten times the memory of the sessions. A command
+ * therefore scans the node once, and builds an index of its own if it loses further checks. */
 void session_invalidate_checks(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                                struct slice node, const struct slice *check_ids, size_t count,
                                struct buffer *ended)
@@ -570,16 +656,19 @@ void session_invalidate_checks(struct store_txn *txn, uint64_t index, struct ses
     const size_t first = ended->size;
     struct session_scan scan;
     struct session session;
-    uint32_t position;
 
-    session_scan_begin_node(&scan, txn, node);
-    while (session_scan_next(&scan, &session)) {
-        if (session_depends_on(&session, &lost, &position)) {
-            buffer_append(ended, session.id.bytes, UUID_BYTES);
-            buffer_put_u32(ended, position);
+    if (memo_is_first(stamp.memo, txn, MEMO_SESSIONS_SCANNED, node)) {
+        session_scan_begin_node(&scan, txn, node);
+        while (session_scan_next(&scan, &session)) {
+            session_list_if_lost(&session, &lost, ended);
         }
+        session_scan_end(&scan);
+    } else {
+        if (memo_is_first(stamp.memo, txn, MEMO_SESSIONS_INDEXED, node)) {
+            session_index_node(txn, stamp.memo, node);
+        }
+        session_list_indexed(txn, stamp.memo, node, &lost, ended);
     }
-    session_scan_end(&scan);
     session_end_listed(txn, index, stamp, ended, first, check_ids);
 }
 
@@ -590,6 +679,9 @@ void session_invalidate_node(struct store_txn *txn, uint64_t index, struct sessi
     struct session_scan scan;
     struct session session;
 
+    if (spare_ttl && !memo_is_first(stamp.memo, txn, MEMO_SESSIONS_RETIRED, node)) {
+        return;
+    }
     session_scan_begin_node(&scan, txn, node);
     while (session_scan_next(&scan, &session)) {
         if (!spare_ttl || !session_lives_by_ttl(&session)) {

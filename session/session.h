@@ -10,6 +10,7 @@
 
 #include "kv/catalog/catalog.h"
 #include "kv/kv.h"
+#include "kv/memo.h"
 #include "kv/store.h"
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
@@ -86,6 +87,9 @@ struct session_stamp {
      * session that ends, a record is appended: the session's id and three strings, which are its
      * name, its node, and a space-separated list of the first few keys that it held. */
     struct buffer *end_records;
+    /* Optional. It spares a command from reading a node's records again for each operation. It is
+     * outdated once a session is created, or a write is rolled back. */
+    struct memo *memo;
 };
 
 /* Returns true if the check follows a session (see server/state/commands/session_check.h). */

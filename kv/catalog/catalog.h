@@ -113,6 +113,8 @@ void catalog_service_encode(struct buffer *out, const struct catalog_service *se
 /* Decodes and fully validates a service record. `out` borrows from `bytes`. Returns false if the
  * record is malformed. */
 bool catalog_service_decode(struct slice bytes, struct catalog_service *out);
+/* Reads only the service's name. Unlike a full decoding, that takes no time for the tags. */
+bool catalog_service_decode_name(struct slice bytes, struct slice *name);
 /* Appends the encoded check to `out`, and sets out->failed if memory runs out. */
 void catalog_check_encode(struct buffer *out, const struct catalog_check *check);
 /* Decodes and fully validates a check record. `out` borrows from `bytes`. Returns false if the

@@ -363,6 +363,19 @@ bool catalog_service_decode(struct slice bytes, struct catalog_service *out)
     return record_decode(bytes, &catalog_service_schema, out);
 }
 
+bool catalog_service_decode_name(struct slice bytes, struct slice *name)
+{
+    struct reader reader = reader_from(bytes);
+    struct catalog_service service = {0};
+
+    for (const struct catalog_field *field = service_fields;
+         field->offset != offsetof(struct catalog_service, tags); field++) {
+        field_read(&reader, field, &service);
+    }
+    *name = service.name;
+    return !reader.failed;
+}
+
 void catalog_check_encode(struct buffer *out, const struct catalog_check *check)
 {
     required_put(out, &catalog_check_schema, check);

@@ -2,6 +2,7 @@
  * on the stored records, so they run while the log is applied. They must not change without a new
  * feature level. */
 
+#include "kv/catalog/catalog_subset.h"
 #include "server/state/commands/catalog_internal.h"
 #include "server/state/commands/session_check.h"
 
@@ -42,15 +43,15 @@ static void cost_add_check(struct cost *cost, const struct catalog_check *check)
 /* Returns the number of the node's checks that follow a session. */
 static size_t cost_count_session_checks(const struct cost *cost)
 {
-    struct catalog_scan scan;
+    struct catalog_subset checks;
     struct catalog_check check;
     size_t count = 0;
 
-    catalog_checks_begin(&scan, cost->txn, cost->node);
-    while (catalog_checks_next(&scan, &check)) {
-        count += session_check_is(&check);
+    catalog_subset_of_sessions(&checks, cost->txn, cost->node);
+    while (catalog_subset_next(&checks, &check)) {
+        count++;
     }
-    catalog_scan_end(&scan);
+    catalog_subset_end(&checks);
     return count;
 }
 

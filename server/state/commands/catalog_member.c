@@ -5,6 +5,7 @@
 
 #include "server/state/commands/catalog_internal.h"
 #include "server/state/primary/primary_write.h"
+#include "server/state/tables/feature_level.h"
 
 #define MEMBER_CHECK SLICE_LITERAL(CATALOG_SERF_CHECK_ID)
 #define MEMBER_CHECK_NAME SLICE_LITERAL("Serf Health Status")
@@ -106,6 +107,12 @@ bool catalog_node_departs(const struct catalog_change *change, struct slice node
     struct buffer substitute = {0}, moving = {0};
     struct slice id;
 
+    /* A transaction can give a node one ID after another. */
+    if (feature_level_get(txn) >= FEATURE_LEVEL_1_3 &&
+        !memo_is_first(change->stamp.memo, txn, retires ? MEMO_NODE_RETIRED : MEMO_NODE_REPLACED,
+                       node)) {
+        return false;
+    }
     primary_node_departs(txn, change->index, node, retires, &substitute, &moving);
     const bool moved = moving.size > 0;
 

@@ -435,13 +435,15 @@ static void write_check_index(struct catalog_change *change, struct slice node, 
 
 /* Advances the indexes of the checks of an instance that has a new address or port. fabio and
  * Traefik watch only the checks, and would otherwise keep the old address. */
-static void write_service_moved(struct catalog_change *change,
+static void write_service_moved(struct catalog_change *change, struct slice key,
                                 const struct catalog_service *service)
 {
+    /* If the command has moved it before, it matters only whether there is a check. */
+    const bool first = memo_is_first(change->stamp.memo, change->txn, MEMO_SERVICE_MOVED, key);
     struct buffer ids = {0};
     struct slice id;
 
-    catalog_collect_checks(change, service->node, service->id, &ids);
+    catalog_collect_checks(change, service->node, service->id, first ? SIZE_MAX : 1, &ids);
     for (struct reader it = reader_from(buffer_slice(&ids)); strings_next(&it, &id);) {
         write_check_index(change, service->node, id);
     }
@@ -495,7 +497,7 @@ static void write_service(struct catalog_change *change, const struct registrati
     change->services = true;
     write_service_name(change, &service, catalog_name_slice(&old_name));
     if (moved) {
-        write_service_moved(change, &service);
+        write_service_moved(change, catalog_key_slice(&key), &service);
     }
 }
 

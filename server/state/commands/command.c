@@ -515,9 +515,12 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
     }
     const uint64_t cost_before = command_cost_of_work(txn->work);
     struct buffer end_records = {0};
-    apply.stamp =
-        (struct session_stamp){.term = term, .now_ms = command.now_ms, .end_records = &end_records};
+    struct memo memo = {0};
 
+    apply.stamp = (struct session_stamp){.term = term,
+                                         .now_ms = command.now_ms,
+                                         .end_records = &end_records,
+                                         .memo = command.type == COMMAND_RESTORE ? NULL : &memo};
     apply.offset = restore_index_offset(txn);
     apply.index += apply.offset;
     if (command.journaled) {
@@ -532,6 +535,7 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
     }
     buffer_deinit(&apply.ended);
     buffer_deinit(&end_records);
+    memo_clear(&memo);
     return txn->failure;
 }
 

@@ -1,7 +1,7 @@
 #ifndef SERVER_STATE_COMMANDS_COMMAND_COST_H
 #define SERVER_STATE_COMMANDS_COMMAND_COST_H
 
-/* Estimates and limits the work of a command before it is proposed. Nothing here affects how a
+/* Estimates the work of a command before it is proposed. Nothing here affects how a
  * command is applied, so the rules need no feature level. docs/internals/limits.md has the worst
  * cost of each command. */
 

@@ -6,11 +6,12 @@
 #include <assert.h>
 #include <stdio.h>
 
+#include "kv/catalog/catalog_subset.h"
 #include "server/state/commands/catalog_internal.h"
 #include "server/state/patroni/patroni_json.h"
 
 /* The checks of one node that follow a session. A command may end many sessions of a node, and
- * scanning all checks for each of them would take quadratic time. */
+ * parsing the checks for each of them would take too long. */
 struct followers {
     struct store_txn *txn;
     uint64_t index;
@@ -28,9 +29,6 @@ struct followers {
  * server would ignore a check that the others update. */
 static void followers_add(struct buffer *list, const struct catalog_check *check)
 {
-    if (!session_check_is(check)) {
-        return;
-    }
     const struct slice named = patroni_json_get_last(check->definition, "SessionName");
 
     if (named.size > 0) {
@@ -43,7 +41,7 @@ static void followers_add(struct buffer *list, const struct catalog_check *check
 /* Lists the checks of `node`, unless they are listed already. */
 static void followers_load(struct followers *followers, struct slice node)
 {
-    struct catalog_scan scan;
+    struct catalog_subset checks;
     struct catalog_check check;
 
     if (slice_equal_nocase(buffer_slice(&followers->node), node)) {
@@ -52,11 +50,11 @@ static void followers_load(struct followers *followers, struct slice node)
     buffer_clear(&followers->list);
     buffer_clear(&followers->node);
     buffer_append_slice(&followers->node, node);
-    catalog_checks_begin(&scan, followers->txn, node);
-    while (catalog_checks_next(&scan, &check)) {
+    catalog_subset_of_sessions(&checks, followers->txn, node);
+    while (catalog_subset_next(&checks, &check)) {
         followers_add(&followers->list, &check);
     }
-    catalog_scan_end(&scan);
+    catalog_subset_end(&checks);
     store_require_memory(followers->txn, !followers->node.failed && !followers->list.failed);
 }
 

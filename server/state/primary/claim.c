@@ -18,15 +18,17 @@ struct cluster {
     struct store_txn *txn;
     enum feature_level level;
     struct slice prefix;
+    struct memo *memo; /* It stays valid, because an update of claims writes no key. */
 };
 
 /* Begins the update of a cluster, whose prefix the caller sets. */
-static struct cluster cluster_begin(const struct primary_write *write)
+static struct cluster cluster_begin(const struct primary_write *write, struct memo *memo)
 {
     return (struct cluster){.write = write,
                             .txn = write->txn,
                             .level = feature_level_get(write->txn),
-                            .prefix = SLICE_EMPTY};
+                            .prefix = SLICE_EMPTY,
+                            .memo = memo};
 }
 
 /* Begins a scan of the cluster's member keys. Returns false, without a scan, if it cannot have
@@ -214,36 +216,71 @@ static void member_dismiss(const struct cluster *cluster, const struct claim *cl
     claim_delete(cluster->txn, claim);
 }
 
-/* Returns true if the PostgreSQL of another member runs in the place of a silent claim, as after a
- * change of the member's name. A server that fails to start proves nothing, because the old one may
- * be occupying its port. */
-static bool member_succeeds(const struct patroni_member *other, const struct claim *claim)
+/* Appends what identifies the PostgreSQL server of a claim or a member. */
+static void place_put(struct buffer *out, const struct cluster *cluster, struct slice node,
+                      struct slice address)
 {
-    return claim->address.size > 0 && slice_equal_nocase(other->node, claim->node) &&
-           slice_equal(patroni_member_address(other->value), claim->address) &&
-           patroni_member_runs(other->value);
+    buffer_put_string(out, cluster->prefix);
+    buffer_put_string(out, address);
+    buffer_put_u32(out, (uint32_t)node.size);
+    for (size_t i = 0; i < node.size; i++) {
+        buffer_append_char(out, slice_lower(node.data[i]));
+    }
 }
 
-/* Returns true if member_succeeds is true for any of the cluster's members. */
-static bool member_has_successor(const struct cluster *cluster, const struct claim *claim)
+/* Appends the place of a member's PostgreSQL, if that runs. The member then succeeds a silent claim
+ * in this place, as after a change of its name. A server that fails to start proves nothing,
+ * because the old one may be occupying its port. */
+static bool member_put_place(struct buffer *out, const struct cluster *cluster, struct slice member)
+{
+    struct patroni_member report;
+
+    if (!patroni_member_find(cluster->txn, cluster->prefix, member, &report)) {
+        return false;
+    }
+    const struct slice address = patroni_member_address(report.value);
+
+    place_put(out, cluster, report.node, address);
+    return address.size > 0 && patroni_member_runs(report.value);
+}
+
+/* Adds the places of the cluster's running members to the memo. */
+static void cluster_list_successors(const struct cluster *cluster)
 {
     const size_t name_at = cluster->prefix.size + PATRONI_MEMBERS.size;
+    struct buffer place = {0};
     struct patroni_key key;
     struct kv_scan scan;
     struct kv_entry entry;
-    struct patroni_member other;
-    bool found = false;
 
     if (!cluster_scan_members(cluster, &key, &scan)) {
-        return false;
+        return;
     }
-    for (int i = 0; !found && i < COMPARED_MEMBERS_MAX && kv_scan_next(&scan, &entry); i++) {
-        const struct slice name = slice_from(entry.key.data + name_at, entry.key.size - name_at);
-
-        found = patroni_member_find(cluster->txn, cluster->prefix, name, &other) &&
-                member_succeeds(&other, claim);
+    for (int i = 0; i < COMPARED_MEMBERS_MAX && kv_scan_next(&scan, &entry); i++) {
+        buffer_clear(&place);
+        if (member_put_place(&place, cluster,
+                             slice_from(entry.key.data + name_at, entry.key.size - name_at))) {
+            memo_get(cluster->memo, cluster->txn, MEMO_SUCCESSOR,
+                     store_bytes(cluster->txn, &place));
+        }
     }
     kv_scan_end(&scan);
+    buffer_deinit(&place);
+}
+
+/* Returns true if any of the cluster's members runs in the place of the claim. */
+static bool member_has_successor(const struct cluster *cluster, const struct claim *claim)
+{
+    struct buffer place = {0};
+
+    if (memo_is_first(cluster->memo, cluster->txn, MEMO_SUCCESSORS_LISTED, cluster->prefix)) {
+        cluster_list_successors(cluster);
+    }
+    place_put(&place, cluster, claim->node, claim->address);
+    const bool found =
+        memo_find(cluster->memo, MEMO_SUCCESSOR, store_bytes(cluster->txn, &place)) != NULL;
+
+    buffer_deinit(&place);
     return found;
 }
 
@@ -300,8 +337,8 @@ static bool members_coincide(struct store_txn *txn, const struct kv_entry *first
            session_find(txn, &second->session, &other) && slice_equal_nocase(one.node, other.node);
 }
 
-/* Counts the cluster's members, but no more than two. */
-static int cluster_count_members(const struct cluster *cluster)
+/* Counts the cluster's members, but no more than `max`, which is 1 or 2. */
+static int cluster_count_members(const struct cluster *cluster, int max)
 {
     struct patroni_key key;
     struct kv_scan scan;
@@ -314,7 +351,9 @@ static int cluster_count_members(const struct cluster *cluster)
     if (kv_scan_next(&scan, &first)) {
         count = 1;
     }
-    for (int i = 1; count == 1 && i < COMPARED_MEMBERS_MAX && kv_scan_next(&scan, &entry); i++) {
+    for (int i = 1;
+         count == 1 && count < max && i < COMPARED_MEMBERS_MAX && kv_scan_next(&scan, &entry);
+         i++) {
         if (cluster->level < FEATURE_LEVEL_0_9 || !members_coincide(cluster->txn, &first, &entry)) {
             count = 2;
         }
@@ -347,12 +386,12 @@ static void cluster_record(const struct cluster *cluster)
     struct claim record;
 
     if (!cluster_find_record(cluster, &record)) {
-        const bool single = cluster_count_members(cluster) <= 1;
+        const bool single = cluster_count_members(cluster, 2) <= 1;
 
         if (!single || records_single) {
             cluster_put(cluster, CLAIM_NONE, single);
         }
-    } else if (record.single && records_single && cluster_count_members(cluster) > 1) {
+    } else if (record.single && records_single && cluster_count_members(cluster, 2) > 1) {
         cluster_put(cluster, CLAIM_CLUSTER, false);
     }
 }
@@ -364,7 +403,7 @@ static void cluster_forget_if_empty(const struct cluster *cluster)
     struct claim record;
 
     if (cluster->level >= FEATURE_LEVEL_0_9 && cluster_find_record(cluster, &record) &&
-        !cluster_has_lasting_key(cluster) && cluster_count_members(cluster) == 0) {
+        !cluster_has_lasting_key(cluster) && cluster_count_members(cluster, 1) == 0) {
         claim_delete(cluster->txn, &record);
     }
 }
@@ -397,22 +436,21 @@ static void cluster_dismiss_claims(const struct cluster *cluster, enum claim_sta
     store_visit_end(&visit);
 }
 
-/* Ends the claims in whose place `member` runs. That member must hold its member key, and its name
- * must not borrow from the store. */
+/* Ends the claims that have the `place` of `member`. Neither may borrow from the store. */
 static void cluster_dismiss_predecessors(const struct cluster *cluster, enum claim_state state,
-                                         struct slice member)
+                                         struct slice member, struct slice place)
 {
-    struct store_txn *txn = cluster->txn;
-    struct patroni_member report;
+    struct reader it = reader_from(place);
     struct primary_key key;
     struct store_visit visit;
     struct claim claim;
 
+    (void)reader_string(&it); /* The prefix. */
+    const struct slice address = reader_string(&it), node = reader_string(&it);
+
     cluster_visit_begin(cluster, state, &key, &visit);
     while (cluster_visit_next(cluster, &visit, &claim)) {
-        /* Read the member key each time, because a dismissal invalidates `report`. */
-        if (store_require(txn, patroni_member_find(txn, cluster->prefix, member, &report)) &&
-            member_succeeds(&report, &claim)) {
+        if (slice_equal(claim.address, address) && slice_equal_nocase(claim.node, node)) {
             member_dismiss(cluster, &claim, member);
         }
     }
@@ -440,16 +478,23 @@ static void cluster_follow_leader(const struct cluster *cluster)
 static void cluster_follow_member(const struct cluster *cluster, struct slice member)
 {
     const bool running = member_update(cluster, member);
+    struct buffer place = {0};
 
     if (!running) {
         cluster_forget_if_empty(cluster);
         return;
     }
-    cluster_record(cluster);
-    if (cluster->level >= FEATURE_LEVEL_0_9) {
-        cluster_dismiss_predecessors(cluster, CLAIM_SILENT, member);
-        cluster_dismiss_predecessors(cluster, CLAIM_FORMER, member);
+    if (memo_is_first(cluster->memo, cluster->txn, MEMO_CLUSTER_RECORDED, cluster->prefix) ||
+        cluster->level < FEATURE_LEVEL_1_3) {
+        cluster_record(cluster);
     }
+    if (cluster->level >= FEATURE_LEVEL_0_9 && member_put_place(&place, cluster, member)) {
+        cluster_dismiss_predecessors(cluster, CLAIM_SILENT, member,
+                                     store_bytes(cluster->txn, &place));
+        cluster_dismiss_predecessors(cluster, CLAIM_FORMER, member,
+                                     store_bytes(cluster->txn, &place));
+    }
+    buffer_deinit(&place);
 }
 
 /* Forgets the claims if `patronictl remove` has deleted the cluster's keys. The ties stay, because
@@ -479,9 +524,9 @@ static bool cluster_take_lasting_key(struct cluster *cluster)
 }
 
 /* Updates the claims that depend on `key`, which must not borrow from the store. */
-static void follow_key(const struct primary_write *write, struct slice key)
+static void follow_key(const struct primary_write *write, struct memo *memo, struct slice key)
 {
-    struct cluster cluster = cluster_begin(write);
+    struct cluster cluster = cluster_begin(write, memo);
     struct slice member;
 
     cluster.prefix = key;
@@ -507,6 +552,7 @@ static bool key_matters(struct slice key)
 
 void claim_follow(const struct primary_write *write, size_t mark)
 {
+    struct memo memo = {0};
     enum store_topic topic;
     struct slice key;
 
@@ -517,13 +563,15 @@ void claim_follow(const struct primary_write *write, size_t mark)
         struct patroni_key copy;
 
         if (!store_changes_next(&it, &topic, &key)) {
-            return;
+            break;
         }
         mark += (size_t)(it.at - start);
-        if (topic == STORE_TOPIC_KV && key_matters(key)) {
-            follow_key(write, patroni_key(&copy, key, SLICE_EMPTY, SLICE_EMPTY));
+        if (topic == STORE_TOPIC_KV && key_matters(key) &&
+            primary_change_is_new(write->txn, &memo, topic, key)) {
+            follow_key(write, &memo, patroni_key(&copy, key, SLICE_EMPTY, SLICE_EMPTY));
         }
     }
+    memo_clear(&memo);
 }
 
 /* --- all clusters at once --- */
@@ -584,6 +632,7 @@ static void clusters_record_initialized(const struct cluster *all)
 
 static void follow_locked_keys(const struct primary_write *write)
 {
+    struct memo memo = {0};
     struct store_visit visit;
     struct slice record, value;
 
@@ -593,15 +642,16 @@ static void follow_locked_keys(const struct primary_write *write)
         const struct slice key = slice_from(record.data + UUID_BYTES, record.size - UUID_BYTES);
 
         if (key_matters(key)) {
-            follow_key(write, key);
+            follow_key(write, &memo, key);
         }
     }
     store_visit_end(&visit);
+    memo_clear(&memo);
 }
 
 void claim_rebuild(const struct primary_write *write)
 {
-    const struct cluster all = cluster_begin(write);
+    const struct cluster all = cluster_begin(write, NULL);
 
     if (all.level >= FEATURE_LEVEL_0_9) {
         clusters_forget_empty(&all);
@@ -628,7 +678,7 @@ static bool cluster_accept_single(const struct cluster *cluster)
 
 bool claim_dismiss(const struct primary_write *write, const struct claim_dismissal *dismissal)
 {
-    struct cluster cluster = cluster_begin(write);
+    struct cluster cluster = cluster_begin(write, NULL);
     enum claim_state state = CLAIM_FORMER;
     struct claim claim;
 

@@ -13,6 +13,7 @@ enum { CONFIG_BYTES_MAX = 64 * 1024 };
 struct search {
     struct store_txn *txn;
     struct buffer *out;
+    bool names_only;
     size_t records;
     size_t members;
 };
@@ -78,7 +79,7 @@ static void search_key(struct search *search, struct slice key)
         .scope = found.scope,
         .name = found.name,
         .api_url = patroni_json_text(patroni_json_get_first(found.value, "api_url")),
-        .eligible = primary_member_is_trusted(search->txn, key) &&
+        .eligible = !search->names_only && primary_member_is_trusted(search->txn, key) &&
                     !cluster_may_be_standby(search->txn, found.prefix)};
 
     node_members_put(search->out, &member);
@@ -99,9 +100,10 @@ static void search_session(struct search *search, const struct session *session)
     store_scan_end(&scan);
 }
 
-void node_members_list(struct store_txn *txn, struct slice node, struct buffer *out)
+static void search_node(struct search search, struct slice node)
 {
-    struct search search = {.txn = txn, .out = out};
+    struct store_txn *txn = search.txn;
+    struct buffer *out = search.out;
     const size_t start = out->size;
     struct session_scan scan;
     struct session session;
@@ -119,4 +121,14 @@ void node_members_list(struct store_txn *txn, struct slice node, struct buffer *
     if (search_exceeds_limits(&search)) {
         out->size = start;
     }
+}
+
+void node_members_list(struct store_txn *txn, struct slice node, struct buffer *out)
+{
+    search_node((struct search){.txn = txn, .out = out}, node);
+}
+
+void node_members_list_names(struct store_txn *txn, struct slice node, struct buffer *out)
+{
+    search_node((struct search){.txn = txn, .out = out, .names_only = true}, node);
 }

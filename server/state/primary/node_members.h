@@ -2,7 +2,7 @@
 #define SERVER_STATE_PRIMARY_NODE_MEMBERS_H
 
 /* Lists the Patroni members whose sessions are on one node. The node's agent ties its services with
- * this list (docs/internals/primary-name.md#automatic-ties). The state machine does not use it. */
+ * this list (docs/internals/primary-name.md#automatic-ties). */
 
 #include <stdbool.h>
 
@@ -31,6 +31,8 @@ struct node_member {
  * off. It also appends nothing if the node exceeds a limit, because a part of the list could hide a
  * second member with the same address. */
 void node_members_list(struct store_txn *txn, struct slice node, struct buffer *out);
+/* Like node_members_list, but no member is `eligible`, so no cluster's configuration is parsed. */
+void node_members_list_names(struct store_txn *txn, struct slice node, struct buffer *out);
 /* Appends one member to a list, and sets out->failed if memory runs out. */
 void node_members_put(struct buffer *out, const struct node_member *member);
 /* Reads the next member of a list, which may consist of any bytes. Returns false at the end. If the

@@ -8,6 +8,7 @@
 #include "server/state/patroni/patroni_api.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
+#include "server/state/primary/primary_internal.h"
 #include "server/state/tables/feature_level.h"
 
 enum { HTTP_PORT = 80, HTTPS_PORT = 443 };
@@ -103,12 +104,16 @@ void primary_endpoint_alias(struct primary_endpoint *api, struct slice node_addr
 struct primary_endpoint primary_api_endpoint(struct store_txn *txn, const struct primary_tie *tie,
                                              struct slice value)
 {
-    struct primary_endpoint api =
-        primary_endpoint_of(patroni_json_text(patroni_json_get(value, "api_url")));
+    const bool current = feature_level_get(txn) >= FEATURE_LEVEL_1_3;
+    /* Many ties can share one member key, so a long value is not parsed for each of them. */
+    const struct slice url =
+        current && value.size > PRIMARY_MEMBER_BYTES_MAX
+            ? patroni_json_get_first(slice_from(value.data, PRIMARY_MEMBER_BYTES_MAX), "api_url")
+            : patroni_json_get(value, "api_url");
+    struct primary_endpoint api = primary_endpoint_of(patroni_json_text(url));
     struct catalog_node node;
 
-    if (api.port != 0 && feature_level_get(txn) >= FEATURE_LEVEL_1_3 &&
-        catalog_node_find(txn, tie->node, &node)) {
+    if (api.port != 0 && current && catalog_node_find(txn, tie->node, &node)) {
         primary_endpoint_alias(&api, node.address, tie->address);
     }
     return api;
@@ -214,16 +219,15 @@ struct primary_failures primary_failures_get(struct store_txn *txn, const struct
         primary_api_endpoint(txn, tie, primary_member_value(txn, tie));
     const enum feature_level level = feature_level_get(txn);
     struct primary_failures failures = {.index = 0};
-    struct catalog_scan scan;
+    struct catalog_subset checks;
     struct catalog_check check;
 
-    catalog_checks_begin(&scan, txn, tie->node);
-    while (catalog_checks_next(&scan, &check)) {
-        if (catalog_check_is_critical(&check) &&
-            slice_equal_nocase(check.service_id, tie->service_id)) {
+    catalog_subset_of_service(&checks, txn, tie->node, tie->service_id);
+    while (catalog_subset_next(&checks, &check)) {
+        if (catalog_check_is_critical(&check)) {
             failures_add(&failures, &check, tie, &api, level);
         }
     }
-    catalog_scan_end(&scan);
+    catalog_subset_end(&checks);
     return failures;
 }

@@ -33,7 +33,8 @@ struct cluster {
     /* The Patroni member that holds the leader key, or empty if none does. */
     struct catalog_name holder;
     struct uuid lock_session;
-    struct slice lock_node; /* It borrows from the store, so it is valid until the first write. */
+    struct slice lock_node;   /* It borrows from the store, so it is valid until the first write. */
+    bool config_read, paused; /* The configuration may be long, so it is parsed once at most. */
 };
 
 /* --- the catalog --- */
@@ -259,12 +260,16 @@ static void cluster_compare_instances(struct cluster *cluster)
 
 /* --- updating --- */
 
-static bool cluster_is_paused(const struct cluster *cluster)
+static bool cluster_is_paused(struct cluster *cluster)
 {
     struct kv_entry config;
 
-    return patroni_find(cluster->txn, cluster->prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) &&
-           patroni_is_paused(config.value);
+    if (!cluster->config_read &&
+        patroni_find(cluster->txn, cluster->prefix, PATRONI_CONFIG, SLICE_EMPTY, &config)) {
+        cluster->paused = patroni_is_paused(config.value);
+    }
+    cluster->config_read = true;
+    return cluster->paused;
 }
 
 static bool instance_may_be_excused(const struct cluster *cluster, const struct instance *instance,
@@ -279,7 +284,7 @@ static bool instance_may_be_excused(const struct cluster *cluster, const struct 
 }
 
 /* Returns the flags that follow from the instance's checks. `tie` is the successor of `old`. */
-static unsigned instance_decide_checks(const struct cluster *cluster, const struct primary_tie *old,
+static unsigned instance_decide_checks(struct cluster *cluster, const struct primary_tie *old,
                                        const struct primary_tie *tie)
 {
     const struct primary_failures failures = primary_failures_get(cluster->txn, tie);
@@ -308,7 +313,7 @@ static bool instance_stays_overdue(const struct cluster *cluster, const struct i
 }
 
 /* Stores the instance's tie as the rule decides it. */
-static void instance_decide(const struct cluster *cluster, const struct instance *instance)
+static void instance_decide(struct cluster *cluster, const struct instance *instance)
 {
     const struct primary_decision decision = primary_decide(&instance->facts);
     struct primary_tie tie = instance->tie;
@@ -406,6 +411,7 @@ void primary_update_finish_with(struct primary_update *update, primary_cluster_e
         update_clusters(update, each);
     }
     buffer_deinit(&update->clusters);
+    memo_clear(&update->memo);
 }
 
 /* --- keeping --- */

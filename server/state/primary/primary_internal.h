@@ -3,7 +3,7 @@
 
 /* Shared by the files that implement primary_write.h. */
 
-#include "kv/catalog/catalog_key.h"
+#include "kv/catalog/catalog_subset.h"
 #include "server/state/primary/primary_write.h"
 #include "session/session.h"
 
@@ -13,6 +13,9 @@ enum {
     /* Names may contain "/members/", so a member key can be split in several ways. Only this many
      * are tried. */
     PRIMARY_SPLITS_MAX = 2,
+    /* Only this much of a member key's value is read. Patroni writes conn_url, api_url, state and
+     * role before the fields that can be long. */
+    PRIMARY_MEMBER_BYTES_MAX = 2048,
 };
 
 /* The state of one update of the ties. */
@@ -23,6 +26,7 @@ struct primary_update {
      * duplicates. */
     struct buffer clusters;
     size_t cluster_count;
+    struct memo memo;
 };
 
 /* A Patroni member, as described by its member key and the session that holds that key. The slices
@@ -47,6 +51,14 @@ static inline bool primary_same_address(const struct primary_tie *a, const struc
 {
     return a->port == b->port && slice_equal_nocase(a->address, b->address);
 }
+
+/* --- primary_write.c --- */
+
+/* Adds a change to `seen`, and returns true if it must be followed. That happens after the command,
+ * so a repeated change has nothing to add. Below FEATURE_LEVEL_1_3 it is followed anyway, because
+ * the order matters at the limits. */
+bool primary_change_is_new(struct store_txn *txn, struct memo *seen, enum store_topic topic,
+                           struct slice key);
 
 /* --- primary_tie.c --- */
 

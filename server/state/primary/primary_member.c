@@ -6,13 +6,8 @@
 
 #include "server/state/patroni/patroni_read.h"
 
-enum {
-    /* Only this much of a member key's value is read. Patroni writes conn_url, state and role
-     * before the fields that can be long. */
-    MEMBER_VALUE_BYTES_MAX = 2048,
-    /* Maximum number of index records that one search examines. */
-    CANDIDATES_MAX = 4,
-};
+/* Maximum number of index records that one search examines. */
+enum { CANDIDATES_MAX = 4 };
 
 bool primary_is_member_key(struct slice key)
 {
@@ -58,8 +53,8 @@ bool primary_member_find(struct store_txn *txn, struct slice key, struct primary
         return false;
     }
     out->value = value;
-    if (value.size > MEMBER_VALUE_BYTES_MAX) {
-        out->value.size = MEMBER_VALUE_BYTES_MAX;
+    if (value.size > PRIMARY_MEMBER_BYTES_MAX) {
+        out->value.size = PRIMARY_MEMBER_BYTES_MAX;
     }
     return true;
 }

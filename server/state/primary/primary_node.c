@@ -275,22 +275,15 @@ static bool member_survives(struct store_txn *txn, const struct primary_tie *tie
  * that Patroni registers. Maintenance mode is such a check. */
 static bool instance_is_blocked(struct store_txn *txn, const struct primary_tie *tie)
 {
-    struct catalog_scan scan;
+    struct catalog_subset checks;
     struct catalog_check check;
-    bool blocked = false;
+    bool blocked = catalog_tally(txn, tie->node, CATALOG_TALLY_CRITICAL) > 0;
 
-    catalog_checks_begin(&scan, txn, tie->node);
-    while (!blocked && catalog_checks_next(&scan, &check)) {
-        if (!catalog_check_is_critical(&check)) {
-            continue;
-        }
-        if (check.service_id.size == 0) {
-            blocked = !slice_equal_nocase(check.id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID));
-        } else if (slice_equal_nocase(check.service_id, tie->service_id)) {
-            blocked = !primary_check_is_own(&check, tie);
-        }
+    catalog_subset_of_service(&checks, txn, tie->node, tie->service_id);
+    while (!blocked && catalog_subset_next(&checks, &check)) {
+        blocked = catalog_check_is_critical(&check) && !primary_check_is_own(&check, tie);
     }
-    catalog_scan_end(&scan);
+    catalog_subset_end(&checks);
     return blocked;
 }
 

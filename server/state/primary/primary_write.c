@@ -137,6 +137,19 @@ static void follow_health(struct primary_update *update, struct slice key)
     primary_scan_end(&scan);
 }
 
+bool primary_change_is_new(struct store_txn *txn, struct memo *seen, enum store_topic topic,
+                           struct slice key)
+{
+    struct buffer change = {0};
+
+    buffer_put_u8(&change, (uint8_t)topic);
+    buffer_append_slice(&change, key);
+    const bool first = memo_is_first(seen, txn, MEMO_CHANGE, store_bytes(txn, &change));
+
+    buffer_deinit(&change);
+    return first || feature_level_get(txn) < FEATURE_LEVEL_1_3;
+}
+
 static bool change_matters(enum store_topic topic, struct slice key)
 {
     struct slice prefix;
@@ -151,15 +164,17 @@ static bool change_matters(enum store_topic topic, struct slice key)
 }
 
 /* Appends to `copy` the relevant changes since `*mark`, moves the mark behind them, and returns all
- * of `copy`. A copy is needed because updating the ties appends to the transaction's list. */
-static struct slice changes_collect(struct store_txn *txn, size_t *mark, struct buffer *copy)
+ * of `copy`. A copy is needed because updating the ties appends to the transaction's list. One
+ * change of a node can concern all its ties, so those that are in `seen` are left out. */
+static struct slice changes_collect(struct store_txn *txn, size_t *mark, struct memo *seen,
+                                    struct buffer *copy)
 {
     enum store_topic topic;
     struct slice key;
 
     for (struct reader it = store_changes_since(txn, *mark);
          store_changes_next(&it, &topic, &key);) {
-        if (change_matters(topic, key)) {
+        if (change_matters(topic, key) && primary_change_is_new(txn, seen, topic, key)) {
             buffer_put_u8(copy, (uint8_t)topic);
             buffer_put_string(copy, key);
         }
@@ -202,16 +217,18 @@ static void follow_changes(const struct primary_write *write, struct slice chang
 void primary_follow(const struct primary_write *write, size_t mark)
 {
     struct buffer copy = {0};
-    struct slice changes = changes_collect(write->txn, &mark, &copy);
+    struct memo seen = {0};
+    struct slice changes = changes_collect(write->txn, &mark, &seen, &copy);
 
     if (changes.size > 0 && primary_is_on(write->txn)) {
         follow_changes(write, changes);
         /* The rule for readers comes second, because it reads the flags of the primary's ties. It
          * therefore also follows the changes of those ties. */
-        changes = changes_collect(write->txn, &mark, &copy);
+        changes = changes_collect(write->txn, &mark, &seen, &copy);
         readers_update(write, changes);
     }
     buffer_deinit(&copy);
+    memo_clear(&seen);
 }
 
 /* --- all ties at once --- */

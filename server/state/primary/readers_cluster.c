@@ -66,20 +66,29 @@ void readers_scan_end(struct readers_scan *scan)
 }
 
 /* A warning does not pass, because dns_config.only_passing and ?passing would drop the instance. */
+static bool check_passes(const struct instance_view *view, const struct catalog_check *check)
+{
+    return catalog_check_is_passing(check) || instance_view_ignores_check(view, check);
+}
+
 static bool instance_passes(struct store_txn *txn, const struct primary_tie *tie)
 {
-    const struct catalog_service service = {.node = tie->node, .id = tie->service_id};
     const struct instance_view view = instance_view_of(tie->flags);
-    struct catalog_scan scan;
+    struct catalog_subset checks;
     struct catalog_check check;
-    bool passes = true;
+    bool passes = catalog_tally(txn, tie->node, CATALOG_TALLY_FAILING) == 0;
 
-    catalog_checks_begin(&scan, txn, tie->node);
-    while (passes && catalog_checks_next(&scan, &check)) {
-        passes = catalog_check_is_passing(&check) || !catalog_check_concerns(&check, &service) ||
-                 instance_view_ignores_check(&view, &check);
+    /* The tally leaves out the only node-level check that a view can ignore. */
+    if (passes &&
+        catalog_check_find(txn, tie->node, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check) &&
+        check.service_id.size == 0) {
+        passes = check_passes(&view, &check);
     }
-    catalog_scan_end(&scan);
+    catalog_subset_of_service(&checks, txn, tie->node, tie->service_id);
+    while (passes && catalog_subset_next(&checks, &check)) {
+        passes = check_passes(&view, &check);
+    }
+    catalog_subset_end(&checks);
     return passes;
 }
 

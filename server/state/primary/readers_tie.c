@@ -118,16 +118,14 @@ static void tie_add(struct primary_update *update, struct primary_tie tie)
 static struct patroni_identity sender_of(struct store_txn *txn, const struct primary_tie *tie)
 {
     struct patroni_identity sender = {.scope = SLICE_EMPTY, .name = SLICE_EMPTY};
-    struct catalog_scan scan;
+    struct catalog_subset checks;
     struct catalog_check check;
 
-    catalog_checks_begin(&scan, txn, tie->node);
-    while (sender.scope.size == 0 && catalog_checks_next(&scan, &check)) {
-        if (slice_equal_nocase(check.service_id, tie->service_id)) {
-            sender = patroni_api_identity(check.output);
-        }
+    catalog_subset_of_service(&checks, txn, tie->node, tie->service_id);
+    while (sender.scope.size == 0 && catalog_subset_next(&checks, &check)) {
+        sender = patroni_api_identity(check.output);
     }
-    catalog_scan_end(&scan);
+    catalog_subset_end(&checks);
     return sender;
 }
 
@@ -143,11 +141,24 @@ static bool member_has_sent(struct store_txn *txn, const struct node_member *mem
            primary_member_is_trusted(txn, patroni_key(&key, prefix, PATRONI_MEMBERS, member->name));
 }
 
-/* Sets the leader key and the member of `tie`, which has those of the stored tie. They may then
- * borrow from `members`. A tie outlasts the member key and a silent Patroni. */
-static void tie_choose_member(struct store_txn *txn, struct buffer *members,
-                              struct primary_tie *tie)
+/* Returns the members of a node, which borrow from the update. They are the same for all of the
+ * node's instances, because an update writes no key. */
+static struct slice members_of(struct primary_update *update, struct slice node)
 {
+    const bool first = memo_is_first(&update->memo, update->txn, MEMO_MEMBERS, node);
+    struct buffer *members = memo_find(&update->memo, MEMO_MEMBERS, node);
+
+    if (first) {
+        node_members_list_names(update->txn, node, members);
+    }
+    return members != NULL ? buffer_slice(members) : SLICE_EMPTY;
+}
+
+/* Sets the leader key and the member of `tie`, which has those of the stored tie. They may then
+ * borrow from the update. A tie outlasts the member key and a silent Patroni. */
+static void tie_choose_member(struct primary_update *update, struct primary_tie *tie)
+{
+    struct store_txn *txn = update->txn;
     const struct patroni_identity sender = sender_of(txn, tie);
     struct node_member member;
     struct slice prefix;
@@ -156,8 +167,8 @@ static void tie_choose_member(struct store_txn *txn, struct buffer *members,
     if (sender.scope.size == 0) {
         return;
     }
-    node_members_list(txn, tie->node, members);
-    for (struct reader it = reader_from(buffer_slice(members)); node_members_next(&it, &member);) {
+    for (struct reader it = reader_from(members_of(update, tie->node));
+         node_members_next(&it, &member);) {
         if (member_has_sent(txn, &member, &sender)) {
             tie->leader_key = member.leader_key;
             tie->member = member.name;
@@ -174,12 +185,13 @@ static void tie_choose_member(struct store_txn *txn, struct buffer *members,
 struct retie {
     bool stored, wanted;
     struct primary_tie before, after;
-    struct buffer before_bytes, after_bytes, members;
+    struct buffer before_bytes, after_bytes;
 };
 
-static void retie_read(struct store_txn *txn, struct slice node, struct slice service_id,
+static void retie_read(struct primary_update *update, struct slice node, struct slice service_id,
                        struct retie *retie)
 {
+    struct store_txn *txn = update->txn;
     struct catalog_service service;
 
     retie->stored = readers_tie_find(txn, node, service_id, &retie->before) &&
@@ -197,7 +209,7 @@ static void retie_read(struct store_txn *txn, struct slice node, struct slice se
         retie->after.leader_key = retie->before.leader_key;
         retie->after.member = retie->before.member;
     }
-    tie_choose_member(txn, &retie->members, &retie->after);
+    tie_choose_member(update, &retie->after);
     retie->wanted = tie_detach(txn, &retie->after, &retie->after_bytes);
 }
 
@@ -235,11 +247,10 @@ static void instance_update(struct primary_update *update, struct slice key)
     if (!store_require(update->txn, primary_instance_split(key, &node, &service_id))) {
         return;
     }
-    retie_read(update->txn, node, service_id, &retie);
+    retie_read(update, node, service_id, &retie);
     retie_store(update, &retie);
     buffer_deinit(&retie.before_bytes);
     buffer_deinit(&retie.after_bytes);
-    buffer_deinit(&retie.members);
 }
 
 /* --- following a command --- */
@@ -288,7 +299,9 @@ static void follow_key(struct primary_update *update, struct slice key)
         primary_update_cluster_later(update, key, SLICE_EMPTY);
     }
     /* A check can pass before its member has a key. */
-    if (primary_is_member_key(key) && primary_member_find(update->txn, key, &member)) {
+    if (primary_is_member_key(key) && primary_member_find(update->txn, key, &member) &&
+        (memo_is_first(&update->memo, update->txn, MEMO_READERS_UPDATED, member.node) ||
+         feature_level_get(update->txn) < FEATURE_LEVEL_1_3)) {
         node_update(update, member.node, true);
     }
 }

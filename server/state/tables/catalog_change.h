@@ -71,9 +71,9 @@ void catalog_change_end_sessions(struct catalog_change *change, struct slice nod
  * on the outputs of their instances' critical checks. */
 void catalog_change_note_failure(const struct catalog_change *change, struct slice node,
                                  const struct catalog_check *check);
-/* Appends the IDs of a service's checks to `ids`, with buffer_put_string. */
+/* Appends the IDs of a service's first `max` checks to `ids`, with buffer_put_string. */
 void catalog_collect_checks(struct catalog_change *change, struct slice node,
-                            struct slice service_id, struct buffer *ids);
+                            struct slice service_id, size_t max, struct buffer *ids);
 
 /* Removes all services and checks of a node, except the check with the ID `except_id` (which may be
  * empty). */

@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "kv/catalog/catalog_subset.h"
 #include "kv/catalog/primary.h"
 #include "server/state/tables/catalog_change.h"
 #include "server/state/tables/coordinate.h"
@@ -71,18 +72,27 @@ void catalog_change_touch_service(struct catalog_change *change, struct slice se
     change_move_service(change, service);
 }
 
-/* Advances the index of every service on the node. The writes go to a different table than the one
- * being scanned, so the scan stays valid. */
+/* Advances the index of every service on the node. Once is enough for a command, because it
+ * advances the index of a service that it writes later anyway. The writes go to a different table
+ * than the one being scanned, so the scan stays valid. */
 static void change_touch_node(struct catalog_change *change, struct slice node)
 {
+    const enum memo_kind kind = change->nodes ? MEMO_NODE_TOUCHED : MEMO_HEALTH_TOUCHED;
     struct catalog_scan scan;
-    struct catalog_service service;
-    struct catalog_name name;
+    struct catalog_name name = {.size = 0};
+    struct slice key, value, service;
 
+    if (!memo_is_first(change->stamp.memo, change->txn, kind, node)) {
+        return;
+    }
     catalog_services_begin(&scan, change->txn, node);
-    while (catalog_services_next(&scan, &service)) {
+    while (catalog_scan_next(&scan, &key, &value) &&
+           store_require(change->txn, catalog_service_decode_name(value, &service))) {
+        if (slice_equal(service, catalog_name_slice(&name))) {
+            continue;
+        }
         /* Copy the name, because the first write invalidates slices read from the store. */
-        catalog_name_copy(&name, service.name);
+        catalog_name_copy(&name, service);
         if (change->nodes) {
             catalog_change_touch_service(change, catalog_name_slice(&name));
         } else {
@@ -334,18 +344,16 @@ static void catalog_remove_check(struct catalog_change *change, struct slice nod
 }
 
 void catalog_collect_checks(struct catalog_change *change, struct slice node,
-                            struct slice service_id, struct buffer *ids)
+                            struct slice service_id, size_t max, struct buffer *ids)
 {
-    struct catalog_scan scan;
+    struct catalog_subset checks;
     struct catalog_check check;
 
-    catalog_checks_begin(&scan, change->txn, node);
-    while (catalog_checks_next(&scan, &check)) {
-        if (slice_equal_nocase(check.service_id, service_id)) {
-            buffer_put_string(ids, check.id);
-        }
+    catalog_subset_of_service(&checks, change->txn, node, service_id);
+    for (size_t i = 0; i < max && catalog_subset_next(&checks, &check); i++) {
+        buffer_put_string(ids, check.id);
     }
-    catalog_scan_end(&scan);
+    catalog_subset_end(&checks);
     store_require_memory(change->txn, !ids->failed);
 }
 
@@ -383,7 +391,7 @@ static void catalog_remove_service(struct catalog_change *change, struct slice n
     catalog_name_copy(&name, service.name);
     journal_see_service(txn, JOURNAL_SERVICE_REMOVED, &service);
     primary_note_instance(txn, &service);
-    catalog_collect_checks(change, node, service_id, &checks);
+    catalog_collect_checks(change, node, service_id, SIZE_MAX, &checks);
     remove_checks(change, node, &checks, "removed with its service");
     buffer_deinit(&checks);
 
@@ -418,8 +426,7 @@ void catalog_strip_node(struct catalog_change *change, struct slice node, struct
     }
     catalog_scan_end(&scan);
 
-    /* Remove the checks first. Otherwise the removal of each service would have to scan all
-     * checks. */
+    /* Remove the checks first, so that the node is the cause that the sessions record. */
     remove_checks(change, node, &checks, "removed with its node");
     struct reader it = reader_from(store_bytes(change->txn, &services));
 
@@ -479,19 +486,17 @@ void catalog_touch_checks(struct store_txn *txn, uint64_t index, struct slice no
                           struct slice service_id)
 {
     struct catalog_change change;
-    struct catalog_scan scan;
+    struct catalog_subset checks;
     struct catalog_check check;
     struct buffer ended = {0}; /* It stays empty, as in catalog_touch_instance. */
 
     catalog_change_init(&change, txn, index, (struct session_stamp){0}, &ended);
-    catalog_checks_begin(&scan, txn, node);
-    while (catalog_checks_next(&scan, &check)) {
-        if (slice_equal_nocase(check.service_id, service_id)) {
-            catalog_change_note_check(&change, &check);
-            change.checks = true;
-        }
+    catalog_subset_of_service(&checks, txn, node, service_id);
+    while (catalog_subset_next(&checks, &check)) {
+        catalog_change_note_check(&change, &check);
+        change.checks = true;
     }
-    catalog_scan_end(&scan);
+    catalog_subset_end(&checks);
     catalog_change_finish(&change, node);
     catalog_change_deinit(&change);
 }

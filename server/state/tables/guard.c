@@ -7,6 +7,8 @@
 #include <openssl/sha.h>
 #include <string.h>
 
+#include "kv/catalog/catalog_key.h"
+
 /* Commands contain these values. */
 enum fact_kind {
     FACT_ON_NODE = 1, /* Not a lookup: names the node for the lookups that follow. */
@@ -120,15 +122,18 @@ size_t guard_service_spellings(struct guard *guard, struct slice name,
                                struct slice others[GUARD_SPELLINGS_MAX])
 {
     struct catalog_scan scan;
-    struct catalog_service instance;
+    struct slice key, value, spelling = SLICE_EMPTY;
     size_t count = 0;
 
     catalog_instances_begin(&scan, guard->txn, name);
-    for (size_t i = 0; i < GUARD_SPELLINGS_MAX && catalog_instances_next(&scan, &instance, NULL);
-         i++) {
-        if (!slice_equal(instance.name, name)) {
-            others[count++] = instance.name;
-            put_result(guard, instance.name);
+    for (size_t i = 0; i < GUARD_SPELLINGS_MAX && catalog_scan_next(&scan, &key, &value); i++) {
+        /* The instance's key follows the service's name and a NUL. */
+        key = slice_from(key.data + name.size + 1, key.size - name.size - 1);
+        if (store_require(guard->txn, store_find(guard->txn, STORE_SERVICE, key, &value) &&
+                                          catalog_service_decode_name(value, &spelling)) &&
+            !slice_equal(spelling, name)) {
+            others[count++] = spelling;
+            put_result(guard, spelling);
         }
     }
     catalog_scan_end(&scan);

@@ -1,0 +1,123 @@
+/* Counts the services and checks that a client's command would add to a node. */
+
+#include "server/state/commands/node_limit.h"
+
+#include "kv/catalog/catalog_subset.h"
+#include "server/state/commands/command_internal.h"
+
+enum { NAME_BYTES_SHOWN = 100 };
+
+struct addition {
+    struct store_txn *txn;
+    struct errmsg *err;
+    /* The new records so far. A transaction counts those of all its nodes together. */
+    uint64_t services, checks;
+};
+
+static bool refuse(const struct addition *addition, struct slice node, const char *what, int limit)
+{
+    return errmsg_fail(addition->err, "too many %s on the node \"%.*s\" (limit: %d)", what,
+                       node.size < NAME_BYTES_SHOWN ? (int)node.size : NAME_BYTES_SHOWN,
+                       node.size > 0 ? node.data : "", limit);
+}
+
+/* Returns true if the record that has `id`, or else `name` as its ID, does not exist yet. */
+static bool is_new(struct store_txn *txn, enum store_table table, struct slice node,
+                   struct slice id, struct slice name)
+{
+    struct catalog_key key;
+
+    return catalog_key_begin(&key, node) && catalog_key_add(&key, id.size > 0 ? id : name) &&
+           !store_has(txn, table, catalog_key_slice(&key));
+}
+
+/* Each tie of a node reads the node's record. */
+static bool node_fits(const struct addition *addition, const struct catalog_node *node)
+{
+    return node->tagged_addresses.count / 2 <= NODE_TAGGED_ADDRESSES_MAX ||
+           refuse(addition, node->name, "tagged addresses", NODE_TAGGED_ADDRESSES_MAX);
+}
+
+static bool service_fits(struct addition *addition, struct slice node,
+                         const struct catalog_service *service)
+{
+    struct store_txn *txn = addition->txn;
+
+    return !is_new(txn, STORE_SERVICE, node, service->id, service->name) ||
+           ++addition->services + catalog_tally(txn, node, CATALOG_TALLY_SERVICES) <=
+               NODE_SERVICES_MAX ||
+           refuse(addition, node, "services", NODE_SERVICES_MAX);
+}
+
+static bool check_fits(struct addition *addition, struct slice node,
+                       const struct catalog_check *check)
+{
+    struct store_txn *txn = addition->txn;
+
+    return !is_new(txn, STORE_CHECK, node, check->id, check->name) ||
+           ++addition->checks + catalog_tally(txn, node, CATALOG_TALLY_CHECKS) <= NODE_CHECKS_MAX ||
+           refuse(addition, node, "checks", NODE_CHECKS_MAX);
+}
+
+/* Returns true for the ID that an agent gives to the only check of a service, such as Patroni's. */
+static bool check_is_only_one(const struct catalog_check *check)
+{
+    struct slice id = check->id;
+
+    return slice_take_prefix(&id, SLICE_LITERAL("service:")) && slice_equal(id, check->service_id);
+}
+
+static bool registration_fits(struct addition *addition, struct slice command,
+                              const struct catalog_registration *registration)
+{
+    const struct slice node = registration->node.name;
+    struct reader checks = reader_from(registration->checks);
+    struct catalog_check check;
+    bool fits = !registration->has_service || service_fits(addition, node, &registration->service);
+    bool like_patroni = registration->check_count <= 1;
+
+    while (catalog_check_decode(reader_string(&checks), &check)) {
+        fits = fits && check_fits(addition, node, &check);
+        like_patroni = like_patroni && check_is_only_one(&check);
+    }
+    return (fits || (like_patroni && command_serves_patroni(addition->txn, command))) &&
+           node_fits(addition, &registration->node);
+}
+
+static bool operation_fits(struct addition *addition, const struct txn_op *op)
+{
+    if (op->kind == TXN_KV || (op->verb != TXN_SET && op->verb != TXN_CAS)) {
+        return true;
+    }
+    if (op->kind == TXN_NODE) {
+        return node_fits(addition, &op->node);
+    }
+    return op->kind == TXN_SERVICE ? service_fits(addition, op->service.node, &op->service)
+                                   : check_fits(addition, op->check.node, &op->check);
+}
+
+bool node_limit_concerns(struct slice command)
+{
+    const enum command_type type = command_type_of(command);
+
+    return type == COMMAND_REGISTER || type == COMMAND_TXN;
+}
+
+bool node_limit_fits(struct store_txn *txn, struct slice command, struct errmsg *err)
+{
+    struct addition addition = {.txn = txn, .err = err};
+    struct command decoded;
+    struct txn_op op;
+    bool fits = true;
+
+    if (!node_limit_concerns(command) || !command_decode(command, &decoded)) {
+        return true;
+    }
+    if (decoded.type == COMMAND_REGISTER) {
+        return registration_fits(&addition, command, &decoded.registration);
+    }
+    for (struct reader it = reader_from(decoded.txn_ops); fits && txn_op_next(&it, &op);) {
+        fits = operation_fits(&addition, &op);
+    }
+    return fits;
+}

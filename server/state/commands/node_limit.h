@@ -1,0 +1,24 @@
+#ifndef SERVER_STATE_COMMANDS_NODE_LIMIT_H
+#define SERVER_STATE_COMMANDS_NODE_LIMIT_H
+
+/* Limits what clients can add to one node, because one command may have to visit all of it. The
+ * rules run only before a command is proposed, so they need no feature level, and a stored node
+ * may exceed them. */
+
+#include "kv/store.h"
+
+enum {
+    /* An agent can register fewer, even with the records in its files and those of Patroni. */
+    NODE_SERVICES_MAX = 10000,
+    NODE_CHECKS_MAX = 33000,
+    NODE_TAGGED_ADDRESSES_MAX = 256,
+};
+
+/* Returns false, with a message in `err` that names the limit, if the command would take a node
+ * above one. Updates, removals and the instance of a running Patroni member always fit. Writes that
+ * are still under way are not counted. The result counts only if `txn` has no error. */
+bool node_limit_fits(struct store_txn *txn, struct slice command, struct errmsg *err);
+/* Returns false if node_limit_fits accepts such a command in every state. */
+bool node_limit_concerns(struct slice command);
+
+#endif

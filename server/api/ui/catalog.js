@@ -1,69 +1,43 @@
-// The Services and Nodes pages, including health checks.
+// The Services and Nodes pages.
 
+import { escapePath, settings } from "./api.js";
+import { checkTable, checksIn, failuresFirst, isFailing, label, tally, wordsOf } from "./checks.js";
 import { story } from "./locks.js";
 import {
   card,
   dnsName,
-  escapePath,
   groupBy,
   h,
   link,
+  missing,
   outdated,
   reason,
-  settings,
   state,
   table,
 } from "./parts.js";
 import { CLUSTER_SOURCES, mergeClusters, ruling } from "./patroni.js";
 
-const STATUSES = ["critical", "warning", "passing"];
-const REASONS = 3; // critical checks whose reasons one row of a list shows
-const REASON_LENGTH = 200;
 const TAGS = 20; // tags whose DNS answers the page of a service shows
-// The server gives the status "expected" to the checks that fail by design.
-const ALL_CHECKS = "health/state/any?mark-expected";
+// A pasted text must not exceed the limits of a filter.
+const SEARCHED_WORDS = 4;
+const SEARCHED_LENGTH = 100;
 
-const rank = (checks = []) =>
-  Math.min(2, ...checks.map((check) => STATUSES.indexOf(check.Status)).filter((at) => at >= 0));
 const idOf = ({ Node, Service }) => `${Node.Node}\0${Service.ID}`;
 const checkIdOf = ({ Node, CheckID }) => `${Node}\0${CheckID}`;
 const addressOf = ({ Node, Service }) => `${Service.Address || Node.Address} port ${Service.Port}`;
 
-const label = (status) => (status === "expected" ? "not for this role" : status);
-
-/** Counts the checks by status, and shows the reasons of the first critical ones. */
-const tally = (checks = []) => [
-  [...STATUSES, "expected"].map((status) => {
-    const number = checks.filter((check) => check.Status === status).length;
-    return number > 0 && [state(status, `${number} ${label(status)}`), " "];
-  }),
-  [
-    ...new Set(
-      checks
-        .filter((check) => check.Status === "critical")
-        .map((check) => `${check.CheckID} on ${check.Node}: ${reason(check)}`),
-    ),
-  ]
-    .slice(0, REASONS)
-    .map((text) =>
-      h("div", h("code", text.length > REASON_LENGTH ? text.slice(0, REASON_LENGTH) + "…" : text)),
-    ),
-];
-
-export const checkTable = (checks) =>
-  table(
-    ["Node", "Check", "Status", "Output"],
-    checks.map((check) => [
-      link("nodes", check.Node),
-      check.ServiceName ? link("services", check.ServiceName, check.CheckID) : check.CheckID,
-      state(check.Status, label(check.Status)),
-      h("code", reason(check)),
-    ]),
-  );
+/** Returns the source for the services that have an instance whose ID contains the search words.
+ * The listing of checks does not name an instance that has none. */
+function servicesByID(view) {
+  const literal = (word) => word.slice(0, SEARCHED_LENGTH).replace(/[$()*+.?[\\\]^{|}]/g, "\\$&");
+  const contains = (word) => `ServiceID matches ${JSON.stringify("(?i)" + literal(word))}`;
+  const filter = () => view.words.slice(0, SEARCHED_WORDS).map(contains).join(" and ");
+  return { path: () => filter() && `catalog/services?filter=${encodeURIComponent(filter())}` };
+}
 
 export function services(view) {
   view.search();
-  view.live(["catalog/services", ALL_CHECKS], (tags, health) => {
+  view.live(["catalog/services", checksIn("any"), servicesByID(view)], (tags, health, byID) => {
     const all = health ?? [];
     // Service checks on a failed node keep their last status. Show them as critical, because DNS
     // excludes those instances.
@@ -75,17 +49,26 @@ export function services(view) {
     const checks = groupBy(
       all.map((check) =>
         failed.has(check.Node)
-          ? { ...failed.get(check.Node), ServiceName: check.ServiceName }
+          ? {
+              ...failed.get(check.Node),
+              ServiceName: check.ServiceName,
+              ServiceID: check.ServiceID,
+            }
           : check,
       ),
       (check) => check.ServiceName,
     );
-    const names = Object.keys(tags ?? {}).sort((a, b) => rank(checks.get(a)) - rank(checks.get(b)));
+    const names = failuresFirst(Object.keys(tags ?? {}), (name) => checks.get(name));
     return card(
       null,
       view.found(
         names,
-        (name) => `${name} ${tags[name]}`,
+        (name) => [
+          name,
+          tags[name],
+          checks.get(name)?.map(wordsOf),
+          Object.hasOwn(byID ?? {}, name) ? view.words : [],
+        ],
         (shown) =>
           table(
             ["Service", "Tags", "Checks"],
@@ -125,11 +108,11 @@ function lookups(name) {
   return { path: `${path}?stored-tags`, extend };
 }
 
-/** Says whether the answers have the instance. `missing` lists its tags whose answers lack it. */
-function presence({ missing, Checks }) {
+/** Says whether the answers have the instance. `absent` lists its tags whose answers lack it. */
+function presence({ absent, Checks }) {
   const has = (status) => Checks.some((check) => check.Status === status);
-  if (!missing.length) return state("passing", "yes");
-  if (!missing.includes("")) return state("warning", "not as " + missing.join(" or "));
+  if (!absent.length) return state("passing", "yes");
+  if (!absent.includes("")) return state("warning", "not as " + absent.join(" or "));
   if (has("expected") && !has("critical")) return state("expected", label("expected"));
   return state("critical", "no");
 }
@@ -145,7 +128,8 @@ export function service(view) {
       ...CLUSTER_SOURCES,
     ],
     (found, checks, response, worst, all) => {
-      const answers = [...(found?.answers ?? [])];
+      if (!found?.instances.length) return [missing("service"), story(view, response)];
+      const answers = [...found.answers];
       const answered = new Map(answers.map(([tag, named]) => [tag, new Set(named.map(idOf))]));
       const expected = new Map(
         checks?.filter((one) => one.Status === "expected").map((one) => [checkIdOf(one), one]),
@@ -158,10 +142,10 @@ export function service(view) {
           ]),
         ),
       );
-      const instances = found?.instances.map((one) => ({
+      const instances = found.instances.map((one) => ({
         ...one,
-        Checks: one.Checks.map((check) => expected.get(checkIdOf(check)) ?? check),
-        missing: ["", ...(one.Service.Tags ?? [])].filter(
+        Checks: failuresFirst(one.Checks.map((check) => expected.get(checkIdOf(check)) ?? check)),
+        absent: ["", ...(one.Service.Tags ?? [])].filter(
           (tag) => answered.get(tag)?.has(idOf(one)) === false,
         ),
         note: notes.get(idOf(one)),
@@ -172,7 +156,10 @@ export function service(view) {
               named.slice(0, 8).map((one) => h("div", addressOf(one))),
               named.length > 8 && `and ${named.length - 8} more`,
             ]
-          : state("critical", "no healthy instances");
+          : state(
+              "critical",
+              "no healthy instances" + (settings.ACLs ? " visible to this token" : ""),
+            );
       };
       return [
         card(
@@ -185,20 +172,30 @@ export function service(view) {
         card(
           "Instances",
           view.found(
-            instances?.sort((a, b) => b.missing.length - a.missing.length),
-            (one) => `${one.Node.Node} ${addressOf(one)} ${one.Service.Tags}`,
+            failuresFirst(
+              instances.sort((a, b) => b.absent.length - a.absent.length),
+              (one) => one.Checks,
+            ),
+            (one) => [
+              one.Node.Node,
+              one.Service.ID,
+              addressOf(one),
+              one.Service.Tags,
+              one.Checks.map(wordsOf),
+            ],
             (shown) =>
               table(
-                ["Node", "Address", "Tags", "In DNS", "Checks"],
+                ["Node", "ID", "Address", "Tags", "In DNS", "Checks"],
                 shown.map((one) => [
                   link("nodes", one.Node.Node),
+                  one.Service.ID,
                   addressOf(one),
                   one.Service.Tags?.join(", "),
                   [presence(one), one.note && h("div", one.note)],
                   one.Checks.map((check) =>
                     h(
                       "details",
-                      { open: !["passing", "expected"].includes(check.Status) },
+                      { open: isFailing(check) },
                       h("summary", state(check.Status, ""), check.CheckID),
                       h("code", reason(check)),
                     ),
@@ -215,14 +212,13 @@ export function service(view) {
 
 export function nodes(view) {
   view.search();
-  view.live(["catalog/nodes", ALL_CHECKS], (all, health) => {
+  view.live(["catalog/nodes", checksIn("any")], (all, health) => {
     const checks = groupBy(health ?? [], (check) => check.Node);
-    all?.sort((a, b) => rank(checks.get(a.Node)) - rank(checks.get(b.Node)));
     return card(
       null,
       view.found(
-        all,
-        (one) => `${one.Node} ${one.Address}`,
+        failuresFirst(all, (one) => checks.get(one.Node)),
+        (one) => [one.Node, one.Address, checks.get(one.Node)?.map(wordsOf)],
         (shown) =>
           table(
             ["Node", "Address", "Checks"],
@@ -237,25 +233,36 @@ export function nodes(view) {
   });
 }
 
+function servicesOfNode(view, { Node, Services }, checks) {
+  const own = groupBy(checks, (check) => check.ServiceID);
+  return card(
+    `Services at ${Node.Address}`,
+    view.found(
+      failuresFirst(Object.values(Services ?? {}), (one) => own.get(one.ID)),
+      (one) => [one.Service, one.ID, one.Port, one.Tags, own.get(one.ID)?.map(wordsOf)],
+      (shown) =>
+        table(
+          ["Service", "ID", "Port", "Tags"],
+          shown.map((one) => [
+            link("services", one.Service),
+            one.ID,
+            one.Port,
+            one.Tags?.join(", "),
+          ]),
+        ),
+    ),
+  );
+}
+
 export function node(view) {
   const name = escapePath(view.name);
+  view.search();
   view.live(
     [`catalog/node/${name}`, `health/node/${name}?mark-expected`, `operator/explain/node/${name}`],
     (found, checks, response) => [
       found?.Node
-        ? card(
-            `Services at ${found.Node.Address}`,
-            table(
-              ["Service", "Port", "Tags"],
-              Object.values(found.Services ?? {}).map((one) => [
-                link("services", one.Service),
-                one.Port,
-                one.Tags?.join(", "),
-              ]),
-            ),
-          )
-        : card(null, "This node is not in the catalog."),
-      card("Checks", checkTable(checks ?? [])),
+        ? [card("Checks", checkTable(view, checks, 20)), servicesOfNode(view, found, checks ?? [])]
+        : missing("node"),
       story(view, response),
     ],
   );

@@ -2,14 +2,17 @@
 // A run asks every host, so the page does not poll it. It polls only the findings that a server
 // has without asking anyone.
 
-import { callApi, card, clock, count, h, outdated, problem } from "./parts.js";
+import { callApi, currentToken } from "./api.js";
+import { card, clock, count, h, outdated, problem } from "./parts.js";
 
 // Further problems and all notes are folded. A long table of clusters must stay in view.
 const shownOf = (site) => (site?.ClusterCount > 10 ? 2 : 20);
 const LISTED = 100;
 const CLAIM_MS = 3000;
+const RUN_TIMEOUT_MS = 120000;
+const RETRY_MS = 5000;
 const DOCTOR_MINUTES = 10; // All open pages together cause one run per server in this time.
-const SEVERITIES = ["critical", "warning", "info"];
+const SEVERITIES = ["critical", "warning", "notice", "info"];
 // The page follows the status of the Patroni clusters and the critical checks anyway, so it
 // replaces these older findings of the run.
 const isFollowed = ({ Source, Code }) =>
@@ -30,10 +33,12 @@ async function run(view, maxAge) {
   const renewal = setInterval(claim, CLAIM_MS / 3);
   claim();
   try {
-    const { data } = await callApi(`operator/doctor?stale&max_age=${maxAge}`);
+    const { data } = await callApi(`operator/doctor?stale&max_age=${maxAge}`, {
+      timeoutMs: RUN_TIMEOUT_MS,
+    });
     Object.assign(own, { result: data, error: null, dueMs: Date.now() + DOCTOR_MINUTES * 60000 });
   } catch (error) {
-    Object.assign(own, { error: error.message, dueMs: Date.now() + 60000 });
+    Object.assign(own, { error: error.message, dueMs: Date.now() + RETRY_MS });
   }
   clearInterval(renewal);
   localStorage.removeItem("auditing");
@@ -49,7 +54,7 @@ function footer(view) {
   };
   return h(
     "p",
-    latest.error && h("strong.warning", `The audit failed: ${latest.error} `),
+    latest.error && !outdated && h("strong.warning", `The audit failed: ${latest.error} `),
     Time &&
       h(
         "small",
@@ -62,23 +67,31 @@ function footer(view) {
 }
 
 /** Draws the card. `site` is the site's status, or null if it was denied. `current` holds
- * the causes of its problems, and `failing` the unexpected critical checks. */
+ * the causes of its problems, and `failing` the checks that fail unexpectedly. */
 export function findingsCard(view, site, current, failing) {
   const available = Boolean(site);
-  const token = sessionStorage.getItem("token");
+  const token = currentToken();
   if (latest.token !== token) latest = { token, dueMs: 0 };
-  if (available && !latest.running && Date.now() >= latest.dueMs && !isClaimed())
+  if (available && !outdated && !latest.running && Date.now() >= latest.dueMs && !isClaimed())
     run(view, latest.result ? `${DOCTOR_MINUTES}m` : "1m");
-  const rows = [...current, ...(latest.result?.Findings ?? []).filter((one) => !isFollowed(one))];
-  if (failing.length)
+  const audited = outdated ? [] : (latest.result?.Findings ?? []);
+  const rows = [...current, ...audited.filter((one) => !isFollowed(one))];
+  const critical = failing.filter((check) => check.Status === "critical").length;
+  if (critical)
     rows.push({
       Severity: "warning",
-      Summary: `${count(failing.length, "critical check")}.`,
+      Summary: `${count(critical, "critical check")}.`,
       Advice: "DNS normally omits instances with a critical check. See the check output below.",
       // Beside another problem, the checks are usually its effect.
       Runbook:
         current.every((one) => one.Severity === "info") &&
         "docs/reference/doctor.md#check-critical",
+    });
+  if (failing.length > critical)
+    rows.push({
+      Severity: "warning",
+      Summary: `${count(failing.length - critical, "check")} with a warning.`,
+      Advice: "See the check output below.",
     });
   rows.sort((a, b) => SEVERITIES.indexOf(a.Severity) - SEVERITIES.indexOf(b.Severity));
   const problems = rows.filter((one) => one.Severity !== "info");
@@ -90,7 +103,7 @@ export function findingsCard(view, site, current, failing) {
       list.slice(0, LISTED).map(problem),
     );
   return card(
-    outdated && "Findings, as last known",
+    outdated && !current.some((one) => one.current) && "Findings, as last known",
     h(
       "div",
       problems.slice(0, shownOf(site)).map(problem),

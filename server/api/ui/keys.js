@@ -1,26 +1,19 @@
-// The Keys and Sessions pages, including the value editor.
+// The Keys and Sessions pages.
 
+import { escapePath } from "./api.js";
+import { Attempts, deleteDirectory, drawOutcome } from "./changes.js";
+import { editorOf } from "./editor.js";
 import { HELD } from "./locks.js";
-import {
-  callApi,
-  card,
-  clock,
-  escapePath,
-  groupBy,
-  h,
-  holderOf,
-  href,
-  link,
-  table,
-  textOf,
-} from "./parts.js";
+import { card, clock, groupBy, h, holderOf, href, link, missing, table, textOf } from "./parts.js";
+
+const writable = (name) => `internal/ui/writable/${escapePath(name)}`;
 
 function holderLink(id, all) {
   const found = id && all?.find((one) => one.ID === id);
   return id && link("sessions", id, found ? `${holderOf(found)} on ${found.Node}` : id);
 }
 
-/** Draws a link to each folder above a key or a folder. */
+/** Draws a link to each directory above a key or a directory. */
 const breadcrumbs = (name) =>
   h(
     "p.breadcrumbs",
@@ -31,38 +24,51 @@ const breadcrumbs = (name) =>
     ]),
   );
 
-/** Lists one folder. A search also covers the folders below it. */
+/** Lists one directory. A search also covers the directories below it. */
 export function keys(view) {
-  const folder = view.name;
-  const path = () => `kv/${escapePath(folder)}?keys${view.query.get("q") ? "" : "&separator=/"}`;
-  // A key can have the name of its folder.
+  const directory = view.name;
+  const path = () => `kv/${escapePath(directory)}?keys${view.words.length ? "" : "&separator=/"}`;
+  // A key can have the name of its directory.
   const entryLink = (name) =>
-    name === folder
-      ? h("a", { href: href("keys", name, { value: "" }) }, "(the folder's own value)")
-      : link("keys", name, name.slice(folder.length));
+    name === directory
+      ? h("a", { href: href("keys", name, { value: "" }) }, "(the directory's own value)")
+      : link("keys", name, name.slice(directory.length));
+  const attempts = new Attempts();
+  const onclick = attempts.handler("Deleting…", "Nothing was deleted.", () =>
+    deleteDirectory(directory, attempts.report),
+  );
+  attempts.onChange = () => view.redraw();
   view.search();
-  view.live([{ path }, ...HELD], (names, held, all) => {
-    const holders = new Map((held ?? []).map((entry) => [entry.Key, entry.Session]));
-    const typed = folder + (view.query.get("q") ?? "");
-    return card(
-      null,
-      view.found(
-        names?.sort((a, b) => b.endsWith("/") - a.endsWith("/")),
-        (name) => name.slice(folder.length),
-        (shown) =>
-          table(
-            ["Key", "Held by"],
-            shown.map((name) => [entryLink(name), holderLink(holders.get(name), all)]),
-          ),
-      ),
-      typed !== folder &&
-        !names?.includes(typed) &&
-        h("p", link("keys", typed, `Open “${typed}” as a new key`)),
-    );
-  });
+  view.live(
+    [{ path }, ...HELD, { path: () => directory && writable(directory) }],
+    (names, held, all, mayWrite) => {
+      const holders = new Map((held ?? []).map((entry) => [entry.Key, entry.Session]));
+      const typed = directory + (view.query.get("q") ?? "");
+      return card(
+        null,
+        h(
+          "p",
+          mayWrite && names?.length > 0 && [h("button", { onclick }, "Delete directory"), " "],
+          h("span", { role: "status" }, drawOutcome(attempts.outcome)),
+        ),
+        view.found(
+          names?.sort((a, b) => b.endsWith("/") - a.endsWith("/")),
+          (name) => name.slice(directory.length),
+          (shown) =>
+            table(
+              ["Key", "Held by"],
+              shown.map((name) => [entryLink(name), holderLink(holders.get(name), all)]),
+            ),
+        ),
+        typed !== directory &&
+          !names?.includes(typed) &&
+          h("p", link("keys", typed, `Open “${typed}” as a new key`)),
+      );
+    },
+  );
 }
 
-/** Shows a folder or a key. */
+/** Shows a directory or a key. */
 export function key(view) {
   view.root.append(breadcrumbs(view.name));
   if (view.name.endsWith("/") && !view.query.has("value")) keys(view);
@@ -70,113 +76,36 @@ export function key(view) {
 }
 
 function edit(view) {
-  const path = escapePath(view.name);
-  const editor = h("textarea", { "aria-label": "Value", spellcheck: "false", readonly: "" });
-  const outcome = h("p", { role: "status" });
-  const buttons = h(
-    "div.tools",
-    { hidden: "" },
-    h("button", { onclick: save }, "Save"),
-    h("button", { onclick: () => load(latest) }, "Discard changes"),
-    h("button", { onclick: remove }, "Delete"),
-  );
-  // The entry that was loaded into the editor, and the newest entry from the server.
-  let base, latest;
-  let loaded = "";
-  let writable = false;
-
-  function load(entry) {
-    const text = textOf(entry);
-    base = entry;
-    editor.value = text ?? entry.Value;
-    loaded = editor.value;
-    // A textarea would corrupt binary data or carriage returns.
-    editor.readOnly = !writable || loaded !== text;
+  const editor = editorOf(view.name);
+  const path = `kv/${escapePath(view.name)}`;
+  // The name may be that of a directory, without the slash. Its listing is a mere hint, so a token
+  // need not be allowed to get it.
+  async function extend(entries, get) {
+    const looks = !entries.length && !view.name.endsWith("/");
+    const below = looks ? await get(`${path}/?keys&separator=/`).catch(() => []) : [];
+    return { entries, isDirectory: below.length > 0 };
   }
-
-  /** Shows the outcome of a write. Every write uses check-and-set with the index of `base`, so it
-   * cannot overwrite a concurrent change. */
-  async function write(done, request) {
-    outcome.textContent = await request
-      .then(
-        (response) => response.data,
-        (error) => (error.status === 409 ? false : error),
-      )
-      .then(async (result) => {
-        if (result instanceof Error) return `The request failed: ${result.message}`;
-        if (result === false)
-          return (
-            "Nothing was written because another client has modified the key. " +
-            "Click “Discard changes” to load the current value."
-          );
-        loaded = editor.value;
-        await view.refresh();
-        return done;
-      });
-  }
-
-  function save() {
-    if (editor.readOnly)
-      outcome.textContent =
-        "This value is not plain text and cannot be edited here. Use proconsul kv put instead.";
-    else if (!latest.Session || confirm("A session holds this key. Save anyway?")) {
-      write(
-        "Saved.",
-        callApi(`kv/${path}?cas=${base.ModifyIndex}&flags=${base.Flags}`, {
-          method: "PUT",
-          body: editor.value,
-        }),
-      );
-    }
-  }
-
-  // Use a transaction, because the journal would interpret DELETE with ?cas as the lock holder
-  // stepping down.
-  function remove() {
-    if (
-      confirm(
-        latest.Session
-          ? `${view.name} is a lock. Deleting it may demote a primary. Delete it?`
-          : `Delete ${view.name}?`,
-      )
-    ) {
-      write(
-        "Deleted.",
-        callApi("txn", {
-          method: "PUT",
-          body: JSON.stringify([
-            { KV: { Verb: "delete-cas", Key: view.name, Index: base.ModifyIndex } },
-          ]),
-        }),
-      );
-    }
-  }
-
-  view.live([`kv/${path}`, "session/list", `internal/ui/writable/${path}`], (entries, all, may) => {
-    const changed = writable !== (may === true);
-    latest = entries?.[0] ?? { ModifyIndex: 0, Flags: "0" };
-    writable = may === true;
-    buttons.hidden = !writable;
-    if (editor.value === loaded && (changed || base?.ModifyIndex !== latest.ModifyIndex))
-      load(latest);
-    return (
-      entries &&
-      card(
-        null,
-        h(
-          "p",
-          latest.Key
-            ? `Modified at index ${latest.ModifyIndex}. Flags ${latest.Flags}. `
-            : "This key does not exist. ",
-          link("locks", view.name, "Lock history"),
-        ),
-        latest.Session && h("p", "Held by ", holderLink(latest.Session, all)),
-        textOf(latest) === null && h("p", "The value is binary and is shown in base64."),
-        !writable && h("p", "Read-only: this token does not have permission to write the key."),
-      )
+  editor.onOutcome = () => view.refresh();
+  view.live([{ path, extend }, "session/list", writable(view.name)], (found, all, mayWrite) => {
+    editor.show(found?.entries, mayWrite === true);
+    if (!found) return missing("key");
+    const [entry] = found.entries;
+    return card(
+      null,
+      h(
+        "p",
+        entry
+          ? `Modified at index ${entry.ModifyIndex}. Flags ${entry.Flags}. `
+          : "This key does not exist. ",
+        link("locks", view.name, "Lock history"),
+      ),
+      found.isDirectory && h("p", "There is a directory ", link("keys", view.name + "/"), "."),
+      entry?.Session && h("p", "Held by ", holderLink(entry.Session, all)),
+      entry && textOf(entry) === null && h("p", "The value is binary and is shown in base64."),
+      !mayWrite && h("p", "Read-only: this token does not have permission to write the key."),
     );
   });
-  view.root.append(card(null, editor, buttons, outcome));
+  view.root.append(editor.element);
 }
 
 function sessionTable(shown, held) {
@@ -221,10 +150,7 @@ export function session(view) {
     (held, all, entries) => {
       const found = (all ?? []).filter((one) => one.ID === view.name);
       return [
-        card(
-          null,
-          found.length ? sessionTable(found, held) : "This session does not exist or has ended.",
-        ),
+        found.length ? card(null, sessionTable(found, held)) : missing("session"),
         card(
           "History",
           table(

@@ -1,16 +1,16 @@
 // The Locks pages: a timeline ("band") for every lock that was lost or released, and the full
 // history of a single lock.
 
+import { escapePath, now } from "./api.js";
 import {
   card,
   clock,
-  escapePath,
   groupBy,
   h,
   holderOf,
   href,
   link,
-  now,
+  missing,
   state,
   table,
   textOf,
@@ -103,6 +103,16 @@ function band(key, spans, marks, start, range) {
     ),
   ];
 }
+
+const legend = () =>
+  h(
+    "p.legend",
+    h("span", h("i.held"), " a holder, each in its own color"),
+    h("span", h("i.gap"), " no holder"),
+    h("span", h("b.lost", "▼"), " lock lost"),
+    h("span", "▽ released, or another event of the key"),
+    h("span", "◇ event of a host or of the servers"),
+  );
 
 /** Returns the strings and numbers in a member's value. Its owner can store any JSON there, and
  * other types may fail to convert to text. */
@@ -241,10 +251,11 @@ export function locks(view) {
     );
     return view.found(
       listed,
-      (one) => one.key,
+      (one) => [one.key, one.spans.map((span) => [span.Holder, span.Node])],
       (shown) => {
         const steady = shown.filter((one) => !one.ends.length);
         return [
+          steady.length < shown.length && legend(),
           shown
             .filter((one) => one.ends.length)
             .map((one) => lockCard(one, clusters.get(one.key), start, range)),
@@ -325,41 +336,45 @@ export function lock(view) {
         span.Current && span.From
           ? Math.max(0, now() - Date.parse(span.From)) / 1000
           : span.Seconds;
-      return (
-        response && [
+      // The history omits the sessions that the token may not read.
+      const Session = held?.find((entry) => entry.Key === key)?.Session;
+      const hidden = Session &&
+        !Spans.at(-1)?.Holder && { Current: true, Holder: Session, Session };
+      if (!response) return missing("lock");
+      return [
+        h(
+          "section.lock",
           h(
-            "section.lock",
-            h(
-              "div",
-              heldBy(Spans.at(-1)),
-              band(
-                key,
-                Spans,
-                marks,
-                startOf(
-                  range,
-                  Events.map((event) => event.Time),
-                ),
+            "div",
+            heldBy(hidden || Spans.at(-1)),
+            band(
+              key,
+              Spans,
+              marks,
+              startOf(
                 range,
+                Events.map((event) => event.Time),
               ),
+              range,
             ),
-            members(key, held ?? []),
+            legend(),
           ),
-          story(view, response),
-          card(
-            "Holders",
-            table(
-              ["From", "To", "Seconds", "Holder"],
-              Spans.map((span) => [
-                span.From ? clock(span.From) : "?",
-                span.Current ? "now" : span.To ? clock(span.To) : "?",
-                seconds(span)?.toFixed(2) ?? "?",
-                span.Holder ?? state("critical", "no holder"),
-              ]).reverse(),
-            ),
+          members(key, held ?? []),
+        ),
+        story(view, response),
+        card(
+          "Holders",
+          table(
+            ["From", "To", "Seconds", "Holder"],
+            Spans.map((span) => [
+              span.From ? clock(span.From) : "?",
+              span.Current ? "now" : span.To ? clock(span.To) : "?",
+              seconds(span)?.toFixed(2) ?? "?",
+              span.Holder ?? state("critical", "no holder"),
+            ]).reverse(),
           ),
-        ]
-      );
+        ),
+      ];
     },
   );
 }

@@ -1,27 +1,27 @@
-// Entry point of the web UI: URL routing, the datacenter selector, the ACL token form, and the
-// Overview page.
+// Entry point of the web UI: URL routing, the datacenter selector, and the Overview page.
 
-import { checkTable, node, nodes, service, services } from "./catalog.js";
+import { startAccount } from "./account.js";
+import { callApi, datacenter, settings, sleep, watchAgent } from "./api.js";
+import { node, nodes, service, services } from "./catalog.js";
+import { checkTable, checksIn, isFailing } from "./checks.js";
 import { findingsCard } from "./doctor.js";
 import { key, keys, session, sessions } from "./keys.js";
 import { lock, locks } from "./locks.js";
-import { CLUSTER_SOURCES, clusterPage, mergeClusters, nameOf, problemsOf } from "./patroni.js";
+import { card, causesOf, clock, h, href, link, size, table } from "./parts.js";
 import {
-  View,
-  callApi,
-  card,
-  causesOf,
-  clock,
-  datacenter,
-  h,
-  href,
-  link,
-  settings,
-  size,
-  table,
-} from "./parts.js";
-import { runbook } from "./runbook.js";
-import { STATUS, clusterTable, serverRole, statusCard } from "./status.js";
+  CLUSTER_SOURCES,
+  clusterPage,
+  downReplicas,
+  mergeClusters,
+  nameOf,
+  problemsOf,
+} from "./patroni.js";
+import { preloadRunbooks, runbook } from "./runbook.js";
+import { STATUS, clusterTable, isPresent, serverRole, statusCard } from "./status.js";
+import { View } from "./view.js";
+
+const CHECK_ROWS = 5; // More would push the clusters out of view.
+const RETRY_MS = 3000;
 
 function overview(view) {
   view.search();
@@ -29,22 +29,34 @@ function overview(view) {
     [
       STATUS,
       "operator/vitals",
-      "health/state/critical?mark-expected",
+      checksIn("critical"),
+      // A search also covers the passing checks.
+      { path: () => checksIn(view.words.length ? "any" : "warning") },
       "operator/journal?kind=lock-lost&since=24h",
       ...CLUSTER_SOURCES,
     ],
-    (site, vitals, critical, lost, worst, all) => {
-      const servers = (vitals ?? []).sort((a, b) => a.Name.localeCompare(b.Name));
+    (site, vitals, critical, others, lost, worst, all) => {
+      const servers = (vitals ?? []).sort(
+        (a, b) => a.Heard - b.Heard || a.Name.localeCompare(b.Name),
+      );
       const clusters = mergeClusters(worst, all);
-      const failing = (critical ?? []).filter((check) => check.Status === "critical");
+      const checks = [
+        ...(critical ?? []).filter(isFailing),
+        ...(others ?? []).filter((check) => check.Status !== "critical"),
+      ];
+      const failing = checks.filter(isFailing);
+      const shown = view.words.length ? checks : failing;
+      const problems = site?.Problems
+        ? causesOf(site.Problems).map((one) => ({ ...one, current: isPresent(site) }))
+        : problemsOf(clusters);
       return [
         site?.Clusters && statusCard(site, servers),
-        findingsCard(
-          view,
-          site,
-          site?.Problems ? causesOf(site.Problems) : problemsOf(clusters),
-          failing,
-        ),
+        findingsCard(view, site, [...problems, ...clusters.flatMap(downReplicas)], failing),
+        shown.length > 0 &&
+          card(
+            view.words.length ? "Checks" : "Failing checks",
+            checkTable(view, shown, CHECK_ROWS),
+          ),
         clusterTable(view, site, clusters),
         card(
           "Servers",
@@ -92,11 +104,6 @@ function overview(view) {
               ]),
           ),
         ),
-        failing.length > 0 &&
-          card(
-            "Critical checks",
-            view.found(failing, (check) => check.Node, checkTable),
-          ),
       ];
     },
   );
@@ -128,7 +135,7 @@ function route(event) {
   for (const a of document.querySelectorAll("nav a"))
     a.ariaCurrent = a.hash === "#/" + tab ? "page" : null;
   document.title = `${title} · Proconsul`;
-  document.getElementById("trouble").textContent = "";
+  document.querySelector("dialog")?.close();
   main.replaceChildren(h("h1", title));
   if (event) main.focus();
   view?.close();
@@ -149,33 +156,31 @@ function route(event) {
 /** Replaces the datacenter's name with a selector if there is a choice. The list comes from the
  * agent's own datacenter, because the one on display may be unreachable. */
 async function offerDatacenters() {
-  const known = await callApi("catalog/datacenters", {}, settings.Datacenter).then(
-    (response) => response.data,
-    () => [],
-  );
+  let known;
+  while (!known)
+    known = await callApi("catalog/datacenters", { where: settings.Datacenter }).then(
+      (response) => response.data,
+      (error) => (error.refused ? [] : sleep(RETRY_MS)),
+    );
   const names = [...new Set([settings.Datacenter, ...known, datacenter])].sort();
   const select = document.getElementById("datacenters");
   select.replaceChildren(
     ...names.map((name) => h("option", { selected: name === datacenter }, name)),
   );
-  select.onchange = () =>
-    (location.search =
-      select.value === settings.Datacenter ? "" : new URLSearchParams({ dc: select.value }));
+  select.onchange = () => {
+    const dc = select.value;
+    select.value = datacenter; // The user may decide to stay for unsaved text.
+    location.search = dc === settings.Datacenter ? "" : new URLSearchParams({ dc });
+  };
   select.hidden = names.length < 2;
   document.getElementById("datacenter").hidden = !select.hidden;
 }
 
 document.getElementById("datacenter").textContent = datacenter;
 offerDatacenters();
-document.getElementById("token").value = sessionStorage.getItem("token") ?? "";
-Object.assign(document.getElementById("login"), {
-  hidden: !settings.ACLs,
-  onsubmit(event) {
-    event.preventDefault();
-    sessionStorage.setItem("token", document.getElementById("token").value.trim());
-    offerDatacenters(); // The list may need a token.
-    route(event);
-  },
+startAccount(() => {
+  offerDatacenters(); // The list may need a token.
+  route();
 });
 addEventListener("hashchange", route);
 addEventListener("keydown", (event) => {
@@ -187,3 +192,5 @@ addEventListener("keydown", (event) => {
 });
 document.addEventListener("visibilitychange", () => view.redraw());
 route();
+watchAgent();
+preloadRunbooks();

@@ -1,16 +1,17 @@
 // The page of one Patroni cluster: who holds its leader lock, and whom DNS names as primary.
 
+import { escapePath } from "./api.js";
+import { ask, write } from "./changes.js";
 import { story } from "./locks.js";
 import {
-  callApi,
   card,
   causesOf,
   clock,
   dnsName,
-  escapePath,
   groupBy,
   h,
   link,
+  missing,
   outdated,
   problem,
   reason,
@@ -38,8 +39,38 @@ const who = (instance) => instance.Member || `${instance.ID} on ${instance.Node}
 // If a file defines the primary's service, every replica has an omitted instance. That is normal.
 const isStandby = (instance) => instance.Declared && instance.Omitted && !instance.StaleClaim;
 const troubles = (cluster) => causesOf(cluster.Problems).filter((one) => one.Severity !== "info");
+/** Returns the replicas that are down but no warning yet, in the form of problems. */
+export const downReplicas = (cluster) =>
+  (cluster.DownReplicas ?? []).map((one) => ({ ...one, Severity: "notice" }));
 // The manual uses "master", which every version of Patroni registers.
 const PRIMARY_TAGS = ["master", "primary", "standby-leader"];
+
+/** Returns the DNS name of an instance under the first of `tags` that it has, or its plain name. */
+const nameInDNS = ({ Tags, Service }, tags) =>
+  dnsName(
+    tags.find((tag) => Tags?.some((own) => own.toLowerCase() === tag)),
+    Service,
+  );
+
+/** Returns the DNS names of a cluster's `primary` and of its `replicas`. Each is a Map from the
+ * name to its service. A service in a file may be for replicas without having the tag. */
+export function dnsNamesOf({ Instances }) {
+  const own = Instances.filter((one) => !one.Foreign);
+  const leading = own.filter((one) => one.Primary || one.Omitted);
+  const names = (instances, tags) =>
+    new Map(instances.map((one) => [nameInDNS(one, tags), one.Service]));
+  const forReplicas = (one) =>
+    nameInDNS(one, ["replica"]) !== nameInDNS(one, []) ||
+    (nameInDNS(one, PRIMARY_TAGS) === nameInDNS(one, []) &&
+      !leading.some(({ Service }) => Service === one.Service));
+  return {
+    primary: names(
+      own.filter((one) => one.Primary),
+      PRIMARY_TAGS,
+    ),
+    replicas: names(own.filter(forReplicas), ["replica"]),
+  };
+}
 
 /** Draws the severity of the site or of a cluster. Servers before 1.2 give none for a cluster. */
 export function severity(name = "unknown", text = name) {
@@ -66,18 +97,15 @@ export const problemsOf = (clusters) =>
 
 function dismissal(cluster, question, which) {
   const path = `${CLUSTERS}/dismiss?${new URLSearchParams({ key: cluster.LeaderKey, ...which })}`;
+  async function onclick() {
+    if (!(await ask(question, "Dismiss"))) return;
+    const texts = { failed: "Nothing was dismissed.", conflict: "The warning no longer applies." };
+    const outcome = await write(path, undefined, texts);
+    if (outcome.state !== "done") alert(outcome.text);
+  }
   // The attribute makes two buttons differ, so that redrawing replaces the handler of a reused
   // element.
-  return h(
-    "button",
-    {
-      "data-path": path,
-      onclick: () =>
-        confirm(question) &&
-        callApi(path, { method: "PUT" }).catch((error) => alert(error.message)),
-    },
-    "Dismiss",
-  );
+  return h("button", { "data-path": path, onclick }, "Dismiss");
 }
 
 function formerPrimary(cluster, { Name, Address, Since, Reporting }) {
@@ -134,16 +162,17 @@ const STREAMING = new Map([
 
 /** Returns the cells with a member's report, its timeline, whether it streams, and its lag. */
 function reportCells(
-  { Role, State, Timeline = "unknown", Streaming, Lag = "unknown" },
+  { Role, State, Down, Timeline = "unknown", Streaming, Lag = "unknown" },
   holds,
   former,
 ) {
   const streaming = STREAMING.get(Streaming);
   let status = holds ? "passing" : streaming[0];
   if (!["running", "streaming"].includes(State)) status = "warning";
+  if (Down) status = "warning";
   if (former) status = "critical";
   return [
-    state(status, `${Role || "?"}, ${State || "?"}`),
+    state(status, `${Role || "?"}, ${State || "?"}${Down ? " (down)" : ""}`),
     Timeline,
     !holds && state(...streaming),
     !holds && Lag,
@@ -158,8 +187,18 @@ function memberRows({ Holder, Members, Instances, FormerPrimaries, LostMembers =
   const members = new Map(Members.map((member) => [member.Name, member]));
   const formers = new Map(FormerPrimaries.map((former) => [former.Name, former]));
   const lost = new Set(LostMembers.map((member) => member.Name));
+  const fails = (name) =>
+    Boolean(
+      !members.has(name) ||
+        members.get(name).Down ||
+        members.get(name).Streaming === false ||
+        instances.get(name)?.some((one) => one.Checks.length),
+    );
   const order = (a, b) =>
-    formers.has(b) - formers.has(a) || (b === Holder) - (a === Holder) || a.localeCompare(b);
+    formers.has(b) - formers.has(a) ||
+    fails(b) - fails(a) ||
+    (b === Holder) - (a === Holder) ||
+    a.localeCompare(b);
   return [...new Set([...formers.keys(), ...members.keys(), ...lost, ...instances.keys()])]
     .sort(order)
     .map((name) => {
@@ -221,14 +260,10 @@ function clusterCard(cluster) {
     .map((member) => member.Name)
     .join(", ");
   const rows = memberRows(cluster, (instance) => dnsOf(cluster, instance));
-  const nameInDNS = ({ Tags, Service }) =>
-    dnsName(
-      PRIMARY_TAGS.find((tag) => Tags?.some((own) => own.toLowerCase() === tag)),
-      Service,
-    );
+  const { replicas } = dnsNamesOf(cluster);
   return card(
     [`Patroni cluster ${nameOf(cluster)}: `, severity(cluster.Severity)],
-    causesOf(Problems).map(problem),
+    [...causesOf(Problems), ...downReplicas(cluster)].map(problem),
     FormerPrimaries.slice(0, 10).map((former) => formerPrimary(cluster, former)),
     Problems.some((one) => one.Reason === "no-replica") &&
       h(
@@ -246,7 +281,7 @@ function clusterCard(cluster) {
           ? state("critical", "nobody")
           : [state("passing", Holder), HolderNode && [" on ", link("nodes", HolderNode)]],
       ),
-      h("dt", "DNS names"),
+      h("dt", "Primary in DNS"),
       h(
         "dd",
         named.map((one) =>
@@ -254,7 +289,7 @@ function clusterCard(cluster) {
             "div",
             state(has("no-primary", "wrong-name", "shared-name") ? "warning" : "passing", who(one)),
             ` at ${one.Address} port ${one.Port}, as `,
-            link("services", one.Service, nameInDNS(one)),
+            link("services", one.Service, nameInDNS(one, PRIMARY_TAGS)),
           ),
         ),
         Problems.some((one) => one.Reason === "hidden")
@@ -264,6 +299,13 @@ function clusterCard(cluster) {
                 ? state("critical", "nobody")
                 : h("small", "Unknown. No service is tied to this cluster.")),
       ),
+      replicas.size > 0 && [
+        h("dt", "Replicas in DNS"),
+        h(
+          "dd",
+          [...replicas].map(([name, service]) => h("div", link("services", service, name))),
+        ),
+      ],
       prediction(cluster.Prediction),
       Paused && [
         h("dt", "Failover"),
@@ -299,9 +341,7 @@ export function clusterPage(view) {
   view.live(
     [`${CLUSTERS}?${filter}`, `operator/explain/key/${escapePath(view.name)}`],
     (found, response) => [
-      found?.length
-        ? clusterCard(found[0])
-        : card(null, "This cluster does not exist, or the token may not read it."),
+      found?.length ? clusterCard(found[0]) : missing("cluster"),
       story(view, response),
     ],
   );

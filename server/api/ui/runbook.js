@@ -1,8 +1,10 @@
 // The Runbooks pages. They draw the subset of Markdown that the runbooks use, and need neither a
 // token nor a server. tests/e2e/diagnostics/test_web_ui.py compares each page with a full parser's.
 
-import { OTHER_PAGES, TIMEOUT_MS, card, h, manualLink, table } from "./parts.js";
+import { request, sleep } from "./api.js";
+import { OTHER_PAGES, card, h, manualLink, table } from "./parts.js";
 
+const RETRY_MS = 1000;
 const SPAN = /(`[^`]+`|\*\*.+?\*\*|\*\w[^*]*\*|\[[^\]]+\]\([^)]+\))/s;
 const ITEM = /^(?:-|\d+\.) /;
 
@@ -102,35 +104,48 @@ function blocks(lines, path) {
   return drawn;
 }
 
+const texts = new Map();
+
+/** Returns the Markdown of a page, or null if there is none. Waits while the agent is silent and
+ * `isWanted` returns true. */
+async function load(name, isWanted = () => true) {
+  while (!texts.has(name) && isWanted())
+    await request(encodeURIComponent(name) + ".md").then(
+      ({ ok, text }) => texts.set(name, ok ? text : null),
+      (error) => (error.refused ? texts.set(name, null) : sleep(RETRY_MS)),
+    );
+  return texts.get(name);
+}
+
+/** Loads all pages, so that they open while the agent is down. */
+export async function preloadRunbooks() {
+  await load("agent-down");
+  const index = await load("troubleshooting");
+  for (const [, name] of index?.matchAll(/runbooks\/([\w-]+)\.md/g) ?? []) await load(name);
+  await load("doctor");
+}
+
 export async function runbook(view) {
   const name = view.name || "troubleshooting";
   const page = h("div.manual", "Loading…");
   view.root.replaceChildren(page);
-  try {
-    const response = await fetch(encodeURIComponent(name) + ".md", {
-      signal: AbortSignal.timeout(TIMEOUT_MS),
-    });
-    if (!response.ok) throw new Error(`the agent responded with status ${response.status}`);
-    const lines = (await response.text()).split("\n");
-    const [title, ...body] = blocks(lines, OTHER_PAGES.get(name) ?? `docs/runbooks/${name}.md`);
-    const hint =
-      !OTHER_PAGES.has(name) &&
-      h(
-        "p.hint",
-        "The output is from an ",
-        manualLink(OTHER_PAGES.get("troubleshooting"), "example site"),
-        ". Replace its names and addresses with yours.",
-      );
-    page.replaceChildren(title, card(null, hint, body));
-    const chosen = body.find((block) => block.dataset.anchor === view.query.get("at"));
-    chosen?.setAttribute("aria-current", "true");
-    chosen?.scrollIntoView();
-  } catch (error) {
-    page.replaceChildren(
-      card(
-        null,
-        `The runbook cannot be shown: ${error.message}. Run proconsul runbook on any host.`,
-      ),
-    );
+  const text = await load(name, () => !view.closed);
+  if (!text) {
+    page.replaceChildren(card(null, "There is no runbook of this name."));
+    return;
   }
+  const path = OTHER_PAGES.get(name) ?? `docs/runbooks/${name}.md`;
+  const [title, ...body] = blocks(text.split("\n"), path);
+  const hint =
+    !OTHER_PAGES.has(name) &&
+    h(
+      "p.hint",
+      "The output is from an ",
+      manualLink(OTHER_PAGES.get("troubleshooting"), "example site"),
+      ". Replace its names and addresses with yours.",
+    );
+  page.replaceChildren(title, card(null, hint, body));
+  const chosen = body.find((block) => block.dataset.anchor === view.query.get("at"));
+  chosen?.setAttribute("aria-current", "true");
+  chosen?.scrollIntoView();
 }

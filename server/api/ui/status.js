@@ -1,22 +1,26 @@
 // The parts of the Overview page that show the same as `proconsul status`.
 
-import { card, h, link, outdated, state, table } from "./parts.js";
-import { nameOf, severity } from "./patroni.js";
+import { wordsOf } from "./checks.js";
+import { card, h, link, outdated, state, table, unanswered } from "./parts.js";
+import { dnsNamesOf, nameOf, severity } from "./patroni.js";
 
 /** The API path of the site's status. */
 export const STATUS = "operator/status";
 
 const STATUSES = ["critical", "warning", "unknown", "paused", "standby", "ok"];
 const newestFirst = (time) => -(Date.parse(time) || 0);
+const dnsNames = (cluster) =>
+  Object.values(dnsNamesOf(cluster)).flatMap((names) => [...names.keys()]);
 // Maps each column to the value by which it sorts a cluster.
 const COLUMNS = new Map(
   Object.entries({
     Cluster: nameOf,
-    Status: ({ Row }) => STATUSES.indexOf(Row.Status),
+    Status: ({ Row, DownReplicas }) => STATUSES.indexOf(Row.Status) - (DownReplicas ? 0.5 : 0),
     Primary: ({ Row }) => Row.Primary,
     Since: ({ Since }) => newestFirst(Since),
     "Replicas (lag)": ({ Members }) => -Math.max(0, ...Members.map((one) => one.LagBytes ?? 0)),
     "Last change": ({ LastOutage, LastChange }) => newestFirst((LastOutage ?? LastChange)?.Time),
+    "DNS names": (cluster) => dnsNames(cluster).join(),
   }),
 );
 const collator = new Intl.Collator("en", { numeric: true });
@@ -30,7 +34,8 @@ function withRow(cluster) {
     Primary: cluster.Holder ?? "none",
     Since: "-",
     Replicas: cluster.Members.filter((one) => one.Name !== cluster.Holder).map(
-      (one) => `${one.Name} ${one.State === "running" ? (one.Lag ?? "unknown") : one.State}`,
+      ({ Name, State, Down, Lag = "unknown" }) =>
+        `${Name} ${State !== "running" ? State : Down ? "down" : Lag}`,
     ),
     LastChange: "-",
   };
@@ -44,23 +49,22 @@ function row(cluster) {
     severity(Severity, Row.Status),
     Row.Primary,
     Row.Since,
-    Row.Replicas.join(", "),
+    cluster.DownReplicas ? state("warning", Row.Replicas.join(", ")) : Row.Replicas.join(", "),
     Row.LastChange,
+    dnsNames(cluster).map((name) => h("code.name", name)),
   ];
 }
 
-const searchText = ({ LeaderKey, Status, Row, Members, Instances, FormerPrimaries }) =>
-  [
-    LeaderKey,
-    Status,
-    Row.Status,
-    ...[...Members, ...FormerPrimaries, ...Instances].flatMap((one) => [
-      one.Name,
-      one.Node,
-      one.Service,
-      one.Address,
+function searchWords(cluster) {
+  const { LeaderKey, Status, Row, Members, Instances, FormerPrimaries } = cluster;
+  return [
+    [LeaderKey, Status, Row.Status, Row.Replicas, dnsNames(cluster)],
+    [...Members, ...FormerPrimaries, ...Instances].map((one) => [
+      [one.Name, one.Node, one.Service, one.ID, one.Address],
+      one.Checks?.map(wordsOf),
     ]),
-  ].join(" ");
+  ];
+}
 
 /** Returns the sorted column, and -1 if its order is reversed or else 1. */
 function orderOf(view) {
@@ -96,10 +100,8 @@ export function clusterTable(view, site, clusters) {
     h(
       "section.clusters",
       h("h2", outdated ? "Patroni clusters, as last known" : "Patroni clusters"),
-      view.found(all, searchText, (shown) =>
-        shown.length
-          ? table([...COLUMNS.keys()], shown.map(row), (name) => heading(view, name))
-          : h("p", "No Patroni cluster matches the search."),
+      view.found(all, searchWords, (shown) =>
+        table([...COLUMNS.keys()], shown.map(row), (name) => heading(view, name)),
       ),
     )
   );
@@ -112,11 +114,15 @@ export function serverRole({ Heard, Leader, Voter }) {
   return state("passing", Voter ? "follower" : "non-voter");
 }
 
+/** Returns true if the response for STATUS describes the present. A server without a leader says
+ * so itself, and then claims only what it knows. */
+export const isPresent = (site) => !unanswered && (!outdated || site.Current === false);
+
 /** Draws the response for STATUS, and the servers. */
 export const statusCard = (site, servers) =>
   card(
     [`Site ${site.Datacenter}: `, severity(site.Status), ". ", !outdated && site.Summary],
-    h("p", outdated ? "Servers, as last known: " : "Servers: ", site.Servers),
+    h("p", "Servers: ", isPresent(site) ? site.Servers : "unknown."),
     h(
       "p.servers",
       servers.map((one) => h("span", link("nodes", one.Name), " ", serverRole(one))),

@@ -496,6 +496,7 @@ const struct http_route v1_routes_journal[] = {
     {"/v1/operator/patroni/dismiss", V1_PUT, RESOURCE_KEY, HTTP_AUTHZ_NAMES,
      .handler = journal_dismiss},
     {"/v1/internal/ui/locks", V1_GET, RESOURCE_KEY, HTTP_AUTHZ_NAMES, .handler = journal_locks},
-    {"/v1/internal/ui/writable/", V1_GET, RESOURCE_KEY, .handler = journal_writable},
+    {"/v1/internal/ui/writable/", V1_GET, RESOURCE_KEY, .exists = v1_is_stored,
+     .handler = journal_writable},
     {.path = NULL},
 };

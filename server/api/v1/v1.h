@@ -75,7 +75,7 @@ struct v1 {
     /* v1_routes_with_ui builds the web UI's route in `ui`, and the complete list of route tables in
      * `tables`. */
     struct http_route ui[2];
-    const struct http_route *tables[24];
+    const struct http_route *tables[32];
 
     void *context; /* the first argument of the callbacks below */
     int (*reload)(void *context, struct errmsg *err); /* Reloads the configuration, like SIGHUP. */
@@ -136,6 +136,7 @@ extern const struct http_route v1_routes_event_list[];
 extern const struct http_route v1_routes_health[];
 extern const struct http_route v1_routes_internal[]; /* endpoints that only client agents call */
 extern const struct http_route v1_routes_journal[];
+extern const struct http_route v1_routes_ui_keys[];
 extern const struct http_route v1_routes_kv[];
 extern const struct http_route v1_routes_misc[]; /* endpoints with fixed responses */
 extern const struct http_route v1_routes_operator[];

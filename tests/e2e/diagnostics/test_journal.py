@@ -356,13 +356,8 @@ def test_the_web_ui_handles_many_nodes_and_keys(one):
         ),
     )
     with Browser(one) as page:
-
-        def log_in(token):
-            page.find_element("id", "token").clear()
-            page.find_element("id", "token").send_keys(token, Keys.ENTER)
-
         page.sees("Enter a token")
-        log_in(reader)
+        page.sign_in(reader)
         page.click("Nodes")
         page.sees("100 of 301")
         one.call(
@@ -400,7 +395,7 @@ def test_the_web_ui_handles_many_nodes_and_keys(one):
         page.type(Keys.TAB, Keys.ENTER)
         page.sees("Read-only")
         assert "Save" not in page.texts("main")[0]
-        log_in(MASTER)
+        page.sign_in(MASTER)
         page.sees("Save")
         page.click(selector="textarea")
         page.type(" änew", Keys.TAB, Keys.ENTER)
@@ -415,14 +410,14 @@ def test_the_web_ui_handles_many_nodes_and_keys(one):
         one.put("many/9999", "theirs")
         page.sees("Flags 0")
         page.click("Save")
-        page.sees("another client has modified the key")
+        page.sees("Another client has modified the key")
         page.click("Discard")
         page.sees("theirs", "textarea")
         page.click("Delete")
-        page.switch_to.alert.accept()
+        page.click("Delete", "dialog button")
         page.sees("This key does not exist")
         one.kill()
-        page.sees("may be out of date")
+        page.sees("has not responded since")
         one.start()
         one.store("many/9999", "back")
         page.sees("back", "textarea")

@@ -465,9 +465,9 @@ def test_the_web_ui_names_the_cluster_and_gives_each_reason():
             page.screen(390, 844)
             assert page.execute_script("return document.documentElement.scrollWidth <= innerWidth")
             page.screen(1200, 800)
-            page.execute_script("confirm = () => true")
             # The page has just been resized and can still move, so a click at a position may miss.
             page.execute_script("document.querySelector('button[data-path*=member]').click()")
+            page.click("Dismiss", "dialog button")
             wait_for(
                 "the warning to end", lambda: "two primaries" not in page.texts("section")[0], 60
             )

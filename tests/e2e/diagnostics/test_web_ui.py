@@ -1,10 +1,12 @@
 """Tests in Chromium that the web UI shows what the server has decided, and the runbooks. Also tests
 it during an outage, on a large site and in many windows."""
+import datetime
 import html
 import os
 import pathlib
 import random
 import re
+import zoneinfo
 
 import pytest
 from markdown_it import MarkdownIt
@@ -147,10 +149,10 @@ def test_a_diverged_replica_is_neither_named_nor_green(server):
         page.sees("Effect: ", ".effect")
         page.sees("no", "[data-head=Streaming] .warning")
         page.picture("diverged")
-        assert page.texts("[data-head=Timeline]") == ["2", "2", "1"]
-        assert page.texts("[data-head=Streaming]") == ["", "yes", "no"]
-        assert page.texts("[data-head=Lag]") == ["", "0 B", "unknown"]
-        assert not page.texts("tr:nth-child(3) .passing")
+        assert page.texts("[data-head=Timeline]") == ["1", "2", "2"]
+        assert page.texts("[data-head=Streaming]") == ["no", "", "yes"]
+        assert page.texts("[data-head=Lag]") == ["unknown", "", "0 B"]
+        assert not page.texts("tr:first-child .passing")
 
         def shows_one_cause():
             cause, *effects = clusters(server)["service/shop/leader"]["Problems"]
@@ -253,6 +255,70 @@ def test_locks_begins_with_those_that_have_changed_hands(server):
         assert scopes == ["moved", "regained", "created"]
 
 
+def add_instances(server, count):
+    """Registers instances of web on one node. Only the last one has a check that warns."""
+    server.call("PUT", "/v1/catalog/register", {"Node": "app", "Address": "10.0.1.1"})
+    operations = []
+    for name in ("web-%03d" % number for number in range(count)):
+        check = {"Node": "app", "CheckID": "alive-" + name[4:], "ServiceID": name}
+        service = {"ID": name, "Service": "web", "Port": 80}
+        operations.append({"Service": {"Verb": "set", "Node": "app", "Service": service}})
+        operations.append({"Check": {"Verb": "set", "Check": check | {"Status": "passing"}}})
+    operations[-1]["Check"]["Check"].update(Status="warning", Output="<b>queue</b> is long")
+    for at in range(0, len(operations), 100):
+        server.call("PUT", "/v1/txn", operations[at : at + 100])
+
+
+def test_failures_come_first_and_the_search_finds_them(server):
+    healthy(server, "shop", **SETTINGS)
+    add_instances(server, 300)
+    unchecked = {"ID": "cache(7)", "Service": "memcached"}
+    server.call(
+        "PUT", "/v1/catalog/register", {"Node": "zoo", "Address": "10.0.1.2", "Service": unchecked}
+    )
+    first = "section:has([data-head=Checks], [data-head=Check]) tbody tr:first-child"
+    with Browser(server) as page:
+        for path in "overview", "services", "services/web", "nodes", "nodes/app":
+            page.visit(path)
+            page.sees("<b>queue</b> is long", first)
+            assert "The site is healthy" not in page.texts("main")[0]
+            page.picture("warning-" + path.replace("/", "-"))
+            for words in "web", "WEB-299", "warning", "<b>queue long":
+                page.visit(path + "?q=" + words)
+                page.sees("<b>queue</b> is long", first)
+            page.fill("[type=search]", "absent")
+            page.sees("Nothing here matches the search.")
+            assert not page.texts(first)
+        page.visit("overview?q=web-017")
+        page.sees("alive-017", first)
+        page.visit("services?q=Cache(7")
+        page.sees("memcached", first)
+        assert not page.texts("main b") and not page.faults()
+
+
+def test_names_and_times_are_complete(server):
+    old, new = healthy(server, "shop", **SETTINGS)
+    with Browser(server) as page:
+        page.sees(READERS, ".clusters")
+        assert page.texts(".clusters code") == ["master.shop.service.consul", READERS]
+        page.open_cluster("shop")
+        page.sees(READERS, "dd")
+        old.expire()
+        new.lead()
+        (lost,) = server.get_json("/v1/operator/journal?kind=lock-lost&key=service/shop/leader")
+        for zone, name in ("UTC", "UTC"), ("Asia/Kolkata", "UTC+05:30"):
+            page.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": zone})
+            visit(page, "locks/service/shop/leader")
+            time = datetime.datetime.fromisoformat(lost["Time"]).astimezone(zoneinfo.ZoneInfo(zone))
+            page.sees(time.strftime("%F %T ") + name, "article time")
+            assert all(text.endswith(name) for text in page.texts("time"))
+        for path in "locks/service/shop/leader", "locks":
+            page.visit(path)
+            page.sees("lock lost", ".legend")
+            page.picture("legend-%d" % len(path))
+        assert not page.faults()
+
+
 def test_every_runbook_is_drawn_as_by_a_full_markdown_parser(server):
     docs = pathlib.Path(ROOT, "docs")
     others = docs / "reference/doctor.md", docs / "how-to/troubleshooting.md"
@@ -284,7 +350,7 @@ def test_every_runbook_is_drawn_as_by_a_full_markdown_parser(server):
         page.sees("patroni-unprotected", "h3[aria-current]")
         assert page.execute_script("return scrollY") > 0
         visit(page, "runbooks/missing")
-        page.sees("status 404")
+        page.sees("There is no runbook of this name")
         visit(page, "runbooks/replica-down")
         page.sees("Repair")
         page.screen(1200, 1800)
@@ -336,7 +402,7 @@ def test_fifty_clusters_are_one_sortable_table_with_the_problems_first(server):
 
 
 @pytest.mark.deep
-def test_keys_are_browsed_by_folder(server):
+def test_keys_are_browsed_by_directory(server):
     for key in "app/", "app/name", "app/a%20%3F/deep", "top":
         server.store(key, "value of " + key)
     with Browser(server) as page:
@@ -347,7 +413,7 @@ def test_keys_are_browsed_by_folder(server):
         page.click("Keys")
         lists("app/", "top")
         page.click("app/")
-        lists("(the folder's own value)", "a ?/", "name")
+        lists("(the directory's own value)", "a ?/", "name")
         page.picture("keys")
         page.click("a ?/")
         lists("deep")

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from selenium import webdriver
 from selenium.common.exceptions import WebDriverException
 from selenium.webdriver.chrome.service import Service
+from selenium.webdriver.common.keys import Keys
 
 from harness.agent import HTTP_PORT, Agent
 from harness.process import Process
@@ -18,7 +19,7 @@ from harness.waiting import wait_for
 class Browser(webdriver.Chrome):
     """Opens the start page of `server`, which is an agent or an address."""
 
-    def __init__(self, server: Agent | str, port: int = HTTP_PORT) -> None:
+    def __init__(self, server: Agent | str, port: int = HTTP_PORT, scheme: str = "http") -> None:
         address = server if isinstance(server, str) else server.address
         options = webdriver.ChromeOptions()
         for argument in (
@@ -33,9 +34,10 @@ class Browser(webdriver.Chrome):
         ):
             options.add_argument("--" + argument)
         options.set_capability("goog:loggingPrefs", {"browser": "SEVERE"})
+        options.accept_insecure_certs = True  # Each test site has a CA of its own.
         options.ignore_local_proxy_environment_variables()
         super().__init__(service=Service("/usr/bin/chromedriver"), options=options)
-        self.home = "http://%s:%d/" % (address, port)
+        self.home = "%s://%s:%d/" % (scheme, address, port)
         self.screen(1200, 800)
         self.get(self.home)
 
@@ -85,6 +87,33 @@ class Browser(webdriver.Chrome):
             return False
 
         wait_for("a click on %r" % text, done, 90)
+
+    def visit(self, path: str) -> None:
+        """Follows a link to a page of the web UI, which needs no response from the agent."""
+        self.execute_async_script(
+            """const [hash, done] = arguments;
+            addEventListener("hashchange", () => done(), { once: true });
+            if (location.hash === hash) dispatchEvent(new Event("hashchange"));
+            else location.hash = hash;""",
+            "#/" + path,
+        )
+
+    def fill(self, selector: str, text: str) -> None:
+        """Replaces the text of a field, as by pasting."""
+        script = """const field = document.querySelector(arguments[0]);
+            field?.focus();
+            return field === document.activeElement && !field.readOnly && (field.select(), true)"""
+        wait_for(selector, lambda: self.execute_script(script, selector), 90)
+        self.type(Keys.DELETE)
+        self.execute_cdp_cmd("Input.insertText", {"text": text})
+
+    def sign_in(self, token: str) -> None:
+        """Signs out if necessary, and signs in."""
+        if self.find_element("id", "sign-out").is_displayed():
+            self.click("Sign out")
+        self.fill("#token", token)
+        self.type(Keys.ENTER)
+        self.sees("Signed in as", "#identity")
 
     def open_cluster(self, name: str) -> None:
         """Follows a link of the Overview. A real click could miss when a finding moves the row."""

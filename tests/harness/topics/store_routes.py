@@ -28,7 +28,7 @@ READS = f"""
     acl/token/{{accessor}}  acl/token/{{accessor}}?expanded  acl/policy/{{policy}}
     acl/role/{{role}}  acl/policy/name/spare  acl/role/name/careful
     operator/autopilot/configuration  operator/usage
-    internal/ui/catalog-overview  internal/ui/locks
+    internal/ui/catalog-overview  internal/ui/locks  internal/ui/directory/service/
 """.split()
 # Only agents may send these.
 INTERNAL_READS = """

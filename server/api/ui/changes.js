@@ -1,0 +1,177 @@
+// What all writes have in common: the question before them, and the report of their outcome.
+
+import { callApi, escapePath } from "./api.js";
+import { count, h, table } from "./parts.js";
+
+const NAMED_KEYS = 10; // keys that the question about a directory names
+const BATCH_KEYS = 32; // keys that one transaction deletes
+const SHOWN_LENGTH = 2000; // characters of a value that a question shows
+
+/** Shows a question, and resolves to true if the user presses the button called `verb`. */
+export function ask(question, verb, ...details) {
+  const dialog = h("dialog", { "aria-label": question });
+  // The second click of a double click on the page must not answer the question.
+  const answer = (value) => ({ onclick: (event) => event.detail < 2 && dialog.close(value) });
+  dialog.append(
+    h("h2", question),
+    h("div", details),
+    h(
+      "div.tools",
+      h("button", { ...answer(""), autofocus: "" }, "Cancel"),
+      h("button.danger", answer(verb), verb),
+    ),
+  );
+  document.body.append(dialog);
+  dialog.showModal();
+  return new Promise((resolve) => {
+    dialog.onclose = () => {
+      dialog.remove();
+      resolve(dialog.returnValue === verb);
+    };
+  });
+}
+
+// An outcome has a `state`, which is "running", "done", "failed" or "unknown", and a `text`.
+export const running = (text) => ({ state: "running", text });
+export const done = (text) => ({ state: "done", text });
+export const failed = (text) => ({ state: "failed", text });
+const STYLES = { running: "", done: ".done", failed: ".critical", unknown: ".warning" };
+export const drawOutcome = (outcome) => outcome && h("span" + STYLES[outcome.state], outcome.text);
+
+/** Sends a PUT request once, and returns its outcome. `texts` has the sentences for `done`, for
+ * `failed`, and for a `conflict` with the state of the store. */
+export async function write(path, body, texts) {
+  const conflict = failed(`${texts.failed} ${texts.conflict}`);
+  try {
+    const { data } = await callApi(path, { method: "PUT", body });
+    // An empty array stands for status 404.
+    return data === false || Array.isArray(data) ? conflict : done(texts.done);
+  } catch (error) {
+    if (error.status === 409 && !error.message.includes("Permission denied")) return conflict;
+    if (error.status === 409) return failed(`${texts.failed} Permission denied.`);
+    if (error.refused) return failed(`${texts.failed} ${error.message}`);
+    const text = `The outcome is unknown. ${error.message} The request may still take effect.`;
+    return { state: "unknown", text };
+  }
+}
+
+/** Deletes all `entries` or none. Each must still exist with its ModifyIndex. This uses a
+ * transaction, because the journal would take DELETE with ?cas for a holder that steps down. */
+export function deleteEntries(entries, texts) {
+  const operations = entries.flatMap(({ Key, ModifyIndex: Index }) =>
+    ["check-index", "delete-cas"].map((Verb) => ({ KV: { Verb, Key, Index } })),
+  );
+  return write("txn", JSON.stringify(operations), texts);
+}
+
+/** Requests a server's review of a change from /v1/internal/ui/. Throws if there is none. */
+export async function review(path, options) {
+  try {
+    return (await callApi("internal/ui/" + path, options)).data;
+  } catch (error) {
+    if (error.status === 501)
+      error.message = "Upgrade the servers, which cannot check changes yet.";
+    throw error;
+  }
+}
+
+/** Maps the path of each setting in a JSON text to its value. Other texts have no settings. */
+function settingsOf(text) {
+  const flatten = (value, path) =>
+    value?.constructor === Object && Object.keys(value).length
+      ? Object.entries(value).flatMap(([name, inner]) => flatten(inner, [...path, name]))
+      : [[path.join("."), JSON.stringify(value)]];
+  try {
+    return new Map(flatten(JSON.parse(text), []).filter(([path]) => path));
+  } catch {
+    return new Map();
+  }
+}
+
+/** Draws the change of a value: the settings that differ, or else both texts. A text is undefined
+ * if the key does not exist. */
+export function drawChange(before, after) {
+  const cell = (text) =>
+    text === undefined
+      ? h("small", "(none)")
+      : h("code", text.length > SHOWN_LENGTH ? text.slice(0, SHOWN_LENGTH) + "…" : text);
+  const [old, updated] = [before, after].map(settingsOf);
+  const rows = [...new Set([...old.keys(), ...updated.keys()])]
+    .filter((path) => old.get(path) !== updated.get(path))
+    .map((path) => [path, cell(old.get(path)), cell(updated.get(path))]);
+  return old.size && updated.size && rows.length
+    ? table(["Setting", "Before", "After"], rows)
+    : table(["Before", "After"], [[cell(before), cell(after)]]);
+}
+
+function askAboutDirectory(directory, entries) {
+  const locked = entries.filter((entry) => entry.Locked).length;
+  const clusters = [...new Set(entries.flatMap((entry) => entry.Cluster ?? []))];
+  return ask(
+    `Delete ${count(entries.length, "key")} below ${directory}?`,
+    "Delete",
+    clusters.length > 0 &&
+      h(
+        "p.warning",
+        `These Patroni clusters lose their keys: ${clusters.join(", ")}. ` +
+          "No member of them reports to the servers, but its PostgreSQL may still be running.",
+      ),
+    locked > 0 && h("p.warning", `This ends ${count(locked, "lock")}.`),
+    h(
+      "ul",
+      entries.slice(0, NAMED_KEYS).map((entry) => h("li", entry.Key)),
+      entries.length > NAMED_KEYS && h("li", `and ${entries.length - NAMED_KEYS} more`),
+    ),
+  );
+}
+
+/** Deletes the keys below `directory`, which ends with a slash, after a question. A key that is
+ * created or changed after the question has counted the keys is kept. Calls `report` with the
+ * progress, and returns the outcome. Throws if the keys cannot be listed. */
+export async function deleteDirectory(directory, report) {
+  const entries = await review(`directory/${escapePath(directory)}`);
+  const used = entries.find((entry) => entry.Running);
+  if (!entries.length)
+    return failed("Nothing was deleted. No key or directory of this name is visible to the token.");
+  if (used)
+    return failed(
+      `Nothing was deleted. ${directory} holds keys of the running cluster ${used.Cluster}.`,
+    );
+  if (!(await askAboutDirectory(directory, entries))) return undefined;
+  const total = count(entries.length, "key");
+  for (let at = 0; at < entries.length; at += BATCH_KEYS) {
+    report(running(`Deleting… ${at} of ${total} so far.`));
+    const outcome = await deleteEntries(entries.slice(at, at + BATCH_KEYS), {
+      failed: at ? "The rest was not deleted." : "Nothing was deleted.",
+      conflict: "Another client has modified or deleted one of the keys.",
+    });
+    if (outcome.state !== "done")
+      return at ? { ...outcome, text: `Deleted ${at} of ${total}. ${outcome.text}` } : outcome;
+  }
+  return done(`Deleted ${total}.`);
+}
+
+/** Runs the attempts of one form, one at a time, and keeps the outcome of the latest. */
+export class Attempts {
+  outcome;
+  onChange = () => {};
+
+  get busy() {
+    return this.outcome?.state === "running";
+  }
+
+  report = (outcome) => {
+    this.outcome = outcome;
+    this.onChange();
+  };
+
+  /** Returns the handler for a button. `action` returns its outcome, or undefined if the user has
+   * canceled it. It may throw only before it writes, and `nothing` is the sentence for that. */
+  handler(progress, nothing, action) {
+    return async (event) => {
+      if (this.busy || event.detail > 1) return;
+      this.report(running(progress));
+      this.report(await action().catch((error) => failed(`${nothing} ${error.message}`)));
+    };
+  }
+}

@@ -1,0 +1,240 @@
+/* Tells the web UI's editor what a change of a key would do to a Patroni cluster. These endpoints
+ * change nothing, and /v1/kv/ accepts any value whatever they say. */
+
+#include "kv/list.h"
+#include "server/api/v1/v1.h"
+#include "server/diagnostics/patroni/patroni_scan.h"
+#include "server/state/patroni/patroni_read.h"
+
+/* A member's key ends with its session, so a longer search would only pass keys written by hand. */
+enum { MEMBER_KEYS_MAX = 8 };
+
+/* The cluster to which a key belongs. */
+struct owner {
+    struct patroni_key bytes;
+    struct slice leader_key;     /* points into `bytes` */
+    struct slice prefix, suffix; /* borrow from the key, as in patroni_key_split */
+};
+
+/* Returns false unless `key` is one of Patroni's keys in a cluster that the servers know. */
+static bool owner_find(struct store_txn *txn, struct slice key, struct owner *owner)
+{
+    if (!patroni_key_split(key, &owner->prefix, &owner->suffix)) {
+        return false;
+    }
+    owner->leader_key = patroni_key(&owner->bytes, owner->prefix, PATRONI_LEADER, SLICE_EMPTY);
+    return patroni_search_is_cluster(txn, owner->leader_key, &(size_t){0});
+}
+
+/* Returns true if a session holds the cluster's leader key or a member's key. */
+static bool owner_runs(struct store_txn *txn, const struct owner *owner)
+{
+    struct patroni_key bytes;
+    struct kv_scan scan;
+    struct kv_entry entry;
+    const struct slice members = patroni_key(&bytes, owner->prefix, PATRONI_MEMBERS, SLICE_EMPTY);
+    bool runs = patroni_lock_find(txn, owner->leader_key, &(struct patroni_lock){0});
+
+    if (runs || members.size == 0) {
+        return runs;
+    }
+    kv_scan_begin(&scan, txn, members);
+    for (int i = 0; !runs && i < MEMBER_KEYS_MAX && kv_scan_next(&scan, &entry); i++) {
+        runs = !uuid_is_zero(&entry.session);
+    }
+    kv_scan_end(&scan);
+    return runs;
+}
+
+static bool owner_key_is(const struct owner *owner, struct slice suffix)
+{
+    return slice_equal(owner->suffix, suffix);
+}
+
+/* --- One key --- */
+
+static bool patroni_reads_json(const struct owner *owner, struct slice value)
+{
+    if (owner_key_is(owner, PATRONI_FAILOVER)) {
+        return value.size > 0; /* Patroni itself empties this key to withdraw a request. */
+    }
+    return !owner_key_is(owner, PATRONI_LEADER) && !owner_key_is(owner, PATRONI_INITIALIZE) &&
+           !owner_key_is(owner, SLICE_LITERAL("/optime/leader"));
+}
+
+/* Adds the member "Refusal" if Patroni would take `value` for an empty one. */
+static void put_refusal(struct buffer *out, const struct owner *owner, struct slice value)
+{
+    const size_t flags =
+        JSON_DECODE_ANY | JSON_REJECT_DUPLICATES | JSON_DECODE_INT_AS_REAL | JSON_ALLOW_NUL;
+    json_error_t error;
+
+    if (!patroni_reads_json(owner, value)) {
+        return;
+    }
+    json_t *parsed = json_loadb(value.size > 0 ? value.data : "", value.size, flags, &error);
+
+    if (parsed == NULL) {
+        json_member_format(out, "Refusal",
+                           "Patroni reads this key as JSON, but the text is not valid JSON: %s, "
+                           "in line %d, column %d.",
+                           error.text, error.line, error.column);
+    } else if (owner_key_is(owner, PATRONI_CONFIG) && !json_is_object(parsed)) {
+        json_member_text(out, "Refusal", "Patroni's configuration must be a JSON object.");
+    }
+    json_decref(parsed);
+}
+
+/* Adds a sentence that names the primary to the open array. */
+static void put_effect(struct buffer *out, const char *before, struct slice primary,
+                       const char *after)
+{
+    json_open(out, '{');
+    json_member_format(out, "Summary", "%s the primary%s%.*s%s", before,
+                       primary.size > 0 ? " " : "", (int)primary.size,
+                       primary.size > 0 ? primary.data : "", after);
+    buffer_append_char(out, '}');
+}
+
+static void put_config_effects(struct buffer *out, struct slice old, struct slice new,
+                               struct slice primary)
+{
+    static const char *const sync_effects[][2] = {
+        [PATRONI_SYNC_OFF] = {"This turns synchronous replication off. Commits on",
+                              " no longer wait for a standby, so a failover can lose them."},
+        [PATRONI_SYNC_ON] = {"This turns synchronous replication on. Commits on",
+                             " wait for a standby, and only such a standby can take over."},
+        [PATRONI_SYNC_QUORUM] = {"This turns quorum replication on. Commits on",
+                                 " wait for a quorum of the standbys. That needs Patroni 4: "
+                                 "earlier versions replicate asynchronously instead."},
+    };
+    const enum patroni_sync_mode mode = patroni_sync_mode(new);
+
+    if (mode != patroni_sync_mode(old)) {
+        put_effect(out, sync_effects[mode][0], primary, sync_effects[mode][1]);
+    }
+    if (patroni_is_paused(new) && !patroni_is_paused(old)) {
+        put_effect(out, "This pauses the cluster. Patroni does not fail over if", primary,
+                   " fails.");
+    } else if (patroni_is_paused(old) && !patroni_is_paused(new)) {
+        put_effect(out, "This ends the pause. Patroni starts stopped members, and fails over if",
+                   primary, " is not healthy.");
+    }
+}
+
+static void put_effects(struct buffer *out, const struct http_request *request,
+                        struct store_txn *txn, const struct owner *owner)
+{
+    const bool deletes = http_has_param(request, "delete");
+    struct patroni_lock lock = {.holder = SLICE_EMPTY};
+    struct kv_entry old = {.value = SLICE_EMPTY};
+
+    if (caller_may(&request->caller, RESOURCE_KEY, owner->leader_key, ACCESS_READ)) {
+        (void)patroni_lock_find(txn, owner->leader_key, &lock);
+    }
+    const struct slice primary =
+        lock.holder.size <= PRIMARY_ID_BYTES_MAX ? lock.holder : SLICE_EMPTY;
+
+    (void)kv_find(txn, request->rest, &old);
+    json_member_open(out, "Effects", '[');
+    if (owner_key_is(owner, PATRONI_LEADER)) {
+        put_effect(out, deletes ? "This takes the leader lock from" : "This changes the name of",
+                   primary,
+                   deletes ? ". It may demote itself, and the cluster may fail over."
+                           : " in the leader lock. It may demote itself and leave DNS, so that the "
+                             "cluster accepts no writes.");
+    } else if (owner_key_is(owner, PATRONI_CONFIG) && deletes) {
+        put_effect(out, "The members may ignore synchronous_mode and pause until", primary,
+                   " has written the configuration again from its own copy.");
+    } else if (owner_key_is(owner, PATRONI_CONFIG)) {
+        put_config_effects(out, old.value, request->body, primary);
+    } else if (owner_key_is(owner, PATRONI_FAILOVER) && !deletes && request->body.size > 0) {
+        put_effect(out, "Patroni reads this key as a request to replace", primary, ".");
+    }
+    buffer_append_char(out, ']');
+}
+
+static void review_run(struct http_request *request, struct store_txn *txn,
+                       struct http_read_result *result)
+{
+    struct buffer *out = &result->body;
+    struct owner owner;
+
+    json_open(out, '{');
+    if (owner_find(txn, request->rest, &owner)) {
+        json_member_string(out, "Cluster", patroni_name_of(owner.leader_key));
+        if (!http_has_param(request, "delete")) {
+            put_refusal(out, &owner, request->body);
+        }
+        put_effects(out, request, txn, &owner);
+    }
+    buffer_append_char(out, '}');
+}
+
+/* Reviews a write of the request's body to a key or, with ?delete, the key's deletion. */
+static void review_key(struct http_request *request)
+{
+    http_read_start(request, &(struct http_read_spec){.run = review_run});
+}
+
+/* --- A directory --- */
+
+static void put_directory_entry(struct buffer *out, struct store_txn *txn,
+                                const struct kv_entry *entry)
+{
+    struct owner owner;
+
+    json_open(out, '{');
+    json_member_string(out, "Key", entry->key);
+    json_member_u64(out, "ModifyIndex", entry->modify_index);
+    json_member_bool(out, "Locked", !uuid_is_zero(&entry->session));
+    if (owner_find(txn, entry->key, &owner)) {
+        json_member_string(out, "Cluster", patroni_name_of(owner.leader_key));
+        json_member_bool(out, "Running", owner_runs(txn, &owner));
+    }
+    buffer_append_char(out, '}');
+}
+
+static void directory_chunk(struct http_request *request, struct store_txn *txn,
+                            struct http_chunk *chunk)
+{
+    struct buffer *out = chunk->out;
+    struct kv_list list;
+    struct kv_entry entry;
+
+    if (out == NULL) {
+        chunk->done = true; /* The response has no index. */
+        return;
+    }
+    if (request->caller.key_list &&
+        !caller_may(&request->caller, RESOURCE_KEY, request->rest, ACCESS_LIST)) {
+        chunk->done = chunk->denied = true;
+        return;
+    }
+    const size_t full = out->size + HTTP_CHUNK_BYTES;
+
+    buffer_append_text(out, chunk->last.size == 0 ? "[" : "");
+    kv_list_begin(&list, txn, request->rest, &chunk->last);
+    while (!kv_list_full(&list) && out->size < full && kv_list_next(&list, &entry, &chunk->index)) {
+        if (caller_may(&request->caller, RESOURCE_KEY, entry.key, ACCESS_READ)) {
+            buffer_append_text(out, chunk->begun ? "," : "");
+            put_directory_entry(out, txn, &entry);
+            chunk->begun = true;
+        }
+    }
+    chunk->done = kv_list_end(&list, &chunk->last);
+    buffer_append_text(out, chunk->done ? "]" : "");
+}
+
+/* Lists the keys below a prefix without their values, each with its cluster. */
+static void review_directory(struct http_request *request)
+{
+    http_read_start(request, &(struct http_read_spec){.chunk = directory_chunk});
+}
+
+const struct http_route v1_routes_ui_keys[] = {
+    {"/v1/internal/ui/review/", V1_POST, RESOURCE_KEY, .exists = v1_is_stored,
+     .handler = review_key},
+    {"/v1/internal/ui/directory/", V1_GET, RESOURCE_KEY, .handler = review_directory},
+    {.path = NULL},
+};

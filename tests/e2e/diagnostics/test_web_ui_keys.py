@@ -1,0 +1,318 @@
+"""Tests in Chromium that the web UI announces each harmful change of a key, reports what has become
+of it, and loses no text."""
+import base64
+import json
+import os
+import random
+import urllib.parse
+
+import pytest
+from selenium.webdriver import ActionChains
+
+from harness import PATIENT, Site, wait_for
+from harness.acl import MASTER, grant
+from harness.topics.browser import Browser
+from harness.topics.patroni_records import healthy, wait_ties
+
+pytestmark = pytest.mark.system
+
+SETTINGS = {"loop_wait": 600, "ttl": 900, "synchronous_mode": True}
+STATUS = "main [role=status]"
+
+
+@pytest.fixture(name="server", scope="module")
+def start_server():
+    with Site(1, PATIENT | {"ui": True}, acl=True) as site:
+        wait_ties(site.servers[0])
+        yield site.servers[0]
+
+
+@pytest.fixture(name="browser", scope="module")
+def start_browser(server):
+    with Browser(server) as browser:
+        yield browser
+
+
+@pytest.fixture(name="page")
+def sign_in(browser):
+    browser.visit("runbooks")
+    browser.refresh()
+    browser.sees("Handle an incident")
+    browser.sign_in(MASTER)
+    yield browser
+    assert not browser.faults()
+
+
+@pytest.fixture(name="dice")
+def make_dice():
+    seed = int(os.environ.get("SEED", random.randrange(1 << 32)))
+    print("SEED=%d" % seed)
+    return random.Random(seed)
+
+
+def value_of(server, key):
+    status, _, body = server.request("GET", "/v1/kv/%s?raw" % key)
+    return body.decode() if status == 200 else None
+
+
+def keys_of(server, prefix=""):
+    return {key for key in server.get_json("/v1/kv/?keys") if key.startswith(prefix)}
+
+
+def store(server, *keys):
+    """Unlike /v1/kv/, a transaction accepts any name."""
+    value = base64.b64encode(b"old").decode()
+    operations = [{"KV": {"Verb": "set", "Key": key, "Value": value}} for key in keys]
+    for at in range(0, len(operations), 128):
+        server.call("PUT", "/v1/txn", operations[at : at + 128])
+
+
+def open_key(page, key):
+    page.visit("keys/" + urllib.parse.quote(key))
+    page.sees("Lock history")
+
+
+def save(page, text):
+    page.fill("textarea", text)
+    page.click("Save", "main button")
+
+
+def answer(page, button):
+    page.click(button, "dialog button")
+    wait_for("the end of the question", lambda: not page.texts("dialog"))
+
+
+def intercept(page, method, script):
+    """Runs `script` around the page's next write with that method. It can call `send`."""
+    page.execute_script(
+        """const real = fetch;
+        fetch = async (url, options) => {
+          if (options?.method !== arguments[0]) return real(url, options);
+          fetch = real;
+          const send = () => real(url, options);
+          %s
+        }"""
+        % script,
+        method,
+    )
+
+
+def asks_before_leaving(page):
+    """The driver would answer the browser's own question at once."""
+    return not page.execute_script(
+        "return dispatchEvent(new Event('beforeunload', { cancelable: true }))"
+    )
+
+
+def test_a_change_of_a_clusters_key_is_shown_first(server, page):
+    healthy(server, "shop", **SETTINGS)
+    key = "service/shop/config"
+    open_key(page, key)
+    for change, effect, row in (
+        ({"synchronous_mode": False}, "replication off. Commits on the primary pg1", "true false"),
+        ({"pause": "on"}, "does not fail over if the primary pg1 fails", '(none) "on"'),
+        ({"ttl": "<b>1</b>"}, "belongs to the Patroni cluster shop", '900 "<b>1</b>"'),
+    ):
+        save(page, json.dumps(SETTINGS | change))
+        page.sees(effect, "dialog")
+        assert [one.split() for one in page.texts("dialog tbody tr")] == [[*change, *row.split()]]
+        page.picture("question-" + next(iter(change)))
+        answer(page, "Cancel")
+        assert json.loads(value_of(server, key)) == SETTINGS
+    for text, refusal in ('{"ttl": 30,}', "not valid JSON"), ("[]", "must be a JSON object"):
+        save(page, text)
+        page.sees(refusal, STATUS)
+        assert json.loads(value_of(server, key)) == SETTINGS
+    page.picture("refused")
+    save(page, '{"ttl": 30}')
+    answer(page, "Save")
+    page.sees("Saved.", STATUS)
+    assert value_of(server, key) == '{"ttl": 30}'
+
+    open_key(page, "service/shop/leader")
+    save(page, "pg2")
+    page.sees("changes the name of the primary pg1", "dialog")
+    answer(page, "Cancel")
+    page.click("Delete", "main button")
+    page.sees("takes the leader lock from the primary pg1", "dialog")
+    assert value_of(server, "service/shop/leader") == "pg1"
+    answer(page, "Delete")
+    page.sees("Deleted.", STATUS)
+    assert value_of(server, "service/shop/leader") is None
+
+
+def test_the_review_agrees_with_patronis_reading_of_random_values(server, dice):
+    from patroni.utils import parse_bool  # pylint: disable=import-outside-toplevel
+
+    def review(key, text, token=None):
+        status, _, body = server.request("POST", "/v1/internal/ui/review/" + key, text, token=token)
+        assert status == 200, body
+        return json.loads(body)
+
+    def config():
+        values = [True, False, "on", "OFF", "Yes", "false", 1, 0, None, "maybe"]
+        names = dice.sample(["synchronous_mode", "pause", "ttl"], dice.randint(0, 3))
+        return {name: dice.choice(values) for name in names}
+
+    healthy(server, "random", **SETTINGS)
+    for _ in range(100):
+        old, new = config(), config()
+        server.store("service/random/config", json.dumps(old))
+        text = json.dumps(new, indent=dice.choice([None, 2]))
+        effects = review("service/random/config", text)["Effects"]
+        assert all("pg1" in effect["Summary"] for effect in effects)
+        for name, word in ("synchronous_mode", "synchronous"), ("pause", "pause"):
+            changes = bool(parse_bool(old.get(name))) != bool(parse_bool(new.get(name)))
+            assert any(word in effect["Summary"] for effect in effects) == changes, (old, new)
+        broken = dice.choice([text[: dice.randrange(1, len(text))], "\ufeff" + text, text + ","])
+        for name in "config", "sync", "status", "history", "failover", "failsafe", "members/pg1":
+            assert "Refusal" in review("service/random/" + name, broken.encode()), (name, broken)
+        for key in "service/random/leader", "service/random/initialize", "app/config":
+            assert "Refusal" not in review(key, broken.encode())
+    # The name of the primary is the value of a key that this token may not read.
+    narrow = grant(server, 'key "service/random/config" { policy = "write" }')
+    server.store("service/random/config", "{}")
+    (effect,) = review("service/random/config", '{"pause": true}', narrow)["Effects"]
+    assert "pg1" not in effect["Summary"]
+
+
+def test_the_outcome_is_that_of_the_latest_attempt(server, page):
+    open_key(page, "attempts")
+    save(page, "first")
+    page.sees("Saved.", STATUS)
+    server.pause()
+    try:
+        save(page, "second")
+        assert page.texts(STATUS) == ["Saving…"]
+        page.sees("Nothing was saved. No response has arrived", STATUS)
+    finally:
+        server.resume()
+    assert value_of(server, "attempts") == "first"
+
+    # The connection breaks, and the write arrives later.
+    intercept(page, "PUT", "window.deliver = send; throw new TypeError()")
+    page.click("Save", "main button")
+    page.sees("The outcome is unknown", STATUS)
+    page.picture("outcome-unknown")
+    page.execute_script("deliver()")
+    page.sees("Saved.", STATUS)
+    save(page, "third")
+    wait_for("the next write", lambda: value_of(server, "attempts") == "third")
+
+
+def test_unsaved_text_is_kept_in_memory_until_the_sign_out(server, page):
+    store(server, "draft")
+    open_key(page, "draft")
+    assert not asks_before_leaving(page)
+    page.fill("textarea", "typed")
+    page.click("Nodes")
+    page.sees("server-1", "td")
+    assert asks_before_leaving(page)
+    assert "typed" not in page.execute_script(
+        "return JSON.stringify([localStorage, sessionStorage, history.state, location, "
+        "document.cookie])"
+    )
+    page.click("draft", "#drafts a")
+    page.sees("typed", "textarea")
+
+    intercept(page, "PUT", "await new Promise((go) => (window.go = go)); return send()")
+    page.click("Save", "main button")
+    wait_for("the write", lambda: page.execute_script("return Boolean(window.go)"))
+    page.fill("textarea", "typed on")
+    page.execute_script("go()")
+    page.sees("Saved. Your later changes are not saved.", STATUS)
+    page.sees("index %d." % server.get_json("/v1/kv/draft")[0]["ModifyIndex"])
+    assert page.texts("textarea") == ["typed on"] and value_of(server, "draft") == "typed"
+    page.click("Save", "main button")
+    wait_for("the second write", lambda: value_of(server, "draft") == "typed on")
+
+    page.fill("textarea", "a secret")
+    page.click("Sign out")
+    page.sees("This key does not exist, or the token may not read it.")
+    assert not asks_before_leaving(page)
+    page.sign_in(MASTER)
+    page.sees("typed on", "textarea")
+
+
+def test_a_double_click_writes_once(server, page):
+    open_key(page, "double")
+    button = page.find_element("xpath", "//button[.='Save']")
+    writes = "return performance.getEntries().filter(one => one.name.includes('?cas=')).length"
+    for number, click_twice in enumerate(
+        (
+            ActionChains(page).double_click(button).perform,
+            lambda: page.execute_script("arguments[0].click(); arguments[0].click()", button),
+        )
+    ):
+        page.fill("textarea", "value %d" % number)
+        page.execute_script("performance.clearResourceTimings()")
+        click_twice()
+        page.sees("Saved.", STATUS)
+        page.sees("index %d." % server.get_json("/v1/kv/double")[0]["ModifyIndex"])
+        assert page.execute_script(writes) == 1 and page.texts(STATUS) == ["Saved."]
+
+
+def test_no_key_is_written_under_another_name_or_reported_as_deleted(server, page):
+    store(server, "x/y", "x//y")
+    before = keys_of(server)
+    for name in "/lead", "a//b":
+        page.visit("keys/" + name)
+        page.sees("a leading or a repeated slash", "#trouble")
+        assert not page.find_element("tag name", "textarea").is_displayed()
+    open_key(page, "nothing")
+    page.click("Delete", "main button")
+    page.sees("Nothing was deleted.", STATUS)
+    assert keys_of(server) == before
+    open_key(page, "x//y")
+    save(page, "new")
+    page.sees("Saved.", STATUS)
+    assert (value_of(server, "x/y"), value_of(server, "x//y")) == ("old", "new")
+    page.click("Delete", "main button")
+    page.sees("new", "dialog td")
+    server.call("DELETE", "/v1/kv/x//y")
+    answer(page, "Delete")
+    page.sees("Nothing was deleted. Another client", STATUS)
+
+
+def test_a_directory_loses_only_the_keys_that_the_question_counted(server, page, dice):
+    def name():
+        return "".join(dice.choices(["a", "b", "/", " ", "%2F", "?", "é", "<i>"], k=6))
+
+    for directory in "one", "two/":
+        stem = directory.rstrip("/")
+        below = {stem + "/" + name() for _ in range(dice.randint(40, 200))}
+        others = {stem + dice.choice("-.0a") + name() for _ in range(20)}
+        store(server, *below, *others)
+        page.visit("keys/" + directory)
+        page.click("Delete", "main button")
+        page.sees("Delete %d keys below %s/?" % (len(below), stem), "dialog")
+        page.picture("question-directory")
+        store(server, stem + "/later")
+        answer(page, "Delete")
+        page.sees("Deleted %d keys." % len(below), STATUS)
+        assert keys_of(server, stem) == others | {stem + "/later"}
+
+    page.click("Delete directory")
+    page.sees("Delete 1 key below", "dialog")
+    server.store("two/later", "changed")
+    answer(page, "Delete")
+    page.sees("Nothing was deleted. Another client", STATUS)
+    store(server, *("long/%d" % number for number in range(5000)))
+    assert len(server.get_json("/v1/internal/ui/directory/long/")) == 5000
+
+
+def test_a_directory_with_keys_of_a_running_cluster_is_kept(server, page):
+    primary, replica = healthy(server, "kept", **SETTINGS)
+    primary.expire()
+    before = keys_of(server, "service/")
+    for directory in "service/", "service/kept", "service/kept/members/":
+        page.visit("keys/" + directory)
+        page.click("Delete", "main button")
+        page.sees("holds keys of the running cluster kept", STATUS)
+    assert keys_of(server, "service/") == before
+    replica.expire()
+    page.visit("keys/service/kept/")
+    page.click("Delete directory")
+    page.sees("These Patroni clusters lose their keys: kept.", "dialog")
+    answer(page, "Delete")
+    page.sees("Deleted 2 keys.", STATUS)

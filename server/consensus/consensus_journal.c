@@ -154,10 +154,17 @@ void consensus_propose_journaled(struct consensus *consensus, struct slice comma
                                  const struct journal_entry *origin, consensus_propose_done done,
                                  void *context)
 {
+    consensus_propose_for(consensus, 0, command, origin, done, context);
+}
+
+void consensus_propose_for(struct consensus *consensus, uint64_t sender, struct slice command,
+                           const struct journal_entry *origin, consensus_propose_done done,
+                           void *context)
+{
     struct buffer journaled = {0}, events = {0};
     struct noted_write *write = NULL;
 
-    if (command.size > 0 && consensus->options.journal &&
+    if (origin != NULL && command.size > 0 && consensus->options.journal &&
         (command_importance(command) != COMMAND_ROUTINE || origin->cause != JOURNAL_NO_CAUSE ||
          !journal_mutes(consensus, origin) || journal_takes_locks(consensus, command))) {
         struct journal_entry entry = journal_signed(consensus, origin);
@@ -172,9 +179,9 @@ void consensus_propose_journaled(struct consensus *consensus, struct slice comma
     }
     if (write != NULL) {
         *write = (struct noted_write){consensus, events, done, context};
-        consensus_propose(consensus, command, journal_on_written, write);
+        consensus_write_submit(consensus, sender, command, journal_on_written, write);
     } else {
-        consensus_propose(consensus, command, done, context);
+        consensus_write_submit(consensus, sender, command, done, context);
         buffer_deinit(&events);
     }
     buffer_deinit(&journaled);

@@ -31,14 +31,18 @@ static size_t write_bucket(raft_index index)
 bool consensus_write_pending(const struct consensus *consensus)
 {
     return !TAILQ_EMPTY(&consensus->writes.queued) || !TAILQ_EMPTY(&consensus->writes.sent) ||
-           consensus->writes.logged_count > 0;
+           consensus->writes.logged_count > 0 || !TAILQ_EMPTY(&consensus->shares.held);
+}
+
+size_t consensus_write_unproposed(const struct consensus *consensus)
+{
+    return consensus->writes.queued_count + consensus->writes.remote_commands +
+           consensus->writes.start_pending;
 }
 
 /* --- accepting proposals --- */
 
-/* Returns the memory that a queued proposal uses. The size of the struct is included, because the
- * struct is larger than a small command. */
-static size_t write_bytes(const struct consensus_proposal *proposal)
+size_t consensus_write_bytes(const struct consensus_proposal *proposal)
 {
     return sizeof(*proposal) + proposal->command_size;
 }
@@ -48,20 +52,22 @@ static void write_enqueue(struct consensus *consensus, struct consensus_proposal
     assert(proposal->state == PROPOSAL_UNLISTED);
     proposal->state = PROPOSAL_QUEUED;
     TAILQ_INSERT_TAIL(&consensus->writes.queued, proposal, entry);
-    consensus->writes.queued_bytes += write_bytes(proposal);
+    consensus->writes.queued_bytes += consensus_write_bytes(proposal);
     consensus->writes.queued_count++;
 }
 
-void consensus_propose(struct consensus *consensus, struct slice command,
-                       consensus_propose_done done, void *context)
+static struct consensus_proposal *write_new(struct consensus *consensus, struct slice command)
 {
     struct consensus_proposal *proposal = malloc(sizeof(*proposal) + command.size);
 
     if (proposal == NULL) {
         consensus_fatal("out of memory");
     }
-    proposal->done = done;
-    proposal->context = context;
+    proposal->done = NULL;
+    proposal->sender = 0;
+    proposal->share = NULL;
+    proposal->cost_us = 0;
+    proposal->from = 0;
     proposal->state = PROPOSAL_UNLISTED;
     proposal->start_ms = consensus_now_ms(consensus);
     proposal->start_ns = uv_hrtime();
@@ -73,30 +79,94 @@ void consensus_propose(struct consensus *consensus, struct slice command,
     proposal->term = 0;
     proposal->index = 0;
     proposal->result.unfinished = false;
+    proposal->result.cost = 0;
     proposal->command_size = command.size;
     memcpy(proposal->command, command.data, command.size);
-    write_enqueue(consensus, proposal);
+    return proposal;
+}
+
+/* Starts a proposal on its way, or its next step. Only the write of a client can be held. */
+static void write_begin(struct consensus *consensus, struct consensus_proposal *proposal)
+{
+    if (proposal->sender != 0 && !proposal->malformed) {
+        consensus_share_hold(consensus, proposal);
+    } else {
+        write_enqueue(consensus, proposal);
+    }
     consensus_wake(consensus);
 }
 
+void consensus_write_submit(struct consensus *consensus, uint64_t sender, struct slice command,
+                            consensus_propose_done done, void *context)
+{
+    struct consensus_proposal *proposal = write_new(consensus, command);
+
+    proposal->sender = sender;
+    proposal->done = done;
+    proposal->context = context;
+    write_begin(consensus, proposal);
+}
+
+void consensus_propose(struct consensus *consensus, struct slice command,
+                       consensus_propose_done done, void *context)
+{
+    consensus_write_submit(consensus, 0, command, done, context);
+}
+
+/* Sends one response for all commands in a forwarded batch. */
+static void write_respond_remote(struct consensus *consensus,
+                                 const struct consensus_remote_batch *batch,
+                                 enum message_status status, enum consensus_error error,
+                                 uint64_t term, uint64_t index)
+{
+    const struct message_response response = {
+        .request = batch->request,
+        .status = status,
+        .error = error == CONSENSUS_OK ? SLICE_EMPTY : slice_from_text(consensus_strerror(error)),
+        .term = term,
+        .index = index};
+
+    assert((status == MESSAGE_FAILED) == (error != CONSENSUS_OK));
+    assert((status == MESSAGE_OK) == (index != 0));
+    buffer_clear(&consensus->scratch);
+    message_put_response(&consensus->scratch, &response);
+    (void)peers_send(consensus->peers, batch->from, MESSAGE_PROPOSED,
+                     /* If the response is lost, the follower times out. */
+                     buffer_slice(&consensus->scratch));
+}
+
 /* Reports `error` and frees the proposal, which must not be in any list. */
-static void write_fail(struct consensus_proposal *proposal, enum consensus_error error)
+static void write_fail(struct consensus *consensus, struct consensus_proposal *proposal,
+                       enum consensus_error error)
 {
     assert(proposal->state == PROPOSAL_UNLISTED);
     assert(error != CONSENSUS_OK);
-    proposal->done(proposal->context, error, NULL);
+    consensus_share_end(consensus, proposal);
+    if (proposal->from == 0) {
+        proposal->done(proposal->context, error, NULL);
+    } else if (!consensus->stopping) {
+        const struct consensus_remote_batch batch = {.from = proposal->from,
+                                                     .request = proposal->request};
+
+        write_respond_remote(consensus, &batch, MESSAGE_FAILED, error, 0, 0);
+    }
     free(proposal);
 }
 
+/* Takes a proposal out of the queue, or out of the held ones. */
 static void write_unqueue(struct consensus *consensus, struct consensus_proposal *proposal)
 {
+    if (proposal->state == PROPOSAL_HELD) {
+        consensus_share_take(consensus, proposal);
+        return;
+    }
     assert(proposal->state == PROPOSAL_QUEUED);
     assert(CONSENSUS_IS_LISTED(proposal));
     TAILQ_REMOVE(&consensus->writes.queued, proposal, entry);
     assert(TAILQ_FIRST(&consensus->writes.queued) != proposal);
     assert(TAILQ_LAST(&consensus->writes.queued, consensus_proposals) != proposal);
-    assert(consensus->writes.queued_bytes >= write_bytes(proposal));
-    consensus->writes.queued_bytes -= write_bytes(proposal);
+    assert(consensus->writes.queued_bytes >= consensus_write_bytes(proposal));
+    consensus->writes.queued_bytes -= consensus_write_bytes(proposal);
     consensus->writes.queued_count--;
     proposal->state = PROPOSAL_UNLISTED;
     assert((consensus->writes.queued_count == 0) == TAILQ_EMPTY(&consensus->writes.queued));
@@ -178,38 +248,31 @@ static enum consensus_error write_refusal(struct consensus *consensus, struct sl
 
 /* --- the leader --- */
 
-/* Sends one response for all commands in a forwarded batch. */
-static void write_respond_remote(struct consensus *consensus,
-                                 const struct consensus_remote_batch *batch,
-                                 enum message_status status, enum consensus_error error,
-                                 uint64_t term, uint64_t index)
+/* Holds a forwarded batch that is too costly for now. A batch gets a single response, so only one
+ * command can be held. A larger batch is refused, and every version of a follower then sends each
+ * command alone (write_refused). The cheap ones among them then pass. */
+static void write_hold_remote(struct consensus *consensus,
+                              const struct consensus_remote_batch *batch, struct reader commands)
 {
-    const struct message_response response = {
-        .request = batch->request,
-        .status = status,
-        .error = error == CONSENSUS_OK ? SLICE_EMPTY : slice_from_text(consensus_strerror(error)),
-        .term = term,
-        .index = index};
-
-    assert((status == MESSAGE_FAILED) == (error != CONSENSUS_OK));
-    assert((status == MESSAGE_OK) == (index != 0));
-    buffer_clear(&consensus->scratch);
-    message_put_response(&consensus->scratch, &response);
-    (void)peers_send(consensus->peers, batch->from, MESSAGE_PROPOSED,
-                     /* If the response is lost, the follower times out. */
-                     buffer_slice(&consensus->scratch));
-}
-
-void consensus_on_propose(struct consensus *consensus, raft_id from, struct slice payload)
-{
-    struct consensus_remote_batch batch = {.from = from};
-    struct reader reader;
-    enum consensus_error refusal = CONSENSUS_OK;
-
-    if (!message_get_propose(payload, &batch.request, &batch.count, &reader)) {
-        log_write(LOG_WARN, CONSENSUS_LOG, "dropped a malformed proposal");
+    if (batch->count > 1) {
+        write_respond_remote(consensus, batch, MESSAGE_FAILED, CONSENSUS_ETOOLARGE, 0, 0);
         return;
     }
+    struct consensus_proposal *proposal = write_new(consensus, reader_string(&commands));
+
+    proposal->from = batch->from;
+    proposal->request = batch->request;
+    consensus_share_hold(consensus, proposal);
+    consensus_wake(consensus);
+}
+
+/* Queues, holds or refuses the forwarded commands in `reader`. `admitted` means that they have been
+ * held already. */
+static void write_receive(struct consensus *consensus, struct consensus_remote_batch batch,
+                          struct reader reader, bool admitted)
+{
+    enum consensus_error refusal = CONSENSUS_OK;
+
     if (consensus->role != RAFT_LEADER || consensus->compare.differs) {
         write_respond_remote(consensus, &batch, MESSAGE_NOT_LEADER, CONSENSUS_OK, 0, 0);
         return;
@@ -231,6 +294,10 @@ void consensus_on_propose(struct consensus *consensus, raft_id from, struct slic
         write_respond_remote(consensus, &batch, MESSAGE_FAILED, refusal, 0, 0);
         return;
     }
+    if (!admitted && !consensus_share_admit_batch(consensus, commands, batch.count)) {
+        write_hold_remote(consensus, &batch, commands);
+        return;
+    }
     if (consensus->writes.remote_count == consensus->writes.remote_capacity) {
         const size_t capacity =
             consensus->writes.remote_capacity == 0 ? 16 : 2 * consensus->writes.remote_capacity;
@@ -250,9 +317,38 @@ void consensus_on_propose(struct consensus *consensus, raft_id from, struct slic
     assert(consensus->writes.remote_count < consensus->writes.remote_capacity);
     assert(batch.offset + batch.size == consensus->writes.remote_bytes.size);
     consensus->writes.remote[consensus->writes.remote_count++] = batch;
+    consensus->writes.remote_commands += batch.count;
     /* The exact index is not known yet, but the follower must count as waiting when the entries are
      * sent. */
-    consensus_pace_forwarded(consensus, from, raft_last_index(consensus->raft) + 1);
+    consensus_pace_forwarded(consensus, batch.from, raft_last_index(consensus->raft) + 1);
+}
+
+void consensus_on_propose(struct consensus *consensus, raft_id from, struct slice payload)
+{
+    struct consensus_remote_batch batch = {.from = from};
+    struct reader reader;
+
+    if (!message_get_propose(payload, &batch.request, &batch.count, &reader)) {
+        log_write(LOG_WARN, CONSENSUS_LOG, "dropped a malformed proposal");
+        return;
+    }
+    write_receive(consensus, batch, reader, false);
+}
+
+/* Turns a forwarded command that was held into a batch again, and frees the proposal. */
+static void write_receive_held(struct consensus *consensus, struct consensus_proposal *proposal)
+{
+    const struct consensus_remote_batch batch = {
+        .from = proposal->from, .request = proposal->request, .count = 1};
+    struct buffer commands = {0};
+
+    buffer_put_string(&commands, slice_from(proposal->command, proposal->command_size));
+    if (commands.failed) {
+        consensus_fatal("out of memory");
+    }
+    write_receive(consensus, batch, reader_from(buffer_slice(&commands)), true);
+    buffer_deinit(&commands);
+    free(proposal);
 }
 
 /* Stamps a command with the leader's clock and adds it to the batch. */
@@ -415,6 +511,7 @@ static void write_accepted(struct consensus *consensus, const struct write_round
         write_respond_remote(consensus, &consensus->writes.remote[i], MESSAGE_OK, CONSENSUS_OK,
                              term, index);
         index += consensus->writes.remote[i].count;
+        consensus->writes.remote_commands -= consensus->writes.remote[i].count;
         consensus_pace_forwarded(consensus, consensus->writes.remote[i].from, index - 1);
     }
     assert(index <= first + round->count);
@@ -437,13 +534,9 @@ static void write_tick_leader(struct consensus *consensus)
     struct raft_event event = {.type = RAFT_EVENT_PROPOSE, .now_ms = consensus_now_ms(consensus)};
     const raft_index first = raft_last_index(consensus->raft) + 1;
     const uint64_t term = raft_term_now(consensus->raft);
-    size_t waiting = consensus->writes.queued_count + consensus->writes.start_pending;
 
     assert(consensus->role == RAFT_LEADER);
-    for (size_t i = 0; i < consensus->writes.remote_count; i++) {
-        waiting += consensus->writes.remote[i].count;
-    }
-    if (consensus_pace_gathers(consensus, waiting) ||
+    if (consensus_pace_gathers(consensus, consensus_write_unproposed(consensus)) ||
         wal_pending_bytes(consensus->wal) > CONSENSUS_PENDING_BYTES_MAX ||
         consensus_volume_limits_proposals(consensus)) {
         return;
@@ -565,7 +658,7 @@ static void write_refused(struct consensus *consensus, struct consensus_proposal
         proposal->alone = true;
         write_enqueue(consensus, proposal);
     } else {
-        write_fail(proposal, error);
+        write_fail(consensus, proposal, error);
     }
 }
 
@@ -591,7 +684,7 @@ void consensus_on_proposed(struct consensus *consensus, raft_id from, struct sli
             if (response.index + proposal->position <= consensus->apply.index) {
                 /* The entry was applied before we learned that it holds our command, so its result
                  * is lost. */
-                write_fail(proposal, CONSENSUS_ELOST);
+                write_fail(consensus, proposal, CONSENSUS_ELOST);
             } else {
                 write_logged(consensus, proposal, response.term,
                              response.index + proposal->position);
@@ -644,6 +737,24 @@ static void write_take_refused(struct consensus *consensus, struct consensus_pro
     }
 }
 
+/* Queues the held writes that may proceed. */
+static void write_admit(struct consensus *consensus, struct consensus_proposals *refused)
+{
+    struct consensus_proposals admitted = TAILQ_HEAD_INITIALIZER(admitted);
+    struct consensus_proposal *next;
+
+    consensus_share_admit(consensus, &admitted, refused);
+    for (struct consensus_proposal *proposal = TAILQ_FIRST(&admitted); proposal != NULL;
+         proposal = next) {
+        next = TAILQ_NEXT(proposal, entry);
+        if (proposal->from == 0) {
+            write_enqueue(consensus, proposal);
+        } else {
+            write_receive_held(consensus, proposal);
+        }
+    }
+}
+
 void consensus_write_tick(struct consensus *consensus)
 {
     struct consensus_proposals refused = TAILQ_HEAD_INITIALIZER(refused);
@@ -651,6 +762,7 @@ void consensus_write_tick(struct consensus *consensus)
 
     assert(consensus->loop.in_iteration);
     assert(TAILQ_EMPTY(&consensus->writes.completed));
+    write_admit(consensus, &refused);
     write_take_refused(consensus, &refused);
     if (consensus->role == RAFT_LEADER) {
         write_tick_leader(consensus);
@@ -662,7 +774,7 @@ void consensus_write_tick(struct consensus *consensus)
     for (struct consensus_proposal *proposal = TAILQ_FIRST(&refused); proposal != NULL;
          proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
-        write_fail(proposal, proposal->refusal);
+        write_fail(consensus, proposal, proposal->refusal);
     }
 }
 
@@ -726,7 +838,7 @@ void consensus_write_skipped(struct consensus *consensus, raft_index last)
             next = TAILQ_NEXT(proposal, entry);
             if (proposal->index <= last) {
                 write_remove_logged(consensus, proposal);
-                write_fail(proposal, CONSENSUS_ELOST);
+                write_fail(consensus, proposal, CONSENSUS_ELOST);
             }
         }
     }
@@ -734,6 +846,9 @@ void consensus_write_skipped(struct consensus *consensus, raft_index last)
 
 void consensus_write_complete(struct consensus *consensus)
 {
+    if (!TAILQ_EMPTY(&consensus->shares.held)) {
+        consensus_wake(consensus); /* The leader's backlog has become smaller. */
+    }
     while (!TAILQ_EMPTY(&consensus->writes.completed)) {
         struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.completed);
 
@@ -743,15 +858,15 @@ void consensus_write_complete(struct consensus *consensus)
         assert(TAILQ_FIRST(&consensus->writes.completed) != proposal);
         proposal->state = PROPOSAL_UNLISTED;
         if (proposal->term == 0) {
-            write_fail(proposal, CONSENSUS_ELOST);
+            write_fail(consensus, proposal, CONSENSUS_ELOST);
             continue;
         }
+        consensus_share_end(consensus, proposal);
         if (proposal->result.unfinished) {
             /* Other writes get their turn before the next step, which has its own timeout. */
             proposal->start_ms = consensus_now_ms(consensus);
             proposal->batched = false;
-            write_enqueue(consensus, proposal);
-            consensus_wake(consensus);
+            write_begin(consensus, proposal);
             continue;
         }
         consensus_metrics_write(consensus, proposal);
@@ -773,6 +888,7 @@ void consensus_write_leader_changed(struct consensus *consensus)
                                  CONSENSUS_OK, 0, 0);
         }
         consensus->writes.remote_count = 0;
+        consensus->writes.remote_commands = 0;
         buffer_clear(&consensus->writes.remote_bytes);
         consensus->writes.start_pending = false;
     }
@@ -792,7 +908,7 @@ void consensus_write_peer_lost(struct consensus *consensus, raft_id id)
         next = TAILQ_NEXT(proposal, entry);
         if (proposal->sent_to == id) {
             write_remove_sent(consensus, proposal);
-            write_fail(proposal, CONSENSUS_ELOST);
+            write_fail(consensus, proposal, CONSENSUS_ELOST);
         }
     }
 }
@@ -807,30 +923,43 @@ static bool write_is_abandoned(const struct consensus *consensus,
            duration_since_ms(consensus->writes.leader_changed_ms, now_ms) >= CONSENSUS_LINGER_MS;
 }
 
+/* Fails the proposals in `list`, which are held or queued, that have waited for too long. */
+static void write_expire(struct consensus *consensus, struct consensus_proposals *list,
+                         uint64_t now_ms)
+{
+    struct consensus_proposal *next;
+
+    for (struct consensus_proposal *proposal = TAILQ_FIRST(list); proposal != NULL;
+         proposal = next) {
+        const bool busy = consensus->role == RAFT_LEADER ||
+                          (proposal->state == PROPOSAL_HELD && consensus->leader != 0);
+
+        next = TAILQ_NEXT(proposal, entry);
+        if (duration_since_ms(proposal->start_ms, now_ms) >=
+            consensus->options.rpc_hold_timeout_ms) {
+            write_unqueue(consensus, proposal);
+            consensus_journal_refused(consensus);
+            write_fail(consensus, proposal, busy ? CONSENSUS_EBUSY : CONSENSUS_ENOLEADER);
+        }
+    }
+}
+
 void consensus_write_sweep(struct consensus *consensus, uint64_t now_ms)
 {
     const uint64_t hold_ms = consensus->options.rpc_hold_timeout_ms;
     struct consensus_proposal *next;
 
-    for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
-         proposal != NULL; proposal = next) {
-        next = TAILQ_NEXT(proposal, entry);
-        if (duration_since_ms(proposal->start_ms, now_ms) >= hold_ms) {
-            write_unqueue(consensus, proposal);
-            consensus_journal_refused(consensus);
-            write_fail(proposal,
-                       consensus->role == RAFT_LEADER ? CONSENSUS_EBUSY : CONSENSUS_ENOLEADER);
-        }
-    }
+    write_expire(consensus, &consensus->shares.held, now_ms);
+    write_expire(consensus, &consensus->writes.queued, now_ms);
     for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.sent);
          proposal != NULL; proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
         if (duration_since_ms(proposal->start_ms, now_ms) >= CONSENSUS_COMMIT_MS) {
             write_remove_sent(consensus, proposal);
-            write_fail(proposal, CONSENSUS_EUNANSWERED);
+            write_fail(consensus, proposal, CONSENSUS_EUNANSWERED);
         } else if (write_is_abandoned(consensus, proposal, now_ms)) {
             write_remove_sent(consensus, proposal);
-            write_fail(proposal, CONSENSUS_ELOST);
+            write_fail(consensus, proposal, CONSENSUS_ELOST);
         }
     }
     for (size_t i = 0; i < CONSENSUS_BUCKETS && consensus->writes.logged_count > 0; i++) {
@@ -845,51 +974,60 @@ void consensus_write_sweep(struct consensus *consensus, uint64_t now_ms)
                 continue;
             }
             write_remove_logged(consensus, proposal);
-            write_fail(proposal,
+            write_fail(consensus, proposal,
                        consensus->leader == 0 ? CONSENSUS_ENOLEADER : CONSENSUS_EUNCOMMITTED);
         }
     }
 }
 
+/* Fails the held and queued writes with the callback `done`, or all of them if that is NULL. A
+ * callback may submit another write, which stays. */
+static void write_drop(struct consensus *consensus, consensus_propose_done done,
+                       enum consensus_error error)
+{
+    struct consensus_proposals *const lists[] = {&consensus->writes.queued,
+                                                 &consensus->shares.held};
+    struct consensus_proposals dropped = TAILQ_HEAD_INITIALIZER(dropped);
+    struct consensus_proposal *next;
+
+    for (size_t i = 0; i < ARRAY_COUNT(lists); i++) {
+        for (struct consensus_proposal *proposal = TAILQ_FIRST(lists[i]); proposal != NULL;
+             proposal = next) {
+            next = TAILQ_NEXT(proposal, entry);
+            if (done == NULL || proposal->done == done) {
+                write_unqueue(consensus, proposal);
+                TAILQ_INSERT_TAIL(&dropped, proposal, entry);
+            }
+        }
+    }
+    for (struct consensus_proposal *proposal = TAILQ_FIRST(&dropped); proposal != NULL;
+         proposal = next) {
+        next = TAILQ_NEXT(proposal, entry);
+        write_fail(consensus, proposal, error);
+    }
+}
+
 void consensus_write_drop_queued(struct consensus *consensus)
 {
-    /* A callback may queue another write, which must stay. */
-    for (size_t left = consensus->writes.queued_count; left > 0; left--) {
-        struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
-
-        write_unqueue(consensus, proposal);
-        write_fail(proposal, CONSENSUS_ENOLEADER);
-    }
+    write_drop(consensus, NULL, CONSENSUS_ENOLEADER);
 }
 
 void consensus_write_withdraw(struct consensus *consensus, consensus_propose_done done)
 {
-    struct consensus_proposal *next;
-
-    for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
-         proposal != NULL; proposal = next) {
-        next = TAILQ_NEXT(proposal, entry);
-        if (proposal->done == done) {
-            write_unqueue(consensus, proposal);
-            write_fail(proposal, CONSENSUS_ENOLEADER);
-        }
-    }
+    write_drop(consensus, done, CONSENSUS_ENOLEADER);
 }
 
 void consensus_write_stop(struct consensus *consensus)
 {
     assert(consensus->stopping);
-    while (!TAILQ_EMPTY(&consensus->writes.queued)) {
-        struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
-
-        write_unqueue(consensus, proposal);
-        write_fail(proposal, CONSENSUS_ESTOPPED);
+    while (!TAILQ_EMPTY(&consensus->writes.queued) || !TAILQ_EMPTY(&consensus->shares.held)) {
+        write_drop(consensus, NULL, CONSENSUS_ESTOPPED);
     }
     while (!TAILQ_EMPTY(&consensus->writes.sent)) {
         struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.sent);
 
         write_remove_sent(consensus, proposal);
-        write_fail(proposal, CONSENSUS_ESTOPPED);
+        write_fail(consensus, proposal, CONSENSUS_ESTOPPED);
     }
     for (size_t i = 0; i < CONSENSUS_BUCKETS; i++) {
         struct consensus_proposal *next;
@@ -898,7 +1036,7 @@ void consensus_write_stop(struct consensus *consensus)
              proposal != NULL; proposal = next) {
             next = TAILQ_NEXT(proposal, entry);
             write_remove_logged(consensus, proposal);
-            write_fail(proposal, CONSENSUS_ESTOPPED);
+            write_fail(consensus, proposal, CONSENSUS_ESTOPPED);
         }
     }
     /* The callbacks can only have queued new writes. */
@@ -910,6 +1048,7 @@ bool consensus_write_init(struct consensus *consensus)
 {
     struct consensus_writes *writes = &consensus->writes;
 
+    consensus_share_init(consensus);
     TAILQ_INIT(&writes->queued);
     TAILQ_INIT(&writes->sent);
     for (size_t i = 0; i < CONSENSUS_BUCKETS; i++) {
@@ -922,6 +1061,7 @@ bool consensus_write_init(struct consensus *consensus)
 
 void consensus_write_deinit(struct consensus *consensus)
 {
+    consensus_share_deinit(consensus);
     buffer_deinit(&consensus->writes.remote_bytes);
     free(consensus->writes.remote);
     free(consensus->writes.batch);

@@ -41,9 +41,10 @@ static_assert(CONSENSUS_ITERATION_COMMAND_BYTES_MAX + CONSENSUS_COMMAND_BYTES_MA
                   CONSENSUS_REMOTE_BYTES_MAX,
               "a follower's turn is never too large for the leader");
 
-/* Says which list of struct consensus_writes holds a proposal. */
+/* Says which list holds a proposal. */
 enum consensus_proposal_state {
     PROPOSAL_UNLISTED, /* none; the proposal is about to enter a list or to be freed */
+    PROPOSAL_HELD,     /* consensus_shares.held; the others are in struct consensus_writes */
     PROPOSAL_QUEUED,
     PROPOSAL_SENT,
     PROPOSAL_LOGGED,
@@ -51,12 +52,16 @@ enum consensus_proposal_state {
 };
 
 /* A write that a client sent to this server. The struct exists from consensus_propose until the
- * `done` callback has been called. */
+ * `done` callback has been called. A forwarded write has one only while the leader holds it. */
 struct consensus_proposal {
     TAILQ_ENTRY(consensus_proposal) entry;
     enum consensus_proposal_state state;
     consensus_propose_done done;
     void *context;
+    uint64_t sender;               /* from consensus_sender, or 0 */
+    struct consensus_share *share; /* the sender's share, or NULL */
+    uint64_t cost_us; /* the last estimate of the work, which the share counts after admission */
+    raft_id from;     /* the follower that has forwarded the command as `request`, or 0 */
     uint64_t start_ms;
     uint64_t start_ns; /* uv_hrtime at the start, for metrics */
     bool malformed;    /* command_valid rejected the command */
@@ -102,6 +107,7 @@ struct consensus_writes {
     struct consensus_remote_batch *remote;
     size_t remote_count;
     size_t remote_capacity;
+    size_t remote_commands; /* the sum of the batches' counts */
     struct buffer remote_bytes;
     /* Whether the leader's next batch takes its own clients' commands before forwarded ones. The
      * value alternates, so that neither kind starves. */
@@ -119,6 +125,14 @@ void consensus_write_elected(struct consensus *consensus);
 void consensus_write_deinit(struct consensus *consensus);
 /* Returns false if memory is exhausted. The matching deinit function is safe to call either way. */
 bool consensus_write_init(struct consensus *consensus);
+/* Like consensus_propose, for a `sender` as in consensus_propose_for. */
+void consensus_write_submit(struct consensus *consensus, uint64_t sender, struct slice command,
+                            consensus_propose_done done, void *context);
+/* Returns the memory that a waiting proposal uses. The size of the struct is included, because the
+ * struct is larger than a small command. */
+size_t consensus_write_bytes(const struct consensus_proposal *proposal);
+/* Returns the number of commands that wait for the leader's next batches, without held ones. */
+size_t consensus_write_unproposed(const struct consensus *consensus);
 void consensus_write_tick(struct consensus *consensus);
 void consensus_write_sweep(struct consensus *consensus, uint64_t now_ms);
 /* Fails the writes that have not been sent to a leader with CONSENSUS_ENOLEADER. */

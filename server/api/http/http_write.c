@@ -112,14 +112,15 @@ static void write_submit(struct http_request *request, struct slice command,
                          consensus_propose_done done, void *context)
 {
     struct consensus *consensus = request->conn->http->options.consensus;
+    const uint64_t sender = consensus_sender(&request->caller, http_is_from_patroni(request));
 
     http_request_hold(request);
     if (command_importance(command) == COMMAND_IGNORED) {
-        consensus_propose(consensus, command, done, context);
+        consensus_propose_for(consensus, sender, command, NULL, done, context);
     } else {
         const struct journal_entry origin = http_journal_origin(request);
 
-        consensus_propose_journaled(consensus, command, &origin, done, context);
+        consensus_propose_for(consensus, sender, command, &origin, done, context);
     }
 }
 

@@ -190,6 +190,7 @@ static void server_catalog_send(void *owner, struct slice token, const struct bu
     struct permissions *permissions = acl_lookups_resolve(catalog->lookups, &txn, token, &caller);
     int rc = command_authorize(&txn, &caller, command, &guarded, &result.error);
     const int failure = store_read_end(&txn);
+    const uint64_t sender = consensus_sender(&caller, false);
 
     free(permissions);
     if (failure != STORE_OK) {
@@ -215,8 +216,8 @@ static void server_catalog_send(void *owner, struct slice token, const struct bu
                                                  slice_from_text(catalog->config->node_name)};
 
         command = guarded.size > 0 ? buffer_slice(&guarded) : command;
-        consensus_propose_journaled(catalog->consensus, rc == 0 ? command : SLICE_EMPTY, &origin,
-                                    server_catalog_on_written, write);
+        consensus_propose_for(catalog->consensus, sender, rc == 0 ? command : SLICE_EMPTY, &origin,
+                              server_catalog_on_written, write);
     } else {
         (void)uv_idle_init(catalog->loop, &write->handle); /* Cannot fail. */
         write->handle.data = write;

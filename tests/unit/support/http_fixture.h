@@ -286,6 +286,20 @@ void consensus_propose_journaled(struct consensus *consensus, struct slice comma
     consensus_propose(consensus, command, done, context);
 }
 
+uint64_t consensus_sender(const struct caller *caller, bool claims_patroni)
+{
+    (void)caller;
+    return 1 + (uint64_t)claims_patroni;
+}
+
+void consensus_propose_for(struct consensus *consensus, uint64_t sender, struct slice command,
+                           const struct journal_entry *origin, consensus_propose_done done,
+                           void *context)
+{
+    (void)sender;
+    consensus_propose_journaled(consensus, command, origin, done, context);
+}
+
 void consensus_note(struct consensus *consensus, const struct journal_entry *note)
 {
     (void)consensus;

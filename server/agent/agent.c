@@ -67,6 +67,7 @@ int agent_new(const struct agent_options *options, struct agent **out, struct er
     agent_set_config(agent, agent->config);
     agent->waiters.next = agent->waiters.previous = &agent->waiters;
     agent->sync_waiters.next = agent->sync_waiters.previous = &agent->sync_waiters;
+    agent->woken.next = agent->woken.previous = &agent->woken;
     agent->full_sync_ms = AGENT_FULL_SYNC_MS;
     agent->full_due_ms = uv_now(agent->loop);
     agent_start_timer(agent, &agent->sync_timer, agent_sync_on_timer, 0, 0);
@@ -118,8 +119,10 @@ void agent_free(struct agent *agent)
     }
     json_decref(agent->saved_checks);
     free(agent->checks);
+    free(agent->by_service);
     free(agent->services);
     buffer_deinit(&agent->ties);
+    buffer_deinit(&agent->tie_index);
     buffer_deinit(&agent->members);
     agent_store_free(agent->store);
     uv_close((uv_handle_t *)&agent->sync_timer, agent_on_closed);

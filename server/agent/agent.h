@@ -271,6 +271,10 @@ uint64_t agent_service_hash(const struct agent_service *service);
  * `*position` to 0 before the first call. Returns false after the last check. `*out` points into
  * the agent and is valid until the agent next changes. */
 bool agent_check_next(const struct agent *agent, size_t *position, struct catalog_check *out);
+/* Like agent_check_next, for the checks that affect `service`, which are its own and those of the
+ * node. Set both positions to 0 before the first call. */
+bool agent_check_next_of(const struct agent *agent, const struct agent_service *service,
+                         size_t positions[2], struct catalog_check *out);
 /* Returns whether a registered service or check has this id. */
 bool agent_has(const struct agent *agent, struct slice id);
 /* Fills `node` with the record that the catalog should have for this node. The record points into

@@ -86,6 +86,29 @@ bool agent_check_next(const struct agent *agent, size_t *position, struct catalo
     return false;
 }
 
+bool agent_check_next_of(const struct agent *agent, const struct agent_service *service,
+                         size_t positions[2], struct catalog_check *out)
+{
+    const struct agent_checks own = agent_checks_of(agent, service->record.id);
+    const struct agent_checks node = agent_checks_of(agent, SLICE_EMPTY);
+
+    while (positions[0] < own.count || positions[1] < node.count) {
+        const bool takes_own =
+            positions[1] == node.count ||
+            (positions[0] < own.count &&
+             slice_compare_nocase(slice_from_text(own.items[positions[0]]->id),
+                                  slice_from_text(node.items[positions[1]]->id)) < 0);
+        const struct agent_check *check =
+            takes_own ? own.items[positions[0]++] : node.items[positions[1]++];
+
+        if (!check->deleted) {
+            agent_check_record(agent, check, out);
+            return true;
+        }
+    }
+    return false;
+}
+
 /* --- changes --- */
 
 /* Removes the files in data_dir that hold the check's definition and its state. */
@@ -128,14 +151,13 @@ void agent_service_remove(struct agent *agent, struct agent_service *service)
     }
     /* The catalog removes a service's checks with the service, so they need no separate
      * deregistration. */
-    for (size_t i = agent->check_count; i > 0; i--) {
-        struct agent_check *check = agent->checks[i - 1];
-        if (slice_equal(check->spec.service_id, id)) {
-            if (!check->deleted) {
-                agent_check_forget(agent, check);
-            }
-            agent_check_drop(agent, check);
+    for (struct agent_checks checks; (checks = agent_checks_of(agent, id)).count > 0;) {
+        struct agent_check *check = checks.items[checks.count - 1];
+
+        if (!check->deleted) {
+            agent_check_forget(agent, check);
         }
+        agent_check_drop(agent, check);
     }
     agent_promotion_stop(service);
     service->deleted = true;

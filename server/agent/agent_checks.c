@@ -49,7 +49,7 @@ void agent_check_kick_aliases(struct agent *agent)
     for (size_t i = 0; agent->alias_count > 0 && i < agent->check_count; i++) {
         struct agent_check *check = agent->checks[i];
 
-        if (check->alias_runs && agent_alias_is_local(check)) {
+        if (check->alias_runs) {
             agent_check_schedule(check, 0);
         }
     }
@@ -465,11 +465,32 @@ void agent_check_resume_ttl(struct agent_check *check, uint64_t remaining_ms)
     }
 }
 
+/* Returns true if the check may begin a run in this iteration of the event loop. */
+static bool agent_check_may_start(const struct agent_check *check)
+{
+    struct agent *agent = check->agent;
+
+    if (agent->starts_ms != uv_now(agent->loop)) {
+        agent->starts_ms = uv_now(agent->loop);
+        agent->starts = 0;
+    }
+    if (agent->starts >= AGENT_STARTS_MAX) {
+        return false;
+    }
+    agent->starts +=
+        check->type == AGENT_CHECK_ALIAS && !check->alias_runs ? AGENT_ALIAS_STARTS : 1;
+    return true;
+}
+
 static void agent_check_on_due(uv_timer_t *timer)
 {
     struct agent_check *check = timer->data;
 
     assert(check->magic == AGENT_CHECK_MAGIC);
+    if (check->type != AGENT_CHECK_TTL && !agent_check_may_start(check)) {
+        agent_check_schedule(check, 1); /* Timers that are due together keep their order. */
+        return;
+    }
     switch (check->type) {
     case AGENT_CHECK_TTL:
         if (!deadline_extend(&check->deadline, timer, agent_check_on_due)) {
@@ -503,8 +524,8 @@ void agent_check_start(struct agent_check *check)
         agent_check_schedule(check, agent_ms_from_ns(check->spec.ttl_ns));
     } else if (check->type == AGENT_CHECK_ALIAS) {
         assert(!check->alias_runs);
-        check->alias_runs = true;
-        check->agent->alias_count++;
+        check->alias_runs = agent_alias_is_local(check);
+        check->agent->alias_count += check->alias_runs;
         agent_check_schedule(check, 0);
     } else if (agent_check_type_repeats(check->type)) {
         /* Start at a random point in the interval, so that checks registered together do not always
@@ -557,18 +578,29 @@ static bool agent_check_overdue(const struct agent_check *check, uint64_t now_ms
 {
     uint64_t limit_ms = agent_ms_from_ns(check->spec.deregister_ns);
 
-    if (limit_ms == 0 || check->deleted || check->spec.service_id.size == 0 ||
-        check->critical_since_ms == 0) {
+    if (limit_ms == 0 || check->deleted || check->critical_since_ms == 0) {
         return false;
     }
     limit_ms = limit_ms < AGENT_DEREGISTER_MS_MIN ? AGENT_DEREGISTER_MS_MIN : limit_ms;
     return duration_since_ms(check->critical_since_ms, now_ms) > limit_ms;
 }
 
+static const struct agent_check *
+agent_find_overdue(const struct agent *agent, const struct agent_service *service, uint64_t now_ms)
+{
+    const struct agent_checks checks = agent_checks_of(agent, service->record.id);
+
+    for (size_t i = 0; i < checks.count; i++) {
+        if (agent_check_overdue(checks.items[i], now_ms)) {
+            return checks.items[i];
+        }
+    }
+    return NULL;
+}
+
 void agent_reap(struct agent *agent)
 {
     const uint64_t now_ms = uv_now(agent->loop);
-    size_t i = 0;
 
     /* Do not deregister the service of a Patroni member that is still running, that is, whose
      * member key is locked. Patroni would not register the service again, although the member may
@@ -581,21 +613,17 @@ void agent_reap(struct agent *agent)
             check->critical_since_ms = now_ms;
         }
     }
-    while (i < agent->check_count) {
-        const struct agent_check *check = agent->checks[i];
-        struct agent_service *service = agent_check_overdue(check, now_ms)
-                                            ? agent_service_find(agent, check->spec.service_id)
-                                            : NULL;
-        if (service == NULL) {
-            i++;
-            continue;
+    for (size_t i = 0; i < agent->service_count; i++) {
+        struct agent_service *service = agent->services[i];
+        const struct agent_check *check =
+            service->deleted ? NULL : agent_find_overdue(agent, service, now_ms);
+
+        if (check != NULL) {
+            log_write(LOG_INFO, "agent",
+                      "Deregistered service because its check was critical for longer than "
+                      "deregister_critical_service_after: service=%s check=%s",
+                      service->id, check->id);
+            agent_service_remove(agent, service);
         }
-        log_write(LOG_INFO, "agent",
-                  "Deregistered service because its check was critical for longer than "
-                  "deregister_critical_service_after: service=%s check=%s",
-                  service->id, check->id);
-        /* Removing the service also removed checks from the list, so start again. */
-        agent_service_remove(agent, service);
-        i = 0;
     }
 }

@@ -48,6 +48,12 @@ enum {
     /* Maximum time for which a failing check is repeated every AGENT_HURRY_MS after its Patroni
      * member has taken a new role. */
     AGENT_HURRY_MS_MAX = 10 * 1000,
+    /* Maximum number of checks that begin a run in one iteration of the event loop. The others wait
+     * for the next, so that they cannot delay the requests that the agent relays. */
+    AGENT_STARTS_MAX = 32,
+    AGENT_ALIAS_STARTS = 8, /* An alias counts as this many, because it reads a whole node. */
+    /* Maximum number of blocking queries for services or events that one iteration serves. */
+    AGENT_WAKES_MAX = 64,
     AGENT_DEREGISTER_MS_MIN = 60 * 1000,
     AGENT_REAP_MS = 30 * 1000,
     /* interval between comparisons of all local records with the catalog, plus or minus 25% */
@@ -224,7 +230,7 @@ struct agent_check {
     struct probe *probe;
     bool needs_tls; /* This HTTP check has requested an https:// URL. */
     struct script *script;
-    bool alias_runs; /* This is a running alias check, which is counted in agent->alias_count. */
+    bool alias_runs; /* This is a running local alias, which is counted in agent->alias_count. */
     /* an alias check's pending read of another node's checks, or NULL */
     struct agent_alias_fetch *alias_fetch;
     /* The service ID or declared leader key that Patroni's response has last agreed with, or empty.
@@ -248,6 +254,9 @@ struct agent {
     size_t service_count;
     struct agent_check **checks; /* sorted by id */
     size_t check_count;
+    /* The checks that have a definition, sorted by their service's id and then as `checks`. */
+    struct agent_check **by_service;
+    size_t by_service_count;
     uint64_t next_generation;
     struct agent_store *store; /* NULL if nothing is saved to disk */
     /* The documents of the saved checks that are not registered yet, by id; NULL without a store.
@@ -263,11 +272,15 @@ struct agent {
     bool uses_own_tls; /* enable_agent_tls_for_checks: checks use `own_tls` instead of `tls` */
     struct agent_tls_work *tls_work; /* the job that is loading the CA certificates, or NULL */
     bool tls_ready;     /* Loading the CA certificates has finished. If it failed, `tls` is NULL. */
-    size_t alias_count; /* number of running alias checks */
+    size_t alias_count; /* number of running alias checks that read the agent's own checks */
+    /* How much of AGENT_STARTS_MAX the checks have used at the event loop's time `starts_ms`. */
+    unsigned starts;
+    uint64_t starts_ms;
     /* the local services that are linked to a Patroni cluster, encoded as for agent_set_ties() */
     struct buffer ties;
-    bool awaits_ties;      /* see agent_await_ties() */
-    struct buffer members; /* see agent_set_members() */
+    struct buffer tie_index; /* the same as an array that is sorted by id; borrows from `ties` */
+    bool awaits_ties;        /* see agent_await_ties() */
+    struct buffer members;   /* see agent_set_members() */
 
     uv_timer_t sync_timer;
     uv_timer_t reap_timer;
@@ -315,6 +328,7 @@ struct agent {
     struct agent_waiter waiters; /* list head of the requests that wait for a change */
     /* list head of the requests that wait for the catalog and the disk */
     struct agent_waiter sync_waiters;
+    struct agent_waiter woken; /* list head of those from `waiters` whose callback has yet to run */
     /* sync_is_late is set when a request has timed out waiting for its change to reach the catalog.
      * Later requests then skip that wait until the catalog responds again. */
     bool sync_is_late;
@@ -410,6 +424,18 @@ size_t agent_count_checks(const struct agent *agent, bool essential);
 /* These functions remove a service or check from the agent's list and free it. A check is freed
  * only after libuv has closed its timer. */
 void agent_service_drop(struct agent *agent, struct agent_service *service);
+/* Replaces the check's definition. Takes `definition`, into which `spec` points. */
+void agent_check_set_definition(struct agent_check *check, json_t *definition,
+                                const struct agent_check_definition *spec);
+
+struct agent_checks {
+    struct agent_check *const *items;
+    size_t count;
+};
+/* Returns the checks of a service in order of id, including deleted ones, or the node-level checks
+ * for an empty `service_id`. The result is valid until a check is defined or dropped. */
+struct agent_checks agent_checks_of(const struct agent *agent, struct slice service_id);
+
 void agent_check_drop(struct agent *agent, struct agent_check *check);
 
 /* --- agent_change.c --- */

@@ -146,6 +146,71 @@ void agent_service_drop(struct agent *agent, struct agent_service *service)
     free(service);
 }
 
+/* Returns the position in agent->by_service of the first check that does not sort before the given
+ * ids. An `id` of NULL sorts after all checks of the service. */
+static size_t agent_position_by_service(const struct agent *agent, struct slice service_id,
+                                        const char *id)
+{
+    size_t low = 0;
+
+    for (size_t high = agent->by_service_count; low < high;) {
+        const size_t middle = low + (high - low) / 2;
+        const struct agent_check *other = agent->by_service[middle];
+        int order = slice_compare(other->spec.service_id, service_id);
+
+        if (order == 0) {
+            order = id == NULL
+                        ? -1
+                        : slice_compare_nocase(slice_from_text(other->id), slice_from_text(id));
+        }
+        if (order < 0) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    return low;
+}
+
+struct agent_checks agent_checks_of(const struct agent *agent, struct slice service_id)
+{
+    const size_t first = agent_position_by_service(agent, service_id, "");
+    const size_t count = agent_position_by_service(agent, service_id, NULL) - first;
+
+    return (struct agent_checks){count == 0 ? NULL : &agent->by_service[first], count};
+}
+
+static void agent_check_unlink(struct agent *agent, const struct agent_check *check)
+{
+    if (check->definition == NULL) {
+        return;
+    }
+    const size_t position = agent_position_by_service(agent, check->spec.service_id, check->id);
+
+    assert(agent->by_service[position] == check);
+    agent->by_service_count--;
+    memmove(&agent->by_service[position], &agent->by_service[position + 1],
+            (agent->by_service_count - position) * sizeof(agent->by_service[0]));
+}
+
+void agent_check_set_definition(struct agent_check *check, json_t *definition,
+                                const struct agent_check_definition *spec)
+{
+    struct agent *agent = check->agent;
+
+    agent_check_unlink(agent, check);
+    json_decref(check->definition);
+    check->definition = definition;
+    check->spec = *spec;
+    const size_t position = agent_position_by_service(agent, spec->service_id, check->id);
+
+    assert(agent->by_service_count < agent->check_count); /* agent_check_obtain has made room. */
+    memmove(&agent->by_service[position + 1], &agent->by_service[position],
+            (agent->by_service_count - position) * sizeof(agent->by_service[0]));
+    agent->by_service[position] = check;
+    agent->by_service_count++;
+}
+
 struct agent_check *agent_check_obtain(struct agent *agent, struct slice id)
 {
     bool found;
@@ -160,6 +225,11 @@ struct agent_check *agent_check_obtain(struct agent *agent, struct slice id)
         return NULL;
     }
     agent->checks = list;
+    list = reallocarray(agent->by_service, agent->check_count + 1, sizeof(struct agent_check *));
+    if (list == NULL) {
+        return NULL;
+    }
+    agent->by_service = list;
     struct agent_check *check = calloc(1, sizeof(*check));
     if (check == NULL || (check->id = agent_copy_text(id)) == NULL) {
         free(check);
@@ -199,6 +269,7 @@ void agent_check_drop(struct agent *agent, struct agent_check *check)
 
     assert(found);
     assert(agent->checks[position] == check);
+    agent_check_unlink(agent, check);
     agent->check_count--;
     memmove(&agent->checks[position], &agent->checks[position + 1],
             (agent->check_count - position) * sizeof(agent->checks[0]));

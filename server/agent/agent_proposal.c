@@ -455,13 +455,11 @@ static bool agent_proposal_note(struct agent_proposal_object *object, const char
 }
 
 /* Returns whether the check can be sent in the same write as its service, which uses `token`. */
-static bool agent_check_may_join(const struct agent_check *check,
-                                 const struct agent_service *service, struct slice token)
+static bool agent_check_may_join(const struct agent_check *check, struct slice token)
 {
     struct slice own;
 
     return !check->deleted && !check->sync.in_flight && check->sync.state != AGENT_SYNC_DONE &&
-           slice_equal(check->spec.service_id, slice_from_text(service->id)) &&
            agent_check_token(check, AGENT_TOKEN_OWN, &own) && slice_equal(own, token);
 }
 
@@ -486,11 +484,13 @@ static void agent_send_service(struct agent *agent, struct agent_service *servic
         agent_send_deregister(agent, proposal, slice_from_text(service->id), SLICE_EMPTY);
         return;
     }
-    for (size_t i = 0; i < agent->check_count; i++) {
-        struct agent_check *check = agent->checks[i];
+    const struct agent_checks own = agent_checks_of(agent, slice_from_text(service->id));
+
+    for (size_t i = 0; i < own.count; i++) {
+        struct agent_check *check = own.items[i];
         struct catalog_check record;
         if (proposal->check_count == AGENT_PROPOSAL_OBJECTS_MAX ||
-            !agent_check_may_join(check, service, proposal->token)) {
+            !agent_check_may_join(check, proposal->token)) {
             continue;
         }
         agent_check_record(agent, check, &record);

@@ -152,9 +152,7 @@ static void agent_check_define(struct agent_check *check, const struct agent_che
             agent_store_remove(agent->store, AGENT_STORE_STATES, input->id);
         }
     }
-    json_decref(check->definition);
-    check->definition = definition;
-    check->spec = *spec;
+    agent_check_set_definition(check, definition, spec);
     check->type = input->type;
     check->from_config = input->from_config;
     check->deleted = false;
@@ -381,11 +379,11 @@ static int agent_service_add_check(struct agent_service_input *input,
 static void agent_service_remove_other_checks(const struct agent_service_input *input)
 {
     struct agent *agent = input->agent;
+    const struct agent_checks checks = agent_checks_of(agent, input->id);
 
-    for (size_t i = 0; i < agent->check_count; i++) {
-        struct agent_check *check = agent->checks[i];
+    for (size_t i = 0; i < checks.count; i++) {
+        struct agent_check *check = checks.items[i];
         if (!check->deleted && !check->from_config && check->type != AGENT_CHECK_MAINTENANCE &&
-            slice_equal(check->spec.service_id, input->id) &&
             json_object_get(input->check_ids, check->id) == NULL) {
             agent_check_remove(agent, check);
         }

@@ -21,12 +21,15 @@ static uint64_t wait_next_ms(const struct agent_waiter *list)
 static void agent_wait_schedule(struct agent *agent)
 {
     const uint64_t now_ms = uv_now(agent->loop);
-    const uint64_t due_ms =
-        min_u64(wait_next_ms(&agent->waiters), wait_next_ms(&agent->sync_waiters));
 
     if (agent->wakes_soon) {
         return;
     }
+    const uint64_t due_ms =
+        agent->woken.next != &agent->woken
+            ? now_ms + 1
+            : min_u64(wait_next_ms(&agent->waiters), wait_next_ms(&agent->sync_waiters));
+
     if (due_ms == UINT64_MAX) {
         (void)uv_timer_stop(&agent->wait_timer);
     } else {
@@ -65,12 +68,12 @@ static uint64_t wait_stored(const struct agent *agent)
     return file_queue_finished(agent_store_queue(agent->store));
 }
 
-/* Wakes each waiter in `list` whose deadline has passed, or whose changes have reached both the
- * catalog and the disk. `oldest` is the number of the first change that the catalog lacks. `stored`
- * is the number of finished disk writes. Returns whether any deadline had passed. */
-static bool wait_wake(struct agent_waiter *list, uint64_t now_ms, uint64_t oldest, uint64_t stored)
+/* Moves each waiter in `list` to `woken` whose deadline has passed, or whose changes have reached
+ * both the catalog and the disk. `oldest` is the number of the first change that the catalog lacks.
+ * `stored` is the number of finished disk writes. Returns whether any deadline had passed. */
+static bool wait_select(struct agent_waiter *list, uint64_t now_ms, uint64_t oldest,
+                        uint64_t stored, struct agent_waiter *woken)
 {
-    struct agent_waiter woken = {.next = &woken, .previous = &woken};
     bool due = false;
 
     for (struct agent_waiter *it = list->next, *next; it != list; it = next) {
@@ -80,14 +83,28 @@ static bool wait_wake(struct agent_waiter *list, uint64_t now_ms, uint64_t oldes
             agent_wait_cancel(it);
             /* Keep the waiter on a list until it is woken, because another waiter's callback may
              * still cancel it. */
-            wait_append(&woken, it);
+            wait_append(woken, it);
         }
     }
-    while (woken.next != &woken) {
-        struct agent_waiter *waiter = woken.next;
+    return due;
+}
+
+static void wait_run(struct agent_waiter *woken, size_t count_max)
+{
+    for (size_t i = 0; i < count_max && woken->next != woken; i++) {
+        struct agent_waiter *waiter = woken->next;
         agent_wait_cancel(waiter);
         waiter->on_wake(waiter);
     }
+}
+
+/* Wakes the requests for changes that wait_select chooses, and returns its result. */
+static bool wait_wake_synced(struct agent *agent, uint64_t now_ms, uint64_t oldest, uint64_t stored)
+{
+    struct agent_waiter woken = {.next = &woken, .previous = &woken};
+    const bool due = wait_select(&agent->sync_waiters, now_ms, oldest, stored, &woken);
+
+    wait_run(&woken, SIZE_MAX);
     return due;
 }
 
@@ -103,7 +120,8 @@ bool agent_wait(struct agent *agent, struct agent_waiter *waiter)
 
 void agent_wake(struct agent *agent, uint64_t now_ms)
 {
-    (void)wait_wake(&agent->waiters, now_ms, 0, 0);
+    (void)wait_select(&agent->waiters, now_ms, 0, 0, &agent->woken);
+    wait_run(&agent->woken, agent->closing ? SIZE_MAX : AGENT_WAKES_MAX);
     agent_wait_schedule(agent);
 }
 
@@ -155,9 +173,9 @@ const char *agent_wait_unsaved(const struct agent *agent, const struct agent_wai
 void agent_wake_synced(struct agent *agent)
 {
     if (agent->sync_waiters.next != &agent->sync_waiters) {
-        (void)wait_wake(&agent->sync_waiters, 0,
-                        agent_sync_rests(agent) ? UINT64_MAX : agent_sync_oldest(agent),
-                        wait_stored(agent));
+        (void)wait_wake_synced(agent, 0,
+                               agent_sync_rests(agent) ? UINT64_MAX : agent_sync_oldest(agent),
+                               wait_stored(agent));
         agent_wait_schedule(agent);
     }
 }
@@ -181,7 +199,7 @@ void agent_on_wait_timer(uv_timer_t *timer)
     struct agent *agent = timer->data;
     const uint64_t now_ms = uv_now(agent->loop);
 
-    if (wait_wake(&agent->sync_waiters, now_ms, 0, 0)) {
+    if (wait_wake_synced(agent, now_ms, 0, 0)) {
         /* A request has timed out. If the catalog was too slow, later requests do not wait for it
          * until one of its writes completes again. */
         agent->sync_is_late =

@@ -11,6 +11,9 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "kv/util/hash.h"
+#include "kv/util/hash_table.h"
+#include "kv/util/macros.h"
 #include "server/base/file.h"
 #include "server/base/handle.h"
 
@@ -19,7 +22,7 @@ enum {
     FILE_QUEUE_BYTES_MAX = 32 * 1024 * 1024, /* the memory that all unsaved changes may occupy */
 };
 
-STAILQ_HEAD(file_jobs, file_job);
+TAILQ_HEAD(file_jobs, file_job);
 
 struct file_queue {
     uv_loop_t *loop;
@@ -29,8 +32,9 @@ struct file_queue {
     struct file_job *running; /* belongs to the worker thread; NULL if the queue is idle */
     uint64_t running_since_ms;
     struct file_jobs waiting;
-    struct file_jobs failed; /* changes that wait for `retry` */
-    uv_timer_t retry;        /* initialized at the first failure, which sets its `data` */
+    struct file_jobs failed;   /* changes that wait for `retry` */
+    uv_timer_t retry;          /* initialized at the first failure, which sets its `data` */
+    struct hash_table changes; /* the changes in those two lists, by path */
     size_t change_bytes;
     uint64_t queued, finished;
     void (*on_done)(void *context);
@@ -45,6 +49,9 @@ struct file_queue {
 struct file_change {
     struct file_job job;
     struct file_queue *queue;
+    struct hash_link link;
+    uint32_t hash;
+    bool failed;          /* it is in queue->failed */
     size_t bytes;         /* the size of this allocation */
     size_t name_offset;   /* where the file's name begins in `path` */
     struct slice content; /* stored after `path` */
@@ -57,6 +64,7 @@ struct file_change {
 /* --- jobs --- */
 
 static void queue_start_next(struct file_queue *queue);
+static void change_on_start(struct file_job *job);
 
 static void queue_on_work(uv_work_t *work)
 {
@@ -85,23 +93,27 @@ static void queue_start_next(struct file_queue *queue)
     if (queue->running != NULL) {
         return;
     }
-    queue->running = STAILQ_FIRST(&queue->waiting);
+    queue->running = TAILQ_FIRST(&queue->waiting);
     if (queue->running != NULL) {
-        STAILQ_REMOVE_HEAD(&queue->waiting, entry);
+        TAILQ_REMOVE(&queue->waiting, queue->running, entry);
+        change_on_start(queue->running);
         queue->running_since_ms = uv_now(queue->loop);
         /* This fails only for a missing callback. */
         (void)uv_queue_work(queue->loop, &queue->work, queue_on_work, queue_on_done);
     } else if (queue->orphaned && queue->retry.data != NULL) {
+        hash_table_deinit(&queue->changes);
         uv_close((uv_handle_t *)&queue->retry, handle_free_data);
     } else if (queue->orphaned) {
+        hash_table_deinit(&queue->changes);
         free(queue);
     }
 }
 
 static void queue_retry(struct file_queue *queue)
 {
-    for (struct file_job *job; (job = STAILQ_FIRST(&queue->failed)) != NULL;) {
-        STAILQ_REMOVE_HEAD(&queue->failed, entry);
+    for (struct file_job *job; (job = TAILQ_FIRST(&queue->failed)) != NULL;) {
+        TAILQ_REMOVE(&queue->failed, job, entry);
+        ((struct file_change *)job)->failed = false;
         file_queue_submit(queue, job);
     }
 }
@@ -113,7 +125,7 @@ static void queue_on_retry(uv_timer_t *timer)
 
 static void queue_retry_later(struct file_queue *queue, struct file_job *job)
 {
-    STAILQ_INSERT_TAIL(&queue->failed, job, entry);
+    TAILQ_INSERT_TAIL(&queue->failed, job, entry);
     if (queue->retry.data == NULL) {
         (void)uv_timer_init(queue->loop, &queue->retry); /* Cannot fail. */
         uv_unref((uv_handle_t *)&queue->retry);
@@ -131,8 +143,8 @@ struct file_queue *file_queue_new(uv_loop_t *loop, enum log_level level, const c
     if (queue != NULL) {
         *queue =
             (struct file_queue){.loop = loop, .level = level, .module = module, .work.data = queue};
-        STAILQ_INIT(&queue->waiting);
-        STAILQ_INIT(&queue->failed);
+        TAILQ_INIT(&queue->waiting);
+        TAILQ_INIT(&queue->failed);
     }
     return queue;
 }
@@ -176,7 +188,7 @@ void file_queue_submit(struct file_queue *queue, struct file_job *job)
 {
     assert(!queue->orphaned);
     queue->queued++;
-    STAILQ_INSERT_TAIL(&queue->waiting, job, entry);
+    TAILQ_INSERT_TAIL(&queue->waiting, job, entry);
     queue_start_next(queue);
 }
 
@@ -231,14 +243,27 @@ static void change_free(struct file_change *change)
     free(change);
 }
 
-static struct file_change *change_find(const struct file_jobs *jobs, const char *path)
+/* Returns the change of the same file that waits for its turn or for a retry, or NULL. */
+static struct file_change *change_find(const struct file_change *change)
 {
-    for (struct file_job *job = STAILQ_FIRST(jobs); job != NULL; job = STAILQ_NEXT(job, entry)) {
-        if (job->run == change_run && strcmp(((struct file_change *)job)->path, path) == 0) {
-            return (struct file_change *)job;
+    for (struct hash_link *link = hash_table_find(&change->queue->changes, change->hash);
+         link != NULL; link = hash_table_find_next(link)) {
+        struct file_change *other = CONTAINER_OF(link, struct file_change, link);
+
+        if (strcmp(other->path, change->path) == 0) {
+            return other;
         }
     }
     return NULL;
+}
+
+static void change_on_start(struct file_job *job)
+{
+    if (job->run == change_run) {
+        struct file_change *change = (struct file_change *)job;
+
+        hash_table_remove(&change->queue->changes, &change->link);
+    }
 }
 
 static void change_done(struct file_job *job)
@@ -255,28 +280,30 @@ static void change_done(struct file_job *job)
         queue->failing_count += change->last_error == 0;
         change->last_error = change->error;
     }
-    if (change->error == 0 || queue->orphaned ||
-        change_find(&queue->waiting, change->path) != NULL) {
+    if (change->error == 0 || queue->orphaned || change_find(change) != NULL) {
         change_free(change);
     } else {
+        change->failed = true;
+        hash_table_insert(&queue->changes, &change->link, change->hash);
         queue_retry_later(queue, job);
     }
 }
 
-/* Puts `change` in the place of an older change of its file in `jobs`, if there is one. */
-static bool change_supersede(struct file_jobs *jobs, struct file_change *change)
+/* Puts `change` in the place of `old`, an older change of its file. */
+static void change_supersede(struct file_change *old, struct file_change *change)
 {
-    struct file_change *old = change_find(jobs, change->path);
+    struct file_queue *queue = change->queue;
+    struct file_jobs *jobs = old->failed ? &queue->failed : &queue->waiting;
 
-    if (old == NULL) {
-        return false;
-    }
-    STAILQ_INSERT_AFTER(jobs, &old->job, &change->job, entry);
-    STAILQ_REMOVE(jobs, &old->job, file_job, entry);
+    TAILQ_INSERT_AFTER(jobs, &old->job, &change->job, entry);
+    TAILQ_REMOVE(jobs, &old->job, entry);
+    hash_table_remove(&queue->changes, &old->link);
     change->last_error = old->last_error;
     old->last_error = 0;
     change_free(old);
-    return true;
+    if (jobs == &queue->failed) {
+        queue_retry(queue);
+    }
 }
 
 /* Queues a change. A NULL `content` removes the file. */
@@ -287,7 +314,9 @@ static void change_submit(struct file_queue *queue, const char *directory, const
     const size_t path_bytes = strlen(directory) + strlen(name) + sizeof("/");
     const size_t bytes = sizeof(struct file_change) + path_bytes + size;
     struct file_change *change =
-        queue->change_bytes + bytes <= FILE_QUEUE_BYTES_MAX ? malloc(bytes) : NULL;
+        queue->change_bytes + bytes <= FILE_QUEUE_BYTES_MAX && hash_table_reserve(&queue->changes)
+            ? malloc(bytes)
+            : NULL;
 
     if (change == NULL) {
         file_queue_report(queue, name, "too many writes are pending, or memory ran out");
@@ -305,9 +334,16 @@ static void change_submit(struct file_queue *queue, const char *directory, const
         memcpy(change->path + path_bytes, content->data, size);
     }
     queue->change_bytes += bytes;
-    if (change_supersede(&queue->failed, change)) {
-        queue_retry(queue);
-    } else if (!change_supersede(&queue->waiting, change)) {
+    /* The seed differs from run to run, so that a client cannot choose names that collide. */
+    change->hash =
+        (uint32_t)(hash_slice(HASH_INITIAL ^ (uintptr_t)queue, slice_from_text(change->path)) >>
+                   16);
+    struct file_change *old = change_find(change);
+
+    hash_table_insert(&queue->changes, &change->link, change->hash);
+    if (old != NULL) {
+        change_supersede(old, change);
+    } else {
         file_queue_submit(queue, &change->job);
     }
 }

@@ -20,7 +20,7 @@ struct file_queue;
 struct file_job {
     void (*run)(struct file_job *job);  /* called on a worker thread */
     void (*done)(struct file_job *job); /* called on the event loop afterwards; may free the job */
-    STAILQ_ENTRY(file_job) entry;
+    TAILQ_ENTRY(file_job) entry;
 };
 
 /* Returns an owned queue, or NULL if memory runs out. Failed changes are logged at `level` under

@@ -146,11 +146,12 @@ static const struct agent_check *service_find_check(const struct agent *agent,
         !(record_is_automatic(&service->record) || record_is_open(&service->record))) {
         return NULL;
     }
-    for (size_t i = 0; i < agent->check_count; i++) {
-        const struct agent_check *check = agent->checks[i];
+    const struct agent_checks checks = agent_checks_of(agent, service->record.id);
+
+    for (size_t i = 0; i < checks.count; i++) {
+        const struct agent_check *check = checks.items[i];
 
         if (check->deleted || check->type != AGENT_CHECK_HTTP ||
-            !slice_equal(check->spec.service_id, service->record.id) ||
             !declare_asks_for_primary(check->spec.http)) {
             continue;
         }
@@ -262,17 +263,15 @@ void agent_declare_recall(struct agent *agent, struct agent_service *service,
 
 /* --- readers --- */
 
-static bool check_asks_for_replica(const struct agent_check *check)
-{
-    return !check->deleted && check->type == AGENT_CHECK_HTTP &&
-           declare_asks_for_replica(check->spec.http);
-}
-
 static bool service_asks_for_replica(const struct agent *agent, const struct agent_service *service)
 {
-    for (size_t i = 0; i < agent->check_count; i++) {
-        if (slice_equal(agent->checks[i]->spec.service_id, service->record.id) &&
-            check_asks_for_replica(agent->checks[i])) {
+    const struct agent_checks checks = agent_checks_of(agent, service->record.id);
+
+    for (size_t i = 0; i < checks.count; i++) {
+        const struct agent_check *check = checks.items[i];
+
+        if (!check->deleted && check->type == AGENT_CHECK_HTTP &&
+            declare_asks_for_replica(check->spec.http)) {
             return true;
         }
     }
@@ -292,17 +291,16 @@ static void service_set_readers(struct agent *agent, struct agent_service *servi
 
 /* The URL is evidence enough, because the servers omit an instance only once a Patroni member has
  * responded to its check. */
-static void check_review_readers(struct agent *agent, const struct agent_check *check)
+static void service_review_readers(struct agent *agent, struct agent_service *service)
 {
     struct slice value;
 
-    if (!agent->config->primary_follows_lock || !check_asks_for_replica(check)) {
-        return;
-    }
-    struct agent_service *service = agent_service_find(agent, check->spec.service_id);
-
-    if (service != NULL && !readers_meta_find(&service->record, &value) &&
-        record_is_untied(&service->record)) {
+    if (!service_asks_for_replica(agent, service)) {
+        if (record_has_default_readers(&service->record)) {
+            service_set_readers(agent, service, false);
+        }
+    } else if (agent->config->primary_follows_lock &&
+               !readers_meta_find(&service->record, &value) && record_is_untied(&service->record)) {
         service_set_readers(agent, service, true);
     }
 }
@@ -319,27 +317,16 @@ void agent_declare_review(struct agent *agent)
             service_declare(agent, service, NO_DECLARATION)) {
             service_log(service);
         }
-        if (!service->deleted && record_has_default_readers(&service->record) &&
-            !service_asks_for_replica(agent, service)) {
-            service_set_readers(agent, service, false);
+        if (!service->deleted) {
+            service_review_readers(agent, service);
         }
-    }
-    for (size_t i = 0; i < agent->check_count; i++) {
-        check_review_readers(agent, agent->checks[i]);
     }
 }
 
 bool agent_needs_members(const struct agent *agent)
 {
-    for (size_t i = 0; i < agent->check_count; i++) {
-        const struct agent_check *check = agent->checks[i];
-
-        if (check->deleted || !declare_asks_for_primary(check->spec.http)) {
-            continue;
-        }
-        const struct agent_service *service = agent_service_find(agent, check->spec.service_id);
-
-        if (service != NULL && service_find_check(agent, service) != NULL) {
+    for (size_t i = 0; i < agent->service_count; i++) {
+        if (service_find_check(agent, agent->services[i]) != NULL) {
             return true;
         }
     }

@@ -3,27 +3,38 @@
  * The service of a member that is still running is not deregistered for being critical or unknown.
  */
 
+#include <stdlib.h>
+
 #include "kv/catalog/instance_view.h"
 #include "kv/util/hash.h"
 #include "server/agent/agent_internal.h"
 #include "server/state/patroni/patroni_api.h"
 
-/* Looks up a service in `ties`, the encoded list of services that are linked to a Patroni cluster.
+struct tie {
+    struct slice service_id;
+    unsigned flags;
+};
+
+static int tie_compare(const void *a, const void *b)
+{
+    return slice_compare_nocase(((const struct tie *)a)->service_id,
+                                ((const struct tie *)b)->service_id);
+}
+
+/* Looks up a service in `ties`, the index of the services that are linked to a Patroni cluster.
  * Returns true if it is there, and then sets `*flags` to its enum primary_flag bits. */
 static bool ties_find(struct slice ties, struct slice service_id, unsigned *flags)
 {
-    struct reader it = reader_from(ties);
+    const struct tie wanted = {.service_id = service_id};
+    const struct tie *found =
+        ties.size == 0
+            ? NULL
+            : bsearch(&wanted, ties.data, ties.size / sizeof(wanted), sizeof(wanted), tie_compare);
 
-    while (!it.failed && it.at < it.end) {
-        const struct slice id = reader_string(&it);
-        const unsigned found = reader_u32(&it);
-
-        if (!it.failed && slice_equal_nocase(id, service_id)) {
-            *flags = found;
-            return true;
-        }
+    if (found != NULL) {
+        *flags = found->flags;
     }
-    return false;
+    return found != NULL;
 }
 
 /* Returns the enum primary_flag bits of a service, which are 0 if it is not tied. */
@@ -31,18 +42,25 @@ static unsigned tie_flags(const struct agent *agent, struct slice service_id)
 {
     unsigned flags = 0;
 
-    return ties_find(buffer_slice(&agent->ties), service_id, &flags) ? flags : 0;
+    return ties_find(buffer_slice(&agent->tie_index), service_id, &flags) ? flags : 0;
 }
 
-static bool ties_valid(struct slice ties)
+/* Fills `index`, which borrows from the encoded `ties`. Returns false if they are malformed or
+ * memory runs out. */
+static bool ties_index(struct slice ties, struct buffer *index)
 {
     struct reader it = reader_from(ties);
 
     while (!it.failed && it.at < it.end) {
-        (void)reader_string(&it);
-        (void)reader_u32(&it);
+        struct tie tie = {.service_id = reader_string(&it)};
+
+        tie.flags = reader_u32(&it);
+        buffer_append(index, &tie, sizeof(tie));
     }
-    return !it.failed;
+    if (index->size > 0) {
+        qsort(index->data, index->size / sizeof(struct tie), sizeof(struct tie), tie_compare);
+    }
+    return !it.failed && !index->failed;
 }
 
 /* Makes the service's checks run at short intervals until they pass or `until_ms` is reached.
@@ -52,12 +70,13 @@ static bool ties_valid(struct slice ties)
 static void service_hurry(struct agent *agent, const struct agent_service *service,
                           uint64_t until_ms, bool inherited)
 {
-    for (size_t i = 0; i < agent->check_count; i++) {
-        struct agent_check *check = agent->checks[i];
+    const struct agent_checks checks = agent_checks_of(agent, slice_from_text(service->id));
+
+    for (size_t i = 0; i < checks.count; i++) {
+        struct agent_check *check = checks.items[i];
         const bool passes = check->status == PROBE_PASSING && (!inherited || check->successes > 0);
 
-        if (!check->deleted && !passes &&
-            slice_equal(check->spec.service_id, slice_from_text(service->id))) {
+        if (!check->deleted && !passes) {
             agent_check_hurry(check, until_ms);
         }
     }
@@ -71,7 +90,7 @@ static void service_follow_role(struct agent *agent, struct agent_service *servi
     unsigned flags = 0;
 
     if (uv_now(agent->loop) < service->role_until_ms &&
-        ties_find(buffer_slice(&agent->ties), slice_from_text(service->id), &flags) &&
+        ties_find(buffer_slice(&agent->tie_index), slice_from_text(service->id), &flags) &&
         (flags & PRIMARY_DECLARED) == 0) {
         service_hurry(agent, service, service->role_until_ms, true);
         service->role_until_ms = 0;
@@ -148,7 +167,7 @@ bool agent_primary_is_registered(const struct agent *agent, struct slice service
 {
     unsigned flags = 0;
 
-    return ties_find(buffer_slice(&agent->ties), service_id, &flags) &&
+    return ties_find(buffer_slice(&agent->tie_index), service_id, &flags) &&
            (flags & PRIMARY_DECLARED) == 0;
 }
 
@@ -256,12 +275,13 @@ bool agent_primary_is_unready(const struct agent_check *check, struct slice outp
 /* Runs the service's checks of Patroni's leader now, even if they pass. */
 static void service_recheck(struct agent *agent, const struct agent_service *service)
 {
-    for (size_t i = 0; i < agent->check_count; i++) {
-        struct agent_check *check = agent->checks[i];
+    const struct agent_checks checks = agent_checks_of(agent, slice_from_text(service->id));
+
+    for (size_t i = 0; i < checks.count; i++) {
+        struct agent_check *check = checks.items[i];
 
         if (!check->deleted && check->probe == NULL &&
-            patroni_api_url_asks_leader(check->spec.http) &&
-            slice_equal(check->spec.service_id, slice_from_text(service->id))) {
+            patroni_api_url_asks_leader(check->spec.http)) {
             agent_check_run_now(check);
         }
     }
@@ -278,20 +298,22 @@ static bool ties_have(struct slice ties, const struct agent_service *service, un
 bool agent_set_ties(struct agent *agent, struct slice ties)
 {
     const unsigned leads = PRIMARY_DECLARED | PRIMARY_LEADING;
-    struct buffer before = agent->ties, after = {0};
+    struct buffer previous = agent->ties, before = agent->tie_index, after = {0}, index = {0};
 
     buffer_append_slice(&after, ties);
-    if (after.failed || !ties_valid(ties)) {
+    if (after.failed || !ties_index(buffer_slice(&after), &index)) {
+        buffer_deinit(&index);
         buffer_deinit(&after);
         return false;
     }
     agent->ties = after;
+    agent->tie_index = index;
     agent->awaits_ties = false;
     agent_wake_soon(agent); /* A tie can hide tags from a request that waits for a service. */
     if (agent->withholds) {
         agent_sync_kick(agent); /* A new holder of the lock is released. */
     }
-    if (!slice_equal(ties, buffer_slice(&before)) && agent_first_inherited(agent) != NULL) {
+    if (!slice_equal(ties, buffer_slice(&previous)) && agent_first_inherited(agent) != NULL) {
         agent_catalog_changed(agent);
     }
     for (size_t i = 0; i < agent->service_count; i++) {
@@ -299,23 +321,25 @@ bool agent_set_ties(struct agent *agent, struct slice ties)
 
         service_follow_role(agent, service);
         service_follow_lock(agent, service);
-        if (ties_have(ties, service, PRIMARY_HOLDER) &&
+        if (ties_have(buffer_slice(&index), service, PRIMARY_HOLDER) &&
             !ties_have(buffer_slice(&before), service, PRIMARY_HOLDER)) {
             service->promoting_until_ms = uv_now(agent->loop) + AGENT_HURRY_MS_MAX;
         }
         /* The member key is the first to show a crash of PostgreSQL alone, after which Patroni
          * keeps the lock and starts a standby. */
         if (ties_have(buffer_slice(&before), service, PRIMARY_LEADING) &&
-            ties_have(ties, service, PRIMARY_HOLDER | PRIMARY_LIVE) &&
-            !ties_have(ties, service, PRIMARY_LEADING)) {
+            ties_have(buffer_slice(&index), service, PRIMARY_HOLDER | PRIMARY_LIVE) &&
+            !ties_have(buffer_slice(&index), service, PRIMARY_LEADING)) {
             service_recheck(agent, service);
         }
         /* The member key is the only evidence of a promotion for a check that does not get the body
          * of Patroni's response, such as a script. */
-        if (ties_have(ties, service, leads) && !ties_have(buffer_slice(&before), service, leads)) {
+        if (ties_have(buffer_slice(&index), service, leads) &&
+            !ties_have(buffer_slice(&before), service, leads)) {
             service_hurry(agent, service, uv_now(agent->loop) + AGENT_HURRY_MS_MAX, false);
         }
     }
     buffer_deinit(&before);
+    buffer_deinit(&previous);
     return true;
 }

@@ -34,12 +34,14 @@ static void promotion_on_timer(uv_timer_t *timer);
  * one which does not pass yet. Otherwise it is Patroni's check of a replica. */
 static struct agent_check *promotion_check(const struct agent_promotion *promotion)
 {
-    for (size_t i = 0; i < promotion->agent->check_count; i++) {
-        struct agent_check *check = promotion->agent->checks[i];
+    const struct agent_checks checks =
+        agent_checks_of(promotion->agent, slice_from_text(promotion->service->id));
+
+    for (size_t i = 0; i < checks.count; i++) {
+        struct agent_check *check = checks.items[i];
         struct slice url = check->spec.http;
 
-        if (check->deleted || check->type != AGENT_CHECK_HTTP ||
-            !slice_equal(check->spec.service_id, slice_from_text(promotion->service->id))) {
+        if (check->deleted || check->type != AGENT_CHECK_HTTP) {
             continue;
         }
         if (promotion->declared ? check->status != PROBE_PASSING

@@ -15,6 +15,10 @@ static const char *const DEFINITION_SPELLED_OUT =
     "\"HTTP\":\"\",\"Header\":null,\"Method\":\"\",\"Body\":\"\",\"TLSSkipVerify\":false,"
     "\"TCP\":\"\"}";
 
+/* Each instance repeats the node's checks, so a response can be far larger than the agent's data.
+ */
+enum { AGENT_HEALTH_BYTES_MAX = 32 * 1024 * 1024 };
+
 enum agent_health { HEALTH_PASSING, HEALTH_WARNING, HEALTH_CRITICAL, HEALTH_MAINTENANCE };
 
 static const struct {
@@ -27,29 +31,15 @@ static const struct {
     [HEALTH_MAINTENANCE] = {"maintenance", 503},
 };
 
-/* Iterates over the agent's checks that affect `service`, which are the service's own checks and
- * the node-level checks. Returns false after the last one. */
-static bool agent_health_next(const struct agent *agent, const struct agent_service *service,
-                              size_t *position, struct catalog_check *out)
-{
-    while (agent_check_next(agent, position, out)) {
-        if (out->service_id.size == 0 ||
-            slice_equal(out->service_id, agent_service_record(service)->id)) {
-            return true;
-        }
-    }
-    return false;
-}
-
 /* Returns the worst status among the service's checks and the node's checks. */
 static enum agent_health agent_health_of(const struct agent *agent,
                                          const struct agent_service *service)
 {
     enum agent_health worst = HEALTH_PASSING;
     struct catalog_check check;
-    size_t position = 0;
+    size_t positions[2] = {0};
 
-    while (agent_health_next(agent, service, &position, &check)) {
+    while (agent_check_next_of(agent, service, positions, &check)) {
         const enum agent_health health =
             slice_equal(check.type, SLICE_LITERAL("maintenance"))  ? HEALTH_MAINTENANCE
             : slice_equal(check.status, SLICE_LITERAL("critical")) ? HEALTH_CRITICAL
@@ -81,14 +71,15 @@ static void agent_put_health(struct buffer *out, const struct v1 *v1,
     const struct agent *agent = v1->agent;
     struct catalog_check check;
     struct buffer tags = {0};
-    size_t position = 0;
+    size_t positions[2] = {0};
 
     json_open(out, '{');
     json_member_text(out, "AggregatedStatus", health_words[agent_health_of(agent, service)].text);
     json_member(out, "Service");
     v1_agent_put_service(out, v1, service, false);
     json_member_open(out, "Checks", '[');
-    while (agent_health_next(agent, service, &position, &check)) {
+    while (out->size <= AGENT_HEALTH_BYTES_MAX &&
+           agent_check_next_of(agent, service, positions, &check)) {
         agent_show_tags(agent, check.service_id, &check.service_tags, &tags);
         agent_put_health_check(out, &check);
     }
@@ -105,6 +96,13 @@ static void agent_reply_health(struct http_request *request, enum agent_health h
     const char *text = health_words[health].text;
     const int status = health_words[health].status;
 
+    if (json->size > AGENT_HEALTH_BYTES_MAX) {
+        http_reply_error(request, 500,
+                         "the instances and their checks exceed the limit of %d bytes for this "
+                         "endpoint: use /v1/health/service/",
+                         AGENT_HEALTH_BYTES_MAX);
+        return;
+    }
     http_add_header(request, "X-Consul-Reason", text);
     if (slice_equal(http_param_value(request, "format"), SLICE_LITERAL("text"))) {
         http_reply(request, status, "text/plain", slice_from_text(text));
@@ -178,7 +176,8 @@ void v1_agent_health_by_name(struct http_request *request)
         return;
     }
     buffer_append_char(&body, '[');
-    while ((service = agent_service_next(agent, &position)) != NULL) {
+    while (body.size <= AGENT_HEALTH_BYTES_MAX &&
+           (service = agent_service_next(agent, &position)) != NULL) {
         if (!slice_equal(agent_service_record(service)->name, request->rest)) {
             continue;
         }

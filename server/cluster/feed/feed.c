@@ -95,7 +95,8 @@ static bool topic_note_nodes(struct feed_topic *topic)
     enum store_topic changed;
     struct reader it;
 
-    if (records < PARTIAL_RECORDS_MIN || !watch_table_changes(topic->feed->watches, &it)) {
+    if (records < PARTIAL_RECORDS_MIN || topic->view->bytes > topic->format->bytes_max ||
+        !watch_table_changes(topic->feed->watches, &it)) {
         return false;
     }
     for (size_t seen = 0; store_changes_next(&it, &changed, &key); seen++) {

@@ -63,7 +63,9 @@ struct feed_reading {
     /* Scratch space for the encoder. */
     struct catalog_health health;
     struct buffer scratch[2];
-    struct buffer items; /* Private. */
+    /* Private. */
+    struct buffer items;
+    size_t bytes;
 };
 
 /* Adds a copy of reading->encoded as the record of `service`, or of the node if that is NULL. */
@@ -81,6 +83,9 @@ struct feed_format {
     /* Writes one record to the empty reading->encoded. `service` is NULL for a node's record. */
     void (*encode)(struct feed_reading *reading, const struct catalog_node *node,
                    const struct catalog_service *service);
+    /* Reading stops above this size, because each instance repeats the checks of its node. A view
+     * with more bytes is incomplete, and must not be sent. */
+    size_t bytes_max;
 };
 
 struct feed;

@@ -3,6 +3,7 @@
 
 #include "server/cluster/feed/feed_internal.h"
 #include "server/cluster/feed/feed_record.h"
+#include "server/cluster/feed/subscription.h"
 #include "server/state/commands/command.h"
 
 static struct catalog_node node_for_dns(const struct catalog_node *node)
@@ -67,11 +68,12 @@ static void encode_address(struct feed_reading *reading, const struct catalog_no
 
 const struct feed_format *feed_dns_format(enum feed_kind kind, bool legacy)
 {
-    static const struct feed_format legacy_service = {FEED_SERVICE, encode_legacy};
+    static const struct feed_format legacy_service = {FEED_SERVICE, encode_legacy,
+                                                      SUBSCRIPTION_RECORDS_BYTES_MAX};
     static const struct feed_format formats[FEED_KINDS] = {
-        {FEED_SERVICE, encode_instance},
-        {FEED_NODE, encode_node},
-        {FEED_ADDRESSES, encode_address},
+        {FEED_SERVICE, encode_instance, SUBSCRIPTION_RECORDS_BYTES_MAX},
+        {FEED_NODE, encode_node, SUBSCRIPTION_RECORDS_BYTES_MAX},
+        {FEED_ADDRESSES, encode_address, SUBSCRIPTION_RECORDS_BYTES_MAX},
     };
 
     if (legacy && kind == FEED_SERVICE) {

@@ -212,8 +212,12 @@ struct feed_view *feed_reading_end(struct feed_reading *reading)
 static void read_record(struct feed_reading *reading, const struct feed_format *format,
                         const struct catalog_node *node, const struct catalog_service *service)
 {
+    if (reading->bytes > format->bytes_max) {
+        return;
+    }
     buffer_clear(&reading->encoded);
     format->encode(reading, node, service);
+    reading->bytes += reading->encoded.size;
     feed_reading_add(reading, node->name, service);
     store_require_memory(reading->txn, !reading->items.failed);
 }

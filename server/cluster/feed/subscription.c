@@ -173,6 +173,7 @@ struct response {
     const struct caller *caller;
     struct buffer *sections;
     size_t records; /* The number that was examined for copies. */
+    size_t bytes;   /* The size of all views that were read. */
     /* These describe the current section. */
     struct buffer removed, added;
     uint64_t digest;
@@ -241,6 +242,7 @@ static void response_put_member(struct response *response, struct member *member
     if (view == NULL) {
         return;
     }
+    response->bytes += view->bytes;
     if (view->bytes > SUBSCRIPTION_RECORDS_BYTES_MAX) {
         put_refusal(response->sections, (enum feed_kind)member->kind, name);
         member_free(member);
@@ -260,6 +262,13 @@ static void response_put_member(struct response *response, struct member *member
     member_move(member, MEMBER_CURRENT);
 }
 
+/* A view costs work even if nothing of it is sent, because it is hidden or has not changed. */
+static bool response_has_room(const struct response *response)
+{
+    return response->sections->size < SUBSCRIPTION_RESPONSE_BYTES &&
+           response->bytes <= SUBSCRIPTION_RECORDS_BYTES_MAX;
+}
+
 /* Appends the changes, and then as many copies as fit. */
 static void response_put_members(struct response *response, struct subscription *subscription)
 {
@@ -268,7 +277,7 @@ static void response_put_members(struct response *response, struct subscription 
     for (member = TAILQ_FIRST(&subscription->members[MEMBER_CHANGED]); member != NULL;
          member = next) {
         next = TAILQ_NEXT(member, entry);
-        if (response->sections->size < SUBSCRIPTION_RESPONSE_BYTES) {
+        if (response_has_room(response)) {
             response_put_member(response, member);
         } else {
             feed_view_unref(member->sent);
@@ -279,8 +288,7 @@ static void response_put_members(struct response *response, struct subscription 
     for (member = TAILQ_FIRST(&subscription->members[MEMBER_UNSENT]); member != NULL;
          member = next) {
         next = TAILQ_NEXT(member, entry);
-        if (response->sections->size < SUBSCRIPTION_RESPONSE_BYTES &&
-            response->records < RESPONSE_RECORDS) {
+        if (response_has_room(response) && response->records < RESPONSE_RECORDS) {
             response_put_member(response, member);
         } else {
             member->digest = 0; /* The mirror's other entries move on without this one. */
@@ -439,7 +447,8 @@ static enum subscription_result subscription_run(struct subscription *subscripti
     response->sections = &sections;
     response_put_members(response, subscription);
     response->sections = NULL;
-    if (may_wait && sections.size == 0 && !sections.failed) {
+    if (may_wait && sections.size == 0 && !sections.failed &&
+        TAILQ_EMPTY(&subscription->members[MEMBER_UNSENT])) {
         buffer_deinit(&sections);
         return SUBSCRIPTION_WAITS;
     }

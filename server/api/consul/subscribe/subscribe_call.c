@@ -561,6 +561,10 @@ static void call_step(struct call *call)
         call_end(call, GRPC_UNAVAILABLE, store_strerror(rc));
         return;
     }
+    if (call->remote == NULL && call->view->bytes > view_format.bytes_max) {
+        call_end(call, GRPC_UNAVAILABLE, "the service's instances and their checks exceed 64 MiB");
+        return;
+    }
     /* Older data could name a former primary to an agent that already knows the new one. */
     if (call->state == CALL_STARTING && !call->confirmed &&
         call->request.index > call->view->index) {

@@ -37,7 +37,9 @@ static void view_encode(struct feed_reading *reading, const struct catalog_node 
     record_encode(reading, &record);
 }
 
-const struct feed_format view_format = {FEED_SERVICE, view_encode};
+enum { VIEW_BYTES_MAX = 64 * 1024 * 1024 };
+
+const struct feed_format view_format = {FEED_SERVICE, view_encode, VIEW_BYTES_MAX};
 
 int view_decode(struct slice records, const char *datacenter, struct feed_view *previous,
                 struct feed_view **out)

@@ -55,6 +55,14 @@ bool http_may_work(struct http_conn *conn, enum http_work work)
     if (queue_home(conn) == NULL) {
         return true;
     }
+    const struct http_server *http = conn->http;
+
+    if (work == HTTP_WORK_HANDLER) {
+        /* A handler can be slow, and a request that has not been parsed yet may be Patroni's. */
+        return (http->resuming == conn && conn->work == work) ||
+               (TAILQ_EMPTY(&http->queues[HTTP_WORK_REQUEST]) && !http_has_backlog(conn, work) &&
+                work_has_time(conn->http));
+    }
     if (work != HTTP_WORK_REQUEST && work != HTTP_WORK_WATCH) {
         /* Work that can be a listing must not use the time for requests while other work waits. A
          * request that has not been parsed yet may be Patroni's renewal. */
@@ -78,6 +86,27 @@ static struct http_queues *queues_of(struct http_conn *conn)
     return *home;
 }
 
+/* Returns true if the connection's token is known, and has no request in `queue`. Patroni sends one
+ * request at a time, so that holds for it, but for only one request of a flood. */
+static bool queue_lacks_token(const struct http_conn_list *queue, const struct http_conn *conn)
+{
+    const struct permissions *own = conn->request.caller.permissions;
+    const struct http_conn *other;
+
+    if (own == NULL) {
+        return false;
+    }
+    TAILQ_FOREACH_REVERSE(other, queue, http_conn_list, deferred)
+    {
+        const struct permissions *theirs = other->request.caller.permissions;
+
+        if (theirs != NULL && slice_equal(theirs->accessor, own->accessor)) {
+            return false;
+        }
+    }
+    return true;
+}
+
 void http_enqueue_as(struct http_conn *conn, enum http_work work,
                      void (*resume)(struct http_conn *conn))
 {
@@ -90,7 +119,12 @@ void http_enqueue_as(struct http_conn *conn, enum http_work work,
         TAILQ_INIT(&queues->of[work].conns);
         TAILQ_INSERT_TAIL(&http->queues[work], queues, of[work].entry);
     }
-    TAILQ_INSERT_TAIL(&queues->of[work].conns, conn, deferred);
+    if ((work == HTTP_WORK_PATRONI || work == HTTP_WORK_HANDLER) &&
+        queue_lacks_token(&queues->of[work].conns, conn)) {
+        TAILQ_INSERT_HEAD(&queues->of[work].conns, conn, deferred);
+    } else {
+        TAILQ_INSERT_TAIL(&queues->of[work].conns, conn, deferred);
+    }
     queues->count++;
     http->queued_count++;
     conn->resume = resume;
@@ -161,7 +195,7 @@ void http_defer_run(struct http_server *http)
         if (TAILQ_EMPTY(&http->queues[work])) {
             continue;
         }
-        if (work == HTTP_WORK_PATRONI || work == HTTP_WORK_REQUEST) {
+        if (work <= HTTP_WORK_HANDLER) {
             work_begin(http, HTTP_WORK_US_MAX);
         } else {
             work_begin(http, HTTP_ITERATION_US_MAX);
@@ -175,9 +209,10 @@ void http_defer_run(struct http_server *http)
 void http_request_run(struct http_request *request, void (*run)(struct http_conn *conn))
 {
     assert(request->private->phase == HTTP_PHASE_HANDLER);
-    if (http_defer(request->conn, run)) {
-        http_request_set_phase(request, HTTP_PHASE_DEFERRED);
-    } else {
+    if (http_may_work(request->conn, HTTP_WORK_HANDLER)) {
         run(request->conn);
+    } else {
+        http_request_set_phase(request, HTTP_PHASE_DEFERRED);
+        http_enqueue_as(request->conn, HTTP_WORK_HANDLER, run);
     }
 }

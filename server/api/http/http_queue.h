@@ -6,7 +6,8 @@
  * Each class has its own time in every event loop iteration, so that Raft's heartbeats are sent in
  * time under any load, and short requests never queue behind listings. Further work waits in one
  * queue per peer and class. The queues of a class are served in rotation, so a peer with thousands
- * of requests delays another peer by only one of them. */
+ * of requests delays another peer by only one of them. Several tokens share the peer of
+ * a host. Where the token is known, its first request therefore passes those of the others. */
 
 #include <sys/queue.h>
 
@@ -16,10 +17,11 @@ TAILQ_HEAD(http_conn_list, http_conn);
 
 /* The classes of work, in the order in which an iteration serves them. */
 enum http_work {
-    HTTP_WORK_PATRONI,       /* Patroni's reads of keys; see read_comes_first. */
-    HTTP_WORK_REQUEST,       /* Parsing requests, and everything that has no other class. */
-    HTTP_WORK_WATCH,         /* Blocking queries for one record, and those of agents for DNS. */
-    HTTP_WORK_LISTING,       /* Listings without ?index. */
+    HTTP_WORK_PATRONI, /* Patroni's reads of keys; see read_comes_first. */
+    HTTP_WORK_REQUEST, /* Parsing requests, and everything that has no other class. */
+    HTTP_WORK_HANDLER, /* Handlers of requests with a resolved token, and reads of one record. */
+    HTTP_WORK_WATCH,   /* Blocking queries for one record, and those of agents for DNS. */
+    HTTP_WORK_LISTING, /* Listings without ?index. */
     HTTP_WORK_WATCH_LISTING, /* Blocking queries for listings. */
     HTTP_WORK_CLASSES,
 };
@@ -49,7 +51,7 @@ bool http_defer(struct http_conn *conn, void (*resume)(struct http_conn *conn));
 void http_defer_cancel(struct http_conn *conn);
 /* Runs the deferred work of each class for the time that it has in one iteration. */
 void http_defer_run(struct http_server *http);
-/* Continues a request in HTTP_PHASE_HANDLER by calling `run`, now or through http_defer. */
+/* Continues a request in HTTP_PHASE_HANDLER by calling `run`, now or as HTTP_WORK_HANDLER. */
 void http_request_run(struct http_request *request, void (*run)(struct http_conn *conn));
 
 #endif

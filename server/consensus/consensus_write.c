@@ -16,6 +16,7 @@
 #include "server/consensus/consensus_journal.h"
 #include "server/consensus/consensus_metrics.h"
 #include "server/consensus/consensus_pace.h"
+#include "server/consensus/consensus_pass.h"
 #include "server/consensus/membership/consensus_autopilot.h"
 #include "server/consensus/membership/consensus_cluster.h"
 #include "server/consensus/membership/consensus_feature_level.h"
@@ -73,7 +74,7 @@ static struct consensus_proposal *write_new(struct consensus *consensus, struct 
     proposal->start_ns = uv_hrtime();
     proposal->malformed = !command_valid(command);
     proposal->batched = false;
-    proposal->alone = false;
+    proposal->alone = !proposal->malformed && command_replaces_state(command);
     proposal->request = 0;
     proposal->position = 0;
     proposal->term = 0;
@@ -376,6 +377,18 @@ struct write_round {
     size_t local_taken;
 };
 
+/* Returns true if the round ends with the last command of a restore. Nothing may follow that,
+ * because it would keep reads from passing the restore (consensus_pass.c). */
+static bool write_round_restores(const struct consensus *consensus, const struct write_round *round)
+{
+    if (round->count == 0) {
+        return false;
+    }
+    const struct raft_entry *last = &consensus->writes.batch[round->count - 1];
+
+    return command_replaces_state(slice_from(last->data, last->size));
+}
+
 /* Adds the commands with which a new leader starts its term: LEADER_START and, in a new cluster,
  * the commands that set the autopilot settings, the cluster ID and the feature level. The settings
  * must precede all client requests. Otherwise a client could read them as missing and base a
@@ -412,7 +425,8 @@ static void write_collect_start(struct consensus *consensus, struct write_round 
 static void write_collect_remote(struct consensus *consensus, struct write_round *round)
 {
     round->remote_at = round->count;
-    while (round->remote_taken < consensus->writes.remote_count) {
+    while (round->remote_taken < consensus->writes.remote_count &&
+           !write_round_restores(consensus, round)) {
         const struct consensus_remote_batch *batch = &consensus->writes.remote[round->remote_taken];
         struct reader reader;
 
@@ -443,7 +457,8 @@ static void write_collect_local(struct consensus *consensus, struct write_round 
     round->local_at = round->count;
     for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
          proposal != NULL && round->count < CONSENSUS_ITERATION_COMMANDS_MAX &&
-         round->bytes < CONSENSUS_ITERATION_COMMAND_BYTES_MAX;
+         round->bytes < CONSENSUS_ITERATION_COMMAND_BYTES_MAX &&
+         !write_round_restores(consensus, round);
          proposal = TAILQ_NEXT(proposal, entry)) {
         assert(!proposal->malformed);
         assert(proposal->command_size <= CONSENSUS_COMMAND_BYTES_MAX);
@@ -536,7 +551,8 @@ static void write_tick_leader(struct consensus *consensus)
     const uint64_t term = raft_term_now(consensus->raft);
 
     assert(consensus->role == RAFT_LEADER);
-    if (consensus_pace_gathers(consensus, consensus_write_unproposed(consensus)) ||
+    if (consensus_pass_holds_writes(consensus) ||
+        consensus_pace_gathers(consensus, consensus_write_unproposed(consensus)) ||
         wal_pending_bytes(consensus->wal) > CONSENSUS_PENDING_BYTES_MAX ||
         consensus_volume_limits_proposals(consensus)) {
         return;
@@ -556,6 +572,9 @@ static void write_tick_leader(struct consensus *consensus)
     metrics_count(consensus->options.metrics, METRIC_RAFT_APPLY, round.count);
     metrics_gauge(consensus->options.metrics, METRIC_RAFT_LEADER_DISPATCH_NUM_LOGS,
                   (double)round.count);
+    if (write_round_restores(consensus, &round)) {
+        consensus_pass_restore_appended(consensus, first + round.count - 1);
+    }
     write_accepted(consensus, &round, term, first);
     write_remote_drop(consensus, round.remote_taken);
     if (consensus->writes.remote_count > 0 || !TAILQ_EMPTY(&consensus->writes.queued)) {
@@ -935,7 +954,7 @@ static void write_expire(struct consensus *consensus, struct consensus_proposals
                           (proposal->state == PROPOSAL_HELD && consensus->leader != 0);
 
         next = TAILQ_NEXT(proposal, entry);
-        if (duration_since_ms(proposal->start_ms, now_ms) >=
+        if (consensus_pass_waited_ms(consensus, proposal->start_ms, now_ms) >=
             consensus->options.rpc_hold_timeout_ms) {
             write_unqueue(consensus, proposal);
             consensus_journal_refused(consensus);
@@ -954,7 +973,8 @@ void consensus_write_sweep(struct consensus *consensus, uint64_t now_ms)
     for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.sent);
          proposal != NULL; proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
-        if (duration_since_ms(proposal->start_ms, now_ms) >= CONSENSUS_COMMIT_MS) {
+        if (consensus_pass_waited_ms(consensus, proposal->start_ms, now_ms) >=
+            CONSENSUS_COMMIT_MS) {
             write_remove_sent(consensus, proposal);
             write_fail(consensus, proposal, CONSENSUS_EUNANSWERED);
         } else if (write_is_abandoned(consensus, proposal, now_ms)) {
@@ -965,7 +985,8 @@ void consensus_write_sweep(struct consensus *consensus, uint64_t now_ms)
     for (size_t i = 0; i < CONSENSUS_BUCKETS && consensus->writes.logged_count > 0; i++) {
         for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.logged[i]);
              proposal != NULL; proposal = next) {
-            const uint64_t waited_ms = duration_since_ms(proposal->start_ms, now_ms);
+            const uint64_t waited_ms =
+                consensus_pass_waited_ms(consensus, proposal->start_ms, now_ms);
             const bool overdue = waited_ms >= hold_ms &&
                                  (consensus->leader == 0 || waited_ms >= CONSENSUS_COMMIT_MS);
 

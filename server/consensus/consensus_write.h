@@ -66,7 +66,9 @@ struct consensus_proposal {
     uint64_t start_ns; /* uv_hrtime at the start, for metrics */
     bool malformed;    /* command_valid rejected the command */
     bool batched; /* the command was forwarded to the leader in one message with other commands */
-    bool alone; /* the leader refused a message with several commands; resend this one on its own */
+    /* The command is forwarded on its own: the leader has refused it in a message with others, or
+     * it ends a restore. */
+    bool alone;
     raft_id sent_to;   /* PROPOSAL_SENT: the server that received the command */
     uint64_t sent_ms;  /* PROPOSAL_SENT: when the command was forwarded */
     uint64_t request;  /* PROPOSAL_SENT: the request number of the message */

@@ -5,6 +5,7 @@
 
 #include "server/api/http/http_internal.h"
 #include "server/state/commands/authorize.h"
+#include "server/state/commands/node_limit.h"
 #include "server/state/commands/validate.h"
 
 /* Maximum number of times that a write is proposed while other writes keep changing the records on
@@ -166,13 +167,21 @@ static void guarded_on_done(void *context, enum consensus_error error,
 static bool write_is_valid(struct http_request *request, struct slice command)
 {
     struct errmsg err;
+    bool valid = validate_command(command, &err) == 0;
 
-    if (validate_command(command, &err) != 0) {
+    if (valid && node_limit_concerns(command)) {
+        struct store_txn *txn = http_read_txn(request->conn->http);
+
+        valid = node_limit_fits(txn, command, &err);
+        if (!http_check_store(request, store_read_reset(txn))) {
+            return false;
+        }
+    }
+    if (!valid) {
         /* A client agent takes 409 to mean that a retry would not help. */
         http_reply_error(request, request->private->route->agents_only ? 409 : 400, "%s", err.text);
-        return false;
     }
-    return true;
+    return valid;
 }
 
 bool http_write_propose(struct http_request *request, struct slice command,

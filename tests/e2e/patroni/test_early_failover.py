@@ -67,6 +67,7 @@ class Patroni:
             "version": "4.0.6",
         }
         key = "%smembers/m%d" % (self.prefix, number)
+        agent.call("DELETE", "/v1/kv/" + key)  # A former session may hold it.
         assert agent.put(key, json.dumps(member), "?acquire=" + session)
         return session
 
@@ -230,6 +231,40 @@ def test_a_lock_counts_as_retaken_before_arming_and_after_a_restart(cluster):
     assert pg.state() == "lock-retaken"
 
 
+@pytest.mark.deep
+def test_after_a_restart_of_all_servers_only_a_power_cut_shortens_the_delay():
+    def start(scope, delay, **more):
+        config = {**ON, "proconsul": {"early_failover": delay}, "loop_wait": 1, "retry_timeout": 4}
+        return Patroni(site, scope, config | more, agents)
+
+    def ending(pg):
+        entries = pg.server.get_json("/v1/operator/journal?key=%sleader" % pg.prefix)
+        return next(entry["Detail"] for entry in entries if entry["Kind"] == "lock-lost")
+
+    with Site(3, PATIENT) as site:
+        agents = [site.start_agent(), site.start_agent()]
+        short, long, cut = start("short", DELAY), start("long", 600), start("cut", 600)
+        unfenced = start("unfenced", DELAY)
+        for pg in (short, long, cut, unfenced):
+            pg.expect()
+        unfenced.sync_state = "async"
+        unfenced.expect("not-fenced")
+        for agent in site.servers + agents:
+            agent.kill()
+        for pg in (short, long, cut, unfenced):
+            pg.die()
+        site.start()
+        agents[1].start()
+        wait_for("the agent", lambda: agents[1].get_json("/v1/catalog/nodes"), 60)
+        for pg in (cut, unfenced):
+            pg.join(1, "replica")  # The standby's Patroni has restarted too.
+        cut.wait_end()
+        short.wait_end()
+        assert long.is_locked() and unfenced.is_locked()
+        assert ending(cut).endswith("for 3 s after all servers and the standby had restarted")
+        assert ending(short).endswith("for 5 s after all servers had restarted")
+
+
 def test_a_healthy_primary_with_tls_gets_few_connections(cluster, tmp_path):
     command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=db -keyout key -out cert"
     subprocess.run(command.split(), cwd=tmp_path, capture_output=True, check=True)
@@ -248,7 +283,8 @@ def test_a_healthy_primary_with_tls_gets_few_connections(cluster, tmp_path):
 
 
 def test_a_replica_outside_the_sync_key_learns_of_the_next_primary_at_once(cluster):
-    pg = Patroni(cluster, "strict", {**ON, "synchronous_mode_strict": True}).expect()
+    """A delayed read ends no lock, so the cluster need not turn early failover on."""
+    pg = Patroni(cluster, "strict", {"synchronous_mode": True, "synchronous_mode_strict": True})
     standby, replica = pg.agents[1:]
     index = pg.server.get_json("/v1/kv/service/strict/leader")[0]["ModifyIndex"]
     paths = [

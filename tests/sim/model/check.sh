@@ -32,6 +32,8 @@ check DEFAULT "$safe"
 check FORGET "$unsafe"
 check OWN_POLLS "$unsafe"
 check SAME_TERM "$unsafe"
+check RESTART_ARMS "$unsafe"
+check LATE_RECORD "$unsafe"
 
 model=early_failover
 unsafe='^pan:1: assertion violated ((promoted==2)'
@@ -41,6 +43,7 @@ check KEEP_INDEX "$unsafe"
 check QUORUM "$unsafe"
 check OLD_PATRONI "$unsafe"
 check NO_WAIT "$unsafe"
+check ANY_LOCK "$unsafe"
 # A late write that adds a standby loses commits without early failover too.
 check TTL_ONLY "$safe"
 check 'TTL_ONLY LATE_ADDITION' "$unsafe"

@@ -4,6 +4,9 @@
  * ports. Any replica may be out of reach.
  *
  * Patroni may restart, reads the key again after each write, and takes a free lock again.
+ * All servers may restart. They then keep only the record that says for which key and lock the
+ * rule was armed, however old it is, and take it for an observation. The lock may end at once, as
+ * after a power cut.
  *
  * Invariant: a promoted replica has every commit that the old primary has acknowledged.
  *
@@ -14,6 +17,7 @@
  *   NO_WAIT       A lock that the primary has taken again may end early at once.
  *   LATE_ADDITION A write that adds a standby may land after Patroni has given up on it. A write
  *                 that removes a standby always may.
+ *   ANY_LOCK      The record also holds for a later lock of the same session.
  *   TTL_ONLY      There is no early failover. */
 
 #define COMMITS_MAX 1
@@ -28,6 +32,7 @@ bool locked = true; /* The old primary holds the leader lock. */
 byte key_standbys = 0, key_index = 0;
 bool observed; /* The fence was observed for the current key and session. */
 bool retaken;  /* The primary has taken the lock again less than a TTL ago. */
+bool recorded; /* The stored record says that the rule is armed for the current key and lock. */
 
 /* The primary's check-and-set of the sync key, while it is in transit */
 bool in_transit, accepted;
@@ -92,8 +97,15 @@ end_cycle:
     if
     :: d_step { locked -> seen_standbys = key_standbys; seen_index = key_index }
     /* After taking the lock, Patroni reads the keys, but does not test the lock again. */
-    :: d_step { !locked && promoted == NOBODY -> locked = true; retaken = true; retaking = true };
+    :: d_step {
+           !locked && promoted == NOBODY -> locked = true; retaken = true; retaking = true;
+#ifndef ANY_LOCK
+           recorded = false
+#endif
+       };
        d_step { seen_standbys = key_standbys; seen_index = key_index; retaking = false }
+    /* It gives the lock up between two cycles, and keeps its session. */
+    :: d_step { locked && !in_transit && candidates == 0 -> locked = false }; goto end_cycle
     /* Patroni restarts, and has yet to create its new session. */
     :: skip ->
 #ifdef OLD_PATRONI
@@ -129,7 +141,7 @@ end:
         in_transit ->
         accepted = write_index == key_index;
         if
-        :: accepted -> key_standbys = write_standbys; key_index++; observed = false
+        :: accepted -> key_standbys = write_standbys; key_index++; observed = false; recorded = false
         :: else
         fi;
         in_transit = false
@@ -141,6 +153,9 @@ end:
         locked && !stopped && key_standbys != 0 && (key_standbys & ~required) == 0 ->
         observed = true
     }
+    :: d_step { locked && observed && !retaken -> recorded = true }
+    /* All servers restart. They remember a retaken lock only if they could record it in time. */
+    :: d_step { locked && recorded -> observed = true; retaken = false }
 #ifdef NO_WAIT
     :: retaken = false
 #else
@@ -149,7 +164,7 @@ end:
     :: d_step {
         locked && observed && !retaken -> locked = false; observed = false;
 #ifndef KEEP_INDEX
-        key_index++
+        key_index++; recorded = false
 #endif
     }
 #endif

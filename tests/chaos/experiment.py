@@ -46,10 +46,17 @@ def patroni_settings(job):
     return result
 
 
+def define_replica_service(member):
+    """Adds a second instance of the primary's service, whose check fails on the primary."""
+    check = {"http": "http://%s:8008/replica" % member.address, "interval": "5s"}
+    service = {"id": "patroni-replica", "name": "patroni", "port": 5432, "tags": ["replica"]}
+    member.agent.extra["services"] = [service | {"check": check}]
+
+
 def start_site(job):
     """Returns a working site, and the primary's name."""
     schedule, settings = job["schedule"], job["schedule"]["settings"]
-    declared = settings["services"] == "declared"
+    declared = settings["services"] != "registered"
     if settings["installed_patroni"]:
         del os.environ["PYTHONPATH"]
     site_class = EtcdDeployment if job["product"] == "etcd" else Deployment
@@ -72,6 +79,8 @@ def start_site(job):
     for member in site.databases if declared else ():
         member.api_listens_everywhere = not runs_previous
         deployment.declare_service(member)
+        if settings["services"] == "per-role":
+            define_replica_service(member)
     if job["product"] == "consul":
         site_config.secured_consul(site)
     elif job["product"] != "etcd":

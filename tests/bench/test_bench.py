@@ -219,7 +219,7 @@ def test_the_growth_benchmark_notices_a_shorter_response(body, exact, agrees):
 
 @pytest.mark.deep
 def test_the_storage_benchmark_runs():
-    arguments = "--only change transactions large --rounds=1 --seconds=1 --scale=0.01".split()
+    arguments = "--only change transactions large waits --rounds=1 --seconds=1 --scale=0.01".split()
     done = run_program(
         [sys.executable, HERE + "/storage", "--before", BINARY, *arguments], timeout=300
     )

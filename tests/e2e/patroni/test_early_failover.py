@@ -153,9 +153,10 @@ def test_only_the_lock_of_a_fenced_primary_that_is_out_of_service_ends_early(clu
     unfenced.sync_state = "async"
     unfenced.expect("not-fenced")
     firewalled.expect("unreached")
-    finds(dead.server, "early-failover-armed early-failover-not-armed", exactly=False)
-    sync = dead.server.get_json("/v1/kv/service/dead/sync")[0]
     assert off.postgres.connections == off.api.connections == asynchronous.postgres.connections == 0
+    finds(dead.server, "early-failover-armed early-failover-not-armed", exactly=False)
+    dead.api.paths.clear()  # Doctor asks the REST APIs too.
+    sync = dead.server.get_json("/v1/kv/service/dead/sync")[0]
 
     # Only a session on the primary's own node shows that its Patroni has restarted.
     dead.agents[2].create_session(Name="dead-m0", Checks=[])

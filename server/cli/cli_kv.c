@@ -64,36 +64,101 @@ bool cli_read_text(const char *argument, struct buffer *bytes, struct slice *tex
 
 /* --- reading --- */
 
+/* The entries in a response. They are taken from its text one at a time, because Jansson needs
+ * several times as long for a tree of them. */
+struct kv_listing {
+    struct buffer response;
+    struct slice rest;
+    struct slice entry; /* the current one, as JSON */
+    json_t *decoded;    /* holds the last result of kv_member if that had an escape sequence */
+    bool failed;        /* A string could not be decoded. */
+};
+
+/* Requests `path`, which it takes. Prints an error and returns false on failure. Otherwise the
+ * caller ends the listing with kv_listing_end. */
+static bool kv_listing_begin(struct kv_listing *listing, const struct cli_call *call,
+                             struct buffer *path)
+{
+    struct cli_response response = {0};
+    struct errmsg err = {"out of memory"};
+
+    buffer_append_char(path, 0);
+    const bool found = !path->failed && cli_send_buffered(call, "GET", path->data, SLICE_EMPTY,
+                                                          &response, &err) == 0;
+    const struct slice body = text_trim(buffer_slice(&response.body));
+
+    buffer_deinit(path);
+    *listing = (struct kv_listing){.response = response.body, .rest = SLICE_EMPTY};
+    if (response.status == 404) {
+        return true;
+    }
+    if (found && body.size > 1 && body.data[0] == '[' && body.data[body.size - 1] == ']') {
+        listing->rest = body;
+        return true;
+    }
+    buffer_deinit(&listing->response);
+    return cli_fail("Error querying Consul agent: %s",
+                    found ? "the response is not valid JSON" : err.text) == 0;
+}
+
+static bool kv_listing_next(struct kv_listing *listing)
+{
+    listing->entry = json_take_object(&listing->rest);
+    return listing->entry.size > 0;
+}
+
+static void kv_listing_end(struct kv_listing *listing)
+{
+    buffer_deinit(&listing->response);
+    json_decref(listing->decoded);
+}
+
+/* Returns the current entry's member that follows `prefix`: the content of a string, the digits of
+ * a number, or nothing. The result is valid until the next call. */
+static struct slice kv_member(struct kv_listing *listing, const char *prefix)
+{
+    const struct slice value = text_trim(json_cut_member(listing->entry, slice_from_text(prefix)));
+
+    if (value.size < 2 || value.data[0] != '"') {
+        return slice_equal(value, SLICE_LITERAL("null")) ? SLICE_EMPTY : value;
+    }
+    if (memchr(value.data, '\\', value.size) == NULL) {
+        return slice_from(value.data + 1, value.size - 2);
+    }
+    json_decref(listing->decoded);
+    listing->decoded = json_loadb(value.data, value.size, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
+    listing->failed |= listing->decoded == NULL;
+    return json_slice(listing->decoded);
+}
+
 /* Prints the entry's value, decoded unless `base64` is true, and a newline. A value keeps its exact
  * bytes even on a terminal. Returns false on failure. */
-static bool kv_print_value(const json_t *entry, bool base64)
+static bool kv_print_value(struct kv_listing *listing, bool base64)
 {
-    const struct slice value = slice_from_text(json_get_text(entry, "Value"));
+    const struct slice value = kv_member(listing, "\"Value\":");
     struct buffer out = {0};
 
     if (base64 || !json_base64_decode(&out, value, NULL)) {
         buffer_append_slice(&out, value);
     }
     buffer_append_char(&out, '\n');
-    return cli_flush(&out);
+    return cli_flush(&out) && !listing->failed;
 }
 
 /* Prints what -detailed shows before the value. */
-static void kv_print_details(const json_t *entry)
+static void kv_print_details(struct kv_listing *listing)
 {
     static const char *const names[] = {"CreateIndex", "Flags",       "Key",
                                         "LockIndex",   "ModifyIndex", "Session"};
 
     for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
-        const json_t *value = json_object_get(entry, names[i]);
+        char prefix[32];
 
-        if (json_is_integer(value)) {
-            cli_printf("%-17s%" JSON_INTEGER_FORMAT "\n", names[i], json_integer_value(value));
-        } else {
-            const char *text = json_string_value(value);
+        (void)snprintf(prefix, sizeof(prefix), "\"%s\":", names[i]);
+        const struct slice value = kv_member(listing, prefix);
+        const struct slice shown = value.size > 0 ? value : SLICE_LITERAL("-");
 
-            cli_printf("%-17s%s\n", names[i], text == NULL || text[0] == 0 ? "-" : text);
-        }
+        cli_printf("%-17s%.*s\n", names[i], (int)shown.size, shown.data);
     }
     cli_printf("%-17s", "Value");
 }
@@ -105,53 +170,64 @@ static int kv_finish(bool written)
     return written || ferror(stdout) ? 0 : cli_fail("Error! Out of memory");
 }
 
-int cli_kv_get(const struct cli_call *call)
+static int kv_get_names(const struct cli_call *call, const char *prefix)
 {
-    const bool keys = cli_option_on(call, "keys");
-    const bool recurse = cli_option_on(call, "recurse");
-    const bool detailed = cli_option_on(call, "detailed");
-    const bool base64 = cli_option_on(call, "base64");
     const char *separator = cli_option(call, "separator");
-    const char *key = call->argc > 0 ? call->argv[0] : "";
     struct buffer path = {0};
-    bool written = true;
 
-    key += key[0] == '/' ? 1 : 0;
-    if (key[0] == 0 && !keys && !recurse) {
-        return cli_fail("Error! Missing KEY argument");
-    }
-    cli_put_key(&path, key);
-    if (keys && recurse) {
-        buffer_append_text(&path, "?keys=");
-    } else if (keys) {
-        buffer_append_text(&path, "?keys=&separator=");
+    cli_put_key(&path, prefix);
+    buffer_append_text(&path, "?keys=");
+    if (!cli_option_on(call, "recurse")) {
+        buffer_append_text(&path, "&separator=");
         cli_put_escaped(&path, separator == NULL ? "/" : separator);
-    } else if (recurse) {
-        buffer_append_text(&path, "?recurse=");
     }
     json_t *list = cli_read_or_fail(call, &path, "Error querying Consul agent");
     if (list == NULL) {
         return 1;
     }
     for (size_t i = 0; i < json_array_size(list); i++) {
-        const json_t *entry = json_array_get(list, i);
-
-        if (keys) {
-            cli_printf("%s\n", json_slice(entry).data);
-            continue;
-        }
-        if (detailed) {
-            (void)fputs(i > 0 ? "\n" : "", stdout);
-            kv_print_details(entry);
-        } else if (recurse) {
-            cli_printf("%s:", json_get_text(entry, "Key"));
-        }
-        written &= kv_print_value(entry, base64);
+        cli_printf("%s\n", json_slice(json_array_get(list, i)).data);
     }
-    const bool missing = json_array_size(list) == 0 && !keys && !recurse;
-
     json_decref(list);
-    if (missing) {
+    return 0;
+}
+
+int cli_kv_get(const struct cli_call *call)
+{
+    const bool recurse = cli_option_on(call, "recurse");
+    const bool detailed = cli_option_on(call, "detailed");
+    const bool base64 = cli_option_on(call, "base64");
+    const char *key = call->argc > 0 ? call->argv[0] : "";
+    struct buffer path = {0};
+    struct kv_listing listing;
+    bool written = true;
+    size_t count = 0;
+
+    key += key[0] == '/' ? 1 : 0;
+    if (cli_option_on(call, "keys")) {
+        return kv_get_names(call, key);
+    }
+    if (key[0] == 0 && !recurse) {
+        return cli_fail("Error! Missing KEY argument");
+    }
+    cli_put_key(&path, key);
+    buffer_append_text(&path, recurse ? "?recurse=" : "");
+    if (!kv_listing_begin(&listing, call, &path)) {
+        return 1;
+    }
+    for (; kv_listing_next(&listing); count++) {
+        if (detailed) {
+            (void)fputs(count > 0 ? "\n" : "", stdout);
+            kv_print_details(&listing);
+        } else if (recurse) {
+            const struct slice name = kv_member(&listing, "\"Key\":");
+
+            cli_printf("%.*s:", (int)name.size, name.data);
+        }
+        written &= kv_print_value(&listing, base64);
+    }
+    kv_listing_end(&listing);
+    if (count == 0 && !recurse) {
         return cli_fail("Error! No key exists at: %s", key);
     }
     return kv_finish(written);
@@ -162,29 +238,28 @@ int cli_kv_export(const struct cli_call *call)
     const char *key = call->argc > 0 ? call->argv[0] : "";
     struct buffer path = {0};
     struct buffer out = {0};
+    struct kv_listing listing;
+    size_t count = 0;
 
     cli_put_key(&path, key + (key[0] == '/' ? 1 : 0));
     buffer_append_text(&path, "?recurse=");
-    json_t *list = cli_read_or_fail(call, &path, "Error querying Consul agent");
-    if (list == NULL) {
+    if (!kv_listing_begin(&listing, call, &path)) {
         return 1;
     }
     buffer_append_char(&out, '[');
-    for (size_t i = 0; i < json_array_size(list); i++) {
-        const json_t *entry = json_array_get(list, i);
-
-        buffer_append_text(&out, i > 0 ? ",\n\t{\n\t\t\"key\": " : "\n\t{\n\t\t\"key\": ");
-        json_put_string(&out, json_get_slice(entry, "Key"));
+    for (; kv_listing_next(&listing); count++) {
+        buffer_append_text(&out, count > 0 ? ",\n\t{\n\t\t\"key\": " : "\n\t{\n\t\t\"key\": ");
+        json_put_string(&out, kv_member(&listing, "\"Key\":"));
         buffer_append_text(&out, ",\n\t\t\"flags\": ");
-        buffer_append_text(&out, json_get_text(entry, "Flags"));
+        buffer_append_slice(&out, kv_member(&listing, "\"Flags\":"));
         buffer_append_text(&out, ",\n\t\t\"value\": ");
-        json_put_string(&out, slice_from_text(json_get_text(entry, "Value")));
+        json_put_string(&out, kv_member(&listing, "\"Value\":"));
         buffer_append_text(&out, "\n\t}");
     }
-    buffer_append_text(&out, json_array_size(list) > 0 ? "\n]\n" : "]\n");
-    json_decref(list);
-    const bool written = !out.failed && cli_print_lines(buffer_slice(&out));
+    buffer_append_text(&out, count > 0 ? "\n]\n" : "]\n");
+    const bool written = !out.failed && !listing.failed && cli_print_lines(buffer_slice(&out));
 
+    kv_listing_end(&listing);
     buffer_deinit(&out);
     return kv_finish(written);
 }

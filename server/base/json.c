@@ -467,8 +467,10 @@ bool json_abbreviate(struct buffer *out, struct slice json, struct slice prefix,
     size_t copied = 0;
 
     while (json_literals_next(&it, &literal)) {
-        if (it.level == depth && it.at >= prefix.size &&
-            slice_equal(slice_from(literal.data - prefix.size, prefix.size), prefix) &&
+        struct slice before = slice_from(json.data, it.at);
+
+        (void)slice_take_suffix(&before, SLICE_LITERAL(" ")); /* Python writes one. */
+        if (it.level == depth && slice_take_suffix(&before, prefix) &&
             json_is_long_and_plain(literal)) {
             buffer_append(out, json.data + copied, it.at - copied);
             buffer_printf(out, "\"\\u0000%zu\"", it.at);

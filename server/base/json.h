@@ -163,10 +163,10 @@ bool json_repair(struct buffer *out, struct slice json);
 /* Estimates the memory that the untrusted `json` needs once it is parsed, apart from the text of
  * its strings. The result can be over a hundred times the size of `json`. Allocates nothing. */
 size_t json_tree_bytes(struct slice json);
-/* Returns the text of a member's value in the compact, untrusted object `json`, or an empty slice.
- * `prefix` is the quoted name and the colon. The value is not parsed, and only its brackets are
- * checked, so this is fast enough for a large response that is passed on. The result borrows from
- * `json`. */
+/* Returns the text of a member's value in the untrusted object `json`, with the blanks around it,
+ * or an empty slice. `prefix` is the quoted name and the colon. The value is not parsed, and only
+ * its brackets are checked, so this is fast enough for a large response that is passed on. The
+ * result borrows from `json`. */
 struct slice json_cut_member(struct slice json, struct slice prefix);
 /* Spares jansson the long strings of a document, which it reads slowly. Appends a copy of `json` to
  * `out`, in which such a string is replaced by a short reference if it follows `prefix` inside

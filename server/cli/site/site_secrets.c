@@ -194,14 +194,14 @@ const char *site_password_file(struct site *site, const char *scope)
     return site_format(site, "postgres-%s.password", scope);
 }
 
-/* Patroni writes a password of PostgreSQL into a line of its pgpass file, and into SQL between
- * two "$$". It sends that of the REST API as Latin-1, but expects UTF-8. */
-static bool password_is_usable(const char *password, bool ascii_only)
+/* Patroni writes a password into a line of its pgpass file, and into SQL between two "$$". It mixes
+ * up Latin-1 and UTF-8, both in that SQL and in the REST API. */
+static bool password_is_usable(const char *password)
 {
     bool good = password[0] != '\0' && strstr(password, "$$") == NULL;
 
-    for (const unsigned char *c = (const unsigned char *)password; good && *c != '\0'; c++) {
-        good = *c >= ' ' && (*c <= '~' || !ascii_only);
+    for (; good && *password != '\0'; password++) {
+        good = *password >= ' ' && *password <= '~';
     }
     return good;
 }
@@ -221,10 +221,10 @@ static bool password_ensure(struct site *site, const char *scope, const char *pu
         }
         site_set(passwords, key, new_uuid(site));
     }
-    return password_is_usable(json_get_text(passwords, key), strcmp(purpose, "restapi") == 0) ||
+    return password_is_usable(json_get_text(passwords, key)) ||
            site_error(site,
-                      "Patroni cannot use the password \"%s\" in %s. Give a quoted text without "
-                      "control characters and \"$$\", and only ASCII for the REST API",
+                      "Patroni cannot use the password \"%s\" in %s. Give a quoted text of "
+                      "printable ASCII without \"$$\"",
                       key, site_path(site, SITE_SECRETS));
 }
 

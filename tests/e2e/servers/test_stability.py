@@ -128,6 +128,7 @@ def test_both_versions_can_change_a_site_directory_and_keep_its_secrets(release,
         run(binary, "site generate")
         run(binary, "site add -database db%d=10.0.0.1%d -scope pg" % (number, number))
         assert before < secrets()
+        assert "password" not in (directory / "secrets.json").read_text()
         validate_hosts()
 
 

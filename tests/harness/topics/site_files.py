@@ -1,6 +1,9 @@
 """Runs `proconsul site`, and makes the agents of a test site use the files that it generates."""
+import json
 import os
 import pathlib
+import re
+import shutil
 import subprocess
 from collections.abc import Iterable
 
@@ -31,6 +34,59 @@ def tree(directory: pathlib.Path) -> dict[str, str | bool]:
         str(path.relative_to(directory)): path.is_file() and path.read_text()
         for path in directory.rglob("*")
     }
+
+
+class Directory:
+    """The site directory in `parent`. File names are relative to it."""
+
+    def __init__(self, parent: pathlib.Path) -> None:
+        self.path = parent / "site"
+
+    def run(self, arguments: str) -> str:
+        return succeed(self.path.parent, arguments)
+
+    def refuse(self, arguments: str) -> str:
+        """Returns the error of a command that must change nothing."""
+        before = tree(self.path)
+        done = site(self.path.parent, *arguments.split())
+        assert done.returncode == 1 and tree(self.path) == before
+        return done.stderr
+
+    def read(self, name: str) -> str:
+        return (self.path / name).read_text()
+
+    def write(self, name: str, text: str) -> None:
+        (self.path / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.path / name).write_text(text)
+
+    def edit(self, old: str, new: str, name: str = "description.hcl") -> None:
+        assert old in self.read(name)
+        self.write(name, self.read(name).replace(old, new, 1))
+
+    def tokens(self) -> set[str]:
+        paths = [*self.path.glob("hosts/*/*"), *self.path.glob("*.token")]
+        return set(re.findall(r'site:[^"\s]+', "".join(path.read_text() for path in paths)))
+
+    def revision(self) -> str:
+        return str(json.loads(self.read("secrets.json"))["revisions"][-1])
+
+    def copy(self, name: str) -> "Directory":
+        shutil.copytree(self.path, self.path.parent / name / "site")
+        return Directory(self.path.parent / name)
+
+    def routes(self, host: str) -> set[tuple[str, ...]]:
+        entry = r"(?m)^(\S+) = host=master\.(\S+)\.service\.consul port=(\d+) dbname=(\S+)$"
+        return set(re.findall(entry, self.read(f"hosts/{host}/pgbouncer.ini")))
+
+
+def give_passwords(path: pathlib.Path, password: str) -> None:
+    """Gives the database users of all clusters in a site directory one password. The next `site
+    generate` applies it."""
+    secrets = json.loads((path / "secrets.json").read_text())
+    for key in secrets.get("passwords", {}):
+        if not key.endswith("/restapi"):
+            secrets["passwords"][key] = password
+    (path / "secrets.json").write_text(json.dumps(secrets, indent=2) + "\n")
 
 
 def listed(agents: Iterable[Agent]) -> str:

@@ -72,7 +72,6 @@ RUN mkdir -p /etc/postgresql-common/createcluster.d && \
         patroni python3-consul postgresql && \
     apt-get clean && \
     rm -rf /var/lib/apt/lists/*
-COPY server/package/compose-site/patroni.yml /etc/patroni/config.yml
 COPY server/package/compose-site/start.sh /usr/local/bin/
 ENTRYPOINT ["start.sh"]
 

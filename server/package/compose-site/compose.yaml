@@ -1,5 +1,5 @@
-# A small site for trying Proconsul; see docs/how-to/container.md. It has no access control, and
-# publishes no port.
+# A small site for trying Proconsul; see docs/how-to/container.md. Its agents have no access
+# control, and it publishes no port.
 
 x-server: &server
   image: proconsul
@@ -42,23 +42,24 @@ services:
     <<: *database
     build: {context: ../../.., dockerfile: server/package/Dockerfile, target: site}
     hostname: db1
-    volumes: ["db1-agent:/consul/data", "db1-data:/var/lib/postgresql"]
+    volumes: ["db1-agent:/consul/data", "db1-data:/var/lib/postgresql", "site:/site"]
   db2:
     <<: *database
     hostname: db2
-    volumes: ["db2-agent:/consul/data", "db2-data:/var/lib/postgresql"]
+    volumes: ["db2-agent:/consul/data", "db2-data:/var/lib/postgresql", "site:/site"]
   db3:
     <<: *database
     hostname: db3
-    volumes: ["db3-agent:/consul/data", "db3-data:/var/lib/postgresql"]
+    volumes: ["db3-agent:/consul/data", "db3-data:/var/lib/postgresql", "site:/site"]
   app:
     image: proconsul-site
     command: application
     restart: unless-stopped
     hostname: app
-    volumes: ["app-agent:/consul/data"]
+    volumes: ["app-agent:/consul/data", "site:/site"]
 
 volumes:
+  site:
   server1:
   server2:
   server3:

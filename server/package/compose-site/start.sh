@@ -15,13 +15,26 @@ start_agent() {
     done &
 }
 
+# Whichever container starts first generates Patroni's configuration and the passwords, in a volume
+# that all share. The description has one host, which stands for each member.
+generate_files() {
+    flock /site sh -ec '
+        if [ ! -e /site/shop/secrets.json ]; then
+            rm -rf /site/shop
+            proconsul site create -dir /site/shop -server member=192.0.2.1 -database member \
+                -scope shop -pg-version "$(ls /usr/lib/postgresql)"
+        fi
+        proconsul site generate -dir /site/shop' >/dev/null
+}
+
 run_database() {
+    generate_files
+    install -o postgres -m 0600 /site/shop/hosts/member/config-shop.yml /etc/patroni/config.yml
     start_agent
     # The container can get another address at each start.
     address=$(hostname -I | cut -d ' ' -f 1)
     PATRONI_NAME=$(hostname)
-    PATRONI_POSTGRESQL_BIN_DIR=$(echo /usr/lib/postgresql/*/bin)
-    export PATRONI_NAME PATRONI_POSTGRESQL_BIN_DIR HOME=/var/lib/postgresql
+    export PATRONI_NAME HOME=/var/lib/postgresql
     export PATRONI_POSTGRESQL_CONNECT_ADDRESS="$address:5432"
     export PATRONI_RESTAPI_CONNECT_ADDRESS="$address:8008"
     exec setpriv --reuid postgres --regid postgres --init-groups patroni /etc/patroni/config.yml
@@ -40,8 +53,10 @@ start_resolver() {
 
 # Writes a row each second. Each new connection looks up the primary's name again.
 run_application() {
+    generate_files
     start_resolver
-    export PGHOST=master.shop.service.consul PGUSER=postgres PGPASSWORD=example
+    PGPASSWORD=$(cat /site/shop/postgres-shop.password)
+    export PGHOST=master.shop.service.consul PGUSER=postgres PGPASSWORD
     export PGCONNECT_TIMEOUT=2 PGOPTIONS='-c client_min_messages=warning'
     while sleep 1; do
         timeout 10 psql -qAt -c "

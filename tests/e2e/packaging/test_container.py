@@ -402,7 +402,8 @@ class ComposeSite:
         return self.wait_status(r"shop \(ok\)%s.*Primary: (db\d)" % replicas)
 
     def rows(self):
-        login = "host=master.shop.service.consul user=postgres password=example"
+        password = self.run(GUIDE["password"]).split()[0]
+        login = "host=master.shop.service.consul user=postgres password=" + password
         query = "psql '%s' -Atc 'SELECT id FROM visits'" % login
         return set(self.run("podman exec %s %s" % (self.container("app"), query)).split())
 

@@ -5,10 +5,10 @@ import contextlib
 import re
 
 import pytest
-import yaml
 
 from harness import network, wait_for
 from harness.topics.guides import TUTORIAL, GuideSite, guide, secret_in
+from harness.topics.site_files import succeed
 
 STANDBY, ACLS = "standby-datacenter", "acl-replication"
 PATRONICTL = "patronictl -c /etc/patroni/config.yml "
@@ -145,14 +145,23 @@ def replicate(source, target, table):
         )
 
 
+def set_local_settings(site, text):
+    """Gives Patroni these local settings, and installs its new files."""
+    directory = site.files(site.app).parents[1]
+    (directory / "local/patroni").mkdir(parents=True, exist_ok=True)
+    (directory / "local/patroni/patroni.hcl").write_text(text)
+    succeed(directory, "generate -dir .")
+    for host in site.of("db"):
+        site.copy_files(host)
+
+
 def start_standby(source, target, subnet, datacenter):
     """Follows steps 2 and 3 of the guide. `subnet` is that of `target`, and `datacenter` is the
     name of `source`."""
-    lines = yaml.safe_load(guide(STANDBY, "pg_hba.yml", **{"10.0.1.": subnet}))
-    settings = yaml.safe_load(guide(STANDBY, "standby.yml", dc1=datacenter))
     with keeps_its_lock(source) as primary:
+        set_local_settings(source, guide(STANDBY, "pg_hba.hcl", **{"10.0.1.": subnet}))
+        set_local_settings(target, guide(STANDBY, "standby.hcl", dc1=datacenter))
         for host in source.of("db"):
-            host.edit_patroni(lambda config: config["postgresql"]["pg_hba"].extend(lines))
             host.run(guide(STANDBY, "reload"))
         primary.run(guide(STANDBY, "keep-wal"), stdin="y\n")
         for host in target.of("db"):
@@ -169,7 +178,6 @@ def start_standby(source, target, subnet, datacenter):
                 == primary.address,
                 60,
             )
-            host.edit_patroni(lambda config: config["bootstrap"]["dcs"].update(settings))
             host.run("systemctl start patroni")
         target.standby = True
         assert "Standby Leader" in target.wait_primary().run(guide(STANDBY, "list"))

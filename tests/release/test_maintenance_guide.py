@@ -82,7 +82,7 @@ class MaintainedSite(GuideSite):
     def generated(self, host, scope):
         """Returns the host's generated settings for Patroni."""
         settings = yaml.safe_load((self.files(host) / ("patroni-%s.yml" % scope)).read_text())
-        del settings["restapi"]  # The tutorial's section already has the generated setting.
+        del settings["restapi"]  # The complete file already has the generated setting.
         return settings
 
     def primary(self, scope=None):
@@ -156,10 +156,6 @@ def running_site():
             site.deploy()
             primary = site.wait_primary()
             primary.sql("CREATE TABLE t (writer text, n int, id serial PRIMARY KEY)")
-            # A failover must not lose rows either.
-            settings = (site.app.directory / "site/recommended-dcs.yml").read_text()
-            for text in (settings, "synchronous_mode: true"):
-                primary.run("patronictl edit-config --force --apply -", stdin=text)
             site.app.run(
                 "mkdir -p site/local; cat >site/local/pgbouncer.ini\n"
                 "proconsul site generate\n" + RESOLVER % site.app.directory + PGBOUNCER,
@@ -193,12 +189,7 @@ def upgrade_patroni(site):
 
 def upgrade_postgresql(site):
     primary, replicas = site.primary(), site.replicas()
-    rule = "local all postgres peer"
     with site.procedure("Upgrade PostgreSQL"):
-        primary.edit_patroni(lambda config: config["postgresql"]["pg_hba"].append(rule))
-        with primary.patroni_logs("Reloading PostgreSQL configuration"):
-            primary.run("systemctl reload patroni")
-        wait_for("the rule", lambda: not primary.attempt("runuser -u postgres -- psql").returncode)
         primary.run(block("check-upgrade"))
         site.pgbouncer("PAUSE")
         for host in replicas:
@@ -290,13 +281,14 @@ def add_cluster(site, scope, spare):
     The cluster is described as the guide describes `green`."""
     host = site.named[spare]
     host.name, host.roles = scope + "-1", set()
-    description = block("green.hcl", green=scope)
+    description = block("green.hcl", green=scope, **{"10.0.0.14": host.address})
     if scope != "green":
         description = re.sub(r"(?m)^ *alias.*\n", "", description)
     site.app.run("cat >>site/description.hcl; proconsul site generate", stdin=description)
+    site.give_passwords()
     site.install_files(host)
-    host.configure_patroni(site.generated(host, scope))
-    host.run(RESOLVER % site.app.directory + "sed -i s,/15/bin,/17/bin, /etc/patroni/config.yml")
+    host.write_patroni((site.files(host) / ("config-%s.yml" % scope)).read_text())
+    host.run(RESOLVER % site.app.directory)
     site.running.append(host)
     return host
 
@@ -393,7 +385,7 @@ def delete_keys(host, scope):
 
 
 def start_over(site, host, scope):
-    host.run("systemctl stop patroni; rm -r /var/lib/postgresql/patroni")
+    host.run("systemctl stop patroni; rm -r /var/lib/postgresql/" + scope)
     delete_keys(host, scope)
     host.run("systemctl start patroni")
     assert site.primary(scope).sql("SELECT to_regclass($$t$$) IS NULL") == "t"

@@ -100,10 +100,11 @@ def test_add_a_second_cluster(site):
     with site.writing():
         before = site.starts()
         new.boot()
-        site.command("add -database db-14 -scope billing -dbname billing=postgres")
+        site.command("add -database db-14=%s -scope billing -dbname billing=postgres" % new.address)
+        site.give_passwords()
         site.command("add -replace app-21 -app app-21 -uses billing")
         site.play()
-        new.start_patroni("billing")
+        new.run("systemctl start patroni")
         query = TUTORIAL["primary"].strip() + " billing"
         wait_for("billing", lambda: new.address in site.app.attempt(query).stdout, 180)
         assert site.starts() == before

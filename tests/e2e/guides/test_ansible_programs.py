@@ -262,6 +262,23 @@ def test_another_directory_neither_restarts_patroni_nor_moves_the_link(site):
         primary.run("rm -r /etc/patroni/other")
 
 
+@pytest.mark.parametrize("own", ["own.d/base.yaml", "own.d/0-config-patroni.yml", "own.yml"])
+def test_a_configuration_that_the_role_has_not_written_stays_in_force(site, own):
+    host = site.named["db-11"]
+    options = "-e 'proconsul_patroni_dir=/etc/patroni/own.d proconsul_patroni_unit=patroni@own'"
+    host.run("mkdir /etc/patroni/own.d; echo 'name: own' >/etc/patroni/" + own)
+    assert "patroni@own has a configuration" in last_task(site, host.name, options)
+    assert host.run("cat /etc/patroni/" + own) == "name: own\n"
+    host.run("rm /etc/patroni/" + own)
+    assert host.run("ls /etc/patroni/own.d") == "patroni-patroni.yml\n"
+    last_task(site, host.name, options)
+    assert host.run("ls /etc/patroni/own.d; rm -r /etc/patroni/own.*") == "0-config-patroni.yml\n"
+
+
+def test_pgbouncers_unit_limits_the_retries_of_dns_queries(site):
+    assert "RES_OPTIONS=retry:1" in site.app.run("systemctl show -p Environment pgbouncer")
+
+
 def test_a_rhel_host_gets_the_rpm_and_can_go_back(site):
     host = site.named["server-5"]
     host.boot()
@@ -305,7 +322,7 @@ def test_a_removed_server_keeps_only_its_backups(site):
     host.run("systemctl stop patroni")
     site.running.remove(host)
     secrets = files_with_secrets(site, host)
-    assert {"/etc/proconsul.d/ca-key.pem", "/etc/patroni/patroni.d/patroni-patroni.yml"} <= secrets
+    assert {"/etc/proconsul.d/ca-key.pem", "/etc/patroni/patroni.d/0-config-patroni.yml"} <= secrets
     with site.writing():
         remove(site, "-dry-run " + host.name)
         assert files_with_secrets(site, host) == secrets

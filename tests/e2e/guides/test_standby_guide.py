@@ -2,6 +2,7 @@
 
 The guide's 10.0.1.N is host number 100 + N. To save time, each datacenter has one server, and
 Patroni's timeouts are shorter than in the tutorial."""
+import pathlib
 import re
 import time
 
@@ -12,6 +13,7 @@ from harness.database import pg_bin
 from harness.network import SUBNET
 from harness.systemd import BUILD, ENV
 from harness.topics.guides import TUTORIAL
+from harness.topics.site_files import give_passwords, succeed
 
 pytestmark = pytest.mark.deep
 
@@ -21,14 +23,14 @@ BLOCKS = {
     **TUTORIAL,
     "proconsul.hcl": GUIDE["proconsul.hcl"].replace("dc2", "dc1").replace("10.0.1.", "10.0.0."),
     "server.hcl": re.sub("retry_join_wan.*", "", GUIDE["server.hcl"]),
-    "config.yml": blocks("how-to/by-hand.md")["patroni.yml"] + TUTORIAL["config.yml"],
     "dnsmasq.conf": "no-resolv\nserver=/consul/127.0.0.1#8600\n",
     "resolv.conf": TUTORIAL["/etc/resolv.conf"],
 }
 AS_POSTGRES = "setpriv --reuid postgres --regid postgres --clear-groups "
 SHELL = ("unshare", "--mount", "sh", "-ec")
 RESOLVER = "mount --bind resolv.conf /etc/resolv.conf\n"
-TTL, RETRY_TIMEOUT = 20, 8
+TTL = 20
+TIMING = "bootstrap { dcs { ttl = %d, loop_wait = 1, retry_timeout = 8 } }\n" % TTL
 
 
 class MappedHost:
@@ -37,6 +39,8 @@ class MappedHost:
     def __init__(self, site, number):
         self.standby, self.database = number > 100, number % 100 > 10
         self.name = "%s-%d" % ("db" if self.database else "server", number % 100)
+        if self.database and self.standby:
+            self.name = "db-%d" % (number - 90)
         self.host = site.add_host("dc%d-%s" % (1 + self.standby, self.name), number)
         self.host.descendants["postgres"] = self.other_pids
         self.address, self.directory = self.host.address, self.host.directory
@@ -51,20 +55,9 @@ class MappedHost:
     def text(self, block):
         text = (
             GUIDE[block]
-            if block in GUIDE and (self.standby or not block.endswith(".hcl"))
+            if block in GUIDE and (self.standby or block not in BLOCKS)
             else BLOCKS[block]
         )
-        if block == "config.yml":
-            text = (
-                text.replace("ttl: 30", "ttl: %d" % TTL)
-                .replace("loop_wait: 3", "loop_wait: 1")
-                .replace("retry_timeout: 10", "retry_timeout: %d" % RETRY_TIMEOUT)
-            )
-            text = (
-                text.replace("  dcs:\n", "  dcs:\n" + GUIDE["standby.yml"])
-                if self.standby
-                else text + GUIDE["pg_hba.yml"]
-            )
         text = re.sub(r'\[("10.0.\d.1)1".*\]', r'[\1"]', text)  # The only server is host 1.
         text = re.sub(r"(bootstrap_expect|min_quorum) = 3", r"\1 = 1", text).replace(
             "10.0.1.0/24", SUBNET + "0/24"
@@ -72,9 +65,11 @@ class MappedHost:
         return re.sub(r"10\.0\.1\.(\d+)", lambda found: SUBNET + str(100 + int(found[1])), text)
 
     def own(self, block):
+        return self.localize(self.text(block))
+
+    def localize(self, text):
         text = (
-            self.text(block)
-            .replace("NAME", self.name)
+            text.replace("NAME", self.name)
             .replace("ADDRESS", self.address)
             .replace("10.0.0.", SUBNET)
         )
@@ -93,7 +88,7 @@ class MappedHost:
         self.host.start(program, *SHELL, RESOLVER + "exec " + command, **self.options, **options)
 
     def start(self):
-        for block in ("proconsul.hcl", "server.hcl", "config.yml", "dnsmasq.conf", "resolv.conf"):
+        for block in ("proconsul.hcl", "server.hcl", "dnsmasq.conf", "resolv.conf"):
             self.host.write(block, self.own(block))
         network.run("chown", "-R", "postgres", self.directory)
         command = "proconsul agent -node %s -config-file proconsul.hcl" % self.name
@@ -104,6 +99,17 @@ class MappedHost:
         self.run("agent", command, stop_statuses=[1])
 
     def start_patroni(self):
+        """Only Patroni's file is generated. The agents have no ACLs, and ignore its token."""
+        options = "-server {0}={1} -database {0} -scope patroni".format(self.name, self.address)
+        succeed(self.directory, "create " + options)
+        path = pathlib.Path(self.directory, "site")
+        (path / "local/patroni").mkdir(parents=True)
+        settings = self.text("standby.hcl" if self.standby else "pg_hba.hcl")
+        (path / "local/patroni/patroni.hcl").write_text(TIMING + settings)
+        give_passwords(path, "PASSWORD")
+        succeed(self.directory, "generate")
+        config = (path / "hosts" / self.name / "config-patroni.yml").read_text()
+        self.host.write("config.yml", self.localize(config))
         self.run("patroni", AS_POSTGRES + "patroni config.yml")
 
     def sql(self, statement):
@@ -169,7 +175,7 @@ def test_a_standby_follows_a_failover_outlasts_a_cut_and_is_promoted(site):
     # 1. The primary's host dies. The standby cluster follows the new primary.
     wait_for(
         "a replica that Patroni may promote",
-        lambda: re.search(r"db-12 .*Replica .*(running|streaming)", first.output_of("list")),
+        lambda: re.search(r"db-12 .*Sync Standby .*(running|streaming)", first.output_of("list")),
         120,
     )
     first.host.die()

@@ -72,7 +72,7 @@ def test_the_guide_adds_a_second_cluster(tmp_path):
     text = description.read_text().replace("uses = [", 'uses = ["billing", ')
     description.write_text(text + page["second-cluster.hcl"])
     succeed(tmp_path, "generate")
-    assert {file.parent.name for file in hosts.glob("*/patroni-billing.yml")} == {"db-13", "db-14"}
+    assert {file.parent.name for file in hosts.glob("*/config-billing.yml")} == {"db-13", "db-14"}
     pool = (hosts / "app-21/pgbouncer.ini").read_text()
     assert "invoices = host=master.billing.service.consul port=5433" in pool
 
@@ -146,17 +146,24 @@ def test_the_application_survives_a_switchover_and_a_pulled_plug(site):
 
     def wait_primary(old=None):
         others = {host.address: host for host in databases if host is not old}
-        primary = others[wait_output(app, TUTORIAL["primary"], r"^(%s)\|" % "|".join(others))[1]]
+        primary = others[
+            wait_output(app, fill(TUTORIAL["primary"]), r"^(%s)\|" % "|".join(others))[1]
+        ]
         for name in ("direct", "pooled"):
             wait_output(app, "tail -n 1 %s.log" % name, "wrote on " + primary.address)
         replicas = "".join(host.address + "\n" for host in databases if host is not primary)
         wait_output(app, "dig +short db-replica.service.consul | sort", "^%s$" % replicas)
         return primary
 
+    def fill(text):
+        """Replaces the placeholder as the page says."""
+        file = app.path("/root/site/postgres-patroni.password")
+        return re.sub(r"\bPASSWORD\b", lambda _: file.read_text().strip(), text)
+
     run(app, "cp /opt/proconsul_*.deb .")
     for name in re.findall(r"```\w+ (\S+)", STEPS[: STEPS.index("\n## 4. ")]):
         if name in FILES:
-            write(app, name, TUTORIAL[name])
+            write(app, name, fill(TUTORIAL[name]))
         elif name == "databases":
             run_with_ssh(name)
         else:
@@ -165,17 +172,17 @@ def test_the_application_survives_a_switchover_and_a_pulled_plug(site):
     # The second writer has no timeouts of its own, so only PgBouncer can free it from a dead host.
     writer = blocks("how-to/applications.md")["application.py"]
     pool = '"host=127.0.0.1 port=6432 user=postgres password=PASSWORD"'
-    write(app, "direct.py", writer)
-    write(app, "pooled.py", re.sub('(?s)""".*"""', pool, writer))
+    write(app, "direct.py", fill(writer))
+    write(app, "pooled.py", re.sub('(?s)""".*"""', fill(pool), writer))
     run(app, "for name in direct pooled; do python3 $name.py >$name.log 2>&1 & done")
     first = wait_primary()
     doctor = TUTORIAL["doctor"].strip() + IGNORE_LOAD
     assert "4 hosts" in wait_output(app, doctor, "No problems found.* 1 Patroni cluster")[0]
-    run_with_ssh("recommended")
-    wait_output(app, re.sub("SELECT[^']*", "SHOW wal_sender_timeout", TUTORIAL["primary"]), "^5s$")
-    assert "use_pg_rewind" in run(first, "patronictl -c /etc/patroni/config.yml show-config")
+    assert "RES_OPTIONS=retry:1" in run(app, "xargs -0 </proc/$(pidof pgbouncer)/environ")
+    wait_output(app, "proconsul status patroni", "Would fail over: yes")
     wait_output(first, TUTORIAL["switchover"], "Successfully switched over")
     second = wait_primary(first)
+    wait_output(app, "proconsul status patroni", "Would fail over: yes")
     second.unplug()
     second.power_off()
     databases.remove(second)
@@ -187,16 +194,19 @@ def test_the_application_survives_a_switchover_and_a_pulled_plug(site):
 def test_patronis_settings_are_valid_and_work_with_debians_template(site):
     with recent_patroni() as modules:
         host = boot(site, 11, {modules: "/opt/patroni"})
-        write(host, "config.yml", TUTORIAL["config.yml"].replace("ADDRESS", host.address))
         run(
             host,
             "dpkg -i /opt/proconsul_*.deb; pg_dropcluster 15 main; ip route add default dev eth0\n"
             "proconsul site create -server db=10.0.0.11 -database db -scope 15-Main "
-            "-namespace /postgresql-common/\n"
-            "cd site/hosts/db; cat patroni-*.yml >>/root/config.yml\n" + guide("deploy", "install"),
+            "-namespace /postgresql-common/ -existing\n"
+            "proconsul site add -replace db -database db -scope patroni -port 5433 -pg-version 15\n"
+            "cd site/hosts/db\n" + guide("deploy", "install"),
         )
         for path in ("", "/opt/patroni"):
-            assert run(host, "PYTHONPATH=%s patroni --validate-config config.yml" % path) == ""
+            validate = "patroni --validate-config site/hosts/db/config-patroni.yml"
+            assert run(host, "PYTHONPATH=%s %s" % (path, validate)) == ""
+    run(host, "cd site/hosts/db\n" + guide("deploy", "patroni"))
+    wait_output(host, "dig +short -p 8600 @127.0.0.1 master.patroni.service.consul", host.address)
     run(host, "cd site/hosts/db\n" + guide("deploy", "debian", main="Main"))
     wait_output(host, "dig +short -p 8600 @127.0.0.1 master.15-main.service.consul", host.address)
     for token in ("operator", "monitoring"):
@@ -217,6 +227,7 @@ def test_five_dedicated_servers_survive_the_loss_of_two_and_of_the_primary():
             leader = site.leader()
             site.lose(leader)
             site.lose(site.of("server")[0])
+        site.wait_standby()
         primary.host.unplug()
         site.lose(primary)
         site.wait_successor(primary)

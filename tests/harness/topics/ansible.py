@@ -88,11 +88,6 @@ class EmptyHost(GuideHost):
         if self is not self.owner.app:
             self.run("rm -rf /var/lib/apt/lists/*")  # Every use of apt would parse them again.
 
-    def start_patroni(self, scope: str) -> None:
-        """Puts the tutorial's settings beside the role's file, as the guide says."""
-        self.configure_patroni({}, scope + ".d/config.yml")
-        self.run("systemctl start patroni")
-
     def started(self, unit: str = "proconsul.service") -> int:
         """Returns when the unit last became active, in microseconds of the test's own clock."""
         time_us = int(self.run("systemctl show --value -p ActiveEnterTimestampMonotonic " + unit))
@@ -127,6 +122,7 @@ class ManagedSite(GuideSite):
 
     def create(self, command: str) -> None:
         self.app.run(command)
+        self.give_passwords()
         self.operator = (self.path / "operator.token").read_text().strip()
         self.management = (self.path / "management.token").read_text().strip()
 
@@ -177,6 +173,8 @@ class ManagedSite(GuideSite):
         failures = re.findall(r"(?ms)^(?:fatal|failed|ERROR).*?(?:^}|\Z)", done.stdout)
         assert (done.returncode != 0) == fails, "\n".join(failures) or done.stdout[-3000:]
         self.secrets |= {self.gossip_key(), self.management, "PRIVATE KEY"}
+        passwords = json.loads((self.path / "secrets.json").read_text()).get("passwords", {})
+        self.secrets |= set(passwords.values()) - {"PASSWORD"}
         assert not [secret for secret in self.secrets if secret in done.stdout]
         assert not re.search(r"\bsite:\w+:", done.stdout)
         return done.stdout
@@ -223,8 +221,7 @@ class ManagedSite(GuideSite):
 
     def start_patroni(self) -> None:
         for host in self.of("db"):
-            assert isinstance(host, EmptyHost)
-            host.start_patroni("patroni")
+            host.run("systemctl start patroni")
 
     def starts(self, unit: str = "proconsul.service") -> dict[EmptyHost, int]:
         return {host: host.started(unit) for host in self.running if isinstance(host, EmptyHost)}

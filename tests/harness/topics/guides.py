@@ -28,17 +28,48 @@ from harness.network import SUBNET
 from harness.site import Site
 from harness.sources import ROOT, blocks
 from harness.topics.doctor import IGNORE_LOAD
+from harness.topics.site_files import give_passwords
 from harness.waiting import StallMeter, wait_for
 
 Step = Callable[["GuideHost"], object]
 
 TUTORIAL = blocks("tutorial/patroni.md")
 DEMOTED = "demoting self because DCS is not accessible and I was a leader"
+PATRONICTL = "patronictl -c /etc/patroni/config.yml "
 APT_GET = '#!/bin/sh\nexec install "$2" /usr/bin/proconsul\n'
 LOGIN = {"password": "PASSWORD", "connect_timeout": 0}
 # These guides put no token into the environment, so their commands must work without one.
 TOKENLESS_PAGES = ("certificates", "deploy", "monitoring")
 tokenless_blocks: set[str] = set()
+# An operator's own configuration of Patroni, for the sites that have no generated one.
+OWN_PATRONI = """name: NAME
+restapi:
+  listen: 0.0.0.0:8008
+  connect_address: ADDRESS:8008
+  thread_pool_size: 64
+  authentication: {username: patroni, password: PASSWORD}
+bootstrap:
+  dcs:
+    ttl: 30
+    loop_wait: 3
+    retry_timeout: 10
+    postgresql: {use_pg_rewind: true}
+  initdb: [data-checksums, encoding: UTF8]
+  pg_hba: [local all all peer]
+postgresql:
+  listen: 0.0.0.0:5432
+  connect_address: ADDRESS:5432
+  data_dir: /var/lib/postgresql/patroni
+  bin_dir: /usr/lib/postgresql/15/bin
+  parameters: {unix_socket_directories: /run/postgresql}
+  authentication:
+    superuser: {username: postgres, password: PASSWORD}
+    rewind: {username: postgres, password: PASSWORD}
+    replication: {username: replicator, password: PASSWORD}
+  pg_hba:
+    - host all all samenet scram-sha-256
+    - host replication replicator samenet scram-sha-256
+"""
 
 
 def guide(page: str, block: str, **replacements: str) -> str:
@@ -154,12 +185,14 @@ class GuideHost:
             content if isinstance(content, str) else json.dumps(content)
         )
 
-    def configure_patroni(self, more: Config, name: str = "config.yml") -> None:
-        """Writes the tutorial's configuration of Patroni, in which `more` replaces whole
-        sections."""
-        text = TUTORIAL["config.yml"].replace("NAME", self.name).replace("ADDRESS", self.address)
-        config = {**yaml.safe_load(text.replace("/usr/lib/postgresql/15/bin", pg_bin())), **more}
-        (self.directory / "etc" / "patroni" / name).write_text(yaml.safe_dump(config))
+    def write_patroni(self, text: str) -> None:
+        text = text.replace("/usr/lib/postgresql/15/bin", pg_bin())
+        (self.directory / "etc" / "patroni" / "config.yml").write_text(text)
+
+    def configure_patroni(self, more: Config) -> None:
+        """Writes OWN_PATRONI, in which `more` replaces whole sections."""
+        text = OWN_PATRONI.replace("NAME", self.name).replace("ADDRESS", self.address)
+        self.write_patroni(yaml.safe_dump({**yaml.safe_load(text), **more}))
 
     def edit_patroni(self, change: Callable[[Config], object]) -> None:
         """Calls `change` with Patroni's configuration, and saves the result."""
@@ -298,6 +331,11 @@ class GuideSite:
         assert primary.sql("SELECT pg_is_in_recovery()") == ("t" if self.standby else "f")
         return primary
 
+    def wait_standby(self) -> None:
+        """Waits until Patroni has a synchronous standby, without which it does not fail over."""
+        status = "proconsul status patroni"
+        wait_for("a standby", lambda: "Would fail over: yes" in self.app.attempt(status).stdout, 60)
+
     def wait_healthy(self) -> None:
         """Waits until the doctor finds nothing. A busy test machine can lose packets."""
 
@@ -390,11 +428,18 @@ class GuideSite:
     def copy_files(self, host: GuideHost) -> None:
         shutil.rmtree(host.directory / "files", ignore_errors=True)
         shutil.copytree(self.files(host), host.directory / "files")
-        if host.name.startswith("db"):
+        if (complete := self.files(host) / "config-patroni.yml").exists():
+            host.write_patroni(complete.read_text())
+        elif host.name.startswith("db"):
             settings = yaml.safe_load((self.files(host) / "patroni-patroni.yml").read_text())
-            # The tutorial's section already has this setting, which 0.9.0 does not generate.
+            # OWN_PATRONI's section already has this setting, which 0.9.0 does not generate.
             settings.pop("restapi", None)
             host.configure_patroni(settings)
+
+    def give_passwords(self) -> None:
+        """Gives the clusters the password that the guides' commands show."""
+        give_passwords(self.app.directory / "site", "PASSWORD")
+        self.app.run("proconsul site generate")
 
     def define_replica_service(self, host: GuideHost) -> None:
         host.configure("db-replica.hcl", guide("applications", "db-replica.hcl"))
@@ -416,6 +461,7 @@ class GuideSite:
 
     def deploy(self) -> None:
         self.app.run(guide("deploy", "dedicated" if self.dedicated else "create"))
+        self.give_passwords()
         self.operator, self.management = [
             (self.app.directory / "site" / name).read_text().strip()
             for name in ("operator.token", "management.token")
@@ -521,6 +567,9 @@ class GuideSite:
         """Returns the primary after Patroni has demoted it. If its own server is among the lost
         ones, the hosts lose only Proconsul's data."""
         primary = self.wait_primary()
+        primary.run(PATRONICTL + "edit-config --force -s failsafe_mode=false")
+        applied = "grep -F '\"failsafe_mode\": false' /var/lib/postgresql/*/patroni.dynamic.json"
+        wait_for("failsafe_mode to be off", lambda: primary.attempt(applied).stdout, 60)
         with primary.patroni_logs(DEMOTED):
             for server in servers:
                 if primary in servers:

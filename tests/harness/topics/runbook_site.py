@@ -17,6 +17,7 @@ from harness.site import Site
 from harness.sources import BINARY, ROOT, blocks
 from harness.systemd import RECORD_ENDS
 from harness.topics.doctor import IGNORE_LOAD
+from harness.topics.site_files import give_passwords
 from harness.waiting import setting_up, wait_for
 
 HOSTS = {"db-11": 11, "db-12": 12, "db-13": 13, "app-21": 21, "admin": 5}
@@ -216,17 +217,15 @@ class RunbookSite:
         files = "%s/site/hosts/%s" % (self.hosts["admin"].directory, name)
         script = "cd %s; install -o consul -g consul -m 0600 *.hcl *.pem /etc/proconsul.d\n" % files
         if name in DATABASES:
-            config = yaml.safe_load(TUTORIAL["config.yml"])
-            config["bootstrap"]["dcs"] = self.settings
-            config["postgresql"]["bin_dir"] = pg_bin()
-            text = yaml.safe_dump(config).replace("ADDRESS", self.hosts[name].address)
-            script += "cat patroni-shop.yml - >/etc/patroni/config.yml\n"
+            text = pathlib.Path(files, "config-shop.yml").read_text("utf-8")
+            self.settings = yaml.safe_load(text)["bootstrap"]["dcs"]
+            script += "cat >/etc/patroni/config.yml\n"
         else:
             text = TUTORIAL["/etc/pgbouncer/userlist.txt"]
             script += "cat >/etc/pgbouncer/userlist.txt; cp pgbouncer.ini /etc/pgbouncer\n"
             script += "cp dnsmasq.conf /etc/dnsmasq.d/proconsul\n"
             script += "systemctl start dnsmasq pgbouncer\n"
-        self.run(name, script + "systemctl enable --now " + UNITS, stdin=text.replace("NAME", name))
+        self.run(name, script + "systemctl enable --now " + UNITS, stdin=text)
 
     def start(self) -> None:
         with setting_up():
@@ -234,11 +233,16 @@ class RunbookSite:
             for host in self.hosts.values():
                 self._boot(host)
             create = TUTORIAL["create"][TUTORIAL["create"].index("proconsul site") :]
-            self.run("admin", create.replace("-scope patroni", "-scope shop"))
+            cluster = "-scope shop -pg-data-dir /var/lib/postgresql/patroni"
+            create = create.replace("-pg-version 15", "-pg-version " + pg_bin().split("/")[-2])
+            self.run("admin", create.replace("-scope patroni", cluster))
+            give_passwords(pathlib.Path(self.hosts["admin"].directory, "site"), "PASSWORD")
+            # The faults that need synchronous replication turn it on.
+            local = {"bootstrap": {"dcs": {"synchronous_mode": False}}}
+            script = "mkdir -p site/local/patroni; cat >site/local/patroni/shop.hcl\n"
+            self.run("admin", script + "proconsul site generate", stdin=json.dumps(local))
             self.run("admin", "mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519")
             key = self.run("admin", "cat .ssh/id_ed25519.pub")
-            self.settings = yaml.safe_load(self.run("admin", "cat site/recommended-dcs.yml"))
-            self.settings["postgresql"]["use_pg_rewind"] = True
             for name in AGENTS:
                 self.run(name, "mkdir .ssh; cat >.ssh/authorized_keys", stdin=key)
                 self._install(name)

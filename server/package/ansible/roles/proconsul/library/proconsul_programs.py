@@ -118,12 +118,12 @@ def main():
     }
     try:
         if module.params["patroni_dir"]:
-            proconsul_patroni.set_up(system, patroni)
+            proconsul_patroni.set_up(system, patroni, files)
         # PgBouncer reads /etc/resolv.conf when it starts.
         if "dnsmasq.conf" in files:
             proconsul_resolver.set_up(system, files["dnsmasq.conf"])
         if "pgbouncer.ini" in files:
-            proconsul_pgbouncer.set_up(system, files["pgbouncer.ini"])
+            proconsul_pgbouncer.set_up(system, files["pgbouncer.ini"], files["pgbouncer-dns.conf"])
         if not module.check_mode:
             for scope, settings in sorted(patroni.items()):
                 checked.append(wait(module, check_token, scope, settings))

@@ -11,6 +11,7 @@ from ansible.module_utils.proconsul import Failure
 from ansible.module_utils.proconsul_path import read
 
 PGBOUNCER, INI = "pgbouncer", "/etc/pgbouncer/pgbouncer.ini"
+DROP_IN = "/etc/systemd/system/pgbouncer.service.d/pgbouncer-dns.conf"
 SECTION = r"(?ms)^\[pgbouncer\]$.*?(?=^[ \t]*\[|\Z)"
 PIDFILE = r"(?m)^[ \t]*pidfile[ \t]*=[ \t]*\S+"
 TRIAL_S = 30
@@ -128,9 +129,26 @@ def replace(system, settings, owner, installed):
         raise Failure(failure % error + unchanged)
 
 
-def set_up(system, settings):
-    """Makes PgBouncer run with `settings`. Raises Failure or OSError."""
+def extend_unit(system, drop_in, installed):
+    """Installs the drop-in. A restart would end the clients' connections, so that is left to the
+    operator."""
+    if read(DROP_IN) == drop_in:
+        return
+    system.write(DROP_IN, drop_in)
+    if not system.module.check_mode:
+        system.run("systemctl", "daemon-reload")
+    if not installed and system.is_active(PGBOUNCER):
+        system.module.warn(
+            "PgBouncer applies %s at its next restart. Until then, it can recover late from an "
+            "outage of the agent." % DROP_IN
+        )
+
+
+def set_up(system, settings, drop_in):
+    """Makes PgBouncer run with `settings`, and adds `drop_in` to its unit. Raises Failure or
+    OSError."""
     installed = system.install(PGBOUNCER)
+    extend_unit(system, drop_in, installed)
     owner = system.show(PGBOUNCER, "User") or "root"
     if system.module.check_mode or read(INI) == settings:
         system.write(INI, settings, PGBOUNCER, owner)  # It only records the change, if any.

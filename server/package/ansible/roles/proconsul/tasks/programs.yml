@@ -3,9 +3,9 @@
 - name: Connect Patroni and the applications, and check the result
   vars:
     names: >-
-      {{ ['patroni-*.yml']
+      {{ ['patroni-*.yml', 'config-*.yml']
          + proconsul_dns | bool | ternary(['dnsmasq.conf', 'primary-names'], [])
-         + proconsul_pgbouncer | bool | ternary(['pgbouncer.ini'], []) }}
+         + proconsul_pgbouncer | bool | ternary(['pgbouncer.ini', 'pgbouncer-dns.conf'], []) }}
     paths: "{{ query('fileglob', *(names | map('regex_replace', '^', proconsul_host_dir ~ '/'))) }}"
   proconsul_programs:
     files: "{{ dict(paths | map('basename') | zip(query('file', *paths, rstrip=false))) }}"

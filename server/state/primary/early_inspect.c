@@ -208,20 +208,24 @@ static uint64_t namesake_index(struct store_txn *txn, const struct session *sess
     return index;
 }
 
-/* Returns the CreateIndex of the session that holds the member's key, if its Patroni has restarted
- * so recently that it has two sessions. Otherwise returns 0. */
-static uint64_t restart_index(const struct keys *keys, struct slice member)
+/* The CreateIndex of a member's sessions, or 0. A Patroni that has just restarted has two. */
+struct member_sessions {
+    uint64_t holding; /* the one that holds its member key */
+    uint64_t other;
+};
+
+static struct member_sessions member_sessions(const struct keys *keys, struct slice member)
 {
     struct patroni_key key;
     struct session session;
     struct slice value;
 
     if (!patroni_locked_find(keys->txn, patroni_key(&key, keys->prefix, PATRONI_MEMBERS, member),
-                             &value, &session) ||
-        namesake_index(keys->txn, &session) == 0) {
-        return 0;
+                             &value, &session)) {
+        return (struct member_sessions){0};
     }
-    return session.create_index;
+    return (struct member_sessions){.holding = session.create_index,
+                                    .other = namesake_index(keys->txn, &session)};
 }
 
 /* --- the primary --- */
@@ -438,7 +442,8 @@ static enum early_reason inspect_standbys(const struct keys *keys, struct early_
         }
         if (slice_copy_text(tie.node, plan->standbys[plan->standby_count],
                             sizeof(plan->standbys[0]))) {
-            const uint64_t index = restart_index(keys, tie.member);
+            const struct member_sessions sessions = member_sessions(keys, tie.member);
+            const uint64_t index = sessions.other != 0 ? sessions.holding : 0;
 
             if (plan->standby_count++ == 0 || index < plan->restart_index) {
                 plan->restart_index = index;
@@ -560,8 +565,11 @@ static uint32_t member_wait_ms(const struct keys *keys, struct slice member)
         !sync_lists(sync_text(keys, "sync_standby"), member)) {
         return EARLY_WAIT_MS_MAX;
     }
-    /* A restarted holder deletes the key, and then takes it with its new session. */
-    return restart_index(keys, former) != 0 ? RETAKE_MS : 0;
+    /* A restarted holder deletes the leader key and takes it with its new session, before it does
+     * the same with its member key. */
+    const struct member_sessions sessions = member_sessions(keys, former);
+
+    return sessions.other > sessions.holding ? RETAKE_MS : 0;
 }
 
 uint32_t early_node_wait_ms(struct store_txn *txn, struct slice leader_key, struct slice node)

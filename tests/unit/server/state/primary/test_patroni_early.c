@@ -395,6 +395,17 @@ static void run_delete_leader(struct run *run)
     assert_true(run_apply(run));
 }
 
+/* Lets a member lock its key with a second session, as Patroni does after a restart. */
+static void run_renew_key(struct run *run, const char *member, const char *value, char session)
+{
+    char key[32];
+
+    (void)snprintf(key, sizeof(key), "service/pg/members/%s", member);
+    command_encode_kv(&run->command, COMMAND_KV_DELETE, text(key), SLICE_EMPTY, 0, 0, NULL);
+    assert_true(run_apply(run));
+    run_put(run, key + strlen("service/pg/"), value, session);
+}
+
 static void only_a_replica_that_cannot_lead_waits_for_the_next_holder(void **state)
 {
     struct run run;
@@ -428,6 +439,10 @@ static void all_replicas_wait_while_a_restarted_holder_retakes_the_lock(void **s
     assert_int_equal(run_wait_ms(&run, "b"), 1000);
     assert_int_equal(run_wait_ms(&run, "c"), 1000);
     assert_false(run_wait_ms(&run, "a") || run_wait_ms(&run, "app"));
+
+    /* Once its member key has the new session, a missing leader key is a release. */
+    run_renew_key(&run, "a", VERSION("4.0.6"), 'A');
+    assert_int_equal(run_wait_ms(&run, "b"), 0);
     run_end(&run);
 }
 
@@ -447,19 +462,6 @@ static void a_record_does_not_cover_a_lock_that_was_taken_again(void **state)
     run_end(&run);
 }
 
-/* Lets a member lock its key with a second session, as Patroni does after a restart. */
-static void run_restart(struct run *run, const char *member, const char *value)
-{
-    const char id = (char)(member[0] - 'a' + 'A');
-    char key[32];
-
-    run_session(run, id, member, member);
-    (void)snprintf(key, sizeof(key), "service/pg/members/%s", member);
-    command_encode_kv(&run->command, COMMAND_KV_DELETE, text(key), SLICE_EMPTY, 0, 0, NULL);
-    assert_true(run_apply(run));
-    run_put(run, key + strlen("service/pg/"), value, id);
-}
-
 static void a_restart_counts_only_if_every_standby_has_restarted(void **state)
 {
     struct run run;
@@ -469,9 +471,11 @@ static void a_restart_counts_only_if_every_standby_has_restarted(void **state)
     run_put(&run, "sync", "{'leader':'a','sync_standby':'b,c'}", 0);
     const uint64_t target_id = run_inspect(&run, LEADER_KEY).target.id, before = run.index;
 
-    run_restart(&run, "b", REPLICA("b", ""));
+    run_session(&run, 'B', "b", "b");
+    run_renew_key(&run, "b", REPLICA("b", ""), 'B');
     assert_int_equal(run_inspect(&run, LEADER_KEY).restart_index, 0);
-    run_restart(&run, "c", REPLICA("c", ""));
+    run_session(&run, 'C', "c", "c");
+    run_renew_key(&run, "c", REPLICA("c", ""), 'C');
     assert_int_equal(run_inspect(&run, LEADER_KEY).restart_index, before + 1);
 
     /* The primary keeps its ID while no standby is running, so that the record stays valid. */

@@ -27,13 +27,25 @@ int agent_authorize_name(const struct agent *agent, const struct agent_client *c
                       caller_resource_names[resource], (int)name.size, name.data);
 }
 
+int agent_authorize_stored(const struct agent *agent, const struct agent_client *client,
+                           struct slice service, struct slice id, struct errmsg *err)
+{
+    const int rc = agent_authorize_name(agent, client, service, err);
+
+    if (rc == AGENT_OK || (service.size > 0 && slice_equal(service, id))) {
+        return rc;
+    }
+    return errmsg_set(err, rc, "Permission denied: Missing %s:write",
+                      service.size > 0 ? "service" : "node");
+}
+
 int agent_authorize_service(const struct agent *agent, const struct agent_client *client,
                             struct slice id, struct errmsg *err)
 {
     const struct agent_service *service = agent_service_find(agent, id);
 
     if (service != NULL) {
-        return agent_authorize_name(agent, client, service->record.name, err);
+        return agent_authorize_stored(agent, client, service->record.name, id, err);
     }
     return client == NULL
                ? AGENT_OK
@@ -52,9 +64,13 @@ int agent_authorize_check(const struct agent *agent, const struct agent_client *
                    : agent_refuse(err, AGENT_ENOTFOUND, "Unknown check ID", id,
                                   ". Ensure that the check ID is passed, not the check name.");
     }
-    return check->spec.service_id.size > 0
-               ? agent_authorize_service(agent, client, check->spec.service_id, err)
-               : agent_authorize_name(agent, client, SLICE_EMPTY, err);
+    const struct agent_service *service = agent_service_find(agent, check->spec.service_id);
+
+    if (check->spec.service_id.size > 0 && service == NULL) {
+        return agent_authorize_service(agent, client, check->spec.service_id, err);
+    }
+    return agent_authorize_stored(agent, client,
+                                  service != NULL ? service->record.name : SLICE_EMPTY, id, err);
 }
 
 int agent_authorize_spellings(const struct agent *agent, const struct agent_client *client,
@@ -73,7 +89,7 @@ int agent_authorize_spellings(const struct agent *agent, const struct agent_clie
     if (service == NULL || (service->deleted && !service->inherited)) {
         return AGENT_OK;
     }
-    return agent_authorize_name(agent, client, service->record.name, err);
+    return agent_authorize_stored(agent, client, service->record.name, id, err);
 }
 
 struct slice agent_token_given(const struct agent_client *client, const json_t *definition)

@@ -361,10 +361,14 @@ uint64_t agent_random(uint64_t bound);
 /* --- agent_authorize.c --- */
 
 /* Checks that the client has write permission for the named service, or for this node if `service`
- * is empty. This function and the next two return AGENT_OK, or an agent_error with Consul's message
- * in `err`. */
+ * is empty. This function and the next three return AGENT_OK, or an agent_error with Consul's
+ * message in `err`. */
 int agent_authorize_name(const struct agent *agent, const struct agent_client *client,
                          struct slice service, struct errmsg *err);
+/* Like agent_authorize_name, for a request that gives only the `id` of a service or a check. The
+ * message reveals no other name. */
+int agent_authorize_stored(const struct agent *agent, const struct agent_client *client,
+                           struct slice service, struct slice id, struct errmsg *err);
 /* These functions check that the client may change the service or check with this id. An unknown id
  * gives AGENT_ENOTFOUND, as in Consul 1.11 and later, unless `client` is NULL. */
 int agent_authorize_service(const struct agent *agent, const struct agent_client *client,

@@ -580,9 +580,9 @@ int agent_service_deregister(struct agent *agent, const struct agent_client *cli
     struct agent_service *service = agent_service_find_any(agent, id);
     const bool listed = service != NULL && (!service->deleted || service->inherited) &&
                         slice_equal(service->record.id, id);
-    const int authorization = listed
-                                  ? agent_authorize_name(agent, client, service->record.name, err)
-                                  : agent_authorize_service(agent, client, id, err);
+    const int authorization =
+        listed ? agent_authorize_stored(agent, client, service->record.name, id, err)
+               : agent_authorize_service(agent, client, id, err);
 
     if (authorization != AGENT_OK) {
         return authorization;
@@ -657,7 +657,7 @@ int agent_check_register(struct agent *agent, const struct agent_client *client,
         return rc;
     }
     if (input.service_id.size == 0) {
-        rc = agent_authorize_name(agent, client, SLICE_EMPTY, err);
+        rc = agent_authorize_stored(agent, client, SLICE_EMPTY, SLICE_EMPTY, err);
     } else if (agent_service_find(agent, input.service_id) == NULL) {
         rc = agent_refuse(err, AGENT_ENOTFOUND, "ServiceID", input.service_id, " does not exist");
     } else {

@@ -35,8 +35,8 @@ def test_the_leadership_is_transferred_over_grpc(cluster):
     leader = cluster.wait_leader()
     contacted, target = cluster.others(leader)
     reader = grant(leader, 'operator = "read"')
-    for token in ("", reader):
-        assert transfer(contacted, token) == ("UNKNOWN", "Permission denied")
+    for token, lacks in (("", ""), (reader, ": the token lacks operator:write")):
+        assert transfer(contacted, token) == ("UNKNOWN", "Permission denied" + lacks)
     assert transfer(contacted, "unknown") == ("UNKNOWN", "ACL not found")
     assert transfer(contacted, MASTER, body=b"\x08\x01")[0] == "INVALID_ARGUMENT"
     assert transfer(contacted, MASTER, "1%41") == (

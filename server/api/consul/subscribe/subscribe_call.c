@@ -17,6 +17,7 @@
 #include "server/base/wall.h"
 #include "server/cluster/acl/acl_change.h"
 #include "server/cluster/acl/acl_lookup.h"
+#include "server/state/commands/authorize.h"
 
 #define CALL_PATH "/subscribe.StateChangeSubscription/Subscribe"
 #define CALL_PATH_TRANSFER "/hashicorp.consul.internal.operator.OperatorService/TransferLeader"
@@ -650,7 +651,10 @@ static void transfer_on_fresh(void *context, enum consensus_error error,
     const struct caller caller = call_caller(call);
 
     if (!caller_may(&caller, RESOURCE_OPERATOR, SLICE_EMPTY, ACCESS_WRITE)) {
-        call_end(call, GRPC_UNKNOWN, caller_refusal(&caller));
+        call_end(call, GRPC_UNKNOWN,
+                 authorize_has_own_token(&caller)
+                     ? "Permission denied: the token lacks operator:write"
+                     : caller_refusal(&caller));
     } else if (!message_get_transfer(buffer_slice(&call->body), &id)) {
         call_end(call, GRPC_INVALID_ARGUMENT,
                  "the body is not one uncompressed TransferLeaderRequest");

@@ -8,6 +8,7 @@
 
 enum {
     NAMED_MAX = 5, /* Further records are only counted. */
+    LABEL_COLUMNS = 16,
     CHUNK_BYTES = 256 * 1024,
     /* The store holds the old, the staged and the new records, in pages that are partly empty. */
     STORE_BYTES_FACTOR = 16,
@@ -156,8 +157,8 @@ struct tally {
 static void tally_add(struct tally *tally, const struct item *item)
 {
     if (tally->count++ < NAMED_MAX) {
-        buffer_printf(&tally->lines, "  %-13s %.*s\n", tally->verb, (int)item->name.size,
-                      item->name.data);
+        (void)cli_put_paragraph(&tally->lines, tally->verb, LABEL_COLUMNS,
+                                buffer_slice(&item->name));
     }
 }
 
@@ -192,8 +193,8 @@ static void tally_differences(const struct kind *kind, struct store_txn *from, s
 static void put_kind(struct buffer *out, const struct kind *kind, struct store_txn *before,
                      struct store_txn *after)
 {
-    struct tally deleted = {.verb = "Deleted:"}, changed = {.verb = "Changed:"};
-    struct tally revived = {.verb = "Brought back:"};
+    struct tally deleted = {.verb = "Deleted: "}, changed = {.verb = "Changed: "};
+    struct tally revived = {.verb = "Brought back: "};
     struct tally *const tallies[] = {&deleted, &changed, &revived};
 
     tally_differences(kind, before, after, &deleted, &changed);
@@ -203,7 +204,8 @@ static void put_kind(struct buffer *out, const struct kind *kind, struct store_t
     for (size_t i = 0; i < ARRAY_COUNT(tallies); i++) {
         buffer_append_slice(out, store_bytes(before, &tallies[i]->lines));
         if (tallies[i]->count > NAMED_MAX) {
-            buffer_printf(out, "  %-13s and %zu more\n", "", tallies[i]->count - NAMED_MAX);
+            buffer_printf(out, "%*sand %zu more\n", LABEL_COLUMNS, "",
+                          tallies[i]->count - NAMED_MAX);
         }
         buffer_deinit(&tallies[i]->lines);
     }

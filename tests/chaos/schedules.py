@@ -305,7 +305,7 @@ def generate_in_a_row(seed):
     three seeds define the service in files, once for the primary and once for the replicas."""
     rng = random.Random(seed)
     settings = PLAIN_SETTINGS | {"services": "per-role" if seed % 3 else "registered"}
-    second = {"kind": "power", "seconds": 40} if seed % 2 else {"kind": "switchover", "seconds": 0}
+    second = {"kind": "power", "seconds": 55} if seed % 2 else {"kind": "switchover", "seconds": 0}
     events = [{"kind": "switchover", "seconds": 0, "at": 2}, second | {"at": rng.randint(42, 50)}]
     events = [event | {"role": "primary", "pick": 0} for event in events]
     return {"seed": seed, "settings": settings, "events": events}

@@ -178,7 +178,8 @@ OWN_DOCUMENTS = {
     ),
     "patroni": (
         ["server/diagnostics/patroni/*", "*/runbook.c"],
-        "Cluster Culprit Key ReaderCheck Scope Subject SuccessorCheck Upstream MB GB TB PB EB",
+        "Cluster Culprit Key ReaderCheck Scope Subject SuccessorCheck SuccessorService Upstream "
+        "MB GB TB PB EB",
     ),
     "explain": (["server/diagnostics/explain/explain*"], "Member Span When"),
     "journal": (["server/state/tables/journal.c"], ""),

@@ -1,6 +1,7 @@
 /* Passes gossip events to the components, and applies the filters of user events. */
 
 #include "server/base/log.h"
+#include "server/base/rate.h"
 #include "server/base/regex/regex.h"
 #include "server/daemon/daemon_internal.h"
 #include "server/gossip/wan.h"
@@ -9,27 +10,38 @@ static const struct slice event_new_leader = SLICE_LITERAL("consul:new-leader");
 
 /* --- Event filters --- */
 
+/* The work of an event's filters, in the units of regex_matches_within. Gossip can deliver hundreds
+ * of events at once, so only a few of them get more than the usual amount. */
+enum { EVENT_WORK_USUAL = 128 * 1024, EVENT_WORK_MAX = 2 * 1024 * 1024 };
+
+/* The filters of an event. An empty one is NULL. */
+struct event_filters {
+    struct regex *node, *service, *tag;
+    uint64_t budget;
+};
+
 /* Returns whether any local service matches the service and tag filters. */
-static bool event_service_matches(const struct agent *agent, struct regex *service,
-                                  struct regex *tag)
+static bool event_service_matches(const struct agent *agent, struct event_filters *filters)
 {
     const struct agent_service *local;
     struct buffer scratch = {0};
     size_t position = 0;
     bool tagged = false;
 
-    while (!tagged && (local = agent_service_next(agent, &position)) != NULL) {
+    while (!tagged && filters->budget > 0 &&
+           (local = agent_service_next(agent, &position)) != NULL) {
         const struct catalog_service *record = agent_service_record(local);
         struct strings tags = record->tags;
         struct slice text;
 
-        if (!regex_matches(service, record->name)) {
+        if (!regex_matches_within(filters->service, record->name, &filters->budget)) {
             continue;
         }
         agent_show_tags(agent, record->id, &tags, &scratch);
-        tagged = tag == NULL;
-        for (struct reader it = strings_begin(tags); !tagged && strings_next(&it, &text);) {
-            tagged = regex_matches(tag, text);
+        tagged = filters->tag == NULL;
+        for (struct reader it = strings_begin(tags);
+             !tagged && filters->budget > 0 && strings_next(&it, &text);) {
+            tagged = regex_matches_within(filters->tag, text, &filters->budget);
         }
     }
     buffer_deinit(&scratch);
@@ -47,24 +59,42 @@ static bool event_compile(struct slice pattern, struct regex **out)
     return *out != NULL || pattern.size == 0;
 }
 
+/* Returns whether the filters select this agent. That means nothing if no budget is left. */
+static bool event_selects(const struct daemon *daemon, struct event_filters *filters,
+                          uint64_t budget)
+{
+    const struct slice node_name = slice_from_text(daemon->config->node_name);
+
+    filters->budget = budget;
+    return (filters->node == NULL ||
+            regex_matches_within(filters->node, node_name, &filters->budget)) &&
+           (filters->service == NULL ||
+            (daemon->agent != NULL && event_service_matches(daemon->agent, filters)));
+}
+
 static bool event_is_meant(void *context, const struct event *event)
 {
-    const struct daemon *daemon = context;
-    const struct slice node_name = slice_from_text(daemon->config->node_name);
-    struct regex *node = NULL;
-    struct regex *service = NULL;
-    struct regex *tag = NULL;
-    const bool compiled = event_compile(event->node_filter, &node) &&
-                          event_compile(event->service_filter, &service) &&
-                          event_compile(event->tag_filter, &tag);
-    const bool meant = compiled && (node == NULL || regex_matches(node, node_name)) &&
-                       (service == NULL || (daemon->agent != NULL &&
-                                            event_service_matches(daemon->agent, service, tag)));
+    static const struct rate costly = {.limited = true, .per_second = 16, .burst = 32};
+    static struct rate_bucket costly_events;
+    struct event_filters filters = {0};
+    const bool compiled = event_compile(event->node_filter, &filters.node) &&
+                          event_compile(event->service_filter, &filters.service) &&
+                          event_compile(event->tag_filter, &filters.tag);
+    bool meant = compiled && event_selects(context, &filters, EVENT_WORK_USUAL);
 
-    regex_free(node);
-    regex_free(service);
-    regex_free(tag);
-    return meant;
+    if (compiled && filters.budget == 0 && rate_take(&costly_events, &costly, uv_hrtime())) {
+        meant = event_selects(context, &filters, EVENT_WORK_MAX);
+    }
+    if (compiled && filters.budget == 0) {
+        log_write(LOG_WARN, "agent",
+                  "ignoring a user event, because its filters need too much work; simplify their "
+                  "regular expressions: name=\"%.*s\"",
+                  (int)event->name.size, event->name.data);
+    }
+    regex_free(filters.node);
+    regex_free(filters.service);
+    regex_free(filters.tag);
+    return meant && filters.budget > 0;
 }
 
 static void event_on_event(void *context)

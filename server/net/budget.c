@@ -19,6 +19,7 @@ struct budget {
     struct budget_usage used;
     struct budget_usage *total;
     size_t references;
+    size_t response_count; /* see budget_count_response */
     void *queue;
     unsigned char address[16];
 };
@@ -106,26 +107,32 @@ void budget_set_anonymous(struct budget_charge *charge, bool anonymous)
     }
 }
 
-bool budget_is_scarce(void)
+static bool total_is_scarce(bool anonymous)
 {
-    return requests_total.anonymous_bytes > BUDGET_ANONYMOUS_BYTES_MAX / 2 ||
+    return (anonymous && requests_total.anonymous_bytes > BUDGET_ANONYMOUS_BYTES_MAX / 2) ||
            usage_sum(&requests_total) > BUDGET_TOTAL_BYTES_MAX - BUDGET_ANONYMOUS_BYTES_MAX / 2;
 }
 
-static void budget_warn(const struct budget *peer)
+bool budget_is_scarce(void)
+{
+    return total_is_scarce(true);
+}
+
+static void budget_warn(const struct budget *peer, bool refuses)
 {
     static const struct rate lines = {.limited = true, .per_second = 0.1, .burst = 1};
     static const unsigned char zeros[12];
-    static struct rate_bucket warnings[BUDGET_LINK + 1];
+    static struct rate_bucket warnings[BUDGET_LINK + 1][2];
     char ip[INET6_ADDRSTRLEN] = "";
 
-    if (rate_take(&warnings[peer->kind], &lines, uv_hrtime())) {
+    if (rate_take(&warnings[peer->kind][refuses], &lines, uv_hrtime())) {
         (void)uv_inet_ntop(memcmp(peer->address + 4, zeros, sizeof(zeros)) == 0 ? AF_INET
                                                                                 : AF_INET6,
                            peer->address, ip, sizeof(ip));
         log_write(LOG_WARN, "agent.server",
-                  "refusing requests on the %s port because they hold too much memory; check "
+                  "%s on the %s port because they hold too much memory; check "
                   "the clients on that host: from=%s bytes=%zu total_bytes=%zu",
+                  refuses ? "refusing requests" : "delaying responses",
                   peer->kind == BUDGET_HTTP ? "HTTP" : "server", ip,
                   peer->used.trusted_bytes + peer->used.anonymous_bytes,
                   peer->total->trusted_bytes + peer->total->anonymous_bytes);
@@ -171,8 +178,50 @@ bool budget_set(struct budget_charge *charge, size_t bytes)
     if (charge->budget == NULL || !grows || budget_admits(charge)) {
         return true;
     }
-    budget_warn(charge->budget);
+    budget_warn(charge->budget, true);
     return false;
+}
+
+void budget_count_response(const struct budget_charge *charge, bool begins)
+{
+    if (charge->budget != NULL && begins) {
+        charge->budget->response_count++;
+    } else if (charge->budget != NULL) {
+        charge->budget->response_count--;
+    }
+}
+
+bool budget_has_response(const struct budget_charge *charge)
+{
+    return charge->budget != NULL && charge->budget->response_count > 0;
+}
+
+bool budget_has_room(const struct budget_charge *charge, size_t bytes)
+{
+    struct budget_charge trial = {.budget = charge->budget, .anonymous = charge->anonymous};
+
+    if (trial.budget == NULL) {
+        return true;
+    }
+    const size_t peer_bytes = *usage_of(&trial.budget->used, &trial);
+    const bool crowded = peer_bytes > BUDGET_PEER_BYTES_MAX / 2 ||
+                         (peer_bytes > BUDGET_RESERVED_BYTES && total_is_scarce(trial.anonymous));
+
+    if (crowded && budget_has_response(charge)) {
+        return false;
+    }
+    budget_force(&trial, bytes);
+    const bool fits = budget_admits(&trial);
+
+    budget_force(&trial, 0);
+    return fits;
+}
+
+void budget_note_delay(const struct budget_charge *charge)
+{
+    if (charge->budget != NULL) {
+        budget_warn(charge->budget, false);
+    }
 }
 
 void budget_release(struct budget_charge *charge)

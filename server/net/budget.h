@@ -84,6 +84,16 @@ void budget_force(struct budget_charge *charge, size_t bytes);
 void budget_set_anonymous(struct budget_charge *charge, bool anonymous);
 /* Returns true if clients without a credential have used half of what is available to them. */
 bool budget_is_scarce(void);
+/* Notes that the peer of `charge` has begun or ceased to have a response that is not sent yet. */
+void budget_count_response(const struct budget_charge *charge, bool begins);
+/* Returns true if the peer of `charge` has such a response. */
+bool budget_has_response(const struct budget_charge *charge);
+/* Returns true if a response that can wait may take `bytes` now, from the same part as `charge`.
+ * Beyond half of a limit, a peer gets one such response at a time. The other half remains for what
+ * cannot wait. */
+bool budget_has_room(const struct budget_charge *charge, size_t bytes);
+/* Logs a rate-limited warning that a response for the peer of `charge` waits for memory. */
+void budget_note_delay(const struct budget_charge *charge);
 /* Returns the bytes and the reference, and zeroes `charge`. Accepts a zeroed charge. */
 void budget_release(struct budget_charge *charge);
 

@@ -30,6 +30,11 @@ enum {
     /* Maximum total number of instructions ("steps" in regex.h) in a filter's compiled regular
      * expressions. */
     FILTER_STEPS_MAX = 1024,
+    /* Maximum work of a filter on one record, in the units of regex_matches_within. A record is
+     * tested without a break, so this bounds a step of the event loop. */
+    FILTER_RECORD_WORK_MAX = 4 * 1024 * 1024,
+    /* Maximum work of a filter on one listing, which holds a store snapshot meanwhile. */
+    FILTER_LISTING_WORK_MAX = 512 * 1024 * 1024,
 };
 
 /* The kind of object that is filtered. It determines the valid selectors. */
@@ -73,8 +78,16 @@ size_t filter_bytes(const struct filter *filter);
 /* Returns whether a filter of kind FILTER_HEALTH looks at the checks. If it does not, the caller
  * can test an instance before reading them. */
 bool filter_selects_checks(const struct filter *filter);
-/* Returns whether `record` satisfies the filter. Cannot fail. Matching uses scratch space in the
- * filter, so two threads must not share one. */
+/* Returns whether `record` satisfies the filter. Once the filter has exceeded its budget, the
+ * result is false and must not be used. Matching uses scratch space in the filter, so two threads
+ * must not share one. */
 bool filter_matches(struct filter *filter, const struct filter_record *record);
+/* Returns a static message if the filter has exceeded its budget, and otherwise NULL. Accepts NULL.
+ */
+const char *filter_failure(const struct filter *filter);
+/* Returns the filter's work on the current listing. */
+uint64_t filter_work(const struct filter *filter);
+/* Gives the filter its whole budget, for another listing. Accepts NULL. */
+void filter_restart(struct filter *filter);
 
 #endif

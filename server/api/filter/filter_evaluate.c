@@ -5,9 +5,16 @@
 #include <string.h>
 
 #include "kv/util/decimal.h"
+#include "kv/util/macros.h"
 #include "server/api/filter/filter_internal.h"
 #include "server/base/json.h"
 #include "server/state/tables/check_schedule.h"
+
+enum {
+    FIELD_WORK = 8,              /* the work of reading one field */
+    PARSED_BYTE_WORK = 4,        /* the work of parsing one byte of JSON */
+    SEARCHED_BYTES_PER_WORK = 4, /* the text that one unit of work searches or compares */
+};
 
 /* The value of a field. A field that the record lacks is all zero. */
 struct value {
@@ -126,8 +133,9 @@ static bool value_is_empty(const struct value *value)
            json_array_size(value->json) == 0;
 }
 
-/* Evaluates one comparison against one value. */
-static bool value_matches(const struct filter_match *match, const struct value *value)
+/* Evaluates one comparison against one value. `budget` is as in regex_matches_within. */
+static bool value_matches(const struct filter_match *match, const struct value *value,
+                          uint64_t *budget)
 {
     switch (match->comparison) {
     case OPERATOR_EQUAL:
@@ -143,17 +151,25 @@ static bool value_matches(const struct filter_match *match, const struct value *
     case OPERATOR_NOT_EMPTY:
         return !value_is_empty(value);
     case OPERATOR_MATCHES:
-        return regex_matches(match->regex, value->text);
+        return regex_matches_within(match->regex, value->text, budget);
     case OPERATOR_NOT_MATCHES:
-        return !regex_matches(match->regex, value->text);
+        return !regex_matches_within(match->regex, value->text, budget);
     }
     return false;
 }
 
 struct evaluation {
     const struct filter_record *record;
-    json_t *extra; /* the JSON for SOURCE_EXTRA, parsed when a comparison first needs it */
+    json_t *extra;   /* the JSON for SOURCE_EXTRA, parsed when a comparison first needs it */
+    uint64_t budget; /* the work that is left for this record */
 };
+
+/* Returns false if the budget does not cover `work`. */
+static bool evaluation_spend(struct evaluation *evaluation, uint64_t work)
+{
+    evaluation->budget -= min_u64(work, evaluation->budget);
+    return evaluation->budget > 0;
+}
 
 static const json_t *evaluation_extra(struct evaluation *evaluation, const char *name)
 {
@@ -162,7 +178,8 @@ static const json_t *evaluation_extra(struct evaluation *evaluation, const char 
     const struct slice text =
         record->patroni != NULL ? record->patroni->json : record->service->extra;
 
-    if (evaluation->extra == NULL && text.size > 0) {
+    if (evaluation->extra == NULL && text.size > 0 &&
+        evaluation_spend(evaluation, PARSED_BYTE_WORK * text.size)) {
         evaluation->extra = json_loadb(text.data, text.size, JSON_ALLOW_NUL, NULL);
     }
     if (strncmp(name, prefix, strlen(prefix)) == 0) {
@@ -216,6 +233,10 @@ static bool match_run(struct evaluation *evaluation, const struct filter_match *
         value = field->name == NULL ? value_find(&value, match->selector.components[component])
                                     : evaluation_field(evaluation, field, &value, element);
         component++;
+        /* A list or a map is searched from its start. */
+        if (!evaluation_spend(evaluation, FIELD_WORK + 2 * (uint64_t)value.list.count)) {
+            return false;
+        }
         if (value.missing) {
             return match->comparison != OPERATOR_EQUAL && match->comparison != OPERATOR_IN;
         }
@@ -223,7 +244,7 @@ static bool match_run(struct evaluation *evaluation, const struct filter_match *
             const size_t count = field->source == SOURCE_CHECKS ? evaluation->record->check_count
                                                                 : json_array_size(value.json);
 
-            for (size_t i = 0; i < count; i++) {
+            for (size_t i = 0; i < count && evaluation->budget > 0; i++) {
                 if (match_run(evaluation, match, value_of_json(json_array_get(value.json, i)),
                               component, i)) {
                     return true;
@@ -232,7 +253,12 @@ static bool match_run(struct evaluation *evaluation, const struct filter_match *
             return false;
         }
     }
-    return value_matches(match, &value);
+    const bool searches = match->comparison == OPERATOR_IN || match->comparison == OPERATOR_NOT_IN;
+    const size_t bytes = searches ? value.text.size + value.list.packed.size
+                                  : min_u64(value.text.size, match->value.size);
+
+    return evaluation_spend(evaluation, bytes / SEARCHED_BYTES_PER_WORK) &&
+           value_matches(match, &value, &evaluation->budget);
 }
 
 bool filter_selects_checks(const struct filter *filter)
@@ -247,11 +273,14 @@ bool filter_selects_checks(const struct filter *filter)
 
 bool filter_matches(struct filter *filter, const struct filter_record *record)
 {
-    struct evaluation evaluation = {.record = record};
+    struct evaluation evaluation = {.record = record, .budget = FILTER_RECORD_WORK_MAX};
     bool stack[FILTER_DEPTH_MAX + FILTER_MATCHES_MAX];
     size_t depth = 0;
     size_t next = 0;
 
+    if (filter->failure != NULL) {
+        return false;
+    }
     for (size_t i = 0; i < filter->program_count; i++) {
         switch ((enum filter_step)filter->program[i]) {
         case STEP_MATCH:
@@ -280,5 +309,32 @@ bool filter_matches(struct filter *filter, const struct filter_record *record)
     }
     json_decref(evaluation.extra);
     assert(depth == 1);
-    return stack[0];
+    /* A program can have thousands of operators. */
+    filter->work += FILTER_RECORD_WORK_MAX - evaluation.budget + filter->program_count;
+    if (evaluation.budget == 0) {
+        filter->failure = "The filter needs too much work for one record: simplify its regular "
+                          "expressions, or test shorter fields";
+    } else if (filter->work > FILTER_LISTING_WORK_MAX) {
+        filter->failure = "The filter needs too much work for this listing: simplify its regular "
+                          "expressions, or request fewer records";
+    }
+    return stack[0] && filter->failure == NULL;
+}
+
+const char *filter_failure(const struct filter *filter)
+{
+    return filter == NULL ? NULL : filter->failure;
+}
+
+uint64_t filter_work(const struct filter *filter)
+{
+    return filter->work;
+}
+
+void filter_restart(struct filter *filter)
+{
+    if (filter != NULL) {
+        filter->work = 0;
+        filter->failure = NULL;
+    }
 }

@@ -105,6 +105,8 @@ struct filter {
     char *text; /* storage for the unquoted selectors and values */
     size_t text_bytes;
     size_t regex_steps; /* total size of all compiled regular expressions */
+    uint64_t work;
+    const char *failure; /* see filter_failure */
 };
 
 /* Upper bound on the length of a filter's program, derived from the other filter limits. */

@@ -637,6 +637,12 @@ struct http_read_spec {
  * runs `spec`. If the request is a blocking query, the response is delayed until the result changes
  * or the wait time expires. */
 void http_read_start(struct http_request *request, const struct http_read_spec *spec);
+/* Responds with a listing of this agent's own data, which `read` produces as http_read_spec.chunk
+ * does. The data can change between two chunks. Its `txn` belongs to no store, and only takes
+ * errors. */
+void http_list_local(struct http_request *request,
+                     void (*read)(struct http_request *request, struct store_txn *txn,
+                                  struct http_chunk *chunk));
 /* Returns true if `rc` is STORE_OK. Otherwise, responds with 500 and that store error. */
 MUST_CHECK bool http_check_store(struct http_request *request, int rc);
 /* Ends a read transaction that a handler has begun itself. If the transaction has failed, responds

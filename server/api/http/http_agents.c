@@ -256,7 +256,14 @@ void http_call_say(struct http_conn *conn, struct slice head, struct http_body *
 
 size_t http_call_cost(const struct http_conn *conn)
 {
-    return conn->agent->adapter->state_bytes + conn->agent->adapter->cost(conn->call);
+    const struct http_translation *translation = conn->translation;
+    /* The reply will grow by about the rest of the body. Other responses must not take that memory.
+     */
+    const size_t rest = translation == NULL || translation->body == NULL
+                            ? 0
+                            : translation->body->bytes.size - translation->at;
+
+    return conn->agent->adapter->state_bytes + conn->agent->adapter->cost(conn->call) + rest;
 }
 
 bool http_call_responded(struct http_conn *conn)

@@ -8,18 +8,12 @@
 
 #include "server/api/http/http_internal.h"
 
-enum {
-    /* The part of a buffer's unused capacity that counts as used. The pages behind it have normally
-     * never been touched. */
-    SLACK_BYTES = 4096,
-};
-
 static const char REFUSAL[] = "too many requests are in progress";
 
 static size_t buffer_cost(const struct buffer *buffer)
 {
-    return buffer->capacity - buffer->size < SLACK_BYTES ? buffer->capacity
-                                                         : buffer->size + SLACK_BYTES;
+    return buffer->capacity - buffer->size < HTTP_SLACK_BYTES ? buffer->capacity
+                                                              : buffer->size + HTTP_SLACK_BYTES;
 }
 
 size_t http_conn_cost(const struct http_conn *conn)

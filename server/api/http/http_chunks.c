@@ -19,6 +19,7 @@
 #include <string.h>
 
 #include "kv/store.h"
+#include "server/api/filter/filter.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/log.h"
 
@@ -62,8 +63,11 @@ static void chunks_close_snapshot(struct http_chunks *chunks)
     http_chunk_forget(&chunks->chunk);
     http_chunk_forget(&chunks->scout);
     if (chunks->txn_open) {
-        store_read_abort(&chunks->txn); /* chunks_read has asked it after each chunk. */
+        if (!chunks->request->private->is_local_listing) {
+            store_read_abort(&chunks->txn); /* chunks_read has asked it after each chunk. */
+        }
         chunks->txn_open = false;
+        http->call_snapshots -= chunks->request->conn->call != NULL;
         http->stream_snapshots--;
         chunks_client(chunks)->stream_snapshots--;
         if (!TAILQ_EMPTY(&http->streams_queued)) {
@@ -117,6 +121,7 @@ void http_chunks_start(struct http_request *request, const struct consensus_fres
     }
     chunks->request = request;
     chunks->freshness = *freshness;
+    chunks->first = first;
     chunks_attach(chunks);
     if (first) {
         TAILQ_INSERT_HEAD(&http->streams_queued, chunks, entry);
@@ -127,6 +132,35 @@ void http_chunks_start(struct http_request *request, const struct consensus_fres
     http_scheduler_start_timer(http);
 }
 
+void http_list_local(struct http_request *request,
+                     void (*read)(struct http_request *request, struct store_txn *txn,
+                                  struct http_chunk *chunk))
+{
+    struct http_request_private *private = request->private;
+    struct http_read_result result = {.status = 200, .content_type = "application/json"};
+    struct http_chunk chunk = {.out = &result.body};
+    struct store_txn txn = {0};
+
+    private->spec = (struct http_read_spec){.chunk = read};
+    private->is_local_listing = true;
+    private->headers_before = (uint32_t)private->headers.size;
+    if (!http_request_charge(request)) {
+        return;
+    }
+    /* This is the time for new requests, among which are Patroni's, so a filter does not run yet.
+     */
+    if (request->filter == NULL) {
+        read(request, &txn, &chunk);
+    }
+    if (chunk.done && store_ok(&txn)) {
+        http_read_reply(request, &result, &(struct consensus_freshness){0});
+    } else {
+        http_chunks_start(request, &(struct consensus_freshness){0}, false);
+    }
+    http_chunk_deinit(&chunk);
+    buffer_deinit(&result.body);
+}
+
 void http_chunks_cancel(struct http_request *request)
 {
     http_read_unwatch(request);
@@ -134,6 +168,13 @@ void http_chunks_cancel(struct http_request *request)
 }
 
 /* --- steps: each takes a bounded time, and a step that ends the response frees the stream --- */
+
+const char *http_read_strerror(const struct http_request *request, int error)
+{
+    const char *failure = filter_failure(request->filter);
+
+    return failure != NULL ? failure : store_strerror(error);
+}
 
 /* Reads the next chunk of the listing. Every read of a stream goes through this function, so that
  * nothing is sent, shared or waited for after a store error. Returns false if the read has failed
@@ -153,7 +194,7 @@ static bool chunks_read(struct http_chunks *chunks, struct http_chunk *chunk)
     if (chunks->state == HTTP_CHUNKS_SEND) {
         log_write(LOG_ERROR, "agent.http",
                   "aborted a list response, failed to read from the state store: %s",
-                  store_strerror(rc));
+                  http_read_strerror(request, rc));
         /* The response head has been sent, so an error status is no longer possible. The client
          * sees that the response is truncated. */
         http_conn_close(conn);
@@ -172,14 +213,33 @@ static bool chunks_read(struct http_chunks *chunks, struct http_chunk *chunk)
     return false;
 }
 
+/* Frees the stream, and starts the listing again once there is memory for it. */
+static void chunks_wait_for_room(struct http_chunks *chunks)
+{
+    struct http_request *request = chunks->request;
+
+    chunks_free(chunks);
+    http_room_wait(request);
+}
+
 /* Opens a store snapshot and, for a blocking query, starts watching for later changes. */
 static void chunks_begin(struct http_chunks *chunks)
 {
     struct http_request *request = chunks->request;
     struct http_server *http = chunks_server(chunks);
 
-    store_read_begin(http->options.store, &chunks->txn);
+    if (!http_room_is_free(request)) {
+        chunks_wait_for_room(chunks);
+        return;
+    }
+    if (request->private->is_local_listing) {
+        chunks->chunk.indexed = true;
+        filter_restart(request->filter);
+    } else {
+        store_read_begin(http->options.store, &chunks->txn);
+    }
     chunks->txn_open = true;
+    http->call_snapshots += request->conn->call != NULL;
     http->stream_snapshots++;
     chunks_client(chunks)->stream_snapshots++;
     TAILQ_REMOVE(&http->streams_queued, chunks, entry);
@@ -283,9 +343,9 @@ static void chunks_send(struct http_chunks *chunks)
     chunks_send_chunk(chunks, &chunks->body);
 }
 
-/* --- with gzip, or from a complete body --- */
+/* --- with gzip --- */
 
-/* Returns the output that has been encoded but not yet compressed or sent. */
+/* Returns the output that has been encoded but not yet compressed. */
 static struct slice chunks_rest(const struct http_chunks *chunks)
 {
     const struct buffer *from = chunks->whole != NULL ? &chunks->whole->bytes : &chunks->body;
@@ -330,21 +390,6 @@ static void chunks_pack(struct http_chunks *chunks)
     }
 }
 
-/* Sends the next chunk of a complete body as it is. */
-static void chunks_slice(struct http_chunks *chunks)
-{
-    struct slice next = chunks_rest(chunks);
-
-    chunks->last = next.size <= HTTP_CHUNK_BYTES;
-    if (!chunks->last) {
-        next.size = HTTP_CHUNK_BYTES;
-    }
-    chunks->taken += next.size;
-    buffer_append_slice(&chunks->body, next);
-    buffer_clear(&chunks_server(chunks)->out);
-    chunks_send_chunk(chunks, &chunks->body);
-}
-
 /* Sends only the head of a response. */
 static void chunks_send_head(struct http_chunks *chunks, int status, const char *content_type,
                              const struct http_meta *meta)
@@ -366,7 +411,7 @@ static void chunks_send_head(struct http_chunks *chunks, int status, const char 
 }
 
 bool http_chunks_body(struct http_request *request, int status, const char *content_type,
-                      const struct http_meta *meta, struct http_body *body, bool compress)
+                      const struct http_meta *meta, struct http_body *body)
 {
     struct http_conn *conn = request->conn;
     struct http_server *http = conn->http;
@@ -378,7 +423,7 @@ bool http_chunks_body(struct http_request *request, int status, const char *cont
     }
     struct http_chunks *chunks = calloc(1, sizeof(*chunks));
 
-    if (chunks == NULL || (compress && (chunks->gzip = http_gzip_new(&http->gzip)) == NULL)) {
+    if (chunks == NULL || (chunks->gzip = http_gzip_new(&http->gzip)) == NULL) {
         free(chunks);
         return false;
     }
@@ -402,6 +447,10 @@ static void chunks_open(struct http_chunks *chunks, uint64_t index)
     struct http_request *request = chunks->request;
 
     if (chunks_parks(chunks, index)) {
+        return;
+    }
+    if (!http_room_admit(request, NULL, chunks->body.size)) {
+        chunks_wait_for_room(chunks);
         return;
     }
     const struct http_read_result result = {
@@ -534,10 +583,6 @@ static void chunks_go_on(struct http_chunks *chunks)
         chunks_pack(chunks);
         return;
     }
-    if (chunks->whole != NULL) {
-        chunks_slice(chunks);
-        return;
-    }
     if (!chunks->chunk.done && !chunks_read(chunks, &chunks->chunk)) {
         return;
     }
@@ -583,10 +628,18 @@ struct http_chunks *http_chunks_next(struct http_server *http)
     unsigned least = UINT_MAX;
 
     if (http->stream_snapshots >= HTTP_CHUNKS_SNAPSHOTS_MAX) {
-        return NULL;
+        chunks = TAILQ_FIRST(&http->streams_queued);
+        return chunks != NULL && chunks->first &&
+                       http->stream_snapshots <
+                           HTTP_CHUNKS_SNAPSHOTS_MAX + HTTP_CHUNKS_SNAPSHOTS_EXTRA
+                   ? chunks
+                   : NULL;
     }
     TAILQ_FOREACH(chunks, &http->streams_queued, entry)
     {
+        if (chunks->request->conn->call != NULL && http->call_snapshots >= HTTP_CHUNKS_CALLS_MAX) {
+            continue;
+        }
         const unsigned rank = chunks_rank(chunks);
 
         if (rank < least) {

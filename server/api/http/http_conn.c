@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/api/filter/filter.h"
 #include "server/api/http/http_internal.h"
 #include "server/api/http/http_timeouts.h"
@@ -20,6 +21,7 @@ void http_request_finish(struct http_request *request)
     struct http_conn *conn = request->conn;
 
     http_shared_leave(request);
+    http_room_leave(request);
     http_log_request(request);
     if (conn->private.status == 500 && conn->private.counted && conn->agent == NULL) {
         metrics_count(conn->http->options.metrics, METRIC_CLIENT_RPC_FAILED, 1);
@@ -204,11 +206,14 @@ bool http_request_release(struct http_request *request)
 
 /* --- writing --- */
 
+enum { TLS_CHUNK_BYTES = 64 * 1024 };
+
 struct pending_write {
     struct stream_write write;
     struct http_conn *conn;
     struct buffer head;
     struct http_body *body;
+    size_t taken;                /* Bytes of `body` that the stream has been given. */
     struct budget_charge charge; /* The memory of `head`, and of what TLS has queued. */
 };
 
@@ -431,11 +436,45 @@ static void pending_free(struct pending_write *pending)
     free(pending);
 }
 
+/* Passes `head` and the next part of the body to the stream. TLS makes an encrypted copy of what it
+ * is given, so it gets the body in chunks. Otherwise each watcher would hold a whole shared body.
+ */
+static int pending_write_next(struct pending_write *pending, struct slice head)
+{
+    struct http_conn *conn = pending->conn;
+    size_t size = pending->body == NULL ? 0 : pending->body->bytes.size - pending->taken;
+    uv_buf_t bufs[2];
+    unsigned count = 0;
+
+    if (http_conn_is_direct(conn) && conn->https) {
+        size = stream_queue_bytes(&conn->stream) > 0 ? 0 : min_u64(size, TLS_CHUNK_BYTES);
+    }
+    if (head.size > 0) {
+        bufs[count++] = stream_part(head);
+    }
+    if (size > 0) {
+        bufs[count++] = uv_buf_init(pending->body->bytes.data + pending->taken, (unsigned)size);
+        pending->taken += size;
+    }
+    const int rc = stream_write(&conn->stream, &pending->write, bufs, count);
+
+    if (rc == 0) {
+        conn->write_queued = stream_queue_bytes(&conn->stream);
+        http_conn_set_deadline(conn, http_write_ms(conn));
+    }
+    return rc;
+}
+
 static void conn_on_written(struct stream_write *write, int status)
 {
     struct pending_write *pending = write->context;
     struct http_conn *conn = pending->conn;
 
+    if (status == 0 && conn->state != HTTP_CONN_CLOSED && pending->body != NULL &&
+        pending->taken < pending->body->bytes.size &&
+        (status = pending_write_next(pending, SLICE_EMPTY)) == 0) {
+        return;
+    }
     pending_free(pending);
     if (conn->state == HTTP_CONN_CLOSED) {
         return; /* The stream's close callback runs after this one and cleans up the connection. */
@@ -452,8 +491,7 @@ static int conn_send_rest(struct http_conn *conn, struct slice head, struct http
                           size_t sent)
 {
     struct pending_write *pending = calloc(1, sizeof(*pending));
-    uv_buf_t bufs[2];
-    unsigned count = 0;
+    int rc = UV_ENOBUFS;
 
     if (pending == NULL) {
         return UV_ENOMEM;
@@ -462,39 +500,23 @@ static int conn_send_rest(struct http_conn *conn, struct slice head, struct http
     pending->conn = conn;
     if (sent < head.size) {
         buffer_append(&pending->head, head.data + sent, head.size - sent);
-        if (pending->head.failed) {
-            pending_free(pending);
-            return UV_ENOMEM;
-        }
-        bufs[count++] = uv_buf_init(pending->head.data, (unsigned)pending->head.size);
-        sent = 0;
     } else {
-        sent -= head.size;
+        pending->taken = sent - head.size;
     }
-    if (body != NULL && body->bytes.size > sent) {
+    if (body != NULL && body->bytes.size > pending->taken) {
         pending->body = http_body_ref(body);
-        bufs[count++] = uv_buf_init(body->bytes.data + sent, (unsigned)(body->bytes.size - sent));
     }
-    size_t bytes = pending->head.capacity + stream_queue_bytes(&conn->stream);
+    const size_t bytes = pending->head.capacity + stream_queue_bytes(&conn->stream);
 
-    if (pending->body != NULL && http_conn_is_direct(conn) && conn->https) {
-        bytes += body->bytes.size - sent; /* stream_write makes an encrypted copy. */
+    if (!pending->head.failed && http_charge(conn, &pending->charge, bytes) &&
+        (pending->body == NULL || http_body_charge(body, conn))) {
+        http_conn_set_state(conn, HTTP_CONN_WRITE);
+        rc = pending_write_next(pending, buffer_slice(&pending->head));
     }
-    if (!http_charge(conn, &pending->charge, bytes) ||
-        (pending->body != NULL && !http_body_charge(body, conn))) {
-        pending_free(pending);
-        return UV_ENOBUFS;
-    }
-    http_conn_set_state(conn, HTTP_CONN_WRITE);
-    const int rc = stream_write(&conn->stream, &pending->write, bufs, count);
-
     if (rc != 0) {
         pending_free(pending);
-        return rc;
     }
-    conn->write_queued = stream_queue_bytes(&conn->stream);
-    http_conn_set_deadline(conn, http_write_ms(conn));
-    return 0;
+    return rc;
 }
 
 void http_conn_write(struct http_conn *conn, struct slice head, struct http_body *body)

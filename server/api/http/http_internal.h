@@ -54,6 +54,9 @@ enum {
     /* Maximum amount of input that is read and discarded after a connection's last response, while
      * waiting for the client to close. */
     HTTP_LINGER_BYTES_MAX = 4 * 1024 * 1024,
+    /* The part of a buffer's unused capacity that counts as used. The pages behind it have normally
+     * never been touched. */
+    HTTP_SLACK_BYTES = 4096,
     /* Maximum size of a response body that is copied into the same buffer as its headers. */
     HTTP_COPY_BYTES_MAX = 16 * 1024,
     /* If the buffer for the path and parameters is no larger than this, it is reused for the next
@@ -94,6 +97,10 @@ enum {
     /* Maximum number of store snapshots (read transactions) that listings hold open. Further
      * listings are queued. */
     HTTP_CHUNKS_SNAPSHOTS_MAX = 32,
+    HTTP_CHUNKS_SNAPSHOTS_EXTRA = 8, /* Patroni's listings may exceed that limit by this many. */
+    /* Maximum number of those snapshots for the calls of Consul agents. The reply to a call is sent
+     * only once it is complete, so each holds the whole listing. */
+    HTTP_CHUNKS_CALLS_MAX = 4,
     /* A client that reads a streamed listing at fewer bytes per second than this counts as
      * stalled. */
     HTTP_CHUNKS_RATE_BYTES = 1024 * 1024,
@@ -125,7 +132,7 @@ enum http_phase {
      * (consensus_read). */
     HTTP_PHASE_READ,
     HTTP_PHASE_PARKED, /* A blocking query waits for a change or for its timeout. */
-    /* A blocking query waits for its turn to read, or for the read of an equal query. */
+    /* A read waits for its turn, for the read of an equal query, or for memory (http_room.c). */
     HTTP_PHASE_QUEUED,
     HTTP_PHASE_DEFERRED, /* The request waits for time in a later event loop iteration (http_defer).
                           */
@@ -159,8 +166,9 @@ struct http_spool;
 struct http_chunks;
 
 struct http_request_private {
-    enum http_phase phase;
-    unsigned holds;                 /* Number of unreleased http_request_hold calls. */
+    enum http_phase phase : 8;
+    unsigned holds : 24; /* Number of unreleased http_request_hold calls. */
+    uint32_t room_bytes; /* The memory that the response needed when it was last built. */
     const struct http_route *route; /* Set once the request has been routed. */
     /* The path belongs to a known endpoint. As in Consul, only responses to such paths get the Vary
      * header. */
@@ -207,6 +215,8 @@ struct http_request_private {
     bool woken : 1; /* A change has woken this blocking query at least once. */
     bool claims_priority : 1;  /* The request reads keys and has Patroni's User-Agent. */
     unsigned shared_waits : 2; /* How often the query has waited for an equal one's read. */
+    bool is_local_listing : 1; /* The request was passed to http_list_local. */
+    bool waits_for_room : 1;   /* The connection is in http_server.room_waiters. */
     uint64_t ready;            /* http_sharing.clock when the query last became ready to read. */
     /* The response that this query is reading for others, or is waiting for. May be NULL. */
     struct http_shared_response *shared;
@@ -249,6 +259,7 @@ struct http_client {
     struct http_conn_list waiting; /* The connections in HTTP_SHARE_QUEUED, oldest first. */
     /* Number of store snapshots (read transactions) that this client's listings hold open. */
     unsigned stream_snapshots;
+    unsigned room_waiters; /* Number of requests that wait for memory. */
     uint64_t stream_copied_bytes;
     void *queue;           /* The client's deferred work (http_queue.c), or NULL. */
     struct budget *budget; /* A reference, or NULL for an agent on the server port. */
@@ -285,7 +296,8 @@ struct http_conn {
     struct http_anonymous *anonymous;
     /* The work that http_defer has put into the peer's queue, or NULL. */
     void (*resume)(struct http_conn *conn);
-    TAILQ_ENTRY(http_conn) deferred; /* In that queue, or in http_shared_response.waiting. */
+    /* In that queue, in http_shared_response.waiting or in http_server.room_waiters. */
+    TAILQ_ENTRY(http_conn) deferred;
     size_t unread_bytes;  /* Bytes at the end of `in` whose processing has been deferred. */
     bool unread_eof;      /* The end of the input follows those bytes. */
     uint8_t work;         /* The enum http_work of `resume`. */
@@ -368,6 +380,7 @@ struct http_chunks {
     struct http_request *request;
     struct consensus_freshness freshness;
     enum http_chunks_state state;
+    bool first; /* As in http_chunks_start. */
     bool waits; /* Waiting for the client to read the previous chunk. */
     /* The client reads too slowly, so the rest of the listing is being copied into `body`, which
      * lets the store snapshot be closed. */
@@ -386,7 +399,7 @@ struct http_chunks {
     /* If the stream only sends a response that is already complete, a reference to that
      * response's body, which is used instead of `body`. Otherwise NULL. */
     struct http_body *whole;
-    size_t taken;         /* Bytes of `body` or `whole` that have been compressed or sent. */
+    size_t taken;         /* Bytes of `body` or `whole` that have been compressed. */
     struct buffer packed; /* Compressed output that has not been sent yet. */
 };
 
@@ -468,10 +481,13 @@ struct http_server {
     struct http_sharing sharing;
     struct http_chunks_list streams;        /* Listings that are being read or sent. */
     struct http_chunks_list streams_queued; /* Listings that wait for a store snapshot. */
-    size_t stream_snapshots;
+    size_t stream_snapshots, call_snapshots;
     uint64_t stream_copied_bytes;
     uv_timer_t stream_timer; /* Checks for stalled clients, and frees unused shared responses. */
     struct http_follow_list follows;
+    struct http_conn_list room_waiters; /* The requests that wait for memory, oldest first. */
+    uv_timer_t room_timer;
+    size_t relay_reserved_bytes; /* See relay_reserve. */
 
     /* The cache of ACL tokens and their permissions, which http_acl.c manages. */
     struct http_token *tokens[HTTP_TOKENS_MAX]; /* Token cache. Each entry holds a reference. */
@@ -604,6 +620,20 @@ bool http_request_charge(struct http_request *request);
 /* Charges a response body to the connection's peer until the body is freed. A shared body is
  * charged only once. Returns false if it exceeds the budget. */
 bool http_body_charge(struct http_body *body, const struct http_conn *conn);
+
+/* --- http_room.c --- */
+/* Returns true if a read may send a response of `bytes` now. `shared` is its body if other requests
+ * send that too, or else NULL. Otherwise the caller drops the response and calls http_room_wait. */
+bool http_room_admit(struct http_request *request, const struct http_body *shared, size_t bytes);
+/* Returns false if the response that the request has last built would not fit now. */
+bool http_room_is_free(const struct http_request *request);
+/* Repeats the read once its response fits. The request must have no watches and no stream. */
+void http_room_wait(struct http_request *request);
+/* Responds with a `body` that equal queries share, or calls http_room_wait. `body` may be NULL. */
+void http_room_reply_shared(struct http_request *request, const struct http_read_result *result,
+                            const struct http_meta *meta, struct http_body *body);
+/* Ends the wait, if there is one, because the request has ended. */
+void http_room_leave(struct http_request *request);
 
 /* --- http_anonymous.c --- */
 /* The first three functions close the oldest connections that count, possibly `conn` itself, if the
@@ -789,7 +819,8 @@ void http_read_park_at(struct http_request *request, uint64_t index);
 /* These functions start and stop following the restores. They do nothing on a client agent. */
 void http_read_open(struct http_server *http);
 void http_read_close(struct http_server *http);
-/* Responds with a complete result, and offers it to any equal queries. */
+/* Responds with a complete result, or lets the read wait for memory. Offers the result to any equal
+ * queries. */
 void http_read_reply(struct http_request *request, struct http_read_result *result,
                      const struct consensus_freshness *freshness);
 
@@ -804,15 +835,19 @@ void http_scheduler_start_timer(struct http_server *http);
 
 /* --- http_chunks.c --- */
 /* Responds with a long listing, which the endpoint's http_read_spec.chunk callback reads in
- * chunks. If `first` is true, the listing gets a snapshot before its client's other queued ones. */
+ * chunks. If `first` is true, the listing is Patroni's. It gets a snapshot before its client's
+ * other queued ones, or an extra one. */
 void http_chunks_start(struct http_request *request, const struct consensus_freshness *freshness,
                        bool first);
 void http_chunks_cancel(struct http_request *request);
-/* Sends a body that is already complete in chunks, and compresses those if `compress` is true.
+/* Returns a static message for the error of a read's transaction, which its filter may have caused.
+ */
+const char *http_read_strerror(const struct http_request *request, int error);
+/* Compresses and sends a body that is already complete in chunks.
  * Returns true if this function has taken over the request. Returns false if it did nothing, in
  * which case the caller sends the body as it is. */
 bool http_chunks_body(struct http_request *request, int status, const char *content_type,
-                      const struct http_meta *meta, struct http_body *body, bool compress);
+                      const struct http_meta *meta, struct http_body *body);
 /* Called when the previous chunk has been written to the client. */
 void http_chunks_sent(struct http_conn *conn);
 bool http_chunks_can_step(const struct http_chunks *chunks);
@@ -847,6 +882,9 @@ void http_relay_step(struct http_conn *conn);
 void http_relay_end(struct http_conn *conn);
 /* Called when the forwarded response bytes have been written to the client. */
 void http_relay_sent(struct http_conn *conn);
+/* Sends a request again whose response was dropped for lack of memory. Returns false instead if
+ * that memory is still lacking. */
+bool http_relay_retry(struct http_conn *conn);
 /* Makes a forwarded blocking query return its current result. If `overdue` is true, fails it
  * instead. Does nothing to any other request, or once the response has begun. */
 void http_relay_hurry(struct http_conn *conn, bool overdue);

@@ -10,12 +10,24 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/decimal.h"
+#include "kv/util/macros.h"
 #include "server/api/http/http_internal.h"
 #include "server/api/http/http_timeouts.h"
 #include "server/cluster/forward/upstream.h"
 
 /* The memory that a streamed request body is assumed to hold while it is forwarded. */
 enum { RELAY_STREAMED_BYTES = 512 * 1024 };
+enum {
+    RELAY_CHUNK_BYTES =
+        64 * 1024, /* A client's connection holds this much of a relayed response. */
+    /* Maximum memory that an agent reserves for the unread parts of relayed responses. */
+    RELAY_RESERVED_BYTES_MAX = 44 * 1024 * 1024,
+    /* Small responses, and clients that have no other in progress, may exceed that by this much. */
+    RELAY_EXTRA_BYTES = 16 * 1024 * 1024,
+};
+static_assert(RELAY_RESERVED_BYTES_MAX + RELAY_EXTRA_BYTES < MUX_CONN_HELD_BYTES_MAX,
+              "Patroni's responses need the rest");
 
 struct http_relay {
     struct http_conn *conn;
@@ -24,6 +36,9 @@ struct http_relay {
     struct buffer head;  /* Buffers the response head until it is complete. */
     bool headed;         /* The response head has been passed to the client. */
     size_t remote_bytes; /* The part of http_server.remote_bytes that this request accounts for. */
+    bool may_wait;       /* The request may be sent again if there is no memory for its response. */
+    bool reserved;       /* http_server.relay_reserved_bytes includes `window_bytes`. */
+    size_t window_bytes; /* What the server sends of the response before the client reads it. */
 };
 
 static void relay_on_free(struct http_request *request)
@@ -32,6 +47,7 @@ static void relay_on_free(struct http_request *request)
 
     request->private->relay = NULL;
     request->conn->http->remote_bytes -= relay->remote_bytes;
+    request->conn->http->relay_reserved_bytes -= relay->reserved ? relay->window_bytes : 0;
     if (relay->exchange != NULL) {
         upstream_close(relay->exchange);
     }
@@ -43,6 +59,57 @@ static void relay_on_free(struct http_request *request)
 static void relay_on_cancel(struct http_request *request)
 {
     (void)request;
+}
+
+/* --- memory for the response --- */
+
+/* Reserves the memory for what the server may send while the client does not read. Beyond
+ * MUX_CONN_HELD_BYTES_MAX, the channel would be reset. Returns false if there is no such memory. */
+static bool relay_reserve(struct http_relay *relay)
+{
+    struct http_server *http = relay->conn->http;
+    const bool modest =
+        relay->window_bytes <= BUDGET_SMALL_BYTES || !budget_has_response(&relay->conn->charge);
+
+    relay->reserved = http->relay_reserved_bytes + relay->window_bytes <=
+                      RELAY_RESERVED_BYTES_MAX + (modest ? RELAY_EXTRA_BYTES : 0U);
+    http->relay_reserved_bytes += relay->reserved ? relay->window_bytes : 0;
+    return relay->reserved;
+}
+
+static bool relay_accepts(void *context, struct slice start)
+{
+    struct http_relay *relay = context;
+    struct http_request *request = &relay->conn->request;
+    uint64_t bytes;
+
+    if (!relay->may_wait || relay->reserved) {
+        return true;
+    }
+    const struct slice head = slice_from(start.data, http_head_find(start, &(size_t){0}));
+
+    if (head.size == 0 ||
+        !decimal_parse(http_head_value(head, "Content-Length"), UINT32_MAX, &bytes)) {
+        bytes = HTTP_WHOLE_BYTES_MAX;
+    }
+    relay->window_bytes = min_u64(bytes, MUX_WINDOW_BYTES);
+    if (bytes <= HTTP_COPY_BYTES_MAX ||
+        (http_room_admit(request, NULL,
+                         relay->conn->call != NULL ? bytes : min_u64(bytes, RELAY_CHUNK_BYTES)) &&
+         relay_reserve(relay))) {
+        return true;
+    }
+    http_room_wait(request);
+    return false;
+}
+
+bool http_relay_retry(struct http_conn *conn)
+{
+    if (!relay_reserve(conn->private.relay)) {
+        return false;
+    }
+    upstream_resume(conn->private.relay->exchange);
+    return true;
 }
 
 /* --- the response --- */
@@ -226,6 +293,7 @@ static void relay_on_writable(void *context)
 }
 
 static const struct upstream_handlers relay_handlers = {
+    .accepts = relay_accepts,
     .on_response = relay_on_response,
     .on_end = relay_on_end,
     .on_writable = relay_on_writable,
@@ -318,6 +386,8 @@ static bool relay_open(struct http_request *request, struct upstream *local,
         http_reply_error(request, 500, "out of memory");
         return false;
     }
+    relay->may_wait = request->method == HTTP_METHOD_GET && !open_ended && conn->client != NULL &&
+                      !http_is_from_patroni(request);
     relay->remote_bytes = remote ? body_bytes : 0;
     conn->http->remote_bytes += relay->remote_bytes;
     request->private->relay = relay;

@@ -150,12 +150,6 @@ static void reply_compose(struct http_request *request, int status, const char *
 static void reply_compose_body(struct http_request *request, int status, const char *content_type,
                                const struct http_meta *meta, struct http_body *body)
 {
-    /* TLS copies all that it is given, so each of many watchers would hold a whole shared body. */
-    if (request->private->min_index > 0 && body->bytes.size > HTTP_WHOLE_BYTES_MAX &&
-        !body->bytes.failed && !http_is_call(request) &&
-        http_chunks_body(request, status, content_type, meta, body, false)) {
-        return;
-    }
     if (body->bytes.size <= HTTP_COPY_BYTES_MAX && !body->bytes.failed) {
         reply_compose(request, status, content_type, meta, buffer_slice(&body->bytes), NULL);
     } else {
@@ -215,7 +209,7 @@ static bool reply_send_packed(struct http_request *request, int status, const ch
 
     if (body->packed == NULL && reply_gzips(request, body->bytes.size)) {
         if (!reply_pack(http, buffer_slice(&body->bytes))) {
-            return http_chunks_body(request, status, content_type, meta, body, true);
+            return http_chunks_body(request, status, content_type, meta, body);
         }
         body->packed = http_body_new(&http->packed);
     }
@@ -243,8 +237,7 @@ static bool reply_send_packed_text(struct http_request *request, int status,
 
     buffer_append_slice(&copy, text);
     struct http_body *body = copy.failed ? NULL : http_body_new(&copy);
-    const bool sent =
-        body != NULL && http_chunks_body(request, status, content_type, meta, body, true);
+    const bool sent = body != NULL && http_chunks_body(request, status, content_type, meta, body);
 
     http_body_unref(body);
     buffer_deinit(&copy);

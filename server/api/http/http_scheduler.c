@@ -10,7 +10,7 @@
 
 /* --- streams --- */
 
-static bool streams_can_step(const struct http_server *http)
+static bool streams_can_step(struct http_server *http)
 {
     const struct http_chunks *chunks;
 
@@ -20,8 +20,7 @@ static bool streams_can_step(const struct http_server *http)
             return true;
         }
     }
-    return http->stream_snapshots < HTTP_CHUNKS_SNAPSHOTS_MAX &&
-           !TAILQ_EMPTY(&http->streams_queued);
+    return http_chunks_next(http) != NULL;
 }
 
 /* Steps the runnable streams round-robin until `until_ns`. */
@@ -102,15 +101,18 @@ void http_scheduler_init(struct http_server *http)
     TAILQ_INIT(&http->streams);
     TAILQ_INIT(&http->streams_queued);
     TAILQ_INIT(&http->follows);
+    TAILQ_INIT(&http->room_waiters);
     (void)uv_idle_init(http->loop, &http->idle); /* None of these calls can fail. */
     (void)uv_prepare_init(http->loop, &http->work_prepare);
     (void)uv_timer_init(http->loop, &http->stream_timer);
+    (void)uv_timer_init(http->loop, &http->room_timer);
     http->idle.data = http;
+    http->room_timer.data = http;
     http->stream_timer.data = http;
     http->work_prepare.data = http;
     h2_scheduler_init(&http->h2_scheduler, http->loop);
     http->h2_scheduler.idle.data = http;
-    http->handles += 4;
+    http->handles += 5;
 }
 
 void http_scheduler_close(struct http_server *http, uv_close_cb closed)
@@ -123,4 +125,5 @@ void http_scheduler_close(struct http_server *http, uv_close_cb closed)
     uv_close((uv_handle_t *)&http->h2_scheduler.idle, closed);
     uv_close((uv_handle_t *)&http->work_prepare, closed);
     uv_close((uv_handle_t *)&http->stream_timer, closed);
+    uv_close((uv_handle_t *)&http->room_timer, closed);
 }

@@ -173,32 +173,58 @@ void v1_agent_put_service(struct buffer *out, const struct v1 *v1,
     buffer_append_char(out, '}');
 }
 
-void v1_agent_services(struct http_request *request)
+/* Returns true if an earlier chunk has visited the record. Records can come and go between two
+ * chunks, so only their order by ID is reliable. */
+static bool agent_listing_has_passed(const struct http_chunk *chunk, struct slice id)
+{
+    return slice_compare_nocase(id, buffer_slice(&chunk->last)) < 0;
+}
+
+/* Ends a chunk after the record `id`, or the whole object if `id` is NULL. */
+static void agent_listing_end(struct listing *listing, const struct slice *id)
+{
+    if (id != NULL) {
+        listing_pause(listing, *id);
+    } else {
+        buffer_append_text(listing->out, listing->chunk->begun ? "}" : "{}");
+        listing->chunk->done = true;
+    }
+    store_require_memory(listing->txn, !listing->tags.failed);
+    listing_deinit(listing);
+}
+
+static void agent_chunk_services(struct http_request *request, struct store_txn *txn,
+                                 struct http_chunk *chunk)
 {
     const struct agent *agent = v1_of(request)->agent;
+    struct listing listing = listing_of(request, txn, chunk);
     const struct agent_service *service;
-    struct buffer body = {0}, tags = {0};
-    size_t position = 0;
 
-    if (!listing_filter_begin(request, FILTER_NODE_SERVICE, false)) {
-        return;
-    }
-    buffer_append_char(&body, '{');
-    while ((service = agent_service_next(agent, &position)) != NULL) {
-        const struct catalog_service shown = agent_service_shown(agent, service, &tags);
-
-        if (!http_shows(request,
-                        caller_may(&request->caller, RESOURCE_SERVICE, shown.name, ACCESS_READ)) ||
-            !listing_filter_matches(request, &(struct filter_record){.service = &shown})) {
+    for (size_t position = 0; (service = agent_service_next(agent, &position)) != NULL;) {
+        if (agent_listing_has_passed(chunk, agent_service_record(service)->id)) {
             continue;
         }
-        json_member_named(&body, shown.id);
-        v1_agent_put_service(&body, v1_of(request), service, false);
+        const struct catalog_service shown = agent_service_shown(agent, service, &listing.tags);
+
+        if (http_shows(request,
+                       caller_may(&request->caller, RESOURCE_SERVICE, shown.name, ACCESS_READ)) &&
+            listing_filter_matches(request, txn, &(struct filter_record){.service = &shown})) {
+            listing_open_member(&listing, shown.id);
+            v1_agent_put_service(listing.out, v1_of(request), service, false);
+        }
+        if (listing_full(&listing)) {
+            agent_listing_end(&listing, &shown.id);
+            return;
+        }
     }
-    body.failed |= tags.failed;
-    buffer_deinit(&tags);
-    buffer_append_char(&body, '}');
-    http_reply_json_take(request, &body);
+    agent_listing_end(&listing, NULL);
+}
+
+void v1_agent_services(struct http_request *request)
+{
+    if (listing_filter_begin(request, FILTER_NODE_SERVICE, false)) {
+        http_list_local(request, agent_chunk_services);
+    }
 }
 
 /* Responds to GET /v1/agent/service/<id>. If the request is a blocking query and the service's
@@ -357,6 +383,7 @@ static bool agent_checks_filter(struct http_request *request)
     }
     request->filter = filter_new(FILTER_CHECK, expression, &err);
     if (request->filter != NULL) {
+        request->held_bytes += (uint32_t)filter_bytes(request->filter);
         return true;
     }
     if (strncmp(err.text, "Selector ", strlen("Selector ")) != 0) {
@@ -370,30 +397,37 @@ static bool agent_checks_filter(struct http_request *request)
     return false;
 }
 
-void v1_agent_checks(struct http_request *request)
+static void agent_chunk_checks(struct http_request *request, struct store_txn *txn,
+                               struct http_chunk *chunk)
 {
+    const struct agent *agent = v1_of(request)->agent;
+    struct listing listing = listing_of(request, txn, chunk);
     struct catalog_check record;
-    struct buffer body = {0}, tags = {0};
-    size_t position = 0;
 
-    if (!agent_checks_filter(request)) {
-        return;
-    }
-    buffer_append_char(&body, '{');
-    while (agent_check_next(v1_of(request)->agent, &position, &record)) {
-        agent_show_tags(v1_of(request)->agent, record.service_id, &record.service_tags, &tags);
-        if (!http_shows(request, caller_sees_check(&request->caller, &record)) ||
-            !listing_filter_matches(request,
-                                    &(struct filter_record){.checks = &record, .check_count = 1})) {
+    for (size_t position = 0; agent_check_next(agent, &position, &record);) {
+        if (agent_listing_has_passed(chunk, record.id)) {
             continue;
         }
-        json_member_named(&body, record.id);
-        catalog_json_check(&body, &record);
+        agent_show_tags(agent, record.service_id, &record.service_tags, &listing.tags);
+        if (http_shows(request, caller_sees_check(&request->caller, &record)) &&
+            listing_filter_matches(request, txn,
+                                   &(struct filter_record){.checks = &record, .check_count = 1})) {
+            listing_open_member(&listing, record.id);
+            catalog_json_check(listing.out, &record);
+        }
+        if (listing_full(&listing)) {
+            agent_listing_end(&listing, &record.id);
+            return;
+        }
     }
-    body.failed |= tags.failed;
-    buffer_deinit(&tags);
-    buffer_append_char(&body, '}');
-    http_reply_json_take(request, &body);
+    agent_listing_end(&listing, NULL);
+}
+
+void v1_agent_checks(struct http_request *request)
+{
+    if (agent_checks_filter(request)) {
+        http_list_local(request, agent_chunk_checks);
+    }
 }
 
 void v1_agent_check_register(struct http_request *request)

@@ -322,7 +322,7 @@ static bool catalog_collect_node(struct listing *listing, struct catalog_names *
     while (!full && catalog_services_next(&scan, &service)) {
         listing_show_tags(listing, service.node, service.id, &service.tags);
         if (catalog_shows_name(request, service.name) && !hidden &&
-            listing_filter_matches(request, &record)) {
+            listing_filter_matches(request, listing->txn, &record)) {
             store_require_memory(listing->txn, catalog_collect_service(names, &service));
         }
         full = listing_full(listing);

@@ -274,18 +274,31 @@ static void journal_vitals(struct http_request *request)
     http_reply_json_take(request, &out);
 }
 
-static void patroni_free(void *scan)
+struct patroni_listing {
+    struct patroni_scan scan;
+    struct filter *filter;
+};
+
+static void patroni_free(void *state)
 {
-    patroni_scan_deinit(scan);
-    free(scan);
+    struct patroni_listing *listing = state;
+
+    patroni_scan_deinit(&listing->scan);
+    free(listing);
 }
 
-static bool patroni_matches(void *filter, struct slice leader_key, struct slice status,
+static bool patroni_matches(void *context, struct slice leader_key, struct slice status,
                             struct slice json)
 {
+    enum { WORK_PER_RECORD = 512 }; /* A costly filter ends the scan's step sooner. */
+    struct patroni_listing *listing = context;
     const struct filter_patroni cluster = {leader_key, status, json};
+    const uint64_t before = filter_work(listing->filter);
+    const bool matches =
+        filter_matches(listing->filter, &(struct filter_record){.patroni = &cluster});
 
-    return filter_matches(filter, &(struct filter_record){.patroni = &cluster});
+    listing->scan.records += (filter_work(listing->filter) - before) / WORK_PER_RECORD;
+    return matches;
 }
 
 /* Sets the options of `scan` from the request. Returns false if a parameter is invalid. */
@@ -302,8 +315,7 @@ static bool patroni_parse(const struct http_request *request, struct patroni_sca
         .after = http_param_value(request, "after"),
         .limit = (size_t)count,
         .by_status = slice_equal(sort, SLICE_LITERAL("status")),
-        .matches = request->filter != NULL ? patroni_matches : NULL,
-        .context = request->filter};
+        .matches = request->filter != NULL ? patroni_matches : NULL};
     return valid && (sort.size == 0 || (scan->by_status && scan->after.size == 0));
 }
 
@@ -322,18 +334,24 @@ static void patroni_chunk(struct http_request *request, struct store_txn *txn,
     if (listing_is_waited_for(request, txn, chunk, NULL)) {
         return;
     }
-    if (chunk->state == NULL) {
-        if ((chunk->state = malloc(sizeof(struct patroni_scan))) == NULL) {
+    struct patroni_listing *listing = chunk->state;
+
+    if (listing == NULL) {
+        if ((chunk->state = listing = malloc(sizeof(*listing))) == NULL) {
             store_fail(txn, STORE_ENOMEM);
             return;
         }
         chunk->on_free = patroni_free;
-        (void)patroni_parse(request, chunk->state); /* journal_patroni has validated it. */
+        (void)patroni_parse(request, &listing->scan); /* journal_patroni has validated it. */
+        listing->scan.context = listing;
+        listing->filter = request->filter;
     }
-    const int rc = patroni_scan_step(chunk->state, chunk->out, &chunk->done);
+    const int rc = patroni_scan_step(&listing->scan, chunk->out, &chunk->done);
 
     if (rc != STORE_OK) {
         store_fail(txn, rc);
+    } else if (filter_failure(request->filter) != NULL) {
+        store_fail(txn, STORE_EWORK);
     }
 }
 

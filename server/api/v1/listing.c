@@ -191,7 +191,7 @@ bool listing_admit(struct listing *listing, struct slice node, struct slice serv
     if (listing->order != NULL && !listing->ordering) {
         return true;
     }
-    if (record != NULL && !listing_filter_matches(listing->request, record)) {
+    if (record != NULL && !listing_filter_matches(listing->request, listing->txn, record)) {
         return false;
     }
     if (listing->order != NULL) {
@@ -245,10 +245,15 @@ void listing_put_check(struct listing *listing, const struct catalog_check *chec
 
 /* --- Chunks --- */
 
+uint64_t listing_deadline_ns(void)
+{
+    return uv_hrtime() + (uint64_t)LISTING_CHUNK_US_MAX * NS_PER_US;
+}
+
 bool listing_full(struct listing *listing)
 {
     listing->count++;
-    if (listing->count >= LISTING_CHUNK_COUNT_MAX ||
+    if (!store_ok(listing->txn) || listing->count >= LISTING_CHUNK_COUNT_MAX ||
         listing->out->size - listing->began_bytes >= HTTP_CHUNK_BYTES) {
         return true;
     }
@@ -257,12 +262,11 @@ bool listing_full(struct listing *listing)
     if (listing->count % LISTING_CLOCK_COUNT != 1 && listing->request->filter == NULL) {
         return false;
     }
-    const uint64_t now_ns = uv_hrtime();
-
     if (listing->until_ns == 0) {
-        listing->until_ns = now_ns + (uint64_t)LISTING_CHUNK_US_MAX * NS_PER_US;
+        listing->until_ns = listing_deadline_ns();
+        return false;
     }
-    return now_ns >= listing->until_ns;
+    return uv_hrtime() >= listing->until_ns;
 }
 
 void listing_pause(struct listing *listing, struct slice key)
@@ -364,6 +368,7 @@ bool listing_is_waited_for(struct http_request *request, struct store_txn *txn,
     }
     const uint64_t latest = index != NULL ? index(txn) : 0;
 
+    filter_restart(request->filter);
     chunk->index = max_u64(chunk->index, latest);
     chunk->indexed = true;
     chunk->done = http_read_blocks(request, chunk->index);
@@ -583,7 +588,8 @@ bool listing_filter_begin(struct http_request *request, enum filter_kind kind, b
     return false;
 }
 
-bool listing_filter_matches(const struct http_request *request, const struct filter_record *record)
+bool listing_filter_matches(const struct http_request *request, struct store_txn *txn,
+                            const struct filter_record *record)
 {
     struct filter_record shown = *record;
     struct catalog_node node;
@@ -596,7 +602,9 @@ bool listing_filter_matches(const struct http_request *request, const struct fil
         node.datacenter = slice_from_text(v1_of(request)->config->datacenter);
         shown.node = &node;
     }
-    return filter_matches(request->filter, &shown);
+    const bool matches = filter_matches(request->filter, &shown);
+
+    return filter_failure(request->filter) == NULL ? matches : store_fail(txn, STORE_EWORK);
 }
 
 /* --- Name lookups --- */

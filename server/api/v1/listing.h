@@ -66,6 +66,9 @@ struct listing_source {
     bool bare;
 };
 
+/* Returns when a chunk that begins now must end, on the clock of uv_hrtime. */
+uint64_t listing_deadline_ns(void);
+
 /* Returns the state for one chunk, for callbacks that do not use listing_chunk. */
 static inline struct listing listing_of(struct http_request *request, struct store_txn *txn,
                                         struct http_chunk *chunk)
@@ -76,7 +79,8 @@ static inline struct listing listing_of(struct http_request *request, struct sto
                             .out = chunk->out,
                             .stored_tags = http_has_param(request, "stored-tags") ||
                                            http_has_param(request, "takeover"),
-                            .began_bytes = chunk->out->size};
+                            .began_bytes = chunk->out->size,
+                            .until_ns = request->filter != NULL ? listing_deadline_ns() : 0};
 }
 
 /* Frees the scratch space at the end of a chunk. listing_chunk does this itself. */
@@ -126,7 +130,7 @@ void listing_put_service(struct listing *listing, const struct catalog_service *
 void listing_put_check(struct listing *listing, const struct catalog_check *check);
 
 /* Counts one record and returns whether the current chunk has reached its limit on records, bytes
- * or time. Callbacks that do not use listing_chunk call it after each record. */
+ * or time, or has failed. Callbacks that do not use listing_chunk call it after each record. */
 bool listing_full(struct listing *listing);
 /* Records that the next chunk starts after `key`, which is copied. */
 void listing_pause(struct listing *listing, struct slice key);
@@ -187,7 +191,9 @@ bool listing_meta_matches(const struct http_request *request, struct strings met
  * invalid, sends an error response and returns false. If `index_headers` is set, the error response
  * includes the index headers, as Consul's catalog errors do. */
 bool listing_filter_begin(struct http_request *request, enum filter_kind kind, bool index_headers);
-/* Returns whether `record` matches the request's filter, or true if there is none. */
-bool listing_filter_matches(const struct http_request *request, const struct filter_record *record);
+/* Returns whether `record` matches the request's filter, or true if there is none. A filter that
+ * exceeds its budget makes `txn` fail with STORE_EWORK. */
+bool listing_filter_matches(const struct http_request *request, struct store_txn *txn,
+                            const struct filter_record *record);
 
 #endif

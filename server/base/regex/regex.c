@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "kv/util/buffer.h"
+#include "kv/util/macros.h"
 #include "server/base/regex/regex_internal.h"
 
 struct regex {
@@ -22,6 +23,7 @@ struct regex {
     uint64_t *marks;
     uint64_t mark;
     bool matched;
+    size_t discarded_count;
 };
 
 /* Returns a copy of `program` with scratch space for matching, or NULL if memory runs out. */
@@ -39,6 +41,7 @@ static struct regex *regex_from_program(const struct regex_program *program)
         return NULL;
     }
     regex->count = program->count;
+    regex->discarded_count = program->discarded_count;
     regex->marks = (uint64_t *)(regex + 1);
     regex->steps = (struct regex_step *)(regex->marks + positions);
     regex->ranges = (struct regex_range *)(regex->steps + program->count);
@@ -87,7 +90,7 @@ void regex_free(struct regex *regex)
 
 size_t regex_steps(const struct regex *regex)
 {
-    return regex->count;
+    return regex->count + regex->discarded_count;
 }
 
 /* --- matching --- */
@@ -125,11 +128,12 @@ static unsigned match_conditions(uint32_t before, uint32_t after)
     return conditions;
 }
 
-/* Adds to `list` all positions that are reachable from `position` without consuming a character. */
-static void match_add(struct regex *regex, uint16_t *list, size_t *count, size_t position,
-                      unsigned conditions)
+/* Adds to `list` all positions that are reachable from `position` without consuming a character.
+ * Returns the number of steps that it has visited. */
+static size_t match_add(struct regex *regex, uint16_t *list, size_t *count, size_t position,
+                        unsigned conditions)
 {
-    size_t depth = 0;
+    size_t depth = 0, visited = 0;
 
     regex->stack[depth++] = (uint16_t)position;
     while (depth > 0) {
@@ -141,10 +145,11 @@ static void match_add(struct regex *regex, uint16_t *list, size_t *count, size_t
             regex->marks[at] = regex->mark;
             if (at == regex->count) {
                 regex->matched = true;
-                return;
+                return visited;
             }
             const struct regex_step *step = &regex->steps[at];
 
+            visited++;
             if (step->kind == STEP_SPLIT) {
                 assert(depth <= regex->count);
                 regex->stack[depth++] = (uint16_t)((int)at + step->to);
@@ -160,6 +165,7 @@ static void match_add(struct regex *regex, uint16_t *list, size_t *count, size_t
             }
         }
     }
+    return visited;
 }
 
 /* Returns whether one of the sorted ranges contains `rune`. */
@@ -203,7 +209,7 @@ static bool step_takes(const struct regex *regex, const struct regex_step *step,
     return false;
 }
 
-bool regex_matches(struct regex *regex, struct slice text)
+bool regex_matches_within(struct regex *regex, struct slice text, uint64_t *budget)
 {
     size_t at = 0;
     size_t counts[2] = {0, 0};
@@ -211,8 +217,10 @@ bool regex_matches(struct regex *regex, struct slice text)
 
     regex->mark++;
     regex->matched = false;
-    match_add(regex, regex->lists[0], &counts[0], 0, match_conditions(RUNE_NONE, rune));
-    for (unsigned now = 0; !regex->matched && rune != RUNE_NONE; now = 1 - now) {
+    uint64_t work =
+        1 + match_add(regex, regex->lists[0], &counts[0], 0, match_conditions(RUNE_NONE, rune));
+
+    for (unsigned now = 0; !regex->matched && rune != RUNE_NONE && work < *budget; now = 1 - now) {
         const uint32_t next = match_next(text, &at);
         const unsigned conditions = match_conditions(rune, next);
 
@@ -222,14 +230,21 @@ bool regex_matches(struct regex *regex, struct slice text)
             const size_t position = regex->lists[now][i];
 
             if (step_takes(regex, &regex->steps[position], rune)) {
-                match_add(regex, regex->lists[1 - now], &counts[1 - now], position + 1, conditions);
+                work += match_add(regex, regex->lists[1 - now], &counts[1 - now], position + 1,
+                                  conditions);
             }
         }
         /* The search is not anchored, so also start a new match attempt at the next character. */
-        match_add(regex, regex->lists[1 - now], &counts[1 - now], 0, conditions);
+        work += 1 + match_add(regex, regex->lists[1 - now], &counts[1 - now], 0, conditions);
         rune = next;
     }
+    *budget -= min_u64(work, *budget);
     return regex->matched;
+}
+
+bool regex_matches(struct regex *regex, struct slice text)
+{
+    return regex_matches_within(regex, text, &(uint64_t){UINT64_MAX});
 }
 
 /* --- capturing ---

@@ -13,6 +13,7 @@
 
 #include <stdbool.h>
 #include <stddef.h>
+#include <stdint.h>
 
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
@@ -42,6 +43,10 @@ size_t regex_steps(const struct regex *regex);
 /* Returns whether any part of `text` matches. Cannot fail. Matching uses scratch space in `regex`,
  * so two threads must not share one. */
 bool regex_matches(struct regex *regex, struct slice text);
+/* Like regex_matches, for a pattern and a text that clients choose. Subtracts its work from
+ * `*budget`, in units of a few nanoseconds: one for each step that it visits, and one for each
+ * character. If `*budget` reaches 0, it stops, and the result means nothing. */
+bool regex_matches_within(struct regex *regex, struct slice text, uint64_t *budget);
 /* Finds the leftmost match that Go would choose. Stores it in groups[0], and what the capturing
  * groups matched in the rest of the `count` elements. They borrow from `text`, and are empty for a
  * group that did not match. Memory use is proportional to the length of the text times the number

@@ -1,6 +1,7 @@
 /* Builds the character classes of regular expressions as lists of ranges. */
 
 #include <assert.h>
+#include <stdlib.h>
 
 #include "kv/util/macros.h"
 #include "server/base/regex/regex_internal.h"
@@ -76,19 +77,11 @@ bool regex_class_add_named(struct regex_class *class, struct slice name, bool ne
     return false;
 }
 
-/* Sorts ranges by their first character. Insertion sort is sufficient, because the ranges are few
- * and usually sorted already. */
-static void class_sort(struct regex_range *ranges, size_t count)
+static int range_compare(const void *a, const void *b)
 {
-    for (size_t i = 1; i < count; i++) {
-        const struct regex_range range = ranges[i];
-        size_t at = i;
+    const struct regex_range *first = a, *second = b;
 
-        for (; at > 0 && ranges[at - 1].low > range.low; at--) {
-            ranges[at] = ranges[at - 1];
-        }
-        ranges[at] = range;
-    }
+    return (first->low > second->low) - (first->low < second->low);
 }
 
 /* Joins those of the sorted ranges from index `from` onwards that overlap or touch. */
@@ -131,7 +124,7 @@ static void class_complement(struct regex_class *class, size_t from)
 void regex_class_normalize(struct regex_class *class, size_t from, bool negated)
 {
     assert(from <= class->count);
-    class_sort(class->ranges + from, class->count - from);
+    qsort(class->ranges + from, class->count - from, sizeof(class->ranges[0]), range_compare);
     class_merge(class, from);
     if (negated) {
         class_complement(class, from);

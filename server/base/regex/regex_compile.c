@@ -100,7 +100,7 @@ static bool compile_insert(struct compiler *compiler, size_t at, size_t count)
 {
     struct regex_program *program = compiler->program;
 
-    if (count > REGEX_STEPS_MAX - program->count) {
+    if (count > REGEX_STEPS_MAX - program->count - program->discarded_count) {
         compile_fail_size(compiler);
         return false;
     }
@@ -463,6 +463,7 @@ static void compile_repeat(struct compiler *compiler, struct repetition repetiti
 
     memcpy(compiler->repeated, &program->steps[compiler->item], count * sizeof(program->steps[0]));
     program->count = compiler->item;
+    program->discarded_count += repetition.high == 0 ? count : 0;
     for (int i = 0; i < repetition.low && count > 0; i++) {
         compile_put_copy(compiler, count);
     }
@@ -760,6 +761,7 @@ int regex_compile(struct regex_program *program, struct slice pattern, struct er
     }
     program->count = 0;
     program->range_count = 0;
+    program->discarded_count = 0;
     compiler->program = program;
     compiler->pattern = pattern;
     compiler->groups[0].jump = NOWHERE;

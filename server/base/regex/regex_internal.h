@@ -93,6 +93,9 @@ struct regex_program {
     size_t count; /* Number of steps. Reaching position `count` means a match. */
     struct regex_range ranges[REGEX_RANGES_MAX];
     size_t range_count;
+    /* The steps that {0} has removed. They count towards the limit, which bounds the time to
+     * compile. */
+    size_t discarded_count;
     bool captures; /* Set by the caller: groups are compiled with STEP_SAVE. */
 };
 

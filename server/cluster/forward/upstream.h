@@ -177,6 +177,10 @@ size_t upstream_exchange_count(const struct upstream *upstream);
 struct upstream_exchange;
 
 struct upstream_handlers {
+    /* Is given the first bytes of the response before on_response. If it returns false, the
+     * response is dropped, and upstream_resume sends the request again, without any further wait.
+     * The request must then be `repeatable`, and not `open_ended`. May be NULL. */
+    bool (*accepts)(void *context, struct slice start);
     /* Delivers the next bytes of the response, borrowed for the call. */
     void (*on_response)(void *context, struct slice bytes);
     /* The exchange has ended and must not be used again. `problem` is NULL if the response is

@@ -186,7 +186,14 @@ static void exchange_on_read(struct stream *stream, ssize_t count)
 {
     struct upstream_exchange *exchange = stream->context;
 
-    if (count > 0) {
+    if (count > 0 && exchange->state == EXCHANGE_SENT && exchange->handlers->accepts != NULL &&
+        !exchange->handlers->accepts(exchange->context,
+                                     slice_from(upstream_input, (size_t)count))) {
+        exchange->state = EXCHANGE_DROPPED;
+        exchange->paused = true;
+        exchange->hurried = exchange->waits; /* The query's wait is over. */
+        stream_close(stream);
+    } else if (count > 0) {
         if (exchange->state == EXCHANGE_SENT) {
             exchange->state = EXCHANGE_RESPONDED;
             if (!exchange->writing && !exchange->open_ended) {
@@ -217,7 +224,9 @@ static void exchange_on_close(struct stream *stream)
     if (exchange->waits) {
         exchange_shorten_wait(exchange);
     }
-    exchange_start(exchange);
+    if (exchange->state != EXCHANGE_DROPPED || !exchange->paused) {
+        exchange_start(exchange);
+    }
 }
 
 static const struct stream_handlers exchange_stream_handlers = {
@@ -413,7 +422,11 @@ void upstream_pause(struct upstream_exchange *exchange)
 void upstream_resume(struct upstream_exchange *exchange)
 {
     exchange->paused = false;
-    (void)stream_read_start(&exchange->stream); /* Cannot fail for a channel. */
+    if (exchange->state != EXCHANGE_DROPPED) {
+        (void)stream_read_start(&exchange->stream); /* Cannot fail for a channel. */
+    } else if (!exchange->stream.closing) {
+        exchange_start(exchange); /* Otherwise exchange_on_close does that. */
+    }
 }
 
 void upstream_close(struct upstream_exchange *exchange)

@@ -74,6 +74,7 @@ struct line {
 enum exchange_state {
     EXCHANGE_WAITING, /* Waiting for a server. */
     EXCHANGE_SENT,
+    EXCHANGE_DROPPED,   /* The caller has not accepted the response. */
     EXCHANGE_RESPONDED, /* The response has started to arrive. */
 };
 

@@ -11,6 +11,8 @@
 enum {
     /* Highest group number that match() can refer to in a template, plus one. */
     TEMPLATE_GROUPS_MAX = 100,
+    /* Maximum product of a name's length and the compiled size of a template's Regexp. */
+    TEMPLATE_WORK_MAX = 128 * 1024,
     TEXT_SHOWN_BYTES_MAX = 80, /* An error message quotes at most this much of a value. */
 };
 
@@ -141,9 +143,16 @@ static bool fill_groups(struct fill *fill, struct slice pattern)
     if (regex == NULL) {
         return errmsg_fail(fill->err, "Bad Regexp: %s", reason.text);
     }
-    const bool ok = regex_capture(regex, fill->full, fill->groups, TEMPLATE_GROUPS_MAX);
+    const bool costly = regex_steps(regex) * fill->full.size > TEMPLATE_WORK_MAX;
+    const bool ok = !costly && regex_capture(regex, fill->full, fill->groups, TEMPLATE_GROUPS_MAX);
 
     regex_free(regex);
+    if (costly) {
+        return errmsg_fail(fill->err,
+                           "Regexp needs too much work for a name of %zu bytes: simplify it, or "
+                           "use a shorter name",
+                           fill->full.size);
+    }
     if (!ok) {
         return errmsg_fail(fill->err, "out of memory");
     }

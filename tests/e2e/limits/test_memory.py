@@ -210,7 +210,9 @@ def test_large_responses_over_tls_hold_bounded_memory(tmp_path, reads):
         connect, before = secure(server, ca.context()), peak_mib(server)
         for _ in range(24):
             (link,) = flood(stack, connect, head(b"GET /v1/kv/large?raw"), ["127.0.0.1"], 1)
-            with http.client.HTTPResponse(link) as response:
-                response.begin()
-                assert not reads or len(response.read()) == size
+            if reads:
+                with http.client.HTTPResponse(link) as response:
+                    response.begin()
+                    assert len(response.read()) == size
+        wait_idle(server)
         assert peak_mib(server) - before < ANONYMOUS_MIB

@@ -7,8 +7,11 @@
 #include <stdint.h>
 
 #include <cmocka.h>
+#include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/buffer.h"
+#include "kv/util/macros.h"
 #include "server/api/filter/filter.h"
 #include "server/base/regex/regex.h"
 #include "tests/unit/support/unit.h"
@@ -408,6 +411,79 @@ static void expressions_match_as_in_go(void **state)
     }
 }
 
+/* A budget may end a match, but must never change its result. */
+static void random_expressions_stay_within_their_budget(void **state)
+{
+    static const char *const parts[] = {"a", "b*", "(.?){40}", "[ab]+", "(a|b|c)", "^", "$", "c"};
+    unsigned seed = 1, ended = 0;
+    char text[2000];
+
+    (void)state;
+    for (int round = 0; round < 500; round++) {
+        const uint64_t given = 1 + (uint64_t)rand_r(&seed) % 20000;
+        const struct slice subject = slice_from(text, (size_t)rand_r(&seed) % sizeof(text));
+        uint64_t budget = given, unlimited = UINT64_MAX;
+        struct buffer pattern = {0};
+
+        for (int i = 0; i < 5; i++) {
+            buffer_append_text(&pattern, parts[(size_t)rand_r(&seed) % ARRAY_COUNT(parts)]);
+        }
+        for (size_t i = 0; i < subject.size; i++) {
+            text[i] = (char)('a' + rand_r(&seed) % 2);
+        }
+        struct regex *regex = regex_new(buffer_slice(&pattern), &(struct errmsg){""});
+        const bool expected = regex_matches_within(regex, subject, &unlimited);
+        const bool matches = regex_matches_within(regex, subject, &budget);
+
+        assert_int_equal(given - budget, min_u64(given, UINT64_MAX - unlimited));
+        assert_true(budget == 0 || matches == expected);
+        ended += budget == 0;
+        regex_free(regex);
+        buffer_deinit(&pattern);
+    }
+    assert_in_range(ended, 50, 450);
+}
+
+static void a_filter_has_a_budget_for_each_record_and_for_the_listing(void **state)
+{
+    static char notes[512 * 1024];
+    static struct catalog_check many[64];
+    struct filter_record record = {.node = &node, .service = &service, .checks = many};
+    struct filter *filter = filter_new(
+        FILTER_HEALTH, SLICE_LITERAL("Checks.Notes not contains y and Checks.Notes contains y"),
+        &(struct errmsg){""});
+    size_t count = 0;
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(many); i++) {
+        many[i].notes = slice_from(notes, sizeof(notes));
+    }
+    for (record.check_count = 1; filter_failure(filter) == NULL; count++) {
+        assert_false(filter_matches(filter, &record));
+    }
+    assert_in_range(count, 2000, 2100);
+    assert_non_null(strstr(filter_failure(filter), "for this listing"));
+    filter_restart(filter);
+    assert_null(filter_failure(filter));
+    record.check_count = ARRAY_COUNT(many);
+    assert_false(filter_matches(filter, &record));
+    assert_non_null(strstr(filter_failure(filter), "for one record"));
+    filter_free(filter);
+}
+
+/* Compiling them takes time too. */
+static void steps_that_are_repeated_zero_times_count_towards_the_limit(void **state)
+{
+    static const struct filter_case cases[] = {
+        {"Node matches \"(a{600}){0}fn\"", "yes"},
+        {"Node matches \"(a{600}){0}(a{600}){0}\"", "Failed to compile"},
+        {NULL, NULL},
+    };
+
+    (void)state;
+    check_cases(FILTER_NODE, &instance, cases);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -417,6 +493,9 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_selector_through_a_list_matches_any_element),
         cmocka_unit_test(an_oversized_filter_is_refused),
         cmocka_unit_test(expressions_match_as_in_go),
+        cmocka_unit_test(random_expressions_stay_within_their_budget),
+        cmocka_unit_test(a_filter_has_a_budget_for_each_record_and_for_the_listing),
+        cmocka_unit_test(steps_that_are_repeated_zero_times_count_towards_the_limit),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

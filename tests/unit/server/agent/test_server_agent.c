@@ -259,6 +259,25 @@ static void a_changed_service_wakes_its_waiters(void **state)
     assert_true(hash != agent_service_hash(agent_service_find(fixture->agent, SLICE_LITERAL("s"))));
 }
 
+static void many_waiters_are_woken_in_steps(void **state)
+{
+    struct fixture *fixture = *state;
+    struct waiting all[4 * AGENT_WAKES_MAX];
+
+    for (size_t i = 0; i < ARRAY_COUNT(all); i++) {
+        all[i] = (struct waiting){.waiter = {.on_wake = on_wake, .deadline_ms = UINT64_MAX}};
+        agent_wait(fixture->agent, &all[i].waiter);
+    }
+    agent_wake(fixture->agent, UINT64_MAX);
+    assert_int_equal(all[AGENT_WAKES_MAX].wakes, 0);
+    while (all[ARRAY_COUNT(all) - 1].wakes == 0) {
+        (void)uv_run(&fixture->http.loop, UV_RUN_ONCE);
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(all); i++) {
+        assert_int_equal(all[i].wakes, 1);
+    }
+}
+
 int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
@@ -271,6 +290,7 @@ int main(int argc, char **argv)
         TEST(an_unreadable_directory_is_reported_and_skipped),
         TEST(configured_services_replace_registered_ones_and_can_change),
         TEST(a_changed_service_wakes_its_waiters),
+        TEST(many_waiters_are_woken_in_steps),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

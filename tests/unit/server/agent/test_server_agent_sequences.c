@@ -250,11 +250,38 @@ static void a_reload_and_a_restart_give_the_same_registrations(void **state)
     }
 }
 
+/* Compares the index of the checks by service with a scan of all checks. */
+static void each_service_finds_exactly_its_checks(void **state)
+{
+    (void)state;
+    for (unsigned seed = 1; seed <= unit_rounds(SEEDS); seed++) {
+        struct sequence sequence = sequence_run(seed);
+        const struct agent *agent = sequence.fixture->agent;
+        const struct agent_service *service;
+
+        for (size_t i = 0; (service = agent_service_next(agent, &i)) != NULL;) {
+            struct catalog_check scanned, found;
+            size_t position = 0, positions[2] = {0};
+
+            while (agent_check_next(agent, &position, &scanned)) {
+                if (scanned.service_id.size == 0 ||
+                    slice_equal(scanned.service_id, service->record.id)) {
+                    assert_true(agent_check_next_of(agent, service, positions, &found));
+                    assert_ptr_equal(found.id.data, scanned.id.data);
+                }
+            }
+            assert_false(agent_check_next_of(agent, service, positions, &found));
+        }
+        sequence_end(&sequence);
+    }
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_writes_to_the_catalog_end),
         cmocka_unit_test(a_reload_and_a_restart_give_the_same_registrations),
+        cmocka_unit_test(each_service_finds_exactly_its_checks),
     };
 
     log_level_set(LOG_ERROR);

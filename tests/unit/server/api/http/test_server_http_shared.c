@@ -413,6 +413,40 @@ static void a_server_may_stop_while_queries_wait_for_a_read(void **state)
     }
 }
 
+static struct {
+    const struct http_conn *conns[64];
+    size_t count;
+} turns;
+
+static void note_turn(struct http_conn *conn)
+{
+    turns.conns[turns.count++] = conn;
+}
+
+static void a_tokens_only_request_passes_a_flood_from_its_host(void **state)
+{
+    static const struct permissions tokens[] = {{.accessor = {"flood", 5}},
+                                                {.accessor = {"other", 5}}};
+    static struct http_conn conns[ARRAY_COUNT(turns.conns)];
+    struct http_server *http = ((struct http_fixture *)*state)->server.http;
+
+    for (unsigned round = 0, seed = 1; round < 100; round++) {
+        const size_t other = (size_t)rand_r(&seed) % ARRAY_COUNT(conns);
+        struct http_client host = {0};
+
+        turns.count = 0;
+        for (size_t i = 0; i < ARRAY_COUNT(conns); i++) {
+            conns[i] = (struct http_conn){.http = http, .client = &host};
+            conns[i].request.caller.permissions = &tokens[i == other];
+            http_enqueue_as(&conns[i], round % 2 == 0 ? HTTP_WORK_PATRONI : HTTP_WORK_HANDLER,
+                            note_turn);
+        }
+        step_until(*state, http->queued_count == 0);
+        assert_int_equal(turns.count, ARRAY_COUNT(conns));
+        assert_ptr_equal(turns.conns[other == 0 ? 1 : 0], &conns[other]);
+    }
+}
+
 int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, listing_setup, teardown)
@@ -427,6 +461,7 @@ int main(int argc, char **argv)
         TEST(queries_are_served_singly_at_the_limit_on_memory),
         TEST(a_held_read_never_gets_the_response_of_one_that_was_not_held),
         TEST(the_peers_alternate),
+        TEST(a_tokens_only_request_passes_a_flood_from_its_host),
         TEST(only_a_token_gives_priority_in_scans_and_streams),
         TEST(only_a_token_gives_priority_to_a_blocking_query),
         TEST(a_query_does_not_wait_for_the_backlog_of_the_host_that_reads),

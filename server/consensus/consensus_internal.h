@@ -28,6 +28,7 @@
 #include "server/consensus/consensus.h"
 #include "server/consensus/consensus_acl.h"
 #include "server/consensus/consensus_agents.h"
+#include "server/consensus/consensus_append.h"
 #include "server/consensus/consensus_apply.h"
 #include "server/consensus/consensus_deadlines.h"
 #include "server/consensus/consensus_journal.h"
@@ -165,6 +166,7 @@ struct consensus {
     /* Any file may read the following fields. Only the file named beside a field may change it.
      * tests/lint/check_includes.py verifies this. */
     struct consensus_writes writes;          /* consensus_write.c */
+    struct consensus_appends appends;        /* consensus_append.c */
     struct consensus_shares shares;          /* consensus_share.c */
     struct consensus_reads reads;            /* consensus_read.c */
     struct consensus_apply apply;            /* consensus_apply.c */

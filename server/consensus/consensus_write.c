@@ -10,19 +10,15 @@
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
-#include "server/base/wall.h"
+#include "server/consensus/consensus_append.h"
 #include "server/consensus/consensus_error.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_journal.h"
 #include "server/consensus/consensus_metrics.h"
-#include "server/consensus/consensus_pace.h"
 #include "server/consensus/consensus_pass.h"
-#include "server/consensus/membership/consensus_autopilot.h"
-#include "server/consensus/membership/consensus_cluster.h"
 #include "server/consensus/membership/consensus_feature_level.h"
 #include "server/consensus/membership/consensus_handover.h"
 #include "server/consensus/storage/consensus_space.h"
-#include "server/consensus/storage/consensus_volume.h"
 
 static size_t write_bucket(raft_index index)
 {
@@ -37,8 +33,8 @@ bool consensus_write_pending(const struct consensus *consensus)
 
 size_t consensus_write_unproposed(const struct consensus *consensus)
 {
-    return consensus->writes.queued_count + consensus->writes.remote_commands +
-           consensus->writes.start_pending;
+    return consensus->writes.queued_count + consensus->appends.remote_commands +
+           consensus->appends.start_pending;
 }
 
 /* --- accepting proposals --- */
@@ -57,7 +53,7 @@ static void write_enqueue(struct consensus *consensus, struct consensus_proposal
     consensus->writes.queued_count++;
 }
 
-static struct consensus_proposal *write_new(struct consensus *consensus, struct slice command)
+struct consensus_proposal *consensus_write_new(struct consensus *consensus, struct slice command)
 {
     struct consensus_proposal *proposal = malloc(sizeof(*proposal) + command.size);
 
@@ -100,7 +96,7 @@ static void write_begin(struct consensus *consensus, struct consensus_proposal *
 void consensus_write_submit(struct consensus *consensus, uint64_t sender, struct slice command,
                             consensus_propose_done done, void *context)
 {
-    struct consensus_proposal *proposal = write_new(consensus, command);
+    struct consensus_proposal *proposal = consensus_write_new(consensus, command);
 
     proposal->sender = sender;
     proposal->done = done;
@@ -114,28 +110,6 @@ void consensus_propose(struct consensus *consensus, struct slice command,
     consensus_write_submit(consensus, 0, command, done, context);
 }
 
-/* Sends one response for all commands in a forwarded batch. */
-static void write_respond_remote(struct consensus *consensus,
-                                 const struct consensus_remote_batch *batch,
-                                 enum message_status status, enum consensus_error error,
-                                 uint64_t term, uint64_t index)
-{
-    const struct message_response response = {
-        .request = batch->request,
-        .status = status,
-        .error = error == CONSENSUS_OK ? SLICE_EMPTY : slice_from_text(consensus_strerror(error)),
-        .term = term,
-        .index = index};
-
-    assert((status == MESSAGE_FAILED) == (error != CONSENSUS_OK));
-    assert((status == MESSAGE_OK) == (index != 0));
-    buffer_clear(&consensus->scratch);
-    message_put_response(&consensus->scratch, &response);
-    (void)peers_send(consensus->peers, batch->from, MESSAGE_PROPOSED,
-                     /* If the response is lost, the follower times out. */
-                     buffer_slice(&consensus->scratch));
-}
-
 /* Reports `error` and frees the proposal, which must not be in any list. */
 static void write_fail(struct consensus *consensus, struct consensus_proposal *proposal,
                        enum consensus_error error)
@@ -146,10 +120,7 @@ static void write_fail(struct consensus *consensus, struct consensus_proposal *p
     if (proposal->from == 0) {
         proposal->done(proposal->context, error, NULL);
     } else if (!consensus->stopping) {
-        const struct consensus_remote_batch batch = {.from = proposal->from,
-                                                     .request = proposal->request};
-
-        write_respond_remote(consensus, &batch, MESSAGE_FAILED, error, 0, 0);
+        consensus_append_refuse(consensus, proposal, error);
     }
     free(proposal);
 }
@@ -186,6 +157,13 @@ static void write_logged(struct consensus *consensus, struct consensus_proposal 
     consensus->writes.logged_count++;
 }
 
+void consensus_write_appended(struct consensus *consensus, struct consensus_proposal *proposal,
+                              raft_term term, raft_index index)
+{
+    write_unqueue(consensus, proposal);
+    write_logged(consensus, proposal, term, index);
+}
+
 static void write_remove_sent(struct consensus *consensus, struct consensus_proposal *proposal)
 {
     assert(proposal->state == PROPOSAL_SENT);
@@ -210,8 +188,7 @@ static void write_remove_logged(struct consensus *consensus, struct consensus_pr
 
 /* --- refusals --- */
 
-/* Returns the reason why this server must refuse the command, or CONSENSUS_OK. */
-static enum consensus_error write_refusal(struct consensus *consensus, struct slice command)
+enum consensus_error consensus_write_refusal(struct consensus *consensus, struct slice command)
 {
     if (command.size > CONSENSUS_COMMAND_BYTES_MAX) {
         return CONSENSUS_ETOOLARGE;
@@ -245,341 +222,6 @@ static enum consensus_error write_refusal(struct consensus *consensus, struct sl
         return CONSENSUS_EFULL;
     }
     return CONSENSUS_OK;
-}
-
-/* --- the leader --- */
-
-/* Holds a forwarded batch that is too costly for now. A batch gets a single response, so only one
- * command can be held. A larger batch is refused, and every version of a follower then sends each
- * command alone (write_refused). The cheap ones among them then pass. */
-static void write_hold_remote(struct consensus *consensus,
-                              const struct consensus_remote_batch *batch, struct reader commands)
-{
-    if (batch->count > 1) {
-        write_respond_remote(consensus, batch, MESSAGE_FAILED, CONSENSUS_ETOOLARGE, 0, 0);
-        return;
-    }
-    struct consensus_proposal *proposal = write_new(consensus, reader_string(&commands));
-
-    proposal->from = batch->from;
-    proposal->request = batch->request;
-    consensus_share_hold(consensus, proposal);
-    consensus_wake(consensus);
-}
-
-/* Queues, holds or refuses the forwarded commands in `reader`. `admitted` means that they have been
- * held already. */
-static void write_receive(struct consensus *consensus, struct consensus_remote_batch batch,
-                          struct reader reader, bool admitted)
-{
-    enum consensus_error refusal = CONSENSUS_OK;
-
-    if (consensus->role != RAFT_LEADER || consensus->compare.differs) {
-        write_respond_remote(consensus, &batch, MESSAGE_NOT_LEADER, CONSENSUS_OK, 0, 0);
-        return;
-    }
-    const struct reader commands = reader;
-
-    for (uint32_t i = 0; i < batch.count && refusal == CONSENSUS_OK; i++) {
-        const struct slice command = reader_string(&reader);
-
-        refusal = command_valid(command) ? write_refusal(consensus, command) : CONSENSUS_EUNKNOWN;
-    }
-    batch.offset = consensus->writes.remote_bytes.size;
-    batch.size = (size_t)(commands.end - commands.at);
-    if (refusal == CONSENSUS_OK &&
-        consensus->writes.remote_bytes.size + batch.size > CONSENSUS_REMOTE_BYTES_MAX) {
-        refusal = CONSENSUS_EBUSY;
-    }
-    if (refusal != CONSENSUS_OK) {
-        write_respond_remote(consensus, &batch, MESSAGE_FAILED, refusal, 0, 0);
-        return;
-    }
-    if (!admitted && !consensus_share_admit_batch(consensus, commands, batch.count)) {
-        write_hold_remote(consensus, &batch, commands);
-        return;
-    }
-    if (consensus->writes.remote_count == consensus->writes.remote_capacity) {
-        const size_t capacity =
-            consensus->writes.remote_capacity == 0 ? 16 : 2 * consensus->writes.remote_capacity;
-        struct consensus_remote_batch *grown =
-            realloc(consensus->writes.remote, capacity * sizeof(*consensus->writes.remote));
-
-        if (grown == NULL) {
-            consensus_fatal("out of memory");
-        }
-        consensus->writes.remote = grown;
-        consensus->writes.remote_capacity = capacity;
-    }
-    buffer_append(&consensus->writes.remote_bytes, commands.at, batch.size);
-    if (consensus->writes.remote_bytes.failed) {
-        consensus_fatal("out of memory");
-    }
-    assert(consensus->writes.remote_count < consensus->writes.remote_capacity);
-    assert(batch.offset + batch.size == consensus->writes.remote_bytes.size);
-    consensus->writes.remote[consensus->writes.remote_count++] = batch;
-    consensus->writes.remote_commands += batch.count;
-    /* The exact index is not known yet, but the follower must count as waiting when the entries are
-     * sent. */
-    consensus_pace_forwarded(consensus, batch.from, raft_last_index(consensus->raft) + 1);
-}
-
-void consensus_on_propose(struct consensus *consensus, raft_id from, struct slice payload)
-{
-    struct consensus_remote_batch batch = {.from = from};
-    struct reader reader;
-
-    if (!message_get_propose(payload, &batch.request, &batch.count, &reader)) {
-        log_write(LOG_WARN, CONSENSUS_LOG, "dropped a malformed proposal");
-        return;
-    }
-    write_receive(consensus, batch, reader, false);
-}
-
-/* Turns a forwarded command that was held into a batch again, and frees the proposal. */
-static void write_receive_held(struct consensus *consensus, struct consensus_proposal *proposal)
-{
-    const struct consensus_remote_batch batch = {
-        .from = proposal->from, .request = proposal->request, .count = 1};
-    struct buffer commands = {0};
-
-    buffer_put_string(&commands, slice_from(proposal->command, proposal->command_size));
-    if (commands.failed) {
-        consensus_fatal("out of memory");
-    }
-    write_receive(consensus, batch, reader_from(buffer_slice(&commands)), true);
-    buffer_deinit(&commands);
-    free(proposal);
-}
-
-/* Stamps a command with the leader's clock and adds it to the batch. */
-static void write_batch_add(struct consensus *consensus, size_t *count, char *command, size_t size)
-{
-    const bool stamped = command_stamp(command, size, consensus_now_ms(consensus));
-
-    assert(stamped); /* The command was validated earlier. */
-    assert(*count < CONSENSUS_BATCH_MAX);
-    if (command_type_of(slice_from(command, size)) == COMMAND_JOURNALED) {
-        command_stamp_wall(command, wall_now_ms());
-    }
-    consensus->writes.batch[(*count)++] =
-        (struct raft_entry){.type = RAFT_ENTRY_COMMAND, .data = command, .size = size};
-}
-
-/* The commands that the leader proposes in one event loop iteration. */
-struct write_round {
-    size_t count;
-    size_t bytes;
-    size_t remote_at; /* position of the first forwarded command in writes.batch */
-    size_t remote_taken;
-    /* position in writes.batch of the first command from this server's own clients */
-    size_t local_at;
-    size_t local_taken;
-};
-
-/* Returns true if the round ends with the last command of a restore. Nothing may follow that,
- * because it would keep reads from passing the restore (consensus_pass.c). */
-static bool write_round_restores(const struct consensus *consensus, const struct write_round *round)
-{
-    if (round->count == 0) {
-        return false;
-    }
-    const struct raft_entry *last = &consensus->writes.batch[round->count - 1];
-
-    return command_replaces_state(slice_from(last->data, last->size));
-}
-
-/* Adds the commands with which a new leader starts its term: LEADER_START and, in a new cluster,
- * the commands that set the autopilot settings, the cluster ID and the feature level. The settings
- * must precede all client requests. Otherwise a client could read them as missing and base a
- * check-and-set on that result. */
-static void write_collect_start(struct consensus *consensus, struct write_round *round)
-{
-    size_t ends[4];
-    size_t at = 0;
-
-    assert(round->count == 0); /* The commands that start the term come first. */
-    buffer_clear(&consensus->command);
-    command_encode_leader_start(&consensus->command);
-    ends[0] = consensus->command.size;
-    consensus_autopilot_start(consensus, &consensus->command);
-    ends[1] = consensus->command.size;
-    consensus_cluster_start(consensus, &consensus->command);
-    ends[2] = consensus->command.size;
-    consensus_feature_level_start(consensus, &consensus->command);
-    ends[3] = consensus->command.size;
-    if (consensus->command.failed) {
-        consensus_fatal("out of memory");
-    }
-    for (size_t i = 0; i < ARRAY_COUNT(ends); i++) {
-        if (ends[i] > at) {
-            write_batch_add(consensus, &round->count, consensus->command.data + at, ends[i] - at);
-        }
-        at = ends[i];
-    }
-}
-
-/* Adds batches that other servers forwarded, as long as they fit. A batch gets a single response,
- * so it is never split. The first batch is added regardless of its size, unless local commands
- * precede it. */
-static void write_collect_remote(struct consensus *consensus, struct write_round *round)
-{
-    round->remote_at = round->count;
-    while (round->remote_taken < consensus->writes.remote_count &&
-           !write_round_restores(consensus, round)) {
-        const struct consensus_remote_batch *batch = &consensus->writes.remote[round->remote_taken];
-        struct reader reader;
-
-        if (round->bytes > 0 &&
-            (round->count + batch->count > CONSENSUS_ITERATION_COMMANDS_MAX ||
-             round->bytes + batch->size > CONSENSUS_ITERATION_COMMAND_BYTES_MAX)) {
-            return;
-        }
-        assert(batch->offset + batch->size <= consensus->writes.remote_bytes.size);
-        assert(round->count + batch->count <= CONSENSUS_BATCH_MAX);
-        reader = reader_from(
-            slice_from(consensus->writes.remote_bytes.data + batch->offset, batch->size));
-        for (uint32_t i = 0; i < batch->count; i++) {
-            const struct slice command = reader_string(&reader);
-            const size_t offset = (size_t)(command.data - consensus->writes.remote_bytes.data);
-
-            write_batch_add(consensus, &round->count, consensus->writes.remote_bytes.data + offset,
-                            command.size);
-        }
-        assert(reader_done(&reader));
-        round->bytes += batch->size;
-        round->remote_taken++;
-    }
-}
-
-static void write_collect_local(struct consensus *consensus, struct write_round *round)
-{
-    round->local_at = round->count;
-    for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
-         proposal != NULL && round->count < CONSENSUS_ITERATION_COMMANDS_MAX &&
-         round->bytes < CONSENSUS_ITERATION_COMMAND_BYTES_MAX &&
-         !write_round_restores(consensus, round);
-         proposal = TAILQ_NEXT(proposal, entry)) {
-        assert(!proposal->malformed);
-        assert(proposal->command_size <= CONSENSUS_COMMAND_BYTES_MAX);
-        write_batch_add(consensus, &round->count, proposal->command, proposal->command_size);
-        round->bytes += proposal->command_size;
-        round->local_taken++;
-    }
-}
-
-/* Collects the commands to propose. The commands that start the term come first. The order of
- * forwarded and local commands alternates from one call to the next, so that neither kind
- * starves. */
-static void write_collect(struct consensus *consensus, struct write_round *round)
-{
-    if (consensus->writes.start_pending) {
-        write_collect_start(consensus, round);
-    }
-    if (consensus->writes.local_first) {
-        write_collect_local(consensus, round);
-        write_collect_remote(consensus, round);
-    } else {
-        write_collect_remote(consensus, round);
-        write_collect_local(consensus, round);
-    }
-    consensus->writes.local_first = !consensus->writes.local_first;
-}
-
-static void write_remote_drop(struct consensus *consensus, size_t taken)
-{
-    if (taken == 0) {
-        return;
-    }
-    assert(taken <= consensus->writes.remote_count);
-    const size_t offset = taken < consensus->writes.remote_count
-                              ? consensus->writes.remote[taken].offset
-                              : consensus->writes.remote_bytes.size;
-
-    consensus->writes.remote_bytes.size -= offset;
-    if (consensus->writes.remote_bytes.size > 0) {
-        memmove(consensus->writes.remote_bytes.data, consensus->writes.remote_bytes.data + offset,
-                consensus->writes.remote_bytes.size);
-    }
-    consensus->writes.remote_count -= taken;
-    memmove(consensus->writes.remote, consensus->writes.remote + taken,
-            consensus->writes.remote_count * sizeof(*consensus->writes.remote));
-    for (size_t i = 0; i < consensus->writes.remote_count; i++) {
-        consensus->writes.remote[i].offset -= offset;
-    }
-    assert(consensus->writes.remote_count > 0 ? consensus->writes.remote[0].offset == 0
-                                              : consensus->writes.remote_bytes.size == 0);
-}
-
-/* Tells each proposer the term and index of its commands. The entries start at index `first`, in
- * the order that write_collect used. The responses travel on the same links as the entries, so a
- * follower receives its response before it learns that the entries are committed. */
-static void write_accepted(struct consensus *consensus, const struct write_round *round,
-                           uint64_t term, raft_index first)
-{
-    raft_index index = first + round->remote_at;
-
-    assert(round->remote_taken <= consensus->writes.remote_count);
-    assert(round->local_taken <= consensus->writes.queued_count);
-    consensus->writes.start_pending = false;
-    for (size_t i = 0; i < round->remote_taken; i++) {
-        write_respond_remote(consensus, &consensus->writes.remote[i], MESSAGE_OK, CONSENSUS_OK,
-                             term, index);
-        index += consensus->writes.remote[i].count;
-        consensus->writes.remote_commands -= consensus->writes.remote[i].count;
-        consensus_pace_forwarded(consensus, consensus->writes.remote[i].from, index - 1);
-    }
-    assert(index <= first + round->count);
-    index = first + round->local_at;
-    for (size_t i = 0; i < round->local_taken; i++) {
-        struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.queued);
-
-        /* A wrong index would give this client the result of another command. */
-        assert(consensus->writes.batch[round->local_at + i].data == proposal->command);
-        write_unqueue(consensus, proposal);
-        write_logged(consensus, proposal, term, index++);
-    }
-}
-
-/* Proposes the waiting commands to the Raft core as one batch. While the local disk or the
- * followers lag far behind, the commands stay in their queues, whose size is limited. */
-static void write_tick_leader(struct consensus *consensus)
-{
-    struct write_round round = {0};
-    struct raft_event event = {.type = RAFT_EVENT_PROPOSE, .now_ms = consensus_now_ms(consensus)};
-    const raft_index first = raft_last_index(consensus->raft) + 1;
-    const uint64_t term = raft_term_now(consensus->raft);
-
-    assert(consensus->role == RAFT_LEADER);
-    if (consensus_pass_holds_writes(consensus) ||
-        consensus_pace_gathers(consensus, consensus_write_unproposed(consensus)) ||
-        wal_pending_bytes(consensus->wal) > CONSENSUS_PENDING_BYTES_MAX ||
-        consensus_volume_limits_proposals(consensus)) {
-        return;
-    }
-    write_collect(consensus, &round);
-    assert(round.count > 0);
-    event.entries = consensus->writes.batch;
-    event.entry_count = round.count;
-    /* The core borrows the commands during this call. */
-    if (consensus_step(consensus, &event) != RAFT_OK) {
-        /* The Raft core refused the batch, because too many entries are uncommitted or a leadership
-         * transfer is in progress. The commands stay queued. */
-        return;
-    }
-    assert(raft_last_index(consensus->raft) == first + round.count - 1);
-    assert(raft_term_at(consensus->raft, first) == term);
-    metrics_count(consensus->options.metrics, METRIC_RAFT_APPLY, round.count);
-    metrics_gauge(consensus->options.metrics, METRIC_RAFT_LEADER_DISPATCH_NUM_LOGS,
-                  (double)round.count);
-    if (write_round_restores(consensus, &round)) {
-        consensus_pass_restore_appended(consensus, first + round.count - 1);
-    }
-    write_accepted(consensus, &round, term, first);
-    write_remote_drop(consensus, round.remote_taken);
-    if (consensus->writes.remote_count > 0 || !TAILQ_EMPTY(&consensus->writes.queued)) {
-        consensus_wake(consensus); /* Propose the rest in the next iteration. */
-    }
 }
 
 /* --- followers --- */
@@ -745,8 +387,8 @@ static void write_take_refused(struct consensus *consensus, struct consensus_pro
 
         next = TAILQ_NEXT(proposal, entry);
         if (!proposal->malformed) {
-            refusal =
-                write_refusal(consensus, slice_from(proposal->command, proposal->command_size));
+            refusal = consensus_write_refusal(
+                consensus, slice_from(proposal->command, proposal->command_size));
         }
         if (refusal != CONSENSUS_OK) {
             write_unqueue(consensus, proposal);
@@ -769,7 +411,7 @@ static void write_admit(struct consensus *consensus, struct consensus_proposals 
         if (proposal->from == 0) {
             write_enqueue(consensus, proposal);
         } else {
-            write_receive_held(consensus, proposal);
+            consensus_append_admitted(consensus, proposal);
         }
     }
 }
@@ -784,7 +426,7 @@ void consensus_write_tick(struct consensus *consensus)
     write_admit(consensus, &refused);
     write_take_refused(consensus, &refused);
     if (consensus->role == RAFT_LEADER) {
-        write_tick_leader(consensus);
+        consensus_append_tick(consensus);
     } else if (!TAILQ_EMPTY(&consensus->writes.queued) && write_can_forward(consensus)) {
         write_tick_follower(consensus);
     }
@@ -899,18 +541,7 @@ void consensus_write_complete(struct consensus *consensus)
 
 void consensus_write_leader_changed(struct consensus *consensus)
 {
-    /* Forwarded commands that never reached the log had no effect, so their senders may retry
-     * them. */
-    if (consensus->role != RAFT_LEADER) {
-        for (size_t i = 0; i < consensus->writes.remote_count; i++) {
-            write_respond_remote(consensus, &consensus->writes.remote[i], MESSAGE_NOT_LEADER,
-                                 CONSENSUS_OK, 0, 0);
-        }
-        consensus->writes.remote_count = 0;
-        consensus->writes.remote_commands = 0;
-        buffer_clear(&consensus->writes.remote_bytes);
-        consensus->writes.start_pending = false;
-    }
+    consensus_append_leader_changed(consensus);
     /* Commands that we forwarded to the old leader may or may not be in its log. Give the old
      * leader some time to respond. After that, the periodic timeout check fails the commands. */
     consensus->writes.leader_changed_ms = consensus_now_ms(consensus);
@@ -1076,19 +707,11 @@ bool consensus_write_init(struct consensus *consensus)
         TAILQ_INIT(&writes->logged[i]);
     }
     TAILQ_INIT(&writes->completed);
-    writes->batch = calloc(CONSENSUS_BATCH_MAX, sizeof(*writes->batch));
-    return writes->batch != NULL;
+    return consensus_append_init(consensus);
 }
 
 void consensus_write_deinit(struct consensus *consensus)
 {
     consensus_share_deinit(consensus);
-    buffer_deinit(&consensus->writes.remote_bytes);
-    free(consensus->writes.remote);
-    free(consensus->writes.batch);
-}
-
-void consensus_write_elected(struct consensus *consensus)
-{
-    consensus->writes.start_pending = true;
+    consensus_append_deinit(consensus);
 }

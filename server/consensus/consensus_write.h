@@ -81,15 +81,6 @@ struct consensus_proposal {
     char command[];
 };
 
-/* A batch of commands that another server forwarded and that has not been proposed yet. */
-struct consensus_remote_batch {
-    raft_id from;
-    uint64_t request;
-    uint32_t count;
-    size_t offset; /* offset of the batch's commands in consensus_writes.remote_bytes */
-    size_t size;
-};
-
 /* Writes that are in progress. */
 struct consensus_writes {
     /* Each write of a local client is in the list that matches its state. */
@@ -104,26 +95,8 @@ struct consensus_writes {
     /* The last term whose leader has responded to a write with MESSAGE_NOT_LEADER, and when. */
     raft_term declined_term;
     uint64_t declined_ms;
-
-    /* Commands that other servers have forwarded to this leader. */
-    struct consensus_remote_batch *remote;
-    size_t remote_count;
-    size_t remote_capacity;
-    size_t remote_commands; /* the sum of the batches' counts */
-    struct buffer remote_bytes;
-    /* Whether the leader's next batch takes its own clients' commands before forwarded ones. The
-     * value alternates, so that neither kind starves. */
-    bool local_first;
-
-    /* this server won an election and has yet to propose its LEADER_START command */
-    bool start_pending;
-    /* space for the entries that the leader proposes together (CONSENSUS_BATCH_MAX) */
-    struct raft_entry *batch;
 };
 
-/* Records that this server has won an election, so that its next batch begins with a LEADER_START
- * command. */
-void consensus_write_elected(struct consensus *consensus);
 void consensus_write_deinit(struct consensus *consensus);
 /* Returns false if memory is exhausted. The matching deinit function is safe to call either way. */
 bool consensus_write_init(struct consensus *consensus);
@@ -135,6 +108,13 @@ void consensus_write_submit(struct consensus *consensus, uint64_t sender, struct
 size_t consensus_write_bytes(const struct consensus_proposal *proposal);
 /* Returns the number of commands that wait for the leader's next batches, without held ones. */
 size_t consensus_write_unproposed(const struct consensus *consensus);
+/* Returns a proposal with a copy of `command`, which is in no list and has no callback. */
+struct consensus_proposal *consensus_write_new(struct consensus *consensus, struct slice command);
+/* Returns the reason why this server must refuse the command, or CONSENSUS_OK. */
+enum consensus_error consensus_write_refusal(struct consensus *consensus, struct slice command);
+/* Records that this leader has appended a queued proposal to its log. */
+void consensus_write_appended(struct consensus *consensus, struct consensus_proposal *proposal,
+                              raft_term term, raft_index index);
 void consensus_write_tick(struct consensus *consensus);
 void consensus_write_sweep(struct consensus *consensus, uint64_t now_ms);
 /* Fails the writes that have not been sent to a leader with CONSENSUS_ENOLEADER. */
@@ -146,7 +126,6 @@ struct consensus_proposal *consensus_write_at(struct consensus *consensus, raft_
 void consensus_write_applied(struct consensus *consensus, raft_index index, uint64_t term);
 void consensus_write_complete(struct consensus *consensus);
 void consensus_write_skipped(struct consensus *consensus, raft_index last);
-void consensus_on_propose(struct consensus *consensus, raft_id from, struct slice payload);
 void consensus_on_proposed(struct consensus *consensus, raft_id from, struct slice payload);
 bool consensus_write_pending(const struct consensus *consensus);
 

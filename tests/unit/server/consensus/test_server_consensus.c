@@ -345,7 +345,7 @@ static bool server_0_has_applied_all(struct cluster *cluster)
 {
     const struct consensus *consensus = cluster->servers[0].consensus;
 
-    return consensus->writes.remote_count == 0 &&
+    return consensus->appends.remote_count == 0 &&
            consensus->apply.index == raft_last_index(consensus->raft);
 }
 
@@ -364,7 +364,7 @@ static void a_forwarded_batch_goes_into_the_log_as_a_whole(void **state)
     (void)state;
     /* Simulate the start of a new term, when the leader also has to append its own LEADER_START
      * command. */
-    consensus->writes.start_pending = true;
+    consensus->appends.start_pending = true;
     for (size_t batch = 0; batch < sizeof(counts) / sizeof(counts[0]); batch++) {
         struct buffer payload = {0};
         struct buffer command = {0};

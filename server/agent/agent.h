@@ -291,6 +291,7 @@ struct agent_waiter {
     /* Called once when the wait ends. */
     void (*on_wake)(struct agent_waiter *waiter);
     uint64_t deadline_ms; /* when the wait ends at the latest, in uv_now() time */
+    bool is_patronis;     /* The request claims to be Patroni's; see agent_wait_synced. */
     /* The remaining fields are private to the agent. */
     /* The agent numbers its local changes. The request waits until the catalog has all changes up
      * to this number. */
@@ -299,6 +300,7 @@ struct agent_waiter {
     uint64_t stored;
     struct agent_waiter *next, *previous;
     bool waiting;
+    bool brief; /* The deadline is never extended. */
 };
 
 /* Waits for the next change to any service, or until waiter->deadline_ms. `waiter` must stay valid
@@ -308,7 +310,8 @@ bool agent_wait(struct agent *agent, struct agent_waiter *waiter);
 /* Waits until all earlier changes have reached both the catalog and the disk. A client that
  * registers a service can then find it in the catalog, and the registration survives a restart. The
  * wait ends after AGENT_SYNCED_MS_MAX without progress on the disk, because registration must also
- * succeed without a leader. `waiter` must stay valid until it is woken or cancelled.
+ * succeed without a leader. Behind a backlog of changes, Patroni waits only for a moment, because
+ * its cycle stops meanwhile. `waiter` must stay valid until it is woken or cancelled.
  *
  * Returns false, and never calls on_wake, if there is nothing to wait for. There is no wait for a
  * catalog or a disk that is already up to date or is known to be unavailable. */

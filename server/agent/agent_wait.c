@@ -8,6 +8,11 @@
 #include "server/agent/agent_internal.h"
 #include "server/base/duration.h"
 
+enum {
+    WAIT_BACKLOG_CHANGES = 64, /* More changes than this are not those of one Patroni. */
+    WAIT_BRIEF_MS = 400,
+};
+
 static uint64_t wait_next_ms(const struct agent_waiter *list)
 {
     uint64_t due_ms = UINT64_MAX;
@@ -140,6 +145,13 @@ static bool agent_sync_rests(const struct agent *agent)
     return agent->closing || agent->leaving || uv_now(agent->loop) < agent->retry_at_ms;
 }
 
+static bool wait_has_backlog(const struct agent *agent, uint64_t stored)
+{
+    return min_u64(agent_sync_oldest(agent), agent->next_generation) + WAIT_BACKLOG_CHANGES <
+               agent->next_generation ||
+           min_u64(wait_stored(agent), stored) + WAIT_BACKLOG_CHANGES < stored;
+}
+
 bool agent_wait_synced(struct agent *agent, struct agent_waiter *waiter)
 {
     const bool in_catalog = agent_sync_rests(agent) || agent->sync_is_late ||
@@ -148,12 +160,15 @@ bool agent_wait_synced(struct agent *agent, struct agent_waiter *waiter)
     if (agent->closing) {
         return false;
     }
+    waiter->brief = false;
     waiter->stored = agent->store == NULL ? 0 : file_queue_queued(agent_store_queue(agent->store));
     if (in_catalog && waiter->stored <= wait_stored(agent)) {
         return false;
     }
     waiter->generation = in_catalog ? 0 : agent->next_generation;
-    waiter->deadline_ms = uv_now(agent->loop) + AGENT_SYNCED_MS_MAX;
+    waiter->brief = waiter->is_patronis && wait_has_backlog(agent, waiter->stored);
+    waiter->deadline_ms =
+        uv_now(agent->loop) + (waiter->brief ? WAIT_BRIEF_MS : AGENT_SYNCED_MS_MAX);
     wait_append(&agent->sync_waiters, waiter);
     agent_wait_schedule(agent);
     return true;
@@ -165,7 +180,8 @@ const char *agent_wait_unsaved(const struct agent *agent, const struct agent_wai
         return NULL; /* The shutdown completes the remaining writes. */
     }
     if (file_queue_finished(agent_store_queue(agent->store)) < waiter->stored) {
-        return "the disk of data_dir is not responding";
+        return waiter->brief ? "many other changes are waiting for the disk of data_dir"
+                             : "the disk of data_dir is not responding";
     }
     return file_queue_failure(agent_store_queue(agent->store));
 }
@@ -187,7 +203,7 @@ void agent_on_stored(void *context)
     /* A long queue on a working disk is no reason to fail a request. */
     for (struct agent_waiter *it = agent->sync_waiters.next; it != &agent->sync_waiters;
          it = it->next) {
-        if (it->stored > wait_stored(agent)) {
+        if (it->stored > wait_stored(agent) && !it->brief) {
             it->deadline_ms = uv_now(agent->loop) + AGENT_SYNCED_MS_MAX;
         }
     }

@@ -543,6 +543,28 @@ static void a_wait_for_an_unreachable_catalog_ends(void **state)
     assert_false(agent_wait_synced(fixture->agent, &next.waiter));
 }
 
+static void only_patroni_waits_briefly_behind_a_backlog(void **state)
+{
+    struct fixture *fixture = *state;
+    struct waiting patroni = {.waiter = {.on_wake = on_wake, .is_patronis = true}};
+    struct waiting other = {.waiter = {.on_wake = on_wake}};
+
+    wait_idle(fixture);
+    hold_service(fixture, "{\"Name\":\"s\"}");
+    for (int backlog = 0; backlog < 2; backlog++) {
+        assert_true(agent_wait_synced(fixture->agent, &patroni.waiter));
+        assert_true(agent_wait_synced(fixture->agent, &other.waiter));
+        assert_int_equal(patroni.waiter.deadline_ms < other.waiter.deadline_ms, backlog);
+        agent_wait_cancel(&patroni.waiter);
+        agent_wait_cancel(&other.waiter);
+        for (int i = 0; i < 100; i++) {
+            must_register_service(fixture, "{\"Name\":\"t\"}");
+        }
+    }
+    fixture->http.consensus.hold = false;
+    fake_step(&fixture->http.consensus.step_timer);
+}
+
 /* The agent is freed while two catalog writes and a read are pending. Their results may arrive
  * afterwards and must not touch the freed agent. */
 static void the_agent_can_be_freed_with_commands_in_flight(void **state)
@@ -648,6 +670,7 @@ int main(int argc, char **argv)
         TEST(a_wait_for_an_unreachable_catalog_ends),
         TEST(the_agent_can_be_freed_with_commands_in_flight),
         TEST(a_full_sync_waits_for_the_previous_one),
+        TEST(only_patroni_waits_briefly_behind_a_backlog),
         TEST(a_reconnected_agent_is_in_sync_once_the_catalog_is_current),
     };
 

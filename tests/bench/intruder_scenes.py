@@ -1,0 +1,185 @@
+"""The worst clients that are known for each token of a generated site; see `intruders`.
+
+A scene stores what it needs with its own token, and then repeats its requests. The records stay for
+the later scenes. A transaction that ends with a failing operation is rolled back, so it can be
+repeated without storing the records again."""
+import base64
+import contextlib
+import functools
+import urllib.parse
+from collections.abc import Callable
+from typing import NamedTuple
+
+from harness import wait_for
+
+OTHER = "service/other/"
+TXN_OPS = 128
+LARGE_VALUE = "x" * 500_000
+SLOW_FILTER = urllib.parse.quote('Notes matches "a(?:.?){500}[0-9]"')
+
+
+class Scene(NamedTuple):
+    token: str
+    name: str
+    requests: list  # the method, the path and the body of each
+    prepare: Callable = lambda stage, token: None
+    reaches_servers: bool = True  # Otherwise it uses only Patroni's agent.
+
+
+def key_op(verb, key, **fields):
+    return {"KV": {"Verb": verb, "Key": OTHER + key, **fields}}
+
+
+def check_op(name, **fields):
+    check = {"Node": "app1", "CheckID": name, "Status": "passing", **fields}
+    return {"Check": {"Verb": "set", "Check": check}}
+
+
+def service_op(name, verb="set", **fields):
+    service = {"ID": name, "Service": "web", **fields}
+    return {"Service": {"Verb": verb, "Node": "app1", "Service": service}}
+
+
+def node_op(verb, **fields):
+    return {"Node": {"Verb": verb, "Node": {"Node": "app1", **fields}}}
+
+
+def txn(*operations):
+    return ("PUT", "/v1/txn", list(operations))
+
+
+def get(path):
+    return ("GET", "/v1/" + path, None)
+
+
+def store(stage, token, count, operation, together=TXN_OPS):
+    """Applies operation(number) for each number below the scaled `count`."""
+    count = max(1, int(count * stage.options.scale))
+    for first in range(0, count, together):
+        operations = [operation(number) for number in range(first, min(first + together, count))]
+        stage.site.servers[0].call("PUT", "/v1/txn", operations, token=token)
+
+
+# --- the token of another cluster on Patroni's host ---
+
+
+def store_tree(stage, token):
+    value = base64.b64encode(b"x" * 100).decode()
+    store(stage, token, 65_000, lambda number: key_op("set", "tree/%d" % number, Value=value))
+
+
+def store_large_value(stage, token):
+    stage.db.call("PUT", "/v1/kv/" + OTHER + "large", LARGE_VALUE, token=token)
+
+
+def end_a_session_with_many_locks(stage, token):
+    session = stage.db.create_session(token, Checks=[])
+    store(stage, token, 100_000, lambda n: key_op("lock", "locks/%d" % n, Session=session))
+    stage.db.call("PUT", "/v1/session/destroy/" + session, token=token)
+
+
+def registration(name, checks):
+    return ("PUT", "/v1/agent/service/register", {"Name": "other", "ID": name, "Checks": checks})
+
+
+def change_agent(stage, token, method, path, body=None):
+    """The change takes effect at once, although its response waits for the catalog and the disk."""
+    with contextlib.suppress(TimeoutError):
+        stage.db.call(method, path, body, token=token, timeout=0.1)
+
+
+def register(check, stage, token):
+    """Fills the agent with 16,000 checks, in 80 instances."""
+    for number in range(max(1, int(80 * stage.options.scale))):
+        change_agent(stage, token, *registration("other-%d" % number, [check(stage)] * 200))
+
+
+def ttl_check(_):
+    return {"TTL": "1h", "Notes": "a" * 1000}
+
+
+def alias_check(_):
+    return {"AliasService": "other-0"}
+
+
+def http_check(stage):
+    return {"HTTP": "http://%s:%d/v1/status/leader" % stage.app.endpoint(), "Interval": "1s"}
+
+
+def deregister(stage, token):
+    for name in stage.db.get_json("/v1/agent/services", token=token):
+        change_agent(stage, token, "PUT", "/v1/agent/service/deregister/" + name)
+
+
+# --- the token of an application's host ---
+
+
+def fill_node(stage, token):
+    """Stops the host's agent, which would remove the records."""
+    stage.app.kill()
+
+    def tied(number):
+        meta = {"patroni-leader-key": "service/d%d/leader" % (number // 64), "patroni-member": "m"}
+        return service_op("web-%d" % number, Meta=meta)
+
+    store(stage, token, 9_900, tied)
+    store(stage, token, 32_000, lambda number: check_op("check-%d" % number))
+    wait_for("the instances", lambda: stage.db.get_json("/v1/catalog/service/web"))
+
+
+def store_tags(stage, token):
+    store(stage, token, 32, lambda number: service_op("tags-%d" % number, Tags=[""] * 100_000), 1)
+
+
+def ask_dns(stage, _):
+    """Makes a server read the feed, in which each instance repeats the checks of its node."""
+    stage.db.rcode("web.service.consul")
+
+
+def on_agent(name, requests, prepare):
+    return Scene("other", name, requests, prepare, reaches_servers=False)
+
+
+SMALL_WRITE = ("PUT", "/v1/kv/" + OTHER + "small", "x")
+ALL_TREE = txn(*[key_op("get-tree", "tree/")] * 8)
+SCENES = [
+    Scene("other", "small-writes", [SMALL_WRITE]),
+    Scene("other", "large-writes", [("PUT", "/v1/kv/" + OTHER + "large", LARGE_VALUE)]),
+    Scene("other", "large-reads", [get("kv/" + OTHER + "large")], store_large_value),
+    Scene("other", "listings", [get("kv/" + OTHER + "?recurse")], store_tree),
+    Scene("other", "deletes", [txn(key_op("delete-tree", "tree/"), key_op("get", "absent"))]),
+    Scene("other", "locks", [SMALL_WRITE], end_a_session_with_many_locks),
+    Scene("monitoring", "read-transactions", [ALL_TREE]),
+    Scene("monitoring", "reports", [get("operator/patroni"), get("agent/metrics")]),
+    Scene("none", "denied-requests", [ALL_TREE, ("PUT", "/v1/txn", [{"KV": {}}] * 40_000)]),
+    on_agent(
+        "agent-listings",
+        [get("agent/checks"), get("agent/health/service/name/other")],
+        functools.partial(register, ttl_check),
+    ),
+    on_agent("agent-filters", [get("agent/checks?filter=" + SLOW_FILTER)], lambda *_: None),
+    on_agent("aliases", [SMALL_WRITE], functools.partial(register, alias_check)),
+    on_agent("probes", [SMALL_WRITE], functools.partial(register, http_check)),
+    on_agent("registrations", [registration("other", [{"TTL": "1h"}] * 16_000)], deregister),
+    Scene(
+        "app1",
+        "node-checks",
+        [txn(*[check_op("load", Output=str(n)) for n in range(TXN_OPS)])],
+        fill_node,
+    ),
+    Scene(
+        "app1",
+        "node-addresses",
+        [txn(node_op("set", Address="10.0.0.%d" % n)) for n in range(1, 8)],
+    ),
+    Scene("app1", "node-deletes", [txn(node_op("delete"), service_op("absent", "get"))]),
+    Scene(
+        "app1", "health", [get("health/service/web"), get("health/service/web?passing")], ask_dns
+    ),
+    Scene(
+        "app1",
+        "tags",
+        [txn(*[check_op("t-%d" % n, ServiceID="tags-%d" % (n % 32)) for n in range(TXN_OPS)])],
+        store_tags,
+    ),
+]

@@ -845,7 +845,7 @@ void http_acl_dispatch(struct http_request *request)
         consensus_read(options->consensus, &request->private->wait.read, CONSENSUS_DEFAULT,
                        leader_on_response, request);
     } else {
-        dispatch_now(request);
+        http_acl_resume(request);
     }
 }
 

@@ -523,7 +523,7 @@ static enum http_work read_work(const struct http_request *request)
         return HTTP_WORK_PATRONI;
     }
     if (private->spec.chunk == NULL || private->route->agents_only) {
-        return blocking ? HTTP_WORK_WATCH : HTTP_WORK_REQUEST;
+        return blocking ? HTTP_WORK_WATCH : HTTP_WORK_HANDLER;
     }
     return blocking ? HTTP_WORK_WATCH_LISTING : HTTP_WORK_LISTING;
 }

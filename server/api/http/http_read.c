@@ -278,18 +278,23 @@ void http_read_reply(struct http_request *request, struct http_read_result *resu
     if (request->private->shared == NULL || result->body.failed ||
         (result->body.size > 0 && (body = http_body_new(&result->body)) == NULL)) {
         http_shared_leave(request);
-        http_reply_buffer(request, result->status, result->content_type, &meta, &result->body);
+        /* A deferred result would not come about by another read. */
+        if (result->deferred || http_room_admit(request, NULL, result->body.size)) {
+            http_reply_buffer(request, result->status, result->content_type, &meta, &result->body);
+        } else {
+            http_room_wait(request);
+        }
         return;
     }
     http_shared_publish(request, result, body);
-    http_reply_body(request, result->status, result->content_type, &meta, body);
+    http_room_reply_shared(request, result, &meta, body);
     http_body_unref(body);
 }
 
 void http_read_finish(struct http_request *request, struct buffer *json)
 {
     struct http_read_result result = {
-        .status = 200, .content_type = "application/json", .body = *json};
+        .status = 200, .content_type = "application/json", .body = *json, .deferred = true};
     struct consensus_freshness freshness;
 
     consensus_freshness(request->conn->http->options.consensus, &freshness);
@@ -419,7 +424,7 @@ bool http_read_end(struct http_request *request, struct store_txn *txn)
 void http_read_fail(struct http_request *request, int error)
 {
     request->private->headers.size = request->private->headers_before;
-    http_reply_failure(request, request->private->spec.flags, store_strerror(error));
+    http_reply_failure(request, request->private->spec.flags, http_read_strerror(request, error));
 }
 
 /* Returns true if the request waits in Patroni's queue. The result is not stored, because the
@@ -571,8 +576,7 @@ static bool read_share(struct http_request *request, const struct consensus_fres
         /* The request keeps its own headers, such as X-Cache. */
         private->headers.size = private->headers_before;
         buffer_append_slice(&private->headers, buffer_slice(&shared->headers));
-        http_reply_body(request, shared->result.status, shared->result.content_type, &meta,
-                        shared->body);
+        http_room_reply_shared(request, &shared->result, &meta, shared->body);
     }
     return true;
 }
@@ -586,6 +590,11 @@ static void read_run(struct http_request *request, const struct consensus_freshn
 
     /* Check the ACL permissions again, since the request may have waited. */
     if (!http_reauthorize(request) || read_hold(request)) {
+        return;
+    }
+    /* The read has waited for memory, and others have taken it since. */
+    if (!http_room_is_free(request)) {
+        http_room_wait(request);
         return;
     }
     /* The token may have lost the permission with which the request entered Patroni's queue. */

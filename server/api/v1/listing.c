@@ -16,9 +16,6 @@
 #include "server/config/config.h"
 #include "server/state/json/catalog_json.h"
 
-/* number of records read between two checks of a chunk's time limit */
-enum { LISTING_CLOCK_COUNT = 8 };
-
 /* --- Sort order. A heap spreads the work of sorting, so that no single step takes long. --- */
 
 struct listing_entry {
@@ -257,11 +254,7 @@ bool listing_full(struct listing *listing)
         listing->out->size - listing->began_bytes >= HTTP_CHUNK_BYTES) {
         return true;
     }
-    /* Normally the chunk's time limit is checked only every LISTING_CLOCK_COUNT records. With
-     * ?filter it is checked after every record, because a filter can be slow even on one record. */
-    if (listing->count % LISTING_CLOCK_COUNT != 1 && listing->request->filter == NULL) {
-        return false;
-    }
+    /* A single record can be slow, because of a filter, its tags or the checks of its node. */
     if (listing->until_ns == 0) {
         listing->until_ns = listing_deadline_ns();
         return false;

@@ -292,6 +292,7 @@ def diagnostics(swarm, dice):
         get("operator/explain/" + subject),
         get("operator/journal", **dice.fields(key=key, limit=50)),
         get(dice.one("/ui/", "internal/ui/locks", "internal/ui/catalog-overview")),
+        get("internal/ui/directory/" + key.removesuffix("leader")),
         put("operator/patroni/dismiss", key=key, member=swarm.node(dice)),
         put("operator/patroni/dismiss", key=key, **{"lost-member": swarm.node(dice)}),
         delete("kv/" + key.replace("leader", "lost-member-dismissed/"), recurse=""),

@@ -12,7 +12,7 @@ const CLAIM_MS = 3000;
 const RUN_TIMEOUT_MS = 120000;
 const RETRY_MS = 5000;
 const DOCTOR_MINUTES = 10; // All open pages together cause one run per server in this time.
-const SEVERITIES = ["critical", "warning", "notice", "info"];
+const RANKS = { critical: 0, warning: 1, notice: 1, info: 2 };
 // The page follows the status of the Patroni clusters and the critical checks anyway, so it
 // replaces these older findings of the run.
 const isFollowed = ({ Source, Code }) =>
@@ -93,7 +93,7 @@ export function findingsCard(view, site, current, failing) {
       Summary: `${count(failing.length - critical, "check")} with a warning.`,
       Advice: "See the check output below.",
     });
-  rows.sort((a, b) => SEVERITIES.indexOf(a.Severity) - SEVERITIES.indexOf(b.Severity));
+  rows.sort((a, b) => RANKS[a.Severity] - RANKS[b.Severity]);
   const problems = rows.filter((one) => one.Severity !== "info");
   const folded = (list, noun) =>
     h(

@@ -35,7 +35,7 @@ function withRow(cluster) {
     Since: "-",
     Replicas: cluster.Members.filter((one) => one.Name !== cluster.Holder).map(
       ({ Name, State, Down, Lag = "unknown" }) =>
-        `${Name} ${State !== "running" ? State : Down ? "down" : Lag}`,
+        `${Name} ${State !== "running" ? State : Down ? "not responding" : Lag}`,
     ),
     LastChange: "-",
   };

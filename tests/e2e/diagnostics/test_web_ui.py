@@ -255,6 +255,30 @@ def test_locks_begins_with_those_that_have_changed_hands(server):
         assert scopes == ["moved", "regained", "created"]
 
 
+def test_a_stopped_replica_is_shown_before_it_becomes_a_warning(server):
+    healthy(server, "billing", **SETTINGS)
+    healthy(server, "shop", **SETTINGS)
+    stopped = MemberRecords(server, "shop", 3)
+    stopped.report("replica", **REPLICA)
+    with Browser(server) as page:
+        page.sees("The site is healthy")
+        stopped.report("replica", "stopped")
+        stopped.expire()
+        (down,) = wait_for(
+            "the notice", lambda: clusters(server)["service/shop/leader"].get("DownReplicas")
+        )
+        page.sees("pg3", ".clusters tbody tr:first-child .warning")
+        for path in "overview", "clusters/service/shop/leader":
+            page.visit(path)
+            page.sees("the replica pg3 is down", ".problem")
+            page.sees("a warning by %s UTC" % down["WarningAt"][:19].replace("T", " "), ".problem")
+            assert page.texts(".problem:has(.notice) .runbook a") == ["replica-down"]
+            assert "The site is healthy" not in page.texts("main")[0]
+            page.picture("down-" + path[:8])
+        assert page.texts("[data-head=Member]") == ["pg3", "pg1", "pg2"]
+        assert not page.faults()
+
+
 def add_instances(server, count):
     """Registers instances of web on one node. Only the last one has a check that warns."""
     server.call("PUT", "/v1/catalog/register", {"Node": "app", "Address": "10.0.1.1"})

@@ -3,9 +3,9 @@ import re
 
 import pytest
 
-from harness import PATIENT, Site, wait_for
+from harness import BINARY, PATIENT, Site, wait_for
 from harness.acl import MASTER, grant, known, revoke, token_of
-from harness.topics import site_files
+from harness.topics import releases, site_files
 from harness.topics.browser import Browser
 from harness.topics.federation import Federation
 from harness.topics.patroni_records import MemberRecords, healthy, wait_ties
@@ -47,10 +47,14 @@ def open_each(page, session):
         yield texts
 
 
+def sees_no_banner(page):
+    wait_for("no banner", lambda: page.texts("#trouble") == [""], 60)
+
+
 def sees_every_page(page, session):
     for shown, _ in open_each(page, session):
         page.sees(shown, "main section")
-        wait_for("no banner", lambda: page.texts("#trouble") == [""], 60)
+        sees_no_banner(page)
         assert page.execute_script("return document.documentElement.scrollWidth <= innerWidth")
     opens_runbooks(page)
     assert not page.faults()
@@ -160,7 +164,30 @@ def test_every_open_page_withdraws_its_claims_when_the_agent_freezes(site, page)
             claims_nothing(page)
         finally:
             resume()
-        wait_for("the recovery", lambda: page.texts("#trouble") == [""], 60)
+        sees_no_banner(page)
+
+
+def test_no_frame_claims_a_quorum_that_has_just_been_lost(site, page):
+    leader = site.wait_leader()
+    followers = [server for server in site.servers if server is not leader]
+    record = """window.drawn = new Set();
+        const main = document.querySelector("main");
+        new MutationObserver(() => drawn.add(main.innerText)).observe(main, {
+          subtree: true, childList: true, characterData: true });"""
+    page.sees("1 may fail")
+    page.execute_script(record)
+    for server in followers:
+        server.kill()
+    try:
+        page.sees("Servers: 1 of 3")
+        page.sees("no leader", "main")
+        claims_nothing(page)
+        page.picture("majority")
+    finally:
+        for server in followers:
+            server.start()
+    lost = [text for text in page.execute_script("return [...drawn]") if "Servers: 1 of" in text]
+    assert lost and not re.findall(CLAIMS, "".join(lost))
 
 
 def test_no_error_outlasts_a_restart_of_the_agent(site, page):
@@ -176,10 +203,14 @@ def test_no_error_outlasts_a_restart_of_the_agent(site, page):
     page.sees("were audited at")
     page.sees("Every cluster has a primary")
     wait_for("no error", lambda: "audit failed" not in page.texts("main")[0], 60)
-    assert page.texts("#trouble") == [""]
+    sees_no_banner(page)
 
 
 def test_a_hidden_name_looks_like_a_missing_one(site, page):
+    def current_text():
+        (text,) = page.texts("body")
+        return "The present state is unknown" not in text and text
+
     page.sign_in(grant(site.servers[0], 'key_prefix "" { policy = "read" }'))
     for path, hidden, missing in (
         ("services/", "shop", "none"),
@@ -191,7 +222,7 @@ def test_a_hidden_name_looks_like_a_missing_one(site, page):
             page.visit(path + name)
             page.sees(HIDDEN, "main")
             page.sees("" if path == "sessions/" else "Permission denied", "#trouble")
-            texts.add(page.texts("body")[0].replace(name, "NAME"))
+            texts.add(wait_for("current data", current_text, 60).replace(name, "NAME"))
         assert len(texts) == 1
     page.visit("locks/service/shop/leader")
     page.sees("Held by", "section.lock")
@@ -293,3 +324,19 @@ def test_every_page_with_200_clusters():
             page.visit("keys/service/")
             page.click("Delete directory")
             page.sees("holds keys of the running cluster")
+
+
+@pytest.mark.deep
+def test_servers_of_the_last_release_show_every_page_and_get_no_unchecked_change():
+    with Site(1, PATIENT | {"ui": True}, releases.latest()) as site:
+        server = site.servers[0]
+        wait_ties(server)
+        session = healthy(server, "shop", **SETTINGS)[0].session
+        site.binary = BINARY
+        with Browser(site.start_agent()) as page:
+            sees_every_page(page, session)
+            page.visit("keys/service/shop/config")
+            page.sees("loop_wait", "textarea")
+            page.fill("textarea", "{}")
+            page.click("Save", "main button")
+            page.sees("Nothing was saved. Upgrade the servers")

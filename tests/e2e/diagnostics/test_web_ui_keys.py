@@ -7,6 +7,7 @@ import random
 import urllib.parse
 
 import pytest
+from patroni.utils import parse_bool
 from selenium.webdriver import ActionChains
 
 from harness import PATIENT, Site, wait_for
@@ -77,7 +78,7 @@ def save(page, text):
     page.click("Save", "main button")
 
 
-def answer(page, button):
+def press(page, button):
     page.click(button, "dialog button")
     wait_for("the end of the question", lambda: not page.texts("dialog"))
 
@@ -117,7 +118,7 @@ def test_a_change_of_a_clusters_key_is_shown_first(server, page):
         page.sees(effect, "dialog")
         assert [one.split() for one in page.texts("dialog tbody tr")] == [[*change, *row.split()]]
         page.picture("question-" + next(iter(change)))
-        answer(page, "Cancel")
+        press(page, "Cancel")
         assert json.loads(value_of(server, key)) == SETTINGS
     for text, refusal in ('{"ttl": 30,}', "not valid JSON"), ("[]", "must be a JSON object"):
         save(page, text)
@@ -125,25 +126,23 @@ def test_a_change_of_a_clusters_key_is_shown_first(server, page):
         assert json.loads(value_of(server, key)) == SETTINGS
     page.picture("refused")
     save(page, '{"ttl": 30}')
-    answer(page, "Save")
+    press(page, "Save")
     page.sees("Saved.", STATUS)
     assert value_of(server, key) == '{"ttl": 30}'
 
     open_key(page, "service/shop/leader")
     save(page, "pg2")
     page.sees("changes the name of the primary pg1", "dialog")
-    answer(page, "Cancel")
+    press(page, "Cancel")
     page.click("Delete", "main button")
     page.sees("takes the leader lock from the primary pg1", "dialog")
     assert value_of(server, "service/shop/leader") == "pg1"
-    answer(page, "Delete")
+    press(page, "Delete")
     page.sees("Deleted.", STATUS)
     assert value_of(server, "service/shop/leader") is None
 
 
 def test_the_review_agrees_with_patronis_reading_of_random_values(server, dice):
-    from patroni.utils import parse_bool  # pylint: disable=import-outside-toplevel
-
     def review(key, text, token=None):
         status, _, body = server.request("POST", "/v1/internal/ui/review/" + key, text, token=token)
         assert status == 200, body
@@ -270,7 +269,7 @@ def test_no_key_is_written_under_another_name_or_reported_as_deleted(server, pag
     page.click("Delete", "main button")
     page.sees("new", "dialog td")
     server.call("DELETE", "/v1/kv/x//y")
-    answer(page, "Delete")
+    press(page, "Delete")
     page.sees("Nothing was deleted. Another client", STATUS)
 
 
@@ -288,14 +287,14 @@ def test_a_directory_loses_only_the_keys_that_the_question_counted(server, page,
         page.sees("Delete %d keys below %s/?" % (len(below), stem), "dialog")
         page.picture("question-directory")
         store(server, stem + "/later")
-        answer(page, "Delete")
+        press(page, "Delete")
         page.sees("Deleted %d keys." % len(below), STATUS)
         assert keys_of(server, stem) == others | {stem + "/later"}
 
     page.click("Delete directory")
     page.sees("Delete 1 key below", "dialog")
     server.store("two/later", "changed")
-    answer(page, "Delete")
+    press(page, "Delete")
     page.sees("Nothing was deleted. Another client", STATUS)
     store(server, *("long/%d" % number for number in range(5000)))
     assert len(server.get_json("/v1/internal/ui/directory/long/")) == 5000
@@ -314,5 +313,32 @@ def test_a_directory_with_keys_of_a_running_cluster_is_kept(server, page):
     page.visit("keys/service/kept/")
     page.click("Delete directory")
     page.sees("These Patroni clusters lose their keys: kept.", "dialog")
-    answer(page, "Delete")
+    press(page, "Delete")
     page.sees("Deleted 2 keys.", STATUS)
+
+
+@pytest.mark.deep
+def test_real_patroni_does_what_the_question_has_announced():
+    with Site(1, PATIENT | {"ui": True}) as site:
+        cluster = site.start_patroni(3)
+        primary = cluster.wait_primary()
+        with Browser(primary.agent) as page:
+            open_key(page, "service/patroni/config")
+            save(page, json.dumps(json.loads(cluster.key("config")) | {"synchronous_mode": False}))
+            page.sees("replication off. Commits on the primary " + primary.name, "dialog")
+            assert "sync" in primary.streaming()
+            press(page, "Save")
+            wait_for("the change", lambda: primary.streaming() == ["async", "async"], 120)
+
+            page.click("Delete", "main button")
+            page.sees("has written the configuration again", "dialog")
+            press(page, "Delete")
+            page.sees("Deleted.", STATUS)
+            wait_for("the configuration", lambda: "loop_wait" in cluster.key("config"), 120)
+
+            replica = next(member for member in cluster.members if member is not primary)
+            page.visit("overview")
+            replica.stop()
+            page.sees("the replica %s is down" % replica.name, ".problem")
+            page.picture("down-real")
+            assert not page.faults()

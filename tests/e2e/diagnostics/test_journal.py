@@ -271,7 +271,7 @@ def test_a_dry_run_of_a_restore_lists_the_locks_that_would_change_hands(one, tmp
         one.call("PUT", "/v1/session/destroy/" + session)
     new, added = hold(one, "moved", Name="pg2"), hold(one, "added")
     done = one.cli("snapshot", "restore", backup, "-dry-run", path)
-    acls, _, *rows, _ = done.stdout.splitlines()
+    acls, _, *rows, _ = done.stdout[done.stdout.index("The snapshot's tokens") :].splitlines()
     assert [" ".join(row.split()) for row in rows] == [
         "added session on server-1 (%.8s) nobody" % added,
         "moved pg2 on server-1 (%.8s) pg1 on server-1 (%.8s)" % (new, old),

@@ -97,6 +97,8 @@ def test_reading_routes(records, link):
     cases.append(Case("txn that reads", request(records, "PUT", "txn", operations)))
     exists = [{"KV": {"Verb": "check-not-exists", "Key": "app/a"}}]
     cases.append(Case("txn that fails", request(records, "PUT", "txn", exists)))
+    review = request(records, "POST", "internal/ui/review/service/shop/config", {"pause": True})
+    cases.append(Case("POST internal/ui/review", review))
     for path, body in (
         ("acl/policy-batch", {"PolicyIDs": [records.policy]}),
         ("acl/token-batch", {"AccessorIDs": [records.accessor]}),

@@ -264,9 +264,8 @@ static void queries_are_served_singly_at_the_limit_on_memory(void **state)
         struct http_conn *stalled = fixture->server.http->conns;
 
         step_until(fixture, stalled->state == HTTP_CONN_WRITE);
-        /* A long body is sent in chunks even if it is shared. */
-        assert_non_null(stalled->private.chunks);
-        singly += stalled->private.chunks->whole == NULL;
+        singly +=
+            stalled->private.chunks != NULL; /* A long listing is streamed unless it is shared. */
         for (; stalled != NULL; stalled = stalled->next) {
             http_conn_set_deadline(stalled, UINT64_MAX);
         }
@@ -339,19 +338,23 @@ static bool stream_overtakes(struct http_fixture *fixture, const char *target, c
     struct http_server *http = fixture->server.http;
     struct client clients[2];
 
-    http->stream_snapshots += HTTP_CHUNKS_SNAPSHOTS_MAX;
+    http->stream_snapshots += HTTP_CHUNKS_SNAPSHOTS_MAX + HTTP_CHUNKS_SNAPSHOTS_EXTRA;
     const struct http_conn *first = query_from(fixture, &clients[0], "127.0.0.1", target, TOKEN);
     const struct http_conn *second = query_from(fixture, &clients[1], "127.0.0.1", target, headers);
 
     /* The scheduler stops while no snapshot is free. The server starts it when it closes a
      * snapshot. These snapshots are only pretended, so the test must start it. */
     step_until(fixture, !uv_is_active((uv_handle_t *)&http->idle));
+    http->stream_snapshots -= HTTP_CHUNKS_SNAPSHOTS_EXTRA;
+    const struct http_chunks *extra = http_chunks_next(http);
+
     http->stream_snapshots -= HTTP_CHUNKS_SNAPSHOTS_MAX;
     http_scheduler_start(http);
     assert_int_equal(first->private.phase, HTTP_PHASE_STREAM);
     assert_int_equal(second->private.phase, HTTP_PHASE_STREAM);
     const bool overtakes = http_chunks_next(http) == second->private.chunks;
 
+    assert_ptr_equal(extra, overtakes ? second->private.chunks : NULL);
     expect_all(fixture, clients, 2, "200 OK");
     step_until(fixture, http->conns == NULL);
     return overtakes;

@@ -136,7 +136,14 @@ PARAMETER_READERS = (
     "kv_lock_session param_is_on range_time"
 ).split()
 # These files and parameters serve only other agents, the web UI and `proconsul migrate`.
-INTERNAL_FILES = ("internal.c", "internal_node.c", "feed.c", "migration.c", "query_dns.c")
+INTERNAL_FILES = (
+    "internal.c",
+    "internal_node.c",
+    "feed.c",
+    "migration.c",
+    "query_dns.c",
+    "ui_keys.c",
+)
 INTERNAL_PARAMETERS = (
     "agent",
     "forwarded",

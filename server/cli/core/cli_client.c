@@ -116,19 +116,18 @@ static bool client_switch(const struct cli_call *call, const char *variable, boo
                        (int)text.size, text.data);
 }
 
-/* Adds the client certificate to `options`, and creates the context if `secure` is set. */
-static int client_context(const struct cli_call *call, struct tls_options options, bool secure,
-                          struct cli_endpoint *out, struct errmsg *err)
+static int client_certificate(const struct cli_call *call, struct cli_endpoint *out,
+                              struct errmsg *err)
 {
-    char certificate[PATH_MAX + 1], key[PATH_MAX + 1];
+    const char *certificate = client_path(client_setting(call, "client-cert", "CONSUL_CLIENT_CERT"),
+                                          out->certificate_file);
+    const char *key =
+        client_path(client_setting(call, "client-key", "CONSUL_CLIENT_KEY"), out->key_file);
 
-    options.certificate_file =
-        client_path(client_setting(call, "client-cert", "CONSUL_CLIENT_CERT"), certificate);
-    options.key_file = client_path(client_setting(call, "client-key", "CONSUL_CLIENT_KEY"), key);
-    if ((options.certificate_file == NULL) != (options.key_file == NULL)) {
+    if ((certificate == NULL) != (key == NULL)) {
         return errmsg_set(err, -1, "both client cert and client key must be provided");
     }
-    return secure ? tls_context_new(&options, &out->tls, err) : 0;
+    return 0;
 }
 
 static int client_secure(const struct cli_call *call, bool secure, struct cli_endpoint *out,
@@ -137,13 +136,6 @@ static int client_secure(const struct cli_call *call, bool secure, struct cli_en
     /* The environment must not add CAs to those that an option names. */
     const bool named =
         cli_option_text(call, "ca-file") != NULL || cli_option_text(call, "ca-path") != NULL;
-    char file[PATH_MAX + 1], directory[PATH_MAX + 1];
-    const struct tls_options options = {
-        .ca_file =
-            client_path(client_setting(call, "ca-file", named ? NULL : "CONSUL_CACERT"), file),
-        .ca_directory =
-            client_path(client_setting(call, "ca-path", named ? NULL : "CONSUL_CAPATH"), directory),
-    };
     const struct slice name = client_setting(call, "tls-server-name", "CONSUL_TLS_SERVER_NAME");
     bool verify = !call->own_agent;
 
@@ -154,8 +146,13 @@ static int client_secure(const struct cli_call *call, bool secure, struct cli_en
                          sizeof(out->server_name))) {
         return errmsg_set(err, -1, "the TLS server name is too long");
     }
+    out->secure = secure;
     out->skip_verify = !verify;
-    return client_context(call, options, secure, out, err);
+    (void)client_path(client_setting(call, "ca-file", named ? NULL : "CONSUL_CACERT"),
+                      out->ca_file);
+    (void)client_path(client_setting(call, "ca-path", named ? NULL : "CONSUL_CAPATH"),
+                      out->ca_directory);
+    return client_certificate(call, out, err);
 }
 
 /* Parses "host", "host:port", "[v6]" or "[v6]:port" into `out->host` and `out->port`. */
@@ -251,8 +248,6 @@ static int client_find(const struct cli_call *call, struct cli_endpoint *out, st
 static int client_find_server(const struct cli_call *call, const struct cli_server *server,
                               struct cli_endpoint *out, struct errmsg *err)
 {
-    const struct tls_options options = {.ca_file = server->ca_file, .own_authorities = true};
-
     assert(server->ca_file != NULL && server->name != NULL);
     if (client_check_default(call, "namespace", err) != 0 ||
         client_check_default(call, "partition", err) != 0 ||
@@ -264,7 +259,9 @@ static int client_find_server(const struct cli_call *call, const struct cli_serv
                          sizeof(out->server_name))) {
         return errmsg_set(err, -1, "the TLS server name is too long");
     }
-    return client_context(call, options, true, out, err);
+    out->secure = out->own_authorities = true;
+    (void)client_path(slice_from_text(server->ca_file), out->ca_file);
+    return client_certificate(call, out, err);
 }
 
 /* Copies the token in `text` to `out`. `source` names the text in a message. */
@@ -472,7 +469,7 @@ bool cli_has_token(const struct cli_call *call)
 
 bool cli_uses_host_token(const struct cli_call *call)
 {
-    struct cli_endpoint endpoint = {.tls = NULL};
+    struct cli_endpoint endpoint = {0};
     char token[CLI_TOKEN_BYTES_MAX] = "";
     struct errmsg ignored;
 
@@ -480,7 +477,6 @@ bool cli_uses_host_token(const struct cli_call *call)
         client_stays_local(call, &endpoint)) {
         client_host_token(token);
     }
-    tls_context_free(endpoint.tls);
     return token[0] != 0;
 }
 
@@ -533,8 +529,8 @@ static int client_fail(struct errmsg *err, const char *method, const struct cli_
         buffer_append_text(&host, endpoint->text);
     }
     (void)errmsg_set(err, -1, "%.9s \"%s://%.*s%.*s\": %.180s", operation,
-                     endpoint->tls != NULL ? "https" : "http",
-                     host.size < 120 ? (int)host.size : 120, host.data == NULL ? "" : host.data,
+                     endpoint->secure ? "https" : "http", host.size < 120 ? (int)host.size : 120,
+                     host.data == NULL ? "" : host.data,
                      (int)(target->size < 100 ? target->size : 100), target->data, what);
     buffer_deinit(&host);
     return -1;
@@ -563,7 +559,6 @@ static void client_put_head(struct buffer *out, const struct cli_endpoint *endpo
 {
     http_put_request_line(out, slice_from_text(request->method), buffer_slice(target));
     http_put_header_text(out, "Host", endpoint->local ? "localhost" : endpoint->text);
-    http_put_header_text(out, "Connection", "close");
     if (token[0] != 0) {
         http_put_header_text(out, "X-Consul-Token", token);
     }
@@ -599,7 +594,7 @@ static int client_send(const struct cli_call *call, const struct cli_endpoint *e
     client_put_head(&head, endpoint, request, &target, token);
     if (target.failed || head.failed) {
         rc = errmsg_set(err, -1, "out of memory");
-    } else if (cli_exchange(endpoint, buffer_slice(&head), request, out, &reason) != 0) {
+    } else if (cli_exchange(buffer_slice(&head), request, out, &reason) != 0) {
         rc = client_fail(err, request->method, endpoint, &target, reason.text);
         /* With TLS 1.3, the rejection of a client certificate arrives after the handshake. */
         if (out->handshake_failed ||
@@ -607,7 +602,7 @@ static int client_send(const struct cli_call *call, const struct cli_endpoint *e
             client_tls_advice = "TLS has failed. Check that this port serves HTTPS, and check "
                                 "-ca-file, -tls-server-name and -client-cert.";
         }
-    } else if (out->status == 400 && endpoint->tls == NULL &&
+    } else if (out->status == 400 && !endpoint->secure &&
                slice_starts_with(buffer_slice(&out->body), HTTPS_ONLY_RESPONSE)) {
         rc = client_fail_status(err, out);
         client_tls_advice = "This port serves HTTPS. Set CONSUL_HTTP_SSL=true, and set "
@@ -626,11 +621,9 @@ static int client_send(const struct cli_call *call, const struct cli_endpoint *e
 
 bool cli_client_check(const struct cli_call *call, struct errmsg *err)
 {
-    struct cli_endpoint endpoint = {.tls = NULL};
-    const bool good = client_find(call, &endpoint, err) == 0;
+    struct cli_endpoint endpoint = {0};
 
-    tls_context_free(endpoint.tls);
-    return good;
+    return client_find(call, &endpoint, err) == 0 && cli_exchange_prepare(&endpoint, err) == 0;
 }
 
 /* Chooses where the request goes, and copies its token to `token`. */
@@ -667,7 +660,7 @@ static bool client_lists_nothing(const char *path, const struct cli_response *re
 int cli_send(const struct cli_call *call, const struct cli_request *request,
              struct cli_response *out, struct errmsg *err)
 {
-    struct cli_endpoint endpoint = {.tls = NULL};
+    struct cli_endpoint endpoint = {0};
     char token[CLI_TOKEN_BYTES_MAX] = "";
     struct cli_response unused = {0};
     int rc = -1;
@@ -675,7 +668,8 @@ int cli_send(const struct cli_call *call, const struct cli_request *request,
     assert(request->path[0] == '/');
     out = out != NULL ? out : &unused;
     memset(out, 0, sizeof(*out));
-    if (client_route(call, request, &endpoint, token, err) == 0) {
+    if (client_route(call, request, &endpoint, token, err) == 0 &&
+        cli_exchange_prepare(&endpoint, err) == 0) {
         rc = client_send(call, &endpoint, request, token, out, err);
     }
     if (request->server != NULL) {
@@ -686,7 +680,6 @@ int cli_send(const struct cli_call *call, const struct cli_request *request,
                            client_lists_nothing(request->path, out);
     client_needed_token =
         out->status == 403 || client_may_be_hidden ? client_token_for(call, request) : NULL;
-    tls_context_free(endpoint.tls);
     buffer_deinit(&unused.body);
     return rc;
 }

@@ -1,23 +1,37 @@
-/* Performs one blocking HTTP request on a private event loop. */
+/* Performs blocking HTTP requests on a private event loop, and keeps the last connection. */
 
 #include "server/cli/core/cli_exchange.h"
 
 #include <errno.h>
 #include <signal.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/un.h>
 #include <unistd.h>
 
 #include "kv/util/decimal.h"
+#include "server/net/http/http_head.h"
 #include "server/net/http/http_response.h"
 #include "server/net/http/http_writer.h"
 #include "server/net/resolve.h"
 #include "server/net/stream.h"
+#include "server/net/tls.h"
 
-enum { EXCHANGE_CHUNK_BYTES = 256 * 1024 };
+enum {
+    EXCHANGE_CHUNK_BYTES = 256 * 1024,
+    /* An older connection gets no further request. No peer closes it for idleness in this time,
+     * which would fail a request that cannot be repeated. A long-running command also reads
+     * renewed certificates and resolves the address again. */
+    EXCHANGE_FRESH_MS = 1000,
+};
 
 struct exchange {
-    uint64_t file_bytes; /* bytes transferred from or to a file, for the progress line */
+    struct cli_endpoint endpoint;
+    struct tls_context *tls; /* NULL for plain HTTP */
+    pid_t pid;               /* the process that owns the connection */
+    uint64_t fresh_until_ms; /* uv_now() */
+    bool spent;              /* The peer has closed the connection, or has sent unasked bytes. */
+    uint64_t file_bytes;     /* bytes transferred from or to a file, for the progress line */
     uv_loop_t loop;
     uv_timer_t timer;
     struct stream stream;
@@ -34,6 +48,8 @@ struct exchange {
     char read_buffer[EXCHANGE_CHUNK_BYTES];
     char chunk[HTTP_CHUNK_BEFORE_BYTES + EXCHANGE_CHUNK_BYTES + HTTP_CHUNK_AFTER_BYTES];
 };
+
+static struct exchange *exchange_current; /* NULL if there is none */
 
 /* --- event loop callbacks --- */
 
@@ -118,6 +134,7 @@ static void exchange_on_read(struct stream *stream, ssize_t count)
     struct exchange *exchange = stream->context;
     const char *problem = NULL;
 
+    exchange->spent |= count < 0 || (count > 0 && exchange->responded);
     if (exchange->responded || exchange->status != 0) {
         return;
     }
@@ -228,7 +245,7 @@ static int exchange_connect_tcp(struct exchange *exchange, const struct cli_endp
 
 static int exchange_secure(struct exchange *exchange, const struct cli_endpoint *endpoint)
 {
-    struct tls *tls = tls_client_new(endpoint->tls, endpoint->server_name, endpoint->skip_verify);
+    struct tls *tls = tls_client_new(exchange->tls, endpoint->server_name, endpoint->skip_verify);
 
     exchange->connected = false;
     exchange->status = tls == NULL ? UV_ENOMEM : stream_secure(&exchange->stream, tls);
@@ -243,15 +260,18 @@ static void exchange_write(struct exchange *exchange, struct slice bytes)
 {
     const uv_buf_t part = stream_part(bytes);
 
-    if (bytes.size == 0 || exchange->status != 0 || exchange->responded) {
+    if (bytes.size == 0) {
         return;
     }
     exchange->written = false;
+    if (exchange->status != 0 || exchange->responded) {
+        return;
+    }
     exchange->write = (struct stream_write){.on_written = exchange_on_written, .context = exchange};
     if (stream_write(&exchange->stream, &exchange->write, &part, 1) != 0) {
         /* The write failed because the server has closed the connection. It may have sent a
          * response first, so let the read callback report the outcome. */
-        exchange->written = true;
+        exchange->written = exchange->spent = true;
     }
     exchange_await(exchange, exchange->written || exchange->responded);
 }
@@ -275,22 +295,33 @@ static int exchange_write_file(struct exchange *exchange, int fd)
     return 0;
 }
 
-static int exchange_run(struct exchange *exchange, const struct cli_endpoint *endpoint,
-                        struct slice head)
+static int exchange_connect(struct exchange *exchange)
 {
+    const struct cli_endpoint *endpoint = &exchange->endpoint;
     const int rc = endpoint->local ? exchange_connect_local(exchange, endpoint)
                                    : exchange_connect_tcp(exchange, endpoint);
 
     if (rc != 0) {
         return -1;
     }
-    if (endpoint->tls != NULL && exchange_secure(exchange, endpoint) != 0) {
+    if (endpoint->secure && exchange_secure(exchange, endpoint) != 0) {
         /* The socket unit accepts connections even if the agent does not start. */
         exchange->response->handshake_failed = exchange->status != UV_ETIMEDOUT;
         return -1;
     }
-    http_response_begin(&exchange->parser, false, SIZE_MAX / 2, UINT64_MAX);
     exchange->status = stream_read_start(&exchange->stream);
+    return 0;
+}
+
+static int exchange_run(struct exchange *exchange, struct slice head)
+{
+    exchange->responded = false;
+    exchange->file_bytes = 0;
+    if (!exchange->connected && exchange_connect(exchange) != 0) {
+        return -1;
+    }
+    http_response_begin(&exchange->parser, false, SIZE_MAX / 2, UINT64_MAX);
+    exchange_moved(exchange);
     exchange_write(exchange, head);
     exchange_write(exchange, exchange->request->body);
     if (exchange->request->body_fd >= 0 &&
@@ -312,31 +343,112 @@ static int exchange_run(struct exchange *exchange, const struct cli_endpoint *en
     return 0;
 }
 
-int cli_exchange(const struct cli_endpoint *endpoint, struct slice head,
-                 const struct cli_request *request, struct cli_response *response,
-                 struct errmsg *err)
+/* --- keeping the connection --- */
+
+void cli_disconnect(void)
 {
+    struct exchange *exchange = exchange_current;
+
+    exchange_current = NULL;
+    /* A child shares the loop's kernel objects with its parent, and must leave them alone. */
+    if (exchange == NULL || exchange->pid != getpid()) {
+        return;
+    }
+    if (!exchange->closed) {
+        exchange_close(exchange);
+    }
+    uv_close((uv_handle_t *)&exchange->timer, NULL);
+    (void)uv_run(&exchange->loop, UV_RUN_DEFAULT);
+    (void)uv_loop_close(&exchange->loop); /* All handles are closed, so this cannot fail. */
+    http_response_deinit(&exchange->parser);
+    tls_context_free(exchange->tls);
+    free(exchange);
+}
+
+/* Returns true if another request may follow the response that has just been read. */
+static bool exchange_stays_open(const struct exchange *exchange)
+{
+    const struct slice head = http_response_head(&exchange->parser);
+    /* The peer may have responded before it had all of the request. */
+    const bool sent = exchange->written && exchange->request->body_fd < 0;
+
+    return sent && exchange->parser.complete &&
+           slice_starts_with(head, SLICE_LITERAL("HTTP/1.1 ")) && !http_head_closes(head);
+}
+
+static bool exchange_can_serve(struct exchange *exchange, const struct cli_endpoint *endpoint)
+{
+    if (exchange == NULL || exchange->pid != getpid() ||
+        memcmp(&exchange->endpoint, endpoint, sizeof(*endpoint)) != 0) {
+        return false;
+    }
+    (void)uv_run(&exchange->loop, UV_RUN_NOWAIT); /* This notices a closed connection. */
+    return !exchange->spent && uv_now(&exchange->loop) < exchange->fresh_until_ms;
+}
+
+static const char *path_or_null(const char *path)
+{
+    return path[0] != '\0' ? path : NULL;
+}
+
+static int exchange_open(const struct cli_endpoint *endpoint, struct errmsg *err)
+{
+    const struct tls_options options = {.ca_file = path_or_null(endpoint->ca_file),
+                                        .ca_directory = path_or_null(endpoint->ca_directory),
+                                        .certificate_file =
+                                            path_or_null(endpoint->certificate_file),
+                                        .key_file = path_or_null(endpoint->key_file),
+                                        .own_authorities = endpoint->own_authorities};
     struct exchange *exchange = calloc(1, sizeof(*exchange));
-    void (*const on_broken_pipe)(int) = signal(SIGPIPE, SIG_IGN);
-    int rc = exchange == NULL ? UV_ENOMEM : uv_loop_init(&exchange->loop);
+    const int rc = exchange == NULL ? UV_ENOMEM : uv_loop_init(&exchange->loop);
 
     if (rc != 0) {
-        (void)errmsg_set(err, -1, "dial: %s", uv_strerror(rc));
+        free(exchange);
+        return errmsg_set(err, -1, "dial: %s", uv_strerror(rc));
+    }
+    exchange->endpoint = *endpoint;
+    exchange->pid = getpid();
+    exchange->closed = true;
+    (void)uv_timer_init(&exchange->loop, &exchange->timer); /* cannot fail */
+    exchange->timer.data = exchange;
+    exchange_current = exchange;
+    if (endpoint->secure && tls_context_new(&options, &exchange->tls, err) != 0) {
+        return -1;
+    }
+    exchange->fresh_until_ms = uv_now(&exchange->loop) + EXCHANGE_FRESH_MS;
+    return 0;
+}
+
+int cli_exchange_prepare(const struct cli_endpoint *endpoint, struct errmsg *err)
+{
+    void (*const on_broken_pipe)(int) = signal(SIGPIPE, SIG_IGN);
+    int rc = 0;
+
+    if (!exchange_can_serve(exchange_current, endpoint)) {
+        cli_disconnect();
+        rc = exchange_open(endpoint, err);
+    }
+    (void)signal(SIGPIPE, on_broken_pipe);
+    return rc;
+}
+
+int cli_exchange(struct slice head, const struct cli_request *request,
+                 struct cli_response *response, struct errmsg *err)
+{
+    struct exchange *exchange = exchange_current;
+    void (*const on_broken_pipe)(int) = signal(SIGPIPE, SIG_IGN);
+
+    exchange->request = request;
+    exchange->response = response;
+    exchange->err = err;
+    const int rc = exchange_run(exchange, head);
+
+    (void)uv_timer_stop(&exchange->timer); /* cannot fail */
+    if (rc != 0 || !exchange_stays_open(exchange)) {
+        cli_disconnect();
     } else {
-        exchange->request = request;
-        exchange->response = response;
-        exchange->err = err;
-        exchange->closed = true;
-        (void)uv_timer_init(&exchange->loop, &exchange->timer); /* cannot fail */
-        exchange->timer.data = exchange;
-        rc = exchange_run(exchange, endpoint, head);
-        exchange_close(exchange);
-        uv_close((uv_handle_t *)&exchange->timer, NULL);
-        (void)uv_run(&exchange->loop, UV_RUN_DEFAULT);
-        (void)uv_loop_close(&exchange->loop); /* All handles are closed, so this cannot fail. */
         http_response_deinit(&exchange->parser);
     }
-    free(exchange);
     if (request->progress != NULL) {
         cli_progress(0, NULL);
     }

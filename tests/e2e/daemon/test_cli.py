@@ -730,3 +730,70 @@ def test_a_command_fails_if_its_output_cannot_be_written(server, redirection):
     for words in (short + ", kv export, manual, watch -type=nodes").split(", "):
         done = run_program(["sh", "-c", '"$0" %s %s' % (words, redirection), BINARY], env=env)
         assert done.returncode != 0 and done.stderr.count("cannot write the output") == 1, words
+
+
+# --- the connection ---
+
+
+@contextlib.contextmanager
+def scripted_agent(choose):
+    """Yields an address, and the path and client port of each write to it. `choose` returns how to
+    respond to the next request: a body, and "keep", "announce", "close" or "drop"."""
+    writes = []
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_GET(self):
+            body, end = choose()
+            head = "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n" % len(body)
+            head += "Connection: close\r\n\r\n" if end == "announce" else "\r\n"
+            self.close_connection = end != "keep"
+            if end != "drop":
+                # The end of the connection arrives together with the response.
+                self.connection.sendall(head.encode() + body, socket.MSG_MORE * (end == "close"))
+
+        def do_PUT(self):
+            self.rfile.read(int(self.headers["Content-Length"]))
+            writes.append((self.path.partition("?")[0], self.client_address[1]))
+            self.do_GET()
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as agent:
+        threading.Thread(target=agent.serve_forever, args=[0.01]).start()
+        try:
+            yield "-http-addr=127.0.0.1:%d" % agent.server_port, writes
+        finally:
+            agent.shutdown()
+
+
+def test_a_command_keeps_its_connection_and_never_repeats_a_write(dice):
+    keys = ["k/%03d" % number for number in range(200)]
+    text = json.dumps([{"key": key, "value": "dg=="} for key in keys])
+    for dropped in None, dice.randrange(200):
+        ends = dice.choices(["keep", "announce", "close"], [20, 1, 1], k=200)
+        script = iter(ends[:dropped] + ["drop"])
+        with scripted_agent(lambda script=script: (b"true", next(script))) as (address, writes):
+            done = run_program([BINARY, "kv", "import", address, "-"], input=text)
+        assert done.returncode == (dropped is not None), done.stderr
+        count = 200 if dropped is None else dropped + 1
+        assert [path for path, _ in writes] == ["/v1/kv/" + key for key in keys[:count]]
+        assert len({port for _, port in writes}) <= 1 + count // 2
+
+
+@pytest.mark.parametrize("indent", [None, 4])
+def test_a_listing_is_read_in_any_layout(indent):
+    """Consul indents its responses in development mode."""
+    entries = [
+        {"Value": None, "Key": 'a"},{"Key":"\\ä', "Flags": 2**64 - 1, "More": {"Key": "inner"}},
+        {"Key": "b", "Flags": 0, "Value": "Pz8/"},
+    ]
+    body = json.dumps(entries, indent=indent).replace("/", "\\/").encode()
+    with scripted_agent(lambda: (body, "keep")) as (address, _):
+        listed = run_program([BINARY, "kv", "get", "-recurse", address]).stdout
+        exported = json.loads(run_program([BINARY, "kv", "export", address]).stdout)
+    assert listed == entries[0]["Key"] + ":\nb:???\n"
+    assert exported == [
+        {"key": one["Key"], "flags": one["Flags"], "value": one["Value"] or ""} for one in entries
+    ]
+    with scripted_agent(lambda: (b"<html>{}</html>", "keep")) as (address, _):
+        assert "not valid JSON" in run_program([BINARY, "kv", "export", address]).stderr

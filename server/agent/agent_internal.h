@@ -29,6 +29,9 @@ enum {
     AGENT_SERVICES_MAX = 4096,
     /* The same for checks. */
     AGENT_CHECKS_MAX = 16384,
+    /* Maximum number of checks in a client's registration of a service, which is one step of the
+     * event loop. */
+    AGENT_REQUEST_CHECKS_MAX = 1024,
     /* Maximum length of a service id, service name or check id. It equals the catalog's
      * CATALOG_NAME_BYTES_MAX. */
     AGENT_ID_BYTES_MAX = 1024,

@@ -291,6 +291,12 @@ static int agent_service_validate_check(struct agent_service_input *input,
     if (rc != AGENT_OK) {
         return rc;
     }
+    if (input->keep && input->check_total > AGENT_REQUEST_CHECKS_MAX) {
+        return errmsg_set(input->err, AGENT_EINVAL,
+                          "too many checks in one registration (limit: %d); add the others with "
+                          "/v1/agent/check/register",
+                          AGENT_REQUEST_CHECKS_MAX);
+    }
     if (!input->from_config && status.size > 0 && !agent_status_valid(status)) {
         return errmsg_set(input->err, AGENT_EINVAL,
                           "Status for checks must 'passing', 'warning', 'critical'");

@@ -10,6 +10,8 @@ import urllib.parse
 from collections.abc import Callable
 from typing import NamedTuple
 
+import dns.exception
+
 from harness import wait_for
 
 OTHER = "service/other/"
@@ -85,12 +87,12 @@ def registration(name, checks):
 def change_agent(stage, token, method, path, body=None):
     """The change takes effect at once, although its response waits for the catalog and the disk."""
     with contextlib.suppress(TimeoutError):
-        stage.db.call(method, path, body, token=token, timeout=0.1)
+        stage.db.request(method, path, body, token=token, timeout=0.1)
 
 
 def register(check, stage, token):
-    """Fills the agent with 16,000 checks, in 80 instances."""
-    for number in range(max(1, int(80 * stage.options.scale))):
+    """Fills the agent with 15,000 checks, in 75 instances."""
+    for number in range(max(1, int(75 * stage.options.scale))):
         change_agent(stage, token, *registration("other-%d" % number, [check(stage)] * 200))
 
 
@@ -133,10 +135,11 @@ def store_tags(stage, token):
 
 def ask_dns(stage, _):
     """Makes a server read the feed, in which each instance repeats the checks of its node."""
-    stage.db.rcode("web.service.consul")
+    with contextlib.suppress(dns.exception.Timeout):
+        stage.db.query("web.service.consul", seconds=1)
 
 
-def on_agent(name, requests, prepare):
+def on_agent(name, requests, prepare=lambda stage, token: None):
     return Scene("other", name, requests, prepare, reaches_servers=False)
 
 
@@ -152,15 +155,16 @@ SCENES = [
     Scene("monitoring", "read-transactions", [ALL_TREE]),
     Scene("monitoring", "reports", [get("operator/patroni"), get("agent/metrics")]),
     Scene("none", "denied-requests", [ALL_TREE, ("PUT", "/v1/txn", [{"KV": {}}] * 40_000)]),
+    on_agent("registrations", [registration("other-0", [{"TTL": "1h"}] * 1024)]),
     on_agent(
         "agent-listings",
         [get("agent/checks"), get("agent/health/service/name/other")],
         functools.partial(register, ttl_check),
     ),
-    on_agent("agent-filters", [get("agent/checks?filter=" + SLOW_FILTER)], lambda *_: None),
+    on_agent("agent-filters", [get("agent/checks?filter=" + SLOW_FILTER)]),
     on_agent("aliases", [SMALL_WRITE], functools.partial(register, alias_check)),
     on_agent("probes", [SMALL_WRITE], functools.partial(register, http_check)),
-    on_agent("registrations", [registration("other", [{"TTL": "1h"}] * 16_000)], deregister),
+    on_agent("deregistrations", [SMALL_WRITE], deregister),
     Scene(
         "app1",
         "node-checks",

@@ -65,3 +65,11 @@ def test_an_agent_refuses_a_health_report_that_repeats_too_many_node_checks():
                 assert [len(one["Checks"]) for one in site.app.get_json(path)] == [4, 4]
         status, _, body = site.app.request("GET", path)
         assert (status, b"exceed the limit" in body) == (500, True)
+
+
+def test_an_agent_limits_the_checks_of_one_registration():
+    with generated_site() as site:
+        body = {"Name": "web", "Checks": [{"TTL": "1h"}] * 1025}
+        status, _, text = site.app.request("PUT", "/v1/agent/service/register", body)
+        assert (status, b"limit: 1024" in text) == (400, True)
+        assert site.app.get_json("/v1/agent/services") == {}

@@ -419,34 +419,34 @@ static void a_server_may_stop_while_queries_wait_for_a_read(void **state)
 static struct {
     const struct http_conn *conns[64];
     size_t count;
-} turns;
+} resumed;
 
-static void note_turn(struct http_conn *conn)
+static void note_resumed(struct http_conn *conn)
 {
-    turns.conns[turns.count++] = conn;
+    resumed.conns[resumed.count++] = conn;
 }
 
 static void a_tokens_only_request_passes_a_flood_from_its_host(void **state)
 {
     static const struct permissions tokens[] = {{.accessor = {"flood", 5}},
                                                 {.accessor = {"other", 5}}};
-    static struct http_conn conns[ARRAY_COUNT(turns.conns)];
+    static struct http_conn conns[ARRAY_COUNT(resumed.conns)];
     struct http_server *http = ((struct http_fixture *)*state)->server.http;
 
     for (unsigned round = 0, seed = 1; round < 100; round++) {
         const size_t other = (size_t)rand_r(&seed) % ARRAY_COUNT(conns);
         struct http_client host = {0};
 
-        turns.count = 0;
+        resumed.count = 0;
         for (size_t i = 0; i < ARRAY_COUNT(conns); i++) {
             conns[i] = (struct http_conn){.http = http, .client = &host};
             conns[i].request.caller.permissions = &tokens[i == other];
             http_enqueue_as(&conns[i], round % 2 == 0 ? HTTP_WORK_PATRONI : HTTP_WORK_HANDLER,
-                            note_turn);
+                            note_resumed);
         }
         step_until(*state, http->queued_count == 0);
-        assert_int_equal(turns.count, ARRAY_COUNT(conns));
-        assert_ptr_equal(turns.conns[other == 0 ? 1 : 0], &conns[other]);
+        assert_int_equal(resumed.count, ARRAY_COUNT(conns));
+        assert_ptr_equal(resumed.conns[other == 0 ? 1 : 0], &conns[other]);
     }
 }
 

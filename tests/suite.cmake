@@ -215,6 +215,8 @@ proconsul_simulation(sim_site_unsaved_full deep site_sim --seed 941186)
 # In this seed, one server sees a dead server as failed, and the other sees it as left.
 proconsul_simulation(sim_site_failed_or_left deep site_sim --seed 940038)
 proconsul_simulation(sim_site_fence deep site_sim --fault fence --acl --seeds 6)
+proconsul_simulation(sim_site_absence default site_sim --fault absence --seeds 3)
+proconsul_simulation(sim_site_absence_acl deep site_sim --fault absence --acl --first 4 --seeds 12)
 proconsul_simulation(sim_site_resume deep site_sim --fault resume --layout dedicated --seeds 3)
 proconsul_simulation(sim_site_forge system site_sim --fault forge --seeds 2)
 proconsul_site_fault(sim_site_unseen 1 --fault unseen)

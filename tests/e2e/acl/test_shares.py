@@ -56,13 +56,13 @@ def test_patronis_write_passes_the_costly_writes_of_an_application():
 def test_an_agent_refuses_a_health_report_that_repeats_too_many_node_checks():
     with generated_site() as site:
         path = "/v1/agent/health/service/name/web"
-        for number in range(4):
-            check = {"Name": "node-%d" % number, "TTL": "1h", "Notes": "x" * 300_000}
+        for number in range(5):
+            check = {"Name": "node-%d" % number, "TTL": "1h", "Notes": "x" * 250_000}
             site.app.call("PUT", "/v1/agent/check/register", check | {"Status": "passing"})
         for number in range(30):
             site.app.call("PUT", "/v1/agent/service/register", {"Name": "web", "ID": str(number)})
             if number == 1:
-                assert [len(one["Checks"]) for one in site.app.get_json(path)] == [4, 4]
+                assert [len(one["Checks"]) for one in site.app.get_json(path)] == [5, 5]
         status, _, body = site.app.request("GET", path)
         assert (status, b"exceed the limit" in body) == (500, True)
 

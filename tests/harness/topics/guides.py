@@ -555,11 +555,13 @@ class GuideSite:
         primary = self.switch_over()
         started = primary.sql("SELECT pg_postmaster_start_time()")
         assert "keeps its current keys" in self.app.run(guide("backup", "dry-run"), token)
-        primary.run(guide("backup", "pause"))
+        if options:
+            primary.run(guide("backup", "pause"))
         self.app.run(
             guide("backup", "restore").replace("backup.snap", options + "backup.snap"), token
         )
-        primary.run(guide("backup", "resume"))
+        if options:
+            primary.run(guide("backup", "resume"))
         self.wait_primary(primary)
         assert primary.sql("SELECT pg_postmaster_start_time()") == started
 

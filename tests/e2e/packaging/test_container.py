@@ -402,7 +402,8 @@ class ComposeSite:
         return self.wait_status(r"shop \(ok\)%s.*Primary: (db\d)" % replicas)
 
     def rows(self):
-        password = self.run(GUIDE["password"]).split()[0]
+        # podman-compose also prints the commands that it runs.
+        password = re.search(r"(?m)^[0-9a-f-]{36}\b", self.run(GUIDE["password"]))[0]
         login = "host=master.shop.service.consul user=postgres password=" + password
         query = "psql '%s' -Atc 'SELECT id FROM visits'" % login
         return set(self.run("podman exec %s %s" % (self.container("app"), query)).split())

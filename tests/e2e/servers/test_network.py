@@ -1,8 +1,9 @@
 """Injects network and process faults while clients use registers and a lock.
 
 Links are cut fully, partly or in one direction, or made lossy or slow. Servers are killed or
-paused. Responses must stay linearizable, the lock must never have two holders, and all stores must
-be equal after the faults end. NETWORK_SECONDS (default 60) sets how long the faults last."""
+paused, and some entries are slow to apply. Responses must stay linearizable, the lock must never
+have two holders, and all stores must be equal after the faults end. NETWORK_SECONDS (default 60)
+sets how long the faults last."""
 import os
 import random
 import threading
@@ -12,7 +13,7 @@ import pytest
 
 from harness import Site, wait_for
 from linearizable import check
-from workloads import Client, Locker, assert_never_held_twice, histories_of, stop_all
+from workloads import Client, Locker, SlowClient, assert_never_held_twice, histories_of, stop_all
 
 SECONDS = int(os.environ.get("NETWORK_SECONDS", "60"))
 CLIENTS = 5
@@ -97,6 +98,7 @@ def test_responses_stay_linearizable_under_link_faults_kills_and_pauses():
     with Site(namespaces=True) as cluster:
         ending, counts, unsupported = threading.Event(), {}, set()
         clients = [Client(cluster, number, ending) for number in range(CLIENTS)]
+        clients.append(SlowClient(cluster, CLIENTS, ending))
         lockers = [Locker(cluster, "locker-%d" % number, ending) for number in range(2)]
         for thread in clients + lockers:
             thread.start()

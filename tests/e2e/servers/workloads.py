@@ -192,6 +192,7 @@ def writes_never_fail(servers):
 EPOCH_SECONDS = 4
 KEYS = 3
 TIMEOUT = 4
+BALLAST_KEYS = 4000
 
 
 class Client(threading.Thread):
@@ -281,6 +282,29 @@ class Client(threading.Thread):
                 value=value,
                 expected=found[0],
             )
+
+
+class SlowClient(Client):
+    """Each of its writes also deletes so many keys that a worker applies it. The reads of other
+    registers may pass such an entry. A server that lags must not let those of its own pass."""
+
+    def transact(self, operations):
+        try:
+            body = [{"KV": operation} for operation in operations]
+            return self.server().request("PUT", "/v1/txn", body, timeout=TIMEOUT)[0] == 200 or None
+        except Exception:  # noqa: BLE001 - unknown outcome
+            return None
+
+    def write(self, key):
+        tree = "ballast/%d/" % self.number
+        for first in range(0, BALLAST_KEYS, 125):
+            if not self.transact({"Verb": "set", "Key": tree + str(first + n)} for n in range(125)):
+                return
+        value, start = self.value(), time.monotonic()
+        setting = {"Verb": "set", "Key": key, "Value": base64.b64encode(value.encode()).decode()}
+        outcome = self.transact([{"Verb": "delete-tree", "Key": tree}, setting])
+        self.note(key, start, "write", outcome, value=value)
+        self.read(key)
 
 
 def histories_of(clients):

@@ -1,7 +1,10 @@
 """Tests what a restore does to the records of Patroni clusters, to other programs' locks and to
 MinQuorum. test_restore_patroni.py follows the guides with the real program."""
 import json
+import threading
+import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -176,3 +179,42 @@ def test_only_a_site_without_a_minimum_of_voters_gets_the_backups(server, query)
             leader.call("PUT", path, {"MinQuorum": present})
             assert leader.request("PUT", "/v1/snapshot", archives[saved])[0] == 200
             assert leader.get_json(path)["MinQuorum"] == expected
+
+
+def test_patronis_reads_and_renewals_pass_a_restore():
+    """A restore keeps a running cluster's keys and sessions, so only their writes wait for its last
+    step. Reads and renewals therefore begin and end in the middle of the longest write."""
+
+    def fill(value):
+        for first in range(0, 80000, 125):
+            keys = ("bulk/%d" % number for number in range(first, first + 125))
+            body = [{"KV": {"Verb": "set", "Key": key, "Value": value * 100}} for key in keys]
+            server.call("PUT", "/v1/txn", body, timeout=120)
+
+    def repeat(method, path):
+        spans = []
+        while not over.wait(0.002):
+            began = time.monotonic()
+            assert server.request(method, "/v1/" + path, timeout=120)[0] == 200
+            spans.append((began, time.monotonic()))
+        return spans
+
+    with Site(1, PATIENT) as site, ThreadPoolExecutor(3) as pool:
+        server, over = site.servers[0], threading.Event()
+        session = server.create_session(TTL="1h")
+        server.put("service/shop/initialize", SYSTEM_ID)
+        server.put("service/shop/leader", "db-1", "?acquire=" + session)
+        fill("AAAA")
+        archive = server.request("GET", "/v1/snapshot", timeout=120)[2]
+        fill("BBBB")
+        writes = pool.submit(repeat, "PUT", "kv/service/shop/status")
+        reads = pool.submit(repeat, "GET", "kv/service/shop/?recurse")
+        renewals = pool.submit(repeat, "PUT", "session/renew/" + session)
+        try:
+            assert server.request("PUT", "/v1/snapshot", archive, timeout=120)[0] == 200
+        finally:
+            over.set()
+        first, last = max(writes.result(), key=lambda span: span[1] - span[0])
+        margin = (last - first) / 8
+        for spans in (reads.result(), renewals.result()):
+            assert any(first + margin < began and ended < last - margin for began, ended in spans)

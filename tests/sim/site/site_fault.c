@@ -654,6 +654,7 @@ static struct fault server_faults[] = {
     {"crowd", fault_crowd, KIND_ALONE},     {"resume", fault_resume, KIND_ALONE},
     {"size", fault_size, KIND_ALONE},       {"backup", fault_backup, KIND_ALONE},
     {"names", fault_names, KIND_ALONE},     {"empty", fault_empty, KIND_ALONE},
+    {"entries", fault_entries, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last seven run only if they are selected. */
@@ -729,6 +730,10 @@ void fault_prepare(void)
         site.session_check_grace = 15 * SECOND;
     }
     site.acl |= fault != NULL && fault->inject == fault_forge;
+    if (fault != NULL && fault->inject == fault_entries) {
+        /* These checks allow a write less time than the restore takes. */
+        site.skipped_checks |= 1U << CHECK_MOVE | 1U << CHECK_WRITES;
+    }
     site.starved = fault != NULL && fault->inject == fault_starve;
     site.starved |= fault != NULL && fault->inject == fault_stutter && site.seed % 4 != 0;
     if (fault != NULL && fault->inject == fault_size) {

@@ -105,6 +105,11 @@ void fault_stutter(void);
 /* Changes locks, tokens and MinQuorum around a backup, and checks what its restore keeps. */
 void fault_backup(void);
 
+/* --- site_entries.c --- */
+
+/* Lets workers apply entries and restores slowly, and checks which reads pass them. */
+void fault_entries(void);
+
 /* --- site_damage.c --- */
 
 /* Restarts any set of servers with damaged logs, and returns when all of them vote again. */

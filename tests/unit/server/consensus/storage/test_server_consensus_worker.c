@@ -14,6 +14,7 @@
 
 #include <signal.h>
 
+#include "kv/store_internal.h"
 #include "tests/unit/support/consensus_fixture.h"
 #include "tests/unit/support/limit_fixture.h"
 #include "tests/unit/support/unit.h"
@@ -234,26 +235,91 @@ static void an_interrupted_command_leaves_earlier_writes_intact(void **state)
     cluster_free(cluster);
 }
 
-/* Creating a session reads all checks of its node. */
+/* Creating a session reads each check that it lists. */
 static void a_session_that_a_worker_creates_gets_its_timer(void **state)
 {
     struct cluster *cluster = cluster_new(1);
     struct buffer command = {0};
     const struct uuid id = id_of(1);
+    const struct catalog_check check = {.id = text("c"), .status = text("passing")};
+    struct session session = {.id = id, .node = text("n"), .ttl = text("15s"), .ttl_ms = 15 * 1000};
+    struct buffer listed = {0};
     struct work work;
 
     (void)state;
     for (size_t first = 0; first <= CONSENSUS_COMMAND_OPERATIONS_MAX; first += 256) {
-        encode_checks(&command, text("n"), NULL, (struct catalog_check){.id = text("c")}, first,
-                      256);
+        encode_checks(&command, text("n"), NULL, check, first, 256);
         cluster_propose(cluster, 0, &command);
         buffer_clear(&command);
     }
     cluster_written(cluster);
-    encode_session(&command, 1, text("n"), text("s"), SLICE_EMPTY);
+    for (size_t i = 0; i <= CONSENSUS_COMMAND_OPERATIONS_MAX; i++) {
+        strings_pack_add(&listed, numbered("c", i));
+    }
+    session.node_checks =
+        strings_from_packed(buffer_slice(&listed), CONSENSUS_COMMAND_OPERATIONS_MAX + 1);
+    command_encode_session_create(&command, &session);
+    buffer_deinit(&listed);
     run(cluster, &work, &command, "k");
     assert_true(work.held);
     assert_true(session_timers_find(cluster->servers[0].consensus->sessions.timers, &id) != NULL);
+    cluster_free(cluster);
+}
+
+static bool no_job_runs(struct cluster *cluster)
+{
+    return cluster->servers[0].consensus->snapshots.work == NULL;
+}
+
+static uint64_t checksum(struct store *store, uint64_t *index)
+{
+    struct store_txn txn;
+    uint64_t term;
+
+    store_read_begin(store, &txn);
+    store_applied_get(&txn, &term, index);
+    const uint64_t sum = store_checksum(&txn);
+
+    assert_int_equal(store_read_end(&txn), 0);
+    return sum;
+}
+
+/* The copy is made by hand, so that the writes certainly fall between it and the switch. The event
+ * loop replays a few of them, and leaves many to the worker. */
+static void a_compaction_keeps_the_writes_beside_it(void **state)
+{
+    static const int counts[] = {0, 10, KEYS};
+    struct cluster *cluster = cluster_new(1);
+    struct cluster_server *server = &cluster->servers[0];
+    struct consensus_compact *compact = &server->consensus->snapshots.compact;
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(counts); i++) {
+        uint64_t before, after;
+
+        assert_int_equal(consensus_apply_flush(server->consensus), 0);
+        *compact = (struct consensus_compact){.since_ms = compact->since_ms};
+        consensus_compact_work(server->consensus);
+        for (int k = 0; k < counts[i]; k++) {
+            cluster_put(cluster, 0, numbered("k/", (size_t)k).data, numbered("v", i).data);
+        }
+        cluster_written(cluster);
+        cluster_wait(cluster, no_job_runs);
+        const struct store_env *former = server->store->env;
+        const uint64_t expected = checksum(server->store, &before);
+
+        consensus_compact_worked(server->consensus);
+        assert_false(server->consensus->apply.held);
+        assert_int_equal(compact->step, counts[i] == KEYS ? COMPACT_REPLAY : COMPACT_RELEASE);
+        /* The server's own writes must not change the checksum meanwhile. */
+        server->consensus->apply.stalled = true;
+        server->consensus->apply.retry_ms = UINT64_MAX;
+        cluster_wait(cluster, no_job_runs);
+        assert_int_equal(checksum(server->store, &after), expected);
+        assert_int_equal(after, before);
+        assert_ptr_not_equal(server->store->env, former);
+        server->consensus->apply.stalled = false;
+    }
     cluster_free(cluster);
 }
 
@@ -265,6 +331,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(an_interrupted_command_leaves_earlier_writes_intact),
         cmocka_unit_test(a_session_that_a_worker_creates_gets_its_timer),
         cmocka_unit_test(a_session_with_many_locks_ends_on_a_worker),
+        cmocka_unit_test(a_compaction_keeps_the_writes_beside_it),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

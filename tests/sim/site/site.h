@@ -220,6 +220,8 @@ void sync_follow(const struct node *node, const struct node *holder);
 void fault_fence(void);
 /* Lets the observation of the fence grow too old, and then makes the leader resume its term. */
 void fault_resume(void);
+/* Restarts all servers, or all other hosts, while the primary is off, cut off or slow to return. */
+void fault_absence(void);
 
 /* --- site_readers.c. These functions are used only with site.replicating. --- */
 

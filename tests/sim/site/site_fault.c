@@ -654,7 +654,7 @@ static struct fault server_faults[] = {
     {"crowd", fault_crowd, KIND_ALONE},     {"resume", fault_resume, KIND_ALONE},
     {"size", fault_size, KIND_ALONE},       {"backup", fault_backup, KIND_ALONE},
     {"names", fault_names, KIND_ALONE},     {"empty", fault_empty, KIND_ALONE},
-    {"entries", fault_entries, KIND_ALONE},
+    {"entries", fault_entries, KIND_ALONE}, {"absence", fault_absence, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last seven run only if they are selected. */
@@ -717,7 +717,8 @@ void fault_prepare(void)
 
     site.probes |= fault_among(probed_faults, PROBED_FAULTS, site.only_fault) != NULL;
     site.synchronous =
-        fault != NULL && (fault->inject == fault_fence || fault->inject == fault_resume);
+        fault != NULL && (fault->inject == fault_fence || fault->inject == fault_resume ||
+                          fault->inject == fault_absence);
     site.replicating = fault != NULL && fault->inject == fault_readers;
     if (site.synchronous || site.replicating) {
         site.rule = true;

@@ -44,6 +44,10 @@ static struct commits acknowledged;
 static unsigned commit_count;
 static const struct node *promoted; /* the member that was promoted last */
 
+/* The servers have restarted since the rule was armed, so it may act only if the primary is absent
+ * and no longer a primary. */
+static bool servers_restarted;
+
 /* A primary's write to the sync key that the network delays. */
 static struct {
     enum { DELAY_NONE, DELAY_WANTED, DELAY_IN_TRANSIT, DELAY_DELIVERED } state;
@@ -293,6 +297,11 @@ WRAP(struct uuid, early_end_apply,
              "fence was observed",
              promoted->host->name);
     }
+    if (servers_restarted && (is_primary(promoted) || (node_runs(promoted) && !site.partitioned)) &&
+        check_exceeds(CHECK_NEEDLESS, 1)) {
+        fail("needless: the session of %s has ended early after a restart, although it is %s",
+             promoted->host->name, is_primary(promoted) ? "still a primary" : "in contact");
+    }
     for (const struct node *node = site.nodes; node < site.applications; node++) {
         if ((node->server || node == database->required) && node != promoted && node_runs(node) &&
             now - database->absent_at[node->host->index] > REPORT_AGE_MAX &&
@@ -373,11 +382,13 @@ static void delay_write(const struct node *primary)
     buffer_deinit(&response);
 }
 
-/* Turns early failover on, and waits until it is armed. */
-static void arm(void)
+/* Turns early failover on, and waits until it is armed. `more` has further settings. */
+static void arm(const char *more)
 {
-    static const char config[] = "{\"synchronous_mode\":true,\"proconsul\":{\"early_failover\":5}}";
+    char config[TEXT_BYTES];
 
+    (void)snprintf(config, sizeof(config),
+                   "{\"synchronous_mode\":true,\"proconsul\":{\"early_failover\":5}%s}", more);
     (void)http_call(site.applications->host, "PUT", "/v1/kv/service/" SCOPE "/config",
                     slice_from_text(config), site.patroni.retry_timeout, NULL);
     await_reason(EARLY_READY, 50 * SECOND, "the rule has not been armed");
@@ -389,7 +400,7 @@ void fault_fence(void)
     static unsigned episode;
     const unsigned servers = (1U << site.server_count) - 1;
 
-    arm();
+    arm("");
     struct node *primary = &site.nodes[promoted->host->index], *leader = check_leader();
 
     /* Three consecutive seeds cover all cases. */
@@ -450,17 +461,23 @@ static void interrupt_term(const struct node *leader)
     hang_disks(false);
 }
 
-void fault_resume(void)
+/* Lets the primary renew its session until the observation of its fence is too old. */
+static void outlive_observation(const struct node *primary)
 {
-    arm();
-    struct node *primary = &site.nodes[promoted->host->index];
-
     trace("the ports of %s close", primary->host->name);
     primary->host->database_closed = true;
     thread_sleep(TICK); /* A check that has already connected still gets its response. */
     primary->patroni->reported = HEALTH_UNKNOWN;
     thread_sleep(FENCE_AGE_MAX + site.patroni.loop_wait + random_from(&site.random, SECOND, DELAY));
     await_reason(EARLY_UNFENCED, DELAY, "the observation of the fence has not become too old");
+}
+
+void fault_resume(void)
+{
+    arm("");
+    struct node *primary = &site.nodes[promoted->host->index];
+
+    outlive_observation(primary);
     node_kill(primary, true);
     /* Otherwise the leader or its majority could be lost with the primary. */
     if (!site.combined) {
@@ -468,6 +485,84 @@ void fault_resume(void)
     }
     thread_sleep(2 * DELAY);
     primary->host->database_closed = false;
+    node_start(primary);
+}
+
+/* Restarts the servers or, with `power`, all hosts. The primary's host is left as it is. */
+static void restart_others(const struct node *primary, bool power)
+{
+    struct node *end = site.nodes + (power ? site.node_count : site.server_count);
+
+    for (struct node *node = site.nodes; node < end; node++) {
+        if (node != primary) {
+            node_kill(node, power);
+        }
+    }
+    servers_restarted = true;
+    thread_sleep(power ? random_from(&site.random, DELAY, 2 * DELAY) : TICK);
+    for (struct node *node = site.nodes; node < end; node++) {
+        if (node != primary) {
+            node_start(node);
+            thread_sleep(random_from(&site.random, 0, power ? 500 * MS : TICK));
+        }
+    }
+}
+
+/* The session would expire 20 s after the election. */
+static void await_end_after_restart(uint64_t limit)
+{
+    await_reason(EARLY_NO_PRIMARY, limit, "the lock of an absent primary has not ended");
+}
+
+void fault_absence(void)
+{
+    static unsigned episode;
+    const unsigned kind = (unsigned)((2 * (site.seed - 1) + episode++) % 6);
+
+    thread_sleep(site.patroni.ttl); /* The end of a former session would void the record. */
+    /* With the long retry_timeout, only the rule for a power cut can act before the TTL. */
+    arm(kind == 0 ? ",\"loop_wait\":2,\"retry_timeout\":60"
+                  : ",\"loop_wait\":2,\"retry_timeout\":8");
+    struct node *primary = &site.nodes[promoted->host->index];
+
+    switch (kind) {
+    case 0: /* The site loses power, and the primary stays off. */
+        node_kill(primary, true);
+        restart_others(primary, true);
+        await_end_after_restart(14 * SECOND);
+        break;
+    case 1: /* The primary's host dies, and the servers restart during the delay. */
+        node_kill(primary, true);
+        thread_sleep(random_from(&site.random, 0, 2 * SECOND));
+        restart_others(primary, false);
+        await_end_after_restart(17 * SECOND);
+        break;
+    case 2: /* It is only cut off, and demotes itself almost as late as its settings allow. */
+        site.failsafe = true;
+        cut(primary, ~0U);
+        restart_others(primary, false);
+        thread_sleep(9 * SECOND);
+        site.failsafe = false;
+        primary->patroni->role = ROLE_REPLICA;
+        break;
+    case 3: /* After a power cut, its agent is back long before its Patroni. */
+        node_kill(primary, true);
+        restart_others(primary, true);
+        node_start_agent(primary);
+        break;
+    case 4: /* The rule was no longer armed when the power failed. */
+        outlive_observation(primary);
+        node_kill(primary, true);
+        restart_others(primary, true);
+        break;
+    default: /* Only the primary's database survives a power cut, and stays within reach. */
+        site.failsafe = true;
+        node_kill(primary, false);
+        restart_others(primary, true);
+    }
+    thread_sleep(2 * DELAY);
+    servers_restarted = site.failsafe = primary->host->database_closed = false;
+    cut(primary, 0);
     node_start(primary);
 }
 

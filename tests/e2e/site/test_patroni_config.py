@@ -14,7 +14,7 @@ pytestmark = pytest.mark.default
 
 SHOP = f"create -server {SERVERS} -database s1,db=fd00::11 -scope shop -app app=10.1.0.21"
 # These mean something to YAML, to a format string or to a parser of Unicode.
-PIECES = [
+CHUNKS = [
     *"\"'\\#:-?,[]{}&*!|>%@`~ =/",
     *("<<", ": ", " #", "---", "%s", "\\n", "\\u0041", "no", "on", "null", "1e3", "0x1f", "12:30"),
     *("\u00e9", "\x7f", "\x85", "\xa0", "\u2028", "\ufeff", "\uffff", "\U0001f418"),
@@ -159,20 +159,20 @@ def test_a_lost_password_is_not_replaced(shop):
 def test_odd_text_stays_text(tmp_path, seed):
     rng, directory = random.Random(seed), Directory(tmp_path)
 
-    def odd(pieces=tuple(PIECES)):
-        return "".join(rng.choices(pieces, k=rng.choice([1, 1, 12])))
+    def odd(chunks=tuple(CHUNKS)):
+        return "".join(rng.choices(chunks, k=rng.choice([1, 1, 12])))
 
     def nested(depth):
         if depth == 0:
-            return rng.choice([odd([*PIECES, "\n", "\t", "\r"]), 7, 0.25, True, [], {}])
+            return rng.choice([odd([*CHUNKS, "\n", "\t", "\r"]), 7, 0.25, True, [], {}])
         items = [nested(depth - 1) for _ in range(4)]
         return rng.choice([items, {odd(): item for item in items}])
 
     scope, host = rng.sample(["no", "on", "null", "1e3", "0x1f", "1.5", "2001-01-01", "007"], 2)
-    data_dir = "/%sx" % odd([piece for piece in PIECES if not set(piece) & set('"\\')])
+    data_dir = "/%sx" % odd([chunk for chunk in CHUNKS if not set(chunk) & set('"\\')])
     words = f"create -server {host}=10.0.0.1 -database {host} -scope {scope} -namespace {host}"
     assert site(tmp_path, *words.split(), "-pg-data-dir", data_dir).returncode == 0
-    secret = odd([piece for piece in PIECES if piece.isascii() and piece.isprintable()])
+    secret = odd([chunk for chunk in CHUNKS if chunk.isascii() and chunk.isprintable()])
     own = {odd(): nested(2) for _ in range(5)}
     set_passwords(directory, passwords(directory) | {scope + "/superuser": secret})
     directory.write(f"local/patroni/{scope}.hcl", json.dumps({"tags": own}))

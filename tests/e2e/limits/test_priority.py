@@ -112,7 +112,7 @@ def test_patroni_has_priority_with_the_generated_token_and_the_guides_policy(sho
     for token in shop.secret("db1", "shop"), acl.grant(shop.server, rules):
         # With Citus, Patroni reads its group's keys and those of all groups.
         for path in CLUSTER, CLUSTER + "&consistent=1", "/v1/kv/service/shop/1/?recurse=1":
-            assert overtakes(shop.db, get(path, token), get(SHORT)), path
+            assert overtakes(shop.db, get(path, token), get(SHORT, token)), path
         assert watch_overtakes(shop.db, token)
 
 
@@ -125,7 +125,9 @@ def test_the_priority_needs_the_header_the_route_and_the_permission(shop):
         get("/v1/kv/service/shop?recurse=1", token),  # This includes the scope shop2.
         get("/v1/catalog/nodes", shop.site.token),
     ):
-        assert not overtakes(shop.db, request, get(SHORT, headers={})), request
+        # The first request of any token passes the others, so the crowd has the same token.
+        crowd = get(SHORT, request[2]["X-Consul-Token"], {})
+        assert not overtakes(shop.db, request, crowd), request
 
 
 def test_a_token_that_loses_its_permission_while_it_waits_loses_the_priority(shop):

@@ -109,7 +109,7 @@ def http_check(stage):
 
 
 def deregister(stage, token):
-    for name in stage.db.get_json("/v1/agent/services", token=token):
+    for name in wait_for("the list", lambda: stage.db.get_json("/v1/agent/services", token=token)):
         change_agent(stage, token, "PUT", "/v1/agent/service/deregister/" + name)
 
 

@@ -18,6 +18,7 @@
 #include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_failure_report.h"
 #include "server/consensus/membership/consensus_operator.h"
+#include "server/consensus/primary/consensus_hold.h"
 #include "server/consensus/primary/consensus_primary.h"
 #include "server/consensus/primary/consensus_probe.h"
 #include "server/consensus/storage/consensus_conflict.h"

@@ -6,7 +6,9 @@
 #include "kv/util/hash.h"
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
+#include "server/consensus/consensus_agents.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/primary/consensus_probe.h"
 #include "server/state/patroni/patroni_read.h"
 
 enum {

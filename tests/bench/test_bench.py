@@ -11,6 +11,7 @@ import pytest
 
 import failover_scenarios
 import growth_report
+import intruder_scenes
 import loads
 import naming
 import reader_scenes
@@ -176,6 +177,15 @@ def test_the_watchers_benchmark_runs():
     arguments = ["a=" + BINARY, "b=" + BINARY, *"--secure --watchers=8 --runs=1 --rounds=1".split()]
     done = run_program([sys.executable, HERE + "/watchers", *arguments], timeout=300)
     assert done.returncode == ("missed" in done.stdout) and "`peak_mib`" in done.stdout, done
+
+
+@pytest.mark.deep
+def test_the_intruders_benchmark_runs():
+    arguments = "--seconds=0.5 --connections=1 --scale=0.001".split()
+    done = run_program([sys.executable, HERE + "/intruders", *arguments], timeout=900)
+    assert done.returncode in (0, 1) and "Traceback" not in done.stderr, done
+    for scene in intruder_scenes.SCENES:
+        assert "| %s | %s |" % (scene.token, scene.name) in done.stdout
 
 
 @pytest.mark.deep

@@ -546,8 +546,8 @@ static void store_derive(struct store_txn *txn, enum store_table table, struct s
 {
     const struct store_options *options = &txn->store->options;
 
-    if (options->derive == NULL ||
-        (table != STORE_NODE && table != STORE_SERVICE && table != STORE_CHECK)) {
+    if (options->derive == NULL || (table != STORE_NODE && table != STORE_SERVICE &&
+                                    table != STORE_CHECK && table != STORE_SESSION_KEY)) {
         return;
     }
     struct buffer before = {0}, after = {0};

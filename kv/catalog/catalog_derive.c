@@ -1,4 +1,4 @@
-/* The index keys that the store derives from nodes, services and checks. */
+/* The index keys that the store derives from nodes, services, checks and locks. */
 
 #include <arpa/inet.h>
 
@@ -50,7 +50,9 @@ void catalog_derive(struct buffer *keys, enum store_table table, struct slice ke
     struct catalog_check check;
     struct slice address = SLICE_EMPTY;
 
-    if (table == STORE_NODE && catalog_node_decode(value, &node)) {
+    if (table == STORE_SESSION_KEY) {
+        catalog_locks_derive(keys, key);
+    } else if (table == STORE_NODE && catalog_node_decode(value, &node)) {
         address = node.address;
     } else if (table == STORE_SERVICE && catalog_service_decode(value, &service)) {
         const size_t start = buffer_string_begin(keys);

@@ -1,14 +1,15 @@
 /* The derived keys below a node. Each consists of a letter, a NUL and the node's name. A tally has
  * nothing more, so the store counts its records. A member of a subset goes on with a NUL, the
  * service's ID if there is one, another NUL, and the check's ID. The names are not hashed, because
- * a client could choose thousands that collide. */
+ * a client could choose thousands that collide. The tally of a session's locks is a letter and the
+ * session's ID. */
 
 #include "kv/catalog/catalog_subset.h"
 
 /* Scanning fewer checks than this is faster than looking up those of a subset. */
 enum { SUBSET_SCAN_MAX = 4 };
 
-enum { SUBSET_SERVICE = 'c', SUBSET_SESSIONS = 'e' };
+enum { SUBSET_SERVICE = 'c', SUBSET_SESSIONS = 'e', TALLY_LOCKS = 'L' };
 
 bool catalog_check_follows_session(const struct catalog_check *check)
 {
@@ -101,20 +102,48 @@ void catalog_subset_derive(struct buffer *keys, struct slice key, const struct c
     }
 }
 
+static struct slice locks_key(char key[1 + UUID_BYTES], const void *session)
+{
+    key[0] = TALLY_LOCKS;
+    memcpy(key + 1, session, UUID_BYTES);
+    return slice_from(key, 1 + UUID_BYTES);
+}
+
+void catalog_locks_derive(struct buffer *keys, struct slice key)
+{
+    char tally[1 + UUID_BYTES];
+
+    if (key.size >= UUID_BYTES) {
+        buffer_put_string(keys, locks_key(tally, key.data));
+    }
+}
+
 /* --- reading --- */
 
-static uint64_t tally_read(struct store_txn *txn, struct slice node, enum catalog_tally tally)
+static uint64_t count_read(struct store_txn *txn, struct slice key)
 {
-    struct catalog_key key;
     struct slice value;
 
-    if (!tally_key(&key, (char)tally, node) ||
-        !store_find(txn, STORE_DERIVED, catalog_key_slice(&key), &value)) {
+    if (!store_find(txn, STORE_DERIVED, key, &value)) {
         return 0;
     }
     struct reader count = reader_from(value);
 
     return reader_u64(&count);
+}
+
+uint64_t catalog_tally_locks(struct store_txn *txn, const struct uuid *session)
+{
+    char key[1 + UUID_BYTES];
+
+    return count_read(txn, locks_key(key, session->bytes));
+}
+
+static uint64_t tally_read(struct store_txn *txn, struct slice node, enum catalog_tally tally)
+{
+    struct catalog_key key;
+
+    return tally_key(&key, (char)tally, node) ? count_read(txn, catalog_key_slice(&key)) : 0;
 }
 
 /* Returns false if the node has few checks, or if the store derives no keys. */

@@ -5,6 +5,7 @@
  * store without derived keys gives the same checks, by a scan of the node. */
 
 #include "kv/catalog/catalog_key.h"
+#include "kv/util/uuid.h"
 
 /* An iterator over some checks of one node, ordered by ID. The rules of struct catalog_scan apply,
  * and the fields are private. */
@@ -39,10 +40,14 @@ enum catalog_tally {
 /* Returns the number of such records on `node`. It is 0 for the first two kinds in a store without
  * derived keys, so no result of a command may depend on those. */
 uint64_t catalog_tally(struct store_txn *txn, struct slice node, enum catalog_tally tally);
+/* Returns the number of a session's locks, or 0 in a store without derived keys. */
+uint64_t catalog_tally_locks(struct store_txn *txn, const struct uuid *session);
 
 /* Appends the derived keys that the functions above need for a record of STORE_SERVICE or
  * STORE_CHECK with this key. `check` is NULL for a service. */
 void catalog_subset_derive(struct buffer *keys, struct slice key,
                            const struct catalog_check *check);
+/* The same for a record of STORE_SESSION_KEY. */
+void catalog_locks_derive(struct buffer *keys, struct slice key);
 
 #endif

@@ -95,39 +95,12 @@ static void add_check(struct estimate *estimate, struct slice node,
     }
 }
 
-static void add_registration(struct estimate *estimate,
-                             const struct catalog_registration *registration)
-{
-    struct reader checks = reader_from(registration->checks);
-    struct catalog_check check;
-
-    estimate->cost += COST_RECORD;
-    if (!registration->skip_node_update) {
-        add_node(estimate, &registration->node);
-    }
-    while (catalog_check_decode(reader_string(&checks), &check)) {
-        add_check(estimate, registration->node.name, &check);
-    }
-}
-
-static void add_removal(struct estimate *estimate, struct slice node, struct slice service_id,
-                        struct slice check_id)
+static void add_service_checks(struct estimate *estimate, struct slice node,
+                               struct slice service_id)
 {
     struct catalog_subset checks;
-    struct catalog_check check = {.service_id = service_id};
+    struct catalog_check check;
 
-    if (service_id.size == 0 && check_id.size == 0) {
-        add_node_removal(estimate, node);
-        return;
-    }
-    if (service_id.size == 0) {
-        catalog_check_find(estimate->txn, node, check_id, &check);
-    }
-    check.status = SLICE_EMPTY; /* A removal ends sessions as a critical check does. */
-    add_check(estimate, node, &check);
-    if (service_id.size == 0) {
-        return;
-    }
     catalog_subset_of_service(&checks, estimate->txn, node, service_id);
     while (catalog_subset_next(&checks, &check)) {
         /* A check can have 100,000 tags, so its bytes count too. */
@@ -140,6 +113,56 @@ static void add_removal(struct estimate *estimate, struct slice node, struct sli
         estimate->cost += COST_RECORD;
     }
     catalog_subset_end(&checks);
+}
+
+/* A new address or port is written into the service's checks, so that their watchers wake. */
+static void add_service(struct estimate *estimate, struct slice node,
+                        const struct catalog_service *service)
+{
+    const struct slice id = service->id.size > 0 ? service->id : service->name;
+    struct catalog_service stored;
+
+    if (catalog_service_find(estimate->txn, node, id, &stored) &&
+        (stored.port != service->port || !slice_equal(stored.address, service->address))) {
+        add_service_checks(estimate, node, id);
+    }
+}
+
+static void add_registration(struct estimate *estimate,
+                             const struct catalog_registration *registration)
+{
+    struct reader checks = reader_from(registration->checks);
+    struct catalog_check check;
+
+    estimate->cost += COST_RECORD;
+    if (!registration->skip_node_update) {
+        add_node(estimate, &registration->node);
+    }
+    if (registration->has_service) {
+        add_service(estimate, registration->node.name, &registration->service);
+    }
+    while (catalog_check_decode(reader_string(&checks), &check)) {
+        add_check(estimate, registration->node.name, &check);
+    }
+}
+
+static void add_removal(struct estimate *estimate, struct slice node, struct slice service_id,
+                        struct slice check_id)
+{
+    struct catalog_check check = {.service_id = service_id};
+
+    if (service_id.size == 0 && check_id.size == 0) {
+        add_node_removal(estimate, node);
+        return;
+    }
+    if (service_id.size == 0) {
+        catalog_check_find(estimate->txn, node, check_id, &check);
+    }
+    check.status = SLICE_EMPTY; /* A removal ends sessions as a critical check does. */
+    add_check(estimate, node, &check);
+    if (service_id.size > 0) {
+        add_service_checks(estimate, node, service_id);
+    }
 }
 
 static void add_operation(struct estimate *estimate, const struct txn_op *op)
@@ -158,10 +181,12 @@ static void add_operation(struct estimate *estimate, const struct txn_op *op)
     } else if (op->kind == TXN_SERVICE && deletes) {
         add_removal(estimate, op->service.node,
                     op->service.id.size > 0 ? op->service.id : op->service.name, SLICE_EMPTY);
-    } else if (op->kind == TXN_CHECK && deletes) {
+    } else if (op->kind == TXN_SERVICE) {
+        add_service(estimate, op->service.node, &op->service);
+    } else if (deletes) {
         add_removal(estimate, op->check.node, SLICE_EMPTY,
                     op->check.id.size > 0 ? op->check.id : op->check.name);
-    } else if (op->kind == TXN_CHECK) {
+    } else {
         add_check(estimate, op->check.node, &op->check);
     }
 }

@@ -1,17 +1,23 @@
-/* Counts the services and checks that a client's command would add to a node. */
+/* Counts the services, checks and locks that a client's command would add to a node. */
 
 #include "server/state/commands/node_limit.h"
 
 #include "kv/catalog/catalog_subset.h"
 #include "server/state/commands/command_internal.h"
+#include "server/state/commands/state_limit.h"
 
-enum { NAME_BYTES_SHOWN = 100 };
+enum {
+    NAME_BYTES_SHOWN = 100,
+    /* If a node has more sessions than this, all locks of the site count as the node's. */
+    SESSIONS_COUNTED_MAX = 1024,
+};
 
 struct addition {
     struct store_txn *txn;
     struct errmsg *err;
     /* The new records so far. A transaction counts those of all its nodes together. */
-    uint64_t services, checks;
+    uint64_t services, checks, locks;
+    struct memo counted; /* The nodes whose locks have been counted. */
 };
 
 static bool refuse(const struct addition *addition, struct slice node, const char *what, int limit)
@@ -59,6 +65,38 @@ static bool check_fits(struct addition *addition, struct slice node,
            refuse(addition, node, "checks", NODE_CHECKS_MAX);
 }
 
+static bool node_has_room_for_locks(struct store_txn *txn, struct slice node)
+{
+    struct session_scan scan;
+    struct session session;
+    uint64_t locks = 0, sessions = 0;
+
+    session_scan_begin_node(&scan, txn, node);
+    while (session_scan_next(&scan, &session) && ++sessions <= SESSIONS_COUNTED_MAX) {
+        locks += catalog_tally_locks(txn, &session.id);
+    }
+    session_scan_end(&scan);
+    return locks < NODE_LOCKS_MAX && sessions <= SESSIONS_COUNTED_MAX;
+}
+
+/* A session can always have as many locks as Patroni's needs. */
+static bool lock_fits(struct addition *addition, struct slice key, const struct uuid *id)
+{
+    struct store_txn *txn = addition->txn;
+    struct kv_entry entry;
+    struct session session;
+
+    if (store_table_count(txn, STORE_SESSION_KEY) < NODE_LOCKS_MAX ||
+        (kv_find(txn, key, &entry) && !uuid_is_zero(&entry.session)) ||
+        ++addition->locks + catalog_tally_locks(txn, id) <= STATE_SESSION_LOCKS_MAX ||
+        !session_find(txn, id, &session)) {
+        return true;
+    }
+    return !memo_is_first(&addition->counted, txn, MEMO_SESSIONS_SCANNED, session.node) ||
+           node_has_room_for_locks(txn, session.node) ||
+           refuse(addition, session.node, "locks", NODE_LOCKS_MAX);
+}
+
 /* Returns true for the ID that an agent gives to the only check of a service, such as Patroni's. */
 static bool check_is_only_one(const struct catalog_check *check)
 {
@@ -86,6 +124,11 @@ static bool registration_fits(struct addition *addition, struct slice command,
 
 static bool operation_fits(struct addition *addition, const struct txn_op *op)
 {
+    struct uuid session;
+
+    if (op->verb == TXN_LOCK && uuid_parse(op->session, &session)) {
+        return lock_fits(addition, op->key, &session);
+    }
     if (op->kind == TXN_KV || (op->verb != TXN_SET && op->verb != TXN_CAS)) {
         return true;
     }
@@ -100,7 +143,8 @@ bool node_limit_concerns(struct slice command)
 {
     const enum command_type type = command_type_of(command);
 
-    return type == COMMAND_REGISTER || type == COMMAND_TXN;
+    return type == COMMAND_REGISTER || type == COMMAND_TXN ||
+           (type == COMMAND_KV && command_kv_verb_of(command) == COMMAND_KV_LOCK);
 }
 
 bool node_limit_fits(struct store_txn *txn, struct slice command, struct errmsg *err)
@@ -114,10 +158,14 @@ bool node_limit_fits(struct store_txn *txn, struct slice command, struct errmsg 
         return true;
     }
     if (decoded.type == COMMAND_REGISTER) {
-        return registration_fits(&addition, command, &decoded.registration);
+        fits = registration_fits(&addition, command, &decoded.registration);
+    } else if (decoded.type == COMMAND_KV) {
+        fits = lock_fits(&addition, decoded.kv.key, &decoded.kv.session);
+    } else {
+        for (struct reader it = reader_from(decoded.txn_ops); fits && txn_op_next(&it, &op);) {
+            fits = operation_fits(&addition, &op);
+        }
     }
-    for (struct reader it = reader_from(decoded.txn_ops); fits && txn_op_next(&it, &op);) {
-        fits = operation_fits(&addition, &op);
-    }
+    memo_clear(&addition.counted);
     return fits;
 }

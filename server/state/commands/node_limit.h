@@ -12,11 +12,14 @@ enum {
     NODE_SERVICES_MAX = 10000,
     NODE_CHECKS_MAX = 33000,
     NODE_TAGGED_ADDRESSES_MAX = 256,
+    /* The locks of the node's sessions, which one check can end together. */
+    NODE_LOCKS_MAX = 65536,
 };
 
 /* Returns false, with a message in `err` that names the limit, if the command would take a node
- * above one. Updates, removals and the instance of a running Patroni member always fit. Writes that
- * are still under way are not counted. The result counts only if `txn` has no error. */
+ * above one. Updates, removals, the instance of a running Patroni member and a session's first two
+ * locks always fit. Writes that are still under way are not counted. The result counts only if
+ * `txn` has no error. */
 bool node_limit_fits(struct store_txn *txn, struct slice command, struct errmsg *err);
 /* Returns false if node_limit_fits accepts such a command in every state. */
 bool node_limit_concerns(struct slice command);

@@ -69,19 +69,25 @@ static inline void machine_commit(struct machine *machine)
 }
 
 /* Opens a machine with ties enabled. A `limit_bytes` of 0 sets no limit. */
-static inline void machine_open_with(struct machine *machine, uint64_t limit_bytes,
-                                     struct store_options options)
+static inline void machine_open_at(struct machine *machine, enum feature_level level,
+                                   uint64_t limit_bytes, struct store_options options)
 {
     *machine = (struct machine){0};
     assert_int_equal(store_open(&options, &machine->store, NULL), 0);
-    found_store(machine->store);
+    found_store_at(machine->store, level);
     store_write_begin(machine->store, &machine->txn);
     if (limit_bytes > 0) {
-        command_encode_state_limit(&machine->command, FEATURE_LEVEL_MAX, limit_bytes);
+        command_encode_state_limit(&machine->command, level, limit_bytes);
         assert_true(machine_apply(machine));
     }
     command_encode_primary_switch(&machine->command, true);
     assert_true(machine_apply(machine));
+}
+
+static inline void machine_open_with(struct machine *machine, uint64_t limit_bytes,
+                                     struct store_options options)
+{
+    machine_open_at(machine, FEATURE_LEVEL_MAX, limit_bytes, options);
 }
 
 /* Like machine_open_with, with the store of a server. */

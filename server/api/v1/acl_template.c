@@ -70,8 +70,11 @@ static void expand_holder(struct expansion *expansion, const struct acl_record *
             strings_pack_add(&expansion->seen, id);
             expansion->seen_count++;
             acl_put_record(expansion->out, expansion->txn, &policy, ACL_VIEW_WHOLE);
-            expansion->out->failed |=
-                expansion->seen.failed || expansion->out->size > HTTP_RESPONSE_BYTES_MAX;
+            expansion->out->failed |= expansion->seen.failed;
+            static_assert(HTTP_RESPONSE_BYTES_MAX == 256 << 20, "store_strerror names the limit");
+            if (expansion->out->size > HTTP_RESPONSE_BYTES_MAX) {
+                store_fail(expansion->txn, STORE_ERESPONSE);
+            }
         }
     }
     expansion->out->failed |= !acl_visit_templates(holder, expand_template, expansion);

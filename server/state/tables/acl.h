@@ -147,7 +147,7 @@ bool acl_is_revoked(struct store_txn *txn, struct slice id);
  *
  * The result is also NULL if the transaction has failed, so permissions are never incomplete. Ask
  * the transaction before refusing a request or caching a NULL: Patroni demotes its primary when its
- * token is unknown. Rules above ACL_PERMISSIONS_BYTES_MAX make it fail with STORE_ENOMEM. */
+ * token is unknown. Rules above ACL_PERMISSIONS_BYTES_MAX make it fail with STORE_ERULES. */
 struct permissions *acl_resolve(struct store_txn *txn, struct slice secret, const char *datacenter,
                                 bool allow, uint64_t now_ms);
 

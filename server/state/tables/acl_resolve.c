@@ -81,7 +81,10 @@ static void resolve_holder(struct store_txn *txn, const struct acl_record *holde
             buffer_append_slice(out, policy.compiled);
         }
     }
-    store_require_memory(txn, !out->failed && out->size <= ACL_PERMISSIONS_BYTES_MAX);
+    static_assert(ACL_PERMISSIONS_BYTES_MAX == 8 << 20, "store_strerror names the limit");
+    if (store_require_memory(txn, !out->failed) && out->size > ACL_PERMISSIONS_BYTES_MAX) {
+        store_fail(txn, STORE_ERULES);
+    }
 }
 
 bool acl_may_travel(struct store_txn *txn, struct slice secret)

@@ -168,9 +168,9 @@ static void add_member(struct machine *machine, size_t i)
 static void add_reader(struct machine *machine, size_t i)
 {
     struct buffer meta = {0};
-    const bool answered = i < 8;
+    const bool responds = i < 8;
 
-    if (answered) {
+    if (responds) {
         lock(machine, between("service/r", i, "/members/m"), member_value(1, false),
              add_session(machine, between("r", i, "-m"), SLICE_EMPTY));
     }
@@ -182,7 +182,7 @@ static void add_reader(struct machine *machine, size_t i)
 
     add(machine, &service, "reader", i,
         (struct catalog_check){
-            .output = answered ? between("{\"patroni\":{\"name\":\"m\",\"scope\":\"r", i, "\"}}")
+            .output = responds ? between("{\"patroni\":{\"name\":\"m\",\"scope\":\"r", i, "\"}}")
                                : SLICE_EMPTY});
     buffer_deinit(&meta);
 }

@@ -151,8 +151,8 @@ struct store_options {
     /* Opening LMDB needs a temporary directory for a moment. It is created here if neither /dev/shm
      * nor /tmp is writable. May be NULL, and must outlive the store. */
     const char *fallback_dir;
-    /* Appends the derived keys of a node, service or check to `keys`, as nonempty strings. They
-     * must depend on the record alone. If this is NULL, a scan of STORE_DERIVED fails. */
+    /* Appends the derived keys of a node, service, check or lock to `keys`, as nonempty strings.
+     * They must depend on the record alone. If this is NULL, a scan of STORE_DERIVED fails. */
     void (*derive)(struct buffer *keys, enum store_table table, struct slice key,
                    struct slice value);
 };

@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "kv/util/buffer.h"
+#include "server/cli/core/cli_client.h"
 
 /* Runs in the child process and arranges for the child to receive signal `number` when the parent
  * dies. Exits if the parent has already died. */
@@ -86,6 +87,7 @@ pid_t cli_child_start(const struct cli_child *child)
     const pid_t parent = getpid();
     int report[2] = {-1, -1};
 
+    cli_disconnect();
     if (child->supervised && pipe2(report, O_CLOEXEC) != 0) {
         return -1;
     }
@@ -111,6 +113,8 @@ pid_t cli_child_start(const struct cli_child *child)
 pid_t cli_child_fork(void (*run)(void *context), void *context)
 {
     const pid_t parent = getpid();
+
+    cli_disconnect();
     const pid_t pid = fork();
 
     if (pid == 0) {

@@ -542,7 +542,6 @@ static int watch_for_agent(const struct cli_call *outer)
     (void)signal(SIGHUP, watch_on_hangup);
     (void)prctl(PR_SET_NAME, "proconsul-watch");
     (void)prctl(PR_SET_DUMPABLE, 0);
-    cli_disconnect();
     closefrom(STDERR_FILENO + 1);
     /* Send stdout to stderr, because the agent reads only this process's stderr. */
     (void)dup2(STDERR_FILENO, STDOUT_FILENO);

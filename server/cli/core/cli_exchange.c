@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "kv/util/decimal.h"
+#include "server/base/wall.h"
 #include "server/net/http/http_head.h"
 #include "server/net/http/http_response.h"
 #include "server/net/http/http_writer.h"
@@ -28,8 +29,8 @@ enum {
 struct exchange {
     struct cli_endpoint endpoint;
     struct tls_context *tls; /* NULL for plain HTTP */
-    pid_t pid;               /* the process that owns the connection */
-    uint64_t fresh_until_ms; /* uv_now() */
+    uint64_t fresh_until_ms; /* monotonic_now_ms() */
+    bool has_loop;           /* `loop` and `timer` are initialized. */
     bool spent;              /* The peer has closed the connection, or has sent unasked bytes. */
     uint64_t file_bytes;     /* bytes transferred from or to a file, for the progress line */
     uv_loop_t loop;
@@ -298,9 +299,18 @@ static int exchange_write_file(struct exchange *exchange, int fd)
 static int exchange_connect(struct exchange *exchange)
 {
     const struct cli_endpoint *endpoint = &exchange->endpoint;
-    const int rc = endpoint->local ? exchange_connect_local(exchange, endpoint)
-                                   : exchange_connect_tcp(exchange, endpoint);
+    /* libuv keeps descriptors from its first loop on, so the loop must not exist before a command
+     * has had the chance to close those that it has inherited. */
+    int rc = uv_loop_init(&exchange->loop);
 
+    if (rc != 0) {
+        return errmsg_set(exchange->err, -1, "dial: %s", uv_strerror(rc));
+    }
+    exchange->has_loop = true;
+    (void)uv_timer_init(&exchange->loop, &exchange->timer); /* cannot fail */
+    exchange->timer.data = exchange;
+    rc = endpoint->local ? exchange_connect_local(exchange, endpoint)
+                         : exchange_connect_tcp(exchange, endpoint);
     if (rc != 0) {
         return -1;
     }
@@ -345,21 +355,30 @@ static int exchange_run(struct exchange *exchange, struct slice head)
 
 /* --- keeping the connection --- */
 
-void cli_disconnect(void)
+static void exchange_end_loop(struct exchange *exchange)
 {
-    struct exchange *exchange = exchange_current;
+    void (*const on_broken_pipe)(int) = signal(SIGPIPE, SIG_IGN);
 
-    exchange_current = NULL;
-    /* A child shares the loop's kernel objects with its parent, and must leave them alone. */
-    if (exchange == NULL || exchange->pid != getpid()) {
-        return;
-    }
     if (!exchange->closed) {
         exchange_close(exchange);
     }
     uv_close((uv_handle_t *)&exchange->timer, NULL);
     (void)uv_run(&exchange->loop, UV_RUN_DEFAULT);
     (void)uv_loop_close(&exchange->loop); /* All handles are closed, so this cannot fail. */
+    (void)signal(SIGPIPE, on_broken_pipe);
+}
+
+void cli_disconnect(void)
+{
+    struct exchange *exchange = exchange_current;
+
+    if (exchange == NULL) {
+        return;
+    }
+    exchange_current = NULL;
+    if (exchange->has_loop) {
+        exchange_end_loop(exchange);
+    }
     http_response_deinit(&exchange->parser);
     tls_context_free(exchange->tls);
     free(exchange);
@@ -378,12 +397,13 @@ static bool exchange_stays_open(const struct exchange *exchange)
 
 static bool exchange_can_serve(struct exchange *exchange, const struct cli_endpoint *endpoint)
 {
-    if (exchange == NULL || exchange->pid != getpid() ||
-        memcmp(&exchange->endpoint, endpoint, sizeof(*endpoint)) != 0) {
+    if (exchange == NULL || memcmp(&exchange->endpoint, endpoint, sizeof(*endpoint)) != 0) {
         return false;
     }
-    (void)uv_run(&exchange->loop, UV_RUN_NOWAIT); /* This notices a closed connection. */
-    return !exchange->spent && uv_now(&exchange->loop) < exchange->fresh_until_ms;
+    if (exchange->connected) {
+        (void)uv_run(&exchange->loop, UV_RUN_NOWAIT); /* This notices a closed connection. */
+    }
+    return !exchange->spent && monotonic_now_ms() < exchange->fresh_until_ms;
 }
 
 static const char *path_or_null(const char *path)
@@ -400,22 +420,17 @@ static int exchange_open(const struct cli_endpoint *endpoint, struct errmsg *err
                                         .key_file = path_or_null(endpoint->key_file),
                                         .own_authorities = endpoint->own_authorities};
     struct exchange *exchange = calloc(1, sizeof(*exchange));
-    const int rc = exchange == NULL ? UV_ENOMEM : uv_loop_init(&exchange->loop);
 
-    if (rc != 0) {
-        free(exchange);
-        return errmsg_set(err, -1, "dial: %s", uv_strerror(rc));
+    if (exchange == NULL) {
+        return errmsg_set(err, -1, "out of memory");
     }
     exchange->endpoint = *endpoint;
-    exchange->pid = getpid();
     exchange->closed = true;
-    (void)uv_timer_init(&exchange->loop, &exchange->timer); /* cannot fail */
-    exchange->timer.data = exchange;
     exchange_current = exchange;
     if (endpoint->secure && tls_context_new(&options, &exchange->tls, err) != 0) {
         return -1;
     }
-    exchange->fresh_until_ms = uv_now(&exchange->loop) + EXCHANGE_FRESH_MS;
+    exchange->fresh_until_ms = monotonic_now_ms() + EXCHANGE_FRESH_MS;
     return 0;
 }
 
@@ -443,10 +458,10 @@ int cli_exchange(struct slice head, const struct cli_request *request,
     exchange->err = err;
     const int rc = exchange_run(exchange, head);
 
-    (void)uv_timer_stop(&exchange->timer); /* cannot fail */
     if (rc != 0 || !exchange_stays_open(exchange)) {
         cli_disconnect();
     } else {
+        (void)uv_timer_stop(&exchange->timer); /* cannot fail */
         http_response_deinit(&exchange->parser);
     }
     if (request->progress != NULL) {

@@ -5,6 +5,7 @@ import pathlib
 import signal
 import time
 
+import psutil
 import pytest
 
 from harness import BINARY, HTTP_PORT, Process, Site, wait_for
@@ -44,6 +45,18 @@ def test_the_job_is_stopped_when_the_lock_is_lost(tmp_path, lose, holders):
             process.wait_exit(1, 60)
             assert (tmp_path / "stopped").exists()
             assert "Lock lost" in process.log() and "not renewed" not in process.log()
+
+
+def test_a_running_job_costs_the_agent_one_connection(tmp_path):
+    """The agent limits the connections of a host. Only the watcher of the lock needs a lasting one,
+    and each renewal a brief one."""
+    with Site(size=1) as site, running_job(site.servers[0], tmp_path) as process:
+        command = psutil.Process(process.pid)
+
+        def counts():
+            return sorted(len(one.connections()) for one in (command, *command.children()))
+
+        wait_for("one connection", lambda: counts() == [0, 0, 0, 1], 10)
 
 
 def test_the_status_is_a_failure_after_the_loss_of_the_agent(tmp_path):

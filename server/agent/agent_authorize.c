@@ -6,10 +6,18 @@
 
 #include "server/agent/agent_internal.h"
 #include "server/base/json.h"
+#include "server/state/commands/authorize.h"
 
 static bool client_may_all(const struct agent_client *client)
 {
     return client == NULL || client->caller->unrestricted;
+}
+
+/* Returns true if the client has the site token of another host. */
+static bool client_is_foreign(const struct agent *agent, const struct agent_client *client)
+{
+    return !client_may_all(client) &&
+           !caller_reaches(client->caller, slice_from_text(agent->config->node_name));
 }
 
 int agent_authorize_name(const struct agent *agent, const struct agent_client *client,
@@ -19,8 +27,10 @@ int agent_authorize_name(const struct agent *agent, const struct agent_client *c
     const struct slice node = slice_from_text(agent->config->node_name);
     const struct slice name = service.size > 0 ? service : node;
 
-    if (client_may_all(client) || (caller_reaches(client->caller, node) &&
-                                   caller_may(client->caller, resource, name, ACCESS_WRITE))) {
+    if (client_is_foreign(agent, client)) {
+        return errmsg_set(err, AGENT_EDENIED, "Permission denied: " AUTHORIZE_LIMITED);
+    }
+    if (client_may_all(client) || caller_may(client->caller, resource, name, ACCESS_WRITE)) {
         return AGENT_OK;
     }
     return errmsg_set(err, AGENT_EDENIED, "Permission denied: Missing %s:write on %.*s",
@@ -32,7 +42,8 @@ int agent_authorize_stored(const struct agent *agent, const struct agent_client 
 {
     const int rc = agent_authorize_name(agent, client, service, err);
 
-    if (rc == AGENT_OK || (service.size > 0 && slice_equal(service, id))) {
+    if (rc == AGENT_OK || client_is_foreign(agent, client) ||
+        (service.size > 0 && slice_equal(service, id))) {
         return rc;
     }
     return errmsg_set(err, rc, "Permission denied: Missing %s:write",

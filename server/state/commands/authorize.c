@@ -35,7 +35,9 @@ void authorize_put_refusal(struct buffer *out, const struct caller *caller,
         caller_put_permission(out, denial);
         if (denial->resource == resource && caller_resource_is_named(resource) &&
             slice_equal(kept, slice_from(denial->name, denial->name_size))) {
-            buffer_append_text(out, " on ");
+            buffer_append_text(out, denial->access == ACCESS_WRITE_TREE
+                                        ? " on some keys that start with "
+                                        : " on ");
             buffer_append_quoted(out, name);
         }
     } else if (!caller_may_read_something(caller)) {
@@ -43,8 +45,18 @@ void authorize_put_refusal(struct buffer *out, const struct caller *caller,
     } else if (!caller_may_write_something(caller)) {
         buffer_append_text(out, ": the token has no write permission");
     } else if (caller->permissions->node.size > 0) {
-        buffer_append_text(out, ": the token is limited to another host or cluster");
+        buffer_append_text(out, ": " AUTHORIZE_LIMITED);
     }
+}
+
+/* Returns `within`, which says whether a write stays on the host and in the cluster of a site
+ * token. If it does not, no permission would help, so the refusal must not name one. */
+static bool limit_admits(const struct caller *caller, bool within)
+{
+    if (!within) {
+        caller_forget_denial(caller);
+    }
+    return within;
 }
 
 static bool may_write_service(const struct caller *caller, struct slice name)
@@ -121,7 +133,8 @@ static bool may_set_service(const struct caller *caller, struct guard *guard, st
     struct slice stored;
 
     json_decref(extra);
-    if (!may_proxy || !caller_reaches(caller, node) || !may_declare(caller, service)) {
+    if (!limit_admits(caller, caller_reaches(caller, node) && may_declare(caller, service)) ||
+        !may_proxy) {
         return false;
     }
     if (!guard_service_name(guard, node, id, &stored)) {
@@ -173,7 +186,7 @@ static int authorize_check(const struct caller *caller, struct guard *guard, str
     struct slice owner;
     struct catalog_check stored;
 
-    if (!caller_reaches(caller, node)) {
+    if (!limit_admits(caller, caller_reaches(caller, node))) {
         return AUTHORIZE_EDENIED;
     }
     /* Unlike Consul 1.8, also require write access to the check that is being replaced, because
@@ -253,7 +266,7 @@ int authorize_deregister(const struct caller *caller, struct guard *guard, struc
     if (may_write_node(caller, guard, node)) {
         return 0;
     }
-    if (!caller_reaches(caller, node)) {
+    if (!limit_admits(caller, caller_reaches(caller, node))) {
         return AUTHORIZE_EDENIED;
     }
     if (service_id.size > 0) {

@@ -19,6 +19,9 @@ enum authorize_error {
         -702, /* The record that determines the required permission does not exist. */
 };
 
+/* The reason in the refusal of a site token whose permissions are not the obstacle. */
+#define AUTHORIZE_LIMITED "the token is limited to another host or cluster"
+
 /* Returns true if the caller has a known token other than the anonymous one. */
 bool authorize_has_own_token(const struct caller *caller);
 /* Appends caller_refusal, and for a caller with its own token also what that lacks. The resource is

@@ -101,6 +101,12 @@ def test_a_denial_reveals_no_name_that_the_request_lacks(agent):
     weak = grant(agent, 'key "a" { policy = "write" }')
     for method, path, body, lacks in [
         ("PUT", "kv/b", "", 'the token lacks key:write on "b"'),
+        (
+            "DELETE",
+            "kv/a?recurse",
+            None,
+            'the token lacks key:write on some keys that start with "a"',
+        ),
         ("GET", "agent/self", None, "the token lacks agent:read"),
         ("GET", "acl/tokens", None, "the token lacks acl:read"),
         ("PUT", "session/destroy/" + session, "hidden", "the token lacks session:write"),

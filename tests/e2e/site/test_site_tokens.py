@@ -20,6 +20,7 @@ from harness.topics import releases
 pytestmark = pytest.mark.default
 
 CONNECTIONS_MAX = 6
+LIMITED = b"Permission denied: the token is limited to another host or cluster"
 
 
 @pytest.fixture(name="site")
@@ -46,9 +47,11 @@ def test_a_token_writes_services_only_on_its_own_node(site):
             ("txn", [{"Service": {"Verb": "set", "Node": node, "Service": service}}]),
             ("catalog/deregister", {"Node": node, "ServiceID": name}),
         ):
-            assert site.put(other, path, body) == (409 if path == "txn" else 403), body
+            status, _, text = site.server.request("PUT", "/v1/" + path, body, token=other)
+            assert status == (409 if path == "txn" else 403) and LIMITED in text, body
             assert site.put(own, path, body) == 200, body
-        assert site.put(own, "agent/service/register", {"Name": name}) == 403
+        result = site.server.request("PUT", "/v1/agent/service/register", {"Name": name}, token=own)
+        assert result[0] == 403 and LIMITED in result[2]
 
 
 @pytest.mark.parametrize("origin", ["site token", "ordinary token"])

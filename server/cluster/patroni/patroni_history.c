@@ -87,6 +87,12 @@ void patroni_history_add_member(struct patroni_history *history, struct slice na
     if (entry->create_index == entry->modify_index) {
         member->down_ms = 0; /* Its Patroni has just started. */
     }
+    if (entry->create_index == entry->modify_index || !patroni_json_is(state, "stopped")) {
+        member->stopped_ms = 0;
+    } else if (!member->halted) {
+        member->stopped_ms = now_ms;
+    }
+    member->halted = !patroni_json_is(state, "running stopping");
     if (member->phase != phase) {
         member->phase = phase;
         member->changed_ms = now_ms;
@@ -115,6 +121,7 @@ void patroni_history_observe(struct patroni_history *history, struct slice name,
         }
         *member = (struct patroni_member_history){.name = hash_of(name), .seen_ms = now_ms};
     }
+    member->halted |= seen->halted; /* Its key may be older than this history. */
     if (!seen->down) {
         member->down_ms = 0;
     } else if (member->down_ms == 0) {

@@ -23,15 +23,18 @@ struct patroni_member_history {
     uint64_t returned_ms[2]; /* when an earlier address took the key again, the latest first */
     uint64_t down_ms;        /* since when it has been down without interruption, or 0 */
     uint64_t down_wall_ms;   /* the same moment as a Unix time */
+    uint64_t stopped_ms;     /* when its key changed from running to stopped, or 0 */
     uint64_t unchecked_ms;   /* since when it has run without a checked instance, or 0 */
     /* The position at which its replay stood with work to do, or 0, and the first such report. */
     struct patroni_position waiting;
     bool blocked; /* A later report has confirmed that position. */
+    bool halted;  /* Its last known state was neither running nor stopping. */
 };
 
 /* What a replica has last reported, in its member key or to its check. */
 struct patroni_observation {
     bool down;
+    bool halted;      /* Its key shows that it neither runs nor is being shut down. */
     uint64_t wall_ms; /* the Unix time of this observation */
     struct patroni_replay replay;
     uint64_t replay_index; /* the Raft index at which `replay` was written */

@@ -134,12 +134,19 @@ uint64_t patroni_stopped_ms(const struct patroni_cluster *cluster, struct slice 
     if (cluster->view->journal == NULL) {
         return 0;
     }
-    return (uint64_t)json_integer_value(
-        json_object_getn(cluster->view->journal->stops, key.data, key.size));
+    const struct patroni_facts *facts = &cluster->facts;
+    const json_t *recorded = json_object_getn(cluster->view->journal->stops, key.data, key.size);
+    const uint64_t seen_ms = patroni_history_of(facts->history, member).stopped_ms;
+
+    /* The journal comes first, so that a server that has restarted since agrees with the others.
+     * It lacks the stop if the server that handled the write has not recorded it. */
+    if (recorded != NULL || seen_ms == 0) {
+        return (uint64_t)json_integer_value(recorded);
+    }
+    return facts->wall_ms - duration_since_ms(seen_ms, facts->now_ms);
 }
 
-/* Returns the Unix time from which the loss of a member's key counts. It uses only the journal, so
- * that a server that has restarted since agrees with the others. */
+/* Returns the Unix time from which the loss of a member's key counts. */
 static uint64_t loss_due_ms(const struct patroni_cluster *cluster, struct slice name,
                             const json_t *loss)
 {

@@ -168,6 +168,7 @@ static void member_observe(const struct model *model, struct member *member)
 
         seen.down = !slice_equal(patroni_json_text(state), SLICE_LITERAL("creating replica")) &&
                     !patroni_json_is(state, "restarting");
+        seen.halted = !patroni_json_is(state, "running stopping stopped");
     }
     seen.wall_ms = facts->wall_ms;
     patroni_history_observe(facts->history, member->name, &seen, facts->now_ms);

@@ -114,6 +114,23 @@ def test_a_member_that_had_failed_before_it_stopped_counts_at_once():
         expect(server, {failed.prefix: True, restarted.prefix: True})
 
 
+def test_a_stop_that_the_journal_lacks_gets_the_delay_too():
+    """A server of 1.2.0 records no stop, and no server does for a write without `acquire`. In a
+    rolling upgrade, this server has just restarted, and the idle member has not written since."""
+    with Site(1) as site:
+        server = site.servers[0]
+        wait_ties(server)
+        stopped, failed = third_member(server, "stopped"), third_member(server, "failed")
+        failed.report("replica", "start failed")
+        server.stop()
+        server.start()
+        wait_for("the failed member", lambda: "DownReplicas" in str(clusters(server)))
+        for member in stopped, failed:
+            member.write("kv/%s/members/pg3" % member.prefix, role="replica", state="stopped")
+            member.expire()
+        expect(server, {stopped.prefix: False, failed.prefix: True})
+
+
 def test_a_replica_that_is_down_shows_at_once_with_the_time_of_its_warning():
     with Site(1) as site:
         server = site.servers[0]

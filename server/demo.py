@@ -188,7 +188,8 @@ class DatabaseHost(Host):
                     "superuser": {"username": "postgres", "password": PASSWORD},
                     "replication": {"username": "replicator", "password": PASSWORD},
                 },
-                "pg_hba": ["host all,replication all 127.0.0.0/8 scram-sha-256"],
+                # This method uses SCRAM, except before PostgreSQL 14, which stores MD5 hashes.
+                "pg_hba": ["host all,replication all 127.0.0.0/8 md5"],
                 "parameters": {
                     "shared_buffers": "16MB",
                     # These two keep PostgreSQL's files out of /run and /dev/shm.

@@ -10,7 +10,7 @@ import yaml
 
 from harness import Site, blocks, run_program, wait_for
 from harness.patroni import API_LOGIN, PatroniCluster, require
-from harness.topics.doctor import findings
+from harness.topics.doctor import findings, finds
 from harness.topics.recent_patroni import recent_patroni
 
 CODE = "patroni-open-api"
@@ -43,8 +43,7 @@ def test_doctor_warns_of_an_open_api_and_changes_nothing():
         os.chmod(site.dir + "/key", 0o644)
         tls = {"certfile": site.dir + "/crt", "keyfile": site.dir + "/key"}
         config = server.get_json("/v1/kv/service/patroni/config")
-        wait_for("the warning", lambda: open_nodes(site))
-        finding = findings(server)[CODE]
+        finding = finds(server, "patroni-open-api", exactly=False)[CODE]
         assert finding["Severity"] == "warning" and server.name in finding["Advice"]
 
         # Each row changes the result, so that the wait shows that Patroni has reloaded.

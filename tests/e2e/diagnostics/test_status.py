@@ -225,7 +225,7 @@ def test_the_commands_fit_the_width_of_the_terminal(one):
 )
 def test_doctor_notes_the_unsafe_defaults_of_patroni(one, code, price, remedy):
     pair(one, "shop")
-    note = finds(one, code, exactly=False)[code]
+    note = finds(one, "patroni-no-failsafe patroni-asynchronous", exactly=False)[code]
     assert note["Severity"] == "info" and price in note["Advice"]
     assert note["Runbook"] == "docs/reference/doctor.md#" + code
     one.store("service/shop/config", remedy)

@@ -10,6 +10,7 @@
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/consensus/consensus_apply.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/storage/consensus_snapshot_work.h"
 

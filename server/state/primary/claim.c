@@ -217,8 +217,8 @@ static void member_dismiss(const struct cluster *cluster, const struct claim *cl
 }
 
 /* Appends what identifies the PostgreSQL server of a claim or a member. */
-static void place_put(struct buffer *out, const struct cluster *cluster, struct slice node,
-                      struct slice address)
+static void location_put(struct buffer *out, const struct cluster *cluster, struct slice node,
+                         struct slice address)
 {
     buffer_put_string(out, cluster->prefix);
     buffer_put_string(out, address);
@@ -231,7 +231,8 @@ static void place_put(struct buffer *out, const struct cluster *cluster, struct 
 /* Appends the place of a member's PostgreSQL, if that runs. The member then succeeds a silent claim
  * in this place, as after a change of its name. A server that fails to start proves nothing,
  * because the old one may be occupying its port. */
-static bool member_put_place(struct buffer *out, const struct cluster *cluster, struct slice member)
+static bool member_put_location(struct buffer *out, const struct cluster *cluster,
+                                struct slice member)
 {
     struct patroni_member report;
 
@@ -240,7 +241,7 @@ static bool member_put_place(struct buffer *out, const struct cluster *cluster, 
     }
     const struct slice address = patroni_member_address(report.value);
 
-    place_put(out, cluster, report.node, address);
+    location_put(out, cluster, report.node, address);
     return address.size > 0 && patroni_member_runs(report.value);
 }
 
@@ -248,7 +249,7 @@ static bool member_put_place(struct buffer *out, const struct cluster *cluster, 
 static void cluster_list_successors(const struct cluster *cluster)
 {
     const size_t name_at = cluster->prefix.size + PATRONI_MEMBERS.size;
-    struct buffer place = {0};
+    struct buffer location = {0};
     struct patroni_key key;
     struct kv_scan scan;
     struct kv_entry entry;
@@ -257,30 +258,30 @@ static void cluster_list_successors(const struct cluster *cluster)
         return;
     }
     for (int i = 0; i < COMPARED_MEMBERS_MAX && kv_scan_next(&scan, &entry); i++) {
-        buffer_clear(&place);
-        if (member_put_place(&place, cluster,
-                             slice_from(entry.key.data + name_at, entry.key.size - name_at))) {
+        buffer_clear(&location);
+        if (member_put_location(&location, cluster,
+                                slice_from(entry.key.data + name_at, entry.key.size - name_at))) {
             memo_get(cluster->memo, cluster->txn, MEMO_SUCCESSOR,
-                     store_bytes(cluster->txn, &place));
+                     store_bytes(cluster->txn, &location));
         }
     }
     kv_scan_end(&scan);
-    buffer_deinit(&place);
+    buffer_deinit(&location);
 }
 
 /* Returns true if any of the cluster's members runs in the place of the claim. */
 static bool member_has_successor(const struct cluster *cluster, const struct claim *claim)
 {
-    struct buffer place = {0};
+    struct buffer location = {0};
 
     if (memo_is_first(cluster->memo, cluster->txn, MEMO_SUCCESSORS_LISTED, cluster->prefix)) {
         cluster_list_successors(cluster);
     }
-    place_put(&place, cluster, claim->node, claim->address);
+    location_put(&location, cluster, claim->node, claim->address);
     const bool found =
-        memo_find(cluster->memo, MEMO_SUCCESSOR, store_bytes(cluster->txn, &place)) != NULL;
+        memo_find(cluster->memo, MEMO_SUCCESSOR, store_bytes(cluster->txn, &location)) != NULL;
 
-    buffer_deinit(&place);
+    buffer_deinit(&location);
     return found;
 }
 
@@ -436,11 +437,11 @@ static void cluster_dismiss_claims(const struct cluster *cluster, enum claim_sta
     store_visit_end(&visit);
 }
 
-/* Ends the claims that have the `place` of `member`. Neither may borrow from the store. */
+/* Ends the claims that have the `location` of `member`. Neither may borrow from the store. */
 static void cluster_dismiss_predecessors(const struct cluster *cluster, enum claim_state state,
-                                         struct slice member, struct slice place)
+                                         struct slice member, struct slice location)
 {
-    struct reader it = reader_from(place);
+    struct reader it = reader_from(location);
     struct primary_key key;
     struct store_visit visit;
     struct claim claim;
@@ -478,7 +479,7 @@ static void cluster_follow_leader(const struct cluster *cluster)
 static void cluster_follow_member(const struct cluster *cluster, struct slice member)
 {
     const bool running = member_update(cluster, member);
-    struct buffer place = {0};
+    struct buffer location = {0};
 
     if (!running) {
         cluster_forget_if_empty(cluster);
@@ -488,13 +489,13 @@ static void cluster_follow_member(const struct cluster *cluster, struct slice me
         cluster->level < FEATURE_LEVEL_1_3) {
         cluster_record(cluster);
     }
-    if (cluster->level >= FEATURE_LEVEL_0_9 && member_put_place(&place, cluster, member)) {
+    if (cluster->level >= FEATURE_LEVEL_0_9 && member_put_location(&location, cluster, member)) {
         cluster_dismiss_predecessors(cluster, CLAIM_SILENT, member,
-                                     store_bytes(cluster->txn, &place));
+                                     store_bytes(cluster->txn, &location));
         cluster_dismiss_predecessors(cluster, CLAIM_FORMER, member,
-                                     store_bytes(cluster->txn, &place));
+                                     store_bytes(cluster->txn, &location));
     }
-    buffer_deinit(&place);
+    buffer_deinit(&location);
 }
 
 /* Forgets the claims if `patronictl remove` has deleted the cluster's keys. The ties stay, because

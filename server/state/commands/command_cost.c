@@ -4,6 +4,7 @@
 
 #include "kv/catalog/catalog_fields.h"
 #include "kv/catalog/catalog_subset.h"
+#include "kv/kv.h"
 #include "server/state/commands/command_internal.h"
 
 enum {
@@ -14,6 +15,8 @@ enum {
     COST_READ = 3,
     COST_KEY = 8,
     COST_RECORD = 24,
+    /* Each use decodes a stored record again, so this many of its bytes cost one more. */
+    COST_STORED_BYTES = 128,
 };
 
 struct estimate {
@@ -41,6 +44,19 @@ static void add_records(struct estimate *estimate, enum store_table table, struc
         estimate->cost += each + (key.size + value.size) / COMMAND_COST_BYTES;
     }
     store_scan_end(&scan);
+}
+
+/* Adds the size of a stored node, or of its service or check `id`, without decoding it. */
+static void add_stored(struct estimate *estimate, enum store_table table, struct slice node,
+                       struct slice id)
+{
+    struct catalog_key key;
+    struct slice value;
+
+    if (catalog_key_begin(&key, node) && (table == STORE_NODE || catalog_key_add(&key, id)) &&
+        store_find(estimate->txn, table, catalog_key_slice(&key), &value)) {
+        estimate->cost += value.size / COST_STORED_BYTES;
+    }
 }
 
 static void add_sessions(struct estimate *estimate, struct slice node, uint64_t each)
@@ -87,8 +103,11 @@ static void add_check(struct estimate *estimate, struct slice node,
                       const struct catalog_check *check)
 {
     estimate->cost += COST_RECORD;
+    add_stored(estimate, STORE_CHECK, node, check->id.size > 0 ? check->id : check->name);
     if (check->service_id.size == 0) {
         add_services(estimate, node);
+    } else {
+        add_stored(estimate, STORE_SERVICE, node, check->service_id);
     }
     if (check->status.size == 0 || catalog_check_is_critical(check)) {
         add_sessions(estimate, node, COST_READ);
@@ -122,6 +141,7 @@ static void add_service(struct estimate *estimate, struct slice node,
     const struct slice id = service->id.size > 0 ? service->id : service->name;
     struct catalog_service stored;
 
+    add_stored(estimate, STORE_SERVICE, node, id);
     if (catalog_service_find(estimate->txn, node, id, &stored) &&
         (stored.port != service->port || !slice_equal(stored.address, service->address))) {
         add_service_checks(estimate, node, id);
@@ -165,6 +185,22 @@ static void add_removal(struct estimate *estimate, struct slice node, struct sli
     }
 }
 
+/* Adds the size of the record that an operation returns. */
+static void add_result(struct estimate *estimate, const struct txn_op *op)
+{
+    struct kv_entry entry;
+
+    if (op->kind == TXN_SERVICE) {
+        add_stored(estimate, STORE_SERVICE, op->service.node, op->service.id);
+    } else if (op->kind == TXN_CHECK) {
+        add_stored(estimate, STORE_CHECK, op->check.node, op->check.id);
+    } else if (op->kind == TXN_NODE) {
+        add_stored(estimate, STORE_NODE, op->node.name, SLICE_EMPTY);
+    } else if (kv_find(estimate->txn, op->key, &entry)) {
+        estimate->cost += entry.value.size / COMMAND_COST_BYTES;
+    }
+}
+
 static void add_operation(struct estimate *estimate, const struct txn_op *op)
 {
     const bool deletes = op->verb == TXN_DELETE || op->verb == TXN_DELETE_CAS;
@@ -172,7 +208,9 @@ static void add_operation(struct estimate *estimate, const struct txn_op *op)
     estimate->cost += op->kind == TXN_KV ? COST_KEY : COST_RECORD;
     if (op->verb == TXN_GET_TREE || op->verb == TXN_DELETE_TREE) {
         add_records(estimate, STORE_KV, op->key, op->verb == TXN_GET_TREE ? 1 : COST_KEY);
-    } else if (op->kind == TXN_KV || op->verb == TXN_GET) {
+    } else if (op->verb == TXN_GET || op->verb == TXN_GET_OR_EMPTY) {
+        add_result(estimate, op);
+    } else if (op->kind == TXN_KV) {
         return;
     } else if (op->kind == TXN_NODE && deletes) {
         add_node_removal(estimate, op->node.name);

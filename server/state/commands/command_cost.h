@@ -24,7 +24,7 @@ static inline uint64_t command_cost_of_work(struct store_work work)
 
 /* Estimates the cost of applying a command, which may be wrapped, to the state in `txn`. It reads
  * about a thousand records at most, and none for an ordinary key. It does not foresee the locks of
- * the sessions that a check ends, Patroni's ties, or the size of stored records, so correct it with
+ * the sessions that a check ends, or Patroni's ties, so correct it with
  * command_result.cost. A failed transaction gives a low estimate. */
 uint64_t command_cost(struct store_txn *txn, struct slice command);
 

@@ -116,9 +116,14 @@ def deregister(stage, token):
 # --- the token of an application's host ---
 
 
+def stop_agent(stage):
+    """The host's agent would remove the records."""
+    if stage.app.alive():
+        stage.app.kill()
+
+
 def fill_node(stage, token):
-    """Stops the host's agent, which would remove the records."""
-    stage.app.kill()
+    stop_agent(stage)
 
     def tied(number):
         meta = {"patroni-leader-key": "service/d%d/leader" % (number // 64), "patroni-member": "m"}
@@ -130,6 +135,7 @@ def fill_node(stage, token):
 
 
 def store_tags(stage, token):
+    stop_agent(stage)
     store(stage, token, 32, lambda number: service_op("tags-%d" % number, Tags=[""] * 100_000), 1)
 
 

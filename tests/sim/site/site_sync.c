@@ -519,10 +519,11 @@ void fault_absence(void)
     static unsigned episode;
     const unsigned kind = (unsigned)((2 * (site.seed - 1) + episode++) % 6);
 
-    thread_sleep(site.patroni.ttl); /* The end of a former session would void the record. */
     /* With the long retry_timeout, only the rule for a power cut can act before the TTL. */
     arm(kind == 0 ? ",\"loop_wait\":2,\"retry_timeout\":60"
                   : ",\"loop_wait\":2,\"retry_timeout\":8");
+    thread_sleep(site.patroni.ttl); /* The end of a former session would void the record. */
+    await_reason(EARLY_READY, DELAY, "the rule has not been armed again");
     struct node *primary = &site.nodes[promoted->host->index];
 
     switch (kind) {

@@ -211,7 +211,7 @@ static void request_use(struct http_request *request, struct http_token *token)
     const struct permissions *before = request->caller.permissions;
 
     request->private->token = token;
-    request->private->token_failed = false;
+    request->private->token_failed = request->private->token_too_large = false;
     request->caller.permissions = token != NULL && token_is_good(token) ? token->permissions : NULL;
     const struct permissions *after = request->caller.permissions;
 
@@ -311,9 +311,11 @@ static void request_resolve_stored(struct http_request *request, struct slice se
     store_require_memory(txn, http->tokens_watched);
     struct permissions *permissions =
         acl_resolve(txn, secret, options->datacenter, options->acl->allow, wall_now_ms());
+    const int rc = store_read_reset(txn);
 
-    if (store_read_reset(txn) != STORE_OK) {
+    if (rc != STORE_OK) {
         request_grant_or_fail(request, secret, NULL, false);
+        request->private->token_too_large = rc == STORE_ERULES;
         return;
     }
     request_grant(request, secret, permissions, !http->delegates);
@@ -368,7 +370,10 @@ void http_acl_identify(struct http_request *request)
 bool http_check_token(struct http_request *request)
 {
     if (request->private->token_failed) {
-        http_reply_error(request, 500, "failed to read the token's permissions, try again");
+        http_reply_error(request, 500, "%s",
+                         request->private->token_too_large
+                             ? store_strerror(STORE_ERULES)
+                             : "failed to read the token's permissions, try again");
         return false;
     }
     return true;

@@ -181,6 +181,7 @@ struct http_request_private {
     bool authenticating : 1;
     bool token_confirmed : 1; /* The token's permissions are known to be current. */
     bool token_failed : 1;    /* The token's permissions could not be read (http_check_token). */
+    bool token_too_large : 1; /* The cause of that is STORE_ERULES. */
     bool of_call : 1;   /* Another datacenter has forwarded it for a Consul agent's RPC call. */
     bool bad_query : 1; /* The query has a malformed escape or too many parameters. */
     uint16_t status;    /* The status of the response, or 0 if none has begun. */

@@ -218,8 +218,8 @@ static struct catalog_names *catalog_names_of(struct http_chunk *chunk)
 }
 
 /* Adds one service instance to `names`: records its service name if that is new, and merges its
- * tags into the tags of that name. Returns false when out of memory. */
-static bool catalog_collect_service(struct catalog_names *names,
+ * tags into the tags of that name. Makes `txn` fail if they exceed the memory or the limit. */
+static void catalog_collect_service(struct catalog_names *names, struct store_txn *txn,
                                     const struct catalog_service *service)
 {
     const struct slice name = service->name;
@@ -227,10 +227,11 @@ static bool catalog_collect_service(struct catalog_names *names,
 
     if (tags == NULL) {
         tags = json_object();
-        if (json_object_setn_new_nocheck(names->tags, name.data, name.size, tags) != 0 ||
-            !listing_order_add(names->order, 0, name)) {
-            return false;
+        if (json_object_setn_new_nocheck(names->tags, name.data, name.size, tags) != 0) {
+            store_fail(txn, STORE_ENOMEM);
+            return;
         }
+        listing_order_add(names->order, txn, 0, name);
         names->bytes += CATALOG_NAME_COST_BYTES + name.size;
     }
     struct reader it = strings_begin(service->tags);
@@ -240,11 +241,12 @@ static bool catalog_collect_service(struct catalog_names *names,
             continue;
         }
         if (json_object_setn_new_nocheck(tags, tag.data, tag.size, json_true()) != 0) {
-            return false;
+            store_fail(txn, STORE_ENOMEM);
+            return;
         }
         names->bytes += CATALOG_NAME_COST_BYTES + tag.size;
     }
-    return names->bytes <= LISTING_ORDER_BYTES_MAX;
+    listing_order_fits(txn, names->bytes);
 }
 
 static int catalog_compare_tags(const void *left, const void *right)
@@ -291,7 +293,7 @@ static bool catalog_collect_all(struct listing *listing, struct catalog_names *n
     while (catalog_tags_next(&listing->scan, &service)) {
         if (catalog_shows_name(listing->request, service.name)) {
             listing_show_tags(listing, service.node, service.id, &service.tags);
-            store_require_memory(listing->txn, catalog_collect_service(names, &service));
+            catalog_collect_service(names, listing->txn, &service);
         }
         if (listing_full(listing)) {
             listing_pause(listing, listing->scan.key);
@@ -323,7 +325,7 @@ static bool catalog_collect_node(struct listing *listing, struct catalog_names *
         listing_show_tags(listing, service.node, service.id, &service.tags);
         if (catalog_shows_name(request, service.name) && !hidden &&
             listing_filter_matches(request, listing->txn, &record)) {
-            store_require_memory(listing->txn, catalog_collect_service(names, &service));
+            catalog_collect_service(names, listing->txn, &service);
         }
         full = listing_full(listing);
     }

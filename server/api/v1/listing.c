@@ -76,7 +76,14 @@ static bool entry_before(const struct listing_order *order, const struct listing
     return slice_compare(entry_text(order, a), entry_text(order, b)) < 0;
 }
 
-bool listing_order_add(struct listing_order *order, double distance, struct slice text)
+bool listing_order_fits(struct store_txn *txn, size_t bytes)
+{
+    static_assert(LISTING_ORDER_BYTES_MAX == 64 << 20, "store_strerror names the limit");
+    return bytes <= LISTING_ORDER_BYTES_MAX ? store_ok(txn) : store_fail(txn, STORE_ESORT);
+}
+
+void listing_order_add(struct listing_order *order, struct store_txn *txn, double distance,
+                       struct slice text)
 {
     const struct listing_entry entry = {
         .distance = distance, .text = order->texts.size, .size = text.size};
@@ -84,10 +91,10 @@ bool listing_order_add(struct listing_order *order, double distance, struct slic
 
     buffer_append_slice(&order->texts, text);
     buffer_append(&order->entries, &entry, sizeof(entry));
-    if (order->texts.failed || order->entries.failed ||
-        order->texts.size + order->entries.size > LISTING_ORDER_BYTES_MAX) {
+    if (!store_require_memory(txn, !order->texts.failed && !order->entries.failed) ||
+        !listing_order_fits(txn, order->texts.size + order->entries.size)) {
         order->entries.size = at * sizeof(entry); /* The entry's text may be missing. */
-        return false;
+        return;
     }
     while (at > 0) {
         const size_t above = (at - 1) / 2;
@@ -100,7 +107,6 @@ bool listing_order_add(struct listing_order *order, double distance, struct slic
         at = above;
     }
     entry_set(order, at, &entry);
-    return true;
 }
 
 bool listing_order_next(struct listing_order *order, struct slice *text)
@@ -194,8 +200,7 @@ bool listing_admit(struct listing *listing, struct slice node, struct slice serv
     if (listing->order != NULL) {
         const double distance = listing_distance(listing, node);
 
-        store_require_memory(listing->txn,
-                             listing_order_add(listing->order, distance, listing->scan.key));
+        listing_order_add(listing->order, listing->txn, distance, listing->scan.key);
     }
     return listing->order == NULL;
 }

@@ -175,9 +175,13 @@ bool listing_watch_named(struct http_request *request, struct http_read_spec *sp
 struct listing_order *listing_order_new(void);
 /* Frees a struct listing_order. Accepts NULL. */
 void listing_order_free(void *order);
-/* Adds a copy of `text`. Returns false when out of memory or if the queue would exceed
- * LISTING_ORDER_BYTES_MAX. */
-MUST_CHECK bool listing_order_add(struct listing_order *order, double distance, struct slice text);
+/* Adds a copy of `text`. Makes `txn` fail when out of memory, or with STORE_ESORT if the queue
+ * would exceed LISTING_ORDER_BYTES_MAX. */
+void listing_order_add(struct listing_order *order, struct store_txn *txn, double distance,
+                       struct slice text);
+/* Makes `txn` fail with STORE_ESORT if `bytes` exceeds LISTING_ORDER_BYTES_MAX. Returns store_ok.
+ */
+bool listing_order_fits(struct store_txn *txn, size_t bytes);
 /* Removes the first string and stores it in `*text`, which is valid until the next
  * listing_order_add or listing_order_free. Returns false if the queue is empty. */
 bool listing_order_next(struct listing_order *order, struct slice *text);

@@ -64,7 +64,7 @@ static void overview_add(struct listing *listing, struct overview *overview, str
     buffer_put_u8(&listing->scratch, (uint8_t)status);
     const struct slice text = store_bytes(listing->txn, &listing->scratch);
 
-    store_require_memory(listing->txn, listing_order_add(overview->order, 0, text));
+    listing_order_add(overview->order, listing->txn, 0, text);
 }
 
 /* Adds the scan's next record to the order. Returns false at the end. */

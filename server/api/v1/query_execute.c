@@ -427,8 +427,7 @@ static bool execution_select(struct listing *listing, struct query_execution *ex
             buffer_clear(entry);
             buffer_put_u64(entry, http_request_random(listing->request));
             buffer_append_slice(entry, listing->scan.key);
-            store_require_memory(
-                txn, listing_order_add(execution->order, distance, store_bytes(txn, entry)));
+            listing_order_add(execution->order, txn, distance, store_bytes(txn, entry));
         }
         if (listing_full(listing)) {
             listing_pause(listing, listing->scan.key);

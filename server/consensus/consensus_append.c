@@ -13,6 +13,8 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_pace.h"
 #include "server/consensus/consensus_pass.h"
+#include "server/consensus/consensus_share.h"
+#include "server/consensus/consensus_write.h"
 #include "server/consensus/membership/consensus_autopilot.h"
 #include "server/consensus/membership/consensus_cluster.h"
 #include "server/consensus/membership/consensus_feature_level.h"

@@ -15,6 +15,7 @@
 #include "server/base/duration.h"
 #include "server/base/wall.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_write.h"
 #include "server/state/commands/command_events.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"

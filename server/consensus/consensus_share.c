@@ -9,6 +9,7 @@
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_write.h"
 #include "server/state/commands/command_cost.h"
 
 enum {

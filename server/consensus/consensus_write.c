@@ -16,6 +16,7 @@
 #include "server/consensus/consensus_journal.h"
 #include "server/consensus/consensus_metrics.h"
 #include "server/consensus/consensus_pass.h"
+#include "server/consensus/consensus_share.h"
 #include "server/consensus/membership/consensus_feature_level.h"
 #include "server/consensus/membership/consensus_handover.h"
 #include "server/consensus/storage/consensus_space.h"

@@ -90,7 +90,7 @@ async function inTurn(send) {
 }
 
 /** Requests /v1/`path`. `options` are those of `request`, and may replace the datacenter `where`
- * and the `token`. A 404 response yields an empty array as `data`. */
+ * and the `token`. A 404 response is not `found`, and yields an empty array as `data`. */
 export async function callApi(
   path,
   { where = datacenter, token = currentToken(), timeoutMs = TIMEOUT_MS, signal, ...options } = {},
@@ -114,6 +114,7 @@ export async function callApi(
   const json = path.startsWith("kv/") ? text.replace(/"Flags": ?(\d+)/g, '"Flags":"$1"') : text;
   return {
     data: ok ? JSON.parse(json) : [],
+    found: ok,
     bytes: text.length,
     ageMs: Number(headers.get("X-Consul-LastContact")),
     leaderless: headers.get("X-Consul-KnownLeader") === "false",

@@ -43,9 +43,8 @@ export const drawOutcome = (outcome) => outcome && h("span" + STYLES[outcome.sta
 export async function write(path, body, texts) {
   const conflict = failed(`${texts.failed} ${texts.conflict}`);
   try {
-    const { data } = await callApi(path, { method: "PUT", body });
-    // An empty array stands for status 404.
-    return data === false || Array.isArray(data) ? conflict : done(texts.done);
+    const { data, found } = await callApi(path, { method: "PUT", body });
+    return found && data !== false ? done(texts.done) : conflict;
   } catch (error) {
     if (error.status === 409 && !error.message.includes("Permission denied")) return conflict;
     if (error.status === 409) return failed(`${texts.failed} Permission denied.`);
@@ -66,13 +65,12 @@ export function deleteEntries(entries, texts) {
 
 /** Requests a server's review of a change from /v1/internal/ui/. Throws if there is none. */
 export async function review(path, options) {
-  try {
-    return (await callApi("internal/ui/" + path, options)).data;
-  } catch (error) {
-    if (error.status === 501)
-      error.message = "Upgrade the servers, which cannot check changes yet.";
-    throw error;
-  }
+  const response = await callApi("internal/ui/" + path, options).catch((error) => {
+    if (error.status !== 501) throw error;
+  });
+  // Status 404, as from Consul, must not pass for a review without objections.
+  if (!response?.found) throw new Error("Upgrade the servers, which cannot check changes yet.");
+  return response.data;
 }
 
 /** Maps the path of each setting in a JSON text to its value. Other texts have no settings. */
@@ -125,19 +123,29 @@ function askAboutDirectory(directory, entries) {
   );
 }
 
+/** Lists the keys below `directory`. Throws if one of them may belong to a running cluster. */
+async function deletableKeys(directory) {
+  const entries = await review(`directory/${escapePath(directory)}`);
+  const used = entries.find((entry) => entry.Cluster && entry.Running !== false);
+  if (!used) return entries;
+  throw new Error(
+    used.Running
+      ? `${directory} holds keys of the running cluster ${used.Cluster}.`
+      : `${directory} holds keys of the cluster ${used.Cluster}, which may be running. ` +
+        "The token may not read its leader key.",
+  );
+}
+
 /** Deletes the keys below `directory`, which ends with a slash, after a question. A key that is
  * created or changed after the question has counted the keys is kept. Calls `report` with the
- * progress, and returns the outcome. Throws if the keys cannot be listed. */
+ * progress, and returns the outcome. Throws as `deletableKeys` does. */
 export async function deleteDirectory(directory, report) {
-  const entries = await review(`directory/${escapePath(directory)}`);
-  const used = entries.find((entry) => entry.Running);
+  const entries = await deletableKeys(directory);
   if (!entries.length)
     return failed("Nothing was deleted. No key or directory of this name is visible to the token.");
-  if (used)
-    return failed(
-      `Nothing was deleted. ${directory} holds keys of the running cluster ${used.Cluster}.`,
-    );
   if (!(await askAboutDirectory(directory, entries))) return undefined;
+  // A cluster can start while the question is open, and need not change any of the counted keys.
+  await deletableKeys(directory);
   const total = count(entries.length, "key");
   for (let at = 0; at < entries.length; at += BATCH_KEYS) {
     report(running(`Deleting… ${at} of ${total} so far.`));

@@ -6,8 +6,12 @@
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/patroni/patroni_read.h"
 
-/* A member's key ends with its session, so a longer search would only pass keys written by hand. */
-enum { MEMBER_KEYS_MAX = 8 };
+enum {
+    /* A member's key ends with its session, so a longer search only passes keys written by hand. */
+    MEMBER_KEYS_MAX = 8,
+    /* The keys in one step of a directory's listing. Each may need over a dozen lookups. */
+    STEP_KEYS_MAX = 128,
+};
 
 /* The cluster to which a key belongs. */
 struct owner {
@@ -24,6 +28,12 @@ static bool owner_find(struct store_txn *txn, struct slice key, struct owner *ow
     }
     owner->leader_key = patroni_key(&owner->bytes, owner->prefix, PATRONI_LEADER, SLICE_EMPTY);
     return patroni_search_is_cluster(txn, owner->leader_key, &(size_t){0});
+}
+
+/* As elsewhere in the API, a cluster's state is for those who may read its leader key. */
+static bool owner_is_visible(const struct http_request *request, const struct owner *owner)
+{
+    return caller_may(&request->caller, RESOURCE_KEY, owner->leader_key, ACCESS_READ);
 }
 
 /* Returns true if a session holds the cluster's leader key or a member's key. */
@@ -129,7 +139,7 @@ static void put_effects(struct buffer *out, const struct http_request *request,
     struct patroni_lock lock = {.holder = SLICE_EMPTY};
     struct kv_entry old = {.value = SLICE_EMPTY};
 
-    if (caller_may(&request->caller, RESOURCE_KEY, owner->leader_key, ACCESS_READ)) {
+    if (owner_is_visible(request, owner)) {
         (void)patroni_lock_find(txn, owner->leader_key, &lock);
     }
     const struct slice primary =
@@ -174,23 +184,37 @@ static void review_run(struct http_request *request, struct store_txn *txn,
 /* Reviews a write of the request's body to a key or, with ?delete, the key's deletion. */
 static void review_key(struct http_request *request)
 {
-    http_read_start(request, &(struct http_read_spec){.run = review_run});
+    struct slice prefix, suffix;
+
+    /* Only the value of one of Patroni's keys is parsed. */
+    if (!patroni_key_split(request->rest, &prefix, &suffix) || http_body_json_admit(request)) {
+        http_read_start(request, &(struct http_read_spec){.run = review_run});
+    }
 }
 
 /* --- A directory --- */
 
-static void put_directory_entry(struct buffer *out, struct store_txn *txn,
-                                const struct kv_entry *entry)
+/* A caller that may not see the cluster does not get "Running". It gets "Cluster" only if it could
+ * delete the key. */
+static void put_directory_entry(struct buffer *out, const struct http_request *request,
+                                struct store_txn *txn, const struct kv_entry *entry)
 {
+    const bool locked = !uuid_is_zero(&entry->session);
     struct owner owner;
 
     json_open(out, '{');
     json_member_string(out, "Key", entry->key);
     json_member_u64(out, "ModifyIndex", entry->modify_index);
-    json_member_bool(out, "Locked", !uuid_is_zero(&entry->session));
+    json_member_bool(out, "Locked", locked);
     if (owner_find(txn, entry->key, &owner)) {
-        json_member_string(out, "Cluster", patroni_name_of(owner.leader_key));
-        json_member_bool(out, "Running", owner_runs(txn, &owner));
+        const bool visible = owner_is_visible(request, &owner);
+
+        if (visible || caller_may(&request->caller, RESOURCE_KEY, entry->key, ACCESS_WRITE)) {
+            json_member_string(out, "Cluster", patroni_name_of(owner.leader_key));
+        }
+        if (visible) {
+            json_member_bool(out, "Running", locked || owner_runs(txn, &owner));
+        }
     }
     buffer_append_char(out, '}');
 }
@@ -215,10 +239,11 @@ static void directory_chunk(struct http_request *request, struct store_txn *txn,
 
     buffer_append_text(out, chunk->last.size == 0 ? "[" : "");
     kv_list_begin(&list, txn, request->rest, &chunk->last);
-    while (!kv_list_full(&list) && out->size < full && kv_list_next(&list, &entry, &chunk->index)) {
+    while (list.count < STEP_KEYS_MAX && out->size < full &&
+           kv_list_next(&list, &entry, &chunk->index)) {
         if (caller_may(&request->caller, RESOURCE_KEY, entry.key, ACCESS_READ)) {
             buffer_append_text(out, chunk->begun ? "," : "");
-            put_directory_entry(out, txn, &entry);
+            put_directory_entry(out, request, txn, &entry);
             chunk->begun = true;
         }
     }

@@ -37,9 +37,8 @@ def start_browser(server):
 @pytest.fixture(name="page")
 def sign_in(browser):
     browser.visit("runbooks")
-    browser.refresh()
     browser.sees("Handle an incident")
-    browser.sign_in(MASTER)
+    browser.sign_in(MASTER)  # This also discards the previous test's unsaved text.
     yield browser
     assert not browser.faults()
 
@@ -168,6 +167,9 @@ def test_the_review_agrees_with_patronis_reading_of_random_values(server, dice):
             assert "Refusal" in review("service/random/" + name, broken.encode()), (name, broken)
         for key in "service/random/leader", "service/random/initialize", "app/config":
             assert "Refusal" not in review(key, broken.encode())
+    costly = "[%s{}]" % ("{}," * 300000)
+    assert server.request("POST", "/v1/internal/ui/review/service/random/sync", costly)[0] == 413
+    assert review("app/large", costly) == {}
     # The name of the primary is the value of a key that this token may not read.
     narrow = grant(server, 'key "service/random/config" { policy = "write" }')
     server.store("service/random/config", "{}")
@@ -179,10 +181,21 @@ def test_the_outcome_is_that_of_the_latest_attempt(server, page):
     open_key(page, "attempts")
     save(page, "first")
     page.sees("Saved.", STATUS)
+    # The test lets the time limits expire, so that it need not wait for them.
+    page.execute_script(
+        """const limits = [];
+        const real = AbortSignal.timeout;
+        AbortSignal.timeout = () => limits[limits.push(new AbortController()) - 1].signal;
+        window.expire = () => {
+          AbortSignal.timeout = real;
+          for (const limit of limits) limit.abort(new DOMException("", "TimeoutError"));
+        };"""
+    )
     server.pause()
     try:
         save(page, "second")
         assert page.texts(STATUS) == ["Saving…"]
+        page.execute_script("expire()")
         page.sees("Nothing was saved. No response has arrived", STATUS)
     finally:
         server.resume()
@@ -313,8 +326,41 @@ def test_a_directory_with_keys_of_a_running_cluster_is_kept(server, page):
     page.visit("keys/service/kept/")
     page.click("Delete directory")
     page.sees("These Patroni clusters lose their keys: kept.", "dialog")
+    replica.start("replica")  # This changes none of the counted keys.
+    press(page, "Delete")
+    page.sees("Nothing was deleted. service/kept/ holds keys of the running cluster", STATUS)
+    replica.expire()
+    page.click("Delete directory")
     press(page, "Delete")
     page.sees("Deleted 2 keys.", STATUS)
+
+
+def test_a_directory_does_not_tell_whether_a_hidden_cluster_runs(server, page):
+    members = healthy(server, "hidden", **SETTINGS)
+    reader, writer = (
+        grant(server, 'key_prefix "service/hidden/config" { policy = "%s" }' % policy)
+        for policy in ("read", "write")
+    )
+    path = "/v1/internal/ui/directory/service/hidden/config"
+    while_running = server.call("GET", path, token=writer)
+    assert set(server.call("GET", path, token=reader)[0]) == {"Key", "ModifyIndex", "Locked"}
+    for member in members:
+        member.expire()
+    assert server.call("GET", path, token=writer) == while_running
+
+    rules = 'key_prefix "" { policy = "write" } key "service/hidden/leader" { policy = "deny" }'
+    page.sign_in(grant(server, rules))
+    page.visit("keys/service/hidden/")
+    page.click("Delete directory")
+    page.sees("the cluster hidden, which may be running", STATUS)
+
+
+def test_nothing_is_saved_without_a_review(server, page):
+    open_key(page, "unreviewed")
+    intercept(page, "POST", "return new Response('', { status: 404 })")
+    save(page, "text")
+    page.sees("Nothing was saved. Upgrade the servers", STATUS)
+    assert value_of(server, "unreviewed") is None
 
 
 @pytest.mark.deep

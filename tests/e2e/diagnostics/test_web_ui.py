@@ -293,6 +293,7 @@ def add_instances(server, count):
         server.call("PUT", "/v1/txn", operations[at : at + 100])
 
 
+@pytest.mark.deep
 def test_failures_come_first_and_the_search_finds_them(server):
     healthy(server, "shop", **SETTINGS)
     add_instances(server, 300)
@@ -320,6 +321,7 @@ def test_failures_come_first_and_the_search_finds_them(server):
         assert not page.texts("main b") and not page.faults()
 
 
+@pytest.mark.deep
 def test_names_and_times_are_complete(server):
     old, new = healthy(server, "shop", **SETTINGS)
     with Browser(server) as page:

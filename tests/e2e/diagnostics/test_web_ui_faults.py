@@ -135,6 +135,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("fault", FAULTS)
 def test_every_page_explains_a_fault_and_recovers(site, page, fault):
     cause, check = FAULTS[fault]
@@ -257,6 +258,7 @@ def test_signing_in_and_out(site, page):
     page.sees("The servers do not know this token", "#trouble")
 
 
+@pytest.mark.deep
 def test_every_page_of_a_generated_site_over_tls():
     site = Site(1, PATIENT | {"ui": True})
     path = site_files.create(site, "-database server-1 -scope shop")

@@ -5,7 +5,6 @@
 
 #include "server/cluster/patroni/patroni_index.h"
 
-#include <assert.h>
 #include <stdlib.h>
 
 #include "kv/util/hash.h"
@@ -13,7 +12,8 @@
 #include "server/state/patroni/patroni_read.h"
 
 enum {
-    SWEEP_MS = 1000, /* the minimum time between the starts of two sweeps */
+    ENTRIES_MAX = 4 * PATRONI_CLUSTERS_MAX, /* including those that are not confirmed yet */
+    SWEEP_MS = 1000,                        /* the minimum time between the starts of two sweeps */
     SWEEP_RECORDS = 4 * PATRONI_STEP_RECORDS, /* the work of a sweep in one tick */
 };
 
@@ -117,17 +117,9 @@ static void index_remove(struct patroni_index *index, size_t position)
 
     entry_forget(index, entry);
     entry_unlink(index, entry);
-    index->listed_count -= entry->listed;
     free(entry);
     memmove((void *)&index->entries[position], (void *)&index->entries[position + 1],
             (--index->count - position) * sizeof(struct patroni_entry *));
-}
-
-static void index_restart_search(struct patroni_index *index, enum patroni_search_phase phase)
-{
-    index->search_phase = phase;
-    index->overflowed = false;
-    index->changed = true;
 }
 
 /* Empties the index, so that the next scan searches for the clusters again. */
@@ -136,8 +128,8 @@ static void patroni_index_reset(struct patroni_index *index)
     while (index->count > 0) {
         index_remove(index, index->count - 1);
     }
-    assert(index->listed_count == 0);
-    index_restart_search(index, SEARCH_UNUSED);
+    index->search_phase = SEARCH_UNUSED;
+    index->changed = true;
 }
 
 /* --- evaluating --- */
@@ -197,27 +189,6 @@ static void entry_evaluate(struct patroni_index *index, struct store_txn *txn,
     index->proposing |= entry->proposal.size > 0;
 }
 
-static void note_former(void *context, const struct claim *claim)
-{
-    bool *found = context;
-
-    (void)claim;
-    *found = true;
-}
-
-/* Returns true if a new cluster may be listed. One with a former primary is never ignored. */
-static bool index_admits(const struct patroni_index *index, struct store_txn *txn,
-                         struct slice leader_key)
-{
-    bool has_former = false;
-
-    if (index->listed_count < index->listed_max) {
-        return true;
-    }
-    patroni_search_formers(txn, leader_key, note_former, &has_former);
-    return has_former;
-}
-
 bool patroni_index_make_current(struct patroni_index *index, struct store_txn *txn, size_t position,
                                 size_t *records)
 {
@@ -228,23 +199,14 @@ bool patroni_index_make_current(struct patroni_index *index, struct store_txn *t
         return store_ok(txn);
     }
     const bool exists = patroni_search_is_cluster(txn, key, records);
-    const bool listed = exists && (entry->listed || index_admits(index, txn, key));
 
     /* An error looks like a removed cluster, whose history would be lost. */
     if (!store_ok(txn)) {
         return false;
     }
-    if (!listed) {
-        index->overflowed |= exists;
-        if (entry->listed && index->overflowed) {
-            index_restart_search(index, SEARCH_FORMER_PRIMARIES);
-        }
+    if (!exists) {
         index_remove(index, position);
         return false;
-    }
-    if (!entry->listed) {
-        entry->listed = true;
-        index->listed_count++;
     }
     entry_evaluate(index, txn, entry, records);
     return entry->current;
@@ -262,8 +224,7 @@ static bool index_touch(struct patroni_index *index, struct slice leader_key, bo
     if (entry != NULL) {
         entry_forget(index, entry);
     } else if (creates && index->search_phase != SEARCH_UNUSED &&
-               (index->count >= 2 * patroni_search_max(index) ||
-                !patroni_index_insert(index, leader_key))) {
+               (index->count >= ENTRIES_MAX || !patroni_index_insert(index, leader_key))) {
         patroni_index_reset(index);
     }
     return entry != NULL || creates;
@@ -377,8 +338,7 @@ static void index_on_replaced(struct watch_observer *observer)
 
 /* --- the whole index --- */
 
-struct patroni_index *patroni_index_new(struct store *store, struct watch_table *watches,
-                                        size_t clusters_max)
+struct patroni_index *patroni_index_new(struct store *store, struct watch_table *watches)
 {
     struct patroni_index *index = malloc(sizeof(*index));
 
@@ -387,7 +347,6 @@ struct patroni_index *patroni_index_new(struct store *store, struct watch_table 
             .observer = {.on_change = index_on_change, .on_replaced = index_on_replaced},
             .store = store,
             .watches = watches,
-            .listed_max = clusters_max,
             .now_ms = 1,
             .changed = true};
         watch_table_observe(watches, &index->observer);

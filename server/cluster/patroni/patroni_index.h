@@ -14,9 +14,8 @@
 #include "server/state/primary/claim.h"
 
 enum {
-    /* Maximum number of clusters. A further cluster is ignored unless it has a former primary. */
-    PATRONI_CLUSTERS_MAX = 4096,
-    PATRONI_SERVICES_MAX = 4, /* At most this many services of a cluster are examined. */
+    PATRONI_CLUSTERS_MAX = CLAIMS_MAX, /* Each cluster has at least one record there. */
+    PATRONI_SERVICES_MAX = 4,          /* At most this many services of a cluster are examined. */
     /* Data of this age gives no verdict, because Patroni may be about to demote its primary. */
     PATRONI_OUTDATED_MS = 7000,
     /* Limits the work of one step. Once it has read this many records, it finishes the current
@@ -32,7 +31,6 @@ struct patroni_dependency {
 
 /* A cluster, or a leader key that may turn out to have one. */
 struct patroni_entry {
-    bool listed;  /* The cluster existed when it was last evaluated. */
     bool current; /* Nothing has changed since. Otherwise the next three fields are empty. */
     struct buffer proposal; /* a COMMAND_READERS, if the lagging replicas have changed */
     void *result;           /* The observer may set it to one allocation, which the index takes. */
@@ -49,7 +47,6 @@ struct patroni_entry {
 /* The parts of the search for clusters, in order. */
 enum patroni_search_phase {
     SEARCH_UNUSED, /* Nobody has needed the index, and it is empty. */
-    SEARCH_FORMER_PRIMARIES,
     SEARCH_RECORDS,
     SEARCH_DONE,
 };
@@ -64,8 +61,6 @@ struct patroni_index {
     struct watch_table *watches;
     struct patroni_entry **entries; /* sorted by leader key */
     size_t count, capacity, current_count;
-    size_t listed_count, listed_max;
-    bool overflowed;            /* A cluster has been ignored because of `listed_max`. */
     struct hash_table services; /* struct patroni_dependency, by the hash of the service's name */
     uint64_t now_ms;            /* It starts at 1, because 0 stands for never. */
     bool expiring;              /* A current entry may have an expires_ms. */
@@ -87,20 +82,13 @@ static inline struct slice patroni_entry_key(const struct patroni_entry *entry)
     return slice_from(entry->key, entry->key_size);
 }
 
-/* Returns the number of entries at which the search stops adding more. */
-static inline size_t patroni_search_max(const struct patroni_index *index)
-{
-    return 4 * index->listed_max;
-}
-
 /* --- patroni_index.c --- */
 
 /* Creates an index that follows the changes in `watches`. It wakes the waiters for the empty key of
  * STORE_TOPIC_PATRONI whenever a cluster may have changed. It reads nothing before its first use.
- * `store` and `watches` are borrowed until patroni_index_free. `clusters_max` is
- * PATRONI_CLUSTERS_MAX except in tests. Returns NULL if memory runs out. */
-struct patroni_index *patroni_index_new(struct store *store, struct watch_table *watches,
-                                        size_t clusters_max);
+ * `store` and `watches` are borrowed until patroni_index_free. Returns NULL if memory runs
+ * out. */
+struct patroni_index *patroni_index_new(struct store *store, struct watch_table *watches);
 /* Accepts NULL. */
 void patroni_index_free(struct patroni_index *index);
 /* Sets the only observer, or removes it if `observe` is NULL. Borrows `context` until then. */

@@ -91,10 +91,8 @@ static void search_claims(struct patroni_index *index, struct store_txn *txn,
     while (claim_scan_next(&scan, &claim)) {
         const struct slice key = patroni_key(&bytes, claim.prefix, PATRONI_LEADER, SLICE_EMPTY);
 
-        if (index->count >= patroni_search_max(index)) {
-            index->overflowed = true;
-        } else if (key.size > 0 && patroni_index_find(index, key) == NULL &&
-                   patroni_search_is_cluster(txn, key, records)) {
+        if (key.size > 0 && patroni_index_find(index, key) == NULL &&
+            patroni_search_is_cluster(txn, key, records)) {
             store_require_memory(txn, patroni_index_insert(index, key));
         }
     }
@@ -104,11 +102,8 @@ static void search_claims(struct patroni_index *index, struct store_txn *txn,
 void patroni_search_step(struct patroni_index *index, struct store_txn *txn, size_t *records)
 {
     switch (index->search_phase) {
-    case SEARCH_FORMER_PRIMARIES:
-        /* These clusters come first, so that patroni_search_max does not exclude them. */
-        search_claims(index, txn, CLAIM_FORMER, records);
-        break;
     case SEARCH_RECORDS:
+        search_claims(index, txn, CLAIM_FORMER, records);
         search_claims(index, txn, CLAIM_ACTIVE, records);
         search_claims(index, txn, CLAIM_CLUSTER, records);
         break;

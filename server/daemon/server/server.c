@@ -399,8 +399,7 @@ static int server_start(void *context, struct errmsg *err)
         return -1;
     }
     server->patroni = (struct patroni_proposer){
-        .index = patroni_index_new(server->store, server->watches, PATRONI_CLUSTERS_MAX),
-        .consensus = server->consensus};
+        .index = patroni_index_new(server->store, server->watches), .consensus = server->consensus};
     if (server->patroni.index != NULL) {
         daemon->v1.patroni = patroni_cache_new(server->patroni.index, &daemon->config->dns);
     }

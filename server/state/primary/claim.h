@@ -14,9 +14,12 @@
 enum { CLAIMS_MAX = 8192 };
 /* Maximum number of claims of one cluster's members, from FEATURE_LEVEL_1_3 on. */
 enum { CLAIMS_CLUSTER_MAX = 128 };
+/* From that level on, a full table drops this many records at once, because it reads all records to
+ * choose them. */
+enum { CLAIMS_DROPPED = 128 };
 
-/* The first byte of a record's key. A full table drops its first record, so the values are in
- * ascending order of importance. */
+/* The first byte of a record's key. A full table drops records in their order, so the values are
+ * in ascending order of importance. */
 enum claim_state {
     CLAIM_NONE = 0,
     /* The member key has expired, but no other member has taken the lock since. */

@@ -4,11 +4,16 @@
 
 #include "server/state/primary/claim_record.h"
 
+#include <stdlib.h>
+
 #include "kv/util/macros.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/tables/feature_level.h"
 
-enum { CLAIM_KEY_HEAD_BYTES = 3 };
+enum {
+    CLAIM_KEY_HEAD_BYTES = 3,
+    DIRECTORY_DEPTH_MAX = 8, /* Deeper directories of keys are not told apart. */
+};
 
 struct slice claim_key(struct primary_key *key, enum claim_state state, struct slice prefix,
                        struct slice member)
@@ -121,6 +126,8 @@ void claim_delete(struct store_txn *txn, const struct claim *claim)
     store_require(txn, store_delete(txn, STORE_CLAIM, key));
 }
 
+/* --- making room --- */
+
 /* Drops the first records, which are the least important ones, until one more fits. */
 static void claims_trim(struct store_txn *txn)
 {
@@ -134,6 +141,91 @@ static void claims_trim(struct store_txn *txn)
         }
         primary_scan_end(&scan);
     }
+}
+
+static int prefix_compare(const void *left, const void *right)
+{
+    return slice_compare(*(const struct slice *)left, *(const struct slice *)right);
+}
+
+/* Returns the subdirectory of `parent` that has the most of the sorted `prefixes`, or `parent` if
+ * none has CLAIMS_DROPPED. The result ends with a slash, and borrows from a prefix. */
+static struct slice directory_descend(struct slice parent, const struct slice *prefixes,
+                                      size_t count)
+{
+    struct slice fullest = parent, current = SLICE_EMPTY;
+    size_t most = CLAIMS_DROPPED - 1, found = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        struct slice rest = prefixes[i];
+        const char *slash =
+            slice_take_prefix(&rest, parent) ? memchr(rest.data, '/', rest.size) : NULL;
+
+        if (slash == NULL) {
+            continue;
+        }
+        const struct slice child =
+            slice_from(prefixes[i].data, (size_t)(slash + 1 - prefixes[i].data));
+
+        found = slice_equal(child, current) ? found + 1 : 1;
+        current = child;
+        if (found > most) {
+            most = found;
+            fullest = child;
+        }
+    }
+    return fullest;
+}
+
+/* Returns the directory in which the records crowd, which borrows from `texts`. */
+static struct slice claims_find_crowd(struct store_txn *txn, struct buffer *texts)
+{
+    struct slice directory = SLICE_EMPTY, prefix;
+    struct buffer list = {0};
+    struct primary_scan scan;
+    struct claim claim;
+
+    store_scan_begin(&scan.scan, txn, STORE_CLAIM, SLICE_EMPTY);
+    while (claim_scan_next(&scan, &claim)) {
+        buffer_put_string(texts, claim.prefix);
+    }
+    primary_scan_end(&scan);
+    for (struct reader it = reader_from(store_bytes(txn, texts)); strings_next(&it, &prefix);) {
+        buffer_append(&list, &prefix, sizeof(prefix));
+    }
+    struct slice *prefixes = (void *)list.data;
+    const size_t count = store_bytes(txn, &list).size / sizeof(*prefixes);
+
+    if (count > 1) {
+        qsort(prefixes, count, sizeof(*prefixes), prefix_compare);
+    }
+    for (int depth = 0; depth < DIRECTORY_DEPTH_MAX; depth++) {
+        directory = directory_descend(directory, prefixes, count);
+    }
+    buffer_deinit(&list);
+    return directory;
+}
+
+/* Drops the least important records of the most crowded directory. A cluster's token can create any
+ * number of clusters below its prefix, and these must displace only each other. */
+static void claims_trim_crowd(struct store_txn *txn)
+{
+    struct buffer texts = {0};
+    const struct slice directory = claims_find_crowd(txn, &texts);
+    struct store_visit visit;
+    struct slice key, value;
+    struct claim claim;
+
+    store_visit_begin(&visit, txn, STORE_CLAIM, SLICE_EMPTY);
+    for (int dropped = 0; dropped < CLAIMS_DROPPED && store_visit_next(&visit, &key, &value) &&
+                          store_require(txn, claim_decode(key, value, &claim));) {
+        if (slice_starts_with(claim.prefix, directory)) {
+            claim_delete(txn, &claim);
+            dropped++;
+        }
+    }
+    store_visit_end(&visit);
+    buffer_deinit(&texts);
 }
 
 /* Drops the least important claim of a cluster that has CLAIMS_CLUSTER_MAX. Otherwise one cluster
@@ -161,6 +253,20 @@ static void claims_trim_cluster(struct store_txn *txn, struct slice prefix)
     }
 }
 
+static void claims_make_room(struct store_txn *txn, const struct claim *claim)
+{
+    if (feature_level_get(txn) < FEATURE_LEVEL_1_3) {
+        claims_trim(txn);
+        return;
+    }
+    if (claim->state != CLAIM_CLUSTER) {
+        claims_trim_cluster(txn, claim->prefix);
+    }
+    while (store_ok(txn) && store_table_count(txn, STORE_CLAIM) >= CLAIMS_MAX) {
+        claims_trim_crowd(txn);
+    }
+}
+
 void claim_replace(struct store_txn *txn, enum claim_state before, const struct claim *claim)
 {
     struct primary_key bytes;
@@ -169,10 +275,7 @@ void claim_replace(struct store_txn *txn, enum claim_state before, const struct 
     claim_encode(&value, claim); /* The writes invalidate the claim's node and address. */
     claims_note(txn, claim->prefix);
     if (before == CLAIM_NONE) {
-        if (claim->state != CLAIM_CLUSTER && feature_level_get(txn) >= FEATURE_LEVEL_1_3) {
-            claims_trim_cluster(txn, claim->prefix);
-        }
-        claims_trim(txn);
+        claims_make_room(txn, claim);
     } else {
         const struct slice key = claim_key(&bytes, before, claim->prefix, claim->member);
 

@@ -204,3 +204,22 @@ def test_the_status_of_a_cluster_does_not_grow_with_its_keys():
         assert len(server.request("GET", "/v1/operator/patroni")[2]) < MIB
         check_diagnostics(server)
         check_other_cluster_is_followed(server, other)
+
+
+@pytest.mark.default
+def test_clusters_below_a_clusters_prefix_displace_no_other():
+    """The groups of `odd` are more than the servers can record."""
+    with Site(1, CONFIG) as site:
+        server = site.servers[0]
+        primary, _ = healthy(server, "odd")
+        for member in healthy(server, "stopped"):
+            member.expire()
+        value = base64.b64encode(json.dumps(MEMBER).encode()).decode()
+        lock = {"Verb": "lock", "Value": value, "Session": primary.session}
+        keys = ["%s/%d/members/pg1" % (primary.prefix, group) for group in range(9000)]
+        for at in range(0, len(keys), 60):
+            server.call("PUT", "/v1/txn", [{"KV": lock | {"Key": key}} for key in keys[at:][:60]])
+        healthy(server, "young")
+        found = clusters(server)
+        assert 8000 < len(found) <= 8192
+        assert {"service/%s/leader" % scope for scope in ("odd", "stopped", "young")} <= set(found)

@@ -43,13 +43,13 @@ static void apply(struct site *site)
     buffer_clear(&site->command);
 }
 
-static void site_open(struct site *site, size_t clusters_max)
+static void site_open(struct site *site)
 {
     *site =
         (struct site){.dns = {.domain = "consul", .datacenter = "dc1", .resolve_host_names = true}};
     fixture_open(&site->fixture);
     assert_int_equal(watch_table_new(&site->watches), 0);
-    site->index = patroni_index_new(site->fixture.store, site->watches, clusters_max);
+    site->index = patroni_index_new(site->fixture.store, site->watches);
     site->cache = patroni_cache_new(site->index, &site->dns);
     command_encode_feature_level(&site->command, FEATURE_LEVEL_MAX);
     apply(site);
@@ -270,8 +270,7 @@ static void change_something(struct site *site, uint64_t *random)
 /* Evaluates each cluster that a new index finds, without using any stored result. */
 static void list_slowly(struct site *site, const struct patroni_view *view, struct buffer *out)
 {
-    struct patroni_index *fresh =
-        patroni_index_new(site->fixture.store, site->watches, PATRONI_CLUSTERS_MAX);
+    struct patroni_index *fresh = patroni_index_new(site->fixture.store, site->watches);
     struct patroni_cache *cache = patroni_cache_new(fresh, &site->dns);
     struct store_txn txn;
 
@@ -309,7 +308,7 @@ static void follow_changes(uint64_t seed, const struct caller *caller)
     uint64_t random = seed, version = 0;
     struct site site;
 
-    site_open(&site, PATRONI_CLUSTERS_MAX);
+    site_open(&site);
     site.dns.only_passing = seed % 2 == 0;
     view.dns = dns_peek_new(&site.dns, NULL, NULL);
     for (unsigned step = 0; step < unit_rounds(400); step++) {
@@ -396,7 +395,7 @@ static void only_a_changed_cluster_is_evaluated_again(void **state)
     uint64_t before, after;
 
     (void)state;
-    site_open(&site, PATRONI_CLUSTERS_MAX);
+    site_open(&site);
     for (unsigned i = 0; i < CLUSTERS; i++) {
         create(&site, i);
     }
@@ -424,7 +423,7 @@ static void pages_are_in_the_order_of_keys_or_of_statuses(void **state)
     struct actor actors[5];
 
     (void)state;
-    site_open(&site, PATRONI_CLUSTERS_MAX);
+    site_open(&site);
     for (unsigned i = 0; i < ARRAY_COUNT(actors); i++) {
         actors[i] = create(&site, i);
     }
@@ -444,26 +443,18 @@ static void pages_are_in_the_order_of_keys_or_of_statuses(void **state)
     site_close(&site);
 }
 
-static void a_full_index_admits_former_primaries_and_refills(void **state)
+static void another_programs_keys_show_no_cluster(void **state)
 {
     struct site site;
 
     (void)state;
-    site_open(&site, 2);
+    site_open(&site);
     const struct patroni_scan scan = {.cache = site.cache};
-    const struct actor first = actor_of("other", 0, 0);
 
-    join(&site, &first);
     for (unsigned i = 1; i < 4; i++) {
         create(&site, i);
     }
-    expect_listed(scan, "pg0 pg1 ");
-    expire(&site, &first);
-    run(scan, NULL);
-    expect_listed(scan, "pg1 pg2 ");
-    depose(&site, 3);
     expect_listed(scan, "pg1 pg2 pg3 ");
-    /* Another program's keys must neither fill the index nor hide a cluster. */
     for (unsigned i = 0; i < 100; i++) {
         const struct actor other = actor_of("app", i, 0);
 
@@ -513,7 +504,7 @@ static void expect_verdict(struct site *site, const char *expected)
 /* Opens a site with the healthy cluster pg0, and returns its only member. */
 static struct actor open_healthy(struct site *site)
 {
-    site_open(site, PATRONI_CLUSTERS_MAX);
+    site_open(site);
     const struct actor actor = create(site, 0);
 
     report(site, &actor, "primary");
@@ -863,7 +854,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(the_index_agrees_with_a_new_search_for_every_caller),
         cmocka_unit_test(only_a_changed_cluster_is_evaluated_again),
         cmocka_unit_test(pages_are_in_the_order_of_keys_or_of_statuses),
-        cmocka_unit_test(a_full_index_admits_former_primaries_and_refills),
+        cmocka_unit_test(another_programs_keys_show_no_cluster),
         cmocka_unit_test(an_outage_of_commits_is_critical_after_15_s_whatever_its_reasons),
         cmocka_unit_test(a_standby_cluster_is_critical_only_without_its_name),
         cmocka_unit_test(failsafe_mode_leaves_open_whether_the_primary_runs),

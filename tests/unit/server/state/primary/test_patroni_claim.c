@@ -313,7 +313,8 @@ static void abandoned_clusters_do_not_displace_a_former_primary(void **state)
         (void)snprintf(run.prefix, sizeof(run.prefix), "n%d/pg", i);
         run_script(&run, "say c primary running; put config {}; del members/c");
     }
-    assert_int_equal(store_table_count(&run.fixture.txn, STORE_CLAIM), CLAIMS_MAX);
+    assert_in_range(store_table_count(&run.fixture.txn, STORE_CLAIM), CLAIMS_MAX - CLAIMS_DROPPED,
+                    CLAIMS_MAX);
     assert_true(claim_exists(&run.fixture.txn, CLAIM_FORMER, text("service/pg"), text("a")));
     assert_true(claim_exists(&run.fixture.txn, CLAIM_ACTIVE, text("service/pg"), text("b")));
     run_end(&run);
@@ -344,6 +345,32 @@ static void the_members_of_one_cluster_do_not_displace_another_cluster(void **st
     (void)state;
     assert_int_equal(records_after_primaries(PAIR, CLAIMS_MAX), 3 + CLAIMS_CLUSTER_MAX);
     assert_int_equal(records_after_primaries("level 9; " PAIR, 200), 3 + 200);
+}
+
+/* Returns true if service/pg keeps its record while the directory `crowded` fills the table. */
+static bool survives_clusters_in(const char *script, const char *crowded)
+{
+    struct run run;
+
+    run_begin(&run, script);
+    for (int i = 0; i < CLAIMS_MAX / 2 + CLAIMS_DROPPED; i++) {
+        (void)snprintf(run.prefix, sizeof(run.prefix), "%s/%d/pg", crowded, i);
+        run_script(&run, "say c primary running");
+    }
+    const bool found = claim_exists(&run.fixture.txn, CLAIM_CLUSTER, text("service/pg"), text(""));
+
+    assert_true(store_table_count(&run.fixture.txn, STORE_CLAIM) <= CLAIMS_MAX);
+    run_end(&run);
+    return found;
+}
+
+static void nested_clusters_displace_only_each_other(void **state)
+{
+    (void)state;
+    assert_true(survives_clusters_in(PAIR "session c", "service/odd"));
+    assert_true(survives_clusters_in(PAIR "session c", "service/pg"));
+    assert_true(survives_clusters_in(PAIR "session c", "other"));
+    assert_false(survives_clusters_in("level 9; " PAIR "session c", "service/odd"));
 }
 
 /* Patroni applies Python's bool() to three members of the section, and ignores the others. */
@@ -414,6 +441,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(only_a_primary_that_steps_down_demotes_its_cluster),
         cmocka_unit_test(abandoned_clusters_do_not_displace_a_former_primary),
         cmocka_unit_test(the_members_of_one_cluster_do_not_displace_another_cluster),
+        cmocka_unit_test(nested_clusters_displace_only_each_other),
         cmocka_unit_test(a_standby_cluster_is_what_patroni_takes_for_one),
         cmocka_unit_test(settings_are_read_as_patroni_reads_them),
     };

@@ -218,9 +218,11 @@ void patroni_put_text(const struct patroni_cluster *cluster, const char *name, c
                       struct slice subject)
 {
     const struct slice upstream = patroni_upstream_of(cluster, subject);
+    /* The texts about replicas also apply while nobody holds the lock. */
+    const struct slice holder = cluster->held ? cluster->holder : slice_from_text("the primary");
     const struct placeholder values[] = {{"Cluster", patroni_name_of(cluster->leader_key)},
                                          {"Key", cluster->leader_key},
-                                         {"Holder", cluster->holder},
+                                         {"Holder", holder},
                                          role_of(cluster->health),
                                          {"Subject", subject},
                                          {"Upstream", upstream},

@@ -362,3 +362,11 @@ def test_a_scheduled_switchover_is_a_cause_only_once_it_is_due(server, year, cau
     assert server.request("DELETE", "/v1/kv/%s?cas=%d" % (key, index))[0] == 200
     events = json.loads(server.cli("explain", "-format=json", key).stdout)["Events"]
     assert {event.get("Cause") for event in events} & {"switchover", "stepped-down"} == {cause}
+
+
+def test_the_advice_for_a_cluster_without_a_primary_has_no_empty_name(server):
+    primary, replica = healthy(server, "leaderless", synchronous_mode=True)
+    primary.write("kv/%s/sync" % primary.prefix, leader="pg1", sync_standby=None)
+    primary.expire()
+    wait_for("the advice", lambda: "streams from" in json.dumps(status_of(replica)), 60)
+    assert "streams from the primary, and" in json.dumps(status_of(replica))

@@ -173,6 +173,25 @@ static bool number_apply(struct site *site, const char *scope, const char *optio
                            json_integer((json_int_t)cli_option_uint(site->call, option, 0)));
 }
 
+/* Makes `scope` a new cluster, and says what the command cannot check from this machine. */
+static void patroni_configure(struct site *site, const char *scope)
+{
+    const char *description = site_path(site, SITE_DESCRIPTION);
+
+    (void)json_object_set(json_object_get(site->clusters, scope), "configure_patroni", json_true());
+    site_note(site, site_format(site,
+                                "%s is a new cluster, with new passwords. If it already runs, "
+                                "delete its configure_patroni and correct its rest_port in %s, and "
+                                "run `proconsul site generate`.",
+                                scope, description));
+    if (cli_option(site->call, "pg-version") == NULL) {
+        site_note(site, site_format(site,
+                                    "%s needs PostgreSQL %d, as in Debian 12. For Debian 13, set "
+                                    "pg_version = 17 in %s, and run `proconsul site generate`.",
+                                    scope, SITE_DEFAULT_PG_VERSION, description));
+    }
+}
+
 /* Applies the options that concern the complete configuration of Patroni. */
 static bool patroni_apply(struct site *site, const char *scope, bool added)
 {
@@ -181,7 +200,7 @@ static bool patroni_apply(struct site *site, const char *scope, bool added)
     json_t *cluster = json_object_get(site->clusters, scope);
 
     if (added && !cli_option_on(call, "existing")) {
-        (void)json_object_set(cluster, "configure_patroni", json_true());
+        patroni_configure(site, scope);
     }
     const bool configured = site_configures_patroni(cluster);
 

@@ -98,7 +98,6 @@ static json_t *postgresql_section(struct site *site, const struct member *member
     json_t *logins = site_child(section, "authentication");
 
     put(logins, "superuser", login(site, member, "postgres", "superuser"));
-    put(logins, "rewind", login(site, member, "postgres", "superuser"));
     put(logins, "replication", login(site, member, "replicator", "replication"));
     return section;
 }
@@ -192,6 +191,17 @@ static bool merge_local(struct site *site, json_t *settings, const char *name)
                       site_path(site, name));
 }
 
+/* Patroni 3.0 does not validate without this login. It follows the local settings, because Patroni
+ * would set the superuser's password to a differing one. */
+static void add_rewind_login(json_t *postgresql)
+{
+    json_t *logins = json_object_get(postgresql, "authentication");
+
+    if (json_object_get(logins, "rewind") == NULL) {
+        (void)json_object_set(logins, "rewind", json_object_get(logins, "superuser"));
+    }
+}
+
 /* --- the file --- */
 
 /* Returns what the operator has yet to give, or NULL if nothing is missing. */
@@ -231,6 +241,7 @@ bool site_add_patroni_config(struct site *site, const char *scope, const char *n
                                     scope, missing));
         return true;
     }
+    add_rewind_login(json_object_get(settings, "postgresql"));
     add_access_rules(site, &member, json_object_get(settings, "postgresql"));
     buffer_append_text(&text, "# Patroni reads the section bootstrap only when it creates the "
                               "cluster. Later, use `patronictl edit-config`.\n" SITE_GENERATED);

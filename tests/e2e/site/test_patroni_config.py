@@ -81,6 +81,22 @@ def test_an_existing_cluster_gets_no_password_and_no_new_file(tmp_path):
     assert not re.search(r"config-|password|configure_patroni", str(tree(directory.path)))
 
 
+@pytest.mark.parametrize(
+    "options, notes", [("", ["runs", "pg_version"]), ("-pg-version 15", ["runs"]), ("-existing", [])]
+)
+def test_the_command_says_what_it_assumes_about_a_cluster(shop, options, notes):
+    output = shop.run("add -database other=10.0.0.9 -scope other " + options)
+    assert re.findall(r"(?m)^==> other .*?(runs|pg_version)", output) == notes
+
+
+def test_rewind_follows_a_local_password_of_the_superuser(shop):
+    text = 'postgresql { authentication { superuser { password = "own" } } }'
+    shop.write("local/patroni/shop.hcl", text)
+    shop.run("generate")
+    logins = config(shop)["postgresql"]["authentication"]
+    assert logins["rewind"] == logins["superuser"] == {"username": "postgres", "password": "own"}
+
+
 def test_a_host_without_its_file_is_named(shop):
     output = shop.run("add -database bare -scope shop")
     assert re.search("bare gets no config-shop.yml .* address", output)

@@ -62,6 +62,9 @@ def test_the_only_recipe_for_pgbouncer_is_the_generated_one(tmp_path):
     pages = "".join(page.read_text() for page in pathlib.Path(ROOT, "docs").rglob("*.md"))
     ((databases, settings),) = re.findall(r"(?s)(\[databases\].*?)\[pgbouncer\]\n(.*?)```", pages)
     assert databases in generated and generated.endswith("an hour.\n" + settings)
+    # test_dns_faults.py runs the page's lines for the unit.
+    (unit,) = re.findall(r"(?s)\[Service\]\nEnvironment=RES_OPTIONS.*?(?=```)", pages)
+    assert (tmp_path / "site/hosts/a/pgbouncer-dns.conf").read_text().endswith("\n" + unit)
 
 
 @pytest.mark.default

@@ -7,11 +7,12 @@ import re
 import shutil
 
 import pytest
+import yaml
 
 from harness import ROOT, run_program, systemd, wait_for
 from harness.network import SUBNET, inside, ip
 from harness.sandbox import online
-from harness.topics.ansible import ManagedSite, changed_hosts
+from harness.topics.ansible import FILES_ONLY, ManagedSite, changed_hosts
 from harness.topics.guides import TUTORIAL, guide
 from harness.topics.name_server import name_server
 
@@ -275,6 +276,30 @@ def test_a_configuration_that_the_role_has_not_written_stays_in_force(site, own)
     assert host.run("ls /etc/patroni/own.d; rm -r /etc/patroni/own.*") == "0-config-patroni.yml\n"
 
 
+def test_a_new_member_of_a_cluster_with_its_own_configuration_gets_no_password(site):
+    new, old = site.named["db-11"], site.named["db-12"]
+    options = FILES_ONLY + " -e 'proconsul_patroni_dir=/srv/own proconsul_patroni_unit=patroni@own'"
+    old.run("mkdir -p /srv/own; echo 'name: own' >/srv/own/base.yml")
+    assert "patroni@own has a configuration" in site.play("--limit db-11" + options)
+    assert new.run("ls /srv/own; rm -r /srv/own /etc/patroni/own.yml") == "patroni-patroni.yml\n"
+    old.run("rm -r /srv/own")
+
+
+def test_a_missing_version_of_postgresql_is_named(site):
+    host, generated = site.named["db-11"], site.path / "hosts/db-11/config-patroni.yml"
+    options = "-e 'proconsul_patroni_dir=/srv/own proconsul_patroni_unit=patroni@own'"
+    text = generated.read_text()
+    generated.write_text(text.replace("/15/bin", "/99/bin"))
+    try:
+        output = last_task(site, host.name, options)
+    finally:
+        generated.write_text(text)
+    assert "/usr/lib/postgresql/99/bin" in output and "pg_version" in output
+    installed = host.run("cat /srv/own/*; rm -r /srv/own /etc/patroni/own.yml")
+    logins = yaml.safe_load(installed)["postgresql"]["authentication"]
+    assert set(logins) == {"superuser", "replication"}
+
+
 def test_pgbouncers_unit_limits_the_retries_of_dns_queries(site):
     assert "RES_OPTIONS=retry:1" in site.app.run("systemctl show -p Environment pgbouncer")
 
@@ -321,12 +346,14 @@ def test_a_removed_server_keeps_only_its_backups(site):
     backups = wait_for("a backup", lambda: host.run("ls /var/lib/proconsul-backups"), 120)
     host.run("systemctl stop patroni")
     site.running.remove(host)
-    secrets = files_with_secrets(site, host)
-    assert {"/etc/proconsul.d/ca-key.pem", "/etc/patroni/patroni.d/0-config-patroni.yml"} <= secrets
+    host.run("mv /etc/patroni/patroni.d /etc/elsewhere")
+    secrets, moved = files_with_secrets(site, host), " -e proconsul_patroni_dir=/etc/elsewhere"
+    assert {"/etc/proconsul.d/ca-key.pem", "/etc/elsewhere/0-config-patroni.yml"} <= secrets
     with site.writing():
         remove(site, "-dry-run " + host.name)
         assert files_with_secrets(site, host) == secrets
-        assert "The backups in /var/lib/proconsul-backups are kept" in remove(site, host.name)
+        output = remove(site, host.name, moved)
+        assert "The backups in /var/lib/proconsul-backups are kept" in output
     assert not files_with_secrets(site, host)
     assert host.run("ls /var/lib/proconsul-backups") == backups
     assert host.attempt("systemctl is-enabled proconsul.socket proconsul.service").returncode != 0

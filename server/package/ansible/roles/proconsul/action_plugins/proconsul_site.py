@@ -171,6 +171,9 @@ class ActionModule(ActionBase):
         return {
             "changed": read(directory / "secrets.json") != secrets,
             "directory": str(directory),
+            "foreign_scopes": sorted(
+                {scope for one in arguments["reports"] for scope in one["foreign_scopes"]}
+            ),
             "revision": json.loads(read(directory / "secrets.json"))["revisions"][-1],
             "checksums": {arguments["package"]: package_checksum(arguments["package"])},
             "report": report.splitlines(),

@@ -1,10 +1,13 @@
 #!/usr/bin/python
 """Reports the revision of the host's files, the format and checksum of its package, and whether it
-is a server, and has a leader. Changes nothing."""
+is a server, and has a leader. Also lists the clusters whose configuration of Patroni the role has
+not written. Changes nothing."""
 import re
 
 from ansible.module_utils import proconsul, proconsul_package, proconsul_path, proconsul_site
 from ansible.module_utils.basic import AnsibleModule
+from ansible.module_utils.proconsul_patroni import foreign_scopes
+from ansible.module_utils.proconsul_system import System
 
 
 def installed_revision():
@@ -15,7 +18,16 @@ def installed_revision():
 
 
 def main():
-    module = AnsibleModule({"name": {"required": True}}, supports_check_mode=True)
+    module = AnsibleModule(
+        {
+            "name": {"required": True},
+            "patroni_dir": {"required": True},
+            "patroni_unit": {"required": True},
+            "patroni_files": {"required": True, "type": "list", "elements": "str"},
+        },
+        supports_check_mode=True,
+    )
+    scopes = [re.sub(r".*/patroni-|\.yml$", "", path) for path in module.params["patroni_files"]]
     package = proconsul_package.of_host(module)
     server = (proconsul.CONFIG_DIR / "server.hcl").exists()
     try:
@@ -25,6 +37,7 @@ def main():
             format=package.suffix,
             package=package.installed_checksum(),
             server=server,
+            foreign_scopes=foreign_scopes(System(module), scopes),
             # A request to the socket unit would start an agent that is stopped.
             serving=server and proconsul.is_running(module) and proconsul_site.has_leader(),
         )

@@ -102,6 +102,7 @@ def main():
             "files": {"required": True, "type": "dict", "no_log": True},
             "patroni_dir": {"required": True},
             "patroni_unit": {"required": True},
+            "foreign_scopes": {"required": True, "type": "list", "elements": "str"},
             "ordinary_names": {"required": True, "type": "list", "elements": "str"},
             "token": {"required": True, "no_log": True},
             "timeout": {"required": True, "type": "int"},

@@ -40,15 +40,33 @@ def point_unit(system, unit, directory, shared):
         )
 
 
-def is_configured_otherwise(system, unit, directory, part):
-    """Returns whether Patroni has, or may have, a configuration from another source. Even a file
-    beside that one would give a running cluster other passwords and rules. `part` is the path of
-    the role's patroni-SCOPE.yml."""
-    pattern, path = glob.escape(directory) + "/*.", debian_path(unit)
-    others = {*glob.glob(pattern + "yml"), *glob.glob(pattern + "yaml")} - {part}
-    if path and os.path.lexists(path) and os.path.realpath(path) != os.path.realpath(directory):
-        others.add(path)
-    return bool(others) or system.is_active(unit)
+class Member:
+    """The unit and the files of one cluster on this host."""
+
+    def __init__(self, params, scope):
+        self.unit = params["patroni_unit"].replace("SCOPE", scope)
+        self.directory = os.path.normpath(params["patroni_dir"].replace("SCOPE", scope))
+        self.part = os.path.join(self.directory, "patroni-%s.yml" % scope)
+        # Patroni reads the files in alphabetical order, so any that is added later has precedence.
+        self.whole = os.path.join(self.directory, "0-config-%s.yml" % scope)
+        self.is_ours = (read(self.whole) or "").startswith(MARK)
+
+    def is_foreign(self, system):
+        """Returns whether Patroni has, or may have, a configuration from another source. Even a
+        file beside that one would give a running cluster other passwords and rules."""
+        pattern, path = glob.escape(self.directory) + "/*.", debian_path(self.unit)
+        others = {*glob.glob(pattern + "yml"), *glob.glob(pattern + "yaml")} - {self.part}
+        if path and os.path.lexists(path):
+            others |= {os.path.realpath(path)} - {os.path.realpath(self.directory)}
+        return not self.is_ours and (bool(others) or system.is_active(self.unit))
+
+
+def foreign_scopes(system, scopes):
+    """Returns those of this host's `scopes` whose configuration the role has not written."""
+    params = system.module.params
+    if not params["patroni_dir"]:
+        return []
+    return [scope for scope in scopes if Member(params, scope).is_foreign(system)]
 
 
 def install(system, path, text, unit):
@@ -58,33 +76,43 @@ def install(system, path, text, unit):
     system.write(path, text, unit, owner="postgres", mode=0o600)
 
 
+def install_whole(system, member, text):
+    # Without this login, Patroni uses the superuser's. With it, Patroni would undo a password that
+    # a file of the operator gives the superuser.
+    login = re.search(r"(?m)^    superuser:\n((?:      .*\n)+)", text)
+    text = text.replace("    rewind:\n" + login[1], "") if login else text
+    install(system, member.whole, MARK + text, member.unit)
+    if os.path.lexists(member.part) and system.record("removed: " + member.part):
+        proconsul_path.remove(member.part)
+    programs = re.search(r'(?m)^  bin_dir: "(/[^"\\]*)"$', text)
+    if programs and not os.path.isdir(programs[1]):
+        system.module.warn(
+            "The unit %s needs PostgreSQL in %s. Install that version, or correct pg_version in "
+            "the description." % (member.unit, programs[1])
+        )
+
+
 def set_up(system, settings, files):
     """`settings` maps each scope of this host to the content of its patroni-SCOPE.yml. A
-    config-SCOPE.yml among `files` takes its place, unless Patroni is configured otherwise."""
+    config-SCOPE.yml among `files` takes its place, unless a member is configured otherwise. A new
+    member with its own password for the REST API would reject the primary's failsafe requests."""
     params = system.module.params
     shared = len(settings) > 1 and "SCOPE" not in params["patroni_unit"]
     for scope, text in sorted(settings.items()):
-        directory = os.path.normpath(params["patroni_dir"].replace("SCOPE", scope))
-        unit = params["patroni_unit"].replace("SCOPE", scope)
-        part = os.path.join(directory, "patroni-%s.yml" % scope)
-        # Patroni reads the files in alphabetical order, so any that is added later has precedence.
-        whole = os.path.join(directory, "0-config-%s.yml" % scope)
-        complete = files.get("config-%s.yml" % scope)
-        is_ours = (read(whole) or "").startswith(MARK)
-        if complete and (is_ours or not is_configured_otherwise(system, unit, directory, part)):
-            install(system, whole, MARK + complete, unit)
-            if os.path.lexists(part) and system.record("removed: " + part):
-                proconsul_path.remove(part)
+        member, complete = Member(params, scope), files.get("config-%s.yml" % scope)
+        is_foreign = scope in params["foreign_scopes"] or member.is_foreign(system)
+        if complete and (member.is_ours or not is_foreign):
+            install_whole(system, member, complete)
         else:
-            install(system, part, text, unit)
+            install(system, member.part, text, member.unit)
             if complete:
                 system.module.warn(
-                    "The unit %s has a configuration that the role has not written, so it gets "
-                    "only patroni-%s.yml. For an existing cluster, delete configure_patroni from "
-                    "the description." % (unit, scope)
+                    "On a host of this cluster, the unit %s has a configuration that the role has "
+                    "not written, so this host gets only patroni-%s.yml. For an existing cluster, "
+                    "delete configure_patroni from the description." % (member.unit, scope)
                 )
-        point_unit(system, unit, directory, shared)
-        system.apply(unit, "reload")
+        point_unit(system, member.unit, member.directory, shared)
+        system.apply(member.unit, "reload")
 
 
 def setting(text, name):

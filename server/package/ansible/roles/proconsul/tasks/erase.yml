@@ -13,7 +13,8 @@
 
     - name: Stop the agent, and delete its keys, tokens and data
       vars:
-        settings: "{{ proconsul_patroni_dir | split('SCOPE') | map('quote') | join('*') }}/patroni-*.yml"
+        directory: "{{ proconsul_patroni_dir | split('SCOPE') | map('quote') | join('*') }}"
+        settings: "{{ directory }}/patroni-*.yml {{ directory }}/0-config-*.yml"
       ansible.builtin.script: erase.sh {{ settings if proconsul_patroni_dir else '' }}
       register: proconsul_erasure
       ignore_errors: true
@@ -33,7 +34,7 @@
           - "/etc/proconsul.d: the gossip key and a revoked token. A server also has the CA's key, the management token and the site key."
           - "/var/lib/proconsul: the gossip key and a TLS key. A server also has all tokens and data of the site."
           - "/var/lib/proconsul-backups: a server's backups, with the same secrets. The script keeps them."
-          - "Patroni's settings: a revoked token, if the host ran Patroni."
+          - "Patroni's settings: a revoked token and the cluster's passwords, if the host ran Patroni."
       ansible.builtin.debug:
         msg: "{{ [proconsul_removed ~ ' is erased.'] + erasure.stdout_lines if erased else remains }}"
 

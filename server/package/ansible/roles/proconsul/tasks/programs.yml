@@ -11,6 +11,7 @@
     files: "{{ dict(paths | map('basename') | zip(query('file', *paths, rstrip=false))) }}"
     patroni_dir: "{{ proconsul_patroni_dir }}"
     patroni_unit: "{{ proconsul_patroni_unit }}"
+    foreign_scopes: "{{ proconsul_site.foreign_scopes | default([]) }}"
     ordinary_names: "{{ proconsul_ordinary_names }}"
     token: "{{ proconsul_token }}"
     timeout: "{{ proconsul_timeout }}"

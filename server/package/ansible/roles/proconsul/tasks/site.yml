@@ -4,12 +4,18 @@
 - name: Read the revision of the host's files
   proconsul_facts:
     name: "{{ inventory_hostname }}"
+    patroni_dir: "{{ proconsul_patroni_dir }}"
+    patroni_unit: "{{ proconsul_patroni_unit }}"
+    patroni_files: "{{ query('fileglob', proconsul_site_dir | realpath ~ '/hosts/' ~ inventory_hostname ~ '/patroni-*.yml') }}"
   register: proconsul_facts
 
 # The hosts of a limited run may be new, and then know nothing about the site.
 - name: Read the revisions on the servers that this run leaves out
   proconsul_facts:
     name: "{{ item }}"
+    patroni_dir: "{{ proconsul_patroni_dir }}"
+    patroni_unit: "{{ proconsul_patroni_unit }}"
+    patroni_files: "{{ query('fileglob', proconsul_site_dir | realpath ~ '/hosts/' ~ item ~ '/patroni-*.yml') }}"
   loop: "{{ groups.proconsul | difference(ansible_play_batch) | difference(proconsul_hosts_down) }}"
   when: (proconsul_site_dir | realpath ~ '/hosts/' ~ item ~ '/server.hcl') is file
   delegate_to: "{{ item }}"

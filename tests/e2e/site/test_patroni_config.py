@@ -82,7 +82,8 @@ def test_an_existing_cluster_gets_no_password_and_no_new_file(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "options, notes", [("", ["runs", "pg_version"]), ("-pg-version 15", ["runs"]), ("-existing", [])]
+    "options, notes",
+    [("", ["runs", "pg_version"]), ("-pg-version 15", ["runs"]), ("-existing", [])],
 )
 def test_the_command_says_what_it_assumes_about_a_cluster(shop, options, notes):
     output = shop.run("add -database other=10.0.0.9 -scope other " + options)

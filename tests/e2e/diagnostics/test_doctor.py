@@ -364,7 +364,7 @@ def test_the_web_ui_shows_the_findings_without_repeating_the_run(site):
         page.click("Nodes")
         page.click("Overview")
         site.servers[2].kill()
-        page.sees("server-3 is not responding.")
+        page.sees("One more server failure would lose quorum.")
         assert run_doctor(server, "max_age=1h")["Time"] == first
         site.servers[2].start()
         assert site.agents[0].reload()[0] == 200

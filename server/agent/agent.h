@@ -143,6 +143,7 @@ void agent_ignore_scripts(struct agent *agent);
 struct agent_release;
 /* Waits before a shutdown until no local Patroni is about to release a leader lock. That takes a
  * second if Patroni keeps running, and at most 25 s. `done` is then called once, on the event loop.
+ * Scripts that start after that second count again, despite agent_ignore_scripts.
  * Returns NULL if `agent` is NULL, if it checks no holder of a lock, or if memory runs out. */
 struct agent_release *agent_release_start(struct agent *agent, void (*done)(void *context),
                                           void *context);

@@ -379,7 +379,7 @@ static void agent_check_on_report(void *context, enum probe_status status, struc
     struct agent_check *check = context;
 
     assert(check->magic == AGENT_CHECK_MAGIC);
-    if (!check->agent->ignores_scripts) {
+    if (!check->script_ignored) {
         agent_check_apply_result(check, status, output);
     }
 }
@@ -387,6 +387,9 @@ static void agent_check_on_report(void *context, enum probe_status status, struc
 void agent_ignore_scripts(struct agent *agent)
 {
     agent->ignores_scripts = true;
+    for (size_t i = 0; i < agent->check_count; i++) {
+        agent->checks[i]->script_ignored = true;
+    }
 }
 
 static void agent_check_on_ended(void *context)
@@ -420,6 +423,7 @@ static void agent_check_run(struct agent_check *check)
             SLICE_LITERAL("The script was not run, because enable_script_checks is false"));
         return;
     }
+    check->script_ignored = check->agent->ignores_scripts;
     check->script = script_start(check->agent->loop, &spec, &handlers);
     if (check->script == NULL) {
         agent_check_schedule(check, agent_check_interval_ms(check));

@@ -233,6 +233,7 @@ struct agent_check {
     struct probe *probe;
     bool needs_tls; /* This HTTP check has requested an https:// URL. */
     struct script *script;
+    bool script_ignored; /* The script may have got the signal that stops the agent. */
     bool alias_runs; /* This is a running local alias, which is counted in agent->alias_count. */
     /* an alias check's pending read of another node's checks, or NULL */
     struct agent_alias_fetch *alias_fetch;

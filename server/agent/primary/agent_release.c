@@ -71,6 +71,8 @@ static void release_on_timer(uv_timer_t *timer)
     } else if (check != NULL) {
         struct probe_spec spec = agent_check_probe_spec(check);
 
+        /* The wait may be long, and the signal has not reached scripts that start from now on. */
+        release->agent->ignores_scripts = false;
         spec.timeout_ms = RELEASE_REQUEST_MS;
         release->probe = probe_start(timer->loop, &spec, release_on_response, release);
     }

@@ -6,6 +6,7 @@ import pytest
 
 from harness import Site, setting_up, wait_for
 from harness.host import send_signal
+from harness.topics.registrations import SCRIPTS, scripted, statuses
 
 pytestmark = pytest.mark.system
 
@@ -35,7 +36,7 @@ def hangs(member):
     return False
 
 
-def test_an_agent_that_is_stopped_with_patroni_lets_it_release_the_lock():
+def test_an_agent_that_is_stopped_with_patroni_lets_it_release_the_lock(tmp_path):
     with Site(1) as site:
         cluster = site.start_patroni(2)
         configure(site, cluster)
@@ -44,6 +45,24 @@ def test_an_agent_that_is_stopped_with_patroni_lets_it_release_the_lock():
         # The agent does not wait for a Patroni that keeps running.
         old.agent.stop()
         assert "neither responds nor releases" not in old.agent.log()
+        assert cluster.holder() is old
+        flag = tmp_path / "flag"
+        old.agent.extra.update(SCRIPTS, services=[scripted("flag", "test -e %s" % flag)])
+        old.agent.start()
+        wait_for("the cluster", cluster.healthy, 120)
+        cluster.wait_dns(old)
+
+        # It does wait for one that is frozen, and keeps working until that one responds again.
+        old.process.pause()
+        try:
+            old.agent.process.terminate()
+            assert hangs(old)
+            flag.touch()
+            wait_for("the script", lambda: statuses(old.agent)["service:flag"] == "passing", 60)
+            assert old.agent.put("key", "value")
+        finally:
+            old.process.resume()
+        old.agent.process.wait()
         assert cluster.holder() is old
         old.agent.start()
         wait_for("the cluster", cluster.healthy, 120)

@@ -10,10 +10,12 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/primary/consensus_probe.h"
 #include "server/state/patroni/patroni_read.h"
+#include "server/state/patroni/patroni_timing.h"
 
 enum {
-    HOLD_BEFORE_END_MS = 1000
-}; /* The leader needs this long to notice a standby, and to act. */
+    HOLD_BEFORE_END_MS = 1000, /* The leader needs this long to notice a standby, and to act. */
+    HOLD_SPARE_MS = 300,       /* A delayed read leaves this much of Patroni's timeout. */
+};
 
 static void hold_on_change(struct watch_observer *observer, enum store_topic topic,
                            struct slice key)
@@ -64,9 +66,10 @@ static uint32_t changed_ago_ms(const struct consensus *consensus, struct slice p
 }
 
 /* Returns true if the standby is back after a power cut, and the primary is not. A replica that saw
- * the lock once more would spend seconds on connecting to its holder. */
+ * the lock once more would spend seconds on connecting to its holder. A read from the holder's
+ * `node` can precede its agent's first heartbeat, and shows that the primary is back. */
 static bool lock_is_about_to_end(const struct consensus *consensus, struct store_txn *txn,
-                                 struct slice leader_key)
+                                 struct slice leader_key, struct slice node)
 {
     struct early_plan plan;
 
@@ -76,9 +79,12 @@ static bool lock_is_about_to_end(const struct consensus *consensus, struct store
     const struct early_record record = early_record_get(txn, leader_key);
 
     early_inspect(txn, leader_key, &plan);
+    const struct slice holder = slice_from_text(plan.holder_node);
+
     return plan.reason == EARLY_READY && plan.restart_index > consensus->rebuild.last_index &&
+           !slice_equal_nocase(node, holder) &&
            consensus_probe_awaits_primary(consensus, txn, &plan, &record) &&
-           consensus_agent_is_silent(consensus, slice_from_text(plan.holder_node));
+           consensus_agent_is_silent(consensus, holder);
 }
 
 bool consensus_read_is_of_cluster(const struct consensus *consensus, struct slice key, bool listing)
@@ -110,9 +116,12 @@ uint64_t consensus_read_hold_ms(struct consensus *consensus, struct slice node, 
     uint64_t hold_ms = early_node_wait_ms(&txn, leader_key, node);
 
     hold_ms -= min_u64(hold_ms, changed_ago_ms(consensus, prefix));
-    if (lock_is_about_to_end(consensus, &txn, leader_key)) {
+    if (lock_is_about_to_end(consensus, &txn, leader_key, node)) {
         hold_ms = HOLD_BEFORE_END_MS;
     }
+    const uint64_t request_ms = patroni_timing_find(&txn, leader_key).request_ms;
+
+    hold_ms = min_u64(hold_ms, duration_since_ms(HOLD_SPARE_MS, request_ms));
     return store_read_end(&txn) == STORE_OK ? hold_ms : 0;
 }
 

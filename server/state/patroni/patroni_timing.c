@@ -14,6 +14,8 @@
 
 enum {
     SETTING_S_DEFAULT = 10, /* of both loop_wait and retry_timeout */
+    TTL_S_DEFAULT = 30,
+    TTL_S_MIN = 20,
     SETTING_S_MAX = 24 * 60 * 60,
     RETRY_PAUSE_MS_MAX = 1800, /* a delay of 1 s, and a jitter of up to 0.8 s */
     SPREAD_MS = 700,           /* The withdrawal must reach all agents before the demotion. */
@@ -31,6 +33,16 @@ static uint32_t setting_ms(struct slice config, const char *name)
                       MS_PER_S);
 }
 
+/* A request gets a third of retry_timeout, which Patroni lowers until it fits twice into ttl
+ * (set_read_timeout in dcs/consul.py, and _validate_and_adjust_timeouts in config.py). */
+static uint32_t request_ms(struct slice config, uint32_t retry_ms)
+{
+    const uint64_t ttl_s = patroni_json_number(patroni_json_get(config, "ttl"));
+    const uint64_t retry_s_max = (max_u64(ttl_s == 0 ? TTL_S_DEFAULT : ttl_s, TTL_S_MIN) - 1) / 2;
+
+    return (uint32_t)(min_u64(retry_ms / MS_PER_S, retry_s_max) * MS_PER_S / 3);
+}
+
 struct patroni_timing patroni_timing_of(struct slice config)
 {
     const uint32_t loop_wait_ms = setting_ms(config, "loop_wait");
@@ -46,6 +58,7 @@ struct patroni_timing patroni_timing_of(struct slice config)
                    !patroni_is_standby_cluster(config),
         .loop_wait_ms = loop_wait_ms,
         .demotion_ms = loop_wait_ms + retry_ms + (failsafe ? FAILSAFE_MS : 0),
+        .request_ms = request_ms(config, retry_ms),
         .withdrawal_ms = loop_wait_ms + retry_ms - early_ms};
 }
 

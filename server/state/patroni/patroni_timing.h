@@ -13,6 +13,7 @@ struct patroni_timing {
     /* A primary that is cut off from all other hosts begins to demote itself within this time,
      * unless the cluster is paused. */
     uint32_t demotion_ms;
+    uint32_t request_ms; /* Patroni gives up on a request after this time, except on a watch. */
     /* The primary's name must be withdrawn this long after its last contact with the servers. */
     uint32_t withdrawal_ms;
     uint64_t

@@ -22,8 +22,7 @@ enum {
     EARLY_LIST_BYTES_MAX = 1023, /* So does one whose "sync" key has a longer list of them. */
     EARLY_NAME_BYTES_MAX = 255,  /* A standby on a node with a longer name is no successor. */
     EARLY_PORTS = 2,             /* PostgreSQL and Patroni's REST API, in that order. */
-    /* The longest result of early_node_wait_ms. Patroni gives each request 3.3 s by default. */
-    EARLY_WAIT_MS_MAX = 3000,
+    EARLY_WAIT_MS_MAX = 3000,    /* the longest result of early_node_wait_ms */
 };
 
 /* Why a cluster's lock cannot end early. If several reasons apply, the first one is reported. */

@@ -306,6 +306,12 @@ def test_a_replica_outside_the_sync_key_learns_of_the_next_primary_at_once(clust
     # If nobody takes the lock, the replica gets the truth after the delay.
     pg.server.call("PUT", "/v1/session/destroy/" + pg.sessions[1])
     assert replica.get_json("/v1/kv/service/strict/leader") is None
+
+    # The delay ends before Patroni gives up, here after 1 s. It would otherwise last for 3 s.
+    pg.configure({"synchronous_mode": True, "synchronous_mode_strict": True, "retry_timeout": 3})
+    pg.lead(2)
+    pg.server.call("DELETE", "/v1/kv/service/strict/leader")
+    assert replica.get_json("/v1/kv/service/strict/leader", 2.8) is None
     pg.die()
 
 

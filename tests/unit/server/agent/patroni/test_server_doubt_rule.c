@@ -509,6 +509,27 @@ static void a_withdrawal_precedes_the_earliest_demotion(void **state)
     }
 }
 
+static void a_request_gets_a_third_of_the_retry_timeout_that_fits(void **state)
+{
+    static const struct {
+        const char *config;
+        uint32_t request_ms;
+    } rows[] = {
+        {"{}", 3333},
+        {"{\"retry_timeout\":3}", 1000},
+        {"{\"ttl\":20}", 3000},
+        {"{\"ttl\":1}", 3000},
+        {"{\"retry_timeout\":60}", 4666},
+        {"{\"ttl\":130,\"retry_timeout\":60}", 20000},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
+        assert_int_equal(patroni_timing_of(slice_from_text(rows[i].config)).request_ms,
+                         rows[i].request_ms);
+    }
+}
+
 static void only_a_missed_cycle_announces_a_demotion(void **state)
 {
     static const struct {
@@ -542,6 +563,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_withdrawal_precedes_the_earliest_demotion),
+        cmocka_unit_test(a_request_gets_a_third_of_the_retry_timeout_that_fits),
         cmocka_unit_test(only_a_missed_cycle_announces_a_demotion),
         cmocka_unit_test(every_combination_follows_the_rule),
         cmocka_unit_test(an_agent_in_doubt_does_not_forget_what_it_knew),

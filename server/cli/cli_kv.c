@@ -113,10 +113,13 @@ static void kv_listing_end(struct kv_listing *listing)
     json_decref(listing->decoded);
 }
 
-/* Returns the current entry's member that follows `prefix`: the content of a string, the digits of
+/* Returns the current entry's member `name`: the content of a string, the digits of
  * a number, or nothing. The result is valid until the next call. */
-static struct slice kv_member(struct kv_listing *listing, const char *prefix)
+static struct slice kv_member(struct kv_listing *listing, const char *name)
 {
+    char prefix[32];
+
+    (void)snprintf(prefix, sizeof(prefix), "\"%s\":", name);
     const struct slice value = text_trim(json_cut_member(listing->entry, slice_from_text(prefix)));
 
     if (value.size < 2 || value.data[0] != '"') {
@@ -135,7 +138,7 @@ static struct slice kv_member(struct kv_listing *listing, const char *prefix)
  * bytes even on a terminal. Returns false on failure. */
 static bool kv_print_value(struct kv_listing *listing, bool base64)
 {
-    const struct slice value = kv_member(listing, "\"Value\":");
+    const struct slice value = kv_member(listing, "Value");
     struct buffer out = {0};
 
     if (base64 || !json_base64_decode(&out, value, NULL)) {
@@ -152,10 +155,7 @@ static void kv_print_details(struct kv_listing *listing)
                                         "LockIndex",   "ModifyIndex", "Session"};
 
     for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
-        char prefix[32];
-
-        (void)snprintf(prefix, sizeof(prefix), "\"%s\":", names[i]);
-        const struct slice value = kv_member(listing, prefix);
+        const struct slice value = kv_member(listing, names[i]);
         const struct slice shown = value.size > 0 ? value : SLICE_LITERAL("-");
 
         cli_printf("%-17s%.*s\n", names[i], (int)shown.size, shown.data);
@@ -220,7 +220,7 @@ int cli_kv_get(const struct cli_call *call)
             (void)fputs(count > 0 ? "\n" : "", stdout);
             kv_print_details(&listing);
         } else if (recurse) {
-            const struct slice name = kv_member(&listing, "\"Key\":");
+            const struct slice name = kv_member(&listing, "Key");
 
             cli_printf("%.*s:", (int)name.size, name.data);
         }
@@ -249,11 +249,11 @@ int cli_kv_export(const struct cli_call *call)
     buffer_append_char(&out, '[');
     for (; kv_listing_next(&listing); count++) {
         buffer_append_text(&out, count > 0 ? ",\n\t{\n\t\t\"key\": " : "\n\t{\n\t\t\"key\": ");
-        json_put_string(&out, kv_member(&listing, "\"Key\":"));
+        json_put_string(&out, kv_member(&listing, "Key"));
         buffer_append_text(&out, ",\n\t\t\"flags\": ");
-        buffer_append_slice(&out, kv_member(&listing, "\"Flags\":"));
+        buffer_append_slice(&out, kv_member(&listing, "Flags"));
         buffer_append_text(&out, ",\n\t\t\"value\": ");
-        json_put_string(&out, kv_member(&listing, "\"Value\":"));
+        json_put_string(&out, kv_member(&listing, "Value"));
         buffer_append_text(&out, "\n\t}");
     }
     buffer_append_text(&out, count > 0 ? "\n]\n" : "]\n");

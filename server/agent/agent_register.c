@@ -8,6 +8,7 @@
 #include "server/agent/agent_internal.h"
 #include "server/base/log.h"
 #include "server/state/commands/authorize.h"
+#include "server/state/commands/node_limit.h"
 
 int agent_no_memory(struct errmsg *err)
 {
@@ -450,7 +451,14 @@ static int agent_service_store(struct agent_service_input *input, const json_t *
         goto fail;
     }
     const bool essential = input->from_config || agent_primary_resembles(&record);
+    const struct agent_service *same = agent_service_find(agent, input->id);
 
+    if (input->keep &&
+        !node_limit_lists_fit(&record, same != NULL ? &same->record : NULL, input->err)) {
+        json_decref(definition);
+        buffer_deinit(&encoded);
+        return AGENT_EINVAL;
+    }
     if (input->keep && !agent_service_fits(agent, input->id, essential)) {
         json_decref(definition);
         buffer_deinit(&encoded);

@@ -44,11 +44,35 @@ static bool node_fits(const struct addition *addition, const struct catalog_node
            refuse(addition, node->name, "tagged addresses", NODE_TAGGED_ADDRESSES_MAX);
 }
 
+static bool list_fits(const char *what, uint32_t count, uint32_t stored_count, uint32_t limit,
+                      struct errmsg *err)
+{
+    return count <= limit || count <= stored_count ||
+           errmsg_fail(err, "too many %s in one service or check (limit: %u)", what, limit);
+}
+
+bool node_limit_lists_fit(const struct catalog_service *service,
+                          const struct catalog_service *stored, struct errmsg *err)
+{
+    const struct catalog_service old = stored != NULL ? *stored : (struct catalog_service){0};
+
+    return list_fits("tags", service->tags.count, old.tags.count, NODE_SERVICE_TAGS_MAX, err) &&
+           list_fits("tagged addresses", service->tagged_addresses.count / 3,
+                     old.tagged_addresses.count / 3, NODE_TAGGED_ADDRESSES_MAX, err);
+}
+
 static bool service_fits(struct addition *addition, struct slice node,
                          const struct catalog_service *service)
 {
     struct store_txn *txn = addition->txn;
+    const struct slice id = service->id.size > 0 ? service->id : service->name;
+    struct catalog_service stored;
 
+    if (!node_limit_lists_fit(service, NULL, addition->err) &&
+        !(catalog_service_find(txn, node, id, &stored) &&
+          node_limit_lists_fit(service, &stored, addition->err))) {
+        return false;
+    }
     return !is_new(txn, STORE_SERVICE, node, service->id, service->name) ||
            ++addition->services + catalog_tally(txn, node, CATALOG_TALLY_SERVICES) <=
                NODE_SERVICES_MAX ||
@@ -60,6 +84,11 @@ static bool check_fits(struct addition *addition, struct slice node,
 {
     struct store_txn *txn = addition->txn;
 
+    /* The check of a service gets that service's tags instead of its own. */
+    if (check->service_id.size == 0 &&
+        !list_fits("tags", check->service_tags.count, 0, NODE_SERVICE_TAGS_MAX, addition->err)) {
+        return false;
+    }
     return !is_new(txn, STORE_CHECK, node, check->id, check->name) ||
            ++addition->checks + catalog_tally(txn, node, CATALOG_TALLY_CHECKS) <= NODE_CHECKS_MAX ||
            refuse(addition, node, "checks", NODE_CHECKS_MAX);

@@ -5,13 +5,16 @@
  * rules run only before a command is proposed, so they need no feature level, and a stored node
  * may exceed them. */
 
+#include "kv/catalog/catalog.h"
 #include "kv/store.h"
 
 enum {
     /* An agent can register fewer, even with the records in its files and those of Patroni. */
     NODE_SERVICES_MAX = 10000,
     NODE_CHECKS_MAX = 33000,
-    NODE_TAGGED_ADDRESSES_MAX = 256,
+    /* Each use of a record walks its lists, and a service's checks have copies of its tags. */
+    NODE_TAGGED_ADDRESSES_MAX = 256, /* of the node, and of each service */
+    NODE_SERVICE_TAGS_MAX = 8192,
     /* The locks of the node's sessions, which one check can end together. */
     NODE_LOCKS_MAX = 65536,
 };
@@ -21,6 +24,10 @@ enum {
  * locks always fit. Writes that are still under way are not counted. The result counts only if
  * `txn` has no error. */
 bool node_limit_fits(struct store_txn *txn, struct slice command, struct errmsg *err);
+/* The part of node_limit_fits that limits the lists in a service. They may stay as long as they are
+ * in `stored`, which is the service that it replaces, or NULL. */
+bool node_limit_lists_fit(const struct catalog_service *service,
+                          const struct catalog_service *stored, struct errmsg *err);
 /* Returns false if node_limit_fits accepts such a command in every state. */
 bool node_limit_concerns(struct slice command);
 

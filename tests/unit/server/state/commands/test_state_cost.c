@@ -503,6 +503,39 @@ static void a_full_node_takes_only_updates_removals_and_patroni(void **state)
     buffer_deinit(&ops);
 }
 
+static void encode_tags(struct machine *machine, uint32_t count)
+{
+    struct catalog_service service = {.id = text("tagged"), .name = text("tagged")};
+    struct buffer tags = {0};
+
+    for (uint32_t i = 0; i < count; i++) {
+        strings_pack_add(&tags, SLICE_EMPTY);
+    }
+    service.tags = strings_from_packed(buffer_slice(&tags), count);
+    encode_checks(&machine->command, NODE, &service, (struct catalog_check){0}, 0, 0);
+    buffer_deinit(&tags);
+}
+
+static void stored_tags_above_the_limit_stay_but_cannot_grow(void **state)
+{
+    const char *const full = "too many tags in one service or check (limit: 8192)";
+    struct machine machine;
+
+    (void)state;
+    machine_open(&machine, 0);
+    encode_tags(&machine, NODE_SERVICE_TAGS_MAX);
+    assert_string_equal(refusal(&machine), "");
+    encode_tags(&machine, NODE_SERVICE_TAGS_MAX + 1);
+    assert_string_equal(refusal(&machine), full);
+    encode_tags(&machine, NODE_SERVICE_TAGS_MAX + 1);
+    must_apply(&machine);
+    encode_tags(&machine, NODE_SERVICE_TAGS_MAX + 1);
+    assert_string_equal(refusal(&machine), "");
+    encode_tags(&machine, NODE_SERVICE_TAGS_MAX + 2);
+    assert_string_equal(refusal(&machine), full);
+    machine_close(&machine);
+}
+
 static const char *lock_refusal(struct machine *machine, const char *key, struct uuid session)
 {
     command_encode_lock(&machine->command, text(key), text("v"), 0, &session, LOCK_TRUSTED);
@@ -552,6 +585,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(entries_of_an_earlier_level_keep_their_results),
         cmocka_unit_test(the_estimate_is_near_the_cost_or_above),
         cmocka_unit_test(a_full_node_takes_only_updates_removals_and_patroni),
+        cmocka_unit_test(stored_tags_above_the_limit_stay_but_cannot_grow),
         cmocka_unit_test(the_locks_of_a_node_are_limited_beyond_two_for_each_session),
     };
 

@@ -7,6 +7,10 @@
 #include <stdlib.h>
 #include <string.h>
 
+/* A small write, such as Patroni's request, has extra space in the output buffer. It would
+ * otherwise wait for a share of each of hundreds of large ones. */
+enum { SMALL_BYTES = 16 * 1024, SMALL_EXTRA_BYTES = 64 * 1024 };
+
 /* --- channels --- */
 
 static struct stream *stream_from(struct mux_channel *mux)
@@ -99,12 +103,22 @@ static void channel_break(struct stream *stream, int error)
     channel_set_due(stream);
 }
 
-/* Returns the free space in the connection's output buffer, in bytes. */
-static size_t mux_conn_space(const struct mux_conn *conn)
+/* Returns the free space in the connection's output buffer for a write of `bytes`. */
+static size_t mux_conn_space(const struct mux_conn *conn, size_t bytes)
 {
-    return conn->mux.out.size < MUX_CONN_QUEUE_BYTES_MAX
-               ? MUX_CONN_QUEUE_BYTES_MAX - conn->mux.out.size
-               : 0;
+    const size_t limit = MUX_CONN_QUEUE_BYTES_MAX + (bytes <= SMALL_BYTES ? SMALL_EXTRA_BYTES : 0);
+
+    return conn->mux.out.size < limit ? limit - conn->mux.out.size : 0;
+}
+
+static size_t parts_bytes(const uv_buf_t *parts, unsigned count)
+{
+    size_t bytes = 0;
+
+    for (unsigned i = 0; i < count; i++) {
+        bytes += parts[i].len;
+    }
+    return bytes;
 }
 
 /* Sends up to `max` bytes of `part`, within the channel's window, and returns the number sent. */
@@ -125,8 +139,10 @@ static size_t channel_put(struct stream *stream, const uv_buf_t *part, size_t ma
 static void channel_pump(struct stream *stream)
 {
     struct stream_channel *channel = &stream->uv.channel;
-    struct stream_write *write;
-    size_t space = mux_conn_space(stream->mux_conn);
+    struct stream_write *write = STAILQ_FIRST(&channel->writing);
+    size_t space = mux_conn_space(
+        stream->mux_conn,
+        write == NULL ? 0 : parts_bytes(write->uv.channel.parts, write->uv.channel.count));
 
     space = space < MUX_CONN_SHARE_BYTES ? space : MUX_CONN_SHARE_BYTES;
     while ((write = STAILQ_FIRST(&channel->writing)) != NULL) {
@@ -280,7 +296,7 @@ void mux_conn_run_channels(struct mux_conn *conn)
         channel_leave_list(stream);
         channel_run_deferred(stream);
     }
-    while (mux_conn_space(conn) > 0 && (stream = TAILQ_FIRST(&conn->blocked)) != NULL) {
+    while (mux_conn_space(conn, SIZE_MAX) > 0 && (stream = TAILQ_FIRST(&conn->blocked)) != NULL) {
         channel_leave_list(stream);
         channel_pump(stream);
     }
@@ -391,6 +407,7 @@ void mux_conn_channel_read_start(struct stream *stream)
 int mux_conn_channel_try_write(struct stream *stream, const uv_buf_t *parts, unsigned count)
 {
     const struct stream_channel *channel = &stream->uv.channel;
+    const size_t bytes = parts_bytes(parts, count);
     size_t total = 0;
     size_t wanted = 0;
 
@@ -402,7 +419,7 @@ int mux_conn_channel_try_write(struct stream *stream, const uv_buf_t *parts, uns
     }
     for (unsigned i = 0; i < count && total == wanted; i++) {
         wanted += parts[i].len;
-        total += channel_put(stream, &parts[i], mux_conn_space(stream->mux_conn));
+        total += channel_put(stream, &parts[i], mux_conn_space(stream->mux_conn, bytes));
     }
     return total == 0 && wanted > 0 ? UV_EAGAIN : (int)total;
 }

@@ -210,6 +210,25 @@ static void test_all_channels_carry_long_texts(void **state)
     fixture_close(fixture);
 }
 
+static void test_a_small_write_passes_the_large_ones(void **state)
+{
+    struct fixture *fixture = fixture_open("Adc1.");
+    struct side *client = &fixture->client, *server = &fixture->server;
+
+    (void)state;
+    for (size_t i = 0; i < CHANNELS - 1; i++) {
+        send_long(open_channel(client), i);
+    }
+    assert_true(client->mux_conn->mux.out.size >= MUX_CONN_QUEUE_BYTES_MAX);
+    struct end *small = open_channel(client);
+
+    send_text(small, "renew");
+    assert_int_equal(stream_queue_bytes(&small->stream), 0);
+    loop_until(&fixture->loop,
+               server->count == CHANNELS && server->ends[CHANNELS - 1].in.size == 5);
+    fixture_close(fixture);
+}
+
 /* A channel that is not being read does not block the other channels and loses no data. */
 static void test_slow_reader_delays_only_itself(void **state)
 {
@@ -477,6 +496,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_all_channels_carry_long_texts),
+        cmocka_unit_test(test_a_small_write_passes_the_large_ones),
         cmocka_unit_test(test_slow_reader_delays_only_itself),
         cmocka_unit_test(test_the_ways_a_channel_ends_are_distinguished),
         cmocka_unit_test(test_channels_fail_with_their_connection),

@@ -2,6 +2,7 @@
 
 #include "server/cluster/patroni/patroni_facts.h"
 
+#include "kv/catalog/catalog_subset.h"
 #include "kv/util/units.h"
 #include "server/state/patroni/patroni_json.h"
 
@@ -72,7 +73,7 @@ void patroni_facts_add_checks(struct patroni_facts *facts, struct store_txn *txn
                               const struct primary_tie *tie, size_t *records)
 {
     struct patroni_member_facts *report = patroni_facts_member(facts, tie->member);
-    struct catalog_scan scan;
+    struct catalog_subset checks;
     struct catalog_check check;
 
     /* A member that has moved leaves its instance behind. */
@@ -80,11 +81,10 @@ void patroni_facts_add_checks(struct patroni_facts *facts, struct store_txn *txn
         (report->value.size > 0 && !slice_equal_nocase(report->node, tie->node))) {
         return;
     }
-    catalog_checks_begin(&scan, txn, tie->node);
-    while (catalog_checks_next(&scan, &check)) {
+    catalog_subset_of_service(&checks, txn, tie->node, tie->service_id);
+    while (catalog_subset_next(&checks, &check)) {
         (*records)++;
-        if (check.modify_index <= report->body_index ||
-            !slice_equal_nocase(check.service_id, tie->service_id)) {
+        if (check.modify_index <= report->body_index) {
             continue;
         }
         const struct slice body = patroni_check_body(check.output);
@@ -94,7 +94,7 @@ void patroni_facts_add_checks(struct patroni_facts *facts, struct store_txn *txn
             report->body_index = check.modify_index;
         }
     }
-    catalog_scan_end(&scan);
+    catalog_subset_end(&checks);
 }
 
 struct patroni_member_facts *patroni_facts_member(struct patroni_facts *facts, struct slice name)

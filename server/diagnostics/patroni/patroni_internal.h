@@ -8,6 +8,7 @@
 
 #include <jansson.h>
 
+#include "kv/catalog/catalog_health.h"
 #include "server/diagnostics/patroni/patroni_predict.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/patroni/patroni_read.h"
@@ -216,5 +217,10 @@ void patroni_put_text(const struct patroni_cluster *cluster, const char *name, c
 /* Appends the JSON members Prediction, Problems, Status and Severity to the cluster's open object.
  */
 void patroni_put_problems(const struct patroni_cluster *cluster);
+
+/* Like catalog_health_begin, but initializes `health`, and orders all checks by ID. The caller must
+ * call catalog_health_deinit. */
+void patroni_checks_begin(struct catalog_health *health, struct store_txn *txn, struct slice node,
+                          struct slice service_id);
 
 #endif

@@ -1,6 +1,8 @@
 /* Finds what keeps a working replica out of DNS, for readers now or as the next primary. Patroni
  * knows nothing of that, so it does not affect the answers of the prediction. */
 
+#include <stdlib.h>
+
 #include "kv/catalog/instance_view.h"
 #include "kv/util/macros.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
@@ -28,25 +30,41 @@ struct lookups {
     size_t examined; /* the holder's instances for which that was examined */
 };
 
+static int check_compare(const void *a, const void *b)
+{
+    return slice_compare_nocase(((const struct catalog_check *)a)->id,
+                                ((const struct catalog_check *)b)->id);
+}
+
+void patroni_checks_begin(struct catalog_health *health, struct store_txn *txn, struct slice node,
+                          struct slice service_id)
+{
+    *health = (struct catalog_health){0};
+    catalog_health_begin(health, txn, node, service_id);
+    if (health->checks.size > 0) {
+        qsort(health->checks.data, health->checks.size / sizeof(struct catalog_check),
+              sizeof(struct catalog_check), check_compare);
+    }
+}
+
 static struct obstacles obstacles_find(const struct patroni_cluster *cluster,
                                        const struct primary_tie *tie,
                                        const struct patroni_member_facts *member)
 {
     const bool only_passing = dns_peek_config(cluster->view->dns)->only_passing;
-    const struct catalog_service service = {.node = tie->node, .id = tie->service_id};
     const struct primary_endpoint api = primary_api_endpoint(cluster->txn, tie, member->value);
     bool follows_patroni = (tie->flags & PRIMARY_DECLARED) == 0;
     struct obstacles found = {SLICE_EMPTY, SLICE_EMPTY};
     struct slice other = SLICE_EMPTY;
-    struct catalog_scan scan;
-    struct catalog_check check;
+    struct catalog_health checks;
 
-    catalog_checks_begin(&scan, cluster->txn, tie->node);
-    while (catalog_checks_next(&scan, &check)) {
+    patroni_checks_begin(&checks, cluster->txn, tie->node, tie->service_id);
+    for (const struct catalog_check *next; (next = catalog_health_next(&checks)) != NULL;) {
+        const struct catalog_check check = *next;
+
         cluster->health->records++;
         /* The prediction has its own reasons for a failed node. */
-        if (!catalog_check_concerns(&check, &service) ||
-            slice_equal(check.id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID)) ||
+        if (slice_equal(check.id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID)) ||
             catalog_check_is_passing(&check) ||
             (!only_passing && !catalog_check_is_critical(&check))) {
             continue;
@@ -62,7 +80,7 @@ static struct obstacles obstacles_find(const struct patroni_cluster *cluster,
             other = check.id;
         }
     }
-    catalog_scan_end(&scan);
+    catalog_health_deinit(&checks);
     /* Unless Patroni decides the instance's role, another check must fail on every replica. */
     if (found.lasting.size == 0 && follows_patroni) {
         found.lasting = other;

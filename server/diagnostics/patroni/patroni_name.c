@@ -240,18 +240,18 @@ static void instance_report_check(struct patroni_cluster *cluster, const struct 
 static bool instance_check_health(struct patroni_cluster *cluster, struct instance *instance,
                                   struct buffer *out)
 {
-    struct catalog_scan cursor;
-    struct catalog_check check;
+    struct catalog_health checks;
     const bool only_passing = dns_peek_config(cluster->view->dns)->only_passing;
     const struct instance_view view = instance_view_of(instance->tie.flags & PRIMARY_KEPT);
     bool healthy = true;
 
-    catalog_checks_begin(&cursor, cluster->txn, instance->service.node);
-    while (catalog_checks_next(&cursor, &check)) {
+    patroni_checks_begin(&checks, cluster->txn, instance->service.node, instance->service.id);
+    for (const struct catalog_check *next; (next = catalog_health_next(&checks)) != NULL;) {
+        const struct catalog_check check = *next;
+
         cluster->health->records++;
         /* An excused check is reported, because its failure needs attention. */
-        if (!catalog_check_concerns(&check, &instance->service) ||
-            instance_view_ignores_check(&view, &check)) {
+        if (instance_view_ignores_check(&view, &check)) {
             continue;
         }
         instance->checked |=
@@ -275,7 +275,7 @@ static bool instance_check_health(struct patroni_cluster *cluster, struct instan
             buffer_append_char(out, '}');
         }
     }
-    catalog_scan_end(&cursor);
+    catalog_health_deinit(&checks);
     return healthy;
 }
 

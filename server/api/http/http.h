@@ -70,6 +70,8 @@ enum {
      * steps, so that it does not block the event loop. This is the approximate number of bytes per
      * step. */
     HTTP_CHUNK_BYTES = 256 * 1024,
+    /* A larger response ignores ?pretty, because only a buffered one can be indented. */
+    HTTP_PRETTY_BYTES_MAX = 16 * 1024 * 1024,
     /* Maximum size of a response that is built as a whole. */
     HTTP_RESPONSE_BYTES_MAX = 256 * 1024 * 1024,
 };
@@ -402,6 +404,13 @@ bool http_request_keep(struct http_request *request, struct buffer *bytes);
 /* Returns the borrowed memory budget of the request's peer (net/budget.h), or NULL if it has none.
  */
 struct budget *http_peer_budget(const struct http_request *request);
+/* Calls `step` like a handler, but in the time for listings: at once, or later unless the client
+ * disconnects first. It is for work that can be long. */
+void http_request_step(struct http_request *request, void (*step)(struct http_request *request));
+/* Like http_request_step, but always later. The request has taken effect, and holds `bytes` for its
+ * response. If they exceed the peer's budget, the connection is closed instead. */
+void http_request_continue(struct http_request *request, size_t bytes,
+                           void (*step)(struct http_request *request));
 /* Keeps the request allocated, even if it is cancelled, while other code (such as a pending
  * proposal) points to it. Each call must be paired with http_request_release. */
 void http_request_hold(struct http_request *request);

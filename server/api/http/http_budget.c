@@ -66,7 +66,7 @@ bool http_charge(const struct http_conn *conn, struct budget_charge *charge, siz
     return budget_set(charge, bytes);
 }
 
-static bool conn_fits(struct http_conn *conn)
+bool http_conn_fits(struct http_conn *conn)
 {
     return conn->charge.budget == NULL || budget_set(&conn->charge, http_conn_cost(conn));
 }
@@ -75,7 +75,7 @@ bool http_conn_charge(struct http_conn *conn)
 {
     const bool receives = conn->state == HTTP_CONN_HEAD || conn->state == HTTP_CONN_BODY;
 
-    if ((!receives && http_conn_is_direct(conn)) || conn_fits(conn)) {
+    if ((!receives && http_conn_is_direct(conn)) || http_conn_fits(conn)) {
         return true;
     }
     /* A response is possible only for an HTTP request that has not reached its handler. */
@@ -121,7 +121,7 @@ bool http_request_charge(struct http_request *request)
     const bool has_small_body = http_conn_is_direct(request->conn) && request->body.size > 0 &&
                                 request->body.size <= HTTP_SMALL_BODY_BYTES;
 
-    if (conn_fits(request->conn) || has_small_body) {
+    if (http_conn_fits(request->conn) || has_small_body) {
         return true;
     }
     http_reply_error(request, 500, "%s", REFUSAL);

@@ -88,12 +88,12 @@ enum {
     /* A blocking query, or one of Patroni's, may read a listing for up to this many microseconds in
      * one go. A listing that takes longer starts again as a stream. */
     HTTP_WHOLE_US_MAX = 10 * 1000,
+    /* After a step of at least HTTP_LONG_STEP_MS, listings rest for at most HTTP_REST_MS_MAX. */
+    HTTP_LONG_STEP_MS = 15,
+    HTTP_REST_MS_MAX = 500,
     /* Maximum size of a listing (a response with many entries, such as a recursive KV read) that is
      * buffered as a whole. A longer one is streamed. */
     HTTP_WHOLE_BYTES_MAX = 1024 * 1024,
-    /* Used instead of HTTP_WHOLE_BYTES_MAX for requests with ?pretty, because only a buffered
-     * listing can be indented. */
-    HTTP_PRETTY_BYTES_MAX = 16 * 1024 * 1024,
     /* Maximum number of store snapshots (read transactions) that listings hold open. Further
      * listings are queued. */
     HTTP_CHUNKS_SNAPSHOTS_MAX = 32,
@@ -208,6 +208,7 @@ struct http_request_private {
         struct http_watch watches[HTTP_WATCHES_MAX];
         struct consensus_read read;    /* The pending consensus_read call, in HTTP_PHASE_READ. */
         TAILQ_ENTRY(http_conn) queued; /* In HTTP_SHARE_QUEUED, before the first request. */
+        void (*step)(struct http_request *request); /* See http_request_step. */
     } wait;
     enum consensus_consistency consistency;
     bool parsed;    /* http_parse_common has succeeded. */
@@ -488,6 +489,7 @@ struct http_server {
     struct http_follow_list follows;
     struct http_conn_list room_waiters; /* The requests that wait for memory, oldest first. */
     uv_timer_t room_timer;
+    uv_timer_t rest_timer;       /* Active while listings rest; see http_rest_after. */
     size_t relay_reserved_bytes; /* See relay_reserve. */
 
     /* The cache of ACL tokens and their permissions, which http_acl.c manages. */
@@ -612,6 +614,8 @@ void http_conn_classify(struct http_conn *conn);
 bool http_charge(const struct http_conn *conn, struct budget_charge *charge, size_t bytes);
 /* Returns the memory for which the connection is charged, apart from its response. */
 size_t http_conn_cost(const struct http_conn *conn);
+/* Charges that memory to the peer, and returns false if it exceeds the budget. */
+bool http_conn_fits(struct http_conn *conn);
 /* Charges that memory to the peer. If it exceeds the budget, rejects the request, ends the
  * connection and returns false. */
 bool http_conn_charge(struct http_conn *conn);
@@ -831,6 +835,12 @@ void http_scheduler_close(struct http_server *http, uv_close_cb closed);
 /* Schedules work for the next event loop iteration: responding to blocking queries that a change
  * has woken, and continuing long listings. */
 void http_scheduler_start(struct http_server *http);
+/* Reports a step of listings that began at `began_ns` (uv_hrtime). One record cannot be split, so a
+ * step can be long. A write needs many iterations, and would wait for such a step in each of them.
+ * Listings therefore rest for as long as it took. */
+void http_rest_after(struct http_server *http, uint64_t began_ns);
+/* Returns true if `work` must wait for the end of a rest. */
+bool http_rests(const struct http_server *http, enum http_work work);
 /* Starts http->stream_timer, unless it is already running. */
 void http_scheduler_start_timer(struct http_server *http);
 

@@ -5,6 +5,7 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "kv/util/macros.h"
 #include "kv/util/units.h"
 #include "server/api/http/http_internal.h"
 
@@ -66,7 +67,7 @@ bool http_may_work(struct http_conn *conn, enum http_work work)
     if (work != HTTP_WORK_REQUEST && work != HTTP_WORK_WATCH) {
         /* Work that can be a listing must not use the time for requests while other work waits. A
          * request that has not been parsed yet may be Patroni's renewal. */
-        return conn->http->queued_count == 0 && work_has_time(conn->http);
+        return http->queued_count == 0 && !http_rests(http, work) && work_has_time(conn->http);
     }
     /* New work must not overtake the peer's queue. */
     return (!http_has_backlog(conn, work) || conn->http->resuming == conn) &&
@@ -189,9 +190,19 @@ static void defer_run_next(struct http_server *http, enum http_work work)
     http->resuming = NULL;
 }
 
-void http_defer_run(struct http_server *http)
+bool http_defer_can_run(const struct http_server *http)
 {
     for (enum http_work work = 0; work < HTTP_WORK_CLASSES; work++) {
+        if (!TAILQ_EMPTY(&http->queues[work]) && !http_rests(http, work)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+void http_defer_run(struct http_server *http, enum http_work first, enum http_work end)
+{
+    for (enum http_work work = first; work < end; work++) {
         if (TAILQ_EMPTY(&http->queues[work])) {
             continue;
         }
@@ -214,5 +225,42 @@ void http_request_run(struct http_request *request, void (*run)(struct http_conn
     } else {
         http_request_set_phase(request, HTTP_PHASE_DEFERRED);
         http_enqueue_as(request->conn, HTTP_WORK_HANDLER, run);
+    }
+}
+
+static void step_resume(struct http_conn *conn)
+{
+    http_conn_enter(conn);
+    conn->private.wait.step(&conn->request);
+    http_conn_leave(conn);
+}
+
+static void step_enqueue(struct http_request *request, void (*step)(struct http_request *request))
+{
+    request->private->wait.step = step;
+    http_request_set_phase(request, HTTP_PHASE_DEFERRED);
+    http_enqueue_as(request->conn, HTTP_WORK_LISTING, step_resume);
+}
+
+void http_request_step(struct http_request *request, void (*step)(struct http_request *request))
+{
+    struct http_server *http = request->conn->http;
+    const uint64_t began_ns = uv_hrtime();
+
+    if (http_may_work(request->conn, HTTP_WORK_LISTING)) {
+        step(request);
+        http_rest_after(http, began_ns);
+    } else {
+        step_enqueue(request, step);
+    }
+}
+
+void http_request_continue(struct http_request *request, size_t bytes,
+                           void (*step)(struct http_request *request))
+{
+    request->held_bytes = (uint32_t)min_u64(bytes, UINT32_MAX);
+    step_enqueue(request, step);
+    if (!http_conn_fits(request->conn)) {
+        http_conn_close(request->conn);
     }
 }

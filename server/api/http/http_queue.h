@@ -49,8 +49,11 @@ bool http_enqueue(struct http_conn *conn, void (*resume)(struct http_conn *conn)
 bool http_defer(struct http_conn *conn, void (*resume)(struct http_conn *conn));
 /* Removes the connection from its queue, if it is in one. */
 void http_defer_cancel(struct http_conn *conn);
-/* Runs the deferred work of each class for the time that it has in one iteration. */
-void http_defer_run(struct http_server *http);
+/* Runs the deferred work of each class from `first` up to, but without, `end`, for the time that it
+ * has in one iteration. */
+void http_defer_run(struct http_server *http, enum http_work first, enum http_work end);
+/* Returns true if there is deferred work that does not rest. */
+bool http_defer_can_run(const struct http_server *http);
 /* Continues a request in HTTP_PHASE_HANDLER by calling `run`, now or as HTTP_WORK_HANDLER. */
 void http_request_run(struct http_request *request, void (*run)(struct http_conn *conn));
 

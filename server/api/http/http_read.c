@@ -662,15 +662,23 @@ static void read_set_ready(struct http_request *request, bool changed)
 /* Runs the read now or in its turn. The store must be current enough for it. */
 static void read_schedule(struct http_request *request, const struct consensus_freshness *freshness)
 {
+    struct http_server *http = request->conn->http;
+    const enum http_work work = read_work(request);
+
     read_set_ready(request, false);
-    if (http_may_work(request->conn, read_work(request))) {
+    if (http_may_work(request->conn, work)) {
+        const uint64_t began_ns = work >= HTTP_WORK_LISTING ? uv_hrtime() : 0;
+
         read_run(request, freshness);
+        if (work >= HTTP_WORK_LISTING) {
+            http_rest_after(http, began_ns);
+        }
     } else if (read_may_share(request)) {
         read_suspend(request);
         http_read_enqueue(request);
     } else {
         http_request_set_phase(request, HTTP_PHASE_DEFERRED);
-        http_enqueue_as(request->conn, read_work(request), read_resume);
+        http_enqueue_as(request->conn, work, read_resume);
     }
 }
 

@@ -58,11 +58,10 @@ static void agent_put_health_check(struct buffer *out, const struct catalog_chec
     struct catalog_check shown = *check;
 
     shown.type = SLICE_EMPTY;
-    shown.definition = slice_from_text(DEFINITION_SPELLED_OUT);
     if (shown.service_tags.count == 0) {
         shown.service_tags = STRINGS_NULL;
     }
-    catalog_json_check_stored(out, &shown);
+    catalog_json_check_defined(out, &shown, DEFINITION_SPELLED_OUT);
 }
 
 static void agent_put_health(struct buffer *out, const struct v1 *v1,
@@ -123,7 +122,7 @@ static void agent_add_reason(struct http_request *request, const struct buffer *
     free(copy);
 }
 
-void v1_agent_health_by_id(struct http_request *request)
+static void agent_health_by_id(struct http_request *request)
 {
     const struct agent *agent = v1_of(request)->agent;
     const struct agent_service *service = agent_service_find(agent, request->rest);
@@ -159,7 +158,7 @@ void v1_agent_health_by_id(struct http_request *request)
     buffer_deinit(&body);
 }
 
-void v1_agent_health_by_name(struct http_request *request)
+static void agent_health_by_name(struct http_request *request)
 {
     const struct agent *agent = v1_of(request)->agent;
     const struct agent_service *service;
@@ -202,4 +201,14 @@ void v1_agent_health_by_name(struct http_request *request)
     }
     buffer_deinit(&text);
     buffer_deinit(&body);
+}
+
+void v1_agent_health_by_id(struct http_request *request)
+{
+    http_request_step(request, agent_health_by_id);
+}
+
+void v1_agent_health_by_name(struct http_request *request)
+{
+    http_request_step(request, agent_health_by_name);
 }

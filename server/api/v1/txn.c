@@ -3,6 +3,7 @@
 
 #include <assert.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "kv/list.h"
 #include "kv/util/macros.h"
@@ -429,6 +430,20 @@ static int txn_put_response(struct buffer *out, struct slice response,
     return 409;
 }
 
+static void txn_send(struct http_request *request, int status, struct buffer *body)
+{
+    buffer_append_char(body, '}');
+    if (request->pretty && body->size <= HTTP_PRETTY_BYTES_MAX) {
+        struct buffer pretty = {0};
+
+        json_indent(&pretty, buffer_slice(body));
+        buffer_deinit(body);
+        *body = pretty;
+    }
+    http_reply_buffer(request, status, "application/json", NULL, body);
+    buffer_deinit(body);
+}
+
 static void txn_reply(struct http_request *request, struct slice response)
 {
     struct buffer body = {0};
@@ -437,22 +452,64 @@ static void txn_reply(struct http_request *request, struct slice response)
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
         return;
     }
-    const int status = txn_put_response(&body, response, request);
-    buffer_append_char(&body, '}');
-    if (request->pretty) {
-        struct buffer pretty = {0};
+    txn_send(request, txn_put_response(&body, response, request), &body);
+}
 
-        json_indent(&pretty, buffer_slice(&body));
-        buffer_deinit(&body);
-        body = pretty;
+/* The large results of a write, which are converted to JSON in steps. */
+struct txn_results {
+    struct reader rest; /* borrows from `response` */
+    struct buffer body;
+    bool begun;
+    char response[];
+};
+
+static void txn_results_free(struct http_request *request)
+{
+    struct txn_results *results = request->state;
+
+    buffer_deinit(&results->body);
+    free(results);
+}
+
+static void txn_results_step(struct http_request *request)
+{
+    struct txn_results *results = request->state;
+    const char *const start = results->rest.at;
+    struct txn_result result;
+
+    while (txn_result_next(&results->rest, &result)) {
+        txn_put_result(&results->body, &result, request, &results->begun);
+        if (results->rest.at - start >= HTTP_CHUNK_BYTES) {
+            const size_t bytes = max_u64(results->body.size, (size_t)(results->rest.end - start));
+
+            http_request_continue(request, bytes, txn_results_step);
+            return;
+        }
     }
-    http_reply_buffer(request, status, "application/json", NULL, &body);
-    buffer_deinit(&body);
+    struct buffer body = results->body; /* The response frees `results`. */
+
+    results->body = (struct buffer){0};
+    buffer_append_text(&body, "],\"Errors\":null");
+    txn_send(request, 200, &body);
 }
 
 static void txn_on_applied(struct http_request *request, const struct command_result *result)
 {
-    txn_reply(request, command_response(result));
+    const struct slice response = command_response(result);
+    const bool steps = response.size > HTTP_CHUNK_BYTES && response.data[0] != 0;
+    struct txn_results *results = steps ? malloc(sizeof(*results) + response.size) : NULL;
+
+    if (results == NULL) {
+        txn_reply(request, response);
+        return;
+    }
+    *results = (struct txn_results){0};
+    memcpy(results->response, response.data, response.size);
+    results->rest = reader_from(slice_from(results->response + 1, response.size - 1));
+    buffer_append_text(&results->body, "{\"Results\":[");
+    request->state = results;
+    request->on_free = txn_results_free;
+    http_request_continue(request, response.size, txn_results_step);
 }
 
 /* --- Read-only transactions --- */

@@ -279,7 +279,7 @@ static void catalog_json_definition(struct buffer *out, const struct catalog_che
 }
 
 static void catalog_json_check_with(struct buffer *out, const struct catalog_check *check,
-                                    struct strings tags)
+                                    struct strings tags, const char *definition)
 {
     struct check_schedule schedule;
 
@@ -294,7 +294,9 @@ static void catalog_json_check_with(struct buffer *out, const struct catalog_che
     json_member_string(out, "ServiceName", check->service_name);
     json_member_strings(out, "ServiceTags", tags);
     json_member_string(out, "Type", check->type);
-    if (check_schedule_parse(check->definition, &schedule)) {
+    if (definition != NULL) {
+        json_member_json(out, "Definition", definition);
+    } else if (check_schedule_parse(check->definition, &schedule)) {
         json_member_string(out, "Interval", schedule.interval);
         json_member_string(out, "Timeout", schedule.timeout);
         json_member_json(out, "Definition", "{}");
@@ -310,14 +312,21 @@ static void catalog_json_check_with(struct buffer *out, const struct catalog_che
 void catalog_json_check(struct buffer *out, const struct catalog_check *check)
 {
     catalog_json_check_with(
-        out, check, strings_from_packed(check->service_tags.packed, check->service_tags.count));
+        out, check, strings_from_packed(check->service_tags.packed, check->service_tags.count),
+        NULL);
 }
 
 void catalog_json_check_stored(struct buffer *out, const struct catalog_check *check)
 {
     const bool own = check->service_id.size == 0; /* A node check has no service tags. */
 
-    catalog_json_check_with(out, check, own ? STRINGS_NULL : check->service_tags);
+    catalog_json_check_with(out, check, own ? STRINGS_NULL : check->service_tags, NULL);
+}
+
+void catalog_json_check_defined(struct buffer *out, const struct catalog_check *check,
+                                const char *definition)
+{
+    catalog_json_check_with(out, check, check->service_tags, definition);
 }
 
 struct strings catalog_json_pack_list(struct buffer *buffer, const json_t *list)

@@ -29,6 +29,9 @@ void catalog_json_service_stored(struct buffer *out, const struct catalog_servic
 /* Appends a check as transactions show it: ServiceTags is null for a node check or if the service's
  * tags were never set. */
 void catalog_json_check_stored(struct buffer *out, const struct catalog_check *check);
+/* Appends a check with its tags as they are, and the JSON text `definition` in place of its own. */
+void catalog_json_check_defined(struct buffer *out, const struct catalog_check *check,
+                                const char *definition);
 /* Like catalog_json_service_stored(), but also writes TaggedAddresses if it is set but empty.
  * Consul agents distinguish that case when they compare services. */
 void catalog_json_service_exact(struct buffer *out, const struct catalog_service *service);

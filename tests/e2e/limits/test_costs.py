@@ -1,6 +1,8 @@
 """Tests the limits on the stored records that a request visits. test_state_cost.c counts the work
 of the commands themselves."""
+import base64
 import concurrent.futures
+import random
 
 import pytest
 
@@ -58,9 +60,52 @@ def test_a_full_node_refuses_only_further_services():
         assert status == 400 and b"too many tagged addresses" in text
 
 
+def test_the_lists_of_a_service_are_limited_in_every_kind_of_write():
+    address = {"Address": "192.0.2.1", "Port": 1}
+    lists = {
+        "tags": (8192, lambda count: {"Tags": ["t"] * count}),
+        "tagged addresses": (
+            256,
+            lambda count: {"TaggedAddresses": {"a%d" % n: address for n in range(count)}},
+        ),
+    }
+    with Site(1, PATIENT) as site:
+        server, node = site.servers[0], {"Node": "external", "Address": "192.0.2.1"}
+        for what, (limit, fields) in lists.items():
+            for count, expected in ((limit, 200), (limit + 1, 400)):
+                service = {"Service": "web", **fields(count)}
+                operation = {"Verb": "set", "Node": "external", "Service": service}
+                for path, body in (
+                    ("/v1/catalog/register", node | {"Service": service}),
+                    ("/v1/txn", [{"Service": operation}]),
+                    ("/v1/agent/service/register", {"Name": "web", **fields(count)}),
+                ):
+                    status, _, text = server.request("PUT", path, body)
+                    message = "too many %s in one service or check (limit: %d)" % (what, limit)
+                    assert (status, message.encode() in text) == (expected, count > limit), path
+
+
+def test_large_results_of_a_write_arrive_whole():
+    """Results of over 256 KiB are converted in steps."""
+    dice = random.Random(1)
+    values = {"k%d" % n: dice.randbytes(dice.choice([1, 9000, 300_000])) for n in range(8)}
+    with Site(1, PATIENT) as site:
+        server, agent = site.servers[0], site.start_agent()
+        for key, value in values.items():
+            server.store(key, value)
+        for _ in range(10):
+            keys = dice.choices(list(values), k=dice.randrange(1, 30))
+            operations = [{"KV": {"Verb": "get", "Key": key}} for key in keys]
+            operations.append({"KV": {"Verb": "delete", "Key": "absent"}})
+            path = "/v1/txn" + dice.choice(["", "?pretty"])
+            response = dice.choice([server, agent]).call("PUT", path, operations)
+            found = [base64.b64decode(one["KV"]["Value"]) for one in response["Results"]]
+            assert response["Errors"] is None and found == [values[key] for key in keys]
+
+
 def store_many_tags(server):
-    for number in range(6):
-        service = {"Service": "s%d" % number, "Tags": ["%x" % tag for tag in range(50000)]}
+    for number in range(38):
+        service = {"Service": "s%d" % number, "Tags": ["%x" % tag for tag in range(8000)]}
         body = {"Node": "external", "Address": "192.0.2.1", "Service": service}
         server.call("PUT", "/v1/catalog/register", body)
     return None

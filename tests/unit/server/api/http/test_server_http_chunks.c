@@ -696,6 +696,35 @@ static void concurrent_listings_start_over_several_loop_iterations(void **state)
     }
 }
 
+static void only_listings_rest_after_a_long_step(void **state)
+{
+    struct http_fixture *fixture = *state;
+    struct http_server *http = fixture->server.http;
+    struct client lister, reader;
+    struct buffer body = {0};
+
+    put_many(fixture, LONG_COUNT, LONG_VALUE_BYTES);
+    http_rest_after(http, 0);
+    assert_in_range(uv_timer_get_due_in(&http->rest_timer), 1, HTTP_REST_MS_MAX);
+    const uv_timer_cb end_rest = http->rest_timer.timer_cb;
+
+    assert_int_equal(uv_timer_start(&http->rest_timer, end_rest, UINT32_MAX, 0), 0);
+    client_open(fixture, &lister);
+    client_send(fixture, &lister, list_request);
+    step_until(fixture, !TAILQ_EMPTY(&http->queues[HTTP_WORK_LISTING]));
+    client_open(fixture, &reader);
+    client_send(fixture, &reader, "GET /v1/kv/long/00001/x HTTP/1.1\r\nHost: x\r\n\r\n");
+    client_expect(fixture, &reader, "HTTP/1.1 200 OK", 1);
+    step_until(fixture, !uv_is_active((uv_handle_t *)&http->idle));
+    assert_int_equal(http->queued_count, 1);
+    assert_int_equal(uv_timer_start(&http->rest_timer, end_rest, 0, 0), 0);
+    expect_chunks(fixture, &lister, &body);
+    assert_long_listing(body.data, LONG_COUNT);
+    client_close(&lister);
+    client_close(&reader);
+    buffer_deinit(&body);
+}
+
 static void a_server_may_stop_during_listings(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -738,6 +767,7 @@ int main(int argc, char **argv)
         TEST(a_queued_listing_is_authorized_again_after_a_change_of_its_token),
         TEST(the_largest_copy_is_dropped_at_the_memory_limit),
         TEST(concurrent_listings_start_over_several_loop_iterations),
+        TEST(only_listings_rest_after_a_long_step),
         TEST(a_server_may_stop_during_listings),
     };
 #undef TEST

@@ -6,6 +6,10 @@ repeated without storing the records again."""
 import base64
 import contextlib
 import functools
+import http.client
+import json
+import socket
+import struct
 import urllib.parse
 from collections.abc import Callable
 from typing import NamedTuple
@@ -28,13 +32,22 @@ class Scene(NamedTuple):
     reaches_servers: bool = True  # Otherwise it uses only Patroni's agent.
 
 
+class Connection(http.client.HTTPConnection):
+    """Ends with a reset. Its request would otherwise keep waiting, and the later scenes would find
+    the agent's connections used up."""
+
+    def connect(self):
+        super().connect()
+        self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+
 def key_op(verb, key, **fields):
     return {"KV": {"Verb": verb, "Key": OTHER + key, **fields}}
 
 
-def check_op(name, **fields):
+def check_op(name, verb="set", **fields):
     check = {"Node": "app1", "CheckID": name, "Status": "passing", **fields}
-    return {"Check": {"Verb": "set", "Check": check}}
+    return {"Check": {"Verb": verb, "Check": check}}
 
 
 def service_op(name, verb="set", **fields):
@@ -59,7 +72,9 @@ def store(stage, token, count, operation, together=TXN_OPS):
     count = max(1, int(count * stage.options.scale))
     for first in range(0, count, together):
         operations = [operation(number) for number in range(first, min(first + together, count))]
-        stage.site.servers[0].call("PUT", "/v1/txn", operations, token=token)
+        # The previous scene may have left the token's share full.
+        write = functools.partial(stage.site.servers[0].call, "PUT", "/v1/txn", operations)
+        wait_for("the records", functools.partial(write, token=token))
 
 
 # --- the token of another cluster on Patroni's host ---
@@ -76,7 +91,7 @@ def store_large_value(stage, token):
 
 def end_a_session_with_many_locks(stage, token):
     session = stage.db.create_session(token, Checks=[])
-    store(stage, token, 100_000, lambda n: key_op("lock", "locks/%d" % n, Session=session))
+    store(stage, token, 65_000, lambda n: key_op("lock", "locks/%d" % n, Session=session))
     stage.db.call("PUT", "/v1/session/destroy/" + session, token=token)
 
 
@@ -86,14 +101,20 @@ def registration(name, checks):
 
 def change_agent(stage, token, method, path, body=None):
     """The change takes effect at once, although its response waits for the catalog and the disk."""
-    with contextlib.suppress(TimeoutError):
-        stage.db.request(method, path, body, token=token, timeout=0.1)
+    with contextlib.closing(Connection(*stage.db.endpoint(), timeout=0.1)) as connection:
+        with contextlib.suppress(OSError):
+            connection.request(method, path, body and json.dumps(body), {"X-Consul-Token": token})
+            connection.getresponse()
+
+
+def instance_names(stage):
+    return ["other-%d" % number for number in range(max(1, int(75 * stage.options.scale)))]
 
 
 def register(check, stage, token):
     """Fills the agent with 15,000 checks, in 75 instances."""
-    for number in range(max(1, int(75 * stage.options.scale))):
-        change_agent(stage, token, *registration("other-%d" % number, [check(stage)] * 200))
+    for name in instance_names(stage):
+        change_agent(stage, token, *registration(name, [check(stage)] * 200))
 
 
 def ttl_check(_):
@@ -109,8 +130,15 @@ def http_check(stage):
 
 
 def deregister(stage, token):
-    for name in wait_for("the list", lambda: stage.db.get_json("/v1/agent/services", token=token)):
-        change_agent(stage, token, "PUT", "/v1/agent/service/deregister/" + name)
+    """Repeats itself, because a busy agent may not have read a request before its reset."""
+
+    def is_done():
+        left = stage.db.get_json("/v1/agent/services", token=token).keys() & instance_names(stage)
+        for name in left:
+            change_agent(stage, token, "PUT", "/v1/agent/service/deregister/" + name)
+        return not left
+
+    wait_for("the deregistrations", is_done, 120)
 
 
 # --- the token of an application's host ---
@@ -134,9 +162,24 @@ def fill_node(stage, token):
     wait_for("the instances", lambda: stage.db.get_json("/v1/catalog/service/web"))
 
 
+def tagged_check_op(number, **fields):
+    return check_op("tagged-%d" % number, ServiceID="tags-%d" % number, **fields)
+
+
 def store_tags(stage, token):
     stop_agent(stage)
-    store(stage, token, 32, lambda number: service_op("tags-%d" % number, Tags=[""] * 100_000), 1)
+    tags = ["t" * 54] * 8192
+    store(stage, token, 32, lambda number: service_op("tags-%d" % number, Tags=tags), 1)
+    # Only a large check may get a copy of so many tags, but it keeps that when it shrinks.
+    store(stage, token, 32, functools.partial(tagged_check_op, Notes="n" * 16_000), 1)
+
+
+def store_definition(stage, token):
+    """A response parses the definition, which has as many strings as fit into a request."""
+    stop_agent(stage)
+    store(
+        stage, token, 1, lambda _: check_op("dense", Definition={"Header": {"a": [""] * 120_000}})
+    )
 
 
 def ask_dns(stage, _):
@@ -189,7 +232,13 @@ SCENES = [
     Scene(
         "app1",
         "tags",
-        [txn(*[check_op("t-%d" % n, ServiceID="tags-%d" % (n % 32)) for n in range(TXN_OPS)])],
+        [txn(*[tagged_check_op(n % 32, Output=str(n)) for n in range(TXN_OPS)])],
         store_tags,
+    ),
+    Scene(
+        "app1",
+        "results",
+        [txn(service_op("web-0"), *[check_op("dense", "get")] * (TXN_OPS - 1))],
+        store_definition,
     ),
 ]

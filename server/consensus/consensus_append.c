@@ -169,6 +169,7 @@ void consensus_append_leader_changed(struct consensus *consensus)
         consensus->appends.remote_commands = 0;
         buffer_clear(&consensus->appends.remote_bytes);
         consensus->appends.start_pending = false;
+        consensus->appends.delayed = false;
     }
 }
 
@@ -294,13 +295,14 @@ static void append_collect_local(struct consensus *consensus, struct append_roun
 
 /* Collects the commands to propose. The commands that start the term come first. The order of
  * forwarded and local commands alternates from one call to the next, so that neither kind
- * starves. */
+ * starves. After a slow entry, the forwarded ones come first, because the leader's own next slow
+ * command, such as a step of a reap, is not held by admission. */
 static void append_collect(struct consensus *consensus, struct append_round *round)
 {
     if (consensus->appends.start_pending) {
         append_collect_start(consensus, round);
     }
-    if (consensus->appends.local_first) {
+    if (consensus->appends.local_first && !consensus->appends.delayed) {
         append_collect_local(consensus, round);
         append_collect_remote(consensus, round);
     } else {
@@ -370,10 +372,12 @@ void consensus_append_tick(struct consensus *consensus)
     struct raft_event event = {.type = RAFT_EVENT_PROPOSE, .now_ms = consensus_now_ms(consensus)};
     const raft_index first = raft_last_index(consensus->raft) + 1;
     const uint64_t term = raft_term_now(consensus->raft);
+    const size_t waiting = consensus_write_unproposed(consensus);
+    const bool holds = consensus_pass_holds_writes(consensus);
 
     assert(consensus->role == RAFT_LEADER);
-    if (consensus_pass_holds_writes(consensus) ||
-        consensus_pace_gathers(consensus, consensus_write_unproposed(consensus)) ||
+    consensus->appends.delayed = waiting > 0 && (holds || consensus->appends.delayed);
+    if (holds || consensus_pace_gathers(consensus, waiting) ||
         wal_pending_bytes(consensus->wal) > CONSENSUS_PENDING_BYTES_MAX ||
         consensus_volume_limits_proposals(consensus)) {
         return;
@@ -398,9 +402,10 @@ void consensus_append_tick(struct consensus *consensus)
     }
     append_accepted(consensus, &round, term, first);
     append_remote_drop(consensus, round.remote_taken);
-    if (consensus->appends.remote_count > 0 || !TAILQ_EMPTY(&consensus->writes.queued)) {
-        consensus_wake(consensus); /* Propose the rest in the next iteration. */
+    if (consensus_write_unproposed(consensus) > 0 || consensus->appends.delayed) {
+        consensus_wake(consensus); /* Admit and propose the rest in the next iteration. */
     }
+    consensus->appends.delayed = false;
 }
 
 void consensus_append_elected(struct consensus *consensus)

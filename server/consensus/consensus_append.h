@@ -24,6 +24,9 @@ struct consensus_appends {
     /* Whether the leader's next batch takes its own clients' commands before forwarded ones. The
      * value alternates, so that neither kind starves. */
     bool local_first;
+    /* Queued writes have waited for a slow entry. No costly write is admitted before they are in
+     * the log, so that they need not wait for a second one. */
+    bool delayed;
 
     /* this server won an election and has yet to propose its LEADER_START command */
     bool start_pending;

@@ -78,9 +78,15 @@ static void backlog_update(struct consensus *consensus)
     }
 }
 
-static uint64_t backlog_us(const struct consensus *consensus)
+/* Returns how much more costly work fits into the backlog. */
+static uint64_t backlog_room_us(const struct consensus *consensus)
 {
-    return consensus->shares.older.cost_us + consensus->shares.newer.cost_us;
+    const uint64_t used_us = consensus->shares.older.cost_us + consensus->shares.newer.cost_us;
+
+    if (consensus->appends.delayed || used_us >= CONSENSUS_BACKLOG_US) {
+        return 0;
+    }
+    return CONSENSUS_BACKLOG_US - used_us;
 }
 
 /* Counts costly work that will be proposed within the next `count` commands after those that are
@@ -94,15 +100,14 @@ static void backlog_add(struct consensus *consensus, uint64_t cost_us, size_t co
 
 static bool backlog_holds(const struct consensus *consensus, uint64_t cost_us)
 {
-    return cost_us >= CONSENSUS_COSTLY_US && backlog_us(consensus) >= CONSENSUS_BACKLOG_US;
+    return cost_us >= CONSENSUS_COSTLY_US && backlog_room_us(consensus) == 0;
 }
 
 bool consensus_share_admit_batch(struct consensus *consensus, struct reader commands,
                                  uint32_t count)
 {
     backlog_update(consensus);
-    const uint64_t room_us =
-        CONSENSUS_BACKLOG_US - min_u64(backlog_us(consensus), CONSENSUS_BACKLOG_US);
+    const uint64_t room_us = backlog_room_us(consensus);
     uint64_t sum_us = 0;
 
     for (uint32_t i = 0; i < count && sum_us <= room_us; i++) {

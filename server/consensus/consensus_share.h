@@ -8,7 +8,8 @@
  * 1. On each server, a sender has a share of the work that is in progress. A sender without a write
  *    in progress never waits for its share. That protects Patroni without having to recognize it.
  * 2. The leader admits costly writes in the order of their arrival, and only while little of such
- *    work is unapplied. This bounds a sender that uses all servers at once.
+ *    work is unapplied. This bounds a sender that uses all servers at once. Writes that have waited
+ *    for a slow entry (consensus_pass.c) reach the log before it admits another.
  *
  * Work is measured by an estimate of the time to apply a command, in microseconds. It decides only
  * when a command is proposed. The servers' own writes are never held. */

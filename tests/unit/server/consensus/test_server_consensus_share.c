@@ -155,6 +155,39 @@ static void a_flood_puts_little_work_ahead_of_another_sender(void **state)
     virtual_cluster_free(cluster);
 }
 
+static void run_for_a_while(struct cluster *cluster)
+{
+    for (int i = 0; i < 20; i++) {
+        (void)uv_run(&cluster->loop, UV_RUN_ONCE);
+    }
+}
+
+/* The hold names an entry that does not exist, so it lasts until the test ends it. */
+static void a_write_waits_for_only_one_slow_entry(void **state)
+{
+    struct cluster *cluster = cluster_with_tree(NULL);
+    struct consensus *leader = virtual_leader(cluster);
+    unsigned seed = 1;
+
+    (void)state;
+    for (unsigned round = 0; round < unit_rounds(64); round++) {
+        struct write cheap, costly;
+
+        consensus_pass_restore_appended(leader, raft_last_index(leader->raft) + 1);
+        submit(cluster, rand_r(&seed) % VIRTUAL_SERVERS, PATRONI, false, &cheap);
+        run_for_a_while(cluster);
+        submit(cluster, rand_r(&seed) % VIRTUAL_SERVERS, rand_r(&seed) % 2 ? FLOODER : UNLIMITED,
+               true, &costly);
+        run_for_a_while(cluster);
+        assert_int_equal(cheap.responses + costly.responses, 0);
+        leader->pass.index = 0;
+        cluster_wait(cluster, all_have_responses);
+        assert_in_range(cheap.index, 1, costly.index);
+        assert_int_equal(costly.error, CONSENSUS_OK);
+    }
+    virtual_cluster_free(cluster);
+}
+
 static void hold_briefly(struct consensus_options *options)
 {
     options->rpc_hold_timeout_ms = 500;
@@ -205,6 +238,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_flood_puts_little_work_ahead_of_another_sender),
+        cmocka_unit_test(a_write_waits_for_only_one_slow_entry),
         cmocka_unit_test(a_write_that_is_held_for_too_long_is_refused_as_busy),
         cmocka_unit_test(held_writes_outlast_the_leader),
     };

@@ -43,6 +43,8 @@ void consensus_pass_worker_starts(struct consensus *consensus, struct slice comm
     struct consensus_pass *pass = &consensus->pass;
     struct store_txn txn;
 
+    pass->worker_began_ms = consensus_now_ms(consensus);
+    pass->worker_due_ms = 0;
     pass->worker_restores = command_replaces_state(command);
     store_read_begin(consensus->store, &txn);
     pass->worker_changes_acls = command_may_change_acls(&txn, command);
@@ -50,11 +52,10 @@ void consensus_pass_worker_starts(struct consensus *consensus, struct slice comm
     pass_hold(consensus, consensus->apply.index + 1, pass->worker_restores);
 }
 
-/* Counts the servers in contact that have applied the slow entry, and those that have not. */
-static void pass_count(const struct consensus *consensus, size_t *applied, size_t *behind)
+/* Counts the servers in contact that have applied entry `index`, and those that have not. */
+static void pass_count(const struct consensus *consensus, raft_index index, size_t *applied,
+                       size_t *behind)
 {
-    const raft_index index = consensus->pass.index;
-
     *applied = consensus->apply.index >= index;
     *behind = consensus->apply.index < index;
     for (size_t i = 0; i < consensus->peer_statuses.count; i++) {
@@ -79,13 +80,25 @@ static bool pass_hold_continues(struct consensus *consensus, uint64_t now_ms)
         consensus->apply.stalled) {
         return false;
     }
-    pass_count(consensus, &applied, &behind);
+    pass_count(consensus, pass->index, &applied, &behind);
     if (applied > 0 && pass->until_ms == 0) {
         const uint64_t took_ms = duration_since_ms(pass->began_ms, now_ms);
 
         pass->until_ms = now_ms + (pass->restores ? took_ms : min_u64(took_ms, PASS_GRACE_MS_MAX));
     }
     return behind > 0 && (pass->until_ms == 0 || now_ms < pass->until_ms);
+}
+
+/* Gives this server's worker as much time again, once another server has applied its entry. */
+static void pass_watch_worker(struct consensus *consensus, uint64_t now_ms)
+{
+    struct consensus_pass *pass = &consensus->pass;
+    size_t applied, behind;
+
+    pass_count(consensus, consensus->apply.index + 1, &applied, &behind);
+    if (applied > 0 && pass->worker_due_ms == 0) {
+        pass->worker_due_ms = now_ms + duration_since_ms(pass->worker_began_ms, now_ms);
+    }
 }
 
 void consensus_pass_tick(struct consensus *consensus, uint64_t now_ms)
@@ -97,6 +110,9 @@ void consensus_pass_tick(struct consensus *consensus, uint64_t now_ms)
     if (consensus->leader != 0 && (applies || awaits_others)) {
         pass->restoring_ms = now_ms;
     }
+    if (consensus->worker_job != NULL) {
+        pass_watch_worker(consensus, now_ms);
+    }
     if (pass->index != 0 && !pass_hold_continues(consensus, now_ms)) {
         pass->index = 0;
     }
@@ -105,6 +121,13 @@ void consensus_pass_tick(struct consensus *consensus, uint64_t now_ms)
 bool consensus_pass_holds_writes(const struct consensus *consensus)
 {
     return consensus->pass.index != 0;
+}
+
+bool consensus_pass_keeps_up(const struct consensus *consensus, uint64_t now_ms)
+{
+    const uint64_t due_ms = consensus->pass.worker_due_ms;
+
+    return consensus->worker_job != NULL && (due_ms == 0 || now_ms < due_ms);
 }
 
 uint64_t consensus_pass_waited_ms(const struct consensus *consensus, uint64_t start_ms,

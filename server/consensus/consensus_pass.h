@@ -14,7 +14,9 @@ struct consensus_pass {
     uint64_t began_ms;
     uint64_t until_ms; /* the latest end of the hold; 0 until a server has applied the entry */
 
-    /* These two describe the entry that this server's worker applies. */
+    /* These four describe the entry that this server's worker applies. */
+    uint64_t worker_began_ms;
+    uint64_t worker_due_ms; /* when it is overdue; 0 until another server has applied it */
     bool worker_restores;
     bool worker_changes_acls;
     uint64_t restoring_ms; /* when requests last had to wait for a restore */
@@ -29,6 +31,9 @@ void consensus_pass_worker_starts(struct consensus *consensus, struct slice comm
 void consensus_pass_tick(struct consensus *consensus, uint64_t now_ms);
 /* Returns whether the leader must leave new writes in their queues. */
 bool consensus_pass_holds_writes(const struct consensus *consensus);
+/* Returns true if the worker applies an entry, and has taken less than twice as long as any other
+ * server. */
+bool consensus_pass_keeps_up(const struct consensus *consensus, uint64_t now_ms);
 /* Returns for how long a request has waited since `start_ms`, or since a restore last delayed it.
  */
 uint64_t consensus_pass_waited_ms(const struct consensus *consensus, uint64_t start_ms,

@@ -13,6 +13,7 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_pass.h"
 
 enum {
     /* A server that has not been current for this long is unfit for client agents. Each step of
@@ -96,9 +97,9 @@ static struct consensus_fitness_state fitness_advanced(const struct consensus *c
     struct consensus_fitness_state state = consensus->fitness;
     const uint64_t now_ms = consensus_now_ms(consensus);
     const uint64_t silent_ms = fitness_silent_ms(consensus, now_ms);
-    /* All servers apply a slow entry at the same time, and Patroni's reads pass it. One that takes
-     * longer than the others falls behind with the next entry. */
-    const raft_index reached = consensus->apply.index + (consensus->worker_job != NULL);
+    /* All servers apply a slow entry at the same time, and Patroni's reads pass it. It counts only
+     * if this server is much slower than another, or stuck. */
+    const raft_index reached = consensus->apply.index + consensus_pass_keeps_up(consensus, now_ms);
 
     if (reached < state.goal_index) {
         return state;

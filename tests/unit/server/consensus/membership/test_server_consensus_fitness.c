@@ -61,11 +61,43 @@ static void a_paused_server_is_unfit_before_its_next_sweep(void **state)
     cluster_free(cluster);
 }
 
+static bool target_is_unfit(struct cluster *cluster)
+{
+    return !target_is_fit(cluster);
+}
+
+/* The server lacks only one entry, and no further one follows. */
+static void a_server_whose_worker_is_stuck_becomes_unfit(void **state)
+{
+    struct cluster *cluster = cluster_new(3);
+    const int leader = cluster_leader(cluster);
+    char job; /* Only consensus_worker.c looks into a job. */
+
+    (void)state;
+    cluster->target = (leader + 1) % 3;
+    cluster_wait(cluster, target_is_fit);
+    cluster_wait(cluster, all_stores_equal);
+    struct consensus *consensus = cluster->servers[cluster->target].consensus;
+
+    assert_int_equal(consensus_apply_flush(consensus), 0);
+    consensus_apply_hold(consensus, true);
+    consensus->worker_job = (void *)&job;
+    consensus->pass.worker_began_ms = consensus_now_ms(consensus);
+    cluster_put(cluster, leader, "slow", "");
+    cluster_written(cluster);
+    cluster_wait(cluster, target_is_unfit);
+    consensus->worker_job = NULL;
+    consensus_apply_hold(consensus, false);
+    cluster_wait(cluster, target_is_fit);
+    cluster_free(cluster);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_follower_that_hears_but_cannot_reach_the_leader_is_unfit),
         cmocka_unit_test(a_paused_server_is_unfit_before_its_next_sweep),
+        cmocka_unit_test(a_server_whose_worker_is_stuck_becomes_unfit),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

@@ -246,6 +246,9 @@ struct upstream_request {
      * retried on another server. Use this for a blocking query whose ?index may mean nothing to the
      * next server, because the cluster may have been rebuilt meanwhile. */
     bool once;
+    /* The timeout starts again while the server is fit. Use this for a request that may wait
+     * for a restore. The server limits every other wait. */
+    bool patient;
     bool stale;      /* The request is a stale read, and follows upstream_move_stale_reads. */
     bool translates; /* Another datacenter is to respond with WAN addresses. */
     bool for_client; /* A client's request waits for the response, so the agent backs off less. */

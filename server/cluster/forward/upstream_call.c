@@ -14,6 +14,7 @@ struct upstream_call {
     LIST_ENTRY(upstream_call) entry;
     struct upstream_exchange *exchange; /* NULL once the exchange has ended. */
     uv_timer_t timer;                   /* Timeout for the whole response. */
+    bool patient;
     size_t response_bytes_max;
     struct buffer response; /* The raw response. */
     upstream_done done;
@@ -91,7 +92,11 @@ static const struct upstream_handlers call_handlers = {
 
 static void call_on_timer(uv_timer_t *timer)
 {
-    call_fail(timer->data, "timed out waiting for the server's response");
+    struct upstream_call *call = timer->data;
+
+    if (!call->patient || !upstream_has_fit_server(call->exchange->upstream)) {
+        call_fail(call, "timed out waiting for the server's response");
+    }
 }
 
 static bool request_blocks(const struct upstream_request *request)
@@ -152,6 +157,7 @@ struct upstream_call *upstream_call(struct upstream *upstream,
     buffer_append_slice(&bytes, request->body);
     (void)uv_timer_init(upstream->options.loop, &call->timer); /* Cannot fail. */
     call->timer.data = call;
+    call->patient = request->patient;
     call->done = done;
     call->context = context;
     call->response_bytes_max = request->response_bytes_max == 0 ? UPSTREAM_RESPONSE_BYTES_MAX
@@ -163,6 +169,7 @@ struct upstream_call *upstream_call(struct upstream *upstream,
         return NULL;
     }
     call->exchange->own = !request->for_client;
-    (void)uv_timer_start(&call->timer, call_on_timer, request_timeout_ms(request), 0);
+    (void)uv_timer_start(&call->timer, call_on_timer, request_timeout_ms(request),
+                         request_timeout_ms(request));
     return call;
 }

@@ -134,8 +134,10 @@ static void client_read_page(struct client_read *read, struct slice cursor)
     buffer_append_text(&target, read->stale ? "&stale" : "&restored");
     read->call = NULL;
     if (!target.failed && !read->node.failed && !read->token.failed) {
-        const struct upstream_request request = {
-            .method = "GET", .target = buffer_slice(&target), .token = buffer_slice(&read->token)};
+        const struct upstream_request request = {.method = "GET",
+                                                 .target = buffer_slice(&target),
+                                                 .token = buffer_slice(&read->token),
+                                                 .patient = !read->stale};
 
         read->call = upstream_call(read->upstream, &request, client_on_read, read);
     }
@@ -361,7 +363,8 @@ static void client_send(void *owner, struct slice token, const struct buffer *co
                                              .target = SLICE_LITERAL("/v1/internal/catalog"),
                                              .token = token,
                                              .body = buffer_slice(command),
-                                             .repeatable = true};
+                                             .repeatable = true,
+                                             .patient = true};
     struct client_write *write = catalog->writes;
 
     while (write->done != NULL) {

@@ -298,6 +298,36 @@ static void test_the_other_attempts_end_when_a_server_responds(void **state)
     assert_ptr_equal(upstream->line, line);
 }
 
+static void on_timed_out(void *context, const struct upstream_response *response)
+{
+    assert_int_equal(response->status, 0);
+    *(bool *)context = true;
+}
+
+/* A fit server may hold a write for as long as a restore takes. */
+static void test_a_patient_call_times_out_only_without_a_fit_server(void **state)
+{
+    struct fixture *fixture = *state;
+    struct upstream_request request = {
+        .method = "PUT", .target = SLICE_LITERAL("/"), .timeout_ms = 1};
+    struct line line = {0};
+    bool ordinary = false, patient = false;
+
+    assert_non_null(upstream_call(fixture->upstream, &request, on_timed_out, &ordinary));
+    request.patient = true;
+    assert_non_null(upstream_call(fixture->upstream, &request, on_timed_out, &patient));
+    fixture->upstream->line = &line;
+    while (!ordinary) {
+        iterate(fixture);
+    }
+    assert_false(patient);
+    line.unfit = true;
+    while (!patient) {
+        iterate(fixture);
+    }
+    fixture->upstream->line = NULL;
+}
+
 #define BACKOFF_TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(int argc, char **argv)
@@ -313,6 +343,7 @@ int main(int argc, char **argv)
         BACKOFF_TEST(test_a_stalled_connection_ends_if_another_server_responds),
         BACKOFF_TEST(test_a_connection_with_unacknowledged_data_is_not_kept),
         BACKOFF_TEST(test_the_other_attempts_end_when_a_server_responds),
+        BACKOFF_TEST(test_a_patient_call_times_out_only_without_a_fit_server),
     };
 
     (void)signal(SIGPIPE, SIG_IGN);

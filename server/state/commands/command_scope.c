@@ -41,7 +41,7 @@ static bool proof_add_session(struct scope_proof *proof, const struct uuid *id)
     return !proof->nodes.failed && proof_affords(proof, node.name.size);
 }
 
-/* Returns false if there is no key. The response then has the index of the whole table. */
+/* Returns false if the read finds no key. The response then has the index of the whole table. */
 static bool proof_add_holders(struct scope_proof *proof)
 {
     struct kv_scan scan;
@@ -50,7 +50,7 @@ static bool proof_add_holders(struct scope_proof *proof)
 
     kv_scan_begin(&scan, proof->txn, proof->scope.prefix);
     while (added && kv_scan_next(&scan, &entry)) {
-        any = true;
+        any = any || !proof->scope.single || slice_equal(entry.key, proof->scope.prefix);
         added = proof_affords(proof, entry.key.size) &&
                 (uuid_is_zero(&entry.session) || proof_add_session(proof, &entry.session));
     }

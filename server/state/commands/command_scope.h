@@ -14,10 +14,11 @@
 #include "kv/util/uuid.h"
 
 /* What a read depends on: one session, or else the keys that start with `prefix`. A zeroed scope
- * stands for the whole state. Both members are borrowed. */
+ * stands for the whole state. The session and the prefix are borrowed. */
 struct command_scope {
     const struct uuid *session;
     struct slice prefix;
+    bool single; /* The read is of the key `prefix` itself. */
 };
 
 /* A proof for consecutive commands. All fields are private. */

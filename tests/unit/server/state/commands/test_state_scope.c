@@ -336,9 +336,35 @@ static void a_proof_gives_up_on_a_large_scope(void **state)
     }
     const uint64_t operations = machine.txn.work.operations;
 
-    assert_false(scope_proof_begin(&proof, &machine.txn, (struct command_scope){NULL, text("k/")}));
+    assert_false(
+        scope_proof_begin(&proof, &machine.txn, (struct command_scope){.prefix = text("k/")}));
     assert_true(machine.txn.work.operations - operations < 5000);
     scope_proof_end(&proof);
+    machine_close(&machine);
+}
+
+/* The response would have the index of the whole table, which another server may have raised. */
+static void no_proof_begins_for_a_missing_key(void **state)
+{
+    static const struct {
+        const char *key;
+        bool single, expected;
+    } rows[] = {{"app/config", true, true},
+                {"app/", false, true},
+                {"app/", true, false},
+                {"web/", false, false}};
+    struct machine machine;
+
+    (void)state;
+    machine_open(&machine, 0);
+    kv_set(&machine.txn, 1, text("app/config"), text("v"), 0);
+    for (size_t i = 0; i < ARRAY_COUNT(rows); i++) {
+        const struct command_scope scope = {.prefix = text(rows[i].key), .single = rows[i].single};
+        struct scope_proof proof;
+
+        assert_int_equal(scope_proof_begin(&proof, &machine.txn, scope), rows[i].expected);
+        scope_proof_end(&proof);
+    }
     machine_close(&machine);
 }
 
@@ -348,6 +374,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(no_accepted_command_changes_its_scope),
         cmocka_unit_test(a_restore_says_whether_it_may_change_a_token),
         cmocka_unit_test(a_proof_gives_up_on_a_large_scope),
+        cmocka_unit_test(no_proof_begins_for_a_missing_key),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -705,7 +705,8 @@ static struct command_scope read_scope(const struct http_read_spec *spec)
 {
     const bool of_keys = spec->watch_count == 1 && spec->watches[0].topic == STORE_TOPIC_KV;
 
-    return (struct command_scope){.prefix = of_keys ? spec->watches[0].key : SLICE_EMPTY};
+    return (struct command_scope){.prefix = of_keys ? spec->watches[0].key : SLICE_EMPTY,
+                                  .single = !spec->watches[0].prefix};
 }
 
 /* Runs the read again when the store is usable and as current as the request demands. */

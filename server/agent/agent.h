@@ -258,6 +258,8 @@ struct agent_service;
 /* Iterates over the services in order of id. Set `*position` to 0 before the first call. Returns
  * NULL after the last service. */
 const struct agent_service *agent_service_next(const struct agent *agent, size_t *position);
+/* Returns the position from which agent_service_next visits `id` and the ids after it. */
+size_t agent_service_seek(const struct agent *agent, struct slice id);
 /* Returns the service with this id, or NULL if there is none. The agent owns the result. */
 struct agent_service *agent_service_find(const struct agent *agent, struct slice id);
 /* Returns the service as a catalog record, which is valid as long as `service` is. */
@@ -272,6 +274,8 @@ uint64_t agent_service_hash(const struct agent_service *service);
  * `*position` to 0 before the first call. Returns false after the last check. `*out` points into
  * the agent and is valid until the agent next changes. */
 bool agent_check_next(const struct agent *agent, size_t *position, struct catalog_check *out);
+/* Like agent_service_seek, for agent_check_next. */
+size_t agent_check_seek(const struct agent *agent, struct slice id);
 /* Like agent_check_next, for the checks that affect `service`, which are its own and those of the
  * node. Set both positions to 0 before the first call. */
 bool agent_check_next_of(const struct agent *agent, const struct agent_service *service,

@@ -40,6 +40,16 @@ static size_t agent_position(const struct agent *agent, bool of_check, struct sl
     return low;
 }
 
+size_t agent_service_seek(const struct agent *agent, struct slice id)
+{
+    return agent_position(agent, false, id, &(bool){false});
+}
+
+size_t agent_check_seek(const struct agent *agent, struct slice id)
+{
+    return agent_position(agent, true, id, &(bool){false});
+}
+
 struct agent_service *agent_service_find_any(const struct agent *agent, struct slice id)
 {
     bool found;

@@ -174,14 +174,8 @@ void v1_agent_put_service(struct buffer *out, const struct v1 *v1,
     buffer_append_char(out, '}');
 }
 
-/* Returns true if an earlier chunk has visited the record. Records can come and go between two
- * chunks, so only their order by ID is reliable. */
-static bool agent_listing_has_passed(const struct http_chunk *chunk, struct slice id)
-{
-    return slice_compare_nocase(id, buffer_slice(&chunk->last)) < 0;
-}
-
-/* Ends a chunk after the record `id`, or the whole object if `id` is NULL. */
+/* Ends a chunk after the record `id`, or the whole object if `id` is NULL. Records can come and go
+ * between two chunks, so only their order by ID is reliable. */
 static void agent_listing_end(struct listing *listing, const struct slice *id)
 {
     if (id != NULL) {
@@ -199,12 +193,10 @@ static void agent_chunk_services(struct http_request *request, struct store_txn 
 {
     const struct agent *agent = v1_of(request)->agent;
     struct listing listing = listing_of(request, txn, chunk);
+    size_t position = agent_service_seek(agent, buffer_slice(&chunk->last));
     const struct agent_service *service;
 
-    for (size_t position = 0; (service = agent_service_next(agent, &position)) != NULL;) {
-        if (agent_listing_has_passed(chunk, agent_service_record(service)->id)) {
-            continue;
-        }
+    while ((service = agent_service_next(agent, &position)) != NULL) {
         const struct catalog_service shown = agent_service_shown(agent, service, &listing.tags);
 
         if (http_shows(request,
@@ -403,12 +395,10 @@ static void agent_chunk_checks(struct http_request *request, struct store_txn *t
 {
     const struct agent *agent = v1_of(request)->agent;
     struct listing listing = listing_of(request, txn, chunk);
+    size_t position = agent_check_seek(agent, buffer_slice(&chunk->last));
     struct catalog_check record;
 
-    for (size_t position = 0; agent_check_next(agent, &position, &record);) {
-        if (agent_listing_has_passed(chunk, record.id)) {
-            continue;
-        }
+    while (agent_check_next(agent, &position, &record)) {
         agent_show_tags(agent, record.service_id, &record.service_tags, &listing.tags);
         if (http_shows(request, caller_sees_check(&request->caller, &record)) &&
             listing_filter_matches(request, txn,

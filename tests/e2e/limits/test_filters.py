@@ -114,6 +114,16 @@ def test_an_agents_listing_is_complete_while_its_checks_change():
 
 
 @pytest.mark.default
+def test_an_ordinary_filter_lists_thousands_of_an_agents_checks():
+    with Site(1) as site:
+        agent = site.servers[0]
+        for number in range(40):
+            service = {"Name": "web%d" % number, "Checks": [{"TTL": "1h"}] * 200}
+            agent.call("PUT", "/v1/agent/service/register", service)
+        assert len(agent.get_json(filtered("agent/checks", 'Status == "critical"'))) == 8000
+
+
+@pytest.mark.default
 def test_an_agent_ignores_only_the_event_with_costly_filters():
     with Site(1) as site:
         agent = site.servers[0]

@@ -469,16 +469,18 @@ void agent_check_resume_ttl(struct agent_check *check, uint64_t remaining_ms)
     }
 }
 
-/* Returns true if the check may begin a run in this iteration of the event loop. */
+/* Returns true if the check may begin a run in this iteration of the event loop. Patroni's
+ * have a second allowance. */
 static bool agent_check_may_start(const struct agent_check *check)
 {
     struct agent *agent = check->agent;
+    const unsigned allowances = check->essential && !check->from_config ? 2 : 1;
 
     if (agent->starts_ms != uv_now(agent->loop)) {
         agent->starts_ms = uv_now(agent->loop);
         agent->starts = 0;
     }
-    if (agent->starts >= AGENT_STARTS_MAX) {
+    if (agent->starts >= allowances * AGENT_STARTS_MAX) {
         return false;
     }
     agent->starts +=
@@ -488,11 +490,13 @@ static bool agent_check_may_start(const struct agent_check *check)
 
 static void agent_check_on_due(uv_timer_t *timer)
 {
+    enum { STARTS_PER_MS = 8 }; /* about as many as an agent manages */
     struct agent_check *check = timer->data;
 
     assert(check->magic == AGENT_CHECK_MAGIC);
     if (check->type != AGENT_CHECK_TTL && !agent_check_may_start(check)) {
-        agent_check_schedule(check, 1); /* Timers that are due together keep their order. */
+        /* If all waiting checks tried again at once, each iteration would visit all of them. */
+        agent_check_schedule(check, 1 + agent_random(check->agent->check_count / STARTS_PER_MS));
         return;
     }
     switch (check->type) {

@@ -16,6 +16,11 @@ enum {
     /* An incoming connection is not read any further in an event loop iteration that has already
      * read this much from it. */
     MUX_CONN_ITERATION_BYTES = 128 * 1024,
+    /* A small request cannot pass what the kernels have queued, which could be megabytes. Such a
+     * connection therefore has this much unsent at one end, and about this much unread at the
+     * other. */
+    MUX_CONN_UNSENT_BYTES = 128 * 1024,
+    MUX_CONN_UNREAD_BYTES = 512 * 1024,
     MUX_CONN_KEEP_BYTES = 4096, /* An idle connection frees an output buffer larger than this. */
     /* The connection fails if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT).
      * Links between servers use the same value. */
@@ -289,6 +294,7 @@ static void mux_conn_on_connect(struct stream *stream, int status)
     conn->refused = stream->secure || status == UV_EPROTO;
     if (status == 0) {
         stream_watch_peer(stream, MUX_CONN_UNACKNOWLEDGED_MS, MUX_CONN_KEEPALIVE_S);
+        tcp_limit_unsent(stream_descriptor(stream), MUX_CONN_UNSENT_BYTES);
         status = stream_read_start(stream);
     }
     if (status < 0) {
@@ -429,6 +435,7 @@ struct mux_conn *mux_conn_take(struct mux_conns *conns, struct stream *from,
     mux_conn_set_state(conn, handlers->on_hello == NULL ? MUX_CONN_UP : MUX_CONN_HELLO);
     if (rc == 0) {
         stream_watch_peer(&conn->stream, MUX_CONN_UNACKNOWLEDGED_MS, MUX_CONN_KEEPALIVE_S);
+        tcp_limit_unread(stream_descriptor(&conn->stream), MUX_CONN_UNREAD_BYTES);
         rc = stream_read_start(&conn->stream);
     }
     if (rc < 0) {

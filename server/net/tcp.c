@@ -1,4 +1,4 @@
-/* Reads and tunes the retransmission state of a Linux TCP socket. */
+/* Reads and tunes the retransmission state and the queues of a Linux TCP socket. */
 
 #include "server/net/tcp.h"
 
@@ -45,4 +45,15 @@ void tcp_set_retransmission(int fd, unsigned timeout_ms, bool linear)
 
     (void)setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &timeout_ms, sizeof(timeout_ms));
     (void)setsockopt(fd, IPPROTO_TCP, TCP_THIN_LINEAR_TIMEOUTS, &on, sizeof(on));
+}
+
+void tcp_limit_unsent(int fd, int bytes)
+{
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &bytes, sizeof(bytes));
+}
+
+void tcp_limit_unread(int fd, int bytes)
+{
+    /* The kernel doubles the value, and uses about half of that for its overhead. */
+    (void)setsockopt(fd, SOL_SOCKET, SO_RCVBUF, &bytes, sizeof(bytes));
 }

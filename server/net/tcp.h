@@ -1,7 +1,7 @@
 #ifndef SERVER_NET_TCP_H
 #define SERVER_NET_TCP_H
 
-/* Reads and tunes the retransmission state of a Linux TCP socket. */
+/* Reads and tunes the retransmission state and the queues of a Linux TCP socket. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -25,5 +25,11 @@ bool tcp_peer_has_closed(int fd);
  * connection with little data in flight retransmits six times before it starts to back off. Errors
  * are ignored. */
 void tcp_set_retransmission(int fd, unsigned timeout_ms, bool linear);
+
+/* These limit the bytes that the kernel queues: those that it has not sent yet, and those that this
+ * process has not read yet. The second also limits the peer's data in flight. Errors are ignored.
+ */
+void tcp_limit_unsent(int fd, int bytes);
+void tcp_limit_unread(int fd, int bytes);
 
 #endif

@@ -169,9 +169,9 @@ def tagged_check_op(number, **fields):
 def store_tags(stage, token):
     stop_agent(stage)
     tags = ["t" * 54] * 8192
-    store(stage, token, 32, lambda number: service_op("tags-%d" % number, Tags=tags), 1)
+    store(stage, token, 8, lambda number: service_op("tags-%d" % number, Tags=tags), 1)
     # Only a large check may get a copy of so many tags, but it keeps that when it shrinks.
-    store(stage, token, 32, functools.partial(tagged_check_op, Notes="n" * 16_000), 1)
+    store(stage, token, 8, functools.partial(tagged_check_op, Notes="n" * 16_000), 1)
 
 
 def store_definition(stage, token):
@@ -232,7 +232,7 @@ SCENES = [
     Scene(
         "app1",
         "tags",
-        [txn(*[tagged_check_op(n % 32, Output=str(n)) for n in range(TXN_OPS)])],
+        [txn(*[tagged_check_op(n % 8, verb="set" if n < 8 else "get") for n in range(TXN_OPS)])],
         store_tags,
     ),
     Scene(

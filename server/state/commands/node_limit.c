@@ -3,6 +3,7 @@
 #include "server/state/commands/node_limit.h"
 
 #include "kv/catalog/catalog_subset.h"
+#include "server/state/commands/catalog_register.h"
 #include "server/state/commands/command_internal.h"
 #include "server/state/commands/state_limit.h"
 
@@ -17,6 +18,7 @@ struct addition {
     struct errmsg *err;
     /* The new records so far. A transaction counts those of all its nodes together. */
     uint64_t services, checks, locks;
+    size_t copied_bytes; /* The tags that a transaction copies into checks. */
     struct memo counted; /* The nodes whose locks have been counted. */
 };
 
@@ -151,6 +153,22 @@ static bool registration_fits(struct addition *addition, struct slice command,
            node_fits(addition, &registration->node);
 }
 
+/* A transaction may copy as many tags as a registration. */
+static bool copies_fit(struct addition *addition, const struct catalog_check *check)
+{
+    struct catalog_service service;
+
+    if (check->service_id.size > 0 &&
+        catalog_service_find(addition->txn, check->node, check->service_id, &service)) {
+        addition->copied_bytes += service.tags.packed.size;
+    }
+    return addition->copied_bytes <= CATALOG_COPIED_TAGS_BYTES_MAX ||
+           errmsg_fail(addition->err,
+                       "the checks would hold too many copies of their services' tags (limit: %d "
+                       "bytes): use several transactions",
+                       CATALOG_COPIED_TAGS_BYTES_MAX);
+}
+
 static bool operation_fits(struct addition *addition, const struct txn_op *op)
 {
     struct uuid session;
@@ -165,7 +183,8 @@ static bool operation_fits(struct addition *addition, const struct txn_op *op)
         return node_fits(addition, &op->node);
     }
     return op->kind == TXN_SERVICE ? service_fits(addition, op->service.node, &op->service)
-                                   : check_fits(addition, op->check.node, &op->check);
+                                   : check_fits(addition, op->check.node, &op->check) &&
+                                         copies_fit(addition, &op->check);
 }
 
 bool node_limit_concerns(struct slice command)

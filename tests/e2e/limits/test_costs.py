@@ -85,6 +85,18 @@ def test_the_lists_of_a_service_are_limited_in_every_kind_of_write():
                     assert (status, message.encode() in text) == (expected, count > limit), path
 
 
+def test_a_transaction_copies_no_more_tags_than_a_registration():
+    with Site(1, PATIENT) as site:
+        server, node = site.servers[0], {"Node": "external", "Address": "192.0.2.1"}
+        service = {"Service": "web", "Tags": ["t" * 60_000]}
+        server.call("PUT", "/v1/catalog/register", node | {"Service": service})
+        check = {"Node": "external", "CheckID": "c", "ServiceID": "web"}
+        operation = {"Check": {"Verb": "set", "Check": check}}
+        server.call("PUT", "/v1/txn", [operation] * 69)
+        status, _, text = server.request("PUT", "/v1/txn", [operation] * 70)
+        assert status == 400 and b"tags (limit: 4194304 bytes)" in text
+
+
 def test_large_results_of_a_write_arrive_whole():
     """Results of over 256 KiB are converted in steps."""
     dice = random.Random(1)

@@ -14,8 +14,8 @@
 
 enum {
     SHARE_WRITE_US = 25, /* what every write costs; a share holds a thousand */
-    /* Bytes delay later writes on their way to the disks. A share holds about 8 MiB. */
-    SHARE_BYTES_PER_US = 320,
+    /* Bytes delay later writes on their way to the disks. A share holds about 3 MiB. */
+    SHARE_BYTES_PER_US = 128,
 };
 
 struct consensus_share {

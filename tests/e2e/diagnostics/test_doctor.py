@@ -177,6 +177,7 @@ def test_each_agents_responses_are_compared(site):
     with reloaded(agent, domain="example"):
         assert "domain" in finds(server, "restart-pending")["restart-pending"]["Advice"]
     finds(server, "")
+    primary.write("catalog/deregister", Node=primary.node, CheckID="load")
 
 
 def test_the_findings_respect_the_callers_permissions(site):

@@ -11,6 +11,8 @@ from harness import Site, wait_for
 from harness.topics.doctor import run_doctor
 from harness.topics.patroni_records import LEADER, MIB, REPLICA, MemberRecords, clusters, healthy
 
+pytestmark = pytest.mark.default
+
 CONFIG = {"telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}
 NUMBERS = [
     0,
@@ -173,7 +175,6 @@ def check_other_cluster_is_followed(server, replica):
     assert not [one for one in result["Findings"] if one["Code"] == "incomplete"]
 
 
-@pytest.mark.default
 @pytest.mark.parametrize("seed", [1, *(pytest.param(n, marks=pytest.mark.deep) for n in (2, 3, 4))])
 def test_extreme_values_in_every_field(seed):
     generator = random.Random(seed)
@@ -192,7 +193,6 @@ def test_extreme_values_in_every_field(seed):
         check_other_cluster_is_followed(server, other)
 
 
-@pytest.mark.default
 def test_the_status_of_a_cluster_does_not_grow_with_its_keys():
     with Site(1, CONFIG) as site:
         server = site.servers[0]
@@ -206,7 +206,6 @@ def test_the_status_of_a_cluster_does_not_grow_with_its_keys():
         check_other_cluster_is_followed(server, other)
 
 
-@pytest.mark.default
 def test_clusters_below_a_clusters_prefix_displace_no_other():
     """The groups of `odd` are more than the servers can record."""
     with Site(1, CONFIG) as site:

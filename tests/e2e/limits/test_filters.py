@@ -14,6 +14,8 @@ import pytest
 from harness import Site, wait_for
 from harness.topics.patroni_records import MemberRecords
 
+pytestmark = pytest.mark.default
+
 CHECKS = 40
 COSTLY = ' matches "(.?){300}#"'
 TOO_MUCH = b"The filter needs too much work for one record"
@@ -50,7 +52,6 @@ def start_site():
         yield site
 
 
-@pytest.mark.default
 @pytest.mark.parametrize("path, selector", [one for one in ENDPOINTS if "Notes" in one[1]])
 def test_only_the_costly_filter_fails_on_a_large_record(site, path, selector):
     status, _, text = site.agent.request("GET", filtered(path, selector + COSTLY))
@@ -76,14 +77,12 @@ def count_overtakers(site, target, path, count=100):
         return len(select.select([link.sock for link in links], [], [], 0)[0])
 
 
-@pytest.mark.default
 @pytest.mark.parametrize("path, selector", ENDPOINTS)
 def test_a_renewal_overtakes_a_crowd_of_costly_filters(site, path, selector):
     target = site.agent if path.startswith("agent/") else site.servers[0]
     assert count_overtakers(site, target, filtered(path, selector + COSTLY)) < 50
 
 
-@pytest.mark.default
 def test_a_renewal_overtakes_costly_filters_on_clusters(site):
     server = site.servers[0]
     for number in range(10):
@@ -93,7 +92,6 @@ def test_a_renewal_overtakes_costly_filters_on_clusters(site):
     assert count_overtakers(site, server, path) < 50
 
 
-@pytest.mark.default
 def test_an_agents_listing_is_complete_while_its_checks_change():
     """Each step of the filter ends after one check, and others come and go in between."""
     generator = random.Random(1)
@@ -113,7 +111,6 @@ def test_an_agents_listing_is_complete_while_its_checks_change():
         assert stable <= set(listed) and len(listed) == len(set(listed))
 
 
-@pytest.mark.default
 def test_an_ordinary_filter_lists_thousands_of_an_agents_checks():
     with Site(1) as site:
         agent = site.servers[0]
@@ -123,7 +120,6 @@ def test_an_ordinary_filter_lists_thousands_of_an_agents_checks():
         assert len(agent.get_json(filtered("agent/checks", 'Status == "critical"'))) == 8000
 
 
-@pytest.mark.default
 def test_an_agent_ignores_only_the_event_with_costly_filters():
     with Site(1) as site:
         agent = site.servers[0]
@@ -136,7 +132,6 @@ def test_an_agent_ignores_only_the_event_with_costly_filters():
         wait_for("the warning", lambda: "its filters need too much work" in agent.log())
 
 
-@pytest.mark.default
 def test_a_costly_template_fails_only_for_a_long_name(site):
     template = {"Type": "name_prefix_match", "Regexp": "^q-(?:.?){400}#?"}
     query = {"Name": "q-", "Template": template, "Service": {"Service": "small"}}

@@ -13,9 +13,6 @@ enum {
     ROOM_TICK_MS = 20, /* Memory is freed in many places, so the waiting requests poll for it. */
     /* A listing takes its memory some time after its start. More of them would read in vain. */
     ROOM_WAKES_MAX = 64,
-    /* Each waiting stream of HTTP/2 holds memory too. Beyond this many waiting requests, they could
-     * leave their address none for a new connection. */
-    ROOM_STREAMS_MAX = 1024,
 };
 
 static bool room_never_waits(const struct http_request *request, size_t bytes)
@@ -46,8 +43,7 @@ bool http_room_admit(struct http_request *request, const struct http_body *share
     const bool has_waited = private->room_bytes > 0;
     size_t needed = shared != NULL && shared->charge.budget != NULL ? 0 : bytes;
 
-    if (room_never_waits(request, bytes) ||
-        (conn->is_h2 && conn->client->room_waiters >= ROOM_STREAMS_MAX)) {
+    if (room_never_waits(request, bytes)) {
         return true;
     }
     if (conn->call != NULL) {

@@ -1,7 +1,7 @@
 """Tests that a client that reads gets its whole response, even if all responses together exceed
 the memory for them, and that Patroni's responses do not wait for that memory.
 
-The clients read nothing until the agents are idle, so the responses must wait."""
+The clients read nothing at first, so the responses must wait."""
 import collections
 import concurrent.futures
 import contextlib
@@ -13,14 +13,13 @@ import msgpack
 import pytest
 
 from budgets import HEAP_FACTOR, PEER_MIB, peak_mib
-from harness import SERVER_PORT, Site, network, setting_up
+from harness import SERVER_PORT, Site, network, setting_up, wait_for
 from harness.tls import HTTPS, CertificateAuthority
 from harness.topics import floods, wire
 from harness.topics.watchers import PATRONI_HEADERS, wait_idle
 
 MIB = 1 << 20
 LIMITS = {"limits": {"kv_max_value_size": 8 * MIB}}
-DELAY = "delaying responses"
 
 
 @pytest.fixture(name="site")
@@ -40,6 +39,11 @@ def write_value(site, agents, size):
     site.servers[0].store("large/0", value)
     wait_idle(*agents)
     return value
+
+
+def wait_for_delay(agent):
+    """On a busy machine, an agent can look idle before it has read all requests."""
+    wait_for("a delayed response", lambda: "delaying responses" in agent.log())
 
 
 def check_patroni_is_served(agent):
@@ -69,7 +73,7 @@ def test_http_1(site, secure, seed):
             path = "/v1/kv/large/0?%s&index=%s" % (form, site.index)
             links[-1].sendall(b"GET %s HTTP/1.1\r\nHost: x\r\n\r\n" % path.encode())
         size = len(write_value(site, [server], generator.randrange(4 * MIB, 5 * MIB)))
-        assert DELAY in server.log()
+        wait_for_delay(server)
         check_patroni_is_served(server)
 
         def read(link):
@@ -114,7 +118,7 @@ def test_http_2(site, relayed, form, streams, size):
             for link in (first, second):
                 link.sendall(floods.preface(0) + requests)
             write_value(site, [agent, site.servers[0]], size)
-            assert DELAY in agent.log()
+            wait_for_delay(agent)
             check_patroni_is_served(agent)
             sizes = read_all(lambda link: read_streams(link, streams), [first, second])
     assert sizes == {frozenset([size]): 2}
@@ -130,7 +134,7 @@ def test_calls_of_consul_agents(site, method):
         for link in links:
             link.sendall(b"\0" + wire.rpc.encode({"Seq": 1, "ServiceMethod": method}, query))
         value = write_value(site, [server], 5 * MIB)
-        assert DELAY in server.log()
+        wait_for_delay(server)
 
         def read(link):
             with link.makefile("rb", buffering=0) as file:
@@ -153,7 +157,7 @@ def test_an_agents_own_listings(site):
         for link in links:
             link.sendall(b"GET /v1/agent/checks?pretty HTTP/1.1\r\nHost: x\r\n\r\n")
         wait_idle(server)
-        assert DELAY in server.log()
+        wait_for_delay(server)
 
         def read(link):
             with http.client.HTTPResponse(link) as response:

@@ -45,6 +45,7 @@ METRICS_PAGE = "docs/reference/metrics.md"
 FINDINGS_PAGE = "docs/reference/doctor.md"
 GUARANTEES_PAGE = "docs/reference/guarantees.md"
 MUTANTS = "tests/sim/mutants/"
+GUARANTEE_TESTS = MUTANTS + "guarantees.toml"
 ARCHITECTURE_PAGE = "docs/internals/architecture.md"
 ALERT_RULES = "docs/how-to/alerts.yml"
 WRITE_COMMAND = "tests/lint/check_docs.py --write"
@@ -569,44 +570,61 @@ def check_docs_paths():
 # --- Tests ---
 
 
+def check_pytest_name(source, name):
+    file, test = name.split("::")
+    paths = [path for path in project_files() if path.endswith("/" + file)]
+    if not any("\ndef %s(" % test in read(path) for path in paths):
+        yield "%s: %s has no test %s" % (source, file, test)
+
+
 def check_named_tests():
     """Checks each `test_file.py::test_name`, and each `name` in `tests/unit/file.c`."""
     for page in project_files():
         if not page.endswith(".md"):
             continue
-        for file, test in re.findall(r"`(test_\w+\.py)::(\w+)`", read(page)):
-            paths = [path for path in project_files() if path.endswith("/" + file)]
-            if not any("\ndef %s(" % test in read(path) for path in paths):
-                yield "%s: %s has no test %s" % (page, file, test)
+        for name in re.findall(r"`(test_\w+\.py::\w+)`", read(page)):
+            yield from check_pytest_name(page, name)
         for test, file in re.findall(r"`(\w+)`\s+in\s+`(tests/unit/[\w/]+\.c)`", read(page)):
             if (ROOT / file).exists() and "void %s(" % test not in read(file):
                 yield "%s: %s has no test %s" % (page, file, test)
 
 
+def check_guarantees_are_listed():
+    """A guarantee is a list item that begins with a bold sentence."""
+    phrases = [entry["says"] for entry in tomllib.loads(read(GUARANTEE_TESTS))["guarantee"]]
+    bold = re.findall(r"(?ms)^- \*\*(.*?)\*\*", read(GUARANTEES_PAGE))
+    sentences = [" ".join(sentence.split()) for sentence in bold]
+    for sentence in sentences:
+        if not any(phrase in sentence for phrase in phrases):
+            yield "%s has no tests for: %s" % (GUARANTEE_TESTS, sentence)
+    for phrase in phrases:
+        if (count := sum(phrase in sentence for sentence in sentences)) != 1:
+            yield "%s: %d guarantees say '%s'" % (GUARANTEE_TESTS, count, phrase)
+
+
 def check_guarantees():
-    """A guarantee is a list item that ends with lines of tests, which may begin with "Tests:". A
-    name without "::" is that of a test in suite.cmake. The first test must be the guarantee's own,
-    and must have a mutant."""
+    yield from check_guarantees_are_listed()
     mutants = tomllib.loads(read(MUTANTS + "mutants.toml"))["mutant"]
     mutated = {mutant["test"] for mutant in mutants if "test" in mutant}
     suite = re.findall(
         r"(?m)^proconsul_(?:test|simulation|site_fault)\((\w+) ", read("tests/suite.cmake")
     )
     named = set()
-    for item in re.findall(r"(?m)^- .*\n(?:\n?  .*\n)*", read(GUARANTEES_PAGE)):
-        lines = re.findall(r"(?m)^  (?:Tests: )?(?:`[\w.:]+`,? ?)+$", item)
-        tests = re.findall(r"`([^`]+)`", "".join(lines))
+    for entry in tomllib.loads(read(GUARANTEE_TESTS))["guarantee"]:
+        tests = entry["tests"]
         if not tests or tests[0] not in mutated - named:
             yield "%s: no test with its own mutant comes first for: %s" % (
-                GUARANTEES_PAGE,
-                item.splitlines()[0],
+                GUARANTEE_TESTS,
+                entry["says"],
             )
         for test in tests:
-            if "::" not in test and test not in suite:
-                yield "%s: tests/suite.cmake has no test %s" % (GUARANTEES_PAGE, test)
+            if "::" in test:
+                yield from check_pytest_name(GUARANTEE_TESTS, test)
+            elif test not in suite:
+                yield "%s: tests/suite.cmake has no test %s" % (GUARANTEE_TESTS, test)
         named.update(tests)
     for test in sorted(mutated - named):
-        yield "%s does not name %s, which has a mutant" % (GUARANTEES_PAGE, test)
+        yield "%s does not name %s, which has a mutant" % (GUARANTEE_TESTS, test)
 
 
 def check_mutants():
@@ -647,7 +665,7 @@ def check_architecture():
 
 
 def check_threat_model():
-    page = "docs/internals/attacks.md"
+    page = "tests/e2e/acl/attacks.md"
     for statement, tests in re.findall(r"^\| (.+?) \|(.*)\|$", read(page), re.M):
         if tests != " Test " and "`" not in tests:
             yield "%s: no test is named for: %s" % (page, statement)

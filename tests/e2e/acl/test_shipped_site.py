@@ -1,4 +1,4 @@
-"""Tests what docs/internals/attacks.md says about an outsider and a local user, on a site that is
+"""Tests what tests/e2e/acl/attacks.md says about an outsider and a local user, on a site that is
 set up as in the deployment guide: with the files of `site create`, and under the shipped units.
 
 The test's own network namespace is the outsider's host."""

@@ -1,4 +1,4 @@
-"""Tests what docs/internals/attacks.md says that an attacker can do, so that the page stays
+"""Tests what tests/e2e/acl/attacks.md says that an attacker can do, so that the page stays
 true."""
 import contextlib
 import gzip

@@ -1,6 +1,6 @@
 """Decides whether a primary had a reason to stop, and whether two may have run at once.
 
-The rules are those of "When the primary moves" in docs/reference/failure-detection.md."""
+The rules are those of "When the primary moves" in docs/reference/cluster.md."""
 import itertools
 
 from contact import Contact, hinders, periods, stops

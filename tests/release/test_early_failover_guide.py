@@ -1,5 +1,5 @@
-"""Follows docs/how-to/early-failover.md on a site from `proconsul site create`. Each test continues
-from the state that the previous one has left. See tests/harness/topics/guides.py."""
+"""Follows docs/reference/early-failover.md on a site from `proconsul site create`. Each test
+continues from the state that the previous one has left. See tests/harness/topics/guides.py."""
 import re
 
 import pytest
@@ -8,9 +8,8 @@ from harness import wait_for
 from harness.topics.guides import GuideSite, guide
 from harness.topics.recent_patroni import recent_patroni
 
-PAGE = "early-failover"
+PAGE = "../reference/early-failover"
 PATRONICTL = "patronictl -c /etc/patroni/config.yml "
-
 
 @pytest.fixture(name="site", scope="module")
 def deploy_site():
@@ -18,14 +17,10 @@ def deploy_site():
         site.deploy()
         yield site
 
-
 def wait_state(site, state):
-    wait_for(
-        "the state " + state,
-        lambda: '"State": "%s"' % state in site.app.attempt(guide(PAGE, "state")).stdout,
-        60,
-    )
-
+    command = guide(PAGE, "state", SCOPE="patroni")
+    shown = r"(?m)^Early failover: +%s$" % state
+    wait_for("the state " + state, lambda: re.search(shown, site.app.attempt(command).stdout), 60)
 
 def wait_standbys(primary, count):
     wait_for(
@@ -33,7 +28,6 @@ def wait_standbys(primary, count):
         lambda: primary.attempt(PATRONICTL + "list").stdout.count("Sync Standby") == count,
         60,
     )
-
 
 def test_enable_it(site):
     with site.undisturbed() as primary:
@@ -51,12 +45,10 @@ def test_enable_it(site):
             in site.app.attempt("proconsul doctor -format=json -settle=0s").stdout
         )
 
-
 def test_an_upgrade_does_not_trigger_it(site):
     with site.undisturbed():
         site.restart_all()
         wait_state(site, "armed")
-
 
 def test_switch_over_to_each_member(site):
     with site.undisturbed() as primary:
@@ -75,7 +67,6 @@ def test_switch_over_to_each_member(site):
         wait_standbys(primary, 1)
         wait_state(site, "armed")
 
-
 def test_power_off_the_primary(site):
     old = site.wait_primary()
     old.sql("CREATE TABLE committed AS SELECT 1")
@@ -93,7 +84,6 @@ def test_power_off_the_primary(site):
     old.host.reconnect()
     site.install(old)
     site.wait_servers()
-
 
 def test_pause_forbid_and_disable_it(site):
     with site.undisturbed() as primary:

@@ -1,6 +1,6 @@
 /* Implements endpoints that Consul does not have: the journal of cluster events, the history of a
  * key, node or service as derived from that journal, the status of Patroni clusters, and each
- * server's Raft and disk statistics ("vitals"). See docs/reference/journal.md. */
+ * server's Raft and disk statistics ("vitals"). See docs/reference/diagnostic-api.md. */
 
 #include <stdlib.h>
 

@@ -207,7 +207,7 @@ static bool patroni_apply(struct site *site, const char *scope, bool added)
     if (early && !(added && configured) && json_object_get(cluster, "early_failover") == NULL) {
         return site_error(site,
                           "-early-failover applies only to a new cluster. For %s, follow "
-                          "docs/how-to/early-failover.md",
+                          "docs/reference/early-failover.md",
                           scope);
     }
     if (early && added) {

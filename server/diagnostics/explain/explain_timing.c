@@ -11,7 +11,7 @@
 
 enum {
     /* A node is normally marked failed within DETECTION_MS of its failure, and almost always within
-     * DETECTION_SLOW_MS (docs/reference/failure-detection.md). */
+     * DETECTION_SLOW_MS (docs/reference/cluster.md). */
     DETECTION_MS = 15 * 1000,
     DETECTION_SLOW_MS = 30 * 1000,
     FLAPPING_MS = 10 * 60 * 1000,

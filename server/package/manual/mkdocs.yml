@@ -23,6 +23,7 @@ plugins:
 # The pages in internals/ are built too, because other pages link to them.
 nav:
   - Overview: README.md
+  - Concepts: concepts.md
   - Try it: tutorial/demo.md
   - Set up a site:
       - how-to/install.md
@@ -84,16 +85,13 @@ nav:
       - how-to/trace-name.md
       - how-to/security.md
       - how-to/maintenance.md
-      - how-to/early-failover.md
       - how-to/standby-datacenter.md
       - how-to/acl-replication.md
   - Reference:
-      - reference/glossary.md
       - reference/changes.md
       - reference/stability.md
       - reference/configuration.md
       - reference/commands.md
-      - reference/failure-detection.md
       - reference/readers.md
       - reference/patroni-status.md
       - reference/doctor.md
@@ -102,7 +100,6 @@ nav:
       - reference/agent.md
       - reference/dns.md
       - reference/metrics.md
-      - reference/journal.md
       - reference/diagnostic-api.md
       - reference/limits.md
       - reference/threat-model.md

@@ -2,8 +2,8 @@
 #define SERVER_STATE_TABLES_JOURNAL_H
 
 /* The journal records what happened to sessions, locks, members and checks, and why
- * (docs/reference/journal.md). It is a table in the replicated state, so all functions here are
- * deterministic.
+ * (docs/reference/diagnostic-api.md#journal). It is a table in the replicated state, so all
+ * functions here are deterministic.
  *
  * The state machine cannot know the time of a command, its sender, or a session's last renewal. The
  * proposing server attaches these facts to the command as its "origin" (command_encode_journaled).

@@ -47,7 +47,7 @@ def test_patroni_takes_the_shortest_ttl_when_its_own_is_refused(caplog):
             dcs.refresh_session()
         (session,) = server.get_json("/v1/session/list")
         assert session["TTL"] == "10.0s"
-        # docs/reference/failure-detection.md relies on these defaults of Patroni.
+        # docs/reference/cluster.md relies on these defaults of Patroni.
         assert session["LockDelay"] == 1_000_000 and not session["NodeChecks"]
         # As in Consul, the Config object does not contain SessionTTLMin.
         assert "SessionTTLMin" not in server.get_json("/v1/agent/self")["Config"]

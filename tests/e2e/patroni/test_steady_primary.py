@@ -1,5 +1,5 @@
 """Tests the events that must not move a real Patroni primary, according to "When the primary moves"
-in docs/reference/failure-detection.md. Each one lasts for longer than the lock's TTL."""
+in docs/reference/cluster.md. Each one lasts for longer than the lock's TTL."""
 import signal
 import time
 

@@ -23,7 +23,7 @@ void message_put_raft(struct buffer *out, const struct raft_message *message)
                                  (message->transfer ? MESSAGE_TRANSFER : 0)));
     buffer_put_u64(out, message->match_index);
     buffer_put_u64(out, message->hint_index);
-    /* A pre-vote has no hint, so it uses that field. Earlier versions ignore it there. */
+    /* A pre-vote has no hint, so it uses that field. */
     if (message->type == RAFT_PRE_VOTE_RESPONSE) {
         buffer_put_u64(out, message->term_skip);
     } else {
@@ -209,12 +209,10 @@ void message_put_peer_status(struct buffer *out, const struct message_peer_statu
     buffer_put_u8(out, (uint8_t)((peer_status->catching_up ? PEER_STATUS_CATCHING_UP : 0) |
                                  (peer_status->led ? PEER_STATUS_LED : 0)));
     buffer_put_u64(out, peer_status->choice);
-    if (peer_status->knows_surplus) {
-        buffer_put_u8(out, peer_status->intended_voters);
-        buffer_put_u8(out, peer_status->terminating);
-        buffer_put_u16(out, peer_status->paused_ms);
-        buffer_put_u8(out, peer_status->relieves);
-    }
+    buffer_put_u8(out, peer_status->intended_voters);
+    buffer_put_u8(out, peer_status->terminating);
+    buffer_put_u16(out, peer_status->paused_ms);
+    buffer_put_u8(out, peer_status->relieves);
 }
 
 bool message_get_peer_status(struct slice payload, struct message_peer_status *peer_status)
@@ -225,11 +223,10 @@ bool message_get_peer_status(struct slice payload, struct message_peer_status *p
     peer_status->catching_up = (flags & PEER_STATUS_CATCHING_UP) != 0;
     peer_status->led = (flags & PEER_STATUS_LED) != 0;
     peer_status->choice = reader_u64(&reader);
+    peer_status->intended_voters = reader_u8(&reader);
+    peer_status->terminating = reader_u8(&reader) != 0;
     struct reader optional = reader; /* Missing bytes are read as zero. */
 
-    peer_status->intended_voters = reader_u8(&optional);
-    peer_status->terminating = reader_u8(&optional) != 0;
-    peer_status->knows_surplus = !optional.failed;
     peer_status->paused_ms = reader_u16(&optional);
     peer_status->relieves = reader_u8(&optional) != 0;
     return !reader.failed && (flags & ~(PEER_STATUS_CATCHING_UP | PEER_STATUS_LED)) == 0;
@@ -295,7 +292,7 @@ void message_put_state_report(struct buffer *out, const struct message_state_rep
     buffer_put_u64(out, report->position.leader);
     buffer_put_u64(out, report->position.leader_term);
     buffer_put_u64(out, report->position.configuration_index);
-    /* Version 0.9.0 writes and reads only the first of these two bytes. */
+    /* The first byte counts if the reader does not know the value of the second. */
     buffer_put_u8(out, report->certificate_alarm == CERTIFICATE_ALARM_INVALID);
     buffer_put_u8(out, (uint8_t)report->certificate_alarm);
 }
@@ -326,12 +323,10 @@ bool message_get_state_report(struct slice payload, struct message_state_report 
     if (reader_u8(&reader) != 0) {
         report.certificate_alarm = CERTIFICATE_ALARM_INVALID;
     }
-    if (reader.at < reader.end) {
-        const uint8_t alarm = reader_u8(&reader);
+    const uint8_t alarm = reader_u8(&reader);
 
-        if (alarm <= CERTIFICATE_ALARM_INVALID) {
-            report.certificate_alarm = (enum certificate_alarm)alarm;
-        }
+    if (alarm <= CERTIFICATE_ALARM_INVALID) {
+        report.certificate_alarm = (enum certificate_alarm)alarm;
     }
     if (!reader.failed) {
         *out = report;

@@ -57,15 +57,10 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
         return false;
     }
     if (peer->supported_level < self->required_level) {
-        const char *target = PROCONSUL_VERSION;
-
-        if (peer->supported_level < FEATURE_LEVEL_MIN) {
-            target = "0.9.0 first"; /* This version would refuse its data_dir. */
-        }
         (void)snprintf(reason, reason_bytes,
                        "server %s is too old for the cluster of server %s, which has reached "
                        "feature level %d; upgrade it to %s",
-                       peer->name, self->name, self->required_level, target);
+                       peer->name, self->name, self->required_level, PROCONSUL_VERSION);
         return false;
     }
     if (uuid_is_zero(&self->cluster_id) || uuid_is_zero(&peer->cluster_id) ||

@@ -30,9 +30,8 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
  * encoded as a u8 level, the datacenter and the node name. Each name is a u8 length followed by the
  * text. Frames follow at once, so nothing can be appended. */
 struct hello_agent {
-    /* The highest feature level that the agent supports. Version 0.9.0 sends 2, and accepts any
-     * value but 0. A request may have been relayed, so only its ?level says who reads the response.
-     */
+    /* The highest feature level that the agent supports. A request may have been relayed, so only
+     * its ?level says who reads the response. */
     uint8_t level;
     struct slice datacenter, node; /* Borrowed from the input of hello_agent_get. */
 };

@@ -4,7 +4,6 @@
 #include <assert.h>
 #include <stdlib.h>
 
-#include "server/consensus/membership/removed_servers.h"
 #include "server/consensus/message.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
@@ -24,19 +23,6 @@ static void check_raft(struct slice payload, struct raft_entry *entries)
     }
     assert(out.size == payload.size);
     buffer_deinit(&out);
-}
-
-/* Merging a list for the second time must change nothing. */
-static void check_removed_servers(struct slice payload)
-{
-    struct removed_servers list = {.count = 0};
-    bool changed;
-
-    if (removed_servers_merge(&list, payload, 1, &changed)) {
-        assert(changed == (payload.size > 0));
-        assert(removed_servers_merge(&list, payload, 1, &changed));
-        assert(!changed);
-    }
 }
 
 /* A valid message with timers must encode to the same bytes again. */
@@ -114,6 +100,5 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     check_raft(payload, entries);
     check_rpc(payload);
     check_timers(payload);
-    check_removed_servers(payload);
     return 0;
 }

@@ -35,7 +35,7 @@ static const char catch_up_text[] =
  * entry. */
 static const char catch_up_voted_text[] = "voted\n";
 
-/* The line that stands for RAFT_CATCHING_UP_UNVERIFIED. Version 0.9.0 ignores it. */
+/* The line that stands for RAFT_CATCHING_UP_UNVERIFIED. */
 static const char catch_up_unverified_text[] = "unverified\n";
 
 enum {

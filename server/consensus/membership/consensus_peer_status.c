@@ -133,7 +133,6 @@ static struct message_peer_status peer_status_now(const struct consensus *consen
         .catching_up = consensus->catch_up.active,
         .led = consensus->leader != 0,
         .choice = consensus->peer_statuses.choice,
-        .knows_surplus = true,
         .intended_voters = consensus->options.intended_voters,
         .terminating = consensus->operators.terminating,
         .paused_ms = consensus_pauses_total_ms(&consensus->loop.pauses, now_ms),

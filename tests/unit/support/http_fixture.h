@@ -460,19 +460,6 @@ enum feature_level consensus_feature_level(struct consensus *consensus)
     return consensus->level;
 }
 
-bool consensus_forget_removed_server(struct consensus *consensus, struct slice server)
-{
-    (void)consensus;
-    (void)server;
-    return false;
-}
-
-void consensus_forget_server(struct consensus *consensus, struct slice server)
-{
-    (void)consensus;
-    (void)server;
-}
-
 bool consensus_is_leader(const struct consensus *consensus)
 {
     return consensus->failure == CONSENSUS_OK;

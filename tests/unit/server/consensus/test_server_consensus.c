@@ -399,12 +399,11 @@ static void a_forwarded_batch_goes_into_the_log_as_a_whole(void **state)
 static void status_messages_may_have_extra_bytes(void **state)
 {
     struct message_peer_status status = {.led = true, .choice = 7};
-    struct consensus_condition condition = {.version = "1.0.0", .applied_index = 9};
+    struct consensus_condition condition = {.version = "1.2.0", .applied_index = 9};
     struct buffer out = {0};
 
     (void)state;
     message_put_peer_status(&out, &status);
-    assert_false(message_get_peer_status(slice_from(out.data, out.size - 1), &status));
     buffer_put_u64(&out, UINT64_MAX);
     assert_true(message_get_peer_status(buffer_slice(&out), &status));
     assert_int_equal(status.choice, 7);
@@ -418,22 +417,21 @@ static void status_messages_may_have_extra_bytes(void **state)
     buffer_deinit(&out);
 }
 
-/* Version 0.9.0 ends the report with a flag for an invalid certificate, and ignores further bytes.
- */
-static void a_certificate_alarm_begins_with_the_flag_of_the_last_release(void **state)
+static void a_flag_stands_in_for_a_certificate_alarm_of_a_later_release(void **state)
 {
     (void)state;
     for (enum certificate_alarm alarm = 0; alarm <= CERTIFICATE_ALARM_INVALID; alarm++) {
         const bool invalid = alarm == CERTIFICATE_ALARM_INVALID;
-        enum { OLD_BYTES = 104 };
+        enum { FLAG_AT = 103 };
         struct message_state_report report = {.certificate_alarm = alarm};
         struct buffer out = {0};
 
         message_put_state_report(&out, &report);
-        assert_int_equal(out.data[OLD_BYTES - 1], invalid);
+        assert_int_equal(out.data[FLAG_AT], invalid);
         assert_true(message_get_state_report(buffer_slice(&out), &report));
         assert_int_equal(report.certificate_alarm, alarm);
-        assert_true(message_get_state_report(slice_from(out.data, OLD_BYTES), &report));
+        out.data[FLAG_AT + 1] = CERTIFICATE_ALARM_INVALID + 1;
+        assert_true(message_get_state_report(buffer_slice(&out), &report));
         assert_int_equal(report.certificate_alarm, invalid ? alarm : CERTIFICATE_ALARM_NONE);
         buffer_deinit(&out);
     }
@@ -443,7 +441,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(status_messages_may_have_extra_bytes),
-        cmocka_unit_test(a_certificate_alarm_begins_with_the_flag_of_the_last_release),
+        cmocka_unit_test(a_flag_stands_in_for_a_certificate_alarm_of_a_later_release),
         cmocka_unit_test(a_write_through_any_server_is_read_through_every_other),
         cmocka_unit_test(many_writes_through_all_servers_leave_equal_stores),
         cmocka_unit_test(the_cluster_continues_without_the_leader_which_then_catches_up),

@@ -4,7 +4,7 @@
 /* The write-ahead log stores Raft entries, the term and the vote as records in segment files. A
  * dedicated writer thread uses group commit: everything that is queued during one sync forms the
  * next batch. Recent entries are cached in memory, and older ones are read from their segments.
- * docs/internals/wal-format.md describes the format.
+ * docs/internals/formats.md describes the format.
  *
  * Call all functions from one thread, the event loop. The callbacks in `struct wal_options` run on
  * the writer thread.

@@ -1,4 +1,4 @@
-/* Encodes and decodes segment headers and records, as described in docs/internals/wal-format.md.
+/* Encodes and decodes segment headers and records, as described in docs/internals/formats.md.
  * All numbers are little-endian. */
 
 #include <assert.h>

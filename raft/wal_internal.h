@@ -1,7 +1,7 @@
 #ifndef RAFT_WAL_INTERNAL_H
 #define RAFT_WAL_INTERNAL_H
 
-/* Definitions shared by the wal_*.c files: the disk format (docs/internals/wal-format.md), the
+/* Definitions shared by the wal_*.c files: the disk format (docs/internals/formats.md), the
  * segment index, the window of cached entries, and the state that the event loop and the writer
  * thread exchange.
  *

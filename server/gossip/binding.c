@@ -1,4 +1,27 @@
-/* Implements the rules that bind a client agent to one cluster. */
+/* Implements the rules that bind a client agent to one cluster.
+ *
+ * Two sites may share a network, a datacenter name and a gossip key. Consul would merge their
+ * pools. A member therefore labels its messages with the servers' cluster ID, and drops those
+ * with another label. The server port checks the ID too. An agent with an ID sends no request to
+ * a server without one, because that server could found a site and then respond.
+ *
+ * An agent that has lost its servers scans its join addresses and known servers every few
+ * seconds. A reused address must not draw it away, so it moves only if all of these hold:
+ * 1. No server of its own site has responded.
+ * 2. In two scans in a row, join addresses have led to the same other site, and to no third one.
+ * 3. At least half of the join addresses lead there. Fewer are enough after 30 s, unless the
+ *    agent met that site while its own servers were working.
+ * 4. A server of that site has taken over the agent's Patroni clusters (scopes.c).
+ *
+ * After a change of retry_join, the agent scans even while it has servers. Conditions 1 and 4 do
+ * not apply then, and a move also clears the DNS mirror. After its start, the agent gives the
+ * new addresses half a second before it uses its saved servers, so that no write that is meant
+ * for the new site reaches the old one.
+ *
+ * An agent that has refused an automatic join scans once it is connected to a server. If one
+ * address leads to its own site, and another to a second site with a live server, it reports
+ * second-cluster, and scans every 10 s while that lasts. Only the responses to its own requests
+ * count, so a message from another site cannot cause the finding. */
 
 #include "server/gossip/binding.h"
 

@@ -9,7 +9,7 @@
  *   that the agent depends on. An empty cluster would grant a lock that is held.
  *
  * The module does no I/O. The membership passes it the responses of other members, and carries out
- * its decisions. docs/internals/gossip.md explains the rules. */
+ * its decisions. binding.c explains the rules. */
 
 #include "kv/util/buffer.h"
 #include "kv/util/uuid.h"

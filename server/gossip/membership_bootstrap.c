@@ -3,7 +3,13 @@
  * An empty server may have lost its data_dir, or may be meant to join servers that it cannot reach
  * yet. A second cluster would grant Patroni's leader lock a second time. The server therefore
  * requests the member list from each entry of retry_join, and more than half of the entries must
- * know no server with data. Silence is no such response. */
+ * know no server with data. Silence is no such response.
+ *
+ * - A name counts if more than half of its addresses in one family do.
+ * - An entry that leads only to this host and its gossip port is this server. If no entry does,
+ *   the server is counted in addition.
+ * - A client agent that belongs to a site does not count.
+ * - After one response from a server with data, the server founds no site until it restarts. */
 
 #include <arpa/inet.h>
 #include <assert.h>

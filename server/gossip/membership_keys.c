@@ -1,4 +1,11 @@
-/* Chooses between the configured gossip key and the keys in data_dir/serf. */
+/* Chooses between the configured gossip key and the keys in data_dir/serf.
+ *
+ * The saved keys take precedence over `encrypt` once the agent has met another member, so a
+ * mistyped key cannot cut off a working agent. An agent that has missed a rotation recognizes
+ * this from its failed joins, because members encrypt their errors with their primary key. It
+ * replaces its keyring with `encrypt` if more members have responded with that key than it has
+ * live servers. The key must not be among its last 16 primary keys, or a removed host could draw
+ * the agent back to a removed key. */
 
 #include <openssl/sha.h>
 

@@ -1,4 +1,19 @@
-/* Encodes the lists of Patroni clusters and the reports about them. */
+/* Encodes the lists of Patroni clusters and the reports about them.
+ *
+ * An agent serves a member once it has relayed the lock on a member key. After each start, it
+ * also asks the servers for the members of its node. If neither shows a member although Patroni
+ * renews a session, the clusters that Patroni reads count. The agent saves the list in
+ * serf/local.snapshot, and forgets a cluster only when its own servers have neither its
+ * "initialize" key nor a member. A stopped Patroni could otherwise start on an empty site. A
+ * file of 1.2.0 has no list. Until its servers have responded, that agent counts every cluster
+ * that Patroni reads or DNS knows, and moves only if there is one and all were restored.
+ *
+ * Each scan lists these clusters and those of the DNS mirror, and a fit server reports on each.
+ * The question travels with gossip, because an agent may have no valid certificate or token
+ * before the restore. Any member of the pool can thus test whether the site has a cluster of a
+ * given name. A cluster counts as restored if one command has created its "status" key and
+ * written "config" or "initialize". Only a completed restore does that, and only for a cluster
+ * that the site lacked. */
 
 #include "server/gossip/scopes.h"
 

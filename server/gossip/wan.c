@@ -1,5 +1,17 @@
 /* Runs the WAN pool: publishes this server's tags there, brings in the other local servers
- * ("flooding" in Consul), and remembers the servers of other datacenters across a restart. */
+ * ("flooding" in Consul), and remembers the servers of other datacenters across a restart.
+ *
+ * A failure of the WAN must not affect the local datacenter, so no error here stops the server.
+ * If the port is taken, it runs without the pool. One join federates all local servers. Failed
+ * remote servers are saved too, so that after a restart their datacenter is unreachable rather
+ * than unknown, and DNS does not answer NXDOMAIN. force-leave removes a saved entry only on the
+ * server that receives the request.
+ *
+ * Unlike Consul, a server that exhausts retry_max_wan keeps trying, and start_join_wan is
+ * treated like retry_join_wan. The push/pull interval and the TCP timeout are those of the LAN
+ * pool. Datacenters are sorted by measured round-trip time. force-leave accepts NODE.DATACENTER,
+ * with or without -wan. A keyring operation runs in the WAN pool and in every LAN pool. It fails
+ * if any part fails, and can be repeated. */
 
 #include "server/gossip/wan.h"
 

@@ -2,7 +2,7 @@
 #define SERVER_GOSSIP_WAN_H
 
 /* The WAN gossip pool, in which the servers of all datacenters meet under the name "node.dc". Its
- * events never reach Raft or the catalog. docs/internals/federation.md describes the design.
+ * events never reach Raft or the catalog. wan.c describes the design.
  *
  * A server is federated while it knows a server of another datacenter that has not left. Until then
  * it only listens: it runs no timer, sends nothing and writes no file. */

@@ -1,4 +1,26 @@
-/* Accounts for the memory that peers use. */
+/* Accounts for the memory that peers use.
+ *
+ * Links between servers have a second total of the same size, so that no client can take memory
+ * from Raft. At a limit, a large request gets status 500. An HTTP/2 stream, an RPC call, a
+ * response that cannot wait or a link may be aborted instead. The response to a read waits
+ * (http_room.c). Beyond half of a limit, an address gets one such response at a time, so that
+ * the other half remains for Patroni and for writes. Responses of up to 16 KiB, and small ones
+ * over HTTP/1, never wait.
+ *
+ * A request on the HTTP ports is anonymous until its token has been found valid, and always
+ * without ACLs. On the server port, it is anonymous if an agent relays it for a client that has
+ * no valid token and may write nothing. The limits for one address apply separately to anonymous
+ * requests. A client agent does not check the tokens that it relays. When anonymous requests
+ * have used half of their part, it therefore streams each body of over 64 KiB that has a token,
+ * and the server decides.
+ *
+ * The total does not include:
+ * - A small request or response on an HTTP/1 connection, and up to 80 KiB of pipelined input.
+ * - The state and buffers of TLS, and the kernel's socket buffers.
+ * - The part of a streamed body that a client agent has not passed on, about 512 KiB at most.
+ * - The listings for slow clients and the shared responses, which have their own totals.
+ *
+ * The first three grow with the number of connections, which http_anonymous.c bounds. */
 
 #include "server/net/budget.h"
 

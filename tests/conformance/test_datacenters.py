@@ -1,5 +1,5 @@
 """Runs several federated datacenters on loopback addresses and checks them from outside. See
-docs/internals/federation.md.
+server/gossip/wan.c.
 
 dc1 and dc3 run PROCONSUL_BINARY, and dc2 runs DC2_BINARY (default: the same). Client agents run the
 same program as their servers, or CLIENT_BINARY. With ACLs, dc1 is the primary, so test a mixed pair

@@ -4,7 +4,7 @@
 - The reference lists exactly the settings, metrics and findings of the sources, and the rules of
   alerts.yml. test_reference.py checks the commands, because that needs the program.
 - The paragraphs about the findings are the program's texts. Each alert names its remedy.
-- Each value on the two pages of limits equals the constant that its row names.
+- Each value on the page of limits equals the constant that its row names.
 - Each relative link in a Markdown file leads to an existing file and heading.
 - docs/README.md lists every page once, except the runbooks, which the incident page lists, and
   the internals, which have their own index.
@@ -38,7 +38,6 @@ INTERNALS_INDEX_PAGE = INTERNALS + "README.md"
 INCIDENT_PAGE = "docs/how-to/troubleshooting.md"
 RUNBOOKS = "docs/runbooks/"
 LIMITS_PAGE = "docs/reference/limits.md"
-INTERNAL_LIMITS_PAGE = "docs/internals/limits.md"
 SETTINGS_PAGE = "docs/reference/configuration.md"
 DIFFERENCES_PAGE = "docs/reference/differences.md"
 METRICS_PAGE = "docs/reference/metrics.md"
@@ -455,7 +454,7 @@ UNITS = {
 }
 
 
-def check_limits_on(page):
+def check_limits(page=LIMITS_PAGE):
     """Checks each row of the form | what | 64 KiB | optional effect | `CONSTANT` |."""
     rows = re.findall(r"^\|[^|]*\| ([^|]*) \|.* `([A-Z][A-Z0-9_]*)` \|$", read(page), re.M)
     if not rows:
@@ -477,11 +476,6 @@ def check_limits_on(page):
                 shown,
                 value_of(constant),
             )
-
-
-def check_limits():
-    yield from check_limits_on(LIMITS_PAGE)
-    yield from check_limits_on(INTERNAL_LIMITS_PAGE)
 
 
 # --- Links and paths ---

@@ -9,7 +9,12 @@
  * - No server rejects a leader or gives up its log unless a write was lost.
  * - After a single revert, all servers end with one history and no operator has to act.
  *
- * sim_rivals.c has the rules for the time while two histories exist. */
+ * sim_rivals.c has the rules for the time while two histories exist.
+ *
+ * An only voter gets four election timeouts to hear that another server has become fit. A site
+ * that began with one voter need not recover by itself if it has lost a write, or if one of only
+ * two voters is catching up. The network and the disks are quick, because the rules for a start
+ * expire. */
 
 #include <inttypes.h>
 #include <string.h>

@@ -7,7 +7,14 @@
  *   server had committed when it rejected a leader. Restarts make no difference. The server can
  *   only give up its log, which is reported.
  * - Once the faults have stopped, a majority that agrees on its history commits within a bound.
- * - A history that has given way does not return after that. */
+ * - A history that has given way does not return after that.
+ *
+ * That bound is 20 election timeouts. A server that is catching up counts once it has rejected
+ * the leader that reported its loss. A snapshot can still replace a committed term unnoticed.
+ *
+ * --rivals makes two histories meet more often. It reverts a server while a minority is down,
+ * and pauses the servers that have the lost writes. It adds power failures and unequal election
+ * timeouts. Half of its runs also require progress while a minority stays down. */
 
 #include <inttypes.h>
 

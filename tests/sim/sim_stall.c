@@ -1,5 +1,9 @@
 /* Checks progress when the network fails while disks are stalled. The checks begin with a healthy
- * cluster, and need the disk model of core mode. */
+ * cluster, and need the disk model of core mode.
+ *
+ * A leader that is cut off while the disks of a majority are stalled must confirm no read, and
+ * reads must resume within two election timeouts of the network. A stalled leader that can send
+ * but not receive must not prevent an election. */
 
 #include "tests/sim/sim.h"
 

@@ -1,5 +1,21 @@
 """Runs one seed: it starts a site, overlaps operations in a storm, and checks that the site then
-converges. series.py starts this module as a process, with the path of a file of options."""
+converges. series.py starts this module as a process, with the path of a file of options.
+
+A seed chooses a variant of the site, and a random subset of the operations, because some faults
+need one operation to be frequent, or another to be absent. All names come from small sets, so that
+the operations collide. The storm lasts a minute, and any HTTP status is acceptable. A seed fails in
+these cases:
+- A process crashes, leaks memory, has a data race, stalls in its shutdown, or exits with a wrong
+  status.
+- A request never ends, or a read of a key gets the response for another key.
+- After the storm, the servers, the catalog, the agents, DNS and the blocking queries do not come to
+  agree. With ACLs, an agent is not compared with the catalog, because its registrations may have
+  lost their permissions.
+- A listing that uses derived keys differs from the complete catalog.
+- A default fails: a primary's name can be cached, a failed handler does not run again, a server has
+  no backup, or a reload chooses the wrong one of a saved and a configured token.
+- An idle agent has leaked descriptors, or keeps using the CPU.
+"""
 import argparse
 import asyncio
 import contextlib

@@ -1,8 +1,19 @@
-"""Overlaps random operations on a real site, and reports what breaks. See docs/internals/swarm.md.
+"""Overlaps random operations on a real site, and reports what breaks.
 
 Run it as root, with a build that has sanitizers in PROCONSUL_BINARY. It runs seeds until it has
 reached --count, --operations or --minutes, and one seed if none is given. The exit status is 1 if
-a seed has failed."""
+a seed has failed.
+
+--jobs runs several sites at once, and --minutes then counts the time of each. Allow half a core for
+a site under ASan, and a whole one under TSan. With much less, the servers stall for seconds, and a
+seed can fail because its site does not recover in time.
+
+A failed seed leaves a directory below build/swarm with each agent's log, and operations.log with
+the requests and events. After a hang, stacks.log has the stacks of all processes, and test.log
+those of Python. A seed fixes the choices but not the timing, so a failure may need several runs to
+return. Narrow it down with --include and --exclude, and add a small test to
+tests/e2e/daemon/test_overlap.py.
+"""
 import argparse
 import concurrent.futures
 import contextlib

@@ -1,9 +1,19 @@
 /* Keeps the services, nodes and addresses of a mirror current through one subscription to the
- * servers' change feed (docs/internals/change-feed.md).
+ * servers' change feed (docs/internals/formats.md).
  *
  * The subscription has one poll at a time, which needs the leader. If the leader does not supply a
  * new entry in time, a second request asks any server for a copy. The poll continues meanwhile, so
- * that a slow leader still gets to deliver the changes. */
+ * that a slow leader still gets to deliver the changes.
+ *
+ * The copy is requested after a second, or at once after 2 s without a fit server. A copy that is
+ * older than the saved data is ignored, and an empty one is accepted only for a name of which
+ * the mirror knows nothing. Such an entry is provisional: it is requested again every second
+ * while DNS uses it, and is removed before each save. Consul's servers serve stale reads before
+ * a leader has confirmed their state, so their empty responses are ignored.
+ *
+ * Without a fit server, the agent tests with two empty reads whether its server still reaches a
+ * leader, and whether it serves stale reads. If it serves none, the stale reads move to the next
+ * connected server. The results decide whether DNS queries still wait. */
 
 #include "server/agent/mirror/mirror_internal.h"
 #include "server/base/log.h"

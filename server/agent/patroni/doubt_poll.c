@@ -1,4 +1,17 @@
-/* Resolves the addresses of Patroni's members, and shares the requests to them. */
+/* Resolves the addresses of Patroni's members, and shares the requests to them.
+ *
+ * Each IP address and port is asked at most once per interval, which is 55 ms for each agent of
+ * the site, and at least 1 s. With synchronized clocks, a member thus gets at most 20 requests a
+ * second. Each service with other TLS settings for that port can add as many. A loopback address
+ * is asked only for the agent's own node, or if the agent advertises one.
+ *
+ * A member has at most one open request. A connection must be accepted within 2 s, and a
+ * response that takes longer is ignored. An accepted request stays open for 10 s nevertheless,
+ * because Patroni also executes a request that its client has abandoned. A member that loses it
+ * does not count as reachable until then. After a request without a timely response, the agent
+ * pauses for 0.5 s, and doubles that up to 8 s. A watched member's pause ends 2.5 s after the
+ * start of its last request, which keeps the guarantee of 4 s. A refused connection causes no
+ * pause, so that a former primary is noticed as soon as it restarts as a replica. */
 
 #include "server/agent/patroni/doubt_poll.h"
 

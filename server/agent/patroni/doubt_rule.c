@@ -1,4 +1,28 @@
-/* Decides when an agent is in doubt, whom it then names, whom it asks, and when. */
+/* Decides when an agent is in doubt, whom it then names, whom it asks, and when.
+ *
+ * Patroni's REST API also carries POST /failsafe and the comparison of replicas in a failover.
+ * Patroni waits 2 s for each, and from 4.0.8 and 4.1.1 on it serves that API with five threads
+ * by default. A busy replica can therefore demote a healthy primary. The agent always "watches"
+ * only:
+ * - The last holder that the servers have reported.
+ * - Each member that DNS would name as a primary or standby leader without a correction.
+ * - Each member whose last response had one of those roles.
+ *
+ * It "searches" among the others only while it is out of contact, and every watched member is
+ * ruled out in one of these ways:
+ * - Its last response had a status other than 200, was a replica's, or came from another member.
+ * - It has been asked in vain for 15 s. A refused connection, a late response and an unknown
+ *   api_url count as silence.
+ * - It is superseded, or may be a copy of a former member. If the agent has never seen a holder,
+ *   a listed primary counts as no copy.
+ *
+ * An agent that watches nobody searches after 15 s without contact. A search ends when it finds
+ * a member that claims the lock, even a paused one.
+ *
+ * In contact, a response counts for two and a half intervals. Out of contact, it counts until
+ * the member responds again or the doubt ends. A later timeline overrides it. After 15 s of
+ * silence, so does another member that claims the lock on the same timeline, as a new standby
+ * leader does. */
 
 #include "server/agent/patroni/doubt_rule.h"
 

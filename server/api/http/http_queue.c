@@ -1,4 +1,30 @@
-/* Queues the work for which an event loop iteration has no time, and serves the queues fairly. */
+/* Queues the work for which an event loop iteration has no time, and serves the queues fairly.
+ *
+ * Apart from commands (command_cost.c), the steps of the event loop have this work at worst. S
+ * and C are an agent's own services and checks.
+ * - A chunk of a listing or a prepared query: 1 ms, plus one record. An iteration runs at most
+ *   three such steps. An instance costs its own and the node-level checks, and its tags times 64
+ *   `tag` parameters, or 256 of a query. A filter adds FILTER_RECORD_WORK_MAX.
+ * - A poll of the change feed: twice 24 MiB of records, plus a scan of the service.
+ * - An agent's sync, removal of critical services, or update of ties: (S + C) * log C.
+ * - A registration on an agent: its checks times log C, or times C with local aliases.
+ * - /v1/agent/services and /v1/agent/checks without a filter: the bytes of S or C.
+ * - The results of a transaction that writes: 256 KiB, plus one record.
+ * - /v1/agent/health/service/: 32 MiB.
+ * - Checks that begin: 32, or 4 aliases that read a node, and 32 more of Patroni. The others try
+ *   again at random times.
+ * - Blocking queries for an agent's services or events: 64 responses.
+ * - The leader's review of a cluster's replicas, or its status: its keys, and each tied
+ *   instance's checks. The status also reads the node-level ones.
+ * - The review for early failover, twice a second: the keys of the clusters that use it, and
+ *   after a change of a tie or configuration all of those.
+ * - The comparison of the catalog with the members: all nodes. Its metrics: all service names.
+ * - A received user event: EVENT_WORK_MAX.
+ * - Resolving a token: its rules, at most 8 MiB, once for each change.
+ *
+ * A write needs many iterations, and would wait for a long step in each. If a step of listings,
+ * of a transaction's results or of /v1/agent/health/service/ has taken 15 ms, that work
+ * therefore rests for as long as the step took, up to 0.5 s. Patroni's reads do not rest. */
 
 #include "server/api/http/http_queue.h"
 

@@ -13,7 +13,13 @@
  * If Patroni finds no slot, it uses a small share of its own. Any client can pose as Patroni, but
  * can fill only that share by doing so.
  *
- * With ACLs, a connection that has a token takes the slot of another one if its share is full. */
+ * With ACLs, a connection that has a token takes the slot of another one if its share is full.
+ * It displaces a connection without a token, or else one that is waiting for its client, but
+ * never one that has written a key or renewed a session. All of 127.0.0.0/8 then counts as one
+ * address.
+ *
+ * A blocking query that would use the last file descriptors is refused like one above the watch
+ * share. Blocking queries for keys may then still use half of the general share. */
 
 #include <math.h>
 #include <string.h>

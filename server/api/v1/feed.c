@@ -1,5 +1,5 @@
 /* Implements /v1/internal/feed, through which a DNS mirror polls its subscription to the change
- * feed (docs/internals/change-feed.md). A poll is an ordinary read, so it waits for the leader, is
+ * feed (docs/internals/formats.md). A poll is an ordinary read, so it waits for the leader, is
  * authorized and is forwarded to other datacenters like any other. */
 
 #include <stdlib.h>

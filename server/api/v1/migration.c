@@ -1,5 +1,5 @@
 /* Implements /v1/operator/takeover, through which `proconsul migrate` reads and changes the phase
- * of a migration from Consul (docs/internals/migration.md). */
+ * of a migration from Consul (server_migration.c). */
 
 #include <stdlib.h>
 

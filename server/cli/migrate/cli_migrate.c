@@ -1,5 +1,5 @@
 /* The `migrate` command. It replaces Consul servers with Proconsul servers while the Consul agents
- * keep running (docs/internals/migration.md).
+ * keep running (server_migration.c).
  *
  * To switch, the command asks the last Consul server to leave. That server then rejects writes but
  * serves snapshots for five more seconds, and the agents retry their failed requests for seven

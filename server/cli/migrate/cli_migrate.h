@@ -1,7 +1,7 @@
 #ifndef SERVER_CLI_MIGRATE_CLI_MIGRATE_H
 #define SERVER_CLI_MIGRATE_CLI_MIGRATE_H
 
-/* The `migrate` command (docs/internals/migration.md). */
+/* The `migrate` command. */
 
 #include "server/cli/core/cli_call.h"
 

@@ -1,7 +1,7 @@
 #ifndef SERVER_CLI_MIGRATE_CLI_MIGRATE_INTERNAL_H
 #define SERVER_CLI_MIGRATE_CLI_MIGRATE_INTERNAL_H
 
-/* The state that the files of the `migrate` command share (docs/internals/migration.md). */
+/* The state that the files of the `migrate` command share. */
 
 #include "server/cli/core/cli_client.h"
 

@@ -1,7 +1,7 @@
 #ifndef SERVER_CLUSTER_FEED_FEED_MESSAGE_H
 #define SERVER_CLUSTER_FEED_FEED_MESSAGE_H
 
-/* The messages between a DNS mirror and its subscription on a server. docs/internals/change-feed.md
+/* The messages between a DNS mirror and its subscription on a server. docs/internals/formats.md
  * describes the protocol. The writers set out->failed if memory runs out. The readers accept
  * untrusted bytes, and their results borrow from those bytes. */
 

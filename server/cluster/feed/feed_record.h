@@ -2,7 +2,7 @@
 #define SERVER_CLUSTER_FEED_FEED_RECORD_H
 
 /* The record in which a server sends a service instance to a DNS mirror or another datacenter.
- * docs/internals/change-feed.md#records gives the format, and the rules for extending it. */
+ * docs/internals/formats.md#records gives the format, and the rules for extending it. */
 
 #include "kv/catalog/instance_view.h"
 #include "server/cluster/feed/tie_facts.h"

@@ -3,7 +3,7 @@
 
 /* The subscriptions of DNS mirrors to the change feed. A subscription remembers the names of one
  * mirror and the views that the mirror has. The mirror polls it with one request at a time
- * (docs/internals/change-feed.md). This module does no I/O and reads no clock. */
+ * (docs/internals/formats.md). This module does no I/O and reads no clock. */
 
 #include "server/cluster/feed/feed.h"
 #include "server/net/budget.h"

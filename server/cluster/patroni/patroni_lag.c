@@ -1,6 +1,46 @@
 /* Gives each replica a level. Only the primary's positions in the key "status" are the measure, so
  * a replica that reports a false position affects no other. The age of a position is the time since
- * this server first saw it, which needs no synchronized clocks and is 0 on an idle primary. */
+ * this server first saw it, which needs no synchronized clocks and is 0 on an idle primary.
+ *
+ * A "cycle" is loop_wait plus 5 s, and a "span" is the longer of a cycle and the limit. A member
+ * serves if one of its instances for readers passes all checks. A replica's age is that of the
+ * oldest position that it has not received or not replayed, at the time of the report:
+ * - The member key has the received position, and since Patroni 4.1 the replayed one. Once the
+ *   key and the missing position are older than a cycle, the key describes the present. An
+ *   expired key keeps its received position.
+ * - A check's output has the replayed position. It counts for one cycle, unless a later key has
+ *   that position too. An agent sends every output while replay has not reached what was
+ *   received 4.5 s earlier, and one more, but none while the check is critical. A late replica
+ *   whose check passes again can therefore be named until the next evaluation, a second later.
+ *
+ * During an open transaction, the primary flushes whole pages, so a healthy replica can hold a
+ * part of a record that it cannot replay. A position at a page boundary therefore counts only if
+ * it is over 256 kB ahead of the replay. A larger single record, such as a logical message,
+ * looks like late replay until the primary flushes its end.
+ *
+ * The first case that applies gives the evidence:
+ * 1. Broken (old-timeline): the replica does not stream, and is on an old timeline.
+ * 2. Broken (disconnected): it is on a later timeline than the holder, and has not streamed for
+ *    a span.
+ * 3. Current: its age is above the limit, but below twice that of the best replica. That is the
+ *    youngest one that serves, lacks the tag nostream, and meets no other case.
+ * 4. Broken (disconnected): it does not stream and lacks a position, and one of the two has
+ *    lasted longer than the limit.
+ * 5. Behind (behind, replay-late): the age of what it has not received, or not replayed, is
+ *    above the limit.
+ *
+ * A member without a key counts as streaming unless the primary's check fails to list it. A
+ * replica with nostream is never broken, and the holder has no level. Levels change by these
+ * rules:
+ * - A level rises as soon as the evidence is worse.
+ * - When one replica's evidence has been better than its level for a cycle, the levels of all
+ *   such replicas fall. One with nostream takes part only once it reports a further position
+ *   more than a cycle later, or after ten spans.
+ * - If no serving replica is current, a broken one on the same timeline is only behind while it
+ *   has newer data than all serving replicas that are behind.
+ * - No level changes while the lock is free, a key is malformed, or two hosts use one name. None
+ *   changes for one cycle after a new holder, a change of the holder's state or timeline, a new
+ *   Raft leader or a server's start. */
 
 #include "server/cluster/patroni/patroni_lag.h"
 

@@ -1,7 +1,7 @@
 #ifndef SERVER_CLUSTER_PATRONI_PATRONI_LAG_H
 #define SERVER_CLUSTER_PATRONI_PATRONI_LAG_H
 
-/* Finds the replicas of a cluster that have fallen behind (docs/internals/replica-levels.md). The
+/* Finds the replicas of a cluster that have fallen behind. The
  * functions read no clock and no store, and borrow their arguments. */
 
 #include "server/cluster/patroni/patroni_facts.h"

@@ -1,4 +1,12 @@
-/* Decides the status of each gossip member and compares it with the catalog. */
+/* Decides the status of each gossip member and compares it with the catalog.
+ *
+ * A new leader may find a node in the catalog that it has never seen in gossip. If that node
+ * does not respond, it becomes critical after 30 s, or 5 s if a majority cannot reach it, and is
+ * removed after an hour.
+ *
+ * With ACLs, a heartbeat protects its node from gossip for 4.5 s, unless the agent is leaving or
+ * has lost its address. If a heartbeat has refuted a reported failure, that time is 30 s. On a
+ * generated site, only a write with a token creates a new client agent's node. */
 
 #include "server/cluster/reconcile/reconcile_rules.h"
 

@@ -1,5 +1,18 @@
 /* Delays reads just after a leader key has vanished, and just before it does after a power cut.
- * early_node_wait_ms decides whose reads wait in the first case. */
+ * early_node_wait_ms decides whose reads wait in the first case.
+ *
+ * A replica that finds no leader sleeps for loop_wait, although the next primary may need it for
+ * every commit. Reads of the leader key by Proconsul agents with tied members therefore wait:
+ * - For at most 3 s while the lock is free in synchronous_mode_strict. That concerns the members
+ *   outside the sync key, except a requested candidate.
+ * - For at most 1 s while a holder whose Patroni has restarted deletes the key and takes it
+ *   again. That concerns all other members.
+ * - For at most 1 s while the lock is about to end after a power cut. That concerns all but the
+ *   holder, because a replica would spend 3 s on connecting to it.
+ *
+ * This ends no lock, so the first two cases apply to every cluster with synchronous_mode, also
+ * without early failover. Each delay ends 0.3 s before Patroni's timeout, a third of
+ * retry_timeout. */
 
 #include "server/consensus/primary/consensus_hold.h"
 

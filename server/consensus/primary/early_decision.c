@@ -1,4 +1,42 @@
-/* Arms early failover, and decides when a primary is out of service. */
+/* Arms early failover, and decides when a primary is out of service.
+ *
+ * docs/reference/early-failover.md lists the conditions, and docs/internals/architecture.md
+ * shows why no synchronous commit is lost. P is the prefix of the cluster's keys.
+ *
+ * The probers are the servers and the agents of the primary and its synchronous standbys. A
+ * probe opens and closes a TCP connection. The leader probes PostgreSQL once a second, and the
+ * others join in when that fails. A prober can confirm a failure only if it has reached both
+ * ports before. The rule is armed while enough probers can confirm, and the fence is observed. A
+ * server on the primary's host counts among them, but would be lost with that host.
+ *
+ * The delay starts again when the Raft leader changes or is paused, and at each sign of life:
+ * - Either port accepts a connection from any prober.
+ * - The primary's own Proconsul agent finds that a port is up, or its attempt hangs.
+ * - The session is renewed, or one with the same name is created on its node.
+ * - The primary's member key, P/leader or P/status changes.
+ *
+ * P/sync shows only what Patroni intends, so the standby's agent requests /patroni from the
+ * primary once a second, without verifying its certificate. The fence is observed if every
+ * standby in P/sync has the sync_state "sync", no replica has "potential" or "quorum", and
+ * Patroni is not paused. The observation must be at most 4 s older than the last sign of life. A
+ * response without the fence voids it, as do a new session and any change of P/sync or P/config.
+ * The lock therefore waits for its TTL if the primary fails before the probers have seen it
+ * again, which takes about a second. It also waits if the Raft leader changes, or resumes its
+ * term, more than about 3 s after the primary has failed.
+ *
+ * After a restart of all servers, the probers have forgotten everything. From feature level 10
+ * on, the stored record takes the place of their evidence if the rule was armed for the same
+ * session, lock, P/sync and P/config, and if no server has heard the holder's agent since its
+ * own start. That agent must be Proconsul's, on the primary's host. Any sign of life, or a
+ * further change of the leader, requires a new observation. The delay is then at least loop_wait
+ * plus retry_timeout, and 2 s more in failsafe_mode. It is 3 s if every successor holds its
+ * member key with a session that is newer than the restart, beside its former one, because a
+ * primary that was only cut off has normally demoted itself during such a reboot.
+ *
+ * The record's observation has no age limit. Servers whose disks stall accept renewals, but
+ * cannot withdraw the record, and in failsafe_mode a primary outlasts servers that are down.
+ * tests/sim/model/leader_change.pml therefore proves the limit of 4 s only if every withdrawal
+ * was stored before the restart. */
 
 #include "server/consensus/primary/early_decision.h"
 

@@ -3,7 +3,9 @@
  * Each server hashes its state after every no-op entry, and sends the result with its status. The
  * leader appends such an entry regularly. A server acts only if a majority of all voters has
  * reported one hash that is not its own, so at most a minority can ever act. It then stops using
- * its store, and loads a snapshot from that majority. Its log and its vote are not affected. */
+ * its store, and loads a snapshot from that majority. Its log and its vote are not affected.
+ *
+ * The interval between two comparisons grows by a minute for each 64 MiB of state. */
 
 #include "server/consensus/storage/consensus_compare.h"
 

@@ -2,7 +2,33 @@
  *
  * A leader with a hung disk still serves reads and renewals, and commits through the logs of its
  * followers. It cannot vote, so a transfer that fails may leave the cluster without a leader. Such
- * a leader therefore stays for as long as it can do its work. */
+ * a leader therefore stays for as long as it can do its work.
+ * It tries to hand over once 64 MiB of entries are waiting, or if it can no longer apply writes,
+ * and only if a majority can store a test entry quickly. A handover within 5 s after a link
+ * between the other servers has broken can leave the site without a leader until one fault ends.
+ * After a handover, session TTLs continue, but lock-delays and session_check_grace start again.
+ * A stalled follower keeps up to 8 MiB of entries in memory, and is unfit once it falls behind.
+ *
+ * If the leader fails while the disks are slow, reads and renewals resume after four to six
+ * syncs in a row, plus up to two election timeouts. A split vote doubles that.
+ *
+ * While the disks of a majority are stalled:
+ * - No server can be added. A synchronous cluster whose primary was demoted stays without one,
+ *   because Patroni needs a write before it promotes (seed 2002 of the chaos test).
+ * - A leader that is paused, as during a snapshot of virtual machines, still leads afterwards.
+ * - A leader that loses its majority confirms nothing, and steps down after 3 s. When the
+ *   majority responds again, it resumes its term, and all sessions get their full time again.
+ *   The journal and the metrics count that as an election. There is no leader until the disks
+ *   respond if they stalled only after the network failed, if the leader has restarted or has
+ *   tried to hand over in its term, or if a server that the majority needs has begun an
+ *   election.
+ *
+ * The sync time causes no handover. It is the mean of the last minute, in which each second with
+ * a finished sync has the same weight. The slowest second is left out, so one slow sync does not
+ * count. With fewer than two such seconds, wal.fsync_mean is 0. Once a write has waited for 5 s,
+ * the sync time is the length of that wait. A gap of over 50 ms in the event loop is deducted
+ * from the finished syncs, and counts as at most 200 ms for an unfinished write. A starved
+ * server therefore reports a stalled disk later, and may not report a slow one. */
 
 #include "server/consensus/storage/consensus_disk.h"
 

@@ -17,7 +17,12 @@
  *
  * A server that has begun the last step never returns to its files. REJOIN_FILE exists during that
  * step. After a crash, the server starts again at the first step, and never uses a log that has
- * been moved in part. */
+ * been moved in part.
+ *
+ * The files are tried every 0.5 to 5 s. Only the latest set of old files is kept, and none if
+ * less than four times their size is free. The server votes again after a tenth of
+ * autopilot.server_stabilization_time. It waits the full time if it fails again meanwhile, or is
+ * demoted twice in ten minutes. */
 
 #include "server/consensus/storage/consensus_rejoin.h"
 #include "server/base/duration.h"

@@ -1,5 +1,36 @@
 /* Evaluates one Patroni cluster from the keys that Patroni writes (patroni/dcs/__init__.py,
- * versions 3 and 4). */
+ * versions 3 and 4).
+ *
+ * These conditions complete docs/reference/patroni-status.md:
+ * - A free lock suppresses the prediction's warnings, because a cluster without a primary needs
+ *   none about its next failover.
+ * - duplicate-member needs two returns of an address to the member key within a minute, so that
+ *   a move does not count.
+ * - A standby counts as stalled only if its position was reported after the primary's later one
+ *   appeared: in its slot in the key "status", or by a member that has renewed its session
+ *   since. After an election, a replica's key counts against it only once it has renewed its
+ *   session, or if the primary's check agrees.
+ * - api-silent counts a refused connection once the member has renewed its session or written
+ *   its key since.
+ * - standby-cluster does not apply to a paused cluster whose primary still runs, because the
+ *   pause postpones its demotion.
+ * - not-replicating replaces replica-late. In a cascade, it names the upstream member at fault.
+ * - replay-blocked does not apply with recovery_min_apply_delay, which a promotion ends.
+ * - candidate-gone is a warning, because a primary whose PostgreSQL does not start keeps the
+ *   lock while the switchover is scheduled.
+ *
+ * These states show late or never:
+ * - A replica's silent link shows 15 s later on a server that has just started. With over 127
+ *   sessions, a follower needs ttl, because it learns only the next 127 deadlines.
+ * - Before Patroni 4.1, blocked replay shows only through a check on a Proconsul agent. If that
+ *   check is critical, it can take two check_update_intervals: after the server has started or
+ *   become the leader, or for a replica with nofailover that is no synchronous standby.
+ * - A member's new token shows up to a minute after the cluster's next change.
+ * - A replica's REST API that refuses connections shows up to 8 s after the replica has started
+ *   or changed its state, and never if it refused them before the member's session began.
+ * - If a member has no check, or its output is discarded or cut off, a failed watchdog never
+ *   shows, and a standby that is not a member counts as absent.
+ * - Before Patroni 3.0.4, a standby leader's lost source never shows. */
 
 #include <arpa/inet.h>
 #include <inttypes.h>

@@ -1,5 +1,17 @@
 /* Follows the journal for what a cluster's present records cannot show: which members have
- * vanished, and whether the records are older than a restart of all servers. */
+ * vanished, and whether the records are older than a restart of all servers.
+ *
+ * `unconfirmed` applies on a restarted server if the leader, too, has restarted and has found no
+ * leader. Without the journal, any election that a restarted server has missed counts. With over
+ * 127 sessions, a follower can need ttl to confirm an idle member.
+ *
+ * For member-lost, a deleted key counts after loop_wait plus 5 s, because a running Patroni
+ * replaces it. A member gets the delay of a planned stop if its key changed from "running" to
+ * "stopped", and it did not renew its session more than a cycle later. With a ttl above 45 s, it
+ * can show as member-down until its key expires. A server remembers the last 16 losses of each
+ * cluster, until the cluster is removed. `dismiss -no-replica` hides them until the cluster has
+ * a second member again. A restore can undo a dismissal. Without the journal, a dismissal covers
+ * every later loss of that member too. */
 
 #include "kv/util/units.h"
 #include "server/base/duration.h"

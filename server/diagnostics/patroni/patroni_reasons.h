@@ -4,7 +4,7 @@
  *     REASON(id, name, questions, outcome, problem, summary, advice)
  *
  * The texts have the placeholders of patroni_text.c. {Subject} is the member concerned. An answer
- * needs evidence (docs/internals/diagnostics.md), so "maybe" precedes "no" for a failover. */
+ * needs evidence (patroni_text.c), so "maybe" precedes "no" for a failover. */
 
 REASON(OUTDATED, "outdated", ALL, UNKNOWN, UNCLEAR, "This server has no current data.",
        "Make sure that it reaches a majority of the servers, and that their disks respond.")

@@ -1,5 +1,9 @@
 /* Finds the running members whose registration is lost. Patroni does not notice that its instance
- * has lost its check or has disappeared, so only an operator can repair that. */
+ * has lost its check or has disappeared, so only an operator can repair that.
+ *
+ * An instance counts as missing only if another running member has one, or if it was removed
+ * with its node during the member's present session. An agent that loses its data_dir while a
+ * replica's check fails leaves that failure in the catalog, and only `doctor` reports the loss. */
 
 #include <stdio.h>
 

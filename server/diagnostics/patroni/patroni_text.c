@@ -3,7 +3,27 @@
  * holder of its lock, and {Subject} for what the problem is about. {Upstream} is the member whose
  * fault keeps WAL from the subject, and {Culprit} is that member or else the subject. {Node} and
  * {Scope} belong to PATRONI_OTHER_CLUSTER, and the two checks and the service to patroni_lookups.c.
- * {Role} is "primary" or "standby leader", and is the only placeholder that a `fact` may have. */
+ * {Role} is "primary" or "standby leader", and is the only placeholder that a `fact` may have.
+ *
+ * People decide on a failover by these sentences. One may state a fact only if its evidence
+ * cannot occur without that fact. Otherwise it states the evidence, or says "may". These
+ * conclusions are the usual mistakes:
+ * - A check times out, or gossip marks a node as failed, so the member is down. It can stream
+ *   and take the lock without its REST API.
+ * - A member key has expired, so PostgreSQL has stopped. Only Patroni has not reached the
+ *   servers.
+ * - The lock is free, so commits have stopped. A member takes it again, so PostgreSQL has
+ *   restarted. A member holds it, so it is a primary. It may be a standby leader.
+ * - A key has not changed, so it is still true. That needs a renewal by its writer since then.
+ *   An election restarts the timers, which is no renewal.
+ * - A check passes after all servers have restarted, so the host has returned.
+ * - A member has written its key, so its REST API responds.
+ * - A session has a node, so the member runs on that host. Advice names the member.
+ * - A replica does not stream, so the fault is its own. Its upstream member may be down.
+ * - The dynamic configuration lacks a parameter, so the default applies. A local file, a role or
+ *   a session can set it.
+ * - Gossip refuses a name at a second address, so two hosts run. One may have moved.
+ * - A server knows no leader, so the other servers have none. */
 
 #include "kv/util/macros.h"
 #include "server/base/duration.h"

@@ -1,4 +1,38 @@
-/* Estimates the work of a command from the number of records that it will visit. */
+/* Estimates the work of a command from the number of records that it will visit.
+ *
+ * The list gives the records that a command visits at worst, apart from a small factor. Each
+ * costs time in proportion to its size. A command does the work on a node once, however many of
+ * its operations concern that node.
+ *
+ *   S, C  The services and the checks of a node (node_limit.h).
+ *   T     The ties of a node: S ties, each with the ties and checks of a cluster of up to 512.
+ *   N     The sessions of a node, and the checks that they name.
+ *   L     The locks and prepared queries of the sessions that end: 65,536, and 2 locks and 256
+ *         queries for each session.
+ *   P     The claims of a cluster's members: 128, or 8192 if they are older than level 10.
+ *
+ * - Write or delete a key, token, policy, role, prepared query or setting: 1. A token's links
+ *   add 512, and a session's queries or a refused lock's search of the journal 256.
+ * - The same for a key of Patroni: P, the cluster's ties and their checks, and for a member key
+ *   1024 instances and C. In a full table, every 128th new claim reads all 8192.
+ * - Delete a tree, or reap: 65,536 keys. Reaping and a new leader also visit all lock-delays.
+ * - Create a session: 256 checks, and a write of each of the 64 checks that follow it.
+ * - End a session, also for an early failover: L, and the same 64 writes.
+ * - Write or remove a service or its check: the service's checks, and T.
+ * - Write or remove a node-level check, or change a node or a member's status: S + T.
+ * - A check that is critical or is removed adds N + L.
+ * - Remove, rename or replace a node: S + C + T + N + L, and 4096 remembered ties.
+ * - A transaction: the sum for the nodes and clusters that it names, 65,536 deleted keys, 64 MiB
+ *   of results, and P for each member key.
+ * - Coordinates, or a batch of replicated ACLs or of a restore: the records in the command.
+ * - A finding about a cluster: its ties and their checks. The expiry of ties: 4096.
+ * - Finish or abort a restore, switch primary_follows_lock, or rise to level 8: the whole state.
+ * - Authorization adds 20 for each operation or check, the journal 512 entries, and Patroni's
+ *   write into the reserve N, or S + C.
+ *
+ * The sessions of a node have no limit, because nothing may refuse Patroni's session or delay
+ * its end. A client that has created several 100,000 of them can therefore build a command that
+ * takes seconds. So can one that may remove many full nodes in one transaction. */
 
 #include "server/state/commands/command_cost.h"
 

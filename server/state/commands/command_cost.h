@@ -2,7 +2,7 @@
 #define SERVER_STATE_COMMANDS_COMMAND_COST_H
 
 /* Estimates the work of a command before it is proposed. Nothing here affects how a
- * command is applied, so the rules need no feature level. docs/internals/limits.md has the worst
+ * command is applied, so the rules need no feature level. command_cost.c has the worst
  * cost of each command. */
 
 #include <stdint.h>

@@ -1,7 +1,7 @@
 #ifndef SERVER_STATE_COMMANDS_MIGRATION_H
 #define SERVER_STATE_COMMANDS_MIGRATION_H
 
-/* The replicated record of a migration from Consul (docs/internals/migration.md). It says whether
+/* The replicated record of a migration from Consul (server_migration.c). It says whether
  * Consul or Proconsul owns the site's data. A restore does not change it. */
 
 #include <stdbool.h>

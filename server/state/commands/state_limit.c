@@ -1,4 +1,13 @@
-/* Stores the size limit of the state, and decides which commands may use the reserve below it. */
+/* Stores the size limit of the state, and decides which commands may use the reserve below it.
+ *
+ * Patroni may use the reserve for writes of at most 64 KiB. Each cluster has an allowance of a
+ * quarter of the reserve, but at most 1 MiB. A cluster whose keys exceed it may use the reserve
+ * only for writes of up to 2 KiB, and not at all if its member keys alone exceed it. On each
+ * node, its sessions may take a quarter of the allowance, and so may its instances. A session
+ * may use the reserve for two locks. With site tokens, everything below a scope shares one
+ * allowance.
+ *
+ * If the state is already too large for a new limit, the reserve begins at its current size. */
 
 #include "server/state/commands/state_limit.h"
 

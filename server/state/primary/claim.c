@@ -1,4 +1,13 @@
-/* Keeps the claims of Patroni members in line with their cluster's keys. */
+/* Keeps the claims of Patroni members in line with their cluster's keys.
+ *
+ * A former primary's claim also ends with `patronictl remove`, and when another member runs
+ * PostgreSQL with the same node, address and port, as after a rename. A restore finds stopped
+ * clusters by the key "initialize".
+ *
+ * The table has at most 8192 records, of which a healthy cluster uses two. A cluster with 128
+ * records of primaries replaces its own. A full table descends into the fullest directory of
+ * keys while that has 128 records, and drops that many there. Clusters that a token nests below
+ * its prefix therefore displace only each other, unless another namespace has more records. */
 
 #include "server/state/primary/claim.h"
 

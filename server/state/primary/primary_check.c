@@ -1,4 +1,10 @@
-/* Finds out what the checks of a tied instance ask, and why they fail. */
+/* Finds out what the checks of a tied instance ask, and why they fail.
+ *
+ * A check asks the member's REST API if Patroni has registered it, or if its URL has the port
+ * and the host of the member's api_url. For localhost, 127.0.0.1, ::1, 0.0.0.0 and ::, the port
+ * is enough. Rule C accepts the last two from level 9 on. If api_url has a host name, the
+ * addresses of the instance and of its node count as that host, for rule C from level 10 on. No
+ * name is resolved. */
 
 #include "server/state/primary/primary_check.h"
 

@@ -1,4 +1,7 @@
-/* Reads Patroni's member keys, and records which of them may tie an instance. */
+/* Reads Patroni's member keys, and records which of them may tie an instance.
+ *
+ * Only the first 2 KiB of a member key are read. One write of that key ties up to 17 instances,
+ * which must be among the first 1024 of the service. */
 
 #include "server/state/primary/primary_internal.h"
 

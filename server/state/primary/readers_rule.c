@@ -1,4 +1,8 @@
-/* Decides whether a name for readers omits one instance. */
+/* Decides whether a name for readers omits one instance.
+ *
+ * The members with a passing instance under the name are counted for each cluster and Citus
+ * group. The name leads to the current replicas, if they are at least half of those that are not
+ * broken. Otherwise it leads to all that are not broken, and if there is none, to all. */
 
 #include "server/state/primary/readers_rule.h"
 

@@ -3,7 +3,7 @@
 
 /* Snapshot archives, which operators use to save and restore the state. As in Consul, an archive is
  * a gzipped tar file that contains meta.json, state.bin and SHA256SUMS. state.bin has the format
- * described in docs/internals/snapshot-format.md, or Consul's format if the caller supplies a
+ * described in docs/internals/formats.md, or Consul's format if the caller supplies a
  * translator.
  *
  * Saving and reading an archive take time proportional to the size of the state, so they must run

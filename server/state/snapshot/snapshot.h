@@ -4,7 +4,7 @@
 /* Raft snapshots. A snapshot is one file that holds the replicated state at one Raft index.
  * Snapshots are used to truncate the log, to bring a lagging server up to date and to rebuild a
  * lost state. The file is a logical dump, so equal states and versions produce equal bytes.
- * docs/internals/snapshot-format.md describes the layout.
+ * docs/internals/formats.md describes the layout.
  *
  * A snapshot gets its final name only when it is completely on disk. It is written under a
  * temporary name, synced and renamed, and then the directory is synced. Readers still verify

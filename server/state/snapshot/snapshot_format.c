@@ -1,4 +1,4 @@
-/* Encodes the snapshot file format (docs/internals/snapshot-format.md). All numbers in the file are
+/* Encodes the snapshot file format (docs/internals/formats.md). All numbers in the file are
  * little-endian. */
 
 #include "server/state/snapshot/snapshot_internal.h"

@@ -2,7 +2,7 @@
 #define SERVER_STATE_SNAPSHOT_SNAPSHOT_INTERNAL_H
 
 /* Declarations shared within the snapshot module: the file layout
- * (docs/internals/snapshot-format.md), the directory and its file names, and the reader that
+ * (docs/internals/formats.md), the directory and its file names, and the reader that
  * verifies snapshot files. */
 
 #include <assert.h>

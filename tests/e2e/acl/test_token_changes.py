@@ -1,5 +1,21 @@
 """Tests that a change of the ACLs reaches every holder of the affected permissions, and that the
-change of an ordinary token disturbs no other (docs/internals/change-feed.md)."""
+change of an ordinary token disturbs no other.
+
+A command notes the accessor ID of an ordinary token in STORE_TOPIC_ACL. Any other change of the
+ACLs notes the empty key, which concerns all tokens. An unknown or expired token is concerned by
+every change. The holders of permissions react as follows:
+- A server drops the token from its cache. It resolves its DNS and agent tokens after every change.
+- A poll of the feed, or another blocking query of an agent, ends.
+- A mirror's query for a prepared query also ends for the stored token. If the token that filters
+  its result can expire, any change ends it.
+- A long listing that still waits for a snapshot is authorized and read again.
+- A subscription of a Consul agent is reset if the permissions differ.
+
+An agent's queries do not carry the tokens of its services. For 15 minutes after a denied write to
+the catalog, any change therefore ends the queries on that agent's connection. That outlasts the
+longest interval between two full syncs, each of which repeats the write. An agent also repeats it
+after a change of servers, because the new server has no note of it.
+"""
 import contextlib
 import hmac
 import random

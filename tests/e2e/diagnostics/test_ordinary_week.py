@@ -4,7 +4,11 @@
 The site has five servers, so it can lose one more during each restart. Nothing may be critical. A
 warning must be listed for the event during which it appears, may blame only the hosts that this
 affects, and must end within a minute of it. The next event begins only after all warnings have
-ended, so that no event excuses those of another."""
+ended, so that no event excuses those of another.
+
+The week takes about five minutes, so it cannot show what the alerts with a longer delay would do.
+Their conditions count as warnings instead.
+"""
 import collections
 import contextlib
 import itertools

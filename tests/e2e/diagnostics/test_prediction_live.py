@@ -1,4 +1,9 @@
-"""Tests the prediction against real Patroni."""
+"""Tests the prediction against real Patroni.
+
+Each state is built, predicted, and then loses its leader. "maybe" is accepted only where the
+servers cannot see what decides the outcome. Add a new situation to SCENES in patroni_states.py. To
+test another release of Patroni, set PATRONI_PATH to the directory that contains its package.
+"""
 import collections
 import concurrent.futures
 import contextlib

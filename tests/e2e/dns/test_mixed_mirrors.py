@@ -1,5 +1,5 @@
 """Tests that this version and version 0.9.0 understand each other's records of tied instances:
-in the change feed, between datacenters, and in a saved mirror (docs/internals/change-feed.md)."""
+in the change feed, between datacenters, and in a saved mirror (docs/internals/formats.md)."""
 import contextlib
 import http.server
 import json

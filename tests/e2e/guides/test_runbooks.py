@@ -2,7 +2,14 @@
 that the site recovers without harm. `-rP` shows that page, who has named it, and Patroni's version.
 
 `-k disk-full` selects a runbook or a fault. RECORD=1 writes the commands' output into the pages.
-The tests mostly wait, so they run at once on several sites, whose number is in SITES."""
+The tests mostly wait, so they run at once on several sites, whose number is in SITES.
+
+The page is the first that `status` names for 10 s. If `status` sees nothing, the test asks
+Prometheus, `doctor` and the index. A run fails if the page is another than expected, if a command
+does not end, if the site does not recover with the expected primary, or if a committed row is
+neither on the primary nor in a saved copy. Some faults run with Debian 13's Patroni too, and some
+must stop a reader who chooses the wrong steps.
+"""
 import concurrent.futures
 import contextlib
 import os

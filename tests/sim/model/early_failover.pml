@@ -1,4 +1,4 @@
-/* A model of early failover (docs/internals/early-failover.md) for the Spin model checker. It has
+/* A model of early failover (docs/reference/early-failover.md) for the Spin model checker. It has
  * a primary, two replicas, Patroni's sync key and one delayed write to that key. Once the fence has
  * been observed, the session may end at any moment, so safety does not depend on the probes of the
  * ports. Any replica may be out of reach.

@@ -1,4 +1,4 @@
-/* A model of the age limit on the observation of the fence (docs/internals/early-failover.md),
+/* A model of the age limit on the observation of the fence (docs/reference/early-failover.md),
  * across changes of the Raft leader, resumed terms and restarts of all servers. There are three
  * servers. In each step of time, the leader polls a majority, the primary may renew its session,
  * and the standby's agent may observe the fence.

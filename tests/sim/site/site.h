@@ -2,7 +2,7 @@
 #define TESTS_SIM_SITE_SITE_H
 
 /* The site simulator runs whole servers and client agents, with a model of Patroni, on the
- * simulated operating system of site_os.h. docs/internals/simulator.md describes it. Each run
+ * simulated operating system of site_os.h. docs/internals/testing.md describes it. Each run
  * has a real process of its own, so its state is global and is never freed. */
 
 #include "kv/store.h"

@@ -1,6 +1,53 @@
 /* The checks of the site simulator. They read the leader's store directly, and query the DNS port
  * of every server and agent. DNS responses depend only on a store and on time, so a node is queried
- * after every step that commits to its store, and periodically in between. */
+ * after every step that commits to its store, and periodically in between.
+ *
+ * These are the main checks, with the --fault that some of their rules need:
+ * - guarantee: From 1 s after a member takes the leader lock, no node that has been in contact
+ *   for 2 s names another primary. Restores and rebuilds in progress are exempt.
+ * - ties: Each tie agrees with the lock. A holder is never omitted, and only a failed node's
+ *   instance with a live session is kept. With "names", the listings of an imitated cluster
+ *   agree with a model, and a service that checks /replica gets the default for readers.
+ * - dns: A node in contact gives the leader's answers within 2 s, unless one of them corrects
+ *   the primary's name.
+ * - corrected: A correction agrees with a role that the member has had within 5 s. Out of
+ *   contact, a silent member keeps its role.
+ * - asked: With "doubt", only agents in doubt ask Patroni, and names follow within 4 s. A holder
+ *   is not named while it is a standby, and a primary does not lose its name early. With
+ *   "crowd", 100 further agents ask no replica in a failover or an outage of the servers.
+ * - readers: With "readers", the replicas' name follows replication and is never empty. An idle
+ *   primary, a switchover, an election, a restart of the servers and a false position change no
+ *   level.
+ * - identity: With "change", no name leads to another database, with the exceptions of the chaos
+ *   test.
+ * - catalog, dead, return: See site_fleet.c.
+ * - voter: With "size", a site keeps the voters that it needs. Three or five servers crash, lose
+ *   power, get SIGTERM and are replaced, while snapshots are restored and syncs take up to 2 s.
+ *   Only a minority is ever down, and the others must commit a write within 120 s.
+ * - backup: With "backup", a restore changes no session, lock, semaphore or ACL, brings back the
+ *   other keys, and sets MinQuorum only if there is none.
+ * - stale, passing: With "entries", no read or renewal misses an acknowledged change of its
+ *   keys, session or token. Patroni's requests take less than a second beside repeated deletes.
+ *   Only its writes wait for a long restore, and they succeed.
+ * - leader: With "stutter", a leader that is paused again and again hands over once, and an
+ *   abandoned lock ends at most 25 s late. It stays if most servers are paused alike. If the
+ *   pauses follow the leadership, no server gets a second turn.
+ * - cluster: Two sites on one network stay apart. With "empty", no agent that depends on Patroni
+ *   follows empty servers. With "move", a changed retry_join moves an agent only once it leads
+ *   to another site.
+ * - session: Patroni's session does not end within its TTL of a renewal, except after a restore,
+ *   a rebuild or SIGTERM.
+ * - durable: An early failover loses no acknowledged commit, and needs a recent observation of
+ *   the fence. With "resume", the leader resumes its term while that observation is too old.
+ *   With "absence", all servers restart, and only an absent primary that has demoted itself
+ *   loses its lock.
+ *
+ * These need --probes:
+ * - available: While the leader reaches a majority, reads and renewals succeed within 2 s,
+ *   however slowly the disks write. A new leader is exempt until its first commit.
+ * - timely: While writes commit, an abandoned session ends at most 5 s and one commit late. Each
+ *   unplanned loss of the leader may restart its time.
+ * - demotion: Patroni demotes only if the faults gave its requests a reason to fail. */
 
 #include <inttypes.h>
 #include <stdio.h>

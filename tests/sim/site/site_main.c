@@ -22,7 +22,7 @@ static const char USAGE[] =
     "                [--fault NAME] [--check NAMES] [--skip NAMES] [--rule on|off]\n"
     "                [--probes] [--random-settings] [--acl] [--setup agents|balancer|files]\n"
     "                [--layout dedicated|combined]\n"
-    "See docs/internals/simulator.md.\n";
+    "See docs/internals/testing.md.\n";
 
 struct site site;
 

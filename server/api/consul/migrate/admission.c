@@ -1,4 +1,16 @@
-/* Derives gossip's admission settings from the phase of a migration. */
+/* Derives gossip's admission settings from the phase of a migration.
+ *
+ * A Consul agent uses any server that gossip shows it. While Proconsul owns the data, its
+ * members therefore expel a Consul server: they announce that it has left, with an incarnation
+ * number that it cannot refute. An agent may know the server for a fraction of a second, and
+ * remembers the announcement until it restarts. An agent cannot be kept away if it reaches no
+ * Proconsul member, or only servers that were cut off before the switch.
+ *
+ * Another site's servers must never be expelled, so members refuse to merge with a pool that has
+ * a Consul server and none of their own members. This protection has gaps while no live server
+ * advertises that Proconsul owns the data, as after a restart of all servers. A client agent
+ * then accepts another site's join, `proconsul join` is obeyed, and that site's servers are
+ * later expelled. Separate sites therefore need different gossip keys or datacenter names. */
 
 #include "server/api/consul/migrate/admission.h"
 

@@ -2,7 +2,7 @@
 #define SERVER_API_CONSUL_MIGRATE_ADMISSION_H
 
 /* Decides how the gossip of a server or client agent treats Consul servers, depending on who owns
- * the site's data (docs/internals/migration.md). None of these functions can fail. */
+ * the site's data (admission.c). None of these functions can fail. */
 
 #include "server/api/consul/migrate/delayed_join.h"
 #include "server/gossip/membership.h"

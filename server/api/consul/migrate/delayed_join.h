@@ -3,7 +3,7 @@
 
 /* Joins for a server of a new cluster. Each join first reads the other pool's member list without
  * revealing this pool's. If that pool has a Consul server, the join waits until this cluster's
- * servers have hidden from Consul's agents (docs/internals/migration.md). */
+ * servers have hidden from Consul's agents (server_migration.c). */
 
 #include <sys/queue.h>
 

@@ -4,7 +4,19 @@
  * A Consul leader refuses requests with "No cluster leader" only once it has left, and it then does
  * so until it exits. A refusal between two reports of leadership in the same term therefore proves
  * that the server accepts no more writes. A refusal alone would not, because a server that has
- * restarted refuses requests until it is elected. */
+ * restarted refuses requests until it is elected.
+ *
+ * The last Consul server begins to refuse requests about three seconds after it leaves, but
+ * serves snapshots for another leave_drain_time. The Proconsul leader takes these steps:
+ * 1. It checks that the Consul server is the leader, and reads its term.
+ * 2. It waits for a refusal, and downloads a snapshot into a file in data_dir.
+ * 3. It checks that the server still leads in that term, and that its log is not ahead of the
+ *    snapshot.
+ * 4. Unless `migrate` records the switch within a second, it restores the snapshot and records
+ *    the switch itself.
+ *
+ * No server completes the switch with the rehearsal's copy, because a lock may have changed its
+ * holder since then. */
 
 #include "server/api/consul/migrate/final_copy.h"
 

@@ -2,7 +2,7 @@
 #define SERVER_API_CONSUL_MIGRATE_FINAL_COPY_H
 
 /* Completes a switch from Consul that `proconsul migrate` has begun, in case that command is killed
- * (docs/internals/migration.md). The server downloads a snapshot from the leaving Consul server,
+ * (final_copy.c). The server downloads a snapshot from the leaving Consul server,
  * restores it and records the switch. It uses the snapshot only if Consul had stopped accepting
  * writes before it was taken. All code runs on the event loop thread. */
 

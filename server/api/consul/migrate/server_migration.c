@@ -1,5 +1,21 @@
 /* Keeps a server from serving a second copy of the site's data during a migration from Consul. With
- * two stores, each lock could have two holders. */
+ * two stores, each lock could have two holders.
+ *
+ * A replicated phase (state/commands/migration.h) says who owns the data. Each run of `migrate`
+ * changes it with a check-and-set before it copies anything. That aborts the restore of any
+ * concurrent run, so an old copy cannot replace the state after the switch. From feature level 9
+ * on, the first entry into the standby aborts nothing, because a server makes that change by
+ * itself, for example when a restored catalog has led it to a Consul server.
+ *
+ * In standby, a server rejects requests with "No cluster leader", the only error after which a
+ * Consul agent repeats a write on another server. Until the switch begins, it also advertises
+ * itself as a client agent, so that Consul's agents do not call it. Requests wait for the switch
+ * for at most 30 s after Consul has left. The final copy may repeat its download, so `migrate`
+ * begins a switch only if twice the time of its trial copy fits into that period.
+ *
+ * New servers enter the standby when they meet a Consul server, but established ones must not.
+ * Servers are established once they have had a session, client agents for three seconds, or keys
+ * for ten minutes, while no Consul server is a member. */
 
 #include "server/api/consul/migrate/server_migration.h"
 

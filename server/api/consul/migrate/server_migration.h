@@ -1,7 +1,7 @@
 #ifndef SERVER_API_CONSUL_MIGRATE_SERVER_MIGRATION_H
 #define SERVER_API_CONSUL_MIGRATE_SERVER_MIGRATION_H
 
-/* A server's part in a migration from Consul (docs/internals/migration.md). While Consul owns the
+/* A server's part in a migration from Consul. While Consul owns the
  * site's data, the server is in standby and does not serve its own data. None of these functions
  * can fail. */
 

@@ -6,7 +6,14 @@
  *
  * A subscriber to another datacenter gets its views from a remote_watch instead.
  *
- * A server that has no data for a tolerated agent (subscribe.c) "holds" its calls. */
+ * A server that has no data for a tolerated agent (subscribe.c) "holds" its calls.
+ *
+ * A hold lasts for 5 s. A server sends its own state only if it has had a leader since its
+ * start and is not in standby, and never sends data that is older than the agent's.
+ *
+ * One connection carries up to 10,000 subscriptions, within the limits of budget.h. A
+ * subscription is reset if the token's permissions change, a snapshot replaces the state, one
+ * change exceeds 3 MiB, or the agent reads nothing for 30 s. */
 
 #include <stdlib.h>
 #include <string.h>

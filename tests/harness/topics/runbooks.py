@@ -24,6 +24,15 @@ BLOCK = re.compile(r"(?ms)^( *)```console ?(\S*)\n(.*?)^\1```")
 COMMAND = re.compile(r"(?m)^ *root@(\S+)# ((?:.*[\\|&]\n)*.*)\n((?:(?! *root@).*\n)*)")
 PAGES_PG_BIN = "/usr/lib/postgresql/15/bin"
 RECORDING = threading.Lock()
+# The commands whose output a page shortens, and the entries that it always shows.
+VERBOSE = re.compile(r"proconsul (status|doctor|explain)|patronictl|journalctl")
+ESSENTIAL = re.compile(
+    r"Cause:|Commits: no|Would fail over: no|^shop +(warning|critical)|\[patroni-denied\]"
+    r"|\| Leader |Success:|^0$"
+)
+# An entry is a line with the deeply indented lines that continue it.
+ENTRY = re.compile(r"(?m)^.*\S.*\n(?: {10,}(?![A-Z][\w ]*: )\S.*\n)*")
+OMISSION = "[...]\n"
 
 
 class EndlessCommand(Exception):
@@ -53,6 +62,22 @@ def commands_in(page: str) -> list[Command]:
 def faults_of(runbook: str) -> list[str]:
     """The first fault is the page's example, whose output the blocks without a name show."""
     return [name for name, fault in FAULTS.items() if fault.runbook == runbook]
+
+
+def abridge(script: str, output: str, signs: tuple[str, ...]) -> str:
+    """Keeps the first entry of a long output, the essential ones, and the first with each sign."""
+    entries = ENTRY.findall(output)
+    if len(entries) <= 2 or not VERBOSE.search(script):
+        return output
+    kept = {at for at, entry in enumerate(entries) if ESSENTIAL.search(entry)}
+    if not entries[0].startswith("+"):  # The border of a table says nothing.
+        kept.add(0)
+    for sign in signs:
+        pattern = re.compile(sign.replace(" ", r"\s+"))
+        if not any(pattern.search(entries[at]) for at in kept):
+            kept.update([at for at, entry in enumerate(entries) if pattern.search(entry)][:1])
+    shown = [entry if at in kept else OMISSION for at, entry in enumerate(entries)]
+    return re.sub("(%s)+" % re.escape(OMISSION), OMISSION, "".join(shown))
 
 
 class Reader:
@@ -141,6 +166,7 @@ class Reader:
             for shown, ran in reversed([*zip(commands_in(page), self.commands, strict=True)]):
                 if (shown.fault or example) == self.name:
                     lines = [line.rstrip() + "\n" for line in ran.output.rstrip().splitlines()]
-                    text = textwrap.indent("".join(lines).expandtabs(), shown.indent)
+                    text = abridge(shown.script, "".join(lines).expandtabs(), self.fault.signs)
+                    text = textwrap.indent(text, shown.indent)
                     page = page[: shown.span[0]] + text + page[shown.span[1] :]
             self.path.write_text(page)

@@ -1,7 +1,25 @@
 """Turns a seed into the settings of a site and a list of events.
 
 An event names roles and not hosts, so that it means the same in each run and for each product.
-Its `pick` chooses among several hosts with one role."""
+Its `pick` chooses among several hosts with one role.
+
+The ranges of seeds differ as follows:
+- Below 1000, some kinds of event are missing, so that these seeds keep their schedules.
+- From 2000 on, two of three killed agents are restarted, as by systemd.
+- The 3000s cut an agent off from the servers, and disturb the primary meanwhile.
+- The 4000s have "changes", a ttl of 20 s, and no etcd. A host returns with another scope or as a
+  copy on another site, or two hosts exchange addresses. Meanwhile, an agent is recreated or Patroni
+  restarts in a pause, and the lock is freed or the application's agent is cut off. Seed 4019 can
+  fail check 2, because a host takes the primary's address before gossip notices.
+- The 5000s begin with a power cut, after which the primary's or the standby's host may boot up to
+  55 s late. From 10000 on, that is one of the random events.
+- The 6000s give each database host HAProxy instead of an agent. It passes TLS through, keeps
+  Patroni on one server while that can read a key, and fails only with its host. Two faults hit the
+  primary's server, one of them around a change of primary. From 6500 on, they repeat the others
+  with the other version of Patroni.
+- The 7000s have a switchover, and 40 s later a second one or the loss of the new primary. Most
+  define a service for each role in files.
+"""
 import random
 
 LAST_START, LAST_END = 55, 75  # seconds

@@ -1,4 +1,17 @@
-/* The fields of catalog records, and their binary encoding in the store and in Raft commands. */
+/* The fields of catalog records, and their binary encoding in the store and in Raft commands.
+ *
+ * To add a field to a service:
+ * 1. Add a member to struct catalog_service in catalog.h.
+ * 2. Add a row at the end of service_fields. It gives the type and the member, the name in the
+ *    API, the name in /v1/catalog/service, and the number in Consul's protobuf message, or 0.
+ *    Never reorder or remove rows, because their order is the stored format.
+ * 3. Add the key to config_service_keys, so that configuration files may contain it.
+ * 4. Put any rule for its value in review_service. test_catalog_fields tests the encoding.
+ * 5. Describe it in docs/reference/agent.md, and run `tests/lint/check_docs.py --write`.
+ *
+ * The same row adds a field to a node or a check in the catalog API. An agent builds these two
+ * records itself, in agent_sync_node and agent_check_record. The import of Consul snapshots also
+ * lists the fields of a node, in take_registration. */
 
 #include <stdlib.h>
 

@@ -1,5 +1,15 @@
 /* Matches text against a compiled expression by following all paths through its program at once
- * (Thompson's algorithm). */
+ * (Thompson's algorithm).
+ *
+ * No C library that we examined gives Go's results in linear time:
+ * - PCRE2 backtracks. With a limit on the work, ordinary filters failed on long host names. Its
+ *   other matcher needed seconds for some texts. The code that translated the syntax and
+ *   enforced the limit was almost as long as this engine.
+ * - regcomp and TRE have POSIX's syntax, and choose another match than Go does.
+ * - RE2 has the right behavior, but it would add C++ and its runtime to the program.
+ *
+ * After a change to the engine, run test_regex_capture, test_server_filter, the fuzzers
+ * fuzz_filter and fuzz_query, and `sh tests/run.sh --deep -R regex_as_in_go`. */
 
 #include "server/base/regex/regex.h"
 

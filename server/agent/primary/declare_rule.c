@@ -1,5 +1,15 @@
 /* Decides a service's automatic tie. Two sources must agree: the member key, which alone has the
- * leader key, and the response of the Patroni that the check really reaches. */
+ * leader key, and the response of the Patroni that the check really reaches.
+ *
+ * All of these must be true:
+ * 1. The service is in a file, and has exactly one HTTP check of /primary or /master. It has
+ *    neither key in its meta, no "/" in its ID, and no enable_tag_override.
+ * 2. Exactly one member key with a session on this node has an api_url that the check asks.
+ * 3. The check's response has that member's scope and name. Patroni before 3.2 reports no name,
+ *    so api_url must then have the check's host or the node's address, or a host name for which
+ *    the check's address stands.
+ * 4. The cluster is not a standby cluster.
+ * 5. With ACLs, Patroni's token may write the service name that Patroni derives from the scope. */
 
 #include "server/agent/primary/declare_rule.h"
 

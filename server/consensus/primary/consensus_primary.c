@@ -3,7 +3,13 @@
  * cannot be computed from the replicated state alone. The leader turns the feature on once every
  * server has the option set. It also decides whether a lock holder whose node or check has failed
  * stays in DNS, which it does while it still renews its session, and it withdraws a holder that is
- * about to demote itself. Every server logs the outcomes and exports them as metrics. */
+ * about to demote itself. Every server logs the outcomes and exports them as metrics.
+ *
+ * It withdraws by the session's timer, and keeps omitting the holder after the lock has expired.
+ * A new leader waits for the full time again. Until it has seen a renewal since the last change
+ * of the key "config", it also needs the end of the agent's heartbeats. With that sign, it acts
+ * earlier after a late renewal. The omission ends with a new lock, or half a second after a
+ * renewal, once the member key reports a running leader. */
 
 #include "server/consensus/primary/consensus_primary.h"
 

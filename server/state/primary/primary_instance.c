@@ -1,4 +1,11 @@
-/* The first step of an update: decides to which leader key a service instance is tied. */
+/* The first step of an update: decides to which leader key a service instance is tied.
+ *
+ * From level 9 on, a declared tie is confirmed once a session on its node has held its member
+ * key, until the declaration changes or the instance is removed. It is then omitted whenever
+ * another member holds the lock, even one without an instance. A tie on the node of the lock's
+ * session is exempt, because the holder may have been renamed. To survive a typing error in a
+ * declaration, the agent compares only the scope in Patroni's response, and only after a match,
+ * which it saves in data_dir. */
 
 #include "kv/catalog/instance_view.h"
 #include "server/state/primary/primary_internal.h"

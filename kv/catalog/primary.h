@@ -85,7 +85,7 @@ enum primary_flag {
      * therefore ignore the instance's own critical checks. */
     PRIMARY_EXCUSED = 1 << 19,
 
-    /* The rule for readers sets these flags (server/state/primary/readers.h). */
+    /* The rule for readers sets these flags (server/state/readers/readers.h). */
     PRIMARY_LAGGING = 1 << 20,    /* Lookups by the tag "replica" leave the instance out. */
     PRIMARY_NO_READERS = 1 << 21, /* Only a reader's tie has it. The instance counts as critical. */
 };
@@ -169,13 +169,12 @@ enum primary_record {
     PRIMARY_RECORD_REMEMBERED = 'd',
     PRIMARY_RECORD_READER = 'r',  /* as for PRIMARY_RECORD_TIE -> reader's tie (readers.h) */
     PRIMARY_RECORD_READERS = 'q', /* like PRIMARY_RECORD_CLUSTER, for readers' ties */
-    /* leader key's size and text -> the lagging replicas (server/state/primary/readers.h) */
+    /* leader key's size and text -> the lagging replicas (server/state/readers/readers.h) */
     PRIMARY_RECORD_LAGGING = 'b',
     /* Only in a DNS mirror: as for PRIMARY_RECORD_TIE -> the instance's view (instance_view.h), and
      * its facts if it has any (server/cluster/feed/tie_facts.h) */
     PRIMARY_RECORD_VIEW = 'v',
-    PRIMARY_RECORD_EARLY =
-        'e', /* leader key -> struct early_record (server/state/primary/early.h) */
+    PRIMARY_RECORD_EARLY = 'e', /* leader key -> struct early_record (server/state/early/early.h) */
 };
 
 /* A buffer for building the key of a record in the STORE_PRIMARY table. */

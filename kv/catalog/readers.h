@@ -4,7 +4,7 @@
 /* Read access to the services that have opted in to the rule for readers
  * (docs/reference/readers.md). Each of their instances has a "reader's tie", which links it to a
  * Patroni member. These records are kept apart from the ties of primary.h, so that no rule for the
- * primary's name can see them. The state machine maintains them (server/state/primary/readers.h).
+ * primary's name can see them. The state machine maintains them (server/state/readers/readers.h).
  *
  * A reader's tie uses the fields flags, node, service_id, service, leader_key and member of struct
  * primary_tie. The last two are empty while the member is unknown. */

@@ -14,9 +14,9 @@
 #include "server/consensus/consensus_pass.h"
 #include "server/consensus/consensus_read.h"
 #include "server/consensus/consensus_succession.h"
-#include "server/consensus/primary/consensus_early.h"
+#include "server/consensus/early/consensus_early.h"
+#include "server/consensus/early/consensus_probe.h"
 #include "server/consensus/primary/consensus_primary.h"
-#include "server/consensus/primary/consensus_probe.h"
 
 #define SESSION_LOG "agent.server.session"
 

@@ -7,8 +7,8 @@
 
 #include "dns/dns.h"
 #include "kv/util/errmsg.h"
+#include "server/agent/doubt/doubt.h"
 #include "server/agent/mirror/dns_feed.h"
-#include "server/agent/patroni/doubt.h"
 
 struct config;
 struct daemon;

@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "kv/util/macros.h"
-#include "server/agent/patroni/doubt.h"
+#include "server/agent/doubt/doubt.h"
 #include "server/api/consul/migrate/migration_settings.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"

@@ -4,10 +4,10 @@
 #include <assert.h>
 #include <jansson.h>
 
+#include "server/state/early/early.h"
 #include "server/state/patroni/patroni.h"
 #include "server/state/patroni/patroni_api.h"
 #include "server/state/patroni/patroni_json.h"
-#include "server/state/primary/early.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

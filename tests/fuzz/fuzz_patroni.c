@@ -6,7 +6,7 @@
 
 #include "server/agent/primary/declare_rule.h"
 #include "server/base/json.h"
-#include "server/cluster/patroni/patroni_lag.h"
+#include "server/cluster/readers/patroni_lag.h"
 #include "server/diagnostics/patroni/patroni_predict.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/commands/command.h"

@@ -67,7 +67,7 @@ STATE_MACHINE_MODULES = {
 }
 PURE_BASE_HEADERS = {"server/base/" + name for name in ("duration.h", "json.h", "rune.h")}
 # These headers encode or propose commands for the Raft log.
-WRITING_HEADERS = {"server/state/commands/command.h", "server/cluster/patroni/patroni_proposer.h"}
+WRITING_HEADERS = {"server/state/commands/command.h", "server/cluster/readers/patroni_proposer.h"}
 TOP_LEVEL = {
     "server",
     "raft",

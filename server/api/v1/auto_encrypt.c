@@ -4,7 +4,7 @@
  * Signing reads only the local store and needs no leader, so an agent can restart during an
  * election or while the cluster has lost its quorum. */
 
-#include "server/api/consul/snapshot/consul_ca.h"
+#include "server/api/consul/consul_ca.h"
 #include "server/api/v1/v1.h"
 #include "server/base/wall.h"
 #include "server/net/port.h"

@@ -11,7 +11,7 @@
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
-#include "server/api/consul/snapshot/consul_ca.h"
+#include "server/api/consul/consul_ca.h"
 #include "server/api/http/http.h"
 #include "server/base/metrics.h"
 #include "server/cluster/forward/upstream.h"

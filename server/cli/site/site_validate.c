@@ -7,7 +7,7 @@
 #include "kv/util/decimal.h"
 #include "raft/raft.h"
 #include "server/cli/site/site_internal.h"
-#include "server/state/primary/early.h"
+#include "server/state/early/early.h"
 
 enum { NAME_BYTES_MAX = 63 };
 enum { PG_VERSION_MIN = 10, PG_VERSION_MAX = 99 }; /* Earlier versions lack SCRAM. */

@@ -11,7 +11,7 @@
 #include "server/agent/agent.h"
 #include "server/cluster/forward/blocking_query.h"
 #include "server/config/config.h"
-#include "server/daemon/primary/client_probes.h"
+#include "server/daemon/early/client_probes.h"
 
 /* State of the blocking query for this node's ties. A zeroed struct means that client_ties_start
  * has not been called, and the other functions then do nothing. */

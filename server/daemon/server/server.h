@@ -13,7 +13,7 @@
 #include "server/base/version.h"
 #include "server/cluster/backup/backup.h"
 #include "server/cluster/forward/router.h"
-#include "server/cluster/patroni/patroni_proposer.h"
+#include "server/cluster/readers/patroni_proposer.h"
 #include "server/cluster/reconcile/reconcile.h"
 #include "server/consensus/consensus.h"
 #include "server/daemon/daemon.h"

@@ -3,7 +3,7 @@
 #include "server/daemon/server/server_ca.h"
 
 #include "kv/util/units.h"
-#include "server/api/consul/snapshot/consul_ca.h"
+#include "server/api/consul/consul_ca.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/net/pki/certificate_report.h"

@@ -3,7 +3,7 @@
 
 /* What a server reports to the log, the metrics and the journal without being asked. */
 
-#include "server/agent/patroni/doubt.h"
+#include "server/agent/doubt/doubt.h"
 #include "server/config/config.h"
 #include "server/consensus/consensus.h"
 #include "server/diagnostics/explain/history.h"

@@ -2,7 +2,7 @@
 
 #include "server/base/json.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
-#include "server/state/primary/early.h"
+#include "server/state/early/early.h"
 
 /* In a description, {Subject} stands for a server or a node. */
 static const struct {

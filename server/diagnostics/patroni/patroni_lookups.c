@@ -8,7 +8,7 @@
 #include "server/diagnostics/patroni/patroni_internal.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/primary/primary_check.h"
-#include "server/state/primary/readers.h"
+#include "server/state/readers/readers.h"
 
 /* The IDs of an instance's failing checks. Each is empty if there is no such check. */
 struct obstacles {

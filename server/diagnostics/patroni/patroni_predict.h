@@ -4,7 +4,7 @@
 /* Predicts whether a Patroni cluster commits, whether it would fail over, and whether that would
  * lose commits (docs/reference/patroni-status.md#the-prediction). The prediction only informs. */
 
-#include "server/cluster/patroni/patroni_facts.h"
+#include "server/cluster/readers/patroni_facts.h"
 
 /* A restart ends sooner, and so does a conflict with the default max_standby_streaming_delay. */
 enum { PATRONI_LASTING_MS = 45000 };

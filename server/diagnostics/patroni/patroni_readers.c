@@ -6,7 +6,7 @@
 
 #include "server/base/json.h"
 #include "server/base/wall.h"
-#include "server/cluster/patroni/patroni_lag.h"
+#include "server/cluster/readers/patroni_lag.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
 
 static const char *const explanations[READERS_REASONS] = {

@@ -11,7 +11,7 @@
 
 #include "dns/dns.h"
 #include "kv/acl/caller.h"
-#include "server/cluster/patroni/patroni_index.h"
+#include "server/cluster/readers/patroni_index.h"
 
 /* An outage of this length is critical. A switchover or a restart normally ends sooner. */
 enum { PATRONI_OUTAGE_MS = 15000 };

@@ -11,7 +11,7 @@
 #include "server/state/commands/state_limit.h"
 #include "server/state/primary/claim.h"
 #include "server/state/primary/primary_write.h"
-#include "server/state/primary/readers.h"
+#include "server/state/readers/readers.h"
 #include "server/state/tables/acl.h"
 
 bool restore_takes(enum store_table table)

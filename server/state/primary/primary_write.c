@@ -10,7 +10,7 @@
 
 #include "kv/util/macros.h"
 #include "server/state/patroni/patroni_read.h"
-#include "server/state/primary/readers_internal.h"
+#include "server/state/readers/readers_internal.h"
 #include "server/state/tables/feature_level.h"
 
 /* --- following a command --- */

@@ -12,7 +12,7 @@ import pytest
 
 from harness import BINARY, HTTP_PORT, PATIENT, ROOT, Process, Site, run_program, wait_for
 from harness.patroni import require
-from patroni_api import Port
+from harness.topics.patroni_api import Port
 
 GUIDES = pathlib.Path(ROOT, "docs", "how-to")
 SCRIPT = str(GUIDES / "fence-primary.sh")

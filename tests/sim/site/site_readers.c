@@ -6,7 +6,7 @@
 #include <stdio.h>
 
 #include "server/consensus/consensus.h"
-#include "server/state/primary/readers.h"
+#include "server/state/readers/readers.h"
 #include "tests/sim/site/site_fault.h"
 
 #define LIMIT (10 * SECOND)

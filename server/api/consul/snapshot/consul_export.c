@@ -8,7 +8,7 @@
 
 #include "kv/kv.h"
 #include "kv/util/macros.h"
-#include "server/api/consul/snapshot/consul_ca.h"
+#include "server/api/consul/consul_ca.h"
 #include "server/api/consul/snapshot/consul_state.h"
 #include "server/base/json.h"
 #include "server/base/pack.h"

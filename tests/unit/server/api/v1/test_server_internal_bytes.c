@@ -14,7 +14,7 @@
 #include "server/cluster/feed/feed_message.h"
 #include "server/cluster/feed/subscription.h"
 #include "server/gossip/membership_internal.h"
-#include "server/state/primary/early.h"
+#include "server/state/early/early.h"
 #include "server/state/primary/node_members.h"
 #include "tests/unit/support/pinned.h"
 #include "tests/unit/support/records_fixture.h"

@@ -1,0 +1,152 @@
+/* Reads the facts from which the levels of a cluster's replicas follow, and prepares the command
+ * that changes the stored levels. patroni_lag.c has the rules. */
+
+#include "kv/util/macros.h"
+#include "server/base/wall.h"
+#include "server/cluster/readers/patroni_index.h"
+#include "server/state/commands/command.h"
+
+struct reading {
+    struct patroni_index *index;
+    struct patroni_entry *entry;
+    struct store_txn *txn;
+    struct slice leader_key, prefix;
+    struct patroni_facts facts;
+    bool has_readers; /* The cluster has an instance that the rule concerns. */
+    size_t records;
+};
+
+static void reading_add_member(void *context, const struct patroni_member_key *key)
+{
+    struct reading *reading = context;
+    struct patroni_member_facts *report = patroni_facts_member(&reading->facts, key->name);
+
+    if (report != NULL) {
+        report->node = key->session.node;
+        report->value = patroni_facts_admit(&reading->facts, key->entry.value, &reading->records);
+        report->value_index = key->entry.modify_index;
+    }
+}
+
+static void reading_add_keys(struct reading *reading)
+{
+    struct patroni_facts *facts = &reading->facts;
+    const struct slice suffixes[] = {PATRONI_CONFIG, PATRONI_STATUS, PATRONI_SYNC,
+                                     PATRONI_FAILOVER};
+    struct slice *const values[] = {&facts->config, &facts->status, &facts->sync, &facts->failover};
+    struct kv_entry entry;
+
+    for (size_t i = 0; i < ARRAY_COUNT(values); i++) {
+        if (patroni_find(reading->txn, reading->prefix, suffixes[i], SLICE_EMPTY, &entry)) {
+            *values[i] = patroni_facts_admit(facts, entry.value, &reading->records);
+        }
+    }
+    patroni_members_visit(reading->txn, reading->prefix, reading_add_member, reading,
+                          &reading->records);
+}
+
+/* Adds the checks of the tied instances, among which is the holder's. Any service can declare any
+ * leader key, so a declared tie counts only while its member runs. */
+static void reading_add_ties(struct reading *reading)
+{
+    struct primary_scan scan;
+    struct primary_tie tie;
+
+    primary_scan_cluster(&scan, reading->txn, reading->leader_key);
+    while (primary_scan_next(&scan, &tie)) {
+        if ((tie.flags & (PRIMARY_DECLARED | PRIMARY_LIVE)) == PRIMARY_DECLARED) {
+            continue;
+        }
+        patroni_facts_add_checks(&reading->facts, reading->txn, &tie, &reading->records);
+        if (reading->entry->service_count < PATRONI_SERVICES_MAX) {
+            patroni_index_depend(reading->index, reading->txn, reading->entry, tie.service);
+        }
+    }
+    primary_scan_end(&scan);
+}
+
+static void reading_add_readers(struct reading *reading)
+{
+    struct readers_scan scan;
+    struct primary_tie tie;
+
+    readers_scan_begin(&scan, reading->txn, reading->leader_key);
+    while (readers_scan_next(&scan, &tie)) {
+        struct patroni_member_facts *report = patroni_facts_member(&reading->facts, tie.member);
+
+        reading->has_readers = true;
+        /* A service from a file may have the only checks that call Patroni's REST API. */
+        if (scan.opted_in) {
+            patroni_facts_add_checks(&reading->facts, reading->txn, &tie, &reading->records);
+        }
+        if (report != NULL && !report->serves) {
+            report->serves = readers_instance_serves(reading->txn, &tie, scan.opted_in);
+        }
+    }
+    readers_scan_end(&scan);
+}
+
+/* Returns true if the lists have the same elements. Their order follows the member keys. */
+static bool lists_agree(struct slice a, struct slice b)
+{
+    struct readers_lag lag;
+
+    for (struct reader it = reader_from(a); readers_lag_next(&it, &lag);) {
+        if (readers_lag_find(b, lag.member).reason != lag.reason) {
+            return false;
+        }
+    }
+    return a.size == b.size;
+}
+
+static void reading_propose(const struct reading *reading)
+{
+    struct store_txn *txn = reading->txn;
+    struct patroni_entry *entry = reading->entry;
+    const struct patroni_lag_input input = {.facts = &reading->facts,
+                                            .history = &entry->lag,
+                                            .list = readers_list_get(txn, reading->leader_key),
+                                            .disturbed_ms = reading->index->disturbed_ms,
+                                            .wall_ms = wall_now_ms()};
+    struct buffer list = {0};
+    uint64_t expires_ms = 0;
+
+    /* Incomplete facts would stay in the history, and would affect later proposals. */
+    if (!store_ok(txn)) {
+        return;
+    }
+    patroni_lag_evaluate(&input, &list, &expires_ms);
+    patroni_index_expire_at(reading->index, entry, expires_ms);
+    const struct readers_finding finding = {.leader_key = reading->leader_key,
+                                            .holder = reading->facts.holder,
+                                            .list = store_bytes(txn, &list)};
+
+    if (store_ok(txn) && !lists_agree(finding.list, input.list) &&
+        readers_list_valid(finding.list)) {
+        command_encode_readers(&entry->proposal, &finding);
+        store_require_memory(txn, !entry->proposal.failed);
+    }
+    buffer_deinit(&list);
+}
+
+void patroni_levels_evaluate(struct patroni_index *index, struct store_txn *txn,
+                             struct patroni_entry *entry, size_t *records)
+{
+    struct reading reading = {.index = index,
+                              .entry = entry,
+                              .txn = txn,
+                              .leader_key = patroni_entry_key(entry),
+                              .facts = {.history = &entry->history, .now_ms = index->now_ms}};
+
+    if (index->outdated || !patroni_leader_key(reading.leader_key, &reading.prefix)) {
+        return;
+    }
+    reading.facts.holder = readers_holder_get(txn, reading.leader_key);
+    reading_add_keys(&reading);
+    reading_add_ties(&reading);
+    reading_add_readers(&reading);
+    *records += reading.records;
+    if (reading.has_readers) {
+        reading_propose(&reading);
+    }
+}

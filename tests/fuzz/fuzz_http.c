@@ -1,6 +1,7 @@
 /* Fuzzes the HTTP server. The input is fed in two chunks to a connection without a socket. It
  * exercises framing, parsing, routing, the KV, session and status handlers, and the store. */
 
+#include "server/api/http/http_conn.h"
 #include "tests/unit/support/http_fixture.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

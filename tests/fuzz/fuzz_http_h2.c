@@ -4,6 +4,7 @@
  * released. */
 
 #include "kv/util/macros.h"
+#include "server/api/http/http_conn.h"
 #include "tests/unit/support/h2_peer.h"
 #include "tests/unit/support/http_fixture.h"
 

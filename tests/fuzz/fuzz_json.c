@@ -5,6 +5,7 @@
 #define HTTP_FIXTURE_AGENT
 #include "server/agent/agent_definition.h"
 #include "server/agent/agent_internal.h"
+#include "server/api/http/http_conn.h"
 #include "server/api/v1/agent.h"
 #include "server/base/json_flags.h"
 #include "tests/unit/support/http_fixture.h"

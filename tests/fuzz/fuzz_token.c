@@ -4,6 +4,7 @@
 
 #include "tests/unit/support/http_fixture.h"
 
+#include "server/api/http/http_conn.h"
 #include "server/base/random.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

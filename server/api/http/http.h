@@ -149,7 +149,7 @@ struct http_limits {
     /* Requests that exceed the `reads` or `writes` rate limit are rejected. If false, they are
      * logged but still served. */
     bool enforced;
-    /* If not 0, these replace the defaults in http_internal.h for the clients of the HTTP ports. */
+    /* If not 0, these replace the defaults in http_bounds.h for the clients of the HTTP ports. */
     uint32_t header_ms, body_ms, write_ms, idle_ms;
     uint32_t head_bytes_max; /* Maximum size of the request line and the headers together. */
     /* A request whose token grants nothing is denied before its parameters and body are parsed. */

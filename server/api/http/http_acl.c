@@ -11,7 +11,12 @@
 
 #include "kv/util/feature_level.h"
 #include "kv/util/macros.h"
+#include "server/api/http/http_admission.h"
+#include "server/api/http/http_conn.h"
+#include "server/api/http/http_dispatch.h"
 #include "server/api/http/http_internal.h"
+#include "server/api/http/http_read.h"
+#include "server/api/http/http_relay.h"
 #include "server/base/wall.h"
 #include "server/cluster/acl/acl_change.h"
 #include "server/cluster/acl/acl_lookup.h"

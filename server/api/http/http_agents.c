@@ -23,7 +23,11 @@
 
 #include "kv/util/hash.h"
 #include "kv/util/macros.h"
+#include "server/api/http/http_admission.h"
+#include "server/api/http/http_conn.h"
 #include "server/api/http/http_internal.h"
+#include "server/api/http/http_read.h"
+#include "server/api/http/http_relay.h"
 #include "server/base/log.h"
 #include "server/net/address.h"
 #include "server/net/hello.h"

@@ -10,6 +10,8 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "server/api/http/http_admission.h"
+#include "server/api/http/http_conn.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/log.h"
 #include "server/net/http/h2.h"

@@ -4,6 +4,7 @@
 
 #include <string.h>
 
+#include "server/api/http/http_admission.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/json.h"
 #include "server/net/address.h"

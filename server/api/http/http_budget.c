@@ -6,7 +6,11 @@
 
 #include <stdlib.h>
 
+#include "server/api/http/http_admission.h"
+#include "server/api/http/http_conn.h"
+#include "server/api/http/http_dispatch.h"
 #include "server/api/http/http_internal.h"
+#include "server/api/http/http_relay.h"
 
 static const char REFUSAL[] = "too many requests are in progress";
 

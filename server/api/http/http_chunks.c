@@ -20,7 +20,11 @@
 
 #include "kv/store.h"
 #include "server/api/filter/filter.h"
+#include "server/api/http/http_admission.h"
+#include "server/api/http/http_conn.h"
+#include "server/api/http/http_dispatch.h"
 #include "server/api/http/http_internal.h"
+#include "server/api/http/http_read.h"
 #include "server/base/log.h"
 
 static struct http_server *chunks_server(const struct http_chunks *chunks)

@@ -4,6 +4,7 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "server/api/http/http_conn.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/file_queue.h"
 #include "server/base/log.h"

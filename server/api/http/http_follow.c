@@ -3,7 +3,10 @@
 
 #include <assert.h>
 
+#include "server/api/http/http_conn.h"
+#include "server/api/http/http_dispatch.h"
 #include "server/api/http/http_internal.h"
+#include "server/api/http/http_read.h"
 #include "server/cluster/forward/upstream.h"
 
 enum {

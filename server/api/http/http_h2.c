@@ -14,6 +14,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/api/http/http_admission.h"
+#include "server/api/http/http_conn.h"
 #include "server/api/http/http_internal.h"
 #include "server/api/http/http_timeouts.h"
 #include "server/base/log.h"

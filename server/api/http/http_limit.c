@@ -8,6 +8,7 @@
 #include <math.h>
 #include <string.h>
 
+#include "server/api/http/http_admission.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/log.h"
 

@@ -4,6 +4,7 @@
 
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
+#include "server/api/http/http_dispatch.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/log.h"
 #include "server/base/redact.h"

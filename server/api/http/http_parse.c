@@ -8,7 +8,11 @@
 #include <sys/socket.h>
 
 #include "kv/util/macros.h"
+#include "server/api/http/http_admission.h"
+#include "server/api/http/http_conn.h"
+#include "server/api/http/http_dispatch.h"
 #include "server/api/http/http_internal.h"
+#include "server/api/http/http_relay.h"
 #include "server/api/http/http_timeouts.h"
 
 enum {

@@ -33,7 +33,10 @@
 
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
+#include "server/api/http/http_admission.h"
+#include "server/api/http/http_conn.h"
 #include "server/api/http/http_internal.h"
+#include "server/api/http/http_read.h"
 
 static void **queue_home(struct http_conn *conn)
 {

@@ -27,6 +27,8 @@
 #include <sys/socket.h>
 
 #include "kv/util/macros.h"
+#include "server/api/http/http_admission.h"
+#include "server/api/http/http_conn.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/log.h"
 

@@ -7,7 +7,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/api/http/http_admission.h"
 #include "server/api/http/http_internal.h"
+#include "server/api/http/http_relay.h"
 #include "server/cluster/forward/router.h"
 
 #define OWN_HEADER_PREFIX "X-Proconsul-"

@@ -10,7 +10,11 @@
 #include <time.h>
 
 #include "kv/util/units.h"
+#include "server/api/http/http_admission.h"
+#include "server/api/http/http_conn.h"
+#include "server/api/http/http_dispatch.h"
 #include "server/api/http/http_internal.h"
+#include "server/api/http/http_read.h"
 #include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/base/redact.h"

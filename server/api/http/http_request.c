@@ -9,6 +9,7 @@
 #include "kv/util/decimal.h"
 #include "kv/util/macros.h"
 #include "kv/util/percent.h"
+#include "server/api/http/http_dispatch.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/rune.h"
 

@@ -7,7 +7,12 @@
 #include <string.h>
 
 #include "kv/util/macros.h"
+#include "server/api/http/http_admission.h"
+#include "server/api/http/http_conn.h"
+#include "server/api/http/http_dispatch.h"
 #include "server/api/http/http_internal.h"
+#include "server/api/http/http_read.h"
+#include "server/api/http/http_relay.h"
 
 enum {
     ROOM_TICK_MS = 20, /* Memory is freed in many places, so the waiting requests poll for it. */

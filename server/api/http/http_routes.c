@@ -7,7 +7,12 @@
 #include <string.h>
 
 #include "kv/util/macros.h"
+#include "server/api/http/http_admission.h"
+#include "server/api/http/http_conn.h"
+#include "server/api/http/http_dispatch.h"
 #include "server/api/http/http_internal.h"
+#include "server/api/http/http_read.h"
+#include "server/api/http/http_relay.h"
 #include "server/base/url_path.h"
 
 /* Maximum length of a route's path. The longest is that of the web UI, for which the configuration

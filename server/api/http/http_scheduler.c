@@ -8,6 +8,7 @@
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
 #include "server/api/http/http_internal.h"
+#include "server/api/http/http_read.h"
 
 /* --- rests --- */
 

@@ -9,7 +9,12 @@
 
 #include "kv/store.h"
 #include "kv/util/macros.h"
+#include "server/api/http/http_admission.h"
+#include "server/api/http/http_conn.h"
+#include "server/api/http/http_dispatch.h"
 #include "server/api/http/http_internal.h"
+#include "server/api/http/http_read.h"
+#include "server/api/http/http_relay.h"
 #include "server/api/http/http_timeouts.h"
 #include "server/base/log.h"
 #include "server/base/random.h"

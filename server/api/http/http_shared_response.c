@@ -7,7 +7,10 @@
 
 #include "kv/util/hash.h"
 #include "kv/util/macros.h"
+#include "server/api/http/http_conn.h"
+#include "server/api/http/http_dispatch.h"
 #include "server/api/http/http_internal.h"
+#include "server/api/http/http_read.h"
 
 /* --- the key, which has everything that a response depends on, except the store's contents --- */
 

@@ -5,6 +5,7 @@
 #include <assert.h>
 
 #include "kv/util/units.h"
+#include "server/api/http/http_conn.h"
 #include "server/api/http/http_internal.h"
 #include "server/base/log.h"
 

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "server/api/http/http_conn.h"
 #include "server/api/http/http_internal.h"
 #include "server/api/http/http_timeouts.h"
 #include "server/base/file_queue.h"

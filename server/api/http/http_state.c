@@ -4,6 +4,7 @@
 
 #include <assert.h>
 
+#include "server/api/http/http_conn.h"
 #include "server/api/http/http_internal.h"
 
 #define STATE(name) (1U << HTTP_CONN_##name)

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/api/http/http_dispatch.h"
 #include "server/api/http/http_internal.h"
 
 /* The metrics of one endpoint and method. */

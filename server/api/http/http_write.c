@@ -3,7 +3,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/api/http/http_admission.h"
 #include "server/api/http/http_internal.h"
+#include "server/api/http/http_read.h"
 #include "server/state/commands/authorize.h"
 #include "server/state/commands/node_limit.h"
 #include "server/state/commands/validate.h"

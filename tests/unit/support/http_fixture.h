@@ -21,6 +21,7 @@
 
 #include "kv/catalog/catalog.h"
 #include "kv/watch.h"
+#include "server/api/http/http_conn.h"
 #include "server/api/http/http_internal.h"
 #include "server/api/v1/v1.h"
 #include "server/base/random.h"

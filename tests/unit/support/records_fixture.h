@@ -6,6 +6,7 @@
 
 #include "dns/dns.h"
 #include "server/api/consul/snapshot/consul_state.h"
+#include "server/api/http/http_dispatch.h"
 #include "server/state/commands/validate.h"
 #include "server/state/json/record_pack.h"
 #include "tests/unit/support/dns_fixture.h"

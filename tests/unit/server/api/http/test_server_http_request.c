@@ -10,6 +10,7 @@
 #include <cmocka.h>
 #include <openssl/evp.h>
 
+#include "server/api/http/http_dispatch.h"
 #include "server/base/url_path.h"
 #include "tests/unit/support/http_fixture.h"
 #include "tests/unit/support/unit.h"

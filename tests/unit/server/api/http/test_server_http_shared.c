@@ -10,6 +10,8 @@
 
 #define HTTP_FIXTURE_AGENT
 #include "kv/kv.h"
+#include "server/api/http/http_conn.h"
+#include "server/api/http/http_read.h"
 #include "tests/unit/support/http_client.h"
 #include "tests/unit/support/unit.h"
 

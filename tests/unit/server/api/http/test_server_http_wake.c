@@ -8,6 +8,7 @@
 
 #include <cmocka.h>
 
+#include "server/api/http/http_conn.h"
 #include "tests/unit/support/http_client.h"
 #include "tests/unit/support/unit.h"
 

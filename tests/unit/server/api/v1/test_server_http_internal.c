@@ -11,6 +11,7 @@
 
 #include "tests/unit/support/http_client.h"
 
+#include "server/api/http/http_dispatch.h"
 #include "server/api/v1/listing.h"
 #include "tests/unit/support/unit.h"
 

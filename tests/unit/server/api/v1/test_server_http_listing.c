@@ -11,6 +11,8 @@
 
 #include "tests/unit/support/http_client.h"
 
+#include "server/api/http/http_conn.h"
+#include "server/api/http/http_read.h"
 #include "server/api/v1/listing.h"
 #include "server/state/tables/coordinate.h"
 #include "tests/unit/support/unit.h"

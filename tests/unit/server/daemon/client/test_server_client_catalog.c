@@ -12,6 +12,8 @@
 
 #include "kv/util/macros.h"
 #include "server/agent/agent_internal.h"
+#include "server/api/http/http_dispatch.h"
+#include "server/api/http/http_relay.h"
 #include "server/daemon/client/client_catalog.h"
 #include "server/net/port.h"
 #include "tests/unit/support/unit.h"

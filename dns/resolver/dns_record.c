@@ -6,6 +6,7 @@
 #include "dns/resolver/dns_resolver.h"
 #include "kv/util/hash.h"
 #include "kv/util/macros.h"
+#include "kv/util/splitmix.h"
 
 enum {
     ARENA_ALIGN = 16,
@@ -299,13 +300,7 @@ void dns_add_additional(struct dns_resolver *r, const struct dns_record *record)
 
 size_t dns_random_below(struct dns_resolver *r, size_t bound)
 {
-    /* The generator is Vigna's splitmix64, which works with any seed. */
-    uint64_t z = (*r->random += 0x9e3779b97f4a7c15u);
-
     assert(bound > 0);
     assert(bound <= UINT32_MAX);
-    z = (z ^ (z >> 30)) * 0xbf58476d1ce4e5b9u;
-    z = (z ^ (z >> 27)) * 0x94d049bb133111ebu;
-    z ^= z >> 31;
-    return (size_t)(((z >> 32) * (uint64_t)bound) >> 32);
+    return (size_t)(((splitmix_next(r->random) >> 32) * (uint64_t)bound) >> 32);
 }

@@ -4,17 +4,14 @@
 #include <stdarg.h>
 #include <stdlib.h>
 
+#include "kv/util/splitmix.h"
 #include "tests/sim/sim.h"
 
 /* --- random numbers --- */
 
 uint64_t sim_random(struct sim *sim)
 {
-    sim->random += 0x9E3779B97F4A7C15U;
-    uint64_t mixed = sim->random;
-    mixed = (mixed ^ (mixed >> 30)) * 0xBF58476D1CE4E5B9U;
-    mixed = (mixed ^ (mixed >> 27)) * 0x94D049BB133111EBU;
-    return mixed ^ (mixed >> 31);
+    return splitmix_next(&sim->random);
 }
 
 uint64_t sim_between(struct sim *sim, uint64_t low, uint64_t high)

@@ -9,6 +9,7 @@
 
 #include "kv/store.h"
 #include "kv/util/macros.h"
+#include "kv/util/splitmix.h"
 #include "server/api/http/http_admission.h"
 #include "server/api/http/http_conn.h"
 #include "server/api/http/http_dispatch.h"
@@ -529,12 +530,7 @@ static void server_response_headers(struct http_server *http)
 
 uint64_t http_request_random(const struct http_request *request)
 {
-    /* splitmix64 is good enough for jitter, but must not be used for secrets. */
-    uint64_t z = (request->conn->http->random += 0x9e3779b97f4a7c15ULL);
-
-    z = (z ^ (z >> 30)) * 0xbf58476d1ce4e5b9ULL;
-    z = (z ^ (z >> 27)) * 0x94d049bb133111ebULL;
-    return z ^ (z >> 31);
+    return splitmix_next(&request->conn->http->random);
 }
 
 int http_server_new(const struct http_options *options, struct http_server **out,

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "kv/util/hash.h"
+#include "kv/util/splitmix.h"
 #include "server/cluster/feed/feed_internal.h"
 
 static const size_t POINTER_BYTES = sizeof(struct feed_item *);
@@ -86,11 +87,7 @@ static struct slice copy_to(char **to, struct slice text)
  * does not ensure that, and is therefore followed by the finalizer of SplitMix64. */
 static uint64_t record_hash(struct slice record)
 {
-    uint64_t hash = hash_slice(HASH_INITIAL, record);
-
-    hash = (hash ^ hash >> 30) * UINT64_C(0xbf58476d1ce4e5b9);
-    hash = (hash ^ hash >> 27) * UINT64_C(0x94d049bb133111eb);
-    return hash ^ hash >> 31;
+    return splitmix_finalize(hash_slice(HASH_INITIAL, record));
 }
 
 /* Returns a copy of `wanted` without a reference, or NULL if memory runs out. */

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "kv/util/hash.h"
+#include "kv/util/splitmix.h"
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
@@ -21,13 +22,8 @@ static const uint8_t VERSIONS[GOSSIP_VERSION_BYTES] = {1, 5, 2, 2, 5, 4};
 
 uint64_t gossip_random(struct gossip *gossip, uint64_t below)
 {
-    /* SplitMix64 is small, and its quality is sufficient for choosing members. */
-    uint64_t mixed = gossip->random += 0x9e3779b97f4a7c15U;
-
     assert(below > 0);
-    mixed = (mixed ^ (mixed >> 30)) * 0xbf58476d1ce4e5b9U;
-    mixed = (mixed ^ (mixed >> 27)) * 0x94d049bb133111ebU;
-    return (mixed ^ (mixed >> 31)) % below;
+    return splitmix_next(&gossip->random) % below;
 }
 
 uint64_t gossip_hash(struct slice text)

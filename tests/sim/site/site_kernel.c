@@ -11,6 +11,7 @@
 #include <ucontext.h>
 
 #include "kv/util/buffer.h"
+#include "kv/util/splitmix.h"
 #include "tests/sim/site/site_os.h"
 
 enum { STACK_BYTES = 4 << 20, GUARD_BYTES = 64 << 10, EVENTS_MAX = 1 << 18 };
@@ -59,14 +60,9 @@ void kernel_seed(uint64_t seed)
     generator = seed;
 }
 
-/* The generator is SplitMix64 (Steele, Lea and Flood, 2014). */
 uint64_t random_from(uint64_t *state, uint64_t low, uint64_t high)
 {
-    uint64_t z = *state += UINT64_C(0x9e3779b97f4a7c15);
-
-    z = (z ^ z >> 30) * UINT64_C(0xbf58476d1ce4e5b9);
-    z = (z ^ z >> 27) * UINT64_C(0x94d049bb133111eb);
-    return low + (z ^ z >> 31) % (high - low + 1);
+    return low + splitmix_next(state) % (high - low + 1);
 }
 
 uint64_t kernel_random(uint64_t low, uint64_t high)

@@ -6,7 +6,17 @@
 #include "dns/resolver/dns_resolver.h"
 #include "kv/util/hash.h"
 
-enum { TYPE_SIG = 24, TYPE_NXT = 30, TYPE_NAPTR = 35, TYPE_KX = 36 };
+enum {
+    TYPE_MR = 9,
+    TYPE_MINFO = 14,
+    TYPE_AFSDB = 18,
+    TYPE_RT = 21,
+    TYPE_PX = 26,
+    TYPE_NXT = 30,
+    TYPE_NAPTR = 35,
+    TYPE_KX = 36,
+    TYPE_DNAME = 39,
+};
 
 static bool names_equal(const uint8_t *a, size_t a_size, const uint8_t *b, size_t b_size)
 {
@@ -36,9 +46,10 @@ static void want(struct dns_resolver *r, const struct dns_name_text *name, bool 
  * copied into another message. */
 static bool type_may_compress(uint16_t type)
 {
-    return (type >= DNS_NS && type <= 9) || type == DNS_PTR || (type >= 14 && type <= 18) ||
-           type == 21 || type == TYPE_SIG || type == 26 || type == TYPE_NXT || type == DNS_SRV ||
-           type == TYPE_NAPTR || type == TYPE_KX || type == 39 || type == DNS_OPT;
+    return (type >= DNS_NS && type <= TYPE_MR) || type == DNS_PTR ||
+           (type >= TYPE_MINFO && type <= TYPE_AFSDB) || type == TYPE_RT || type == DNS_SIG ||
+           type == TYPE_PX || type == TYPE_NXT || type == DNS_SRV || type == TYPE_NAPTR ||
+           type == TYPE_KX || type == TYPE_DNAME || type == DNS_OPT;
 }
 
 static struct dns_name *name_from_wire(struct dns_resolver *r, const struct dns_name_text *name)

@@ -164,11 +164,6 @@ bool catalog_check_is_warning(const struct catalog_check *check);
 /* Returns true if the status is exactly "critical". An unknown status is not critical. */
 bool catalog_check_is_critical(const struct catalog_check *check);
 
-/* Returns true if the check affects the health of the service. That is the case for the service's
- * own checks and for node-level checks. The check and the service must be on the same node. */
-bool catalog_check_concerns(const struct catalog_check *check,
-                            const struct catalog_service *service);
-
 /* Looks up a node by name. `out` borrows from the transaction. Returns false if there is no such
  * node or the name is invalid. */
 bool catalog_node_find(struct store_txn *txn, struct slice node, struct catalog_node *out);

@@ -511,9 +511,3 @@ bool catalog_check_is_critical(const struct catalog_check *check)
 {
     return slice_equal(check->status, SLICE_LITERAL("critical"));
 }
-
-bool catalog_check_concerns(const struct catalog_check *check,
-                            const struct catalog_service *service)
-{
-    return check->service_id.size == 0 || slice_equal_nocase(check->service_id, service->id);
-}

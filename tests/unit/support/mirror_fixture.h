@@ -33,6 +33,12 @@ static void add_check(struct buffer *checks, struct catalog_registration *regist
     buffer_deinit(&record);
 }
 
+/* A service's health depends on its own checks and on those of its node. */
+static bool check_concerns(const struct catalog_check *check, const struct catalog_service *service)
+{
+    return check->service_id.size == 0 || slice_equal_nocase(check->service_id, service->id);
+}
+
 static const char *worst_of(struct store_txn *txn, const struct catalog_service *service)
 {
     const char *worst = "";
@@ -41,7 +47,7 @@ static const char *worst_of(struct store_txn *txn, const struct catalog_service 
 
     catalog_checks_begin(&scan, txn, service->node);
     while (catalog_checks_next(&scan, &check)) {
-        if (catalog_check_concerns(&check, service) && !catalog_check_is_passing(&check)) {
+        if (check_concerns(&check, service) && !catalog_check_is_passing(&check)) {
             worst = catalog_check_is_critical(&check) ? "(critical)" : "(warning)";
         }
     }

@@ -605,8 +605,7 @@ static void put_registration(struct buffer *out, struct store_txn *txn,
     }
     catalog_checks_begin(&scan, txn, node->name);
     while (catalog_checks_next(&scan, &check)) {
-        if (service == NULL ? check.service_id.size == 0
-                            : catalog_check_concerns(&check, service)) {
+        if (service == NULL ? check.service_id.size == 0 : check_concerns(&check, service)) {
             buffer_clear(&record);
             catalog_check_encode(&record, &check);
             buffer_put_string(&checks, buffer_slice(&record));

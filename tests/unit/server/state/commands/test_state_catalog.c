@@ -544,9 +544,7 @@ static void test_checks_take_name_and_tags_when_they_are_registered(void **state
     assert_int_equal(check.create_index, 2);
     assert_int_equal(check.modify_index, 4);
     assert_true(catalog_service_find(&fixture.txn, text("n1"), text("W1"), &service));
-    assert_true(catalog_check_concerns(&check, &service));
-    service.id = SLICE_LITERAL("w2");
-    assert_false(catalog_check_concerns(&check, &service));
+    assert_true(slice_equal_nocase(check.service_id, service.id));
     fixture_commit(&fixture);
     fixture_close(&fixture);
 }

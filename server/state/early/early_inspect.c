@@ -3,9 +3,9 @@
 
 #include "server/state/early/early.h"
 
-#include "kv/util/decimal.h"
 #include "kv/util/hash.h"
 #include "kv/util/macros.h"
+#include "server/state/patroni/patroni.h"
 #include "server/state/patroni/patroni_api.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
@@ -465,20 +465,7 @@ static enum early_reason inspect_standbys(const struct keys *keys, struct early_
  * connected. No observation shows that replica, but it could acknowledge commits later. */
 static bool patroni_keeps_fence(struct slice member)
 {
-    static const uint64_t minimum[] = {4, 0, 6};
-    struct slice version = patroni_json_text(patroni_json_get(member, "version"));
-    uint64_t number;
-
-    for (size_t i = 0; i < ARRAY_COUNT(minimum); i++) {
-        if ((i > 0 && !slice_take_prefix(&version, SLICE_LITERAL("."))) ||
-            !decimal_take(&version, UINT32_MAX, &number)) {
-            return false;
-        }
-        if (number != minimum[i]) {
-            return number > minimum[i];
-        }
-    }
-    return true;
+    return patroni_version_parse(patroni_json_get(member, "version")) >= PATRONI_VERSION(4, 0, 6);
 }
 
 /* Completes the plan with what the observation of the fence and the signs of life depend on. */

@@ -204,15 +204,21 @@ bool patroni_member_is_standby_leader(struct slice value)
     return slice_equal(member_text(value, "role"), SLICE_LITERAL("standby_leader"));
 }
 
-uint64_t patroni_member_version(struct slice value)
+uint64_t patroni_version_parse(struct slice version)
 {
-    struct slice text = patroni_json_text(patroni_json_find(value, "version"));
+    struct slice text = patroni_json_text(version);
     uint64_t parts[3] = {0};
 
-    for (size_t i = 0; i < 3 && decimal_take(&text, 999, &parts[i]); i++) {
+    for (size_t i = 0; i < 3 && decimal_take(&text, UINT32_MAX, &parts[i]); i++) {
+        parts[i] = parts[i] < 999 ? parts[i] : 999;
         (void)slice_take_prefix(&text, SLICE_LITERAL("."));
     }
     return PATRONI_VERSION(parts[0], parts[1], parts[2]);
+}
+
+uint64_t patroni_member_version(struct slice value)
+{
+    return patroni_version_parse(patroni_json_find(value, "version"));
 }
 
 struct slice patroni_member_address(struct slice value)

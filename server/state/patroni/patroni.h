@@ -64,6 +64,9 @@ bool patroni_member_replicates(struct slice value);
 /* Returns true if `value`, the JSON in a member key, has the role "standby_leader". */
 bool patroni_member_is_standby_leader(struct slice value);
 #define PATRONI_VERSION(major, minor, patch) (((major) * 1000U + (minor)) * 1000U + (patch))
+/* Returns the PATRONI_VERSION in the JSON string `version`. A missing or invalid part and all after
+ * it count as 0, and no part counts as more than 999. The state machine uses the result. */
+uint64_t patroni_version_parse(struct slice version);
 /* Returns the PATRONI_VERSION in `value`, the JSON in a member key, or 0 if it has none. */
 uint64_t patroni_member_version(struct slice value);
 /* Returns the HOST or HOST:PORT of the conn_url in `value`, or an empty slice. */

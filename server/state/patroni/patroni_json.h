@@ -6,7 +6,17 @@
  * so that all servers get the same result.
  *
  * A "value" is the JSON text of a value, including its quotes or brackets. An empty slice stands
- * for a missing value. */
+ * for a missing value.
+ *
+ * The lookups agree on whatever Patroni writes itself. They differ on text that is cut off, and on
+ * names that are repeated or escaped. A new rule chooses as follows:
+ * - If a missing value permits something, such as ending a lock early, use patroni_json_get or
+ *   patroni_json_get_nocase, and treat PATRONI_JSON_UNCLEAR as a refusal.
+ * - If only the start of the text is kept or worth reading, use patroni_json_get_first.
+ * - If the rule must follow Patroni even for such names, use patroni_json_get_last.
+ * - Use patroni_json_find only if a wrong value can neither end a lock nor name a primary. That
+ *   holds for diagnostics, the journal and the replicas' levels.
+ * Changing the lookup of a rule in the state machine needs a new feature level. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -34,7 +44,7 @@ struct slice patroni_json_get_nocase(struct slice object, const char *name);
  * therefore be cut off after that member. */
 struct slice patroni_json_get_first(struct slice object, const char *name);
 /* Like patroni_json_get_first, but skips the names that have an escape sequence, and returns an
- * empty slice instead of PATRONI_JSON_UNCLEAR. Use it only for diagnostics. */
+ * empty slice instead of PATRONI_JSON_UNCLEAR. */
 struct slice patroni_json_find(struct slice object, const char *name);
 /* Returns the value of the last member of `object` whose decoded name is `name`, as jansson does.
  * Returns an empty slice if there is none, or if `object` is not a valid object. */

@@ -4,7 +4,7 @@
 #include <fnmatch.h>
 #include <string.h>
 
-#include "kv/util/ascii.h"
+#include "server/base/http_field.h"
 #include "server/base/json.h"
 #include "server/base/text.h"
 #include "server/config/config_internal.h"
@@ -191,12 +191,9 @@ static bool is_header_value(const json_t *value)
 {
     bool valid = true;
 
-    for (size_t i = 0; i == 0 || i < json_array_size(value); i++) {
-        struct slice rest = json_slice(json_is_array(value) ? json_array_get(value, i) : value);
-
-        while (valid && rest.size > 0) {
-            valid = !ascii_has_control(slice_take_field(&rest, '\t'));
-        }
+    for (size_t i = 0; valid && (i == 0 || i < json_array_size(value)); i++) {
+        valid = http_is_field_value(
+            json_slice(json_is_array(value) ? json_array_get(value, i) : value));
     }
     return valid;
 }
@@ -208,8 +205,7 @@ void config_warn_headers(struct config_settings *settings, const char *source, j
 
     json_object_foreach(headers, name, value)
     {
-        if (name[0] == '\0' || !ascii_is_name(slice_from_text(name), "!#$%&'*+-.^_`|~") ||
-            !is_header_value(value)) {
+        if (!http_is_token(slice_from_text(name)) || !is_header_value(value)) {
             config_settings_warn(
                 settings, source,
                 "the header \"%.*s\" cannot be sent as it is written. Remove blanks "

@@ -4,20 +4,11 @@
 
 #include <stdio.h>
 
+#include "server/base/http_field.h"
 #include "server/base/json.h"
 #include "server/net/check/probe.h"
 #include "server/net/http/http_head.h"
 #include "server/net/http/http_writer.h"
-
-static bool probe_value_is_valid(struct slice text)
-{
-    for (size_t i = 0; i < text.size; i++) {
-        if (((unsigned char)text.data[i] < 0x20 && text.data[i] != '\t') || text.data[i] == 0x7f) {
-            return false;
-        }
-    }
-    return true;
-}
 
 /* Returns whether a header must be dropped when a redirect leads to another host. These are the
  * headers that Go drops, plus those for proxy credentials and Consul tokens. */
@@ -52,7 +43,7 @@ static void probe_request_add(struct probe_request *request, const char *name, s
                            "its name has a blank, a colon or another invalid character");
         return;
     }
-    if (!probe_value_is_valid(value)) {
+    if (!http_is_field_value(value)) {
         probe_request_omit(request, key, "its value has a line end or another control character");
         return;
     }

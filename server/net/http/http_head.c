@@ -2,7 +2,6 @@
 
 #include "server/net/http/http_head.h"
 
-#include "kv/util/ascii.h"
 #include "kv/util/decimal.h"
 
 enum {
@@ -158,11 +157,6 @@ bool http_head_closes(struct slice head)
         }
     }
     return false;
-}
-
-bool http_is_token(struct slice text)
-{
-    return text.size > 0 && ascii_is_name(text, "-!#$%&'*+.^_`|~");
 }
 
 bool http_list_contains(struct slice list, struct slice token)

@@ -56,8 +56,6 @@ struct slice http_head_reason(struct slice head);
 /* Returns the query of a request head without the '?'. Its `data` is NULL if there is no '?'. */
 struct slice http_head_query(struct slice head);
 
-/* Returns true if `text` is a token, such as a header name (RFC 9110, section 5.6.2). */
-bool http_is_token(struct slice text);
 /* Returns true if the comma-separated `list` contains `token`, in any case. */
 bool http_list_contains(struct slice list, struct slice token);
 /* Returns `text` without leading and trailing spaces and tabs. */

@@ -6,6 +6,7 @@
 #include "server/net/http/http_parser.h"
 
 #include "kv/util/decimal.h"
+#include "server/base/http_field.h"
 
 /* The state of one call into this file. llhttp's callbacks find it in llhttp_t.data. */
 struct run {

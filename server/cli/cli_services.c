@@ -6,26 +6,10 @@
 
 #include "kv/util/macros.h"
 #include "server/base/json.h"
-#include "server/base/log.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
 #include "server/config/config.h"
 #include "server/net/address.h"
-
-static void services_on_log(void *context, const struct log_event *event)
-{
-    (void)context;
-    cli_fprintf(stderr, "Warning: %s\n", event->text);
-}
-
-/* Prints the warnings that an agent would log, but not in the format of a log. */
-static void services_show_warnings(bool shown)
-{
-    log_level_set(LOG_ERROR);
-    if (shown) {
-        log_tap_set(services_on_log, NULL, LOG_WARN);
-    }
-}
 
 /* Reads the definitions in all files that the arguments name, so that a bad file changes nothing.
  * Returns an owned array, or NULL after printing an error. */
@@ -34,7 +18,7 @@ static json_t *services_read_files(const struct cli_call *call)
     struct errmsg err = {"out of memory"};
     json_t *all = json_array();
 
-    services_show_warnings(true);
+    cli_show_warnings(true);
     for (int i = 0; all != NULL && i < call->argc; i++) {
         json_t *services = config_read_services(call->argv[i], &err);
 
@@ -257,7 +241,7 @@ int cli_validate(const struct cli_call *call)
         argv[argc++] = file_flag;
         argv[argc++] = call->argv[i];
     }
-    services_show_warnings(!cli_option_on(call, "quiet"));
+    cli_show_warnings(!cli_option_on(call, "quiet"));
     struct config *config = cli_load_config(argc, argv, false, "Config validation failed: ");
 
     free(argv);

@@ -170,6 +170,9 @@ void cli_vfprintf(FILE *stream, const char *format, va_list arguments)
 /* Call cli_vfprintf(), for the stream or for stdout. */
 void cli_fprintf(FILE *stream, const char *format, ...) __attribute__((format(printf, 2, 3)));
 #define cli_printf(...) cli_fprintf(stdout, __VA_ARGS__)
+/* Keeps the warnings that an agent would log out of the log. If `shown` is true, they are printed
+ * on stderr instead, without the format of a log. */
+void cli_show_warnings(bool shown);
 /* Prints JSON, or other text that consists of lines, to stdout. On a terminal, it escapes control
  * characters other than newlines and tabs. Returns false if the text could not be written. */
 bool cli_print_lines(struct slice text);

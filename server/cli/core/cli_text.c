@@ -8,6 +8,7 @@
 
 #include "kv/util/macros.h"
 #include "server/base/json.h"
+#include "server/base/log.h"
 #include "server/base/rune.h"
 #include "server/cli/core/cli_client.h"
 
@@ -114,6 +115,20 @@ void cli_fprintf(FILE *stream, const char *format, ...)
     va_start(arguments, format);
     cli_vfprintf(stream, format, arguments);
     va_end(arguments);
+}
+
+static void print_warning(void *context, const struct log_event *event)
+{
+    (void)context;
+    cli_fprintf(stderr, "Warning: %s\n", event->text);
+}
+
+void cli_show_warnings(bool shown)
+{
+    log_level_set(LOG_ERROR);
+    if (shown) {
+        log_tap_set(print_warning, NULL, LOG_WARN);
+    }
 }
 
 bool cli_print_lines(struct slice text)

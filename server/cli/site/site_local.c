@@ -4,28 +4,23 @@
 #include <stdlib.h>
 
 #include "server/base/hcl.h"
-#include "server/base/log.h"
 #include "server/cli/site/site_internal.h"
 #include "server/config/config.h"
 
-static void on_log(void *context, const struct log_event *event)
+/* Passes the file's content to `take`, unless the file is missing. */
+static bool read_optional(struct site *site, const char *name,
+                          bool (*take)(struct site *site, const char *name, json_t *content))
 {
-    (void)context;
-    cli_fprintf(stderr, "Warning: %s\n", event->text);
+    json_t *content;
+
+    return site_read_text(site, name, &content) && (content == NULL || take(site, name, content));
 }
 
 /* Reads the file as an agent will, so that its flaws show before it is installed on the hosts. */
-static bool read_settings(struct site *site, const char *name)
+static bool take_settings(struct site *site, const char *name, json_t *content)
 {
     struct errmsg err;
-    json_t *content;
 
-    if (!site_read_text(site, name, &content)) {
-        return false;
-    }
-    if (content == NULL) {
-        return true;
-    }
     (void)json_object_set(site->local, name, content);
     return site_keep(site, config_read_services(site_path(site, name), &err)) != NULL ||
            site_error(site, "%s", err.text);
@@ -33,15 +28,9 @@ static bool read_settings(struct site *site, const char *name)
 
 /* At a second heading of its section, PgBouncer silently resets all earlier settings, including
  * those that keep it away from a former primary. */
-static bool read_pgbouncer(struct site *site)
+static bool take_pgbouncer(struct site *site, const char *name, json_t *content)
 {
-    static const char name[] = "local/pgbouncer.ini";
-    json_t *content;
-
-    if (!site_read_text(site, name, &content)) {
-        return false;
-    }
-    (void)json_object_set(site->local, name, content); /* A missing file is left out. */
+    (void)json_object_set(site->local, name, content);
     for (const char *line = json_string_value(content); line != NULL; line = strchr(line, '\n')) {
         line += strspn(line, " \t\r\n");
         if (slice_starts_with(slice_from_text(line), SLICE_LITERAL("[pgbouncer]"))) {
@@ -60,17 +49,9 @@ const char *site_local_patroni(struct site *site, const char *scope, const char 
                         : site_format(site, "local/patroni/%s/%s.hcl", scope, host);
 }
 
-static bool read_patroni_file(struct site *site, const char *name)
+static bool take_patroni(struct site *site, const char *name, json_t *content)
 {
     struct errmsg err;
-    json_t *content;
-
-    if (!site_read_text(site, name, &content)) {
-        return false;
-    }
-    if (content == NULL) {
-        return true;
-    }
     json_t *settings = hcl_parse_either(json_slice(content), HCL_REPEATS_AGREE, &err);
 
     return json_object_set_new(site->local, name, settings) == 0 ||
@@ -79,11 +60,11 @@ static bool read_patroni_file(struct site *site, const char *name)
 
 static bool read_patroni(struct site *site, const char *scope, const json_t *cluster)
 {
-    bool good = read_patroni_file(site, site_local_patroni(site, scope, NULL));
+    bool good = read_optional(site, site_local_patroni(site, scope, NULL), take_patroni);
     const char *host;
 
     for (size_t i = 0; good && (host = site_item(cluster, "hosts", i)) != NULL; i++) {
-        good = read_patroni_file(site, site_local_patroni(site, scope, host));
+        good = read_optional(site, site_local_patroni(site, scope, host), take_patroni);
     }
     return good;
 }
@@ -127,15 +108,15 @@ bool site_local_read(struct site *site)
         return true; /* A command may generate the files several times. */
     }
     site->local = site_keep(site, json_object());
-    log_level_set(LOG_ERROR);
-    log_tap_set(on_log, NULL, LOG_WARN);
-    if (!read_pgbouncer(site) || !read_settings(site, "local/all.hcl") ||
-        !read_settings(site, "local/servers.hcl")) {
+    cli_show_warnings(true);
+    if (!read_optional(site, "local/pgbouncer.ini", take_pgbouncer) ||
+        !read_optional(site, "local/all.hcl", take_settings) ||
+        !read_optional(site, "local/servers.hcl", take_settings)) {
         return false;
     }
     json_object_foreach(site->hosts, name, host)
     {
-        if (!read_settings(site, site_format(site, "local/hosts/%s.hcl", name))) {
+        if (!read_optional(site, site_format(site, "local/hosts/%s.hcl", name), take_settings)) {
             return false;
         }
     }

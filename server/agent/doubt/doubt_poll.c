@@ -232,13 +232,13 @@ static struct probe *request_send(struct doubt_request *request)
                               .tls_server_name =
                                   slice_from(request->tls_name, request->tls_name_size)};
     const bool tls = request->tls_name_size > 0;
-    char url[PROBE_IP_URL_BYTES];
+    char url[PROBE_HOST_URL_BYTES];
 
     if (tls) {
         spec.tls = options->tls(options->context);
     }
     /* /leader is /primary in an ordinary cluster, and /standby-leader in a standby cluster. */
-    probe_url_of_ip(url, tls, request->ip, request->port, "/leader");
+    probe_url_of_host(url, tls, request->ip, request->port, "/leader");
     spec.http = slice_from_text(url);
     return probe_start(options->loop, &spec, request_on_response, request);
 }

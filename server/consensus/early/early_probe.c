@@ -2,11 +2,11 @@
 
 #include "server/consensus/early/early_probe.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 
 #include "server/base/handle.h"
 #include "server/net/check/probe.h"
+#include "server/net/check/probe_url.h"
 #include "server/net/port_watch.h"
 #include "server/state/patroni/patroni_api.h"
 
@@ -51,16 +51,14 @@ static void probe_on_timer(uv_timer_t *timer)
     struct early_probe *probe = timer->data;
     const struct early_target *target = &probe->target;
     const uint64_t now_ms = uv_now(probe->options.loop);
-    const bool ipv6 = strchr(target->host, ':') != NULL;
-    char url[sizeof(target->host) + 32];
+    char url[PROBE_HOST_URL_BYTES];
 
     if (probe->request != NULL ||
         (probe->responded_ms == 0 &&
          early_ago_ms(probe->requested_ms, now_ms) < OBSERVE_FIRST_INTERVAL_MS)) {
         return;
     }
-    (void)snprintf(url, sizeof(url), ipv6 ? "%s://[%s]:%u/patroni" : "%s://%s:%u/patroni",
-                   target->https ? "https" : "http", target->host, target->ports[1]);
+    probe_url_of_host(url, target->https, target->host, target->ports[1], "/patroni");
     /* The keys do not say which CA and which name the certificate has. The request carries no
      * secret, and its response is trusted no more than the probes of the ports. */
     struct probe_spec spec = {.http = slice_from_text(url),

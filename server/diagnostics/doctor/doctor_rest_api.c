@@ -27,7 +27,7 @@ struct doctor_rest_api {
     TAILQ_ENTRY(doctor_rest_api) entry;
     struct doctor_round *round;
     struct probe *probe; /* NULL until the request has begun */
-    char url[PROBE_IP_URL_BYTES];
+    char url[PROBE_HOST_URL_BYTES];
     bool tls;
     char node[GOSSIP_NAME_BYTES_MAX + 1];
     json_t *needs;
@@ -63,7 +63,7 @@ void doctor_rest_api_add(struct doctor_round *round, struct doctor_subject clust
     }
     api->round = round;
     api->tls = slice_starts_with(api_url, SLICE_LITERAL("https:"));
-    probe_url_of_ip(api->url, api->tls, member->address, (uint16_t)port, "/config");
+    probe_url_of_host(api->url, api->tls, member->address, (uint16_t)port, "/config");
     memcpy(api->node, member->name, sizeof(api->node));
     memcpy(api->leader_key, cluster.leader_key, key_size);
     api->needs = json_incref(cluster.needs);

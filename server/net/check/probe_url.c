@@ -122,12 +122,12 @@ struct slice probe_url_port(const struct probe_url *url)
     return probe_url_is_secure(url) ? SLICE_LITERAL("443") : SLICE_LITERAL("80");
 }
 
-void probe_url_of_ip(char out[PROBE_IP_URL_BYTES], bool tls, const char *ip, uint16_t port,
-                     const char *path)
+void probe_url_of_host(char out[PROBE_HOST_URL_BYTES], bool tls, const char *host, uint16_t port,
+                       const char *path)
 {
-    (void)snprintf(out, PROBE_IP_URL_BYTES,
-                   strchr(ip, ':') != NULL ? "%s://[%s]:%u%s" : "%s://%s:%u%s",
-                   tls ? "https" : "http", ip, port, path);
+    (void)snprintf(out, PROBE_HOST_URL_BYTES,
+                   strchr(host, ':') != NULL ? "%s://[%s]:%u%s" : "%s://%s:%u%s",
+                   tls ? "https" : "http", host, port, path);
 }
 
 void probe_url_put_masked(struct buffer *out, struct slice url)

@@ -14,7 +14,7 @@ enum {
     PROBE_HOST_BYTES_MAX = 255,
     /* Maximum number of digits in a check's port. */
     PROBE_PORT_BYTES_MAX = 5,
-    PROBE_IP_URL_BYTES = 128, /* size of the result of probe_url_of_ip */
+    PROBE_HOST_URL_BYTES = 320, /* size of the result of probe_url_of_host */
 };
 
 /* The parts of a URL such as "http://host:port/path?query". They point into the parsed text. */
@@ -35,9 +35,10 @@ bool probe_url_is_secure(const struct probe_url *url);
 /* Returns the URL's port, or the scheme's default ("80" or "443"). The result is borrowed. */
 struct slice probe_url_port(const struct probe_url *url);
 
-/* Writes the URL of `path`, which has at most 32 bytes, at an IPv4 or IPv6 address. */
-void probe_url_of_ip(char out[PROBE_IP_URL_BYTES], bool tls, const char *ip, uint16_t port,
-                     const char *path);
+/* Writes the URL of `path`, which has at most 32 bytes, at `host`. That is an IP address without
+ * brackets, or a name of at most 255 bytes. */
+void probe_url_of_host(char out[PROBE_HOST_URL_BYTES], bool tls, const char *host, uint16_t port,
+                       const char *path);
 /* Appends `url` with its credentials and its query replaced by "***". Use it for check output,
  * which is widely readable in the catalog. */
 void probe_url_put_masked(struct buffer *out, struct slice url);

@@ -1,5 +1,6 @@
 """Tests that the benchmarks parse their tools' output and evaluate their targets correctly, and
 that the scripts run."""
+import json
 import os
 import pathlib
 import runpy
@@ -17,6 +18,8 @@ import naming
 import reader_scenes
 import reader_scores
 import report
+import wide_bench
+import wide_report
 from harness import BINARY, ROOT, run_program
 
 HERE = os.path.dirname(os.path.abspath(__file__))
@@ -186,6 +189,52 @@ def test_the_intruders_benchmark_runs():
     assert done.returncode in (0, 1) and "Traceback" not in done.stderr, done
     for scene in intruder_scenes.SCENES:
         assert "| %s | %s |" % (scene.token, scene.name) in done.stdout
+
+
+@pytest.mark.deep
+def test_the_wide_benchmark_runs(tmp_path):
+    arguments = [BINARY, "--size=0.1", "--seconds=0", "--dir", tmp_path, "--json", tmp_path / "out"]
+    done = run_program([sys.executable, HERE + "/wide", *arguments], timeout=900)
+    assert done.returncode == 0, done
+    # The 133 rows with a peer, two floors, and seven rows that only Proconsul has
+    assert len(json.loads((tmp_path / "out").read_text())) == 133 + 2 + 7
+
+
+def test_the_wide_benchmark_summarizes_medians_and_ignores_an_earlier_release():
+    table = wide_report.Report(["consul", "etcd", "old", "new"], peers=["consul", "etcd"])
+    runs = {"fast": (1, 2, 90), "even": (10, 10, 10), "slow": (5, 30, 40), "floor_x": (99, 99, 99)}
+    for name, figures in runs.items():
+        for own in figures:
+            walls = {"consul": 20, "etcd": 10, "old": 1, "new": own}
+            table.add(name, wide_report.Row(walls, {}, None))
+    table.add("alone", wide_report.Row({"old": 1, "new": 99}, {}, 1))
+    *totals, worst, second = table.summary()
+    assert totals == [
+        "rows with a peer: 3",
+        "slower than the best peer: 1",
+        "above 0.5: 2",
+        "median ratio: 1.00",
+    ]
+    assert worst.startswith("slow ") and worst.split()[-2:] == ["3.00!", "30.00"]
+    assert second.startswith("even ") and "1.00*" in second
+
+
+class IdleProduct:
+    program, etcd, idle_ms_per_s = "product", False, 0
+
+    def cpu_ms(self):
+        return 0
+
+
+@pytest.mark.parametrize("wrong", [0, 1, 25, 50])
+def test_the_wide_benchmark_rejects_a_wrong_answer(wrong):
+    answers = iter([number != wrong for number in range(51)])
+    table = wide_report.Report(["product"], peers=[])
+    options = types.SimpleNamespace(rows="", seconds=3600)
+    bench = wide_bench.Bench([IdleProduct()], options, table, recursor=None)
+    with pytest.raises(wide_bench.WrongAnswer):
+        bench.row("row", lambda _: wide_bench.Job(lambda: next(answers), bool), most=10)
+    assert not table.runs
 
 
 @pytest.mark.deep

@@ -1,0 +1,204 @@
+"""Times the rows of the benchmark `wide`, and checks their answers afterwards."""
+import collections
+import itertools
+import re
+import statistics
+import time
+
+import wide_floors
+from wide_floors import Floor
+from wide_report import Row
+
+now = time.perf_counter
+serial = itertools.count(1)
+
+# work() does the operation once, and returns its answer. is_right(answer) runs after a round, so it
+# may decode the answer, or read what the round has written.
+Job = collections.namedtuple("Job", "work is_right")
+# work() returns this if only a part of its time counts.
+Timed = collections.namedtuple("Timed", "seconds answer")
+
+ROUNDS = 5  # A row with fewer has slow operations, and gets no warm-up.
+CHECKED_ANSWERS = 3  # Decoding all different answers of a round could take minutes.
+BUSY_MS_PER_S = 120
+
+
+class WrongAnswer(AssertionError):
+    """A product has not done what a row has timed."""
+
+
+def require(condition, text):
+    if not condition:
+        raise WrongAnswer(text)
+
+
+def new_value():
+    """Returns 100 bytes that no key has had, since a product may skip an unchanged value."""
+    return b"%100d" % next(serial)
+
+
+def run_round(job, seconds, most):
+    """Repeats the work for `seconds`, at least once. Returns the times in ms, and some of the
+    answers, which include the last."""
+    times, answers, deadline = [], [], now() + seconds
+    while not times or (len(times) < most and now() < deadline):
+        began = now()
+        answer = job.work()
+        took = now() - began
+        if isinstance(answer, Timed):
+            took, answer = answer
+        times.append(took * 1e3)
+        if answer not in answers[-1:]:
+            answers[CHECKED_ANSWERS - 1 :] = [answer]
+    return times, answers
+
+
+class Bench:
+    """The sites of all programs, which take turns in each round of a row."""
+
+    def __init__(self, products, options, report, recursor):
+        self.products, self.options, self.report = products, options, report
+        self.recursor = recursor  # the UDP socket that the agents know as their recursor
+        self.prepared = set()
+
+    def scaled(self, count):
+        return max(1, round(count * self.options.size))
+
+    def wants(self, name):
+        return re.search(self.options.rows, name)
+
+    def show(self, name, walls, cpus=None, floor=None):
+        """Reports figures of the form {product: ms}."""
+        walls, cpus = (
+            {product.program: value for product, value in figures.items()}
+            for figures in (walls, cpus or {})
+        )
+        self.report.add(name, Row(walls, cpus, floor))
+
+    def settle(self):
+        """Waits until the sites have nothing to do, and notes their idle cost."""
+        samples = []
+        while len(samples) < 3 or (max(samples[-1]) > BUSY_MS_PER_S and len(samples) < 40):
+            starts, began = [product.cpu_ms() for product in self.products], now()
+            time.sleep(0.2)
+            used = [product.cpu_ms() - start for product, start in zip(self.products, starts)]
+            samples.append([ms / (now() - began) for ms in used])
+        for product, rates in zip(self.products, zip(*samples)):
+            product.idle_ms_per_s = min(rates)
+
+    def for_each(self, work, etcd=True):
+        """Calls work(client) on each leader."""
+        for product in self.products:
+            if etcd or not product.etcd:
+                with product.client() as client:
+                    work(client)
+
+    def prepare(self, step, work, etcd=True):
+        """Like for_each(), but only once for each name of a step, and lets the sites settle."""
+        if step not in self.prepared:
+            self.prepared.add(step)
+            self.for_each(work, etcd)
+            self.settle()
+
+    def row(self, name, make, etcd=True, rounds=ROUNDS, before=None, most=200, floor=None):
+        """make(product) returns a Job, or None if the product has no such operation. A round has at
+        most `most` operations. With before(product), it has one, which that call precedes."""
+        if not self.wants(name):
+            return
+        jobs = {one: job for one in self.products if (etcd or not one.etcd) and (job := make(one))}
+        walls, cpus = collections.defaultdict(list), collections.defaultdict(list)
+        for number in range(-1 if rounds == ROUNDS else 0, rounds):
+            for product, job in jobs.items():
+                if before:
+                    before(product)
+                start, began = product.cpu_ms(), now()
+                limit = 1 if before or number < 0 else most
+                times, answers = run_round(job, self.options.seconds, limit)
+                used = product.cpu_ms() - start - product.idle_ms_per_s * (now() - began)
+                for answer in answers:
+                    text = f"{name}: {product.program} gave a wrong answer: {answer!r:.400}"
+                    require(job.is_right(answer), text)
+                if number >= 0:
+                    walls[product] += times
+                    cpus[product].append(max(used, 0.001) / len(times))
+        if jobs:
+            medians = [
+                {product: statistics.median(values) for product, values in figures.items()}
+                for figures in (walls, cpus)
+            ]
+            self.show(name, *medians, floor and wide_floors.measure(floor, product, answer))
+
+    def calls(self, name, work, is_right, target="leader", **options):
+        """A row whose work(client) and is_right(client, answer) use one connection."""
+
+        def make(product):
+            client = product.client(getattr(product, target))
+            return Job(lambda: work(client), lambda answer: is_right(client, answer))
+
+        self.row(name, make, **options)
+
+    def writes(self, name, work, target="leader", **options):
+        """Like calls(). work(client) returns the {key: value} that it has written, with None for a
+        deleted key."""
+
+        def make(product):
+            client, written = product.client(getattr(product, target)), {}
+            return Job(
+                lambda: written.update(work(client)),
+                lambda _: all(product.read(key) == value for key, value in written.items()),
+            )
+
+        self.row(name, make, **options)
+
+    def command(self, name, line, is_right, etcd_line=None, floor=Floor("command"), **options):
+        """A row for a command. is_right(product, output) checks it."""
+        self.row(
+            name,
+            lambda product: command_job(product, etcd_line if product.etcd else line, is_right),
+            floor=floor,
+            **options,
+        )
+
+
+def command_job(product, line, is_right, statuses=(0,)):
+    """In the line, {dir} is the site's directory and {n} a new number. Without one, there is no
+    job."""
+
+    def work():
+        arguments = line.format(dir=product.dir, n=next(serial)).split()
+        began = now()
+        status = product.reap(product.spawn(*arguments))
+        took = now() - began
+        output = product.output.read_bytes()
+        require(status in statuses, f"{product.program} {line}: status {status}: {output[-300:]}")
+        return Timed(took, output)
+
+    return line and Job(work, lambda output: is_right(product, output))
+
+
+def wake_up_job(watchers, park, writer, change, pause_s=0.002):
+    """Times a change until all watchers have it. park(watcher) starts a wait. change() returns the
+    writer's request, and a function that tells whether a watcher's answer shows the change."""
+
+    def work():
+        for watcher in watchers:
+            park(watcher)
+        request, shows_change = change()
+        time.sleep(pause_s)
+        began = now()
+        writer.send(*request)
+        answers = [watcher.receive() for watcher in watchers]
+        took = now() - began
+        # A blocking query may return early. The clock then runs until the change has arrived.
+        right = None
+        for watcher, answer in zip(watchers, answers):
+            while answer != right and not shows_change(answer):
+                require(now() - began < 60, f"a watcher has missed a change: {answer!r:.400}")
+                park(watcher)
+                answer = watcher.receive()
+                took = now() - began
+            right = answer
+        writer.receive()
+        return Timed(took, right)
+
+    return Job(work, bool)

@@ -1,0 +1,189 @@
+"""Measures the floors of the benchmark `wide`: what the kernel, the disk and the client would take
+for a row if the product itself took no time.
+
+A bare responder in another process sends a prepared copy of the row's answer to the row's client.
+The round trips between the agents, and the syncs that Consul's API needs, are added to that."""
+import collections
+import contextlib
+import gzip
+import multiprocessing
+import os
+import socket
+import ssl
+import statistics
+import tempfile
+import time
+
+from wide_consul import ConsulClient, connect
+
+# `client` names a function in CLIENTS, which runs `requests` times. `hops` counts the round trips
+# between agents, and `syncs` the writes to disk, that must follow each other. `sent` is the size of
+# a request's body and of a write to disk.
+Floor = collections.namedtuple(
+    "Floor", "client requests hops syncs sent", defaults=("http", 1, 0, 0, 0)
+)
+SAMPLES, SAMPLING_S = 50, 0.05
+LOOPBACK = ("127.0.0.1", 0)
+
+
+def writes(count=1, hops=0, **more):
+    """Each write needs a round trip to a follower, and a sync there."""
+    return Floor(**{"requests": count} | more, hops=count + hops, syncs=count)
+
+
+def median_ms(work):
+    times, deadline = [], time.perf_counter() + SAMPLING_S
+    while len(times) < 5 or (len(times) < SAMPLES and time.perf_counter() < deadline):
+        began = time.perf_counter()
+        work()
+        times.append(time.perf_counter() - began)
+    return statistics.median(times) * 1e3
+
+
+# --- responders ---
+
+
+def respond_on_streams(listener, response, request_size, tls):
+    buffer = bytearray(1 << 20)
+    while True:
+        sock, _ = listener.accept()
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        with contextlib.suppress(OSError):
+            sock, received = tls.wrap_socket(sock, server_side=True) if tls else sock, 0
+            while size := sock.recv_into(buffer):
+                received += size
+                if received > request_size:
+                    sock.sendall(response)
+                    received = 0
+        sock.close()
+
+
+def respond_to_datagrams(sock, response):
+    while True:
+        sock.sendto(response, sock.recvfrom(4096)[1])
+
+
+@contextlib.contextmanager
+def responder(sock, function, *arguments):
+    """Runs function(sock, ...) in another process, and yields the socket's address."""
+    process = multiprocessing.get_context("fork").Process(target=function, args=(sock, *arguments))
+    with sock:
+        process.start()
+        try:
+            yield sock.getsockname()
+        finally:
+            process.kill()
+            process.join()
+
+
+def stream_responder(response, request_size=0, tls=None):
+    listener = socket.create_server(LOOPBACK)
+    return responder(listener, respond_on_streams, response, request_size, tls)
+
+
+def http_responder(product, body, sent=0, headers=""):
+    tls = None
+    if product.secure:
+        files = product.authority.files("server")
+        tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=files["ca_file"])
+        tls.load_cert_chain(files["cert_file"], files["key_file"])
+        tls.verify_mode, tls.num_tickets = ssl.CERT_REQUIRED, 0
+    head = f"HTTP/1.1 200 OK\r\nContent-Length: {len(body)}\r\n{headers}\r\n"
+    return stream_responder(head.encode() + body, sent, tls)
+
+
+# --- clients ---
+
+
+def http(product, answer, sent, headers=""):
+    body = bytes(sent)
+    with http_responder(product, answer, sent, headers) as address:
+        with ConsulClient(address, product.tls) as client:
+            return median_ms(lambda: client("PUT", "/", body))
+
+
+def http_gzip(product, answer, sent):
+    return http(product, gzip.compress(answer, 1), sent, "Content-Encoding: gzip\r\n")
+
+
+def http_new_connection(product, answer, _sent):
+    def work():
+        with ConsulClient(address, product.tls) as client:
+            client("GET", "/")
+
+    with http_responder(product, answer) as address:
+        return median_ms(work)
+
+
+def udp(_product, answer, _sent):
+    def work():
+        sock.sendto(b"?", address)
+        sock.recv(4096)
+
+    server = socket.socket(type=socket.SOCK_DGRAM)
+    server.bind(LOOPBACK)
+    with responder(server, respond_to_datagrams, answer) as address:
+        with socket.socket(type=socket.SOCK_DGRAM) as sock:
+            return median_ms(work)
+
+
+def exchange(sock, size):
+    sock.sendall(b"?")
+    while size > 0:
+        size -= len(sock.recv(size))
+
+
+def tcp_new_connection(_product, answer, _sent):
+    def work():
+        with connect(address) as sock:
+            exchange(sock, len(answer))
+
+    with stream_responder(answer) as address:
+        return median_ms(work)
+
+
+def run_true():
+    return os.waitpid(os.posix_spawn("/bin/true", ["true"], {}), 0)[1]
+
+
+def command(product, answer, sent):
+    return median_ms(run_true) + http_new_connection(product, answer, sent)
+
+
+CLIENTS = {
+    "http": http,
+    "gzip": http_gzip,
+    "connection": http_new_connection,
+    "udp": udp,
+    "tcp": tcp_new_connection,
+    "process": lambda *_: median_ms(run_true),
+    "command": command,
+}
+
+
+def hop_ms():
+    with stream_responder(b"!") as address, connect(address) as sock:
+        return median_ms(lambda: exchange(sock, 1))
+
+
+def sync_ms(directory, size):
+    """Overwrites allocated blocks, which is the cheapest durable write."""
+
+    def work():
+        os.pwrite(file.fileno(), data, 0)
+        os.fdatasync(file.fileno())
+
+    data = os.urandom(max(size, 128))
+    with tempfile.TemporaryFile(dir=directory) as file:
+        return median_ms(work)
+
+
+def measure(floor, product, answer):
+    """Returns the floor in ms. `answer` is the product's last one in that row."""
+    answer = answer if isinstance(answer, bytes) else b""
+    total = floor.requests * CLIENTS[floor.client](product, answer, floor.sent)
+    if floor.hops:
+        total += floor.hops * hop_ms()
+    if floor.syncs:
+        total += floor.syncs * sync_ms(product.dir, floor.sent)
+    return total

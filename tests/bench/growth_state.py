@@ -21,27 +21,11 @@ def fill_keys(run):
     run.transact(key("data/%d/%s" % (n % 10, uuid_of(n)), value) for n in run.added(10000))
     for verb in ("set", "delete"):
         run.transact(key("queue/%d" % number, verb=verb) for number in run.added(1000))
-    run.transact([key("queue/next"), *(key("app/%d" % number) for number in range(10))])
-    run.kept["session"] = run.session()
+    run.transact([key("queue/next")])
 
 
 def put(run):
     run.call("PUT", "/kv/data/5/one", b"%d" % next(run.serial))
-
-
-def cas_and_delete(run):
-    run.call("PUT", "/kv/data/5/two?cas=0", b"1")
-    run.call("DELETE", "/kv/data/5/two")
-
-
-def acquire_and_release(run):
-    for verb in ("acquire", "release"):
-        run.call("PUT", "/kv/data/5/lock?%s=%s" % (verb, run.kept["session"]))
-
-
-def txn_and_delete_tree(run):
-    run.call("PUT", "/txn", [dict([key("data/5/tree/%d" % number)]) for number in range(10)])
-    run.call("DELETE", "/kv/data/5/tree/?recurse")
 
 
 def fill_sessions(run):
@@ -221,17 +205,8 @@ def clusters(query, length):
 
 KEY_ROWS = {
     "key_bytes": bytes_each(10000),
-    "get": get("/kv/app/1", 1),
     "get_missing": get("/kv/data/none", 0),
-    "recurse": get("/kv/app/?recurse", 10),
-    "list_keys": get("/kv/app/?keys", 10),
-    "folders": get("/kv/data/?keys&separator=/", 10),
     "queue": get("/kv/queue/?recurse", 1),
-    "recurse_us_each": get("/kv/data/0/?recurse", each=1000),
-    "put": repeat(put),
-    "cas_and_delete": repeat(cas_and_delete),
-    "acquire_and_release": repeat(acquire_and_release),
-    "txn_and_delete_tree": repeat(txn_and_delete_tree),
 }
 SESSION_ROWS = {
     "session_bytes": bytes_each(500),

@@ -1,7 +1,7 @@
 """The parts of the benchmark `growth` whose work grows with the store: snapshots and restarts.
 
-Each row is one sequence with several figures. A figure whose name ends in _wait_ms is the longest
-renewal of a session while another client writes. That is wall time, and needs an idle machine."""
+Each row is one sequence with several figures. The benchmark `wide` measures how long other
+clients wait meanwhile."""
 import contextlib
 import os
 import random
@@ -30,25 +30,23 @@ def fill_values(run):
 
 
 @contextlib.contextmanager
-def polling(*works):
-    """Calls each function repeatedly during the block. The server may be down meanwhile."""
+def polling(work):
+    """Calls the function repeatedly during the block. The server may be down meanwhile."""
     over = threading.Event()
 
-    def poll(work):
+    def poll():
         while not over.wait(POLL_S):
             with contextlib.suppress(AssertionError, OSError, ValueError):
                 work()
 
-    threads = [threading.Thread(target=poll, args=(work,)) for work in works]
-    for thread in threads:
-        thread.start()
+    thread = threading.Thread(target=poll)
+    thread.start()
     try:
         yield
         time.sleep(5 * POLL_S)
     finally:
         over.set()
-        for thread in threads:
-            thread.join()
+        thread.join()
 
 
 def observe(run, name, work, server):
@@ -63,22 +61,6 @@ def observe(run, name, work, server):
         name + "_cpu_ms": (cpu_ms(server) - start, run.take_step_ms()),
         name + "_peak_mib": (max(peaks), None),
     }
-
-
-def observe_waits(run, name, work, session):
-    """Returns the figures of observe(), and the longest renewal of the session."""
-    renewer, writer, waits = Client(run.agent), Client(run.agent), []
-
-    def renew():
-        began = time.monotonic()
-        try:
-            renewer("PUT", "/session/renew/" + session)
-        finally:
-            waits.append(time.monotonic() - began)
-
-    with polling(renew, lambda: writer("PUT", "/kv/position", b"%d" % next(run.serial))):
-        figures = observe(run, name, work, run.server)
-    return figures | {name + "_wait_ms": (max(waits) * 1e3, None)}
 
 
 def applied_index(server):
@@ -102,7 +84,7 @@ def starter(run, server):
 
 
 def save_and_restore(run):
-    session, archives = run.session(TTL="1h"), []
+    archives = []
 
     def save():
         archives.append(Client(run.server)("GET", "/snapshot"))
@@ -121,11 +103,11 @@ def save_and_restore(run):
     figures["started_mib"] = memory_mib(run.server), None
     fill_values(run)  # Every value now differs from the snapshot's.
     run.settle()
-    figures |= observe_waits(run, "restore", restore, session)
-    figures |= observe_waits(run, "after_restore", lambda: time.sleep(COMPACTION_S), session)
+    figures |= observe(run, "restore", restore, run.server)
+    figures |= observe(run, "after_restore", lambda: time.sleep(COMPACTION_S), run.server)
     write_values(run, "old/", 5000)
     run.settle()
-    yield figures | observe_waits(run, "delete_tree", delete_tree, session)
+    yield figures | observe(run, "delete_tree", delete_tree, run.server)
 
 
 def catch_up(run):

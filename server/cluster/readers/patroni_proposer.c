@@ -1,5 +1,15 @@
 /* Every server evaluates the replicas, so a new leader has the history that it needs. Only the
- * leader acts on the result. */
+ * leader acts on the result.
+ *
+ * A replica that stops replaying WAL leaves DNS in these steps:
+ * 1. Patroni writes the positions to its keys. The replica's agent sends the output of its check
+ *    at once while patroni_check_is_late finds that replay is late.
+ * 2. On every server, the change marks the cluster's entry in the index as outdated.
+ * 3. Once a second, patroni_levels_evaluate reads the facts of the outdated entries, and
+ *    patroni_lag_evaluate returns the lagging replicas.
+ * 4. If they differ from the stored list, the leader proposes a COMMAND_READERS until it agrees.
+ * 5. readers_finding_apply stores the list, unless the lock has changed hands since.
+ *    readers_omits combines the levels with the checks, also whenever a check changes. */
 
 #include "server/cluster/readers/patroni_proposer.h"
 

@@ -1,4 +1,24 @@
-"""Evaluates histories, as docs/internals/chaos.md describes. Each check yields its complaints."""
+"""Evaluates histories. Each check yields its complaints.
+
+1. No synchronous commit is lost.
+2. Every agent and dnsmasq keep the guarantee for the primary's name, and the name is not missing. A
+   demoted member whose REST API is reachable leaves the name within 4 s. A new primary is named
+   within 2 s, or one loop_wait later if its agent was recreated since Patroni registered.
+3. A primary moves only for a documented reason.
+4. Two primaries are writable only while the older one's Patroni cannot act, or within the overlap
+   of early failover.
+5. No pause exceeds its bound in downtime.py.
+6. The second cluster does not notice the first one's faults.
+7. In the end, the writers have resumed, and replication has recovered or `doctor` says why not.
+   `doctor` also notices any outage of 40 s.
+8. No agent crashes or is killed for lack of memory.
+9. `status`, which runs every second, shows the cluster as ok for at most 25 s of a gap. After 15 s
+   of working writes, it is critical only for another real problem.
+10. After changes, no name leads to another database. An agent without contact may keep its last
+    answer, and a copy is excused until the agent has seen the member's key expire.
+11. `explain` states no outage as a fact while all writers were committing. An estimate may begin
+    loop_wait + retry_timeout early. Incidents after a step of a server's clock are not judged.
+"""
 import itertools
 
 import contact

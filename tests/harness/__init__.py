@@ -17,6 +17,12 @@ A test should fail only if the program is wrong, so the harness removes the usua
   sandbox.online().
 - With time namespaces, each host has a different uptime, because an agent must never compare
   another host's monotonic clock with its own.
+
+A test runs a second time only if its site timed out before it was ready, and is then listed as
+RETRIED. A limit on a duration allows only for the stalls that StallMeter has measured. The
+sanitizers exit with status 86, and the marker `unsanitized` excludes a test from the repeats under
+them. tests/tools/test_harness.py plants faults in a copy of the program, and requires that each
+fails the run.
 """
 
 from .agent import DNS_PORT, HTTP_PORT, PATIENT, SERF_PORT, SERVER_PORT, Agent, Sockets

@@ -27,6 +27,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import textwrap
 import time
 
 import psutil
@@ -53,7 +54,10 @@ SEED_OPTIONS = ("seconds", "cores", "include", "exclude")
 def parse_options():
     names = [name_of(item) for item in (*VARIANTS, *REQUESTS, *CLIENTS, *EVENTS)]
     parser = argparse.ArgumentParser(
-        "tests/swarm/run", description=__doc__, epilog="The names are: " + " ".join(names)
+        "tests/swarm/run",
+        description=__doc__,
+        epilog=textwrap.fill("The names are: " + " ".join(names), 100),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
     limit = dict(type=float, default=math.inf)

@@ -2,6 +2,10 @@
 # Builds the Debian package of proconsul-discover, and an archive for other systems:
 #   sh server/package/discover/package.sh DIRECTORY
 # It needs dpkg-dev, and what build.sh needs. GOARCH may be amd64 or arm64.
+#
+# The package's `copyright` file has the terms and the version of each Go module. Before a release,
+# update them with `go get github.com/hashicorp/go-discover@latest` and `go mod tidy` in this
+# directory, and run `sh tests/run.sh --release -R cloud`.
 set -eu
 umask 022
 

@@ -1,6 +1,11 @@
 /* Patroni's next cycle begins loop_wait after its last contact with the servers. It then repeats a
  * failed request until retry_timeout would pass during the next pause, and demotes the primary
- * (Retry in utils.py, and _handle_dcs_error in ha.py). */
+ * (Retry in utils.py, and _handle_dcs_error in ha.py).
+ *
+ * The demotion falls between 1.8 s before loop_wait + retry_timeout and a few seconds after it,
+ * counted from the last renewal. An agent in doubt goes by dcs_last_seen and the header Date in
+ * the holder's response. That must show a missed cycle, and neither a pause nor an active
+ * failsafe_mode. Both times are whole seconds, so the agent can be 1.5 s early. */
 
 #include "server/state/patroni/patroni_timing.h"
 

@@ -2,7 +2,7 @@
 """Checks that the documentation agrees with the code.
 
 - The reference lists exactly the settings, metrics and findings of the sources, and the rules of
-  alerts.yml. test_reference.py checks the commands, because that needs the program.
+  alerts.yml. Each setting has a default and a meaning.
 - The paragraphs about the findings are the program's texts. Each alert names its remedy.
 - Each value on the page of limits equals the constant that its row names.
 - Each relative link in a Markdown file leads to an existing file and heading.
@@ -39,6 +39,7 @@ INCIDENT_PAGE = "docs/how-to/troubleshooting.md"
 RUNBOOKS = "docs/runbooks/"
 LIMITS_PAGE = "docs/reference/limits.md"
 SETTINGS_PAGE = "docs/reference/configuration.md"
+FIELDS_PAGE = "docs/reference/agent.md"
 DIFFERENCES_PAGE = "docs/reference/differences.md"
 METRICS_PAGE = "docs/reference/metrics.md"
 FINDINGS_PAGE = "docs/reference/doctor.md"
@@ -139,6 +140,8 @@ def check_generated(path, name, lines, write, command=WRITE_COMMAND):
 
 # --- Settings ---
 
+KEYS_SOURCE = "server/config/config_keys.c"
+FIELD_SECTIONS = {"service": "## Service definitions", "check": "## Check types"}
 KEY_TABLES = {"config_keys": "", "config_service_keys": "service.", "config_check_keys": "check."}
 KEY_STATUS = {
     "HONOURED": "supported",
@@ -147,42 +150,103 @@ KEY_STATUS = {
     "REFUSED": "refused",
 }
 
-Setting = collections.namedtuple("Setting", "key type status note")
+# These keys are not stored among the plain settings, so their rows do not say that they reload.
+DEFINITION_KEYS = ("service", "services", "check", "checks", "watches")
+ZERO_VALUES = {"string": '`""`', "strings": "`[]`", "map": "`{}`"}
+DURATION_UNITS = {"h": 3600 * 10**9, "m": 60 * 10**9, "s": 10**9, "ms": 10**6}
+# A larger maximum only reflects the width of an integer.
+SHOWN_RANGE_MAX = 10**8
+SETTING_ROW = re.compile(r"^\| (`[^|]*`) \|([^|]*)\|[^|]*\|([^|]*)\|$", re.M)
+
+# `columns` is the C text of the key's row after its status.
+Setting = collections.namedtuple("Setting", "key type status columns")
 
 
 def settings():
-    path = "server/config/config_keys.c"
-    text = read(path)
-    notes = dict(re.findall(r"static const char (\w+)\[\] =\s*(%s);" % STRING_LITERALS, text))
-    row = r'\s*"([^"]+)",\s*CONFIG_(\w+),\s*CONFIG_(\w+)(?:,\s*(note_\w+|%s))?' % STRING_LITERALS
+    row = r'\s*"([^"]+)",\s*CONFIG_(\w+),\s*CONFIG_(\w+)([^{}]*)\}'
     for table, prefix in KEY_TABLES.items():
-        body = re.search(r"%s\[\] = \{(.*?)\n\};" % table, text, re.S)[1]
-        for key, kind, use, note in parse_rows(path, body, r"^    \{", row):
-            reason = concatenate(notes.get(note, note))
-            yield Setting(prefix + key, kind.lower(), KEY_STATUS[use], reason)
+        body = re.search(r"%s\[\] = \{(.*?)\n\};" % table, read(KEYS_SOURCE), re.S)[1]
+        for key, kind, use, columns in parse_rows(KEYS_SOURCE, body, r"^    \{", row):
+            yield Setting(prefix + key, kind.lower(), KEY_STATUS[use], " ".join(columns.split()))
+
+
+def number_in(setting, pattern):
+    """Returns the value of the C expression that `pattern` finds in a key's row, or 0."""
+    found = re.search(pattern, setting.columns)
+    text = found[1] if found else "0"
+    text = re.sub(r"\bU?INT(\d+)_MAX\b", lambda width: "((1 << %s) - 1)" % width[1], text)
+    return value_of(Constant(KEYS_SOURCE, setting.key, text))
+
+
+def default_of(setting):
+    """Returns the default as the page shows it, and the range or "". The default is None if code
+    outside the table chooses it."""
+    if "FIELD(" not in setting.columns:
+        return (ZERO_VALUES[setting.type] if setting.type in ("strings", "map") else None), ""
+    if setting.type == "bool":
+        return "`true`" if ".initial = true" in setting.columns else "`false`", ""
+    if setting.type == "string":
+        text = re.search(r'\.initial_text = (".*?")', setting.columns)
+        return "`%s`" % text[1] if text else ZERO_VALUES["string"], ""
+    value = number_in(setting, r"\.initial = ([^,]+)")
+    lowest = number_in(setting, r"(?:\.min = |RANGE\()([^,]+)")
+    if value < lowest:
+        return None, ""  # The value means "not set".
+    if setting.type == "duration":
+        unit = next(unit for unit, ns in DURATION_UNITS.items() if value % ns == 0)
+        return '`"%d%s"`' % (value // DURATION_UNITS[unit], unit) if value else '`"0s"`', ""
+    highest = number_in(setting, r"RANGE\([^,]+, ([^,]+)\)")
+    return str(value), " (%d to %d)" % (lowest, highest) if highest <= SHOWN_RANGE_MAX else ""
+
+
+def setting_row(cells, supported):
+    """Returns a row of the page, with the cells that config_keys.c determines filled in."""
+    names, default, meaning = (cell.strip() for cell in cells.groups())
+    row = [supported.get(name) for name in re.findall(r"`([^`]+)`", names)]
+    if None in row:
+        return cells[0]
+    defaults, ranges = zip(*map(default_of, row))
+    if None not in defaults:
+        default = ", ".join(defaults if len(set(defaults)) > 1 else defaults[:1]) + ranges[0]
+    reloads = {".reloads = true" in one.columns or one.key in DEFINITION_KEYS for one in row}
+    if len(reloads) > 1 or len(set(ranges)) > 1:
+        raise ValueError("%s: %s need separate rows" % (SETTINGS_PAGE, names))
+    return "| %s | %s |%s| %s |" % (names, default, " yes " if True in reloads else " ", meaning)
+
+
+def check_supported_settings(write):
+    """Authors write the keys and the meaning of a row, and a default that only code knows."""
+    supported = {one.key: one for one in settings() if one.status == "supported"}
+    if write:
+        text = SETTING_ROW.sub(lambda cells: setting_row(cells, supported), read(SETTINGS_PAGE))
+        (ROOT / SETTINGS_PAGE).write_text(text, encoding="utf-8")
+    listed = []
+    for cells in SETTING_ROW.finditer(read(SETTINGS_PAGE)):
+        listed += re.findall(r"`([^`]+)`", cells[1])
+        if cells[0] != (row := setting_row(cells, supported)):
+            yield "%s is out of date (run %s): %s" % (SETTINGS_PAGE, WRITE_COMMAND, row)
+        for name, cell in ("default", cells[2]), ("meaning", cells[3]):
+            if not re.search(r"[\w`]", cell):
+                yield "%s gives no %s for %s" % (SETTINGS_PAGE, name, cells[1])
+    fields = [key for key in supported if key.startswith(("service.", "check."))]
+    yield from check_names(SETTINGS_PAGE, listed, supported.keys() - fields)
+
+    # The page about services uses the spelling of the HTTP API.
+    for key in fields:
+        kind, _, field = key.partition(".")
+        section = section_of(FIELDS_PAGE, FIELD_SECTIONS[kind])
+        if "`%s`" % field.replace("_", "") not in section.lower():
+            yield "%s does not describe %s" % (FIELDS_PAGE, key)
 
 
 def check_settings(write=False):
-    """The page groups the supported keys by section and type, and the others by their reason."""
-    supported, unsupported = collections.defaultdict(list), collections.defaultdict(list)
-    for key, kind, status, note in sorted(settings()):
-        if status == "supported":
-            section = "`%s`" % key.split(".")[0] if "." in key else "Top level"
-            supported[section, kind].append("`%s`" % key)
-        else:
-            unsupported[status, note].append("`%s`" % key)
-    for page, name, header, groups in (
-        (SETTINGS_PAGE, "supported keys", ("Section", "Type", "Keys"), supported),
-        (DIFFERENCES_PAGE, "unsupported keys", ("Status", "Reason", "Keys"), unsupported),
-    ):
-        rows = [(*group, ", ".join(keys)) for group, keys in sorted(groups.items())]
-        yield from check_table(page, name, header, rows, write)
-
-    known = {key for keys in supported.values() for key in keys}
-    for heading in ("## Common keys", "## Keys that only Proconsul has"):
-        for cell in re.findall(r"^\| (`.*?) \|", section_of(SETTINGS_PAGE, heading), re.M):
-            for key in sorted(set(cell.split(", ")) - known):
-                yield "%s describes %s, which is not supported" % (SETTINGS_PAGE, key)
+    yield from check_supported_settings(write)
+    groups = collections.defaultdict(list)
+    for setting in sorted(settings()):
+        if setting.status != "supported":
+            groups[setting.status].append("`%s`" % setting.key)
+    rows = [(status, ", ".join(keys)) for status, keys in sorted(groups.items())]
+    yield from check_table(DIFFERENCES_PAGE, "unsupported keys", ("Status", "Keys"), rows, write)
 
 
 # --- Metrics ---

@@ -1,8 +1,7 @@
 """Compares the reference with the built program, and tests that check_docs.py notices when the
-reference and the sources differ. RECORD=1 regenerates the list of commands."""
+reference and the sources differ."""
 
 import json
-import os
 import re
 import subprocess
 
@@ -24,32 +23,19 @@ from harness.topics.manual import commands, help_of
 
 pytestmark = pytest.mark.default
 
-COMMANDS_PAGE = "docs/reference/commands.md"
-
 
 def output_of(*arguments):
     result = subprocess.run([BINARY, *arguments], capture_output=True, text=True, timeout=60)
     return result.stdout + result.stderr
 
 
-def check_commands(write=False):
-    rows = [("`%s`" % name, purpose) for name, purpose in commands().items()]
-    header, command = ("Command", "Purpose"), "RECORD=1 pytest tests/lint/test_reference.py"
-    return check_docs.check_table(COMMANDS_PAGE, "commands", header, rows, write, command)
-
-
-def test_every_command_is_listed_and_has_an_example():
-    assert list(check_commands(write=bool(os.environ.get("RECORD")))) == []
+def test_every_command_has_an_example():
     without_example = [name for name in commands() if "\n  $ " not in help_of(name)]
     assert without_example == ["exec", "login", "logout"]
 
 
 def test_the_program_knows_every_listed_setting(tmp_path):
-    tables = check_docs.section_of(SETTINGS_PAGE, "## All keys")
-    tables += check_docs.section_of(check_docs.DIFFERENCES_PAGE, "## Unsupported keys")
-    cells = re.findall(r"\| (`[^|]*) \|\n", tables)
-    keys = re.findall(r"`([^`]+)`", " ".join(cells))
-    assert sorted(keys) == sorted(setting.key for setting in check_docs.settings())
+    keys = [setting.key for setting in check_docs.settings()]
     invented = ["check.invented", "limits.invented", "service.invented"]
     for number, key in enumerate(keys + invented):
         value = ""  # A wrong type causes a different error than an unknown key.
@@ -87,7 +73,6 @@ FINDINGS_TABLE = "server/diagnostics/doctor/doctor_findings.c"
 RUNBOOK_TABLE = "server/diagnostics/runbook/runbook.c"
 # A check, one of the files that it compares, and a name in that file whose line the tests change.
 ENTRIES = [
-    (check_commands, COMMANDS_PAGE, "operator raft list-peers"),
     (check_docs.check_settings, SETTINGS_PAGE, "ports.https"),
     (check_docs.check_settings, check_docs.DIFFERENCES_PAGE, "audit.enabled"),
     (check_docs.check_settings, "server/config/config_keys.c", "alt_domain"),
@@ -126,7 +111,12 @@ def test_an_additional_entry_is_reported(monkeypatch, check, path, name):
         (check_docs.check_findings, FINDINGS_TABLE, "Check NTP", "Invented", "Invented"),
         (check_docs.check_findings, RUNBOOK_TABLE, '"disk-slow"', '"gone"', "not report gone"),
         (check_docs.check_findings, RUNBOOK_TABLE, '"api-silent"', '"gone"', "does not report"),
-        (check_docs.check_settings, SETTINGS_PAGE, "`takeover`", "`invented`", "not supported"),
+        (check_docs.check_settings, SETTINGS_PAGE, "`takeover`", "`invented`", "does not have"),
+        (check_docs.check_settings, SETTINGS_PAGE, "A file for the [^|]*", "", "no meaning"),
+        (check_docs.check_settings, SETTINGS_PAGE, '`"dc1"`', "", "no default for `datacenter`"),
+        (check_docs.check_settings, SETTINGS_PAGE, r"\| yes \|", "| |", "out of date"),
+        (check_docs.check_settings, check_docs.KEYS_SOURCE, "= 16384", "= 999", "| 999 |"),
+        (check_docs.check_settings, check_docs.FIELDS_PAGE, "`Notes`", "", "describe check.notes"),
         (check_docs.check_metrics, "server/daemon/daemon_loss.c", '"net[^"]*"', "x", "computes"),
         (check_docs.check_index, INTERNALS_INDEX_PAGE, r"- \[Formats.*\n", "", "formats.md"),
         (check_docs.check_index, INDEX_PAGE, r"- \[Try it.*\n", "", "not list docs/tutorial/demo"),

@@ -11,16 +11,19 @@ from harness.topics.recent_patroni import recent_patroni
 PAGE = "../reference/early-failover"
 PATRONICTL = "patronictl -c /etc/patroni/config.yml "
 
+
 @pytest.fixture(name="site", scope="module")
 def deploy_site():
     with recent_patroni(), GuideSite() as site:
         site.deploy()
         yield site
 
+
 def wait_state(site, state):
     command = guide(PAGE, "state", SCOPE="patroni")
     shown = r"(?m)^Early failover: +%s$" % state
     wait_for("the state " + state, lambda: re.search(shown, site.app.attempt(command).stdout), 60)
+
 
 def wait_standbys(primary, count):
     wait_for(
@@ -28,6 +31,7 @@ def wait_standbys(primary, count):
         lambda: primary.attempt(PATRONICTL + "list").stdout.count("Sync Standby") == count,
         60,
     )
+
 
 def test_enable_it(site):
     with site.undisturbed() as primary:
@@ -45,10 +49,12 @@ def test_enable_it(site):
             in site.app.attempt("proconsul doctor -format=json -settle=0s").stdout
         )
 
+
 def test_an_upgrade_does_not_trigger_it(site):
     with site.undisturbed():
         site.restart_all()
         wait_state(site, "armed")
+
 
 def test_switch_over_to_each_member(site):
     with site.undisturbed() as primary:
@@ -67,6 +73,7 @@ def test_switch_over_to_each_member(site):
         wait_standbys(primary, 1)
         wait_state(site, "armed")
 
+
 def test_power_off_the_primary(site):
     old = site.wait_primary()
     old.sql("CREATE TABLE committed AS SELECT 1")
@@ -84,6 +91,7 @@ def test_power_off_the_primary(site):
     old.host.reconnect()
     site.install(old)
     site.wait_servers()
+
 
 def test_pause_forbid_and_disable_it(site):
     with site.undisturbed() as primary:

@@ -69,11 +69,6 @@ void session_encode(struct buffer *out, const struct session *session)
     }
 }
 
-enum feature_level session_level(const struct session *session)
-{
-    return session->accessor.size > 0 ? FEATURE_LEVEL_0_6 : FEATURE_LEVEL_0_4;
-}
-
 bool session_decode(struct slice bytes, struct session *out)
 {
     struct reader reader = reader_from(bytes);

@@ -14,7 +14,6 @@
 #include "kv/store.h"
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
-#include "kv/util/feature_level.h"
 #include "kv/util/slice.h"
 #include "kv/util/units.h"
 #include "kv/util/uuid.h"
@@ -75,8 +74,6 @@ void session_encode(struct buffer *out, const struct session *session);
 /* Decodes a session. The slices in `out` borrow from `bytes`. Returns false if the bytes are
  * invalid. All fields are validated, because commands use this encoding too. */
 bool session_decode(struct slice bytes, struct session *out);
-/* Returns the feature level that a cluster needs to store the session. */
-enum feature_level session_level(const struct session *session);
 
 /* The leader's Raft term and clock reading at the time it proposed a command. They are part of the
  * command, so that every server computes the same lock-delays. */

@@ -200,12 +200,8 @@ static bool meta_matches(struct strings wanted, struct strings meta)
 static bool tag_matches(struct slice tag, struct strings tags, const struct instance_view *view)
 {
     if (slice_starts_with(tag, SLICE_LITERAL("!"))) {
-        const struct slice unwanted = slice_from(tag.data + 1, tag.size - 1);
-
-        /* A hidden tag counts here, or a lagging replica would pass for the primary. A datacenter
-         * that runs 0.9.0 removes that tag. */
-        return !strings_contain_nocase(tags, unwanted) &&
-               !(view->hides_replica_tag && slice_equal_nocase(unwanted, SLICE_LITERAL("replica")));
+        /* A hidden tag counts here, or a lagging replica would pass for the primary. */
+        return !strings_contain_nocase(tags, slice_from(tag.data + 1, tag.size - 1));
     }
     return strings_contain_nocase(tags, tag) && !instance_view_hides_tag(view, tag);
 }

@@ -9,7 +9,6 @@
 #include <stdint.h>
 
 #include "kv/catalog/instance_view.h"
-#include "kv/util/feature_level.h"
 #include "kv/util/uuid.h"
 
 enum {
@@ -56,12 +55,6 @@ struct query {
 void query_encode(struct buffer *out, const struct query *query);
 /* Decodes a query. Returns false if the record is malformed or exceeds a limit. */
 bool query_decode(struct slice bytes, struct query *out);
-
-/* Returns the feature level that a cluster needs to store the query. */
-static inline enum feature_level query_level(const struct query *query)
-{
-    return query->as_targets ? FEATURE_LEVEL_0_5 : FEATURE_LEVEL_0_4;
-}
 
 static inline bool query_is_template(const struct query *query)
 {

@@ -394,7 +394,7 @@ json_t *agent_definition_copy_without(const json_t *json, const char *const *nam
 
     for (size_t i = 0; copy != NULL && i < count; i++) {
         const json_t *value = json_object_get(json, keys[i]);
-        bool keep = !json_is_unset(value);
+        bool keep = true;
 
         for (const char *const *name = names; *name != NULL; name++) {
             keep = keep && !json_name_equal(keys[i], *name);

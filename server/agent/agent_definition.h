@@ -133,9 +133,8 @@ const json_t *agent_definition_check_at(const struct agent_service_definition *s
                                         size_t position);
 
 /* Returns a deep copy of a JSON object without the members in `names`, a NULL-terminated list.
- * Names are compared as in json_decode(). Members that are null or "" are omitted too,
- * because 1.0.0 cannot load an empty duration. The caller releases the copy with json_decref().
- * Returns NULL if memory runs out. */
+ * Names are compared as in json_decode(). The caller releases the copy with json_decref(). Returns
+ * NULL if memory runs out. */
 json_t *agent_definition_copy_without(const json_t *json, const char *const *names);
 
 /* Appends the encoded catalog record of a validated service, with defaults and tagged addresses

@@ -24,7 +24,7 @@ enum { FORMAT_BYTES_MAX = 256 };
 
 static struct slice format_text(enum feature_level level, char out[FORMAT_BYTES_MAX])
 {
-    /* The version is for a program that must refuse the level. None before 1.0.0 reads it. */
+    /* The version is for a program that must refuse the level. Lower levels keep their text. */
     if (level > FEATURE_LEVEL_1_0) {
         (void)snprintf(out, FORMAT_BYTES_MAX, "%d %s\n", (int)level, PROCONSUL_VERSION);
     } else {

@@ -121,8 +121,7 @@ int cli_monitor(const struct cli_call *call);
 /* `status`: prints the site or one cluster. Returns the same exit statuses as `doctor`. */
 int cli_status(const struct cli_call *call);
 /* Adds to the status `site` the clusters that it has only counted: those called `name`, or all for
- * "". They stay merely counted if a request fails, or if the server runs 1.0.0, which ignores
- * ?after. */
+ * "". They stay merely counted if a request fails. */
 void cli_status_complete(const struct cli_call *call, const char *name, json_t *site);
 /* These stand for the HTTP status of a request without a response. */
 enum { CLI_AGENT_SILENT = -2, CLI_SERVERS_SILENT = -3 };

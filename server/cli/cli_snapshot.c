@@ -276,7 +276,7 @@ static int download_cluster(const struct cli_call *call, struct errmsg *err)
  * Removes the locks that the restore spares from both contents. */
 static void print_cluster(const char *prefix, struct cli_contents *now, struct cli_contents *saved)
 {
-    const bool spares = now->site.level >= FEATURE_LEVEL_0_6;
+    const bool spares = now->site.level >= FEATURE_LEVEL_MIN; /* Consul has none. */
     json_t *current = json_object_get(now->keys, prefix);
     json_t *old = json_object_get(saved->keys, prefix);
     json_t *all = json_object(), *value;
@@ -302,8 +302,7 @@ static void print_cluster(const char *prefix, struct cli_contents *now, struct c
     (void)puts(count == 0 ? " none" : "");
     if (!spares) {
         (void)puts("  These keys GO BACK IN TIME, which can lose database rows. Only Proconsul's "
-                   "servers at\n"
-                   "  feature level 6 or higher keep them.");
+                   "servers keep them.");
     } else if (json_object_get(current, "config") != NULL ||
                json_object_get(current, "leader") != NULL) {
         (void)puts("  The cluster keeps its current keys, so none goes back in time.");

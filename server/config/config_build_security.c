@@ -260,8 +260,8 @@ static void build_tls_ports(struct config_builder *builder)
     rpc->verify_server_hostname =
         json_is_true(tls_get(builder, internal, "verify_server_hostname"));
     /* A server that requires TLS on incoming connections also uses TLS on outgoing ones. Otherwise
-     * other servers with the same configuration would reject its connections. Servers before 0.8.0
-     * require TLS if either spelling says so. */
+     * other servers with the same configuration would reject its connections. Either spelling
+     * counts, so that no configuration loses its encryption in an upgrade. */
     const bool peers_verify = json_is_true(tls_get(builder, internal, "verify_incoming")) ||
                               builder_bool(builder, "verify_incoming_rpc", false);
 

@@ -28,8 +28,8 @@ static void report_add(const struct daemon *daemon, struct certificate_report *r
     report->items[report->count++] = status;
 }
 
-/* Returns true if a client agent may serve HTTPS with a certificate of the agents' CA. The agents
- * of Consul and of version 0.9.0 do not say whether they do. */
+/* Returns true if a client agent may serve HTTPS with a certificate of the agents' CA. Consul's
+ * agents do not say whether they do. */
 static bool agent_ca_may_have_clients(const struct membership *membership)
 {
     for (size_t i = 0; membership != NULL && i < membership_count(membership); i++) {

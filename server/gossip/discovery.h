@@ -41,7 +41,7 @@ bool discovery_has_program(const char *entry);
 /* Returns the part of any entry that logs and responses may show. It borrows from `entry`. */
 struct slice discovery_label(const char *entry);
 /* Returns a hash of any entry, by which a restarted agent notices a change. It omits a provider's
- * credentials, because new ones lead to the same site. Other entries hash as in version 1.0.0. */
+ * credentials, because new ones lead to the same site. The hash is saved, so it must not change. */
 uint64_t discovery_hash(const char *entry);
 /* Parses the untrusted output of the program for `entry`. The lines that consist of IP addresses
  * are the result, and `port` is their default port. The last other line is the error message. A

@@ -9,14 +9,14 @@
 #include "kv/catalog/instance_view.h"
 #include "kv/catalog/query_result.h"
 #include "kv/catalog/readers.h"
+#include "server/agent/mirror/mirror_convert.h"
 #include "server/agent/mirror/mirror_parse.h"
 #include "server/agent/mirror/mirror_store.h"
 #include "server/net/address.h"
 #include "server/state/commands/catalog_register.h"
 
 /* Each fetched entry has a record in STORE_SETTING, called its mark. The record's key is this
- * prefix, a letter for the entry's kind, and the entry's name. Version 0.9.0 has another prefix. It
- * would ignore the instances' views, so it must find no entry after a downgrade. */
+ * prefix, a letter for the entry's kind, and the entry's name. */
 #define MARK_PREFIX "entry "
 static const char mark_kinds[DNS_MIRROR_KINDS] = {'s', 'n', 'a', 'q', 'f'};
 
@@ -41,7 +41,8 @@ enum { NODE_KEY_BYTES = sizeof(NODE_PREFIX) + CATALOG_NAME_BYTES_MAX };
 /* The key in STORE_SETTING of the time from mirror_stamp_put, a u64. */
 #define STAMP_KEY SLICE_LITERAL("stamp")
 
-/* This record in STORE_INDEX repeats the store's applied index, unless 0.9.0 has written last. */
+/* This record in STORE_INDEX repeats the store's applied index. Without it, this version and
+ * 1.2.0 take a saved mirror for one that needs mirror_convert. */
 #define WRITTEN_KEY SLICE_LITERAL("written")
 
 /* --- marks: records that say that an entry has been fetched --- */
@@ -771,7 +772,7 @@ int mirror_store_upgrade(struct store *store)
          * them. */
         remove_all(&txn, STORE_SETTING, SLICE_LITERAL(MARK_PREFIX));
         store_table_clear(&txn, STORE_PRIMARY);
-        feed_legacy_convert_mirror(&txn, applied, SLICE_LITERAL(MARK_PREFIX));
+        mirror_convert(&txn, applied, SLICE_LITERAL(MARK_PREFIX));
         store_index_set(&txn, WRITTEN_KEY, applied);
     }
     return write_commit(&txn);

@@ -4,8 +4,6 @@
 
 #include <stdlib.h>
 
-#include "kv/util/decimal.h"
-#include "kv/util/feature_level.h"
 #include "kv/util/macros.h"
 #include "server/api/v1/v1.h"
 #include "server/cluster/feed/subscription.h"
@@ -53,22 +51,13 @@ static void feed_run(struct http_request *request, struct store_txn *txn,
     (void)http_shows(request, !state->poll.filtered); /* The records are already filtered. */
 }
 
-bool v1_reader_is_legacy(const struct http_request *request)
-{
-    uint64_t level = 0;
-
-    return !decimal_parse(http_param_value(request, "level"), UINT64_MAX, &level) ||
-           level < FEATURE_LEVEL_1_0;
-}
-
 static bool feed_parse(const struct http_request *request, struct feed_request *out)
 {
     struct errmsg err;
 
     *out = (struct feed_request){.edits = http_param_value(request, "edits"),
                                  .waits = http_wait_index(request) > 0,
-                                 .once = http_has_param(request, "once"),
-                                 .legacy = v1_reader_is_legacy(request)};
+                                 .once = http_has_param(request, "once")};
     return http_parse_u64(http_param_value(request, "subscription"), &out->subscription, &err) &&
            http_parse_u64(http_param_value(request, "position"), &out->position, &err) &&
            http_wait_index(request) <= INDEX_WAITS && feed_edits_valid(out->edits);

@@ -92,7 +92,7 @@ static bool health_put_check(struct listing *listing)
     if (health_check_meta_matches(listing->request, listing->txn, &check) &&
         listing_admit(listing, check.node, check.service_name,
                       &(struct filter_record){.checks = &check, .check_count = 1})) {
-        /* Only the web UI sends this parameter. An older server ignores it. */
+        /* Only the web UI sends this parameter. */
         if (catalog_check_is_critical(&check) &&
             http_has_param(listing->request, "mark-expected") &&
             doctor_check_is_expected(listing->txn, &listing->request->caller, &check)) {

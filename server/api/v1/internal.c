@@ -161,11 +161,7 @@ static bool internal_put_instance(struct listing *listing)
     }
     const size_t start = buffer_string_begin(listing->out);
 
-    if (v1_reader_is_legacy(listing->request)) {
-        feed_legacy_encode(listing->out, &record);
-    } else {
-        feed_record_encode(listing->out, &record);
-    }
+    feed_record_encode(listing->out, &record);
     buffer_string_end(listing->out, start);
     return true;
 }

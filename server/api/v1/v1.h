@@ -210,8 +210,6 @@ void v1_put_health(struct listing *listing, const struct catalog_node *node,
 
 /* Handles /v1/internal/feed, whose route is in internal.c. */
 void v1_feed(struct http_request *request);
-/* Returns true unless the request's ?level says that its sender understands a feed_record. */
-bool v1_reader_is_legacy(const struct http_request *request);
 /* Appends one page of a node's records for a client agent, as described in internal_node.c. */
 void v1_put_node_page(struct http_request *request, struct store_txn *txn, struct buffer *out);
 

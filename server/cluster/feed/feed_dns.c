@@ -15,10 +15,8 @@ static struct catalog_node node_for_dns(const struct catalog_node *node)
     return sent;
 }
 
-/* Reads an instance's record, and lets `encode` write it. */
-static void encode_with(struct feed_reading *reading, const struct catalog_node *node,
-                        const struct catalog_service *service,
-                        void (*encode)(struct buffer *out, const struct feed_record *record))
+static void encode_instance(struct feed_reading *reading, const struct catalog_node *node,
+                            const struct catalog_service *service)
 {
     struct feed_record record;
 
@@ -28,19 +26,7 @@ static void encode_with(struct feed_reading *reading, const struct catalog_node 
                                       service, &record.facts);
     record.registration.node = node_for_dns(node);
     record.registration.service.create_index = record.registration.service.modify_index = 0;
-    encode(&reading->encoded, &record);
-}
-
-static void encode_instance(struct feed_reading *reading, const struct catalog_node *node,
-                            const struct catalog_service *service)
-{
-    encode_with(reading, node, service, feed_record_encode);
-}
-
-static void encode_legacy(struct feed_reading *reading, const struct catalog_node *node,
-                          const struct catalog_service *service)
-{
-    encode_with(reading, node, service, feed_legacy_encode);
+    feed_record_encode(&reading->encoded, &record);
 }
 
 static void encode_node(struct feed_reading *reading, const struct catalog_node *node,
@@ -66,18 +52,13 @@ static void encode_address(struct feed_reading *reading, const struct catalog_no
     command_encode_register(&reading->encoded, &registration);
 }
 
-const struct feed_format *feed_dns_format(enum feed_kind kind, bool legacy)
+const struct feed_format *feed_dns_format(enum feed_kind kind)
 {
-    static const struct feed_format legacy_service = {FEED_SERVICE, encode_legacy,
-                                                      SUBSCRIPTION_RECORDS_BYTES_MAX};
     static const struct feed_format formats[FEED_KINDS] = {
         {FEED_SERVICE, encode_instance, SUBSCRIPTION_RECORDS_BYTES_MAX},
         {FEED_NODE, encode_node, SUBSCRIPTION_RECORDS_BYTES_MAX},
         {FEED_ADDRESSES, encode_address, SUBSCRIPTION_RECORDS_BYTES_MAX},
     };
 
-    if (legacy && kind == FEED_SERVICE) {
-        return &legacy_service;
-    }
     return &formats[kind];
 }

@@ -5,9 +5,9 @@
 
 #include "server/cluster/feed/feed.h"
 
-/* Returns the static format of a kind of topic for DNS mirrors. feed_record_next reads its records.
- * `legacy` is as in struct feed_request. */
-const struct feed_format *feed_dns_format(enum feed_kind kind, bool legacy);
+/* Returns the static format of a kind of topic for DNS mirrors. feed_record_next reads its
+ * records. */
+const struct feed_format *feed_dns_format(enum feed_kind kind);
 
 /* Frees the reading, and returns a reference to the view of a topic, or NULL if the transaction has
  * failed. If `nodes` is not empty, it lists as strings all nodes that have changed since

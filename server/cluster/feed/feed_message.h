@@ -31,9 +31,8 @@ struct feed_request {
     uint64_t subscription; /* 0 creates a subscription. */
     uint64_t position;     /* That of the last response that the mirror has applied. */
     struct slice edits;
-    bool waits;  /* The request has no edits, and may wait for a change. */
-    bool once;   /* The server keeps no subscription. */
-    bool legacy; /* The mirror needs the encoding of 0.9.0. */
+    bool waits; /* The request has no edits, and may wait for a change. */
+    bool once;  /* The server keeps no subscription. */
 };
 
 /* Adds a name to a subscription, or removes it. */

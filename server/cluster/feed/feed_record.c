@@ -3,6 +3,7 @@
 #include "server/cluster/feed/feed_record.h"
 
 #include "server/cluster/feed/feed_message.h"
+#include "server/state/commands/command.h"
 #include "server/state/tables/catalog_write.h"
 
 enum {
@@ -53,7 +54,7 @@ static bool record_decode(struct slice bytes, struct feed_record *out)
 
     *out = (struct feed_record){0};
     if (reader_u8(&it) != RECORD_START) {
-        return feed_legacy_decode(bytes, out);
+        return command_registration(bytes, &out->registration);
     }
     if (!catalog_registration_decode(reader_string(&it), &out->registration)) {
         return false;

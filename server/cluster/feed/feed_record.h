@@ -23,7 +23,7 @@ void feed_record_read(struct store_txn *txn, struct catalog_health *health,
 /* Appends the record of an instance, and sets out->failed if memory runs out. */
 void feed_record_encode(struct buffer *out, const struct feed_record *record);
 /* Takes the next record from an untrusted list of strings. It may also be a registration command,
- * as for a node, or from Consul or 0.9.0. `out` borrows from the list. Returns false at the end.
+ * as for a node, or from Consul. `out` borrows from the list. Returns false at the end.
  * For a record that is malformed or not fully understood, it also sets list->failed. */
 bool feed_record_next(struct reader *list, struct feed_record *out);
 
@@ -32,15 +32,5 @@ bool feed_record_next(struct reader *list, struct feed_record *out);
 void feed_record_store(struct store_txn *txn, uint64_t index, const struct feed_record *record);
 /* Removes what feed_record_store has stored for an instance, if anything. */
 void feed_record_forget(struct store_txn *txn, struct slice node, struct slice service_id);
-
-/* --- feed_legacy.c: version 0.9.0 --- */
-
-/* Like feed_record_encode, for a reader below FEATURE_LEVEL_1_0. */
-void feed_legacy_encode(struct buffer *out, const struct feed_record *record);
-/* Decodes a registration command, which `out` borrows from. Returns false if it is malformed. */
-bool feed_legacy_decode(struct slice bytes, struct feed_record *out);
-/* Converts a DNS mirror that 0.9.0 has saved, at `index`. `mark_prefix` starts the keys with which
- * this version marks its entries in STORE_SETTING. The mirror must have no marks or views yet. */
-void feed_legacy_convert_mirror(struct store_txn *txn, uint64_t index, struct slice mark_prefix);
 
 #endif

@@ -143,7 +143,6 @@ static struct member *member_find(const struct subscription *subscription,
 static bool member_add(struct subscription *subscription, const struct feed_edit *edit)
 {
     struct subscriptions *all = subscription->all;
-    const bool legacy = subscription->poll->request.legacy;
     struct member *member = hash_table_reserve(&all->members) ? malloc(sizeof(*member)) : NULL;
 
     if (member == NULL) {
@@ -157,8 +156,7 @@ static bool member_add(struct subscription *subscription, const struct feed_edit
     TAILQ_INSERT_TAIL(&subscription->members[MEMBER_UNSENT], member, entry);
     hash_table_insert(&all->members, &member->link, member_hash(subscription, edit->name));
     if (!member_charge(member, sizeof(*member) + EMPTY_TOPIC_BYTES + 2 * edit->name.size) ||
-        !feed_follow(all->feed, &member->follower, feed_dns_format(edit->kind, legacy),
-                     edit->name)) {
+        !feed_follow(all->feed, &member->follower, feed_dns_format(edit->kind), edit->name)) {
         member_free(member);
         return false;
     }

@@ -2,8 +2,8 @@
 #define SERVER_STATE_COMMANDS_COMMAND_EVENTS_H
 
 /* Finds the journal entries that a write of Patroni's keys calls for. The proposing server does
- * this, and the state machine only stores the result. Version 1.0.0 therefore reaches the same
- * state (docs/internals/feature-level.md#the-journal). */
+ * this, and the state machine only stores the result. A release without these kinds therefore
+ * reaches the same state (docs/internals/feature-level.md#the-journal). */
 
 #include "server/state/tables/journal.h"
 

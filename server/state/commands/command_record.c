@@ -72,8 +72,7 @@ void command_encode_lock(struct buffer *out, struct slice key, struct slice valu
 
 void command_encode_acl(struct buffer *out, enum acl_verb verb, const struct acl_record *record)
 {
-    encode_header_at(out, COMMAND_ACL,
-                     verb == ACL_REVOKE ? FEATURE_LEVEL_0_6 : acl_record_level(record));
+    encode_header(out, COMMAND_ACL);
     buffer_put_u8(out, (uint8_t)verb);
     acl_encode(out, record);
 }
@@ -92,13 +91,13 @@ void command_encode_acl_status(struct buffer *out, const struct acl_replication_
 
 void command_encode_session_create(struct buffer *out, const struct session *session)
 {
-    encode_header_at(out, COMMAND_SESSION_CREATE, session_level(session));
+    encode_header(out, COMMAND_SESSION_CREATE);
     session_encode(out, session);
 }
 
 void command_encode_session_token(struct buffer *out, const struct uuid *id, struct slice accessor)
 {
-    encode_header_at(out, COMMAND_SESSION_TOKEN, FEATURE_LEVEL_0_6);
+    encode_header_at(out, COMMAND_SESSION_TOKEN, FEATURE_LEVEL_MIN);
     put_uuid(out, id);
     buffer_append_slice(out, accessor);
 }
@@ -171,7 +170,7 @@ void command_encode_agent_cas(struct buffer *out, const struct agent_cas *cas)
 
 void command_encode_query(struct buffer *out, enum query_verb verb, const struct query *query)
 {
-    encode_header_at(out, COMMAND_QUERY, query_level(query));
+    encode_header(out, COMMAND_QUERY);
     buffer_put_u8(out, (uint8_t)verb);
     query_encode(out, query);
 }
@@ -216,27 +215,26 @@ void command_encode_readers(struct buffer *out, const struct readers_finding *fi
 
 void command_encode_dismiss(struct buffer *out, const struct claim_dismissal *dismissal)
 {
-    encode_header_at(out, COMMAND_DISMISS, FEATURE_LEVEL_0_5);
+    encode_header_at(out, COMMAND_DISMISS, FEATURE_LEVEL_MIN);
     buffer_put_string(out, dismissal->leader_key);
     buffer_put_string(out, dismissal->member);
 }
 
 void command_encode_primary_expire(struct buffer *out, uint64_t wall_ms)
 {
-    encode_header_at(out, COMMAND_PRIMARY_EXPIRE, FEATURE_LEVEL_0_5);
+    encode_header_at(out, COMMAND_PRIMARY_EXPIRE, FEATURE_LEVEL_MIN);
     buffer_put_u64(out, wall_ms);
 }
 
 void command_encode_early_record(struct buffer *out, const struct early_record *record)
 {
-    encode_header_at(out, COMMAND_EARLY_RECORD,
-                     record->phase > EARLY_PHASE_ARMED ? FEATURE_LEVEL_0_6 : FEATURE_LEVEL_0_5);
+    encode_header_at(out, COMMAND_EARLY_RECORD, FEATURE_LEVEL_MIN);
     early_record_encode(out, record);
 }
 
 void command_encode_early_end(struct buffer *out, const struct early_end *end)
 {
-    encode_header_at(out, COMMAND_EARLY_END, FEATURE_LEVEL_0_5);
+    encode_header_at(out, COMMAND_EARLY_END, FEATURE_LEVEL_MIN);
     buffer_put_string(out, end->leader_key);
     buffer_put_u64(out, end->term);
     buffer_put_u64(out, end->target_id);
@@ -289,7 +287,7 @@ void command_encode_journaled(struct buffer *out, const struct journal_entry *or
 void command_encode_guarded(struct buffer *out, struct slice command, struct slice guard)
 {
     encode_header_at(out, COMMAND_GUARDED,
-                     feature_level_higher(FEATURE_LEVEL_0_5, command_feature_level(command)));
+                     feature_level_higher(FEATURE_LEVEL_MIN, command_feature_level(command)));
     buffer_put_string(out, command);
     buffer_append_slice(out, guard);
 }

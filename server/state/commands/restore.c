@@ -97,17 +97,11 @@ enum feature_level restore_records_level(struct slice records)
 {
     struct reader chunk = reader_from(records);
     struct chunk_record record;
-    enum feature_level level = FEATURE_LEVEL_0_4;
+    enum feature_level level = FEATURE_LEVEL_MIN;
 
     while (chunk_next(&chunk, &record)) {
-        const struct restore_table *rules = record.rules;
-
-        if (record.compact) {
-            level = feature_level_higher(level, FEATURE_LEVEL_0_6);
-        } else if (rules->table == STORE_PRIMARY && readers_owns_record(record.key)) {
-            level = feature_level_higher(level, FEATURE_LEVEL_0_9);
-        } else if (rules->level_of != NULL) {
-            level = feature_level_higher(level, rules->level_of(record.value));
+        if (!record.compact && record.rules->level_of != NULL) {
+            level = feature_level_higher(level, record.rules->level_of(record.value));
         }
     }
     return level;

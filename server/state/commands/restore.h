@@ -58,8 +58,7 @@ void restore_record_put_compact(struct buffer *out, enum store_table table, stru
                                 struct slice value);
 /* Returns true if `records` is a well-formed chunk of valid records. */
 bool restore_records_valid(struct slice records);
-/* Returns the highest feature level that a record in the chunk needs. Levels up to
- * FEATURE_LEVEL_0_6 are not told apart. */
+/* Returns the highest feature level that a record in the chunk needs. */
 enum feature_level restore_records_level(struct slice records);
 
 /* Additional data for restoring a state that is imported from Consul. Clients still hold indexes

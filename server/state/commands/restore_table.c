@@ -143,13 +143,6 @@ static bool lock_delay_adapt(struct slice key, struct slice value, uint64_t inde
 
 /* --- sessions --- */
 
-static enum feature_level session_entry_level(struct slice value)
-{
-    struct session session;
-
-    return session_decode(value, &session) ? session_level(&session) : FEATURE_LEVEL_0_4;
-}
-
 static bool session_valid(struct slice key, struct slice value)
 {
     struct session session;
@@ -491,7 +484,6 @@ const struct restore_table restore_tables[] = {
         .table = STORE_SESSION,
         .secondary = STORE_SESSION_NODE,
         .indexes = {"sessions"},
-        .level_of = session_entry_level,
         .valid = session_valid,
         .fault = session_fault,
         .adapt = session_adapt,

@@ -46,11 +46,6 @@ void acl_encode(struct buffer *out, const struct acl_record *record)
     }
 }
 
-enum feature_level acl_record_level(const struct acl_record *record)
-{
-    return record->expires_zone_minutes != 0 ? FEATURE_LEVEL_0_5 : FEATURE_LEVEL_0_4;
-}
-
 bool acl_decode(struct slice bytes, struct acl_record *out)
 {
     struct reader it = reader_from(bytes);

@@ -7,7 +7,6 @@
 
 #include "kv/acl/caller.h"
 #include "kv/store.h"
-#include "kv/util/feature_level.h"
 #include "server/state/tables/acl_template.h"
 
 /* The ID of the built-in global-management policy, which allows everything. */
@@ -75,8 +74,6 @@ struct acl_record {
 void acl_encode(struct buffer *out, const struct acl_record *record);
 /* Decodes a record. `out` borrows from `bytes`. Returns false if the record is malformed. */
 bool acl_decode(struct slice bytes, struct acl_record *out);
-/* Returns the feature level that a cluster needs to store the record. */
-enum feature_level acl_record_level(const struct acl_record *record);
 /* Returns the static string "policy", "role" or "token". */
 const char *acl_kind_name(enum acl_kind kind);
 /* Returns the built-in anonymous token. Its strings are static. */

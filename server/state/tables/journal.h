@@ -84,8 +84,8 @@ enum journal_kind {
     /* A primary has stepped down while its cluster was configured as a standby cluster (claim.h).
      * This needs FEATURE_LEVEL_1_0. */
     JOURNAL_CLUSTER_DEMOTED,
-    /* Version 1.0.0 stores the remaining kinds without knowing them. They must therefore have the
-     * lowest rank, and come from the proposing server (command_events.h). */
+    /* The remaining kinds have no level, so a server may store them without knowing them. They must
+     * therefore have the lowest rank, and come from the proposing server (command_events.h). */
     JOURNAL_HOLDER_DEMOTED,
     JOURNAL_CONFIG_CHANGED,
     JOURNAL_CONFIG_DELETED,

@@ -352,7 +352,7 @@ static void run_save(struct run *run)
 
 /* Returns a new store that models a client agent's DNS mirror. It holds the instances of the
  * service "pg" in the form in which a server would send them to that agent. */
-static struct store *mirror_of(struct store_txn *txn, bool legacy)
+static struct store *mirror_of(struct store_txn *txn)
 {
     struct store *mirror = store_in_memory();
     struct buffer checks = {0}, sent = {0}, command = {0};
@@ -368,11 +368,7 @@ static struct store *mirror_of(struct store_txn *txn, bool legacy)
         const size_t start = buffer_string_begin(&sent);
 
         feed_record_read(txn, &health, &node, &service, false, &checks, &record);
-        if (legacy) {
-            feed_legacy_encode(&sent, &record);
-        } else {
-            feed_record_encode(&sent, &record);
-        }
+        feed_record_encode(&sent, &record);
         buffer_string_end(&sent, start);
     }
     catalog_scan_end(&scan);
@@ -433,18 +429,16 @@ static void run_query(struct run *run)
 
     resolve(run->plain, run->plain_zone, run->store, run->words[1], plain);
     resolve(run->cached, run->cached_zone, run->store, run->words[1], cached);
-    for (int legacy = 0; legacy <= 1; legacy++) {
-        store_read_begin(run->store, &txn);
-        struct store *mirror = mirror_of(&txn, legacy);
+    store_read_begin(run->store, &txn);
+    struct store *mirror = mirror_of(&txn);
 
-        assert_int_equal(store_read_end(&txn), 0);
-        resolve(run->plain, run->plain_zone, mirror, run->words[1], mirrored);
-        store_close(mirror);
-        if (strcmp(plain, run->words[2]) != 0 || strcmp(cached, plain) != 0 ||
-            strcmp(mirrored, plain) != 0) {
-            fail_msg("ask %s %s: store %s, cache %s, mirror %s, legacy %d", run->words[1],
-                     run->words[2], plain, cached, mirrored, legacy);
-        }
+    assert_int_equal(store_read_end(&txn), 0);
+    resolve(run->plain, run->plain_zone, mirror, run->words[1], mirrored);
+    store_close(mirror);
+    if (strcmp(plain, run->words[2]) != 0 || strcmp(cached, plain) != 0 ||
+        strcmp(mirrored, plain) != 0) {
+        fail_msg("ask %s %s: store %s, cache %s, mirror %s", run->words[1], run->words[2], plain,
+                 cached, mirrored);
     }
 }
 

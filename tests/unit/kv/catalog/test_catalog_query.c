@@ -50,15 +50,16 @@ static void a_query_for_the_leader_tag_omits_a_former_primary(void **state)
     }
 }
 
-/* A datacenter that runs 0.9.0 sends the instance without its tag. */
 static void a_lagging_replica_does_not_pass_for_a_primary(void **state)
 {
     const struct query query = {.tags = LIST(1, "\10\0\0\0!replica")};
+    const struct instance_view lagging = instance_view_of(PRIMARY_LAGGING);
+    struct catalog_service replica = service;
 
     (void)state;
+    replica.tags = (struct strings)LIST(1, "\7\0\0\0replica");
     assert_true(query_matches(&query, &node, &service, &(struct instance_view){0}));
-    assert_false(
-        query_matches(&query, &node, &service, &(struct instance_view){.hides_replica_tag = true}));
+    assert_false(query_matches(&query, &node, &replica, &lagging));
 }
 
 static void a_check_excludes_an_instance_or_lowers_its_weight(void **state)

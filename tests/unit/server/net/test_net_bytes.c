@@ -1,5 +1,5 @@
 /* Pins the bytes with which connections to the server port begin, and those of stream repair. They
- * are the bytes of version 1.1.0. Never change them. */
+ * are the bytes of version 1.2.0. Never change them. */
 
 #include "kv/util/feature_level.h"
 #include "server/net/hello.h"

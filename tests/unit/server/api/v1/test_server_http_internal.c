@@ -9,6 +9,7 @@
 
 #include <cmocka.h>
 
+#include "server/cluster/feed/feed_record.h"
 #include "tests/unit/support/http_client.h"
 
 #include "server/api/http/http_dispatch.h"
@@ -74,27 +75,25 @@ static void put_json(struct http_fixture *fixture, const char *json)
     buffer_deinit(&out);
 }
 
-/* Applies the registration commands in `response`, the body of a response from an internal
- * endpoint, to the catalog of `fixture`. Returns the number of commands. */
+/* Applies the registrations in `response`, the body of a response from an internal endpoint, to the
+ * catalog of `fixture`. Returns their number. */
 static unsigned apply_all(struct http_fixture *fixture, const struct buffer *response)
 {
     struct reader it = reader_from(buffer_slice(response));
+    struct feed_record record;
     unsigned count = 0;
 
-    while (it.at < it.end) {
-        const struct slice command = reader_string(&it);
-        struct buffer copy = {0};
+    while (feed_record_next(&it, &record)) {
+        struct buffer command = {0};
         struct command_result result;
 
-        assert_false(it.failed);
-        assert_true(command_valid(command));
-        assert_int_equal(command_type_of(command), COMMAND_REGISTER);
-        buffer_append_slice(&copy, command);
-        fake_apply(&fixture->consensus, &copy, &result);
+        command_encode_register(&command, &record.registration);
+        fake_apply(&fixture->consensus, &command, &result);
         assert_string_equal(result.error.text, "");
-        buffer_deinit(&copy);
+        buffer_deinit(&command);
         count++;
     }
+    assert_false(it.failed);
     return count;
 }
 
@@ -150,7 +149,7 @@ static void add_records(struct http_fixture *fixture)
                       "\"Service\":{\"Service\":\"patroni\",\"Tags\":[\"replica\"]}}");
 }
 
-/* The internal read endpoints respond with registration commands. Applying those to another store
+/* The internal read endpoints respond with registrations. Applying those to another store
  * must reproduce the server's catalog records. Client agents rely on this for catalog sync and for
  * DNS. */
 static void returned_registrations_rebuild_the_catalog(void **state)

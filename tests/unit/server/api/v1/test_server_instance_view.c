@@ -69,7 +69,7 @@ struct resolving {
 
 static struct {
     struct http_fixture server;
-    struct resolving own, mirrors[2]; /* The second mirror gets the encoding of 0.9.0. */
+    struct resolving own, mirror;
     struct buffer body;
 } world;
 
@@ -127,7 +127,7 @@ static void set_flags(unsigned flags)
 
 /* --- mirrors --- */
 
-static int mirror_put(bool legacy, struct slice records)
+static int mirror_put(struct slice records)
 {
     const struct mirror_update update = {.kind = DNS_MIRROR_SERVICE,
                                          .name = SERVICE,
@@ -137,11 +137,11 @@ static int mirror_put(bool legacy, struct slice records)
     struct errmsg err;
     bool exists;
 
-    return mirror_store_put(world.mirrors[legacy].store, &update, &exists, &err);
+    return mirror_store_put(world.mirror.store, &update, &exists, &err);
 }
 
 /* Copies the service from the change feed. */
-static void mirror_update(bool legacy)
+static void mirror_update(void)
 {
     struct feed *feed = feed_new(world.server.server.watches, "dc1");
     struct subscriptions *all = subscriptions_new(feed);
@@ -152,8 +152,7 @@ static void mirror_update(bool legacy)
     struct store_txn txn;
 
     assert_true(feed_edit_put(&edits, &(struct feed_edit){.kind = FEED_SERVICE, .name = SERVICE}));
-    struct subscription_poll poll = {
-        .request = {.edits = buffer_slice(&edits), .once = true, .legacy = legacy}};
+    struct subscription_poll poll = {.request = {.edits = buffer_slice(&edits), .once = true}};
 
     store_read_begin(world.own.store, &txn);
     assert_int_equal(subscription_poll_run(all, &poll, &txn, &(struct caller){.unrestricted = true},
@@ -162,15 +161,15 @@ static void mirror_update(bool legacy)
     assert_int_equal(store_read_end(&txn), 0);
     assert_true(feed_response_get(buffer_slice(&response), &head, &sections));
     assert_true(feed_section_next(&sections, &section));
-    assert_int_equal(mirror_put(legacy, section.added), 0);
+    assert_int_equal(mirror_put(section.added), 0);
     subscriptions_free(all);
     feed_free(feed);
     buffer_deinit(&edits);
     buffer_deinit(&response);
 }
 
-/* Checks that a mirror has the server's facts, but neither a marker nor a check for them. */
-static void mirror_expect_facts(bool legacy)
+/* Checks that a mirror has the server's facts, and the instance as it is registered. */
+static void mirror_expect_facts(void)
 {
     struct catalog_health health = {0};
     struct store_txn server, mirror;
@@ -179,7 +178,7 @@ static void mirror_expect_facts(bool legacy)
     struct tie_facts derived, stored;
 
     store_read_begin(world.own.store, &server);
-    store_read_begin(world.mirrors[legacy].store, &mirror);
+    store_read_begin(world.mirror.store, &mirror);
     assert_true(catalog_node_find(&mirror, NODE, &node));
     assert_true(catalog_service_find(&mirror, NODE, ID, &service));
     assert_true(
@@ -187,12 +186,9 @@ static void mirror_expect_facts(bool legacy)
     assert_true(tie_facts_find_mirrored(&mirror, &service, &stored));
     assert_int_equal(stored.flags, derived.flags);
     assert_true(slice_equal(stored.member, derived.member));
-    assert_int_equal(service.extra.size, 0);
-    assert_false(catalog_check_find(&mirror, NODE, SLICE_LITERAL("_patroni_tie:pg/a"),
-                                    &(struct catalog_check){0}));
     const uint64_t check_count = store_table_count(&mirror, STORE_CHECK);
 
-    assert_true(legacy || (check_count == 3 && service.tags.count == ARRAY_COUNT(lookups)));
+    assert_true(check_count == 3 && service.tags.count == ARRAY_COUNT(lookups));
     assert_int_equal(store_read_end(&mirror), 0);
     assert_int_equal(store_read_end(&server), 0);
     catalog_health_deinit(&health);
@@ -227,12 +223,7 @@ static bool by_dns(const char *tag)
 
 static bool by_mirror(const char *tag)
 {
-    return resolves(&world.mirrors[false], tag);
-}
-
-static bool by_legacy_mirror(const char *tag)
-{
-    return resolves(&world.mirrors[true], tag);
+    return resolves(&world.mirror, tag);
 }
 
 static bool contains(struct slice body, const char *text)
@@ -298,39 +289,26 @@ static bool by_stream(const char *tag)
     return selected;
 }
 
-static bool remote_stream_selects(const char *level, const char *tag)
+static bool by_remote_stream(const char *tag)
 {
-    const struct slice records = get("GET /v1/internal/service/pg?level=%s", level);
+    const struct slice records = get("GET /v1/internal/service/%s?level=9", "pg");
     struct feed_view *view;
 
     assert_int_equal(view_decode(records, "dc1", NULL, &view), 0);
     return agent_selects(view, tag);
 }
 
-static bool by_remote_stream(const char *tag)
-{
-    return remote_stream_selects("9", tag);
-}
-
-static bool by_legacy_remote_stream(const char *tag)
-{
-    return remote_stream_selects("8", tag);
-}
-
 static const struct {
     const char *name;
     bool (*finds)(const char *tag);
-    bool legacy;
 } readers[] = {
-    {"DNS", by_dns, false},
-    {"a mirror", by_mirror, false},
-    {"a mirror of a 0.9.0 server", by_legacy_mirror, true},
-    {"health", by_health, false},
-    {"a filter", by_filter, false},
-    {"a prepared query", by_query, false},
-    {"a stream", by_stream, false},
-    {"another datacenter's stream", by_remote_stream, false},
-    {"the stream of a 0.9.0 datacenter", by_legacy_remote_stream, true},
+    {"DNS", by_dns},
+    {"a mirror", by_mirror},
+    {"health", by_health},
+    {"a filter", by_filter},
+    {"a prepared query", by_query},
+    {"a stream", by_stream},
+    {"another datacenter's stream", by_remote_stream},
 };
 
 /* --- tests --- */
@@ -338,14 +316,8 @@ static const struct {
 static void expect_of_all_readers(unsigned flags, const struct situation *situation)
 {
     for (size_t i = 0; i < ARRAY_COUNT(readers); i++) {
-        unsigned seen = flags;
-
-        /* The encoding of 0.9.0 never keeps an omitted instance. */
-        if (readers[i].legacy && (flags & PRIMARY_OMITTED) != 0) {
-            seen &= ~(unsigned)PRIMARY_KEPT;
-        }
         for (size_t k = 0; k < ARRAY_COUNT(lookups); k++) {
-            if (readers[i].finds(lookups[k].tag) != is_expected(seen, situation, &lookups[k])) {
+            if (readers[i].finds(lookups[k].tag) != is_expected(flags, situation, &lookups[k])) {
                 fail_msg("%s, tag %s, flags %#x, checks %s %s %s", readers[i].name, lookups[k].tag,
                          flags, situation->serf, situation->own, situation->other);
             }
@@ -385,10 +357,8 @@ static void all_readers_agree_on_every_combination_of_flags(void **state)
                 continue;
             }
             set_flags(flags);
-            for (int legacy = 0; legacy <= 1; legacy++) {
-                mirror_update(legacy);
-                mirror_expect_facts(legacy);
-            }
+            mirror_update();
+            mirror_expect_facts();
             expect_of_all_readers(flags, &situations[i]);
             expect_of_all_listings(flags);
         }
@@ -418,9 +388,9 @@ static void a_mirror_removes_the_view_with_the_instance(void **state)
     (void)state;
     set_situation(&situations[0]);
     set_flags(PRIMARY_OMITTED);
-    mirror_update(false);
-    assert_int_equal(mirror_put(false, SLICE_EMPTY), 0);
-    store_read_begin(world.mirrors[false].store, &txn);
+    mirror_update();
+    assert_int_equal(mirror_put(SLICE_EMPTY), 0);
+    store_read_begin(world.mirror.store, &txn);
     const uint64_t count = store_table_count(&txn, STORE_PRIMARY);
 
     assert_int_equal(store_read_end(&txn), 0);
@@ -458,14 +428,14 @@ static void a_reader_skips_only_what_cannot_affect_a_name(void **state)
 
         feed_record_encode(&record, &plain);
         buffer_put_string(&list, buffer_slice(&record));
-        assert_int_equal(mirror_put(false, buffer_slice(&list)), 0);
+        assert_int_equal(mirror_put(buffer_slice(&list)), 0);
         assert_true(by_mirror("master"));
 
         record.size -= 2; /* the view */
         buffer_append_slice(&record, cases[i].rest);
         buffer_clear(&list);
         buffer_put_string(&list, buffer_slice(&record));
-        const int rc = mirror_put(false, buffer_slice(&list));
+        const int rc = mirror_put(buffer_slice(&list));
 
         if (rc != (cases[i].accepted ? 0 : MIRROR_EINVAL) || (rc == 0 && by_mirror("master"))) {
             fail_msg("%s: %d", cases[i].name, rc);
@@ -476,7 +446,7 @@ static void a_reader_skips_only_what_cannot_affect_a_name(void **state)
     }
 }
 
-/* An agent of version 1.1.0 reads these bytes. */
+/* An agent of version 1.2.0 reads these bytes. */
 static void the_list_of_a_nodes_ties_keeps_its_bytes(void **state)
 {
     (void)state;
@@ -502,16 +472,13 @@ static void resolving_close(struct resolving *dns)
 
 static int world_open(void **state)
 {
+    struct store *mirror;
+
     (void)state;
     records_open(&world.server);
     resolving_open(&world.own, world.server.server.store);
-    for (size_t i = 0; i < ARRAY_COUNT(world.mirrors); i++) {
-        struct store *store;
-
-        assert_int_equal(store_open(&(struct store_options){.bytes_max = 64 << 20}, &store, NULL),
-                         0);
-        resolving_open(&world.mirrors[i], store);
-    }
+    assert_int_equal(store_open(&(struct store_options){.bytes_max = 64 << 20}, &mirror, NULL), 0);
+    resolving_open(&world.mirror, mirror);
     for (size_t i = 0; i < ARRAY_COUNT(lookups); i++) {
         struct buffer json = {0};
 
@@ -525,10 +492,8 @@ static int world_open(void **state)
 static int world_close(void **state)
 {
     (void)state;
-    for (size_t i = 0; i < ARRAY_COUNT(world.mirrors); i++) {
-        resolving_close(&world.mirrors[i]);
-        store_close(world.mirrors[i].store);
-    }
+    resolving_close(&world.mirror);
+    store_close(world.mirror.store);
     resolving_close(&world.own);
     http_fixture_close(&world.server);
     buffer_deinit(&world.body);

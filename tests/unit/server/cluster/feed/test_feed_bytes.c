@@ -1,5 +1,5 @@
 /* Pins the bytes that a server sends to a DNS mirror, and those of the mirror's requests. They are
- * the bytes of version 1.1.0, whose agents work with every later server. Never change them. */
+ * the bytes of version 1.2.0, whose agents work with this version's servers. Never change them. */
 
 #include "kv/catalog/query_result.h"
 #include "kv/util/macros.h"
@@ -192,59 +192,6 @@ static void a_record_keeps_its_bytes(void **state)
                  "00" REGISTRATION_HEX "0400 81 18000000" FACTS_HEX);
 }
 
-static void recode_legacy(struct slice bytes, struct buffer *out)
-{
-    struct buffer list = {0};
-    struct feed_record record = record_decode(bytes, &list);
-
-    assert_true(record.has_facts);
-    assert_int_equal(record.registration.service.extra.size, 0);
-    feed_legacy_encode(out, &record);
-    buffer_deinit(&list);
-}
-
-static void a_record_for_0_9_0_keeps_its_bytes(void **state)
-{
-    static const struct {
-        struct instance_view view;
-        const char *marker;
-    } pins[] = {
-        {{.ignores_node_failure = true}, "{\"HoldsLeaderLock\":true}"},
-        {{.hides_replica_tag = true}, "{\"LaggingReplica\":true}"},
-        {{.ignores_node_failure = true, .hides_replica_tag = true},
-         "{\"HoldsLeaderLock\":true,\"LaggingReplica\":true}"},
-    };
-    struct feed_record record = some_record(), read;
-    struct buffer out = {0}, marked = {0};
-
-    (void)state;
-    record.has_facts = true;
-    feed_legacy_encode(&out, &record);
-    expect_codec("a legacy record", &out, recode_legacy,
-                 "0105000000000000000000010000000000000000000000000000000000000000010000006e010000"
-                 "00610000000000000000000000000000000000000000000000000000000000000000000000000000"
-                 "03000000732f6d01000000730001000000060000006d617374657200000000000000000000000000"
-                 "00060000000000000000000000000000000001000000730000006f00000000000000000000000000"
-                 "00000000000000000000100000005f706174726f6e695f7469653a732f6d18000000020000000300"
-                 "010000006b010000006d04000000000000000700000070617373696e670000000000000000030000"
-                 "00732f6d0000000000000000000000000000000000");
-    for (size_t i = 0; i < ARRAY_COUNT(pins); i++) {
-        struct feed_record plain = some_record(), viewed = some_record();
-
-        plain.registration.service.extra = slice_from_text(pins[i].marker);
-        feed_legacy_encode(&marked, &plain);
-        viewed.view = pins[i].view;
-        feed_legacy_encode(&out, &viewed);
-        assert_true(slice_equal(buffer_slice(&out), buffer_slice(&marked)));
-
-        assert_true(feed_legacy_decode(buffer_slice(&marked), &read));
-        assert_int_equal(read.view.ignores_node_failure, pins[i].view.ignores_node_failure);
-        assert_int_equal(read.view.hides_replica_tag, pins[i].view.hides_replica_tag);
-        buffer_deinit(&out);
-        buffer_deinit(&marked);
-    }
-}
-
 /* --- prepared queries --- */
 
 static void recode_result(struct slice bytes, struct buffer *out)
@@ -332,7 +279,6 @@ int main(int argc, char **argv)
         cmocka_unit_test(each_effect_of_a_view_keeps_its_bit),
         cmocka_unit_test(each_fact_keeps_its_bit),
         cmocka_unit_test(a_record_keeps_its_bytes),
-        cmocka_unit_test(a_record_for_0_9_0_keeps_its_bytes),
         cmocka_unit_test(the_result_of_a_query_keeps_its_bytes),
         cmocka_unit_test(a_failover_key_keeps_its_text),
     };

@@ -239,20 +239,6 @@ static void a_restore_adds_old_incidents_to_a_full_journal(void **state)
     fixture_close(&fixture);
 }
 
-/* A state at level 6 cannot have this record. */
-static void a_backup_with_blocked_commits_needs_level_7(void **state)
-{
-    struct buffer old = {0}, blocked = {0};
-
-    (void)state;
-    journal_encode(&old, &(struct journal_entry){.kind = JOURNAL_FORMER_DISMISSED});
-    journal_encode(&blocked, &(struct journal_entry){.kind = JOURNAL_COMMITS_BLOCKED});
-    assert_true(journal_record_level(buffer_slice(&old)) <= FEATURE_LEVEL_0_6);
-    assert_int_equal(journal_record_level(buffer_slice(&blocked)), FEATURE_LEVEL_0_8);
-    buffer_deinit(&old);
-    buffer_deinit(&blocked);
-}
-
 /* Returns true if a token sees the entry, when it may read everything except `denied`. */
 static bool is_seen_without(enum caller_resource denied, struct journal_entry entry)
 {
@@ -386,7 +372,7 @@ static void later_entries_are_dropped_like_routine_ones(void **state)
     fixture_close(&fixture);
 }
 
-/* Version 0.9.0 rejects all of these, so a restore must not give them to a site at level 8. */
+/* A restore must not give any of these to a site at level 8. */
 static void only_well_formed_later_fields_are_accepted_from_level_9_on(void **state)
 {
     const struct {
@@ -427,7 +413,6 @@ int main(int argc, char **argv)
         cmocka_unit_test(an_entry_from_the_future_does_not_move_the_thinned_period),
         cmocka_unit_test(entries_from_the_future_do_not_hide_a_repeated_refusal_from_level_9_on),
         cmocka_unit_test(a_restore_adds_old_incidents_to_a_full_journal),
-        cmocka_unit_test(a_backup_with_blocked_commits_needs_level_7),
         cmocka_unit_test(entries_about_commits_need_access_to_the_key_and_the_session),
         cmocka_unit_test(a_journaled_command_is_not_nested_and_gets_the_leaders_time),
         cmocka_unit_test(a_switchover_that_is_not_due_keeps_its_encoding),

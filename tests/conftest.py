@@ -1,6 +1,7 @@
 """Connects pytest to CTest, which runs each file once for each label that occurs in it."""
 
 import os
+import random
 
 import pytest
 
@@ -20,6 +21,14 @@ def label_of(item):
         if item.get_closest_marker(label):
             return label
     return "system"
+
+
+@pytest.fixture(name="dice")
+def make_dice():
+    """Gives a test other random numbers in each run. Set SEED to repeat a run."""
+    seed = int(os.environ.get("SEED", random.getrandbits(32)))
+    print("SEED=%d" % seed)
+    return random.Random(seed)
 
 
 def pytest_addoption(parser):

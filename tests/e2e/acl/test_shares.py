@@ -53,8 +53,14 @@ def test_patronis_write_passes_the_costly_writes_of_an_application():
         assert index - start - done < TRANSACTIONS / 3, "the write waited for the flood"
 
 
-def test_an_agent_refuses_a_health_report_that_repeats_too_many_node_checks():
+def test_an_agent_limits_the_checks_of_a_registration_and_of_a_health_report():
     with generated_site() as site:
+        body = {"Name": "web", "Checks": [{"TTL": "1h"}] * 1025}
+        status, _, text = site.app.request("PUT", "/v1/agent/service/register", body)
+        assert (status, b"limit: 1024" in text) == (400, True)
+        assert site.app.get_json("/v1/agent/services") == {}
+
+        # The report repeats the node's checks for each instance.
         path = "/v1/agent/health/service/name/web"
         for number in range(5):
             check = {"Name": "node-%d" % number, "TTL": "1h", "Notes": "x" * 250_000}
@@ -65,11 +71,3 @@ def test_an_agent_refuses_a_health_report_that_repeats_too_many_node_checks():
                 assert [len(one["Checks"]) for one in site.app.get_json(path)] == [5, 5]
         status, _, body = site.app.request("GET", path)
         assert (status, b"exceed the limit" in body) == (500, True)
-
-
-def test_an_agent_limits_the_checks_of_one_registration():
-    with generated_site() as site:
-        body = {"Name": "web", "Checks": [{"TTL": "1h"}] * 1025}
-        status, _, text = site.app.request("PUT", "/v1/agent/service/register", body)
-        assert (status, b"limit: 1024" in text) == (400, True)
-        assert site.app.get_json("/v1/agent/services") == {}

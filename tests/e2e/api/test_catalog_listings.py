@@ -2,8 +2,6 @@
 equal the result of a full scan, and its blocking query must miss no change."""
 import contextlib
 import json
-import os
-import random
 import select
 import uuid
 
@@ -11,7 +9,7 @@ import pytest
 
 from harness import PATIENT, Site, acl, wait_for
 from harness.topics import watchers
-from harness.topics.releases import program_of, restart, wait_identical
+from harness.topics.releases import FORMER, former, restart, wait_identical
 from harness.topics.watchers import Watcher, host_name, set_check, wait_idle
 
 HOSTS = 50
@@ -93,12 +91,6 @@ def change_randomly(server, dice):
     server.request("PUT", "/v1/" + path, body)
 
 
-def dice_of_run():
-    seed = int(os.environ.get("SEED", random.getrandbits(32)))
-    print("SEED=%d" % seed)
-    return random.Random(seed)
-
-
 @contextlib.contextmanager
 def watching(server):
     """Yields a function that waits until the blocking query of each listing has returned that
@@ -168,8 +160,7 @@ def services_of(server, nodes):
     }
 
 
-def test_listings_match_full_scans_and_their_watches_miss_nothing():
-    dice = dice_of_run()
+def test_listings_match_full_scans_and_their_watches_miss_nothing(dice):
     with Site(1) as site:
         server = site.servers[0]
         fill(server)
@@ -182,12 +173,11 @@ def test_listings_match_full_scans_and_their_watches_miss_nothing():
 
 
 @pytest.mark.deep
-def test_states_and_listings_equal_those_of_version_1_1():
-    dice, program = dice_of_run(), program_of("1.1.0")
-    settings = {**PATIENT, "leave_on_terminate": False, "feature_level_max": 9}
+def test_states_and_listings_equal_those_of_the_former_release(dice):
+    settings = {**PATIENT, "leave_on_terminate": False, "feature_level_max": FORMER.level}
     with Site(3, settings, acl=True) as site:
         new, _, old = site.servers
-        restart(old, program)
+        restart(old, former())
         site.settle()
         denied = 'node "z" { policy = "deny" } service "db" { policy = "deny" }'
         tokens = None, acl.grant(new, acl.READ_CATALOG + denied)

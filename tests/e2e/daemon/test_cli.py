@@ -7,7 +7,6 @@ import http.client
 import http.server
 import json
 import os
-import random
 import re
 import signal
 import socket
@@ -498,13 +497,6 @@ NOT_FLAGS = [
     "{}",
 ]
 NOT_STRINGS = ['{"ttl": 40}', "40", "1.5", "true", '["eA=="]']
-
-
-@pytest.fixture(name="dice")
-def dice_fixture():
-    seed = int(os.environ.get("SEED", random.getrandbits(32)))
-    print("SEED=%d" % seed)
-    return random.Random(seed)
 
 
 def blanks(dice):

@@ -8,7 +8,6 @@ import json
 import os
 import pathlib
 import pty
-import random
 import re
 import subprocess
 import termios
@@ -76,11 +75,8 @@ def names(text):
 
 
 @pytest.fixture(name="hostile")
-def hostile_fixture():
+def hostile_fixture(dice):
     """Gives a function that returns its label, followed by all parts in a random order."""
-    seed = int(os.environ.get("SEED", random.getrandbits(32)))
-    print("SEED=%d" % seed)
-    dice = random.Random(seed)
     return lambda label: label + "".join(dice.sample(PARTS, len(PARTS)))
 
 

@@ -1,6 +1,5 @@
 """Tests that a replica which has vanished keeps its cluster degraded."""
 import datetime
-import random
 import time
 
 import pytest
@@ -64,10 +63,15 @@ def take_step(dice, member, state):
     return action
 
 
-def test_a_loss_lasts_until_the_member_returns_or_is_dismissed_or_a_day_has_passed():
-    seed = random.randrange(1 << 32)
-    print("seed", seed)
-    dice, states = random.Random(seed), {}
+@pytest.fixture(name="server")
+def start_server():
+    with Site(1) as site:
+        wait_ties(site.servers[0])
+        yield site.servers[0]
+
+
+def test_a_loss_lasts_until_the_member_returns_or_is_dismissed_or_a_day_has_passed(dice):
+    states = {}
     with Site(1, prepare=preload_clock) as site:
         server = site.servers[0]
         wait_ties(server)
@@ -96,101 +100,89 @@ def test_a_loss_lasts_until_the_member_returns_or_is_dismissed_or_a_day_has_pass
         expect(server, at_first)
 
 
-def test_a_member_that_had_failed_before_it_stopped_counts_at_once():
-    with Site(1) as site:
-        server = site.servers[0]
-        wait_ties(server)
-        failed, restarted = third_member(server, "failed"), third_member(server, "members")
-        failed.report("replica", "start failed")
-        # With another system ID, Patroni writes a new key and exits.
-        server.request("DELETE", "/v1/kv/%s/members/pg3" % restarted.prefix)
-        for member in failed, restarted:
-            deregister(member)
-            member.report("replica", "stopped")
-            member.expire()
-        expect(server, {failed.prefix: True, restarted.prefix: True})
-        server.kill()
-        server.start()
-        expect(server, {failed.prefix: True, restarted.prefix: True})
+def test_a_member_that_had_failed_before_it_stopped_counts_at_once(server):
+    failed, restarted = third_member(server, "failed"), third_member(server, "members")
+    failed.report("replica", "start failed")
+    # With another system ID, Patroni writes a new key and exits.
+    server.request("DELETE", "/v1/kv/%s/members/pg3" % restarted.prefix)
+    for member in failed, restarted:
+        deregister(member)
+        member.report("replica", "stopped")
+        member.expire()
+    expect(server, {failed.prefix: True, restarted.prefix: True})
+    server.kill()
+    server.start()
+    expect(server, {failed.prefix: True, restarted.prefix: True})
 
 
-def test_a_stop_that_the_journal_lacks_gets_the_delay_too():
+def test_a_stop_that_the_journal_lacks_gets_the_delay_too(server):
     """A server of 1.2.0 records no stop, and no server does for a write without `acquire`. In a
     rolling upgrade, this server has just restarted, and the idle member has not written since."""
-    with Site(1) as site:
-        server = site.servers[0]
-        wait_ties(server)
-        stopped, failed = third_member(server, "stopped"), third_member(server, "failed")
-        failed.report("replica", "start failed")
-        server.stop()
-        server.start()
-        wait_for("the failed member", lambda: "DownReplicas" in str(clusters(server)))
-        for member in stopped, failed:
-            member.write("kv/%s/members/pg3" % member.prefix, role="replica", state="stopped")
-            member.expire()
-        expect(server, {stopped.prefix: False, failed.prefix: True})
+    stopped, failed = third_member(server, "stopped"), third_member(server, "failed")
+    failed.report("replica", "start failed")
+    server.stop()
+    server.start()
+    wait_for("the failed member", lambda: "DownReplicas" in str(clusters(server)))
+    for member in stopped, failed:
+        member.write("kv/%s/members/pg3" % member.prefix, role="replica", state="stopped")
+        member.expire()
+    expect(server, {stopped.prefix: False, failed.prefix: True})
 
 
-def test_a_replica_that_is_down_shows_at_once_with_the_time_of_its_warning():
-    with Site(1) as site:
-        server = site.servers[0]
-        wait_ties(server)
-        stopped, silent = third_member(server, "shop"), third_member(server, "stock")
+def test_a_replica_that_is_down_shows_at_once_with_the_time_of_its_warning(server):
+    stopped, silent = third_member(server, "shop"), third_member(server, "stock")
 
-        def down(member):
-            cluster = clusters(server)[member.prefix + "/leader"]
-            return cluster["Status"] == "ok" and cluster.get("DownReplicas")
+    def down(member):
+        cluster = clusters(server)[member.prefix + "/leader"]
+        return cluster["Status"] == "ok" and cluster.get("DownReplicas")
 
-        def seconds_until(notice):
-            return datetime.datetime.fromisoformat(notice["WarningAt"]).timestamp() - time.time()
+    def seconds_until(notice):
+        return datetime.datetime.fromisoformat(notice["WarningAt"]).timestamp() - time.time()
 
-        stopped.report("replica", "stopped")
-        (notice,) = wait_for("the stopped replica", lambda: down(stopped))
-        assert notice["Runbook"] == "docs/runbooks/replica-down.md"
-        assert 13 * 60 < seconds_until(notice) <= 15 * 60
-        stopped.expire()
-        server.kill()
-        server.start()
-        (after,) = wait_for("the notice after a restart", lambda: down(stopped), 60)
-        assert after["WarningAt"] == notice["WarningAt"]
-        for words in (), ("shop",):
-            text = " ".join(server.cli("status", *words).stdout.split())
-            assert "the replica pg3 is down" in text and "proconsul runbook replica-down" in text
-            assert "a warning by %s UTC" % notice["WarningAt"][:19].replace("T", " ") in text
+    stopped.report("replica", "stopped")
+    (notice,) = wait_for("the stopped replica", lambda: down(stopped))
+    assert notice["Runbook"] == "docs/runbooks/replica-down.md"
+    assert 13 * 60 < seconds_until(notice) <= 15 * 60
+    stopped.expire()
+    server.kill()
+    server.start()
+    (after,) = wait_for("the notice after a restart", lambda: down(stopped), 60)
+    assert after["WarningAt"] == notice["WarningAt"]
+    for words in (), ("shop",):
+        text = " ".join(server.cli("status", *words).stdout.split())
+        assert "the replica pg3 is down" in text and "proconsul runbook replica-down" in text
+        assert "a warning by %s UTC" % notice["WarningAt"][:19].replace("T", " ") in text
 
-        silent.report("replica", **REPLICA)
-        silent.register("replica", "connect: connection refused")
-        (notice,) = wait_for("the silent replica", lambda: down(silent), 30)
-        assert seconds_until(notice) <= 45
-        status = server.get_json("/v1/operator/status?cluster=stock")
-        assert status["Summary"].endswith("1 replica is down.")
-        assert status["Clusters"][0]["Row"]["Replicas"] == ["pg2 0 B", "pg3 not responding"]
-        assert "pg3 on stock-3: replica, not responding, timeline 2\n" in (
-            server.cli("status", "stock").stdout
-        )
-        silent.register("replica")
-        wait_for("its return", lambda: down(silent) is None)
+    silent.report("replica", **REPLICA)
+    silent.register("replica", "connect: connection refused")
+    (notice,) = wait_for("the silent replica", lambda: down(silent), 30)
+    assert seconds_until(notice) <= 45
+    status = server.get_json("/v1/operator/status?cluster=stock")
+    assert status["Summary"].endswith("1 replica is down.")
+    assert status["Clusters"][0]["Row"]["Replicas"] == ["pg2 0 B", "pg3 not responding"]
+    assert "pg3 on stock-3: replica, not responding, timeline 2\n" in (
+        server.cli("status", "stock").stdout
+    )
+    silent.register("replica")
+    wait_for("its return", lambda: down(silent) is None)
 
 
-def test_a_restarted_server_knows_that_patroni_has_outlived_its_postgresql():
+def test_a_restarted_server_knows_that_patroni_has_outlived_its_postgresql(server):
     """Both members have deregistered their service. Only one has renewed its session since."""
-    with Site(1) as site:
-        server = site.servers[0]
-        wait_ties(server)
-        healthy(server, "failed")
-        healthy(server, "stopped")
-        failed = MemberRecords(server, "failed", 3, ttl="10s")
-        stopped = MemberRecords(server, "stopped", 3, ttl="10s")
-        for member in failed, stopped:
-            deregister(member)
-            member.report("replica", "stopped")
-        time.sleep(7)  # This exceeds a cycle of Patroni, which is loop_wait plus 5 s.
-        failed.write("session/renew/" + failed.session)
-        expected = {failed.prefix: True, stopped.prefix: False}
-        expect(server, expected)
-        server.kill()
-        server.start()
-        expect(server, expected)
+    healthy(server, "failed")
+    healthy(server, "stopped")
+    failed = MemberRecords(server, "failed", 3, ttl="10s")
+    stopped = MemberRecords(server, "stopped", 3, ttl="10s")
+    for member in failed, stopped:
+        deregister(member)
+        member.report("replica", "stopped")
+    time.sleep(7)  # This exceeds a cycle of Patroni, which is loop_wait plus 5 s.
+    failed.write("session/renew/" + failed.session)
+    expected = {failed.prefix: True, stopped.prefix: False}
+    expect(server, expected)
+    server.kill()
+    server.start()
+    expect(server, expected)
 
 
 def test_without_the_journal_a_failed_instance_shows_the_loss():

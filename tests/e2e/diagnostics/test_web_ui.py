@@ -2,9 +2,7 @@
 it during an outage, on a large site and in many windows."""
 import datetime
 import html
-import os
 import pathlib
-import random
 import re
 import zoneinfo
 
@@ -210,10 +208,7 @@ def change_at_random(dice, members):
 
 @pytest.mark.deep
 @pytest.mark.parametrize("only_passing", [False, True])
-def test_the_addresses_are_those_of_dns_in_random_states(only_passing):
-    seed = int(os.environ.get("SEED", random.randrange(1 << 32)))
-    print("SEED=%d" % seed)
-    dice = random.Random(seed)
+def test_the_addresses_are_those_of_dns_in_random_states(dice, only_passing):
     dns = {"only_passing": only_passing, "udp_answer_limit": 8}
     with Site(1, {"ui": True, "dns_config": dns}) as site, Browser(site.servers[0]) as page:
         server = site.servers[0]

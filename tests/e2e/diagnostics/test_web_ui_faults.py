@@ -39,6 +39,12 @@ CLAIMS = (
 )
 
 
+def start_shop(server):
+    """Creates the cluster that PAGES expects, and returns its primary's session."""
+    wait_ties(server)
+    return healthy(server, "shop", **SETTINGS)[0].session
+
+
 def open_each(page, session):
     """Opens each page with data, and yields its two texts."""
     for path, texts in PAGES.items():
@@ -73,8 +79,7 @@ def claims_nothing(page):
 @pytest.fixture(name="site", scope="module")
 def start_site():
     with Site(3, {"ui": True}, acl=True) as site:
-        wait_ties(site.servers[0])
-        site.session = healthy(site.servers[0], "shop", **SETTINGS)[0].session
+        site.session = start_shop(site.servers[0])
         site.start_agent()
         yield site
 
@@ -265,8 +270,7 @@ def test_every_page_of_a_generated_site_over_tls():
     with site:
         server = site.servers[0]
         wait_for("the management token", lambda: known(server, site.token))
-        wait_ties(server)
-        session = healthy(server, "shop", **SETTINGS)[0].session
+        session = start_shop(server)
         with Browser(server, 8501, "https") as page:
             page.sign_in((path / "monitoring.token").read_text().strip())
             page.sees("were audited at")
@@ -280,8 +284,7 @@ def test_every_page_of_a_generated_site_over_tls():
 def test_every_page_of_another_datacenter():
     with Federation({"dc1": 1, "dc2": 1}, extra={"ui": True}, links=False) as sites:
         near, far = sites.servers()
-        wait_ties(far)
-        session = healthy(far, "shop", **SETTINGS)[0].session
+        session = start_shop(far)
         with Browser(near) as page:
             page.click("dc2", "#datacenters option")
             page.sees("master.shop.service.dc2.consul")
@@ -311,8 +314,7 @@ def test_every_page_of_another_datacenter():
 def test_every_page_with_200_clusters():
     with Site(1, PATIENT | {"ui": True}) as site:
         server = site.servers[0]
-        wait_ties(server)
-        session = healthy(server, "shop", **SETTINGS)[0].session
+        session = start_shop(server)
         for number in range(198):
             healthy(server, "tenant%03d" % number, **SETTINGS)
         MemberRecords(server, "zulu", 1)
@@ -332,8 +334,7 @@ def test_every_page_with_200_clusters():
 def test_servers_of_the_last_release_show_every_page_and_get_no_unchecked_change():
     with Site(1, PATIENT | {"ui": True}, releases.latest()) as site:
         server = site.servers[0]
-        wait_ties(server)
-        session = healthy(server, "shop", **SETTINGS)[0].session
+        session = start_shop(server)
         site.binary = BINARY
         with Browser(site.start_agent()) as page:
             sees_every_page(page, session)

@@ -2,8 +2,6 @@
 of it, and loses no text."""
 import base64
 import json
-import os
-import random
 import urllib.parse
 
 import pytest
@@ -41,13 +39,6 @@ def sign_in(browser):
     browser.sign_in(MASTER)  # This also discards the previous test's unsaved text.
     yield browser
     assert not browser.faults()
-
-
-@pytest.fixture(name="dice")
-def make_dice():
-    seed = int(os.environ.get("SEED", random.randrange(1 << 32)))
-    print("SEED=%d" % seed)
-    return random.Random(seed)
 
 
 def value_of(server, key):

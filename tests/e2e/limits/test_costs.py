@@ -11,6 +11,8 @@ from harness.topics.access import generated_site
 from harness.topics.watchers import PATRONI_HEADERS, transact
 
 NODE_SERVICES_MAX = 10000
+NODE = {"Node": "external", "Address": "192.0.2.1"}
+CATALOG, TXN, AGENT = "/v1/catalog/register", "/v1/txn", "/v1/agent/service/register"
 
 
 def instances(node, count):
@@ -41,85 +43,93 @@ def test_an_applications_transactions_do_not_stop_patronis_renewals():
         assert 200 in [write.result()[0] for write in writes]
 
 
-def test_a_full_node_refuses_only_further_services():
+@pytest.fixture(name="site", scope="module")
+def start_site():
     with Site(1, PATIENT) as site:
-        server, node = site.servers[0], {"Node": "external", "Address": "192.0.2.1"}
-        server.call("PUT", "/v1/catalog/register", node)
-        operations = instances("external", NODE_SERVICES_MAX + 1)
-        transact(server, operations[:-1])
-        registration = node | {"Service": operations[-1]["Service"]["Service"]}
-        for path, body in (("/v1/txn", operations[-1:]), ("/v1/catalog/register", registration)):
-            status, _, text = server.request("PUT", path, body)
-            assert status == 400
-            assert b'too many services on the node "external" (limit: 10000)' in text
-        server.call("PUT", "/v1/txn", operations[:1])
-        server.call("PUT", "/v1/catalog/deregister", {"Node": "external", "ServiceID": "web-0"})
-        server.call("PUT", "/v1/catalog/register", registration)
-        addresses = {"TaggedAddresses": {"a%d" % number: "192.0.2.1" for number in range(257)}}
-        status, _, text = server.request("PUT", "/v1/catalog/register", node | addresses)
-        assert status == 400 and b"too many tagged addresses" in text
+        yield site
 
 
-def test_the_lists_of_a_service_are_limited_in_every_kind_of_write():
+def test_a_full_node_refuses_only_further_services(site):
+    server, node = site.servers[0], NODE | {"Node": "full"}
+    server.call("PUT", CATALOG, node)
+    operations = instances("full", NODE_SERVICES_MAX + 1)
+    transact(server, operations[:-1])
+    registration = node | {"Service": operations[-1]["Service"]["Service"]}
+    for path, body in ((TXN, operations[-1:]), (CATALOG, registration)):
+        status, _, text = server.request("PUT", path, body)
+        assert status == 400 and b'too many services on the node "full" (limit: 10000)' in text
+    server.call("PUT", TXN, operations[:1])
+    server.call("PUT", "/v1/catalog/deregister", {"Node": "full", "ServiceID": "web-0"})
+    server.call("PUT", CATALOG, registration)
+
+
+def writes_of(fields):
+    """Returns the path and the body of each kind of write that registers a service."""
+    service = {"Service": "web", **fields}
+    return [
+        (CATALOG, NODE | {"Service": service}),
+        (TXN, [{"Service": {"Verb": "set", "Node": "external", "Service": service}}]),
+        (AGENT, {"Name": "web", **fields}),
+    ]
+
+
+def tags(count):
+    return writes_of({"Tags": ["t"] * count})
+
+
+def service_addresses(count):
     address = {"Address": "192.0.2.1", "Port": 1}
-    lists = {
-        "tags": (8192, lambda count: {"Tags": ["t"] * count}),
-        "tagged addresses": (
-            256,
-            lambda count: {"TaggedAddresses": {"a%d" % n: address for n in range(count)}},
-        ),
-    }
-    with Site(1, PATIENT) as site:
-        server, node = site.servers[0], {"Node": "external", "Address": "192.0.2.1"}
-        for what, (limit, fields) in lists.items():
-            for count, expected in ((limit, 200), (limit + 1, 400)):
-                service = {"Service": "web", **fields(count)}
-                operation = {"Verb": "set", "Node": "external", "Service": service}
-                for path, body in (
-                    ("/v1/catalog/register", node | {"Service": service}),
-                    ("/v1/txn", [{"Service": operation}]),
-                    ("/v1/agent/service/register", {"Name": "web", **fields(count)}),
-                ):
-                    status, _, text = server.request("PUT", path, body)
-                    message = "too many %s in one service or check (limit: %d)" % (what, limit)
-                    assert (status, message.encode() in text) == (expected, count > limit), path
+    return writes_of({"TaggedAddresses": {"a%d" % n: address for n in range(count)}})
 
 
-def test_a_transaction_copies_no_more_tags_than_a_registration():
-    with Site(1, PATIENT) as site:
-        server, node = site.servers[0], {"Node": "external", "Address": "192.0.2.1"}
-        service = {"Service": "web", "Tags": ["t" * 60_000]}
-        server.call("PUT", "/v1/catalog/register", node | {"Service": service})
-        check = {"Node": "external", "CheckID": "c", "ServiceID": "web"}
-        operation = {"Check": {"Verb": "set", "Check": check}}
-        server.call("PUT", "/v1/txn", [operation] * 69)
-        status, _, text = server.request("PUT", "/v1/txn", [operation] * 70)
-        assert status == 400 and b"tags (limit: 4194304 bytes)" in text
+def node_addresses(count):
+    return [(CATALOG, NODE | {"TaggedAddresses": {"a%d" % n: "192.0.2.1" for n in range(count)}})]
 
 
-def test_large_results_of_a_write_arrive_whole():
+def copies_of_tags(count):
+    check = {"Node": "external", "CheckID": "c", "ServiceID": "tagged"}
+    return [(TXN, [{"Check": {"Verb": "set", "Check": check}}] * count)]
+
+
+@pytest.mark.parametrize(
+    "writes, limit, message",
+    [
+        (tags, 8192, b"too many tags in one service or check (limit: 8192)"),
+        (service_addresses, 256, b"too many tagged addresses in one service or check (limit: 256)"),
+        (node_addresses, 256, b"too many tagged addresses"),
+        (copies_of_tags, 69, b"tags (limit: 4194304 bytes)"),
+    ],
+)
+def test_a_write_is_accepted_exactly_up_to_its_limit(site, writes, limit, message):
+    server, tagged = site.servers[0], {"Service": "tagged", "Tags": ["t" * 60_000]}
+    server.call("PUT", CATALOG, NODE | {"Service": tagged})
+    for count, expected in ((limit, 200), (limit + 1, 400)):
+        for path, body in writes(count):
+            status, _, text = server.request("PUT", path, body)
+            assert (status, message in text) == (expected, count > limit), path
+
+
+def test_large_results_of_a_write_arrive_whole(site):
     """Results of over 256 KiB are converted in steps."""
     dice = random.Random(1)
     values = {"k%d" % n: dice.randbytes(dice.choice([1, 9000, 300_000])) for n in range(8)}
-    with Site(1, PATIENT) as site:
-        server, agent = site.servers[0], site.start_agent()
-        for key, value in values.items():
-            server.store(key, value)
-        for _ in range(10):
-            keys = dice.choices(list(values), k=dice.randrange(1, 30))
-            operations = [{"KV": {"Verb": "get", "Key": key}} for key in keys]
-            operations.append({"KV": {"Verb": "delete", "Key": "absent"}})
-            path = "/v1/txn" + dice.choice(["", "?pretty"])
-            response = dice.choice([server, agent]).call("PUT", path, operations)
-            found = [base64.b64decode(one["KV"]["Value"]) for one in response["Results"]]
-            assert response["Errors"] is None and found == [values[key] for key in keys]
+    server, agent = site.servers[0], site.start_agent()
+    for key, value in values.items():
+        server.store(key, value)
+    for _ in range(10):
+        keys = dice.choices(list(values), k=dice.randrange(1, 30))
+        operations = [{"KV": {"Verb": "get", "Key": key}} for key in keys]
+        operations.append({"KV": {"Verb": "delete", "Key": "absent"}})
+        path = "/v1/txn" + dice.choice(["", "?pretty"])
+        response = dice.choice([server, agent]).call("PUT", path, operations)
+        found = [base64.b64decode(one["KV"]["Value"]) for one in response["Results"]]
+        assert response["Errors"] is None and found == [values[key] for key in keys]
 
 
 def store_many_tags(server):
     for number in range(38):
         service = {"Service": "s%d" % number, "Tags": ["%x" % tag for tag in range(8000)]}
-        body = {"Node": "external", "Address": "192.0.2.1", "Service": service}
-        server.call("PUT", "/v1/catalog/register", body)
+        server.call("PUT", CATALOG, NODE | {"Service": service})
     return None
 
 

@@ -30,6 +30,11 @@ def plain_token(server):
     return server.call("PUT", "/v1/acl/token", {})["SecretID"]
 
 
+def management_token(server):
+    body = {"Policies": [{"Name": "global-management"}]}
+    return server.call("PUT", "/v1/acl/token", body)["SecretID"]
+
+
 def rebuild(server):
     server.kill()
     shutil.rmtree(server.data_dir)
@@ -37,42 +42,42 @@ def rebuild(server):
     wait_for("the initial token", lambda: known(server, MASTER), 60)
 
 
+@pytest.fixture(name="server")
+def start_server():
+    with Site(1, acl=True) as site:
+        yield site.servers[0]
+
+
 @pytest.mark.parametrize("options", [[], ["-format=consul"]])
-def test_a_running_site_keeps_its_tokens_unless_the_operator_asks(options):
-    with Site(1, acl=True) as site:
-        server = site.servers[0]
-        leaked = grant(server, 'key "a" { policy = "write" }')
-        server.cli("snapshot", "save", *options, "backup.snap", check=True)
-        revoke(server, leaked)
-        newer = grant(server, 'key "a" { policy = "write" }')
+def test_a_running_site_keeps_its_tokens_unless_the_operator_asks(server, options):
+    leaked = grant(server, 'key "a" { policy = "write" }')
+    server.cli("snapshot", "save", *options, "backup.snap", check=True)
+    revoke(server, leaked)
+    newer = grant(server, 'key "a" { policy = "write" }')
 
-        assert restore(server) == KEPT
-        assert not known(server, leaked)
-        assert server.request("PUT", "/v1/kv/a", "1", token=newer)[0] == 200
-        assert restore(server, "-replace-acls") == REPLACED
-        assert known(server, leaked) and not known(server, newer)
+    assert restore(server) == KEPT
+    assert not known(server, leaked)
+    assert server.request("PUT", "/v1/kv/a", "1", token=newer)[0] == 200
+    assert restore(server, "-replace-acls") == REPLACED
+    assert known(server, leaked) and not known(server, newer)
 
 
-def test_a_site_is_not_new_again_after_the_deletion_of_its_only_token():
-    with Site(1, acl=True) as site:
-        server = site.servers[0]
-        leaked = plain_token(server)
-        server.cli("snapshot", "save", "backup.snap", check=True)
-        revoke(server, leaked)
-        assert restore(server) == KEPT and not known(server, leaked)
+def test_a_site_is_not_new_again_after_the_deletion_of_its_only_token(server):
+    leaked = plain_token(server)
+    server.cli("snapshot", "save", "backup.snap", check=True)
+    revoke(server, leaked)
+    assert restore(server) == KEPT and not known(server, leaked)
 
 
-def test_a_rebuilt_site_needs_the_option_only_after_a_wrong_backup():
-    with Site(1, acl=True) as site:
-        server = site.servers[0]
-        first = plain_token(server)
-        server.cli("snapshot", "save", "wrong.snap", check=True)
-        second = plain_token(server)
-        server.cli("snapshot", "save", "backup.snap", check=True)
-        rebuild(server)
-        assert restore(server, name="wrong.snap") == REPLACED and known(server, first)
-        assert restore(server) == KEPT and not known(server, second)
-        assert restore(server, "-replace-acls") == REPLACED and known(server, second)
+def test_a_rebuilt_site_needs_the_option_only_after_a_wrong_backup(server):
+    first = plain_token(server)
+    server.cli("snapshot", "save", "wrong.snap", check=True)
+    second = plain_token(server)
+    server.cli("snapshot", "save", "backup.snap", check=True)
+    rebuild(server)
+    assert restore(server, name="wrong.snap") == REPLACED and known(server, first)
+    assert restore(server) == KEPT and not known(server, second)
+    assert restore(server, "-replace-acls") == REPLACED and known(server, second)
 
 
 def test_the_backups_tokens_apply_below_feature_level_10():
@@ -91,8 +96,7 @@ def test_the_backups_tokens_apply_below_feature_level_10():
 def test_a_deleted_initial_management_token_never_returns(level):
     with Site(1, {"feature_level_max": level}, acl=True) as site:
         server = site.servers[0]
-        body = {"Policies": [{"Name": "global-management"}]}
-        manager = server.call("PUT", "/v1/acl/token", body)["SecretID"]
+        manager = management_token(server)
         server.cli("snapshot", "save", "backup.snap", check=True)
         site.token = manager
         revoke(server, MASTER)
@@ -110,15 +114,13 @@ def test_a_deleted_initial_management_token_never_returns(level):
         assert server.request("PUT", "/v1/kv/a", "1", token=created)[0] == 200
 
 
-def test_a_site_that_keeps_its_tokens_gets_the_backups_revocations():
-    with Site(1, acl=True) as site:
-        server = site.servers[0]
-        body = {"Policies": [{"Name": "global-management"}]}
-        former = site.token = server.call("PUT", "/v1/acl/token", body)["SecretID"]
-        revoke(server, MASTER)
-        server.cli("snapshot", "save", "backup.snap", check=True)
-        site.token = MASTER
-        rebuild(server)
-        site.token = server.call("PUT", "/v1/acl/token", body)["SecretID"]
-        assert restore(server) == KEPT
-        assert not known(server, MASTER) and not known(server, former)
+def test_a_site_that_keeps_its_tokens_gets_the_backups_revocations(server):
+    site = server.site
+    former = site.token = management_token(server)
+    revoke(server, MASTER)
+    server.cli("snapshot", "save", "backup.snap", check=True)
+    site.token = MASTER
+    rebuild(server)
+    site.token = management_token(server)
+    assert restore(server) == KEPT
+    assert not known(server, MASTER) and not known(server, former)

@@ -9,6 +9,7 @@
 #include "kv/util/hash.h"
 #include "server/state/commands/command_cost.h"
 #include "server/state/commands/node_limit.h"
+#include "tests/unit/support/dice.h"
 #include "tests/unit/support/unit.h"
 
 enum {
@@ -24,14 +25,7 @@ enum {
 #define NODE text("n")
 #define NODE_ID "00000000-0000-0000-0000-00000000000"
 
-static uint64_t seed;
 static size_t sessions; /* The number of the last session. */
-
-static size_t below(size_t end)
-{
-    seed = seed * UINT64_C(6364136223846793005) + 1;
-    return (size_t)(seed >> 33) % end;
-}
 
 /* Like numbered, with a suffix. */
 static struct slice between(const char *prefix, size_t number, const char *suffix)
@@ -380,10 +374,9 @@ static uint64_t run_round(enum feature_level level, size_t round, size_t size)
 
 static void no_command_costs_a_product_of_two_sizes(void **state)
 {
-    const char *chosen = getenv("SEED");
 
     (void)state;
-    seed = chosen == NULL ? 1 : strtoull(chosen, NULL, 10);
+    seed_from_environment();
     for (size_t round = 0; round < ROUNDS; round++) {
         run_round(FEATURE_LEVEL_MAX, round, CROWD);
     }

@@ -7,20 +7,13 @@
 #include "kv/catalog/catalog_key.h"
 #include "server/state/commands/validate.h"
 #include "tests/unit/support/compacting.h"
+#include "tests/unit/support/dice.h"
 #include "tests/unit/support/unit.h"
 
 enum { STEPS = 600, NODES = 4, NAMES = 7, STATUSES = 5 };
 
 #define COLLIDING_A "818e9b09"
 #define COLLIDING_B "ae4280f2"
-
-static uint64_t seed;
-
-static size_t below(size_t end)
-{
-    seed = seed * UINT64_C(6364136223846793005) + 1;
-    return (size_t)(seed >> 33) % end;
-}
 
 static struct slice node_at(size_t number)
 {
@@ -295,13 +288,12 @@ static void clear_and_roll_back(struct store_txn *txn)
 
 static void keys_follow_random_changes_and_leave_the_state_alone(void **state)
 {
-    const char *chosen = getenv("SEED");
     struct pair pair = {0};
     struct store_txn *txn = &pair.derived.txn;
     size_t done = 0, large = 0;
 
     (void)state;
-    seed = chosen == NULL ? 1 : strtoull(chosen, NULL, 10);
+    seed_from_environment();
     machine_open(&pair.derived, 0);
     machine_open_with(&pair.plain, 0, (struct store_options){.unlimited = true});
     for (int step = 1; step <= STEPS; step++) {

@@ -5,6 +5,7 @@
 #include "tests/unit/support/limit_fixture.h"
 
 #include "server/state/commands/command_scope.h"
+#include "tests/unit/support/dice.h"
 #include "tests/unit/support/unit.h"
 
 enum { SERIES = 3000, SERIES_COMMANDS_MAX = 4, SESSIONS = 6 };
@@ -29,14 +30,6 @@ static const char *const node_ids[] = {"", "", "6c0d1a5e-0000-4000-8000-00000000
                                        "6C0D1A5E-0000-4000-8000-00000000000A",
                                        "6c0d1a5e-0000-4000-8000-00000000000b"};
 static const struct uuid restore_id = {{7, 7}};
-
-static uint64_t seed;
-
-static size_t below(size_t end)
-{
-    seed = seed * UINT64_C(6364136223846793005) + 1;
-    return (size_t)(seed >> 33) % end;
-}
 
 #define ANY(list) text((list)[below(ARRAY_COUNT(list))])
 
@@ -263,7 +256,7 @@ static void no_accepted_command_changes_its_scope(void **state)
     struct machine machine;
 
     (void)state;
-    seed = getenv("SEED") != NULL ? strtoull(getenv("SEED"), NULL, 10) : 1;
+    seed_from_environment();
     for (size_t i = 0; i < WITNESSES; i++) {
         witnesses[i].session = id_of(i % SESSIONS);
         witnesses[i].scope.session = i < SESSIONS ? &witnesses[i].session : NULL;

@@ -6,6 +6,20 @@
 #include "server/state/tables/check_schedule.h"
 #include "tests/unit/support/unit.h"
 
+static void expect_damage_is_rejected(char *text, size_t size)
+{
+    struct check_schedule schedule;
+
+    for (size_t at = 0; at < size; at++) {
+        const char was = text[at];
+
+        assert_false(check_schedule_parse(slice_from(text, at), &schedule));
+        text[at] = '\\';
+        assert_false(check_schedule_parse(slice_from(text, size), &schedule));
+        text[at] = was;
+    }
+}
+
 static void a_schedule_round_trips_and_a_damaged_one_is_rejected(void **state)
 {
     char text[CHECK_SCHEDULE_BYTES];
@@ -16,14 +30,7 @@ static void a_schedule_round_trips_and_a_damaged_one_is_rejected(void **state)
     assert_true(check_schedule_parse(stored, &schedule));
     assert_true(slice_equal(schedule.interval, SLICE_LITERAL("2562047h47m16.854775807s")));
     assert_true(slice_equal(schedule.timeout, SLICE_LITERAL("1.5\xc2\xb5s")));
-    for (size_t at = 0; at < stored.size; at++) {
-        const char was = text[at];
-
-        assert_false(check_schedule_parse(slice_from(text, at), &schedule));
-        text[at] = '\\';
-        assert_false(check_schedule_parse(stored, &schedule));
-        text[at] = was;
-    }
+    expect_damage_is_rejected(text, stored.size);
     assert_true(check_schedule_parse(check_schedule_format(INT64_MAX, INT64_MAX, text), &schedule));
     assert_int_equal(check_schedule_format(0, 1, text).size, 0);
 }
@@ -45,14 +52,7 @@ static void a_schedule_with_a_server_name_is_also_a_definition(void **state)
     assert_true(slice_equal(schedule.tls_server_name, SLICE_LITERAL("pg_1.example")));
     assert_true(slice_equal(schedule.interval, SLICE_LITERAL("1s")));
     assert_int_equal(schedule.timeout.size, 0);
-    for (size_t at = 0; at < stored.size; at++) {
-        const char was = text[at];
-
-        assert_false(check_schedule_parse(slice_from(text, at), &schedule));
-        text[at] = '\\';
-        assert_false(check_schedule_parse(stored, &schedule));
-        text[at] = was;
-    }
+    expect_damage_is_rejected(text, stored.size);
     memset(name, 'a', sizeof(name));
     stored =
         check_schedule_format_named(INT64_MAX, INT64_MAX, slice_from(name, sizeof(name) - 1), text);

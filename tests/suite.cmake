@@ -251,16 +251,6 @@ proconsul_test(mutants deep COST 500 COMMAND ${NICE} ${PYTHON} tests/sim/mutants
 proconsul_test(guarantees deep COST 500 COMMAND ${PYTHON} tests/sim/mutants/run --tests
                                                 ${CMAKE_CURRENT_BINARY_DIR}/proconsul_mutants)
 
-# --- the swarm ---
-function(proconsul_swarm preset build)
-  proconsul_test(swarm_${preset} analysis COST 500 NEEDS ${build} COMMAND tests/swarm/run ${ARGN})
-  set_tests_properties(swarm_${preset} PROPERTIES PROCESSORS 3
-                       ENVIRONMENT PROCONSUL_BINARY=${BUILDS}/${preset}/proconsul)
-endfunction()
-
-proconsul_swarm(asan build_asan --minutes 15)
-proconsul_swarm(tsan build_tsan --minutes 5 --seed 1001)
-
 # --- fuzzers ---
 proconsul_fixture(build_fuzz COMMAND ${NICE} sh tests/build.sh fuzz fuzzers)
 foreach(source IN LISTS FUZZ_TARGETS)

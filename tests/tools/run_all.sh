@@ -16,9 +16,8 @@ clone=$directory/clone
 results=$directory/results
 
 # A step has a name, the number of times that it must pass in a row, and a command.
-steps="default 1 sh tests/run.sh
+steps="default 5 sh tests/run.sh
 system 1 sh tests/run.sh --system
-five-in-a-row 5 sh tests/run.sh
 debian-12-demo 1 sh tests/platforms/readme.sh bookworm demo
 debian-13-demo 1 sh tests/platforms/readme.sh trixie demo
 debian-12-tests 1 sh tests/platforms/readme.sh bookworm tests
@@ -112,10 +111,6 @@ $changes"
     flock --wait "${RELEASE_LOCK_WAIT_S:-10}" 9 || fail "another run_all.sh is using $directory"
     # With these variables, the tests would run another program, or overwrite what they expect.
     unset PROCONSUL_BINARY RECORD
-    # Up to 1.1.0, readme.sh was directly in tests/.
-    if git cat-file -e "$commit:tests/readme.sh" 2>/dev/null; then
-        steps=$(echo "$steps" | sed 's,tests/platforms/,tests/,')
-    fi
     while read -r name times command; do
         [ "${selected:-$name}" = "$name" ] || continue
         result=passed

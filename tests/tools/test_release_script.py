@@ -24,8 +24,8 @@ HANG = 'sleep 600 & echo $! >"$CONTROL/pid"; wait'
 ROOTS = ["bookworm demo", "trixie demo", "bookworm tests", "trixie tests"]
 LATER_LABELS = ["current", "release", "deep", "analysis"]
 SEQUENCE = [
-    *("run.sh", "run.sh --system"),
     *5 * ["run.sh"],
+    "run.sh --system",
     *("platforms/readme.sh " + root for root in ROOTS),
     *("run.sh --" + label for label in LATER_LABELS),
     *("swarm/series.sh asan", "swarm/series.sh tsan", "run.sh --dist"),
@@ -111,7 +111,7 @@ def test_each_step_runs_once_and_counts_only_for_its_commit(repository):
     # The tests of the demo need SIGINT, which a shell ignores in its background jobs.
     has_signals = "! grep '^SigIgn:.*[2367abef]$' /proc/$$/status || exit 1\n"
     repository.at_call(1, is_clean + has_signals + "mkdir build; touch build/old")
-    repository.at_call(2, "echo 'NOT TESTED: a: no IPv6'; sleep 1")
+    repository.at_call(6, "echo 'NOT TESTED: a: no IPv6'; sleep 1")
     output = repository.run(0)
     assert repository.calls() == SEQUENCE
     assert "Results for commit " + repository.first in output and "NOT TESTED: a: no" in output
@@ -128,16 +128,16 @@ def test_each_step_runs_once_and_counts_only_for_its_commit(repository):
 
 @pytest.mark.deep
 def test_a_failure_stays_in_the_report_and_restarts_the_row(repository):
-    repository.at_call(2, FAIL)
-    repository.at_call(6, FAIL)
-    assert repository.run(1).endswith("have not passed: system five-in-a-row\n")
-    assert repository.calls() == SEQUENCE[:6] + SEQUENCE[7:]
+    repository.at_call(4, FAIL)
+    repository.at_call(5, FAIL)
+    assert repository.run(1).endswith("have not passed: default system\n")
+    assert repository.calls() == SEQUENCE[1:]
 
     output = repository.run(3)
-    assert repository.calls()[len(SEQUENCE) - 1 :] == SEQUENCE[1:7]
+    assert repository.calls()[len(SEQUENCE) - 1 :] == SEQUENCE[:6]
     assert outcomes(output, "system") == ["FAILED", "passed"]
-    assert outcomes(output, "five-in-a-row") == 3 * ["passed"] + ["FAILED"] + 5 * ["passed"]
-    assert output.endswith("had failed before: system five-in-a-row\n")
+    assert outcomes(output, "default") == 3 * ["passed"] + ["FAILED"] + 5 * ["passed"]
+    assert output.endswith("had failed before: default system\n")
     logs = repository.tree / "build/release-check" / repository.first
     assert (logs / "system.1.log").read_text() == "6 passed, 1 failed\n"
     repository.run(3, "--status")
@@ -153,14 +153,6 @@ def test_a_selected_step_runs_alone_and_counts_for_the_release(repository):
     assert sorted(repository.calls()) == sorted(SEQUENCE)
 
 
-@pytest.mark.deep
-def test_an_earlier_commit_runs_with_its_own_paths(repository):
-    repository.git("mv", "tests/platforms/readme.sh", "tests")
-    repository.commit("two")
-    repository.run(1, "--step", "debian-12-demo")
-    assert repository.calls("two") == ["readme.sh bookworm demo"]
-
-
 def has_ended(pid):
     try:
         return psutil.Process(pid).status() == psutil.STATUS_ZOMBIE
@@ -170,7 +162,7 @@ def has_ended(pid):
 
 @pytest.mark.deep
 def test_it_continues_after_it_was_killed_in_a_step(repository):
-    repository.at_call(5, "echo damaged >version; touch .git/index.lock; " + HANG)
+    repository.at_call(3, "echo damaged >version; touch .git/index.lock; " + HANG)
     with repository.start():  # The end of the block sends SIGKILL.
         pid = wait_for("the step", lambda: int((repository.control / "pid").read_text()))
         repository.options["env"]["RELEASE_LOCK_WAIT_S"] = "0"
@@ -180,8 +172,8 @@ def test_it_continues_after_it_was_killed_in_a_step(repository):
 
     repository.commit("two")
     output = repository.run(0, repository.first)
-    assert repository.calls() == SEQUENCE[:5] + SEQUENCE[4:]
-    assert outcomes(output, "five-in-a-row") == 2 * ["passed"] + ["unfinished"] + 3 * ["passed"]
+    assert repository.calls() == SEQUENCE[:3] + SEQUENCE[2:]
+    assert outcomes(output, "default") == 2 * ["passed"] + ["unfinished"] + 3 * ["passed"]
 
 
 @pytest.mark.deep
@@ -190,7 +182,7 @@ def test_a_step_that_changes_the_sources_fails(repository):
     repository.at_call(2, "test ! -e stray || exit 1")
     output = repository.run(1)
     assert "has changed the sources" in output and output.endswith("have not passed: default\n")
-    assert repository.calls() == SEQUENCE
+    assert repository.calls() == SEQUENCE[4:]
 
 
 @pytest.mark.deep

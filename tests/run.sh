@@ -25,10 +25,9 @@ unbound prometheus bind9 dnsdist haproxy knot-resolver libnginx-mod-stream nginx
 pgpool2 libsystemd-shared systemd strace ca-certificates file lintian e2fsprogs chromium
 chromium-driver fonts-dejavu-core python3-psutil python3-requests python3-aiodns python3-protobuf
 mkdocs-material python3-markdown-it jq"
-# The upgrade tests build version 0.9.0, which needs PCRE2.
 packages_deep="clang clang-tidy libclang-rt-dev podman podman-compose crun netavark aardvark-dns
 iptables debootstrap git etcd-server etcd-client python3-etcd ansible-core ansible-lint
-openssh-server sudo elfutils libfaketime python3-matplotlib dbus dnf rpm libpcre2-dev wrk"
+openssh-server sudo elfutils libfaketime python3-matplotlib dbus dnf rpm wrk"
 packages_drivers="python3-sqlalchemy python3-psycopg python3-psycopg-pool python3-asyncpg
 ruby-activerecord ruby-pg default-jdk-headless libpostgresql-jdbc-java libhikaricp-java golang-go
 golang-github-lib-pq-dev golang-github-jackc-pgx-v4-dev"

@@ -74,10 +74,8 @@ def start_site(job):
         if schedules.has(schedule, *NEED_VOLUMES):
             deployment.format_volume(host)
             deployment.mount_volume(host)
-    # Version 0.9.0 does not recognize a check of 0.0.0.0, which would turn two of its rules off.
-    runs_previous = job["product"] == "previous" or schedules.has(schedule, "upgrade")
     for member in site.databases if declared else ():
-        member.api_listens_everywhere = not runs_previous
+        member.api_listens_everywhere = True
         deployment.declare_service(member)
         if settings["services"] == "per-role":
             define_replica_service(member)

@@ -14,7 +14,7 @@ from harness.topics import lossy
 from harness.topics.doctor import findings, finds, pair, run_doctor
 from harness.topics.patroni_records import wait_ties
 from harness.topics.peers import needs_consul
-from harness.topics.releases import OLD_LEVEL, former
+from harness.topics.releases import FORMER, former
 from harness.topics.shims import preload_disk, set_disk
 from harness.topics.storage import STEADY, SmallDisk
 
@@ -155,7 +155,7 @@ def test_other_versions(tmp_path):
             agent.name
         ]
     # Until the next release, this program has the version number of the last one.
-    cluster = Site(3, {**STEADY, "feature_level_max": OLD_LEVEL}, str(later))
+    cluster = Site(3, {**STEADY, "feature_level_max": FORMER.level}, str(later))
     new, old = cluster.servers[0], cluster.servers[2]
     old.binary = former()
     with contextlib.closing(cluster):

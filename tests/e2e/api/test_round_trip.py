@@ -7,7 +7,7 @@ import random
 import pytest
 
 from harness import BINARY, Site, wait_for
-from harness.topics.releases import each_stable_release, restart
+from harness.topics.releases import each_release, restart
 
 # Each field has its empty value first, and then an example. None stands for "only null".
 SERVICE = {
@@ -140,7 +140,7 @@ def test_an_incomplete_check_is_still_rejected(server):
 
 
 @pytest.mark.deep
-@each_stable_release
+@each_release
 def test_an_earlier_release_loads_the_saved_definitions(release):
     with Site(1) as site:
         agent = site.start_agent()

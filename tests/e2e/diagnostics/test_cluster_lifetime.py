@@ -4,7 +4,6 @@ import pytest
 
 from harness import Site
 from harness.topics.patroni_records import LEADER, MemberRecords, clusters, wait_ties
-from harness.topics.releases import former
 
 pytestmark = pytest.mark.default
 SYSTEM_ID = "7000000000000000001"
@@ -103,15 +102,3 @@ def test_a_former_primary_is_forgotten_once_a_successor_has_its_address(server):
     assert status_of(old) != "former-primary"
     history = " ".join(server.cli("explain", "-verbose", "heir").stdout.split())
     assert "pg1 was dismissed, because pg9 runs at its address" in history
-
-
-@pytest.mark.deep
-def test_a_restore_finds_the_stopped_clusters_in_a_backup_from_level_7(server, tmp_path):
-    backup = str(tmp_path / "backup")
-    with Site(1, {"feature_level_max": 7}, binary=former()) as site:
-        old_server = site.servers[0]
-        wait_ties(old_server)
-        stop(bootstrap(old_server, "stopped", namespace="postgresql-common"))
-        assert old_server.cli("snapshot", "save", backup).returncode == 0
-    assert server.cli("snapshot", "restore", backup).returncode == 0
-    assert clusters(server)["postgresql-common/stopped/leader"]["Status"] == "no-primary"

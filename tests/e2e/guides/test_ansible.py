@@ -17,7 +17,7 @@ from harness.topics.ansible import (
     changed_hosts,
 )
 from harness.topics.guides import TUTORIAL, guide
-from harness.topics.releases import each_stable_release
+from harness.topics.releases import each_release
 
 pytestmark = pytest.mark.deep
 
@@ -45,7 +45,7 @@ def test_three_commands_give_eleven_empty_hosts_their_agents():
             assert (host.config_dir / "host.hcl").stat().st_mode & 0o777 == 0o600
 
 
-@each_stable_release
+@each_release
 def test_upgrade_a_site_of_an_earlier_release(release):
     with ManagedSite() as site:
         site.app.run(

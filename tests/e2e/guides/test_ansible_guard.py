@@ -9,7 +9,7 @@ import pytest
 from harness import wait_for
 from harness.topics.ansible import CREATE, FILES_ONLY, SERVERS, ManagedSite, changed_hosts
 from harness.topics.guides import guide
-from harness.topics.releases import NEW_LEVEL, OLD_LEVEL, former
+from harness.topics.releases import FORMER, NEW_LEVEL, OLD_LEVEL, former
 from harness.topics.site_files import tree
 
 pytestmark = pytest.mark.deep
@@ -58,19 +58,19 @@ def levels(site):
     return {int(host.run("cut -d' ' -f1 /var/lib/proconsul/format")) for host in site.of("server")}
 
 
-def test_upgrade_a_site_of_version_0_9_and_go_back():
+def test_upgrade_a_site_of_the_former_release_and_go_back():
     with ManagedSite() as site:
         old = site.site.dir + "/former.deb"
         site.app.run(
             f"""dpkg-deb -R proconsul_*.deb former
             install -s {site.program(former())} former/usr/bin/proconsul
-            sed -i 's/^Version: .*/Version: 0.9.0~former/' former/DEBIAN/control
+            sed -i 's/^Version: .*/Version: {FORMER.version}~former/' former/DEBIAN/control
             dpkg-deb -Znone -b former {old}"""
         )
         for host in site.running:
             host.run("dpkg -i " + old)
         site.create(CREATE)
-        site.write("local/servers.hcl", SERVERS + "feature_level_max = %d\n" % OLD_LEVEL)
+        site.write("local/servers.hcl", SERVERS + "feature_level_max = %d\n" % FORMER.level)
         for host in site.running:
             site.install(host)
         site.wait_servers()
@@ -80,10 +80,10 @@ def test_upgrade_a_site_of_version_0_9_and_go_back():
             site.play()
             new_programs = programs(site)
             assert len(new_programs - old_programs) == len(new_programs) == 1
-            assert levels(site) == {OLD_LEVEL}
+            assert levels(site) == {FORMER.level}
 
             site.app.configure("own.hcl", "a_later_setting = true\n")
-            assert "0.9.0~former rejects this host's files" in refusal(site, use_package(old))
+            assert "~former rejects this host's files" in refusal(site, use_package(old))
             (site.app.config_dir / "own.hcl").unlink()
             site.play(use_package(old))
             assert programs(site) == old_programs
@@ -92,7 +92,7 @@ def test_upgrade_a_site_of_version_0_9_and_go_back():
             server, set_format = site.of("server")[-1], "echo %d >/var/lib/proconsul/format"
             server.run(set_format % (OLD_LEVEL - 1))
             assert "First deploy the release before it" in refusal(site, "")
-            server.run(set_format % OLD_LEVEL)
+            server.run(set_format % FORMER.level)
 
             (site.path / "local/servers.hcl").write_text(SERVERS)
             site.play()

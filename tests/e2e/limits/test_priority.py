@@ -10,7 +10,6 @@ import time
 import pytest
 
 from harness import PATIENT, Site, acl, blocks
-from harness.topics import releases
 from harness.topics.access import generated_site, repeating, store_keys
 from harness.topics.watchers import PATRONI_HEADERS, cpu_ms, transact, wait_idle
 
@@ -221,21 +220,3 @@ def test_a_thousand_listings_without_a_token_delay_patroni_by_a_few_listings():
         waited_ms = cost_of_waiting_ms(site.db, site.secret("db1", "shop"), "/v1/kv/?recurse")
         print("Patroni waited for %.0f ms; a listing takes %.0f ms" % (waited_ms, listing_ms))
         assert waited_ms < 20 * listing_ms
-
-
-@pytest.mark.deep
-@pytest.mark.unsanitized  # The release is built without sanitizers.
-def test_without_acls_an_imitator_delays_patroni_no_more_than_in_1_0_0():
-    imitations = ("/v1/kv/?keys&separator=/", CLUSTER, "/v1/catalog/nodes?stale", LONG + "&index=1")
-
-    def measure(**options):
-        with Site(1, PATIENT, **options) as site:
-            agent = site.start_agent()
-            store_keys(site.servers[0], 50_000)
-            site.servers[0].store("service/shop/config", "{}")
-            return [cost_of_waiting_ms(agent, "", imitation) for imitation in imitations]
-
-    rows = list(zip(imitations, measure(binary=releases.program_of("1.0.0")), measure()))
-    print(*("%s: %.0f ms with 1.0.0, %.0f ms now" % row for row in rows), sep="\n")
-    # The margin is for the noise of five samples.
-    assert all(now_ms < 2 * then_ms + 50 for _, then_ms, now_ms in rows)

@@ -1,5 +1,5 @@
-"""Tests the formats against version 0.9.0, and against a program that pretends to be a later
-release (tests/stability/later). docs/internals/feature-level.md has the rules."""
+"""Tests the formats against the former release, and against a program that pretends to be a
+later one (tests/stability/later). docs/internals/feature-level.md has the rules."""
 import functools
 import io
 import json
@@ -20,8 +20,8 @@ from harness.topics.peers import needs_consul
 from harness.topics.primary_name import Patroni, let_anyone_read_the_catalog, wait_rule
 from harness.topics.raft import SNAPSHOTS, take_snapshot
 from harness.topics.releases import (
+    FORMER,
     NEW_LEVEL,
-    OLD_LEVEL,
     former,
     recent_log,
     refusal,
@@ -95,7 +95,7 @@ def files(directory):
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-# --- this release, Consul and version 0.9.0 ---
+# --- this release, Consul and the former release ---
 
 
 def test_a_scheduled_backup_names_its_release(tmp_path):
@@ -120,30 +120,25 @@ def test_consul_restores_an_archive_that_names_our_release():
         assert wait_for("the key", lambda: consul.get_json("/v1/kv/saved"))[0]["Value"] == "MQ=="
 
 
-def test_version_0_9_reads_our_hello_snapshots_and_backups_below_the_new_level():
-    with Site(1, {**SETTINGS, "feature_level_max": OLD_LEVEL}) as site:
+def test_the_former_release_reads_our_hello_snapshots_and_backups_below_the_new_level():
+    with Site(1, {**SETTINGS, "feature_level_max": FORMER.level}) as site:
         server = site.servers[0]
         server.store("saved", "1")
         take_snapshot(server)
         saved = [save(server), save(server, "?format=consul")]
         server.stop()
         dump = run_program([BINARY, "operator", "snapshot", "verify", "-data-dir", server.data_dir])
-        assert "version=%s feature-level=%d" % (own_version(), OLD_LEVEL) in dump.stdout, dump
+        assert "version=%s feature-level=%d" % (own_version(), FORMER.level) in dump.stdout, dump
 
         restart(server, former())
         assert "skipping an unreadable snapshot" not in recent_log(server)
         agent = site.start_agent()
         assert agent.binary == BINARY and agent.get_json("/v1/kv/saved")
         for backup in saved:
-            assert written_by(backup) == (own_version(), OLD_LEVEL)
+            assert written_by(backup) == (own_version(), FORMER.level)
             agent.call("DELETE", "/v1/kv/saved")
             assert server.request("PUT", "/v1/snapshot", backup)[0] == 200
             assert agent.get_json("/v1/kv/saved")
-
-        # A backup of version 0.9.0 names no version, and none is claimed for it.
-        assert agent.cli("snapshot", "save", "old.snap").returncode == 0
-        shown = agent.cli("snapshot", "inspect", "-format=json", "old.snap").stdout
-        assert "FeatureLevel" not in json.loads(shown)["Meta"]
 
 
 # --- a later release ---

@@ -10,7 +10,7 @@ import yaml
 
 from harness import BINARY, ROOT, Site, blocks, run_program, wait_for
 from harness.topics.raft import voters
-from harness.topics.releases import program_of, recent_log
+from harness.topics.releases import recent_log
 from harness.topics.replacement import (
     REPLACEABLE,
     launch,
@@ -135,18 +135,6 @@ def test_a_removed_server_may_return_and_is_otherwise_cleaned_up():
         wait_for("the cleanup", lambda: len(staying[0].get_json("/v1/catalog/nodes")) == 3, 120)
         assert surplus.name in staying[0].cli("members", "-status=left").stdout
         assert not any("belongs to another cluster" in server.log() for server in staying)
-
-
-@pytest.mark.deep
-def test_a_server_stays_beside_a_leader_of_1_0_0():
-    with Site(3, REPLACEABLE, program_of("1.0.0")) as site:
-        site.binary = BINARY
-        (new,) = launch(site, 1)
-        make_leader(site.servers[0])
-        terminate([new])
-        assert "the leader runs an earlier version" in new.log()
-        assert len(voters(site.servers[0])) == 4
-        assert "malformed" not in site.servers[0].log()
 
 
 @pytest.mark.deep

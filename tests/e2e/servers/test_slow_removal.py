@@ -7,10 +7,9 @@ import time
 
 import pytest
 
-from harness import BINARY, Site, setting_up, wait_for
+from harness import Site, setting_up, wait_for
 from harness.patroni import PatroniCluster
 from harness.topics.raft import voters
-from harness.topics.releases import program_of
 from harness.topics.replacement import (
     REPLACEABLE,
     launch,
@@ -28,12 +27,11 @@ WAITING = "this server waits for its removal"
 
 
 @contextlib.contextmanager
-def site_with_a_surplus_server(binary=BINARY):
-    """Yields four servers that run `binary`, and a fifth, surplus one."""
-    with Site(4, GROUP, binary, prepare=preload_disk) as site:
+def site_with_a_surplus_server():
+    """Yields four servers and a fifth, surplus one."""
+    with Site(4, GROUP, prepare=preload_disk) as site:
         with setting_up():
             staying = list(site.servers)
-            site.binary = BINARY
             (surplus,) = launch(site, 1)
             site.settle()
             make_leader(staying[0])
@@ -60,12 +58,10 @@ def seconds_to_terminate(servers):
     return time.monotonic() - start
 
 
-@pytest.mark.parametrize("leader", ["current", pytest.param("1.1.0", marks=pytest.mark.deep)])
-def test_a_surplus_server_keeps_asking_and_serves_its_clients(leader):
-    """A leader of version 1.1.0 fails the request after 5 s. The last write is completed only when
-    the server has been removed, and receives no more entries."""
-    binary = BINARY if leader == "current" else program_of(leader)
-    with site_with_a_surplus_server(binary) as (staying, surplus):
+def test_a_surplus_server_keeps_asking_and_serves_its_clients():
+    """The last write is completed only when the server has been removed, and receives no more
+    entries."""
+    with site_with_a_surplus_server() as (staying, surplus):
         last = http.client.HTTPConnection(*surplus.endpoint(), timeout=30)
         with local_client(surplus) as rounds, contextlib.closing(last):
             with removal_delayed(staying):

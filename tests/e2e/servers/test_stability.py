@@ -15,7 +15,7 @@ from harness.topics import site_files
 from harness.topics.doctor import IGNORE_LOAD
 from harness.topics.patroni_records import LEADER, healthy, wait_ties
 from harness.topics.primary_name import let_anyone_read_the_catalog
-from harness.topics.releases import NEW_LEVEL, each_stable_release, restart
+from harness.topics.releases import NEW_LEVEL, each_release, restart
 
 pytestmark = pytest.mark.deep
 
@@ -27,7 +27,7 @@ def promised_names(release):
     return {line for line in path.read_text().splitlines() if not line.startswith("#")}
 
 
-@each_stable_release
+@each_release
 def test_the_list_of_stable_names_has_only_grown(release):
     current = pathlib.Path(ROOT, "tests/stability/stable-names.txt").read_text().splitlines()
     assert promised_names(release) <= set(current)
@@ -67,21 +67,9 @@ def sample_configurations(release):
             yield "sample." + language, text
 
 
-def fails_at_startup(release, path, error):
-    """Returns whether the release cannot start with this file, for the reason that `error` gives.
-    Version 1.0.0 finds some errors only at startup, and not in `validate`."""
-    with Site(0, binary=release.program()) as site:
-        agent = site.add_agent()
-        agent.arguments = ["-config-file", str(path)]
-        agent.start()
-        agent.process.expect_exit(os.EX_CONFIG, 1)
-        wait_for("the start", lambda: not agent.alive() or "agent running!" in agent.log())
-        return not agent.alive() and error.strip().rpartition(": ")[2] in agent.log()
-
-
 @pytest.mark.unsanitized
 @pytest.mark.parametrize("server", [True, False], ids=["server", "client agent"])
-@each_stable_release
+@each_release
 def test_each_configuration_that_the_release_accepts_still_loads(release, server, tmp_path):
     base = tmp_path / "base.json"
     base.write_text(json.dumps({"server": server, "data_dir": "data", "bind_addr": "127.0.0.1"}))
@@ -92,13 +80,13 @@ def test_each_configuration_that_the_release_accepts_still_loads(release, server
             continue
         accepted += 1
         done = run_program([BINARY, "validate", base, name], cwd=tmp_path)
-        if done.returncode != 0 and not fails_at_startup(release, tmp_path / name, done.stderr):
+        if done.returncode != 0:
             refusals.append(text + ": " + done.stderr)
     assert not refusals, "".join(refusals)
     assert accepted > 500
 
 
-@each_stable_release
+@each_release
 def test_both_versions_can_change_a_site_directory_and_keep_its_secrets(release, tmp_path):
     directory = tmp_path / "site"
 
@@ -132,7 +120,7 @@ def test_both_versions_can_change_a_site_directory_and_keep_its_secrets(release,
         validate_hosts()
 
 
-@each_stable_release
+@each_release
 def test_the_release_accepts_a_new_site_without_authenticate_first(release, tmp_path):
     """Follows the way back in docs/how-to/security.md."""
     site_files.succeed(tmp_path, f"create -server s1=10.0.0.1 -config-dir {tmp_path}/site/hosts/s1")
@@ -146,7 +134,7 @@ def test_the_release_accepts_a_new_site_without_authenticate_first(release, tmp_
 # --- Commands ---
 
 
-@each_stable_release
+@each_release
 def test_the_commands_of_the_release_pass_its_recorded_cases_with_this_server(release):
     command = [pathlib.Path(ROOT, "tests", "conformance", "run-cli"), "--server-binary", BINARY]
     # The release cannot read the records in a snapshot of a higher level.
@@ -182,7 +170,7 @@ OWN_COMMANDS = {
 }
 
 
-@each_stable_release
+@each_release
 def test_the_commands_on_a_host_of_the_release_agree_with_those_of_this_version(release):
     with Site(1, acl=True) as site:
         write_failover(site.servers[0])
@@ -277,7 +265,7 @@ def metric_properties(server):
         yield from ("%s{%s}" % (name, label) for label in re.findall(r'[{,](\w+)="', labels))
 
 
-@each_stable_release
+@each_release
 def test_an_upgraded_server_keeps_the_fields_errors_metrics_and_dns_names(release):
     """Both versions serve the same data_dir. The release runs before and after this version, which
     also shows the way back. A property counts if both of its runs have it, because a busy machine

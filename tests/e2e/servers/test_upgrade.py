@@ -2,7 +2,6 @@
 release in one cluster. The tests that take `release` show what docs/reference/stability.md promises
 for every release in tests/stability/releases. Those that need a program with a lower level use
 former()."""
-import contextlib
 import functools
 import pathlib
 import re
@@ -17,13 +16,12 @@ from harness.acl import grant, status
 from harness.topics.patroni_records import MemberRecords, clusters, healthy
 from harness.topics.raft import take_snapshot
 from harness.topics.releases import (
+    FORMER,
     NEW_LEVEL,
     OLD_LEVEL,
     data_format,
     each_release,
-    each_stable_release,
     former,
-    program_of,
     recent_log,
     refusal,
     restart,
@@ -69,15 +67,15 @@ def hand_over_to(cluster, server):
     return False
 
 
-def wait_held(cluster, reason):
-    """Waits until the leader's latest reason for keeping the old level starts with `reason`."""
-    prefix = "the cluster stays at feature level %d: " % OLD_LEVEL
+def wait_held(cluster, reason, held=FORMER.level):
+    """Waits until the leader's latest reason for keeping the level `held` starts with `reason`."""
+    prefix = "the cluster stays at feature level %d: " % held
     wait_for(
         reason,
         lambda: recent_log(cluster.wait_leader()).rpartition(prefix)[2].startswith(reason),
         90,
     )
-    assert {data_format(server) for server in cluster.servers} == {OLD_LEVEL}
+    assert {data_format(server) for server in cluster.servers} == {held}
 
 
 def wait_raised(servers):
@@ -166,10 +164,11 @@ def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data():
                 )
                 wait_for("all kinds of write", lambda: accepts_unusual_writes(each), 60)
 
-        switch(one, BINARY, feature_level_max=OLD_LEVEL)
+        switch(one, BINARY, feature_level_max=FORMER.level)
         switch(two, BINARY)
         switch(three, BINARY)
         wait_held(cluster, "server server-1 has feature_level_max set")
+        backup = one.request("GET", "/v1/snapshot")[2]
         for server in reversed(cluster.servers):
             switch(server, former())
         cluster.wait_equal()
@@ -178,10 +177,9 @@ def test_a_trial_period_allows_every_server_to_be_downgraded_with_its_data():
             switch(server, BINARY)
         wait_raised(cluster.servers)
         cluster.wait_equal()
-        backup = one.request("GET", "/v1/snapshot")[2]
 
         # The level never falls, and the older release now refuses the directory.
-        switch(one, BINARY, feature_level_max=OLD_LEVEL)
+        switch(one, BINARY, feature_level_max=FORMER.level)
         assert level(one) == NEW_LEVEL and "which never falls" in recent_log(one)
         one.stop()
         assert "written by a later version" in refusal(one, former())
@@ -231,7 +229,7 @@ def test_a_rolling_upgrade_with_leader_changes_in_each_mixed_state_loses_no_writ
         assert not any(re.search("rejected an|contradicts", one.log()) for one in cluster.servers)
 
 
-@each_stable_release
+@each_release
 def test_the_level_rises_beside_an_earlier_release_when_its_trial_ends(release):
     with Site(3, {**CALM, "feature_level_max": OLD_LEVEL}, binary=release.program()) as cluster:
         replaying, empty, old = cluster.servers
@@ -242,7 +240,7 @@ def test_the_level_rises_beside_an_earlier_release_when_its_trial_ends(release):
         empty.stop()
         erase(empty)
         restart(empty, BINARY)
-        wait_held(cluster, "server server-3 has feature_level_max set")
+        wait_held(cluster, "server server-3 has feature_level_max set", OLD_LEVEL)
         wait_identical(cluster.servers)
 
         restart(old, release.program())
@@ -252,31 +250,34 @@ def test_the_level_rises_beside_an_earlier_release_when_its_trial_ends(release):
         assert empty.get_json("/v1/kv/leader?stale")[0]["Session"] == session
 
 
+def test_a_site_that_is_held_at_the_lowest_level_has_equal_states_throughout_its_upgrade():
+    with Site(3, {**CALM, "feature_level_max": OLD_LEVEL}, binary=former()) as cluster:
+        first, *_, last = cluster.servers
+        write_history(first, "before")
+        for server in cluster.servers:
+            restart(server, BINARY)
+            write_history(server, "after-" + server.name)
+            wait_identical(cluster.servers)
+            backup = last.request("GET", "/v1/snapshot")[2]
+            wait_for("a restore", lambda: server.request("PUT", "/v1/snapshot", backup)[0] == 200)
+            wait_identical(cluster.servers)
+        restart(first, former())
+        wait_identical(cluster.servers)
+        assert {data_format(server) for server in cluster.servers} == {OLD_LEVEL}
+
+        cluster.extra = CALM
+        for server in cluster.servers:
+            restart(server, BINARY)
+        wait_raised(cluster.servers)
+        wait_identical(cluster.servers)
+
+
 def test_all_writes_are_accepted_while_a_server_is_down():
     with Site(3, {**CALM, "primary_follows_lock": False}) as cluster:
         cluster.wait_leader().kill()
         cluster.wait_leader()
         for server in cluster.live():
             wait_for("all kinds of write", lambda: accepts_unusual_writes(server), 30)
-
-
-def test_the_last_old_server_can_return_after_autopilot_has_removed_it():
-    with Site(4, AUTOPILOT, binary=former()) as cluster:
-        *others, last = cluster.servers
-
-        def upgrade_the_others():
-            for server in others:
-                restart(server, BINARY)
-
-        upgrade_the_others()
-        last.kill()
-        wait_for("the removal", lambda: last.name not in voters(others[0]), 90)
-        upgrade_the_others()
-        wait_held(cluster, "server server-4 was removed recently")
-        restart(last, former())
-        wait_for("its vote", lambda: last.name in voters(others[0]), 90)
-        restart(last, BINARY)
-        wait_raised(cluster.servers)
 
 
 def write_history(server, scope):
@@ -296,63 +297,7 @@ def has_former_primary(server, scope):
     return bool(clusters(server)["service/%s/leader" % scope]["FormerPrimaries"])
 
 
-@pytest.mark.parametrize("first_level", [6, 7, OLD_LEVEL])
-def test_each_entry_of_version_0_9_is_applied_under_the_rules_of_its_level(first_level):
-    """Version 0.9.0 starts at level 6 if a server is late, and at level 7 if it was upgraded.
-    One server replays its own log, and one returns empty and receives the log of an old leader."""
-    with Site(3, {**CALM, "feature_level_max": first_level}, binary=former()) as cluster:
-        old, replaying, empty = cluster.servers
-        write_history(old, "early")
-        cluster.extra = CALM
-        for server in cluster.servers:
-            restart(server, former())
-        wait_for("the level", lambda: {data_format(s) for s in cluster.servers} == {OLD_LEVEL})
-        write_history(old, "late")
-        session = lock(old)
-
-        restart(replaying, BINARY)
-        wait_for("an old leader", functools.partial(hand_over_to, cluster, old))
-        empty.stop()
-        erase(empty)
-        restart(empty, BINARY)
-        wait_identical(cluster.servers)
-        assert not any(re.search("snapshot|differ", server.log()) for server in cluster.servers)
-
-        restart(old, BINARY)
-        wait_raised(cluster.servers)
-        assert has_former_primary(old, "early") == (first_level < OLD_LEVEL)
-        assert not has_former_primary(old, "late")
-        assert empty.get_json("/v1/kv/leader?stale")[0]["Session"] == session
-
-
-def test_a_snapshot_from_a_lower_level_is_continued_under_its_rules():
-    """One server receives such a snapshot from an old leader, and one loads its own."""
-    cluster = Site(3, {**CALM, **SHORT_LOG}, binary=former())
-    *others, last = cluster.servers
-    last.extra = {"feature_level_max": 7}
-    with cluster:
-        cluster.wait_members()
-        for server in others:
-            take_snapshot(server)
-        cluster.extra = CALM
-        for server in others:
-            assert server.reload()[0] == 200
-        write_history(last, "early")
-        restart(last, former())
-        wait_for("the level", lambda: {data_format(s) for s in cluster.servers} == {OLD_LEVEL})
-
-        last.stop()
-        erase(last)
-        restart(last, BINARY)
-        assert "snapshot installed" in recent_log(last)
-        wait_identical(cluster.servers)
-        restart(others[0], BINARY)
-        assert "loading the state" in recent_log(others[0])
-        wait_identical(cluster.servers)
-        assert has_former_primary(last, "early")
-
-
-@pytest.mark.parametrize("first_level", [7, OLD_LEVEL])
+@pytest.mark.parametrize("first_level", [OLD_LEVEL, FORMER.level])
 def test_all_servers_are_upgraded_at_once_and_an_earlier_backup_restores(first_level):
     with Site(3, {**CALM, "feature_level_max": first_level}, binary=former()) as cluster:
         one = cluster.servers[0]
@@ -361,19 +306,13 @@ def test_all_servers_are_upgraded_at_once_and_an_earlier_backup_restores(first_l
         one.store("key", "saved")
         backup = one.request("GET", "/v1/snapshot")[2]
         cluster.extra = CALM
-        if first_level < OLD_LEVEL:
-            one.stop()
-            assert "upgrade all servers to 0.9.0" in refusal(one, BINARY)
-            for server in cluster.servers:
-                restart(server, former())
-            wait_for("the level", lambda: {data_format(s) for s in cluster.servers} == {OLD_LEVEL})
         for server in cluster.servers:
             server.kill()
         for server in cluster.servers:
             server.binary = BINARY
             server.start()
         wait_raised(cluster.servers)
-        assert has_former_primary(one, "early") == (first_level < OLD_LEVEL)
+        assert not has_former_primary(one, "early")
 
         one.store("key", "changed")
         assert one.request("PUT", "/v1/snapshot", backup)[0] == 200
@@ -432,26 +371,6 @@ def test_both_versions_found_a_site_together(release, old_count):
         wait_identical(cluster.servers)
 
 
-def test_a_new_leader_raises_a_site_that_version_0_9_is_founding_at_a_lower_level():
-    """The setting prolongs the moment in which a server is late."""
-    cluster = Site(3, CALM)
-    *others, new = cluster.servers
-    with contextlib.closing(cluster):
-        for server in others:
-            server.binary = former()
-            server.extra = {"feature_level_max": 6, "bootstrap_expect": 2}
-            server.start()
-        others[0].store("key", "value")
-        new.extra = {"bootstrap_expect": 2}
-        new.start()
-        wait_for("its vote", lambda: new.name in voters(others[0]), 90)
-        write_history(others[0], "early")
-        assert data_format(others[0]) == 6
-        wait_for("its leadership", functools.partial(hand_over_to, cluster, new))
-        wait_for("the level", lambda: {data_format(s) for s in cluster.servers} == {OLD_LEVEL})
-        wait_identical(cluster.servers)
-
-
 @each_release
 def test_an_older_release_can_join_a_cluster_that_this_version_has_started(release):
     with Site(3, {**CALM, "feature_level_max": release.level}) as cluster:
@@ -464,36 +383,50 @@ def test_an_older_release_can_join_a_cluster_that_this_version_has_started(relea
         cluster.wait_equal()
 
 
+def remove(cluster, server, remover):
+    """Removes a dead server through a follower, unless autopilot does that."""
+    follower = cluster.others(cluster.wait_leader())[0]
+    if remover.startswith("force-leave"):
+        wait_for("the failure", lambda: "failed" in follower.cli("members").stdout, 60)
+        assert follower.cli(*remover.split(), server.name).returncode == 0
+    elif remover == "remove-peer":
+        address = "-address=%s:%d" % (server.address, SERVER_PORT)
+        assert follower.cli("operator", "raft", "remove-peer", address).returncode == 0
+    wait_for("the removal", lambda: server.name not in voters(follower), 90)
+
+
 @pytest.mark.parametrize(
-    "command", ["force-leave", "force-leave -prune", "remove-peer", "remove-peer after autopilot"]
+    "remover", ["autopilot", "force-leave", "force-leave -prune", "remove-peer"]
 )
-def test_an_old_server_that_an_operator_has_removed_does_not_count(command):
-    size, extra, reason = 3, {}, "has not reported"
-    if command.endswith("autopilot"):
-        size, extra, reason = 4, AUTOPILOT, "was removed recently"
+def test_a_removed_server_that_returns_after_the_rise_keeps_its_data_until_its_upgrade(remover):
+    size, extra = (4, AUTOPILOT) if remover == "autopilot" else (3, {})
     with Site(size, extra, binary=former()) as cluster:
         *others, last = cluster.servers
+
+        def has_its_entry():
+            segments = pathlib.Path(last.data_dir, "raft").iterdir()
+            return any(b"written before" in segment.read_bytes() for segment in segments)
+
         for server in others:
             restart(server, BINARY)
+        last.store("key", "written before")
+        wait_for("the entry", has_its_entry)
         last.kill()
-        wait_held(cluster, "server %s %s" % (last.name, reason))
-        follower = next(server for server in others if server is not cluster.wait_leader())
-        if command.startswith("force-leave"):
-            wait_for("the failure", lambda: "failed" in follower.cli("members").stdout, 60)
-            result = follower.cli(*command.split(), last.name)
-        else:
-            result = follower.cli(
-                "operator", "raft", "remove-peer", "-address=%s:%d" % (last.address, SERVER_PORT)
-            )
-        assert result.returncode == 0, result.stderr
+        if remover != "autopilot":
+            wait_held(cluster, "server %s has not reported" % last.name)
+        remove(cluster, last, remover)
         wait_raised(others)
 
-        # The server cannot return without an upgrade, and its own log says so.
         last.start()
-        refusal = "server %s is too old for the cluster" % last.name
-        wait_for("the refusal", lambda: refusal in recent_log(last))
+        advice = r"server %s is too old for the cluster .*; upgrade it to \d" % last.name
+        wait_for("the refusal", lambda: re.search(advice, recent_log(last)))
+        last.stop()
+        assert data_format(last) == FORMER.level and has_its_entry()
+
         restart(last, BINARY)
+        wait_for("its vote", lambda: last.name in voters(others[0]), 90)
         wait_raised(cluster.servers)
+        wait_identical(cluster.servers)
 
 
 @each_release
@@ -581,10 +514,9 @@ def test_each_version_installs_the_snapshots_of_the_other(release):
         return_late(last, release.program())
 
 
-@pytest.mark.deep
 def test_servers_that_rebuild_in_different_ways_have_the_same_hash():
-    """One server loads a snapshot of version 0.9.0, and two replay the whole log. The damage at
-    the end is repaired only if the hashes of the first two servers are equal."""
+    """One server loads a snapshot of the former release, and two replay the whole log. The damage
+    at the end is repaired only if the hashes of the first two servers are equal."""
     often = {"raft_snapshot_interval": "100ms"}
     with Site(3, {**CALM, **often}, binary=former()) as cluster:
         first, second, last = cluster.servers
@@ -663,19 +595,3 @@ def test_the_data_dir_of_an_unsupported_version_is_refused_and_left_unchanged(co
             path: path.stat().st_mtime_ns
             for path in [*directory.glob("*/*"), *directory.glob("format")]
         }
-
-
-def test_version_1_0_stores_the_entries_about_config_and_demotions_unchanged():
-    with Site(3, CALM, binary=program_of("1.0.0")) as cluster:
-        new = cluster.servers[0]
-        wait_for("level 9", lambda: level(new) == 9)
-        restart(new, BINARY)
-        wait_for("the leadership", lambda: hand_over_to(cluster, new))
-        primary, _ = healthy(new, "db")
-        primary.report("promoted")
-        primary.report("primary")
-        new.call("DELETE", "/v1/kv/service/db/config?recurse")
-        for kind in "config-changed", "config-deleted", "primary-demoted", "problem-ended":
-            wait_for(kind, lambda: new.get_json("/v1/operator/journal?kind=" + kind))
-        wait_identical(cluster.servers)
-        assert cluster.servers[1].cli("explain", "-verbose", "db").returncode == 0

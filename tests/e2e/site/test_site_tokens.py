@@ -301,7 +301,7 @@ def test_a_primary_survives_an_upgrade_a_downgrade_and_new_tokens():
         for member in group.members:
             member.consul_settings["token"] = site.secret(member.agent.name, SCOPE)
 
-    trial = {"feature_level_max": releases.OLD_LEVEL}
+    trial = {"feature_level_max": releases.FORMER.level}
     with generated_site(3, SCOPE, extra=trial, binary=releases.former()) as site:
         group = PatroniCluster(site.cluster, site.agents, pgbouncer=False)
         use_tokens()

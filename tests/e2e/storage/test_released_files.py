@@ -9,7 +9,8 @@ import pytest
 
 from harness import ROOT, Site, wait_for
 from harness.topics import shims
-from harness.topics.releases import NEW_LEVEL, STABLE_RELEASES, data_format
+from harness.topics.patroni_records import clusters, wait_ties
+from harness.topics.releases import NEW_LEVEL, RELEASES, data_format
 
 pytestmark = pytest.mark.default
 
@@ -63,8 +64,8 @@ def expect_names(agent, served):
         assert agent.resolve(name, kind) == records, ADVICE % name
 
 
-def test_each_stable_release_has_its_fixtures():
-    for release in STABLE_RELEASES:
+def test_each_release_has_its_fixtures():
+    for release in RELEASES:
         path = FIXTURES / release.version / ("site-level-%d.tar.gz" % release.level)
         assert path.exists(), "record it as tests/stability/fixtures/README.md describes"
 
@@ -103,3 +104,25 @@ def test_an_agent_without_servers_has_the_dns_mirror_and_the_services_of_a_relea
     agent.start()
     wait_for("the start", lambda: agent.request("GET", "/"))
     expect_responses(agent, served["agent"])
+
+
+@pytest.mark.parametrize("name", ["log-from-level-6", "snapshot-of-level-7"])
+def test_each_entry_below_level_8_is_applied_under_the_rules_of_its_level(site, name):
+    """The clusters "early" and "late" have the same history, below level 8 and at level 8. Only the
+    rules of level 8 forget its former primary."""
+    server = site.add_server()
+    served = start(server, FIXTURES / "below-level-8" / (name + ".tar.gz"), server.name)
+    wait_for("the highest level", lambda: data_format(server) == NEW_LEVEL, 60)
+    assert ("loading the state" in server.log()) == name.startswith("snapshot")
+    expect_responses(server, served["server"])
+    assert clusters(server)["service/early/leader"]["FormerPrimaries"]
+    assert not clusters(server)["service/late/leader"]["FormerPrimaries"]
+
+
+def test_a_restore_finds_the_stopped_clusters_in_a_backup_of_level_7(site):
+    server = site.add_server()
+    start(server, FIXTURES / "below-level-8" / "snapshot-of-level-7.tar.gz", "backup.snap")
+    wait_ties(server)
+    wait_for("the highest level", lambda: data_format(server) == NEW_LEVEL)
+    server.call("PUT", "/v1/snapshot", pathlib.Path(site.dir, "backup.snap").read_bytes())
+    assert clusters(server)["postgresql-common/stopped/leader"]["Status"] == "no-primary"

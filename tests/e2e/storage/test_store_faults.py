@@ -350,7 +350,6 @@ def test_change_feed(records, link):
     Sweep(records.server).check(
         [
             Case("first copy", lambda: copy("&level=9"), outdate),
-            Case("first copy for 0.9.0", lambda: copy(""), outdate),
             Case("changes", follow, subscribe),
         ]
     )

@@ -432,7 +432,7 @@ class GuideSite:
             host.write_patroni(complete.read_text())
         elif host.name.startswith("db"):
             settings = yaml.safe_load((self.files(host) / "patroni-patroni.yml").read_text())
-            # OWN_PATRONI's section already has this setting, which 0.9.0 does not generate.
+            # OWN_PATRONI's section already has this setting.
             settings.pop("restapi", None)
             host.configure_patroni(settings)
 

@@ -50,11 +50,8 @@ def read_releases() -> list[Release]:
 RELEASES = read_releases()
 # Runs a test once for each release, which it gets as the argument `release`.
 each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.version)
-# The promises of docs/reference/stability.md begin with 1.0.0.
-STABLE_RELEASES = [release for release in RELEASES if not release.version.startswith("0.")]
-each_stable_release = pytest.mark.parametrize(
-    "release", STABLE_RELEASES, ids=lambda release: release.version
-)
+# The last release with a lower level than this version.
+FORMER = [release for release in RELEASES if release.level < NEW_LEVEL][-1]
 
 
 @functools.cache
@@ -102,9 +99,8 @@ def program_of(version: str) -> str:
 
 
 def former() -> str:
-    """Returns the path of the program of the last release that has OLD_LEVEL, for the tests in
-    which the level rises."""
-    return [release for release in RELEASES if release.level == OLD_LEVEL][-1].program()
+    """Returns the path of FORMER's program, for the tests in which the level rises."""
+    return FORMER.program()
 
 
 def data_format(server: Agent) -> int:

@@ -33,7 +33,7 @@ READS = f"""
 # Only agents may send these.
 INTERNAL_READS = """
     internal/node/shop-3  internal/node/shop-3?page  internal/service/shop?level=9
-    internal/service/shop  internal/ties/shop-3  internal/patroni-members/shop-1
+    internal/ties/shop-3  internal/patroni-members/shop-1
     internal/dump/nodes/  internal/dump/services  internal/dump/address/10.1.0.2
     internal/acl/policies/{policy}?token={limited}  internal/acl/roles/{role}?token={limited}
     internal/acl/policies/{policy}  internal/acl/roles/{role}

@@ -10,8 +10,8 @@ from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.proconsul import CONFIG_DIR
 
 # The feature levels that each release supports. A site cannot go back to a release before these.
-LOWEST_LEVELS = {"1.0": 8, "1.1": 8, "1.2": 8, "1.3": 8}
-HIGHEST_LEVELS = {"0.9": 8, "1.0": 9, "1.1": 9, "1.2": 9, "1.3": 10}
+LOWEST_LEVELS = {"1.2": 8, "1.3": 8}
+HIGHEST_LEVELS = {"1.2": 9, "1.3": 10}
 
 
 def feature_level():
@@ -38,8 +38,8 @@ def check_level(module, version, older):
     else:
         return
     module.fail_json(
-        msg="Version %s cannot use this server's data, which has feature level %d. %s. See "
-        "docs/how-to/upgrade.md." % (version, level, advice)
+        msg="Version %s is not known to read this server's data, which has feature level %d. %s. "
+        "See docs/how-to/upgrade.md." % (version, level, advice)
     )
 
 

@@ -113,6 +113,7 @@ def test_each_entry_below_level_8_is_applied_under_the_rules_of_its_level(site, 
     server = site.add_server()
     served = start(server, FIXTURES / "below-level-8" / (name + ".tar.gz"), server.name)
     wait_for("the highest level", lambda: data_format(server) == NEW_LEVEL, 60)
+    wait_for("the rebuilt state", lambda: server.call("GET", "/v1/kv/leader"))
     assert ("loading the state" in server.log()) == name.startswith("snapshot")
     expect_responses(server, served["server"])
     assert clusters(server)["service/early/leader"]["FormerPrimaries"]
@@ -122,7 +123,7 @@ def test_each_entry_below_level_8_is_applied_under_the_rules_of_its_level(site, 
 def test_a_restore_finds_the_stopped_clusters_in_a_backup_of_level_7(site):
     server = site.add_server()
     start(server, FIXTURES / "below-level-8" / "snapshot-of-level-7.tar.gz", "backup.snap")
+    server.store("started", "now")
     wait_ties(server)
-    wait_for("the highest level", lambda: data_format(server) == NEW_LEVEL)
     server.call("PUT", "/v1/snapshot", pathlib.Path(site.dir, "backup.snap").read_bytes())
     assert clusters(server)["postgresql-common/stopped/leader"]["Status"] == "no-primary"

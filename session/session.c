@@ -1,4 +1,13 @@
-/* Stores sessions, ends them, and enforces the rules for locks and lock-delay. */
+/* Stores sessions, ends them, and enforces the rules for locks and lock-delay.
+ *
+ * A session that does not use a new field must keep its bytes. To add a field:
+ * 1. In session_encode, write it last, and only if it is set. Then also write the optional
+ *    fields before it, even if they are empty.
+ * 2. In session_decode, read it only if bytes are left, and reject an empty value. Accept an
+ *    empty accessor only if the new field follows. Each session then has exactly one encoding.
+ * 3. Encode a command that has the field with encode_header_at and the next feature level, and
+ *    add a level_of to the table's descriptor in restore_table.c.
+ * 4. Read it in session_form_read, and show it in session_json_put if it is set. */
 
 #include "session/session.h"
 

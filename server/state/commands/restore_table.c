@@ -1,4 +1,17 @@
-/* The rules by which each table is restored. The descriptors are at the end of this file. */
+/* The rules by which each table is restored. The descriptors are at the end of this file.
+ *
+ * To add a stored table:
+ * 1. Add it at the end of enum store_table, and its name to store_dbi_names. Snapshots then
+ *    include it.
+ * 2. Write the code for its records in server/state/tables/.
+ * 3. Add a descriptor with `valid` and `level_of` to restore_tables (restore_internal.h).
+ *    Without one, a restore leaves the table unchanged.
+ * 4. Add a row to inspect_types, which names the records in `proconsul snapshot inspect`.
+ *
+ * An older server rejects a snapshot with records of an unknown table, so every command that
+ * writes to it needs the next feature level. Leave the descriptor's `indexes` empty, because
+ * every restore advances them, even below the level. Advance the index in `derive` and `deleted`
+ * instead. */
 
 #include <string.h>
 

@@ -1,4 +1,8 @@
-/* Turns the flags of a tie into what lookups show of its instance. */
+/* Turns the flags of a tie into what lookups show of its instance.
+ *
+ * Backups, a migration's comparison, `status`, the web UI and an agent's sync keep the
+ * registered tags. Consul's agents sync with the same RPCs as their clients, and are recognized
+ * by a MaxStaleDuration of exactly 2 s. */
 
 #include "kv/catalog/instance_view.h"
 

@@ -1,6 +1,13 @@
 """Decides which runs each seed needs, and compares the products.
 
-All state is in the directories DIR/SEED/PRODUCT-NUMBER, so a campaign can be continued."""
+All state is in the directories DIR/SEED/PRODUCT-NUMBER, so a campaign can be continued.
+
+A campaign fails if Proconsul's paired totals for failovers, time without writes, lost rows or
+refused inserts exceed Consul's by more than chance explains. It also fails if a seed's repeats have
+four more failovers than Consul's, or if 60 seeds with early failover exceed 0.7 of Consul's time
+without writes. Beside etcd, the targets are at most 1.1 times its time without writes, and no more
+seconds with a wrong name. Those, and the previous release's failed checks, are only reported.
+"""
 import collections
 import itertools
 import math

@@ -7,7 +7,11 @@
  * damaged files (consensus_rejoin.c), which keeps the old files.
  *
  * COMMIT_FILE lets a restarted server still recognize such a leader. CONFLICT_FILE keeps it from
- * using a log that it has given up. */
+ * using a log that it has given up.
+ *
+ * The commit index is saved in each new term, after a rejection, at shutdown, and otherwise
+ * every COMMIT_SAVE_MS while it changes. For 30 s after a rejection, the server supports no
+ * candidate with the rejected leader's log. */
 
 #include "server/consensus/storage/consensus_conflict.h"
 

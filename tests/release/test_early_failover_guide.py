@@ -21,7 +21,7 @@ def deploy_site():
 
 def wait_state(site, state):
     command = guide(PAGE, "state", SCOPE="patroni")
-    shown = r"(?m)^Early failover: +%s$" % state
+    shown = r"(?m)^ *Early failover: %s$" % state
     wait_for("the state " + state, lambda: re.search(shown, site.app.attempt(command).stdout), 60)
 
 

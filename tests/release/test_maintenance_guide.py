@@ -4,6 +4,7 @@ to see the pauses."""
 import contextlib
 import json
 import os
+import pathlib
 import re
 import shutil
 import time
@@ -13,7 +14,7 @@ from unittest import mock
 import pytest
 import yaml
 
-from harness import database, wait_for
+from harness import ROOT, database, wait_for
 from harness.topics.doctor import IGNORE_LOAD, OF_LOAD
 from harness.topics.guides import LOGIN, TUTORIAL, GuideHost, GuideSite, guide
 from harness.topics.recent_patroni import recent_patroni
@@ -39,7 +40,8 @@ install -m 0644 site/hosts/app-21/pgbouncer.ini /etc/pgbouncer/
 
 
 def block(name, **replacements):
-    return guide("maintenance", name, **replacements)
+    text = guide("maintenance", name, **replacements)
+    return text.replace("/usr/share/doc/proconsul/docs/how-to", "$HOME")
 
 
 def assignments(name):
@@ -48,6 +50,11 @@ def assignments(name):
 
 
 class MaintainedHost(GuideHost):
+    def provision(self):
+        super().provision()
+        for script in pathlib.Path(ROOT, "docs", "how-to").glob("cutover-*.sh"):
+            shutil.copy(script, self.directory)
+
     def mounts(self):
         return super().mounts() | self.owner.programs
 

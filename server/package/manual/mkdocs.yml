@@ -24,7 +24,7 @@ plugins:
 nav:
   - Overview: README.md
   - Concepts: concepts.md
-  - Try it: tutorial/demo.md
+  - Try it: tutorial/getting-started.md
   - Set up a site:
       - how-to/install.md
       - tutorial/patroni.md
@@ -72,7 +72,6 @@ nav:
       - runbooks/host-unreachable.md
       - runbooks/agent-token.md
   - Only if you need it:
-      - tutorial/getting-started.md
       - how-to/migration.md
       - how-to/migrate-datacenters.md
       - how-to/from-etcd.md

@@ -3,6 +3,7 @@ The shell goes on after an error, as an operator's does. tests/release/test_main
 covers Patroni, the alias and the failover."""
 import contextlib
 import os
+import pathlib
 import re
 import shlex
 import tempfile
@@ -11,7 +12,7 @@ import psycopg2
 import psycopg2.extras
 import pytest
 
-from harness import Process, blocks, run_program, setting_up, wait_for
+from harness import ROOT, Process, blocks, run_program, setting_up, wait_for
 from harness.database import pg_bin
 from harness.host import run_as_owner
 
@@ -81,9 +82,12 @@ class Clusters:
         script = script.replace("master.patroni.service.consul", OLD)
         script = script.replace("master.green.service.consul", NEW)
         script = script.replace("PGDATABASE=postgres\n", "PGDATABASE=%s\n" % database)
-        script = script.replace("+ 30))", "+ %d))" % seconds)
-        script = script.replace("PGCONNECT_TIMEOUT=10", "PGCONNECT_TIMEOUT=200")
-        script = script.replace("lock_timeout=30s", "lock_timeout=200s")
+        script = script.replace("/usr/share/doc/proconsul/docs/how-to", self.directory)
+        for path in pathlib.Path(ROOT, "docs", "how-to").glob("cutover-*.sh"):
+            text = path.read_text(encoding="utf-8").replace("+ 30))", "+ %d))" % seconds)
+            text = text.replace("PGCONNECT_TIMEOUT=10", "PGCONNECT_TIMEOUT=200")
+            text = text.replace("lock_timeout=30s", "lock_timeout=200s")
+            pathlib.Path(self.directory, path.name).write_text(text, encoding="utf-8")
         shell = "curl() { echo 'the alias is registered'; }\n" + script
         done = run_program(["bash"], input=shell, env=self.env, timeout=300, check=False)
         return done.stdout + done.stderr

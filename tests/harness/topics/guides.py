@@ -11,6 +11,7 @@ import re
 import shutil
 import socket
 import subprocess
+import tempfile
 import threading
 import time
 import types
@@ -163,8 +164,9 @@ class GuideHost:
             "PYTHONPATH": os.environ.get("PYTHONPATH", ""),  # See recent_patroni.py.
             "LC_ALL": "C.UTF-8",
             "HOME": str(self.directory),
-            "CONSUL_HTTP_TOKEN": self.owner.operator if token is None else token,
         }
+        if token := self.owner.operator if token is None else token:
+            env["CONSUL_HTTP_TOKEN_FILE"] = self.owner.token_file(token)
         return self.host.shell(
             "cd\n" + script, check=False, env=env, input=stdin, stderr=subprocess.PIPE
         )
@@ -177,7 +179,8 @@ class GuideHost:
         return done.stdout
 
     def api(self, path: str) -> Any:
-        script = 'curl -fs -H "X-Consul-Token: $CONSUL_HTTP_TOKEN" "http://127.0.0.1:8500%s"' % path
+        header = 'X-Consul-Token: $(cat "$CONSUL_HTTP_TOKEN_FILE")'
+        script = 'curl -fs -H "%s" "http://127.0.0.1:8500%s"' % (header, path)
         return json.loads(self.attempt(script).stdout)
 
     def configure(self, name: str, content: str | Config) -> None:
@@ -271,6 +274,13 @@ class GuideSite:
         """Returns a copy of the program that the hosts can read."""
         copy = pathlib.Path(self.site.dir, "program" + binary.replace("/", "-"))
         return copy if copy.exists() else shutil.copy(binary, copy)
+
+    def token_file(self, token: str) -> str:
+        """Returns a new file with the token, which is how docs/how-to/deploy.md passes one."""
+        descriptor, path = tempfile.mkstemp(suffix=".token", dir=self.site.dir)
+        with open(descriptor, "w", encoding="utf-8") as file:
+            file.write(token + "\n")
+        return path
 
     def of(self, kind: str) -> list[GuideHost]:
         return [host for host in self.running if not kind or kind in host.roles]

@@ -119,7 +119,7 @@ def test_an_additional_entry_is_reported(monkeypatch, check, path, name):
         (check_docs.check_settings, check_docs.FIELDS_PAGE, "`Notes`", "", "describe check.notes"),
         (check_docs.check_metrics, "server/daemon/daemon_loss.c", '"net[^"]*"', "x", "computes"),
         (check_docs.check_index, INTERNALS_INDEX_PAGE, r"- \[Formats.*\n", "", "formats.md"),
-        (check_docs.check_index, INDEX_PAGE, r"- \[Try it.*\n", "", "not list docs/tutorial/getting"),
+        (check_docs.check_index, INDEX_PAGE, r"- \[Try it.*\n", "", "list docs/tutorial/get"),
         (check_docs.check_index, INDEX_PAGE, r"- \[Try it.*\n", r"\g<0>\g<0>", "more than once"),
         (check_docs.check_index, check_docs.INCIDENT_PAGE, "/paused.md", "", "does not list"),
         (check_docs.check_limits, LIMITS_PAGE, r"4096(?= \| `AGENT)", "4095", "code says 4096"),

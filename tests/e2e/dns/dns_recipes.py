@@ -216,10 +216,11 @@ NUMBERS = itertools.count(50)  # of the resolvers' addresses and of the logs
 
 
 def sees_the_serial(behind):
-    """Returns what the page's table says about the installed PgBouncer behind a resolver."""
-    section = PAGE.split("\n### PgBouncer\n")[1]
-    cell = re.search(r"(?m)^\| %s \| (.*) \|$" % behind, section)[1]
-    return cell == "Yes" or (cell == "Only 1.18" and PGBOUNCER_IS_1_18)
+    """Returns what the page says about the installed PgBouncer behind a resolver."""
+    pattern = r"see the change through (.*?)\. Only 1\.18 sees it through (.*?)\. "
+    for_all, for_1_18 = re.search(pattern, " ".join(PAGE.split())).groups()
+    assert behind in for_all or behind in for_1_18, behind
+    return behind in for_all or PGBOUNCER_IS_1_18
 
 
 def add_resolved_user(directory):

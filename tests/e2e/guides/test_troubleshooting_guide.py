@@ -28,10 +28,10 @@ REFUSED = "dial tcp 10.0.0.3:8008: connect: connection refused"
 
 
 def signs_of(step):
-    """Returns the code spans in the first column of the table that follows a step's block."""
+    """Returns the code spans before each colon in the list after a step's block."""
     text = pathlib.Path(ROOT, "docs", PAGE).read_text(encoding="utf-8")
-    table = re.search(r"(?m)(^ +\|.*\n)+", text.partition("```sh " + step)[2])[0]
-    return re.findall("`([^`]+)`", "".join(re.findall(r"(?m)^ +\|([^|]*)", table)))
+    items = re.search(r"(?m)^ +- .*\n(.+\n)*", text.partition("```sh " + step)[2])[0]
+    return re.findall("`([^`]+)`", "".join(re.findall(r"(?m)^ +- (.*?): ", items)))
 
 
 class Reader:

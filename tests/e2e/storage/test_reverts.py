@@ -51,8 +51,7 @@ def compare_old_keys(server, directory):
     for name in ("format", "node-id"):
         shutil.copy(pathlib.Path(server.data_dir, name), directory)
     (directory / "proconsul").symlink_to(BINARY)
-    page = pathlib.Path(ROOT, "docs/how-to/recovery.md").read_text()
-    script = page.partition("```sh lost-keys\n")[2].partition("```")[0]
+    script = pathlib.Path(ROOT, "docs/how-to/lost-keys.sh").read_text()
     script = script.replace("runuser -u consul -- ", "")  # This machine has no such user.
     env = {
         "PATH": "%s:%s" % (directory, os.environ["PATH"]),

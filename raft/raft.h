@@ -446,8 +446,9 @@ struct raft;
  * first election timeout starts at `now_ms`; call raft_step() right away to learn the deadline.
  *
  * The server refuses votes for election_ms after `now_ms`, because a leader's lease may depend on
- * an acknowledgement that the server sent before it restarted. A server in term 0 refuses them only
- * for lease_guard_ms.
+ * an acknowledgement that the server sent before it restarted. It refuses them only for
+ * lease_guard_ms if it is in term 0, or if it listens and all other servers report that they have
+ * no leader.
  *
  * Returns RAFT_ENOMEM, or RAFT_EINVAL if `state` is inconsistent (for example, if the log ends
  * before the commit index). */

@@ -37,10 +37,10 @@ uint64_t raft_random(struct raft *raft)
     return mixed ^ (mixed >> 31);
 }
 
-/* Returns true if the connection to the leader was lost less than election_ms ago. */
+/* Returns true if this server has known for less than election_ms that its leader is gone. */
 static bool raft_in_hurry(const struct raft *raft)
 {
-    return raft->leader_lost && raft->now_ms < raft->hurry_until_ms;
+    return raft->now_ms < raft->hurry_until_ms;
 }
 
 void raft_election_timer_start(struct raft *raft)
@@ -52,7 +52,7 @@ void raft_election_timer_start(struct raft *raft)
     if (raft->may_resume) {
         raft->election_due_ms = raft->now_ms + raft->options.idle_heartbeat_ms;
     } else if (raft_in_hurry(raft)) {
-        /* The connection to the leader was lost recently, so retry a failed election soon instead
+        /* The leader was lost recently, so retry a failed election soon instead
          * of after a full timeout. The votes may have been split, or the other voters may have
          * refused because their lease_guard_ms ended slightly later than this server's. Fast
          * retries stop after election_ms, because on slow disks no election can finish this
@@ -280,6 +280,7 @@ void raft_leader_heard(struct raft *raft)
 
     raft->term_leader = raft->leader;
     raft->leader_lost = false;
+    raft->hurry_until_ms = 0;
     raft->split_retried = false;
     raft->contact_ms = raft->now_ms;
     raft->refuse_until_ms = raft->now_ms + raft->options.election_ms;
@@ -314,8 +315,11 @@ uint32_t raft_lease_guard_ms(uint32_t lease_ms)
  * If the connection is not lost, the same argument applies with election_ms in place of
  * lease_guard_ms. A lost connection cannot depose a leader that a majority still hears: those
  * servers refuse pre-votes for election_ms, and no server raises its term without a majority of
- * pre-votes. A restarted server does not know what it acknowledged, so it waits for election_ms
- * (see raft_new). */
+ * pre-votes.
+ *
+ * A restarted server does not know what it acknowledged, but that was before its start. The
+ * argument therefore holds with started_ms in place of contact_ms, whatever guard the server had
+ * before. */
 static uint64_t raft_lease_guarded_until_ms(const struct raft *raft)
 {
     assert(raft->contact_ms != RAFT_NEVER_MS);
@@ -335,6 +339,31 @@ static bool raft_refuses_elections(const struct raft *raft)
     return raft->role == RAFT_LEADER || raft->now_ms < until_ms;
 }
 
+/* Starts an election soon after `guarded_until_ms`, instead of after a full timeout. */
+static void raft_hurry(struct raft *raft, uint64_t guarded_until_ms)
+{
+    uint64_t due_ms = guarded_until_ms < raft->now_ms ? raft->now_ms : guarded_until_ms;
+
+    raft->hurry_until_ms = raft->now_ms + raft->options.election_ms;
+    due_ms += raft_random(raft) % raft->options.lost_spread_ms;
+    if (due_ms < raft->election_due_ms) {
+        raft->election_due_ms = due_ms;
+    }
+}
+
+void raft_leader_absent(struct raft *raft)
+{
+    const uint64_t guarded_until_ms = raft->started_ms + raft->options.lease_guard_ms;
+
+    /* Only the refusal that began with the start may be shortened, and only once. */
+    if (raft->contact_ms != RAFT_NEVER_MS || raft->now_ms >= raft->refuse_until_ms ||
+        guarded_until_ms >= raft->refuse_until_ms) {
+        return;
+    }
+    raft->refuse_until_ms = guarded_until_ms;
+    raft_hurry(raft, guarded_until_ms);
+}
+
 void raft_leader_lost(struct raft *raft, raft_id peer)
 {
     if (raft->role != RAFT_FOLLOWER || raft->leader == 0 || raft->leader != peer ||
@@ -345,15 +374,7 @@ void raft_leader_lost(struct raft *raft, raft_id peer)
     if (raft->disk_test_due_ms != RAFT_NEVER_MS) {
         raft_disk_test_start(raft);
     }
-    raft->hurry_until_ms = raft->now_ms + raft->options.election_ms;
-    uint64_t due_ms = raft_lease_guarded_until_ms(raft);
-    if (due_ms < raft->now_ms) {
-        due_ms = raft->now_ms;
-    }
-    due_ms += raft_random(raft) % raft->options.lost_spread_ms;
-    if (due_ms < raft->election_due_ms) {
-        raft->election_due_ms = due_ms;
-    }
+    raft_hurry(raft, raft_lease_guarded_until_ms(raft));
 }
 
 /* Returns true if the candidate's log is at least as up to date as this server's log (the election

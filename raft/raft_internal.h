@@ -185,7 +185,7 @@ struct raft {
     bool supporter_awaits_disk; /* A server in `pre_votes` can follow, but cannot store a vote. */
     bool leader_lost;           /* the connection to the last known leader was lost */
     /* Until this time, failed elections are retried quickly rather than after a full timeout. It is
-     * set when the connection to the leader is lost. */
+     * set when the leader is lost or absent, and is 0 once there is a leader again. */
     uint64_t hurry_until_ms;
     /* this server is a candidate because the leader is transferring leadership to it */
     bool transfer_vote;
@@ -329,6 +329,10 @@ void raft_vote_request(struct raft *raft, const struct raft_message *message);
 void raft_vote_response(struct raft *raft, const struct raft_message *message);
 /* Handles the loss of the connection to `peer`. */
 void raft_leader_lost(struct raft *raft, raft_id peer);
+/* Called when every other server has reported that it has no leader, as after a restart of the
+ * whole site. A server that has just started then has no leader to protect, and waits only for the
+ * lease. */
+void raft_leader_absent(struct raft *raft);
 void raft_timeout_now(struct raft *raft, const struct raft_message *message);
 /* Sends the messages that were waiting for the term and vote to become durable. */
 void raft_election_flush(struct raft *raft);

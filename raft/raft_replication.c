@@ -292,6 +292,7 @@ void raft_become_leader(struct raft *raft)
     raft->heartbeat_round = 0;
     raft->read_round = 0;
     raft->leader_lost = false;
+    raft->hurry_until_ms = 0;
     raft->split_retried = false;
     raft->votes_requested = false;
     raft->transfer_vote = false;

@@ -193,16 +193,6 @@ int raft_position_check(const struct raft *raft, const struct raft_event *event)
     return RAFT_OK;
 }
 
-void raft_position_heard(struct raft *raft, raft_id id, const struct raft_position *position)
-{
-    raft_report_store(raft, id, position);
-    raft_check_outdated(raft, position);
-    if (position->listening && raft_is_ahead(raft->log.last_index, raft_log_last_term(&raft->log),
-                                             position->last_index, position->last_term)) {
-        raft_become_preferred(raft);
-    }
-}
-
 /* Returns true if a server that this one waits for has not reported its position. Non-voters count,
  * because they may have been promoted in the entries that this server has lost. */
 static bool raft_misses_position(const struct raft *raft)
@@ -218,6 +208,30 @@ static bool raft_misses_position(const struct raft *raft)
         }
     }
     return false;
+}
+
+/* A server that has not reported may be a healthy leader that has yet to reconnect. */
+static bool raft_nobody_has_leader(const struct raft *raft)
+{
+    for (size_t i = 0; i < raft->report_count; i++) {
+        if (raft->reports[i].position.leader != 0) {
+            return false;
+        }
+    }
+    return !raft_misses_position(raft);
+}
+
+void raft_position_heard(struct raft *raft, raft_id id, const struct raft_position *position)
+{
+    raft_report_store(raft, id, position);
+    raft_check_outdated(raft, position);
+    if (position->listening && raft_is_ahead(raft->log.last_index, raft_log_last_term(&raft->log),
+                                             position->last_index, position->last_term)) {
+        raft_become_preferred(raft);
+    }
+    if (raft->listening && raft_nobody_has_leader(raft)) {
+        raft_leader_absent(raft);
+    }
 }
 
 bool raft_supports(const struct raft *raft, raft_index last_index, raft_term last_term)

@@ -6,6 +6,7 @@
 enum { SKIP_MAX = 1000 };
 
 static const struct raft_position behind = {.last_index = 1, .last_term = 1, .may_campaign = true};
+static const struct raft_position led = {.last_index = 3, .last_term = 2, .leader = 3};
 static const struct raft_position ahead = {.last_index = 9, .last_term = 2, .may_campaign = true};
 
 /* Starts a server whose last entry has index 3 and term 2. */
@@ -149,13 +150,69 @@ static void a_preferred_server_campaigns_often_but_respects_the_lease(void **sta
 
     (void)state;
     start(&core, 3, 1);
-    hear(&core, 2, behind);
+    hear(&core, 2, led);
     hear(&core, 3, (struct raft_position){.last_index = 1, .last_term = 1, .listening = true});
     assert_true(core.update.deadline_ms >= CORE_START_MS + CORE_ELECTION_MS);
     run_until(&core, CORE_ELECTION_MS + CORE_ELECTION_MS / 3);
     assert_int_equal(raft_role(core.raft), RAFT_PRE_CANDIDATE);
     assert_true(core.update.deadline_ms < core.now_ms + CORE_ELECTION_MS / 3);
     core_deinit(&core);
+}
+
+static void a_site_without_a_leader_elects_as_soon_as_no_lease_can_be_left(void **state)
+{
+    const uint32_t guard_ms = raft_lease_guard_ms(CORE_LEASE_MS);
+    struct core core;
+
+    (void)state;
+    for (uint64_t seed = 1; seed <= 50; seed++) {
+        start(&core, 3, seed);
+        hear(&core, 2, behind);
+        run_until(&core, seed);
+        hear(&core, 3, (struct raft_position){.last_index = 1, .last_term = 1, .listening = true});
+        run_until(&core, guard_ms - 1);
+        assert_int_equal(raft_role(core.raft), RAFT_FOLLOWER);
+        assert_false(pre_vote(&core, 3).granted);
+        run_until(&core, CORE_ELECTION_MS - 1);
+        assert_int_equal(raft_role(core.raft), RAFT_PRE_CANDIDATE);
+        assert_true(pre_vote(&core, 3).granted);
+        core_deinit(&core);
+    }
+}
+
+/* Each row is a sign of a leader that the server must give a full timeout to reach it. */
+static void a_restarted_server_deposes_no_leader(void **state)
+{
+    const struct raft_message heartbeat = {
+        .from = 3, .term = 2, .prev_index = 3, .prev_term = 2, .commit_index = 4, .round = 1};
+    const struct {
+        const struct raft_position *second, *third;
+        bool heartbeat_first, heartbeat_last;
+    } rows[] = {
+        {&behind, NULL, false, false},   {&behind, &led, false, false},
+        {&led, &behind, false, false},   {&behind, &behind, true, false},
+        {&behind, &behind, false, true},
+    };
+    struct core core;
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
+        start(&core, 3, 1);
+        if (rows[i].heartbeat_first) {
+            core_append(&core, heartbeat, NULL);
+        }
+        hear(&core, 2, *rows[i].second);
+        if (rows[i].third != NULL) {
+            hear(&core, 3, *rows[i].third);
+        }
+        if (rows[i].heartbeat_last) {
+            core_append(&core, heartbeat, NULL);
+        }
+        run_until(&core, CORE_ELECTION_MS - 1);
+        assert_int_equal(raft_role(core.raft), RAFT_FOLLOWER);
+        assert_false(pre_vote(&core, 3).granted);
+        core_deinit(&core);
+    }
 }
 
 /* --- an only voter --- */
@@ -551,6 +608,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_server_that_cannot_campaign_or_is_lost_is_not_preferred),
         cmocka_unit_test(listening_ends_only_when_the_server_has_caught_up),
         cmocka_unit_test(a_preferred_server_campaigns_often_but_respects_the_lease),
+        cmocka_unit_test(a_site_without_a_leader_elects_as_soon_as_no_lease_can_be_left),
+        cmocka_unit_test(a_restarted_server_deposes_no_leader),
         cmocka_unit_test(an_only_voter_waits_if_it_knows_of_other_servers),
         cmocka_unit_test(an_only_voter_stops_for_a_leader_with_a_later_configuration),
         cmocka_unit_test(only_the_first_election_after_any_supporters_start_skips_terms),

@@ -231,6 +231,7 @@ static void peers_on_incoming_up(void *context, struct link *link,
         link_reject(link, "its node ID belongs to another server");
     } else if (peer != NULL) {
         (void)snprintf(peer->source, sizeof(peer->source), "%s", link_address(link));
+        link_retry(peer->link); /* After a restart, the peer waits to hear from this server. */
     }
 }
 

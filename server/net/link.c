@@ -51,6 +51,7 @@ struct link {
     enum link_state state;
     bool freed;       /* link_free was called, so no more callbacks are made. */
     bool failing;     /* link_fail is running. */
+    bool unreachable; /* The last attempt failed while it was connecting. */
     int handles_open; /* Number of libuv handles and streams that point to this link. */
     uint32_t reconnect_ms;
     /* Counts connection attempts, so that each attempt uses the next IP address of the host
@@ -494,6 +495,7 @@ static void link_fail(struct link *link, const char *reason)
         return;
     }
     link->failing = true;
+    link->unreachable = link->state == LINK_CONNECTING;
     link->state = LINK_IDLE;
     resolve_cancel(link->lookup);
     link->lookup = NULL;
@@ -635,6 +637,13 @@ int link_dial(uv_loop_t *loop, const char *address, uint16_t default_port,
     (void)uv_timer_start(&link->timer, link_on_timer, 0, 0);
     *out = link;
     return 0;
+}
+
+void link_retry(struct link *link)
+{
+    if (link->state == LINK_IDLE && link->unreachable) {
+        (void)uv_timer_start(&link->timer, link_on_timer, 0, 0);
+    }
 }
 
 void link_reject(struct link *link, const char *reason)

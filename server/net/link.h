@@ -100,6 +100,10 @@ int link_dial(uv_loop_t *loop, const char *address, uint16_t default_port,
 /* Makes the next connection attempts of an outgoing link go to `address`, which is as for
  * link_dial. Returns false if the address is invalid. */
 bool link_redirect(struct link *link, const char *address, uint16_t default_port);
+/* Ends the backoff of an outgoing link whose last attempt could not connect. Call this when the
+ * peer is known to be running again. Other failures keep their backoff, because they would only
+ * recur. */
+void link_retry(struct link *link);
 /* Closes the link without calling on_down. The memory is released in a later loop iteration.
  * Accepts NULL. */
 void link_free(struct link *link);

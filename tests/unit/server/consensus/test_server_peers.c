@@ -249,12 +249,47 @@ static void only_the_address_of_a_peer_bypasses_the_queue_of_handshakes(void **s
     assert_false(peers_has_ip(fixture->peers, "127.0.0.2"));
 }
 
+static unsigned failed_dials;
+
+static void count_failed_dial(void *context, struct link *link, const char *reason)
+{
+    (void)context;
+    (void)link;
+    (void)reason;
+    failed_dials++;
+}
+
+static void a_peer_that_connects_is_dialled_without_the_backoff(void **state)
+{
+    struct fixture *fixture = *state;
+    struct errmsg err = {""};
+
+    listen_for_peers(fixture);
+    fixture->peers->dialled.on_failed = count_failed_dial;
+    assert_int_equal(peers_set(fixture->peers, peers_id(&fixture->speaker.id), "127.0.0.1:2",
+                               "127.0.0.1:2", &err),
+                     0);
+    for (int i = 0; i < 4; i++) {
+        failed_dials = 0;
+        wait_for(fixture, &failed_dials);
+    }
+    failed_dials = 0;
+    dial(fixture);
+    wait_for(fixture, &fixture->ups);
+    /* The backoff is now 400 ms, and an idle iteration takes one. */
+    for (int i = 0; i < 100 && failed_dials == 0; i++) {
+        (void)uv_run(&fixture->loop, UV_RUN_ONCE);
+    }
+    assert_true(failed_dials > 0);
+}
+
 int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
         TEST(a_peer_without_an_ip_address_is_refused),
         TEST(raft_messages_are_accepted_only_from_the_cluster),
+        TEST(a_peer_that_connects_is_dialled_without_the_backoff),
         TEST(only_the_address_of_a_peer_bypasses_the_queue_of_handshakes),
     };
 #undef TEST

@@ -464,7 +464,7 @@ static void chunks_open(struct http_chunks *chunks, uint64_t index)
     chunks->state = HTTP_CHUNKS_SEND;
     /* X-Consul-Index is in the response head, so later chunks need not compute it. */
     chunks->chunk.indexed = true;
-    if (http_reply_compresses(request)) {
+    if (http_reply_compresses(request, SIZE_MAX)) {
         chunks->gzip = http_gzip_new(&chunks_server(chunks)->gzip);
     }
     if (chunks->gzip != NULL) {

@@ -65,8 +65,11 @@ void http_acl_close(struct http_server *http);
 /* --- http_reply.c --- */
 /* Returns the value of the Date header, which is formatted at most once per second. */
 const char *http_reply_date(struct http_server *http);
-/* Returns true if it is worth compressing a response for this request alone. */
-bool http_reply_compresses(const struct http_request *request);
+/* Returns true if the client gets a body of this size with gzip, provided that it is compressed for
+ * several requests anyway. */
+bool http_reply_takes_gzip(const struct http_request *request, size_t body_bytes);
+/* Returns true if it is worth compressing a body of this size for this request alone. */
+bool http_reply_compresses(const struct http_request *request, size_t body_bytes);
 /* Like http_reply_buffer, with a body that several responses may share. `body` may be NULL. The
  * caller keeps its reference. */
 void http_reply_body(struct http_request *request, int status, const char *content_type,

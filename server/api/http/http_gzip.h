@@ -22,6 +22,10 @@ enum {
     /* Maximum size of a response that is compressed in a single call. Larger ones are compressed
      * incrementally. */
     HTTP_GZIP_WHOLE_BYTES_MAX = 128 * 1024,
+    /* Maximum size of a response that is compressed for a client on this machine. No network
+     * carries it, so gzip only costs both sides time. Up to this size that is too little to differ
+     * from Consul for. */
+    HTTP_GZIP_LOCAL_BYTES_MAX = 4096,
 };
 
 struct http_gzip;

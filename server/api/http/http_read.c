@@ -403,7 +403,8 @@ static bool read_share(struct http_request *request, const struct consensus_fres
         read_suspend(request);
     } else if (shared->result.status == 0 || http_read_blocks(request, shared->result.index)) {
         read_block(request, shared->result.index);
-    } else if (private->gzip && http_shared_compress(request->conn->http, shared)) {
+    } else if (shared->body != NULL && http_reply_takes_gzip(request, shared->body->bytes.size) &&
+               http_shared_compress(request->conn->http, shared)) {
         /* Each query compresses one chunk in its turn, so that none depends on another. */
         read_suspend(request);
         http_read_enqueue(request);

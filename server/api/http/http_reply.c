@@ -163,19 +163,27 @@ static void reply_compose_body(struct http_request *request, int status, const c
 
 /* --- gzip --- */
 
-bool http_reply_compresses(const struct http_request *request)
+bool http_reply_takes_gzip(const struct http_request *request, size_t body_bytes)
+{
+    const struct http_client *client = request->conn->client;
+
+    return request->private->gzip &&
+           (body_bytes <= HTTP_GZIP_LOCAL_BYTES_MAX || client == NULL || !client->local);
+}
+
+bool http_reply_compresses(const struct http_request *request, size_t body_bytes)
 {
     /* Go's clients always ask for gzip. With Consul, that costs only the local agent's time, and
      * the data crosses the network uncompressed. */
-    return request->private->gzip && !request->conn->on_loopback;
+    return http_reply_takes_gzip(request, body_bytes) && !request->conn->on_loopback;
 }
 
 /* Returns true if the response should be compressed. Like Consul, this compresses all responses of
- * endpoints, whatever their size or status. An empty body is the exception. */
+ * endpoints, whatever their status. An empty body is the exception. */
 static bool reply_gzips(const struct http_request *request, size_t body_bytes)
 {
-    return http_reply_compresses(request) && request->private->known && body_bytes > 0 &&
-           !request->private->headers.failed;
+    return http_reply_compresses(request, body_bytes) && request->private->known &&
+           body_bytes > 0 && !request->private->headers.failed;
 }
 
 /* Compresses `body` into http->packed in a single call. Returns false if the body is too large,
@@ -217,7 +225,7 @@ static bool reply_send_packed(struct http_request *request, int status, const ch
         }
         body->packed = http_body_new(&http->packed);
     }
-    if (body->packed == NULL || !request->private->gzip) {
+    if (body->packed == NULL || !http_reply_takes_gzip(request, body->bytes.size)) {
         return false;
     }
     http_add_header(request, "Content-Encoding", "gzip");

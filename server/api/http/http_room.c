@@ -122,7 +122,9 @@ void http_room_reply_shared(struct http_request *request, const struct http_read
                             const struct http_meta *meta, struct http_body *body)
 {
     const struct http_body *sent =
-        body != NULL && body->packed != NULL && request->private->gzip ? body->packed : body;
+        body != NULL && body->packed != NULL && http_reply_takes_gzip(request, body->bytes.size)
+            ? body->packed
+            : body;
 
     if (sent == NULL || http_room_admit(request, sent, sent->bytes.size)) {
         http_reply_body(request, result->status, result->content_type, meta, body);

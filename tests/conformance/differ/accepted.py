@@ -263,8 +263,18 @@ def no_gzip_of_no_bytes(step, found, ours, theirs):
     return found[0] == ".headers.Content-Encoding" and theirs["body"] == ""
 
 
+def no_gzip_of_large_local_responses(step, found, ours, theirs):
+    """The limit is 4 KiB, but normalizing has shortened the body."""
+    return (
+        found[0] == ".headers.Content-Encoding"
+        and "Content-Encoding" not in ours["headers"]
+        and len(json.dumps(theirs["body"])) > 2048
+    )
+
+
 RULES = [
     no_gzip_of_no_bytes,
+    no_gzip_of_large_local_responses,
     coordinates_are_reported_not_measured,
     ids_are_checked_before_the_lock_delay,
     events_stay_where_they_are_fired,

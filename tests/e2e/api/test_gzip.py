@@ -25,7 +25,8 @@ MEMORY_MIB_MAX = 48  # memory that the allocator may retain after the responses 
 
 @pytest.fixture(scope="module", name="one")
 def fixture_one():
-    with Site(size=1) as cluster:
+    """The server is on another host, because local clients get no large response with gzip."""
+    with Site(size=1, namespaces=True) as cluster:
         server = cluster.servers[0]
         fill(server)
         yield server

@@ -163,8 +163,7 @@ def test_responses_equal_those_of_http_1(node, ca):
                 "connection",
             }
         packed = client("GET", "/v1/kv/large/?recurse", headers=[("accept-encoding", "gzip")])
-        body = gzip.decompress(packed.body) if node.is_server else packed.body
-        assert json.loads(body) == node.get_json("/v1/kv/large/?recurse")
+        assert json.loads(packed.body) == node.get_json("/v1/kv/large/?recurse")
         assert (
             client("PUT", "/v1/kv/huge", bytes(2_000_000), [("content-length", "2000000")]).status
             == 413

@@ -776,9 +776,72 @@ static void a_server_may_stop_during_gzip(void **state)
     /* teardown() asserts that nothing has leaked. */
 }
 
+static void a_local_client_gets_only_small_responses_with_gzip(void **state)
+{
+    static const struct {
+        const char *request;
+        bool gzip;
+    } cases[] = {
+        {"GET /v1/kv/small?raw", true},
+        {"GET /v1/kv/larger?raw", false},
+        {"GET /v1/kv/large", false},
+        {"GET /v1/kv/long/?recurse", false},
+        {"GET /v1/kv/long/000?recurse&index=1", false},
+    };
+    struct http_fixture *fixture = *state;
+    struct response plain = {0};
+    struct response response = {0};
+    struct client client;
+
+    put_random(fixture, "small", HTTP_GZIP_LOCAL_BYTES_MAX);
+    put_random(fixture, "larger", HTTP_GZIP_LOCAL_BYTES_MAX + 1);
+    put_random(fixture, "large", 400000);
+    put_many(fixture, LONG_COUNT);
+    client_open_from(fixture, &client, "127.0.0.2");
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        /* A shared response has a compressed form after this. */
+        request_both(fixture, cases[i].request, &plain, &response);
+        assert_true(response.gzip);
+        send_request(fixture, &client, cases[i].request, takes_gzip);
+        expect_response(fixture, &client, false, &response);
+        assert_int_equal(response.gzip, cases[i].gzip);
+        assert_true(slice_equal(buffer_slice(&plain.body), buffer_slice(&response.body)));
+    }
+    client_close(&client);
+    http_response_deinit(&plain);
+    http_response_deinit(&response);
+}
+
+/* The server's record of 127.0.0.1, which the tests keep so that it counts as another machine. */
+static struct http_client *remote;
+
+static int setup_remote(void **state)
+{
+    const int rc = setup(state);
+    struct http_fixture *fixture = *state;
+    struct client client;
+
+    client_open(fixture, &client);
+    step_until(fixture, fixture->server.http->conns != NULL);
+    remote = fixture->server.http->conns->client;
+    remote->local = false;
+    remote->count++;
+    client_close(&client);
+    step_until(fixture, fixture->server.http->conns == NULL);
+    return rc;
+}
+
+static int teardown_remote(void **state)
+{
+    struct http_fixture *fixture = *state;
+
+    http_client_put(fixture->server.http, remote);
+    return teardown(state);
+}
+
 int main(int argc, char **argv)
 {
-#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup_remote, teardown_remote)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(accept_encoding_is_read_as_consul_does),
         cmocka_unit_test(a_reused_compressor_round_trips_every_body),
@@ -795,6 +858,7 @@ int main(int argc, char **argv)
         TEST(responses_are_uncompressed_when_all_compressors_are_busy),
         TEST(a_client_that_disconnects_during_gzip_leaks_nothing),
         TEST(a_server_may_stop_during_gzip),
+        TEST(a_local_client_gets_only_small_responses_with_gzip),
     };
 #undef TEST
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

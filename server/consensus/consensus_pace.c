@@ -12,6 +12,7 @@
 #include <sys/timerfd.h>
 #include <unistd.h>
 
+#include "kv/util/macros.h"
 #include "kv/util/units.h"
 #include "server/consensus/consensus_apply.h"
 #include "server/consensus/consensus_internal.h"
@@ -30,6 +31,9 @@ enum {
     /* A consistent read makes the leader send heartbeats to confirm its leadership. A follower that
      * is not needed for a quorum gets such heartbeats no more often than once in this time. */
     PACE_ROUNDS_US = 5000,
+    /* A client whose blocking query has returned usually waits for the next change. Its follower
+     * therefore gets this many further entries without delay. */
+    PACE_WATCHED_ENTRIES = 16,
     PACE_BUSY_US = 400, /* the leader is busy if a write follows the last batch within this time */
     PACE_RESPONSE_US = 12, /* estimated time to apply a write and respond to its client */
     /* A server counts as busy with reads if one request for the leader's commit index covers at
@@ -208,7 +212,28 @@ void consensus_pace_forwarded(struct consensus *consensus, raft_id from, raft_in
 
     assert(last > consensus->apply.index);
     if (server != NULL) {
-        server->awaited_index = last;
+        server->awaited_index = max_u64(server->awaited_index, last);
+    }
+}
+
+void consensus_note_watched(struct consensus *consensus)
+{
+    if (consensus->role == RAFT_LEADER || consensus->leader == 0 ||
+        consensus->apply.index < consensus->pace.watched_index) {
+        return;
+    }
+    consensus->pace.watched_index = consensus->apply.index + PACE_WATCHED_ENTRIES / 2;
+    /* A lost message only means that a commit may be delayed as usual. */
+    (void)peers_send(consensus->peers, consensus->leader, MESSAGE_WATCHED, SLICE_EMPTY);
+    consensus_wake(consensus);
+}
+
+void consensus_on_watched(struct consensus *consensus, raft_id from, struct slice payload)
+{
+    (void)payload;
+    if (consensus->role == RAFT_LEADER) {
+        consensus_pace_forwarded(consensus, from,
+                                 raft_last_index(consensus->raft) + PACE_WATCHED_ENTRIES);
     }
 }
 
@@ -258,16 +283,17 @@ uint64_t consensus_pace_due_ns(struct consensus *consensus, const struct raft_me
     }
     const struct consensus_paced before = *follower;
     const bool commits = before.sent_commit_index < message->commit_index;
+    const bool has_news = commits || message->entry_count > 0;
     const bool catches_up = message->entry_count > 0 &&
                             message->prev_index + message->entry_count < message->commit_index;
 
     follower->sent_commit_index = message->commit_index;
     follower->sent_ns = uv_hrtime();
-    if (pace_is_awaiting(&before) || catches_up ||
+    if ((has_news && pace_is_awaiting(&before)) || catches_up ||
         (message->round != 0 && pace_is_needed(consensus, follower))) {
         return PEERS_AT_ONCE;
     }
-    if (!commits && message->entry_count == 0) {
+    if (!has_news) {
         return pace_after(before.sent_ns, PACE_ROUNDS_US);
     }
     if (follower->sent_ns >= consensus->pace.steady_until_ns) {

@@ -15,7 +15,7 @@ struct consensus_paced {
     uint64_t round;
     uint64_t order; /* arrival order of the follower's last response among those of all followers */
     raft_index sent_commit_index; /* the last commit index sent to the follower */
-    /* index of the last write that the follower forwarded for its own clients */
+    /* index of the last entry for which the follower's own clients are expected to wait */
     raft_index awaited_index;
     uint64_t sent_ns; /* when the last append request for the follower was queued */
 };
@@ -33,6 +33,7 @@ struct consensus_pace {
     uint64_t proposed_ns;     /* when the latest batch was proposed */
     uint64_t steady_until_ns; /* Until then, another batch is expected soon; see PACE_STEADY_US. */
     uint64_t responses;
+    raft_index watched_index; /* A follower sends no MESSAGE_WATCHED before it has applied this. */
     /* one element per server, in the order of the Raft configuration */
     struct consensus_paced servers[RAFT_SERVERS_MAX];
 };
@@ -54,6 +55,8 @@ uint64_t consensus_pace_gather_reads_ns(size_t reads);
  * is the number of those writes. If the result is false, the caller proposes the writes. A leader
  * calls this function in every consensus_end_iteration. */
 bool consensus_pace_gathers(struct consensus *consensus, size_t waiting);
+/* Handles a MESSAGE_WATCHED. */
+void consensus_on_watched(struct consensus *consensus, raft_id from, struct slice payload);
 void consensus_pace_on_response(struct consensus *consensus, const struct raft_message *response);
 /* Records that follower `from` forwarded writes whose entries end at index `last`. Its clients are
  * waiting, so messages to it are not delayed until it knows that these entries are committed. */

@@ -595,9 +595,14 @@ static void read_on_wake(struct watch *watch)
      * too. */
     http_read_unwatch(request);
     request->private->changed = true;
-    if (request->private->phase == HTTP_PHASE_PARKED) {
-        http_read_repeat(request);
+    if (request->private->phase != HTTP_PHASE_PARKED) {
+        return;
     }
+    /* An agent that follows its own records is in no hurry. */
+    if (!request->private->route->agents_only) {
+        consensus_note_watched(request->conn->http->options.consensus);
+    }
+    http_read_repeat(request);
 }
 
 void http_read_wake(struct http_request *request)

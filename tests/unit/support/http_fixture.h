@@ -431,6 +431,11 @@ void consensus_read_within(struct consensus *consensus, struct consensus_read *r
     consensus_read(consensus, read, consistency, done, context);
 }
 
+void consensus_note_watched(struct consensus *consensus)
+{
+    (void)consensus;
+}
+
 void consensus_read_cancel(struct consensus *consensus, struct consensus_read *read)
 {
     struct consensus_read *at;

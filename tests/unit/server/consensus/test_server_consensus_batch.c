@@ -276,6 +276,38 @@ static void a_commit_waits_only_for_an_expected_batch_and_less_than_5_ms(void **
     cluster_free(cluster);
 }
 
+static bool leader_knows_of_watcher(struct cluster *cluster)
+{
+    const struct consensus_paced *servers =
+        cluster->servers[cluster_leader(cluster)].consensus->pace.servers;
+
+    return servers[0].awaited_index + servers[1].awaited_index > 0;
+}
+
+static void a_woken_query_ends_the_delay_of_its_followers_next_commits(void **state)
+{
+    struct cluster *cluster =
+        cluster_new_as((struct cluster_plan){.servers = 2, .raft_multiplier = 3});
+    const int which = cluster_leader(cluster);
+    struct consensus *leader = cluster->servers[which].consensus;
+    struct consensus *follower = cluster->servers[1 - which].consensus;
+    size_t prompt = 0;
+
+    (void)state;
+    cluster_put(cluster, which, "key", "x");
+    cluster_written(cluster);
+    consensus_note_watched(follower);
+    cluster_wait(cluster, leader_knows_of_watcher);
+    raft_index index = raft_last_index(leader->raft);
+
+    leader->pace.steady_until_ns = UINT64_MAX;
+    while (prompt < 100 && commit_due_ns(leader, follower->id, &index) == PEERS_AT_ONCE) {
+        prompt++;
+    }
+    assert_in_range(prompt, 2, 20);
+    cluster_free(cluster);
+}
+
 static bool has_snapshot(struct cluster *cluster)
 {
     return cluster->servers[0].consensus->snapshots.newest.index > 0;
@@ -389,6 +421,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_write_that_follows_a_refusal_is_checked_too),
         cmocka_unit_test(a_batch_of_writes_is_one_message),
         cmocka_unit_test(a_commit_waits_only_for_an_expected_batch_and_less_than_5_ms),
+        cmocka_unit_test(a_woken_query_ends_the_delay_of_its_followers_next_commits),
         cmocka_unit_test(a_write_is_committed_before_a_read_or_after_a_delay_and_survives_a_stop),
         cmocka_unit_test(a_worker_sees_the_entries_up_to_the_configuration_of_its_backup),
         cmocka_unit_test(dns_data_is_committed_before_the_write_is_acknowledged),

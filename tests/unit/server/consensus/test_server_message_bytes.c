@@ -59,6 +59,7 @@ static const struct {
      "01000000000000000200000000000000a1a200000000000000000000000000af03000000000000000000000000000"
      "000"},
     {MESSAGE_SILENT_AGENTS, 44, "ad4286d1ba1b2f3c"},
+    {MESSAGE_WATCHED, 45, ""},
 };
 
 static const struct uuid some_id = {{0xa1, 0xa2, [15] = 0xaf}};

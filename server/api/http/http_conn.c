@@ -247,6 +247,9 @@ void http_body_unref(struct http_body *body)
 
         assert(body->references > 0);
         body->references--;
+        if (body->references == 1 && body->is_kept) {
+            budget_release(&body->charge); /* No peer is to blame for this memory any more. */
+        }
         if (body->references > 0) {
             return;
         }

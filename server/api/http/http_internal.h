@@ -56,6 +56,7 @@ struct http_body {
     /* Reference to the gzip-compressed form, or NULL if it has not been created. */
     struct http_body *packed;
     struct budget_charge charge; /* Paid by the first peer that does not read the body at once. */
+    bool is_kept;                /* One of the references belongs to a struct http_kept. */
 };
 
 struct http_conn;
@@ -117,7 +118,10 @@ struct http_request_private {
     unsigned shared_waits : 2; /* How often the query has waited for an equal one's read. */
     bool is_local_listing : 1; /* The request was passed to http_list_local. */
     bool waits_for_room : 1;   /* The connection is in http_server.room_waiters. */
-    uint64_t ready;            /* http_sharing.clock when the query last became ready to read. */
+    bool is_cached : 1;   /* The read has ?cached, on an endpoint for which Consul has a cache. */
+    bool takes_delta : 1; /* The request's agent keeps bodies, and has the one with `base_id`. */
+    uint64_t base_id;
+    uint64_t ready; /* http_sharing.clock when the query last became ready to read. */
     /* The response that this query is reading for others, or is waiting for. May be NULL. */
     struct http_shared_response *shared;
     /* The state of a response that is sent in chunks (http_chunks.c), or NULL. Owned by the

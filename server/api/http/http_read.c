@@ -123,8 +123,11 @@ void http_read_reply(struct http_request *request, struct http_read_result *resu
         }
         return;
     }
-    http_shared_publish(request, result, body);
-    http_room_reply_shared(request, result, &meta, body);
+    struct http_shared_response *shared = http_shared_publish(request, result, body);
+
+    if (shared == NULL || !http_kept_reply(request, shared, &meta)) {
+        http_room_reply_shared(request, result, &meta, body);
+    }
     http_body_unref(body);
 }
 
@@ -371,13 +374,15 @@ static enum http_work read_work(const struct http_request *request)
 }
 
 /* Patroni never waits for another client's read. A new query for one record usually only parks,
- * which costs less than looking for an equal query. */
+ * which costs less than looking for an equal query. A client passes ?cached if it repeats a query
+ * often. It gets a shared response by the same rules, so that is never older than its own read. */
 static bool read_may_share(const struct http_request *request)
 {
     const struct http_request_private *private = request->private;
 
-    return (private->spec.flags & HTTP_READ_SHARED) != 0 && private->min_index > 0 &&
-           !read_is_patronis(request) && (private->spec.chunk != NULL || private->woken);
+    return (private->spec.flags & HTTP_READ_SHARED) != 0 &&
+           (private->min_index > 0 || private->is_cached) && !read_is_patronis(request) &&
+           (private->spec.chunk != NULL || private->woken);
 }
 
 /* Suspends a query that may use a shared response later. Its watches tell it then whether it would
@@ -390,10 +395,31 @@ static void read_suspend(struct http_request *request)
     http_request_set_phase(request, HTTP_PHASE_QUEUED);
 }
 
+static void read_reply_shared(struct http_request *request, struct http_shared_response *shared,
+                              const struct consensus_freshness *freshness)
+{
+    struct http_request_private *private = request->private;
+    const struct http_meta meta = http_read_meta(request, &shared->result, freshness);
+
+    /* The request keeps its own headers, such as X-Cache. */
+    private->headers.size = private->headers_before;
+    buffer_append_slice(&private->headers, buffer_slice(&shared->headers));
+    if (http_kept_reply(request, shared, &meta)) {
+        return;
+    }
+    if (shared->body != NULL && http_reply_takes_gzip(request, shared->body->bytes.size) &&
+        http_shared_compress(request->conn->http, shared)) {
+        /* Each query compresses one chunk in its turn, so that none depends on another. */
+        read_suspend(request);
+        http_read_enqueue(request);
+    } else {
+        http_room_reply_shared(request, &shared->result, &meta, shared->body);
+    }
+}
+
 /* Serves the request from the read of an equal query. Returns false if it must read itself. */
 static bool read_share(struct http_request *request, const struct consensus_freshness *freshness)
 {
-    struct http_request_private *private = request->private;
     struct http_shared_response *shared = http_shared_find(request);
 
     if (shared == NULL) {
@@ -403,18 +429,8 @@ static bool read_share(struct http_request *request, const struct consensus_fres
         read_suspend(request);
     } else if (shared->result.status == 0 || http_read_blocks(request, shared->result.index)) {
         read_block(request, shared->result.index);
-    } else if (shared->body != NULL && http_reply_takes_gzip(request, shared->body->bytes.size) &&
-               http_shared_compress(request->conn->http, shared)) {
-        /* Each query compresses one chunk in its turn, so that none depends on another. */
-        read_suspend(request);
-        http_read_enqueue(request);
     } else {
-        const struct http_meta meta = http_read_meta(request, &shared->result, freshness);
-
-        /* The request keeps its own headers, such as X-Cache. */
-        private->headers.size = private->headers_before;
-        buffer_append_slice(&private->headers, buffer_slice(&shared->headers));
-        http_room_reply_shared(request, &shared->result, &meta, shared->body);
+        read_reply_shared(request, shared, freshness);
     }
     return true;
 }
@@ -728,9 +744,12 @@ void http_read_start(struct http_request *request, const struct http_read_spec *
         !http_request_charge(request)) {
         return;
     }
-    if ((spec->flags & HTTP_READ_CACHEABLE) != 0 && http_has_param(request, "cached")) {
+    private->is_cached =
+        (spec->flags & HTTP_READ_CACHEABLE) != 0 && http_has_param(request, "cached");
+    if (private->is_cached) {
         http_read_cache_header(request);
     }
+    http_kept_parse(request);
     private->headers_before = (uint32_t)private->headers.size;
     metrics_count(request->conn->http->options.metrics, METRIC_RPC_QUERY, 1);
     http_request_set_phase(request, HTTP_PHASE_READ);

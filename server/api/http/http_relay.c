@@ -1,5 +1,6 @@
 /* Forwards the requests that a client agent cannot serve itself to a server, and returns the
- * response unchanged. upstream.h chooses the server and fails over to another one. A server
+ * response. If the server sends only the changed part of a watched response, the agent rebuilds the
+ * whole one (http_kept.h). upstream.h chooses the server and fails over to another one. A server
  * forwards requests to other datacenters in the same way (http_remote.c), and to another server
  * while it cannot serve them itself.
  *
@@ -44,6 +45,8 @@ struct http_relay {
     bool may_wait;       /* The request may be sent again if there is no memory for its response. */
     bool reserved;       /* http_server.relay_reserved_bytes includes `window_bytes`. */
     size_t window_bytes; /* What the server sends of the response before the client reads it. */
+    bool partial;        /* `head` collects a whole response that lacks a part of its body. */
+    struct http_kept_query kept;
 };
 
 static void relay_on_free(struct http_request *request)
@@ -57,6 +60,7 @@ static void relay_on_free(struct http_request *request)
         upstream_close(relay->exchange);
     }
     buffer_deinit(&relay->head);
+    http_kept_query_end(request->conn->http, &relay->kept);
     free(relay);
 }
 
@@ -108,13 +112,22 @@ static bool relay_accepts(void *context, struct slice start)
     return false;
 }
 
-bool http_relay_retry(struct http_conn *conn)
+bool http_relay_reserve(struct http_conn *conn)
 {
-    if (!relay_reserve(conn->private.relay)) {
-        return false;
+    return conn->private.relay->partial || relay_reserve(conn->private.relay);
+}
+
+static void relay_reply_rebuilt(struct http_request *request);
+
+void http_relay_retry(struct http_conn *conn)
+{
+    struct http_relay *relay = conn->private.relay;
+
+    if (relay->partial) {
+        http_request_continue(&conn->request, relay->head.capacity, relay_reply_rebuilt);
+    } else {
+        upstream_resume(relay->exchange);
     }
-    upstream_resume(conn->private.relay->exchange);
-    return true;
 }
 
 /* --- the response --- */
@@ -157,23 +170,34 @@ static bool relay_replaces(struct slice own, struct slice name)
     return false;
 }
 
+/* Moves the server's headers from `*lines` to `out`, except those in `omitted` and those that this
+ * agent's http_config.response_headers replace. */
+static void relay_copy_headers(const struct http_relay *relay, struct slice *lines,
+                               const char *const *omitted, struct buffer *out)
+{
+    const struct slice own = buffer_slice(&relay->conn->http->response_headers);
+    struct http_header header;
+
+    while (http_header_next(lines, &header)) {
+        if (!relay_replaces(own, header.name) && !slice_is_one_of_nocase(header.name, omitted)) {
+            buffer_append_slice(out, header.line);
+        }
+    }
+}
+
 /* Adds this agent's http_config.response_headers to the response that starts `bytes`, and
  * "Connection: close" if `closes` is true. */
 static struct slice relay_add_headers(struct http_relay *relay, struct slice bytes, bool closes)
 {
+    static const char *const omitted[] = {HTTP_DELTA_HEADER, NULL};
     const struct slice own = buffer_slice(&relay->conn->http->response_headers);
     struct buffer out = {0};
-    struct http_header header;
 
-    if (own.size == 0 && !closes) {
+    if (own.size == 0 && !closes && relay->kept.delta.id == 0) {
         return bytes;
     }
     buffer_append_slice(&out, http_line_next(&bytes));
-    while (http_header_next(&bytes, &header)) {
-        if (!relay_replaces(own, header.name)) {
-            buffer_append_slice(&out, header.line);
-        }
-    }
+    relay_copy_headers(relay, &bytes, omitted, &out);
     buffer_append_slice(&out, own);
     if (closes) {
         http_put_header_text(&out, "Connection", "close");
@@ -202,12 +226,18 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
         const uv_buf_t interim = stream_part(head);
 
         if (http_head_status(head) / 100 != 1) {
+            if (conn->has_token && http_head_status(head) == 200) {
+                budget_set_anonymous(&conn->charge, false); /* The server accepts the token. */
+            }
+            relay->partial = http_kept_query_read_head(&relay->kept, head);
+            if (relay->partial) {
+                break;
+            }
+            http_kept_query_expect(conn->http, &relay->kept, head);
+            http_kept_query_add(&relay->kept, slice_from(bytes.data + size, bytes.size - size));
             relay->headed = true;
             conn->private.status = (uint16_t)http_head_status(head);
             http_quota_note_response(conn, conn->private.status);
-            if (conn->has_token && conn->private.status == 200) {
-                budget_set_anonymous(&conn->charge, false); /* The server accepts the token. */
-            }
             conn->close_after = http_head_closes(head);
             /* Add "Connection: close" if this agent is shutting down, or if a body announced with
              * "Expect: 100-continue" was left unread, which makes it unclear where the next request
@@ -237,7 +267,9 @@ static void relay_on_response(void *context, struct slice bytes)
     struct http_relay *relay = context;
     struct http_conn *conn = relay->conn;
 
-    if (!relay->headed) {
+    if (relay->headed) {
+        http_kept_query_add(&relay->kept, bytes);
+    } else {
         bytes = relay_take_head(relay, bytes);
         if (relay->head.failed || (!relay->headed && relay->head.size > HTTP_HEADERS_BYTES_MAX)) {
             http_conn_close(conn);
@@ -263,6 +295,29 @@ static void relay_on_response(void *context, struct slice bytes)
     http_conn_leave(conn);
 }
 
+/* Responds with the body of which the server has sent only the changed part. */
+static void relay_reply_rebuilt(struct http_request *request)
+{
+    static const char *const omitted[] = {HTTP_DELTA_HEADER, "Content-Length", "Connection", "Date",
+                                          NULL};
+    struct http_relay *relay = request->private->relay;
+    struct slice lines = buffer_slice(&relay->head);
+    const size_t head_bytes = http_head_find(lines, &(size_t){0});
+    const struct slice payload = slice_from(lines.data + head_bytes, lines.size - head_bytes);
+    struct http_body *body = http_kept_query_rebuild(request->conn->http, &relay->kept, payload);
+
+    if (body == NULL) {
+        http_reply_error(request, 500, "failed to rebuild the server's response, try again");
+    } else if (http_room_admit(request, body, body->bytes.size)) {
+        (void)http_line_next(&lines);
+        relay_copy_headers(relay, &lines, omitted, &request->private->headers);
+        http_reply_body(request, 200, NULL, NULL, body);
+    } else {
+        http_room_wait(request);
+    }
+    http_body_unref(body);
+}
+
 static void relay_on_end(void *context, const char *problem)
 {
     struct http_relay *relay = context;
@@ -275,6 +330,9 @@ static void relay_on_end(void *context, const char *problem)
          * sees that the response is truncated. The log and the metrics report a failure. */
         conn->private.status = 500;
         http_conn_close(conn);
+    } else if (problem == NULL && relay->partial) {
+        /* One change can bring hundreds of large responses, and Patroni must not wait for them. */
+        http_request_continue(&conn->request, relay->head.capacity, relay_reply_rebuilt);
     } else if (problem != NULL || !relay->headed) {
         http_conn_set_state(conn, HTTP_CONN_BUSY);
         http_reply_text(&conn->request, 500,
@@ -314,7 +372,8 @@ static bool relay_is_repeatable(const struct http_request *request)
 /* Appends the original request head to `out`. Marks the request as relayed, and adds this agent's
  * default token if the client sent none. The mark comes first, because a server reads the first
  * header of a name. */
-static void relay_put_head(const struct http_request *request, struct buffer *out)
+static void relay_put_head(struct http_request *request, struct http_kept_query *kept,
+                           struct buffer *out)
 {
     const struct http_conn *conn = request->conn;
     const char *token = conn->http->options.acl->tokens[ACL_USE_DEFAULT];
@@ -322,6 +381,7 @@ static void relay_put_head(const struct http_request *request, struct buffer *ou
 
     buffer_append_slice(out, http_line_next(&lines));
     http_put_header_text(out, HTTP_RELAYED_HEADER, "1");
+    http_kept_query_begin(request, kept, out);
     if (http_translates(request)) {
         http_put_header_text(out, UPSTREAM_TRANSLATE_HEADER, "1");
     }
@@ -363,6 +423,7 @@ static bool relay_open(struct http_request *request, struct upstream *local,
                                   : conn->client != NULL ? conn->client->address
                                                          : nobody;
     struct buffer bytes = {0};
+    struct http_kept_query kept = {0};
     const struct upstream_terms terms = {
         .client = client,
         .client_bytes = memcmp(client + 4, nobody, 12) == 0 ? 4 : 16,
@@ -373,7 +434,7 @@ static bool relay_open(struct http_request *request, struct upstream *local,
 
     (void)buffer_reserve(&bytes, conn->head_bytes + request->body.size);
     if (!remote) {
-        relay_put_head(request, &bytes);
+        relay_put_head(request, &kept, &bytes);
     } else if (!http_remote_put_head(request, &bytes)) {
         buffer_deinit(&bytes);
         return false;
@@ -383,10 +444,12 @@ static bool relay_open(struct http_request *request, struct upstream *local,
     if (relay != NULL) {
         buffer_append_slice(&bytes, request->body);
         relay->conn = conn;
+        relay->kept = kept;
         relay->exchange = upstream_open(upstream, &terms, &bytes, &relay_handlers, relay);
     }
     if (relay == NULL || relay->exchange == NULL) {
         buffer_deinit(&bytes);
+        http_kept_query_end(conn->http, &kept);
         free(relay);
         http_reply_error(request, 500, "out of memory");
         return false;

@@ -26,9 +26,10 @@ void http_relay_step(struct http_conn *conn);
 void http_relay_end(struct http_conn *conn);
 /* Called when the forwarded response bytes have been written to the client. */
 void http_relay_sent(struct http_conn *conn);
-/* Sends a request again whose response was dropped for lack of memory. Returns false instead if
- * that memory is still lacking. */
-bool http_relay_retry(struct http_conn *conn);
+/* Reserves the memory for a response that waits for it. Returns false if it is still lacking. */
+bool http_relay_reserve(struct http_conn *conn);
+/* After that, sends the request again, or rebuilds the response if the agent can. */
+void http_relay_retry(struct http_conn *conn);
 /* Makes a forwarded blocking query return its current result. If `overdue` is true, fails it
  * instead. Does nothing to any other request, or once the response has begun. */
 void http_relay_hurry(struct http_conn *conn, bool overdue);

@@ -79,7 +79,7 @@ static void room_on_timer(uv_timer_t *timer)
         const bool relayed = conn->private.relay != NULL;
 
         next = TAILQ_NEXT(conn, deferred);
-        if (!http_room_is_free(&conn->request) || (relayed && !http_relay_retry(conn))) {
+        if (!http_room_is_free(&conn->request) || (relayed && !http_relay_reserve(conn))) {
             continue;
         }
         room_remove(conn);
@@ -87,7 +87,9 @@ static void room_on_timer(uv_timer_t *timer)
         if (conn->private.is_local_listing) {
             http_request_set_phase(&conn->request, HTTP_PHASE_HANDLER);
             http_chunks_start(&conn->request, &(struct consensus_freshness){0}, false);
-        } else if (!relayed) {
+        } else if (relayed) {
+            http_relay_retry(conn);
+        } else {
             http_read_enqueue(&conn->request);
         }
     }

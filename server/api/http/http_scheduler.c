@@ -137,6 +137,7 @@ void http_scheduler_init(struct http_server *http)
         TAILQ_INIT(&http->queues[i]);
     }
     TAILQ_INIT(&http->sharing.complete);
+    TAILQ_INIT(&http->sharing.kept.by_use);
     TAILQ_INIT(&http->streams);
     TAILQ_INIT(&http->streams_queued);
     TAILQ_INIT(&http->follows);

@@ -114,6 +114,8 @@ static void sharing_shrink(struct http_server *http, size_t bytes)
 static bool shared_charge(struct http_server *http, struct http_shared_response *shared,
                           const struct buffer *body)
 {
+    const size_t bytes_max = HTTP_SHARED_TOTAL_BYTES_MAX - http->sharing.kept.bytes;
+
     if (body->size > HTTP_SHARED_BYTES_MAX) {
         return false;
     }
@@ -121,8 +123,8 @@ static bool shared_charge(struct http_server *http, struct http_shared_response 
     shared->bytes = sizeof(*shared) + shared->key.capacity + shared->headers.capacity +
                     body->capacity + body->size;
     http->sharing.bytes += shared->bytes;
-    sharing_shrink(http, HTTP_SHARED_TOTAL_BYTES_MAX);
-    return http->sharing.bytes <= HTTP_SHARED_TOTAL_BYTES_MAX;
+    sharing_shrink(http, bytes_max);
+    return http->sharing.bytes <= bytes_max;
 }
 
 /* --- reading for others --- */
@@ -201,15 +203,16 @@ bool http_shared_grow(struct http_request *request, const struct buffer *body)
     return false;
 }
 
-void http_shared_publish(struct http_request *request, const struct http_read_result *result,
-                         struct http_body *body)
+struct http_shared_response *http_shared_publish(struct http_request *request,
+                                                 const struct http_read_result *result,
+                                                 struct http_body *body)
 {
     struct http_request_private *private = request->private;
     struct http_shared_response *shared = private->shared;
     struct http_server *http = request->conn->http;
 
     if (shared == NULL) {
-        return;
+        return NULL;
     }
     assert(shared->reader == request);
     if (private->headers.size > private->headers_before) {
@@ -219,7 +222,7 @@ void http_shared_publish(struct http_request *request, const struct http_read_re
     if (result->error || private->headers.failed || shared->headers.failed ||
         (body != NULL && !shared_charge(http, shared, &body->bytes))) {
         http_shared_leave(request);
-        return;
+        return NULL;
     }
     if (body != NULL) {
         shared->body = http_body_ref(body);
@@ -231,6 +234,7 @@ void http_shared_publish(struct http_request *request, const struct http_read_re
     TAILQ_INSERT_TAIL(&http->sharing.complete, shared, entry);
     shared_resume_waiting(shared);
     http_scheduler_start_timer(http);
+    return shared;
 }
 
 /* --- using the response of another query --- */
@@ -381,4 +385,5 @@ void http_sharing_close(struct http_server *http)
     }
     assert(http->sharing.bytes == 0);
     hash_table_deinit(&http->sharing.by_key);
+    http_kept_close(http);
 }

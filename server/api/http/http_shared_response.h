@@ -1,7 +1,8 @@
 #ifndef SERVER_API_HTTP_HTTP_SHARED_RESPONSE_H
 #define SERVER_API_HTTP_HTTP_SHARED_RESPONSE_H
 
-/* Lets equal blocking queries use one response. One query reads, and the others wait for it.
+/* Lets equal blocking queries, and those with ?cached, use one response. One query reads, and the
+ * others wait for it.
  *
  * A client must not be able to tell. Queries are therefore equal only if their parameters and what
  * their tokens may read are equal. A query uses a response only if the store has not changed since
@@ -9,11 +10,12 @@
 
 #include "kv/util/hash_table.h"
 #include "server/api/http/http.h"
+#include "server/api/http/http_kept.h"
 #include "server/api/http/http_queue.h"
 
 enum {
-    /* Maximum memory of all shared responses, including those that are still being read or sent.
-     * Further queries are served singly. */
+    /* Maximum memory of all shared responses, including those that are still being read or sent,
+     * and of the kept bodies. Further queries are served singly. */
     HTTP_SHARED_TOTAL_BYTES_MAX = 64 * 1024 * 1024,
     /* Maximum size of one shared response. A longer listing is streamed to each client. */
     HTTP_SHARED_BYTES_MAX = 16 * 1024 * 1024,
@@ -37,7 +39,8 @@ struct http_shared_response {
     struct http_body *body; /* A reference, or NULL if there is no body. */
     struct http_gzip *gzip; /* Owned. NULL unless the body is being compressed into `packed`. */
     struct buffer packed;
-    size_t taken; /* Bytes of the body that have been compressed. */
+    size_t taken;     /* Bytes of the body that have been compressed. */
+    uint64_t kept_id; /* The ID under which the body has been kept for agents, or 0. */
 };
 
 /* The shared responses of a server. */
@@ -49,6 +52,7 @@ struct http_sharing {
     uint64_t applied_index; /* The store's applied index when a query last looked. */
     uint64_t changed;       /* The clock when the store was last found to have changed. */
     uint64_t replaced;      /* The clock when the whole state was last replaced. */
+    struct http_kept_table kept;
 };
 
 /* Frees the responses that no query has used since the previous call. */
@@ -71,9 +75,11 @@ bool http_shared_compress(struct http_server *http, struct http_shared_response 
  * it is within the limits. Otherwise ends the sharing, and the others read for themselves. */
 bool http_shared_grow(struct http_request *request, const struct buffer *body);
 /* Offers the result of the request's read to others, and takes a reference to `body`, which may be
- * NULL. An error, or a response that exceeds the limit on memory, is not shared. */
-void http_shared_publish(struct http_request *request, const struct http_read_result *result,
-                         struct http_body *body);
+ * NULL. An error, or a response that exceeds the limit on memory, is not shared. Returns
+ * the shared response, which is valid as one from http_shared_find, or NULL. */
+struct http_shared_response *http_shared_publish(struct http_request *request,
+                                                 const struct http_read_result *result,
+                                                 struct http_body *body);
 /* Ends the request's wait for another, or its read for others. One of those then reads instead. */
 void http_shared_leave(struct http_request *request);
 

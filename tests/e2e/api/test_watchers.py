@@ -1,6 +1,7 @@
 """Tests many blocking queries at once. Equal ones share a response, which no client may notice, and
 Patroni does not wait behind them. test_server_http_shared.c covers the order of events exactly."""
 import contextlib
+import itertools
 import json
 import os
 import random
@@ -107,7 +108,10 @@ def compare(server, clients, dice, woken):
     earlier = unshared_outcomes(clients) if woken else [None] * len(clients)
     for client in clients:
         mode = dice.choice(("", "&stale", "&consistent"))
-        client.send("%s&wait=%s&index=%d" % (mode, wait, client.index or 1))
+        if mode != "&consistent" and not woken and dice.random() < 0.3:
+            client.send(mode + "&cached")
+        else:
+            client.send("%s&wait=%s&index=%d" % (mode, wait, client.index or 1))
     if woken:
         wake_all(server, dice)
         index += 1
@@ -204,7 +208,11 @@ def test_only_a_shared_response_is_compressed_for_an_agents_local_client():
         agent.client_address = "127.0.0.1"
         for query in ("1", "?recurse", "?recurse&index=1&unknown") * 2:
             assert not is_compressed(query)
-        wait_for("a shared response", lambda: is_compressed("?recurse&index=1"))
+        # The agent has no earlier body for a query that it sees for the first time.
+        queries = map("?recurse&index=1&max_stale={}s".format, itertools.count(1))
+        wait_for("a shared response", lambda: is_compressed(next(queries)))
+        is_compressed("?recurse&index=1")
+        assert not is_compressed("?recurse&index=1"), "the agent has compressed what it rebuilt"
 
 
 @pytest.mark.deep

@@ -1,12 +1,13 @@
 """A large catalog, and clients that watch it as consul-template does."""
 import gzip
 import http.client
+import re
 import time
 import uuid
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from harness.agent import Agent
+from harness.agent import SERVER_PORT, Agent
 from harness.waiting import wait_for
 
 MANY_CONNECTIONS = {"limits": {"http_max_conns_per_client": 2000}}
@@ -53,6 +54,16 @@ class Watcher:
 def cpu_ms(*agents: Agent) -> float:
     clocks = (~agent.process.pid << 3 | 2 for agent in agents)  # as clock_getcpuclockid(3)
     return sum(map(time.clock_gettime, clocks)) * 1e3
+
+
+def sent_bytes(*servers: Agent) -> int:
+    """Returns what the servers have written to the open connections to their server ports."""
+    total = 0
+    for server in servers:
+        sockets = server.host.run("ss", "-Hti", "src", "%s:%d" % (server.address, SERVER_PORT))
+        total += sum(map(int, re.findall(r"bytes_sent:(\d+)", sockets)))
+        total -= sum(map(int, re.findall(r"bytes_retrans:(\d+)", sockets)))
+    return total
 
 
 def wait_idle(*agents: Agent, seconds: float = 0.1) -> None:

@@ -280,6 +280,62 @@ static void queries_are_served_singly_at_the_limit_on_memory(void **state)
     step_until(fixture, sharing->bytes == 0);
 }
 
+/* Sends a query as if an agent that has the body `base_id` had relayed it, and changes the key.
+ * Returns the delta of the response. */
+static struct http_delta delta_after_change(struct http_fixture *fixture, unsigned path,
+                                            uint64_t base_id, const char *value)
+{
+    struct http_delta delta;
+    struct client client;
+    char target[32];
+
+    listing.reads = 0;
+    listing.stalls = true;
+    (void)snprintf(target, sizeof(target), "test/%u?index=1", path);
+    put(fixture, "k", value);
+    struct http_conn *conn = query(fixture, &client, target);
+
+    conn->private.takes_delta = true;
+    conn->private.base_id = base_id;
+    listing.stalls = false;
+    client_expect(fixture, &client, "\r\n\r\n", 1);
+    assert_true(http_delta_parse(
+        http_head_value(slice_from(client.data, client.size), HTTP_DELTA_HEADER), &delta));
+    client_close(&client);
+    assert_in_range(fixture->server.http->sharing.kept.bytes, 1, HTTP_KEPT_BYTES_MAX);
+    return delta;
+}
+
+static void a_base_must_be_a_recent_body_of_the_same_query(void **state)
+{
+    enum { SIZE = 400 * 1000 };
+    static char value[SIZE + 1];
+
+    memset(value, 'a', SIZE);
+    const uint64_t first = delta_after_change(*state, 0, 0, value).id;
+
+    /* An equal body keeps its ID, so it displaces no version. */
+    for (int i = 0; i < 10; i++) {
+        assert_int_equal(delta_after_change(*state, 0, first, value).id, first);
+    }
+    value[1000] = 'b';
+    struct http_delta delta = delta_after_change(*state, 0, first, value);
+
+    assert_int_equal(delta.prefix, 1000);
+    assert_int_equal(delta.suffix, SIZE - 1001);
+    assert_int_equal(delta_after_change(*state, 1, first, value).prefix, 0);
+    for (int i = 0; i < 10; i++) {
+        value[1000]++;
+        delta = delta_after_change(*state, 0, delta.id, value);
+        assert_int_equal(delta.prefix, 1000);
+    }
+    assert_int_equal(delta_after_change(*state, 0, first, value).prefix, 0);
+    for (unsigned path = 2; path < 3 + HTTP_KEPT_BYTES_MAX / SIZE; path++) {
+        (void)delta_after_change(*state, path, 0, value);
+    }
+    assert_int_equal(delta_after_change(*state, 0, delta.id, value).prefix, 0);
+}
+
 static void a_held_read_never_gets_the_response_of_one_that_was_not_held(void **state)
 {
     static uint64_t hold_ms;
@@ -464,6 +520,7 @@ int main(int argc, char **argv)
         TEST(all_equal_queries_with_an_index_from_before_a_restore_return),
         TEST(clients_that_disconnect_or_stall_hold_up_no_other),
         TEST(queries_are_served_singly_at_the_limit_on_memory),
+        TEST(a_base_must_be_a_recent_body_of_the_same_query),
         TEST(a_held_read_never_gets_the_response_of_one_that_was_not_held),
         TEST(the_peers_alternate),
         TEST(a_tokens_only_request_passes_a_flood_from_its_host),

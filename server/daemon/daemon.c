@@ -531,7 +531,7 @@ static void daemon_on_watchdog(uv_timer_t *handle)
     if (now_ms >= life->trim_ms) {
         life->trim_ms = now_ms + DAEMON_TRIM_MS;
         process_tame_allocator(true);
-        process_trim();
+        process_trim(&life->loop);
     }
     if (life->drop_pages_ms != 0 && now_ms >= life->drop_pages_ms) {
         life->drop_pages_ms = daemon->config->server ? 0 : now_ms + DAEMON_DROP_MS;

@@ -46,6 +46,10 @@ enum {
     PROCESS_PAD_BYTES = 1 << 17, /* The heap grows by at least this much at a time. */
     /* process_trim leaves this much at the top of the heap, which is enough for a health check. */
     PROCESS_SPARE_BYTES = 1 << 15,
+    /* The most free heap that process_trim returns on the event loop. That takes a few
+     * milliseconds. A worker returns more, in pieces of the second size. */
+    PROCESS_TRIM_BYTES_MAX = 32 << 20,
+    PROCESS_PIECE_BYTES = 256 << 10,
     /* Number of malloc arenas. malloc_trim shrinks only the first one. */
     PROCESS_ARENAS_MAX = 1,
     /* An open file limit below this value causes a warning. It is too low for the permitted number
@@ -79,10 +83,70 @@ void process_enlarge_pool(void)
     (void)setenv("UV_THREADPOOL_SIZE", "8", 0);
 }
 
-void process_trim(void)
+#ifdef __GLIBC__
+/* The job of process_trim. Only the event loop uses `running`. */
+static struct {
+    uv_work_t request;
+    size_t free_bytes;
+    bool running;
+} process_trimmer;
+
+/* malloc_trim holds the heap's lock while the kernel frees the pages, so on any thread it would
+ * stop the event loop. This function first takes the free memory in pieces, and drops their pages
+ * without that lock. Little is then left for malloc_trim. */
+static void process_on_trim(uv_work_t *request)
+{
+    const size_t page = (size_t)sysconf(_SC_PAGESIZE);
+    void **last = NULL; /* Each piece begins with a pointer to the previous one. */
+
+    (void)request;
+    for (size_t i = 0; i < process_trimmer.free_bytes / PROCESS_PIECE_BYTES; i++) {
+        void **piece = malloc(PROCESS_PIECE_BYTES);
+
+        if (piece == NULL) {
+            break;
+        }
+        *piece = last;
+        last = piece;
+        /* Only whole pages after the pointer belong to the piece alone. */
+        const size_t skipped = page - (uintptr_t)(piece + 1) % page + sizeof(*piece);
+
+        (void)madvise((char *)piece + skipped, (PROCESS_PIECE_BYTES - skipped) / page * page,
+                      MADV_DONTNEED);
+    }
+    while (last != NULL) {
+        void **previous = *last;
+
+        free(last);
+        last = previous;
+    }
+    (void)malloc_trim(PROCESS_SPARE_BYTES);
+}
+
+static void process_on_trimmed(uv_work_t *request, int status)
+{
+    (void)request;
+    (void)status;
+    process_trimmer.running = false;
+}
+#endif
+
+void process_trim(uv_loop_t *loop)
 {
 #ifdef __GLIBC__
-    (void)malloc_trim(PROCESS_SPARE_BYTES);
+    if (process_trimmer.running) {
+        return;
+    }
+    process_trimmer.free_bytes = mallinfo2().fordblks;
+    if (process_trimmer.free_bytes <= PROCESS_TRIM_BYTES_MAX) {
+        (void)malloc_trim(PROCESS_SPARE_BYTES);
+        return;
+    }
+    process_trimmer.running = true;
+    /* This fails only for a missing callback. */
+    (void)uv_queue_work(loop, &process_trimmer.request, process_on_trim, process_on_trimmed);
+#else
+    (void)loop;
 #endif
 }
 

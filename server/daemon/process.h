@@ -8,6 +8,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include <uv.h>
+
 #include "kv/util/errmsg.h"
 #include "kv/util/uuid.h"
 
@@ -20,8 +22,8 @@ void process_tame_allocator(bool started);
  * before the pool is first used. Cannot fail. */
 void process_enlarge_pool(void);
 /* Returns free pages in the middle of the heap to the system. A burst of requests leaves many such
- * pages behind. */
-void process_trim(void);
+ * pages behind. If there are very many, as after a restore, a worker of `loop` does this. */
+void process_trim(uv_loop_t *loop);
 /* Drops the read-only pages of the program and its libraries from resident memory. Many of these
  * pages are needed only at startup. A page that is used again comes back from the page cache. This
  * halves the resident memory of an idle agent. */

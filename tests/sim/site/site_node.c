@@ -402,8 +402,9 @@ WRAP(void, process_tame_allocator, (bool started))
     (void)started;
 }
 
-WRAP(void, process_trim, (void))
+WRAP(void, process_trim, (uv_loop_t * loop))
 {
+    (void)loop;
 }
 
 WRAP(void, process_drop_start, (void))

@@ -194,7 +194,8 @@ class Product:
     # --- commands ---
 
     def _environment(self):
-        variables = {"PATH": os.environ["PATH"], "SHELL": "/bin/sh"}
+        # As in all benchmarks, the system's openssl.cnf must not choose a costly key exchange.
+        variables = {"PATH": os.environ["PATH"], "SHELL": "/bin/sh", "OPENSSL_CONF": os.devnull}
         if self.etcd:
             prefix, names = "ETCDCTL_", ("CACERT", "CERT", "KEY")
             own = {"ENDPOINTS": self.url(self.leader, ETCD_PORT), "COMMAND_TIMEOUT": "60s"}

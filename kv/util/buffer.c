@@ -26,7 +26,8 @@ void buffer_clear(struct buffer *buffer)
     buffer->failed = false;
 }
 
-char *buffer_reserve(struct buffer *buffer, size_t size)
+/* Is not inlined, so that the appends which find room need no stack frame. */
+__attribute__((noinline)) static char *buffer_grow(struct buffer *buffer, size_t size)
 {
     assert(buffer->size <= buffer->capacity);
     if (buffer->failed) {
@@ -50,6 +51,13 @@ char *buffer_reserve(struct buffer *buffer, size_t size)
         buffer->capacity = capacity;
     }
     return buffer->data + buffer->size;
+}
+
+char *buffer_reserve(struct buffer *buffer, size_t size)
+{
+    const bool fits = !buffer->failed && buffer->capacity - buffer->size > size;
+
+    return fits ? buffer->data + buffer->size : buffer_grow(buffer, size);
 }
 
 void buffer_append(struct buffer *buffer, const void *data, size_t size)
@@ -86,9 +94,10 @@ void buffer_append_char(struct buffer *buffer, char c)
 void buffer_printf(struct buffer *buffer, const char *format, ...)
 {
     va_list arguments;
+    char text[256]; /* Most texts fit, and are then formatted only once. */
 
     va_start(arguments, format);
-    const int size = vsnprintf(NULL, 0, format, arguments);
+    const int size = vsnprintf(text, sizeof(text), format, arguments);
     va_end(arguments);
     if (size < 0) {
         buffer->failed = true;
@@ -100,9 +109,13 @@ void buffer_printf(struct buffer *buffer, const char *format, ...)
     if (at == NULL) {
         return;
     }
-    va_start(arguments, format);
-    (void)vsnprintf(at, (size_t)size + 1, format, arguments);
-    va_end(arguments);
+    if ((size_t)size < sizeof(text)) {
+        memcpy(at, text, (size_t)size + 1);
+    } else {
+        va_start(arguments, format);
+        (void)vsnprintf(at, (size_t)size + 1, format, arguments);
+        va_end(arguments);
+    }
     buffer->size += (size_t)size;
 }
 

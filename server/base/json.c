@@ -35,43 +35,84 @@ static bool json_is_plain(unsigned char c)
     return (plain[c / 64] >> c % 64 & 1) != 0;
 }
 
-void json_put_string(struct buffer *out, struct slice text)
+/* Like json_is_plain, for eight bytes at once. An ASCII byte gets its top bit from a subtraction
+ * only if it, or a byte before it, is smaller than what is subtracted. */
+static bool json_word_is_plain(uint64_t word)
 {
-    const unsigned char *bytes = (const unsigned char *)text.data;
+    const uint64_t each = UINT64_MAX / 0xff;
+    const uint64_t control = word - each * ' ';
+    const uint64_t quote_or_ampersand = ((word | each * ('"' ^ '&')) ^ each * '&') - each;
+    const uint64_t angle = ((word | each * ('<' ^ '>')) ^ each * '>') - each;
+    const uint64_t backslash = (word ^ each * '\\') - each;
+
+    return ((word | control | quote_or_ampersand | angle | backslash) & each * 0x80) == 0;
+}
+
+/* Copies the plain bytes at the start of `text`, and returns their number. `to` must have room for
+ * all of `text`. */
+static size_t json_copy_plain(char *to, struct slice text)
+{
+    uint64_t word;
     size_t at = 0;
 
-    buffer_append_char(out, '"');
-    while (at < text.size) {
-        size_t plain = at;
+    while (at < text.size && text.size >= sizeof(word)) {
+        const size_t start = min_u64(at, text.size - sizeof(word)); /* The last word may overlap. */
 
-        while (plain < text.size && json_is_plain(bytes[plain])) {
-            plain++;
-        }
-        buffer_append(out, text.data + at, plain - at);
-        at = plain;
-        if (at == text.size) {
+        memcpy(&word, text.data + start, sizeof(word));
+        if (!json_word_is_plain(word)) {
             break;
         }
-        if (bytes[at] < 0x80) {
-            json_put_escape(out, bytes[at]);
-            at++;
-            continue;
-        }
-        const size_t size = rune_size(text, at);
-
-        if (size == 0) {
-            buffer_append_text(out, "\\ufffd");
-            at++;
-        } else if (size == 3 && bytes[at] == 0xe2 && bytes[at + 1] == 0x80 &&
-                   (bytes[at + 2] & 0xfe) == 0xa8) {
-            buffer_append_text(out, bytes[at + 2] == 0xa8 ? "\\u2028" : "\\u2029");
-            at += 3;
-        } else {
-            buffer_append(out, text.data + at, size);
-            at += size;
-        }
+        memcpy(to + start, &word, sizeof(word));
+        at = start + sizeof(word);
     }
-    buffer_append_char(out, '"');
+    for (; at < text.size && json_is_plain((unsigned char)text.data[at]); at++) {
+        to[at] = text.data[at];
+    }
+    return at;
+}
+
+/* Appends the first character of `text`, which is not plain. Returns its size in `text`. */
+static size_t json_put_special(struct buffer *out, struct slice text)
+{
+    const unsigned char *bytes = (const unsigned char *)text.data;
+
+    if (bytes[0] < 0x80) {
+        json_put_escape(out, bytes[0]);
+        return 1;
+    }
+    const size_t size = rune_size(text, 0);
+
+    if (size == 0) {
+        buffer_append_text(out, "\\ufffd");
+        return 1;
+    }
+    if (size == 3 && bytes[0] == 0xe2 && bytes[1] == 0x80 && (bytes[2] & 0xfe) == 0xa8) {
+        buffer_append_text(out, bytes[2] == 0xa8 ? "\\u2028" : "\\u2029");
+    } else {
+        buffer_append(out, text.data, size);
+    }
+    return size;
+}
+
+void json_put_string(struct buffer *out, struct slice text)
+{
+    char *to = buffer_reserve(out, text.size + sizeof("\"\"") - 1);
+
+    if (to != NULL) {
+        *to++ = '"';
+    }
+    while (to != NULL) {
+        size_t done = json_copy_plain(to, text);
+
+        out->size = (size_t)(to + done - out->data);
+        if (done == text.size) {
+            out->data[out->size++] = '"';
+            return;
+        }
+        done += json_put_special(out, slice_from(text.data + done, text.size - done));
+        text = slice_from(text.data + done, text.size - done);
+        to = buffer_reserve(out, text.size + 1);
+    }
 }
 
 void json_put_u64(struct buffer *out, uint64_t value)

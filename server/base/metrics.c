@@ -531,7 +531,12 @@ static void metrics_put_labels(const struct metrics_entry *entry, struct buffer 
 static void metrics_put_number(struct buffer *out, const char *name, double value)
 {
     json_member(out, name);
-    buffer_printf(out, "%.17g", isfinite(value) ? value : 0);
+    /* Most values are counts, and printf is slow. */
+    if (value >= 0 && value <= UINT32_MAX && !(value > floor(value))) {
+        json_put_u64(out, (uint64_t)value);
+    } else {
+        buffer_printf(out, "%.17g", isfinite(value) ? value : 0);
+    }
 }
 
 static void metrics_put_sum(struct buffer *out, const struct metrics_sum *sum)

@@ -266,6 +266,34 @@ static void test_strings_are_escaped_as_go_escapes_them(void **state)
     }
 }
 
+/* Longer strings are examined a word at a time, and a single byte never is. */
+static void test_every_byte_is_escaped_alike_at_every_position(void **state)
+{
+    static const char plain[] = " !#%'=?[]~\x7f;0aZ(. !#%'=?[";
+
+    (void)state;
+    for (unsigned byte = 0; byte <= UINT8_MAX; byte++) {
+        struct buffer alone = {0};
+
+        json_put_string(&alone, slice_from(&(char){(char)byte}, 1));
+        for (size_t size = 1; size < sizeof(plain); size++) {
+            for (size_t at = 0; at < size; at++) {
+                struct buffer out = {0}, expected = {0};
+                char text[sizeof(plain)];
+
+                memcpy(text, plain, size);
+                text[at] = (char)byte;
+                buffer_printf(&expected, "\"%.*s%.*s%.*s\"%c", (int)at, plain, (int)alone.size - 2,
+                              alone.data + 1, (int)(size - at - 1), plain + at + 1, '\0');
+                json_put_string(&out, slice_from(text, size));
+                assert_text(expected.data, &out, expected.data);
+                buffer_deinit(&expected);
+            }
+        }
+        buffer_deinit(&alone);
+    }
+}
+
 static void test_base64_encodes_all_remainders(void **state)
 {
     static const struct {
@@ -436,6 +464,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_targets_become_paths_and_parameters),
         cmocka_unit_test(test_parameters_are_limited),
         cmocka_unit_test(test_strings_are_escaped_as_go_escapes_them),
+        cmocka_unit_test(test_every_byte_is_escaped_alike_at_every_position),
         cmocka_unit_test(test_base64_encodes_all_remainders),
         cmocka_unit_test(base64_agrees_with_openssl),
         cmocka_unit_test(test_pretty_output_matches_go),

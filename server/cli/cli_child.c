@@ -34,32 +34,10 @@ static void child_input(int input)
     }
 }
 
-/* Replaces the process with the child command. On failure, returns with errno set. */
-static void child_exec(const struct cli_child *child)
-{
-    char standard[] = "/bin/sh";
-    char *shell = getenv("SHELL");
-    char option[] = "-c";
-    struct buffer line = {0};
-
-    if (!child->shell) {
-        (void)execvp(child->argv[0], child->argv);
-        return;
-    }
-    for (int i = 0; i < child->argc; i++) {
-        buffer_append_text(&line, i > 0 ? " " : "");
-        buffer_append_text(&line, child->argv[i]);
-    }
-    buffer_append_char(&line, 0);
-    shell = shell == NULL || shell[0] == '\0' || child->ignores_user_shell ? standard : shell;
-    if (!line.failed) {
-        (void)execvp(shell, (char *[]){shell, option, line.data, NULL});
-    }
-}
-
-/* Runs in the child process, and does not return. If the command cannot be executed, writes errno
- * to `report` unless that is -1, and exits with status 127, as a shell does. */
-static void child_run(const struct cli_child *child, pid_t parent, int report)
+/* Runs in a child that shares the parent's memory, so it only makes system calls. If the command
+ * cannot be executed, writes errno to `report`, and exits with status 127, as a shell does. */
+static _Noreturn void child_run(const struct cli_child *child, char *const *argv, pid_t parent,
+                                int report)
 {
     child_follow(parent, SIGTERM);
     (void)signal(SIGINT, SIG_DFL);
@@ -68,44 +46,83 @@ static void child_run(const struct cli_child *child, pid_t parent, int report)
         (void)setpgid(0, 0); /* fails only for the leader of a session */
     }
     child_input(child->input);
-    if (child->name != NULL) {
-        (void)setenv(child->name, child->variable, 1); /* fails only if out of memory */
-    }
-    child_exec(child);
+    (void)execvp(argv[0], argv);
     const int error = errno;
 
-    if (report >= 0) {
-        (void)!write(report, &error, sizeof(error));
-    } else if (!child->shell) {
-        (void)fprintf(stderr, "%s: %s\n", child->argv[0], strerror(error));
-    }
+    (void)!write(report, &error, sizeof(error));
     _exit(127);
+}
+
+/* Copying this process would take longer than a short handler runs. posix_spawn() copies nothing
+ * either, but cannot make the child follow its parent. */
+__attribute__((noinline)) static pid_t child_vfork(const struct cli_child *child, char *const *argv,
+                                                   int report)
+{
+    const pid_t parent = getpid();
+    const pid_t pid = vfork(); /* NOLINT(clang-analyzer-security.insecureAPI.vfork) */
+
+    if (pid == 0) {
+        child_run(child, argv, parent, report); /* NOLINT(clang-analyzer-unix.Vfork) */
+    }
+    return pid;
+}
+
+/* Like cli_child_start, with the final arguments and environment. */
+static pid_t child_spawn(const struct cli_child *child, char *const *argv)
+{
+    int report[2];
+
+    if (pipe2(report, O_CLOEXEC) != 0) {
+        return -1;
+    }
+    pid_t pid = child_vfork(child, argv, report[1]);
+    int error = errno;
+
+    (void)close(report[1]);
+    /* A successful exec closes the pipe without a report. */
+    const bool failed = read(report[0], &error, sizeof(error)) > 0;
+
+    (void)close(report[0]);
+    if (failed && child->supervised) {
+        cli_child_kill(&pid, NULL);
+        pid = -1;
+    } else if (failed && !child->shell) {
+        (void)fprintf(stderr, "%s: %s\n", argv[0], strerror(error));
+    }
+    errno = error;
+    return pid;
 }
 
 pid_t cli_child_start(const struct cli_child *child)
 {
-    const pid_t parent = getpid();
-    int report[2] = {-1, -1};
+    char standard[] = "/bin/sh";
+    char *shell = getenv("SHELL");
+    char option[] = "-c";
+    struct buffer line = {0}, variable = {0};
+    pid_t pid = -1;
 
-    cli_disconnect();
-    if (child->supervised && pipe2(report, O_CLOEXEC) != 0) {
-        return -1;
+    for (int i = 0; i < child->argc; i++) {
+        buffer_printf(&line, "%s%s", i > 0 ? " " : "", child->argv[i]);
     }
-    pid_t pid = fork();
-    int error = errno;
+    buffer_append_char(&line, 0);
+    shell = shell == NULL || shell[0] == '\0' || child->ignores_user_shell ? standard : shell;
+    if (child->name != NULL) {
+        /* setenv() would keep each value for ever. */
+        buffer_printf(&variable, "%s=%s%c", child->name, child->variable, 0);
+        variable.failed = variable.failed || putenv(variable.data) != 0;
+    }
+    errno = ENOMEM;
+    if (!line.failed && !variable.failed) {
+        pid = child_spawn(child,
+                          child->shell ? (char *[]){shell, option, line.data, NULL} : child->argv);
+    }
+    const int error = errno;
 
-    if (pid == 0) {
-        child_run(child, parent, report[1]);
+    if (child->name != NULL) {
+        (void)unsetenv(child->name); /* fails only for an invalid name */
     }
-    if (child->supervised) {
-        (void)close(report[1]);
-        /* A successful exec closes the pipe without a report. */
-        if (read(report[0], &error, sizeof(error)) > 0) {
-            cli_child_kill(&pid, NULL);
-            pid = -1;
-        }
-        (void)close(report[0]);
-    }
+    buffer_deinit(&line);
+    buffer_deinit(&variable);
     errno = error;
     return pid;
 }
@@ -113,12 +130,11 @@ pid_t cli_child_start(const struct cli_child *child)
 pid_t cli_child_fork(void (*run)(void *context), void *context)
 {
     const pid_t parent = getpid();
-
-    cli_disconnect();
     const pid_t pid = fork();
 
     if (pid == 0) {
         child_follow(parent, SIGKILL);
+        cli_leave_connection();
         /* Ctrl-C signals the whole process group, and systemd all processes of a unit. The child
          * ignores both, so that the parent decides when the child stops. */
         (void)signal(SIGINT, SIG_IGN);

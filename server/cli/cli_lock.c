@@ -41,6 +41,8 @@ enum {
     LOCK_DELAY_RETRY_S = 1,
     LOCK_MONITOR_RETRIES = 3, /* default of -monitor-retry */
     LOCK_MONITOR_RETRY_S = 1,
+    /* The release after a job that is shorter than this needs no new connection. */
+    LOCK_KEEP_CONNECTION_MS = 1000,
     LOCK_CHILD_GRACE_MS = 5000, /* time between sending SIGTERM and SIGKILL to the child */
 };
 
@@ -650,8 +652,9 @@ static sigset_t lock_signals(void)
     return signals;
 }
 
-/* Waits until a process ends or a signal arrives, for at most `timeout_ms`. */
-static void lock_wait(uint64_t timeout_ms)
+/* Waits until a process ends or a signal arrives, for at most `timeout_ms`. Returns false if the
+ * time has run out. */
+static bool lock_wait(uint64_t timeout_ms)
 {
     const sigset_t signals = lock_signals();
     const struct timespec timeout = {.tv_sec = (time_t)(timeout_ms / MS_PER_S),
@@ -661,6 +664,7 @@ static void lock_wait(uint64_t timeout_ms)
     if (number == SIGINT || number == SIGTERM) {
         lock_signalled = number;
     }
+    return number > 0;
 }
 
 /* Sends SIGTERM to the child, and SIGKILL if it does not end in time. Waits for its end. */
@@ -680,7 +684,7 @@ static void lock_terminate(struct lock *lock, int *status)
             cli_child_kill(&lock->child, status);
             return;
         }
-        lock_wait(end_ms - now_ms);
+        (void)lock_wait(end_ms - now_ms);
     }
     lock_say(lock, "Child terminated");
 }
@@ -695,7 +699,7 @@ enum lock_ending {
  * receives the status of waitpid(). */
 static enum lock_ending lock_supervise(struct lock *lock, int *status)
 {
-    for (;;) {
+    for (uint64_t wait_ms = LOCK_KEEP_CONNECTION_MS;; wait_ms = LOCK_WAIT_MS) {
         if (lock_signalled != 0) {
             lock_say(lock, "Shutdown triggered, killing child");
             if (lock_signalled != SIGTERM) {
@@ -713,7 +717,9 @@ static enum lock_ending lock_supervise(struct lock *lock, int *status)
             lock_terminate(lock, status);
             return LOCK_LOST;
         }
-        lock_wait(LOCK_WAIT_MS);
+        if (!lock_wait(wait_ms)) {
+            cli_disconnect();
+        }
     }
 }
 

@@ -74,9 +74,12 @@ json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned s
 /* Validates the agent address and TLS settings from the options and the environment, without
  * connecting. Returns false with a message in `err` if they are invalid. */
 bool cli_client_check(const struct cli_call *call, struct errmsg *err);
-/* Closes the connection that is kept for the next request, if there is one. Call it before a fork.
- * The child would otherwise keep it open, and the agent limits the connections of each host. */
+/* Closes the connection that is kept for the next request, if there is one. Call it during a long
+ * pause, because the agent limits the connections of each host. */
 void cli_disconnect(void);
+/* Leaves the kept connection to the parent. Call it after a fork, in a child that executes no other
+ * program. The child keeps the loaded TLS files, and must end with _exit(). */
+void cli_leave_connection(void);
 /* Returns true if the options or the environment give the command an ACL token, or name a token
  * file that cannot be read. */
 bool cli_has_token(const struct cli_call *call);

@@ -384,6 +384,19 @@ void cli_disconnect(void)
     free(exchange);
 }
 
+void cli_leave_connection(void)
+{
+    struct exchange *exchange = exchange_current;
+
+    if (exchange == NULL || !exchange->has_loop) {
+        return;
+    }
+    /* The loop is abandoned, because closing its handles would change the parent's epoll set. */
+    (void)close(stream_descriptor(&exchange->stream));
+    exchange->has_loop = exchange->connected = exchange->spent = false;
+    exchange->closed = true;
+}
+
 /* Returns true if another request may follow the response that has just been read. */
 static bool exchange_stays_open(const struct exchange *exchange)
 {

@@ -101,6 +101,20 @@ def test_the_lock_is_released_if_the_job_and_the_helpers_get_sigterm(tmp_path):
         assert site.servers[0].get_json("/v1/session/list") == []
 
 
+def test_during_a_long_job_only_the_watch_of_the_lock_keeps_a_connection(tmp_path):
+    """The agent limits the connections of each host."""
+
+    def has_one_connection():
+        command = psutil.Process(process.pid)
+        counts = [len(one.connections()) for one in (command, *command.children())]
+        return counts[0] == 0 and sorted(counts[1:]) == [0, 0, 1]
+
+    with Site(size=1) as site, running_job(site.servers[0], tmp_path) as process:
+        wait_for("a single connection", has_one_connection, 60)
+        process.stop()
+        assert site.servers[0].get_json("/v1/session/list") == []
+
+
 @pytest.mark.deep
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 def test_an_election_does_not_stop_the_job(tmp_path, fault):

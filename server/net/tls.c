@@ -18,6 +18,7 @@
 
 #include "kv/util/macros.h"
 #include "server/net/tls_check.h"
+#include "server/net/tls_ticket.h"
 
 struct tls_context {
     SSL_CTX *ssl;
@@ -35,6 +36,7 @@ struct tls {
     /* The client sent plain HTTP, and the error response has not been sent yet. */
     bool spoken_to_in_http;
     bool offers_h2;
+    bool offers_tickets;
     bool for_check; /* The session is from tls_check_new. */
     /* If this side must prove after the handshake that it has the pre-shared key (tls_prove), the
      * byte that it sends before that proof. Otherwise 0. */
@@ -173,8 +175,7 @@ static int tls_context_limit(SSL_CTX *ssl, const struct tls_options *options, st
         rc = tls_context_fail(err, "cannot use", "tls_cipher_suites");
     }
     buffer_deinit(&list);
-    /* Session resumption is disabled, so every connection is verified against the most recently
-     * loaded files. */
+    /* OpenSSL's own resumption would outlast a certificate. See tls_ticket.h. */
     (void)SSL_CTX_set_options(ssl, SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_TICKET);
     (void)SSL_CTX_set_session_cache_mode(ssl, SSL_SESS_CACHE_OFF);
     (void)SSL_CTX_set_num_tickets(ssl, 0);
@@ -261,6 +262,8 @@ int tls_context_new(const struct tls_options *options, struct tls_context **out,
     if (context == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }
+    /* Freeing OpenSSL's tables at the exit would only delay a short command. */
+    (void)OPENSSL_init_crypto(OPENSSL_INIT_NO_ATEXIT, NULL);
     context->ssl = SSL_CTX_new(TLS_method());
     int rc = context->ssl != NULL ? tls_context_load(context->ssl, options, err)
                                   : errmsg_set(err, -1, "out of memory");
@@ -530,16 +533,23 @@ static bool tls_expect(SSL *ssl, const char *name)
            SSL_ctrl(ssl, SSL_CTRL_SET_TLSEXT_HOSTNAME, TLSEXT_NAMETYPE_host_name, unconst.out) == 1;
 }
 
-static bool chain_is_current(const STACK_OF(X509) * chain)
+/* Returns for how long all certificates of `chain` are valid from now on. Accepts NULL. */
+static int64_t chain_seconds_left(const STACK_OF(X509) * chain)
 {
+    int64_t least = INT64_MAX;
+
     for (int i = 0; i < sk_X509_num(chain); i++) {
         const struct tls_validity validity = certificate_validity(sk_X509_value(chain, i));
+        const int64_t left = validity.not_yet_valid ? 0 : validity.seconds_left;
 
-        if (validity.seconds_left <= 0 || validity.not_yet_valid) {
-            return false;
-        }
+        least = left < least ? left : least;
     }
-    return chain != NULL;
+    return least;
+}
+
+static bool chain_is_current(const STACK_OF(X509) * chain)
+{
+    return chain != NULL && chain_seconds_left(chain) > 0;
 }
 
 /* Takes the own certificate's intermediate CAs from the trusted ones, which OpenSSL would do in
@@ -675,6 +685,12 @@ void tls_offer_h2(struct tls *tls)
     } else {
         (void)SSL_set_alpn_protos(tls->ssl, only_h2, sizeof(only_h2));
     }
+}
+
+void tls_offer_tickets(struct tls *tls)
+{
+    tls->offers_tickets = true;
+    tls_ticket_accept(tls->ssl);
 }
 
 bool tls_is_h2(const struct tls *tls)
@@ -814,6 +830,10 @@ bool tls_proof_valid(const struct tls *tls, const struct tls_keys *keys,
 void tls_session_free(struct tls *tls)
 {
     if (tls != NULL) {
+        if (tls->offers_tickets) {
+            /* OpenSSL would forget the session of a connection that ends without close_notify. */
+            SSL_set_shutdown(tls->ssl, SSL_SENT_SHUTDOWN);
+        }
         SSL_free(tls->ssl);
         X509_STORE_free(tls->agents);
         free(tls);
@@ -846,6 +866,9 @@ int tls_shake_hands(struct tls *tls)
     ERR_clear_error();
     const int rc = SSL_do_handshake(tls->ssl);
 
+    if (rc == 1 && tls->offers_tickets && !tls->agent) {
+        tls_ticket_issue(tls->ssl, chain_seconds_left(SSL_get0_verified_chain(tls->ssl)));
+    }
     if (rc == 1) {
         return tls->mark == 0 ? 0 : tls_send_proof(tls);
     }

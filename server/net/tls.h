@@ -106,6 +106,9 @@ bool tls_peer_is_agent(const struct tls *tls);
  * server prefers it, and also accepts clients that do not offer it. If memory runs out, HTTP/2 is
  * not negotiated. */
 void tls_offer_h2(struct tls *tls);
+/* Makes a new server session accept and issue tickets, with which a client can resume it for a
+ * short time (tls_ticket.h). A client for which tls_peer_is_agent holds gets none. */
+void tls_offer_tickets(struct tls *tls);
 /* Returns true if the handshake has selected HTTP/2. */
 bool tls_is_h2(const struct tls *tls);
 /* Frees a session that has not been passed to a stream. Accepts NULL. */

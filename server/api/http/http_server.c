@@ -366,6 +366,7 @@ static void conn_secure(struct stream *stream)
 
     if (tls != NULL) {
         tls_offer_h2(tls);
+        tls_offer_tickets(tls);
     }
     conn->verifies = https->verify_incoming;
     if (tls == NULL || stream_secure(&conn->stream, tls) != 0) {

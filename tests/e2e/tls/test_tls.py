@@ -1,5 +1,6 @@
 """Tests HTTPS, and access control on the server port."""
 import contextlib
+import datetime
 import http.client
 import json
 import os
@@ -18,7 +19,7 @@ from harness import BINARY, PATIENT, Site, run_program, wait_for
 from harness.acl import settings
 from harness.tls import GOSSIP_KEY, HTTPS, STRICT, CertificateAuthority, https
 from harness.topics.server_port import as_agent, as_server, knock
-from harness.topics.shims import days_ago, preload_clock, set_clock
+from harness.topics.shims import days_ago, preload_clock, set_clock, set_host_clock
 
 FRAME_TYPES = (1, 2, *range(16, 32))  # hello, refusal, and all types in server/consensus/message.h
 
@@ -484,6 +485,60 @@ def test_the_chain_comes_from_the_trusted_cas_and_follows_expiry_and_reloads(tmp
             file.write((tmp_path / "root.pem").read_text())
         assert server.reload()[0] == 200
         assert names() == ["CN=leaf", "CN=root"]
+
+
+def visit(server, context, session=None):
+    """Makes one request. Returns whether it has resumed `session`, and its own session."""
+    with socket.create_connection((server.address, 8501), 30) as plain:
+        with context.wrap_socket(plain, session=session) as sock:
+            sock.sendall(b"GET /v1/status/leader HTTP/1.1\r\nHost: server\r\n\r\n")
+            if not sock.recv(4096).startswith(b"HTTP/1.1 200"):
+                raise ConnectionError("no response")
+            return sock.session_reused, sock.session
+
+
+def test_a_resumed_session_outlasts_neither_a_certificate_nor_a_reload(tmp_path):
+    def client(version=ssl.TLSVersion.TLSv1_3):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.maximum_version = version
+        context.load_cert_chain(*certificate.values())
+        return context
+
+    def set_time(seconds_before_expiry):
+        now = datetime.datetime.now(datetime.timezone.utc).replace(tzinfo=None)
+        set_host_clock(server.host, (expiry - now).total_seconds() - seconds_before_expiry)
+
+    issue(tmp_path, "root")
+    issue(tmp_path, "other")
+    certificate = issue(tmp_path, "client", "root")
+    expiry = x509.load_pem_x509_certificate((tmp_path / "root.pem").read_bytes()).not_valid_after
+    trusted = shutil.copy(tmp_path / "root.pem", tmp_path / "cas")
+    files = issue(tmp_path, "leaf", "root") | {"ca_file": str(trusted), "verify_incoming": True}
+    with Site(1, {"tls": {"https": files}, **HTTPS}, prepare=preload_clock) as site:
+        server, context, old = site.servers[0], client(), client(ssl.TLSVersion.TLSv1_2)
+        assert not visit(server, old, visit(server, old)[1])[0]
+
+        session = visit(server, context)[1]
+        assert visit(server, context, session)[0] and visit(server, context, session)[0]
+        set_time(3600)
+        assert not visit(server, context, session)[0]
+
+        set_time(200)
+        session = visit(server, context)[1]
+        assert session.ticket_lifetime_hint < 200
+        resumed, session = visit(server, context, session)
+        assert resumed
+        set_time(-10)
+        with pytest.raises(OSError):
+            visit(server, context, session)
+
+        set_clock(server, 0)
+        session = visit(server, context)[1]
+        shutil.copy(tmp_path / "other.pem", trusted)
+        assert server.reload()[0] == 200
+        with pytest.raises(OSError):
+            visit(server, context, session)
 
 
 def test_old_protocols_and_cbc_suites_are_refused_by_default(ours):

@@ -160,6 +160,14 @@ bool primary_tie_find(struct store_txn *txn, struct slice node, struct slice ser
            store_require(txn, primary_tie_decode(value, out));
 }
 
+static unsigned tie_flags_decode(struct store_txn *txn, struct slice record)
+{
+    struct reader it = reader_from(record);
+    const unsigned flags = reader_u32(&it);
+
+    return store_require(txn, !it.failed) ? flags : 0;
+}
+
 unsigned primary_tie_flags(struct store_txn *txn, struct slice node, struct slice service_id)
 {
     struct primary_key key;
@@ -168,16 +176,32 @@ unsigned primary_tie_flags(struct store_txn *txn, struct slice node, struct slic
     if (!store_find(txn, STORE_PRIMARY, primary_key_of_tie(&key, node, service_id), &value)) {
         return 0;
     }
-    struct reader it = reader_from(value);
-    const unsigned flags = reader_u32(&it);
-
-    return store_require(txn, !it.failed) ? flags : 0;
+    return tie_flags_decode(txn, value);
 }
 
 void primary_scan_node(struct primary_scan *scan, struct store_txn *txn, struct slice node)
 {
     store_scan_begin(&scan->scan, txn, STORE_PRIMARY,
                      primary_key_of_tie(&scan->prefix, node, SLICE_EMPTY));
+}
+
+void primary_scan_from(struct primary_scan *scan, struct store_txn *txn, struct slice from)
+{
+    key_begin(&scan->prefix, PRIMARY_RECORD_TIE);
+    const struct slice prefix = key_slice(&scan->prefix);
+
+    store_scan_from(&scan->scan, txn, STORE_PRIMARY, prefix, from.size > 0 ? from : prefix);
+}
+
+bool primary_scan_next_flags(struct primary_scan *scan, struct slice *key, unsigned *flags)
+{
+    struct slice value;
+
+    if (!store_scan_next(&scan->scan, key, &value)) {
+        return false;
+    }
+    *flags = tie_flags_decode(scan->scan.txn, value);
+    return true;
 }
 
 void primary_scan_cluster(struct primary_scan *scan, struct store_txn *txn, struct slice leader_key)

@@ -190,6 +190,12 @@ struct primary_scan {
 };
 /* Begins a scan of the ties on `node`. The caller must call primary_scan_end. */
 void primary_scan_node(struct primary_scan *scan, struct store_txn *txn, struct slice node);
+/* Begins a scan of all ties whose keys are not below `from`, which may be empty. The caller must
+ * call primary_scan_end. */
+void primary_scan_from(struct primary_scan *scan, struct store_txn *txn, struct slice from);
+/* Reads only the key and the flags of that scan's next tie. The key is valid until the scan
+ * advances, and ends with a NUL and the lower-case service ID. Returns false at the end. */
+bool primary_scan_next_flags(struct primary_scan *scan, struct slice *key, unsigned *flags);
 /* Begins a scan of the ties to `leader_key`. If that is empty, the scan covers all ties, and those
  * to the same key are adjacent. The caller must call primary_scan_end. */
 void primary_scan_cluster(struct primary_scan *scan, struct store_txn *txn,

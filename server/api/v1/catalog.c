@@ -3,7 +3,11 @@
 #include <stdlib.h>
 
 #include "kv/catalog/catalog.h"
+#include "kv/catalog/instance_view.h"
+#include "kv/catalog/primary.h"
+#include "kv/util/hash.h"
 #include "server/api/v1/listing.h"
+#include "server/api/v1/service_names.h"
 #include "server/api/v1/v1.h"
 #include "server/state/json/catalog_json.h"
 
@@ -174,31 +178,36 @@ static void catalog_node_services(struct http_request *request)
 
 /* --- Services --- */
 
-/* The state of a /v1/catalog/services request: the service names that have been collected so far,
- * with their tags and their sort order. */
-struct catalog_names {
-    json_t *tags; /* maps each service name to an object whose keys are the service's tags */
-    struct listing_order *order;
-    struct buffer next; /* the key at which the scan of one node's services continues, if any */
-    bool complete;
-    size_t bytes; /* estimated memory use of the collected names and tags */
+enum {
+    CATALOG_HIDING_SLOTS = 4096,
+    /* A record up to this size takes about as long as reading the clock. */
+    CATALOG_SMALL_BYTES = 512,
+    CATALOG_SMALL_PER_CHECK = 8,
 };
 
-/* estimated memory overhead of each collected service name or tag */
-enum { CATALOG_NAME_COST_BYTES = 256 };
+/* The state of a /v1/catalog/services request, which has three phases. */
+struct catalog_names {
+    enum { CATALOG_READS_TIES, CATALOG_COLLECTS, CATALOG_WRITES } phase;
+    /* Whether a tie hides tags of an instance whose ID has this hash. Few ties do, and one scan of
+     * all takes less time than a lookup for each of Patroni's instances. */
+    bool hiding[CATALOG_HIDING_SLOTS];
+    bool hides_any;
+    size_t small_count;
+    struct service_names *collected;
+    struct buffer next; /* the key at which the scan of the ties, or of one node, continues */
+};
 
 static void catalog_names_free(void *state)
 {
     struct catalog_names *names = state;
 
-    json_decref(names->tags);
-    listing_order_free(names->order);
+    service_names_free(names->collected);
     buffer_deinit(&names->next);
     free(names);
 }
 
-/* Returns the service names that this request has collected so far. The first call creates the
- * empty collection in chunk->state. Returns NULL when out of memory. */
+/* Returns the request's state. The first call creates it in chunk->state. Returns NULL when out of
+ * memory. */
 static struct catalog_names *catalog_names_of(struct http_chunk *chunk)
 {
     if (chunk->state == NULL) {
@@ -207,75 +216,62 @@ static struct catalog_names *catalog_names_of(struct http_chunk *chunk)
         if (names == NULL) {
             return NULL;
         }
-        names->tags = json_object();
-        names->order = listing_order_new();
+        names->collected = service_names_new();
         chunk->state = names;
         chunk->on_free = catalog_names_free;
     }
     struct catalog_names *names = chunk->state;
 
-    return names->tags == NULL || names->order == NULL ? NULL : names;
+    return names->collected == NULL ? NULL : names;
 }
 
-/* Adds one service instance to `names`: records its service name if that is new, and merges its
- * tags into the tags of that name. Makes `txn` fail if they exceed the memory or the limit. */
-static void catalog_collect_service(struct catalog_names *names, struct store_txn *txn,
-                                    const struct catalog_service *service)
+/* Like listing_full, after a record whose cost follows from its `bytes`. */
+static bool catalog_is_full(struct listing *listing, struct catalog_names *names, size_t bytes)
 {
-    const struct slice name = service->name;
-    json_t *tags = json_object_getn(names->tags, name.data, name.size);
-
-    if (tags == NULL) {
-        tags = json_object();
-        if (json_object_setn_new_nocheck(names->tags, name.data, name.size, tags) != 0) {
-            store_fail(txn, STORE_ENOMEM);
-            return;
-        }
-        listing_order_add(names->order, txn, 0, name);
-        names->bytes += CATALOG_NAME_COST_BYTES + name.size;
-    }
-    struct reader it = strings_begin(service->tags);
-    struct slice tag;
-    while (strings_next(&it, &tag)) {
-        if (json_object_getn(tags, tag.data, tag.size) != NULL) {
-            continue;
-        }
-        if (json_object_setn_new_nocheck(tags, tag.data, tag.size, json_true()) != 0) {
-            store_fail(txn, STORE_ENOMEM);
-            return;
-        }
-        names->bytes += CATALOG_NAME_COST_BYTES + tag.size;
-    }
-    listing_order_fits(txn, names->bytes);
+    return (bytes > CATALOG_SMALL_BYTES || ++names->small_count % CATALOG_SMALL_PER_CHECK == 0) &&
+           listing_full(listing);
 }
 
-static int catalog_compare_tags(const void *left, const void *right)
+static bool *catalog_hiding(struct catalog_names *names, struct slice service_id)
 {
-    return slice_compare(*(const struct slice *)left, *(const struct slice *)right);
+    return &names->hiding[hash_slice_nocase(HASH_INITIAL, service_id) % CATALOG_HIDING_SLOTS];
 }
 
-static void catalog_put_name(struct buffer *out, struct slice name, json_t *tags)
+/* Fills names->hiding. Returns false if the chunk is full first. */
+static bool catalog_read_ties(struct listing *listing, struct catalog_names *names)
 {
-    struct slice *sorted = calloc(json_object_size(tags) + 1, sizeof(*sorted));
-    size_t count = 0;
+    struct primary_scan scan;
+    struct slice key;
+    unsigned flags;
+    bool full = false;
 
-    if (sorted == NULL) {
-        out->failed = true;
-        return;
+    primary_scan_from(&scan, listing->txn, buffer_slice(&names->next));
+    buffer_clear(&names->next);
+    while (!full && primary_scan_next_flags(&scan, &key, &flags)) {
+        const struct instance_view view = instance_view_of(flags);
+
+        if (view.hides_leader_tags || view.hides_replica_tag) {
+            struct slice service_id = key;
+
+            slice_take_field(&service_id, '\0');
+            *catalog_hiding(names, service_id) = names->hides_any = true;
+        }
+        full = catalog_is_full(listing, names, key.size);
     }
-    for (void *it = json_object_iter(tags); it != NULL; it = json_object_iter_next(tags, it)) {
-        /* A tag may contain a NUL byte. */
-        sorted[count++] = slice_from(json_object_iter_key(it), json_object_iter_key_len(it));
+    if (full) {
+        store_key_after(&names->next, key);
+        store_require_memory(listing->txn, !names->next.failed);
     }
-    qsort(sorted, count, sizeof(*sorted), catalog_compare_tags);
-    json_member_named(out, name);
-    json_open(out, '[');
-    for (size_t i = 0; i < count; i++) {
-        json_next(out);
-        json_put_string(out, sorted[i]);
+    primary_scan_end(&scan);
+    return !full;
+}
+
+static void catalog_show_tags(struct listing *listing, struct catalog_names *names,
+                              struct catalog_service *service)
+{
+    if (names->hides_any && *catalog_hiding(names, service->id)) {
+        listing_show_tags(listing, service->node, service->id, &service->tags);
     }
-    buffer_append_char(out, ']');
-    free(sorted);
 }
 
 static bool catalog_shows_name(const struct http_request *request, struct slice name)
@@ -292,10 +288,10 @@ static bool catalog_collect_all(struct listing *listing, struct catalog_names *n
     listing_resume(listing->chunk, &listing->scan);
     while (catalog_tags_next(&listing->scan, &service)) {
         if (catalog_shows_name(listing->request, service.name)) {
-            listing_show_tags(listing, service.node, service.id, &service.tags);
-            catalog_collect_service(names, listing->txn, &service);
+            catalog_show_tags(listing, names, &service);
+            service_names_add(names->collected, listing->txn, service.name, service.tags);
         }
-        if (listing_full(listing)) {
+        if (catalog_is_full(listing, names, listing->scan.key.size)) {
             listing_pause(listing, listing->scan.key);
             return false;
         }
@@ -322,10 +318,10 @@ static bool catalog_collect_node(struct listing *listing, struct catalog_names *
         buffer_clear(&names->next);
     }
     while (!full && catalog_services_next(&scan, &service)) {
-        listing_show_tags(listing, service.node, service.id, &service.tags);
+        catalog_show_tags(listing, names, &service);
         if (catalog_shows_name(request, service.name) && !hidden &&
             listing_filter_matches(request, listing->txn, &record)) {
-            catalog_collect_service(names, listing->txn, &service);
+            service_names_add(names->collected, listing->txn, service.name, service.tags);
         }
         full = listing_full(listing);
     }
@@ -364,13 +360,10 @@ static bool catalog_collect_nodes(struct listing *listing, struct catalog_names 
 static void catalog_list_names(struct listing *listing, struct catalog_names *names)
 {
     struct http_chunk *chunk = listing->chunk;
-    struct slice name;
 
-    while (listing_order_next(names->order, &name)) {
-        buffer_append_char(chunk->out, chunk->begun ? ',' : '{');
-        chunk->begun = true;
-        catalog_put_name(chunk->out, name, json_object_getn(names->tags, name.data, name.size));
-        if (listing_full(listing)) {
+    for (size_t size = chunk->out->size; service_names_put_next(names->collected, listing);
+         size = chunk->out->size) {
+        if (catalog_is_full(listing, names, chunk->out->size - size)) {
             return;
         }
     }
@@ -393,18 +386,22 @@ static void catalog_chunk_services(struct http_request *request, struct store_tx
     if (!store_require_memory(txn, names != NULL)) {
         return;
     }
-    if (!names->complete) {
-        if (by_meta || request->filter != NULL) {
-            names->complete = catalog_collect_nodes(&listing, names);
-        } else {
-            names->complete = catalog_collect_all(&listing, names);
+    if (names->phase == CATALOG_READS_TIES && catalog_read_ties(&listing, names)) {
+        names->phase = CATALOG_COLLECTS;
+    }
+    if (names->phase == CATALOG_COLLECTS) {
+        const bool by_node = by_meta || request->filter != NULL;
+
+        if (by_node ? catalog_collect_nodes(&listing, names)
+                    : catalog_collect_all(&listing, names)) {
+            names->phase = CATALOG_WRITES;
         }
         catalog_scan_end(&listing.scan);
-        listing_deinit(&listing);
     }
-    if (names->complete) {
+    if (names->phase == CATALOG_WRITES) {
         catalog_list_names(&listing, names);
     }
+    listing_deinit(&listing);
 }
 
 static void catalog_services(struct http_request *request)

@@ -365,6 +365,46 @@ static void all_readers_agree_on_every_combination_of_flags(void **state)
     }
 }
 
+enum { OTHER_TIES = 20000 }; /* More than one chunk of a listing reads. */
+
+/* Adds or removes ties that sort before the instance's, and hide nothing. */
+static void set_other_ties(bool present)
+{
+    struct consensus *consensus = &world.server.consensus;
+    struct primary_key key;
+    char node[16];
+
+    fake_begin(consensus);
+    for (int i = 0; i < OTHER_TIES; i++) {
+        (void)snprintf(node, sizeof(node), "a%d", i);
+        const struct primary_tie tie = {.node = slice_from_text(node),
+                                        .service_id = ID,
+                                        .service = SERVICE,
+                                        .leader_key = SLICE_LITERAL("service/pg/leader"),
+                                        .member = SLICE_LITERAL("a")};
+        struct buffer record = {0};
+
+        if (present) {
+            primary_tie_encode(&record, &tie);
+            store_put_buffer(&consensus->txn, STORE_PRIMARY, primary_key_of_tie(&key, tie.node, ID),
+                             &record);
+        } else {
+            store_delete(&consensus->txn, STORE_PRIMARY, primary_key_of_tie(&key, tie.node, ID));
+        }
+    }
+    fake_commit(consensus);
+}
+
+static void tags_are_hidden_behind_many_other_ties(void **state)
+{
+    (void)state;
+    set_situation(&situations[0]);
+    set_other_ties(true);
+    set_flags(PRIMARY_LAGGING);
+    expect_of_all_listings(PRIMARY_LAGGING);
+    set_other_ties(false);
+}
+
 static void the_other_flags_do_not_change_the_view(void **state)
 {
     (void)state;
@@ -504,6 +544,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(all_readers_agree_on_every_combination_of_flags),
+        cmocka_unit_test(tags_are_hidden_behind_many_other_ties),
         cmocka_unit_test(the_other_flags_do_not_change_the_view),
         cmocka_unit_test(a_mirror_removes_the_view_with_the_instance),
         cmocka_unit_test(a_reader_skips_only_what_cannot_affect_a_name),

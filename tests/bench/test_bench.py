@@ -227,13 +227,13 @@ class IdleProduct:
 
 
 @pytest.mark.parametrize("wrong", [0, 1, 25, 50])
-def test_the_wide_benchmark_rejects_a_wrong_answer(wrong):
-    answers = iter([number != wrong for number in range(51)])
+def test_the_wide_benchmark_rejects_a_wrong_response(wrong):
+    responses = iter([number != wrong for number in range(51)])
     table = wide_report.Report(["product"], peers=[])
     options = types.SimpleNamespace(rows="", seconds=3600)
     bench = wide_bench.Bench([IdleProduct()], options, table, recursor=None)
-    with pytest.raises(wide_bench.WrongAnswer):
-        bench.row("row", lambda _: wide_bench.Job(lambda: next(answers), bool), most=10)
+    with pytest.raises(wide_bench.WrongResponse):
+        bench.row("row", lambda _: wide_bench.Job(lambda: next(responses), bool), most=10)
     assert not table.runs
 
 

@@ -1,4 +1,4 @@
-"""Times the rows of the benchmark `wide`, and checks their answers afterwards."""
+"""Times the rows of the benchmark `wide`, and checks their responses afterwards."""
 import collections
 import itertools
 import re
@@ -12,24 +12,24 @@ from wide_report import Row
 now = time.perf_counter
 serial = itertools.count(1)
 
-# work() does the operation once, and returns its answer. is_right(answer) runs after a round, so it
-# may decode the answer, or read what the round has written.
+# work() does the operation once, and returns its response. is_right(response) runs after a round,
+# so it may decode the response, or read what the round has written.
 Job = collections.namedtuple("Job", "work is_right")
 # work() returns this if only a part of its time counts.
-Timed = collections.namedtuple("Timed", "seconds answer")
+Timed = collections.namedtuple("Timed", "seconds response")
 
 ROUNDS = 5  # A row with fewer has slow operations, and gets no warm-up.
-CHECKED_ANSWERS = 3  # Decoding all different answers of a round could take minutes.
+CHECKED_RESPONSES = 3  # Decoding all different responses of a round could take minutes.
 BUSY_MS_PER_S = 120
 
 
-class WrongAnswer(AssertionError):
+class WrongResponse(AssertionError):
     """A product has not done what a row has timed."""
 
 
 def require(condition, text):
     if not condition:
-        raise WrongAnswer(text)
+        raise WrongResponse(text)
 
 
 def new_value():
@@ -39,18 +39,18 @@ def new_value():
 
 def run_round(job, seconds, most):
     """Repeats the work for `seconds`, at least once. Returns the times in ms, and some of the
-    answers, which include the last."""
-    times, answers, deadline = [], [], now() + seconds
+    responses, which include the last."""
+    times, responses, deadline = [], [], now() + seconds
     while not times or (len(times) < most and now() < deadline):
         began = now()
-        answer = job.work()
+        response = job.work()
         took = now() - began
-        if isinstance(answer, Timed):
-            took, answer = answer
+        if isinstance(response, Timed):
+            took, response = response
         times.append(took * 1e3)
-        if answer not in answers[-1:]:
-            answers[CHECKED_ANSWERS - 1 :] = [answer]
-    return times, answers
+        if response not in responses[-1:]:
+            responses[CHECKED_RESPONSES - 1 :] = [response]
+    return times, responses
 
 
 class Bench:
@@ -113,11 +113,11 @@ class Bench:
                     before(product)
                 start, began = product.cpu_ms(), now()
                 limit = 1 if before or number < 0 else most
-                times, answers = run_round(job, self.options.seconds, limit)
+                times, responses = run_round(job, self.options.seconds, limit)
                 used = product.cpu_ms() - start - product.idle_ms_per_s * (now() - began)
-                for answer in answers:
-                    text = f"{name}: {product.program} gave a wrong answer: {answer!r:.400}"
-                    require(job.is_right(answer), text)
+                for response in responses:
+                    text = f"{name}: {product.program} gave a wrong response: {response!r:.400}"
+                    require(job.is_right(response), text)
                 if number >= 0:
                     walls[product] += times
                     cpus[product].append(max(used, 0.001) / len(times))
@@ -126,14 +126,14 @@ class Bench:
                 {product: statistics.median(values) for product, values in figures.items()}
                 for figures in (walls, cpus)
             ]
-            self.show(name, *medians, floor and wide_floors.measure(floor, product, answer))
+            self.show(name, *medians, floor and wide_floors.measure(floor, product, response))
 
     def calls(self, name, work, is_right, target="leader", **options):
-        """A row whose work(client) and is_right(client, answer) use one connection."""
+        """A row whose work(client) and is_right(client, response) use one connection."""
 
         def make(product):
             client = product.client(getattr(product, target))
-            return Job(lambda: work(client), lambda answer: is_right(client, answer))
+            return Job(lambda: work(client), lambda response: is_right(client, response))
 
         self.row(name, make, **options)
 
@@ -178,7 +178,7 @@ def command_job(product, line, is_right, statuses=(0,)):
 
 def wake_up_job(watchers, park, writer, change, pause_s=0.002):
     """Times a change until all watchers have it. park(watcher) starts a wait. change() returns the
-    writer's request, and a function that tells whether a watcher's answer shows the change."""
+    writer's request, and a function that tells whether a watcher's response shows the change."""
 
     def work():
         for watcher in watchers:
@@ -187,17 +187,17 @@ def wake_up_job(watchers, park, writer, change, pause_s=0.002):
         time.sleep(pause_s)
         began = now()
         writer.send(*request)
-        answers = [watcher.receive() for watcher in watchers]
+        responses = [watcher.receive() for watcher in watchers]
         took = now() - began
         # A blocking query may return early. The clock then runs until the change has arrived.
         right = None
-        for watcher, answer in zip(watchers, answers):
-            while answer != right and not shows_change(answer):
-                require(now() - began < 60, f"a watcher has missed a change: {answer!r:.400}")
+        for watcher, response in zip(watchers, responses):
+            while response != right and not shows_change(response):
+                require(now() - began < 60, f"a watcher has missed a change: {response!r:.400}")
                 park(watcher)
-                answer = watcher.receive()
+                response = watcher.receive()
                 took = now() - began
-            right = answer
+            right = response
         writer.receive()
         return Timed(took, right)
 

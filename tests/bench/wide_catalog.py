@@ -18,7 +18,7 @@ def fetch_row(bench, name, path, is_right, headers=""):
     bench.calls(
         name,
         lambda client: client("GET", path, headers=headers),
-        lambda _, answer: is_right(json.loads(answer)),
+        lambda _, response: is_right(json.loads(response)),
         "agent",
         etcd=False,
         floor=Floor("gzip" if headers else "http", hops=0 if is_local else 1),
@@ -106,8 +106,8 @@ def ttl_pass_job(product):
 
 
 def registrations(bench):
-    def is_gone(client, answer):
-        return answer.count(b"true") == 2 and not client.json("GET", "/catalog/service/new")
+    def is_gone(client, response):
+        return response.count(b"true") == 2 and not client.json("GET", "/catalog/service/new")
 
     name, floor = "register_and_deregister", writes(2, hops=2)
     bench.calls(name, register_and_deregister, is_gone, "agent", etcd=False, floor=floor)
@@ -115,15 +115,15 @@ def registrations(bench):
     bench.row("agent_ttl_pass", ttl_pass_job, etcd=False, floor=Floor())
 
 
-def checks_in(answer):
-    return [one for instance in json.loads(answer) for one in instance["Checks"]]
+def checks_in(response):
+    return [one for instance in json.loads(response) for one in instance["Checks"]]
 
 
 def own_check_job(product):
     def change():
         verb, status = next(changes)
-        return ("PUT", f"/agent/check/{verb}/service:local"), lambda answer: any(
-            (one["ServiceID"], one["Status"]) == ("local", status) for one in checks_in(answer)
+        return ("PUT", f"/agent/check/{verb}/service:local"), lambda response: any(
+            (one["ServiceID"], one["Status"]) == ("local", status) for one in checks_in(response)
         )
 
     def park(watcher):
@@ -141,8 +141,8 @@ def check_request(record):
 
 def web_watch_job(product, count, catalog):
     def change():
-        def shows_change(answer):
-            outputs = [one["Output"] for one in checks_in(answer)]
+        def shows_change(response):
+            outputs = [one["Output"] for one in checks_in(response)]
             return len(outputs) == 2 * len(catalog.web) and record["Output"] in outputs
 
         record = check("host-9", "web", next(statuses)) | {"Output": str(next(serial))}

@@ -145,15 +145,15 @@ def lock_hand_over_job(product):
         require(not select.select([ours], [], [], 0)[0], "two commands hold one lock")
         began = now()
         pathlib.Path(fifo).write_text("\n")
-        answer = read_pipe(ours)
+        response = read_pipe(ours)
         took = now() - began
         require(product.reap(holder) == 0, "the first command has failed")
         product.reap(waiter)
         os.close(ours)
         os.close(theirs)
-        return Timed(took, answer)
+        return Timed(took, response)
 
-    return Job(work, lambda answer: answer == b"second\n")
+    return Job(work, lambda response: response == b"second\n")
 
 
 def handler_job(product):
@@ -164,9 +164,9 @@ def handler_job(product):
         require(not select.select([ours], [], [], 0)[0], "the handler has run without a change")
         began = now()
         writer.put("handled", new_value())
-        while b"+" not in (answer := read_pipe(ours)):
+        while b"+" not in (response := read_pipe(ours)):
             pass  # etcdctl prints the event first.
-        return Timed(now() - began, answer)
+        return Timed(now() - began, response)
 
     def stop():
         os.kill(pid, signal.SIGKILL)
@@ -182,7 +182,7 @@ def handler_job(product):
     time.sleep(1)
     if not product.etcd:
         read_pipe(ours)  # The handler also runs for the present value.
-    return Job(work, lambda answer: answer.count(b"+") == 1)
+    return Job(work, lambda response: response.count(b"+") == 1)
 
 
 def measure(bench):

@@ -128,17 +128,17 @@ class ConsulClient(Connection):
         self("DELETE", "/kv/" + name + ("?recurse" if tree else ""))
 
     @staticmethod
-    def entries(answer):
-        """Decodes the answer of get() or list() to {name: value}."""
+    def entries(response):
+        """Decodes the response of get() or list() to {name: value}."""
         return {
             entry["Key"]: base64.b64decode(entry["Value"] or "")
-            for entry in json.loads(answer or "[]")
+            for entry in json.loads(response or "[]")
         }
 
     @staticmethod
-    def names(answer):
-        """Decodes the answer of list() in the mode `keys`."""
-        return json.loads(answer or "[]")
+    def names(response):
+        """Decodes the response of list() in the mode `keys`."""
+        return json.loads(response or "[]")
 
     # --- sessions and locks ---
 

@@ -27,8 +27,8 @@ def ask_over_tcp(address, query):
     return data[2:]
 
 
-def answer_as_recursor(recursor, size):
-    """Answers the next query, whose header and question have `size` bytes."""
+def respond_as_recursor(recursor, size):
+    """Responds to the next query, whose header and question have `size` bytes."""
     query, sender = recursor.recvfrom(4096)
     header = query[:2] + struct.pack(">5H", 0x8180, 1, 1, 0, 0)
     record = b"\xc0\x0c" + struct.pack(">HHIH", 1, 1, 0, 4) + socket.inet_aton(RECURSIVE_ADDRESS)
@@ -36,7 +36,7 @@ def answer_as_recursor(recursor, size):
 
 
 def lookup_job(agent, name, kind, expected, least=None, tcp=False, recursor=None):
-    """The answer must have `least` of the `expected` records, or else all of them."""
+    """The response must have `least` of the `expected` records, or else all of them."""
 
     def work():
         query = wire.replace(NUMBER.encode(), b"%08d" % next(serial))
@@ -44,11 +44,11 @@ def lookup_job(agent, name, kind, expected, least=None, tcp=False, recursor=None
             return ask_over_tcp(address, query)
         sock.sendto(query, address)
         if recursor:
-            answer_as_recursor(recursor, len(query))
+            respond_as_recursor(recursor, len(query))
         return sock.recv(4096)
 
-    def is_right(answer):
-        response = dns.message.from_wire(answer)
+    def is_right(data):
+        response = dns.message.from_wire(data)
         found = {item.to_text() for records in response.answer for item in records}
         code = dns.rcode.NOERROR if expected else dns.rcode.NXDOMAIN
         is_enough = len(found) >= min(least or len(expected), len(expected))

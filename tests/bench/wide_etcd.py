@@ -184,8 +184,8 @@ class EtcdClient(GrpcConnection):
         return self("KV/Range", {1: name, 7: int(mode == "stale")})
 
     def _put_if(self, comparison, put):
-        answer = self("KV/Txn", {1: message(comparison), 2: message({2: message(put)})})
-        if not fields(answer).get(2):
+        response = self("KV/Txn", {1: message(comparison), 2: message({2: message(put)})})
+        if not fields(response).get(2):
             raise ValueError(f"the write of {put[1]} was refused")
 
     def cas(self, name, value):
@@ -199,12 +199,12 @@ class EtcdClient(GrpcConnection):
         self("KV/DeleteRange", {1: name, 2: range_end(name) if tree else ""})
 
     @staticmethod
-    def entries(answer):
-        """Decodes the answer of get() or list() to {name: value}."""
-        return {entry[1].decode(): entry.get(5, b"") for entry in repeated(answer, 2)}
+    def entries(response):
+        """Decodes the response of get() or list() to {name: value}."""
+        return {entry[1].decode(): entry.get(5, b"") for entry in repeated(response, 2)}
 
-    def names(self, answer):
-        return [*self.entries(answer)]
+    def names(self, response):
+        return [*self.entries(response)]
 
     # --- leases and locks ---
 
@@ -239,6 +239,6 @@ class EtcdClient(GrpcConnection):
             self("Watch/Watch", {1: message(watched)}, streams=True)
 
     @staticmethod
-    def changes(answer):
-        entries = (fields(event[2]) for event in repeated(answer, 11))
+    def changes(response):
+        entries = (fields(event[2]) for event in repeated(response, 11))
         return {entry[1].decode(): entry.get(5, b"") for entry in entries}

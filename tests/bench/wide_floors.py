@@ -1,7 +1,7 @@
 """Measures the floors of the benchmark `wide`: what the kernel, the disk and the client would take
 for a row if the product itself took no time.
 
-A bare responder in another process sends a prepared copy of the row's answer to the row's client.
+A bare responder in another process sends a prepared copy of the row's response to the row's client.
 The round trips between the agents, and the syncs that Consul's API needs, are added to that."""
 import collections
 import contextlib
@@ -95,34 +95,34 @@ def http_responder(product, body, sent=0, headers=""):
 # --- clients ---
 
 
-def http(product, answer, sent, headers=""):
+def http(product, response, sent, headers=""):
     body = bytes(sent)
-    with http_responder(product, answer, sent, headers) as address:
+    with http_responder(product, response, sent, headers) as address:
         with ConsulClient(address, product.tls) as client:
             return median_ms(lambda: client("PUT", "/", body))
 
 
-def http_gzip(product, answer, sent):
-    return http(product, gzip.compress(answer, 1), sent, "Content-Encoding: gzip\r\n")
+def http_gzip(product, response, sent):
+    return http(product, gzip.compress(response, 1), sent, "Content-Encoding: gzip\r\n")
 
 
-def http_new_connection(product, answer, _sent):
+def http_new_connection(product, response, _sent):
     def work():
         with ConsulClient(address, product.tls) as client:
             client("GET", "/")
 
-    with http_responder(product, answer) as address:
+    with http_responder(product, response) as address:
         return median_ms(work)
 
 
-def udp(_product, answer, _sent):
+def udp(_product, response, _sent):
     def work():
         sock.sendto(b"?", address)
         sock.recv(4096)
 
     server = socket.socket(type=socket.SOCK_DGRAM)
     server.bind(LOOPBACK)
-    with responder(server, respond_to_datagrams, answer) as address:
+    with responder(server, respond_to_datagrams, response) as address:
         with socket.socket(type=socket.SOCK_DGRAM) as sock:
             return median_ms(work)
 
@@ -133,12 +133,12 @@ def exchange(sock, size):
         size -= len(sock.recv(size))
 
 
-def tcp_new_connection(_product, answer, _sent):
+def tcp_new_connection(_product, response, _sent):
     def work():
         with connect(address) as sock:
-            exchange(sock, len(answer))
+            exchange(sock, len(response))
 
-    with stream_responder(answer) as address:
+    with stream_responder(response) as address:
         return median_ms(work)
 
 
@@ -146,8 +146,8 @@ def run_true():
     return os.waitpid(os.posix_spawn("/bin/true", ["true"], {}), 0)[1]
 
 
-def command(product, answer, sent):
-    return median_ms(run_true) + http_new_connection(product, answer, sent)
+def command(product, response, sent):
+    return median_ms(run_true) + http_new_connection(product, response, sent)
 
 
 CLIENTS = {
@@ -178,10 +178,10 @@ def sync_ms(directory, size):
         return median_ms(work)
 
 
-def measure(floor, product, answer):
-    """Returns the floor in ms. `answer` is the product's last one in that row."""
-    answer = answer if isinstance(answer, bytes) else b""
-    total = floor.requests * CLIENTS[floor.client](product, answer, floor.sent)
+def measure(floor, product, response):
+    """Returns the floor in ms. `response` is the product's last one in that row."""
+    response = response if isinstance(response, bytes) else b""
+    total = floor.requests * CLIENTS[floor.client](product, response, floor.sent)
     if floor.hops:
         total += floor.hops * hop_ms()
     if floor.syncs:

@@ -16,8 +16,8 @@ LARGE_BYTES = 500 * 1024
 
 
 def get_row(bench, name, key, value, mode="", headers="", **options):
-    def is_right(client, answer):
-        return (mode == "raw" and answer == value) or client.entries(answer) == {key: value}
+    def is_right(client, response):
+        return (mode == "raw" and response == value) or client.entries(response) == {key: value}
 
     bench.calls(name, lambda client: client.get(key, mode, headers), is_right, **options)
 
@@ -28,7 +28,7 @@ def new_connection_job(product, session=None):
             return client.get("app/1")
 
     decoder = product.client()
-    return Job(work, lambda answer: decoder.entries(answer) == {"app/1": SMALL})
+    return Job(work, lambda response: decoder.entries(response) == {"app/1": SMALL})
 
 
 def put(client, key="one", padding=b""):
@@ -59,7 +59,7 @@ def single_keys(bench):
     bench.calls(
         "floor_request",
         lambda client: client("GET", "/status/leader"),
-        lambda _, answer: json.loads(answer).endswith(":8300"),
+        lambda _, response: json.loads(response).endswith(":8300"),
         etcd=False,
         floor=Floor(),
     )
@@ -122,7 +122,7 @@ def listings(bench, keys):
         bench.calls(
             name,
             lambda client: client.list(prefix, headers=headers),
-            lambda client, answer: client.entries(answer) == expected,
+            lambda client, response: client.entries(response) == expected,
             floor=Floor("gzip" if headers else "http"),
         )
 
@@ -130,7 +130,7 @@ def listings(bench, keys):
         bench.calls(
             name,
             lambda client: client.list("data/", mode),
-            lambda client, answer: client.names(answer) == sorted(expected),
+            lambda client, response: client.names(response) == sorted(expected),
             floor=Floor(),
             **options,
         )

@@ -52,15 +52,15 @@ def new_token_job(product):
 
     policy = acl.create_policy(product.leader, RULES)
     issuer, user = product.client(), product.client(product.agent)
-    return Job(work, lambda answer: user.entries(answer) == {"app/1": SMALL})
+    return Job(work, lambda response: user.entries(response) == {"app/1": SMALL})
 
 
 def create_policy(client, name=""):
     return client("PUT", "/acl/policy", {"Name": name or f"p{next(serial)}", "Rules": RULES})
 
 
-def has_policy(client, answer):
-    return client.json("GET", "/acl/policy/" + json.loads(answer)["ID"])["Rules"] == RULES
+def has_policy(client, response):
+    return client.json("GET", "/acl/policy/" + json.loads(response)["ID"])["Rules"] == RULES
 
 
 def has_created_token(product, output):

@@ -98,9 +98,9 @@ def wait_rows(bench, store, name, make, is_timed=True):
             continue
         with patroni_running(product, store.sessions[product]) as times:
             start, began = product.cpu_ms(), now()
-            answer = job.work()
+            response = job.work()
             walls[product], cpus[product] = (now() - began) * 1e3, product.cpu_ms() - start
-        require(job.is_right(answer), f"{name}: {product.program} has the wrong keys")
+        require(job.is_right(response), f"{name}: {product.program} has the wrong keys")
         has_lock = product.client().is_locked("service/shop/leader")
         require(has_lock, f"{name}: {product.program} has lost Patroni's lock")
         for kind, own in times.items():

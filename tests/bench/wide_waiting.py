@@ -142,7 +142,10 @@ def watch_job(product, target, count, key=None, folder=None):
 
     def change():
         value = new_value()
-        return writer.put_request(key, value), lambda answer: writer.changes(answer)[key] == value
+        return (
+            writer.put_request(key, value),
+            lambda response: writer.changes(response)[key] == value,
+        )
 
     def park(watcher):
         watcher.watch(folder or key, tree=bool(folder))

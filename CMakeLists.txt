@@ -220,7 +220,7 @@ include_directories(${PROJECT_SOURCE_DIR})
 # server/layers.txt lists the modules. Each becomes a static library that links all modules that it
 # may include. Its alias is module::DIRECTORY, with "_" for "/".
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS server/layers.txt)
-file(STRINGS server/layers.txt lines REGEX "^[^#]")
+file(STRINGS server/layers.txt lines REGEX "^ *[a-z+]")
 foreach(line IN LISTS lines)
   string(REGEX MATCHALL "[^ :+]+" words "${line}")
   list(POP_FRONT words name)

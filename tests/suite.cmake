@@ -50,6 +50,8 @@ endfunction()
 proconsul_test(format system COST 90 COMMAND ${NICE} sh tests/lint/c.sh format)
 proconsul_test(ages default COMMAND sh tests/lint/c.sh ages)
 proconsul_test(includes default COST 150 COMMAND ${PYTHON} tests/lint/check_includes.py)
+proconsul_test(order default COMMAND ${PYTHON} tests/lint/check_order.py ${CMAKE_NM}
+                                     $<TARGET_FILE:server_consensus>)
 proconsul_test(docs default COMMAND ${PYTHON} tests/lint/check_docs.py)
 proconsul_test(destructive default COMMAND ${PYTHON} tests/lint/destructive.py)
 proconsul_test(lint_python system COST 90 COMMAND ${NICE} sh tests/lint/python.sh)

@@ -7,6 +7,7 @@
 #include "server/base/random.h"
 #include "server/consensus/consensus_agents.h"
 #include "server/consensus/consensus_apply.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_deadlines.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_journal.h"
@@ -18,6 +19,7 @@
 #include "server/consensus/early/consensus_hold.h"
 #include "server/consensus/early/consensus_probe.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
+#include "server/consensus/membership/consensus_dial.h"
 #include "server/consensus/membership/consensus_failure_report.h"
 #include "server/consensus/membership/consensus_operator.h"
 #include "server/consensus/primary/consensus_primary.h"
@@ -114,7 +116,7 @@ int consensus_start(struct consensus *consensus, struct membership *membership, 
     consensus_primary_start(consensus);
     consensus_hold_start(consensus);
     consensus_loop_start(consensus);
-    consensus_bootstrap_dial(consensus);
+    consensus_dial(consensus);
     consensus_bootstrap_consider(consensus);
     consensus_wake(consensus);
     return 0;

@@ -28,8 +28,9 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_read.h"
 #include "server/consensus/consensus_write.h"
+#include "server/consensus/membership/consensus_announce.h"
 #include "server/consensus/membership/consensus_operator.h"
-#include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/membership/consensus_peer_lookup.h"
 #include "server/state/tables/acl.h"
 
 #define ACL_FILE "acl-policy"
@@ -83,15 +84,6 @@ static void acl_save(struct consensus *consensus)
 
 /* --- agreeing on the restrictions --- */
 
-uint8_t consensus_acl_restrictions(const struct consensus *consensus)
-{
-    if (consensus->acl.unknown) {
-        return ACL_RESTRICTS_TOKENS | ACL_RESTRICTS_DEFAULT | ACL_RESTRICTS_LISTING |
-               ACL_RESTRICTS_OUTAGE;
-    }
-    return consensus->options.acl_restrictions | consensus->acl.cluster;
-}
-
 bool consensus_acl_is_known(const struct consensus *consensus)
 {
     return consensus->acl.confirmed || consensus->apply.index > 0 ||
@@ -143,20 +135,6 @@ void consensus_acl_resume(struct consensus *consensus)
     if (consensus->acl.unknown && acl_read(consensus, &saved)) {
         acl_set(consensus, consensus->acl.cluster | saved);
         acl_end_unknown(consensus);
-    }
-}
-
-void consensus_acl_announce(struct consensus *consensus, raft_id to)
-{
-    const uint8_t message[] = {consensus->options.acl_restrictions, consensus->acl.cluster};
-
-    const struct slice payload = slice_from((const char *)message, sizeof(message));
-
-    /* A lost frame is sent again with the next peer status. */
-    if (to == 0) {
-        peers_send_all(consensus->peers, MESSAGE_ACL, payload);
-    } else {
-        (void)peers_send(consensus->peers, to, MESSAGE_ACL, payload);
     }
 }
 

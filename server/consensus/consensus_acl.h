@@ -21,8 +21,6 @@ struct consensus_acl {
 void consensus_acl_open(struct consensus *consensus);
 /* Tries the file again if the restrictions are still unknown. Call it when the storage works. */
 void consensus_acl_resume(struct consensus *consensus);
-/* Sends a MESSAGE_ACL to server `to`, or to all servers if `to` is 0. */
-void consensus_acl_announce(struct consensus *consensus, raft_id to);
 /* Takes in the payload of a MESSAGE_ACL from `peer`. */
 void consensus_acl_hear(struct consensus *consensus, struct consensus_peer_status *peer,
                         struct slice payload);

@@ -21,7 +21,6 @@
 #include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/consensus/consensus_internal.h"
-#include "server/consensus/membership/consensus_peer_status.h"
 #include "server/net/address.h"
 
 enum {

@@ -13,8 +13,9 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_pace.h"
 #include "server/consensus/consensus_pass.h"
+#include "server/consensus/consensus_queue.h"
+#include "server/consensus/consensus_refusal.h"
 #include "server/consensus/consensus_share.h"
-#include "server/consensus/consensus_write.h"
 #include "server/consensus/membership/consensus_autopilot.h"
 #include "server/consensus/membership/consensus_cluster.h"
 #include "server/consensus/membership/consensus_feature_level.h"
@@ -54,7 +55,7 @@ static void append_hold_remote(struct consensus *consensus,
         append_respond_remote(consensus, batch, MESSAGE_FAILED, CONSENSUS_ETOOLARGE, 0, 0);
         return;
     }
-    struct consensus_proposal *proposal = consensus_write_new(consensus, reader_string(&commands));
+    struct consensus_proposal *proposal = consensus_queue_new(consensus, reader_string(&commands));
 
     proposal->from = batch->from;
     proposal->request = batch->request;
@@ -362,7 +363,7 @@ static void append_accepted(struct consensus *consensus, const struct append_rou
 
         /* A wrong index would give this client the result of another command. */
         assert(consensus->appends.batch[round->local_at + i].data == proposal->command);
-        consensus_write_appended(consensus, proposal, term, index++);
+        consensus_queue_appended(consensus, proposal, term, index++);
     }
 }
 

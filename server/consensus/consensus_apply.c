@@ -53,12 +53,6 @@ enum {
                         1 << STORE_SESSION_KEY | 1 << STORE_JOURNAL,
 };
 
-bool consensus_apply_pending(const struct consensus *consensus)
-{
-    return consensus->apply_index > consensus->apply.index && !consensus->apply.stalled &&
-           !consensus->apply.held && !consensus->compare.differs;
-}
-
 /* Returns whether the local disk is too slow to wait for. */
 static bool consensus_apply_disk_is_slow(const struct consensus *consensus)
 {

@@ -71,7 +71,6 @@ void consensus_apply(struct consensus *consensus);
  * After an error, apply.index is reset to the last entry that the store contains. The later entries
  * are applied again when there is space. */
 int consensus_apply_flush(struct consensus *consensus);
-bool consensus_apply_pending(const struct consensus *consensus);
 /* Returns the last entry that may be applied now. That is the commit index if the local disk is
  * slow, and otherwise consensus->apply_index. */
 raft_index consensus_apply_limit(const struct consensus *consensus);

@@ -1,23 +1,21 @@
-/* What all parts of the consensus module use: the clock, waking the event loop, fatal errors and
- * getters. */
+/* What all parts of the consensus module use: the cached time, waking the event loop, fatal errors
+ * and getters.
+ *
+ * Start reading here, with struct consensus in consensus_internal.h. server/layers.txt lists the
+ * files of the module in an order in which each needs only earlier ones. To read from the top down
+ * instead, start at consensus_end_iteration in consensus_loop.c. */
 
 #include <assert.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <time.h>
 #include <unistd.h>
 
-#include "kv/util/units.h"
-#include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/base/wall.h"
 #include "server/consensus/consensus_internal.h"
-#include "server/consensus/consensus_journal.h"
-#include "server/consensus/consensus_session.h"
-#include "server/consensus/membership/consensus_bootstrap.h"
-#include "server/consensus/membership/consensus_membership.h"
-#include "server/consensus/membership/consensus_pauses.h"
-#include "server/consensus/storage/consensus_disk.h"
+#include "server/consensus/membership/consensus_servers.h"
+#include "server/state/tables/acl.h"
 
 void consensus_fatal(const char *format, ...)
 {
@@ -45,78 +43,9 @@ uint64_t consensus_now_ms(const struct consensus *consensus)
     return uv_now(consensus->options.loop) + consensus->loop.suspended_ms;
 }
 
-static int64_t consensus_clock_ns(clockid_t clock)
+uint64_t consensus_wall_ms(const struct consensus *consensus, uint64_t at_ms)
 {
-    struct timespec now;
-
-    (void)clock_gettime(clock, &now); /* Cannot fail for the clocks used here. */
-    return (int64_t)now.tv_sec * NS_PER_S + now.tv_nsec;
-}
-
-void consensus_clock_init(struct consensus *consensus)
-{
-    consensus->loop.boottime_ahead_ns = -consensus_clock_ns(CLOCK_MONOTONIC);
-    consensus->loop.boottime_ahead_ns += consensus_clock_ns(CLOCK_BOOTTIME);
-}
-
-/* Updates loop.suspended_ms, the time that the machine has spent suspended. libuv's clock
- * (CLOCK_MONOTONIC) does not advance during a suspend, so a resumed leader would otherwise assume
- * that its lease is still valid. CLOCK_BOOTTIME does advance, so the suspended time is the
- * difference between the two clocks. They cannot be read atomically, so we read them in an order
- * that can only underestimate the difference. An overestimate could make a voter wrongly assume
- * that the leader's lease has expired. */
-static void consensus_note_suspend(struct consensus *consensus)
-{
-    const int64_t boottime_ns = consensus_clock_ns(CLOCK_BOOTTIME);
-    const int64_t ahead_ns = boottime_ns - consensus_clock_ns(CLOCK_MONOTONIC);
-    const int64_t suspended_ms = (ahead_ns - consensus->loop.boottime_ahead_ns) / NS_PER_MS;
-
-    if (suspended_ms > 0 && (uint64_t)suspended_ms > consensus->loop.suspended_ms) {
-        consensus->loop.suspended_ms = (uint64_t)suspended_ms;
-    }
-}
-
-/* A long gap between two readings of the clock means that the process was paused. That time must
- * not count against the disk, the other servers or the sessions. */
-static void consensus_note_gap(struct consensus *consensus, uint64_t since_ms, uint64_t now_ms)
-{
-    const uint64_t gap_ms = duration_since_ms(since_ms, now_ms);
-
-    if (gap_ms <= CONSENSUS_RUNNING_GAP_MS_MAX) {
-        consensus->loop.running_ms += gap_ms;
-    } else {
-        consensus_pauses_note(&consensus->loop.pauses, gap_ms, now_ms);
-    }
-    if (consensus->raft != NULL && raft_is_writing(consensus->raft)) {
-        consensus_sync_note_gap(&consensus->disk.window, gap_ms * 1000);
-    }
-    if (gap_ms <= CONSENSUS_PAUSE_MS) {
-        return;
-    }
-    consensus->loop.resumed_ms = now_ms;
-    consensus_session_paused(consensus, gap_ms);
-    log_write(LOG_WARN, CONSENSUS_LOG, "this server was paused, extending sessions: pause=%llums",
-              (unsigned long long)gap_ms);
-    consensus_note(consensus,
-                   &(struct journal_entry){.kind = JOURNAL_NODE_PAUSED,
-                                           .since_ms = consensus_wall_ms(consensus, since_ms),
-                                           .text[JOURNAL_NODE] =
-                                               slice_from_text(consensus->options.self.name)});
-}
-
-/* Reads the clock again instead of using libuv's cached time. libuv reads the clock only once per
- * event loop iteration. If the process is paused in the middle of an iteration, the cached time
- * would make an expired lease look valid. */
-uint64_t consensus_clock_ms(struct consensus *consensus)
-{
-    uv_update_time(consensus->options.loop);
-    consensus_note_suspend(consensus);
-    const uint64_t now_ms = consensus_now_ms(consensus);
-    if (consensus->loop.seen_ms != 0) {
-        consensus_note_gap(consensus, consensus->loop.seen_ms, now_ms);
-    }
-    consensus->loop.seen_ms = now_ms;
-    return now_ms;
+    return wall_now_ms() - (consensus_now_ms(consensus) - at_ms);
 }
 
 /* --- waking the event loop --- */
@@ -274,4 +203,84 @@ void consensus_stats(const struct consensus *consensus, struct consensus_stats *
 uint64_t consensus_peers_index(const struct consensus *consensus)
 {
     return raft_configuration(consensus->raft)->index;
+}
+
+const struct member *consensus_member(const struct consensus *consensus, raft_id id)
+{
+    const struct membership *membership = consensus->membership;
+
+    for (size_t i = 0; i < membership_server_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+
+        if (peers_id(&member->id) == id) {
+            return member;
+        }
+    }
+    return NULL;
+}
+
+bool consensus_has_state(const struct consensus *consensus)
+{
+    return consensus->rebuild.phase == REBUILD_DONE && !consensus->compare.differs &&
+           !consensus->conflict.outvoted;
+}
+
+bool consensus_leader_is_ready(const struct consensus *consensus)
+{
+    return consensus->role == RAFT_LEADER && consensus->sessions.timers_term == consensus->term;
+}
+
+bool consensus_apply_pending(const struct consensus *consensus)
+{
+    return consensus->apply_index > consensus->apply.index && !consensus->apply.stalled &&
+           !consensus->apply.held && !consensus->compare.differs;
+}
+
+bool consensus_snapshot_is_usable(const struct consensus *consensus)
+{
+    return !consensus->snapshots.damaged && !consensus->compare.differs;
+}
+
+size_t consensus_write_unproposed(const struct consensus *consensus)
+{
+    return consensus->writes.queued_count + consensus->appends.remote_commands +
+           consensus->appends.start_pending;
+}
+
+uint8_t consensus_acl_restrictions(const struct consensus *consensus)
+{
+    if (consensus->acl.unknown) {
+        return ACL_RESTRICTS_TOKENS | ACL_RESTRICTS_DEFAULT | ACL_RESTRICTS_LISTING |
+               ACL_RESTRICTS_OUTAGE;
+    }
+    return consensus->options.acl_restrictions | consensus->acl.cluster;
+}
+
+void consensus_send_scratch(struct consensus *consensus, raft_id to, uint8_t type)
+{
+    if (consensus->scratch.failed) {
+        return; /* Out of memory. The status is sent again soon. */
+    }
+    if (to == 0) {
+        peers_send_all(consensus->peers, type, buffer_slice(&consensus->scratch));
+    } else {
+        (void)peers_send(consensus->peers, to, type, buffer_slice(&consensus->scratch));
+    }
+}
+
+void consensus_store_hold(struct consensus *consensus)
+{
+    consensus->store_holds++;
+}
+
+void consensus_store_release(struct consensus *consensus)
+{
+    assert(consensus->store_holds > 0);
+    consensus->store_holds--;
+}
+
+bool consensus_is_rebuilding(const struct consensus *consensus)
+{
+    return consensus->rebuild.phase != REBUILD_DONE &&
+           (consensus->rebuild.last_index > 0 || consensus->rejoin.active);
 }

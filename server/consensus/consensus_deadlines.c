@@ -6,8 +6,6 @@
 
 #include "server/base/duration.h"
 #include "server/consensus/consensus_internal.h"
-#include "server/consensus/consensus_session.h"
-#include "server/consensus/membership/consensus_peer_status.h"
 
 enum {
     DEADLINES_SENT_MAX = 127, /* the first seven levels of the timers' heap */

@@ -112,7 +112,7 @@ static_assert(CONSENSUS_LEASE_MS < CONSENSUS_ELECTION_MS,
               "a deposed leader must stop serving before another one can be elected");
 
 /* The libuv handles that drive the consensus module, and the state for detecting pauses and
- * suspends. Only consensus_loop.c and consensus_base.c change these fields. */
+ * suspends. Only consensus_loop.c and consensus_clock.c change these fields. */
 struct consensus_loop {
     uv_check_t *check;
     uv_idle_t
@@ -128,8 +128,8 @@ struct consensus_loop {
     struct consensus_pauses pauses; /* the gaps that running_ms leaves out */
 };
 
-/* State that the thread writing the Raft log reports to the event loop. Only consensus_loop.c and
- * consensus_base.c change these fields. */
+/* State that the thread writing the Raft log reports to the event loop. Only consensus_loop.c,
+ * consensus_base.c and the files that open the log change these fields. */
 struct consensus_log {
     uv_async_t *durable_async;
     /* sequence number of the last log write that is on disk */
@@ -153,6 +153,8 @@ struct consensus {
     struct consensus_loop loop;
     struct consensus_log log;
 
+    unsigned store_holds; /* the worker jobs that consensus_stop must wait for */
+
     /* consensus_step.c copies these fields from the Raft core's last update. */
     raft_index apply_index; /* can be ahead of the update's; see consensus_apply_limit */
     uint64_t raft_deadline_ms;
@@ -163,9 +165,9 @@ struct consensus {
     uint64_t led_term;   /* the last term in which this server has led, or 0 */
     bool leader_changed; /* the role, leader or term changed, or the link to the leader broke */
 
-    /* Any file may read the following fields. Only the file named beside a field may change it.
+    /* Any file may read the following fields. Only the files named beside a field may change it.
      * tests/lint/check_includes.py verifies this. */
-    struct consensus_writes writes;          /* consensus_write.c */
+    struct consensus_writes writes;          /* consensus_{queue,write}.c */
     struct consensus_appends appends;        /* consensus_append.c */
     struct consensus_shares shares;          /* consensus_share.c */
     struct consensus_reads reads;            /* consensus_read.c */
@@ -190,7 +192,7 @@ struct consensus {
     struct consensus_rejoin rejoin;                   /* consensus_rejoin.c */
     struct consensus_conflict conflict;               /* consensus_conflict.c */
     struct consensus_hand_over hand_over;             /* consensus_handover.c */
-    struct consensus_peer_statuses peer_statuses;     /* consensus_peer_status.c */
+    struct consensus_peer_statuses peer_statuses;     /* consensus_{announce,peer_status}.c */
     struct consensus_agents agents;                   /* consensus_agents.c */
     struct consensus_failure_reports failure_reports; /* consensus_failure_report.c */
     struct consensus_operators operators;             /* consensus_operator.c */
@@ -234,13 +236,8 @@ void consensus_note_leader_changed(struct consensus *consensus);
 uint64_t consensus_next_request(struct consensus *consensus);
 /* A close callback for libuv that frees the handle. */
 void consensus_on_closed(uv_handle_t *handle);
-/* Starts to measure the time that the machine spends suspended. */
-void consensus_clock_init(struct consensus *consensus);
 /* Returns the event loop's cached time, plus the time that the machine has spent suspended. */
 uint64_t consensus_now_ms(const struct consensus *consensus);
-/* Refreshes the cached time and returns it. Use this function where an outdated time would be
- * unsafe, as for leases, votes and the detection of pauses. */
-uint64_t consensus_clock_ms(struct consensus *consensus);
 /* Writes the name of server `id` to `out` and returns `out`, or returns "unknown". */
 const char *consensus_server_name(const struct consensus *consensus, raft_id id, char *out,
                                   size_t out_bytes);
@@ -254,6 +251,21 @@ _Noreturn void consensus_fatal(const char *format, ...) __attribute__((format(pr
  * false if file descriptors or memory are temporarily exhausted. Any other failure ends the
  * process. */
 bool consensus_log_entry(struct consensus *consensus, raft_index index, struct raft_entry *out);
+/* Converts a time from consensus_now_ms to Unix time in milliseconds. */
+uint64_t consensus_wall_ms(const struct consensus *consensus, uint64_t at_ms);
+/* Returns the gossip member with this Raft ID, or NULL if there is none. */
+const struct member *consensus_member(const struct consensus *consensus, raft_id id);
+/* Returns whether this server leads, has applied an entry of its own term, and has started the
+ * session timers. Its store then holds every write of the earlier leaders. */
+bool consensus_leader_is_ready(const struct consensus *consensus);
+/* Returns whether there are committed entries that can be applied now. */
+bool consensus_apply_pending(const struct consensus *consensus);
+/* Returns false if the newest snapshot is damaged, or may have been taken from a wrong state. */
+bool consensus_snapshot_is_usable(const struct consensus *consensus);
+/* Returns the number of commands that wait for the leader's next batches, without held ones. */
+size_t consensus_write_unproposed(const struct consensus *consensus);
+/* Sends consensus->scratch to server `to`, or to all servers if `to` is 0. */
+void consensus_send_scratch(struct consensus *consensus, raft_id to, uint8_t type);
 
 /* --- consensus_step.c --- */
 
@@ -272,9 +284,5 @@ int consensus_loop_open(struct consensus *consensus, struct errmsg *err);
 void consensus_loop_start(struct consensus *consensus);
 /* Closes the handles, if they are open. The event loop frees them. */
 void consensus_loop_close(struct consensus *consensus);
-/* Callbacks that run on the log writer thread. */
-void consensus_on_durable(void *context, uint64_t sequence);
-void consensus_on_log_failed(void *context, const char *message);
-void consensus_on_log_full(void *context, bool full);
 
 #endif

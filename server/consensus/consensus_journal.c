@@ -15,7 +15,7 @@
 #include "server/base/duration.h"
 #include "server/base/wall.h"
 #include "server/consensus/consensus_internal.h"
-#include "server/consensus/consensus_write.h"
+#include "server/consensus/consensus_queue.h"
 #include "server/state/commands/command_events.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
@@ -180,9 +180,9 @@ void consensus_propose_for(struct consensus *consensus, uint64_t sender, struct 
     }
     if (write != NULL) {
         *write = (struct noted_write){consensus, events, done, context};
-        consensus_write_submit(consensus, sender, command, journal_on_written, write);
+        consensus_queue_submit(consensus, sender, command, journal_on_written, write);
     } else {
-        consensus_write_submit(consensus, sender, command, done, context);
+        consensus_queue_submit(consensus, sender, command, done, context);
         buffer_deinit(&events);
     }
     buffer_deinit(&journaled);
@@ -196,11 +196,6 @@ void consensus_journal_renewal(struct consensus *consensus, const struct journal
 
         journal_encode(out, &entry);
     }
-}
-
-uint64_t consensus_wall_ms(const struct consensus *consensus, uint64_t at_ms)
-{
-    return wall_now_ms() - (consensus_now_ms(consensus) - at_ms);
 }
 
 /* --- notes: journal entries that belong to no other command --- */

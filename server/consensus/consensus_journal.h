@@ -60,8 +60,6 @@ void consensus_journal_deinit(struct consensus *consensus);
  * nothing if the journal is off or `sender` is NULL. */
 void consensus_journal_renewal(struct consensus *consensus, const struct journal_entry *sender,
                                struct buffer *out);
-/* Converts a time from consensus_now_ms to Unix time in milliseconds. */
-uint64_t consensus_wall_ms(const struct consensus *consensus, uint64_t at_ms);
 /* Records a change of leader. Call it before setting consensus->leader to `leader`, which may be
  * 0. */
 void consensus_journal_leader(struct consensus *consensus, raft_id leader);

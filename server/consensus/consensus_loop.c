@@ -9,6 +9,7 @@
 #include "server/consensus/consensus_acl.h"
 #include "server/consensus/consensus_agents.h"
 #include "server/consensus/consensus_apply.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_deadlines.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_journal.h"
@@ -20,6 +21,7 @@
 #include "server/consensus/consensus_write.h"
 #include "server/consensus/early/consensus_early.h"
 #include "server/consensus/early/consensus_probe.h"
+#include "server/consensus/membership/consensus_announce.h"
 #include "server/consensus/membership/consensus_autopilot.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_cluster.h"
@@ -29,7 +31,6 @@
 #include "server/consensus/membership/consensus_handover.h"
 #include "server/consensus/membership/consensus_membership.h"
 #include "server/consensus/membership/consensus_operator.h"
-#include "server/consensus/membership/consensus_peer_status.h"
 #include "server/consensus/primary/consensus_primary.h"
 #include "server/consensus/storage/consensus_compare.h"
 #include "server/consensus/storage/consensus_conflict.h"
@@ -288,32 +289,4 @@ void consensus_loop_close(struct consensus *consensus)
     uv_close((uv_handle_t *)consensus->loop.idle, consensus_on_closed);
     uv_close((uv_handle_t *)consensus->loop.timer, consensus_on_closed);
     consensus->log.durable_async = NULL;
-}
-
-/* --- callbacks on the log writer thread --- */
-
-void consensus_on_durable(void *context, uint64_t sequence)
-{
-    struct consensus *consensus = context;
-
-    atomic_store(&consensus->log.durable_sequence, sequence);
-    (void)uv_async_send(consensus->log.durable_async);
-}
-
-void consensus_on_log_failed(void *context, const char *message)
-{
-    (void)context;
-    consensus_fatal("the Raft log cannot be written: %s", message);
-}
-
-void consensus_on_log_full(void *context, bool full)
-{
-    struct consensus *consensus = context;
-
-    atomic_store(&consensus->log.full, full);
-    log_write(full ? LOG_ERROR : LOG_INFO, CONSENSUS_LOG,
-              full ? "the disk of the Raft log is full, or this process has too many open files: "
-                     "this server refuses writes while it is the leader; free disk space or raise "
-                     "the open file limit"
-                   : "the Raft log can be written again");
 }

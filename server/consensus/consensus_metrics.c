@@ -10,8 +10,8 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_write.h"
 #include "server/consensus/membership/consensus_autopilot.h"
-#include "server/consensus/membership/consensus_bootstrap.h"
-#include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/membership/consensus_servers.h"
+#include "server/consensus/membership/consensus_vitals.h"
 #include "server/consensus/primary/consensus_primary.h"
 #include "server/consensus/storage/consensus_volume.h"
 

@@ -14,7 +14,6 @@
 
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
-#include "server/consensus/consensus_apply.h"
 #include "server/consensus/consensus_internal.h"
 
 enum {

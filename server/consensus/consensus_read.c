@@ -10,6 +10,7 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/consensus/consensus_apply.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_journal.h"
 #include "server/consensus/consensus_pace.h"
@@ -39,18 +40,6 @@ void consensus_freshness(const struct consensus *consensus, struct consensus_fre
 
         out->last_contact_ms = failed_ms > out->last_contact_ms ? failed_ms : out->last_contact_ms;
     }
-}
-
-bool consensus_has_state(const struct consensus *consensus)
-{
-    return consensus->rebuild.phase == REBUILD_DONE && !consensus->compare.differs &&
-           !consensus->conflict.outvoted;
-}
-
-bool consensus_is_rebuilding(const struct consensus *consensus)
-{
-    return consensus->rebuild.phase != REBUILD_DONE &&
-           (consensus->rebuild.last_index > 0 || consensus->rejoin.active);
 }
 
 bool consensus_leads_with_state(const struct consensus *consensus)

@@ -5,6 +5,8 @@
 
 #include "server/base/log.h"
 #include "server/consensus/consensus_agents.h"
+#include "server/consensus/consensus_append.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_deadlines.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_journal.h"
@@ -16,6 +18,7 @@
 #include "server/consensus/consensus_write.h"
 #include "server/consensus/early/consensus_early.h"
 #include "server/consensus/early/consensus_probe.h"
+#include "server/consensus/membership/consensus_announce.h"
 #include "server/consensus/membership/consensus_catch_up.h"
 #include "server/consensus/membership/consensus_failure_report.h"
 #include "server/consensus/membership/consensus_fitness.h"

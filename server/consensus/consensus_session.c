@@ -16,14 +16,9 @@
 #include "server/consensus/consensus_succession.h"
 #include "server/consensus/early/consensus_early.h"
 #include "server/consensus/early/consensus_probe.h"
-#include "server/consensus/primary/consensus_primary.h"
+#include "server/consensus/primary/consensus_primary_log.h"
 
 #define SESSION_LOG "agent.server.session"
-
-bool consensus_leader_is_ready(const struct consensus *consensus)
-{
-    return consensus->role == RAFT_LEADER && consensus->sessions.timers_term == consensus->term;
-}
 
 /* --- callbacks from applying commands --- */
 

@@ -82,9 +82,6 @@ uint64_t consensus_session_time_ms(const struct consensus *consensus, uint64_t n
 void consensus_session_deinit(struct consensus *consensus);
 /* Returns false if memory is exhausted. The matching deinit function is safe to call either way. */
 bool consensus_session_init(struct consensus *consensus);
-/* Returns whether this server leads, has applied an entry of its own term, and has started the
- * session timers. Its store then holds every write of the earlier leaders. */
-bool consensus_leader_is_ready(const struct consensus *consensus);
 void consensus_session_tick(struct consensus *consensus);
 void consensus_session_sweep(struct consensus *consensus, uint64_t now_ms);
 void consensus_session_leader_changed(struct consensus *consensus);

@@ -28,7 +28,6 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/consensus/consensus_internal.h"
-#include "server/consensus/consensus_session.h"
 
 bool consensus_succession_init(struct consensus *consensus)
 {

@@ -1,11 +1,10 @@
-/* Carries a write from consensus_propose into the leader's log, and reports its outcome once this
+/* Carries a write from the queue into the leader's log, and reports its outcome once this
  * server has applied it. */
 
 #include "server/consensus/consensus_write.h"
 
 #include <assert.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
@@ -16,99 +15,15 @@
 #include "server/consensus/consensus_journal.h"
 #include "server/consensus/consensus_metrics.h"
 #include "server/consensus/consensus_pass.h"
+#include "server/consensus/consensus_queue.h"
+#include "server/consensus/consensus_refusal.h"
 #include "server/consensus/consensus_share.h"
-#include "server/consensus/membership/consensus_feature_level.h"
 #include "server/consensus/membership/consensus_handover.h"
-#include "server/consensus/storage/consensus_space.h"
-
-static size_t write_bucket(raft_index index)
-{
-    return (size_t)(index % CONSENSUS_BUCKETS);
-}
 
 bool consensus_write_pending(const struct consensus *consensus)
 {
     return !TAILQ_EMPTY(&consensus->writes.queued) || !TAILQ_EMPTY(&consensus->writes.sent) ||
            consensus->writes.logged_count > 0 || !TAILQ_EMPTY(&consensus->shares.held);
-}
-
-size_t consensus_write_unproposed(const struct consensus *consensus)
-{
-    return consensus->writes.queued_count + consensus->appends.remote_commands +
-           consensus->appends.start_pending;
-}
-
-/* --- accepting proposals --- */
-
-size_t consensus_write_bytes(const struct consensus_proposal *proposal)
-{
-    return sizeof(*proposal) + proposal->command_size;
-}
-
-static void write_enqueue(struct consensus *consensus, struct consensus_proposal *proposal)
-{
-    assert(proposal->state == PROPOSAL_UNLISTED);
-    proposal->state = PROPOSAL_QUEUED;
-    TAILQ_INSERT_TAIL(&consensus->writes.queued, proposal, entry);
-    consensus->writes.queued_bytes += consensus_write_bytes(proposal);
-    consensus->writes.queued_count++;
-}
-
-struct consensus_proposal *consensus_write_new(struct consensus *consensus, struct slice command)
-{
-    struct consensus_proposal *proposal = malloc(sizeof(*proposal) + command.size);
-
-    if (proposal == NULL) {
-        consensus_fatal("out of memory");
-    }
-    proposal->done = NULL;
-    proposal->sender = 0;
-    proposal->share = NULL;
-    proposal->cost_us = 0;
-    proposal->from = 0;
-    proposal->state = PROPOSAL_UNLISTED;
-    proposal->start_ms = consensus_now_ms(consensus);
-    proposal->start_ns = uv_hrtime();
-    proposal->malformed = !command_valid(command);
-    proposal->batched = false;
-    proposal->alone = !proposal->malformed && command_replaces_state(command);
-    proposal->request = 0;
-    proposal->position = 0;
-    proposal->term = 0;
-    proposal->index = 0;
-    proposal->result.unfinished = false;
-    proposal->result.cost = 0;
-    proposal->command_size = command.size;
-    memcpy(proposal->command, command.data, command.size);
-    return proposal;
-}
-
-/* Starts a proposal on its way, or its next step. Only the write of a client can be held. */
-static void write_begin(struct consensus *consensus, struct consensus_proposal *proposal)
-{
-    if (proposal->sender != 0 && !proposal->malformed) {
-        consensus_share_hold(consensus, proposal);
-    } else {
-        write_enqueue(consensus, proposal);
-    }
-    consensus_wake(consensus);
-}
-
-void consensus_write_submit(struct consensus *consensus, uint64_t sender, struct slice command,
-                            consensus_propose_done done, void *context)
-{
-    struct consensus_proposal *proposal = consensus_write_new(consensus, command);
-
-    proposal->sender = sender;
-    proposal->done = done;
-    proposal->context = context;
-    write_begin(consensus, proposal);
-}
-
-void consensus_propose(struct consensus *consensus, struct slice command,
-                       consensus_propose_done done, void *context)
-{
-    consensus_write_submit(consensus, 0, command, done, context);
 }
 
 /* Reports `error` and frees the proposal, which must not be in any list. */
@@ -124,105 +39,6 @@ static void write_fail(struct consensus *consensus, struct consensus_proposal *p
         consensus_append_refuse(consensus, proposal, error);
     }
     free(proposal);
-}
-
-/* Takes a proposal out of the queue, or out of the held ones. */
-static void write_unqueue(struct consensus *consensus, struct consensus_proposal *proposal)
-{
-    if (proposal->state == PROPOSAL_HELD) {
-        consensus_share_take(consensus, proposal);
-        return;
-    }
-    assert(proposal->state == PROPOSAL_QUEUED);
-    assert(CONSENSUS_IS_LISTED(proposal));
-    TAILQ_REMOVE(&consensus->writes.queued, proposal, entry);
-    assert(TAILQ_FIRST(&consensus->writes.queued) != proposal);
-    assert(TAILQ_LAST(&consensus->writes.queued, consensus_proposals) != proposal);
-    assert(consensus->writes.queued_bytes >= consensus_write_bytes(proposal));
-    consensus->writes.queued_bytes -= consensus_write_bytes(proposal);
-    consensus->writes.queued_count--;
-    proposal->state = PROPOSAL_UNLISTED;
-    assert((consensus->writes.queued_count == 0) == TAILQ_EMPTY(&consensus->writes.queued));
-    assert((consensus->writes.queued_count == 0) == (consensus->writes.queued_bytes == 0));
-}
-
-static void write_logged(struct consensus *consensus, struct consensus_proposal *proposal,
-                         uint64_t term, uint64_t index)
-{
-    assert(proposal->state == PROPOSAL_UNLISTED);
-    assert(index > consensus->apply.index); /* Otherwise nothing would complete the write. */
-    proposal->state = PROPOSAL_LOGGED;
-    proposal->term = term;
-    proposal->index = index;
-    TAILQ_INSERT_TAIL(&consensus->writes.logged[write_bucket(index)], proposal, entry);
-    consensus->writes.logged_count++;
-}
-
-void consensus_write_appended(struct consensus *consensus, struct consensus_proposal *proposal,
-                              raft_term term, raft_index index)
-{
-    write_unqueue(consensus, proposal);
-    write_logged(consensus, proposal, term, index);
-}
-
-static void write_remove_sent(struct consensus *consensus, struct consensus_proposal *proposal)
-{
-    assert(proposal->state == PROPOSAL_SENT);
-    assert(CONSENSUS_IS_LISTED(proposal));
-    TAILQ_REMOVE(&consensus->writes.sent, proposal, entry);
-    assert(TAILQ_FIRST(&consensus->writes.sent) != proposal);
-    proposal->state = PROPOSAL_UNLISTED;
-}
-
-static void write_remove_logged(struct consensus *consensus, struct consensus_proposal *proposal)
-{
-    const size_t bucket = write_bucket(proposal->index);
-
-    assert(proposal->state == PROPOSAL_LOGGED);
-    assert(CONSENSUS_IS_LISTED(proposal));
-    assert(consensus->writes.logged_count > 0);
-    TAILQ_REMOVE(&consensus->writes.logged[bucket], proposal, entry);
-    proposal->state = PROPOSAL_UNLISTED;
-    consensus->writes.logged_count--;
-    assert(consensus->writes.logged_count > 0 || TAILQ_EMPTY(&consensus->writes.logged[bucket]));
-}
-
-/* --- refusals --- */
-
-enum consensus_error consensus_write_refusal(struct consensus *consensus, struct slice command)
-{
-    if (command.size > CONSENSUS_COMMAND_BYTES_MAX) {
-        return CONSENSUS_ETOOLARGE;
-    }
-    if (consensus->role == RAFT_LEADER && !consensus_feature_level_permits(consensus, command)) {
-        return CONSENSUS_EUPGRADING;
-    }
-    /* This server could not compute the result. A leader's own commands, such as the end of a
-     * session, may also rest on its wrong state. */
-    if (consensus->compare.differs) {
-        return CONSENSUS_ENOLEADER;
-    }
-    if (consensus->role != RAFT_LEADER && consensus->operators.leave_ms != 0 &&
-        consensus_now_ms(consensus) >= consensus->operators.leave_ms) {
-        return CONSENSUS_ENOLEADER; /* A removed server would not learn the result. */
-    }
-    consensus_space_check(consensus, command.size);
-    if (atomic_load(&consensus->log.full) && consensus->role == RAFT_LEADER) {
-        return CONSENSUS_ELOGFULL;
-    }
-    if (consensus->disk.commits_stalled && consensus->role == RAFT_LEADER) {
-        return consensus->disk.sync_stalled ? CONSENSUS_EDISK : CONSENSUS_EQUORUMDISK;
-    }
-    /* When the store is almost full, only the leader refuses commands that add data, to keep a
-     * reserve free for deletes. A follower has to apply whatever the leader commits anyway, so it
-     * refuses such commands only once it has become unable to apply entries. */
-    if (((consensus->space.store_full && consensus->role == RAFT_LEADER) ||
-         consensus->apply.stalled) &&
-        command_grows(command) &&
-        (consensus->apply.stalled || !consensus_space_spares(consensus, command))) {
-        return CONSENSUS_EFULL;
-    }
-    return CONSENSUS_OK;
 }
 
 /* --- followers --- */
@@ -268,7 +84,7 @@ static bool write_forward(struct consensus *consensus, uint32_t count)
     }
     for (uint32_t i = 0; i < count; i++) {
         proposal = TAILQ_FIRST(&consensus->writes.queued);
-        write_unqueue(consensus, proposal);
+        consensus_queue_remove(consensus, proposal);
         proposal->state = PROPOSAL_SENT;
         proposal->sent_to = consensus->leader;
         proposal->sent_ms = consensus_now_ms(consensus);
@@ -318,7 +134,7 @@ static void write_refused(struct consensus *consensus, struct consensus_proposal
     assert(!proposal->alone || !proposal->batched); /* A write is resent this way only once. */
     if (proposal->batched && error != CONSENSUS_EBUSY) {
         proposal->alone = true;
-        write_enqueue(consensus, proposal);
+        consensus_queue_add(consensus, proposal);
     } else {
         write_fail(consensus, proposal, error);
     }
@@ -340,7 +156,7 @@ void consensus_on_proposed(struct consensus *consensus, raft_id from, struct sli
         if (proposal->request != response.request) {
             continue;
         }
-        write_remove_sent(consensus, proposal);
+        consensus_queue_remove_sent(consensus, proposal);
         switch (response.status) {
         case MESSAGE_OK:
             if (response.index + proposal->position <= consensus->apply.index) {
@@ -348,8 +164,8 @@ void consensus_on_proposed(struct consensus *consensus, raft_id from, struct sli
                  * is lost. */
                 write_fail(consensus, proposal, CONSENSUS_ELOST);
             } else {
-                write_logged(consensus, proposal, response.term,
-                             response.index + proposal->position);
+                consensus_queue_add_logged(consensus, proposal, response.term,
+                                           response.index + proposal->position);
             }
             break;
         case MESSAGE_NOT_LEADER:
@@ -357,7 +173,7 @@ void consensus_on_proposed(struct consensus *consensus, raft_id from, struct sli
                 consensus->writes.declined_term = consensus->term;
                 consensus->writes.declined_ms = consensus_now_ms(consensus);
             }
-            write_enqueue(consensus, proposal);
+            consensus_queue_add(consensus, proposal);
             break;
         case MESSAGE_FAILED:
             write_refused(consensus, proposal, consensus_error_from(response.error));
@@ -378,7 +194,7 @@ static void write_take_refused(struct consensus *consensus, struct consensus_pro
         struct consensus_proposal *proposal =
             TAILQ_LAST(&consensus->writes.queued, consensus_proposals);
 
-        write_unqueue(consensus, proposal);
+        consensus_queue_remove(consensus, proposal);
         proposal->refusal = CONSENSUS_EBUSY;
         TAILQ_INSERT_TAIL(refused, proposal, entry);
     }
@@ -392,7 +208,7 @@ static void write_take_refused(struct consensus *consensus, struct consensus_pro
                 consensus, slice_from(proposal->command, proposal->command_size));
         }
         if (refusal != CONSENSUS_OK) {
-            write_unqueue(consensus, proposal);
+            consensus_queue_remove(consensus, proposal);
             proposal->refusal = refusal;
             TAILQ_INSERT_TAIL(refused, proposal, entry);
         }
@@ -410,7 +226,7 @@ static void write_admit(struct consensus *consensus, struct consensus_proposals 
          proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
         if (proposal->from == 0) {
-            write_enqueue(consensus, proposal);
+            consensus_queue_add(consensus, proposal);
         } else {
             consensus_append_admitted(consensus, proposal);
         }
@@ -452,7 +268,7 @@ struct consensus_proposal *consensus_write_at(struct consensus *consensus, raft_
     const raft_term term = raft_term_at(consensus->raft, index);
 
     for (struct consensus_proposal *proposal =
-             TAILQ_FIRST(&consensus->writes.logged[write_bucket(index)]);
+             TAILQ_FIRST(&consensus->writes.logged[consensus_write_bucket(index)]);
          proposal != NULL; proposal = TAILQ_NEXT(proposal, entry)) {
         if (proposal->index == index && proposal->term == term) {
             assert(proposal->state == PROPOSAL_LOGGED);
@@ -470,13 +286,13 @@ void consensus_write_applied(struct consensus *consensus, raft_index index, uint
 
     assert(index <= consensus->apply_index);
     for (struct consensus_proposal *proposal =
-             TAILQ_FIRST(&consensus->writes.logged[write_bucket(index)]);
+             TAILQ_FIRST(&consensus->writes.logged[consensus_write_bucket(index)]);
          proposal != NULL; proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
         if (proposal->index != index) {
             continue;
         }
-        write_remove_logged(consensus, proposal);
+        consensus_queue_remove_logged(consensus, proposal);
         if (proposal->term != term) {
             /* Another leader's entry replaced this proposal. Term 0 makes consensus_write_complete
              * report it as lost. */
@@ -499,7 +315,7 @@ void consensus_write_skipped(struct consensus *consensus, raft_index last)
              proposal != NULL; proposal = next) {
             next = TAILQ_NEXT(proposal, entry);
             if (proposal->index <= last) {
-                write_remove_logged(consensus, proposal);
+                consensus_queue_remove_logged(consensus, proposal);
                 write_fail(consensus, proposal, CONSENSUS_ELOST);
             }
         }
@@ -528,7 +344,7 @@ void consensus_write_complete(struct consensus *consensus)
             /* Other writes get their turn before the next step, which has its own timeout. */
             proposal->start_ms = consensus_now_ms(consensus);
             proposal->batched = false;
-            write_begin(consensus, proposal);
+            consensus_queue_begin(consensus, proposal);
             continue;
         }
         consensus_metrics_write(consensus, proposal);
@@ -558,7 +374,7 @@ void consensus_write_peer_lost(struct consensus *consensus, raft_id id)
          proposal != NULL; proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
         if (proposal->sent_to == id) {
-            write_remove_sent(consensus, proposal);
+            consensus_queue_remove_sent(consensus, proposal);
             write_fail(consensus, proposal, CONSENSUS_ELOST);
         }
     }
@@ -588,7 +404,7 @@ static void write_expire(struct consensus *consensus, struct consensus_proposals
         next = TAILQ_NEXT(proposal, entry);
         if (consensus_pass_waited_ms(consensus, proposal->start_ms, now_ms) >=
             consensus->options.rpc_hold_timeout_ms) {
-            write_unqueue(consensus, proposal);
+            consensus_queue_remove(consensus, proposal);
             consensus_journal_refused(consensus);
             write_fail(consensus, proposal, busy ? CONSENSUS_EBUSY : CONSENSUS_ENOLEADER);
         }
@@ -607,10 +423,10 @@ void consensus_write_sweep(struct consensus *consensus, uint64_t now_ms)
         next = TAILQ_NEXT(proposal, entry);
         if (consensus_pass_waited_ms(consensus, proposal->start_ms, now_ms) >=
             CONSENSUS_COMMIT_MS) {
-            write_remove_sent(consensus, proposal);
+            consensus_queue_remove_sent(consensus, proposal);
             write_fail(consensus, proposal, CONSENSUS_EUNANSWERED);
         } else if (write_is_abandoned(consensus, proposal, now_ms)) {
-            write_remove_sent(consensus, proposal);
+            consensus_queue_remove_sent(consensus, proposal);
             write_fail(consensus, proposal, CONSENSUS_ELOST);
         }
     }
@@ -626,7 +442,7 @@ void consensus_write_sweep(struct consensus *consensus, uint64_t now_ms)
             if (!overdue && !consensus->disk.commits_stalled) {
                 continue;
             }
-            write_remove_logged(consensus, proposal);
+            consensus_queue_remove_logged(consensus, proposal);
             write_fail(consensus, proposal,
                        consensus->leader == 0 ? CONSENSUS_ENOLEADER : CONSENSUS_EUNCOMMITTED);
         }
@@ -648,7 +464,7 @@ static void write_drop(struct consensus *consensus, consensus_propose_done done,
              proposal = next) {
             next = TAILQ_NEXT(proposal, entry);
             if (done == NULL || proposal->done == done) {
-                write_unqueue(consensus, proposal);
+                consensus_queue_remove(consensus, proposal);
                 TAILQ_INSERT_TAIL(&dropped, proposal, entry);
             }
         }
@@ -679,7 +495,7 @@ void consensus_write_stop(struct consensus *consensus)
     while (!TAILQ_EMPTY(&consensus->writes.sent)) {
         struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.sent);
 
-        write_remove_sent(consensus, proposal);
+        consensus_queue_remove_sent(consensus, proposal);
         write_fail(consensus, proposal, CONSENSUS_ESTOPPED);
     }
     for (size_t i = 0; i < CONSENSUS_BUCKETS; i++) {
@@ -688,7 +504,7 @@ void consensus_write_stop(struct consensus *consensus)
         for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.logged[i]);
              proposal != NULL; proposal = next) {
             next = TAILQ_NEXT(proposal, entry);
-            write_remove_logged(consensus, proposal);
+            consensus_queue_remove_logged(consensus, proposal);
             write_fail(consensus, proposal, CONSENSUS_ESTOPPED);
         }
     }

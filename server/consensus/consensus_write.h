@@ -97,24 +97,22 @@ struct consensus_writes {
     uint64_t declined_ms;
 };
 
+/* Returns the position in consensus_writes.logged of the proposals that wait for `index`. */
+static inline size_t consensus_write_bucket(raft_index index)
+{
+    return (size_t)(index % CONSENSUS_BUCKETS);
+}
+
+/* Returns the memory that a waiting proposal uses. The size of the struct is included, because the
+ * struct is larger than a small command. */
+static inline size_t consensus_write_bytes(const struct consensus_proposal *proposal)
+{
+    return sizeof(*proposal) + proposal->command_size;
+}
+
 void consensus_write_deinit(struct consensus *consensus);
 /* Returns false if memory is exhausted. The matching deinit function is safe to call either way. */
 bool consensus_write_init(struct consensus *consensus);
-/* Like consensus_propose, for a `sender` as in consensus_propose_for. */
-void consensus_write_submit(struct consensus *consensus, uint64_t sender, struct slice command,
-                            consensus_propose_done done, void *context);
-/* Returns the memory that a waiting proposal uses. The size of the struct is included, because the
- * struct is larger than a small command. */
-size_t consensus_write_bytes(const struct consensus_proposal *proposal);
-/* Returns the number of commands that wait for the leader's next batches, without held ones. */
-size_t consensus_write_unproposed(const struct consensus *consensus);
-/* Returns a proposal with a copy of `command`, which is in no list and has no callback. */
-struct consensus_proposal *consensus_write_new(struct consensus *consensus, struct slice command);
-/* Returns the reason why this server must refuse the command, or CONSENSUS_OK. */
-enum consensus_error consensus_write_refusal(struct consensus *consensus, struct slice command);
-/* Records that this leader has appended a queued proposal to its log. */
-void consensus_write_appended(struct consensus *consensus, struct consensus_proposal *proposal,
-                              raft_term term, raft_index index);
 void consensus_write_tick(struct consensus *consensus);
 void consensus_write_sweep(struct consensus *consensus, uint64_t now_ms);
 /* Fails the writes that have not been sent to a leader with CONSENSUS_ENOLEADER. */

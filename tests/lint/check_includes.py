@@ -26,7 +26,7 @@ def read_layers():
     """Returns the module of each directory, the patterns of each module's public headers, and the
     modules that each module may use."""
     module_of, public, allowed, layers = {}, {}, {}, {}
-    for line in re.findall(r"^[^#\n].*", read("server/layers.txt"), re.M):
+    for line in re.findall(r"^ *[a-z+].*", read("server/layers.txt"), re.M):
         name, *words = line.split()
         if name.endswith(":"):
             below = [module for used in words for module in layers[used]]
@@ -212,21 +212,22 @@ def check_unit_tests():
 
 
 def check_consensus_state():
-    """struct consensus names a file beside each part of its state. No other file may assign to that
-    part."""
-    owners = dict(
-        re.findall(
-            r"(\w+); +/\* (consensus_\w+\.c) \*/", read("server/consensus/consensus_internal.h")
-        )
-    )
+    """struct consensus names the owners beside each part of its state. No other file may assign to
+    that part."""
+    header = read("server/consensus/consensus_internal.h")
+    owners = {
+        part: ["consensus_%s.c" % name for name in names.split(",")]
+        for part, names in re.findall(r"(\w+); +/\* consensus_\{?([\w,]+)\}?\.c \*/", header)
+    }
     if not owners:
         yield "server/consensus/consensus_internal.h: found no owners in struct consensus"
     for path in files("server/consensus"):
         for part in re.findall(
             r"consensus->(\w+)(?:\.\w+|\[[^]]*\])*\s*(?:[-+|]?=[^=]|\+\+|--)", read(path)
         ):
-            if owners.get(part) not in (None, os.path.basename(path)):
-                yield "%s: only %s may change consensus->%s" % (path, owners[part], part)
+            if part in owners and os.path.basename(path) not in owners[part]:
+                names = " and ".join(owners[part])
+                yield "%s: only %s may change consensus->%s" % (path, names, part)
 
 
 def check_http_states():

@@ -7,6 +7,7 @@
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_session.h"
 #include "server/consensus/early/consensus_probe.h"

@@ -16,6 +16,7 @@
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
 #include "server/consensus/consensus_agents.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/tables/feature_level.h"

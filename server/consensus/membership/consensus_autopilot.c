@@ -17,10 +17,8 @@
 
 #include "kv/util/units.h"
 #include "server/consensus/consensus_internal.h"
-#include "server/consensus/consensus_session.h"
-#include "server/consensus/membership/consensus_bootstrap.h"
-#include "server/consensus/membership/consensus_membership.h"
-#include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/membership/consensus_peer_lookup.h"
+#include "server/consensus/membership/consensus_servers.h"
 #include "server/consensus/membership/consensus_size.h"
 
 /* --- settings --- */

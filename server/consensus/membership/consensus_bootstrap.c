@@ -1,4 +1,4 @@
-/* Bootstraps a new cluster and decides which servers to dial.
+/* Bootstraps a new cluster.
  *
  * With bootstrap_expect set to N, servers without Raft state wait until gossip shows N such
  * servers. Each of them then chooses the server with the lowest node ID and announces that choice.
@@ -17,71 +17,13 @@
 #include <string.h>
 
 #include "server/base/log.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/membership/consensus_announce.h"
 #include "server/consensus/membership/consensus_catch_up.h"
-#include "server/consensus/membership/consensus_membership.h"
-#include "server/consensus/membership/consensus_peer_status.h"
-
-/* Decodes a server's info field, and returns false if it is malformed. The field consists of the
- * node ID (16 bytes), the length of the name (1 byte), the name and the address. */
-bool consensus_server_info(const struct raft_server *server, struct consensus_server_info *out)
-{
-    memset(out, 0, sizeof(*out));
-    if (server == NULL || server->info_size < UUID_BYTES + 1) {
-        return false;
-    }
-    const char *info = server->info;
-    const size_t name_size = (uint8_t)info[UUID_BYTES];
-    if (server->info_size < UUID_BYTES + 1 + name_size || name_size >= sizeof(out->name)) {
-        return false;
-    }
-    const size_t address_size = (size_t)server->info_size - UUID_BYTES - 1 - name_size;
-    if (address_size >= sizeof(out->address)) {
-        return false;
-    }
-    memcpy(out->node_id.bytes, info, UUID_BYTES);
-    memcpy(out->name, info + UUID_BYTES + 1, name_size);
-    memcpy(out->address, info + UUID_BYTES + 1 + name_size, address_size);
-    return true;
-}
-
-void consensus_server_set_info(struct raft_server *server, const struct uuid *node_id,
-                               const char *name, const char *endpoint)
-{
-    const size_t endpoint_size = strlen(endpoint);
-    size_t name_size = strlen(name);
-
-    assert(endpoint_size < sizeof(((struct consensus_server_info *)NULL)->address));
-    if (name_size > RAFT_SERVER_INFO_BYTES_MAX - UUID_BYTES - 1 - endpoint_size) {
-        /* The name is only displayed, so it can be truncated. */
-        name_size = RAFT_SERVER_INFO_BYTES_MAX - UUID_BYTES - 1 - endpoint_size;
-    }
-    memcpy(server->info, node_id->bytes, UUID_BYTES);
-    server->info[UUID_BYTES] = (char)name_size;
-    memcpy(server->info + UUID_BYTES + 1, name, name_size);
-    memcpy(server->info + UUID_BYTES + 1 + name_size, endpoint, endpoint_size);
-    server->info_size = (uint8_t)(UUID_BYTES + 1 + name_size + endpoint_size);
-}
-
-struct raft_server *consensus_configuration_add(struct raft_configuration *configuration,
-                                                const struct uuid *node_id, const char *name,
-                                                const char *endpoint)
-{
-    const raft_id id = peers_id(node_id);
-    size_t at = configuration->count;
-
-    assert(configuration->count < RAFT_SERVERS_MAX);
-    while (at > 0 && configuration->servers[at - 1].id > id) {
-        configuration->servers[at] = configuration->servers[at - 1];
-        at--;
-    }
-    memset(&configuration->servers[at], 0, sizeof(configuration->servers[at]));
-    configuration->servers[at].id = id;
-    configuration->servers[at].voter = true;
-    consensus_server_set_info(&configuration->servers[at], node_id, name, endpoint);
-    configuration->count++;
-    return &configuration->servers[at];
-}
+#include "server/consensus/membership/consensus_dial.h"
+#include "server/consensus/membership/consensus_peer_lookup.h"
+#include "server/consensus/membership/consensus_servers.h"
 
 static void bootstrap_write(struct consensus *consensus,
                             const struct raft_configuration *configuration)
@@ -247,51 +189,10 @@ void consensus_bootstrap_forget(struct consensus *consensus)
     }
 }
 
-/* Dials the servers in the configuration and the live server members that may be added to it. */
-void consensus_bootstrap_dial(struct consensus *consensus)
-{
-    const struct raft_configuration *configuration = raft_configuration(consensus->raft);
-    const struct membership *membership = consensus->membership;
-    struct errmsg err;
-
-    for (size_t i = 0; i < configuration->count; i++) {
-        const struct raft_server *server = &configuration->servers[i];
-        const struct member *member = consensus_member(consensus, server->id);
-        struct consensus_server_info info;
-        char hint[sizeof(info.address)];
-
-        if (server->id == consensus->id || !consensus_server_info(server, &info)) {
-            continue;
-        }
-        memcpy(hint, info.address, sizeof(hint));
-        if (member != NULL) {
-            link_endpoint(hint, sizeof(hint), member->address, member->server_port);
-        }
-        if (peers_set(consensus->peers, server->id, info.address, hint, &err) != 0) {
-            log_write(LOG_ERROR, CONSENSUS_LOG, "cannot dial server: name=%s error=\"%s\"",
-                      info.name, err.text);
-        }
-    }
-    for (size_t i = 0; i < membership_server_count(membership); i++) {
-        const struct member *member = membership_at(membership, i);
-        char address[96];
-
-        if (member->self || member->server_port == 0 || member->status != MEMBER_ALIVE ||
-            consensus_server(consensus, peers_id(&member->id)) != NULL) {
-            continue;
-        }
-        link_endpoint(address, sizeof(address), member->address, member->server_port);
-        if (peers_set(consensus->peers, peers_id(&member->id), address, address, &err) != 0) {
-            log_write(LOG_ERROR, CONSENSUS_LOG, "cannot dial server: name=%s error=\"%s\"",
-                      member->name, err.text);
-        }
-    }
-}
-
 void consensus_members_changed(struct consensus *consensus)
 {
     if (!consensus->stopping) {
-        consensus_bootstrap_dial(consensus);
+        consensus_dial(consensus);
         consensus_bootstrap_consider(consensus);
     }
 }

@@ -7,10 +7,11 @@
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_succession.h"
 #include "server/consensus/membership/consensus_pauses.h"
-#include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/membership/consensus_peer_lookup.h"
 #include "server/consensus/storage/consensus_space.h"
 
 struct handover_avoid {

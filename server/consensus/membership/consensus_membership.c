@@ -9,11 +9,12 @@
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_internal.h"
-#include "server/consensus/consensus_session.h"
 #include "server/consensus/membership/consensus_autopilot.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
-#include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/membership/consensus_peer_lookup.h"
+#include "server/consensus/membership/consensus_servers.h"
 #include "server/state/tables/site_token.h"
 
 #define MEMBERSHIP_LOG "agent.leader"
@@ -23,20 +24,6 @@ enum {
     /* shortest interval between log lines about servers of another cluster */
     MEMBERSHIP_REPEAT_MS = 60 * 1000,
 };
-
-const struct member *consensus_member(const struct consensus *consensus, raft_id id)
-{
-    const struct membership *membership = consensus->membership;
-
-    for (size_t i = 0; i < membership_server_count(membership); i++) {
-        const struct member *member = membership_at(membership, i);
-
-        if (peers_id(&member->id) == id) {
-            return member;
-        }
-    }
-    return NULL;
-}
 
 /* --- proposing --- */
 

@@ -42,7 +42,5 @@ void consensus_membership_ban(struct consensus *consensus, raft_id id, uint64_t 
 /* Lets a removed server be added again, once its connection closes. The server has presumably
  * stopped, and an operator who restarts it wants it to rejoin. */
 void consensus_membership_unban(struct consensus *consensus, raft_id id);
-/* Returns the gossip member with this Raft ID, or NULL if there is none. */
-const struct member *consensus_member(const struct consensus *consensus, raft_id id);
 
 #endif

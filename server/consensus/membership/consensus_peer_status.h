@@ -1,7 +1,7 @@
 #ifndef SERVER_CONSENSUS_MEMBERSHIP_CONSENSUS_PEER_STATUS_H
 #define SERVER_CONSENSUS_MEMBERSHIP_CONSENSUS_PEER_STATUS_H
 
-/* Exchanges status reports with the other servers. */
+/* Receives the status reports of the other servers. */
 
 #include "raft/raft.h"
 #include "server/consensus/consensus.h"
@@ -21,7 +21,7 @@ enum {
 };
 
 /* What another server last reported about itself: whether it is catching up, whether it has a
- * leader, and its health data. consensus_peer_status.c exchanges these reports. */
+ * leader, and its health data. */
 struct consensus_peer_status {
     raft_id id;
     uint64_t heard_ms;         /* when its last report arrived */
@@ -58,30 +58,12 @@ struct consensus_peer_statuses {
     enum certificate_alarm certificate_alarm; /* as in this server's struct consensus_vitals */
 };
 
-/* Returns the last status that server `id` reported, or NULL if it has reported none. The pointer
- * is valid until the next message is received. */
-const struct consensus_peer_status *consensus_peer_status_of(const struct consensus *consensus,
-                                                             raft_id id);
-/* Returns the last known status of server `id`, which may be this server, or all zeros. */
-struct message_peer_status consensus_last_status(const struct consensus *consensus, raft_id id);
-/* Returns whether the status arrived within the last CONSENSUS_PEER_STATUS_MS. Returns false for
- * NULL. */
-bool consensus_peer_status_is_recent(const struct consensus *consensus,
-                                     const struct consensus_peer_status *peer_status);
-/* Announces to the other servers that this server chooses server `id` to bootstrap a new cluster.
- * If a different server is currently chosen, the call only withdraws that choice. A later call can
- * make the new choice once CONSENSUS_CHOICE_MS has passed. An `id` of 0 withdraws any choice. */
-void consensus_choose(struct consensus *consensus, raft_id id);
 void consensus_on_peer_status(struct consensus *consensus, raft_id from, struct slice payload);
 void consensus_on_vitals(struct consensus *consensus, raft_id from, struct slice payload);
 /* Handles a MESSAGE_STATE_REPORT from server `from`. */
 void consensus_on_state_report(struct consensus *consensus, raft_id from, struct slice payload);
-/* Returns the report that this server sends. */
-struct message_state_report consensus_state_report(const struct consensus *consensus);
 /* Handles a MESSAGE_UNREACHED from server `from`. */
 void consensus_on_unreached(struct consensus *consensus, raft_id from, struct slice payload);
-/* Returns false if server `from` has reported that it cannot exchange messages with `to`. */
-bool consensus_peer_reaches(const struct consensus *consensus, raft_id from, raft_id to);
 /* Marks the health data of a disconnected server as outdated, because the server may restart with a
  * different version. Returns false if the data was missing or already outdated. */
 bool consensus_vitals_forget(struct consensus *consensus, raft_id id);
@@ -91,10 +73,5 @@ void consensus_on_primary(struct consensus *consensus, raft_id from, struct slic
 void consensus_on_feature_level(struct consensus *consensus, raft_id from, struct slice payload);
 /* Handles a MESSAGE_ACL from server `from`. */
 void consensus_on_acl(struct consensus *consensus, raft_id from, struct slice payload);
-/* Sends this server's status to server `id`, or to all servers if `id` is 0. */
-void consensus_peer_status_announce_to(struct consensus *consensus, raft_id id);
-/* Sends consensus->scratch to server `to`, or to all servers if `to` is 0. */
-void consensus_send_scratch(struct consensus *consensus, raft_id to, uint8_t type);
-void consensus_peer_status_announce(struct consensus *consensus, uint64_t now_ms);
 
 #endif

@@ -10,7 +10,7 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/membership/consensus_autopilot.h"
 #include "server/consensus/membership/consensus_handover.h"
-#include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/membership/consensus_peer_lookup.h"
 #include "server/consensus/membership/consensus_size.h"
 
 /* Returns the number of voters that the site is meant to have, or 0 if that is unknown. The

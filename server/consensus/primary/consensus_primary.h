@@ -21,8 +21,6 @@ struct consensus_primary {
 /* Starts following the changes of the state. */
 void consensus_primary_start(struct consensus *consensus);
 
-/* Tells the leader whether this server has primary_follows_lock set. */
-void consensus_primary_announce(struct consensus *consensus);
 /* Does the leader's periodic work for primary_follows_lock. Turns the feature on or off according
  * to the servers' settings. Also decides whether a lock holder whose node has failed stays in DNS,
  * which it does while it still renews its session, and withdraws a holder that is about to demote
@@ -30,10 +28,6 @@ void consensus_primary_announce(struct consensus *consensus);
 void consensus_primary_sweep(struct consensus *consensus, uint64_t now_ms);
 /* Undoes consensus_primary_start. It may be called again. */
 void consensus_primary_stop(struct consensus *consensus);
-/* Logs that primary_follows_lock has omitted a service instance from the primary's DNS name,
- * readmitted it, or kept it although its node has failed. `kind` says which, and `tie` names the
- * instance and its lock. May be called from any thread. */
-void consensus_primary_report(enum journal_kind kind, const struct primary_tie *tie);
 /* Updates the gauges of primary_follows_lock: the service instances that are omitted from the
  * primary's DNS name, and the lock holders that are kept in DNS although their node has failed. */
 void consensus_primary_metrics(struct consensus *consensus);

@@ -14,9 +14,11 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/version.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/membership/consensus_announce.h"
 #include "server/consensus/membership/consensus_handover.h"
-#include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/membership/consensus_peer_lookup.h"
 #include "server/consensus/storage/consensus_snapshot_fetch.h"
 
 /* The interval between rounds grows by check_interval_ms for each such amount of state. */

@@ -26,7 +26,9 @@
 #include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/membership/consensus_vitals.h"
 #include "server/consensus/storage/consensus_open.h"
 
 /* Holds the index and term of a recently committed entry. */
@@ -203,15 +205,6 @@ void consensus_conflict_hear(struct consensus *consensus, raft_id from,
               consensus_server_name(consensus, from, name, sizeof(name)));
 }
 
-bool consensus_conflict_rejects(const struct consensus *consensus)
-{
-    const struct raft_rival rival = raft_rival(consensus->raft);
-
-    /* Once a later term has begun, the rejected leader is no longer a leader. */
-    return rival.leader != 0 && rival.term >= consensus->term &&
-           duration_since_ms(rival.rejected_ms, consensus_now_ms(consensus)) < CONSENSUS_OUTAGE_MS;
-}
-
 /* --- giving up the log --- */
 
 static void conflict_record(struct consensus *consensus, uint64_t now_ms)
@@ -239,7 +232,7 @@ static void conflict_record(struct consensus *consensus, uint64_t now_ms)
 static bool conflict_files_are_idle(const struct consensus *consensus)
 {
     return consensus->role != RAFT_LEADER && !consensus->apply.held &&
-           consensus->snapshots.work == NULL && consensus->snapshots.store_holds == 0 &&
+           consensus->snapshots.work == NULL && consensus->store_holds == 0 &&
            !file_queue_busy(consensus->files) && wal_oldest_us(consensus->wal) == 0;
 }
 

@@ -27,8 +27,6 @@ void consensus_conflict_rejected(struct consensus *consensus, const struct raft_
 /* Passes the position of server `from` to the Raft core. Borrows `position`. */
 void consensus_conflict_hear(struct consensus *consensus, raft_id from,
                              const struct raft_position *position);
-/* Returns whether this server currently rejects the leader of the other servers. */
-bool consensus_conflict_rejects(const struct consensus *consensus);
 /* Saves the commit index. Gives up the log if a majority follows a leader that contradicts it. */
 void consensus_conflict_sweep(struct consensus *consensus, uint64_t now_ms);
 

@@ -40,6 +40,7 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/metrics.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/membership/consensus_handover.h"
 
@@ -55,16 +56,6 @@ void consensus_on_log_synced(void *context, uint64_t sync_us, size_t entries, si
                         sync_us * 1000);
     }
     atomic_store(&consensus->disk.last_sync_us, sync_us);
-}
-
-void consensus_sync_note_gap(struct consensus_sync_window *window, uint64_t gap_us)
-{
-    if (gap_us > 2 * CONSENSUS_SYNC_WATCH_MS * 1000) {
-        window->paused_us += gap_us;
-    }
-    if (gap_us > CONSENSUS_SYNC_GAP_MS_MAX * 1000) {
-        window->excused_us += gap_us - CONSENSUS_SYNC_GAP_MS_MAX * 1000;
-    }
 }
 
 /* Ends the current second, and stores the mean of its syncs if it had any. */

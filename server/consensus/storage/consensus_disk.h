@@ -75,9 +75,6 @@ struct consensus_disk {
     uint64_t retry_ms;       /* when to try another leadership transfer */
 };
 
-/* Reports the time between two readings of the clock, during which a write was unfinished. A long
- * gap says nothing about the disk, and is left out of the sync time. Cannot fail. */
-void consensus_sync_note_gap(struct consensus_sync_window *window, uint64_t gap_us);
 /* Returns the sync time in microseconds, which decides whether the disk is reported as slow. Call
  * it several times a second with the log's statistics, and with the time for which the oldest
  * unfinished write has waited. Borrows all arguments, and cannot fail.

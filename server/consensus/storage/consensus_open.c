@@ -1,11 +1,10 @@
-/* Opens the Raft log, the snapshots and the store at startup, and repairs or reports any
- * inconsistency between them. */
+/* Starts the store and the Raft core from the files: at startup, and when a running server gives up
+ * its files or gets them back. */
 
 #include "server/consensus/storage/consensus_open.h"
 
 #include <assert.h>
 #include <errno.h>
-#include <stdio.h>
 #include <sys/stat.h>
 
 #include "kv/catalog/catalog.h"
@@ -20,14 +19,15 @@
 #include "server/consensus/consensus_journal.h"
 #include "server/consensus/consensus_metrics.h"
 #include "server/consensus/consensus_session.h"
-#include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_catch_up.h"
 #include "server/consensus/membership/consensus_cluster.h"
+#include "server/consensus/membership/consensus_dial.h"
 #include "server/consensus/membership/consensus_feature_level.h"
 #include "server/consensus/membership/consensus_fitness.h"
 #include "server/consensus/storage/consensus_compare.h"
 #include "server/consensus/storage/consensus_conflict.h"
 #include "server/consensus/storage/consensus_disk.h"
+#include "server/consensus/storage/consensus_files.h"
 #include "server/consensus/storage/consensus_rebuild.h"
 #include "server/consensus/storage/consensus_recover.h"
 #include "server/consensus/storage/consensus_rejoin.h"
@@ -52,148 +52,6 @@ static int open_store(struct consensus *consensus, struct errmsg *err)
     return store_open(&options, &consensus->store, err);
 }
 
-/* Returns the options for the Raft log. `path` is a 4096-byte buffer that must outlive the
- * options, or NULL for a log in memory. */
-static struct wal_options open_log_options(struct consensus *consensus, char *path)
-{
-    const char *data_dir = consensus->options.data_dir;
-    struct wal_options options = {.segment_bytes = CONSENSUS_SEGMENT_BYTES,
-                                  .cache_bytes = CONSENSUS_LOG_CACHE_BYTES,
-                                  .context = consensus,
-                                  .on_durable = consensus_on_durable,
-                                  .on_failed = consensus_on_log_failed,
-                                  .on_full = consensus_on_log_full,
-                                  .on_synced = consensus_on_log_synced,
-                                  .on_allocate = consensus_volume_on_allocate};
-
-    if (data_dir != NULL && path != NULL) {
-        (void)snprintf(path, 4096, "%s/raft", data_dir);
-        options.dir = path;
-    }
-    return options;
-}
-
-static int open_wal(const struct wal_options *options, struct consensus_files *files,
-                    struct errmsg *err)
-{
-    char message[WAL_ERROR_BYTES_MAX];
-
-    assert(files->wal == NULL);
-    int rc = wal_open(options, &files->wal, &files->state, message);
-
-    if (rc == WAL_ECORRUPT || rc == WAL_EIO) {
-        rc = CONSENSUS_EUNUSABLE;
-    } else if (rc == WAL_ENOSPC) {
-        rc = CONSENSUS_ENOSPC;
-    }
-    if (rc != WAL_OK) {
-        return errmsg_set(err, rc, "cannot open the Raft log: %s", message);
-    }
-    if (wal_cut_bytes(files->wal) > 0) {
-        log_write(LOG_INFO, CONSENSUS_LOG,
-                  "discarded an incomplete write at the end of the Raft log: bytes=%llu",
-                  (unsigned long long)wal_cut_bytes(files->wal));
-    }
-    return 0;
-}
-
-static int open_log(struct consensus *consensus, struct consensus_files *files, struct errmsg *err)
-{
-    char path[4096];
-    const struct wal_options options = open_log_options(consensus, path);
-
-    return open_wal(&options, files, err);
-}
-
-static void open_close_log(struct consensus *consensus, struct consensus_files *files)
-{
-    wal_close(files->wal);
-    files->wal = NULL;
-    /* The next log reports only the changes that it sees itself. */
-    atomic_store(&consensus->log.full, false);
-}
-
-void consensus_open_close_files(struct consensus *consensus, struct consensus_files *files)
-{
-    open_close_log(consensus, files);
-    snapshot_dir_close(files->snapshots);
-    *files = (struct consensus_files){0};
-}
-
-int consensus_open_reset_log(struct consensus *consensus, raft_index index, raft_term term,
-                             struct consensus_files *files, struct errmsg *err)
-{
-    char path[4096];
-    char message[WAL_ERROR_BYTES_MAX];
-    const struct wal_options options = open_log_options(consensus, path);
-    struct wal_options reset = options;
-
-    if (reset.segment_bytes > consensus_volume_unit_bytes(consensus)) {
-        reset.segment_bytes = (size_t)consensus_volume_unit_bytes(consensus);
-    }
-    if (wal_reset_closed(&reset, index, term, message) != WAL_OK) {
-        return errmsg_set(err, STORE_EIO, "cannot reset the Raft log: %s", message);
-    }
-    return open_wal(&options, files, err);
-}
-
-/* Returns CONSENSUS_EUNUSABLE if the snapshot_error `rc` blames the files or the disk, or else
- * `rc`.
- */
-static int open_snapshot_result(int rc)
-{
-    if (rc == SNAPSHOT_ECORRUPT || rc == SNAPSHOT_EIO) {
-        return CONSENSUS_EUNUSABLE;
-    }
-    return rc;
-}
-
-static int open_log_missing(const struct consensus *consensus, struct errmsg *err)
-{
-    return errmsg_set(err, CONSENSUS_EUNUSABLE, "the Raft log in %s/raft is missing",
-                      consensus->options.data_dir);
-}
-
-/* Checks that there is no gap between the newest snapshot and the log. A gap means that this server
- * has lost entries that it acknowledged. */
-static int open_fit_log(struct consensus *consensus, struct consensus_files *files,
-                        struct errmsg *err)
-{
-    const struct raft_state *state = &files->state;
-    const struct snapshot_meta *newest = &files->newest;
-    const char *dir = consensus->options.data_dir;
-    int rc = 0;
-
-    switch (wal_fit(state, newest->index, newest->term)) {
-    case WAL_FITS:
-        break;
-    case WAL_FIT_RESET:
-        /* The server crashed after it installed the snapshot, and before it reset the log. */
-        log_write(LOG_INFO, CONSENSUS_LOG,
-                  "resetting the Raft log to start after the snapshot: index=%llu",
-                  (unsigned long long)newest->index);
-        open_close_log(consensus, files);
-        rc = consensus_open_reset_log(consensus, newest->index, newest->term, files, err);
-        break;
-    case WAL_FIT_NO_SNAPSHOT:
-        rc = snapshot_check_skipped(files->snapshots, err);
-        if (rc != 0) {
-            return open_snapshot_result(rc);
-        }
-        return errmsg_set(
-            err, CONSENSUS_EUNUSABLE,
-            "the Raft log begins at index %llu, but the newest snapshot in %s/snapshots ends at "
-            "index %llu: a newer snapshot is missing",
-            (unsigned long long)state->first_index, dir, (unsigned long long)newest->index);
-    case WAL_FIT_NO_LOG:
-        return open_log_missing(consensus, err);
-    }
-    if (rc == 0 && newest->index > 0) {
-        wal_snapshot_synced(files->wal, newest->index, newest->term);
-    }
-    return rc;
-}
-
 /* If an operator has listed the surviving servers in peers.json, makes them the new
  * configuration. */
 static int open_recover(struct consensus *consensus, struct consensus_files *files,
@@ -210,13 +68,13 @@ static int open_recover(struct consensus *consensus, struct consensus_files *fil
         return rc;
     }
     /* wal_close waits until the configuration entry from peers.json is durable. */
-    open_close_log(consensus, files);
-    rc = open_log(consensus, files, err);
+    consensus_files_close_log(consensus, files);
+    rc = consensus_files_open_log(consensus, files, err);
     /* The recovery entry was written with sequence number 1. The Raft core also numbers its writes
      * from 1, so reset the counter, or the core's first write would look durable already. */
     atomic_store(&consensus->log.durable_sequence, 0);
     if (rc == 0) {
-        rc = open_fit_log(consensus, files, err);
+        rc = consensus_files_fit_log(consensus, files, err);
     }
     consensus->wal = files->wal;
     if (rc == 0 &&
@@ -291,49 +149,6 @@ static int open_core(struct consensus *consensus, const struct raft_state *state
     return 0;
 }
 
-/* Opens the log and the snapshots, which are created if necessary, and loads the store. */
-static int open_files(struct consensus *consensus, struct consensus_files *files,
-                      struct errmsg *err)
-{
-    /* Opening the log locks the directory against other processes, so it comes first. */
-    int rc = open_log(consensus, files, err);
-
-    if (consensus->options.data_dir == NULL) {
-        return rc;
-    }
-    if (rc == 0) {
-        rc = open_snapshot_result(consensus_snapshot_open(consensus, files, err));
-    }
-    if (rc == 0) {
-        rc = open_fit_log(consensus, files, err);
-    }
-    if (rc == 0) {
-        /* This step comes last, so that the store is still empty after any failure. */
-        rc = open_snapshot_result(consensus_rebuild_load(consensus, files, err));
-    }
-    if (rc != 0) {
-        consensus_open_close_files(consensus, files);
-    }
-    return rc;
-}
-
-int consensus_open_files(struct consensus *consensus, struct consensus_files *files,
-                         struct errmsg *err)
-{
-    int rc = consensus_rejoin_check_marker(consensus, err);
-
-    if (rc == 0) {
-        rc = consensus_conflict_check_marker(consensus, err);
-    }
-    if (rc != 0) {
-        return rc;
-    }
-    if (data_format_content(consensus->options.data_dir) != DATA_LOG) {
-        return open_log_missing(consensus, err);
-    }
-    return open_files(consensus, files, err);
-}
-
 /* Gives the log and the snapshots to the consensus module, which closes the ones that it had. */
 static void open_adopt(struct consensus *consensus, const struct consensus_files *files)
 {
@@ -348,7 +163,6 @@ static void open_adopt(struct consensus *consensus, const struct consensus_files
 static int open_without_files(struct consensus *consensus, struct consensus_files *files,
                               struct errmsg *err)
 {
-    const struct wal_options options = open_log_options(consensus, NULL);
     const struct errmsg cause = *err;
     char path[4096];
 
@@ -359,7 +173,7 @@ static int open_without_files(struct consensus *consensus, struct consensus_file
                           cause.text);
     }
     consensus_rejoin_begin(consensus, &cause);
-    return open_wal(&options, files, err);
+    return consensus_files_open_in_memory(consensus, files, err);
 }
 
 /* Opens the files, or does without them if this server had data that it cannot use now. */
@@ -370,14 +184,14 @@ static int open_storage(struct consensus *consensus, struct consensus_files *fil
     char path[PATH_MAX];
 
     if (data_dir == NULL) {
-        return open_files(consensus, files, err);
+        return consensus_files_open(consensus, files, err);
     }
     if (data_format_content(data_dir) == DATA_NONE &&
         consensus_rejoin_check_marker(consensus, err) == 0) {
-        return open_files(consensus, files, err); /* This server is new. */
+        return consensus_files_open(consensus, files, err); /* This server is new. */
     }
     consensus_journal_open(consensus, consensus_path(consensus, "raft", path));
-    const int rc = consensus_open_files(consensus, files, err);
+    const int rc = consensus_rejoin_open_files(consensus, files, err);
 
     if (rc == CONSENSUS_EUNUSABLE || rc == CONSENSUS_ENOSPC) {
         return open_without_files(consensus, files, err);
@@ -418,7 +232,7 @@ void consensus_open_resume(struct consensus *consensus, struct consensus_files *
     consensus_acl_resume(consensus);
     consensus_session_replaced(consensus);
     watch_table_wake_all(consensus->options.watches);
-    consensus_bootstrap_dial(consensus);
+    consensus_dial(consensus);
     consensus_wake(consensus);
 }
 
@@ -438,14 +252,14 @@ static bool open_empty_store(struct consensus *consensus)
 
 bool consensus_open_give_up(struct consensus *consensus, const struct errmsg *cause)
 {
-    const struct wal_options options = open_log_options(consensus, NULL);
     struct consensus_files files = {0};
     struct errmsg err;
 
     assert(consensus->role != RAFT_LEADER);
     assert(!consensus->apply.held);
     assert(!consensus->rejoin.active);
-    if (open_wal(&options, &files, &err) != 0 || !open_empty_store(consensus)) {
+    if (consensus_files_open_in_memory(consensus, &files, &err) != 0 ||
+        !open_empty_store(consensus)) {
         wal_close(files.wal);
         return false;
     }

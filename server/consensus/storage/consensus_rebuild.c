@@ -12,7 +12,7 @@
 #include "server/base/log.h"
 #include "server/consensus/consensus_apply.h"
 #include "server/consensus/consensus_internal.h"
-#include "server/consensus/storage/consensus_open.h"
+#include "server/consensus/storage/consensus_files.h"
 #include "server/consensus/storage/consensus_volume.h"
 
 /* --- startup --- */

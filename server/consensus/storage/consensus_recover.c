@@ -25,8 +25,8 @@
 #include "server/base/log.h"
 #include "server/base/text.h"
 #include "server/consensus/consensus_internal.h"
-#include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_catch_up.h"
+#include "server/consensus/membership/consensus_servers.h"
 #include "server/consensus/storage/consensus_conflict.h"
 #include "server/net/address.h"
 

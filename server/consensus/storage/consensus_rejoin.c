@@ -44,11 +44,14 @@
 #include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/consensus/consensus_apply.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/membership/consensus_announce.h"
 #include "server/consensus/membership/consensus_catch_up.h"
 #include "server/consensus/membership/consensus_membership.h"
-#include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/membership/consensus_peer_lookup.h"
 #include "server/consensus/storage/consensus_conflict.h"
+#include "server/consensus/storage/consensus_files.h"
 #include "server/consensus/storage/consensus_open.h"
 #include "server/consensus/storage/consensus_rebuild.h"
 
@@ -164,6 +167,17 @@ static bool rejoin_test_storage(const struct consensus *consensus, struct errmsg
     return true;
 }
 
+int consensus_rejoin_open_files(struct consensus *consensus, struct consensus_files *files,
+                                struct errmsg *err)
+{
+    int rc = consensus_rejoin_check_marker(consensus, err);
+
+    if (rc == 0) {
+        rc = consensus_conflict_check_marker(consensus, err);
+    }
+    return rc != 0 ? rc : consensus_files_reopen(consensus, files, err);
+}
+
 static void rejoin_try_run(struct file_job *file_job)
 {
     struct rejoin_job *job = (struct rejoin_job *)file_job;
@@ -172,7 +186,7 @@ static void rejoin_try_run(struct file_job *file_job)
     int rc = CONSENSUS_EUNUSABLE;
 
     if (!job->granted) {
-        rc = consensus_open_files(consensus, &job->files, &job->err);
+        rc = consensus_rejoin_open_files(consensus, &job->files, &job->err);
     }
     /* The storage is tested both before and after the files, because an error of the storage that
      * ends or begins in between must not be blamed on them. */
@@ -296,7 +310,7 @@ static int rejoin_replace(struct rejoin_job *job, struct errmsg *err)
             return -1;
         }
     }
-    if (consensus_open_reset_log(consensus, 0, job->term, &job->files, err) != 0 ||
+    if (consensus_files_reset_log(consensus, 0, job->term, &job->files, err) != 0 ||
         snapshot_dir_open(consensus_path(consensus, "snapshots", path), &job->files.snapshots,
                           err) != 0 ||
         consensus_conflict_replaced(consensus, err) != 0) {
@@ -317,7 +331,7 @@ static void rejoin_replace_run(struct file_job *file_job)
         job->result = REJOIN_OPENED;
     } else {
         job->result = REJOIN_FAILING;
-        consensus_open_close_files(job->consensus, &job->files);
+        consensus_files_close(job->consensus, &job->files);
     }
 }
 
@@ -383,7 +397,7 @@ static void rejoin_job_done(struct file_job *file_job)
         rejoin->permission_term = 0;
     }
     if (consensus->stopping) {
-        consensus_open_close_files(consensus, &job->files);
+        consensus_files_close(consensus, &job->files);
     } else if (job->result == REJOIN_OPENED) {
         rejoin_end(consensus, job);
     } else {

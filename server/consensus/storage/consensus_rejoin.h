@@ -7,6 +7,7 @@
 
 #include "raft/raft.h"
 #include "server/consensus/consensus.h"
+#include "server/consensus/storage/consensus_files.h"
 
 enum { REJOIN_VOLUMES = 3 }; /* those of data_dir, the log and the snapshots */
 
@@ -48,5 +49,8 @@ void consensus_on_rejoin(struct consensus *consensus, raft_id from, struct slice
 /* Tries this server's unusable files again, or has them replaced. On the leader, acts on the
  * request of another server. */
 void consensus_rejoin_sweep(struct consensus *consensus, uint64_t now_ms);
+/* Calls consensus_files_reopen, unless a marker says that the files must not be used. */
+int consensus_rejoin_open_files(struct consensus *consensus, struct consensus_files *files,
+                                struct errmsg *err);
 
 #endif

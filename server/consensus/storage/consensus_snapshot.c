@@ -11,24 +11,20 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/consensus/consensus_apply.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_read.h"
 #include "server/consensus/consensus_session.h"
 #include "server/consensus/consensus_write.h"
-#include "server/consensus/membership/consensus_bootstrap.h"
-#include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/membership/consensus_dial.h"
+#include "server/consensus/membership/consensus_peer_lookup.h"
 #include "server/consensus/storage/consensus_compact.h"
 #include "server/consensus/storage/consensus_compare.h"
-#include "server/consensus/storage/consensus_open.h"
+#include "server/consensus/storage/consensus_files.h"
 #include "server/consensus/storage/consensus_snapshot_fetch.h"
 #include "server/consensus/storage/consensus_snapshot_send.h"
 #include "server/consensus/storage/consensus_snapshot_work.h"
 #include "server/consensus/storage/consensus_volume.h"
-
-bool consensus_snapshot_is_usable(const struct consensus *consensus)
-{
-    return !consensus->snapshots.damaged && !consensus->compare.differs;
-}
 
 /* --- workers --- */
 
@@ -195,17 +191,6 @@ void consensus_snapshot_start(struct consensus *consensus, enum snapshot_step st
 }
 
 /* --- support for worker threads of other modules --- */
-
-void consensus_store_hold(struct consensus *consensus)
-{
-    consensus->snapshots.store_holds++;
-}
-
-void consensus_store_release(struct consensus *consensus)
-{
-    assert(consensus->snapshots.store_holds > 0);
-    consensus->snapshots.store_holds--;
-}
 
 bool consensus_configuration(struct consensus *consensus, struct raft_configuration *out)
 {
@@ -667,7 +652,7 @@ static void snapshot_loaded(struct consensus *consensus, struct consensus_snapsh
     consensus_write_skipped(consensus, work->meta.index);
     watch_table_wake_all(consensus->options.watches);
     consensus_read_recheck(consensus);
-    consensus_bootstrap_dial(consensus);
+    consensus_dial(consensus);
 }
 
 /* --- work in each event loop iteration --- */
@@ -709,7 +694,7 @@ void consensus_snapshot_stop(struct consensus *consensus)
         atomic_store(&consensus->snapshots.work->task.cancel, true);
     }
     while (consensus->snapshots.work != NULL || consensus->worker_job != NULL ||
-           consensus->snapshots.store_holds > 0) {
+           consensus->store_holds > 0) {
         (void)uv_run(consensus->options.loop, UV_RUN_ONCE);
     }
     consensus_compact_release(consensus);

@@ -45,8 +45,6 @@ struct consensus_snapshots {
      * until it succeeds, and no log entry is applied until then. The index is 0 if no snapshot is
      * waiting. */
     struct snapshot_meta load_waits;
-    /* number of other modules' worker jobs that consensus_stop must wait for */
-    unsigned store_holds;
     uint64_t verified_ms;    /* when the files were last verified, or the server started */
     bool damaged;            /* the file of `newest` is damaged or missing */
     uint64_t alarm_until_ms; /* until when a damaged snapshot or log is reported */
@@ -70,7 +68,5 @@ void consensus_snapshot_close(struct consensus *consensus);
 void consensus_snapshot_deinit(struct consensus *consensus);
 void consensus_snapshot_tick(struct consensus *consensus, uint64_t now_ms);
 void consensus_snapshot_stop(struct consensus *consensus);
-/* Returns false if the newest snapshot is damaged, or may have been taken from a wrong state. */
-bool consensus_snapshot_is_usable(const struct consensus *consensus);
 
 #endif

@@ -11,7 +11,6 @@
 #include "server/base/file_queue.h"
 #include "server/base/log.h"
 #include "server/consensus/consensus_internal.h"
-#include "server/consensus/storage/consensus_snapshot.h"
 
 /* Heartbeats wait behind a chunk, and a peer that misses them abandons its fetch. Chunks therefore
  * start small, and grow only while each takes less than SEND_CHUNK_MS. */

@@ -14,7 +14,7 @@
 #include "server/base/log.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/membership/consensus_handover.h"
-#include "server/consensus/membership/consensus_peer_status.h"
+#include "server/consensus/membership/consensus_peer_lookup.h"
 #include "server/consensus/storage/consensus_volume.h"
 
 /* A leader that is out of space keeps trying to transfer leadership, and doubles the delay after

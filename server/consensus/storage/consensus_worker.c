@@ -16,8 +16,8 @@
 #include "server/consensus/consensus_read.h"
 #include "server/consensus/consensus_session.h"
 #include "server/consensus/consensus_write.h"
-#include "server/consensus/membership/consensus_peer_status.h"
-#include "server/consensus/primary/consensus_primary.h"
+#include "server/consensus/membership/consensus_announce.h"
+#include "server/consensus/primary/consensus_primary_log.h"
 #include "server/consensus/storage/consensus_space.h"
 #include "server/state/tables/catalog_write.h"
 

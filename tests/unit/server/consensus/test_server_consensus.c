@@ -11,6 +11,7 @@
 
 #include <signal.h>
 
+#include "server/consensus/consensus_clock.h"
 #include "tests/unit/support/consensus_fixture.h"
 #include "tests/unit/support/unit.h"
 

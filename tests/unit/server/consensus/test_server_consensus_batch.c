@@ -13,6 +13,7 @@
 #include <signal.h>
 
 #include "kv/kv.h"
+#include "server/consensus/consensus_clock.h"
 #include "tests/unit/support/consensus_fixture.h"
 #include "tests/unit/support/unit.h"
 

@@ -11,6 +11,8 @@
 
 #include <signal.h>
 
+#include "server/consensus/consensus_clock.h"
+#include "server/consensus/membership/consensus_peer_lookup.h"
 #include "server/consensus/message.h"
 #include "tests/unit/support/consensus_fixture.h"
 #include "tests/unit/support/resumed_term.h"

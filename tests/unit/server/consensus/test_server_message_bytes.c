@@ -6,6 +6,7 @@
 
 #include "kv/util/macros.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/membership/consensus_announce.h"
 #include "server/consensus/message.h"
 #include "server/net/hello.h"
 #include "tests/unit/support/pinned.h"

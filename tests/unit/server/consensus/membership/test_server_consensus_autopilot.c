@@ -9,6 +9,7 @@
 
 #include <signal.h>
 
+#include "server/consensus/membership/consensus_peer_lookup.h"
 #include "tests/unit/support/consensus_fixture.h"
 #include "tests/unit/support/unit.h"
 

@@ -10,6 +10,7 @@
 #include <cmocka.h>
 
 #include "server/consensus/membership/consensus_bootstrap.h"
+#include "server/consensus/membership/consensus_dial.h"
 #include "tests/unit/support/consensus_fixture.h"
 #include "tests/unit/support/unit.h"
 
@@ -36,7 +37,7 @@ static void a_follower_that_hears_but_cannot_reach_the_leader_is_unfit(void **st
     cluster->target = (cluster_leader(cluster) + 1) % 3;
     cluster_wait(cluster, target_is_fit);
     cluster_wait(cluster, muted_target_is_unfit);
-    consensus_bootstrap_dial(cluster->servers[cluster->target].consensus);
+    consensus_dial(cluster->servers[cluster->target].consensus);
     cluster_wait(cluster, target_is_fit);
     cluster_free(cluster);
 }

@@ -10,7 +10,10 @@
 
 #include <signal.h>
 
+#include "server/consensus/membership/consensus_announce.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
+#include "server/consensus/membership/consensus_peer_lookup.h"
+#include "server/consensus/membership/consensus_servers.h"
 #include "tests/unit/support/consensus_fixture.h"
 #include "tests/unit/support/unit.h"
 

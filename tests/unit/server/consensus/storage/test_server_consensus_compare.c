@@ -11,6 +11,7 @@
 #include <signal.h>
 
 #include "server/base/version.h"
+#include "server/consensus/membership/consensus_vitals.h"
 #include "tests/unit/support/consensus_fixture.h"
 #include "tests/unit/support/unit.h"
 

@@ -8,6 +8,7 @@
 #include <cmocka.h>
 
 #include "kv/util/macros.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/storage/consensus_disk.h"
 #include "tests/unit/support/unit.h"
 

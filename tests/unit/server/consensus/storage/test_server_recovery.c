@@ -13,6 +13,8 @@
 #include "kv/util/macros.h"
 #include "raft/raft_internal.h"
 #include "server/base/file_queue.h"
+#include "server/consensus/consensus_clock.h"
+#include "server/consensus/membership/consensus_vitals.h"
 #include "tests/unit/support/consensus_fixture.h"
 #include "tests/unit/support/unit.h"
 

@@ -1,0 +1,96 @@
+/* Reads the clock, and notices when the process was paused or the machine was suspended. */
+
+#include "server/consensus/consensus_clock.h"
+
+#include <time.h>
+
+#include "kv/util/units.h"
+#include "server/base/duration.h"
+#include "server/base/log.h"
+#include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_session.h"
+#include "server/consensus/membership/consensus_pauses.h"
+
+static int64_t consensus_clock_ns(clockid_t clock)
+{
+    struct timespec now;
+
+    (void)clock_gettime(clock, &now); /* Cannot fail for the clocks used here. */
+    return (int64_t)now.tv_sec * NS_PER_S + now.tv_nsec;
+}
+
+void consensus_clock_init(struct consensus *consensus)
+{
+    consensus->loop.boottime_ahead_ns = -consensus_clock_ns(CLOCK_MONOTONIC);
+    consensus->loop.boottime_ahead_ns += consensus_clock_ns(CLOCK_BOOTTIME);
+}
+
+/* Updates loop.suspended_ms, the time that the machine has spent suspended. libuv's clock
+ * (CLOCK_MONOTONIC) does not advance during a suspend, so a resumed leader would otherwise assume
+ * that its lease is still valid. CLOCK_BOOTTIME does advance, so the suspended time is the
+ * difference between the two clocks. They cannot be read atomically, so we read them in an order
+ * that can only underestimate the difference. An overestimate could make a voter wrongly assume
+ * that the leader's lease has expired. */
+static void consensus_note_suspend(struct consensus *consensus)
+{
+    const int64_t boottime_ns = consensus_clock_ns(CLOCK_BOOTTIME);
+    const int64_t ahead_ns = boottime_ns - consensus_clock_ns(CLOCK_MONOTONIC);
+    const int64_t suspended_ms = (ahead_ns - consensus->loop.boottime_ahead_ns) / NS_PER_MS;
+
+    if (suspended_ms > 0 && (uint64_t)suspended_ms > consensus->loop.suspended_ms) {
+        consensus->loop.suspended_ms = (uint64_t)suspended_ms;
+    }
+}
+
+/* A long gap between two readings of the clock means that the process was paused. That time must
+ * not count against the disk, the other servers or the sessions. */
+static void consensus_note_gap(struct consensus *consensus, uint64_t since_ms, uint64_t now_ms)
+{
+    const uint64_t gap_ms = duration_since_ms(since_ms, now_ms);
+
+    if (gap_ms <= CONSENSUS_RUNNING_GAP_MS_MAX) {
+        consensus->loop.running_ms += gap_ms;
+    } else {
+        consensus_pauses_note(&consensus->loop.pauses, gap_ms, now_ms);
+    }
+    if (consensus->raft != NULL && raft_is_writing(consensus->raft)) {
+        consensus_sync_note_gap(&consensus->disk.window, gap_ms * 1000);
+    }
+    if (gap_ms <= CONSENSUS_PAUSE_MS) {
+        return;
+    }
+    consensus->loop.resumed_ms = now_ms;
+    consensus_session_paused(consensus, gap_ms);
+    log_write(LOG_WARN, CONSENSUS_LOG, "this server was paused, extending sessions: pause=%llums",
+              (unsigned long long)gap_ms);
+    consensus_note(consensus,
+                   &(struct journal_entry){.kind = JOURNAL_NODE_PAUSED,
+                                           .since_ms = consensus_wall_ms(consensus, since_ms),
+                                           .text[JOURNAL_NODE] =
+                                               slice_from_text(consensus->options.self.name)});
+}
+
+/* Reads the clock again instead of using libuv's cached time. libuv reads the clock only once per
+ * event loop iteration. If the process is paused in the middle of an iteration, the cached time
+ * would make an expired lease look valid. */
+uint64_t consensus_clock_ms(struct consensus *consensus)
+{
+    uv_update_time(consensus->options.loop);
+    consensus_note_suspend(consensus);
+    const uint64_t now_ms = consensus_now_ms(consensus);
+    if (consensus->loop.seen_ms != 0) {
+        consensus_note_gap(consensus, consensus->loop.seen_ms, now_ms);
+    }
+    consensus->loop.seen_ms = now_ms;
+    return now_ms;
+}
+
+void consensus_sync_note_gap(struct consensus_sync_window *window, uint64_t gap_us)
+{
+    if (gap_us > 2 * CONSENSUS_SYNC_WATCH_MS * 1000) {
+        window->paused_us += gap_us;
+    }
+    if (gap_us > CONSENSUS_SYNC_GAP_MS_MAX * 1000) {
+        window->excused_us += gap_us - CONSENSUS_SYNC_GAP_MS_MAX * 1000;
+    }
+}
